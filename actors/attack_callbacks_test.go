@@ -18,7 +18,8 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 )
 
-// callbackRunner runs f in one of its callbacks. The other callbacks lead there, and then end normally or with boom.
+// callbackRunner runs f in one of its callbacks. The other callbacks lead there, and then end
+// normally or with boom.
 type callbackRunner struct {
 	where string
 	f     func(c *actors.Context) error
@@ -130,9 +131,9 @@ var callbackPlaces = []string{
 // crashes are the ways to leave a callback without returning.
 var crashes = map[string]func(){"panic": func() { panic(errBoom) }, "goexit": runtime.Goexit}
 
-// Wherever user code panics or calls runtime.Goexit, its process is dead afterwards: one Down, one Exit, one outcome
-// per call, the name free, nothing lingering, and the system keeps running. In half of the rounds the process is killed
-// as well.
+// Wherever user code panics or calls runtime.Goexit, its process is dead afterwards: one Down, one
+// Exit, one outcome per call, the name free, nothing lingering, and the system keeps running. In
+// half of the rounds the process is killed as well.
 func TestCrashesUnderStress(t *testing.T) {
 	for _, where := range callbackPlaces {
 		for how, crash := range crashes {
@@ -198,8 +199,9 @@ func crashOnce(t *testing.T, sys *actors.System, rng *rand.Rand, r *callbackRunn
 	calm(t, sys, 0)
 }
 
-// A callback that does not return is seen as dead everywhere at once: monitors, links, callers, the name, Done. Its
-// context has ended, it counts as lingering, and nothing it does afterwards reaches anybody, wherever it was stuck.
+// A callback that does not return is seen as dead everywhere at once: monitors, links, callers, the
+// name, Done. Its context has ended, it counts as lingering, and nothing it does afterwards reaches
+// anybody, wherever it was stuck.
 func TestStuckCallbacksUnderStress(t *testing.T) {
 	for _, where := range callbackPlaces {
 		switch where {
@@ -309,9 +311,9 @@ func haunt(t *testing.T, c *actors.Context, other *actors.PID) {
 	}
 }
 
-// A bus's wrap function is the subscriber's code in the publisher's goroutine. A crash in it ends the subscriber, and
-// the others still get their events. Goexit ends the publisher's goroutine too, because Go cannot stop it, but the bus
-// keeps working.
+// A bus's wrap function is the subscriber's code in the publisher's goroutine. A crash in it ends
+// the subscriber, and the others still get their events. Goexit ends the publisher's goroutine too,
+// because Go cannot stop it, but the bus keeps working.
 func TestAPanicInWrapCrashesTheSubscriber(t *testing.T) {
 	for name, f := range map[string]struct {
 		wrap  func(int) any
@@ -343,7 +345,8 @@ func TestAPanicInWrapCrashesTheSubscriber(t *testing.T) {
 	}
 }
 
-// A subscriber dies while an event is being published, so that it can't be removed from the bus yet.
+// A subscriber dies while an event is being published, so that it can't be removed from
+// the bus yet.
 func TestTheWrapOfADeadSubscriberIsNotCalled(t *testing.T) {
 	bus := actors.NewBus[int]()
 	_, pid := start(t, newSystem(t), true)

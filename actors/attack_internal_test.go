@@ -7,21 +7,24 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Tables returns the sizes of the system's tables: names, and processes that have not finished their exit.
+// Tables returns the sizes of the system's tables: names, and processes that have not finished
+// their exit.
 func (s *System) Tables() (names, enrolled int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.names), s.processes.n
 }
 
-// Relations returns the sizes of the process's tables: watchers and callers, links, and what it owns.
+// Relations returns the sizes of the process's tables: watchers and callers, links, and
+// what it owns.
 func (p *PID) Relations() [3]int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return [3]int{p.watchers.n, p.links.n, p.owned.n}
 }
 
-// dying marks a process dead without finishing its exit, so that a test can look at the moment in between.
+// dying marks a process dead without finishing its exit, so that a test can look at the
+// moment in between.
 func dying(t *testing.T, p *PID, reason error) {
 	t.Helper()
 	p.mu.Lock()
@@ -42,7 +45,8 @@ func linkInternally(t *testing.T, a, b *PID) {
 	require.NoError(t, err)
 }
 
-// After Unlink the other's death sends no signal, even if it is already dying and has begun to tell its links.
+// After Unlink the other's death sends no signal, even if it is already dying and has begun to tell
+// its links.
 func TestUnlinkFromADyingProcess(t *testing.T) {
 	s := NewSystem(Options{})
 	p, other, victim := startActing(t, s), startActing(t, s), startActing(t, s)
@@ -84,8 +88,8 @@ func TestNameOfADyingProcessIsFree(t *testing.T) {
 	require.NoError(t, s.Close(t.Context()))
 }
 
-// starting starts a process whose Init ends by killing its starter: the start succeeds and the starter dies at the same
-// moment.
+// starting starts a process whose Init ends by killing its starter: the start succeeds and the
+// starter dies at the same moment.
 type starting struct {
 	Base
 	starter *PID

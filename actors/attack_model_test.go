@@ -9,8 +9,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// A history lists the actions of one process and the signals that it received, in order. The rules in doc.go constrain histories, and checkHistory
-// checks all of them.
+// A history lists the actions of one process and the signals that it received, in order. The rules
+// in doc.go constrain histories, and checkHistory checks all of them.
 //
 // Its entries are the types below, plus Down, Exit and Response as they arrived.
 type (
@@ -22,7 +22,8 @@ type (
 	armed       struct{ timer int }
 	disarmed    struct{ timer int } // Stop reported that the timer had not fired yet
 	fired       struct{ timer int }
-	// numbered is a message with its sender and its number among that sender's messages and signals to this process.
+	// numbered is a message with its sender and its number among that sender's messages and signals
+	// to this process.
 	numbered struct {
 		from *actors.PID
 		seq  int
@@ -40,7 +41,8 @@ type world struct {
 	confirmed func(from *actors.PID) int
 }
 
-// checkHistory returns the violations in a history. Its owner may have died partway; if it survived, it must have received every signal that was due.
+// checkHistory returns the violations in a history. Its owner may have died partway; if it
+// survived, it must have received every signal that was due.
 func checkHistory(history []any, survived bool, w world) []string {
 	c := &historyChecker{
 		w: w, refs: map[actors.Ref]string{}, dead: map[*actors.PID]bool{}, seqs: map[*actors.PID]int{}, links: map[*actors.PID]*linkStory{},
@@ -218,21 +220,23 @@ func TestTheHistoryCheckerDetectsViolations(t *testing.T) {
 	require.Empty(t, checkHistory(good[:6], false, w), "who dies need not hear of all")
 
 	for fault, history := range map[string][]any{
-		"a ref was given twice":                         {monitored{ref}, monitored{ref}},
-		"Down without a monitor":                        {first, down},
-		"Down after Demonitor":                          {monitored{ref}, demonitored{ref}, first, down},
-		"second Down":                                   {monitored{ref}, first, down, down},
-		"Down of a living process":                      {monitored{ref}, actors.Down{Ref: ref, PID: other, Reason: errBoom}},
-		"Down with another reason":                      {monitored{ref}, first, actors.Down{Ref: ref, PID: gone, Reason: actors.Killed}},
-		"Down before a message sent before":             {monitored{ref}, down},
-		"a message after its sender's Down":             {monitored{ref}, first, down, numbered{gone, 2}},
-		"a message was lost, doubled or overtaken":      {first, numbered{gone, 3}},
-		"more Exits than links":                         {first, linked{gone}, exit, late},
-		"Exit of a living process":                      {linked{other}, actors.Exit{PID: other, Reason: errBoom}},
-		"Exit with another reason":                      {first, linked{gone}, actors.Exit{PID: gone, Reason: actors.Killed}},
-		"the same death by two Exits":                   {first, linked{gone}, linked{gone}, exit, exit},
-		"Exit before a message sent before":             {linked{gone}, exit},
-		"Response to nothing, or a second one":          {requested{1}, actors.Response{Tag: 1, Value: 1}, actors.Response{Tag: 1, Value: 1}},
+		"a ref was given twice":                    {monitored{ref}, monitored{ref}},
+		"Down without a monitor":                   {first, down},
+		"Down after Demonitor":                     {monitored{ref}, demonitored{ref}, first, down},
+		"second Down":                              {monitored{ref}, first, down, down},
+		"Down of a living process":                 {monitored{ref}, actors.Down{Ref: ref, PID: other, Reason: errBoom}},
+		"Down with another reason":                 {monitored{ref}, first, actors.Down{Ref: ref, PID: gone, Reason: actors.Killed}},
+		"Down before a message sent before":        {monitored{ref}, down},
+		"a message after its sender's Down":        {monitored{ref}, first, down, numbered{gone, 2}},
+		"a message was lost, doubled or overtaken": {first, numbered{gone, 3}},
+		"more Exits than links":                    {first, linked{gone}, exit, late},
+		"Exit of a living process":                 {linked{other}, actors.Exit{PID: other, Reason: errBoom}},
+		"Exit with another reason":                 {first, linked{gone}, actors.Exit{PID: gone, Reason: actors.Killed}},
+		"the same death by two Exits":              {first, linked{gone}, linked{gone}, exit, exit},
+		"Exit before a message sent before":        {linked{gone}, exit},
+		"Response to nothing, or a second one": {
+			requested{1}, actors.Response{Tag: 1, Value: 1}, actors.Response{Tag: 1, Value: 1},
+		},
 		"the answer to another request":                 {requested{1}, actors.Response{Tag: 1, Value: 2}},
 		"stopped after it was handled":                  {armed{1}, fired{1}, disarmed{1}},
 		"timer handled twice, or though it was stopped": {armed{1}, disarmed{1}, fired{1}},

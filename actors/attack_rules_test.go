@@ -19,7 +19,8 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// Each test here stresses one rule of doc.go by racing all the operations that could break it. Yields vary the timing, never sleeps.
+// Each test here stresses one rule of doc.go by racing all the operations that could break it.
+// Yields vary the timing, never sleeps.
 
 // attacks is the number of rounds per rule.
 var attacks = flag.Int("attacks", 60, "how often each rule for processes is attacked")
@@ -90,8 +91,8 @@ func startRecorder(t *testing.T, sys *actors.System) (*historyRecorder, *actors.
 	return r, pid
 }
 
-// A monitor that is removed while its process dies gives either no Down or one before the removal; a monitor that is
-// not removed gives exactly one.
+// A monitor that is removed while its process dies gives either no Down or one before the removal;
+// a monitor that is not removed gives exactly one.
 func TestDemonitorUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {
@@ -126,7 +127,8 @@ func TestDemonitorUnderStress(t *testing.T) {
 	}
 }
 
-// settle2 returns when the process has handled what was sent to it before, and what it sent to itself in doing so.
+// settle2 returns when the process has handled what was sent to it before, and what it sent to
+// itself in doing so.
 func settle2(t *testing.T, pid *actors.PID) {
 	t.Helper()
 	for range 2 {
@@ -161,7 +163,8 @@ func TestLinkToADyingProcessUnderStress(t *testing.T) {
 	}
 }
 
-// Two linked processes die of different causes while both cut the link, and a third is linked to each: the third learns of each death once, with the true reason, and no table leaks.
+// Two linked processes die of different causes while both cut the link, and a third is linked to
+// each: the third learns of each death once, with the true reason, and no table leaks.
 func TestUnlinkWhileBothProcessesDie(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {
@@ -192,8 +195,8 @@ func TestUnlinkWhileBothProcessesDie(t *testing.T) {
 	}
 }
 
-// crowd starts processes that trap exits. When they link to or monitor a victim before anybody else does, its exit
-// takes longer, and races with the middle of it become likely.
+// crowd starts processes that trap exits. When they link to or monitor a victim before anybody else
+// does, its exit takes longer, and races with the middle of it become likely.
 func crowd(t *testing.T, sys *actors.System) (members []*actors.PID, watch, join func(victim *actors.PID)) {
 	t.Helper()
 	for range 30 {
@@ -211,7 +214,8 @@ func crowd(t *testing.T, sys *actors.System) (members []*actors.PID, watch, join
 	return members, watch, join
 }
 
-// A process that is alive when Unlink has returned does not die of the other's death, however close that is.
+// A process that is alive when Unlink has returned does not die of the other's death,
+// however close that is.
 func TestUnlinkUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	members, _, join := crowd(t, sys)
@@ -245,8 +249,8 @@ func TestUnlinkUnderStress(t *testing.T) {
 	}
 }
 
-// A dead process that is still in its callback cuts no link and answers no call whose other end has yet to learn of the
-// death.
+// A dead process that is still in its callback cuts no link and answers no call whose other end has
+// yet to learn of the death.
 func TestADeadProcessSendsNothingUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	_, watch, join := crowd(t, sys)
@@ -301,8 +305,8 @@ func (k *keepingCalls) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// Whatever one process does to another arrives in order (messages, casts, signals, replies, the notification of its death),
-// whatever cuts it short.
+// Whatever one process does to another arrives in order (messages, casts, signals, replies, the
+// notification of its death), whatever cuts it short.
 func TestSignalOrderUnderStress(t *testing.T) {
 	long.Only(t)
 	sys, rng := newSystem(t), seeded()
@@ -450,8 +454,8 @@ func (l *linkingListener) HandleCall(c *actors.Context, from actors.From, msg an
 	return nil
 }
 
-// Callers give up at any moment, and their calls are answered twice and in any order: each gets its own reply or its
-// own error, and late replies are dropped.
+// Callers give up at any moment, and their calls are answered twice and in any order: each gets its
+// own reply or its own error, and late replies are dropped.
 func TestLateRepliesUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	var mu sync.Mutex

@@ -23,8 +23,10 @@ import (
 
 var storms = flag.Uint64("storms", 3, "how many storms TestStorm lets blow")
 
-// Hundreds of processes link, unlink, monitor, demonitor, signal, request, arm timers, start others and die in every
-// way, while goroutines kill, stop and call them. Afterwards every history is consistent, the survivors have received every signal, every call has had its own outcome, and nothing leaks.
+// Hundreds of processes link, unlink, monitor, demonitor, signal, request, arm timers, start others
+// and die in every way, while goroutines kill, stop and call them. Afterwards every history is
+// consistent, the survivors have received every signal, every call has had its own outcome, and
+// nothing leaks.
 func TestStorm(t *testing.T) {
 	long.Only(t)
 	for seed := range *storms {
@@ -168,7 +170,8 @@ func (s *storm) poke(rng *rand.Rand) {
 
 var stormCalls atomic.Int64
 
-// call makes a call and checks that the outcome is its own reply or the true reason of the callee's death.
+// call makes a call and checks that the outcome is its own reply or the true reason of
+// the callee's death.
 func (s *storm) call(rng *rand.Rand) {
 	pid := s.slots[rng.IntN(stormSlots)].Load()
 	if rng.IntN(4) == 0 {
@@ -226,15 +229,16 @@ func (s *storm) check() {
 	require.Positive(s.t, downs)
 }
 
-// open returns how many requests and timers a survivor still has open once it has handled what was sent before.
+// open returns how many requests and timers a survivor still has open once it has handled what was
+// sent before.
 func (s *storm) open(p *stressProcess) int {
 	n, err := actors.Call[int](s.t.Context(), p.pid, settleStorm{})
 	require.NoError(s.t, err)
 	return n
 }
 
-// linkBusiness reports whether an entry is about links. Processes that are not survivors are also linked to and
-// signalled by others, which their diaries do not show.
+// linkBusiness reports whether an entry is about links. Processes that are not survivors are also
+// linked to and signalled by others, which their diaries do not show.
 func linkBusiness(entry any) bool {
 	switch e := entry.(type) {
 	case linked, unlinked:
@@ -250,7 +254,8 @@ type (
 	settleStorm struct{}
 )
 
-// stressProcess is a process of the storm. Its fields belong to its callbacks until it is dead or the storm is over.
+// stressProcess is a process of the storm. Its fields belong to its callbacks until it is dead or
+// the storm is over.
 type stressProcess struct {
 	actors.Base
 	storm    *storm
@@ -404,8 +409,8 @@ func (p *stressProcess) act(c *actors.Context) error {
 	return nil
 }
 
-// sendNumbered sends a message (to a survivor, perhaps a signal) and records it if it was certainly sent before the
-// sender's death.
+// sendNumbered sends a message (to a survivor, perhaps a signal) and records it if it was certainly
+// sent before the sender's death.
 func (p *stressProcess) sendNumbered(c *actors.Context, to *actors.PID) {
 	p.sent[to]++
 	n := numbered{p.pid, p.sent[to]}

@@ -5,9 +5,10 @@ import (
 	"sync"
 )
 
-// Bus delivers typed events to all subscribers, in the same order to each. Publishing never blocks: a subscription that
-// is read too slowly drops events and counts them. Use [Bus.Forward] to deliver every event to a process without loss.
-// The zero Bus is ready to use, and a nil *Bus discards everything. Safe for concurrent use.
+// Bus delivers typed events to all subscribers, in the same order to each. Publishing never blocks:
+// a subscription that is read too slowly drops events and counts them. Use [Bus.Forward] to deliver
+// every event to a process without loss. The zero Bus is ready to use, and a nil *Bus discards
+// everything. Safe for concurrent use.
 type Bus[T any] struct {
 	mu   sync.Mutex
 	subs []subscriber[T]
@@ -55,7 +56,8 @@ type Subscription[T any] struct {
 	dropped uint64 // guarded by bus.mu
 }
 
-// Subscribe opens a subscription that buffers up to buffer unread events, at least one. Close it when done.
+// Subscribe opens a subscription that buffers up to buffer unread events, at least one. Close it
+// when done.
 func (b *Bus[T]) Subscribe(buffer int) *Subscription[T] {
 	s := &Subscription[T]{bus: b, c: make(chan T, max(buffer, 1))}
 	b.add(s)
@@ -87,8 +89,8 @@ func (s *Subscription[T]) Close() {
 	}
 }
 
-// Hear calls f with every event until cancel is called. f runs in the publisher's goroutine, so it must not block or
-// use the bus.
+// Hear calls f with every event until cancel is called. f runs in the publisher's goroutine, so it
+// must not block or use the bus.
 func (b *Bus[T]) Hear(f func(T)) (cancel func()) {
 	if b == nil {
 		return func() {}
@@ -110,10 +112,12 @@ type forward[T any] struct {
 	at   node[watcher]
 }
 
-// Forward sends every event to pid as a plain message, lossless and in order, until cancel is called or pid dies. A message sent before cancel may
-// still arrive after it. wrap turns an event into the message, or drops it by returning nil; if wrap is nil, the event itself is the message. The
-// publisher calls wrap, which must not block or use the bus. If wrap panics or calls runtime.Goexit, pid exits, as it would for a function passed to
-// [Context.Go]. Goexit ends the publisher's goroutine too; Go has no way to stop that.
+// Forward sends every event to pid as a plain message, lossless and in order, until cancel is
+// called or pid dies. A message sent before cancel may still arrive after it. wrap turns an event
+// into the message, or drops it by returning nil; if wrap is nil, the event itself is the message.
+// The publisher calls wrap, which must not block or use the bus. If wrap panics or calls
+// runtime.Goexit, pid exits, as it would for a function passed to [Context.Go]. Goexit ends the
+// publisher's goroutine too; Go has no way to stop that.
 func (b *Bus[T]) Forward(pid *PID, wrap func(T) any) (cancel func()) {
 	f := &forward[T]{bus: b, pid: pid, wrap: wrap}
 	b.add(f)

@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// call is one call in progress: the message, and a slot for its one outcome. It is in the callee's list of watchers, so
-// that the callee's death is an outcome like a reply. The first outcome wins; later ones are dropped.
+// call is one call in progress: the message, and a slot for its one outcome. It is in the callee's
+// list of watchers, so that the callee's death is an outcome like a reply. The first outcome wins;
+// later ones are dropped.
 type call struct {
 	from, callee *PID
 	msg          any
@@ -54,8 +55,9 @@ func (k *call) handleDown(_ *PID, reason error) {
 	}
 }
 
-// answer settles k on behalf of the callee, holding the callee's lock. It does nothing if the callee is dead, even if k has not been notified yet, because
-// others may have seen the death already.
+// answer settles k on behalf of the callee, holding the callee's lock. It does nothing if the
+// callee is dead, even if k has not been notified yet, because others may have seen the death
+// already.
 func (k *call) answer(v any, err error) {
 	p := k.callee
 	p.mu.Lock()
@@ -69,9 +71,9 @@ func (k *call) answer(v any, err error) {
 	}
 }
 
-// From identifies a caller and is used to answer it. It may be kept and used later, by any process or goroutine. Only the
-// first answer counts, and answers are dropped once the caller has given up or the called process is dead. The zero From
-// has no caller.
+// From identifies a caller and is used to answer it. It may be kept and used later, by any process
+// or goroutine. Only the first answer counts, and answers are dropped once the caller has given up
+// or the called process is dead. The zero From has no caller.
 type From struct{ call *call }
 
 // Reply answers with a value.
@@ -96,19 +98,22 @@ func (f From) PID() *PID {
 	return f.call.from
 }
 
-// Call sends msg to HandleCall and waits for the answer. If the callee answers with Fail, Call returns that error. If the
-// callee dies before answering, Call fails at once with the callee's exit reason (as an *UnansweredError if that is
-// Normal), or with NoProcess if it was already dead. It fails with a *WaitError when ctx ends, and with ErrCallingSelf in
-// the callee's own callbacks. A ctx without a deadline is fine: the call returns at the latest when the callee dies.
+// Call sends msg to HandleCall and waits for the answer. If the callee answers with Fail, Call
+// returns that error. If the callee dies before answering, Call fails at once with the callee's
+// exit reason (as an *UnansweredError if that is Normal), or with NoProcess if it was already dead.
+// It fails with a *WaitError when ctx ends, and with ErrCallingSelf in the callee's own callbacks.
+// A ctx without a deadline is fine: the call returns at the latest when the callee dies.
 //
-// Use errors.Is to look for [Shutdown] in the error. It is wrapped, so that a process that returns the error has crashed: see [IsNormal].
+// Use errors.Is to look for [Shutdown] in the error. It is wrapped, so that a process that returns
+// the error has crashed: see [IsNormal].
 func (p *PID) Call(ctx context.Context, msg any) (any, error) {
 	from := callerOf(ctx)
 	k := newCall(from, p, msg)
 	return k.exchange(ctx, called, k)
 }
 
-// Call is PID.Call with a typed reply. A reply of another type gives a *ReplyTypeError; nil gives the zero value.
+// Call is PID.Call with a typed reply. A reply of another type gives a *ReplyTypeError; nil gives
+// the zero value.
 func Call[T any](ctx context.Context, p *PID, msg any) (T, error) {
 	v, err := p.Call(ctx, msg)
 	t, ok := v.(T)
@@ -219,17 +224,20 @@ type finalReply struct {
 	value any
 }
 
-// ReplyLast answers a call when this process ends, like OTP's {stop, Reason, Reply, State}: Terminate runs, then the answer is sent, then the process
-// exits. Use it in a HandleCall that then returns the exit reason. The caller knows that Terminate has run, but the process may still be alive, and
-// still hold its name, for a moment. The answer is sent even if Terminate crashes. If HandleCall returns nil instead, the caller waits until the
-// process ends. If the process is killed or dies of an exit signal, the caller gets that reason. If ReplyLast is called several times, the answers
-// are sent in order.
+// ReplyLast answers a call when this process ends, like OTP's {stop, Reason, Reply, State}:
+// Terminate runs, then the answer is sent, then the process exits. Use it in a HandleCall that then
+// returns the exit reason. The caller knows that Terminate has run, but the process may still be
+// alive, and still hold its name, for a moment. The answer is sent even if Terminate crashes. If
+// HandleCall returns nil instead, the caller waits until the process ends. If the process is killed
+// or dies of an exit signal, the caller gets that reason. If ReplyLast is called several times, the
+// answers are sent in order.
 func (c *Context) ReplyLast(from From, v any) {
 	w := c.forLater()
 	w.replies = append(w.replies, finalReply{from, v})
 }
 
-// replyLast sends the answers queued by ReplyLast. If the process has been killed, the callers get its exit reason instead.
+// replyLast sends the answers queued by ReplyLast. If the process has been killed, the callers get
+// its exit reason instead.
 func (p *PID) replyLast() {
 	if p.context.later == nil || !p.Alive() {
 		return
@@ -239,20 +247,23 @@ func (p *PID) replyLast() {
 	}
 }
 
-// request is a call that its owner does not wait for: the outcome arrives as a message, or in a Pending.
+// request is a call that its owner does not wait for: the outcome arrives as a message,
+// or in a Pending.
 type request struct {
 	call
 	atOwner node[resource]
 	pending *Pending // if nil, tag and timer are used
-	// respond is for a request from Proto.Actor, and is called with locks held. It is a pointer so that [Pending] stays comparable.
+	// respond is for a request from Proto.Actor, and is called with locks held. It is a pointer so
+	// that [Pending] stays comparable.
 	respond *func(value any, err error)
 	tag     any
 	timer   Stopper // guarded by the owner's lock until set
 }
 
-// Request calls pid without waiting. Exactly one [Response] with tag arrives in HandleInfo: with the answer, with the
-// reason of pid's death (NoProcess if it was already dead), or after timeout with a *WaitError that wraps
-// context.DeadlineExceeded. An answer that arrives after that is dropped.
+// Request calls pid without waiting. Exactly one [Response] with tag arrives in HandleInfo: with
+// the answer, with the reason of pid's death (NoProcess if it was already dead), or after timeout
+// with a *WaitError that wraps context.DeadlineExceeded. An answer that arrives after that is
+// dropped.
 func (c *Context) Request(pid *PID, timeout time.Duration, msg, tag any) {
 	p := c.self
 	r := &request{call: call{from: p, callee: pid, msg: msg}, tag: tag}
@@ -301,16 +312,17 @@ func (r *request) abandon() {
 	r.timer.Stop()
 }
 
-// Pending is a call whose outcome can be fetched later, like OTP's request id. It gets exactly one outcome and keeps it: the answer, or an error as
-// from PID.Call. Safe for concurrent use.
+// Pending is a call whose outcome can be fetched later, like OTP's request id. It gets exactly one
+// outcome and keeps it: the answer, or an error as from PID.Call. Safe for concurrent use.
 //
-// The called process remembers an unanswered request until it dies, so call [Pending.Abandon] on requests that you no longer
-// need.
+// The called process remembers an unanswered request until it dies, so call [Pending.Abandon] on
+// requests that you no longer need.
 type Pending struct {
 	request request
 	done    chan struct{}
 
-	// collection is set once, when the request is added to a collection. That collection's lock guards the other two fields.
+	// collection is set once, when the request is added to a collection. That collection's lock
+	// guards the other two fields.
 	collection atomic.Pointer[Collection]
 	label      any
 	place      node[*Pending]
@@ -334,8 +346,9 @@ func (p *PID) SendRequest(msg any) *Pending {
 	return k
 }
 
-// SendRequest is PID.SendRequest with this process as the caller. If the caller dies, the outcome is a *WaitError with the
-// caller's exit reason. A process may send a request to itself. To get the outcome as a message, use [Context.Request].
+// SendRequest is PID.SendRequest with this process as the caller. If the caller dies, the outcome
+// is a *WaitError with the caller's exit reason. A process may send a request to itself. To get the
+// outcome as a message, use [Context.Request].
 func (c *Context) SendRequest(pid *PID, msg any) *Pending {
 	p := c.self
 	k := newPending(p, pid, msg)
@@ -360,8 +373,9 @@ func (k *Pending) PID() *PID { return k.request.callee }
 // Done returns a channel that is closed when there is an outcome.
 func (k *Pending) Done() <-chan struct{} { return k.done }
 
-// Wait waits for the outcome. If ctx ends first, it returns a *WaitError and the request continues: Wait may be called
-// again. It returns ErrCallingSelf if ctx belongs to the called process, which would wait for itself.
+// Wait waits for the outcome. If ctx ends first, it returns a *WaitError and the request continues:
+// Wait may be called again. It returns ErrCallingSelf if ctx belongs to the called process, which
+// would wait for itself.
 func (k *Pending) Wait(ctx context.Context) (any, error) {
 	if v, done, err := k.Check(); done {
 		return v, err
@@ -391,7 +405,8 @@ func (k *Pending) Check() (v any, done bool, err error) {
 	}
 }
 
-// Abandon gives up on the request. If it has no outcome yet, the outcome becomes ErrAbandoned, and a later answer is dropped.
+// Abandon gives up on the request. If it has no outcome yet, the outcome becomes ErrAbandoned, and
+// a later answer is dropped.
 func (k *Pending) Abandon() { k.giveUp(ErrAbandoned) }
 
 func (k *Pending) giveUp(err error) {
@@ -414,8 +429,9 @@ func (k *Pending) handleOutcome() {
 	}
 }
 
-// Collection is a set of requests in progress, each with a label, whose outcomes are received as they come in, like OTP's request id collection. The
-// zero Collection is empty and ready to use. Any goroutine may add requests; only one at a time may receive.
+// Collection is a set of requests in progress, each with a label, whose outcomes are received as
+// they come in, like OTP's request id collection. The zero Collection is empty and ready to use.
+// Any goroutine may add requests; only one at a time may receive.
 type Collection struct {
 	mu      sync.Mutex
 	pending list[*Pending] // no outcome yet
@@ -433,7 +449,8 @@ type Outcome struct {
 	Err   error
 }
 
-// Add adds a request. A request can be added once, to one collection; after that Add returns ErrInCollection.
+// Add adds a request. A request can be added once, to one collection; after that Add returns
+// ErrInCollection.
 func (c *Collection) Add(k *Pending, label any) error {
 	c.mu.Lock()
 	if c.wake == nil {
@@ -464,8 +481,9 @@ func (c *Collection) Len() int {
 	return c.pending.n + c.arrived.n
 }
 
-// Receive waits for the next outcome and removes it. If ctx ends first, it returns a *WaitError, abandons all remaining requests, so that their
-// answers are dropped, and empties the collection. ErrNoRequests means that the collection is empty. Like [Collection.Wait], Receive returns
+// Receive waits for the next outcome and removes it. If ctx ends first, it returns a *WaitError,
+// abandons all remaining requests, so that their answers are dropped, and empties the collection.
+// ErrNoRequests means that the collection is empty. Like [Collection.Wait], Receive returns
 // ErrCallingSelf if a process would wait for itself; this also empties the collection.
 func (c *Collection) Receive(ctx context.Context) (Outcome, error) {
 	o, err := c.Wait(ctx)
@@ -475,9 +493,10 @@ func (c *Collection) Receive(ctx context.Context) (Outcome, error) {
 	return o, err
 }
 
-// Wait waits for the next outcome and removes it. If ctx ends first, it returns a *WaitError and the requests continue: a
-// later Wait gets their outcomes. ErrNoRequests means that the collection is empty. ErrCallingSelf means that ctx belongs
-// to a process and all remaining requests are to that process, which would wait for itself.
+// Wait waits for the next outcome and removes it. If ctx ends first, it returns a *WaitError and
+// the requests continue: a later Wait gets their outcomes. ErrNoRequests means that the collection
+// is empty. ErrCallingSelf means that ctx belongs to a process and all remaining requests are to
+// that process, which would wait for itself.
 func (c *Collection) Wait(ctx context.Context) (Outcome, error) {
 	for {
 		o, ok, left := c.take()
@@ -514,13 +533,15 @@ func (c *Collection) waitsOnlyFor(p *PID) bool {
 	return c.arrived.n == 0
 }
 
-// Check removes and returns the next outcome without waiting. It returns false if no outcome is ready.
+// Check removes and returns the next outcome without waiting. It returns false if no
+// outcome is ready.
 func (c *Collection) Check() (Outcome, bool) {
 	o, ok, _ := c.take()
 	return o, ok
 }
 
-// take removes the next outcome if there is one; left reports whether there are requests without one.
+// take removes the next outcome if there is one; left reports whether there are
+// requests without one.
 func (c *Collection) take() (o Outcome, ok, left bool) {
 	c.mu.Lock()
 	k, ok := c.arrived.pop()
@@ -532,7 +553,8 @@ func (c *Collection) take() (o Outcome, ok, left bool) {
 	return Outcome{Label: k.label, Request: k, Value: k.request.value, Err: k.request.err}, true, left
 }
 
-// handleOutcome is called when k has its outcome, possibly twice, and possibly with the called process locked.
+// handleOutcome is called when k has its outcome, possibly twice, and possibly with the called
+// process locked.
 func (c *Collection) handleOutcome(k *Pending) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -109,8 +109,8 @@ func TestCallOfAProcessThatEndsNormally(t *testing.T) {
 	require.Equal(t, actors.Response{Tag: "tag", Err: &actors.UnansweredError{PID: callee}}, asked.Received()[0])
 }
 
-// A reply and the caller's deadline at the same moment: the caller gets one of the two, and the reply never ends up in
-// a later call.
+// A reply and the caller's deadline at the same moment: the caller gets one of the two, and the
+// reply never ends up in a later call.
 func TestReplyRacesWithTheDeadline(t *testing.T) {
 	sys := newSystem(t)
 	keeper := &keeper{froms: make(chan actors.From, 1)}

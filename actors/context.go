@@ -7,9 +7,10 @@ import (
 	"time"
 )
 
-// Context is a process's handle on the system: everything sent or started through it has that process as its origin. It is valid only inside the
-// callbacks of that process. A process can die while one of its callbacks is still running. From then on, its Context has no effect: messages sent
-// before the death are delivered, and later ones are not.
+// Context is a process's handle on the system: everything sent or started through it has that
+// process as its origin. It is valid only inside the callbacks of that process. A process can die
+// while one of its callbacks is still running. From then on, its Context has no effect: messages
+// sent before the death are delivered, and later ones are not.
 type Context struct {
 	self    *PID
 	log     *slog.Logger
@@ -34,10 +35,11 @@ func (c *Context) Log() *slog.Logger {
 	return c.log
 }
 
-// Ctx returns a context that ends when the process dies; context.Cause then gives the exit reason. Use it for blocking
-// work in a callback. The context also identifies the process: a call made with it, or with a context derived from it,
-// is a call by this process, and is refused if it goes to the process itself. For goroutines that outlive the callback,
-// use Go and the context that it passes.
+// Ctx returns a context that ends when the process dies; context.Cause then gives the exit reason.
+// Use it for blocking work in a callback. The context also identifies the process: a call made with
+// it, or with a context derived from it, is a call by this process, and is refused if it goes to
+// the process itself. For goroutines that outlive the callback, use Go and the context that it
+// passes.
 func (c *Context) Ctx() context.Context { return callerContext{c.self.lifetime(), c.self} }
 
 // callerContext is the context of a process, from which callerOf finds the process.
@@ -84,12 +86,13 @@ func (c *Context) Call(ctx context.Context, pid *PID, msg any) (any, error) {
 	return k.exchange(ctx, called, k)
 }
 
-// Exit is PID.Exit from this process. If a process signals itself with any reason but Killed, it gets an Exit message
-// if it traps exits, and exits otherwise.
+// Exit is PID.Exit from this process. If a process signals itself with any reason but Killed, it
+// gets an Exit message if it traps exits, and exits otherwise.
 func (c *Context) Exit(pid *PID, reason error) { signal(c.self, pid, reason) }
 
-// TrapExits turns exit signals into Exit messages. An exit signal with the reason Killed still ends the process. A signal from the parent also ends
-// the process, but only after it has handled the earlier messages in its mailbox and run Terminate.
+// TrapExits turns exit signals into Exit messages. An exit signal with the reason Killed still ends
+// the process. A signal from the parent also ends the process, but only after it has handled the
+// earlier messages in its mailbox and run Terminate.
 func (c *Context) TrapExits() {
 	p := c.self
 	p.mu.Lock()
@@ -97,13 +100,13 @@ func (c *Context) TrapExits() {
 	p.state.Or(trapping)
 }
 
-// Go runs fn in a goroutine that belongs to this process, for blocking work. Its result, unless nil, arrives in
-// HandleInfo. If fn panics or calls runtime.Goexit, the process handles the messages already in its mailbox, then runs
-// Terminate and exits. ctx ends when the process dies; fn must return soon afterwards and counts as lingering until it
-// does.
+// Go runs fn in a goroutine that belongs to this process, for blocking work. Its result, unless
+// nil, arrives in HandleInfo. If fn panics or calls runtime.Goexit, the process handles the
+// messages already in its mailbox, then runs Terminate and exits. ctx ends when the process dies;
+// fn must return soon afterwards and counts as lingering until it does.
 //
-// fn runs concurrently with the callbacks: it must not touch their state or their Context. It may use PIDs, and may
-// call its own process.
+// fn runs concurrently with the callbacks: it must not touch their state or their Context. It may
+// use PIDs, and may call its own process.
 func (c *Context) Go(fn func(ctx context.Context) any) {
 	c.self.launch(c.self.lifetime(), fn)
 }
@@ -140,10 +143,12 @@ func (p *PID) help(ctx context.Context, fn func(ctx context.Context) any) {
 	returned = true
 }
 
-// Timer is a handle on a delayed message that a process has scheduled for itself with [Context.SendAfter]. The zero value means no timer.
+// Timer is a handle on a delayed message that a process has scheduled for itself with
+// [Context.SendAfter]. The zero value means no timer.
 type Timer struct{ t *timer }
 
-// timer is a message that is scheduled for later delivery. Whether it is handled depends on this object alone, so no generation counter is needed.
+// timer is a message that is scheduled for later delivery. Whether it is handled depends on this
+// object alone, so no generation counter is needed.
 type timer struct {
 	p       *PID
 	msg     any
@@ -166,8 +171,8 @@ func (c *Context) SendAfter(d time.Duration, msg any) Timer {
 	return Timer{t}
 }
 
-// Stop prevents the message from being handled, even if it is already in the mailbox. It returns false if the message
-// was already handled or stopped. Any goroutine may call it.
+// Stop prevents the message from being handled, even if it is already in the mailbox. It returns
+// false if the message was already handled or stopped. Any goroutine may call it.
 func (t Timer) Stop() bool {
 	if t.t == nil || !t.t.claim() {
 		return false
@@ -193,8 +198,8 @@ func (t *timer) fire() {
 // abandon is called when the process dies.
 func (t *timer) abandon() { t.stopper.Stop() }
 
-// deferredWork holds the work that callbacks have deferred. It is created on first use, because most processes never need it. It belongs to the goroutine that
-// runs the callbacks.
+// deferredWork holds the work that callbacks have deferred. It is created on first use, because
+// most processes never need it. It belongs to the goroutine that runs the callbacks.
 type deferredWork struct {
 	continued []any        // from Continue
 	idle      idleState    // from SetIdleTimeout
@@ -213,8 +218,8 @@ func (c *Context) forLater() *deferredWork {
 	return c.later
 }
 
-// Continue queues msg before everything in the mailbox: HandleInfo gets it right after the current callback has
-// returned nil. Messages from several Continue calls are handled in order.
+// Continue queues msg before everything in the mailbox: HandleInfo gets it right after the current
+// callback has returned nil. Messages from several Continue calls are handled in order.
 func (c *Context) Continue(msg any) {
 	w := c.forLater()
 	w.continued = append(w.continued, msg)
@@ -270,10 +275,12 @@ type idleState struct {
 	timer Timer // runs while the process is idle
 }
 
-// SetIdleTimeout sends msg to HandleInfo if this process handles nothing else for d, counted from when it becomes idle, like OTP's {timeout, Time,
-// Message}. Every callback cancels the timeout, even if msg is already in the mailbox, so a handler that still wants the timeout must set it again.
-// With d <= 0, msg is handled before the mailbox, as with Continue, unless a message given to Continue comes first and cancels the timeout. A second
-// call replaces the first. [GetStatus], [Inspect] and [Replace] do not cancel the timeout.
+// SetIdleTimeout sends msg to HandleInfo if this process handles nothing else for d, counted from
+// when it becomes idle, like OTP's {timeout, Time, Message}. Every callback cancels the timeout,
+// even if msg is already in the mailbox, so a handler that still wants the timeout must set it
+// again. With d <= 0, msg is handled before the mailbox, as with Continue, unless a message given
+// to Continue comes first and cancels the timeout. A second call replaces the first. [GetStatus],
+// [Inspect] and [Replace] do not cancel the timeout.
 func (c *Context) SetIdleTimeout(d time.Duration, msg any) {
 	w := c.forLater()
 	w.idle.cancel()

@@ -80,7 +80,8 @@ func (r *revealing) LogValue() slog.Value { return r.value() }
 
 func (r *revealing) HandleInfo(_ *actors.Context, msg any) error { panic(errBoom) }
 
-// A crash report shows the message and the state as their slog.LogValuer does, and nothing of them if that crashes.
+// A crash report shows the message and the state as their slog.LogValuer does, and nothing of them
+// if that crashes.
 func TestCrashReportShowsLogValues(t *testing.T) {
 	for name, f := range map[string]struct {
 		value   func() slog.Value
@@ -197,7 +198,10 @@ func (s *lastMessages) HandleInfo(c *actors.Context, msg any) error {
 // A crash report that nobody would see is not built.
 func TestCrashReportCanBeSuppressed(t *testing.T) {
 	sys := newSystem(t)
-	pid, err := sys.Start(t.Context(), newSafe(func(*safe, actors.Status) actors.Status { t.Error("not asked for"); return actors.Status{} }))
+	pid, err := sys.Start(t.Context(), newSafe(func(*safe, actors.Status) actors.Status {
+		t.Error("not asked for")
+		return actors.Status{}
+	}))
 	require.NoError(t, err)
 	pid.Send(onInfo(func(*actors.Context) error { return errBoom }))
 	requireReason(t, pid, errBoom)

@@ -12,8 +12,8 @@ import (
 
 // Errors of this package that are not exit reasons.
 var (
-	// ErrIgnore can be returned by Init to say that the process is not needed. The start fails with ErrIgnore; a
-	// supervisor treats that as success without a process.
+	// ErrIgnore can be returned by Init to say that the process is not needed. The start fails with
+	// ErrIgnore; a supervisor treats that as success without a process.
 	ErrIgnore error = &sentinel{"start ignored"}
 	// ErrInitTimeout is the error of a start whose Init took too long. The process has been killed.
 	ErrInitTimeout error = &sentinel{"init timed out"}
@@ -25,39 +25,43 @@ var (
 	ErrSystemClosed error = &sentinel{"actor system is closed"}
 	// ErrNoState is returned by [Replace] if its function returned nil.
 	ErrNoState error = &sentinel{"the new value is nil"}
-	// ErrStatusHidden takes the place of the state in a [Status] or crash report if FormatStatus crashed.
+	// ErrStatusHidden takes the place of the state in a [Status] or crash report if
+	// FormatStatus crashed.
 	ErrStatusHidden error = &sentinel{"FormatStatus crashed"}
 	// ErrAbandoned is the outcome of a [Pending] that was abandoned before it was answered.
 	ErrAbandoned error = &sentinel{"request abandoned"}
-	// ErrInCollection is returned by [Collection.Add] for a request that was already added to a collection.
+	// ErrInCollection is returned by [Collection.Add] for a request that was already added to a
+	// collection.
 	ErrInCollection error = &sentinel{"request is in a collection already"}
 	// ErrNoRequests is returned by an empty [Collection].
 	ErrNoRequests error = &sentinel{"no requests in the collection"}
-	// ErrActorTerminated means that a monitored actor has ended without a known reason. The reason in the [Down] wraps this error: see
-	// [Context.MonitorActor].
+	// ErrActorTerminated means that a monitored actor has ended without a known reason. The reason
+	// in the [Down] wraps this error: see [Context.MonitorActor].
 	ErrActorTerminated error = &sentinel{"actor terminated"}
-	// ErrGoexit is the exit reason if a callback, or a function given to [Context.Go], called runtime.Goexit, as
-	// testing's FailNow does.
+	// ErrGoexit is the exit reason if a callback, or a function given to [Context.Go], called
+	// runtime.Goexit, as testing's FailNow does.
 	ErrGoexit error = &sentinel{"runtime.Goexit in a process"}
 )
 
 // AlreadyStartedError means that a start failed because a running process already has the name.
 type AlreadyStartedError struct {
 	Name string
-	// PID is nil if the name is taken in the ActorSystem by something other than a process of this system.
+	// PID is nil if the name is taken in the ActorSystem by something other than a
+	// process of this system.
 	PID *PID
 }
 
 func (e *AlreadyStartedError) Error() string { return fmt.Sprintf("name %q is taken", e.Name) }
 
-// WaitError is returned when waiting for a call, stop, start or collection ended early, because the context ended or
-// the caller died. It is also in the [Response] of a request that timed out.
+// WaitError is returned when waiting for a call, stop, start or collection ended early, because the
+// context ended or the caller died. It is also in the [Response] of a request that timed out.
 type WaitError struct {
 	// Op is "call" (also for Stop), "start", or "requests" for a Collection.
 	Op string
 	// PID is the process that was waited for; nil for a Collection.
 	PID *PID
-	// Err is the context's cancellation cause (context.DeadlineExceeded for a request), or the caller's exit reason.
+	// Err is the context's cancellation cause (context.DeadlineExceeded for a request), or the
+	// caller's exit reason.
 	Err error
 }
 
@@ -70,9 +74,10 @@ func (e *WaitError) Error() string {
 
 func (e *WaitError) Unwrap() error { return e.Err }
 
-// UnansweredError is the outcome of a call whose callee ended with Normal before answering. errors.Is(err, Normal) is
-// true, but a process that returns this error has still failed: it was the callee that exited normally, not the caller.
-// OTP's reason would be {normal, {gen_server, call, …}}.
+// UnansweredError is the outcome of a call whose callee ended with Normal before answering.
+// errors.Is(err, Normal) is true, but a process that returns this error has still failed: it was
+// the callee that exited normally, not the caller. OTP's reason would be {normal, {gen_server,
+// call, …}}.
 type UnansweredError struct{ PID *PID }
 
 func (e *UnansweredError) Error() string {
@@ -122,8 +127,8 @@ var (
 	NoProcess error = &sentinel{"no process"}
 )
 
-// ShutdownReason is OTP's {shutdown, Detail}: an orderly stop with an explanation. errors.Is(reason, Shutdown) is true,
-// and errors.Is and errors.As find Detail.
+// ShutdownReason is OTP's {shutdown, Detail}: an orderly stop with an explanation.
+// errors.Is(reason, Shutdown) is true, and errors.Is and errors.As find Detail.
 type ShutdownReason struct{ Detail error }
 
 // ShutdownWith returns an orderly exit reason with a detail, or Shutdown itself if detail is nil.
@@ -141,11 +146,13 @@ func (r *ShutdownReason) Is(target error) bool { return target == Shutdown }
 
 func (r *ShutdownReason) Unwrap() error { return r.Detail }
 
-// IsNormal reports whether reason means an orderly exit: [Normal], [Shutdown] or [ShutdownWith], wrapped or not. Any other reason is logged as a
-// crash and makes a supervisor restart a transient child.
+// IsNormal reports whether reason means an orderly exit: [Normal], [Shutdown] or [ShutdownWith],
+// wrapped or not. Any other reason is logged as a crash and makes a supervisor restart a transient
+// child.
 //
-// A panic is never orderly, regardless of its value. Nor is the error of a failed call, request or start, even if errors.Is finds Shutdown or Normal
-// in it: that was another process's exit. To stop in an orderly way because of such an error, return ShutdownWith(err).
+// A panic is never orderly, regardless of its value. Nor is the error of a failed call, request or
+// start, even if errors.Is finds Shutdown or Normal in it: that was another process's exit. To stop
+// in an orderly way because of such an error, return ShutdownWith(err).
 func IsNormal(reason error) bool { return reason == nil || isOrderly(reason) }
 
 // isOrderly is errors.Is for Normal and Shutdown, except that it doesn't look inside failures.
@@ -173,7 +180,8 @@ type peerError struct{ reason error }
 func (e peerError) Error() string { return e.reason.Error() }
 func (e peerError) Unwrap() error { return e.reason }
 
-// asFailure prepares an error for handing it to another process. If that process returns the error, it must count as crashed.
+// asFailure prepares an error for handing it to another process. If that process returns the error,
+// it must count as crashed.
 func asFailure(err error) error {
 	if isOrderly(err) {
 		return peerError{err}
@@ -181,8 +189,8 @@ func asFailure(err error) error {
 	return err
 }
 
-// PanicError is the exit reason of a process that panicked. errors.Is and errors.As see the panic's value if it is an
-// error.
+// PanicError is the exit reason of a process that panicked. errors.Is and errors.As see the panic's
+// value if it is an error.
 type PanicError struct {
 	Value any
 	pcs   []uintptr
@@ -191,9 +199,9 @@ type PanicError struct {
 // maxStack bounds the recorded stack frames.
 const maxStack = 64
 
-// NewPanicError wraps the value returned by recover. Call it in the deferred function that recovered, so that it can
-// record the program counters of the panic. Formatting them is left to Stack, because crashes are normal here and must
-// be cheap.
+// NewPanicError wraps the value returned by recover. Call it in the deferred function that
+// recovered, so that it can record the program counters of the panic. Formatting them is left to
+// Stack, because crashes are normal here and must be cheap.
 func NewPanicError(value any) *PanicError {
 	var pcs [maxStack]uintptr
 	// Skip runtime.Callers and this function.
@@ -208,8 +216,8 @@ func (e *PanicError) Unwrap() error {
 	return err
 }
 
-// Stack formats the stack of the panic, innermost function first. That is the function that panicked, or the runtime
-// function that panicked on its behalf.
+// Stack formats the stack of the panic, innermost function first. That is the function that
+// panicked, or the runtime function that panicked on its behalf.
 func (e *PanicError) Stack() string {
 	var b strings.Builder
 	frames := runtime.CallersFrames(e.pcs)
@@ -226,8 +234,8 @@ func (e *PanicError) Stack() string {
 	}
 }
 
-// panicReason turns the result of recover into an exit reason. Call it directly in the deferred function. If nothing was
-// recovered, the goroutine is ending by runtime.Goexit.
+// panicReason turns the result of recover into an exit reason. Call it directly in the deferred
+// function. If nothing was recovered, the goroutine is ending by runtime.Goexit.
 func panicReason(recovered any) error {
 	if recovered == nil {
 		return ErrGoexit
@@ -247,8 +255,8 @@ func panicReason(recovered any) error {
 //	stack     where it panicked
 //	lingering true if it was already dead when it panicked
 //
-// If a process crashes during its start or after its death, only panics are logged: the starter gets the error of a
-// failed start.
+// If a process crashes during its start or after its death, only panics are logged: the starter
+// gets the error of a failed start.
 func (p *PID) report(reason error, inHand *item) {
 	if IsNormal(reason) {
 		return
@@ -301,7 +309,8 @@ func (p *PID) report(reason error, inHand *item) {
 	p.sys.log.LogAttrs(context.Background(), level, "process_crashed", attrs...)
 }
 
-// lastMessage returns the message being handled, as the callback got it, and the call if it was one.
+// lastMessage returns the message being handled, as the callback got it, and the call
+// if it was one.
 func (p *PID) lastMessage(inHand *item) (msg any, asked *call) {
 	if w := p.context.later; w != nil && w.inHand {
 		return w.msg, nil

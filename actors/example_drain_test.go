@@ -8,7 +8,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// press prints several sheets at once. Told to stop, it takes no new ones but finishes those it has begun.
+// press prints several sheets at once. Told to stop, it takes no new ones but finishes
+// those it has begun.
 type press struct {
 	actors.Base
 	busy     int

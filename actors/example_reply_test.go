@@ -70,7 +70,8 @@ func (t *owner) HandleInfo(c *actors.Context, _ any) error {
 	return err
 }
 
-// Answer a call later, and monitor the caller: if the holder dies, the next in the queue gets the lock.
+// Answer a call later, and monitor the caller: if the holder dies, the next in the
+// queue gets the lock.
 func Example_lateReply() {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()

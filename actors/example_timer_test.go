@@ -30,7 +30,8 @@ func (m *metronome) HandleInfo(c *actors.Context, _ any) error {
 	return nil
 }
 
-// A timer is a message that a process sends itself later. Here the test advances the system's clock.
+// A timer is a message that a process sends itself later. Here the test advances the
+// system's clock.
 func ExampleContext_SendAfter() {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()

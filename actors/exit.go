@@ -10,7 +10,8 @@ import (
 //  2. its name is freed
 //  3. its context is cancelled
 //  4. its monitors and callers are told
-//  5. its links are told, those that it started first; processes that die of it follow, each in the same order
+//  5. its links are told, those that it started first; processes that die of it follow, each in the
+//     same order
 //  6. it leaves the registry
 func (p *PID) exit(reason error) {
 	p.mu.Lock()
@@ -21,7 +22,8 @@ func (p *PID) exit(reason error) {
 	}
 }
 
-// markDead is step 1 of exit. Called with p.mu held. If it returns true, the caller must call finishExits.
+// markDead is step 1 of exit. Called with p.mu held. If it returns true, the caller must call
+// finishExits.
 func (p *PID) markDead(reason error) bool {
 	for {
 		old := p.state.Load()
@@ -54,7 +56,8 @@ func finishExits(p *PID) {
 	}
 }
 
-// finishExit runs the remaining steps of exit for p alone. Processes that die as a result are appended to the list that ends at last. It returns the new end.
+// finishExit runs the remaining steps of exit for p alone. Processes that die as a result are
+// appended to the list that ends at last. It returns the new end.
 func (p *PID) finishExit(last *PID) *PID {
 	p.sys.freeName(p)
 
@@ -78,8 +81,8 @@ func (p *PID) finishExit(last *PID) *PID {
 	for w, ok := next(p, &p.watchers); ok; w, ok = next(p, &p.watchers) {
 		w.handleDown(p, p.reason)
 	}
-	// Processes that p started are told first: a supervisor that restarts p then finds them dead and their names free.
-	// Those that trap exits are only told to end.
+	// Processes that p started are told first: a supervisor that restarts p then finds them dead
+	// and their names free. Those that trap exits are only told to end.
 	var room [4]*link
 	others := room[:0]
 	for k, ok := next(p, &p.links); ok; k, ok = next(p, &p.links) {
@@ -135,8 +138,9 @@ func signal(from, to *PID, reason error) {
 	}
 }
 
-// handleExitSignal handles an exit signal that can be trapped. Called with p.mu held; if it returns true, p has died of it and the caller must call finishExits. Killed is an
-// ordinary reason here: linked processes receive it when a process is killed.
+// handleExitSignal handles an exit signal that can be trapped. Called with p.mu held; if it returns
+// true, p has died of it and the caller must call finishExits. Killed is an ordinary reason here:
+// linked processes receive it when a process is killed.
 func (p *PID) handleExitSignal(from *PID, reason error) bool {
 	switch {
 	case p.state.Load()&trapping != 0:
@@ -189,8 +193,8 @@ func before(a, b *PID) bool {
 	return reflect.ValueOf(a).Pointer() < reflect.ValueOf(b).Pointer()
 }
 
-// link connects two processes: the death of one is an exit signal to the other. Each has it in its list; each end is
-// only touched under its owner's lock.
+// link connects two processes: the death of one is an exit signal to the other. Each has it in its
+// list; each end is only touched under its owner's lock.
 type link struct {
 	a, b         *PID
 	aNode, bNode node[*link]
@@ -210,8 +214,9 @@ func (k *link) node(p *PID) *node[*link] {
 	return &k.bNode
 }
 
-// cut is called while p's exit is completed, after p's end was removed. If the other end is still there, it is removed and, unless
-// silently is set, the peer gets the exit signal. It returns true if the peer died of that and must be buried.
+// cut is called while p's exit is completed, after p's end was removed. If the other end is still
+// there, it is removed and, unless silently is set, the peer gets the exit signal. It returns true
+// if the peer died of that and must be buried.
 func (k *link) cut(p *PID, silently bool) bool {
 	peer := k.peer(p)
 	peer.mu.Lock()
@@ -229,8 +234,8 @@ func connect(a, b *PID) {
 	b.links.push(&k.bNode, k)
 }
 
-// linkBetween finds the link between two locked processes; a must be alive. It searches the shorter list, but not that
-// of a dying process, which may have removed its end before the signal is sent.
+// linkBetween finds the link between two locked processes; a must be alive. It searches the shorter
+// list, but not that of a dying process, which may have removed its end before the signal is sent.
 func linkBetween(a, b *PID) *link {
 	if b.links.n < a.links.n && b.Alive() {
 		a, b = b, a
@@ -253,8 +258,8 @@ func (p *PID) isLinkedTo(pid *PID) bool {
 	return false
 }
 
-// Link links this process to pid: when one dies, the other gets an exit signal. Linking twice, or to itself, does
-// nothing. Linking to a dead process gives an exit signal with NoProcess.
+// Link links this process to pid: when one dies, the other gets an exit signal. Linking twice, or
+// to itself, does nothing. Linking to a dead process gives an exit signal with NoProcess.
 func (c *Context) Link(pid *PID) {
 	p := c.self
 	if p == pid {
@@ -278,8 +283,8 @@ func (c *Context) Link(pid *PID) {
 	}
 }
 
-// Unlink removes a link: neither process is signalled any more when the other dies. As in Erlang, an Exit already in
-// the mailbox still arrives.
+// Unlink removes a link: neither process is signalled any more when the other dies. As in Erlang,
+// an Exit already in the mailbox still arrives.
 func (c *Context) Unlink(pid *PID) {
 	p := c.self
 	if p == pid || pid == nil {
@@ -296,7 +301,8 @@ func (c *Context) Unlink(pid *PID) {
 	}
 }
 
-// Ref identifies a monitor. Refs are comparable, and each monitor has its own. The zero Ref identifies none.
+// Ref identifies a monitor. Refs are comparable, and each monitor has its own. The zero Ref
+// identifies none.
 type Ref struct{ m *monitor }
 
 // monitor notifies a process of another one's death.
@@ -309,8 +315,8 @@ type monitor struct {
 	atOwner       node[resource]
 }
 
-// Monitor asks for a Down message when pid dies. If it is already dead, a Down with NoProcess arrives at once. Every
-// call creates a new monitor.
+// Monitor asks for a Down message when pid dies. If it is already dead, a Down with NoProcess
+// arrives at once. Every call creates a new monitor.
 func (c *Context) Monitor(pid *PID) Ref {
 	p := c.self
 	m := &monitor{owner: p}

@@ -52,8 +52,8 @@ func (p *callbacks) Terminate(_ *actors.Context, reason error) {
 	_ = run(p.terminate)
 }
 
-// As in OTP, every way to end in every callback gives the reason to monitors, links, callers and Terminate. Init is
-// covered by TestOTP_loop_start_fail.
+// As in OTP, every way to end in every callback gives the reason to monitors, links, callers and
+// Terminate. Init is covered by TestOTP_loop_start_fail.
 func TestWaysForACallbackToExit(t *testing.T) {
 	ends := map[string]struct {
 		do    func() error
@@ -271,7 +271,8 @@ func TestExitToOneself(t *testing.T) {
 	}
 }
 
-// As in OTP, a parent's exit ends a process that traps exits: Terminate runs, after everything sent before.
+// As in OTP, a parent's exit ends a process that traps exits: Terminate runs, after
+// everything sent before.
 func TestParentsExit(t *testing.T) {
 	for _, signal := range []error{actors.Normal, actors.Shutdown, errBoom} {
 		sys := newSystem(t)

@@ -2,11 +2,12 @@ package actors
 
 import "sync"
 
-// inbox holds the messages of a process until it handles them. Proto.Actor's mailbox only schedules the process and
-// carries wake-ups: its own queues either never release the memory of their peak or allocate for every message, and
-// they unpack some types and treat nil as the end.
+// inbox holds the messages of a process until it handles them. Proto.Actor's mailbox only schedules
+// the process and carries wake-ups: its own queues either never release the memory of their peak or
+// allocate for every message, and they unpack some types and treat nil as the end.
 //
-// The process takes all waiting messages at once, so senders and receiver contend for the lock only once per batch.
+// The process takes all waiting messages at once, so senders and receiver contend for the lock only
+// once per batch.
 type inbox struct {
 	mu     sync.Mutex
 	in     []item
@@ -30,14 +31,15 @@ const (
 	ours               // a message of this package, see handleOurs
 )
 
-// The mailbox capacity, in messages, that a process keeps when idle and when busy. A busy process that needs more
-// keeps more.
+// The mailbox capacity, in messages, that a process keeps when idle and when busy. A busy process
+// that needs more keeps more.
 const (
 	restRoom = 16
 	busyRoom = 1024
 )
 
-// put appends an item, unless the inbox is closed, and reports whether the process must be woken up.
+// put appends an item, unless the inbox is closed, and reports whether the process must
+// be woken up.
 func (b *inbox) put(it item) (wake bool) {
 	b.mu.Lock()
 	if !b.closed {
@@ -49,8 +51,9 @@ func (b *inbox) put(it item) (wake bool) {
 	return wake
 }
 
-// take returns all waiting items, oldest first. It reuses the previous batch for the next ones, and releases capacity
-// that the current load does not need. After an empty batch the process may become idle: the next put wakes it up.
+// take returns all waiting items, oldest first. It reuses the previous batch for the next ones, and
+// releases capacity that the current load does not need. After an empty batch the process may
+// become idle: the next put wakes it up.
 func (b *inbox) take(done []item) []item {
 	clear(done)
 	b.mu.Lock()

@@ -57,7 +57,8 @@ func TestListBehavesLikeASlice(t *testing.T) {
 	}
 }
 
-// The inbox hands out messages in order, asks for one wake-up per idle period, and keeps little memory when idle.
+// The inbox hands out messages in order, asks for one wake-up per idle period, and keeps little
+// memory when idle.
 func TestInbox(t *testing.T) {
 	var b inbox
 	put, got := 0, 0
@@ -107,7 +108,8 @@ func watchDown(p *PID, f func()) {
 	p.watch(&w.at, w)
 }
 
-// The steps of an exit, in order: dead, name free, context ended, watchers, links, list of processes.
+// The steps of an exit, in order: dead, name free, context ended, watchers, links, list of
+// processes.
 func TestExitOrder(t *testing.T) {
 	s := NewSystem(Options{})
 	first, err := s.Start(t.Context(), linking{}, WithName("first"))
@@ -183,7 +185,8 @@ func (linking) HandleCall(c *Context, from From, msg any) error {
 	return nil
 }
 
-// A reply given after the first watcher has learned of the death does not count, even if the caller has not heard yet.
+// A reply given after the first watcher has learned of the death does not count, even if the caller
+// has not heard yet.
 func TestADeadProcessCannotReply(t *testing.T) {
 	s := NewSystem(Options{})
 	p, err := s.Start(t.Context(), linking{})
@@ -201,7 +204,8 @@ func TestADeadProcessCannotReply(t *testing.T) {
 	require.NoError(t, s.Close(t.Context()))
 }
 
-// Entries about other processes go away once they are settled: the tables of a long-lived process do not grow.
+// Entries about other processes go away once they are settled: the tables of a long-lived process
+// do not grow.
 func TestTablesDoNotGrow(t *testing.T) {
 	s := NewSystem(Options{})
 	acting := func() *PID {

@@ -34,8 +34,9 @@ func TestLinkedProcessesDieTogether(t *testing.T) {
 	}
 }
 
-// A dying process notifies its children before its parent, regardless of the order of the links. Otherwise a
-// supervisor that restarts it would find them still alive and holding their names. Here the signal kills all of them, in the order in which they are notified.
+// A dying process notifies its children before its parent, regardless of the order of the links.
+// Otherwise a supervisor that restarts it would find them still alive and holding their names. Here
+// the signal kills all of them, in the order in which they are notified.
 func TestChildrenAreNotifiedBeforeTheParent(t *testing.T) {
 	sys := newSystem(t)
 	_, top := start(t, sys, false)
@@ -69,7 +70,8 @@ func TestNormalExitDoesNotKillLinks(t *testing.T) {
 	settle(t, b)
 }
 
-// Two processes have one link, however often and from whichever side it is made; a link to oneself does nothing.
+// Two processes have one link, however often and from whichever side it is made; a link to oneself
+// does nothing.
 func TestLinkTwice(t *testing.T) {
 	sys := newSystem(t)
 	probe, a := start(t, sys, true)
@@ -155,7 +157,8 @@ func (r *respawner) HandleInfo(c *actors.Context, msg any) error {
 	return actors.Normal
 }
 
-// Dead ancestors are forgotten: a process that is replaced by its own child again and again does not grow.
+// Dead ancestors are forgotten: a process that is replaced by its own child again and again does
+// not grow.
 func TestAncestorsAreForgotten(t *testing.T) {
 	sys := newSystem(t)
 	r := &respawner{left: 3, last: make(chan *actors.PID, 1)}

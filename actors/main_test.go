@@ -65,7 +65,8 @@ func requireReason(t testing.TB, pid *actors.PID, reason error) {
 	require.ErrorIs(t, pid.Reason(), reason)
 }
 
-// stopping answers calls by passing their argument to ReplyLast, and then ends with a reason, if it has one.
+// stopping answers calls by passing their argument to ReplyLast, and then ends with a
+// reason, if it has one.
 type stopping struct {
 	actors.Base
 	reason    error

@@ -28,9 +28,9 @@ func delayed(d time.Duration, v any) onCall {
 	}
 }
 
-// A call is answered at once, later from a timeout, or by another process. A timeout between two calls is seen by the
-// second. A caller that has given up never sees the reply, nor does its next call. The bad return value of OTP's case
-// does not compile in Go.
+// A call is answered at once, later from a timeout, or by another process. A timeout between two
+// calls is seen by the second. A caller that has given up never sees the reply, nor does its next
+// call. The bad return value of OTP's case does not compile in Go.
 func TestOTP_call(t *testing.T) {
 	bubble := func(name string, f func(t *testing.T, sys *actors.System)) {
 		t.Run(name, func(t *testing.T) {
@@ -128,7 +128,8 @@ func TestOTP_call(t *testing.T) {
 	})
 }
 
-// sending are the ways to send a request: from outside, or from a process, which then is the caller.
+// sending are the ways to send a request: from outside, or from a process, which then
+// is the caller.
 var sending = map[string]func(t *testing.T, sys *actors.System, pid *actors.PID, msg any) *actors.Pending{
 	"goroutine": func(_ *testing.T, _ *actors.System, pid *actors.PID, msg any) *actors.Pending {
 		return pid.SendRequest(msg)
@@ -166,10 +167,10 @@ func limit(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-// A request is sent without waiting. Its outcome can be polled or waited for, and a wait that timed out (OTP's
-// wait_response) can be repeated. The server's death is the outcome if it comes first, and a missing server gives
-// NoProcess. OTP's receive_response, which drops the request on a timeout, is Wait and then Abandon. Nodes are left
-// out.
+// A request is sent without waiting. Its outcome can be polled or waited for, and a wait that timed
+// out (OTP's wait_response) can be repeated. The server's death is the outcome if it comes first,
+// and a missing server gives NoProcess. OTP's receive_response, which drops the request on a
+// timeout, is Wait and then Abandon. Nodes are left out.
 func TestOTP_send_request(t *testing.T) {
 	requests(t, func(t *testing.T, sys *actors.System, send func(*actors.PID, any) *actors.Pending) {
 		_, pid := startServer(t, sys, actors.WithName("my_test_name"))
@@ -238,9 +239,9 @@ func collection(t *testing.T, sys *actors.System, send func(*actors.PID, any) *a
 	return all
 }
 
-// outcomes checks what the three ways to take outcomes out of a collection have in common: they come in the order of
-// the answers, with their labels, errors included; a request can be added only once; an empty collection has nothing to
-// wait for.
+// outcomes checks what the three ways to take outcomes out of a collection have in common: they
+// come in the order of the answers, with their labels, errors included; a request can be added only
+// once; an empty collection has nothing to wait for.
 func outcomes(t *testing.T, take func(all *actors.Collection) (actors.Outcome, error)) {
 	t.Helper()
 	requests(t, func(t *testing.T, sys *actors.System, send func(*actors.PID, any) *actors.Pending) {
@@ -278,7 +279,8 @@ func outcomes(t *testing.T, take func(all *actors.Collection) (actors.Outcome, e
 	})
 }
 
-// Receive takes outcomes as they come. On a timeout it abandons all remaining requests, and late replies are dropped.
+// Receive takes outcomes as they come. On a timeout it abandons all remaining requests, and late
+// replies are dropped.
 func TestOTP_send_request_receive_reqid_collection(t *testing.T) {
 	outcomes(t, func(all *actors.Collection) (actors.Outcome, error) { return all.Receive(context.Background()) })
 	requests(t, func(t *testing.T, sys *actors.System, send func(*actors.PID, any) *actors.Pending) {
@@ -299,7 +301,8 @@ func TestOTP_send_request_receive_reqid_collection(t *testing.T) {
 		_, err = k.Wait(t.Context())
 		require.Same(t, actors.ErrAbandoned, err)
 
-		// An outcome that is already there counts even after the deadline, and the collection stays usable.
+		// An outcome that is already there counts even after the deadline, and the
+		// collection stays usable.
 		require.NoError(t, all.Add(send(pid, "x"), "there"))
 		synctest.Wait()
 		got, err = all.Receive(limit(t, 0))
@@ -308,7 +311,8 @@ func TestOTP_send_request_receive_reqid_collection(t *testing.T) {
 	})
 }
 
-// Wait takes outcomes as they come. On a timeout the remaining requests stay, and late replies can still be read.
+// Wait takes outcomes as they come. On a timeout the remaining requests stay, and late replies can
+// still be read.
 func TestOTP_send_request_wait_reqid_collection(t *testing.T) {
 	outcomes(t, func(all *actors.Collection) (actors.Outcome, error) { return all.Wait(context.Background()) })
 	requests(t, func(t *testing.T, sys *actors.System, send func(*actors.PID, any) *actors.Pending) {
@@ -329,8 +333,8 @@ func TestOTP_send_request_wait_reqid_collection(t *testing.T) {
 	})
 }
 
-// Check takes an outcome if there is one. OTP's version takes the messages of the mailbox one by one; here outcomes are not
-// messages.
+// Check takes an outcome if there is one. OTP's version takes the messages of the mailbox one by
+// one; here outcomes are not messages.
 func TestOTP_send_request_check_reqid_collection(t *testing.T) {
 	outcomes(t, func(all *actors.Collection) (actors.Outcome, error) {
 		for {
@@ -357,8 +361,8 @@ func TestOTP_send_request_check_reqid_collection(t *testing.T) {
 	})
 }
 
-// A process that calls itself gets an error at once instead of a deadlock, however the call is made. A goroutine of the
-// process may call it, since it is not the one that has to answer.
+// A process that calls itself gets an error at once instead of a deadlock, however the call is
+// made. A goroutine of the process may call it, since it is not the one that has to answer.
 func TestOTP_calling_self(t *testing.T) {
 	sys := newSystem(t)
 	probe, pid := start(t, sys, false, actors.WithName("self"))
@@ -398,8 +402,8 @@ func toError(v any) error {
 	return errBoom
 }
 
-// A caller with a full mailbox calls as fast as any other, because the reply does not go through the mailbox. OTP
-// compares times; here the test checks the mailbox directly.
+// A caller with a full mailbox calls as fast as any other, because the reply does not go through
+// the mailbox. OTP compares times; here the test checks the mailbox directly.
 func TestOTP_call_with_huge_message_queue(t *testing.T) {
 	long.Only(t)
 	sys := newSystem(t)
@@ -422,8 +426,8 @@ func TestOTP_call_with_huge_message_queue(t *testing.T) {
 	})
 }
 
-// Without HandleCall the caller gets an error and the server keeps running, because Base has one. In Erlang it crashes
-// with undef.
+// Without HandleCall the caller gets an error and the server keeps running, because Base has one.
+// In Erlang it crashes with undef.
 func TestOTP_undef_handle_call(t *testing.T) {
 	sys := newSystem(t)
 	pid, err := sys.Start(t.Context(), struct{ actors.Base }{})

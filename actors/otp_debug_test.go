@@ -66,8 +66,8 @@ var crashingFormatters = map[string]func(s *safe, shown actors.Status) actors.St
 
 var secretReason = errors.New("the pin is " + secret)
 
-// get_status calls the server's formatter and returns its result, together with what is known about every process: for
-// a named server, one without a name, and one in another registry.
+// get_status calls the server's formatter and returns its result, together with what is known about
+// every process: for a named server, one without a name, and one in another registry.
 func TestOTP_call_format_status(t *testing.T) {
 	sys := newSystem(t)
 	_, parent := start(t, sys, false)
@@ -97,8 +97,8 @@ func TestOTP_call_format_status(t *testing.T) {
 	require.Same(t, actors.NoProcess, err)
 }
 
-// dies makes a safe crash in a process's call, with a secret in the message, the state and the reason, and returns the
-// crash report.
+// dies makes a safe crash in a process's call, with a secret in the message, the state and the
+// reason, and returns the crash report.
 func dies(t *testing.T, s *safe, reason error) string {
 	t.Helper()
 	lines, sys := logging(t)
@@ -122,8 +122,8 @@ func dies(t *testing.T, s *safe, reason error) string {
 	return line
 }
 
-// The crash report shows message, state and reason as the formatter returned them; without a formatter it shows neither
-// message nor state.
+// The crash report shows message, state and reason as the formatter returned them; without a
+// formatter it shows neither message nor state.
 func TestOTP_error_format_status(t *testing.T) {
 	line := dies(t, newSafe(redact), secretReason)
 	require.Contains(t, line, `err="formatted reason"`)
@@ -157,8 +157,8 @@ func TestOTP_terminate_crash_format(t *testing.T) {
 	require.Contains(t, line, "otp_debug_test.go", "the stack names functions, not values")
 }
 
-// A formatter that crashes does no harm: the server keeps running, the caller gets an error, and neither what it would
-// have hidden nor its own panic is shown.
+// A formatter that crashes does no harm: the server keeps running, the caller gets an error, and
+// neither what it would have hidden nor its own panic is shown.
 func TestOTP_crash_in_format_status(t *testing.T) {
 	for name, format := range crashingFormatters {
 		t.Run(name, func(t *testing.T) { crashInFormat(t, format) })
@@ -182,8 +182,8 @@ func crashInFormat(t *testing.T, format func(s *safe, shown actors.Status) actor
 	require.NotContains(t, line, "state=")
 }
 
-// In OTP, a value thrown by format_status is its result. Go throws by panicking, and a panic is always a crash, even
-// with a Status that the formatter threw on purpose.
+// In OTP, a value thrown by format_status is its result. Go throws by panicking, and a panic is
+// always a crash, even with a Status that the formatter threw on purpose.
 func TestOTP_throw_in_format_status(t *testing.T) {
 	crashInFormat(t, func(s *safe, shown actors.Status) actors.Status {
 		shown.State = s.pin
@@ -191,8 +191,8 @@ func TestOTP_throw_in_format_status(t *testing.T) {
 	})
 }
 
-// The formatter may change everything it is given, in a status and in a crash report, and its changes are shown. The
-// pid stays.
+// The formatter may change everything it is given, in a status and in a crash report, and its
+// changes are shown. The pid stays.
 func TestOTP_format_all_status(t *testing.T) {
 	var given []actors.Status
 	format := func(_ *safe, shown actors.Status) actors.Status {
@@ -245,8 +245,9 @@ func (h holder) HandleCall(_ *actors.Context, from actors.From, _ any) error {
 	return nil
 }
 
-// The state of a server can be read from outside, by name and by pid, between two callbacks, and a reader that crashes
-// does no harm. OTP can also read a suspended server; sys:suspend serves code upgrade and is not ported.
+// The state of a server can be read from outside, by name and by pid, between two callbacks, and a
+// reader that crashes does no harm. OTP can also read a suspended server; sys:suspend serves code
+// upgrade and is not ported.
 func TestOTP_get_state(t *testing.T) {
 	sys := newSystem(t)
 	_, err := sys.Start(t.Context(), holder{state: []string{"x"}}, actors.WithName("get_state"))
@@ -309,8 +310,9 @@ func toStrings(all []any) (s []string) {
 	return s
 }
 
-// The state of a server can be replaced from outside. If the function crashes or returns nothing usable, the state
-// stays, the server keeps running, and the caller gets an error. Suspending is not ported; see TestOTP_get_state.
+// The state of a server can be replaced from outside. If the function crashes or returns nothing
+// usable, the state stays, the server keeps running, and the caller gets an error. Suspending is
+// not ported; see TestOTP_get_state.
 func TestOTP_replace_state(t *testing.T) {
 	sys := newSystem(t)
 	_, err := sys.Start(t.Context(), holder{state: []string{"x"}}, actors.WithName("replace_state"))
@@ -327,7 +329,8 @@ func TestOTP_replace_state(t *testing.T) {
 		isPanicIn("otp_debug_test.go")(t, replace(t, pid, func([]string) []string { panic(errBoom) }))
 		require.Same(t, actors.ErrGoexit, replace(t, pid, func([]string) []string { runtime.Goexit(); return nil }))
 		require.Same(t, actors.ErrNoState, actors.Replace(t.Context(), pid, func(actors.Process) actors.Process { return nil }))
-		require.Same(t, actors.ErrNoState, actors.Replace(t.Context(), pid, func(actors.Process) actors.Process { return (*pointedAt)(nil) }))
+		require.Same(t, actors.ErrNoState,
+			actors.Replace(t.Context(), pid, func(actors.Process) actors.Process { return (*pointedAt)(nil) }))
 		err = actors.Replace(t.Context(), pid, func(p *safe) *safe { return p })
 		require.ErrorAs(t, err, new(*actors.StateTypeError))
 		v, err = pid.Call(t.Context(), "x")

@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 )
 
-// messages tests what the cases cast and info have in common: a message is handled in order, answered with a message,
-// also later from a timeout, and can stop the server, with Terminate.
+// messages tests what the cases cast and info have in common: a message is handled in order,
+// answered with a message, also later from a timeout, and can stop the server, with Terminate.
 func messages(t *testing.T, send func(pid *actors.PID, f func(c *actors.Context) error)) {
 	t.Helper()
 	clock := actortest.NewClock(time.Unix(0, 0))
@@ -40,8 +40,8 @@ func messages(t *testing.T, send func(pid *actors.PID, f func(c *actors.Context)
 	requireReason(t, pid, errStopped)
 }
 
-// A cast is handled in the order of its sender's casts and messages, can be delayed by a timeout, and can stop the
-// server.
+// A cast is handled in the order of its sender's casts and messages, can be delayed by a timeout,
+// and can stop the server.
 func TestOTP_cast(t *testing.T) {
 	messages(t, func(pid *actors.PID, f func(c *actors.Context) error) { pid.Cast(onCast(f)) })
 
@@ -60,8 +60,9 @@ func TestOTP_info(t *testing.T) {
 	messages(t, func(pid *actors.PID, f func(c *actors.Context) error) { pid.Send(onInfo(f)) })
 }
 
-// What a callback passes to Continue is handled before everything in the mailbox, from every callback, chained or not.
-// Stopping there works as anywhere, and drops whatever else was to be continued.
+// What a callback passes to Continue is handled before everything in the mailbox, from every
+// callback, chained or not. Stopping there works as anywhere, and drops whatever else was to be
+// continued.
 func TestOTP_continue(t *testing.T) {
 	continuing := func(c *actors.Context) error {
 		c.Self().Send("queued")
@@ -166,8 +167,8 @@ var cancellers = map[string]func(t *testing.T, pid *actors.PID, clock *actortest
 	},
 }
 
-// atRest has a server set an idle timeout of one second and waits until the server is idle. Another of its timers fires
-// in between.
+// atRest has a server set an idle timeout of one second and waits until the server is idle. Another
+// of its timers fires in between.
 func atRest(t *testing.T, pid *actors.PID, clock *actortest.Clock, setter string) {
 	t.Helper()
 	setters[setter](t, pid, func(c *actors.Context) {
@@ -178,14 +179,15 @@ func atRest(t *testing.T, pid *actors.PID, clock *actortest.Clock, setter string
 	actortest.Eventually(t, func() bool { return clock.Pending() == 2 })
 }
 
-// handled returns when a process has handled what was sent to it before, without sending it a message.
+// handled returns when a process has handled what was sent to it before, without
+// sending it a message.
 func handled(t *testing.T, pid *actors.PID) {
 	t.Helper()
 	require.NoError(t, actors.Inspect(t.Context(), pid, func(actors.Process) {}))
 }
 
-// An idle timeout set by a callback fires once if nothing else arrives. Any message cancels it, even one that is in the
-// mailbox together with it.
+// An idle timeout set by a callback fires once if nothing else arrives. Any message cancels it,
+// even one that is in the mailbox together with it.
 func TestOTP_handle_event_timeout(t *testing.T) {
 	for setter := range setters {
 		t.Run(setter, func(t *testing.T) {
@@ -211,8 +213,8 @@ func TestOTP_handle_event_timeout(t *testing.T) {
 			}
 		})
 	}
-	// The timeout has passed, but a message was there first: with nothing running the process in between, both are in
-	// the mailbox.
+	// The timeout has passed, but a message was there first: with nothing running the process in
+	// between, both are in the mailbox.
 	for _, order := range []string{"message first", "timeout first"} {
 		t.Run(order, func(t *testing.T) {
 			clock, q := actortest.NewClock(time.Unix(0, 0)), &queueing{}
@@ -248,8 +250,8 @@ func TestOTP_handle_event_timeout(t *testing.T) {
 	})
 }
 
-// A timeout of zero comes before what is already in the mailbox, and is cancelled by what its callback passes to
-// Continue.
+// A timeout of zero comes before what is already in the mailbox, and is cancelled by what its
+// callback passes to Continue.
 func TestOTP_handle_event_timeout_zero(t *testing.T) {
 	for setter := range setters {
 		t.Run(setter, func(t *testing.T) {
@@ -272,8 +274,8 @@ func TestOTP_handle_event_timeout_zero(t *testing.T) {
 	}
 }
 
-// Inspection from outside (OTP's system messages) does not cancel the timeout, nor do messages that the process never
-// sees because they are obsolete. Unlike in OTP, they do not restart it either.
+// Inspection from outside (OTP's system messages) does not cancel the timeout, nor do messages that
+// the process never sees because they are obsolete. Unlike in OTP, they do not restart it either.
 func TestOTP_handle_event_timeout_plain(t *testing.T) {
 	for setter := range setters {
 		t.Run(setter, func(t *testing.T) {
@@ -298,8 +300,8 @@ func TestOTP_handle_event_timeout_plain(t *testing.T) {
 	}
 }
 
-// Without HandleInfo the server logs the type of the message, but not the message, and keeps running, because Base has
-// one.
+// Without HandleInfo the server logs the type of the message, but not the message, and keeps
+// running, because Base has one.
 func TestOTP_undef_handle_info(t *testing.T) {
 	undefined(t, func(pid *actors.PID) { pid.Send("secret") }, "unexpected_message")
 }
@@ -309,8 +311,8 @@ func TestOTP_undef_handle_cast(t *testing.T) {
 	undefined(t, func(pid *actors.PID) { pid.Cast("secret") }, "unexpected_cast")
 }
 
-// Continue passes its argument to HandleInfo, so this is again a server without HandleInfo. In Erlang it crashes with
-// undef.
+// Continue passes its argument to HandleInfo, so this is again a server without HandleInfo. In
+// Erlang it crashes with undef.
 func TestOTP_undef_handle_continue(t *testing.T) {
 	undefined(t, func(pid *actors.PID) {
 		_, err := pid.Call(t.Context(), "continue")

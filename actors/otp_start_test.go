@@ -13,8 +13,9 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 )
 
-// A server is ready when its start returns, and keeps its name until it ends. Its starter gets exactly the exit notification that
-// the start function promises. A start that fails returns the reason and leaves no message.
+// A server is ready when its start returns, and keeps its name until it ends. Its starter gets
+// exactly the exit notification that the start function promises. A start that fails returns the
+// reason and leaves no message.
 func TestOTP_start(t *testing.T) {
 	for _, way := range starts {
 		for _, name := range []string{"", "my_test_name"} {
@@ -70,9 +71,9 @@ func TestOTP_start(t *testing.T) {
 	}
 }
 
-// Every way a start can fail, with every start function, five times in a row: each returns its own error, and
-// everything the process held is free when it returns. OTP checks a named table that the process owned; here it is the
-// name and what depends on the process's context.
+// Every way a start can fail, with every start function, five times in a row: each returns its own
+// error, and everything the process held is free when it returns. OTP checks a named table that the
+// process owned; here it is the name and what depends on the process's context.
 func TestOTP_loop_start_fail(t *testing.T) {
 	for name, f := range failures {
 		for _, way := range starts {
@@ -114,7 +115,8 @@ func loopStartFail(t *testing.T, way starting, init func(*actors.Context) error,
 	require.NoError(t, sys.Close(t.Context()))
 }
 
-// When Init ignores the start or stops, the name is free by the time the start returns, a hundred times in a row.
+// When Init ignores the start or stops, the name is free by the time the start returns, a hundred
+// times in a row.
 func TestOTP_otp_7669_AFailedStartFreesItsName(t *testing.T) {
 	sys := newSystem(t)
 	_, starter := start(t, sys, false)
@@ -131,10 +133,11 @@ func TestOTP_otp_7669_AFailedStartFreesItsName(t *testing.T) {
 	}
 }
 
-// In OTP a process can enter gen_server's loop by itself (enter_loop), and then works like one started by gen_server
-// and learns of its parent's end. In Go, whatever a process wants to do first goes into Init, so this case tests an Init
-// that does things, with and without a name and a limit. TestOTP_otp_5854_AStartUnderATakenNameFails covers entering under a name that the process
-// does not hold.
+// In OTP a process can enter gen_server's loop by itself (enter_loop), and then works like one
+// started by gen_server and learns of its parent's end. In Go, whatever a process wants to do first
+// goes into Init, so this case tests an Init that does things, with and without a name and a limit.
+// TestOTP_otp_5854_AStartUnderATakenNameFails covers entering under a name that the process does
+// not hold.
 func TestOTP_spec_init(t *testing.T) {
 	for name, opts := range map[string][]actors.StartOption{
 		"local":                     {actors.WithName("my_server"), actors.WithInitTimeout(actors.NoInitTimeout)},
@@ -167,8 +170,8 @@ func TestOTP_spec_init(t *testing.T) {
 	}
 }
 
-// A start under a name that another process holds fails, whoever that is, even the parent, and the holder keeps the
-// name.
+// A start under a name that another process holds fails, whoever that is, even the parent, and the
+// holder keeps the name.
 func TestOTP_otp_5854_AStartUnderATakenNameFails(t *testing.T) {
 	sys := newSystem(t)
 	probe, parent := start(t, sys, true, actors.WithName("armitage"))
@@ -182,14 +185,14 @@ func TestOTP_otp_5854_AStartUnderATakenNameFails(t *testing.T) {
 	heard(t, probe, parent)
 }
 
-// Terminate runs in a process whose parent is registered under a name, whether it stops by itself or its parent stops
-// it. OTP once took the name for the parent.
+// Terminate runs in a process whose parent is registered under a name, whether it stops by itself
+// or its parent stops it. OTP once took the name for the parent.
 func TestOTP_spec_init_local_registered_parent(t *testing.T) {
 	registeredParent(t, actors.WithName("foobar"))
 }
 
-// The same for a globally registered parent. There is one registry here, so the difference is that another process
-// elsewhere has the parent's name.
+// The same for a globally registered parent. There is one registry here, so the difference is that
+// another process elsewhere has the parent's name.
 func TestOTP_spec_init_global_registered_parent(t *testing.T) {
 	other := newSystem(t)
 	_, pid := start(t, other, false, actors.WithName("foobar"))
@@ -232,8 +235,8 @@ func TestOTP_undef_init(t *testing.T) {
 	heard(t, probe, starter)
 }
 
-// idleServer starts a server whose Init sets an idle timeout, on its own clock, and first puts other messages into its
-// mailbox.
+// idleServer starts a server whose Init sets an idle timeout, on its own clock, and first puts
+// other messages into its mailbox.
 func idleServer(t *testing.T, d time.Duration, queued ...any) (*server, *actors.PID, *actortest.Clock) {
 	t.Helper()
 	clock := actortest.NewClock(time.Unix(0, 0))
@@ -251,8 +254,9 @@ func idleServer(t *testing.T, d time.Duration, queued ...any) (*server, *actors.
 	return s, pid, clock
 }
 
-// An idle timeout set by Init, or by what Init passes to Continue, fires if nothing else arrives; any message cancels
-// it. OTP's absolute times and hibernation are left out: a waiting Go process has no goroutine anyway.
+// An idle timeout set by Init, or by what Init passes to Continue, fires if nothing else arrives;
+// any message cancels it. OTP's absolute times and hibernation are left out: a waiting Go process
+// has no goroutine anyway.
 func TestOTP_start_event_timeout(t *testing.T) {
 	s, _, clock := idleServer(t, time.Second)
 	actortest.Eventually(t, func() bool { return clock.Pending() == 1 }) // the start's own timer is gone

@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 )
 
-// stopped stops a process and checks that it is dead when Stop returns, that Terminate ran after everything sent
-// before, and that a second Stop gives NoProcess.
+// stopped stops a process and checks that it is dead when Stop returns, that Terminate ran after
+// everything sent before, and that a second Stop gives NoProcess.
 func stopped(t *testing.T, find func() *actors.PID, probe *actortest.Probe, reason, want error) {
 	t.Helper()
 	pid := find()
@@ -42,8 +42,8 @@ func TestOTP_stop2_StopPassesItsReasonOn(t *testing.T) {
 	}
 }
 
-// In OTP a stop with an invalid timeout raises, and the server stays alive. Here the limit is a context, and the worst
-// case is one that has already ended.
+// In OTP a stop with an invalid timeout raises, and the server stays alive. Here the limit is a
+// context, and the worst case is one that has already ended.
 func TestOTP_stop3_StopWithAnEndedContextDoesNothing(t *testing.T) {
 	sys := newSystem(t)
 	probe, pid := start(t, sys, false)
@@ -76,8 +76,8 @@ func TestOTP_stop5_AProcessLooksUpNamesInItsSystem(t *testing.T) {
 	}, probe, nil, actors.Normal)
 }
 
-// Stop by a name in another registry (via). Here each System is one: a process with the same name in another System is
-// not stopped.
+// Stop by a name in another registry (via). Here each System is one: a process with the same name
+// in another System is not stopped.
 func TestOTP_stop7_StopByNameSparesOtherSystems(t *testing.T) {
 	sys, other := newSystem(t), newSystem(t)
 	probe, _ := start(t, sys, false, actors.WithName("to_stop"))
@@ -115,7 +115,8 @@ type crashing struct{ actors.Base }
 
 func (crashing) HandleCall(_ *actors.Context, _ actors.From, msg any) error { return msg.(error) }
 
-// A crash in Terminate replaces the reason, whatever the process was dying of. Erlang's undef is a panic here.
+// A crash in Terminate replaces the reason, whatever the process was dying of. Erlang's undef is a
+// panic here.
 func TestOTP_undef_in_terminate(t *testing.T) {
 	for name, f := range map[string]struct {
 		do   func() error
@@ -158,10 +159,10 @@ func TestOTP_undef_in_terminate(t *testing.T) {
 	}
 }
 
-// If a server crashes in a call, the caller's error and the links have the crash's reason. An orderly exit is not
-// logged; any other is, in one line with the server, the type of the message and the caller. OTP writes a second line
-// for the process itself, and includes the last message and the state; here they are shown only if they allow it, see
-// TestOTP_error_format_status.
+// If a server crashes in a call, the caller's error and the links have the crash's reason. An
+// orderly exit is not logged; any other is, in one line with the server, the type of the message
+// and the caller. OTP writes a second line for the process itself, and includes the last message
+// and the state; here they are shown only if they allow it, see TestOTP_error_format_status.
 func TestOTP_crash(t *testing.T) {
 	detailed := actors.ShutdownWith(errStopped)
 	ends := map[string]struct {
@@ -231,7 +232,8 @@ func same(want error) func(*testing.T, error) {
 	return func(t *testing.T, err error) { t.Helper(); assert.Same(t, want, err) }
 }
 
-// stopSelf ends the process by an orderly stop from inside: OTP's {stop, Reason, State} without a reply.
+// stopSelf ends the process by an orderly stop from inside: OTP's {stop, Reason, State}
+// without a reply.
 func stopSelf(reason error) onCall {
 	return func(c *actors.Context, _ actors.From) error {
 		c.Continue(onInfo(func(*actors.Context) error { return reason }))

@@ -13,14 +13,16 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 )
 
-// The files otp_*_test.go port OTP's gen_server_SUITE: one test for each case that makes sense in Go, named TestOTP_
-// and the case's name. Code upgrade, remote nodes, hibernation and sys:suspend (a part of code upgrade) are left out.
-// Names are registered in a System, which stands for the local, global and via registries.
+// The files otp_*_test.go port OTP's gen_server_SUITE: one test for each case that makes sense in
+// Go, named TestOTP_ and the case's name. Code upgrade, remote nodes, hibernation and sys:suspend
+// (a part of code upgrade) are left out. Names are registered in a System, which stands for the
+// local, global and via registries.
 
 var errStopped = errors.New("stopped")
 
-// server is the suite's own gen_server. It answers "started_p", stops on "stop" like OTP's {stop, stopped, ok, State},
-// and runs any function of the right kind that it is called, cast or sent. It keeps the rest.
+// server is the suite's own gen_server. It answers "started_p", stops on "stop" like OTP's {stop,
+// stopped, ok, State}, and runs any function of the right kind that it is called, cast or sent. It
+// keeps the rest.
 type server struct {
 	actors.Base
 	onInit      func(c *actors.Context) error
@@ -109,7 +111,8 @@ func started(t testing.TB, pid *actors.PID) {
 	require.Equal(t, "ok", v)
 }
 
-// starting is one of the functions that start a process, from a process where there is one. end is the exit notification that this process must get.
+// starting is one of the functions that start a process, from a process where there is one. end is
+// the exit notification that this process must get.
 type starting struct {
 	name  string
 	start func(t testing.TB, starter *actors.PID, impl actors.Process, opts ...actors.StartOption) (*actors.PID, actors.Ref, error)
@@ -142,7 +145,9 @@ var starts = []starting{
 func inStarter(
 	f func(*actors.Context, actors.Process, []actors.StartOption) (*actors.PID, actors.Ref, error),
 ) func(testing.TB, *actors.PID, actors.Process, ...actors.StartOption) (*actors.PID, actors.Ref, error) {
-	return func(t testing.TB, starter *actors.PID, impl actors.Process, opts ...actors.StartOption) (pid *actors.PID, ref actors.Ref, err error) {
+	return func(
+		t testing.TB, starter *actors.PID, impl actors.Process, opts ...actors.StartOption,
+	) (pid *actors.PID, ref actors.Ref, err error) {
 		t.Helper()
 		actortest.Do(t, starter, func(c *actors.Context) error {
 			pid, ref, err = f(c, impl, opts)

@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 )
 
-// A process that dies needs no answers: its requests end, and whoever waits for one of them is told.
+// A process that dies needs no answers: its requests end, and whoever waits for one of
+// them is told.
 func TestPendingRequestToADeadProcess(t *testing.T) {
 	sys := newSystem(t)
 	keeper := &keeper{froms: make(chan actors.From, 2)}
@@ -48,8 +49,8 @@ func TestPendingRequestToADeadProcess(t *testing.T) {
 	require.Empty(t, keeper.froms)
 }
 
-// Answer, abandonment, the deaths of both and the wait itself at the same moment: there is one outcome, and everybody
-// sees the same.
+// Answer, abandonment, the deaths of both and the wait itself at the same moment: there is one
+// outcome, and everybody sees the same.
 func TestPendingRequestsUnderStress(t *testing.T) {
 	sys := newSystem(t)
 	for i := range 500 {

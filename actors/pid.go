@@ -9,11 +9,11 @@ import (
 	"sync/atomic"
 )
 
-// PID identifies a process, even after its death. A restarted process has a new PID, so comparing two *PID compares
-// incarnations. Safe for concurrent use. A nil *PID behaves like a dead process.
+// PID identifies a process, even after its death. A restarted process has a new PID, so comparing
+// two *PID compares incarnations. Safe for concurrent use. A nil *PID behaves like a dead process.
 //
-// Messages sent with the methods of PID have no sender. Inside a callback, use the methods of [Context], which stop
-// working the moment the process dies.
+// Messages sent with the methods of PID have no sender. Inside a callback, use the methods of
+// [Context], which stop working the moment the process dies.
 type PID struct {
 	sys    *System
 	id     uint64
@@ -23,18 +23,22 @@ type PID struct {
 	queue  queue
 	inbox  inbox
 	place  node[*PID] // in System.processes
-	// foreign is the same value as impl if the process wraps an actor. Unlike impl, it may be read by any goroutine.
+	// foreign is the same value as impl if the process wraps an actor. Unlike impl, it may be read
+	// by any goroutine.
 	foreign *actorProcess
 
-	// impl and context belong to the goroutine that runs the callbacks. If none is running, the goroutine that completes the process's exit clears them.
+	// impl and context belong to the goroutine that runs the callbacks. If none is running, the
+	// goroutine that completes the process's exit clears them.
 	impl    Process
 	context Context
 
-	// state has the bits below. On a dead process, only the goroutine that runs its callbacks sets bits.
+	// state has the bits below. On a dead process, only the goroutine that runs its
+	// callbacks sets bits.
 	state atomic.Uint32
 
-	// mu is taken first by exit. The process's own sends take it too, so each of them either completes before anybody
-	// can learn of the death, or does nothing. To lock two PIDs, lock the lower id first.
+	// mu is taken first by exit. The process's own sends take it too, so each of them either
+	// completes before anybody can learn of the death, or does nothing. To lock two PIDs, lock the
+	// lower id first.
 	mu       sync.Mutex
 	reason   error
 	watchers list[watcher] // monitors, and calls waiting for an answer
@@ -119,8 +123,8 @@ func (p *PID) Reason() error {
 	return p.reason
 }
 
-// MailboxLen returns the number of waiting messages, including those that were dequeued in the same batch as the
-// current message.
+// MailboxLen returns the number of waiting messages, including those that were dequeued in the same
+// batch as the current message.
 func (p *PID) MailboxLen() int {
 	if !p.Alive() {
 		return 0
@@ -128,8 +132,8 @@ func (p *PID) MailboxLen() int {
 	return p.inbox.size()
 }
 
-// Lingering returns the number of callbacks and goroutines that a dead process still has running; 0 for a living one.
-// See System.Lingering.
+// Lingering returns the number of callbacks and goroutines that a dead process still has running; 0
+// for a living one. See System.Lingering.
 func (p *PID) Lingering() int {
 	if p == nil || p.Alive() {
 		return 0
@@ -177,29 +181,30 @@ func (p *PID) Cast(msg any) { p.post(casted, msg) }
 // Exit sends an exit signal without a sender.
 //
 //   - Killed ends the process at once, whatever it is doing and whether it traps exits or not.
-//   - If the process does not trap exits, any other reason also ends it at once, except Normal (or nil), which is
-//     ignored.
-//   - If it traps exits, the signal waits its turn in the mailbox. A process without a parent then runs Terminate (or
-//     HandleStop) and exits; one with a parent gets Exit{PID: nil} in HandleInfo.
+//   - If the process does not trap exits, any other reason also ends it at once, except Normal (or
+//     nil), which is ignored.
+//   - If it traps exits, the signal waits its turn in the mailbox. A process without a parent then
+//     runs Terminate (or HandleStop) and exits; one with a parent gets Exit{PID: nil} in
+//     HandleInfo.
 func (p *PID) Exit(reason error) { signal(nil, p, reason) }
 
-// Kill is Exit(Killed). When Kill returns, a callback of the process may still be running, but its Context no longer has any effect; see the package
-// documentation.
+// Kill is Exit(Killed). When Kill returns, a callback of the process may still be running, but its
+// Context no longer has any effect; see the package documentation.
 func (p *PID) Kill() { p.Exit(Killed) }
 
-// Stop ends the process in an orderly way: the process handles the messages already queued, runs Terminate (or
-// HandleStop) and exits with reason. Stop returns nil once the process has exited with that reason. Otherwise it
-// returns the actual exit reason, NoProcess if it was already dead, or a *WaitError if ctx ended. A nil reason means
-// Normal.
+// Stop ends the process in an orderly way: the process handles the messages already queued, runs
+// Terminate (or HandleStop) and exits with reason. Stop returns nil once the process has exited
+// with that reason. Otherwise it returns the actual exit reason, NoProcess if it was already dead,
+// or a *WaitError if ctx ended. A nil reason means Normal.
 func (p *PID) Stop(ctx context.Context, reason error) error {
 	return stop(ctx, callerOf(ctx), p, reason)
 }
 
 func typeAttr(msg any) slog.Attr { return slog.String("type", fmt.Sprintf("%T", msg)) }
 
-// list is an intrusive doubly linked list: adding and removing an item needs neither an allocation nor a search. Unlike
-// a map it keeps the order of insertion, so that simulations are repeatable. The zero list is empty. The owner's lock
-// guards it.
+// list is an intrusive doubly linked list: adding and removing an item needs neither an allocation
+// nor a search. Unlike a map it keeps the order of insertion, so that simulations are repeatable.
+// The zero list is empty. The owner's lock guards it.
 type list[T any] struct {
 	first, last *node[T]
 	n           int

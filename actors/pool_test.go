@@ -15,7 +15,8 @@ func (p *pool) resting() int {
 	return len(p.idle)
 }
 
-// Everything scheduled runs once, all of it concurrently if necessary; only a few goroutines stay, and they are reused.
+// Everything scheduled runs once, all of it concurrently if necessary; only a few goroutines stay,
+// and they are reused.
 func TestPool(t *testing.T) {
 	p := newPool()
 	for range 3 {

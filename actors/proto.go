@@ -11,14 +11,15 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// A bridge connects a system with an ActorSystem of Proto.Actor. In a system without a bridge, the only cost is an atomic load on each start
-// and exit.
+// A bridge connects a system with an ActorSystem of Proto.Actor. In a system without a bridge, the
+// only cost is an atomic load on each start and exit.
 
-// ActorSystem returns [Options].ActorSystem. If there was none, the first call makes one, which takes a few milliseconds and 3 MB.
+// ActorSystem returns [Options].ActorSystem. If there was none, the first call makes one, which
+// takes a few milliseconds and 3 MB.
 func (s *System) ActorSystem() *actor.ActorSystem { return s.ensureBridge().actors }
 
-// Actor returns the address of this incarnation in the system's [System.ActorSystem], even after its death; nil for a nil PID. See the
-// package documentation for what can be sent to it.
+// Actor returns the address of this incarnation in the system's [System.ActorSystem], even after
+// its death; nil for a nil PID. See the package documentation for what can be sent to it.
 func (p *PID) Actor() *actor.PID {
 	if p == nil {
 		return nil
@@ -28,14 +29,16 @@ func (p *PID) Actor() *actor.PID {
 	return b.actors.NewLocalPID(b.idOf(p))
 }
 
-// Crashed appears on the EventStream when a process that had started has exited abnormally, as defined by [IsNormal].
+// Crashed appears on the EventStream when a process that had started has exited abnormally, as
+// defined by [IsNormal].
 type Crashed struct {
 	PID    *PID
 	Reason error
 }
 
-// Publish puts an event on the EventStream of the system's ActorSystem, if it has one. It doesn't wait: subscribers get the events of a system
-// in order, from a dedicated goroutine. If they fall 65,536 events behind, newer ones are dropped, and that is logged.
+// Publish puts an event on the EventStream of the system's ActorSystem, if it has one. It doesn't
+// wait: subscribers get the events of a system in order, from a dedicated goroutine. If they fall
+// 65,536 events behind, newer ones are dropped, and that is logged.
 func Publish[T any](s *System, event T) {
 	if b := s.bridge.Load(); b != nil {
 		b.publish(event)
@@ -48,14 +51,15 @@ type bridge struct {
 	shared *sharedState
 	// id sets the addresses of this system's processes apart from those of other systems.
 	id string
-	// Answers and events wait in different queues, so that a subscriber may wait for an answer. Answers that don't fit become dead
-	// letters.
+	// Answers and events wait in different queues, so that a subscriber may wait for an answer.
+	// Answers that don't fit become dead letters.
 	answers, events outbox
 
 	// mu is taken before the lock of a process.
 	mu       sync.Mutex
 	adapters map[*PID]*adapter
-	// names maps each name to its adapters. An old incarnation may still have its adapter when the next one starts.
+	// names maps each name to its adapters. An old incarnation may still have its adapter when the
+	// next one starts.
 	names map[string][]*adapter
 }
 
@@ -88,7 +92,8 @@ func (s *System) ensureBridge() *bridge {
 	return s.bridge.Load()
 }
 
-// redactingHandler keeps the content of messages out of Proto.Actor's log, because it may be secret.
+// redactingHandler keeps the content of messages out of Proto.Actor's log, because it
+// may be secret.
 type redactingHandler struct{ slog.Handler }
 
 func (h redactingHandler) Handle(ctx context.Context, record slog.Record) error {
@@ -106,7 +111,8 @@ func (h redactingHandler) Handle(ctx context.Context, record slog.Record) error 
 	return h.Handler.Handle(ctx, shown)
 }
 
-// announce registers the name of p in the ActorSystem, if there is one. It reports false if something else has that name there.
+// announce registers the name of p in the ActorSystem, if there is one. It reports false if
+// something else has that name there.
 func (p *PID) announce() bool {
 	b := p.sys.bridge.Load()
 	return b == nil || p.name == "" || b.expose(p) != nil || !p.Alive()
@@ -114,7 +120,8 @@ func (p *PID) announce() bool {
 
 func (b *bridge) idOf(p *PID) string { return p.kind + b.id + "." + strconv.FormatUint(p.id, 10) }
 
-// expose returns the adapter of a process, which it registers on first use. It is nil if the process is dead, or its name is taken.
+// expose returns the adapter of a process, which it registers on first use. It is nil if the
+// process is dead, or its name is taken.
 func (b *bridge) expose(p *PID) *adapter {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -138,7 +145,8 @@ func (b *bridge) expose(p *PID) *adapter {
 	return a
 }
 
-// withdraw undoes expose, and reports whether there was anything to undo. The exit reason is recorded before any watcher can ask for it.
+// withdraw undoes expose, and reports whether there was anything to undo. The exit reason is
+// recorded before any watcher can ask for it.
 func (b *bridge) withdraw(a *adapter, reason error) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -186,8 +194,8 @@ func (b *bridge) process(pid *actor.PID) actor.Process {
 	return process
 }
 
-// outbox runs functions in order, in a goroutine that only exists while there are any. They call code of the program, which must not run
-// under our locks, nor interrupt an exit.
+// outbox runs functions in order, in a goroutine that only exists while there are any. They call
+// code of the program, which must not run under our locks, nor interrupt an exit.
 type outbox struct {
 	log *slog.Logger
 	// overflow is logged after functions have been dropped.
@@ -211,7 +219,8 @@ func (o *outbox) add(f func()) bool {
 	return true
 }
 
-// force queues f even if the queue is full. It is for the end of a watch, which replaces the memory of that watch and must not be lost.
+// force queues f even if the queue is full. It is for the end of a watch, which replaces the memory
+// of that watch and must not be lost.
 func (o *outbox) force(f func()) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

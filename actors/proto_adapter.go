@@ -7,7 +7,8 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// adapter is Proto.Actor's handle on one incarnation. PIDs cache it even after it has left the registry, so it must also handle messages for a dead process.
+// adapter is Proto.Actor's handle on one incarnation. PIDs cache it even after it has left the
+// registry, so it must also handle messages for a dead process.
 type adapter struct {
 	*bridge
 	process *PID
@@ -66,12 +67,14 @@ func (a *adapter) deliver(to *actor.PID, message any) (alive bool) {
 	return true
 }
 
-// letter is a message from Proto.Actor that has not been handled yet. If the process dies first, it becomes a dead letter.
+// letter is a message from Proto.Actor that has not been handled yet. If the process dies first, it
+// becomes a dead letter.
 type letter struct {
 	bridge  *bridge
 	to      *actor.PID
 	message any
-	// delivered means that an actor has crashed on it. It is not a dead letter then, but may still need an answer.
+	// delivered means that an actor has crashed on it. It is not a dead letter then, but may still
+	// need an answer.
 	delivered bool
 	at        node[watcher]
 }
@@ -99,7 +102,8 @@ func (a *adapter) post(l *letter) (alive bool) {
 	return true
 }
 
-// toDeadLetters turns a message for a stopped actor into a dead letter, as soon as the exit reason is known.
+// toDeadLetters turns a message for a stopped actor into a dead letter, as soon as the exit reason
+// is known.
 func (a *adapter) toDeadLetters(l *letter) {
 	l.bridge = a.bridge
 	if !a.process.watch(&l.at, l) {
@@ -114,7 +118,8 @@ func (b *bridge) answer(to *actor.PID, value any) {
 	}
 }
 
-// respond sends the answer to a request. Only protocol buffers can go to another machine, so an error goes there as its text.
+// respond sends the answer to a request. Only protocol buffers can go to another machine, so an
+// error goes there as its text.
 func respond(system *actor.ActorSystem, to *actor.PID, value any) {
 	if err, failed := value.(error); failed && !isLocal(system, to) {
 		value = wrapperspb.String(err.Error())
@@ -123,7 +128,8 @@ func respond(system *actor.ActorSystem, to *actor.PID, value any) {
 	process.SendUserMessage(to, &actor.MessageEnvelope{Message: value}) // wrap it, because a mailbox treats nil as an empty queue
 }
 
-// isLocal reports whether pid belongs to this system, even if pid was created before remoting was enabled.
+// isLocal reports whether pid belongs to this system, even if pid was created before
+// remoting was enabled.
 func isLocal(system *actor.ActorSystem, pid *actor.PID) bool {
 	return pid.Address == system.Address() || pid.Address == "nonhost"
 }
@@ -148,7 +154,8 @@ func (a *adapter) SendSystemMessage(to *actor.PID, message any) {
 	}
 }
 
-// watch adds a watcher, or reports false if the adapter has been withdrawn. As in Proto.Actor, watching twice is the same as once.
+// watch adds a watcher, or reports false if the adapter has been withdrawn. As in Proto.Actor,
+// watching twice is the same as once.
 func (a *adapter) watch(w watching) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -204,7 +211,8 @@ func (p *PID) halt() error {
 	return p.handleStopRequest(Shutdown)
 }
 
-// alias is a registered name. It leads to whichever incarnation has the name now, like the name of an actor that was spawned again.
+// alias is a registered name. It leads to whichever incarnation has the name now, like the name of
+// an actor that was spawned again.
 type alias struct {
 	*bridge
 	name string

@@ -8,16 +8,18 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// ExitReasons is the ID of an actor in each ActorSystem that is used with this package. It is for programs on other machines: send it an
-// *actor.PID as a request, and it answers with the result of [ExitReason]. A remote caller receives the reason as a *wrapperspb.StringValue.
+// ExitReasons is the ID of an actor in each ActorSystem that is used with this package. It is for
+// programs on other machines: send it an *actor.PID as a request, and it answers with the result of
+// [ExitReason]. A remote caller receives the reason as a *wrapperspb.StringValue.
 const ExitReasons = "shearpin/exits"
 
 // maxRecentExits is how many exit reasons each ActorSystem remembers.
 const maxRecentExits = 4096
 
-// ExitReason returns why a process has exited, for use by a watcher that has received Terminated. For a registered name, it reports on the
-// last process that had the name. It returns nil if the reason is unknown: the process is alive, it is an ordinary actor, or thousands of
-// others have exited since.
+// ExitReason returns why a process has exited, for use by a watcher that has received Terminated.
+// For a registered name, it reports on the last process that had the name. It returns nil if the
+// reason is unknown: the process is alive, it is an ordinary actor, or thousands of others have
+// exited since.
 func ExitReason(system *actor.ActorSystem, pid *actor.PID) error {
 	if pid == nil || !isLocal(system, pid) {
 		return nil
@@ -35,13 +37,15 @@ func ExitReason(system *actor.ActorSystem, pid *actor.PID) error {
 	return nil
 }
 
-// sharedState is the state that all systems in one ActorSystem share. It lives in the registry, so that there is no global state.
+// sharedState is the state that all systems in one ActorSystem share. It lives in the registry, so
+// that there is no global state.
 type sharedState struct {
 	system *actor.ActorSystem
 	lastID atomic.Uint64
 
 	mu sync.Mutex
-	// exits is a ring, and next its oldest entry once it is full. places has the newest entry for each ID.
+	// exits is a ring, and next its oldest entry once it is full. places has the newest
+	// entry for each ID.
 	exits  []recordedExit
 	next   int
 	places map[string]int
@@ -61,7 +65,8 @@ func sharedIn(system *actor.ActorSystem) *sharedState {
 	return process.(*sharedState)
 }
 
-// nextID returns an unused actor ID. The registry's own IDs have no underscore, and its method for them has different names in different versions.
+// nextID returns an unused actor ID. The registry's own IDs have no underscore, and its method for
+// them has different names in different versions.
 func (s *sharedState) nextID() string { return "$_" + strconv.FormatUint(s.lastID.Add(1), 10) }
 
 func (s *sharedState) record(id string, reason error) {

@@ -10,19 +10,24 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// FromProps returns a process that runs an actor of Proto.Actor in the system's [System.ActorSystem], so that it can be linked, monitored and
-// supervised like any other. Each returned Process may be started only once.
+// FromProps returns a process that runs an actor of Proto.Actor in the system's
+// [System.ActorSystem], so that it can be linked, monitored and supervised like any other. Each
+// returned Process may be started only once.
 //
-// Starting the process blocks until the actor has handled its Started message. Proto.Actor never restarts the actor. Any panic, including one in
-// Started, Stopping or Stopped, stops the actor and becomes the exit reason, as a [*PanicError]. If the actor stops itself, the reason is [Normal].
-// Stopping the process sends the actor Poison, and killing the process sends it Stop. The actor supervises its own children as usual. Messages to its Parent become dead letters.
+// Starting the process blocks until the actor has handled its Started message. Proto.Actor never
+// restarts the actor. Any panic, including one in Started, Stopping or Stopped, stops the actor and
+// becomes the exit reason, as a [*PanicError]. If the actor stops itself, the reason is [Normal].
+// Stopping the process sends the actor Poison, and killing the process sends it Stop. The actor
+// supervises its own children as usual. Messages to its Parent become dead letters.
 //
-// Messages that are sent through Proto.Actor reach the actor unchanged. A call to the process reaches it as a request, and fails if the actor
-// responds with an error. When the actor stops, the messages in its mailbox and its stash become dead letters. Requests in the mailbox get the
-// exit reason as their answer, and so does a request during which it panics, also in a continuation of ReenterAfter. The actor runs on its own
-// dispatcher, so it can't be part of a simulation.
+// Messages that are sent through Proto.Actor reach the actor unchanged. A call to the process
+// reaches it as a request, and fails if the actor responds with an error. When the actor stops, the
+// messages in its mailbox and its stash become dead letters. Requests in the mailbox get the exit
+// reason as their answer, and so does a request during which it panics, also in a continuation of
+// ReenterAfter. The actor runs on its own dispatcher, so it can't be part of a simulation.
 //
-// The start fails if the program has a version of Proto.Actor whose internals differ from those of the versions that docs/actors.md names.
+// The start fails if the program has a version of Proto.Actor whose internals differ from those of
+// the versions that docs/actors.md names.
 func FromProps(props *actor.Props) Process {
 	ap := &actorProcess{props: props, started: make(chan struct{}), stopped: make(chan struct{})}
 	ap.backlog.Store(1)
@@ -41,8 +46,9 @@ type actorProcess struct {
 	mailbox *actorMailbox
 	// unsupported is why the mailbox has aborted the spawn.
 	unsupported error
-	// backlog counts the messages from Proto.Actor that wait in the mailbox of the process, plus one until Init returns. While it is 0,
-	// senders go straight to the actor's mailbox, which may block, drop or reorder.
+	// backlog counts the messages from Proto.Actor that wait in the mailbox of the process, plus
+	// one until Init returns. While it is 0, senders go straight to the actor's mailbox, which may
+	// block, drop or reorder.
 	backlog atomic.Int64
 
 	// started and stopped are closed by the actor's goroutine.
@@ -51,7 +57,8 @@ type actorProcess struct {
 	// failure is the actor's first panic. stopReason is the reason of the first request to stop it.
 	failure, stopReason atomic.Pointer[error]
 	failedToStart       atomic.Bool
-	// calls has a receiver for each call that waits for a response, keyed by the call's node in the watcher list.
+	// calls has a receiver for each call that waits for a response, keyed by the call's node in the
+	// watcher list.
 	calls sync.Map
 }
 
@@ -98,7 +105,9 @@ func (ap *actorProcess) spawn() (err error) {
 	if err != nil {
 		return err
 	}
-	props.Configure(actor.WithGuardian(nil), actor.WithMailbox(func() actor.Mailbox { return &actorMailbox{Mailbox: newMailbox(), owner: ap} }))
+	props.Configure(actor.WithGuardian(nil), actor.WithMailbox(func() actor.Mailbox {
+		return &actorMailbox{Mailbox: newMailbox(), owner: ap}
+	}))
 	id := ap.shared.nextID()
 	ap.parent, _ = registry.Add(parent{ap}, "parent"+id)
 	defer func() {
@@ -116,7 +125,8 @@ func (ap *actorProcess) spawn() (err error) {
 	return err
 }
 
-// propsSpawner returns a function that spawns an actor with the spawn function of its props. Proto.Actor only reveals that to middleware.
+// propsSpawner returns a function that spawns an actor with the spawn function of its props.
+// Proto.Actor only reveals that to middleware.
 func propsSpawner() (spawn actor.SpawnFunc) {
 	new(actor.Props).Configure(actor.WithSpawnMiddleware(func(next actor.SpawnFunc) actor.SpawnFunc {
 		spawn = next
@@ -125,7 +135,8 @@ func propsSpawner() (spawn actor.SpawnFunc) {
 	return spawn
 }
 
-// await returns when the actor has stopped, and stops it if the process dies first. Until then, the process lingers.
+// await returns when the actor has stopped, and stops it if the process dies first. Until then, the
+// process lingers.
 func (ap *actorProcess) await(life context.Context) any {
 	select {
 	case <-ap.stopped:
@@ -142,7 +153,8 @@ func (ap *actorProcess) await(life context.Context) any {
 
 func (ap *actorProcess) markStarted() { ap.starting.Do(func() { close(ap.started) }) }
 
-// fail records a crash, and stops the actor. After a panic, the stack still has the frames that panicked.
+// fail records a crash, and stops the actor. After a panic, the stack still has the frames that
+// panicked.
 func (ap *actorProcess) fail(failure *actor.Failure) {
 	reason := ErrGoexit
 	if failure.Reason != ErrGoexit {
@@ -225,7 +237,8 @@ func (ap *actorProcess) HandleCall(c *Context, from From, msg any) error {
 		ap.calls.Delete(call)
 		switch response := response.(type) {
 		case *actor.DeadLetterResponse:
-			if _, alive := ap.actors.ProcessRegistry.GetLocal(ap.pid.Id); alive { // if the actor is gone, the caller gets its exit reason instead
+			// if the actor is gone, the caller gets its exit reason instead
+			if _, alive := ap.actors.ProcessRegistry.GetLocal(ap.pid.Id); alive {
 				from.Fail(actor.ErrDeadLetter)
 			}
 		case error:
@@ -257,8 +270,9 @@ func (ap *actorProcess) forget(call *node[watcher]) {
 	}
 }
 
-// MonitorActor is [Context.Monitor] for any actor of the system's [System.ActorSystem], including a remote one. The PID in the [Down] is nil.
-// Proto.Actor has no exit reasons, so the reason comes from [ExitReason] if possible. Otherwise it is [NoProcess] if there was no such actor, or an
+// MonitorActor is [Context.Monitor] for any actor of the system's [System.ActorSystem], including a
+// remote one. The PID in the [Down] is nil. Proto.Actor has no exit reasons, so the reason comes
+// from [ExitReason] if possible. Otherwise it is [NoProcess] if there was no such actor, or an
 // error that wraps [ErrActorTerminated].
 func (c *Context) MonitorActor(pid *actor.PID) Ref {
 	p, b := c.self, c.System().ensureBridge()
@@ -291,7 +305,8 @@ func (c *Context) MonitorActor(pid *actor.PID) Ref {
 	return Ref{m}
 }
 
-// receiver is an address for one message. Unlike a future it needs no timeout, and a second message does no harm.
+// receiver is an address for one message. Unlike a future it needs no timeout, and a second message
+// does no harm.
 type receiver struct {
 	system *actor.ActorSystem
 	pid    *actor.PID

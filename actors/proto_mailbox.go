@@ -2,8 +2,9 @@ package actors
 
 import "github.com/asynkron/protoactor-go/actor"
 
-// A supervised actor is observed from outside, between its mailbox and its context. Middleware or a context decorator would change what the
-// actor and its own middleware see: envelopes instead of bare messages, and no panics.
+// A supervised actor is observed from outside, between its mailbox and its context. Middleware or a
+// context decorator would change what the actor and its own middleware see: envelopes instead of
+// bare messages, and no panics.
 
 // actorContext is what Proto.Actor registers with a mailbox.
 type actorContext interface {
@@ -11,7 +12,8 @@ type actorContext interface {
 	actor.MessageInvoker
 }
 
-// actorMailbox wraps the mailbox of a supervised actor. Only the goroutine that runs the mailbox uses the fields after owner.
+// actorMailbox wraps the mailbox of a supervised actor. Only the goroutine that runs the mailbox
+// uses the fields after owner.
 type actorMailbox struct {
 	actor.Mailbox
 	owner *actorProcess
@@ -22,7 +24,8 @@ type actorMailbox struct {
 	watchers actor.PIDSet
 	// inHand is the message that is being handled. It stays set after a panic.
 	inHand any
-	// abandoned means that the actor crashed while it was stopping, so that Proto.Actor never finished stopping it.
+	// abandoned means that the actor crashed while it was stopping, so that Proto.Actor never
+	// finished stopping it.
 	stopping, stopped, abandoned bool
 }
 
@@ -68,7 +71,8 @@ func (m *actorMailbox) InvokeSystemMessage(message any) {
 	}
 	returned := false
 	defer func() {
-		// The continuation of ReenterAfter is a system message. If it panics, the context still has the request that it should have answered.
+		// The continuation of ReenterAfter is a system message. If it panics, the context still has
+		// the request that it should have answered.
 		if !returned && m.context.Sender() != nil {
 			m.inHand = &actor.MessageEnvelope{Message: m.context.Message(), Sender: m.context.Sender()}
 		}
@@ -80,7 +84,8 @@ func (m *actorMailbox) InvokeSystemMessage(message any) {
 	}
 }
 
-// EscalateFailure implements actor.MessageInvoker. Proto.Actor suspends the mailbox and tells the parent, which calls handleCrash.
+// EscalateFailure implements actor.MessageInvoker. Proto.Actor suspends the mailbox and tells the
+// parent, which calls handleCrash.
 func (m *actorMailbox) EscalateFailure(reason, message any) {
 	m.context.EscalateFailure(reason, message)
 }
@@ -134,7 +139,8 @@ func (m *actorMailbox) handleTerminated() {
 	m.owner.end()
 }
 
-// goexitDispatcher is a dispatcher that treats runtime.Goexit like a panic. Otherwise the mailbox would never run again.
+// goexitDispatcher is a dispatcher that treats runtime.Goexit like a panic. Otherwise the mailbox
+// would never run again.
 type goexitDispatcher struct {
 	actor.Dispatcher
 	mailbox *actorMailbox
@@ -154,10 +160,12 @@ func (d goexitDispatcher) Schedule(run func()) {
 	})
 }
 
-// parent is the Parent of a supervised actor. Proto.Actor reports crashes and the end of the actor to it, in the actor's goroutine.
+// parent is the Parent of a supervised actor. Proto.Actor reports crashes and the end of the actor
+// to it, in the actor's goroutine.
 type parent struct{ *actorProcess }
 
-// SendSystemMessage implements actor.Process. It ignores Watch, because the parent outlives the actor.
+// SendSystemMessage implements actor.Process. It ignores Watch, because the parent
+// outlives the actor.
 func (p parent) SendSystemMessage(_ *actor.PID, message any) {
 	switch m := message.(type) {
 	case *actor.Failure:
@@ -169,7 +177,8 @@ func (p parent) SendSystemMessage(_ *actor.PID, message any) {
 	}
 }
 
-// SendUserMessage and Stop implement actor.Process. A supervisor takes no messages from its children.
+// SendUserMessage and Stop implement actor.Process. A supervisor takes no messages from its
+// children.
 func (p parent) SendUserMessage(to *actor.PID, message any) {
 	p.actors.DeadLetter.SendUserMessage(to, message)
 }

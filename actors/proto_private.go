@@ -11,19 +11,23 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// Proto.Actor has no getters for the mailbox that props ask for, nor for an actor's stash. This file reads them from unexported fields. It
-// checks each field when an actor is started, so that a version that has changed one is refused, instead of losing mailboxes or messages.
+// Proto.Actor has no getters for the mailbox that props ask for, nor for an actor's stash. This
+// file reads them from unexported fields. It checks each field when an actor is started, so that a
+// version that has changed one is refused, instead of losing mailboxes or messages.
 
 const protoModule = "github.com/asynkron/protoactor-go"
 
-// unsupportedError means that a field is missing from the version of Proto.Actor in this program, or has another type there.
+// unsupportedError means that a field is missing from the version of Proto.Actor in this program,
+// or has another type there.
 type unsupportedError struct{ field string }
 
 func (e *unsupportedError) Error() string {
-	return fmt.Sprintf("cannot supervise actors of %s %s: the field %s is missing or has changed its type", protoModule, protoVersion(), e.field)
+	return fmt.Sprintf("cannot supervise actors of %s %s: the field %s is missing or has changed its type",
+		protoModule, protoVersion(), e.field)
 }
 
-// protoVersion falls back on the folder of Proto.Actor's source, because test binaries don't list their modules.
+// protoVersion falls back on the folder of Proto.Actor's source, because test binaries don't list
+// their modules.
 func protoVersion() string {
 	if info, ok := buildinfo.ReadBuildInfo(); ok {
 		for _, module := range info.Deps {
@@ -37,8 +41,9 @@ func protoVersion() string {
 	return "in " + path.Dir(path.Dir(file))
 }
 
-// privateField returns a function that reads a field of the struct that pointer points to. All but the last field point to further
-// structs. The function returns the zero T if one of those pointers, or the field itself, is nil.
+// privateField returns a function that reads a field of the struct that pointer points to. All but
+// the last field point to further structs. The function returns the zero T if one of those
+// pointers, or the field itself, is nil.
 func privateField[T any](pointer any, fields ...string) (func() T, error) {
 	t := reflect.TypeOf(pointer)
 	for i, name := range fields {

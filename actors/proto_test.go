@@ -18,7 +18,8 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 )
 
-// program is written on Proto.Actor. It runs in virtual time, so a timeout that is not waited for proves that none was needed.
+// program is written on Proto.Actor. It runs in virtual time, so a timeout that is not waited for
+// proves that none was needed.
 type program struct {
 	*actor.ActorSystem
 	t   *testing.T
@@ -27,7 +28,9 @@ type program struct {
 
 func inProgram(t *testing.T, test func(t *testing.T, p *program)) {
 	synctest.Test(t, func(t *testing.T) {
-		system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
+		system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger {
+			return slog.New(slog.DiscardHandler)
+		}))
 		t.Cleanup(func() { actortest.Elapse(2 * time.Second) }) // the throttle for dead letters has a goroutine
 		test(t, &program{system, t, actortest.NewSystem(t, actors.Options{ActorSystem: system, NamePrefix: "ours/"})})
 	})
@@ -54,7 +57,8 @@ func (l *messageLog) take() (all []any) {
 	return all
 }
 
-// echo records its messages, and answers a call with its message. A channel holds it up, and an error ends it.
+// echo records its messages, and answers a call with its message. A channel holds it up, and an
+// error ends it.
 type echo struct {
 	actors.Base
 	*messageLog
@@ -89,7 +93,8 @@ func (p *program) echo(opts ...actors.StartOption) (*actors.PID, *messageLog) {
 	return pid, log
 }
 
-// spawn starts an actor that runs the functions it is sent. It records other messages, and for a Terminated the exit reason.
+// spawn starts an actor that runs the functions it is sent. It records other messages, and for a
+// Terminated the exit reason.
 func (p *program) spawn() (*actor.PID, *messageLog) {
 	log := new(messageLog)
 	return p.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {

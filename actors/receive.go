@@ -2,8 +2,8 @@ package actors
 
 import "runtime"
 
-// Messages of this package itself: boot, *stopOrder, *monitor (a Down), *exitSignal, *timer, *request (a Response),
-// *debugRequest, *letter, helperCrash and halted.
+// Messages of this package itself: boot, *stopOrder, *monitor (a Down), *exitSignal, *timer,
+// *request (a Response), *debugRequest, *letter, helperCrash and halted.
 
 // boot is the first message of every process.
 type boot struct{}
@@ -14,10 +14,11 @@ type stopOrder struct{ reason error }
 // helperCrash says that a function given to Go or Forward panicked in another goroutine.
 type helperCrash struct{ reason error }
 
-// InvokeUserMessage handles all waiting messages. The mailbox calls it after a wake-up, from one goroutine at a time.
+// InvokeUserMessage handles all waiting messages. The mailbox calls it after a wake-up, from one
+// goroutine at a time.
 //
-// After each idle phase that is a new goroutine, whose small stack is expensive to grow, so the path from here to a
-// callback is short and flat.
+// After each idle phase that is a new goroutine, whose small stack is expensive to grow, so the
+// path from here to a callback is short and flat.
 func (i *invoker) InvokeUserMessage(any) {
 	p := (*PID)(i)
 	if !p.enter() {
@@ -149,8 +150,8 @@ func (p *PID) handleStopRequest(reason error) error {
 	return reason
 }
 
-// end runs Terminate, if Init has succeeded and the process is not dead, sends the last replies, and exits. inHand is
-// nil if no message was being handled.
+// end runs Terminate, if Init has succeeded and the process is not dead, sends the last replies,
+// and exits. inHand is nil if no message was being handled.
 func (p *PID) end(reason error, inHand *item) {
 	returned := false
 	defer func() {
@@ -169,7 +170,8 @@ func (p *PID) end(reason error, inHand *item) {
 	returned = true
 }
 
-// enter marks the process as running callbacks. If it returns false, the process is dead and must not run one.
+// enter marks the process as running callbacks. If it returns false, the process is dead and must
+// not run one.
 func (p *PID) enter() bool {
 	for {
 		old := p.state.Load()

@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 )
 
-// OTP's {stop, Reason, Reply, State}: Terminate runs, then the reply is sent, then the process exits.
+// OTP's {stop, Reason, Reply, State}: Terminate runs, then the reply is sent, then the
+// process exits.
 func TestReplyLast(t *testing.T) {
 	ends := map[string]struct {
 		terminate func()
@@ -80,7 +81,8 @@ func TestReplyLastWaitsForTheExit(t *testing.T) {
 	require.ErrorIs(t, err, actors.Killed)
 }
 
-// The last reply may belong to a call of another process, which lives on. If the process that owes the reply is killed before Terminate, no caller is told that Terminate has run.
+// The last reply may belong to a call of another process, which lives on. If the process that owes
+// the reply is killed before Terminate, no caller is told that Terminate has run.
 func TestReplyLastToTheCallerOfAnotherProcess(t *testing.T) {
 	for name, kill := range map[string]bool{"killed": true, "not killed": false} {
 		t.Run(name, func(t *testing.T) {

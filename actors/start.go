@@ -6,13 +6,16 @@ import (
 	"time"
 )
 
-// DefaultInitTimeout is the timeout for Init if neither WithInitTimeout nor the process sets another.
+// DefaultInitTimeout is the timeout for Init if neither WithInitTimeout nor the process
+// sets another.
 const DefaultInitTimeout = time.Minute
 
-// NoInitTimeout disables the timeout. Use it only if everything that Init waits for has its own timeout.
+// NoInitTimeout disables the timeout. Use it only if everything that Init waits for has
+// its own timeout.
 const NoInitTimeout time.Duration = -1
 
-// InitTimeouter is implemented by a process that knows how long its Init may take. WithInitTimeout takes precedence.
+// InitTimeouter is implemented by a process that knows how long its Init may take. WithInitTimeout
+// takes precedence.
 type InitTimeouter interface{ InitTimeout() time.Duration }
 
 // StartOption changes how a process is started.
@@ -23,27 +26,30 @@ type startOptions struct {
 	initTimeout time.Duration
 }
 
-// WithName registers the process under a name. The start fails with *AlreadyStartedError while a living process has
-// that name. The empty name registers nothing.
+// WithName registers the process under a name. The start fails with *AlreadyStartedError while a
+// living process has that name. The empty name registers nothing.
 func WithName(name string) StartOption { return func(o *startOptions) { o.name = name } }
 
 // WithKind sets what kind of process this is, for lists, logs and errors.
 func WithKind(kind string) StartOption { return func(o *startOptions) { o.kind = kind } }
 
-// WithInitTimeout sets the timeout for Init. When it expires, the process is killed and the start fails with
-// ErrInitTimeout. Zero means the default.
+// WithInitTimeout sets the timeout for Init. When it expires, the process is killed and the start
+// fails with ErrInitTimeout. Zero means the default.
 func WithInitTimeout(d time.Duration) StartOption { return func(o *startOptions) { o.initTimeout = d } }
 
-// Start starts a process without a link, and returns once its Init has returned. If Init fails, Start returns Init's error (such as ErrIgnore), or
-// *PanicError or ErrGoexit after a crash. If an exit signal ends the new process, Start returns the reason, such as Killed. The other errors are
-// ErrInitTimeout, *AlreadyStartedError, ErrSystemClosed, and a *WaitError if ctx ended. ctx only matters until Start returns. A failed start leaves
-// nothing behind: the name is free when Start returns. As with [PID.Call], the error is never an orderly exit reason by [IsNormal].
+// Start starts a process without a link, and returns once its Init has returned. If Init fails,
+// Start returns Init's error (such as ErrIgnore), or *PanicError or ErrGoexit after a crash. If an
+// exit signal ends the new process, Start returns the reason, such as Killed. The other errors are
+// ErrInitTimeout, *AlreadyStartedError, ErrSystemClosed, and a *WaitError if ctx ended. ctx only
+// matters until Start returns. A failed start leaves nothing behind: the name is free when Start
+// returns. As with [PID.Call], the error is never an orderly exit reason by [IsNormal].
 func (s *System) Start(ctx context.Context, impl Process, opts ...StartOption) (*PID, error) {
 	return s.start(ctx, nil, nil, impl, opts)
 }
 
-// Start is like [System.Start], with this process as the caller. It blocks until the new process's Init has returned. The two processes are not
-// linked. If this process dies while waiting, the new one is killed.
+// Start is like [System.Start], with this process as the caller. It blocks until the new process's
+// Init has returned. The two processes are not linked. If this process dies while waiting, the new
+// one is killed.
 func (c *Context) Start(impl Process, opts ...StartOption) (*PID, error) {
 	if !c.self.Alive() {
 		return nil, c.self.reason
@@ -51,15 +57,16 @@ func (c *Context) Start(impl Process, opts ...StartOption) (*PID, error) {
 	return c.start(nil, impl, opts)
 }
 
-// StartLink starts a process and links to it atomically, so that no death can be missed. This process becomes its
-// parent. If the start fails, only the error reports it: no Exit arrives, and this process does not die.
+// StartLink starts a process and links to it atomically, so that no death can be missed. This
+// process becomes its parent. If the start fails, only the error reports it: no Exit arrives, and
+// this process does not die.
 func (c *Context) StartLink(impl Process, opts ...StartOption) (*PID, error) {
 	return c.self.sys.start(c.Ctx(), c.self, nil, impl, opts)
 }
 
-// StartMonitor starts a process and monitors it atomically, so that no death can be missed: exactly one Down with the
-// Ref reports its exit reason, which is never NoProcess. If the start fails, only the error reports it: no Down
-// arrives, and the Ref is zero.
+// StartMonitor starts a process and monitors it atomically, so that no death can be missed: exactly
+// one Down with the Ref reports its exit reason, which is never NoProcess. If the start fails, only
+// the error reports it: no Down arrives, and the Ref is zero.
 func (c *Context) StartMonitor(impl Process, opts ...StartOption) (*PID, Ref, error) {
 	m := &monitor{owner: c.self}
 	pid, err := c.start(m, impl, opts)

@@ -160,8 +160,8 @@ func TestStartEndsWithItsContext(t *testing.T) {
 	actortest.Eventually(t, func() bool { return sys.Lingering() == 0 })
 }
 
-// If a starter dies while it waits, the process being started dies too: linked, monitored or neither, trapping exits or
-// not.
+// If a starter dies while it waits, the process being started dies too: linked, monitored or
+// neither, trapping exits or not.
 func TestStarterDiesWhileItWaits(t *testing.T) {
 	for _, how := range []string{"start", "link", "monitor"} {
 		sys := newSystem(t)

@@ -15,10 +15,12 @@ type Status struct {
 	// Trapping means that the process traps exits.
 	Trapping   bool
 	MailboxLen int
-	// State is what the process chooses to show of its state: the result of FormatStatus, or else of its LogValue. If the process has neither method,
-	// State is nil, because the state belongs to the process and may be secret. [Inspect] gives access to the state itself.
+	// State is what the process chooses to show of its state: the result of FormatStatus, or else
+	// of its LogValue. If the process has neither method, State is nil, because the state belongs
+	// to the process and may be secret. [Inspect] gives access to the state itself.
 	State any
-	// Message is the message that the process was handling when it crashed. It is set only in a crash report.
+	// Message is the message that the process was handling when it crashed. It is set only in a
+	// crash report.
 	Message any
 	// Reason is the exit reason; only in a crash report.
 	Reason error
@@ -26,16 +28,20 @@ type Status struct {
 	Err error
 }
 
-// StatusFormatter is implemented by a process that controls how its state is shown (OTP's format_status). FormatStatus is called between two
-// callbacks for GetStatus, and after the last callback for the crash report. It fills in State, which starts out empty, and may change Message and
-// Reason. It changes only what is shown, not what happens. Others read State while the process continues, so State must be a copy. If FormatStatus
-// panics, State, Message and Reason are all hidden.
+// StatusFormatter is implemented by a process that controls how its state is shown (OTP's
+// format_status). FormatStatus is called between two callbacks for GetStatus, and after the last
+// callback for the crash report. It fills in State, which starts out empty, and may change Message
+// and Reason. It changes only what is shown, not what happens. Others read State while the process
+// continues, so State must be a copy. If FormatStatus panics, State, Message and Reason are all
+// hidden.
 //
-// Without a StatusFormatter, the state and the messages are shown only through their LogValue methods.
+// Without a StatusFormatter, the state and the messages are shown only through their
+// LogValue methods.
 type StatusFormatter interface{ FormatStatus(s Status) Status }
 
-// GetStatus returns the status of a process (OTP's sys:get_status). The process answers between two callbacks, after handling everything sent before.
-// Errors are those of PID.Call; a crash of FormatStatus is reported in Status.Err instead.
+// GetStatus returns the status of a process (OTP's sys:get_status). The process answers between two
+// callbacks, after handling everything sent before. Errors are those of PID.Call; a crash of
+// FormatStatus is reported in Status.Err instead.
 func GetStatus(ctx context.Context, pid *PID) (Status, error) {
 	v, err := debug(ctx, pid, func(p *PID) (any, error) {
 		s := p.status(nil, nil)
@@ -82,8 +88,8 @@ func logValueOf(v any) any {
 	return shown.Any()
 }
 
-// debugRequest is a function that a process runs for somebody else between two callbacks. It is not a message, and no
-// callback sees it.
+// debugRequest is a function that a process runs for somebody else between two callbacks. It is not
+// a message, and no callback sees it.
 type debugRequest struct {
 	call *call
 	do   func(p *PID) (any, error)
@@ -101,8 +107,9 @@ func (p *PID) handleDebug(r *debugRequest) {
 	}
 }
 
-// runRecovering runs a user's function that looks at a process. A failure in the function is returned as an error, and does not end the
-// process. It needs a goroutine of its own, because nothing else stops a runtime.Goexit.
+// runRecovering runs a user's function that looks at a process. A failure in the function is
+// returned as an error, and does not end the process. It needs a goroutine of its own, because
+// nothing else stops a runtime.Goexit.
 func runRecovering(f func()) (err error) {
 	done := make(chan struct{})
 	go func() {
@@ -120,10 +127,12 @@ func runRecovering(f func()) (err error) {
 	return err
 }
 
-// Inspect calls look with a process's state, the value that implements [Process]. poll runs inside the process, between two callbacks, after
-// everything sent before has been handled (OTP's sys:get_state). poll must not modify or keep the value, nor call the process. If look panics or
-// calls runtime.Goexit, Inspect returns an error and the process keeps running. Errors are a *StateTypeError if the process is not a P, *PanicError,
-// ErrGoexit, or those of PID.Call. After a *WaitError, look may still be running.
+// Inspect calls look with a process's state, the value that implements [Process]. poll runs inside
+// the process, between two callbacks, after everything sent before has been handled (OTP's
+// sys:get_state). poll must not modify or keep the value, nor call the process. If look panics or
+// calls runtime.Goexit, Inspect returns an error and the process keeps running. Errors are a
+// *StateTypeError if the process is not a P, *PanicError, ErrGoexit, or those of PID.Call. After a
+// *WaitError, look may still be running.
 func Inspect[P Process](ctx context.Context, pid *PID, poll func(P)) error {
 	_, err := debug(ctx, pid, func(p *PID) (any, error) {
 		state, ok := p.impl.(P)
@@ -135,10 +144,11 @@ func Inspect[P Process](ctx context.Context, pid *PID, poll func(P)) error {
 	return err
 }
 
-// Replace replaces a process's state with the result of f, at the same point as Inspect (OTP's sys:replace_state). The
-// next callback runs on the new value; the process, its mailbox and its links stay the same. f must not modify the old
-// value; it must return a new one, usually a changed copy. If f panics, calls runtime.Goexit or returns nil, the
-// process keeps the old value. Errors are those of Inspect, and ErrNoState for nil.
+// Replace replaces a process's state with the result of f, at the same point as Inspect (OTP's
+// sys:replace_state). The next callback runs on the new value; the process, its mailbox and its
+// links stay the same. f must not modify the old value; it must return a new one, usually a changed
+// copy. If f panics, calls runtime.Goexit or returns nil, the process keeps the old value. Errors
+// are those of Inspect, and ErrNoState for nil.
 func Replace[P Process](ctx context.Context, pid *PID, f func(P) P) error {
 	_, err := debug(ctx, pid, func(p *PID) (any, error) {
 		state, ok := p.impl.(P)
@@ -158,7 +168,8 @@ func Replace[P Process](ctx context.Context, pid *PID, f func(P) P) error {
 	return err
 }
 
-// StateTypeError is returned by [Inspect] and [Replace] if the process is not of the requested type.
+// StateTypeError is returned by [Inspect] and [Replace] if the process is not of the
+// requested type.
 type StateTypeError struct {
 	PID *PID
 	// Is and Want are the names of the actual and the requested type.

@@ -11,12 +11,13 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// A process has one of Proto.Actor's mailboxes, which runs its callbacks one after the other in a goroutine while there is
-// work. It is not spawned as an actor: an actor's context, parent, children, watchers, lifecycle messages and restarts cannot
-// express Erlang's rules. The files proto*.go make a process look like an actor from outside.
+// A process has one of Proto.Actor's mailboxes, which runs its callbacks one after the other in a
+// goroutine while there is work. It is not spawned as an actor: an actor's context, parent,
+// children, watchers, lifecycle messages and restarts cannot express Erlang's rules. The files
+// proto*.go make a process look like an actor from outside.
 
-// Dispatcher runs the mailboxes of a system. Schedule must return before fn runs: senders call it with locks held.
-// Throughput is the number of messages after which a mailbox yields.
+// Dispatcher runs the mailboxes of a system. Schedule must return before fn runs: senders call it
+// with locks held. Throughput is the number of messages after which a mailbox yields.
 type Dispatcher interface {
 	Schedule(fn func())
 	Throughput() int
@@ -28,18 +29,20 @@ type Options struct {
 	Clock Clock
 	// Logger gets the processes' logs and crashes. Nil discards them.
 	Logger *slog.Logger
-	// Dispatcher runs the mailboxes. Nil runs each mailbox that has messages in a goroutine, and keeps a few goroutines
-	// for reuse until the system is closed.
+	// Dispatcher runs the mailboxes. Nil runs each mailbox that has messages in a goroutine, and
+	// keeps a few goroutines for reuse until the system is closed.
 	Dispatcher Dispatcher
-	// ActorSystem is the program's Proto.Actor system. Processes then have addresses in it, and events appear on its EventStream. Nil
-	// means that one is made on first use, for example by [System.ActorSystem]. Its Shutdown stops neither actors nor processes; use [System.Close].
+	// ActorSystem is the program's Proto.Actor system. Processes then have addresses in it, and
+	// events appear on its EventStream. Nil means that one is made on first use, for example by
+	// [System.ActorSystem]. Its Shutdown stops neither actors nor processes; use [System.Close].
 	ActorSystem *actor.ActorSystem
-	// NamePrefix is prepended to process names in the ActorSystem, so that several systems can share one ActorSystem.
+	// NamePrefix is prepended to process names in the ActorSystem, so that several systems can
+	// share one ActorSystem.
 	NamePrefix string
 }
 
-// System is a set of processes with their names and clock. A process belongs to one system; systems are independent of
-// each other. Safe for concurrent use.
+// System is a set of processes with their names and clock. A process belongs to one system; systems
+// are independent of each other. Safe for concurrent use.
 type System struct {
 	mailbox    actor.MailboxProducer
 	dispatcher Dispatcher
@@ -53,8 +56,8 @@ type System struct {
 
 	lastID atomic.Uint64
 
-	// mu guards the fields below. While it is held, only locks that a send takes may be taken: those of an inbox and of
-	// the dispatcher.
+	// mu guards the fields below. While it is held, only locks that a send takes may be taken:
+	// those of an inbox and of the dispatcher.
 	mu        sync.Mutex
 	names     map[string]*PID
 	processes list[*PID]
@@ -64,7 +67,8 @@ type System struct {
 	emptied chan struct{}
 }
 
-// NewSystem returns an empty system. It uses no goroutine until a process has work, and none after Close.
+// NewSystem returns an empty system. It uses no goroutine until a process has work, and
+// none after Close.
 func NewSystem(o Options) *System {
 	s := &System{
 		clock:      o.Clock,
@@ -73,8 +77,8 @@ func NewSystem(o Options) *System {
 		prefix:     o.NamePrefix,
 		names:      make(map[string]*PID),
 		emptied:    make(chan struct{}),
-		// This queue allocates per message but keeps nothing when empty, and it only carries wake-ups. The alternative,
-		// a ring, would be a quarter of an idle process's memory.
+		// This queue allocates per message but keeps nothing when empty, and it only carries
+		// wake-ups. The alternative, a ring, would be a quarter of an idle process's memory.
 		mailbox: actor.UnboundedLockfree(),
 	}
 	if s.clock == nil {
@@ -131,10 +135,12 @@ var _ actor.MessageInvoker = (*invoker)(nil)
 // InvokeSystemMessage is unused: system messages overtake others, and signals must not.
 func (i *invoker) InvokeSystemMessage(any) {}
 
-// EscalateFailure is called by the mailbox if InvokeUserMessage panics, which would be a bug in this package.
+// EscalateFailure is called by the mailbox if InvokeUserMessage panics, which would be a bug in
+// this package.
 func (i *invoker) EscalateFailure(reason, _ any) { (*PID)(i).exit(NewPanicError(reason)) }
 
-// Whereis returns the living process registered under name, or nil. A nil *PID behaves like a dead process.
+// Whereis returns the living process registered under name, or nil. A nil *PID behaves
+// like a dead process.
 func (s *System) Whereis(name string) *PID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -159,19 +165,22 @@ func (s *System) Processes() []*PID {
 	return alive
 }
 
-// Lingering returns the number of callbacks and goroutines of dead processes that are still running. Go cannot stop a
-// goroutine from outside: if a killed process is in a callback, it counts here until the callback returns.
+// Lingering returns the number of callbacks and goroutines of dead processes that are still
+// running. Go cannot stop a goroutine from outside: if a killed process is in a callback, it counts
+// here until the callback returns.
 func (s *System) Lingering() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.lingering
 }
 
-// Close kills every process, refuses further starts, and waits until nothing in the system is running, including goroutines started by
-// [Context.Go]. If ctx ends first, it returns a *CloseError and may be called again. Do not call it from a process of the system. Close does not
+// Close kills every process, refuses further starts, and waits until nothing in the system is
+// running, including goroutines started by [Context.Go]. If ctx ends first, it returns a
+// *CloseError and may be called again. Do not call it from a process of the system. Close does not
 // stop a supervision tree in order; stop its top supervisor first.
 //
-// Close does not wait for subscribers of the EventStream, so they may call it, and may get the last events after it has returned.
+// Close does not wait for subscribers of the EventStream, so they may call it, and may get the last
+// events after it has returned.
 func (s *System) Close(ctx context.Context) error {
 	s.mu.Lock()
 	s.closed = true
@@ -196,8 +205,8 @@ func (s *System) Close(ctx context.Context) error {
 	return nil
 }
 
-// register adds p to the system, registers its name if it has one, and starts it. Its first message is in the mailbox
-// before anybody can find p by name, so nothing can overtake Init.
+// register adds p to the system, registers its name if it has one, and starts it. Its first message
+// is in the mailbox before anybody can find p by name, so nothing can overtake Init.
 func (s *System) register(p *PID) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -238,7 +247,8 @@ func (s *System) unregister(p *PID) {
 	s.mu.Unlock()
 }
 
-// addLingering adds n, which may be negative, to the callbacks and goroutines that outlive their process.
+// addLingering adds n, which may be negative, to the callbacks and goroutines that
+// outlive their process.
 func (s *System) addLingering(n int) {
 	s.mu.Lock()
 	s.lingering += n
@@ -258,9 +268,9 @@ func (s *System) checkEmptied() {
 	}
 }
 
-// pool is the default dispatcher: one goroutine for each mailbox that has messages. A few goroutines are kept for
-// reuse, because a new one starts with a small stack, and growing it on the way from the mailbox to a callback costs as
-// much as the rest of that way.
+// pool is the default dispatcher: one goroutine for each mailbox that has messages. A few
+// goroutines are kept for reuse, because a new one starts with a small stack, and growing it on the
+// way from the mailbox to a callback costs as much as the rest of that way.
 type pool struct {
 	limit int
 
@@ -292,7 +302,8 @@ func (p *pool) Schedule(fn func()) {
 // Throughput implements Dispatcher.
 func (p *pool) Throughput() int { return defaultThroughput }
 
-// work runs functions until the pool has no use for it. If fn ends the goroutine, a new one will replace it.
+// work runs functions until the pool has no use for it. If fn ends the goroutine, a new one will
+// replace it.
 func (p *pool) work(fn func()) {
 	var next chan func()
 	for fn != nil {
@@ -329,11 +340,12 @@ func (p *pool) close() {
 	p.idle = nil
 }
 
-// Clock provides the time and timers of a system. The default is [RealClock]; actortest has one that is stepped by
-// hand.
+// Clock provides the time and timers of a system. The default is [RealClock]; actortest has one
+// that is stepped by hand.
 type Clock interface {
 	Now() time.Time
-	// AfterFunc calls f once, after d, in a goroutine of the clock's choice, but never before AfterFunc has returned.
+	// AfterFunc calls f once, after d, in a goroutine of the clock's choice, but never before
+	// AfterFunc has returned.
 	AfterFunc(d time.Duration, f func()) Stopper
 }
 
@@ -352,19 +364,22 @@ func (RealClock) Now() time.Time { return time.Now() }
 // AfterFunc is time.AfterFunc.
 func (RealClock) AfterFunc(d time.Duration, f func()) Stopper { return time.AfterFunc(d, f) }
 
-// Resumer is a Dispatcher that lets only one goroutine run at a time and decides which one, as a simulation does. After a goroutine has waited in
-// this package, for an answer or for a process to start, it calls Resume and continues only when Resume returns. Resume's argument identifies the
-// waiting process, or the waiting function that [Context.Go] started. It is the same in every run with the same schedule; 0 means a plain goroutine.
-// A Resumer also schedules the functions passed to Go.
+// Resumer is a Dispatcher that lets only one goroutine run at a time and decides which one, as a
+// simulation does. After a goroutine has waited in this package, for an answer or for a process to
+// start, it calls Resume and continues only when Resume returns. Resume's argument identifies the
+// waiting process, or the waiting function that [Context.Go] started. It is the same in every run
+// with the same schedule; 0 means a plain goroutine. A Resumer also schedules the functions passed
+// to Go.
 //
-// A callback that waits on anything else calls [Context.Resumed]. actortest.Simulation is a Resumer.
+// A callback that waits on anything else calls [Context.Resumed]. actortest.Simulation
+// is a Resumer.
 type Resumer interface {
 	Dispatcher
 	Resume(who uint64)
 }
 
-// Resumed must be called by a callback that has waited on something outside this package, such as a channel, before it
-// continues. It matters only under a [Resumer]; otherwise it does nothing.
+// Resumed must be called by a callback that has waited on something outside this package, such as a
+// channel, before it continues. It matters only under a [Resumer]; otherwise it does nothing.
 func (c *Context) Resumed() { c.self.sys.endWait(c.self.id) }
 
 // endWait is called after waiting for a process of s.

@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 )
 
-// Close leaves nothing behind: processes with their goroutines, timers and links, a full mailbox, a waiting caller.
+// Close leaves nothing behind: processes with their goroutines, timers and links, a full mailbox, a
+// waiting caller.
 func TestClose(t *testing.T) {
 	actortest.NoLeaks(t)
 	clock := actortest.NewClock(time.Unix(0, 0))
@@ -98,7 +99,8 @@ func TestIdleProcessesHaveNoGoroutine(t *testing.T) {
 	actortest.Eventually(t, func() bool { return runtime.NumGoroutine() <= before+2*runtime.GOMAXPROCS(0) })
 }
 
-// An idle process frees the memory of its biggest burst. (In Proto.Actor's mailbox it stays permanently.)
+// An idle process frees the memory of its biggest burst. (In Proto.Actor's mailbox it stays
+// permanently.)
 func TestAnIdleProcessFreesItsMailboxAfterABurst(t *testing.T) {
 	sys := newSystem(t)
 	pid, err := sys.Start(t.Context(), &callbacks{stopReason: make(chan error, 1)})

@@ -54,7 +54,8 @@ func TestTimerStop(t *testing.T) {
 	require.Zero(t, clock.Pending())
 }
 
-// Stop at the moment the timer fires: the message is handled if and only if Stop reported that it came too late.
+// Stop at the moment the timer fires: the message is handled if and only if Stop reported that it
+// came too late.
 func TestTimerStopUnderStress(t *testing.T) {
 	sys := newSystem(t)
 	for i := range 500 {

@@ -16,8 +16,9 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// Bugs and traps measured in Proto.Actor, under their numbers, with the tests which show that users of this package cannot
-// hit them. Those about supervision (E2, E9, E13, E15, E16, E17, the producer, #299, #391) are in supervisor/traps_test.go.
+// Bugs and traps measured in Proto.Actor, under their numbers, with the tests which show that users
+// of this package cannot hit them. Those about supervision (E2, E9, E13, E15, E16, E17, the
+// producer, #299, #391) are in supervisor/traps_test.go.
 //
 //	E1   a panic while stopping loses the stop           TestCrashesUnderStress, TestStopThatFails
 //	E2   after one in Stopped the parent is never told   TestCrashesUnderStress, TestOTP_undef_in_terminate
@@ -46,8 +47,9 @@ import (
 //	-    #351 StopFuture's fixed timeout     PID.Stop takes the caller's context (TestStopThatFails)
 //	-    #838 ping/pong became slower        measured in test/bench
 
-// E5: user messages are still handled after Stopping while children stop. Here nothing is handled after the callback
-// that ended the process, except by Terminate. Only a Drainer, which asks for it, continues.
+// E5: user messages are still handled after Stopping while children stop. Here nothing is handled
+// after the callback that ended the process, except by Terminate. Only a Drainer, which asks for
+// it, continues.
 func TestTrap_E5(t *testing.T) {
 	sys := newSystem(t)
 	inTerminate, leave := make(chan struct{}), make(chan struct{})
@@ -64,8 +66,8 @@ func TestTrap_E5(t *testing.T) {
 	require.Equal(t, []any{actortest.Terminated{Reason: actors.Shutdown}}, probe.Received())
 }
 
-// E6: messages queued at the stop are dropped silently, and requests among them run into their full timeouts. Here the
-// callee's death is an outcome of every call, wherever it waits.
+// E6: messages queued at the stop are dropped silently, and requests among them run into their full
+// timeouts. Here the callee's death is an outcome of every call, wherever it waits.
 func TestTrap_E6(t *testing.T) {
 	sys := newSystem(t)
 	_, pid := start(t, sys, false)
@@ -94,8 +96,9 @@ func TestTrap_E6(t *testing.T) {
 	require.ErrorIs(t, err, actors.Shutdown)
 }
 
-// E10: a stash replays in reverse order and without the sender. Here there is no stash. A process postpones messages
-// with Continue and answers calls later: both keep their order, and a From its caller.
+// E10: a stash replays in reverse order and without the sender. Here there is no stash. A process
+// postpones messages with Continue and answers calls later: both keep their order, and a From its
+// caller.
 func TestTrap_E10(t *testing.T) {
 	sys := newSystem(t)
 	p := &puttingOff{}
@@ -137,8 +140,8 @@ func (p *puttingOff) HandleInfo(_ *actors.Context, msg any) error {
 	return nil
 }
 
-// E13: the list of children is the internal slice, and its order changes. Here lists are copies, in start order.
-// Children: supervisor/traps_test.go.
+// E13: the list of children is the internal slice, and its order changes. Here lists are copies, in
+// start order. Children: supervisor/traps_test.go.
 func TestTrap_E13(t *testing.T) {
 	sys := newSystem(t)
 	var pids []*actors.PID
@@ -152,8 +155,9 @@ func TestTrap_E13(t *testing.T) {
 	require.Equal(t, pids[1:], sys.Processes())
 }
 
-// E18: on a name conflict the new actor's code has already run, and an old PID reaches a new process of the same name.
-// Here a start under a taken name runs none of the process's code (TestOTP_otp_5854_AStartUnderATakenNameFails), and a PID is one incarnation.
+// E18: on a name conflict the new actor's code has already run, and an old PID reaches a new
+// process of the same name. Here a start under a taken name runs none of the process's code
+// (TestOTP_otp_5854_AStartUnderATakenNameFails), and a PID is one incarnation.
 func TestTrap_E18(t *testing.T) {
 	sys := newSystem(t)
 	_, old := start(t, sys, false, actors.WithName("x"))
@@ -170,8 +174,8 @@ func TestTrap_E18(t *testing.T) {
 	require.Empty(t, probe.Received())
 }
 
-// E19: of three goroutines that wait for one future, one is woken. Here shared waiting uses a channel that is closed
-// (Done of a process and of a Pending), and every Stop has its own slot.
+// E19: of three goroutines that wait for one future, one is woken. Here shared waiting uses a
+// channel that is closed (Done of a process and of a Pending), and every Stop has its own slot.
 func TestTrap_E19(t *testing.T) {
 	sys := newSystem(t)
 	keeper := &keeper{froms: make(chan actors.From, 1)}
@@ -203,8 +207,8 @@ func TestTrap_E19(t *testing.T) {
 	require.Equal(t, errBoom, pid.Reason())
 }
 
-// E20: a second Shutdown panics, and Shutdown stops no actors. Here anybody may call Close, repeatedly and
-// concurrently, and it ends every process.
+// E20: a second Shutdown panics, and Shutdown stops no actors. Here anybody may call Close,
+// repeatedly and concurrently, and it ends every process.
 func TestTrap_E20(t *testing.T) {
 	sys := actors.NewSystem(actors.Options{})
 	_, pid := start(t, sys, true)
@@ -217,8 +221,8 @@ func TestTrap_E20(t *testing.T) {
 	require.NoError(t, sys.Close(t.Context()))
 }
 
-// E22: watching an actor that is stopping gives Terminated before it has stopped. Here a process is alive until its
-// exit, Terminate included, and only the exit sends a Down.
+// E22: watching an actor that is stopping gives Terminated before it has stopped. Here a process is
+// alive until its exit, Terminate included, and only the exit sends a Down.
 func TestTrap_E22(t *testing.T) {
 	sys := newSystem(t)
 	watching, watcher := start(t, sys, false)
@@ -237,8 +241,8 @@ func TestTrap_E22(t *testing.T) {
 	require.NoError(t, <-stopped)
 }
 
-// R3: the receive timeout is a data race. Here the idle timeout belongs to the callbacks, and its timer is like any
-// other: it is set, cancelled by messages and fired, all at once.
+// R3: the receive timeout is a data race. Here the idle timeout belongs to the callbacks, and its
+// timer is like any other: it is set, cancelled by messages and fired, all at once.
 func TestTrap_R3(t *testing.T) {
 	sys := newSystem(t)
 	p := &idling{}
@@ -297,8 +301,9 @@ func (p *idling) HandleInfo(*actors.Context, any) error {
 	return nil
 }
 
-// The PID that Spawn returns comes too late: the actor may have run and died before anybody can link to it. Here a
-// process knows its PID in Init, and its starter's link or monitor is set before it runs.
+// The PID that Spawn returns comes too late: the actor may have run and died before anybody can
+// link to it. Here a process knows its PID in Init, and its starter's link or monitor is set before
+// it runs.
 func TestTrap_PIDComesTooLate(t *testing.T) {
 	long.Only(t)
 	sys := newSystem(t)
@@ -329,8 +334,8 @@ func TestTrap_PIDComesTooLate(t *testing.T) {
 	require.Len(t, probe.Received(), 400)
 }
 
-// A MessageBatch is delivered both in parts and as a whole. Here a message arrives as it was sent, whatever methods it
-// has.
+// A MessageBatch is delivered both in parts and as a whole. Here a message arrives as it was sent,
+// whatever methods it has.
 func TestTrap_MessageBatch(t *testing.T) {
 	sys := newSystem(t)
 	probe, pid := start(t, sys, false)
@@ -342,8 +347,8 @@ func TestTrap_MessageBatch(t *testing.T) {
 	require.Equal(t, []any{batch{}, actortest.Casted{Msg: batch{}}, actortest.Called{Msg: batch{}}}, probe.Received())
 }
 
-// SubscribeWithPredicate of the event stream is a data race. Here subscribing, publishing, forwarding, cancelling and a
-// subscriber's death may happen at the same time.
+// SubscribeWithPredicate of the event stream is a data race. Here subscribing, publishing,
+// forwarding, cancelling and a subscriber's death may happen at the same time.
 func TestTrap_EventStreamRace(t *testing.T) {
 	sys := newSystem(t)
 	bus := actors.NewBus[int]()

@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// replicationEnv is shared by the processes of one replication. It is complete once the supervisor has started them,
-// and read-only afterwards.
+// replicationEnv is shared by the processes of one replication. It is complete once the supervisor
+// has started them, and read-only afterwards.
 type replicationEnv struct {
 	replication Replication
 	limits      Limits
@@ -40,8 +40,8 @@ type replicationEnv struct {
 	reached atomic.Pointer[string]
 }
 
-// hasAddressChanged reports whether the producer's address has changed since the last connection to it. Another node with
-// the same bucket may have the old one by now.
+// hasAddressChanged reports whether the producer's address has changed since the last connection to
+// it. Another node with the same bucket may have the old one by now.
 func (e *replicationEnv) hasAddressChanged() bool {
 	endpoint, known := e.endpoints(e.replication.Producer)
 	reached := e.reached.Load()
@@ -49,7 +49,8 @@ func (e *replicationEnv) hasAddressChanged() bool {
 }
 
 func (e *replicationEnv) logger(part string) *slog.Logger {
-	return e.log.With("part", part, "bucket", e.replication.Bucket, "producer", e.replication.Producer, "consumer", e.replication.Consumer, "conn", e.replication.Conn)
+	return e.log.With("part", part, "bucket", e.replication.Bucket, "producer", e.replication.Producer,
+		"consumer", e.replication.Consumer, "conn", e.replication.Conn)
 }
 
 const (
@@ -58,8 +59,8 @@ const (
 	absentRetry = time.Second
 )
 
-// connector opens the socket of a connection process. It retries by itself, so that a node that is down doesn't use up
-// the supervisor's restarts.
+// connector opens the socket of a connection process. It retries by itself, so that a node that is
+// down doesn't use up the supervisor's restarts.
 type connector struct {
 	env      *replicationEnv
 	role     string
@@ -116,7 +117,9 @@ func (cn *connector) attempt(c *actors.Context) {
 
 func (cn *connector) dial(ctx context.Context) (net.Conn, error) {
 	replication := cn.env.replication
-	node, open := replication.Consumer, kv.DCPOpen{Bucket: replication.Bucket, Name: replication.Name(), Role: kv.Consumer, ConsumerName: replication.Consumer}
+	node, open := replication.Consumer, kv.DCPOpen{
+		Bucket: replication.Bucket, Name: replication.Name(), Role: kv.Consumer, ConsumerName: replication.Consumer,
+	}
 	if cn.role == RoleProducer {
 		node, open = replication.Producer, kv.DCPOpen{Bucket: replication.Bucket, Name: replication.Name(), Role: kv.Producer}
 	}
@@ -165,7 +168,8 @@ func underTLS(dial dialFunc) dialFunc {
 	}
 }
 
-// endpointOf looks up a node. Unless its endpoint says otherwise, each step of the handshake has Limits.Connect.
+// endpointOf looks up a node. Unless its endpoint says otherwise, each step of the handshake has
+// Limits.Connect.
 func endpointOf(endpoints func(string) (kv.Endpoint, bool), node string, limits Limits) (kv.Endpoint, error) {
 	endpoint, ok := endpoints(node)
 	if !ok {
@@ -210,7 +214,8 @@ func (cn *connector) handleOpened(c *actors.Context, conn net.Conn) {
 	c.Send(cn.env.replicator.Load(), connOpened{role: cn.role, pid: c.Self(), conn: conn})
 }
 
-// backoff doubles from first to last and adds up to a quarter, so that replications don't retry in lockstep.
+// backoff doubles from first to last and adds up to a quarter, so that replications don't retry in
+// lockstep.
 func backoff(attempt int, first, last time.Duration, jitter func(time.Duration) time.Duration) time.Duration {
 	d := last
 	if attempt < 20 {
@@ -219,9 +224,10 @@ func backoff(attempt int, first, last time.Duration, jitter func(time.Duration) 
 	return d + jitter(d/4)
 }
 
-// compression tracks whether the two nodes of a replication agreed to use Snappy. Nodes may refuse it, and a consumer
-// that has refused it can't read compressed documents. So once the consumer has refused, the producer isn't asked for
-// it. The two ends connect at the same time; if the producer has already agreed, both connections start over.
+// compression tracks whether the two nodes of a replication agreed to use Snappy. Nodes may refuse
+// it, and a consumer that has refused it can't read compressed documents. So once the consumer has
+// refused, the producer isn't asked for it. The two ends connect at the same time; if the producer
+// has already agreed, both connections start over.
 //
 // It outlives the connections, so that later ones know the result. It is safe for concurrent use.
 type compression struct {

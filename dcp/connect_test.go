@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Only one of the four combinations breaks a replication: the consumer gets documents that it can't read.
+// Only one of the four combinations breaks a replication: the consumer gets documents
+// that it can't read.
 func TestSnappyMismatchOnlyIfTheConsumerCannotDecompress(t *testing.T) {
 	replication := Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}
 	for _, consumer := range []bool{true, false} {
@@ -44,8 +45,8 @@ func TestSnappyIsRenegotiatedOnceTheConsumerSupportsIt(t *testing.T) {
 	assert.False(t, c.hasRefused())
 }
 
-// engine is a node that only does the handshake. It grants every feature, except perhaps Snappy. asked is called with
-// the features of each HELLO before it is answered.
+// engine is a node that only does the handshake. It grants every feature, except perhaps Snappy.
+// asked is called with the features of each HELLO before it is answered.
 func engine(t *testing.T, name string, snappy bool, asked func([]mcbp.Feature)) kv.Endpoint {
 	t.Helper()
 	return kv.Endpoint{Node: name, Addr: name + ".example:11210", Dial: func(context.Context, string, string) (net.Conn, error) {

@@ -14,13 +14,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// producerExitLimit is how long the consumer connection waits to be taken down by the supervisor after the producer's
-// socket has failed. The producer connection exits first, because it has the true cause.
+// producerExitLimit is how long the consumer connection waits to be taken down by the supervisor
+// after the producer's socket has failed. The producer connection exits first, because it has the
+// true cause.
 const producerExitLimit = time.Second
 
-// consumerConn is the process for the consumer's end of a replication. It runs the relay and the connection machine,
-// which decides about frames from both sockets. If the machine says so, the process exits with the reason; that closes
-// both sockets, and no further frame is processed.
+// consumerConn is the process for the consumer's end of a replication. It runs the relay and the
+// connection machine, which decides about frames from both sockets. If the machine says so, the
+// process exits with the reason; that closes both sockets, and no further frame is processed.
 type consumerConn struct {
 	actors.Base
 	env      *replicationEnv
@@ -31,7 +32,8 @@ type consumerConn struct {
 	producer *actors.PID
 	callers  callers
 	ticking  bool
-	// lost means that the producer's socket has failed and the producer connection was told. This process now only waits for its supervisor to stop it.
+	// lost means that the producer's socket has failed and the producer connection was told. This
+	// process now only waits for its supervisor to stop it.
 	lost bool
 	// crash is why the process is about to exit.
 	crash  *CrashError
@@ -87,7 +89,8 @@ type (
 )
 
 type (
-	// consumerCrashed tells the replicator why the consumer connection is about to exit. exitNow is the answer.
+	// consumerCrashed tells the replicator why the consumer connection is about to exit. exitNow is
+	// the answer.
 	consumerCrashed struct {
 		pid    *actors.PID
 		reason *CrashError
@@ -157,8 +160,8 @@ func (cc *consumerConn) decide(batch *askedFrames) {
 	}
 }
 
-// recordTransition records and counts a vbucket's state change, after the change of the connection's phase that may have caused
-// it.
+// recordTransition records and counts a vbucket's state change, after the change of the
+// connection's phase that may have caused it.
 func (cc *consumerConn) recordTransition(vb uint16, from, to streamState) {
 	cc.enter(cc.machine.phase)
 	cc.flight.vbucket(cc.now, vb, from, to)
@@ -204,8 +207,9 @@ func (cc *consumerConn) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// report tells the replicator about a crash. This process exits when the replicator has published the crash, because a rebalance that fails need not
-// wait until everything here is closed. Until then nothing is decided, so the relay passes no frame that needs a decision. If the replicator
+// report tells the replicator about a crash. This process exits when the replicator has published
+// the crash, because a rebalance that fails need not wait until everything here is closed. Until
+// then nothing is decided, so the relay passes no frame that needs a decision. If the replicator
 // has died, its supervisor ends this process.
 func (cc *consumerConn) report(c *actors.Context) {
 	if cc.exiting() {
@@ -289,7 +293,8 @@ func (cc *consumerConn) reply(id callID, errs map[uint16]error) {
 	cc.callers.take(id).Reply(errs)
 }
 
-// tickEvery returns the tick interval, which is short enough to notice a timeout within an eighth of its length.
+// tickEvery returns the tick interval, which is short enough to notice a timeout within an eighth
+// of its length.
 func (cc *consumerConn) tickEvery() time.Duration {
 	limits := cc.env.limits.withDefaults()
 	return max(min(limits.Add, limits.Close, limits.Takeover)/8, 10*time.Millisecond)
@@ -298,8 +303,8 @@ func (cc *consumerConn) tickEvery() time.Duration {
 func (cc *consumerConn) progress(vb uint16) uint64         { return cc.relay.Seen(vb) + cc.relay.Controls() }
 func (cc *consumerConn) hasUnwritten(side relay.Side) bool { return cc.relay.Unwritten(side) > 0 }
 
-// handleRelayStopped finds out whose socket failed. If it was the producer's, that connection has to exit first, with the true cause: it may have died
-// by itself, which also closes the socket.
+// handleRelayStopped finds out whose socket failed. If it was the producer's, that connection has
+// to exit first, with the true cause: it may have died by itself, which also closes the socket.
 func (cc *consumerConn) handleRelayStopped(c *actors.Context, err error) {
 	var failure *relay.Failure
 	cause := err
@@ -319,7 +324,8 @@ func (cc *consumerConn) handleRelayStopped(c *actors.Context, err error) {
 
 // closedSocket turns all the errors of a closed socket into one type.
 func closedSocket(err error) error {
-	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed) || errors.Is(err, io.ErrClosedPipe) || isReset(err) {
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
+		errors.Is(err, net.ErrClosed) || errors.Is(err, io.ErrClosedPipe) || isReset(err) {
 		return &SocketClosedError{Err: err}
 	}
 	return err
@@ -330,9 +336,9 @@ func (cc *consumerConn) handleCrashed(role string, err error) {
 	cc.crash = &CrashError{Role: role, Err: err, Flight: cc.flight.events()}
 }
 
-// producerConn is the process for the producer's end of a replication. It opens the socket; the relay that uses it
-// belongs to the consumer connection. When the relay loses this socket, this process exits, so that the supervisor and
-// the replicator see whose socket it was.
+// producerConn is the process for the producer's end of a replication. It opens the socket; the
+// relay that uses it belongs to the consumer connection. When the relay loses this socket, this
+// process exits, so that the supervisor and the replicator see whose socket it was.
 type producerConn struct {
 	actors.Base
 	env     *replicationEnv

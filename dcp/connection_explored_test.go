@@ -83,8 +83,8 @@ func TestTheReplyReportsAStreamThatAnotherCallClosed(t *testing.T) {
 	s.ok(both)
 }
 
-// Frames that the machine acts on must have a valid layout. Anything else crashes the connection, with the header in
-// the reason.
+// Frames that the machine acts on must have a valid layout. Anything else crashes the connection,
+// with the header in the reason.
 func TestHandledFramesAreParsedStrictly(t *testing.T) {
 	end := func(change func(*mcbp.Packet)) *mcbp.Packet {
 		p := &mcbp.Packet{Opcode: mcbp.OpDCPStreamEnd, VBucket: 3, Opaque: streamOpaque(1), Extras: []byte{0, 0, 0, 2}}
@@ -154,25 +154,35 @@ func TestHandledResponsesAreParsedStrictly(t *testing.T) {
 		sides  []relay.Side
 		change func(*mcbp.Packet)
 	}{
-		"an add that names no stream":      {add, both[:1], func(p *mcbp.Packet) { p.Extras = nil }},
-		"an add with a short opaque":       {add, both[:1], func(p *mcbp.Packet) { p.Extras = p.Extras[1:] }},
-		"an add with a long opaque":        {add, both[:1], func(p *mcbp.Packet) { p.Extras = append(p.Extras, 0) }},
-		"an add with a key":                {add, both[:1], func(p *mcbp.Packet) { p.Key = []byte("key") }},
-		"an add that explains itself":      {add, both[:1], func(p *mcbp.Packet) { p.Value = []byte("text") }},
-		"an add with a CAS":                {add, both[:1], func(p *mcbp.Packet) { p.CAS = 1 }},
-		"an add of no datatype":            {add, both[:1], func(p *mcbp.Packet) { p.Datatype = mcbp.DatatypeJSON }},
-		"a refused add with extras":        {add, both[:1], func(p *mcbp.Packet) { p.Status, p.Extras = mcbp.StatusNotMyVBucket, make([]byte, 8) }},
-		"a refused add with a key":         {add, both[:1], func(p *mcbp.Packet) { p.Status, p.Key = mcbp.StatusNotMyVBucket, []byte("key") }},
-		"a close with extras":              {closing, both, func(p *mcbp.Packet) { p.Extras = make([]byte, 4) }},
-		"a close with a key":               {closing, both, func(p *mcbp.Packet) { p.Key = []byte("key") }},
-		"a close that explains itself":     {closing, both, func(p *mcbp.Packet) { p.Value = []byte("text") }},
-		"a missing stream with extras":     {closing, both, func(p *mcbp.Packet) { p.Status, p.Extras = mcbp.StatusStreamNotFound, []byte{1} }},
-		"an active with extras":            {state, both[:1], func(p *mcbp.Packet) { p.Extras = []byte{1} }},
-		"an active with a key":             {state, both[:1], func(p *mcbp.Packet) { p.Key = []byte("key") }},
-		"an active that explains itself":   {state, both[:1], func(p *mcbp.Packet) { p.Value = []byte("text") }},
-		"an active that is compressed":     {state, both[:1], func(p *mcbp.Packet) { p.Datatype = mcbp.DatatypeSnappy }},
-		"a refused active with more":       {state, both[:1], func(p *mcbp.Packet) { p.Status, p.Extras = mcbp.StatusBusy, []byte{1} }},
-		"an add of nobody, without extras": {func(s *script) *mcbp.Packet { p := add(s); p.Opaque = mcbp.Opaque{1}; return p }, both[:1], func(p *mcbp.Packet) { p.Extras = nil }},
+		"an add that names no stream": {add, both[:1], func(p *mcbp.Packet) { p.Extras = nil }},
+		"an add with a short opaque":  {add, both[:1], func(p *mcbp.Packet) { p.Extras = p.Extras[1:] }},
+		"an add with a long opaque":   {add, both[:1], func(p *mcbp.Packet) { p.Extras = append(p.Extras, 0) }},
+		"an add with a key":           {add, both[:1], func(p *mcbp.Packet) { p.Key = []byte("key") }},
+		"an add that explains itself": {add, both[:1], func(p *mcbp.Packet) { p.Value = []byte("text") }},
+		"an add with a CAS":           {add, both[:1], func(p *mcbp.Packet) { p.CAS = 1 }},
+		"an add of no datatype":       {add, both[:1], func(p *mcbp.Packet) { p.Datatype = mcbp.DatatypeJSON }},
+		"a refused add with extras": {
+			add, both[:1], func(p *mcbp.Packet) { p.Status, p.Extras = mcbp.StatusNotMyVBucket, make([]byte, 8) },
+		},
+		"a refused add with a key": {
+			add, both[:1], func(p *mcbp.Packet) { p.Status, p.Key = mcbp.StatusNotMyVBucket, []byte("key") },
+		},
+		"a close with extras":          {closing, both, func(p *mcbp.Packet) { p.Extras = make([]byte, 4) }},
+		"a close with a key":           {closing, both, func(p *mcbp.Packet) { p.Key = []byte("key") }},
+		"a close that explains itself": {closing, both, func(p *mcbp.Packet) { p.Value = []byte("text") }},
+		"a missing stream with extras": {
+			closing, both, func(p *mcbp.Packet) { p.Status, p.Extras = mcbp.StatusStreamNotFound, []byte{1} },
+		},
+		"an active with extras":          {state, both[:1], func(p *mcbp.Packet) { p.Extras = []byte{1} }},
+		"an active with a key":           {state, both[:1], func(p *mcbp.Packet) { p.Key = []byte("key") }},
+		"an active that explains itself": {state, both[:1], func(p *mcbp.Packet) { p.Value = []byte("text") }},
+		"an active that is compressed":   {state, both[:1], func(p *mcbp.Packet) { p.Datatype = mcbp.DatatypeSnappy }},
+		"a refused active with more":     {state, both[:1], func(p *mcbp.Packet) { p.Status, p.Extras = mcbp.StatusBusy, []byte{1} }},
+		"an add of nobody, without extras": {func(s *script) *mcbp.Packet {
+			p := add(s)
+			p.Opaque = mcbp.Opaque{1}
+			return p
+		}, both[:1], func(p *mcbp.Packet) { p.Extras = nil }},
 	} {
 		for _, side := range c.sides {
 			t.Run(name+" from the "+roleOf(side), func(t *testing.T) {

@@ -12,9 +12,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// consumerMachine is the protocol of one replication connection: which frames it sends, what the answers mean, and when
-// the two engines are so far out of step that the connection must crash. It is pure: events go in with the time at which
-// they happened, effects come out, and the process around it (connection.go) carries them out.
+// consumerMachine is the protocol of one replication connection: which frames it sends, what the
+// answers mean, and when the two engines are so far out of step that the connection must crash. It
+// is pure: events go in with the time at which they happened, effects come out, and the process
+// around it (connection.go) carries them out.
 //
 // It keeps a state for each vbucket, so vbuckets never wait for each other:
 //
@@ -26,12 +27,13 @@ type consumerMachine struct {
 	vbs     map[uint16]*vbucket
 	calls   map[callID]*streamCall
 	opaques opaqueTable[sentRequest]
-	// byStream finds the add or takeover that an answer to a STREAM_REQ or SET_VBUCKET_STATE belongs to. These answers
-	// name no vbucket.
+	// byStream finds the add or takeover that an answer to a STREAM_REQ or SET_VBUCKET_STATE
+	// belongs to. These answers name no vbucket.
 	byStream map[mcbp.Opaque]*streamOp
 	// pending holds the operations that wait for an answer. Each has a deadline.
 	pending map[*streamOp]struct{}
-	// waitingForOpaque holds the operations that could not be sent because no opaque was free, in order.
+	// waitingForOpaque holds the operations that could not be sent because no opaque
+	// was free, in order.
 	waitingForOpaque []*streamOp
 	shutBy           []callID
 	counts           machineCounts
@@ -39,8 +41,8 @@ type consumerMachine struct {
 	watchStale bool
 	// changed is called for each state change of a vbucket, if set.
 	changed func(vb uint16, from, to streamState)
-	// ended is called for each STREAM_END, even a malformed one, with the stream it refers to (see vbucket.endOf), if
-	// set.
+	// ended is called for each STREAM_END, even a malformed one, with the stream it refers to (see
+	// vbucket.endOf), if set.
 	ended func(f mcbp.Frame, of string)
 	out   []RawEffect
 }
@@ -52,7 +54,8 @@ const (
 	// phaseConnecting: the sockets are not both connected yet. Calls are accepted and wait.
 	phaseConnecting connPhase = iota
 	phaseOpen
-	// phaseShutting: a planned stop is closing the streams at the consumer and waits for the answers.
+	// phaseShutting: a planned stop is closing the streams at the consumer and waits
+	// for the answers.
 	phaseShutting
 	phaseShut
 	phaseCrashed
@@ -84,22 +87,24 @@ type vbucket struct {
 	// op is the operation in progress; queue holds the ones after it.
 	op    *streamOp
 	queue []*streamOp
-	// opaque is the opaque of the current stream or add. It is known once a STREAM_REQ has shown it.
+	// opaque is the opaque of the current stream or add. It is known once a STREAM_REQ
+	// has shown it.
 	opaque mcbp.Opaque
 	known  bool
-	// refused means that this connection has refused a rollback, and has not opened the stream since.
+	// refused means that this connection has refused a rollback, and has not opened the
+	// stream since.
 	refused bool
 	// previous holds the opaques of earlier streams, newest last.
 	previous []mcbp.Opaque
 	// setupCall is the call that opened the live stream, until that call is answered.
 	setupCall *streamCall
-	// dependentCalls are the unanswered calls that need this stream to be live: the one that opened it, and those that
-	// found it open. If the stream ends before they are answered, they fail.
+	// dependentCalls are the unanswered calls that need this stream to be live: the one that opened
+	// it, and those that found it open. If the stream ends before they are answered, they fail.
 	dependentCalls []*streamCall
 }
 
-// maxPreviousOpaques is how many earlier streams to remember. The engine sends a stream's end before it can have
-// accepted this many more requests for the vbucket.
+// maxPreviousOpaques is how many earlier streams to remember. The engine sends a stream's end
+// before it can have accepted this many more requests for the vbucket.
 const maxPreviousOpaques = 16
 
 // machineCounts counts unexpected but harmless events.
@@ -139,13 +144,14 @@ const (
 	opAdd opKind = iota
 	opClose
 	opTakeover
-	// opResume is an add that refuses a rollback on the consumer's behalf: it fails with [RollbackRefused], and the
-	// copy keeps its data. In the queue it becomes an opAdd.
+	// opResume is an add that refuses a rollback on the consumer's behalf: it fails with
+	// [RollbackRefused], and the copy keeps its data. In the queue it becomes an opAdd.
 	opResume
 	// opResumeTakeover is the same for a takeover.
 	opResumeTakeover
-	// opRollBack is an add that allows a rollback which this connection has refused before, now that the copies have been compared. Any other connection
-	// refuses the rollback like opResume, because its producer may have lost more data since.
+	// opRollBack is an add that allows a rollback which this connection has refused before, now
+	// that the copies have been compared. Any other connection refuses the rollback like opResume,
+	// because its producer may have lost more data since.
 	opRollBack
 )
 
@@ -154,7 +160,8 @@ type streamOp struct {
 	kind opKind
 	vb   *vbucket
 	call *streamCall
-	// settled means that the call already has the result. The operation itself may continue until the engine answers.
+	// settled means that the call already has the result. The operation itself may continue until
+	// the engine answers.
 	settled bool
 
 	// Add and takeover.
@@ -214,7 +221,8 @@ func (m *consumerMachine) crash(reason error) {
 	m.emit(RawCrash{Reason: reason})
 }
 
-// handleOpened says that the sockets are connected to each other, and starts the calls that have been waiting.
+// handleOpened says that the sockets are connected to each other, and starts the calls that have
+// been waiting.
 func (m *consumerMachine) handleOpened(now time.Time) {
 	if m.phase != phaseConnecting {
 		return
@@ -225,8 +233,8 @@ func (m *consumerMachine) handleOpened(now time.Time) {
 	}
 }
 
-// request accepts a call. It is answered exactly once, unless the connection crashes. Operations on one vbucket run in
-// the order of the requests; different vbuckets don't wait for each other.
+// request accepts a call. It is answered exactly once, unless the connection crashes. Operations on
+// one vbucket run in the order of the requests; different vbuckets don't wait for each other.
 func (m *consumerMachine) request(id callID, changes []streamChange, now time.Time) {
 	if m.phase == phaseShutting || m.phase == phaseShut {
 		m.refuse(id, changes, ErrShut)
@@ -339,8 +347,9 @@ func closeStreamFrame(vb uint16, opaque mcbp.Opaque) mcbp.Frame {
 	return mcbp.CloseStream{VBucket: vb, Opaque: opaque}.Append(nil)
 }
 
-// handleFrame decides what to do with a frame that the relay asks about. Frames of one socket must come in the order in which
-// they were read. After a crash or a planned stop, everything is dropped.
+// handleFrame decides what to do with a frame that the relay asks about. Frames of one socket must
+// come in the order in which they were read. After a crash or a planned stop, everything is
+// dropped.
 func (m *consumerMachine) handleFrame(from relay.Side, f mcbp.Frame, now time.Time) relay.Verdict {
 	if m.phase == phaseCrashed || m.phase == phaseShut {
 		return relay.Drop
@@ -373,8 +382,8 @@ func (m *consumerMachine) handleFrame(from relay.Side, f mcbp.Frame, now time.Ti
 	return verdict
 }
 
-// handleControl limits the producer's NOOPs to one a second. Since version 7.6, consumers ask for ten a second, which would be most of the load on a manager
-// with many idle replications.
+// handleControl limits the producer's NOOPs to one a second. Since version 7.6, consumers ask for
+// ten a second, which would be most of the load on a manager with many idle replications.
 func (m *consumerMachine) handleControl(f mcbp.Frame) relay.Verdict {
 	c, err := mcbp.ParseControl(f)
 	if err != nil || c.Key != "set_noop_interval" {
@@ -390,10 +399,10 @@ func (m *consumerMachine) handleControl(f mcbp.Frame) relay.Verdict {
 
 // streamEnd decides what a STREAM_END means.
 //
-// It ends the vbucket's current stream, or the one being added, only if it has that stream's opaque. If it has the
-// opaque of an earlier stream, it is stale: engines send the end of a closed stream after they have answered the close,
-// possibly when a takeover is adding the vbucket again. An unknown opaque for a vbucket that is being added means that
-// the engines are out of step.
+// It ends the vbucket's current stream, or the one being added, only if it has that stream's
+// opaque. If it has the opaque of an earlier stream, it is stale: engines send the end of a closed
+// stream after they have answered the close, possibly when a takeover is adding the vbucket again.
+// An unknown opaque for a vbucket that is being added means that the engines are out of step.
 func (m *consumerMachine) streamEnd(f mcbp.Frame, now time.Time) {
 	v, of := m.vbs[f.VBucket()], endUnknown
 	if v != nil {
@@ -425,8 +434,8 @@ const (
 	endUnknown = "unknown"
 )
 
-// endOf says which of the vbucket's streams a STREAM_END refers to: the current one, given by its state; an earlier
-// one; or one we have never heard of.
+// endOf says which of the vbucket's streams a STREAM_END refers to: the current one, given by its
+// state; an earlier one; or one we have never heard of.
 func (v *vbucket) endOf(opaque mcbp.Opaque) string {
 	own := v.known && v.opaque == opaque
 	switch {
@@ -443,8 +452,8 @@ func (v *vbucket) isBeingAdded() bool {
 	return (v.state == streamAdding || v.state == streamTakeover) && v.op != nil && !v.op.addAnswered && !v.op.active
 }
 
-// ownEnd handles the end of the vbucket's current stream. Before its ADD_STREAM is answered, the consumer may or may not consider the stream open, so only
-// a new connection helps.
+// ownEnd handles the end of the vbucket's current stream. Before its ADD_STREAM is answered, the
+// consumer may or may not consider the stream open, so only a new connection helps.
 func (m *consumerMachine) ownEnd(v *vbucket, opaque mcbp.Opaque, reason mcbp.EndReason, now time.Time) {
 	switch v.state {
 	case streamAdding:
@@ -456,7 +465,8 @@ func (m *consumerMachine) ownEnd(v *vbucket, opaque mcbp.Opaque, reason mcbp.End
 		}
 		m.setState(v, streamNone)
 	case streamClosing:
-		// The stream is gone, but the vbucket stays busy until both engines have answered our CLOSE_STREAMs.
+		// The stream is gone, but the vbucket stays busy until both engines have answered our
+		// CLOSE_STREAMs.
 		v.op.closed = true
 		v.forget()
 	case streamTakeover:
@@ -479,9 +489,9 @@ func (m *consumerMachine) takeoverEnd(v *vbucket, opaque mcbp.Opaque, reason mcb
 	}
 }
 
-// findOperation finds the operation that an answer belongs to. An answer with a retired opaque is late: it is dropped and
-// counted. An opaque that was never issued means that the engines are out of step, which no longer matters once the
-// connection is shutting down.
+// findOperation finds the operation that an answer belongs to. An answer with a retired opaque is
+// late: it is dropped and counted. An opaque that was never issued means that the engines are out
+// of step, which no longer matters once the connection is shutting down.
 func (m *consumerMachine) findOperation(from relay.Side, f mcbp.Frame) *streamOp {
 	request, fate := m.opaques.lookup(f.Opaque())
 	if fate == opaqueOutstanding && (request.opcode != f.Opcode() || request.role != roleOf(from)) {
@@ -502,8 +512,8 @@ func (m *consumerMachine) findOperation(from relay.Side, f mcbp.Frame) *streamOp
 	return nil
 }
 
-// addAnswer handles the consumer's answer to an ADD_STREAM. Its extras are ignored: they repeat the stream opaque in a
-// different byte order.
+// addAnswer handles the consumer's answer to an ADD_STREAM. Its extras are ignored: they repeat the
+// stream opaque in a different byte order.
 func (m *consumerMachine) addAnswer(f mcbp.Frame, now time.Time) {
 	if _, err := mcbp.ParseAddStreamAnswer(f); err != nil {
 		m.crash(malformedError(RoleConsumer, f, err))
@@ -520,7 +530,8 @@ func (m *consumerMachine) addAnswer(f mcbp.Frame, now time.Time) {
 			Op: mcbp.OpDCPAddStream, VB: op.vb.vb, Role: RoleConsumer, Status: f.Status(), Privilege: mcbp.MissingPrivilege(f),
 		}
 		if op.denied && f.Status() == mcbp.StatusNoAccess {
-			// The consumer only passes on the producer's refusal, which can only be about this privilege.
+			// The consumer only passes on the producer's refusal, which can only be about this
+			// privilege.
 			err.Role, err.Privilege = RoleProducer, privilegeToStream
 		}
 		m.setState(op.vb, streamNone)
@@ -543,11 +554,12 @@ func (m *consumerMachine) addAnswer(f mcbp.Frame, now time.Time) {
 	m.proceed(op, nil, now)
 }
 
-// privilegeToStream is the privilege that a producer checks for a STREAM_REQ. Its answer does not name it.
+// privilegeToStream is the privilege that a producer checks for a STREAM_REQ. Its
+// answer does not name it.
 const privilegeToStream = "DcpStream"
 
-// closeAnswer handles either engine's answer to a CLOSE_STREAM. "No such stream" is a success: the producer may have
-// ended the stream before our close arrived.
+// closeAnswer handles either engine's answer to a CLOSE_STREAM. "No such stream" is a success: the
+// producer may have ended the stream before our close arrived.
 func (m *consumerMachine) closeAnswer(from relay.Side, f mcbp.Frame, now time.Time) {
 	if _, err := mcbp.ParseStatusAnswer(f); err != nil {
 		m.crash(malformedError(roleOf(from), f, err))
@@ -594,8 +606,8 @@ func (m *consumerMachine) advanceClose(op *streamOp, now time.Time) {
 	m.proceed(op, op.closeErr, now)
 }
 
-// streamRequest handles the consumer's STREAM_REQ on its way to the producer. It shows the opaque of the stream. After
-// a rollback the consumer sends it again.
+// streamRequest handles the consumer's STREAM_REQ on its way to the producer. It shows the opaque
+// of the stream. After a rollback the consumer sends it again.
 func (m *consumerMachine) streamRequest(f mcbp.Frame, now time.Time) {
 	v := m.vbucket(f.VBucket())
 	if v.known && v.opaque != f.Opaque() {
@@ -610,8 +622,9 @@ func (m *consumerMachine) streamRequest(f mcbp.Frame, now time.Time) {
 	}
 }
 
-// streamRequestAnswer handles the producer's answer to a STREAM_REQ. If the producer asks for a rollback, the consumer gets more time. But if the copy
-// must keep its data, the consumer is told that the request failed, and fails its ADD_STREAM.
+// streamRequestAnswer handles the producer's answer to a STREAM_REQ. If the producer asks for a
+// rollback, the consumer gets more time. But if the copy must keep its data, the consumer is told
+// that the request failed, and fails its ADD_STREAM.
 func (m *consumerMachine) streamRequestAnswer(f mcbp.Frame, now time.Time) relay.Verdict {
 	op, ok := m.byStream[f.Opaque()]
 	if !ok || op.vb.opaque != f.Opaque() || op.addAnswered {
@@ -642,8 +655,8 @@ func (m *consumerMachine) streamRequestAnswer(f mcbp.Frame, now time.Time) relay
 	return relay.Pass
 }
 
-// maxRollbacks is how many rollbacks of one add count as progress. Engines need one rollback, or one for each entry of their
-// failover logs. More than that is a loop.
+// maxRollbacks is how many rollbacks of one add count as progress. Engines need one rollback, or
+// one for each entry of their failover logs. More than that is a loop.
 const maxRollbacks = 25
 
 // resetDeadline restarts an add's deadline.
@@ -668,7 +681,8 @@ func (m *consumerMachine) stateRequest(f mcbp.Frame, now time.Time) {
 	v.op.moved = now
 }
 
-// stateAnswer handles the consumer's answer to a SET_VBUCKET_STATE, which does not repeat the state.
+// stateAnswer handles the consumer's answer to a SET_VBUCKET_STATE, which does not
+// repeat the state.
 func (m *consumerMachine) stateAnswer(f mcbp.Frame, now time.Time) {
 	op, ok := m.byStream[f.Opaque()]
 	if !ok || op.kind != opTakeover || !op.vb.known || op.vb.opaque != f.Opaque() || op.requested == mcbp.VBucketMissing {
@@ -689,9 +703,9 @@ func (m *consumerMachine) stateAnswer(f mcbp.Frame, now time.Time) {
 	m.advanceTakeover(op, now)
 }
 
-// advanceTakeover completes a takeover when its ADD_STREAM is answered and the consumer has acknowledged the active
-// state, in either order. A failed takeover lingers until its ADD_STREAM is answered, because a stream that is being
-// added cannot be cancelled.
+// advanceTakeover completes a takeover when its ADD_STREAM is answered and the consumer has
+// acknowledged the active state, in either order. A failed takeover lingers until its ADD_STREAM is
+// answered, because a stream that is being added cannot be cancelled.
 func (m *consumerMachine) advanceTakeover(op *streamOp, now time.Time) {
 	if op.addAnswered && (op.settled || op.active) {
 		m.setState(op.vb, streamNone)
@@ -776,9 +790,10 @@ func (v *vbucket) failDependents(closer *streamCall, reason mcbp.EndReason) {
 	}
 }
 
-// shut begins the planned stop. Live streams are closed at the consumer only: the producer may be the reason for the
-// stop, so nothing waits for its answers, not even to earlier closes. A stream that is being added or taken over cannot
-// be closed. If there is one, the stop is complete at once, and closing the sockets does the rest.
+// shut begins the planned stop. Live streams are closed at the consumer only: the producer may be
+// the reason for the stop, so nothing waits for its answers, not even to earlier closes. A stream
+// that is being added or taken over cannot be closed. If there is one, the stop is complete at
+// once, and closing the sockets does the rest.
 func (m *consumerMachine) shut(id callID, now time.Time) {
 	switch m.phase {
 	case phaseShut:
@@ -877,14 +892,16 @@ func (m *consumerMachine) isAwaitingAnswer() bool {
 
 // sockets is the view of the relay that a tick needs.
 type sockets interface {
-	// progress returns a number that grows with the connection's CONTROL frames and the vbucket's stream frames.
+	// progress returns a number that grows with the connection's CONTROL frames and the vbucket's
+	// stream frames.
 	progress(vb uint16) uint64
-	// hasUnwritten reports whether requests are still waiting to be written. Until they are, no answer is due.
+	// hasUnwritten reports whether requests are still waiting to be written. Until they are, no
+	// answer is due.
 	hasUnwritten(side relay.Side) bool
 }
 
-// tick checks the deadlines. An operation that made no progress within its limit crashes the connection: only a new one
-// gets the engines back in step.
+// tick checks the deadlines. An operation that made no progress within its limit crashes the
+// connection: only a new one gets the engines back in step.
 func (m *consumerMachine) tick(now time.Time, seen sockets) {
 	if m.phase == phaseCrashed {
 		return
@@ -921,8 +938,8 @@ func (m *consumerMachine) tick(now time.Time, seen sockets) {
 	}
 }
 
-// maxAddFactor limits the total time of an accepted add to this many times its limit. The frames of its own stream
-// count as progress, and under constant writes there is always another one.
+// maxAddFactor limits the total time of an accepted add to this many times its limit. The frames of
+// its own stream count as progress, and under constant writes there is always another one.
 const maxAddFactor = 20
 
 func (m *consumerMachine) hasExpired(op *streamOp, now time.Time) bool {
@@ -978,8 +995,8 @@ func (m *consumerMachine) vbucket(vb uint16) *vbucket {
 	return v
 }
 
-// setState changes a vbucket's state. When a stream is over, its opaque is remembered because its STREAM_END may still
-// come.
+// setState changes a vbucket's state. When a stream is over, its opaque is remembered because its
+// STREAM_END may still come.
 func (m *consumerMachine) setState(v *vbucket, s streamState) {
 	if m.changed != nil && v.state != s {
 		m.changed(v.vb, v.state, s)
@@ -992,7 +1009,8 @@ func (m *consumerMachine) setState(v *vbucket, s streamState) {
 	v.forget()
 }
 
-// forget retires the stream's opaque. It is remembered for a while, so that late frames are not taken for unknown ones.
+// forget retires the stream's opaque. It is remembered for a while, so that late frames are not
+// taken for unknown ones.
 func (v *vbucket) forget() {
 	if !v.known {
 		return

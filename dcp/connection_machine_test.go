@@ -39,7 +39,8 @@ func newScript(t *testing.T) *script {
 	t.Helper()
 	s := &script{
 		t: t, m: newConsumerMachine(Limits{}), now: time.Unix(0, 0),
-		sent: map[relay.Side][]mcbp.Frame{}, answers: map[callID]map[uint16]error{}, seen: map[uint16]uint64{}, stuck: map[relay.Side]bool{},
+		sent: map[relay.Side][]mcbp.Frame{}, answers: map[callID]map[uint16]error{},
+		seen: map[uint16]uint64{}, stuck: map[relay.Side]bool{},
 		states: map[uint16]streamState{},
 	}
 	s.m.changed = func(vb uint16, from, to streamState) {
@@ -310,7 +311,8 @@ func TestAnyConfirmationCompletesAClose(t *testing.T) {
 		s := newScript(t)
 		s.live(7, 1)
 		id := s.call(opClose, 7)
-		assert.NotEqual(t, s.last(relay.Consumer, mcbp.OpDCPCloseStream, 7).Opaque(), s.last(relay.Producer, mcbp.OpDCPCloseStream, 7).Opaque())
+		assert.NotEqual(t, s.last(relay.Consumer, mcbp.OpDCPCloseStream, 7).Opaque(),
+			s.last(relay.Producer, mcbp.OpDCPCloseStream, 7).Opaque())
 		assert.Equal(t, relay.Drop, s.closeAnswer(relay.Producer, 7, status))
 		s.requireUnanswered(id)
 		s.end(7, 1, mcbp.EndClosed)
@@ -404,7 +406,8 @@ func TestAStreamThatForbidsRollbackIsRefusedIfItNeedsOne(t *testing.T) {
 	assert.Equal(t, []uint16{7}, s.m.streams())
 }
 
-// The copies are compared after a refusal. If the producer is killed after that, it comes back with less data than it had at the comparison.
+// The copies are compared after a refusal. If the producer is killed after that, it comes back with
+// less data than it had at the comparison.
 func TestARollbackIsAllowedOnlyOverTheConnectionThatRefusedIt(t *testing.T) {
 	s := newScript(t)
 	for _, allowed := range []bool{false, true} {
@@ -427,7 +430,8 @@ func TestARollbackIsAllowedOnlyOverTheConnectionThatRefusedIt(t *testing.T) {
 	}
 }
 
-// The producer was killed after its replica had caught up, and would make the replica roll back before the takeover.
+// The producer was killed after its replica had caught up, and would make the replica roll back
+// before the takeover.
 func TestATakeoverThatForbidsRollbackNeverRollsBack(t *testing.T) {
 	s := newScript(t)
 	call := s.request(streamChange{VB: 7, Kind: opClose}, streamChange{VB: 7, Kind: opResumeTakeover})
@@ -547,7 +551,8 @@ func TestStarvedOperationsGoOnWhenOpaquesFreeUp(t *testing.T) {
 	s.requireUnanswered(id)
 }
 
-// A close needs two opaques. If only one opaque is free, a close must not take it, or several closes could deadlock.
+// A close needs two opaques. If only one opaque is free, a close must not take it, or several
+// closes could deadlock.
 func TestAQueuedCloseAllocatesNoOpaques(t *testing.T) {
 	s := newScript(t)
 	s.live(7, 1) // its first opaque is free again a second before the others
@@ -594,15 +599,21 @@ func TestARefusedCloseSaysWhetherTheStreamIsGone(t *testing.T) {
 }
 
 func TestErrorsNameWhatHappened(t *testing.T) {
-	inner := &UnexpectedStreamEnd{VB: 17, AddOpaque: mcbp.Opaque{0xff, 0, 0x11, 0xff}, StreamOpaque: streamOpaque(1), Reason: mcbp.EndStateChanged}
+	inner := &UnexpectedStreamEnd{
+		VB: 17, AddOpaque: mcbp.Opaque{0xff, 0, 0x11, 0xff}, StreamOpaque: streamOpaque(1), Reason: mcbp.EndStateChanged,
+	}
 	err := Replication{Bucket: "orders", Producer: "n0", Consumer: "n3"}.wrap(&CrashError{Role: RoleConsumer, Err: inner})
-	assert.Equal(t, "replication n0→n3/0: consumer connection crashed: unexpected_stream_end: STREAM_END (state changed) before ADD_STREAM "+
-		"was answered: vb=17 add_opaque=ff0011ff stream_opaque=01000000 code=2", err.Error())
+	assert.Equal(t,
+		"replication n0→n3/0: consumer connection crashed: unexpected_stream_end: STREAM_END (state changed) before ADD_STREAM "+
+			"was answered: vb=17 add_opaque=ff0011ff stream_opaque=01000000 code=2", err.Error())
 	assert.Equal(t, []uint16{17}, NamedVBuckets(err))
 	var crash *CrashError
 	require.ErrorAs(t, err, &crash)
-	assert.Equal(t, "unknown_opaque: consumer answered a DCP_ADD_STREAM that was never sent: vb=- add_opaque=ff7e7eff stream_opaque=- (being added: vb 3,4)",
-		(&UnknownOpaque{Opcode: mcbp.OpDCPAddStream, Opaque: mcbp.Opaque{0xff, 0x7e, 0x7e, 0xff}, Role: RoleConsumer, VBs: []uint16{3, 4}}).Error())
+	assert.Equal(t, "unknown_opaque: consumer answered a DCP_ADD_STREAM that was never sent: "+
+		"vb=- add_opaque=ff7e7eff stream_opaque=- (being added: vb 3,4)",
+		(&UnknownOpaque{
+			Opcode: mcbp.OpDCPAddStream, Opaque: mcbp.Opaque{0xff, 0x7e, 0x7e, 0xff}, Role: RoleConsumer, VBs: []uint16{3, 4},
+		}).Error())
 	require.ErrorIs(t, &SocketClosedError{Err: io.EOF}, ErrSocketClosed)
 	require.ErrorIs(t, &SocketClosedError{Err: io.EOF}, io.EOF)
 	joined := &ApplyError{ByVB: map[uint16]error{2: errors.New("b"), 1: ErrShut}}
@@ -614,7 +625,8 @@ func TestProducersAskAtMostOnceASecondWhetherTheConsumerIsAlive(t *testing.T) {
 	for text, want := range map[string]string{"0.100000": "1", "0.5": "1", "1": "", "20": "", "": "", "soon": ""} {
 		m := newScript(t).m
 		m.takeEffects()
-		verdict := m.handleFrame(relay.Consumer, mcbp.Control{Opaque: streamOpaque(3), Key: "set_noop_interval", Value: text}.Append(nil), time.Time{})
+		verdict := m.handleFrame(relay.Consumer,
+			mcbp.Control{Opaque: streamOpaque(3), Key: "set_noop_interval", Value: text}.Append(nil), time.Time{})
 		if want == "" {
 			assert.Equal(t, relay.Pass, verdict, text)
 			assert.Empty(t, m.takeEffects(), text)
@@ -624,5 +636,6 @@ func TestProducersAskAtMostOnceASecondWhetherTheConsumerIsAlive(t *testing.T) {
 		frame := mcbp.Frame(mcbp.Control{Opaque: streamOpaque(3), Key: "set_noop_interval", Value: want}.Append(nil))
 		assert.Equal(t, []RawEffect{RawInject{To: relay.Producer, Frame: frame}}, m.takeEffects(), text)
 	}
-	assert.Equal(t, relay.Pass, newScript(t).m.handleFrame(relay.Consumer, mcbp.Control{Key: "enable_noop", Value: "true"}.Append(nil), time.Time{}))
+	assert.Equal(t, relay.Pass,
+		newScript(t).m.handleFrame(relay.Consumer, mcbp.Control{Key: "enable_noop", Value: "true"}.Append(nil), time.Time{}))
 }

@@ -14,14 +14,15 @@ import (
 var (
 	// ErrSuperseded is returned by calls of an older epoch once a newer epoch begins.
 	ErrSuperseded = errors.New("superseded by a newer epoch")
-	// ErrSuspended is returned by calls that had not reached a node when [Manager.Suspend] was called, and by new calls until [Manager.Continue] is
-	// called.
+	// ErrSuspended is returned by calls that had not reached a node when [Manager.Suspend] was
+	// called, and by new calls until [Manager.Continue] is called.
 	ErrSuspended = errors.New("dropped before it started, because its caller has disconnected")
 	// ErrShut is returned by calls made during or after a planned stop.
 	ErrShut = errors.New("replication was shut down")
 	// ErrSocketClosed means that a peer closed its socket.
 	ErrSocketClosed = errors.New("socket closed")
-	// ErrFenced is the exit reason of a connection that was closed in order to open a new one with the same name.
+	// ErrFenced is the exit reason of a connection that was closed in order to open a new one with
+	// the same name.
 	ErrFenced = errors.New("connection fenced")
 	// ErrStreamOpen means that a takeover was refused because the vbucket's stream is still open.
 	ErrStreamOpen = errors.New("takeover of a vbucket with an open stream")
@@ -42,24 +43,28 @@ func (e *SocketClosedError) Unwrap() error { return e.Err }
 // Is makes the error match [ErrSocketClosed].
 func (e *SocketClosedError) Is(target error) bool { return target == ErrSocketClosed }
 
-// NotConnectedError means that a call failed because its replication did not connect in time. No engine has seen the call.
+// NotConnectedError means that a call failed because its replication did not connect in time. No
+// engine has seen the call.
 type NotConnectedError struct{ Err error }
 
 func (e *NotConnectedError) Error() string { return fmt.Sprintf("not connected: %v", e.Err) }
 func (e *NotConnectedError) Unwrap() error { return e.Err }
 
-// NameInUseError means that another manager uses a replication's connection name. The evidence is that the replication's connection was closed right
-// after it was opened, several times in a row: an engine closes a connection when another one is opened with the same name. The replication is paused
-// for a while.
+// NameInUseError means that another manager uses a replication's connection name. The evidence is
+// that the replication's connection was closed right after it was opened, several times in a row:
+// an engine closes a connection when another one is opened with the same name. The replication is
+// paused for a while.
 type NameInUseError struct {
-	// Name is the DCP connection name, Node is the peer that closed the connection, and Kicks is how many times it did so.
+	// Name is the DCP connection name, Node is the peer that closed the connection, and Kicks is
+	// how many times it did so.
 	Name, Node string
 	Kicks      int
 	Err        error
 }
 
 func (e *NameInUseError) Error() string {
-	return fmt.Sprintf("name_in_use: another manager has the connection name %q: %s has closed ours right after its OPEN, %d times: %v", e.Name, e.Node, e.Kicks, e.Err)
+	return fmt.Sprintf("name_in_use: another manager has the connection name %q: %s has closed ours right after its OPEN, %d times: %v",
+		e.Name, e.Node, e.Kicks, e.Err)
 }
 
 func (e *NameInUseError) Unwrap() error { return e.Err }
@@ -74,8 +79,9 @@ func (e *OverloadedError) Error() string {
 	return fmt.Sprintf("too many %s, the limit is %d", e.What, e.Limit)
 }
 
-// UnfencedError means that a new epoch was refused because failed takeovers may still be running in the consumer's engine: the connection could not
-// be reopened to fence them. Until the connection is reopened, nobody knows which node is active for these vbuckets.
+// UnfencedError means that a new epoch was refused because failed takeovers may still be running in
+// the consumer's engine: the connection could not be reopened to fence them. Until the connection
+// is reopened, nobody knows which node is active for these vbuckets.
 type UnfencedError struct {
 	VBs []uint16
 	Err error
@@ -87,7 +93,8 @@ func (e *UnfencedError) Error() string {
 
 func (e *UnfencedError) Unwrap() error { return e.Err }
 
-// TakeoversLeftError means that takeovers from a node may still be running, so consumers may still become active for its vbuckets.
+// TakeoversLeftError means that takeovers from a node may still be running, so consumers may still
+// become active for its vbuckets.
 type TakeoversLeftError struct {
 	// Names are the DCP names of the connections.
 	Names []string
@@ -133,17 +140,18 @@ type CrashError struct {
 	// Role is [RoleConsumer] or [RoleProducer].
 	Role string
 	Err  error
-	// Flight holds the last control events of the connection, oldest first: at most [Limits].Flight of them, and never document data. The events are
-	// not part of the error text. If the crash happened in an agent, the manager gets only the newest events. After a panic there is no flight
-	// record; the exit reason has the stack instead.
+	// Flight holds the last control events of the connection, oldest first: at most [Limits].Flight
+	// of them, and never document data. The events are not part of the error text. If the crash
+	// happened in an agent, the manager gets only the newest events. After a panic there is no
+	// flight record; the exit reason has the stack instead.
 	Flight []FlightEvent
 }
 
 func (e *CrashError) Error() string { return fmt.Sprintf("%s connection crashed: %v", e.Role, e.Err) }
 func (e *CrashError) Unwrap() error { return e.Err }
 
-// UnexpectedStreamEnd is the crash reason when the producer ended a stream before the consumer had answered its
-// ADD_STREAM. From then on the two ends disagree about whether there is a stream.
+// UnexpectedStreamEnd is the crash reason when the producer ended a stream before the consumer had
+// answered its ADD_STREAM. From then on the two ends disagree about whether there is a stream.
 type UnexpectedStreamEnd struct {
 	VB        uint16
 	AddOpaque mcbp.Opaque
@@ -153,12 +161,14 @@ type UnexpectedStreamEnd struct {
 }
 
 func (e *UnexpectedStreamEnd) Error() string {
-	return fmt.Sprintf("unexpected_stream_end: STREAM_END (%v) before ADD_STREAM was answered: vb=%d add_opaque=%v stream_opaque=%v code=%d",
+	return fmt.Sprintf("unexpected_stream_end: STREAM_END (%v) before ADD_STREAM was answered: "+
+		"vb=%d add_opaque=%v stream_opaque=%v code=%d",
 		e.Reason, e.VB, e.AddOpaque, e.StreamOpaque, uint32(e.Reason))
 }
 
-// AddStreamTimeout is the crash reason when ADD_STREAMs made no progress before their timeout. The slices are parallel and sorted by vbucket; an
-// entry of StreamOpaques is nil if no STREAM_REQ was seen for that vbucket.
+// AddStreamTimeout is the crash reason when ADD_STREAMs made no progress before their timeout. The
+// slices are parallel and sorted by vbucket; an entry of StreamOpaques is nil if no STREAM_REQ was
+// seen for that vbucket.
 type AddStreamTimeout struct {
 	VBs           []uint16
 	AddOpaques    []mcbp.Opaque
@@ -176,7 +186,8 @@ func (e *CloseStreamTimeout) Error() string {
 	return fmt.Sprintf("close_stream_timeout: CLOSE_STREAM was not answered: vb=%s", joinVBs(e.VBs))
 }
 
-// TakeoverTimeout is the crash reason when an accepted takeover made no progress before its timeout.
+// TakeoverTimeout is the crash reason when an accepted takeover made no progress before
+// its timeout.
 type TakeoverTimeout struct{ VBs []uint16 }
 
 func (e *TakeoverTimeout) Error() string {
@@ -225,8 +236,8 @@ type UnknownOpaque struct {
 	Opcode mcbp.Opcode
 	Opaque mcbp.Opaque
 	Role   string
-	// VBs are the vbuckets whose streams were being added, sorted. The answer names no vbucket, so any of them may be
-	// the culprit.
+	// VBs are the vbuckets whose streams were being added, sorted. The answer names no vbucket, so
+	// any of them may be the culprit.
 	VBs []uint16
 }
 
@@ -254,11 +265,12 @@ func (e *MalformedFrame) Error() string {
 	return fmt.Sprintf("malformed frame from %s: %s (header %x)", e.Role, e.Why, e.Header)
 }
 
-// FeatureMismatch is the crash reason when the two nodes negotiated different features. The next connection asks only
-// for features that both support.
+// FeatureMismatch is the crash reason when the two nodes negotiated different features. The next
+// connection asks only for features that both support.
 type FeatureMismatch struct {
 	Feature mcbp.Feature
-	// Producer and Consumer are the two nodes. The producer supports the feature, and the consumer does not.
+	// Producer and Consumer are the two nodes. The producer supports the feature, and the consumer
+	// does not.
 	Producer, Consumer string
 }
 
@@ -272,11 +284,12 @@ type StreamStatusError struct {
 	VB     uint16
 	Role   string
 	Status mcbp.Status
-	// Privilege names the privilege that the manager's user lacks on that node. It is set only if the status is mcbp.StatusNoAccess and the privilege
-	// is known.
+	// Privilege names the privilege that the manager's user lacks on that node. It is set only if
+	// the status is mcbp.StatusNoAccess and the privilege is known.
 	Privilege string
-	// Gone means that the stream ended although this CLOSE_STREAM was refused: the other node closed it, or the producer ended it. [Manager.Apply]
-	// then leaves the vbucket's desired producer unchanged, although the vbucket has no stream.
+	// Gone means that the stream ended although this CLOSE_STREAM was refused: the other node
+	// closed it, or the producer ended it. [Manager.Apply] then leaves the vbucket's desired
+	// producer unchanged, although the vbucket has no stream.
 	Gone bool
 }
 
@@ -290,9 +303,11 @@ func (e *StreamStatusError) Error() string {
 
 func (e *StreamStatusError) Unwrap() error { return e.Status }
 
-// RollbackRefused means that the producer asked the copy to roll back to Seqno, so the manager did not restore or resume the stream, or did not begin
-// the takeover. The producer has less data than the copy, or a different history: it may have restarted without its last writes, or with older files.
-// Compare the two copies before you accept the rollback. To accept it, request the stream with [Manager.Apply] or [Manager.Want].
+// RollbackRefused means that the producer asked the copy to roll back to Seqno, so the manager did
+// not restore or resume the stream, or did not begin the takeover. The producer has less data than
+// the copy, or a different history: it may have restarted without its last writes, or with older
+// files. Compare the two copies before you accept the rollback. To accept it, request the stream
+// with [Manager.Apply] or [Manager.Want].
 type RollbackRefused struct {
 	VB    uint16
 	Seqno uint64
@@ -302,8 +317,8 @@ func (e *RollbackRefused) Error() string {
 	return fmt.Sprintf("stream of vb %d not opened: the producer wants the copy rolled back to seqno %d", e.VB, e.Seqno)
 }
 
-// StreamEndedError means that a stream came up but ended before the call was answered, or that a takeover stream ended
-// before the consumer became active.
+// StreamEndedError means that a stream came up but ended before the call was answered, or that a
+// takeover stream ended before the consumer became active.
 type StreamEndedError struct {
 	VB     uint16
 	Reason mcbp.EndReason
@@ -313,7 +328,8 @@ func (e *StreamEndedError) Error() string {
 	return fmt.Sprintf("stream of vb %d ended: %v (code %d)", e.VB, e.Reason, uint32(e.Reason))
 }
 
-// ApplyError lists the vbuckets for which a call failed, with the reasons. The call succeeded for all other vbuckets.
+// ApplyError lists the vbuckets for which a call failed, with the reasons. The call succeeded for
+// all other vbuckets.
 type ApplyError struct{ ByVB map[uint16]error }
 
 func (e *ApplyError) Error() string {
@@ -337,8 +353,9 @@ func (e *ApplyError) Unwrap() []error {
 	return errs
 }
 
-// StaleEpoch means that a request was refused because it does not carry the current epoch. Current is the highest epoch requested so far. Current is
-// 0 if no epoch has been requested, or if the request has the right epoch but Prepare has not succeeded for that epoch.
+// StaleEpoch means that a request was refused because it does not carry the current epoch. Current
+// is the highest epoch requested so far. Current is 0 if no epoch has been requested, or if the
+// request has the right epoch but Prepare has not succeeded for that epoch.
 type StaleEpoch struct{ Got, Current uint64 }
 
 func (e *StaleEpoch) Error() string {

@@ -18,7 +18,8 @@ type Replication struct {
 	Conn int
 }
 
-// Link is the old name of [Replication]. Events embed it under this name, so that their Link field keeps working.
+// Link is the old name of [Replication]. Events embed it under this name, so that their Link field
+// keeps working.
 //
 // Deprecated: use Replication.
 type Link = Replication
@@ -46,8 +47,9 @@ const (
 	bucketNamePrefixLen = 60
 )
 
-// ConnectionName returns the DCP connection name for a replication of a bucket from producer to consumer. conn numbers the replications between the
-// two nodes, starting at 0. The name is exactly the one that ns_server would use, and is at most 200 bytes long.
+// ConnectionName returns the DCP connection name for a replication of a bucket from producer to
+// consumer. conn numbers the replications between the two nodes, starting at 0. The name is exactly
+// the one that ns_server would use, and is at most 200 bytes long.
 func ConnectionName(producer, consumer, bucket string, conn int) string {
 	suffix := ""
 	if conn > 0 {
@@ -81,25 +83,28 @@ func shortNode(name string, common int) string {
 	return name[start:min(len(name), start+nodeNamePrefixLen)]
 }
 
-// Event reports a change in a replication. Events are published on [Options].Events. Each restart of a replication's consumer connection begins a new
-// incarnation; incarnations are numbered from 1. Ignore an event if you have already seen one from a later incarnation.
+// Event reports a change in a replication. Events are published on [Options].Events. Each restart
+// of a replication's consumer connection begins a new incarnation; incarnations are numbered
+// from 1. Ignore an event if you have already seen one from a later incarnation.
 type Event interface{ replicationEvent() }
 
 type (
-	// ConsumerStarted is published for each incarnation of a consumer connection, before it connects.
+	// ConsumerStarted is published for each incarnation of a consumer connection, before it
+	// connects.
 	ConsumerStarted struct {
 		Link
 		Incarnation uint64
 		At          time.Time
 	}
-	// ReplicationUp is published when both sockets are connected to each other and streams can be set up.
+	// ReplicationUp is published when both sockets are connected to each other and
+	// streams can be set up.
 	ReplicationUp struct {
 		Link
 		Incarnation uint64
 		At          time.Time
 	}
-	// ReplicationCrashed is published when a replication loses its connections for any reason other than a planned stop
-	// or a fence. All its streams are gone.
+	// ReplicationCrashed is published when a replication loses its connections for any reason other
+	// than a planned stop or a fence. All its streams are gone.
 	ReplicationCrashed struct {
 		Link
 		Incarnation uint64
@@ -108,15 +113,16 @@ type (
 		VBs []uint16
 		At  time.Time
 	}
-	// ReplicationFenced is published when a replication's connections were closed in order to reopen the consumer connection. All its streams are
-	// gone; streams without an owner (see [Manager.Apply]) are restored automatically.
+	// ReplicationFenced is published when a replication's connections were closed in order to
+	// reopen the consumer connection. All its streams are gone; streams without an owner (see
+	// [Manager.Apply]) are restored automatically.
 	ReplicationFenced struct {
 		Link
 		Incarnation uint64
 		At          time.Time
 	}
-	// ReplicationGaveUp is published when the connections have been restarted too often, or when another manager uses
-	// the connection name ([NameInUseError]). The manager tries again later.
+	// ReplicationGaveUp is published when the connections have been restarted too often, or when
+	// another manager uses the connection name ([NameInUseError]). The manager tries again later.
 	ReplicationGaveUp struct {
 		Link
 		Reason error
@@ -129,8 +135,8 @@ type (
 		Reason mcbp.EndReason
 		At     time.Time
 	}
-	// StreamLost is published when a vbucket unexpectedly loses its stream while it has an owner (see [Manager.Apply]).
-	// The owner decides whether to reopen the stream.
+	// StreamLost is published when a vbucket unexpectedly loses its stream while it has an owner
+	// (see [Manager.Apply]). The owner decides whether to reopen the stream.
 	StreamLost struct {
 		Link
 		VB    uint16
@@ -138,8 +144,8 @@ type (
 		Epoch uint64
 		At    time.Time
 	}
-	// StreamHeld is published when a lost stream is not restored because that would roll the copy back: see
-	// [RollbackRefused].
+	// StreamHeld is published when a lost stream is not restored because that would roll the copy
+	// back: see [RollbackRefused].
 	StreamHeld struct {
 		Link
 		VB uint16
@@ -162,7 +168,8 @@ func (StreamHeld) replicationEvent()         {}
 type FlightKind uint8
 
 const (
-	// FlightRead is a control frame that was read from a node. The event's Verdict says what happened to the frame.
+	// FlightRead is a control frame that was read from a node. The event's Verdict says what
+	// happened to the frame.
 	FlightRead FlightKind = iota
 	// FlightInjected is a frame that the connection process created and queued for a node.
 	FlightInjected
@@ -172,22 +179,24 @@ const (
 	FlightConnection
 )
 
-// FlightEvent is one entry in a replication connection's flight recorder, which keeps the latest control frames and state changes. It is plain data.
+// FlightEvent is one entry in a replication connection's flight recorder, which keeps the latest
+// control frames and state changes. It is plain data.
 type FlightEvent struct {
-	// At is when the connection process picked up the event. The actions that it took in response have the same timestamp.
+	// At is when the connection process picked up the event. The actions that it took in response
+	// have the same timestamp.
 	At   time.Time
 	Kind FlightKind
 	// Role is the end that the frame came from or goes to: [RoleConsumer] or [RoleProducer].
 	Role     string
 	Opcode   mcbp.Opcode
 	Response bool
-	// VB is the vbucket, or -1 if unknown. Responses have no vbucket field, so VB is taken from the last request with the same opaque, if that
-	// request is still in the flight record.
+	// VB is the vbucket, or -1 if unknown. Responses have no vbucket field, so VB is taken from the
+	// last request with the same opaque, if that request is still in the flight record.
 	VB int
 	// Opaque is the frame's opaque, as sent.
 	Opaque mcbp.Opaque
-	// Code is the status of a response, the reason of a STREAM_END, the flags of an ADD_STREAM or STREAM_REQ, or the
-	// state of a SET_VBUCKET_STATE; 0 for other frames.
+	// Code is the status of a response, the reason of a STREAM_END, the flags of an ADD_STREAM or
+	// STREAM_REQ, or the state of a SET_VBUCKET_STATE; 0 for other frames.
 	Code uint32
 	// Verdict says what happened to a frame that was read: pass, drop or crash.
 	Verdict string

@@ -9,17 +9,18 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// The flight recorder keeps the last control events of a connection for its crash report. It sees only the frames that
-// the relay passes to the connection process, never a document. From those frames it keeps header fields and one
-// number, never a key or value.
+// The flight recorder keeps the last control events of a connection for its crash report. It sees
+// only the frames that the relay passes to the connection process, never a document. From those
+// frames it keeps header fields and one number, never a key or value.
 
-// flightRecorder is a ring buffer of events. The connection process writes it; any goroutine may read it, even while a
-// peer hangs. Documents never pass through here, so the lock is cheap.
+// flightRecorder is a ring buffer of events. The connection process writes it; any goroutine may
+// read it, even while a peer hangs. Documents never pass through here, so the lock is cheap.
 type flightRecorder struct {
 	mu    sync.Mutex
 	start time.Time
 	slots []flightSlot
-	// count is the total number of events. Event n is in slot n mod len(slots), and the next one goes to slot head.
+	// count is the total number of events. Event n is in slot n mod len(slots), and the next one
+	// goes to slot head.
 	count uint64
 	head  int
 }

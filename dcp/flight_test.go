@@ -39,7 +39,8 @@ func TestFlightLines(t *testing.T) {
 	request := mcbp.Frame(mcbp.AddStream{VBucket: 17, Opaque: add, Flags: mcbp.StreamFlagTakeover}.Append(nil))
 	r.recordInjection(step(), relay.Consumer, request)
 	streamReq := &mcbp.Packet{
-		Opcode: mcbp.OpDCPStreamReq, VBucket: 17, Opaque: stream, Extras: binary.BigEndian.AppendUint64(nil, 1<<32), Value: []byte("secret"),
+		Opcode: mcbp.OpDCPStreamReq, VBucket: 17, Opaque: stream,
+		Extras: binary.BigEndian.AppendUint64(nil, 1<<32), Value: []byte("secret"),
 	}
 	r.read(step(), relay.Consumer, streamReq.Frame())
 	r.read(step(), relay.Producer, answerTo(streamReq.Frame(), mcbp.StatusRollback).Frame())
@@ -69,7 +70,8 @@ func TestFlightLines(t *testing.T) {
 	}, lines)
 }
 
-// Only the header and one number, whose meaning depends on the opcode, are recorded. The rest of the frame must not affect the record.
+// Only the header and one number, whose meaning depends on the opcode, are recorded. The rest of
+// the frame must not affect the record.
 func TestFlightRecorderStoresNoBodies(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		draw := func(name string, most int) []byte { return rapid.SliceOfN(rapid.Byte(), 0, most).Draw(t, name) }
@@ -123,7 +125,8 @@ func TestFlightRecorderKeepsTheLastEventsInOrder(t *testing.T) {
 			case 2:
 				judgeable[r.read(now, relay.Producer, endFrame(vb, streamOpaque(1), 3))] = len(all)
 				all = append(all, FlightEvent{
-					At: now, Kind: FlightRead, Role: RoleProducer, Opcode: mcbp.OpDCPStreamEnd, VB: int(vb), Opaque: streamOpaque(1), Code: 3, Verdict: "pass",
+					At: now, Kind: FlightRead, Role: RoleProducer, Opcode: mcbp.OpDCPStreamEnd,
+					VB: int(vb), Opaque: streamOpaque(1), Code: 3, Verdict: "pass",
 				})
 			default:
 				for event, i := range judgeable {

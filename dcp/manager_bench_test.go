@@ -106,7 +106,8 @@ func BenchmarkManagerOfEveryVBucket(b *testing.B) {
 	}
 }
 
-// Every stream ends, for example because the producer's vbuckets changed state. Each is restored alone.
+// Every stream ends, for example because the producer's vbuckets changed state. Each is
+// restored alone.
 func BenchmarkManagerWhoseStreamsAllEnd(b *testing.B) {
 	for _, n := range []int{1 << 10, 1 << 12} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {

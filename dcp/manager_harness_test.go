@@ -11,7 +11,8 @@ import (
 
 var n1 = replicationKey{producer: "n1"}
 
-// managerHarness plays the callers and the replications for a manager machine. Its methods forward requests and events to the machine, and collect the effects.
+// managerHarness plays the callers and the replications for a manager machine. Its methods forward
+// requests and events to the machine, and collect the effects.
 type managerHarness struct {
 	t       *testing.T
 	m       *managerMachine
@@ -38,7 +39,9 @@ type managerHarness struct {
 
 func newManagerHarness(t *testing.T) *managerHarness {
 	t.Helper()
-	h := &managerHarness{t: t, m: newManagerMachine("orders", "n9", 1, Limits{}), now: time.Unix(1000, 0), incarnation: 1, answers: map[callID]error{}}
+	h := &managerHarness{
+		t: t, m: newManagerMachine("orders", "n9", 1, Limits{}), now: time.Unix(1000, 0), incarnation: 1, answers: map[callID]error{},
+	}
 	first := h.prepare(1)
 	require.NotContains(t, h.answers, first, "an earlier manager's connections come first")
 	require.Equal(t, 1, h.nukes)
@@ -172,7 +175,8 @@ func (h *managerHarness) live(producer string, vbs ...uint16) {
 	h.completeCall(id)
 }
 
-// changes returns the operations of the only call in flight. It makes no difference between add and resume.
+// changes returns the operations of the only call in flight. It makes no difference
+// between add and resume.
 func (h *managerHarness) changes() []streamChange {
 	require.Len(h.t, h.sent, 1)
 	changes := slices.Clone(h.sent[0].changes)

@@ -9,12 +9,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// managerMachine decides which vbuckets one node replicates from where, and keeps it that way. It is pure.
+// managerMachine decides which vbuckets one node replicates from where, and keeps it
+// that way. It is pure.
 //
-// For each vbucket it knows the desired producer, which only requests of the current epoch may change, and the
-// replication that has its stream, if any. Work on one vbucket is strictly ordered: a stream is closed on one
-// replication before it is opened on another, because a node must never have two consumer streams for a vbucket.
-// Different vbuckets and different replications don't wait for each other.
+// For each vbucket it knows the desired producer, which only requests of the current epoch may
+// change, and the replication that has its stream, if any. Work on one vbucket is strictly ordered:
+// a stream is closed on one replication before it is opened on another, because a node must never
+// have two consumer streams for a vbucket. Different vbuckets and different replications don't wait
+// for each other.
 //
 // Its decisions about whole replications are in manager_replications.go.
 type managerMachine struct {
@@ -25,21 +27,23 @@ type managerMachine struct {
 	jitter func(time.Duration) time.Duration
 
 	epoch uint64
-	// prepared means that no request of an older epoch can take effect any more. Only then are requests accepted.
+	// prepared means that no request of an older epoch can take effect any more. Only then are
+	// requests accepted.
 	prepared bool
 	replicas map[uint16]*replica
-	// lost holds the replicas whose stream may be opened without a new request: it was lost, or desired but never
-	// opened. A stream that was closed on request is not lost.
+	// lost holds the replicas whose stream may be opened without a new request: it was lost, or
+	// desired but never opened. A stream that was closed on request is not lost.
 	lost         map[uint16]*replica
 	replications map[replicationKey]*replicationState
 	// calls are the unanswered requests, except for prepares and stops.
 	calls    map[callID]struct{}
 	prepares []*prepare
-	// unfenced holds the takeovers that failed and may still be running. staleConnections says the same of connections
-	// left by an earlier manager.
+	// unfenced holds the takeovers that failed and may still be running. staleConnections says the
+	// same of connections left by an earlier manager.
 	unfenced         map[replicationKey]*unfencedTakeovers
 	staleConnections staleConnections
-	// batches collects the operations for each replication during one event; sent holds those on their way.
+	// batches collects the operations for each replication during one event; sent holds those on
+	// their way.
 	batches map[replicationKey]*batch
 	sent    map[callID]*batch
 	nextID  callID
@@ -101,8 +105,8 @@ func (m *managerMachine) admitInEpoch(id callID, epoch uint64) bool {
 	return false
 }
 
-// admit accepts a request or answers it at once. There is a limit on open requests, but none that was accepted is
-// dropped.
+// admit accepts a request or answers it at once. There is a limit on open requests, but none that
+// was accepted is dropped.
 func (m *managerMachine) admit(id callID) bool {
 	var err error
 	switch {
@@ -126,7 +130,8 @@ func (m *managerMachine) answer(id callID, err error) {
 	}
 }
 
-// apply changes the desired producers of some vbuckets, "" for none. add is how their streams are opened.
+// apply changes the desired producers of some vbuckets, "" for none. add is how their
+// streams are opened.
 func (m *managerMachine) apply(id callID, epoch uint64, owner string, changes map[uint16]string, add opKind, now time.Time) {
 	if m.admitInEpoch(id, epoch) {
 		m.change(id, owner, changes, add, now)
@@ -176,7 +181,8 @@ func (m *managerMachine) settle(w *work, err error) {
 	}
 }
 
-// retain closes every stream that is not in wanted and removes it from the desired streams. It opens no streams.
+// retain closes every stream that is not in wanted and removes it from the desired streams. It
+// opens no streams.
 func (m *managerMachine) retain(id callID, epoch uint64, owner string, wanted map[uint16]string, now time.Time) {
 	if !m.admitInEpoch(id, epoch) {
 		return
@@ -193,8 +199,9 @@ func (m *managerMachine) retain(id callID, epoch uint64, owner string, wanted ma
 	m.stopIdleReplications()
 }
 
-// want sets desired producers and answers at once. The streams are opened like those lost in a crash: healthy ones first, then the
-// quarantined ones, one at a time. rollBack allows rollbacks as long as the producer stays connected.
+// want sets desired producers and answers at once. The streams are opened like those lost in a
+// crash: healthy ones first, then the quarantined ones, one at a time. rollBack allows rollbacks as
+// long as the producer stays connected.
 func (m *managerMachine) want(id callID, epoch uint64, wanted map[uint16]string, rollBack bool, now time.Time) {
 	if !m.admitInEpoch(id, epoch) {
 		return
@@ -239,25 +246,28 @@ func (m *managerMachine) replicationOf(key replicationKey) Replication {
 // replica is one vbucket on this node.
 type replica struct {
 	vb uint16
-	// desired is the producer, "" for none. owner is the operation that requested it, until that operation releases it.
+	// desired is the producer, "" for none. owner is the operation that requested it, until that
+	// operation releases it.
 	desired, owner string
 	epoch          uint64
-	// on is the replication with the vbucket's stream, if has is true; since is when the stream came up.
+	// on is the replication with the vbucket's stream, if has is true; since is when
+	// the stream came up.
 	on    replicationKey
 	has   bool
 	since time.Time
 	// work is in progress; next follows it.
 	work, next *work
-	// The vbucket is quarantined until notBefore after this many failures: its stream crashed the connection or could
-	// not be restored.
+	// The vbucket is quarantined until notBefore after this many failures: its stream crashed the
+	// connection or could not be restored.
 	failures  int
 	notBefore time.Time
-	// exists is when the engine first refused a stream because it already has one, though none of our replications
-	// does. While blocked, we search for the connection that holds the stream.
+	// exists is when the engine first refused a stream because it already has one, though none of
+	// our replications does. While blocked, we search for the connection that holds the stream.
 	exists  time.Time
 	blocked bool
-	// held is the rollback that was refused when the stream was to be restored. The stream stays closed until a caller requests it. compared means that a
-	// caller has done so after comparing the copies, and that the producer has stayed connected since.
+	// held is the rollback that was refused when the stream was to be restored. The stream stays
+	// closed until a caller requests it. compared means that a caller has done so after comparing
+	// the copies, and that the producer has stayed connected since.
 	held     *RollbackRefused
 	compared bool
 }
@@ -275,7 +285,8 @@ type work struct {
 	// probe means that the vbucket is quarantined and is being tried alone.
 	probe   bool
 	closing bool
-	// collateral means that the whole call failed with its connection, which says nothing about this vbucket.
+	// collateral means that the whole call failed with its connection, which says nothing about
+	// this vbucket.
 	collateral bool
 }
 
@@ -311,7 +322,8 @@ func (m *managerMachine) sortedReplicas() []*replica {
 
 func byVBucket(a, b *replica) int { return int(a.vb) - int(b.vb) }
 
-// enqueue queues work behind the vbucket's current operation. It replaces work that is already queued, because only the latest request counts.
+// enqueue queues work behind the vbucket's current operation. It replaces work that is already
+// queued, because only the latest request counts.
 func (m *managerMachine) enqueue(r *replica, w *work, now time.Time) {
 	if r.next != nil {
 		m.settle(r.next, ErrSuperseded)
@@ -320,7 +332,8 @@ func (m *managerMachine) enqueue(r *replica, w *work, now time.Time) {
 	m.startNext(r, now)
 }
 
-// startNext starts the operation that is queued for the vbucket, unless another one is still running.
+// startNext starts the operation that is queued for the vbucket, unless another one is
+// still running.
 func (m *managerMachine) startNext(r *replica, now time.Time) {
 	if r.work != nil || r.next == nil {
 		return
@@ -348,13 +361,14 @@ func (m *managerMachine) step(w *work, now time.Time) {
 	case w.producer == "" && !w.takesOver():
 		m.finish(w, nil, now)
 	default:
-		// Ask even if we believe the stream is live. Only the connection knows for sure, and if it is, this costs
-		// nothing.
+		// Ask even if we believe the stream is live. Only the connection knows for sure, and if it
+		// is, this costs nothing.
 		m.batch(target, w, now, streamChange{VB: r.vb, Kind: w.add})
 	}
 }
 
-// batch collects operations for a replication. If it can't take them, the work fails and the stream stays as it was.
+// batch collects operations for a replication. If it can't take them, the work fails and the stream
+// stays as it was.
 func (m *managerMachine) batch(key replicationKey, w *work, now time.Time, changes ...streamChange) {
 	if err := m.accept(key, len(changes)); err != nil {
 		m.finish(w, err, now)
@@ -397,8 +411,8 @@ func (m *managerMachine) accept(key replicationKey, n int) error {
 	return m.replicationOf(key).wrap(err)
 }
 
-// flush turns the collected operations into one call per replication. If a replication isn't running, the call waits
-// until it is.
+// flush turns the collected operations into one call per replication. If a replication isn't
+// running, the call waits until it is.
 func (m *managerMachine) flush() {
 	for _, key := range slices.SortedFunc(maps.Keys(m.batches), compareKeys) {
 		b := m.batches[key]
@@ -414,8 +428,8 @@ func (m *managerMachine) flush() {
 	}
 }
 
-// handleReplicatorAnswer handles a replicator's answer: err if the whole call failed, errs for individual vbuckets.
-// incarnation is that of the connections that got the call, 0 if none did.
+// handleReplicatorAnswer handles a replicator's answer: err if the whole call failed, errs for
+// individual vbuckets. incarnation is that of the connections that got the call, 0 if none did.
 func (m *managerMachine) handleReplicatorAnswer(id callID, errs map[uint16]error, err error, incarnation uint64, now time.Time) {
 	b, ok := m.sent[id]
 	if !ok {
@@ -473,8 +487,8 @@ func (m *managerMachine) handleVBucketResult(w *work, key replicationKey, err er
 		r.has, r.on, r.exists, r.held = true, key, time.Time{}, nil
 		delete(m.lost, r.vb)
 	case !w.closing && refused == nil:
-		// An existing stream was lost with its connection, or had ended unnoticed. After a takeover has closed it, it
-		// is no longer wanted.
+		// An existing stream was lost with its connection, or had ended unnoticed. After a takeover
+		// has closed it, it is no longer wanted.
 		if r.has {
 			m.lost[r.vb] = r
 		}
@@ -501,7 +515,8 @@ func refusedClose(err error) *StreamStatusError {
 	return nil
 }
 
-// finish settles a work item. If it failed, the desired producer reverts to its value before the request.
+// finish settles a work item. If it failed, the desired producer reverts to its value
+// before the request.
 func (m *managerMachine) finish(w *work, err error, now time.Time) {
 	r := w.replica
 	r.work = nil
@@ -526,16 +541,16 @@ func (m *managerMachine) finish(w *work, err error, now time.Time) {
 // shutPause is how long to wait before a producer that lets no clients in is asked again.
 const shutPause = time.Second
 
-// Only streams that were lost are restored. It is not enough that a vbucket once had a stream: its owner may have closed
-// it, and engines accept streams for any replica.
+// Only streams that were lost are restored. It is not enough that a vbucket once had a stream: its
+// owner may have closed it, and engines accept streams for any replica.
 //
-// A restored stream must not roll the copy back. An engine that was killed comes back without its last writes, and an
-// engine may have been given older files. A stream from such an engine would delete the missing data from the copy before
-// anybody could compare.
+// A restored stream must not roll the copy back. An engine that was killed comes back without its
+// last writes, and an engine may have been given older files. A stream from such an engine would
+// delete the missing data from the copy before anybody could compare.
 //
-// Nor is a stream restored from an engine that has restarted and does not accept clients yet. Its actives may be outdated,
-// and would commit old durable writes as soon as a replica acknowledges them. Such a commit would look like a client's write
-// that the other copies lack.
+// Nor is a stream restored from an engine that has restarted and does not accept clients yet. Its
+// actives may be outdated, and would commit old durable writes as soon as a replica acknowledges
+// them. Such a commit would look like a client's write that the other copies lack.
 
 // forgetStreams forgets the streams of a replication that lost its connections.
 func (m *managerMachine) forgetStreams(key replicationKey, now time.Time) {
@@ -552,7 +567,8 @@ func (m *managerMachine) forgetStreams(key replicationKey, now time.Time) {
 	}
 }
 
-// handleLostStream forgets a stream that was lost. If the vbucket has an owner, the owner is told and decides what to do.
+// handleLostStream forgets a stream that was lost. If the vbucket has an owner, the owner is told
+// and decides what to do.
 func (m *managerMachine) handleLostStream(r *replica, now time.Time) {
 	if now.Sub(r.since) >= settledAfter {
 		r.failures, r.notBefore = 0, time.Time{}
@@ -577,8 +593,8 @@ func (m *managerMachine) handleStreamEnded(key replicationKey, vb uint16, now ti
 	m.dropIfIdle(r)
 }
 
-// forgetComparisons forgets that copies were compared with those on a producer that has lost its connection: it may have come
-// back with other data.
+// forgetComparisons forgets that copies were compared with those on a producer that has lost its
+// connection: it may have come back with other data.
 func (m *managerMachine) forgetComparisons(key replicationKey) {
 	for _, r := range m.lost {
 		if r.compared && m.key(r.desired, r.vb) == key {
@@ -587,9 +603,9 @@ func (m *managerMachine) forgetComparisons(key replicationKey) {
 	}
 }
 
-// quarantine quarantines the vbuckets that a crash names, up to the limit. A crash that names more is not about one of
-// them, so the rest are restored with the healthy ones. Vbuckets that are meanwhile wanted from another producer are
-// left alone.
+// quarantine quarantines the vbuckets that a crash names, up to the limit. A crash that names more
+// is not about one of them, so the rest are restored with the healthy ones. Vbuckets that are
+// meanwhile wanted from another producer are left alone.
 func (m *managerMachine) quarantine(key replicationKey, named []uint16, now time.Time) {
 	counted := slices.Compact(slices.Sorted(slices.Values(named)))
 	room := m.limits.Suspects
@@ -611,7 +627,8 @@ func (m *managerMachine) quarantine(key replicationKey, named []uint16, now time
 	}
 }
 
-// isWantedOver reports whether a vbucket is wanted over this replication and has no stream over another one.
+// isWantedOver reports whether a vbucket is wanted over this replication and has no stream over
+// another one.
 func (m *managerMachine) isWantedOver(r *replica, key replicationKey) bool {
 	return r.desired != "" && m.key(r.desired, r.vb) == key && (!r.has || r.on == key)
 }
@@ -638,8 +655,9 @@ func (m *managerMachine) postpone(r *replica, now time.Time) {
 	r.failures++
 }
 
-// reconcile restores lost streams on replications that are up, except for vbuckets with an owner, and except while a new epoch is being prepared. On each
-// replication the healthy ones go first, all together. The quarantined ones follow one at a time, while nothing else is in progress.
+// reconcile restores lost streams on replications that are up, except for vbuckets with an owner,
+// and except while a new epoch is being prepared. On each replication the healthy ones go first,
+// all together. The quarantined ones follow one at a time, while nothing else is in progress.
 func (m *managerMachine) reconcile(now time.Time) {
 	if len(m.prepares) > 0 || m.stop.asked {
 		return
@@ -668,7 +686,8 @@ func (m *managerMachine) reconcile(now time.Time) {
 
 // needsRestore reports whether the manager should restore a stream.
 func (m *managerMachine) needsRestore(r *replica) bool {
-	return m.lost[r.vb] != nil && r.desired != "" && !r.has && r.work == nil && r.next == nil && r.owner == "" && !r.blocked && r.held == nil
+	return m.lost[r.vb] != nil && r.desired != "" && !r.has && r.work == nil &&
+		r.next == nil && r.owner == "" && !r.blocked && r.held == nil
 }
 
 func (m *managerMachine) restore(r *replica, now time.Time) {
@@ -692,7 +711,8 @@ func (m *managerMachine) restore(r *replica, now time.Time) {
 	}
 }
 
-// handleProducerAnswer says whether a producer admits clients. An answer from before the connections came up is ignored.
+// handleProducerAnswer says whether a producer admits clients. An answer from before the
+// connections came up is ignored.
 func (m *managerMachine) handleProducerAnswer(id callID, key replicationKey, admits bool, now time.Time) {
 	if s, ok := m.replications[key]; ok && s.asked == id {
 		s.admits, s.askAt = admits, now.Add(shutPause)
@@ -700,8 +720,8 @@ func (m *managerMachine) handleProducerAnswer(id callID, key replicationKey, adm
 	}
 }
 
-// probeNext continues with the replication's next quarantined vbucket. It doesn't look at all vbuckets each time, because
-// that would take too long if many are quarantined; the next tick does.
+// probeNext continues with the replication's next quarantined vbucket. It doesn't look at all
+// vbuckets each time, because that would take too long if many are quarantined; the next tick does.
 func (m *managerMachine) probeNext(s *replicationState, now time.Time) {
 	if len(m.prepares) > 0 || m.stop.asked {
 		return
@@ -722,7 +742,8 @@ type prepare struct {
 	reset   bool
 }
 
-// unfencedTakeovers has the takeovers that failed on a replication. Its field after is the incarnation of the last one. asked means that the fence is in progress.
+// unfencedTakeovers has the takeovers that failed on a replication. Its field after is the
+// incarnation of the last one. asked means that the fence is in progress.
 type unfencedTakeovers struct {
 	vbs   []uint16
 	after uint64
@@ -738,14 +759,15 @@ const (
 	staleGone
 )
 
-// A takeover can't be cancelled, only fenced. When one fails, the message that makes the consumer active may already be in
-// its socket, so it is unknown which node is active. Reopening the connection under the same name settles that: when the
-// engine answers, it has ended the streams of the old connection. Prepare does not succeed until then. The same goes for
-// connections that an earlier manager has left behind.
+// A takeover can't be cancelled, only fenced. When one fails, the message that makes the consumer
+// active may already be in its socket, so it is unknown which node is active. Reopening the
+// connection under the same name settles that: when the engine answers, it has ended the streams of
+// the old connection. Prepare does not succeed until then. The same goes for connections that an
+// earlier manager has left behind.
 
-// prepare begins a new epoch. Calls of older epochs fail at once, and what they had not started is dropped. Requests
-// that have reached an engine must finish, because a stream that is being added can't be cancelled. After the grace
-// period the connections are reset.
+// prepare begins a new epoch. Calls of older epochs fail at once, and what they had not started is
+// dropped. Requests that have reached an engine must finish, because a stream that is being added
+// can't be cancelled. After the grace period the connections are reset.
 func (m *managerMachine) prepare(id callID, epoch uint64, now time.Time) {
 	var err error
 	switch {
@@ -784,8 +806,8 @@ func (m *managerMachine) prepare(id callID, epoch uint64, now time.Time) {
 	m.finishPrepares()
 }
 
-// suspend fails all work that no node has seen yet. A stream that is moving to another producer is closed, but not
-// opened again.
+// suspend fails all work that no node has seen yet. A stream that is moving to another producer is
+// closed, but not opened again.
 func (m *managerMachine) suspend(now time.Time) {
 	m.suspended = true
 	for _, r := range m.sortedReplicas() {
@@ -811,7 +833,8 @@ func (m *managerMachine) cancelUnsent(reason error, now time.Time) {
 	}
 }
 
-// finishPrepares answers the prepares once nothing of an older epoch is on the wire or can still get there.
+// finishPrepares answers the prepares once nothing of an older epoch is on the wire or can still
+// get there.
 func (m *managerMachine) finishPrepares() {
 	if len(m.prepares) == 0 || len(m.sent) > 0 || len(m.batches) > 0 || len(m.unfenced) > 0 || m.staleConnections != staleGone {
 		return
@@ -827,8 +850,8 @@ func (m *managerMachine) answerPrepares(err error) {
 	m.prepares = nil
 }
 
-// expirePrepares resets the connections that are still busy with an older epoch after the grace period. Their calls
-// fail with the crash, and the prepare gets its answer.
+// expirePrepares resets the connections that are still busy with an older epoch after the grace
+// period. Their calls fail with the crash, and the prepare gets its answer.
 func (m *managerMachine) expirePrepares(now time.Time) {
 	for _, p := range m.prepares {
 		if p.reset || now.Before(p.expires) {
@@ -866,7 +889,8 @@ func (m *managerMachine) handleTakeoverFailed(vb uint16, key replicationKey, err
 	m.fenceAll()
 }
 
-// refusedBeforehand reports whether a takeover failed before its stream began, so that there is nothing to fence.
+// refusedBeforehand reports whether a takeover failed before its stream began, so that there is
+// nothing to fence.
 func refusedBeforehand(err error) bool {
 	var refused *StreamStatusError
 	if errors.As(err, &refused) {
@@ -904,8 +928,9 @@ func (m *managerMachine) fenceAll() {
 	}
 }
 
-// handleTakeoverFenced handles the outcome of a fence: the consumer was reopened after that incarnation, or couldn't be. Takeovers that failed on later
-// incarnations still need their own fence.
+// handleTakeoverFenced handles the outcome of a fence: the consumer was reopened after that
+// incarnation, or couldn't be. Takeovers that failed on later incarnations still need their own
+// fence.
 func (m *managerMachine) handleTakeoverFenced(key replicationKey, after uint64, err error) {
 	u, ok := m.unfenced[key]
 	switch {
@@ -920,15 +945,16 @@ func (m *managerMachine) handleTakeoverFenced(key replicationKey, after uint64, 
 	}
 }
 
-// handleOpened says that the consumer connection of an incarnation is open, which fences everything before it.
+// handleOpened says that the consumer connection of an incarnation is open, which fences everything
+// before it.
 func (m *managerMachine) handleOpened(key replicationKey, incarnation uint64) {
 	if u, ok := m.unfenced[key]; ok && u.after < incarnation {
 		m.handleTakeoverFenced(key, incarnation-1, nil)
 	}
 }
 
-// forgetIncarnations prepares for a replication that starts over, with incarnations counting from 1 again: any of them
-// is a fence.
+// forgetIncarnations prepares for a replication that starts over, with incarnations counting from 1
+// again: any of them is a fence.
 func (m *managerMachine) forgetIncarnations(key replicationKey) {
 	if u, ok := m.unfenced[key]; ok {
 		u.after = 0
@@ -946,7 +972,8 @@ func (m *managerMachine) handleStaleNuked(err error) {
 	m.finishPrepares()
 }
 
-// fence reopens the consumer connection of the replication that carries a vbucket. The outcome is its answer.
+// fence reopens the consumer connection of the replication that carries a vbucket. The outcome is
+// its answer.
 func (m *managerMachine) fence(id callID, vb uint16, producer string) {
 	if !m.admit(id) {
 		return
@@ -966,7 +993,8 @@ type managerEffect interface{ managerEffect() }
 type (
 	// startReplication starts a replication's supervisor. handleReplicationStarted is the answer.
 	startReplication struct{ key replicationKey }
-	// stopReplication closes a replication's streams, then terminates it. handleReplicationStopped is the answer.
+	// stopReplication closes a replication's streams, then terminates it. handleReplicationStopped
+	// is the answer.
 	stopReplication struct {
 		key replicationKey
 		// urgent is false if the replication is merely idle.
@@ -983,8 +1011,8 @@ type (
 		key    replicationKey
 		reason error
 	}
-	// reconnect replaces a replication's connections because they are outdated, or busy with an older epoch for too
-	// long.
+	// reconnect replaces a replication's connections because they are outdated, or busy with an
+	// older epoch for too long.
 	reconnect struct{ key replicationKey }
 	// disconnect closes a replication's connections, if they are up, and fails its calls.
 	disconnect struct {
@@ -996,8 +1024,8 @@ type (
 		key  replicationKey
 		role string
 	}
-	// fenceTakeover is answered by handleTakeoverFenced, fenceReplication answers the caller. With byName there is no running
-	// replication, and the consumer is opened by name.
+	// fenceTakeover is answered by handleTakeoverFenced, fenceReplication answers the caller. With
+	// byName there is no running replication, and the consumer is opened by name.
 	fenceTakeover struct {
 		key    replicationKey
 		after  uint64
@@ -1008,10 +1036,11 @@ type (
 		key    replicationKey
 		byName bool
 	}
-	// nukeForeign ends all replications into this node that the engine has and that are not ours. handleForeignNuked is the
-	// answer.
+	// nukeForeign ends all replications into this node that the engine has and that are not ours.
+	// handleForeignNuked is the answer.
 	nukeForeign struct{ ours []string }
-	// findRival asks a node whether it has a connection with the replication's name. handleRivalCheck is the answer.
+	// findRival asks a node whether it has a connection with the replication's name.
+	// handleRivalCheck is the answer.
 	findRival struct {
 		key  replicationKey
 		node string
@@ -1021,7 +1050,8 @@ type (
 		id  callID
 		key replicationKey
 	}
-	// nukeStale ends the connections that an earlier manager has left in the consumer's engine. handleStaleNuked is the answer.
+	// nukeStale ends the connections that an earlier manager has left in the consumer's engine.
+	// handleStaleNuked is the answer.
 	nukeStale struct{}
 	// answerManager answers a request.
 	answerManager struct {

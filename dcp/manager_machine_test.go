@@ -520,8 +520,8 @@ func TestATakeoverIsFencedIfItsReplicationCrashesWhileStarting(t *testing.T) {
 	require.NoError(t, h.answer(next))
 }
 
-// The answer of a replicator that died may come after its replication was restarted, with incarnations counting from 1
-// again.
+// The answer of a replicator that died may come after its replication was restarted, with
+// incarnations counting from 1 again.
 func TestATakeoverIsFencedIfItsReplicationIsUpBeforeItsStartResult(t *testing.T) {
 	h := newManagerHarness(t)
 	h.takeover(1, "move", 5, "n1")

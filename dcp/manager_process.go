@@ -14,12 +14,13 @@ import (
 const (
 	// managerTickEvery is the longest delay before a retry or the end of a grace period is noticed.
 	managerTickEvery = 250 * time.Millisecond
-	// restingTickEvery is for a manager at rest, which only checks addresses. These ticks come on the full second, so that the managers of all
-	// buckets share a wake-up.
+	// restingTickEvery is for a manager at rest, which only checks addresses. These ticks come on
+	// the full second, so that the managers of all buckets share a wake-up.
 	restingTickEvery = time.Second
 )
 
-// managerProcess carries out the manager machine's effects. It never blocks on a node or a supervisor.
+// managerProcess carries out the manager machine's effects. It never blocks on a node or a
+// supervisor.
 type managerProcess struct {
 	actors.Base
 	opts         Options
@@ -150,7 +151,8 @@ func (p *managerProcess) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// checkAddresses replaces connections to nodes that have another address by now, and reports whether there are any.
+// checkAddresses replaces connections to nodes that have another address by now, and reports
+// whether there are any.
 func (p *managerProcess) checkAddresses() (changed bool) {
 	for key, r := range p.running {
 		if r.env.hasAddressChanged() {
@@ -161,8 +163,8 @@ func (p *managerProcess) checkAddresses() (changed bool) {
 	return changed
 }
 
-// replicationEvent handles the events of replications. They arrive after the answers to the calls that a crash has failed. Events
-// of a replication that has been replaced are ignored.
+// replicationEvent handles the events of replications. They arrive after the answers to the calls
+// that a crash has failed. Events of a replication that has been replaced are ignored.
 func (p *managerProcess) replicationEvent(m replicationEvent, now time.Time) {
 	key := keyOf(m.env.replication)
 	if r, ok := p.running[key]; !ok || r.env != m.env {
@@ -222,7 +224,8 @@ type sentFence struct {
 	done func(error)
 }
 
-// fence has the replicator reopen the consumer connection, or opens it by name if the replication isn't running.
+// fence has the replicator reopen the consumer connection, or opens it by name if the replication
+// isn't running.
 func (p *managerProcess) fence(c *actors.Context, key replicationKey, byName bool, msg any, done func(error)) {
 	if !byName {
 		p.request(c, key, p.engines.fenceLimit(), msg, sentFence{key, done})
@@ -262,7 +265,9 @@ func (p *managerProcess) act(c *actors.Context, e managerEffect) {
 		p.log.Info("link_reset", "producer", e.key.producer, "conn", e.key.conn)
 		p.request(c, e.key, p.engines.fenceLimit(), fenceRequest{}, e)
 	case fenceTakeover:
-		p.fence(c, e.key, e.byName, fenceAfter{incarnation: e.after}, func(err error) { p.machine.handleTakeoverFenced(e.key, e.after, err) })
+		p.fence(c, e.key, e.byName, fenceAfter{incarnation: e.after}, func(err error) {
+			p.machine.handleTakeoverFenced(e.key, e.after, err)
+		})
 	case fenceReplication:
 		p.fence(c, e.key, e.byName, fenceRequest{}, func(err error) { p.machine.answer(e.call, wrapFence(err)) })
 	case nukeStale:
@@ -293,7 +298,8 @@ func (p *managerProcess) act(c *actors.Context, e managerEffect) {
 	}
 }
 
-// answerLimit is longer than the replicator's own limit, so that the replicator can report what is stuck.
+// answerLimit is longer than the replicator's own limit, so that the replicator can
+// report what is stuck.
 func (p *managerProcess) answerLimit() time.Duration { return p.opts.Limits.Join + 2*answerLimit }
 
 // request calls the replicator of a running replication.
@@ -353,8 +359,8 @@ type runningReplication struct {
 	stopping bool
 }
 
-// startReplication starts a replication's supervisor. It doesn't wait, because the parent supervisor may be waiting for
-// another replication to end.
+// startReplication starts a replication's supervisor. It doesn't wait, because the parent
+// supervisor may be waiting for another replication to end.
 func (p *managerProcess) startReplication(c *actors.Context, key replicationKey) {
 	env := &replicationEnv{
 		replication:    p.machine.replicationOf(key),
@@ -377,7 +383,8 @@ func (p *managerProcess) startReplication(c *actors.Context, key replicationKey)
 			return supervisor.StartChild(ctx, p.replications, replicationChild(env))
 		})
 		if err != nil {
-			// The replication may have started despite the error, or an earlier one may still have its name.
+			// The replication may have started despite the error, or an earlier one may still have
+			// its name.
 			_, _ = withTimeout(ctx, limit, func(ctx context.Context) (any, error) {
 				return nil, supervisor.TerminateChild(ctx, p.replications, env.replication.Name())
 			})
@@ -392,7 +399,8 @@ func withTimeout[T any](ctx context.Context, limit time.Duration, f func(context
 	return f(ctx)
 }
 
-// handleLaunched handles the result of a start. By then the replication may already have sent events, or been stopped.
+// handleLaunched handles the result of a start. By then the replication may already have sent
+// events, or been stopped.
 func (p *managerProcess) handleLaunched(c *actors.Context, env *replicationEnv, sup *actors.PID, err error, now time.Time) {
 	key := keyOf(env.replication)
 	r, ok := p.running[key]
@@ -417,7 +425,8 @@ func (p *managerProcess) stopReplication(c *actors.Context, key replicationKey, 
 	c.Go(func(ctx context.Context) any {
 		ctx, cancel := context.WithTimeout(ctx, p.opts.Limits.ShutTime())
 		defer cancel()
-		// This is longer than the connection's own deadline, so that its crash can name the vbuckets.
+		// This is longer than the connection's own deadline, so that its crash can name the
+		// vbuckets.
 		_, err := r.env.replicator.Load().Call(ctx, shutRequest{limit: limit + limit/2, urgent: urgent})
 		terminated := supervisor.TerminateChild(ctx, p.replications, r.env.replication.Name())
 		err = errors.Join(err, terminated)

@@ -61,7 +61,8 @@ func TestACallCopiesItsArguments(t *testing.T) {
 	}
 }
 
-// If one node closed the stream and the other refused, there is no stream, and the status must not show one.
+// If one node closed the stream and the other refused, there is no stream, and the status must not
+// show one.
 func TestTheStatusOmitsHalfClosedStreams(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0, 1)
@@ -81,8 +82,8 @@ func TestTheStatusOmitsHalfClosedStreams(t *testing.T) {
 	})
 }
 
-// An engine that was restarted has old durable writes in its actives, and commits them as soon as a replica acknowledges
-// them. Clients are only admitted after the copies have been compared.
+// An engine that was restarted has old durable writes in its actives, and commits them as soon as a
+// replica acknowledges them. Clients are only admitted after the copies have been compared.
 func TestNoStreamIsRestoredBeforeItsProducerLetsClientsIn(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
@@ -109,7 +110,8 @@ func TestNoStreamIsRestoredBeforeItsProducerLetsClientsIn(t *testing.T) {
 	})
 }
 
-// Frames of its stream count as progress and may never stop. The caller gets an answer anyway. The state of the connection's streams is unknown, so it is replaced.
+// Frames of its stream count as progress and may never stop. The caller gets an answer anyway. The
+// state of the connection's streams is unknown, so it is replaced.
 func TestAnEndlessTakeoverTimesOutDespiteProgress(t *testing.T) {
 	withScriptedCluster(t, func(s *scriptedCluster) { s.limit = 4 * time.Hour }, func(s *scriptedCluster) {
 		s.up(0)
@@ -137,8 +139,8 @@ func TestAnEndlessTakeoverTimesOutDespiteProgress(t *testing.T) {
 	})
 }
 
-// Limits.Connect applies to every handshake, including those of fences and of the search for connections left by an
-// earlier manager.
+// Limits.Connect applies to every handshake, including those of fences and of the search for
+// connections left by an earlier manager.
 func TestASlowNodeIsGivenTheSameTimeForEveryHandshake(t *testing.T) {
 	slow := func(f mcbp.Frame) *mcbp.Packet {
 		virtually(20 * time.Second)
@@ -159,7 +161,8 @@ func TestASlowNodeIsGivenTheSameTimeForEveryHandshake(t *testing.T) {
 	})
 }
 
-// When a replication gives up, its replicator is shut down. Callers must still get the cause of the crash.
+// When a replication gives up, its replicator is shut down. Callers must still get the
+// cause of the crash.
 func TestACallToAFailedReplicationReturnsTheLastCrash(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.nodes["n1"].on(mcbp.OpDCPOpen, silent)

@@ -14,8 +14,9 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// managerSim is a manager machine with everything around it: callers of several epochs, replications that start, connect,
-// crash, give up and stop, and an engine with streams. It keeps its own model of the expected state.
+// managerSim is a manager machine with everything around it: callers of several epochs,
+// replications that start, connect, crash, give up and stop, and an engine with streams. It keeps
+// its own model of the expected state.
 type managerSim struct {
 	t   *rapid.T
 	m   *managerMachine
@@ -29,8 +30,9 @@ type managerSim struct {
 	ids     callID
 	waiting map[callID]bool
 	owners  map[uint16]simOwner
-	// preparing are the calls that wait for an epoch. failed are the takeovers that may be running in the engine, with
-	// their incarnation. prepared means that the last epoch requested is prepared.
+	// preparing are the calls that wait for an epoch. failed are the takeovers that may be running
+	// in the engine, with their incarnation. prepared means that the last epoch requested is
+	// prepared.
 	preparing map[callID]bool
 	failed    map[simTakeover]uint64
 	prepared  bool
@@ -71,8 +73,8 @@ func newManagerSim(t *rapid.T) *managerSim {
 	return s
 }
 
-// event delivers an event that is not a request. A vbucket's desired producer may only stay, or go back to what it
-// was before the current request, or become what the next one asks for.
+// event delivers an event that is not a request. A vbucket's desired producer may only stay, or go
+// back to what it was before the current request, or become what the next one asks for.
 func (s *managerSim) event(f func()) {
 	may := map[uint16][]string{}
 	for vb, r := range s.m.replicas {
@@ -600,7 +602,8 @@ func (s *managerSim) settle() {
 	}
 }
 
-// end checks the end of a run: every call is answered, lost streams are back, and after a shut nothing is left.
+// end checks the end of a run: every call is answered, lost streams are back, and after a shut
+// nothing is left.
 func (s *managerSim) end() {
 	s.m.suspended = false
 	s.settle()

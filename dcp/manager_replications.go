@@ -40,38 +40,43 @@ type replicationState struct {
 	// upAs is the last incarnation that came up, and upSince when it did.
 	upAs    uint64
 	upSince time.Time
-	// admits means that the producer has said that it admits clients, since the connections came up. asked identifies the last query to the producer; the
-	// next one is due at askAt.
+	// admits means that the producer has said that it admits clients, since the connections came
+	// up. asked identifies the last query to the producer; the next one is due at askAt.
 	admits bool
 	asked  callID
 	askAt  time.Time
 	// idleSince is when the replication was first found unneeded, or zero.
 	idleSince time.Time
-	// refusing means that the current connections have refused a rollback. Only they may allow it later, once the copies have been compared.
+	// refusing means that the current connections have refused a rollback. Only they may allow it
+	// later, once the copies have been compared.
 	refusing bool
-	// held are the calls and fences that wait for the replication to run. backlog counts the unanswered operations,
-	// held or sent.
+	// held are the calls and fences that wait for the replication to run. backlog counts the
+	// unanswered operations, held or sent.
 	held       []callReplicator
 	heldFences []callID
 	backlog    int
 	// waiting are quarantined vbuckets that are tried when the current probe is done.
 	waiting []*replica
-	// disconnects counts the connections in a row that a peer closed right after their OPEN. If there are too many, the replication is stopped and
-	// suspected is set: somebody else may be using its name. While findingRival, the peer is being asked. inUse counts the pauses that followed a
-	// confirmed conflict; refused is set during such a pause.
+	// disconnects counts the connections in a row that a peer closed right after their OPEN. If
+	// there are too many, the replication is stopped and suspected is set: somebody else may be
+	// using its name. While findingRival, the peer is being asked. inUse counts the pauses that
+	// followed a confirmed conflict; refused is set during such a pause.
 	disconnects, inUse int
 	suspected          *NameInUseError
 	findingRival       bool
 	refused            error
-	// outdated means that the connections up to outdatedTo were opened before features or certificates changed.
+	// outdated means that the connections up to outdatedTo were opened before features or
+	// certificates changed.
 	outdated   bool
 	outdatedTo uint64
-	// redialed is the last incarnation that was replaced because the producer's address had changed.
+	// redialed is the last incarnation that was replaced because the producer's address
+	// had changed.
 	redialed uint64
 }
 
 const (
-	// First pauses before restarting a replication that gave up, and before retrying a quarantined vbucket.
+	// First pauses before restarting a replication that gave up, and before retrying a
+	// quarantined vbucket.
 	firstReplicationRetry = time.Second
 	firstReplicaRetry     = time.Second
 	lastRetryPause        = 5 * time.Minute
@@ -86,8 +91,8 @@ func (s *replicationState) isRunning() bool {
 	return s != nil && (s.phase == replicationConnecting || s.phase == replicationUp)
 }
 
-// replicationFor returns the replication for a wanted stream, and starts it if it doesn't exist and there is room. A replication that is down still waits
-// for its backoff.
+// replicationFor returns the replication for a wanted stream, and starts it if it doesn't exist and
+// there is room. A replication that is down still waits for its backoff.
 func (m *managerMachine) replicationFor(key replicationKey) *replicationState {
 	s, ok := m.replications[key]
 	if !ok && len(m.replications) < m.limits.Links {
@@ -108,8 +113,8 @@ func (m *managerMachine) startReplication(s *replicationState) {
 	m.emit(startReplication{key: s.key})
 }
 
-// handleReplicationStarted says that a replication's supervisor is running. If it could not start, handleReplicationGone is called
-// instead.
+// handleReplicationStarted says that a replication's supervisor is running. If it could not start,
+// handleReplicationGone is called instead.
 func (m *managerMachine) handleReplicationStarted(key replicationKey) {
 	s, ok := m.replications[key]
 	switch {
@@ -134,8 +139,8 @@ func (m *managerMachine) releaseHeld(s *replicationState) {
 	s.held, s.heldFences = nil, nil
 }
 
-// replicationAt returns the replication that an event of its connections is about; nil if the event is outdated. During the planned
-// stop it stops the replication instead.
+// replicationAt returns the replication that an event of its connections is about; nil if the event
+// is outdated. During the planned stop it stops the replication instead.
 func (m *managerMachine) replicationAt(key replicationKey, incarnation uint64) *replicationState {
 	s, ok := m.replications[key]
 	if !ok || incarnation < s.incarnation || s.phase == replicationStopping || s.phase == replicationDown {
@@ -148,7 +153,8 @@ func (m *managerMachine) replicationAt(key replicationKey, incarnation uint64) *
 	return s
 }
 
-// replicationIsUp starts to restore the streams lost in the last crash, beginning with those that didn't cause it.
+// replicationIsUp starts to restore the streams lost in the last crash, beginning with those that
+// didn't cause it.
 func (m *managerMachine) replicationIsUp(key replicationKey, incarnation uint64, now time.Time) {
 	s := m.replicationAt(key, incarnation)
 	if s == nil {
@@ -166,7 +172,8 @@ func (m *managerMachine) replicationIsUp(key replicationKey, incarnation uint64,
 	m.reconcile(now)
 }
 
-// handleReplicationCrashed forgets the replication's streams and quarantines the vbuckets that the reason names.
+// handleReplicationCrashed forgets the replication's streams and quarantines the vbuckets that the
+// reason names.
 func (m *managerMachine) handleReplicationCrashed(key replicationKey, incarnation uint64, reason error, named []uint16, now time.Time) {
 	s := m.replicationAt(key, incarnation)
 	if s == nil {
@@ -181,7 +188,8 @@ func (m *managerMachine) handleReplicationCrashed(key replicationKey, incarnatio
 	m.countDisconnect(s, reason, now)
 }
 
-// handleReplicationGone says that a replication's supervisor has ended unexpectedly or could not start.
+// handleReplicationGone says that a replication's supervisor has ended unexpectedly or
+// could not start.
 func (m *managerMachine) handleReplicationGone(key replicationKey, reason error, now time.Time) {
 	s, ok := m.replications[key]
 	if !ok || s.phase == replicationDown || s.phase == replicationStopping {
@@ -206,8 +214,9 @@ func (m *managerMachine) handleReplicationGone(key replicationKey, reason error,
 	}
 }
 
-// causeOf returns why a replication ended or its replicator doesn't answer. Processes that are taken down because the
-// replication gave up only say "shutdown"; the last crash of the connections is the real cause.
+// causeOf returns why a replication ended or its replicator doesn't answer. Processes that are
+// taken down because the replication gave up only say "shutdown"; the last crash of the connections
+// is the real cause.
 func (m *managerMachine) causeOf(key replicationKey, reason error) error {
 	if s, ok := m.replications[key]; ok && s.lastErr != nil && (isPlannedExit(reason) || errors.Is(reason, actors.NoProcess)) {
 		reason = s.lastErr
@@ -215,7 +224,8 @@ func (m *managerMachine) causeOf(key replicationKey, reason error) error {
 	return m.replicationOf(key).wrap(reason)
 }
 
-// isPlannedExit reports whether a process was asked to end, given its exit reason or the error of a call to it.
+// isPlannedExit reports whether a process was asked to end, given its exit reason or the error of a
+// call to it.
 func isPlannedExit(err error) bool {
 	return (errors.Is(err, actors.Shutdown) || errors.Is(err, actors.Normal)) && !hasErrorType[*actors.PanicError](err)
 }
@@ -227,8 +237,8 @@ func (m *managerMachine) stopReplication(s *replicationState) {
 	m.emit(stopReplication{key: s.key, urgent: m.stop.asked || s.suspected != nil})
 }
 
-// handleReplicationStopped says that a replication has stopped as requested. It is restarted if it is needed again, after its
-// pause if it has one.
+// handleReplicationStopped says that a replication has stopped as requested. It is restarted if it
+// is needed again, after its pause if it has one.
 func (m *managerMachine) handleReplicationStopped(key replicationKey, err error, now time.Time) {
 	s, ok := m.replications[key]
 	if !ok || s.phase != replicationStopping {
@@ -275,7 +285,8 @@ func (m *managerMachine) fenceByName(s *replicationState) {
 	s.heldFences = nil
 }
 
-// tick restarts replications and probes quarantined vbuckets whose pause is over, and stops unneeded replications.
+// tick restarts replications and probes quarantined vbuckets whose pause is over, and stops
+// unneeded replications.
 func (m *managerMachine) tick(now time.Time) {
 	if m.stop.asked {
 		return
@@ -311,7 +322,8 @@ func (m *managerMachine) tick(now time.Time) {
 	m.expirePrepares(now)
 }
 
-// atRest reports whether further ticks would do nothing until the next event. It must be called right after a tick.
+// atRest reports whether further ticks would do nothing until the next event. It must be called
+// right after a tick.
 func (m *managerMachine) atRest() bool {
 	for _, s := range m.replications {
 		if s.phase != replicationUp || s.outdated || s.giveUps+s.inUse > 0 || !s.idleSince.IsZero() {
@@ -326,8 +338,8 @@ func (s *replicationState) canRestart(now time.Time) bool {
 	return s.phase == replicationDown && s.suspected == nil && !now.Before(s.retryAt)
 }
 
-// shortenBackoff cuts the pause of a replication that gave up to one second, because a caller is waiting. Longer pauses are for
-// the manager's own attempts.
+// shortenBackoff cuts the pause of a replication that gave up to one second, because a caller is
+// waiting. Longer pauses are for the manager's own attempts.
 func (s *replicationState) shortenBackoff() {
 	if soon := s.downSince.Add(firstReplicationRetry); s.phase == replicationDown && s.suspected == nil && soon.Before(s.retryAt) {
 		s.retryAt = soon
@@ -341,13 +353,14 @@ func (m *managerMachine) wake(s *replicationState, now time.Time) {
 	}
 }
 
-// neededReplications returns the replications with a stream, a desired stream, work, or a takeover to fence.
+// neededReplications returns the replications with a stream, a desired stream, work, or a takeover
+// to fence.
 func (m *managerMachine) neededReplications() map[replicationKey]bool {
 	return m.replicationsOf(func(*replica) bool { return true })
 }
 
-// replicationsOf returns the replications that the included vbuckets use or will use, and those with a takeover to fence.
-// Usually these are all, and the search ends early.
+// replicationsOf returns the replications that the included vbuckets use or will use, and those
+// with a takeover to fence. Usually these are all, and the search ends early.
 func (m *managerMachine) replicationsOf(include func(*replica) bool) map[replicationKey]bool {
 	found := make(map[replicationKey]bool, len(m.replications))
 	add := func(key replicationKey) {
@@ -380,7 +393,8 @@ func (m *managerMachine) replicationsOf(include func(*replica) bool) map[replica
 	return found
 }
 
-// stopIdleReplications stops unneeded replications without waiting for idleLimit, unless a rollback may still be allowed on them.
+// stopIdleReplications stops unneeded replications without waiting for idleLimit, unless a rollback
+// may still be allowed on them.
 func (m *managerMachine) stopIdleReplications() {
 	reasons := m.neededReplications()
 	for _, s := range m.sortedReplications() {
@@ -390,7 +404,8 @@ func (m *managerMachine) stopIdleReplications() {
 	}
 }
 
-// pause doubles from first to lastRetryPause and adds up to a quarter, so that retries don't happen in lockstep.
+// pause doubles from first to lastRetryPause and adds up to a quarter, so that retries don't happen
+// in lockstep.
 func (m *managerMachine) pause(failures int, first time.Duration) time.Duration {
 	d := lastRetryPause
 	if failures < 16 {
@@ -406,7 +421,8 @@ type managerStop struct {
 	errs    []error
 }
 
-// shut stops every replication after closing its streams. Later requests are refused, and waiting prepares fail.
+// shut stops every replication after closing its streams. Later requests are refused, and waiting
+// prepares fail.
 func (m *managerMachine) shut(id callID, now time.Time) {
 	m.stop.callers = append(m.stop.callers, id)
 	if !m.stop.asked {
@@ -442,8 +458,8 @@ func (m *managerMachine) answerShut() {
 	m.stop.callers = nil
 }
 
-// refresh notes that features or certificates have changed. Open connections are replaced one replication after
-// another, each when it is quiet.
+// refresh notes that features or certificates have changed. Open connections are replaced one
+// replication after another, each when it is quiet.
 func (m *managerMachine) refresh(id callID) {
 	if !m.admit(id) {
 		return
@@ -458,8 +474,8 @@ func (m *managerMachine) refresh(id callID) {
 	m.answer(id, nil)
 }
 
-// rebuildOutdated replaces the connections of one outdated replication that is quiet. The next one follows when they
-// are up, so a bad certificate costs one replication only.
+// rebuildOutdated replaces the connections of one outdated replication that is quiet. The next one
+// follows when they are up, so a bad certificate costs one replication only.
 func (m *managerMachine) rebuildOutdated() {
 	if m.rebuilding != (replicationKey{}) || len(m.prepares) > 0 {
 		return
@@ -487,7 +503,8 @@ func (m *managerMachine) handleRebuilt(key replicationKey) {
 	}
 }
 
-// handleAddressChanged replaces connections to an address that is no longer the producer's, even if they are in use.
+// handleAddressChanged replaces connections to an address that is no longer the producer's, even if
+// they are in use.
 func (m *managerMachine) handleAddressChanged(key replicationKey) {
 	if s, ok := m.replications[key]; ok && s.phase == replicationUp && s.redialed != s.incarnation {
 		s.redialed = s.incarnation
@@ -516,8 +533,8 @@ func (m *managerMachine) handleSilentNode(node string, reason error) {
 	})
 }
 
-// handleNodeReturn retries the work that was waiting for a node that can be reached again. Vbuckets that crashed a connection stay
-// quarantined, but are tried soon.
+// handleNodeReturn retries the work that was waiting for a node that can be reached again. Vbuckets
+// that crashed a connection stay quarantined, but are tried soon.
 func (m *managerMachine) handleNodeReturn(node string, now time.Time) {
 	if m.stop.asked {
 		return
@@ -540,11 +557,13 @@ func (m *managerMachine) handleNodeReturn(node string, now time.Time) {
 }
 
 const (
-	// existsRetry is the pause before trying again when the engine says that it already has the stream.
+	// existsRetry is the pause before trying again when the engine says that it already
+	// has the stream.
 	existsRetry = 250 * time.Millisecond
-	// A connection that its peer closes within disconnectedWithin of its OPEN may have lost its name to another connection.
-	// After nameInUseDisconnects of these in a row we wait for rivalPause and ask the peer. By then an engine has
-	// forgotten our own connections, and a rival is back.
+	// A connection that its peer closes within disconnectedWithin of its OPEN may have lost its
+	// name to another connection. After nameInUseDisconnects of these in a row we wait for
+	// rivalPause and ask the peer. By then an engine has forgotten our own connections, and a rival
+	// is back.
 	disconnectedWithin   = time.Second
 	nameInUseDisconnects = 3
 	rivalPause           = time.Second
@@ -558,14 +577,16 @@ type foreignSearch struct {
 	last  time.Time
 }
 
-// existsAlready reports whether an engine refused an add because it already has a stream for the vbucket.
+// existsAlready reports whether an engine refused an add because it already has a
+// stream for the vbucket.
 func existsAlready(err error) bool {
 	var refused *StreamStatusError
 	return errors.As(err, &refused) && refused.Op == mcbp.OpDCPAddStream && refused.Status == mcbp.StatusKeyExists
 }
 
-// retryExisting schedules the next attempt in that case. The other stream may be left over from an earlier connection
-// and about to end. If it outlasts the deadline, the connection that holds it is found and disconnected.
+// retryExisting schedules the next attempt in that case. The other stream may be left over from an
+// earlier connection and about to end. If it outlasts the deadline, the connection that holds it is
+// found and disconnected.
 func (m *managerMachine) retryExisting(r *replica, now time.Time) {
 	if r.exists.IsZero() {
 		r.exists = now
@@ -593,8 +614,9 @@ func (m *managerMachine) searchForeign(now time.Time) {
 	m.emit(nukeForeign{ours: ours})
 }
 
-// handleForeignNuked handles the outcome of a nukeForeign. If no foreign connection was found, one of our own must hold the
-// stream, and is replaced when it is quiet. Either way, the vbucket is tried again.
+// handleForeignNuked handles the outcome of a nukeForeign. If no foreign connection was found, one
+// of our own must hold the stream, and is replaced when it is quiet. Either way, the vbucket is
+// tried again.
 func (m *managerMachine) handleForeignNuked(ended int, err error, now time.Time) {
 	m.foreignSearch.asked = false
 	for _, r := range m.sortedReplicas() {
@@ -615,9 +637,10 @@ func (m *managerMachine) handleForeignNuked(ended int, err error, now time.Time)
 	m.rebuildOutdated()
 }
 
-// countDisconnect notices when a peer closes the replication's connections as soon as they are open. An engine does
-// that when somebody else opens a connection with the same name, and two managers that keep doing this to each other
-// replicate nothing. But a restarting engine does it too. So the replication is stopped, and the peer is asked whether the name is still in use.
+// countDisconnect notices when a peer closes the replication's connections as soon as they are
+// open. An engine does that when somebody else opens a connection with the same name, and two
+// managers that keep doing this to each other replicate nothing. But a restarting engine does it
+// too. So the replication is stopped, and the peer is asked whether the name is still in use.
 func (m *managerMachine) countDisconnect(s *replicationState, reason error, now time.Time) {
 	if s.upAs != s.incarnation || !errors.Is(reason, ErrSocketClosed) || now.Sub(s.upSince) >= disconnectedWithin {
 		s.disconnects = 0
@@ -637,8 +660,9 @@ func (m *managerMachine) countDisconnect(s *replicationState, reason error, now 
 	m.stopReplication(s)
 }
 
-// handleRivalCheck says whether the peer has a connection with the replication's name while we have none. If so, the
-// replication stays down for a long time. Otherwise it restarts: at once the first time, later after a pause.
+// handleRivalCheck says whether the peer has a connection with the replication's name while we have
+// none. If so, the replication stays down for a long time. Otherwise it restarts: at once the first
+// time, later after a pause.
 func (m *managerMachine) handleRivalCheck(key replicationKey, found bool, now time.Time) {
 	s, ok := m.replications[key]
 	if !ok || !s.findingRival {

@@ -126,8 +126,9 @@ func TestAReplicationThatNothingNeedsIsStoppedAfterAWhile(t *testing.T) {
 	})
 }
 
-// The pauses of a replication that keeps giving up become long. They are meant for the manager's own attempts. A
-// rebalance should not wait for the end of one just to learn that the node is still down.
+// The pauses of a replication that keeps giving up become long. They are meant for the manager's
+// own attempts. A rebalance should not wait for the end of one just to learn that the node is still
+// down.
 func TestACallToAFailedReplicationWaitsOnlyForTheMinimumBackoff(t *testing.T) {
 	for _, giveUps := range []int{1, 5, 10} {
 		h := newManagerHarness(t)
@@ -193,7 +194,8 @@ func TestAWaitingCallReturnsTheCrashesThatStoppedItsReplication(t *testing.T) {
 	}
 }
 
-// kickedOut is a replication whose connections were closed at once, as often as a rival for its name would do.
+// kickedOut is a replication whose connections were closed at once, as often as a rival for its
+// name would do.
 func kickedOut(t *testing.T) *managerHarness {
 	t.Helper()
 	h := newManagerHarness(t)
@@ -429,8 +431,8 @@ func TestChangedCertificatesApplyWhenIdle(t *testing.T) {
 	})
 }
 
-// A replication that gives up is shut down, so its supervisor's exit reason is "shutdown". The event must name the
-// crash.
+// A replication that gives up is shut down, so its supervisor's exit reason is "shutdown". The
+// event must name the crash.
 func TestAFailedReplicationReportsItsLastCrash(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 5)
@@ -448,8 +450,8 @@ var (
 	exists     = &StreamStatusError{Op: mcbp.OpDCPAddStream, VB: 5, Status: mcbp.StatusKeyExists}
 )
 
-// A real engine still accepts streams for a vbucket that became a replica, so don't open one just because it was there
-// before.
+// A real engine still accepts streams for a vbucket that became a replica, so don't open one just
+// because it was there before.
 func TestAStreamThatItsOwnerClosedDoesNotComeBackByItself(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 5)
@@ -586,8 +588,8 @@ func TestACrashOfAnotherConnectionMarksNoStreamAsSuspect(t *testing.T) {
 		d.live("n2", 5, 6)
 		d.m.handleReplicationCrashed(n2, 1, ErrSocketClosed, nil, d.now)
 		d.perform()
-		// All of this is one event: a call on one replication ends, which opens the streams of the other, and then it
-		// crashes.
+		// All of this is one event: a call on one replication ends, which opens the streams of the
+		// other, and then it crashes.
 		d.m.replicationIsUp(n2, 2, d.now)
 		d.crash(1, ErrSocketClosed, 5)
 		assert.Equal(t, []streamChange{{VB: 5}, {VB: 6}}, d.changes())
@@ -595,7 +597,8 @@ func TestACrashOfAnotherConnectionMarksNoStreamAsSuspect(t *testing.T) {
 	})
 }
 
-// Each probe must start the next without looking at all the others. There may be as many as there are vbuckets.
+// Each probe must start the next without looking at all the others. There may be as many as there
+// are vbuckets.
 func TestSuspectStreamsAreRestoredOneAtATime(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 1, 2, 3, 4, 5, 6)
@@ -801,8 +804,8 @@ func TestAddingAnExistingStreamFailsAndSearchesForItsConnection(t *testing.T) {
 	assert.Len(t, h.foreignSearch, 2)
 }
 
-// One of the nodes has closed the stream, so it is gone, whatever the other one says. Like any stream closed on request
-// it is not restored, but can be requested again.
+// One of the nodes has closed the stream, so it is gone, whatever the other one says. Like any
+// stream closed on request it is not restored, but can be requested again.
 func TestAStreamIsGoneThoughItsCloseWasRefused(t *testing.T) {
 	for name, change := range map[string]func(*managerHarness) callID{
 		"moved": func(h *managerHarness) callID { return h.apply(1, "", map[uint16]string{5: "n2"}) },
@@ -814,7 +817,9 @@ func TestAStreamIsGoneThoughItsCloseWasRefused(t *testing.T) {
 			h := newManagerHarness(t)
 			h.live("n1", 5)
 			id := change(h)
-			h.replicatorAnswer(map[uint16]error{5: &StreamStatusError{Op: mcbp.OpDCPCloseStream, VB: 5, Status: mcbp.StatusBusy, Gone: true}}, nil)
+			h.replicatorAnswer(map[uint16]error{
+				5: &StreamStatusError{Op: mcbp.OpDCPCloseStream, VB: 5, Status: mcbp.StatusBusy, Gone: true},
+			}, nil)
 			require.ErrorIs(t, h.answer(id), mcbp.StatusBusy)
 			for _, r := range h.m.status().Links {
 				assert.Empty(t, r.Streams)
@@ -828,7 +833,8 @@ func TestAStreamIsGoneThoughItsCloseWasRefused(t *testing.T) {
 	}
 }
 
-// An engine that was killed comes back without its last writes. Opening streams from it would delete the changes that only its replicas still have.
+// An engine that was killed comes back without its last writes. Opening streams from it would
+// delete the changes that only its replicas still have.
 func TestAStreamThatComesBackByItselfRollsNothingBack(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 5, 6)
@@ -853,7 +859,8 @@ func TestAStreamThatComesBackByItselfRollsNothingBack(t *testing.T) {
 	assert.Empty(t, h.m.status().Held)
 }
 
-// A caller requests the stream while it is being restored, which implies that it has compared the copies.
+// A caller requests the stream while it is being restored, which implies that it has
+// compared the copies.
 func TestAStreamThatIsOpenIsNotHeld(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 5)
@@ -913,7 +920,8 @@ func TestACopyThatWasComparedMayRollBack(t *testing.T) {
 	assert.Equal(t, []streamChange{{VB: 5, Kind: opResume}, {VB: 6, Kind: opResume}}, h.sent[0].changes, "once")
 }
 
-// A quarantined vbucket is opened some time after the comparison, and its producer may have been killed in between.
+// A quarantined vbucket is opened some time after the comparison, and its producer may have been
+// killed in between.
 func TestAStreamThatIsResumedLaterRollsNothingBack(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 5)
@@ -948,8 +956,8 @@ func TestARefusedRollbackDoesNotHappenLater(t *testing.T) {
 	assert.Equal(t, []streamChange{{VB: 5, Kind: opResume}}, h.sent[0].changes)
 }
 
-// Only the connection that refused a rollback allows it later. So it has to be there until the copies have been compared, though it may
-// have no streams.
+// Only the connection that refused a rollback allows it later. So it has to be there until the
+// copies have been compared, though it may have no streams.
 func TestAConnectionThatRefusedARollbackIsKept(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 5)
@@ -967,7 +975,8 @@ func TestAConnectionThatRefusedARollbackIsKept(t *testing.T) {
 	assert.Equal(t, []streamChange{{VB: 5, Kind: opRollBack}}, h.sent[0].changes)
 }
 
-// A frozen node keeps its sockets open. Without the notification, this call would wait for Limits.Add.
+// A frozen node keeps its sockets open. Without the notification, this call would wait for
+// Limits.Add.
 func TestCallsFailAtOnceWhenANodeFallsSilent(t *testing.T) {
 	for role, node := range map[string]string{RoleProducer: "n0", RoleConsumer: "n1"} {
 		t.Run(role, func(t *testing.T) {

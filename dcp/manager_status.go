@@ -13,20 +13,22 @@ type Status struct {
 	Links            []ReplicationStatus
 	// Desired is the desired producer of each vbucket.
 	Desired map[uint16]string
-	// KeptApart maps each quarantined vbucket to the time of the next attempt to open its stream. A vbucket is quarantined if it crashed a connection
-	// or its stream could not be restored.
+	// KeptApart maps each quarantined vbucket to the time of the next attempt to open its stream. A
+	// vbucket is quarantined if it crashed a connection or its stream could not be restored.
 	KeptApart map[uint16]time.Time
-	// Held lists the vbuckets whose streams are not restored because the copy would have to roll back. Each value is the seqno that the copy would
-	// roll back to. See [RollbackRefused].
+	// Held lists the vbuckets whose streams are not restored because the copy would have to roll
+	// back. Each value is the seqno that the copy would roll back to. See [RollbackRefused].
 	Held map[uint16]uint64
-	// Orphaned lists the vbuckets whose desired stream is missing and has to be reopened by the vbucket's owner, sorted. See [Manager.Apply].
+	// Orphaned lists the vbuckets whose desired stream is missing and has to be reopened by the
+	// vbucket's owner, sorted. See [Manager.Apply].
 	Orphaned []uint16
-	// Heard is when each node last sent a byte over a replication of this bucket. It shows that the node's engine is
-	// alive, even if it is otherwise unreachable: idle connections carry a NOOP about every second. A node is listed as
-	// long as it has a replication and has been heard from. The times never decrease.
+	// Heard is when each node last sent a byte over a replication of this bucket. It shows that the
+	// node's engine is alive, even if it is otherwise unreachable: idle connections carry a NOOP
+	// about every second. A node is listed as long as it has a replication and has been heard from.
+	// The times never decrease.
 	Heard map[string]time.Time
-	// StreamRequests counts the streams that the manager has begun to open or restore, successfully or not. As long as it stays the same, every
-	// copy gets its changes from one stream.
+	// StreamRequests counts the streams that the manager has begun to open or restore, successfully
+	// or not. As long as it stays the same, every copy gets its changes from one stream.
 	StreamRequests uint64
 	// VBucketRequests is that count for each vbucket. A vbucket is left out while one of its
 	// requests is unanswered.
@@ -40,13 +42,15 @@ type ReplicationStatus struct {
 	// State is starting, connecting, up, stopping or down.
 	State       string
 	Incarnation uint64
-	// Streams are the vbuckets with a live stream, sorted. Streams that are being closed are left out.
+	// Streams are the vbuckets with a live stream, sorted. Streams that are being
+	// closed are left out.
 	Streams []uint16
 	// LastError is why the replication is not up, or nil.
 	LastError error
 	// RetryAt is when a replication that is down will be restarted.
 	RetryAt time.Time
-	// Outdated means that the connections were opened before [Manager.Refresh] and will be replaced.
+	// Outdated means that the connections were opened before [Manager.Refresh] and will be
+	// replaced.
 	Outdated bool
 	// Backlog is the number of unanswered operations.
 	Backlog int
@@ -102,9 +106,11 @@ func (m *managerMachine) answeredRequests() map[uint16]uint64 {
 	return counts
 }
 
-// clone returns a status that shares no memory with s, except for Heard. It is much cheaper than a new snapshot.
+// clone returns a status that shares no memory with s, except for Heard. It is much cheaper than a
+// new snapshot.
 func (s Status) clone() Status {
-	s.Desired, s.KeptApart, s.Held, s.Orphaned = maps.Clone(s.Desired), maps.Clone(s.KeptApart), maps.Clone(s.Held), slices.Clone(s.Orphaned)
+	s.Desired, s.KeptApart, s.Held, s.Orphaned = maps.Clone(s.Desired),
+		maps.Clone(s.KeptApart), maps.Clone(s.Held), slices.Clone(s.Orphaned)
 	s.Links, s.VBucketRequests = slices.Clone(s.Links), maps.Clone(s.VBucketRequests)
 	for i, link := range s.Links {
 		s.Links[i].Streams = slices.Clone(link.Streams)

@@ -15,11 +15,13 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// replicationMeter has the counters of one replication, across its restarts. It is safe for concurrent use.
+// replicationMeter has the counters of one replication, across its restarts. It is safe for
+// concurrent use.
 type replicationMeter struct {
 	mu    sync.Mutex
 	state meterState
-	// streams is the number of vbuckets in each state except none. began is when each stream being added was requested.
+	// streams is the number of vbuckets in each state except none. began is when each stream being
+	// added was requested.
 	streams  [streamStates]int
 	began    map[uint16]time.Time
 	restarts map[string]uint64
@@ -113,8 +115,8 @@ func (r *replicationMeter) recordLoss(state meterState) {
 	clear(r.began)
 }
 
-// enter changes the state. A replication that gave up stays down until it is started again, even if its processes are
-// still restarting.
+// enter changes the state. A replication that gave up stays down until it is started again, even if
+// its processes are still restarting.
 func (r *replicationMeter) enter(state meterState) {
 	if r.state != meterDown {
 		r.state = state

@@ -13,9 +13,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// Metrics are updated when replications and streams change, never per document; the relays' byte counts are read during a
-// scrape. All managers that share a registerer share one collector, which is registered as long as at least one of them is
-// running. Label values are bucket names, node names and fixed keywords, never vbuckets.
+// Metrics are updated when replications and streams change, never per document; the relays' byte
+// counts are read during a scrape. All managers that share a registerer share one collector, which
+// is registered as long as at least one of them is running. Label values are bucket names, node
+// names and fixed keywords, never vbuckets.
 
 // Metric descriptions.
 var (
@@ -46,18 +47,20 @@ var (
 		"Frames read from one node to pass on to the other.", append(pairLabels[:3:3], "direction"), nil)
 
 	allDescs = []*prometheus.Desc{
-		connectionsDesc, replicationUpDesc, streamsDesc, restartsDesc, giveUpsDesc, connectFailuresDesc, streamEndsDesc, setupDesc, bytesDesc, framesDesc,
+		connectionsDesc, replicationUpDesc, streamsDesc, restartsDesc, giveUpsDesc,
+		connectFailuresDesc, streamEndsDesc, setupDesc, bytesDesc, framesDesc,
 	}
 )
 
-// metrics holds the counters of one manager. It outlives the manager's process. Lock order: registering, the collector's two locks, mu, then a
-// replicationMeter's or the traffic's.
+// metrics holds the counters of one manager. It outlives the manager's process. Lock order:
+// registering, the collector's two locks, mu, then a replicationMeter's or the traffic's.
 type metrics struct {
 	registerer       prometheus.Registerer
 	bucket, consumer string
 	traffic          *traffic
 
-	// registering is held while calling the registerer. processes is the number of running processes of this manager.
+	// registering is held while calling the registerer. processes is the number of running
+	// processes of this manager.
 	registering sync.Mutex
 	processes   int
 	collector   *collector
@@ -82,7 +85,8 @@ func newMetrics(registerer prometheus.Registerer, bucket, consumer string, traff
 // label makes a name valid UTF-8, as Prometheus requires.
 func label(name string) string { return strings.ToValidUTF8(name, "�") }
 
-// register registers the metrics until the process ends. Without a registerer, they are not exported.
+// register registers the metrics until the process ends. Without a registerer, they are not
+// exported.
 func (m *metrics) register(process context.Context) error {
 	if m.registerer == nil {
 		return nil
@@ -168,7 +172,8 @@ func (m *metrics) forget(ended func(replicationKey) bool) {
 
 // collector is shared by all managers with the same registerer.
 type collector struct {
-	// changing is held while a member is added or removed, including the call of the registerer. A scrape doesn't need it.
+	// changing is held while a member is added or removed, including the call of the registerer. A
+	// scrape doesn't need it.
 	changing sync.Mutex
 	closed   bool
 
@@ -176,8 +181,8 @@ type collector struct {
 	members map[*metrics]struct{}
 }
 
-// maxAttempts limits the retries when the registered collector has just lost its last member. Such a collector is about to be unregistered, unless the
-// registerer is broken.
+// maxAttempts limits the retries when the registered collector has just lost its last member. Such
+// a collector is about to be unregistered, unless the registerer is broken.
 const maxAttempts = 1000
 
 // addToCollector adds m to the registerer's collector, registering one if necessary.
@@ -215,8 +220,8 @@ func (c *collector) add(m *metrics) bool {
 	return true
 }
 
-// remove unregisters the collector after its last member. It holds changing throughout: registerers identify a collector by its descriptions,
-// so a late call would unregister the next one.
+// remove unregisters the collector after its last member. It holds changing throughout: registerers
+// identify a collector by its descriptions, so a late call would unregister the next one.
 func (c *collector) remove(m *metrics) {
 	c.changing.Lock()
 	defer c.changing.Unlock()
@@ -306,7 +311,9 @@ func (m *metrics) collect(s *scrape) {
 
 // addTraffic adds what was read from the two nodes of a replication.
 func (s *scrape) addTraffic(pair pairKey, read relay.Stats) {
-	for direction, t := range map[string]relay.Traffic{"consumer_to_producer": read.FromConsumer, "producer_to_consumer": read.FromProducer} {
+	for direction, t := range map[string]relay.Traffic{
+		"consumer_to_producer": read.FromConsumer, "producer_to_consumer": read.FromProducer,
+	} {
 		s.add(bytesDesc, float64(t.Bytes), pair.bucket, pair.consumer, pair.producer, direction)
 		s.add(framesDesc, float64(t.Frames), pair.bucket, pair.consumer, pair.producer, direction)
 	}

@@ -219,7 +219,8 @@ func TestNoSeriesIsPerVBucket(t *testing.T) {
 	assert.Empty(t, m.replication(replicationKey{producer: "n0"}).began, "what a crash took is not remembered")
 }
 
-// The replicator may learn of a crash before the other connection does, which carries on until it is shut down.
+// The replicator may learn of a crash before the other connection does, which carries on until it
+// is shut down.
 func TestWhatHappensToALostStreamIsNotCounted(t *testing.T) {
 	m := newMetrics(prometheus.NewRegistry(), "orders", "n1", newTraffic())
 	r := m.replication(replicationKey{producer: "n0"})
@@ -329,8 +330,8 @@ func TestManagerEventsAreCounted(t *testing.T) {
 	`, "shearpin_replication_give_ups_total")
 }
 
-// A replication that gives up because of its name may be in the middle of a restart. It stays down until it is started
-// again.
+// A replication that gives up because of its name may be in the middle of a restart. It stays down
+// until it is started again.
 func TestAFailedReplicationStaysDownDespiteLateEvents(t *testing.T) {
 	m := newMetrics(prometheus.NewRegistry(), "orders", "n1", newTraffic())
 	r := m.replication(replicationKey{producer: "n0"})
@@ -416,7 +417,8 @@ func TestMetricsNeedNoRegisterer(t *testing.T) {
 	end()
 }
 
-// A node may be down since before the manager was started. Its streams can't be requested then, but an alert must still fire.
+// A node may be down since before the manager was started. Its streams can't be requested then, but
+// an alert must still fire.
 func TestAnExpectedReplicationThatIsNotThereIsDown(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	m, end := joined(t, registry, "orders", "n1")

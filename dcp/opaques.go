@@ -10,12 +10,13 @@ import (
 // maxOutstanding is the maximum number of unanswered requests per connection. The rest wait.
 const maxOutstanding = 32768
 
-// opaqueCooldown is how long an opaque stays unused after its answer, so that a late duplicate of the answer can't
-// match a new request.
+// opaqueCooldown is how long an opaque stays unused after its answer, so that a late duplicate of
+// the answer can't match a new request.
 const opaqueCooldown = 60 * time.Second
 
-// opaqueTable issues our opaques, ff nnnn ff, and remembers the request behind each. Stream opaques are small counters
-// that engines write in their native byte order. With 0xff at both ends, ours can't collide with them in either order.
+// opaqueTable issues our opaques, ff nnnn ff, and remembers the request behind each. Stream opaques
+// are small counters that engines write in their native byte order. With 0xff at both ends, ours
+// can't collide with them in either order.
 type opaqueTable[R any] struct {
 	last        uint16
 	wrapped     bool
@@ -42,7 +43,8 @@ func newOpaqueTable[R any]() opaqueTable[R] {
 	return opaqueTable[R]{outstanding: map[uint16]R{}, coolingDown: map[uint16]struct{}{}}
 }
 
-// issue returns the next free opaque, or false if there is none. Opaques become free some time after their answer.
+// issue returns the next free opaque, or false if there is none. Opaques become free some time
+// after their answer.
 func (t *opaqueTable[R]) issue(request R, now time.Time) (mcbp.Opaque, bool) {
 	if !t.hasRoom(1, now) {
 		return mcbp.Opaque{}, false
@@ -63,7 +65,8 @@ func (t *opaqueTable[R]) issue(request R, now time.Time) (mcbp.Opaque, bool) {
 	}
 }
 
-// hasRoom reports whether n opaques can be issued now. It is cheap, because many operations may ask while none is free.
+// hasRoom reports whether n opaques can be issued now. It is cheap, because many operations may ask
+// while none is free.
 func (t *opaqueTable[R]) hasRoom(n int, now time.Time) bool {
 	t.wake(now)
 	return len(t.outstanding)+n <= maxOutstanding && len(t.outstanding)+len(t.coolingDown)+n <= 1<<16

@@ -16,24 +16,25 @@ import (
 
 // Options configure the replications of one bucket into one node.
 type Options struct {
-	// System runs the processes. Only [Start] needs it. If [actors.Options].ActorSystem is set, the processes also appear as actors
-	// in that Proto.Actor system.
+	// System runs the processes. Only [Start] needs it. If [actors.Options].ActorSystem is set, the
+	// processes also appear as actors in that Proto.Actor system.
 	System *actors.System
 	Bucket string
-	// Consumer is the node that receives the data. The name is used in replication topologies and as the DCP consumer
-	// name.
+	// Consumer is the node that receives the data. The name is used in replication topologies and
+	// as the DCP consumer name.
 	Consumer string
 	// Endpoints looks up how to reach a node. It must be safe for concurrent use.
 	Endpoints func(node string) (kv.Endpoint, bool)
 	Limits    Limits
-	// Connections is the number of replications per producer, 1 to 64. Vbucket vb uses the replication with the number vb mod Connections. The
-	// default is 1.
+	// Connections is the number of replications per producer, 1 to 64. Vbucket vb uses the
+	// replication with the number vb mod Connections. The default is 1.
 	Connections int
-	// RequireTraffic makes a replication wait until both of its nodes have enabled traffic for the bucket. A restarted engine then neither sends
-	// nor confirms changes before you have compared its copies with the others. Call [Manager.Returned] once you have enabled its traffic.
+	// RequireTraffic makes a replication wait until both of its nodes have enabled traffic for the
+	// bucket. A restarted engine then neither sends nor confirms changes before you have compared
+	// its copies with the others. Call [Manager.Returned] once you have enabled its traffic.
 	RequireTraffic bool
-	// Jitter returns a duration from 0 to its argument, which is added to a retry delay. The default picks one at
-	// random. It must be safe for concurrent use.
+	// Jitter returns a duration from 0 to its argument, which is added to a retry delay. The
+	// default picks one at random. It must be safe for concurrent use.
 	Jitter func(time.Duration) time.Duration
 	// Log gets one line per state change. By default, nothing is logged.
 	Log *slog.Logger
@@ -41,8 +42,9 @@ type Options struct {
 	Events *actors.Bus[Event]
 	// SupervisorEvents receives the starts and exits of all processes below the manager, if set.
 	SupervisorEvents *actors.Bus[supervisor.Event]
-	// Metrics is where the replications register their metrics while they run, if set. Several managers may share a
-	// registerer. If it rejects the metrics, the start fails with a [MetricsError].
+	// Metrics is where the replications register their metrics while they run, if set. Several
+	// managers may share a registerer. If it rejects the metrics, the start fails with a
+	// [MetricsError].
 	Metrics prometheus.Registerer
 }
 
@@ -75,41 +77,47 @@ func (o Options) validate() (Options, error) {
 	return o, nil
 }
 
-// Limits are the timeouts and bounds for the replications of one bucket into one node. Unless stated otherwise, a
-// timeout runs only while there is no progress. A request that would exceed a bound is refused with an
-// [OverloadedError]. A zero field means the default. Timeouts are capped at 30 days.
+// Limits are the timeouts and bounds for the replications of one bucket into one node. Unless
+// stated otherwise, a timeout runs only while there is no progress. A request that would exceed a
+// bound is refused with an [OverloadedError]. A zero field means the default. Timeouts are capped
+// at 30 days.
 type Limits struct {
-	// Add limits the wait for the answer to an ADD_STREAM. CONTROL frames on the connection and frames of the vbucket's
-	// stream count as progress. Default 30 s.
+	// Add limits the wait for the answer to an ADD_STREAM. CONTROL frames on the connection and
+	// frames of the vbucket's stream count as progress. Default 30 s.
 	Add time.Duration
 	// AddAfterRollback replaces Add once the producer has asked for a rollback. Default 10 min.
 	AddAfterRollback time.Duration
-	// Close limits the wait for the answers to a CLOSE_STREAM, and for an engine to end a stream left over from an
-	// earlier connection. Default 30 s.
+	// Close limits the wait for the answers to a CLOSE_STREAM, and for an engine to end a stream
+	// left over from an earlier connection. Default 30 s.
 	Close time.Duration
-	// Takeover limits the wait for a takeover's state changes, once its ADD_STREAM has been answered. Default 90 s.
+	// Takeover limits the wait for a takeover's state changes, once its ADD_STREAM has been
+	// answered. Default 90 s.
 	Takeover time.Duration
-	// Connect limits each step of a handshake, unless the node's kv.Endpoint says otherwise. Default 10 s.
+	// Connect limits each step of a handshake, unless the node's kv.Endpoint says otherwise.
+	// Default 10 s.
 	Connect time.Duration
 	// Join is how long a call waits for its replication to connect. Default 30 s.
 	Join time.Duration
 	// Stall is how long data may wait for a peer that doesn't read. Default 6 min.
 	Stall time.Duration
-	// Grace is how long a new epoch waits for the calls of older ones before it resets their connections. Default 10 s.
+	// Grace is how long a new epoch waits for the calls of older ones before it resets their
+	// connections. Default 10 s.
 	Grace time.Duration
 
 	// Links is the maximum number of replications. Default 4096.
 	Links int
-	// Calls is the maximum number of unanswered calls. It also limits the pending fences of each replication. Default 65536.
+	// Calls is the maximum number of unanswered calls. It also limits the pending fences of each
+	// replication. Default 65536.
 	Calls int
-	// Backlog is the maximum number of unanswered vbucket operations per replication. Default 131072, two for every
-	// possible vbucket.
+	// Backlog is the maximum number of unanswered vbucket operations per replication. Default
+	// 131072, two for every possible vbucket.
 	Backlog int
-	// Suspects is the maximum number of quarantined vbuckets per replication. If a crash names more vbuckets than this, the crash is unlikely to be
-	// the fault of any one vbucket, so the excess vbuckets are restored along with the healthy ones. Default 64.
+	// Suspects is the maximum number of quarantined vbuckets per replication. If a crash names more
+	// vbuckets than this, the crash is unlikely to be the fault of any one vbucket, so the excess
+	// vbuckets are restored along with the healthy ones. Default 64.
 	Suspects int
-	// Flight is how many control events a connection remembers for its crash report and [Manager.Flight]. Each takes 32
-	// bytes. The maximum is 65,536. Default 256.
+	// Flight is how many control events a connection remembers for its crash report and
+	// [Manager.Flight]. Each takes 32 bytes. The maximum is 65,536. Default 256.
 	Flight int
 }
 
@@ -131,7 +139,8 @@ func (l Limits) ShutTime() time.Duration { return 2 * l.withDefaults().Close }
 // PrepareTime is the longest that [Manager.Prepare] takes.
 func (l Limits) PrepareTime() time.Duration { return l.withDefaults().Grace + l.fenceTime() }
 
-// OpenTime is the longest that [Manager.Apply] waits for a stream to open while no progress is being made.
+// OpenTime is the longest that [Manager.Apply] waits for a stream to open while no progress is
+// being made.
 func (l Limits) OpenTime() time.Duration {
 	l = l.withDefaults()
 	return l.Join + max(l.Add, l.AddAfterRollback)

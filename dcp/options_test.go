@@ -15,7 +15,10 @@ import (
 // Some limits are multiplied, and the longest possible duration must not overflow.
 func TestHugeTimeoutsDoNotOverflow(t *testing.T) {
 	const forever = time.Duration(math.MaxInt64)
-	limits := Limits{Add: forever, AddAfterRollback: forever, Close: forever, Takeover: forever, Connect: forever, Join: forever, Stall: forever, Grace: forever}
+	limits := Limits{
+		Add: forever, AddAfterRollback: forever, Close: forever, Takeover: forever,
+		Connect: forever, Join: forever, Stall: forever, Grace: forever,
+	}
 	for name, d := range map[string]time.Duration{
 		"an accepted add": maxAddFactor * limits.withDefaults().Add,
 		"a fence":         engines{opts: Options{Limits: limits.withDefaults()}}.fenceLimit(),
@@ -36,9 +39,11 @@ func TestHugeTimeoutsDoNotOverflow(t *testing.T) {
 
 // An error that came from another process may lack fields.
 func TestAnIncompleteErrorHasAText(t *testing.T) {
-	assert.Equal(t, "add_stream_timeout: ADD_STREAM made no progress: vb=3 add_opaque=- stream_opaque=-", (&AddStreamTimeout{VBs: []uint16{3}}).Error())
+	assert.Equal(t, "add_stream_timeout: ADD_STREAM made no progress: vb=3 add_opaque=- stream_opaque=-",
+		(&AddStreamTimeout{VBs: []uint16{3}}).Error())
 	half := &AddStreamTimeout{VBs: []uint16{3, 4}, AddOpaques: []mcbp.Opaque{{0xff, 0, 1, 0xff}}, StreamOpaques: []*mcbp.Opaque{nil}}
-	assert.Equal(t, "add_stream_timeout: ADD_STREAM made no progress: vb=3 add_opaque=ff0001ff stream_opaque=-; vb=4 add_opaque=- stream_opaque=-", half.Error())
+	assert.Equal(t, "add_stream_timeout: ADD_STREAM made no progress: "+
+		"vb=3 add_opaque=ff0001ff stream_opaque=-; vb=4 add_opaque=- stream_opaque=-", half.Error())
 }
 
 // Names that ns_server gives, to the byte.

@@ -18,8 +18,9 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// processes plays the nodes around a manager with all its processes: n0 and n2 are producers, n1 is the consumer. Time is
-// virtual. Each event of a story is repeated in the output, followed by what has happened when everything is idle.
+// processes plays the nodes around a manager with all its processes: n0 and n2 are producers, n1 is
+// the consumer. Time is virtual. Each event of a story is repeated in the output, followed by what
+// has happened when everything is idle.
 //
 //	up VB...                            opens streams from n0 quietly
 //	apply VB=NODE...|takeover VB|fence VB|shut|stop   a call; "VB=" closes
@@ -54,7 +55,9 @@ func (e *nodeEnd) isGone() bool {
 }
 
 func playProcesses(player *player, lines []string) {
-	withScriptedCluster(player.t, func(s *scriptedCluster) { s.jitter = func(time.Duration) time.Duration { return 0 } }, func(s *scriptedCluster) {
+	withScriptedCluster(player.t, func(s *scriptedCluster) {
+		s.jitter = func(time.Duration) time.Duration { return 0 }
+	}, func(s *scriptedCluster) {
 		p := &processes{player: player, s: s}
 		p.settle(true)
 		for _, line := range lines {

@@ -8,16 +8,18 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// RawConsumer is the state machine of a replication connection, without the process that normally runs it. It makes every decision about one
-// replication connection but has no socket, goroutine or clock: each method takes an event and its time, and returns the effects to carry out, in
-// order. It is the machine used in production, not a copy.
+// RawConsumer is the state machine of a replication connection, without the process that normally
+// runs it. It makes every decision about one replication connection but has no socket, goroutine or
+// clock: each method takes an event and its time, and returns the effects to carry out, in order.
+// It is the machine used in production, not a copy.
 //
-// RawConsumer and [RawReplicator] exist for exhaustive tests and for programs with their own I/O. They are not safe for
-// concurrent use.
+// RawConsumer and [RawReplicator] exist for exhaustive tests and for programs with their own I/O.
+// They are not safe for concurrent use.
 type RawConsumer struct{ machine *consumerMachine }
 
 type (
-	// RawChange is one operation of a call. Operations of one call on the same vbucket run in order.
+	// RawChange is one operation of a call. Operations of one call on the same vbucket
+	// run in order.
 	RawChange = streamChange
 	// RawKind is what an operation does.
 	RawKind = opKind
@@ -55,8 +57,8 @@ type (
 	}
 	// RawWatch sets the vbuckets whose stream frames count as progress.
 	RawWatch struct{ VBs []uint16 }
-	// RawCrash ends the connection. Close both sockets and fail every open call with the reason. The machine accepts no
-	// more events.
+	// RawCrash ends the connection. Close both sockets and fail every open call with the reason.
+	// The machine accepts no more events.
 	RawCrash struct{ Reason error }
 	// RawShutDone reports that a planned stop has finished.
 	RawShutDone struct{ Call RawCall }
@@ -71,19 +73,23 @@ func (RawShutDone) rawEffect()    {}
 
 // RawTraffic gives [RawConsumer.Tick] the state of the sockets.
 type RawTraffic struct {
-	// Progress returns a number that grows with CONTROL frames and with the vbucket's stream frames.
+	// Progress returns a number that grows with CONTROL frames and with the vbucket's
+	// stream frames.
 	Progress func(vb uint16) uint64
-	// Unwritten reports whether injected frames are still waiting to be written to that side's socket.
+	// Unwritten reports whether injected frames are still waiting to be written to that
+	// side's socket.
 	Unwritten func(side relay.Side) bool
 }
 
 func (t RawTraffic) progress(vb uint16) uint64         { return t.Progress(vb) }
 func (t RawTraffic) hasUnwritten(side relay.Side) bool { return t.Unwritten(side) }
 
-// NewRawConsumer returns the state machine of a new connection, in which frames are not yet relayed between the consumer's and the producer's socket.
+// NewRawConsumer returns the state machine of a new connection, in which frames are not yet relayed
+// between the consumer's and the producer's socket.
 func NewRawConsumer(limits Limits) *RawConsumer { return &RawConsumer{newConsumerMachine(limits)} }
 
-// Opened tells the machine that frames are now relayed between the consumer's and the producer's socket.
+// Opened tells the machine that frames are now relayed between the consumer's and the
+// producer's socket.
 func (c *RawConsumer) Opened(now time.Time) []RawEffect {
 	c.machine.handleOpened(now)
 	return c.machine.takeEffects()
@@ -101,8 +107,8 @@ func (c *RawConsumer) Shut(call RawCall, now time.Time) []RawEffect {
 	return c.machine.takeEffects()
 }
 
-// Frame decides what happens to a frame that [relay.DefaultTable] marks [relay.ActionAsk]. Pass the frames of each socket in the order in which they
-// were read.
+// Frame decides what happens to a frame that [relay.DefaultTable] marks [relay.ActionAsk]. Pass the
+// frames of each socket in the order in which they were read.
 func (c *RawConsumer) Frame(from relay.Side, f mcbp.Frame, now time.Time) (relay.Verdict, []RawEffect) {
 	verdict := c.machine.handleFrame(from, f, now)
 	return verdict, c.machine.takeEffects()
@@ -120,8 +126,9 @@ func (c *RawConsumer) Awaits() bool { return c.machine.isAwaitingAnswer() }
 // Streams returns the vbuckets with a live stream, sorted.
 func (c *RawConsumer) Streams() []uint16 { return c.machine.streams() }
 
-// RawReplicator is the state machine of a replicator, without the process that normally runs it. It takes the calls of one replication, forwards them
-// to the connection, and makes sure that each is answered. See [RawConsumer] for its purpose.
+// RawReplicator is the state machine of a replicator, without the process that normally runs it. It
+// takes the calls of one replication, forwards them to the connection, and makes sure that each is
+// answered. See [RawConsumer] for its purpose.
 type RawReplicator struct{ machine *replicatorMachine }
 
 // RawConn is one incarnation of a connection process.
@@ -132,15 +139,17 @@ func NewRawConn() *RawConn { return &RawConn{pid: new(actors.PID)} }
 
 // Effects of a [RawReplicator].
 type (
-	// RawJoin connects the two sockets to each other. Tell the connection machine with [RawConsumer.Opened].
+	// RawJoin connects the two sockets to each other. Tell the connection machine with
+	// [RawConsumer.Opened].
 	RawJoin struct{}
-	// RawForward passes a call to the connection machine. Return its answer with [RawReplicator.Answered].
+	// RawForward passes a call to the connection machine. Return its answer with
+	// [RawReplicator.Answered].
 	RawForward struct {
 		Call    RawCall
 		Changes []RawChange
 	}
-	// RawReply answers a call or a fence. Err is set if the whole call failed. Incarnation counts from 1, or is 0 if no
-	// connection got the call.
+	// RawReply answers a call or a fence. Err is set if the whole call failed. Incarnation counts
+	// from 1, or is 0 if no connection got the call.
 	RawReply struct {
 		Call        RawCall
 		Errs        map[uint16]error
@@ -206,15 +215,16 @@ func (r *RawReplicator) CancelWaiting(err error) []RawEffect {
 	return r.machine.take()
 }
 
-// Fence asks for the consumer connection to be closed and reopened, which ends all its streams. The call is answered by a [RawReply] once the
-// consumer connection has been reopened.
+// Fence asks for the consumer connection to be closed and reopened, which ends all its streams. The
+// call is answered by a [RawReply] once the consumer connection has been reopened.
 func (r *RawReplicator) Fence(call RawCall) []RawEffect {
 	r.machine.fence(call)
 	return r.machine.take()
 }
 
-// FenceAfter is like [RawReplicator.Fence], but only has to end the streams of the given incarnation of the consumer connection. The call is answered
-// once any later incarnation has been opened.
+// FenceAfter is like [RawReplicator.Fence], but only has to end the streams of the given
+// incarnation of the consumer connection. The call is answered once any later incarnation has been
+// opened.
 func (r *RawReplicator) FenceAfter(call RawCall, incarnation uint64) []RawEffect {
 	r.machine.fenceAfter(call, incarnation)
 	return r.machine.take()

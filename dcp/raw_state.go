@@ -9,9 +9,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// RawNames maps the values that the state machines compare but never interpret, such as opaques and calls, to small numbers.
-// [RawConsumer.AppendState] writes these numbers instead of the values, so two states that differ only in such values have the same encoding. Return
-// a negative number for a value that can't occur anywhere outside the machine.
+// RawNames maps the values that the state machines compare but never interpret, such as opaques and
+// calls, to small numbers. [RawConsumer.AppendState] writes these numbers instead of the values, so
+// two states that differ only in such values have the same encoding. Return a negative number for a
+// value that can't occur anywhere outside the machine.
 type RawNames struct {
 	Opaque func(mcbp.Opaque) int
 	Call   func(RawCall) int
@@ -21,11 +22,12 @@ type RawNames struct {
 type RawVBucket struct {
 	// State is none, adding, live, closing or takeover.
 	State string
-	// Known means that Stream is valid. Stream is the opaque from the STREAM_REQ of the current stream, or of the stream being added.
+	// Known means that Stream is valid. Stream is the opaque from the STREAM_REQ of the current
+	// stream, or of the stream being added.
 	Known  bool
 	Stream mcbp.Opaque
-	// Born means that the call that opened the live stream is still unanswered. Held means that some unanswered call
-	// depends on the stream.
+	// Born means that the call that opened the live stream is still unanswered. Held means that
+	// some unanswered call depends on the stream.
 	Born, Held bool
 	// Busy means that an operation is in progress; Queued is the number waiting behind it.
 	Busy   bool
@@ -33,13 +35,16 @@ type RawVBucket struct {
 	// Settled means that the call already has the result of the operation in progress.
 	Settled bool
 
-	// Accepted, RolledBack, Answered and Active track an add or a takeover. Accepted means that the producer accepted the STREAM_REQ, and RolledBack
-	// that it asked for a rollback. Answered means that the consumer answered the ADD_STREAM, and Active that it acknowledged the active state.
-	// Requested is the last state that the producer asked for and the consumer has not acknowledged.
+	// Accepted, RolledBack, Answered and Active track an add or a takeover. Accepted means that the
+	// producer accepted the STREAM_REQ, and RolledBack that it asked for a rollback. Answered means
+	// that the consumer answered the ADD_STREAM, and Active that it acknowledged the active state.
+	// Requested is the last state that the producer asked for and the consumer has not
+	// acknowledged.
 	Accepted, RolledBack, Answered, Active bool
 	Requested                              mcbp.VBucketState
 
-	// ConsumerDone, ProducerDone and Closed track a close: whether each of the two nodes has answered, and whether the stream is known to be gone.
+	// ConsumerDone, ProducerDone and Closed track a close: whether each of the two nodes has
+	// answered, and whether the stream is known to be gone.
 	ConsumerDone, ProducerDone, Closed bool
 }
 
@@ -49,7 +54,10 @@ func (c *RawConsumer) VBucket(vb uint16) RawVBucket {
 	if !ok {
 		return RawVBucket{State: streamNone.String()}
 	}
-	raw := RawVBucket{State: v.state.String(), Known: v.known, Stream: v.opaque, Born: v.setupCall != nil, Held: len(v.dependentCalls) > 0, Queued: len(v.queue)}
+	raw := RawVBucket{
+		State: v.state.String(), Known: v.known, Stream: v.opaque,
+		Born: v.setupCall != nil, Held: len(v.dependentCalls) > 0, Queued: len(v.queue),
+	}
 	if op := v.op; op != nil {
 		raw.Busy, raw.Settled = true, op.settled
 		raw.Accepted, raw.RolledBack, raw.Answered, raw.Active = op.accepted, op.rolledBack, op.addAnswered, op.active
@@ -62,15 +70,15 @@ func (c *RawConsumer) VBucket(vb uint16) RawVBucket {
 // Phase is connecting, open, shutting, shut or crashed.
 func (c *RawConsumer) Phase() string { return c.machine.phase.String() }
 
-// Tolerated counts the unexpected but harmless frames: STREAM_ENDs of earlier streams, duplicate answers, and
-// STREAM_ENDs of unknown streams.
+// Tolerated counts the unexpected but harmless frames: STREAM_ENDs of earlier streams, duplicate
+// answers, and STREAM_ENDs of unknown streams.
 func (c *RawConsumer) Tolerated() (staleEnds, lateAnswers, unknownEnds uint64) {
 	n := c.machine.counts
 	return n.StaleEnds, n.LateAnswers, n.UnknownEnds
 }
 
-// AppendState appends all state that affects the machine's behaviour. States that behave the same have the
-// same encoding: times are written as ages, and opaques and calls as their [RawNames].
+// AppendState appends all state that affects the machine's behaviour. States that behave the same
+// have the same encoding: times are written as ages, and opaques and calls as their [RawNames].
 func (c *RawConsumer) AppendState(b []byte, now time.Time, seen RawTraffic, names RawNames) []byte {
 	w := stateWriter{b: b, now: now, names: names}
 	m := c.machine
@@ -232,7 +240,8 @@ func (w *stateWriter) requests(m *consumerMachine) {
 	}
 }
 
-// AppendState appends everything that can influence what the machine does next; see [RawConsumer.AppendState].
+// AppendState appends everything that can influence what the machine does next; see
+// [RawConsumer.AppendState].
 func (r *RawReplicator) AppendState(b []byte, now time.Time, names RawNames) []byte {
 	w := stateWriter{b: b, now: now, names: names}
 	m := r.machine

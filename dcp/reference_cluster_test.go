@@ -45,7 +45,8 @@ type scriptedCluster struct {
 	c, p *peer
 }
 
-// withScriptedCluster runs a test in virtual time, over pipes. prepare may change the cluster before the manager starts.
+// withScriptedCluster runs a test in virtual time, over pipes. prepare may change the cluster
+// before the manager starts.
 func withScriptedCluster(t *testing.T, prepare func(*scriptedCluster), story func(*scriptedCluster)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -90,7 +91,8 @@ func (s *scriptedCluster) open(prepare func(*scriptedCluster)) {
 	s.events, s.tree = events.Subscribe(1024), tree.Subscribe(1024)
 	var err error
 	s.manager, err = Start(ctx, Options{
-		System: s.system, Bucket: "orders", Consumer: "n1", Connections: s.conns, Limits: s.limits, Log: s.log, Events: events, SupervisorEvents: tree,
+		System: s.system, Bucket: "orders", Consumer: "n1", Connections: s.conns,
+		Limits: s.limits, Log: s.log, Events: events, SupervisorEvents: tree,
 		Metrics: s.metrics, Jitter: s.jitter,
 		Endpoints: func(node string) (kv.Endpoint, bool) {
 			n, ok := s.nodes[node]
@@ -248,7 +250,8 @@ func next[T any](s *scriptedCluster, c <-chan T) T {
 	}
 }
 
-// scriptedNode is a node that answers handshakes and statistics, and leaves everything after the DCP_OPEN to the test.
+// scriptedNode is a node that answers handshakes and statistics, and leaves everything after the
+// DCP_OPEN to the test.
 type scriptedNode struct {
 	t       *testing.T
 	cluster *scriptedCluster
@@ -301,7 +304,8 @@ func (n *scriptedNode) on(op mcbp.Opcode, r reply) {
 	n.replies[op] = r
 }
 
-// open waits for a connection that is open. Earlier ones were closed because the other node refused theirs.
+// open waits for a connection that is open. Earlier ones were closed because the other
+// node refused theirs.
 func (n *scriptedNode) open() *peer {
 	n.cluster.t.Helper()
 	for {

@@ -13,11 +13,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Handshakes: the rows s of the recording. dcp/kv tests each step; these tests show what a failure means for a
-// replication.
+// Handshakes: the rows s of the recording. dcp/kv tests each step; these tests show what a failure
+// means for a replication.
 //
-// Nearly all differ in the same way: our connection process exists before its socket, so a failed handshake kills
-// nothing. It is retried, and a call that waits for the replication is told why it isn't up.
+// Nearly all differ in the same way: our connection process exists before its socket, so a failed
+// handshake kills nothing. It is retried, and a call that waits for the replication is told why it
+// isn't up.
 
 // Differs: both ends connect at the same time, and the agent's name differs.
 func TestReference_s0_BothEndsLogInAndOpenTheirConnection(t *testing.T) {
@@ -65,8 +66,8 @@ func TestReference_s0_BothEndsLogInAndOpenTheirConnection(t *testing.T) {
 	})
 }
 
-// handshakeFails breaks one answer in a node's handshake. Nothing dies, the call fails in time with the step and the
-// cause, and once the fault is gone the replication comes up by itself.
+// handshakeFails breaks one answer in a node's handshake. Nothing dies, the call fails in time with
+// the step and the cause, and once the fault is gone the replication comes up by itself.
 func handshakeFails(t *testing.T, node string, op mcbp.Opcode, r reply, step string, cause func(error)) {
 	t.Helper()
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
@@ -112,7 +113,8 @@ func TestReference_s0d_AMissingFeatureFailsTheHandshake(t *testing.T) {
 	})
 }
 
-// Differs if only the consumer refuses: the producer's connection is closed and reopened without the feature.
+// Differs if only the consumer refuses: the producer's connection is closed and reopened without
+// the feature.
 func TestReference_s0e_SnappyIsOnlyUsedIfBothEndsAgree(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		for _, n := range s.nodes {
@@ -153,8 +155,8 @@ func TestReference_s0e_SnappyIsOnlyUsedIfBothEndsAgree(t *testing.T) {
 	})
 }
 
-// Differs: a producer that never answers costs one attempt after another. Meanwhile, the consumer's frames wait in
-// its socket.
+// Differs: a producer that never answers costs one attempt after another. Meanwhile, the consumer's
+// frames wait in its socket.
 func TestReference_s0j_AnUnansweredOpenTimesOutAndIsRetried(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		n := s.nodes["n0"]

@@ -34,8 +34,8 @@ const (
 	endDropped
 )
 
-// No. 1: a STREAM_END in every state of the vbucket and at every point of its setup, with every possible opaque and
-// reason.
+// No. 1: a STREAM_END in every state of the vbucket and at every point of its setup, with every
+// possible opaque and reason.
 func TestHistory_1_AStreamEndIsHandledAtEveryPointOfTheSetUp(t *testing.T) {
 	const (
 		earlier = 1 // the opaque of a stream of vb 7 that was closed
@@ -75,7 +75,9 @@ func TestHistory_1_AStreamEndIsHandledAtEveryPointOfTheSetUp(t *testing.T) {
 		s.streamReq(7, own)
 	}
 	state := func(s *script, state mcbp.VBucketState) {
-		s.frame(relay.Producer, &mcbp.Packet{Opcode: mcbp.OpDCPSetVBucketState, VBucket: 7, Opaque: streamOpaque(own), Extras: []byte{byte(state)}})
+		s.frame(relay.Producer, &mcbp.Packet{
+			Opcode: mcbp.OpDCPSetVBucketState, VBucket: 7, Opaque: streamOpaque(own), Extras: []byte{byte(state)},
+		})
 		s.stateAnswer(own, mcbp.StatusSuccess)
 	}
 	complete := func(s *script) {
@@ -165,7 +167,8 @@ func TestHistory_1_AStreamEndIsHandledAtEveryPointOfTheSetUp(t *testing.T) {
 	}
 }
 
-// No. 4: pending adds, pending closes or a silent producer must not delay a stop, and no stream may be left.
+// No. 4: pending adds, pending closes or a silent producer must not delay a stop, and
+// no stream may be left.
 func TestHistory_4_PendingRequestsDoNotDelayAStop(t *testing.T) {
 	t.Run("closes under way", func(t *testing.T) {
 		s := newScript(t)
@@ -265,8 +268,8 @@ func TestHistory_7_EveryStopHasATimeout(t *testing.T) {
 	}
 }
 
-// No. 8: a caller also learns of it when TLS breaks. Rows h1, h3, h5 and g5 are the other ways in which a connection can
-// end.
+// No. 8: a caller also learns of it when TLS breaks. Rows h1, h3, h5 and g5 are the other ways in
+// which a connection can end.
 func TestHistory_8_CallersLearnOfABrokenTLSConnection(t *testing.T) { brokenTLS(t, RoleConsumer) }
 
 func brokenTLS(t *testing.T, role string) {
@@ -484,7 +487,8 @@ func TestHistory_12_PeersThatDoNotReadCannotPreventAnExit(t *testing.T) {
 	}
 }
 
-// No. 33: a producer that can't read its own data has a reason code for that. It is a failure like any other.
+// No. 33: a producer that can't read its own data has a reason code for that. It is a failure like
+// any other.
 func TestHistory_33_AFailedBackfillIsNotIgnored(t *testing.T) {
 	s := newScript(t)
 	s.live(1, 1)

@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Rows about sockets and processes that do not fit into testdata/reference/processes: they need TCP, raw bytes or every
-// opcode, or processes race and only the outcome is certain.
+// Rows about sockets and processes that do not fit into testdata/reference/processes: they need
+// TCP, raw bytes or every opcode, or processes race and only the outcome is certain.
 
 func noop(n byte) *mcbp.Packet { return &mcbp.Packet{Opcode: mcbp.OpDCPNoop, Opaque: mcbp.Opaque{n}} }
 
@@ -25,8 +25,8 @@ func frames(packets ...*mcbp.Packet) (all []mcbp.Frame) {
 	return all
 }
 
-// broken closes a socket while a call is in flight. The call fails with that cause, both sockets close, both
-// connections are restarted, and their replicator survives.
+// broken closes a socket while a call is in flight. The call fails with that cause, both sockets
+// close, both connections are restarted, and their replicator survives.
 func broken(s *scriptedCluster, role string, inFlight func() <-chan error, hangUp func()) {
 	t := s.t
 	done := inFlight()
@@ -48,7 +48,8 @@ func broken(s *scriptedCluster, role string, inFlight func() <-chan error, hangU
 	assert.True(t, replicator.Alive())
 }
 
-// Differs: the caller always gets the same kind of error, and the connections are restarted by themselves.
+// Differs: the caller always gets the same kind of error, and the connections are restarted by
+// themselves.
 func TestReference_0_direct_AClosedProducerSocketEndsCallsToTheConsumer(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
@@ -109,7 +110,8 @@ func TestReference_h8_ShutFailsIfTheConsumerClosesItsSocket(t *testing.T) {
 	})
 }
 
-// Differs: a frame that is longer than the buffer is streamed. dcp/relay tests that several frames are written at once.
+// Differs: a frame that is longer than the buffer is streamed. dcp/relay tests that several frames
+// are written at once.
 func TestReference_k1_APartialFrameIsHeldBack(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
@@ -122,7 +124,8 @@ func TestReference_k1_APartialFrameIsHeldBack(t *testing.T) {
 	})
 }
 
-// Differs: frames with framing extras and requests from the server are passed on. Other magics are invalid.
+// Differs: frames with framing extras and requests from the server are passed on. Other
+// magics are invalid.
 func TestReference_k2_k3_KnownMagicsAreRelayedAndOthersCrash(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)

@@ -11,17 +11,21 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// The IDs of the processes of a replication, as in a [supervisor.Event] or a [supervisor.Node]. They are also the processes' kinds.
+// The IDs of the processes of a replication, as in a [supervisor.Event] or a [supervisor.Node].
+// They are also the processes' kinds.
 const (
-	// ReplicatorID takes the calls of a replication. It survives the crash of a connection, and reports it.
+	// ReplicatorID takes the calls of a replication. It survives the crash of a connection, and
+	// reports it.
 	ReplicatorID = "replicator"
 	// ProducerConnectionID is the connection to the node that sends.
 	ProducerConnectionID = "producer connection"
-	// ConsumerConnectionID is the connection to the node that receives. It crashes when a stream ends while it is being set up.
+	// ConsumerConnectionID is the connection to the node that receives. It crashes when a stream
+	// ends while it is being set up.
 	ConsumerConnectionID = "consumer connection"
 )
 
-// Supervisor returns the name of the supervisor of the replicator, as in [supervisor.Event].Supervisor.
+// Supervisor returns the name of the supervisor of the replicator, as in
+// [supervisor.Event].Supervisor.
 func (r Replication) Supervisor() string { return "link " + r.Name() }
 
 // ConnectionSupervisor returns the name of the supervisor of the two connections.
@@ -41,8 +45,8 @@ const (
 //	    ├── producer connection  permanent
 //	    └── consumer connection  permanent
 //
-// The two connections crash together, because one is useless without the other. The replicator survives and sees why.
-// When the connection supervisor gives up, so does the replication.
+// The two connections crash together, because one is useless without the other. The replicator
+// survives and sees why. When the connection supervisor gives up, so does the replication.
 func replicationSpec(env *replicationEnv) supervisor.Spec {
 	connections := supervisor.Spec{
 		Name:      env.replication.ConnectionSupervisor(),
@@ -81,8 +85,8 @@ func replicationSpec(env *replicationEnv) supervisor.Spec {
 	}
 }
 
-// replicationChild makes a replication a temporary child of its supervisor, because the manager decides when to restart
-// it.
+// replicationChild makes a replication a temporary child of its supervisor, because the manager
+// decides when to restart it.
 func replicationChild(env *replicationEnv) supervisor.ChildSpec {
 	return supervisor.ChildSpec{
 		ID:      env.replication.Name(),
@@ -94,15 +98,17 @@ func replicationChild(env *replicationEnv) supervisor.ChildSpec {
 	}
 }
 
-// answerLimit is a last resort for a consumer connection that is stuck. The connection's own deadlines normally crash it much earlier.
+// answerLimit is a last resort for a consumer connection that is stuck. The connection's own
+// deadlines normally crash it much earlier.
 const answerLimit = time.Hour
 
-// handshakeGrace is how long a planned stop waits for connections that are being opened. A node may handle an abandoned DCP_OPEN late,
-// and would then close the next connection with the same name.
+// handshakeGrace is how long a planned stop waits for connections that are being opened. A node may
+// handle an abandoned DCP_OPEN late, and would then close the next connection with the same name.
 const handshakeGrace = time.Second
 
-// replicator is the process that takes the calls of one replication. It monitors both connections, so that it learns of
-// a crash before their supervisor restarts anything, and fails the calls in flight with the true cause.
+// replicator is the process that takes the calls of one replication. It monitors both connections,
+// so that it learns of a crash before their supervisor restarts anything, and fails the calls in
+// flight with the true cause.
 type replicator struct {
 	actors.Base
 	env      *replicationEnv
@@ -128,24 +134,26 @@ type (
 		// incarnation identifies the connections that got the request, 0 if none did.
 		incarnation uint64
 	}
-	// fenceRequest is answered when the consumer connection has been reopened, fenceAfter when an incarnation later
-	// than the given one is open.
+	// fenceRequest is answered when the consumer connection has been reopened, fenceAfter when an
+	// incarnation later than the given one is open.
 	fenceRequest struct{}
 	fenceAfter   struct{ incarnation uint64 }
-	// shutRequest is the planned stop. The answer is an error or nil. Unless the stop is urgent, handshakes get handshakeGrace to finish.
+	// shutRequest is the planned stop. The answer is an error or nil. Unless the stop is urgent,
+	// handshakes get handshakeGrace to finish.
 	shutRequest struct {
 		limit  time.Duration
 		urgent bool
 	}
 	// cancelRequest fails the calls that wait for a connection.
 	cancelRequest struct{ reason error }
-	// disconnectRequest closes the connections because one of the nodes is silent. retryRequest makes one of them try at once.
+	// disconnectRequest closes the connections because one of the nodes is silent. retryRequest
+	// makes one of them try at once.
 	disconnectRequest struct{ reason *CrashError }
 	retryRequest      struct{ role string }
 	replicatorTick    struct{}
 	graceExpired      struct{}
-	// replicationEvent passes events to the manager, in order. env tells apart successive replications with the same
-	// name.
+	// replicationEvent passes events to the manager, in order. env tells apart successive
+	// replications with the same name.
 	replicationEvent struct {
 		env   *replicationEnv
 		event Event
@@ -161,8 +169,9 @@ func newReplicator(env *replicationEnv) *replicator {
 	}
 }
 
-// Init traps exits, so that a shutdown is handled after the messages before it. If a crash exceeds the restart limit, the shutdown follows at once, and
-// the replicator is the only process that can still report the crash.
+// Init traps exits, so that a shutdown is handled after the messages before it. If a crash exceeds
+// the restart limit, the shutdown follows at once, and the replicator is the only process that can
+// still report the crash.
 func (r *replicator) Init(c *actors.Context) error {
 	c.TrapExits()
 	return nil
@@ -229,7 +238,8 @@ func (r *replicator) HandleInfo(c *actors.Context, msg any) error {
 		r.machine.handleStarted(msg.role, msg.pid, now)
 		r.roles[c.Monitor(msg.pid)] = msg.role
 		if !msg.pid.Alive() {
-			// It died before we monitored it. Its Down message has no reason, and comes after its successor has registered.
+			// It died before we monitored it. Its Down message has no reason, and comes after its
+			// successor has registered.
 			r.machine.handleDown(msg.role, msg.pid, msg.pid.Reason(), now)
 		}
 	case connRefused:
@@ -286,8 +296,9 @@ func (r *replicator) handleAnswer(msg actors.Response) {
 	}
 }
 
-// announce publishes a crash before the answers that it causes, so that a subscriber who also waits for an answer hears the cause first.
-// The manager learns of it last, because it must know the answers by then.
+// announce publishes a crash before the answers that it causes, so that a subscriber who also waits
+// for an answer hears the cause first. The manager learns of it last, because it must know the
+// answers by then.
 func (r *replicator) announce() {
 	for _, e := range r.machine.out[r.announced:] {
 		events, _ := e.(RawPublish)

@@ -10,9 +10,9 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// replicatorMachine takes the calls of one replication and watches its two connections. It is pure. Calls wait until
-// the sockets are connected to each other, up to a deadline. When a connection crashes, every call that it was given
-// fails at once with the crash's reason.
+// replicatorMachine takes the calls of one replication and watches its two connections. It is pure.
+// Calls wait until the sockets are connected to each other, up to a deadline. When a connection
+// crashes, every call that it was given fails at once with the crash's reason.
 type replicatorMachine struct {
 	replication Replication
 	limits      Limits
@@ -85,8 +85,8 @@ func (m *replicatorMachine) handleStarted(role string, pid *actors.PID, now time
 // handleConnectFailed remembers why a connection is not open yet.
 func (m *replicatorMachine) handleConnectFailed(err error) { m.refused = err }
 
-// handleOpened says that a connection has opened its socket for DCP. When both have, the sockets are connected to each other
-// and the waiting calls are forwarded.
+// handleOpened says that a connection has opened its socket for DCP. When both have, the sockets
+// are connected to each other and the waiting calls are forwarded.
 func (m *replicatorMachine) handleOpened(role string, pid *actors.PID, now time.Time) {
 	side := m.side(role)
 	if side.pid != pid {
@@ -154,7 +154,8 @@ func (m *replicatorMachine) handleAnswer(id callID, errs map[uint16]error) {
 	m.emit(RawReply{Call: id, Errs: errs, Incarnation: m.incarnation})
 }
 
-// handleCallFailure says that a forwarded call will get no answer. If the connection is still alive, it is closed: the state of its streams is unknown.
+// handleCallFailure says that a forwarded call will get no answer. If the connection is still
+// alive, it is closed: the state of its streams is unknown.
 func (m *replicatorMachine) handleCallFailure(id callID, err error) {
 	if _, ok := m.calls[id]; !ok {
 		return
@@ -164,8 +165,8 @@ func (m *replicatorMachine) handleCallFailure(id callID, err error) {
 	m.emit(RawCloseConsumer{Reason: &CrashError{Role: RoleConsumer, Err: err}})
 }
 
-// handleDown handles the death of a connection process. The first abnormal reason is the true cause. The supervisor then shuts down the other connection, and
-// that exit is ignored.
+// handleDown handles the death of a connection process. The first abnormal reason is the true
+// cause. The supervisor then shuts down the other connection, and that exit is ignored.
 func (m *replicatorMachine) handleDown(role string, pid *actors.PID, reason error, now time.Time) {
 	side := m.side(role)
 	if side.pid != pid {
@@ -209,12 +210,13 @@ func (m *replicatorMachine) cancelWaiting(err error) {
 	}
 }
 
-// fence closes the consumer connection if it is open. It is answered when the connection has been reopened, because
-// then the engine has ended every stream of the old one.
+// fence closes the consumer connection if it is open. It is answered when the connection has been
+// reopened, because then the engine has ended every stream of the old one.
 func (m *replicatorMachine) fence(id callID) {
 	after := m.incarnation
 	if !m.consumer.open {
-		// It isn't open, so the next OPEN is already the fence, even if it belongs to the current incarnation.
+		// It isn't open, so the next OPEN is already the fence, even if it belongs to the current
+		// incarnation.
 		after -= min(after, 1)
 	}
 	m.fenceAfter(id, after)
@@ -223,7 +225,9 @@ func (m *replicatorMachine) fence(id callID) {
 // fenceAfter is a fence for the streams of one incarnation: opening any later one will do.
 func (m *replicatorMachine) fenceAfter(id callID, incarnation uint64) {
 	if len(m.fences) >= m.limits.Calls {
-		m.emit(RawReply{Call: id, Err: m.replication.wrap(&OverloadedError{What: "pending fences on the replication", Limit: m.limits.Calls})})
+		m.emit(RawReply{
+			Call: id, Err: m.replication.wrap(&OverloadedError{What: "pending fences on the replication", Limit: m.limits.Calls}),
+		})
 		return
 	}
 	m.fences = append(m.fences, fence{id: id, after: incarnation})

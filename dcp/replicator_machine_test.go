@@ -34,7 +34,8 @@ func newReplicatorHarness(t *testing.T) *replicatorHarness {
 	return h
 }
 
-// restart does what the connection supervisor does: it starts both connections, the producer's first.
+// restart does what the connection supervisor does: it starts both connections, the
+// producer's first.
 func (h *replicatorHarness) restart() {
 	h.consumer, h.producer = new(actors.PID), new(actors.PID)
 	h.m.handleStarted(RoleProducer, h.producer, h.now)
@@ -120,7 +121,8 @@ func TestFenceIsAnsweredByTheNextOpen(t *testing.T) {
 		h.down(RoleConsumer, ErrFenced)
 		require.ErrorIs(t, h.answers[1].Err, ErrFenced)
 		assert.Empty(t, h.crashes(), "a fence is no crash")
-		assert.Equal(t, ReplicationFenced{Link: h.m.replication, Incarnation: 1, At: h.now}, h.events[len(h.events)-1], "but its streams are gone")
+		assert.Equal(t, ReplicationFenced{Link: h.m.replication, Incarnation: 1, At: h.now},
+			h.events[len(h.events)-1], "but its streams are gone")
 		h.restart()
 		assert.NotContains(t, h.answers, callID(9))
 		h.m.handleOpened(RoleConsumer, h.consumer, h.now)

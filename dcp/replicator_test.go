@@ -56,8 +56,8 @@ func sendOpened(replicator, producer, consumer *actors.PID) {
 	replicator.Send(connOpened{role: RoleConsumer, pid: consumer})
 }
 
-// A connection may open and die before its replicator has handled either message. It must not be given a call, because
-// no Down would follow to fail it.
+// A connection may open and die before its replicator has handled either message. It must not be
+// given a call, because no Down would follow to fail it.
 func TestAConnectionThatDiedBeforeItsReplicatorKnewIt(t *testing.T) {
 	withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
 		events := env.events.Subscribe(16)
@@ -86,8 +86,9 @@ func TestAConnectionThatDiedBeforeItsReplicatorKnewIt(t *testing.T) {
 	})
 }
 
-// An aborted rebalance stops a replication just as its connections are reopened. If their handshakes were abandoned, a node might handle
-// a DCP_OPEN late, and close the connection of the next rebalance.
+// An aborted rebalance stops a replication just as its connections are reopened. If their
+// handshakes were abandoned, a node might handle a DCP_OPEN late, and close the connection of the
+// next rebalance.
 func TestAPlannedStopLetsHandshakesFinish(t *testing.T) {
 	for name, outcome := range map[string]func(replicator, consumer *actors.PID){
 		"opened":  func(r, consumer *actors.PID) { r.Send(connOpened{role: RoleConsumer, pid: consumer}) },
@@ -145,7 +146,8 @@ func TestAConnectionThatOwesAnAnswerForTooLongIsClosed(t *testing.T) {
 	assert.IsType(t, ReplicationCrashed{}, h.events[len(h.events)-1])
 }
 
-// While a node is down its fences wait. Callers that time out and try again must not make them pile up.
+// While a node is down its fences wait. Callers that time out and try again must not
+// make them pile up.
 func TestFencesThatWaitAreBounded(t *testing.T) {
 	h := newReplicatorHarness(t)
 	h.m.limits.Calls = 2
@@ -165,8 +167,8 @@ func TestFencesThatWaitAreBounded(t *testing.T) {
 	assert.NotContains(t, h.answers, callID(3), "there is room again")
 }
 
-// When a producer connection dies, its socket closes. The relay may notice before the death is known, but its reason is
-// still the true cause.
+// When a producer connection dies, its socket closes. The relay may notice before the death is
+// known, but its reason is still the true cause.
 func TestTheSocketOfADeadConnectionReturnsItsExitReason(t *testing.T) {
 	sys := actors.NewSystem(actors.Options{})
 	defer sys.Close(t.Context())
@@ -203,7 +205,8 @@ func TestTheSocketOfADeadConnectionReturnsItsExitReason(t *testing.T) {
 	}
 }
 
-// A rebalance that fails with a crash learns of it before the connection spends time on closing everything.
+// A rebalance that fails with a crash learns of it before the connection spends time on closing
+// everything.
 func TestACrashIsToldBeforeTheConnectionExits(t *testing.T) {
 	withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
 		env.endpoints = func(string) (kv.Endpoint, bool) { return kv.Endpoint{}, false }
@@ -244,7 +247,8 @@ func (g gate) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// One crash too many ends the replication. However busy its replicator is, it must report that crash and fail the calls with it, or callers would only see "shutdown".
+// One crash too many ends the replication. However busy its replicator is, it must report that
+// crash and fail the calls with it, or callers would only see "shutdown".
 func TestAReplicationThatGivesUpSaysWhy(t *testing.T) {
 	withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
 		busy := gate{Handler: slog.DiscardHandler, message: "link_up", open: make(chan struct{})}

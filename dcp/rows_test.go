@@ -20,13 +20,15 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// TestRows runs the stories in testdata/reference and testdata/states: what ns_server's DCP proxy was recorded doing, and the
-// rows of its state tables. Where Shearpin behaves differently on purpose, the story says "Differs" and how.
+// TestRows runs the stories in testdata/reference and testdata/states: what ns_server's DCP proxy
+// was recorded doing, and the rows of its state tables. Where Shearpin behaves differently on
+// purpose, the story says "Differs" and how.
 //
-// A story begins with a machine and the rows it shows: "connection a1 a2", "replicator a6" or "manager b5". Each line after
-// that is an event. Below the dashes is everything the machine does about these events: pass or drop for a frame, then the
-// rest, and its state if that has changed. A status or reason follows a colon; the default is success, or "state changed".
-// A stream opaque is #N or opaque=HEX.
+// A story begins with a machine and the rows it shows: "connection a1 a2", "replicator a6" or
+// "manager b5". Each line after that is an event. Below the dashes is everything the machine does
+// about these events: pass or drop for a frame, then the rest, and its state if that has changed. A
+// status or reason follows a colon; the default is success, or "state changed". A stream opaque is
+// #N or opaque=HEX.
 //
 // Events of a connection:
 //
@@ -99,7 +101,9 @@ func TestRows(t *testing.T) {
 	}
 }
 
-var machines = map[string]func(*player) (func(event), func() string){"connection": playConnection, "replicator": playReplicator, "manager": playManager}
+var machines = map[string]func(*player) (func(event), func() string){
+	"connection": playConnection, "replicator": playReplicator, "manager": playManager,
+}
 
 // player runs one story and records what the machine does.
 type player struct {
@@ -188,8 +192,8 @@ func (e event) statusOf(name string) mcbp.Status {
 	return 0
 }
 
-// refusals parses the errors of an answer, as in "1 not my vbucket, 3 close busy". The second is the status of a
-// CLOSE_STREAM.
+// refusals parses the errors of an answer, as in "1 not my vbucket, 3 close busy". The second is
+// the status of a CLOSE_STREAM.
 func (e event) refusals() map[uint16]error {
 	errs := map[uint16]error{}
 	for _, part := range strings.Split(e.detail, ", ") {
@@ -335,7 +339,10 @@ func packetOf(e event, last func(op mcbp.Opcode, vb uint16) mcbp.Frame) *mcbp.Pa
 		}
 		return end
 	case "sets":
-		return &mcbp.Packet{Opcode: mcbp.OpDCPSetVBucketState, VBucket: e.vb(what), Opaque: e.opaque(e.words[3]), Extras: []byte{byte(stateNames[e.words[4]])}}
+		return &mcbp.Packet{
+			Opcode: mcbp.OpDCPSetVBucketState, VBucket: e.vb(what),
+			Opaque: e.opaque(e.words[3]), Extras: []byte{byte(stateNames[e.words[4]])},
+		}
 	}
 	status := e.statusOf(e.detail)
 	if strings.HasPrefix(what, "#") {
@@ -414,7 +421,8 @@ func playManager(p *player) (func(event), func() string) {
 			var changes []string
 			for _, c := range e.changes {
 				names := [...]string{
-					opAdd: "add", opClose: "close", opTakeover: "takeover", opResume: "resume", opResumeTakeover: "takeover", opRollBack: "roll back",
+					opAdd: "add", opClose: "close", opTakeover: "takeover", opResume: "resume",
+					opResumeTakeover: "takeover", opRollBack: "roll back",
 				}
 				changes = append(changes, fmt.Sprintf("%s %d", names[c.Kind], c.VB))
 			}

@@ -19,7 +19,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// Differs: the time is read from the relays on demand, exact to the last read. Judging a node's health from it is left to callers.
+// Differs: the time is read from the relays on demand, exact to the last read. Judging a node's
+// health from it is left to callers.
 func TestState_2_12_heard_TheStatusSaysWhenEachNodeLastSentData(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
@@ -43,8 +44,8 @@ func TestState_2_12_heard_TheStatusSaysWhenEachNodeLastSentData(t *testing.T) {
 	})
 }
 
-// The manager of a node's replicators, and nuking: sections 2.9 and 2.10 of the reference's state tables, as far as
-// they are about processes.
+// The manager of a node's replicators, and nuking: sections 2.9 and 2.10 of the reference's state
+// tables, as far as they are about processes.
 
 func nobody(string) (kv.Endpoint, bool) { return kv.Endpoint{}, false }
 
@@ -82,8 +83,8 @@ func TestAManagerThatWasStartedAnewKnowsItsConnections(t *testing.T) {
 	})
 }
 
-// Differs: features are negotiated as for any connection, and this happens in the first epoch of a manager, not in
-// every rebalance.
+// Differs: features are negotiated as for any connection, and this happens in the first epoch of a
+// manager, not in every rebalance.
 func TestState_2_10_left_over_ConnectionsOfEarlierManagersAreClosed(t *testing.T) {
 	stats := []string{
 		"eq_dcpq:replication:n7->n1:orders:type", "consumer",
@@ -105,8 +106,8 @@ func TestState_2_10_left_over_ConnectionsOfEarlierManagersAreClosed(t *testing.T
 	})
 }
 
-// The reference's proxies and replicator: sections 2.5, 2.7 and 2.8 of its state tables, as far as they are about
-// processes.
+// The reference's proxies and replicator: sections 2.5, 2.7 and 2.8 of its state tables, as far as
+// they are about processes.
 
 // Differs: both processes exist before their sockets.
 func TestState_2_5_start_ProcessesExistBeforeTheirSockets(t *testing.T) {
@@ -236,8 +237,8 @@ func TestState_2_7_other_frame_IsRelayedWithoutADecision(t *testing.T) {
 	}
 }
 
-// Differs: the relay passes a frame on only after the decision, so the answer can't come too early. Even the fastest
-// answer completes the takeover.
+// Differs: the relay passes a frame on only after the decision, so the answer can't come too early.
+// Even the fastest answer completes the takeover.
 func TestState_2_7_order_TheFastestAnswerStillCompletesATakeover(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		done := s.takeover(3)

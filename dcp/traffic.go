@@ -9,12 +9,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// traffic counts the bytes that the replications of one manager have carried. It outlives their connections and the manager's
-// process. Reading it involves no process, so a peer that hangs can't delay it.
+// traffic counts the bytes that the replications of one manager have carried. It outlives their
+// connections and the manager's process. Reading it involves no process, so a peer that hangs can't
+// delay it.
 type traffic struct {
 	mu           sync.Mutex
 	replications map[replicationKey]*replicationTraffic
-	// tracked are the vbuckets whose bytes are counted; before is the count of replications that are gone.
+	// tracked are the vbuckets whose bytes are counted; before is the count of replications that
+	// are gone.
 	tracked []uint16
 	before  uint64
 	// confirmed holds the seqnos that the consumer has confirmed to any producer.
@@ -24,7 +26,8 @@ type traffic struct {
 // replicationTraffic is the share of one replication, across its restarts.
 type replicationTraffic struct {
 	all *traffic
-	// relay is the current one, nil before the first. The other fields count for the relays before it.
+	// relay is the current one, nil before the first. The other fields count for the
+	// relays before it.
 	relay   *relay.Relay
 	before  relay.Stats
 	tracked uint64
@@ -122,7 +125,9 @@ func (r *replicationTraffic) stats() relay.Stats {
 		return r.before
 	}
 	now := r.relay.Stats()
-	return relay.Stats{FromConsumer: sum(r.before.FromConsumer, now.FromConsumer), FromProducer: sum(r.before.FromProducer, now.FromProducer)}
+	return relay.Stats{
+		FromConsumer: sum(r.before.FromConsumer, now.FromConsumer), FromProducer: sum(r.before.FromProducer, now.FromProducer),
+	}
 }
 
 func (r *replicationTraffic) trackedBytes() uint64 {

@@ -18,7 +18,8 @@ import (
 // transcriptDir has recorded conversations with real engines.
 const transcriptDir = "mcbp/testdata/transcripts"
 
-// transcriptLine is one line of a transcript: a frame between the manager M, the consumer C and the producer P.
+// transcriptLine is one line of a transcript: a frame between the manager M, the consumer C and the
+// producer P.
 type transcriptLine struct {
 	from, to byte
 	frame    mcbp.Frame
@@ -48,13 +49,13 @@ func readTranscript(t *testing.T, name string) []transcriptLine {
 	return lines
 }
 
-// replay feeds a transcript to the verdict table and the machine. The machine gets the requests that the recording's
-// manager got, and answers with the opaques that it chose itself.
+// replay feeds a transcript to the verdict table and the machine. The machine gets the requests
+// that the recording's manager got, and answers with the opaques that it chose itself.
 type replay struct {
 	*script
 	tables map[relay.Side]*relay.Table
-	// ours maps the opaques of the recording's requests to the machine's, or to nil if the machine did not send the
-	// request.
+	// ours maps the opaques of the recording's requests to the machine's, or to nil if the machine
+	// did not send the request.
 	ours   map[mcbp.Opaque]*mcbp.Opaque
 	passed map[byte][]string
 }
@@ -63,8 +64,10 @@ func newReplay(t *testing.T) *replay {
 	t.Helper()
 	return &replay{
 		script: newScript(t),
-		tables: map[relay.Side]*relay.Table{relay.Consumer: relay.DefaultTable(relay.Consumer), relay.Producer: relay.DefaultTable(relay.Producer)},
-		ours:   map[mcbp.Opaque]*mcbp.Opaque{}, passed: map[byte][]string{},
+		tables: map[relay.Side]*relay.Table{
+			relay.Consumer: relay.DefaultTable(relay.Consumer), relay.Producer: relay.DefaultTable(relay.Producer),
+		},
+		ours: map[mcbp.Opaque]*mcbp.Opaque{}, passed: map[byte][]string{},
 	}
 }
 
@@ -97,8 +100,8 @@ func (r *replay) run(lines []transcriptLine) int {
 	return len(lines)
 }
 
-// replayRequest makes the recording's request to the machine if the machine supports it: it closes a stream on both sides or
-// not at all.
+// replayRequest makes the recording's request to the machine if the machine supports it: it closes
+// a stream on both sides or not at all.
 func (r *replay) replayRequest(line transcriptLine, all []transcriptLine) {
 	f := line.frame
 	if _, done := r.ours[f.Opaque()]; done {
@@ -244,8 +247,9 @@ func TestTranscriptsOfAnEarlyStreamEnd(t *testing.T) {
 	}
 }
 
-// The recording closes a stream while it is being added, which we never do. Its end then has the opaque of an
-// unanswered add, so the first half must crash the machine. The second stream of the vbucket must not.
+// The recording closes a stream while it is being added, which we never do. Its end then has the
+// opaque of an unanswered add, so the first half must crash the machine. The second stream of the
+// vbucket must not.
 func TestTranscriptsOfACloseWhileAdding(t *testing.T) {
 	for _, name := range []string{"7.2-close-while-adding", "8.0-close-while-adding"} {
 		t.Run(name, func(t *testing.T) {

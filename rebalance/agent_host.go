@@ -16,8 +16,9 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Agent runs the replications into one KV node, in a process on that node's machine: data crosses the network once, and keeps flowing while managers
-// restart. A manager uses the agent if [Node].Agent is set to the agent's address. All methods may be called from any goroutine.
+// Agent runs the replications into one KV node, in a process on that node's machine: data crosses
+// the network once, and keeps flowing while managers restart. A manager uses the agent if
+// [Node].Agent is set to the agent's address. All methods may be called from any goroutine.
 type Agent struct {
 	host *nodeagent.Host
 	// config has the current settings for reaching nodes and authenticating managers.
@@ -26,7 +27,8 @@ type Agent struct {
 	closing atomic.Bool
 }
 
-// OpenAgent starts an agent. It does not wait for its node or for a manager, and changes nothing until a manager sends a command.
+// OpenAgent starts an agent. It does not wait for its node or for a manager, and changes nothing
+// until a manager sends a command.
 func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 	listener := config.Listener
 	config, err := settings.CheckAgent(config)
@@ -40,7 +42,8 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 	config.Dial = dialer.Dial
 	a.config.Store(&config)
 	options := nodeagent.Options{
-		Node: config.Node, Engine: config.Engine, LocalTLS: config.LocalTLS, Certificate: settings.AgentHasCertificate(&config), Dialer: dialer,
+		Node: config.Node, Engine: config.Engine, LocalTLS: config.LocalTLS,
+		Certificate: settings.AgentHasCertificate(&config), Dialer: dialer,
 		Own: func() kv.Endpoint {
 			now := *a.config.Load()
 			now.Node, now.Engine, now.Local = config.Node, config.Engine, config.Local // changing these needs a restart
@@ -48,7 +51,8 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 		},
 		Endpoint: func(node, addr string) kv.Endpoint { return settings.AgentEndpoint(a.config.Load(), node, addr) },
 		Listen:   config.Listen, Listener: config.Listener, State: config.State, Errors: &catalog.PeerErrors,
-		Log: config.Log, Metrics: config.Metrics, ActorSystem: config.ActorSystem, SetUsers: config.SetUsers, EngineFolder: config.EngineFolder,
+		Log: config.Log, Metrics: config.Metrics, ActorSystem: config.ActorSystem,
+		SetUsers: config.SetUsers, EngineFolder: config.EngineFolder,
 		AfterAdmission: config.AfterAdmission, Release: cmp.Or(config.Release, release.Name),
 	}
 	if config.Peers != nil {
@@ -60,9 +64,11 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 	return a, nil
 }
 
-// Reconfigure applies a changed configuration while the agent is open. New credentials, certificates, Mechanisms and AllowPlainAuth
-// apply to new connections. A configuration that [OpenAgent] would refuse changes nothing. restart lists the changed fields that take effect
-// only with the next [OpenAgent]. Release, Log, Metrics, ActorSystem, SetUsers, AfterAdmission, Dial and LookupHost are ignored.
+// Reconfigure applies a changed configuration while the agent is open. New credentials,
+// certificates, Mechanisms and AllowPlainAuth apply to new connections. A configuration that
+// [OpenAgent] would refuse changes nothing. restart lists the changed fields that take effect only
+// with the next [OpenAgent]. Release, Log, Metrics, ActorSystem, SetUsers, AfterAdmission, Dial and
+// LookupHost are ignored.
 func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	if !a.host.Root().Alive() {
 		return nil, a.closedError()
@@ -83,9 +89,10 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	}
 }
 
-// Close stops the replications into the node, and all other work of the agent. The node itself is not changed. Close returns when
-// everything has stopped, or when ctx is done. If the engine's service has been stopped, Close first waits up to 10 s until a manager knows that.
-// Afterwards, methods fail with [ErrClosed], and a second Close does nothing.
+// Close stops the replications into the node, and all other work of the agent. The node itself is
+// not changed. Close returns when everything has stopped, or when ctx is done. If the engine's
+// service has been stopped, Close first waits up to 10 s until a manager knows that. Afterwards,
+// methods fail with [ErrClosed], and a second Close does nothing.
 func (a *Agent) Close(ctx context.Context) error {
 	a.closing.Store(true)
 	return a.host.Close(ctx)
@@ -94,11 +101,12 @@ func (a *Agent) Close(ctx context.Context) error {
 // Addr is the host:port at which managers reach the agent.
 func (a *Agent) Addr() string { return a.host.Addr() }
 
-// Done is closed when the agent can no longer be used: after [Agent.Close], or because processes failed more often than their
-// supervisors allow.
+// Done is closed when the agent can no longer be used: after [Agent.Close], or because processes
+// failed more often than their supervisors allow.
 func (a *Agent) Done() <-chan struct{} { return a.host.Root().Done() }
 
-// Err returns the error that stopped the agent. It is nil while the agent runs, and after [Agent.Close].
+// Err returns the error that stopped the agent. It is nil while the agent runs, and after
+// [Agent.Close].
 func (a *Agent) Err() error { return whyEnded(a.host.Root(), &a.closing) }
 
 // Tree returns the current supervision tree.

@@ -25,7 +25,8 @@ func (fc *fakeCluster) erase(ctx context.Context, deletes bool, options ...Erase
 	return fc.cluster.FlushBucket(ctx, "orders", options...)
 }
 
-// documents counts the documents of all copies on these nodes, including those that are only on disk.
+// documents counts the documents of all copies on these nodes, including those that are
+// only on disk.
 func (fc *fakeCluster) documents(nodes ...string) (documents uint64) {
 	fc.world.mu.Lock()
 	defer fc.world.mu.Unlock()
@@ -39,7 +40,8 @@ func (fc *fakeCluster) documents(nodes ...string) (documents uint64) {
 
 var allFakes = []string{"n0", "n1", "n2", "n3"}
 
-// requireErased checks that nothing is left, and that the bucket, or a new one of its name, serves clients.
+// requireErased checks that nothing is left, and that the bucket, or a new one of its
+// name, serves clients.
 func (fc *fakeCluster) requireErased(deleted bool) {
 	fc.t.Helper()
 	require.Zero(fc.t, fc.documents(allFakes...))
@@ -94,8 +96,8 @@ func TestErasingDocumentsNeedsConsentAndLeavesNothing(t *testing.T) {
 	})
 }
 
-// A node that does not answer deletes its copies when it returns, before its documents can spread. It may have been cut off, or restarted with the
-// copies on its disk.
+// A node that does not answer deletes its copies when it returns, before its documents can spread.
+// It may have been cut off, or restarted with the copies on its disk.
 func TestANodeThatWasAwayErasesWhenItReturns(t *testing.T) {
 	long.Only(t)
 	eachErasure(t, func(t *testing.T, deletes bool) {
@@ -107,7 +109,8 @@ func TestANodeThatWasAwayErasesWhenItReturns(t *testing.T) {
 				assert.Equal(t, []string{"n1"}, change.Waiting)
 				status, err := fc.cluster.Status(t.Context())
 				require.NoError(t, err)
-				assert.Equal(t, []Erasing{{Bucket: "orders", Deleted: deletes, Nodes: []string{"n1"}, Serving: change.Serving}}, status.Erasing)
+				assert.Equal(t, []Erasing{{Bucket: "orders", Deleted: deletes, Nodes: []string{"n1"}, Serving: change.Serving}},
+					status.Erasing)
 				assert.Zero(t, fc.documents("n0", "n2", "n3"))
 				assert.Positive(t, fc.documents("n1"))
 
@@ -157,7 +160,8 @@ func TestANodeThatWasFailedOverErasesWhenItIsAddedBack(t *testing.T) {
 			_, err := fc.erase(t.Context(), deletes, DiscardDocuments())
 			require.NoError(t, err)
 			if deletes {
-				require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: len(fc.before), Replicas: 1}))
+				require.NoError(t,
+					fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: len(fc.before), Replicas: 1}))
 			}
 			assert.Positive(t, fc.documents("n1"))
 			fc.world.restart("n1")
@@ -175,7 +179,8 @@ func TestANodeThatWasFailedOverErasesWhenItIsAddedBack(t *testing.T) {
 	})
 }
 
-// everyPointOfAnErasure calls interrupt for operations of a flush and of a deletion, all or a sample.
+// everyPointOfAnErasure calls interrupt for operations of a flush and of a deletion,
+// all or a sample.
 func everyPointOfAnErasure(t *testing.T, interrupt func(t *testing.T, fc *fakeCluster, deletes bool, at int)) {
 	t.Helper()
 	eachErasure(t, func(t *testing.T, deletes bool) {

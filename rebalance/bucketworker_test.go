@@ -34,7 +34,8 @@ func (fc *fakeCluster) prepareEpoch() workercmd.Token {
 	return workercmd.Token{Epoch: epoch, Owner: "test"}
 }
 
-// hang blocks operations of one kind on n1 until they are cancelled. The channel is closed when one arrives.
+// hang blocks operations of one kind on n1 until they are cancelled. The channel is
+// closed when one arrives.
 func (fc *fakeCluster) hang(what string) (reached <-chan struct{}) {
 	here := make(chan struct{})
 	fc.world.setGate(func(ctx context.Context, op fakeOp) error {
@@ -82,7 +83,8 @@ func TestAHangingCommandOnlyBlocksItsOwnVBucket(t *testing.T) {
 	})
 }
 
-// A new epoch waits for requests that the node already has. After the grace period the connection is closed, and their callers get an error.
+// A new epoch waits for requests that the node already has. After the grace period the connection
+// is closed, and their callers get an error.
 func TestANewEpochWaitsForTheNodeAndThenClosesItsConnection(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		current := fc.prepareEpoch()
@@ -148,9 +150,11 @@ func TestABulkCommandReportsEveryVBucketThatFailed(t *testing.T) {
 			}
 			return nil
 		})
-		_, err := fc.askWorker(workercmd.ApplyStates{Token: current, Retain: fc.world.replications["n1"].streams, States: []workercmd.CopyState{
-			{VB: 100, State: mcbp.VBucketDead}, {VB: 101, State: mcbp.VBucketDead}, {VB: 103, State: mcbp.VBucketDead},
-		}})
+		_, err := fc.askWorker(workercmd.ApplyStates{
+			Token: current, Retain: fc.world.replications["n1"].streams, States: []workercmd.CopyState{
+				{VB: 100, State: mcbp.VBucketDead}, {VB: 101, State: mcbp.VBucketDead}, {VB: 103, State: mcbp.VBucketDead},
+			},
+		})
 		var apply *dcp.ApplyError
 		require.ErrorAs(t, err, &apply)
 		assert.Equal(t, map[uint16]error{101: mcbp.StatusBusy, 103: mcbp.StatusBusy}, apply.ByVB)
@@ -174,7 +178,8 @@ type (
 	strangeRead  struct{ workercmd.Query }
 )
 
-// So the caller gets the worker's error about the silent node, however short the caller's timeout is.
+// So the caller gets the worker's error about the silent node, however short the
+// caller's timeout is.
 func TestAWorkerTimesOutBeforeItsCaller(t *testing.T) {
 	silent := errors.New("the node is silent")
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
@@ -192,7 +197,10 @@ func TestAWorkerTimesOutBeforeItsCaller(t *testing.T) {
 			workercmd.ReadDigest{VB: 1},
 			workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead},
 			workercmd.DeleteCopy{Token: current, VB: 101},
-			workercmd.ApplyStates{Token: current, Retain: fc.world.replications["n1"].streams, States: []workercmd.CopyState{{VB: 100, State: mcbp.VBucketDead}}},
+			workercmd.ApplyStates{
+				Token: current, Retain: fc.world.replications["n1"].streams,
+				States: []workercmd.CopyState{{VB: 100, State: mcbp.VBucketDead}},
+			},
 			workercmd.EnableTraffic{Token: current},
 		} {
 			for _, limit := range []time.Duration{1, env.limits.Query} {
@@ -218,7 +226,8 @@ func TestAWorkerPassesErrorsOnUnchanged(t *testing.T) {
 	})
 }
 
-// A command is for one epoch, one node and one copy, and no command deletes an active copy. Nodes whose addresses are swapped lose nothing.
+// A command is for one epoch, one node and one copy, and no command deletes an active copy. Nodes
+// whose addresses are swapped lose nothing.
 func TestHistory_23_StaleOrMisdirectedCommandsDeleteNothing(t *testing.T) {
 	t.Run("orders of the epoch before", func(t *testing.T) {
 		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
@@ -309,7 +318,8 @@ func TestANewEpochEndsOldWaitsForPersistence(t *testing.T) {
 	})
 }
 
-// A missing copy counts as empty. If a node is silent or refuses, its vbuckets are left out instead of being judged by the other nodes.
+// A missing copy counts as empty. If a node is silent or refuses, its vbuckets are left out instead
+// of being judged by the other nodes.
 func TestFurthestBehindReturnsTheLowestSeqnosIfAllNodesAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := newFakeCluster(t, 4)

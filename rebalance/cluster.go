@@ -39,11 +39,14 @@ import (
 	"github.com/shearpin/shearpin/supervisor/metrics"
 )
 
-// Cluster manages a set of KV nodes for as long as it is open: it keeps them replicated, repairs them, and moves vbuckets
-// between them. A process can open several clusters. All methods may be called from any goroutine.
+// Cluster manages a set of KV nodes for as long as it is open: it keeps them replicated, repairs
+// them, and moves vbuckets between them. A process can open several clusters. All methods may be
+// called from any goroutine.
 //
-// Methods copy the slices and maps that they are given. The caller may modify those that they return, except in errors. Once the cluster is closed or has
-// stopped by itself, methods change nothing and fail with [ErrClosed]. Only [Cluster.EventLog] and the methods that return no error still answer.
+// Methods copy the slices and maps that they are given. The caller may modify those that they
+// return, except in errors. Once the cluster is closed or has stopped by itself, methods change
+// nothing and fail with [ErrClosed]. Only [Cluster.EventLog] and the methods that return no error
+// still answer.
 //
 // If a write to the store fails or its context ends, the manager undoes that write before it stores
 // anything else. The next manager can only find it if this one stops before the store allows that.
@@ -54,7 +57,8 @@ type Cluster struct {
 	own store.Store
 	// management answers clients; nil if it is disabled.
 	management *mgmt.Server
-	// processes are the metrics of the processes; nil without a registerer, and once they are unregistered.
+	// processes are the metrics of the processes; nil without a registerer, and once they are
+	// unregistered.
 	processes atomic.Pointer[metrics.Collector]
 
 	// config has no credentials: only the directory of members has them.
@@ -66,7 +70,8 @@ type Cluster struct {
 	// actorSystem is nil until the cluster shares a Proto.Actor system with the program.
 	actorSystem atomic.Pointer[actor.ActorSystem]
 
-	// The cluster's parts publish on events. subscribers has copies of those events, for the program and the event log.
+	// The cluster's parts publish on events. subscribers has copies of those events, for the
+	// program and the event log.
 	events            *actors.Bus[Event]
 	subscribers       *actors.Bus[Event]
 	replicationEvents *actors.Bus[dcp.Event]
@@ -105,12 +110,13 @@ type Cluster struct {
 	peers atomic.Pointer[func() (*tls.Config, error)]
 }
 
-// Open starts managing a cluster. It resumes the buckets in the store: their replications start, and the janitor repairs
-// any differences from their maps. Open does not wait for the repairs, or for any node.
+// Open starts managing a cluster. It resumes the buckets in the store: their replications start,
+// and the janitor repairs any differences from their maps. Open does not wait for the repairs, or
+// for any node.
 //
 // Open refuses the store of a cluster that has neither [Config].Name nor any address in
-// [Config].Nodes. If Nodes gives a member a new address, Open spends a few seconds at most on the old
-// one, and fails with an *[AnotherEngineError] if the member's engine still answers there.
+// [Config].Nodes. If Nodes gives a member a new address, Open spends a few seconds at most on the
+// old one, and fails with an *[AnotherEngineError] if the member's engine still answers there.
 func Open(ctx context.Context, config Config) (*Cluster, error) {
 	given := config.Limits
 	config, err := settings.Check(config)
@@ -140,8 +146,8 @@ func (c *Cluster) stateSet(bucket, node string, s workercmd.CopyState) {
 	c.events.Publish(VBucketStateSet{Bucket: bucket, Node: node, VB: s.VB, State: s.State, Topology: s.Topology, At: time.Now()})
 }
 
-// handleNodeChanged reports a node's new status to everything that depends on it. A rebalance comes first, so that it fails with the cause
-// and not with a consequence.
+// handleNodeChanged reports a node's new status to everything that depends on it. A rebalance comes
+// first, so that it fails with the cause and not with a consequence.
 func (c *Cluster) handleNodeChanged(change health.Change) {
 	changed := NodeChanged{Before: nodes.NodeStatus(change.Before), After: nodes.NodeStatus(change.After), At: time.Now()}
 	c.nodesChanged.Publish(changed)
@@ -154,7 +160,8 @@ func (c *Cluster) handleNodeChanged(change health.Change) {
 	c.events.Publish(changed)
 }
 
-// handleAgentChanged is called when a node's agent was reached or lost, or has refused this manager.
+// handleAgentChanged is called when a node's agent was reached or lost, or has refused
+// this manager.
 func (c *Cluster) handleAgentChanged(peer remote.Peer) {
 	var replaced *ReplacedError
 	if errors.As(peer.Err, &replaced) {
@@ -164,7 +171,8 @@ func (c *Cluster) handleAgentChanged(peer remote.Peer) {
 		return // it was only queried, or is no longer used
 	}
 	changed := AgentChanged{Node: peer.Node, Agent: nodes.AgentStatus(peer), At: time.Now()}
-	c.log.With("part", "agents").Info("agent_changed", "node", peer.Node, "state", string(changed.Agent.State), "reason", changed.Agent.Reason)
+	c.log.With("part", "agents").Info("agent_changed", "node", peer.Node,
+		"state", string(changed.Agent.State), "reason", changed.Agent.Reason)
 	c.events.Publish(changed)
 	if member, ok := c.members.Member(peer.Node); ok && member.Membership == FailedOver && peer.State == remote.Connected {
 		c.nodesReturned.Publish(nodes.NodeReturned{Node: peer.Node}) // its engine may still serve clients
@@ -177,8 +185,9 @@ func (c *Cluster) handleNodeReturn(node string) {
 	c.router.Returned(node)
 }
 
-// tree is the supervision tree: first the subtrees for buckets on nodes, then the processes that command them. If the first part
-// fails, the second restarts too, and reads from the store which subtrees there should be.
+// tree is the supervision tree: first the subtrees for buckets on nodes, then the processes that
+// command them. If the first part fails, the second restarts too, and reads from the store which
+// subtrees there should be.
 func (c *Cluster) tree() supervisor.Spec {
 	worker := func(id string, start func() actors.Process) supervisor.ChildSpec {
 		return supervisor.Worker(id, start, actors.WithName(id), actors.WithKind(id))
@@ -194,7 +203,9 @@ func (c *Cluster) tree() supervisor.Spec {
 						return &cache.Process{Buckets: c.buckets.Buckets, Nodes: c.nodes, Log: c.log.With("part", cache.Name)}
 					}),
 					worker(planner.ForecasterName, func() actors.Process {
-						return &planner.ForecastProcess{Forecaster: c.inspector.Forecaster, Planner: c.planner, Log: c.log.With("part", "planner")}
+						return &planner.ForecastProcess{
+							Forecaster: c.inspector.Forecaster, Planner: c.planner, Log: c.log.With("part", "planner"),
+						}
 					}),
 					worker(nodes.WatcherName, func() actors.Process {
 						return c.nodes.Watcher(c.publisher, c.maintenance, c.handleNodeReturn, c.nodesReturned)
@@ -232,7 +243,8 @@ func (c *Cluster) load(ctx context.Context) error {
 	return nil
 }
 
-// takeTerm takes a term if there are agents, and then reads the store's generation, which that may have changed.
+// takeTerm takes a term if there are agents, and then reads the store's generation, which that may
+// have changed.
 func (c *Cluster) takeTerm(ctx context.Context) error {
 	if len(c.members.WithAgents()) > 0 {
 		if err := c.leadership.Take(ctx); err != nil {
@@ -301,7 +313,8 @@ func (c *Cluster) registerMetrics(ctx context.Context) error {
 	return nil
 }
 
-// unregisterMetrics unregisters the metrics, but only once: later, their names may belong to the next cluster.
+// unregisterMetrics unregisters the metrics, but only once: later, their names may belong to the
+// next cluster.
 func (c *Cluster) unregisterMetrics() {
 	if processes := c.processes.Swap(nil); processes != nil {
 		c.config.Metrics.Unregister(processes)
@@ -321,18 +334,21 @@ func (c *Cluster) closeStore() error {
 	return err
 }
 
-// ResumesRebalances reports whether the next manager that opens the store would resume a running rebalance if this manager were closed or lost. This
-// is the case if every active node has an agent. In the report of the resumed rebalance, RetryOf names the original one.
+// ResumesRebalances reports whether the next manager that opens the store would resume a running
+// rebalance if this manager were closed or lost. This is the case if every active node has an
+// agent. In the report of the resumed rebalance, RetryOf names the original one.
 func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 
-// Close stops managing the cluster: it ends a running rebalance and closes all connections, and with them the replications.
-// It returns when every process and goroutine has ended, or when ctx is done. The nodes stay as they are, and the next Open on the
-// same store continues from there. Close does not wait for subscribers of Proto.Actor's EventStream, so they may call it.
+// Close stops managing the cluster: it ends a running rebalance and closes all connections, and
+// with them the replications. It returns when every process and goroutine has ended, or when ctx is
+// done. The nodes stay as they are, and the next Open on the same store continues from there. Close
+// does not wait for subscribers of Proto.Actor's EventStream, so they may call it.
 //
 // A move that is interrupted during its takeover may leave its vbucket unavailable until the next
 // Open. If that won't follow soon, call [Run.Stop] on [Cluster.CurrentRun] first.
 //
-// Calls that are in progress fail with [ErrClosed]. A second Close only waits for anything that is still running.
+// Calls that are in progress fail with [ErrClosed]. A second Close only waits for anything that is
+// still running.
 func (c *Cluster) Close(ctx context.Context) error {
 	running := !c.isClosed()
 	c.calls.cancel()
@@ -370,17 +386,19 @@ func (c *Cluster) Map(ctx context.Context, bucket string) (vbmap.Map, error) {
 // To tell which are failed over, use [Cluster.Members]; for their health, [Cluster.NodeStatuses].
 func (c *Cluster) Nodes() []Node { return c.members.All() }
 
-// ManagementAddr returns the host:port that clients are given for [Management], empty if it is disabled.
+// ManagementAddr returns the host:port that clients are given for [Management], empty if it is
+// disabled.
 func (c *Cluster) ManagementAddr() string { return c.publisher.Management }
 
-// ActorSystem returns [Config].ActorSystem. If none was configured, the first call creates one, and the cluster's processes and
-// events are available in it from then on.
+// ActorSystem returns [Config].ActorSystem. If none was configured, the first call creates one, and
+// the cluster's processes and events are available in it from then on.
 func (c *Cluster) ActorSystem() *actor.ActorSystem {
 	c.actorSystem.Store(c.system.ActorSystem())
 	return c.actorSystem.Load()
 }
 
-// announce puts an agent's event on the EventStream, unless that agent runs in the same Proto.Actor system and has done so itself.
+// announce puts an agent's event on the EventStream, unless that agent runs in the same Proto.Actor
+// system and has done so itself.
 func (c *Cluster) announce(instance string, e dcp.Event) {
 	if system := c.actorSystem.Load(); system != nil {
 		if _, shared := system.ProcessRegistry.GetLocal(wire.InstanceID(instance)); !shared {
@@ -389,8 +407,8 @@ func (c *Cluster) announce(instance string, e dcp.Event) {
 	}
 }
 
-// Events returns the bus for the events of the cluster.
-// A subscriber only gets new ones, and shares them with other subscribers. To read earlier ones too, use [Cluster.FollowEventLog].
+// Events returns the bus for the events of the cluster. A subscriber only gets new ones, and shares
+// them with other subscribers. To read earlier ones too, use [Cluster.FollowEventLog].
 func (c *Cluster) Events() *actors.Bus[Event] { return c.subscribers }
 
 // ReplicationEvents returns the bus for the events of all replications.
@@ -404,18 +422,20 @@ func (c *Cluster) Tree(ctx context.Context) (supervisor.Node, error) {
 	return ask(ctx, c, func(ctx context.Context) (supervisor.Node, error) { return supervisor.Tree(ctx, c.root) })
 }
 
-// AgentTrees returns the supervision trees of the nodes' agents, without PIDs. It takes at most two seconds. If an agent
-// does not answer, the root of its tree has Err set and no children.
+// AgentTrees returns the supervision trees of the nodes' agents, without PIDs. It takes at most two
+// seconds. If an agent does not answer, the root of its tree has Err set and no children.
 func (c *Cluster) AgentTrees(ctx context.Context) []supervisor.Node {
 	return c.router.Remote.Trees(ctx)
 }
 
 // Done is closed when the cluster is no longer managed: after [Cluster.Close], because processes
-// failed more often than their supervisors allow, or because another manager leads or should lead (see
-// [store.Shared]). By then the replications have ended too, and the Cluster can no longer be used.
+// failed more often than their supervisors allow, or because another manager leads or should lead
+// (see [store.Shared]). By then the replications have ended too, and the Cluster can no longer be
+// used.
 func (c *Cluster) Done() <-chan struct{} { return c.root.Done() }
 
-// Err returns the error that stopped the manager. It is nil while the manager runs, and after [Cluster.Close].
+// Err returns the error that stopped the manager. It is nil while the manager runs, and after
+// [Cluster.Close].
 func (c *Cluster) Err() error { return whyEnded(c.root, &c.calls.closing) }
 
 // Throttle returns the current throttle.

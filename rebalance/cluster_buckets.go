@@ -15,14 +15,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// CreateBucket creates a bucket on all active members, with a balanced map. It returns when all copies exist, replication
-// runs, and the nodes hand out the map to clients. It fails with [ErrRebalanceRunning] or a similar error while another
-// operation is running, with a *[NotActiveError] if a member is failed over meanwhile, and with an error that wraps
+// CreateBucket creates a bucket on all active members, with a balanced map. It returns when all
+// copies exist, replication runs, and the nodes hand out the map to clients. It fails with
+// [ErrRebalanceRunning] or a similar error while another operation is running, with a
+// *[NotActiveError] if a member is failed over meanwhile, and with an error that wraps
 // store.ErrConflict if the bucket exists.
 //
-// If a member already has documents in a standalone bucket of this name, the cluster takes over that bucket, and the
-// next rebalance builds the replicas. The number of vbuckets has to be the same, or the error is a *[BucketSizeError]. If there are
-// several such members, the error is a *[SeparateBucketsError].
+// If a member already has documents in a standalone bucket of this name, the cluster takes over
+// that bucket, and the next rebalance builds the replicas. The number of vbuckets has to be the
+// same, or the error is a *[BucketSizeError]. If there are several such members, the error is a
+// *[SeparateBucketsError].
 //
 // An ephemeral or Magma bucket is refused while a standby manager's release is too old for it.
 // [Cluster.BucketLimits] says what the new bucket can't do.
@@ -35,26 +37,28 @@ func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 	})
 }
 
-// EditBucket changes the settings of a bucket while it is in use, even during a rebalance. The next rebalance builds missing replicas and deletes
-// surplus ones; until then [MapSummary].Short counts the vbuckets that lack replicas. A lower quota takes effect as soon as the node has freed the
+// EditBucket changes the settings of a bucket while it is in use, even during a rebalance. The next
+// rebalance builds missing replicas and deletes surplus ones; until then [MapSummary].Short counts
+// the vbuckets that lack replicas. A lower quota takes effect as soon as the node has freed the
 // memory. EditBucket fails with an error that wraps store.ErrNotFound if there is no such bucket.
 //
-// Setting or lowering the maximum TTL of a bucket with documents needs [cluster.BucketEdit.Confirm],
-// or the error wraps [ErrExpiryNotConfirmed].
+// Setting or lowering the maximum TTL of a bucket with documents needs
+// [cluster.BucketEdit.Confirm], or the error wraps [ErrExpiryNotConfirmed].
 func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit) (BucketChange, error) {
 	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
 		return c.control.EditBucket(ctx, bucket, deep.Copy(edit))
 	})
 }
 
-// BucketLimits lists the restrictions that follow from a bucket's settings, one sentence each. It also warns if the quotas don't fit a
-// machine. The list is usually empty. No node is queried.
+// BucketLimits lists the restrictions that follow from a bucket's settings, one sentence each. It
+// also warns if the quotas don't fit a machine. The list is usually empty. No node is queried.
 func (c *Cluster) BucketLimits(ctx context.Context, bucket string) ([]string, error) {
 	return ask(ctx, c, func(ctx context.Context) ([]string, error) { return c.control.BucketLimits(ctx, bucket) })
 }
 
-// AcknowledgeLosses removes the possible losses of a bucket from its status and its metrics, and returns them. Call it once you have dealt with
-// them. It changes no data, and later losses are reported as usual.
+// AcknowledgeLosses removes the possible losses of a bucket from its status and its metrics, and
+// returns them. Call it once you have dealt with them. It changes no data, and later losses are
+// reported as usual.
 func (c *Cluster) AcknowledgeLosses(ctx context.Context, bucket string) ([]PossibleLoss, error) {
 	return ask(ctx, c, func(ctx context.Context) ([]PossibleLoss, error) {
 		doc, err := c.buckets.Get(ctx, bucket)
@@ -78,19 +82,21 @@ func DiscardDocuments() EraseOption { return func(e *erasing) { e.confirmed = tr
 // erasing has the values of the options.
 type erasing struct{ confirmed bool }
 
-// FlushBucket deletes all documents of a bucket. Its settings, map and collections stay, and clients stay connected; during the
-// flush, their requests may get a temporary failure. Without [DiscardDocuments] nothing is done, and the error is a
-// *[DocumentsLostError].
+// FlushBucket deletes all documents of a bucket. Its settings, map and collections stay, and
+// clients stay connected; during the flush, their requests may get a temporary failure. Without
+// [DiscardDocuments] nothing is done, and the error is a *[DocumentsLostError].
 //
-// Once begun, a flush is completed even if ctx ends or the manager dies. Nodes that do not answer are listed in the result; their documents are
-// deleted when they return. A node that is only cut off serves clients until then: see [BucketChange].Serving.
-// Like [Cluster.RemoveNode], FlushBucket fails while another operation is running.
+// Once begun, a flush is completed even if ctx ends or the manager dies. Nodes that do not answer
+// are listed in the result; their documents are deleted when they return. A node that is only cut
+// off serves clients until then: see [BucketChange].Serving. Like [Cluster.RemoveNode], FlushBucket
+// fails while another operation is running.
 func (c *Cluster) FlushBucket(ctx context.Context, bucket string, options ...EraseOption) (BucketChange, error) {
 	return c.erase(ctx, bucket, false, options)
 }
 
-// DeleteBucket deletes a bucket with all its documents. Otherwise it is like [Cluster.FlushBucket]. A new bucket of the same name
-// can be created at once. Nodes may keep a few small files that have no documents.
+// DeleteBucket deletes a bucket with all its documents. Otherwise it is like [Cluster.FlushBucket].
+// A new bucket of the same name can be created at once. Nodes may keep a few small files that have
+// no documents.
 func (c *Cluster) DeleteBucket(ctx context.Context, bucket string, options ...EraseOption) (BucketChange, error) {
 	return c.erase(ctx, bucket, true, options)
 }
@@ -110,11 +116,13 @@ func (c *Cluster) erase(ctx context.Context, bucket string, deletes bool, option
 // AdoptOption is an option of [Cluster.Adopt].
 type AdoptOption func(*adoption)
 
-// AdoptWithout lets Adopt proceed without nodes that are permanently gone. If one of them had the newest map, that map is lost.
+// AdoptWithout lets Adopt proceed without nodes that are permanently gone. If one of them had the
+// newest map, that map is lost.
 func AdoptWithout(nodes ...string) AdoptOption { return func(a *adoption) { a.without = nodes } }
 
-// AdoptAfterDisaster is for a store that the nodes in [AdoptWithout] may have outlived. No replica counts as in sync until it has caught up again,
-// and all vbuckets are reported as a [PossibleLoss].
+// AdoptAfterDisaster is for a store that the nodes in [AdoptWithout] may have outlived. No replica
+// counts as in sync until it has caught up again, and all vbuckets are reported as a
+// [PossibleLoss].
 func AdoptAfterDisaster() AdoptOption { return func(a *adoption) { a.disaster = true } }
 
 // adoption has the values of the options.
@@ -123,9 +131,10 @@ type adoption struct {
 	disaster bool
 }
 
-// Adopt replaces a bucket's entry in the store with the newest map that its nodes hand out, for use when the store is outdated or
-// lost. All members have to answer, except those in [AdoptWithout]. The members' KV engines then belong to this cluster, and any other
-// manager stops using them as soon as it notices. Like [Cluster.RemoveNode], Adopt fails while another operation is running.
+// Adopt replaces a bucket's entry in the store with the newest map that its nodes hand out, for use
+// when the store is outdated or lost. All members have to answer, except those in [AdoptWithout].
+// The members' KV engines then belong to this cluster, and any other manager stops using them as
+// soon as it notices. Like [Cluster.RemoveNode], Adopt fails while another operation is running.
 func (c *Cluster) Adopt(ctx context.Context, bucket string, options ...AdoptOption) error {
 	var a adoption
 	for _, option := range options {
@@ -136,7 +145,8 @@ func (c *Cluster) Adopt(ctx context.Context, bucket string, options ...AdoptOpti
 	return c.do(ctx, func(ctx context.Context) error { return c.control.Adopt(ctx, bucket, deep.Copy(a.without), a.disaster) })
 }
 
-// Backup writes a consistent copy of the store while the cluster is in use. [store.Restore] turns it back into a store.
+// Backup writes a consistent copy of the store while the cluster is in use. [store.Restore] turns
+// it back into a store.
 func (c *Cluster) Backup(ctx context.Context, w io.Writer) error {
 	return c.do(ctx, func(ctx context.Context) error { return store.Backup(ctx, c.store, w) })
 }
@@ -144,8 +154,8 @@ func (c *Cluster) Backup(ctx context.Context, w io.Writer) error {
 // maxBackupError bounds the stored text of an error, in bytes.
 const maxBackupError = 300
 
-// RecordBackup records an attempt to back up a bucket, for [BucketStatus].Backup and the metrics. It fails with an error that wraps
-// store.ErrNotFound if there is no such bucket.
+// RecordBackup records an attempt to back up a bucket, for [BucketStatus].Backup and the metrics.
+// It fails with an error that wraps store.ErrNotFound if there is no such bucket.
 func (c *Cluster) RecordBackup(ctx context.Context, bucket string, attempt cluster.BackupAttempt) error {
 	return c.do(ctx, func(ctx context.Context) error { return c.recordBackup(ctx, bucket, attempt) })
 }

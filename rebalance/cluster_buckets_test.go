@@ -88,17 +88,22 @@ func TestNamesAreCheckedBeforeAnythingIsDone(t *testing.T) {
 			require.ErrorContains(t, err, fmt.Sprintf("bucket %q: the name", name))
 			assert.False(t, fc.world.nodes["n0"].exists, "no node is asked")
 		}
-		require.ErrorContains(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: strings.Repeat("\u00e4", 51)}), "may only contain", "it is not too long")
+		require.ErrorContains(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: strings.Repeat("\u00e4", 51)}),
+			"may only contain", "it is not too long")
 		require.EqualError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{}), "the bucket needs a name")
-		require.EqualError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "a", Replicas: 4}), `bucket "a": 4 replicas, must be 0 to 3`)
-		for name, why := range map[string]string{"n 1": "blanks", "n\u00a01": "blanks", "n\x1b[2J": "printable", "n\xff": "printable", "n\u202e1": "printable"} {
+		require.EqualError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "a", Replicas: 4}),
+			`bucket "a": 4 replicas, must be 0 to 3`)
+		for name, why := range map[string]string{
+			"n 1": "blanks", "n\u00a01": "blanks", "n\x1b[2J": "printable", "n\xff": "printable", "n\u202e1": "printable",
+		} {
 			require.ErrorContains(t, fc.cluster.AddNode(t.Context(), Node{Name: name, Addr: "n9:1"}), why)
 		}
 		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "A-b_c.9%", VBuckets: 4}))
 	})
 }
 
-// Engines have at most 65 535 vbuckets. A bucket with one more replica may already exist, because embedded nodes accept it.
+// Engines have at most 65 535 vbuckets. A bucket with one more replica may already exist, because
+// embedded nodes accept it.
 func TestNewBucketsHaveAtMost65535VBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := &fakeCluster{t: t, world: newFakeWorld(2), store: store.NewMemory()}

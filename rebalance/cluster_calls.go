@@ -11,8 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
-// Every method of a Cluster that can fail goes through [Cluster.do] or [ask]. Arguments that have slices, maps or pointers are copied first, because
-// the work may continue after the call has returned.
+// Every method of a Cluster that can fail goes through [Cluster.do] or [ask]. Arguments that have
+// slices, maps or pointers are copied first, because the work may continue after the call has
+// returned.
 
 // calls are the calls of the API that are in progress.
 type calls struct {
@@ -78,7 +79,8 @@ func (c *calls) wait(ctx context.Context) error {
 // isClosed reports whether the cluster is being closed, or has stopped by itself.
 func (c *Cluster) isClosed() bool { return c.calls.closing.Load() || !c.root.Alive() }
 
-// do runs a call, unless the cluster is closed. Close cancels the call and waits for it, so that nothing is changed after Close has returned.
+// do runs a call, unless the cluster is closed. Close cancels the call and waits for it, so that
+// nothing is changed after Close has returned.
 func (c *Cluster) do(ctx context.Context, call func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -89,8 +91,8 @@ func (c *Cluster) do(ctx context.Context, call func(context.Context) error) erro
 	return c.closedError(call(ctx))
 }
 
-// change is [Cluster.do] for a call that may find that it has nothing to store. That must be true of
-// the store too, so failed writes are settled first.
+// change is [Cluster.do] for a call that may find that it has nothing to store. That must be true
+// of the store too, so failed writes are settled first.
 func (c *Cluster) change(ctx context.Context, call func(context.Context) error) error {
 	return c.do(ctx, func(ctx context.Context) error {
 		if err := c.store.Settle(ctx); err != nil {

@@ -16,7 +16,8 @@ import (
 )
 
 // The engine at a member's former address is demoted, so a configuration that is outdated, or meant
-// for another cluster, could take a working cluster offline. This file checks it before it is stored.
+// for another cluster, could take a working cluster offline. This file checks it before it is
+// stored.
 
 // openStore opens the buckets in a configuration's store, unless the two don't belong together. It
 // drops config.Nodes if they only seed the store.
@@ -65,8 +66,8 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	return errors.Join(c.refuseLiveEngines(ctx, moves), c.system.Close(ctx))
 }
 
-// refuseLiveEngines takes the new addresses of some members. It connects to their agents, and starts
-// no process that could change a node.
+// refuseLiveEngines takes the new addresses of some members. It connects to their agents, and
+// starts no process that could change a node.
 func (c *Cluster) refuseLiveEngines(ctx context.Context, moves map[Node]string) error {
 	if err := errors.Join(c.nodes.Engines.Load(ctx), c.takeTerm(ctx)); err != nil {
 		return err

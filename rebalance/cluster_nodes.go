@@ -9,8 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
-// Members returns the nodes of the cluster as recorded in the store, in the order in which they were added.
-// [Cluster.Nodes] returns them without their membership state, and [Cluster.NodeStatuses] returns their health.
+// Members returns the nodes of the cluster as recorded in the store, in the order in which they
+// were added. [Cluster.Nodes] returns them without their membership state, and
+// [Cluster.NodeStatuses] returns their health.
 func (c *Cluster) Members(ctx context.Context) ([]Member, error) {
 	return ask(ctx, c, func(ctx context.Context) ([]Member, error) {
 		doc, _, err := c.members.Read(ctx)
@@ -18,25 +19,29 @@ func (c *Cluster) Members(ctx context.Context) ([]Member, error) {
 	})
 }
 
-// AddNode adds a node to the cluster. The node holds no data until the next rebalance. Adding a node again changes nothing; to bring back a
-// failed-over node, use [Cluster.AddBack].
+// AddNode adds a node to the cluster. The node holds no data until the next rebalance. Adding a
+// node again changes nothing; to bring back a failed-over node, use [Cluster.AddBack].
 //
-// AddNode refuses names with blanks, and names that are in use with another address or group. It also refuses a KV engine that is already a member
-// under another name, with a *[SameEngineError], and one that belongs to another cluster, with a *[NodeTakenError]. A node that does not answer is
-// added anyway. If its engine later turns out to be a member already, or to belong to another cluster, the node is not used.
+// AddNode refuses names with blanks, and names that are in use with another address or group. It
+// also refuses a KV engine that is already a member under another name, with a *[SameEngineError],
+// and one that belongs to another cluster, with a *[NodeTakenError]. A node that does not answer is
+// added anyway. If its engine later turns out to be a member already, or to belong to another
+// cluster, the node is not used.
 //
-// A node keeps any standalone buckets that it has served without a manager. If the cluster has a bucket of the same name and
-// both have documents, the node is refused with a *[SeparateBucketsError].
+// A node keeps any standalone buckets that it has served without a manager. If the cluster has a
+// bucket of the same name and both have documents, the node is refused with a
+// *[SeparateBucketsError].
 func (c *Cluster) AddNode(ctx context.Context, node Node) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.control.AddNode(ctx, node) })
 }
 
-// RemoveNode removes a node from the cluster and deletes nothing on it. It fails with a *[NodeInUseError] while a bucket
-// needs the node, with [ErrUnknownNode] if there is no such node, and with [ErrRebalanceRunning] or a similar error while
-// another operation is running.
+// RemoveNode removes a node from the cluster and deletes nothing on it. It fails with a
+// *[NodeInUseError] while a bucket needs the node, with [ErrUnknownNode] if there is no such node,
+// and with [ErrRebalanceRunning] or a similar error while another operation is running.
 //
-// A node that is also in [Config.Nodes] comes back with the next [Open], unless [Config].KeepRemoved is set. If one KV engine is
-// a member under several names, all but one of the names can be removed; its data stays under the remaining name.
+// A node that is also in [Config.Nodes] comes back with the next [Open], unless
+// [Config].KeepRemoved is set. If one KV engine is a member under several names, all but one of the
+// names can be removed; its data stays under the remaining name.
 func (c *Cluster) RemoveNode(ctx context.Context, name string) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.control.RemoveNode(ctx, name) })
 }
@@ -44,16 +49,19 @@ func (c *Cluster) RemoveNode(ctx context.Context, name string) error {
 // AddBackOption is an option of [Cluster.AddBack].
 type AddBackOption func(*Member)
 
-// DiscardDiverged allows the next rebalance to delete copies on the node that have data which their actives lack. That data consists of writes that
-// were acknowledged but not replicated before the failover. They are saved first if there is a folder for that: see [Config].DivergedFolder.
+// DiscardDiverged allows the next rebalance to delete copies on the node that have data which their
+// actives lack. That data consists of writes that were acknowledged but not replicated before the
+// failover. They are saved first if there is a folder for that: see [Config].DivergedFolder.
 // Without this option, such a rebalance fails with *[DivergedCopies], and the copies stay.
 func DiscardDiverged() AddBackOption { return func(m *Member) { m.DiscardDiverged = true } }
 
-// AddBack makes a failed-over node active again. The node serves no vbuckets until the next rebalance, which reuses its old copies where their
-// histories allow. If the node is already active, only the options are applied, so [DiscardDiverged] can be given later.
+// AddBack makes a failed-over node active again. The node serves no vbuckets until the next
+// rebalance, which reuses its old copies where their histories allow. If the node is already
+// active, only the options are applied, so [DiscardDiverged] can be given later.
 //
-// The node has to be reachable, because the manager may still have to tell it that it was failed over. If it does not answer, the error is a
-// *[NodeError]. Like [Cluster.RemoveNode], AddBack fails while another operation is running.
+// The node has to be reachable, because the manager may still have to tell it that it was failed
+// over. If it does not answer, the error is a *[NodeError]. Like [Cluster.RemoveNode], AddBack
+// fails while another operation is running.
 func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOption) error {
 	options = slices.Clone(options)
 	edit := func(member *Member) {
@@ -66,34 +74,41 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 	return c.change(ctx, func(ctx context.Context) error { return c.control.AddBack(ctx, name, edit) })
 }
 
-// Failover removes nodes from all maps at once, whether they are up or down. For each vbucket that loses its active, the surviving copy with all the
-// data takes over. Nothing is deleted, and the nodes stay members, as [FailedOver]. Failover returns when the new maps are in force and the new
+// Failover removes nodes from all maps at once, whether they are up or down. For each vbucket that
+// loses its active, the surviving copy with all the data takes over. Nothing is deleted, and the
+// nodes stay members, as [FailedOver]. Failover returns when the new maps are in force and the new
 // actives serve clients. A running rebalance is stopped first and ends as [Stopped].
 //
-// A failover can be refused as a whole, with nothing changed or stopped, and no report. The error is an *[UnsafeFailover] if the failover could lose
-// data and the request does not allow that: some vbuckets have no other copy, or none that is known to have every acknowledged change. It is a
-// *[FullNodesError] if the nodes still work and all nodes that could take over are full, and [ErrNoNodesLeft] if no node would be left. The other
-// refusals are [ErrUnknownNode] and [ErrFailoverRunning]. If the failover is not refused, [FailoverReport].Err says what could not be done. To
-// complete the failover, repeat the request, with more nodes if necessary.
+// A failover can be refused as a whole, with nothing changed or stopped, and no report. The error
+// is an *[UnsafeFailover] if the failover could lose data and the request does not allow that: some
+// vbuckets have no other copy, or none that is known to have every acknowledged change. It is a
+// *[FullNodesError] if the nodes still work and all nodes that could take over are full, and
+// [ErrNoNodesLeft] if no node would be left. The other refusals are [ErrUnknownNode] and
+// [ErrFailoverRunning]. If the failover is not refused, [FailoverReport].Err says what could not be
+// done. To complete the failover, repeat the request, with more nodes if necessary.
 //
-// A failover continues even if ctx ends. After a crash the next [Open] completes it.
-// For nodes that still work, [Cluster.GracefulFailover] loses nothing. [Cluster.CheckFailover] only says what would happen.
+// A failover continues even if ctx ends. After a crash the next [Open] completes it. For nodes that
+// still work, [Cluster.GracefulFailover] loses nothing. [Cluster.CheckFailover] only says what
+// would happen.
 func (c *Cluster) Failover(ctx context.Context, request FailoverRequest) (*FailoverReport, error) {
 	return ask(ctx, c, func(ctx context.Context) (*FailoverReport, error) { return c.control.Failover(ctx, deep.Copy(request)) })
 }
 
-// CheckFailover returns the report that [Cluster.Failover] would return now, and changes nothing. It fails with the same errors if the
-// failover would be refused as a whole. If a surviving node doesn't answer, the vbuckets that depend on it are reported as
-// refused, although a real failover may find that it doesn't need that node.
+// CheckFailover returns the report that [Cluster.Failover] would return now, and changes nothing.
+// It fails with the same errors if the failover would be refused as a whole. If a surviving node
+// doesn't answer, the vbuckets that depend on it are reported as refused, although a real failover
+// may find that it doesn't need that node.
 func (c *Cluster) CheckFailover(ctx context.Context, request FailoverRequest) (*FailoverReport, error) {
 	return ask(ctx, c, func(ctx context.Context) (*FailoverReport, error) {
 		return c.control.CheckFailover(ctx, deep.Copy(request))
 	})
 }
 
-// GracefulFailover fails over nodes without losing anything. A rebalance first makes other copies active; then the nodes, which hold only replicas by
-// then, are failed over. GracefulFailover returns at once, and the run's report includes the failover. It fails with the same errors as
-// [Cluster.Failover], including *[UnsafeFailover] if the nodes have the only copy of a vbucket, and with [ErrRebalanceRunning] during a rebalance.
+// GracefulFailover fails over nodes without losing anything. A rebalance first makes other copies
+// active; then the nodes, which hold only replicas by then, are failed over. GracefulFailover
+// returns at once, and the run's report includes the failover. It fails with the same errors as
+// [Cluster.Failover], including *[UnsafeFailover] if the nodes have the only copy of a vbucket, and
+// with [ErrRebalanceRunning] during a rebalance.
 func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, error) {
 	run, err := ask(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
 		return c.control.GracefulFailover(ctx, slices.Clone(nodes))
@@ -101,22 +116,26 @@ func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 	return (*Run)(run), err
 }
 
-// Promote resolves a vbucket's [Conflict] or [OrphanedData] by making the copy on one node the active. Clients lose the writes that only other
-// copies have, but these copies are kept, unused, until [DiscardDiverged] allows a rebalance to delete them. The next rebalance
-// builds the replicas. Unlike a failover of the other nodes, this affects no other vbuckets.
+// Promote resolves a vbucket's [Conflict] or [OrphanedData] by making the copy on one node the
+// active. Clients lose the writes that only other copies have, but these copies are kept, unused,
+// until [DiscardDiverged] allows a rebalance to delete them. The next rebalance builds the
+// replicas. Unlike a failover of the other nodes, this affects no other vbuckets.
 //
-// Without such a conflict the error is a *[NoConflictError], and nothing changes. Like [Cluster.RemoveNode], Promote fails while another
-// operation is running. If the vbucket has an active and you want a diverged copy instead, use [Cluster.PromoteKept].
+// Without such a conflict the error is a *[NoConflictError], and nothing changes. Like
+// [Cluster.RemoveNode], Promote fails while another operation is running. If the vbucket has an
+// active and you want a diverged copy instead, use [Cluster.PromoteKept].
 func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node string) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.control.Promote(ctx, bucket, vb, node) })
 }
 
-// PromoteKept makes diverged copies active, and returns them. The janitor keeps such copies because they have changes that their actives lack. Use
-// PromoteKept when a node that was added back has more data than the nodes that replaced it. The former actives are then kept as diverged copies, as
-// after [Cluster.Promote].
+// PromoteKept makes diverged copies active, and returns them. The janitor keeps such copies because
+// they have changes that their actives lack. Use PromoteKept when a node that was added back has
+// more data than the nodes that replaced it. The former actives are then kept as diverged copies,
+// as after [Cluster.Promote].
 //
-// Without request.Confirm nothing changes, and a *[PromotionNotConfirmedError] says how many changes each side has. The error is a *[NoKeptCopyError] if
-// there is nothing to promote. Like [Cluster.RemoveNode], PromoteKept fails while another operation is running.
+// Without request.Confirm nothing changes, and a *[PromotionNotConfirmedError] says how many
+// changes each side has. The error is a *[NoKeptCopyError] if there is nothing to promote. Like
+// [Cluster.RemoveNode], PromoteKept fails while another operation is running.
 func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPromotion) (Divergence, error) {
 	return ask(ctx, c, func(ctx context.Context) (Divergence, error) {
 		return c.control.PromoteKept(ctx, bucket, deep.Copy(request))
@@ -125,47 +144,56 @@ func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPr
 
 // EditNode changes the settings of a member. Its name never changes.
 //
-// If the address changes, the node has to answer at the new address, with its data; replications and clients then follow it there. Otherwise the error is
-// an *[AnotherEngineError] or says what has failed, and nothing changes. To move a node that has lost its data, fail it over first, and add it back
-// afterwards. Like [Cluster.RemoveNode], a change of address fails while another operation is running.
+// If the address changes, the node has to answer at the new address, with its data; replications
+// and clients then follow it there. Otherwise the error is an *[AnotherEngineError] or says what
+// has failed, and nothing changes. To move a node that has lost its data, fail it over first, and
+// add it back afterwards. Like [Cluster.RemoveNode], a change of address fails while another
+// operation is running.
 //
-// Unless the same engine process answers, the move counts as a crash, and the caller vouches that the old engine and its agent have stopped: their
-// address may be silent. The replicas stop confirming the old engine's writes before the new one gets clients, and the old engine is demoted if it is ever
-// reached. If it does run until then, clients that still reach it read old data and lose their plain writes. Durable writes are lost too if the bucket has
-// no replicas, or if the old agent confirms them in the node's name and the active then fails.
+// Unless the same engine process answers, the move counts as a crash, and the caller vouches that
+// the old engine and its agent have stopped: their address may be silent. The replicas stop
+// confirming the old engine's writes before the new one gets clients, and the old engine is demoted
+// if it is ever reached. If it does run until then, clients that still reach it read old data and
+// lose their plain writes. Durable writes are lost too if the bucket has no replicas, or if the old
+// agent confirms them in the node's name and the active then fails.
 //
-// The edit remains in effect until the node's entry in [Config.Nodes] changes. To change several nodes together, use [Cluster.EditNodes].
+// The edit remains in effect until the node's entry in [Config.Nodes] changes. To change several
+// nodes together, use [Cluster.EditNodes].
 func (c *Cluster) EditNode(ctx context.Context, name string, edit NodeEdit) error {
 	return c.EditNodes(ctx, map[string]NodeEdit{name: edit})
 }
 
-// EditNodes is [Cluster.EditNode] for several nodes at once, by name: either all are changed, or none. This lets nodes swap addresses; the manager
-// then tells their engines apart by the vbucket copies that each one holds.
+// EditNodes is [Cluster.EditNode] for several nodes at once, by name: either all are changed, or
+// none. This lets nodes swap addresses; the manager then tells their engines apart by the vbucket
+// copies that each one holds.
 func (c *Cluster) EditNodes(ctx context.Context, edits map[string]NodeEdit) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.control.EditNodes(ctx, deep.Copy(edits)) })
 }
 
-// SetAutoFailover changes the automatic failover settings; zero fields keep their value. Every node must have an agent. The settings survive
-// a restart of the manager, and apply until [Config].AutoFailover changes.
+// SetAutoFailover changes the automatic failover settings; zero fields keep their value. Every node
+// must have an agent. The settings survive a restart of the manager, and apply until
+// [Config].AutoFailover changes.
 func (c *Cluster) SetAutoFailover(ctx context.Context, s AutoFailoverSettings) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.autoFailover.Set(ctx, deep.Copy(s)) })
 }
 
-// AutoFailover returns the state of automatic failover. It has the settings, and says whether the nodes that are currently down will be failed over
-// and when replicas will be rebuilt.
+// AutoFailover returns the state of automatic failover. It has the settings, and says whether the
+// nodes that are currently down will be failed over and when replicas will be rebuilt.
 func (c *Cluster) AutoFailover() AutoFailover {
 	auto := c.autoFailover.Status()
 	auto.Warning = c.autoFailover.Warning()
 	return deep.Copy(auto)
 }
 
-// ResetAutoFailover sets the count of automatic failovers to 0, so that more are allowed. A complete rebalance of all buckets does that too.
+// ResetAutoFailover sets the count of automatic failovers to 0, so that more are allowed. A
+// complete rebalance of all buckets does that too.
 func (c *Cluster) ResetAutoFailover(ctx context.Context) error {
 	return c.change(ctx, c.autoFailover.Reset)
 }
 
-// CancelRebuild cancels the pending rebuild of replicas after an automatic failover; the replicas stay missing until the next rebalance. A rebuild
-// that is already running is an ordinary rebalance: stop it with [Run.Stop].
+// CancelRebuild cancels the pending rebuild of replicas after an automatic failover; the replicas
+// stay missing until the next rebalance. A rebuild that is already running is an ordinary
+// rebalance: stop it with [Run.Stop].
 func (c *Cluster) CancelRebuild(ctx context.Context) error {
 	return c.change(ctx, c.autoFailover.CancelRebuild)
 }

@@ -23,7 +23,9 @@ func activeMember(node Node) Member { return Member{Node: node, Membership: Acti
 // A manager that is started again on its store knows its nodes, those that were added later too.
 func TestTheStoreKnowsTheMembers(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
-		all := []Member{activeMember(fakeNodeNamed(0)), activeMember(fakeNodeNamed(1)), activeMember(fakeNodeNamed(2)), activeMember(fakeNodeNamed(3))}
+		all := []Member{
+			activeMember(fakeNodeNamed(0)), activeMember(fakeNodeNamed(1)), activeMember(fakeNodeNamed(2)), activeMember(fakeNodeNamed(3)),
+		}
 		assert.Equal(t, all, fc.members())
 		require.NoError(t, fc.reopen())
 		assert.Equal(t, all, fc.members())
@@ -33,12 +35,16 @@ func TestTheStoreKnowsTheMembers(t *testing.T) {
 	})
 }
 
-// If both have a node, the configuration says how to reach it. Nodes that are only in the configuration are added.
+// If both have a node, the configuration says how to reach it. Nodes that are only in the
+// configuration are added.
 func TestTheConfigurationOverridesTheStore(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		moved := Node{Name: "n1", Addr: "127.0.0.1:6001", Group: "east"}
 		require.NoError(t, fc.reopen(fakeNodeNamed(4), moved))
-		want := []Member{activeMember(fakeNodeNamed(0)), activeMember(moved), activeMember(fakeNodeNamed(2)), activeMember(fakeNodeNamed(3)), activeMember(fakeNodeNamed(4))}
+		want := []Member{
+			activeMember(fakeNodeNamed(0)), activeMember(moved), activeMember(fakeNodeNamed(2)),
+			activeMember(fakeNodeNamed(3)), activeMember(fakeNodeNamed(4)),
+		}
 		assert.Equal(t, want, fc.members())
 		endpoint, ok := fc.cluster.members.Endpoint("n1")
 		require.True(t, ok)
@@ -120,7 +126,8 @@ func TestANodeInAFastForwardMapIsInUse(t *testing.T) {
 	})
 }
 
-// The janitor may be waiting for a silent node, which must not delay a change of members. The caller of Janitor still gets a report.
+// The janitor may be waiting for a silent node, which must not delay a change of members. The
+// caller of Janitor still gets a report.
 func TestAChangeOfMembersInterruptsTheJanitor(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		silent := make(chan struct{})
@@ -152,7 +159,8 @@ func TestAChangeOfMembersInterruptsTheJanitor(t *testing.T) {
 	})
 }
 
-// The process that takes a node out of a bucket may die after it has stopped the node's subtree, and before it has deleted the child spec.
+// The process that takes a node out of a bucket may die after it has stopped the node's subtree,
+// and before it has deleted the child spec.
 func TestAWorkerThatWasOnlyHalfRemovedCanBeStartedAgain(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		env := fc.cluster
@@ -237,7 +245,8 @@ func TestAwaitNodeReturnsWhenTheClusterIsClosed(t *testing.T) {
 	})
 }
 
-// A node that weighs three times as much gets three times as many copies: of a new bucket, and when it joins.
+// A node that weighs three times as much gets three times as many copies: of a new bucket, and when
+// it joins.
 func TestNodesGetCopiesByTheirWeight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := &fakeCluster{t: t, world: newFakeWorld(2), store: store.NewMemory()}

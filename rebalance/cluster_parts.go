@@ -40,7 +40,8 @@ import (
 
 // This file creates the parts of a cluster, and wires them together.
 
-// network returns the Dial and Replicate options with which bucket workers reach their nodes. Tests have their own.
+// network returns the Dial and Replicate options with which bucket workers reach their nodes. Tests
+// have their own.
 type network func(c *Cluster) bucketworker.Options
 
 // sockets is the real network.
@@ -66,7 +67,9 @@ func (c *Cluster) sockets() bucketworker.Options {
 				return now
 			}, ok
 		}, c.log),
-		Replicate: func(bucket, node string, s bucketworker.Settings) (child supervisor.ChildSpec, manager bucketworker.Replications, err error) {
+		Replicate: func(
+			bucket, node string, s bucketworker.Settings,
+		) (child supervisor.ChildSpec, manager bucketworker.Replications, err error) {
 			events := actors.NewBus[dcp.Event]()
 			events.Hear(func(e dcp.Event) {
 				actors.Publish(c.system, e)
@@ -110,8 +113,9 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.throttle.Store(&config.Throttle)
 	c.health = health.New(health.Options{
 		Nodes:   func() []string { return settings.NamesOf(c.members.All()) },
-		Buckets: func(node string) []string { return c.router.Buckets(node) }, Heard: func() map[string]time.Time { return c.router.Heard() },
-		Former: c.formerBuckets, Frozen: c.limits.Frozen, Log: config.Log,
+		Buckets: func(node string) []string { return c.router.Buckets(node) },
+		Heard:   func() map[string]time.Time { return c.router.Heard() },
+		Former:  c.formerBuckets, Frozen: c.limits.Frozen, Log: config.Log,
 		Silent: func(node health.Node) error { return nodes.DownError(nodes.NodeStatus(node), nil) }, Changed: c.handleNodeChanged,
 	})
 	c.route(documents, connect(c))
@@ -119,8 +123,10 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.nodes = c.newNodes(documents)
 	c.maintenance = catalog.KeepMaintenance(c.store)
 	c.publisher = publish.New(publish.Options{
-		System: c.system, Buckets: documents, Nodes: c.members.ClientNodes, Guard: c.nodes.Guard.ForPublisher(), Generation: c.nodes.Staleness.Generation.Load,
-		Locks: c.nodes.ListLocks, Send: c.nodes.Guard.SendFor(nodes.Publish), Limit: config.Limits.Query, TLS: settings.Encrypted(&config), Log: config.Log,
+		System: c.system, Buckets: documents, Nodes: c.members.ClientNodes,
+		Guard: c.nodes.Guard.ForPublisher(), Generation: c.nodes.Staleness.Generation.Load,
+		Locks: c.nodes.ListLocks, Send: c.nodes.Guard.SendFor(nodes.Publish),
+		Limit: config.Limits.Query, TLS: settings.Encrypted(&config), Log: config.Log,
 		Gone: c.isGone, Cluster: func() string { return c.nodes.Engines.Identity.Load().UUID },
 	})
 	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
@@ -147,7 +153,8 @@ func (c *Cluster) formerBuckets(node string) (buckets []string) {
 	return buckets
 }
 
-// followSecrets takes the credentials out of the configuration, and lets [Cluster.Reconfigure] replace certificates.
+// followSecrets takes the credentials out of the configuration, and lets [Cluster.Reconfigure]
+// replace certificates.
 func (c *Cluster) followSecrets() {
 	c.config.Credentials = kv.Credentials{}
 	if settings.Encrypted(c.config) {
@@ -177,8 +184,10 @@ func (c *Cluster) route(documents *store.Buckets, network bucketworker.Options) 
 
 func (c *Cluster) newNodes(documents *store.Buckets) *nodes.Nodes {
 	return nodes.New(nodes.Options{
-		System: c.system, Members: c.members, Buckets: documents, Store: c.store, Name: c.config.Name, Router: c.router, Leadership: c.leadership,
-		Health: c.health, DialLiveness: c.commands.DialLiveness, HangUp: c.commands.Directly.Forget, ListLocks: new(enginecmd.KeyedLock), Limits: c.limits, Log: c.log,
+		System: c.system, Members: c.members, Buckets: documents, Store: c.store,
+		Name: c.config.Name, Router: c.router, Leadership: c.leadership,
+		Health: c.health, DialLiveness: c.commands.DialLiveness, HangUp: c.commands.Directly.Forget,
+		ListLocks: new(enginecmd.KeyedLock), Limits: c.limits, Log: c.log,
 		BeforeClients: c.users.BeforeClients, Standbys: c.standbys,
 		NodeList: func(ctx context.Context) ([]byte, error) { return c.publisher.Config(ctx, publish.NodeList) },
 		Refused:  func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
@@ -262,8 +271,10 @@ func (c *Cluster) newCompactor(documents *store.Buckets) *compaction.Compactor {
 func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 	n := c.nodes
 	return janitor.New(&janitor.Parts{
-		System: c.system, Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Store: c.store, DivergedFolder: c.config.DivergedFolder,
-		Staleness: n.Staleness, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Router: c.router,
+		System: c.system, Limits: c.limits, Log: c.log, Members: c.members,
+		Buckets: c.buckets, Store: c.store, DivergedFolder: c.config.DivergedFolder,
+		Staleness: n.Staleness, Workers: n.Workers, Creator: n.Creator,
+		Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Router: c.router,
 		Retirer: n.Retirer, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded, Maintenance: c.maintenance,
 		Polls: c.health.Connect != nil, // scripted networks expect only the requests that their tests cause
@@ -275,7 +286,8 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 	return orchestrator.New(&orchestrator.Parts{
 		System: c.system, Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Store: c.store,
 		Members: c.members, Buckets: c.buckets,
-		Staleness: n.Staleness, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Durable: &n.Durable, Engines: n.Engines, Eraser: n.Eraser,
+		Staleness: n.Staleness, Workers: n.Workers, Creator: n.Creator,
+		Demoter: n.Demoter, Durable: &n.Durable, Engines: n.Engines, Eraser: n.Eraser,
 		Router: c.router, Retirer: n.Retirer, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses, Warmups: n.Warmups,
 		Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged, NodesReturned: c.nodesReturned,
 		Rebalances: &rebalancer.Parts{

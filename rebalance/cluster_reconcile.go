@@ -23,8 +23,8 @@ import (
 // The definition is [cluster.Reconciliation].
 type Reconciliation = cluster.Reconciliation
 
-// Reconcile takes the next safe step towards a healthy, balanced cluster of exactly the wanted nodes.
-// Call it about once a second, with the latest list. In order of urgency, it:
+// Reconcile takes the next safe step towards a healthy, balanced cluster of exactly the wanted
+// nodes. Call it about once a second, with the latest list. In order of urgency, it:
 //
 //   - follows nodes to their new addresses. As with [Cluster.EditNode], you vouch that their old
 //     engines have stopped. A member that loses its address to another one, and can't be followed
@@ -45,9 +45,9 @@ type Reconciliation = cluster.Reconciliation
 // Use agents if addresses are reused. Without them, the manager takes an empty engine at a member's
 // address for that member with an empty disk, and may repair it before Reconcile has been called.
 //
-// It takes no step during maintenance, or while another operation runs. After a step has failed, the
-// result says why, and the step is retried after a pause that doubles, or when the nodes change. Like
-// [Cluster.Unmet], the result may not show a fault of the last few seconds.
+// It takes no step during maintenance, or while another operation runs. After a step has failed,
+// the result says why, and the step is retried after a pause that doubles, or when the nodes
+// change. Like [Cluster.Unmet], the result may not show a fault of the last few seconds.
 //
 // Reconcile only fails if ctx ends, if the store fails, or with [ErrInvalidSetting] if the
 // list is empty, has an invalid node, or has a name or address twice.

@@ -12,11 +12,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
 
-// Rebalance starts spreading the buckets evenly over the requested nodes, and returns without waiting. It fails with [ErrRebalanceRunning] if a
-// rebalance is running, with a *[PlanChangedError] if the request has a plan that no longer fits, with a *[NotActiveError] if it names a failed-over
-// node, with [ErrNoNodesLeft] if it removes all active nodes, and with an error that wraps store.ErrNotFound if it names an unknown bucket. Unless
-// [Request].Force is set, it fails with a *[NoRoomError] if nodes lack memory or disk space for the new copies. Nodes have 5 s to report their free
-// memory and disk space. An automatic rebuild or failback is stopped for a request that isn't refused.
+// Rebalance starts spreading the buckets evenly over the requested nodes, and returns without
+// waiting. It fails with [ErrRebalanceRunning] if a rebalance is running, with a
+// *[PlanChangedError] if the request has a plan that no longer fits, with a *[NotActiveError] if it
+// names a failed-over node, with [ErrNoNodesLeft] if it removes all active nodes, and with an error
+// that wraps store.ErrNotFound if it names an unknown bucket. Unless [Request].Force is set, it
+// fails with a *[NoRoomError] if nodes lack memory or disk space for the new copies. Nodes have 5 s
+// to report their free memory and disk space. An automatic rebuild or failback is stopped for a
+// request that isn't refused.
 func (c *Cluster) Rebalance(ctx context.Context, request Request) (*Run, error) {
 	run, err := ask(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
 		return c.control.Rebalance(ctx, deep.Copy(request))
@@ -24,29 +27,30 @@ func (c *Cluster) Rebalance(ctx context.Context, request Request) (*Run, error) 
 	return (*Run)(run), err
 }
 
-// Janitor makes the janitor check all buckets now and returns its report. It fails with [ErrRebalanceRunning] while a
-// rebalance runs.
+// Janitor makes the janitor check all buckets now and returns its report. It fails with
+// [ErrRebalanceRunning] while a rebalance runs.
 func (c *Cluster) Janitor(ctx context.Context) (JanitorReport, error) {
 	return ask(ctx, c, c.control.Repair)
 }
 
-// State returns what the cluster is doing.
-// The result is a single word, and cheap to poll. For nodes, buckets and advice, use [Cluster.Status].
+// State returns what the cluster is doing. The result is a single word, and cheap to poll. For
+// nodes, buckets and advice, use [Cluster.Status].
 func (c *Cluster) State(ctx context.Context) (State, error) {
 	return ask(ctx, c, c.control.State)
 }
 
-// SetThrottle throttles rebalances from now on, including the current one, until the cluster is closed. Moves in progress are
-// not affected.
-// Use [Cluster.KeepThrottle] if the throttle should also apply after the next [Open].
+// SetThrottle throttles rebalances from now on, including the current one, until the cluster is
+// closed. Moves in progress are not affected. Use [Cluster.KeepThrottle] if the throttle should
+// also apply after the next [Open].
 func (c *Cluster) SetThrottle(ctx context.Context, throttle Throttle) error {
 	return c.do(ctx, func(ctx context.Context) error { return c.control.SetThrottle(ctx, throttle) })
 }
 
-// Plan returns what [Cluster.Rebalance] would do with the same request, and changes nothing. Nodes are only asked to count their documents; if one
-// does not answer, the estimates are incomplete. A bucket that needs repair is planned from its current map, so the plan no longer fits if the repair
-// changes that map. Plan fails with [ErrRebalanceRunning] or a similar error while another operation is running, and with a *[NoActive] for a vbucket
-// that cannot be moved.
+// Plan returns what [Cluster.Rebalance] would do with the same request, and changes nothing. Nodes
+// are only asked to count their documents; if one does not answer, the estimates are incomplete. A
+// bucket that needs repair is planned from its current map, so the plan no longer fits if the
+// repair changes that map. Plan fails with [ErrRebalanceRunning] or a similar error while another
+// operation is running, and with a *[NoActive] for a vbucket that cannot be moved.
 func (c *Cluster) Plan(ctx context.Context, request Request) (*Plan, error) {
 	return ask(ctx, c, func(ctx context.Context) (*Plan, error) { return c.control.Plan(ctx, deep.Copy(request)) })
 }
@@ -56,14 +60,16 @@ func (c *Cluster) PendingRetry(ctx context.Context) (*PendingRetry, error) {
 	return ask(ctx, c, c.control.PendingRetry)
 }
 
-// CancelRetry cancels the retry of a failed rebalance. A retry that is already running continues, but is not retried again.
-// Starting another rebalance or a failover has the same effect. It is not an error if there is nothing to cancel.
+// CancelRetry cancels the retry of a failed rebalance. A retry that is already running continues,
+// but is not retried again. Starting another rebalance or a failover has the same effect. It is not
+// an error if there is nothing to cancel.
 func (c *Cluster) CancelRetry(ctx context.Context) error {
 	return c.do(ctx, c.control.CancelRetry)
 }
 
-// KeepThrottle is like [Cluster.SetThrottle], but the throttle survives a restart of the manager. The throttle applies until the one in the
-// configuration changes. KeepThrottle writes to the store, so a program that adjusts the throttle often should use SetThrottle.
+// KeepThrottle is like [Cluster.SetThrottle], but the throttle survives a restart of the manager.
+// The throttle applies until the one in the configuration changes. KeepThrottle writes to the
+// store, so a program that adjusts the throttle often should use SetThrottle.
 func (c *Cluster) KeepThrottle(ctx context.Context, throttle Throttle) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.control.KeepThrottle(ctx, throttle) })
 }
@@ -72,13 +78,15 @@ func (c *Cluster) KeepThrottle(ctx context.Context, throttle Throttle) error {
 // For one that has ended, use [Cluster.Run].
 func (c *Cluster) CurrentRun() *Run { return (*Run)(c.control.CurrentRun()) }
 
-// Run returns the handle on the current rebalance, or on a recent one that ran since the cluster was opened. It returns nil for any other ID, even if
-// a report with that ID still exists. For an interrupted rebalance that was restarted, it returns the new run. To get the current rebalance without
-// an ID, use [Cluster.CurrentRun]. For rebalances of earlier managers, use [Cluster.Report].
+// Run returns the handle on the current rebalance, or on a recent one that ran since the cluster
+// was opened. It returns nil for any other ID, even if a report with that ID still exists. For an
+// interrupted rebalance that was restarted, it returns the new run. To get the current rebalance
+// without an ID, use [Cluster.CurrentRun]. For rebalances of earlier managers, use
+// [Cluster.Report].
 func (c *Cluster) Run(id string) *Run { return (*Run)(c.control.Run(id)) }
 
-// Reports returns up to five reports, newest first, including those from before the cluster was opened. A report may appear
-// here before State shows that its rebalance is over.
+// Reports returns up to five reports, newest first, including those from before the cluster was
+// opened. A report may appear here before State shows that its rebalance is over.
 func (c *Cluster) Reports(ctx context.Context) ([]Report, error) {
 	return ask(ctx, c, c.control.Reports)
 }
@@ -97,23 +105,27 @@ func (c *Cluster) Report(ctx context.Context, id string) (*Report, error) {
 	return nil, fmt.Errorf("%w: %q", ErrNoReport, id)
 }
 
-// maxMaintenance is longer than any real maintenance takes, and short enough for a forgotten window to be noticed.
+// maxMaintenance is longer than any real maintenance takes, and short enough for a forgotten window
+// to be noticed.
 const maxMaintenance = 7 * 24 * time.Hour
 
-// StartMaintenance opens a maintenance window, which suspends all automatic work for the given time: automatic runs of the
-// janitor, retries of failed rebalances, compactions, and recreating buckets on nodes that have lost them. Work that has begun is
-// finished, and replication continues. Afterwards, the suspended work resumes. A second call changes when the window ends.
+// StartMaintenance opens a maintenance window, which suspends all automatic work for the given
+// time: automatic runs of the janitor, retries of failed rebalances, compactions, and recreating
+// buckets on nodes that have lost them. Work that has begun is finished, and replication continues.
+// Afterwards, the suspended work resumes. A second call changes when the window ends.
 //
-// Operations that you request explicitly work as usual. A rebalance or failover still makes the repairs that it needs before it starts and after it
-// ends.
+// Operations that you request explicitly work as usual. A rebalance or failover still makes the
+// repairs that it needs before it starts and after it ends.
 //
-// A KV engine that is restarted during maintenance serves no clients until the window ends, or until [Cluster.Janitor] is
-// called.
+// A KV engine that is restarted during maintenance serves no clients until the window ends, or
+// until [Cluster.Janitor] is called.
 //
-// Maintenance survives a restart of the manager. The reason can also be passed in ctx: see [WithOrigin].
+// Maintenance survives a restart of the manager. The reason can also be passed in ctx: see
+// [WithOrigin].
 func (c *Cluster) StartMaintenance(ctx context.Context, length time.Duration, reason string) (Maintenance, error) {
 	if length <= 0 || length > maxMaintenance {
-		return Maintenance{}, fmt.Errorf("rebalance: the maintenance window is %v, must be more than 0 and at most %v", length, maxMaintenance)
+		return Maintenance{}, fmt.Errorf("rebalance: the maintenance window is %v, must be more than 0 and at most %v",
+			length, maxMaintenance)
 	}
 	origin, now := cluster.OriginOf(ctx, "", reason), time.Now().UTC().Round(0)
 	next := Maintenance{Since: now, Until: now.Add(length), Who: origin.Who, Reason: origin.Reason}
@@ -146,7 +158,8 @@ func (c *Cluster) setMaintenance(ctx context.Context, next Maintenance) error {
 // Maintenance returns the current maintenance window, or nil if there is none.
 func (c *Cluster) Maintenance() *Maintenance { return deep.Copy(c.maintenance.Now()) }
 
-// Run is the handle on one rebalance. Its methods may be called from any goroutine, and also after the rebalance has ended.
+// Run is the handle on one rebalance. Its methods may be called from any goroutine, and also after
+// the rebalance has ended.
 type Run orchestrator.Run
 
 func (r *Run) start() *orchestrator.Run { return (*orchestrator.Run)(r) }
@@ -157,41 +170,48 @@ func (r *Run) Started() time.Time { return r.start().Started() }
 // ID identifies the rebalance in its report and in every line of its log.
 func (r *Run) ID() string { return r.start().ID() }
 
-// Progress yields the progress each time it changes, until the rebalance ends. A slow consumer skips outdated values, but always gets
-// the last one.
+// Progress yields the progress each time it changes, until the rebalance ends. A slow consumer
+// skips outdated values, but always gets the last one.
 func (r *Run) Progress() iter.Seq[Progress] { return copies(r.start().Progress()) }
 
-// Wait returns the report once the rebalance has ended, no matter how. It fails only if ctx ends, with [ErrClosed] if the cluster was closed
-// first, or with the orchestrator's exit reason if the orchestrator died.
+// Wait returns the report once the rebalance has ended, no matter how. It fails only if ctx ends,
+// with [ErrClosed] if the cluster was closed first, or with the orchestrator's exit reason if the
+// orchestrator died.
 func (r *Run) Wait(ctx context.Context) (*Report, error) {
 	report, err := r.start().Wait(ctx)
 	return deep.Copy(report), err
 }
 
-// Stop stops the rebalance and waits until it has ended. Moves that are already switching to their new chain finish first. It is not an error
-// if the rebalance has already ended; the report has the outcome.
+// Stop stops the rebalance and waits until it has ended. Moves that are already switching to their
+// new chain finish first. It is not an error if the rebalance has already ended; the report has the
+// outcome.
 func (r *Run) Stop(ctx context.Context) error { return r.start().Stop(ctx) }
 
-// Pause keeps the rebalance from starting more moves, in this bucket and the next ones. Moves in progress are finished. When
-// Pause returns, no further move will start. Pausing twice is not an error.
+// Pause keeps the rebalance from starting more moves, in this bucket and the next ones. Moves in
+// progress are finished. When Pause returns, no further move will start. Pausing twice is not an
+// error.
 //
-// A pause lasts until [Run.Resume] is called or the rebalance ends: a paused rebalance can still be stopped, or fail. The janitor does not run during
-// a pause. Pause fails with [ErrNotRunning] if the rebalance has ended or is being stopped.
+// A pause lasts until [Run.Resume] is called or the rebalance ends: a paused rebalance can still be
+// stopped, or fail. The janitor does not run during a pause. Pause fails with [ErrNotRunning] if
+// the rebalance has ended or is being stopped.
 func (r *Run) Pause(ctx context.Context) error {
 	return r.start().Steer(ctx, rebalancer.PauseMoves{Paused: true})
 }
 
-// Resume resumes a paused rebalance. It is not an error if the rebalance is not paused. It fails with the same errors as [Run.Pause].
+// Resume resumes a paused rebalance. It is not an error if the rebalance is not paused. It fails
+// with the same errors as [Run.Pause].
 func (r *Run) Resume(ctx context.Context) error {
 	return r.start().Steer(ctx, rebalancer.PauseMoves{Paused: false})
 }
 
-// AbortMove aborts the move of one vbucket of the current bucket, or cancels it if it has not started. The vbucket stays as
-// it was: same chain, same streams, same topology. The janitor deletes unfinished copies after the rebalance. The other
-// moves continue, and the rebalance ends as [Partial].
+// AbortMove aborts the move of one vbucket of the current bucket, or cancels it if it has not
+// started. The vbucket stays as it was: same chain, same streams, same topology. The janitor
+// deletes unfinished copies after the rebalance. The other moves continue, and the rebalance ends
+// as [Partial].
 //
-// AbortMove returns when the move has ended. It fails with an *[AbortRefused] if the vbucket is not being moved or is already switching to its new
-// chain, and with [ErrNotRunning] if the rebalance has ended. Aborting a move twice is not an error.
+// AbortMove returns when the move has ended. It fails with an *[AbortRefused] if the vbucket is not
+// being moved or is already switching to its new chain, and with [ErrNotRunning] if the rebalance
+// has ended. Aborting a move twice is not an error.
 func (r *Run) AbortMove(ctx context.Context, bucket string, vb uint16) error {
 	return r.start().Steer(ctx, rebalancer.AbortMove{Bucket: bucket, VB: vb})
 }

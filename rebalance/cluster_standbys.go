@@ -53,7 +53,8 @@ func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {
 	return nil, nil
 }
 
-// checkStandbys refuses a new bucket after which a standby's release could no longer open the store.
+// checkStandbys refuses a new bucket after which a standby's release could no longer
+// open the store.
 func (c *Cluster) checkStandbys(ctx context.Context, bucket BucketConfig) error {
 	needs := bucket.Backend
 	if bucket.Kind == Ephemeral {

@@ -14,43 +14,50 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Explain says where a vbucket is, what keeps it from being where it should be, and how to fix that. It changes nothing. It asks the nodes for the
-// state of their copies, and the result names any node that does not answer within 3 seconds. Explain fails with a *[NoSuchVBucketError], or with an
-// error that wraps store.ErrNotFound if there is no such bucket. To find the vbucket of a document, use vbmap.VBucketOf.
+// Explain says where a vbucket is, what keeps it from being where it should be, and how to fix
+// that. It changes nothing. It asks the nodes for the state of their copies, and the result names
+// any node that does not answer within 3 seconds. Explain fails with a *[NoSuchVBucketError], or
+// with an error that wraps store.ErrNotFound if there is no such bucket. To find the vbucket of a
+// document, use vbmap.VBucketOf.
 func (c *Cluster) Explain(ctx context.Context, bucket string, vb uint16) (*Explanation, error) {
 	return ask(ctx, c, func(ctx context.Context) (*Explanation, error) { return c.inspector.Explain(ctx, bucket, vb) })
 }
 
-// AwaitNode waits until a member is ready: its KV engine answers, serves the actives that the maps assign to it, and receives streams for its
-// replicas. A failed-over member only has to answer. If ctx ends first, the error is a *[NodeNotReadyError] that says what is missing. AwaitNode
-// fails at once if waiting does not help, for example with [ErrUnknownNode].
+// AwaitNode waits until a member is ready: its KV engine answers, serves the actives that the maps
+// assign to it, and receives streams for its replicas. A failed-over member only has to answer. If
+// ctx ends first, the error is a *[NodeNotReadyError] that says what is missing. AwaitNode fails at
+// once if waiting does not help, for example with [ErrUnknownNode].
 func (c *Cluster) AwaitNode(ctx context.Context, name string) error {
 	return c.do(ctx, func(ctx context.Context) error { return c.nodes.AwaitNode(ctx, c.root.Done(), name) })
 }
 
-// VerifyReplicas checks whether the replicas of a bucket equal their actives. Clients can keep writing: each replica only has to reach the seqno that
-// its active had at the start of the check. Nothing is changed or blocked. Comparing seqnos takes at most a minute, and each poll reads two
-// statistics per node. Replicas that could not be compared are listed as differences. VerifyReplicas fails with an error that wraps store.ErrNotFound
-// if there is no such bucket, and with a *[NoSuchVBucketError] if there is no such vbucket.
+// VerifyReplicas checks whether the replicas of a bucket equal their actives. Clients can keep
+// writing: each replica only has to reach the seqno that its active had at the start of the check.
+// Nothing is changed or blocked. Comparing seqnos takes at most a minute, and each poll reads two
+// statistics per node. Replicas that could not be compared are listed as differences.
+// VerifyReplicas fails with an error that wraps store.ErrNotFound if there is no such bucket, and
+// with a *[NoSuchVBucketError] if there is no such vbucket.
 func (c *Cluster) VerifyReplicas(ctx context.Context, bucket string, request VerifyRequest) (*VerifyReport, error) {
 	return ask(ctx, c, func(ctx context.Context) (*VerifyReport, error) {
 		return c.inspector.VerifyReplicas(ctx, bucket, deep.Copy(request))
 	})
 }
 
-// Replications returns a record of each replication, including its flight recorder: the last control messages on its connections. It waits at most
-// Limits.Query for a replication that hangs. To poll, use [Cluster.ReplicationStates], which leaves the recorders out.
+// Replications returns a record of each replication, including its flight recorder: the last
+// control messages on its connections. It waits at most Limits.Query for a replication that hangs.
+// To poll, use [Cluster.ReplicationStates], which leaves the recorders out.
 func (c *Cluster) Replications(ctx context.Context) []ReplicationRecord {
 	return deep.Copy(c.nodes.Replications(ctx, true))
 }
 
-// ReplicationStates is like [Cluster.Replications], but cheap enough to poll: it omits the flight recorders, which are nearly all of the cost.
+// ReplicationStates is like [Cluster.Replications], but cheap enough to poll: it omits the flight
+// recorders, which are nearly all of the cost.
 func (c *Cluster) ReplicationStates(ctx context.Context) []ReplicationRecord {
 	return deep.Copy(c.nodes.Replications(ctx, false))
 }
 
-// NodeStats reads one group of a bucket's statistics from a node, and passes every entry to the callback. The keys are the engine's own. NodeStats
-// waits at most Limits.Query.
+// NodeStats reads one group of a bucket's statistics from a node, and passes every entry to the
+// callback. The keys are the engine's own. NodeStats waits at most Limits.Query.
 func (c *Cluster) NodeStats(ctx context.Context, node, bucket, group string, each func(key, value string)) error {
 	return c.do(ctx, func(ctx context.Context) error {
 		if each == nil {
@@ -60,33 +67,38 @@ func (c *Cluster) NodeStats(ctx context.Context, node, bucket, group string, eac
 	})
 }
 
-// Status describes the cluster. It reads the store but queries no node or process, so it returns even while nodes hang.
-// If you only need to know whether a rebalance or failover is running, use [Cluster.State].
+// Status describes the cluster. It reads the store but queries no node or process, so it returns
+// even while nodes hang. If you only need to know whether a rebalance or failover is running, use
+// [Cluster.State].
 func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	return ask(ctx, c, c.inspector.Status)
 }
 
-// NodeStatuses returns the status of all known nodes, in the order in which they were added. It never waits.
-// For their settings, use [Cluster.Members]; for buckets and advice too, [Cluster.Status].
+// NodeStatuses returns the status of all known nodes, in the order in which they were added. It
+// never waits. For their settings, use [Cluster.Members]; for buckets and advice too,
+// [Cluster.Status].
 func (c *Cluster) NodeStatuses() []NodeStatus { return deep.Copy(c.nodes.NodeStatuses()) }
 
-// EventLog returns the events after number sinceSeq, oldest first; 0 means from the beginning. Events that are no longer kept are skipped; in that
-// case, the first event returned has a number greater than sinceSeq+1. EventLog fails only if ctx ends, and also works after the cluster was closed.
-// To wait for more, use [Cluster.FollowEventLog].
+// EventLog returns the events after number sinceSeq, oldest first; 0 means from the beginning.
+// Events that are no longer kept are skipped; in that case, the first event returned has a number
+// greater than sinceSeq+1. EventLog fails only if ctx ends, and also works after the cluster was
+// closed. To wait for more, use [Cluster.FollowEventLog].
 func (c *Cluster) EventLog(ctx context.Context, sinceSeq uint64) ([]LoggedEvent, error) {
 	events, _ := c.inspector.Log.Since(sinceSeq)
 	return deep.Copy(events), context.Cause(ctx)
 }
 
-// FollowEventLog yields the events after number sinceSeq, and new ones as they happen, until ctx ends or the cluster is closed. A reader that falls
-// behind by no more than Config.EventLog loses nothing; one that falls further behind sees a gap in the numbers. To read the log without waiting, use
-// [Cluster.EventLog]. To get new events as Go values, use [Cluster.Events].
+// FollowEventLog yields the events after number sinceSeq, and new ones as they happen, until ctx
+// ends or the cluster is closed. A reader that falls behind by no more than Config.EventLog loses
+// nothing; one that falls further behind sees a gap in the numbers. To read the log without
+// waiting, use [Cluster.EventLog]. To get new events as Go values, use [Cluster.Events].
 func (c *Cluster) FollowEventLog(ctx context.Context, sinceSeq uint64) iter.Seq[LoggedEvent] {
 	return copies(c.inspector.Log.Follow(ctx, c.root, sinceSeq))
 }
 
-// Unmet returns the reasons why the cluster is not [Healthy], [Balanced] or [Settled] now, or none if all the wanted conditions hold. Like
-// [Cluster.Status], it queries no node, so it may not show a fault of the last few seconds.
+// Unmet returns the reasons why the cluster is not [Healthy], [Balanced] or [Settled] now, or none
+// if all the wanted conditions hold. Like [Cluster.Status], it queries no node, so it may not show
+// a fault of the last few seconds.
 func (c *Cluster) Unmet(ctx context.Context, wanted ...Condition) ([]Unmet, error) {
 	status, err := c.Status(ctx)
 	if err != nil {
@@ -100,18 +112,22 @@ func (c *Cluster) Unmet(ctx context.Context, wanted ...Condition) ([]Unmet, erro
 	return conditions.Unmet(status, wanted...), nil
 }
 
-// Await waits until [Cluster.Unmet] finds nothing. With [Settled], that has to stay so for 6 s, which is long enough for an earlier fault to show. If
-// ctx ends first, the error is an *[UnmetError] with the reasons. Await starts nothing: only a rebalance makes a cluster balanced.
+// Await waits until [Cluster.Unmet] finds nothing. With [Settled], that has to stay so for 6 s,
+// which is long enough for an earlier fault to show. If ctx ends first, the error is an
+// *[UnmetError] with the reasons. Await starts nothing: only a rebalance makes a cluster balanced.
 func (c *Cluster) Await(ctx context.Context, wanted ...Condition) error {
 	return c.do(ctx, func(ctx context.Context) error {
-		return conditions.Await(ctx, slices.Contains(wanted, Settled), func(ctx context.Context) ([]Unmet, error) { return c.Unmet(ctx, wanted...) })
+		return conditions.Await(ctx, slices.Contains(wanted, Settled), func(ctx context.Context) ([]Unmet, error) {
+			return c.Unmet(ctx, wanted...)
+		})
 	})
 }
 
 const engineLogTimeout = 8 * time.Second
 
-// EngineLog returns the end of the log of a node's engine: the entries in its last size bytes, or in the last 2 MiB if that is less. Text that the
-// engine has marked as user data is hidden. If the node has no agent, or its agent is too old or finds no log in [AgentConfig].EngineFolder, absent
+// EngineLog returns the end of the log of a node's engine: the entries in its last size bytes, or
+// in the last 2 MiB if that is less. Text that the engine has marked as user data is hidden. If the
+// node has no agent, or its agent is too old or finds no log in [AgentConfig].EngineFolder, absent
 // says so. EngineLog waits a few seconds at most.
 func (c *Cluster) EngineLog(ctx context.Context, node string, size int) (text, absent string, err error) {
 	tail, err := ask(ctx, c, func(ctx context.Context) (wire.LogTail, error) {

@@ -24,7 +24,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// A server without a known address counts as silent: the janitor reports it, and changes nothing that depends on it.
+// A server without a known address counts as silent: the janitor reports it, and changes nothing
+// that depends on it.
 func TestAStoreWithUnknownServersCanBeOpened(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := newFakeCluster(t, 3)
@@ -57,7 +58,9 @@ func TestTheTreeShowsEverySupervisedProcess(t *testing.T) {
 			}
 		}
 		walk(tree)
-		for _, id := range []string{"members", "control", "publisher", janitor.Name, orchestrator.Name, "orders on n0", "orders on n2", "replications", "agent"} {
+		for _, id := range []string{
+			"members", "control", "publisher", janitor.Name, orchestrator.Name, "orders on n0", "orders on n2", "replications", "agent",
+		} {
 			assert.True(t, seen[id], id)
 		}
 		assert.False(t, seen["orders on n3"], "it holds nothing")
@@ -154,7 +157,8 @@ func TestEveryConnectionOptionReachesTheEndpoints(t *testing.T) {
 	assert.Same(t, config.TLS, ep.TLS)
 }
 
-// An unusable option is refused when the cluster is opened or the node is added, and not at the first connection.
+// An unusable option is refused when the cluster is opened or the node is added, and not at the
+// first connection.
 func TestConnectionOptionsAreCheckedAtOnce(t *testing.T) {
 	good := Config{Nodes: []Node{{Name: "n0", Addr: "127.0.0.1:11210"}}, Credentials: kv.Credentials{User: "manager", Password: "secret"}}
 	for field, change := range map[string]func(*Config){
@@ -186,7 +190,9 @@ func TestConnectionOptionsAreCheckedAtOnce(t *testing.T) {
 }
 
 func TestPrintingAConfigOrClusterDoesNotShowThePassword(t *testing.T) {
-	c, err := settings.Check(Config{Nodes: []Node{{Name: "n0", Addr: "127.0.0.1:11210"}}, Credentials: kv.Credentials{User: "manager", Password: "pa55w0rd"}})
+	c, err := settings.Check(Config{
+		Nodes: []Node{{Name: "n0", Addr: "127.0.0.1:11210"}}, Credentials: kv.Credentials{User: "manager", Password: "pa55w0rd"},
+	})
 	require.NoError(t, err)
 	cluster := newCluster(c, nil, (*Cluster).sockets)
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%d"} {

@@ -10,26 +10,30 @@ import (
 // Users returns the accounts of applications, and the nodes that don't have the latest change yet.
 func (c *Cluster) Users() cluster.Users { return deep.Copy(c.users.Users()) }
 
-// AddUser creates an account for an application. Every node needs an agent that manages its engine's users: see [AgentConfig].SetUsers.
+// AddUser creates an account for an application. Every node needs an agent that manages its
+// engine's users: see [AgentConfig].SetUsers.
 //
-// Like [Cluster.EditUser] and [Cluster.RemoveUser], AddUser stores the change and then waits a few seconds at most for the nodes. Nodes that it does
-// not reach are listed by [Cluster.Users], and get the change as soon as possible. A restarted engine gets the change before it serves clients.
+// Like [Cluster.EditUser] and [Cluster.RemoveUser], AddUser stores the change and then waits a few
+// seconds at most for the nodes. Nodes that it does not reach are listed by [Cluster.Users], and
+// get the change as soon as possible. A restarted engine gets the change before it serves clients.
 func (c *Cluster) AddUser(ctx context.Context, user cluster.NewUser) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.users.Add(ctx, deep.Copy(user)) })
 }
 
-// EditUser changes the roles or passwords of a user. New roles also apply to open connections. A new password only applies to new connections.
+// EditUser changes the roles or passwords of a user. New roles also apply to open connections. A
+// new password only applies to new connections.
 func (c *Cluster) EditUser(ctx context.Context, name string, edit cluster.UserEdit) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.users.Edit(ctx, name, deep.Copy(edit)) })
 }
 
-// RemoveUser deletes an account. Engines keep the user's connections open and refuse their requests, until the name is given to a new user.
+// RemoveUser deletes an account. Engines keep the user's connections open and refuse their
+// requests, until the name is given to a new user.
 func (c *Cluster) RemoveUser(ctx context.Context, name string) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.users.Remove(ctx, name) })
 }
 
-// RestoreUsers adds the accounts of a backup with their old passwords. It replaces users of the same names, and keeps all others. Otherwise it is like
-// [Cluster.AddUser].
+// RestoreUsers adds the accounts of a backup with their old passwords. It replaces users of the
+// same names, and keeps all others. Otherwise it is like [Cluster.AddUser].
 func (c *Cluster) RestoreUsers(ctx context.Context, saved cluster.SavedUsers) error {
 	return c.change(ctx, func(ctx context.Context) error { return c.users.Restore(ctx, deep.Copy(saved)) })
 }

@@ -1,4 +1,5 @@
-// Package rebalance manages a cluster of KV nodes: it keeps their vbuckets replicated and repaired, and moves them between nodes.
+// Package rebalance manages a cluster of KV nodes: it keeps their vbuckets replicated and repaired,
+// and moves them between nodes.
 //
 //	maps, err := store.OpenFile("cluster.db")
 //	cluster, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes, Credentials: admin, Store: maps})
@@ -7,40 +8,48 @@
 //	run, err := cluster.Rebalance(ctx, rebalance.Request{})
 //	report, err := run.Wait(ctx)
 //
-// docs/embedding.md walks through a whole manager, also with Proto.Actor, and through the reconcile loop in test/embedding/reconciler.go.
+// docs/embedding.md walks through a whole manager, also with Proto.Actor, and through the reconcile
+// loop in test/embedding/reconciler.go.
 //
 // # Start
 //
-// [Open] takes a [Config] with each [Node], and returns a [Cluster]. Replication runs until [Cluster.Close]. Give it a store from package
-// rebalance/store, so that the next Open continues where this one left off. [Cluster.CreateBucket] creates a bucket.
+// [Open] takes a [Config] with each [Node], and returns a [Cluster]. Replication runs until
+// [Cluster.Close]. Give it a store from package rebalance/store, so that the next Open continues
+// where this one left off. [Cluster.CreateBucket] creates a bucket.
 //
 // # Grow and shrink
 //
-// [Cluster.AddNode] adds an empty node. [Cluster.Rebalance] moves vbuckets as a [Request] specifies, and can empty nodes. It returns a
-// [Run], which has the [Progress] and, at the end, the [Report]. [Cluster.Plan] says beforehand what would move.
+// [Cluster.AddNode] adds an empty node. [Cluster.Rebalance] moves vbuckets as a [Request]
+// specifies, and can empty nodes. It returns a [Run], which has the [Progress] and, at the end, the
+// [Report]. [Cluster.Plan] says beforehand what would move.
 //
-// A failed rebalance reports its cause at once. Nothing is rolled back: the janitor repairs the cluster, and the next rebalance continues from there.
+// A failed rebalance reports its cause at once. Nothing is rolled back: the janitor repairs the
+// cluster, and the next rebalance continues from there.
 //
 // [Cluster.Reconcile] chooses these steps for you, given the nodes that the cluster should have.
 //
 // # Lose a node
 //
-// [Cluster.Failover] makes replicas active in place of nodes that are down, or refuses with an [UnsafeFailover] if that may lose data. A
-// rebalance then rebuilds the replicas. [Cluster.AddBack] takes a node back.
+// [Cluster.Failover] makes replicas active in place of nodes that are down, or refuses with an
+// [UnsafeFailover] if that may lose data. A rebalance then rebuilds the replicas. [Cluster.AddBack]
+// takes a node back.
 //
 // # Agents, automatic failover and users
 //
-// [OpenAgent] runs an [Agent] on a node's machine. It replicates into that node, even while no manager runs. If every node has an agent,
-// [Cluster.SetAutoFailover] lets the manager fail dead nodes over by itself, and [Cluster.AddUser] creates accounts for applications.
+// [OpenAgent] runs an [Agent] on a node's machine. It replicates into that node, even while no
+// manager runs. If every node has an agent, [Cluster.SetAutoFailover] lets the manager fail dead
+// nodes over by itself, and [Cluster.AddUser] creates accounts for applications.
 //
 // # Inspect
 //
-// [Cluster.Status] describes everything and gives advice. [Cluster.Explain] diagnoses one vbucket. [Cluster.Events] delivers each [Event].
-// [Cluster.Unmet] says why the cluster is not [Healthy], [Balanced] or [Settled], and [Cluster.Await] waits until it is.
+// [Cluster.Status] describes everything and gives advice. [Cluster.Explain] diagnoses one vbucket.
+// [Cluster.Events] delivers each [Event]. [Cluster.Unmet] says why the cluster is not [Healthy],
+// [Balanced] or [Settled], and [Cluster.Await] waits until it is.
 //
 // # Test
 //
-// Package rebalance/rebalancetest runs a whole cluster in a test, in real or virtual time, with faults.
+// Package rebalance/rebalancetest runs a whole cluster in a test, in real or virtual
+// time, with faults.
 //
 // # Other packages
 //

@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A follower gets every event once and in order, unless it falls behind by more than the log's capacity.
+// A follower gets every event once and in order, unless it falls behind by more than the log's
+// capacity.
 func TestAFollowerOfTheEventLogLosesNothing(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -183,7 +184,9 @@ func TestTheEventLogHasTheCauses(t *testing.T) {
 		assert.Equal(t, report.Cause[1:], causes["vbucketMoverTerminate"])
 		assert.Equal(t, report.Cause[1:], causes["bucketRebalanceEnded"])
 		assert.Equal(t, []string{"consumer connection crashed", "injected"}, causes["dcpReplicatorTerminate"])
-		assert.True(t, slices.ContainsFunc(events, func(e LoggedEvent) bool { return e.Type == "dcpReplicatorTerminate" && e.Role == dcp.RoleConsumer }))
+		assert.True(t, slices.ContainsFunc(events, func(e LoggedEvent) bool {
+			return e.Type == "dcpReplicatorTerminate" && e.Role == dcp.RoleConsumer
+		}))
 	})
 }
 

@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Run an agent beside each KV node, in a process of its own on the node's machine. Only the agents log in to the nodes; the manager tells
-// them what to replicate, and they go on when it is gone.
+// Run an agent beside each KV node, in a process of its own on the node's machine. Only the agents
+// log in to the nodes; the manager tells them what to replicate, and they go on when it is gone.
 func ExampleOpenAgent() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -23,13 +23,16 @@ func ExampleOpenAgent() {
 		node, err := kvnode.Start(kvnode.Options{Name: name, User: login.User, Password: login.Password})
 		check(err)
 		defer node.Close()
-		agent, err := rebalance.OpenAgent(ctx, rebalance.AgentConfig{Node: name, Engine: node.Addr(), Listen: "127.0.0.1:0", Credentials: login})
+		agent, err := rebalance.OpenAgent(ctx, rebalance.AgentConfig{
+			Node: name, Engine: node.Addr(), Listen: "127.0.0.1:0", Credentials: login,
+		})
 		check(err)
 		defer agent.Close(ctx)
 		nodes[i] = rebalance.Node{Name: name, Addr: node.Addr(), Agent: agent.Addr()}
 	}
 
-	// Agents obey the latest manager on the cluster's store. In production that is a file: store.OpenFile.
+	// Agents obey the latest manager on the cluster's store. In production that is a file:
+	// store.OpenFile.
 	cluster, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes[:2], Store: store.NewMemory()})
 	check(err)
 	defer cluster.Close(ctx)

@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A cluster with agents and an application's user. A node dies, and the manager fails it over by itself.
+// A cluster with agents and an application's user. A node dies, and the manager fails
+// it over by itself.
 func Example_automaticFailover() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -40,7 +41,9 @@ func Example_automaticFailover() {
 	defer manager.Close(context.Background())
 	check(manager.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}))
 
-	check(manager.AddUser(ctx, cluster.NewUser{Name: "shop", Password: "a long password", Roles: []cluster.Role{"bucket_full_access:orders"}}))
+	check(manager.AddUser(ctx, cluster.NewUser{
+		Name: "shop", Password: "a long password", Roles: []cluster.Role{"bucket_full_access:orders"},
+	}))
 	orders := kvclient.New(kvclient.Options{
 		Bucket: "orders", Seeds: []string{nodes[0].Addr}, Credentials: kv.Credentials{User: "shop", Password: "a long password"},
 	})
@@ -60,7 +63,8 @@ func Example_automaticFailover() {
 			check(ctx.Err())
 		}
 	}
-	// The new active may have the write, but not its commit. Then the document can't be read until there is a replica again.
+	// The new active may have the write, but not its commit. Then the document can't be read until
+	// there is a replica again.
 	run, err := manager.Rebalance(ctx, rebalance.Request{})
 	check(err)
 	report, err := run.Wait(ctx)

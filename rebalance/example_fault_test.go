@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// Start three nodes, break a replication into a fourth while a rebalance runs, and see the rebalance fail with the cause,
-// and the next one complete.
+// Start three nodes, break a replication into a fourth while a rebalance runs, and see the
+// rebalance fail with the cause, and the next one complete.
 func Example_faults() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()

@@ -17,8 +17,9 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// A small cluster manager in plain Proto.Actor. It moves vbuckets to a new node, whose first stream ends while it is still being set up. The
-// manager watches the processes of that replication, sees the consumer connection crash and the rebalance abort, and starts again.
+// A small cluster manager in plain Proto.Actor. It moves vbuckets to a new node, whose first stream
+// ends while it is still being set up. The manager watches the processes of that replication, sees
+// the consumer connection crash and the rebalance abort, and starts again.
 func Example_protoActor() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -74,7 +75,8 @@ type clusterManager struct {
 	// connection and replicator are the first ones that have started.
 	connection, replicator *actor.PID
 
-	// What has happened since. In Proto.Actor a Terminated overtakes other messages, so these come in any order.
+	// What has happened since. In Proto.Actor a Terminated overtakes other messages, so these come
+	// in any order.
 	crash, abort                 error
 	restarted, replicatorCrashed bool
 	retried                      bool
@@ -114,7 +116,8 @@ func (m *clusterManager) start(c actor.Context) {
 	fmt.Println("rebalance: started")
 }
 
-// supervised watches the processes of the replication into the new node. It does no harm if they are dead by now.
+// supervised watches the processes of the replication into the new node. It does no harm if they
+// are dead by now.
 func (m *clusterManager) supervised(c actor.Context, e supervisor.Event) {
 	replication := dcp.Replication{Bucket: "orders", Producer: "old", Consumer: "new"}
 	if e.Kind != supervisor.ChildStarted || e.Supervisor != replication.Supervisor() && e.Supervisor != replication.ConnectionSupervisor() {

@@ -38,8 +38,8 @@ func (fc *fakeCluster) addBack(node string, options ...AddBackOption) {
 	fc.world.failedOver[node] = false
 }
 
-// A node catches up during a rebalance, while its copies are not polled. The vbuckets that it has taken over are complete, however the rebalance
-// ends.
+// A node catches up during a rebalance, while its copies are not polled. The vbuckets that it has
+// taken over are complete, however the rebalance ends.
 func TestAFailedRebalanceRaisesNoFalseAlarmForMovedVBuckets(t *testing.T) {
 	inFakes(t, 2, 2, BucketConfig{VBuckets: 8, Replicas: 1}, func(t *testing.T, fc *fakeCluster) {
 		require.NoError(t, fc.failOver(failoverOf("n0")).Err)
@@ -123,7 +123,8 @@ func (fc *fakeCluster) diverge(node string) (vb uint16) {
 	return vb
 }
 
-// A copy with changes that its active lacks is neither overwritten nor deleted, unless the node is added back with DiscardDiverged.
+// A copy with changes that its active lacks is neither overwritten nor deleted, unless the node is
+// added back with DiscardDiverged.
 func TestADivergedCopyIsKept(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.world.takeDownForFailover("n0")
@@ -158,7 +159,8 @@ func TestADivergedCopyIsKept(t *testing.T) {
 	})
 }
 
-// Vbuckets of which no copy survived come back with the node that has them. Until then, they are not recreated.
+// Vbuckets of which no copy survived come back with the node that has them. Until then, they are
+// not recreated.
 func TestLostVBucketsComeBackWithTheirNode(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		report := fc.failOver(FailoverRequest{Nodes: []string{"n0", "n1"}, AllowUnsafe: true})

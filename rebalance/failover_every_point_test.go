@@ -14,8 +14,9 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// At every operation of a rebalance a node dies, and is failed over: the one that leaves, one
-// that stays, one that joins. Nothing is lost, there never are two actives, and another rebalance completes without it.
+// At every operation of a rebalance a node dies, and is failed over: the one that leaves, one that
+// stays, one that joins. Nothing is lost, there never are two actives, and another rebalance
+// completes without it.
 func TestANodeThatDiesAtAnyPointOfARebalanceIsFailedOver(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
@@ -51,7 +52,8 @@ func TestANodeThatDiesAtAnyPointOfARebalanceIsFailedOver(t *testing.T) {
 	}
 }
 
-// requireFailover fails over a node that is down, runs the janitor, and checks that all vbuckets are served.
+// requireFailover fails over a node that is down, runs the janitor, and checks that all vbuckets
+// are served.
 func (fc *fakeCluster) requireFailover(victim string) {
 	fc.t.Helper()
 	began := time.Now()
@@ -142,7 +144,8 @@ func (w knownDown) Heard(node string) bool { return node != w.node }
 // The next manager completes the failover by itself.
 func TestAManagerThatDiesAtAnyPointOfAFailover(t *testing.T) {
 	everyPointOfAFailover(t, func(t *testing.T, fc *fakeCluster, at int) {
-		// Without agents, the next manager only trusts the replicas if this one has seen the node go down.
+		// Without agents, the next manager only trusts the replicas if this one has
+		// seen the node go down.
 		synctest.Wait()
 		fc.cluster.janitor.Repairer.Workers = knownDown{fc.cluster.janitor.Repairer.Workers, "n0"}
 		fc.janitor()

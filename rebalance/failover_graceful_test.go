@@ -81,7 +81,8 @@ func TestAGracefulFailoverPlansAfterTheJanitor(t *testing.T) {
 				vb = uint16(n)
 			}
 		}
-		// A takeover has finished but is not in the map yet, so the janitor will give the vbucket to n2.
+		// A takeover has finished but is not in the map yet, so the janitor will give
+		// the vbucket to n2.
 		fc.damage("n1", vb, mcbp.VBucketDead)
 		fc.damage("n2", vb, mcbp.VBucketActive)
 		report, err := fc.startGracefulFailover("n1").Wait(t.Context())
@@ -118,14 +119,16 @@ func TestAStoppedGracefulFailoverFailsNoNodeOver(t *testing.T) {
 
 func TestAGracefulFailoverPutsItsNodesLastInEachChain(t *testing.T) {
 	m := vbmap.Map{{"n0", "n1", "n2"}, {"n1", "n0", ""}, {"n0", "n3", "n1"}, {"n2", "n1", ""}}
-	assert.Equal(t, vbmap.Map{{"n1", "n2", "n0"}, {"n1", "n0", ""}, {"n1", "n0", "n3"}, {"n2", "n1", ""}}, vbmap.GracefulFailover(m, "n0", "n3"))
+	assert.Equal(t, vbmap.Map{{"n1", "n2", "n0"}, {"n1", "n0", ""}, {"n1", "n0", "n3"}, {"n2", "n1", ""}},
+		vbmap.GracefulFailover(m, "n0", "n3"))
 	_, err := planner.GracefulTarget(store.BucketDoc{Name: "b", Map: m}, []string{"n1", "n2"})
 	var unsafe *UnsafeFailover
 	require.ErrorAs(t, err, &unsafe)
 	assert.Equal(t, map[string][]uint16{"b": {3}}, unsafe.Lost)
 }
 
-// A graceful failover can be stopped at any point, like any rebalance. Either it completes, or no node is failed over.
+// A graceful failover can be stopped at any point, like any rebalance. Either it completes, or no
+// node is failed over.
 func TestAGracefulFailoverThatIsStoppedAtAnyPoint(t *testing.T) {
 	long.Only(t)
 	t.Parallel()

@@ -19,7 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// failOver takes nodes down and fails them over. It checks that CheckFailover has predicted the result.
+// failOver takes nodes down and fails them over. It checks that CheckFailover has
+// predicted the result.
 func (fc *fakeCluster) failOver(request FailoverRequest) *FailoverReport {
 	fc.t.Helper()
 	for _, node := range request.Nodes {
@@ -46,7 +47,8 @@ func (fc *fakeCluster) failOver(request FailoverRequest) *FailoverReport {
 func effectOf(report *FailoverReport) (effects []BucketFailover) {
 	for _, b := range report.Buckets {
 		effects = append(effects, BucketFailover{
-			Name: b.Name, Promoted: b.Promoted, Shortened: b.Shortened, Lost: b.Lost, Overruled: b.Overruled, HalfBuilt: b.HalfBuilt, Reasons: b.Reasons,
+			Name: b.Name, Promoted: b.Promoted, Shortened: b.Shortened, Lost: b.Lost,
+			Overruled: b.Overruled, HalfBuilt: b.HalfBuilt, Reasons: b.Reasons,
 		})
 	}
 	return effects
@@ -172,7 +174,8 @@ func TestAFailoverThatWouldLoseDataIsRefused(t *testing.T) {
 	})
 }
 
-// Otherwise the copies of a node that was only asked about would count as outdated, and the next node could not be failed over.
+// Otherwise the copies of a node that was only asked about would count as outdated, and the next
+// node could not be failed over.
 func TestCheckFailoverChangesNothing(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		for _, node := range []string{"n1", "n2"} {
@@ -214,13 +217,17 @@ func (fc *fakeCluster) contradict() (vb uint16) {
 	}
 	chain := fc.chains()[vb]
 	old := fc.world.nodes[chain[1]].copies[vb]
-	fc.world.nodes[chain[1]].copies[vb] = &fakeCopy{state: mcbp.VBucketReplica, high: 90, log: []kv.FailoverEntry{{UUID: 0xb0b, Seqno: 50}, old.log[len(old.log)-1]}}
-	fc.world.nodes[chain[2]].copies[vb] = &fakeCopy{state: mcbp.VBucketReplica, high: 80, log: []kv.FailoverEntry{{UUID: 0xc0c, Seqno: 50}, old.log[len(old.log)-1]}}
+	fc.world.nodes[chain[1]].copies[vb] = &fakeCopy{
+		state: mcbp.VBucketReplica, high: 90, log: []kv.FailoverEntry{{UUID: 0xb0b, Seqno: 50}, old.log[len(old.log)-1]},
+	}
+	fc.world.nodes[chain[2]].copies[vb] = &fakeCopy{
+		state: mcbp.VBucketReplica, high: 80, log: []kv.FailoverEntry{{UUID: 0xc0c, Seqno: 50}, old.log[len(old.log)-1]},
+	}
 	return vb
 }
 
-// Diverged copies are left alone, with both histories in the report, while the other vbuckets are failed over. With AllowUnsafe, one of them is
-// promoted, and the other's data is kept.
+// Diverged copies are left alone, with both histories in the report, while the other vbuckets are
+// failed over. With AllowUnsafe, one of them is promoted, and the other's data is kept.
 func TestDivergedSurvivorsAreOnlyPromotedWithConsent(t *testing.T) {
 	inFakes(t, 3, 3, BucketConfig{VBuckets: 6, Replicas: 2}, func(t *testing.T, fc *fakeCluster) {
 		vb := fc.contradict()
@@ -254,7 +261,8 @@ func TestDivergedSurvivorsAreOnlyPromotedWithConsent(t *testing.T) {
 	})
 }
 
-// A silent survivor may have more than those that answer, or be the active. Its vbuckets wait until it answers, or is failed over too.
+// A silent survivor may have more than those that answer, or be the active. Its vbuckets wait until
+// it answers, or is failed over too.
 func TestASilentSurvivorOnlyDelaysItsOwnVBuckets(t *testing.T) {
 	inFakes(t, 4, 4, BucketConfig{VBuckets: 12, Replicas: 2}, func(t *testing.T, fc *fakeCluster) {
 		old := fc.chains()
@@ -312,7 +320,8 @@ func TestARunningNodeIsDemotedBeforeAnotherIsPromoted(t *testing.T) {
 	})
 }
 
-// The failover would first stop the node's writes and then set its copies to dead, but it waits for the node only once.
+// The failover would first stop the node's writes and then set its copies to dead, but it waits for
+// the node only once.
 func TestAFrozenNodeHoldsUpItsFailoverOnce(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.world.mu.Lock()
@@ -349,7 +358,8 @@ func TestAFailoverStopsARebalance(t *testing.T) {
 			_, err := fc.cluster.Failover(t.Context(), failoverOf("n1"))
 			second <- err
 		}()
-		report, err := fc.cluster.Failover(t.Context(), failoverOf("n1")) // the node stays up: if it were down, the rebalance might fail before
+		// the node stays up: if it were down, the rebalance might fail before
+		report, err := fc.cluster.Failover(t.Context(), failoverOf("n1"))
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		require.ErrorIs(t, <-second, ErrFailoverRunning)
@@ -363,7 +373,8 @@ func TestAFailoverStopsARebalance(t *testing.T) {
 	})
 }
 
-// A producer that changes its state during a stream may leave the consumer with half of its data, or make the consumer active.
+// A producer that changes its state during a stream may leave the consumer with half of its data,
+// or make the consumer active.
 func TestAFailoverClosesStreamsBeforeItSetsStates(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		m := fc.chains()

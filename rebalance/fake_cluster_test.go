@@ -20,7 +20,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// fakeCluster is a manager on a [fakeWorld]. By default it has three nodes with a bucket, and [request] swaps one of them for a fourth.
+// fakeCluster is a manager on a [fakeWorld]. By default it has three nodes with a bucket, and
+// [request] swaps one of them for a fourth.
 type fakeCluster struct {
 	t       *testing.T
 	world   *fakeWorld
@@ -139,7 +140,8 @@ func (fc *fakeCluster) close() {
 	require.NoError(fc.t, fc.cluster.Close(context.Background()))
 }
 
-// requireRecovery checks that one run of the janitor repairs the cluster, and that another rebalance then completes without any loss.
+// requireRecovery checks that one run of the janitor repairs the cluster, and that another
+// rebalance then completes without any loss.
 func (fc *fakeCluster) requireRecovery() {
 	fc.t.Helper()
 	fc.world.setGate(nil)
@@ -213,7 +215,8 @@ func (fc *fakeCluster) janitor() JanitorReport {
 	return report
 }
 
-// journal starts recording the operations that reach the gate. The result returns those recorded so far.
+// journal starts recording the operations that reach the gate. The result returns those
+// recorded so far.
 func (fc *fakeCluster) journal() func() []fakeOp {
 	var ops []fakeOp
 	fc.world.setGate(func(_ context.Context, op fakeOp) error {
@@ -255,7 +258,8 @@ func signal() (reached chan struct{}, reach func()) {
 	return reached, sync.OnceFunc(func() { close(reached) })
 }
 
-// requireServed checks that the actives are where the map says, that the map lists none of the given nodes, and that nothing is lost.
+// requireServed checks that the actives are where the map says, that the map lists none of the
+// given nodes, and that nothing is lost.
 func (fc *fakeCluster) requireServed(without ...string) {
 	fc.t.Helper()
 	for vb, chain := range fc.chains() {

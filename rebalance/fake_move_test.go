@@ -19,8 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// moveWorld is one vbucket on fake nodes, which the production code moves from any chain to any other, as a rebalance would. Its nodes are A (n0), B
-// (n1), C (n2) and a new one, N (n3).
+// moveWorld is one vbucket on fake nodes, which the production code moves from any chain to any
+// other, as a rebalance would. Its nodes are A (n0), B (n1), C (n2) and a new one, N (n3).
 type moveWorld struct {
 	*fakeCluster
 }
@@ -35,8 +35,8 @@ const (
 // allNodes returns the servers of the bucket.
 func allNodes() []string { return []string{nodeA, nodeB, nodeC, nodeN} }
 
-// inMoveWorld runs a test on a vbucket with a chain and, where that has an active, 100 documents. Nothing may have gone
-// wrong in it, and no data may be lost.
+// inMoveWorld runs a test on a vbucket with a chain and, where that has an active, 100 documents.
+// Nothing may have gone wrong in it, and no data may be lost.
 func inMoveWorld(t *testing.T, chain vbmap.Chain, test func(t *testing.T, w *moveWorld)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -104,8 +104,8 @@ func (w *moveWorld) startMove(wanted vbmap.Chain) (ended chan movesEnd) {
 	return ended
 }
 
-// moverHost takes the rebalancer's place as the process of a mover. It neither prepares nor finishes the bucket, so that a test sees
-// exactly what the moves do and leave behind.
+// moverHost takes the rebalancer's place as the process of a mover. It neither prepares nor
+// finishes the bucket, so that a test sees exactly what the moves do and leave behind.
 type moverHost struct {
 	actors.Base
 	tracker *rebalancer.Tracker
@@ -177,7 +177,8 @@ func (w *moveWorld) streams() map[string]string {
 
 func (w *moveWorld) chain() vbmap.Chain { return w.chains()[0] }
 
-// requireChain checks that map, copies, topology and streams are those of a chain, and that nothing is lost.
+// requireChain checks that map, copies, topology and streams are those of a chain, and
+// that nothing is lost.
 func (w *moveWorld) requireChain(chain vbmap.Chain) {
 	w.t.Helper()
 	states, streams := map[string]mcbp.VBucketState{}, map[string]string{}
@@ -194,7 +195,8 @@ func (w *moveWorld) requireChain(chain vbmap.Chain) {
 	}
 }
 
-// journalOf lists the operations on the vbucket: changes, queries of the moves, and commits of its chain.
+// journalOf lists the operations on the vbucket: changes, queries of the moves, and
+// commits of its chain.
 func journalOf(ops []fakeOp) []string {
 	var done []string
 	for _, op := range ops {

@@ -81,7 +81,8 @@ type fakeCall struct {
 // fakeGrace is how long a new epoch waits for changes of older ones before it breaks them off.
 const fakeGrace = 10 * time.Second
 
-// replicate makes the tree of a node's replications: one process, whose exit interrupts all operations.
+// replicate makes the tree of a node's replications: one process, whose exit interrupts all
+// operations.
 func (w *fakeWorld) replicate(_, node string, _ bucketworker.Settings) (supervisor.ChildSpec, bucketworker.Replications, error) {
 	r := &fakeReplications{world: w, node: node, calls: map[*fakeCall]bool{}}
 	child := supervisor.Worker("replications", func() actors.Process { return &fakeManager{replications: r} })
@@ -267,8 +268,8 @@ func (r *fakeReplications) Takeover(ctx context.Context, epoch uint64, _ string,
 	})
 }
 
-// takeover can be interrupted at four places: before anything has happened, with both still ready to continue, with nobody
-// active, and after it has succeeded but before that is reported.
+// takeover can be interrupted at four places: before anything has happened, with both still ready
+// to continue, with nobody active, and after it has succeeded but before that is reported.
 func (r *fakeReplications) takeover(ctx context.Context, vb uint16, producer string) error {
 	if err := r.world.pass(ctx, r.node, "takeover", vb); err != nil {
 		return err

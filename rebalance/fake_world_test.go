@@ -17,11 +17,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 )
 
-// fakeWorld simulates the nodes of one bucket in memory, as far as this package can observe engines. Every operation first passes a
-// gate, where a test can refuse, block or observe it.
+// fakeWorld simulates the nodes of one bucket in memory, as far as this package can observe
+// engines. Every operation first passes a gate, where a test can refuse, block or observe it.
 type fakeWorld struct {
-	// gate is called without locks held, before the operation happens. A refused operation has not happened. Ops are
-	// numbered from 1 in the order in which they come to the gate.
+	// gate is called without locks held, before the operation happens. A refused operation has not
+	// happened. Ops are numbered from 1 in the order in which they come to the gate.
 	gate func(ctx context.Context, op fakeOp) error
 
 	mu     sync.Mutex
@@ -30,7 +30,8 @@ type fakeWorld struct {
 	lastID uint64
 	// violations lists the invariants that were violated.
 	violations []string
-	// down are the nodes that answer nothing and stream nothing, so the states of their copies are invisible.
+	// down are the nodes that answer nothing and stream nothing, so the states of their copies are
+	// invisible.
 	down map[string]bool
 	// flushed means that documents are deleted on request.
 	flushed bool
@@ -62,7 +63,8 @@ type fakeNode struct {
 	quota int64
 	// admits says that clients are admitted; cold that the bucket is still being read from disk.
 	admits, cold bool
-	// state is the reported state of a bucket that exists but can't be selected; creates is how many more attempts it takes to create it.
+	// state is the reported state of a bucket that exists but can't be selected; creates is how
+	// many more attempts it takes to create it.
 	state    string
 	creates  int
 	features []mcbp.Feature
@@ -73,7 +75,8 @@ type fakeNode struct {
 	// behind says that its replicas are inside a snapshot.
 	behind   bool
 	revision int64
-	// list is the configuration for clients that have selected no bucket, and listRevision its revision.
+	// list is the configuration for clients that have selected no bucket, and listRevision its
+	// revision.
 	list         string
 	listRevision int64
 }
@@ -126,7 +129,8 @@ func (w *fakeWorld) setDown(node string, down bool) {
 	w.down[node] = down
 }
 
-// takeDownForFailover takes a node down for a failover: from now on, other copies of its vbuckets may become active.
+// takeDownForFailover takes a node down for a failover: from now on, other copies of its vbuckets
+// may become active.
 func (w *fakeWorld) takeDownForFailover(node string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -181,14 +185,16 @@ func (w *fakeWorld) handleActivation(node string, vb uint16) {
 	}
 }
 
-// handleAdmission is called when clients are admitted. If a vbucket has two actives, one of them loses its writes.
+// handleAdmission is called when clients are admitted. If a vbucket has two actives, one of them
+// loses its writes.
 func (w *fakeWorld) handleAdmission(node string) {
 	for vb, c := range w.nodes[node].copies {
 		if w.failedOver[node] && c.state == mcbp.VBucketActive {
 			w.violatef("vb %d: clients are let in on %s, which was failed over", vb, node)
 		}
 		for other, n := range w.nodes {
-			if o := n.copies[vb]; other != node && c.state == mcbp.VBucketActive && o != nil && o.state == mcbp.VBucketActive && !w.failedOver[other] {
+			if o := n.copies[vb]; other != node && c.state == mcbp.VBucketActive &&
+				o != nil && o.state == mcbp.VBucketActive && !w.failedOver[other] {
 				w.violatef("vb %d: clients are let in on %s while %s is active too", vb, node, other)
 			}
 		}
@@ -267,8 +273,11 @@ func (w *fakeWorld) write(documents uint64) {
 	}
 }
 
-// overrideStats changes what nodes report about backfills and seqnos. With nil, they report the real values.
-func (w *fakeWorld) overrideStats(estimate func(vb uint16) kv.Estimate, seqno func(node string, vb uint16, info kv.SeqnoInfo) kv.SeqnoInfo) {
+// overrideStats changes what nodes report about backfills and seqnos. With nil, they report the
+// real values.
+func (w *fakeWorld) overrideStats(
+	estimate func(vb uint16) kv.Estimate, seqno func(node string, vb uint16, info kv.SeqnoInfo) kv.SeqnoInfo,
+) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.estimate, w.seqno = estimate, seqno
@@ -290,7 +299,8 @@ type fakeKV struct {
 	reset context.CancelCauseFunc
 }
 
-// restart restarts a node's engine. Its bucket is missing until it is created again from the data on disk, and clients are not admitted.
+// restart restarts a node's engine. Its bucket is missing until it is created again from the data
+// on disk, and clients are not admitted.
 func (w *fakeWorld) restart(node string) {
 	w.mu.Lock()
 	n := w.nodes[node]
@@ -684,7 +694,8 @@ func (k *fakeKV) ClusterConfig(context.Context) ([]byte, error) {
 	return nil, mcbp.StatusKeyNotFound
 }
 
-// lacksBucket reports whether the node does not have the bucket. Maps for such a node don't pass the gate.
+// lacksBucket reports whether the node does not have the bucket. Maps for such a node don't pass
+// the gate.
 func (k *fakeKV) lacksBucket() bool {
 	k.world.mu.Lock()
 	defer k.world.mu.Unlock()
@@ -727,7 +738,8 @@ func (k *fakeKV) setNodeList(ctx context.Context, revision int64, config []byte)
 	return nil
 }
 
-// after waits for d in virtual time. Gates use it so that the order of operations depends on their durations, and not on chance.
+// after waits for d in virtual time. Gates use it so that the order of operations depends on their
+// durations, and not on chance.
 func after(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -785,7 +797,8 @@ func (k *fakeKV) Stats(ctx context.Context, group string, each func(key, value s
 	return nil
 }
 
-// kill crashes a node's engine and starts it again. It has lost the last documents of some vbuckets, and loads the listed vbuckets as active.
+// kill crashes a node's engine and starts it again. It has lost the last documents of some
+// vbuckets, and loads the listed vbuckets as active.
 func (w *fakeWorld) kill(node string, lost map[uint16]uint64, active ...uint16) {
 	w.mu.Lock()
 	for vb, c := range w.nodes[node].copies {

@@ -153,7 +153,8 @@ func TestANodeThatWasRestartedDoesNotWaitForTheJanitor(t *testing.T) {
 	})
 }
 
-// An active whose replica does not answer may be outdated. It takes no writes, while the node's other vbuckets do.
+// An active whose replica does not answer may be outdated. It takes no writes, while the node's
+// other vbuckets do.
 func TestAnUnverifiedActiveTakesNoWritesAfterARestart(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		m := fc.chains()
@@ -226,8 +227,8 @@ func TestAPausedBucketIsNotMistakenForAMissingOne(t *testing.T) {
 	})
 }
 
-// Clients with an old map may still connect to a failed-over node. It must not admit them until it is added back and its copies are no longer active.
-// The fake world records any violation.
+// Clients with an old map may still connect to a failed-over node. It must not admit them until it
+// is added back and its copies are no longer active. The fake world records any violation.
 func TestANodeThatWasFailedOverAdmitsNobodyBeforeItsCopiesAreDead(t *testing.T) {
 	for _, planned := range []bool{false, true} {
 		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
@@ -385,12 +386,14 @@ func TestARestartBeforeTheFirstMoveDoesNotFailTheRebalance(t *testing.T) {
 	})
 }
 
-// A client has written to the new active before the map was switched. Then one of the two nodes is killed, and comes back.
+// A client has written to the new active before the map was switched. Then one of the two nodes is
+// killed, and comes back.
 func TestAKillDuringATakeoverLeavesOneActiveWithAllSurvivingWrites(t *testing.T) {
 	long.Only(t)
 	for _, test := range []struct {
 		name string
-		// old selects whether the old active, which comes back as active, or the new one is killed; lost is the data that it loses.
+		// old selects whether the old active, which comes back as active, or the new one is killed;
+		// lost is the data that it loses.
 		old  bool
 		lost uint64
 		want uint64
@@ -466,7 +469,8 @@ func TestTheCommandInAConflictsErrorResolvesIt(t *testing.T) {
 		held := fc.janitor().Buckets[0].Held[0]
 		var conflict *Conflict
 		require.ErrorAs(t, held, &conflict)
-		require.ErrorContains(t, held, ": shearpin promote "+conflict.Bucket+" 0 "+m[0][1]+", or shearpin promote "+conflict.Bucket+" 0 "+m[0][0])
+		require.ErrorContains(t, held,
+			": shearpin promote "+conflict.Bucket+" 0 "+m[0][1]+", or shearpin promote "+conflict.Bucket+" 0 "+m[0][0])
 		require.NoError(t, fc.cluster.Promote(t.Context(), conflict.Bucket, 0, m[0][0]))
 		var none *NoConflictError
 		require.ErrorAs(t, fc.cluster.Promote(t.Context(), conflict.Bucket, 0, m[0][0]), &none)
@@ -477,7 +481,8 @@ func TestTheCommandInAConflictsErrorResolvesIt(t *testing.T) {
 	})
 }
 
-// The copies are compared, an active is killed and comes back with less, and only then the streams are opened.
+// The copies are compared, an active is killed and comes back with less, and only then the streams
+// are opened.
 func TestAKillJustBeforeStreamsOpenRollsNoReplicaBack(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		chain := fc.chains()[0]
@@ -494,8 +499,8 @@ func TestAKillJustBeforeStreamsOpenRollsNoReplicaBack(t *testing.T) {
 	})
 }
 
-// The active of a vbucket is killed, and is back at once without its last writes, whatever is being done with the vbucket. Its replicas
-// have them, and keep them.
+// The active of a vbucket is killed, and is back at once without its last writes, whatever is being
+// done with the vbucket. Its replicas have them, and keep them.
 func TestAnActiveIsKilledAtAnyPoint(t *testing.T) {
 	killed := 0
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {

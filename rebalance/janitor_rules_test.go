@@ -20,7 +20,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The rules that the janitor always obeys, and the order of its repairs. The tests are named after the rows of testdata/rows.txt.
+// The rules that the janitor always obeys, and the order of its repairs. The tests are named after
+// the rows of testdata/rows.txt.
 
 func TestRule_chains_answered(t *testing.T) {
 	t.Run("who is in neither chain is not waited for", func(t *testing.T) {
@@ -54,7 +55,8 @@ func TestRule_nobody_active_all_answered(t *testing.T) {
 	})
 }
 
-// The disk of the active was wiped: the reference would make it active again, and its replicas roll back to nothing.
+// The disk of the active was wiped: the reference would make it active again, and its replicas roll
+// back to nothing.
 func TestRule_no_empty_active(t *testing.T) {
 	for name, left := range map[string]mcbp.VBucketState{"as a replica": isReplica, "dead": isDead} {
 		t.Run(name, func(t *testing.T) {
@@ -97,7 +99,8 @@ func TestRule_kept_if_histories_allow(t *testing.T) {
 	})
 }
 
-// promoteSecretly makes a copy active without the manager's knowledge, and lets clients write to it.
+// promoteSecretly makes a copy active without the manager's knowledge, and lets clients
+// write to it.
 func (w *moveWorld) promoteSecretly(node string, documents uint64) {
 	w.world.mu.Lock()
 	defer w.world.mu.Unlock()
@@ -166,7 +169,8 @@ func TestRule_conflict_does_not_move(t *testing.T) {
 	})
 }
 
-// janitorReasons starts recording why the janitor runs. The result returns the reasons since its last call.
+// janitorReasons starts recording why the janitor runs. The result returns the reasons since its
+// last call.
 func (fc *fakeCluster) janitorReasons() func() []string {
 	events := fc.cluster.Events().Subscribe(1000)
 	return func() (reasons []string) {
@@ -296,8 +300,9 @@ func TestOrder_no_stream_towards_an_active(t *testing.T) {
 	})
 }
 
-// Differs: only the members of the chains must have answered, not every server. An unneeded copy is deleted once
-// the map no longer lists it, the active is active, and the active contains the copy's data.
+// Differs: only the members of the chains must have answered, not every server. An unneeded copy is
+// deleted once the map no longer lists it, the active is active, and the active contains the copy's
+// data.
 func TestOrder_no_deletion_before_the_map(t *testing.T) {
 	lost := func(t *testing.T, w *moveWorld) {
 		w.refuseAt("takeover that has happened", nodeN, 1)
@@ -394,7 +399,8 @@ func TestAnUnknownServerDoesNotBlockRepairs(t *testing.T) {
 	})
 }
 
-// An engine that is killed, or that was given older files, comes back with less than it had sent to its replicas. They must not be rolled back.
+// An engine that is killed, or that was given older files, comes back with less than it had sent to
+// its replicas. They must not be rolled back.
 func TestRule_the_copy_that_has_most_becomes_active(t *testing.T) {
 	inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 		w.world.mu.Lock()

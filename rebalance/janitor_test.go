@@ -88,7 +88,8 @@ func TestTheJanitorRepairsInTwoPhases(t *testing.T) {
 	})
 }
 
-// The janitor must wait as long as fencing may take, or it would not learn which takeover is still open.
+// The janitor must wait as long as fencing may take, or it would not learn which
+// takeover is still open.
 func TestAPreparationWaitsForItsFences(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.damage(fc.chains()[0].Active(), 0, mcbp.VBucketDead)
@@ -247,7 +248,9 @@ func TestHistory_27_QueuedTicksAndCrashesCauseOnlyOneJanitorRun(t *testing.T) {
 		fc.cluster.settings.Store(usual)
 		require.NoError(t, fc.cluster.control.SettingsChanged(t.Context()))
 		for range 100 {
-			fc.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{Link: dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}, Reason: errInjected})
+			fc.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
+				Link: dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}, Reason: errInjected,
+			})
 		}
 		require.NoError(t, after(t.Context(), time.Second))
 		close(release)

@@ -34,7 +34,8 @@ func TestAReplacedManagerStopsAndSaysWhy(t *testing.T) {
 	})
 }
 
-// A service manager that restarts it must not make it the leader again, although each start has a later term.
+// A service manager that restarts it must not make it the leader again, although each start has a
+// later term.
 func TestAReplacedManagerStaysReplaced(t *testing.T) {
 	kept := store.NewMemory()
 	defer kept.Close()
@@ -83,11 +84,13 @@ func TestAManagerStopsIfItIsReplacedWhileItStarts(t *testing.T) {
 func TestRefusalsOfAgentsNameTheNodeAndSurviveTheStore(t *testing.T) {
 	const older = "; if no other manager is running, this store is out of date, so run: shearpin buckets adopt BUCKET --standalone"
 	for want, err := range map[string]error{
-		"another manager leads the cluster: the agent of node n1 follows it" + older:                                       &wire.OldTerm{},
-		"another manager leads the cluster, using a copy of this manager's store: the agent of node n1 follows it" + older: &wire.TermTaken{},
+		"another manager leads the cluster: the agent of node n1 follows it" + older: &wire.OldTerm{},
+		"another manager leads the cluster, using a copy of this manager's store: the agent of node n1 follows it" +
+			older: &wire.TermTaken{},
 		"the agent of node n1 was restarted":        &wire.AgentRestarted{Node: "n1"},
 		"the agent of node n1 does not answer: EOF": &remote.UnreachableError{Node: "n1", Err: io.EOF},
-		"the agent of node n1 cannot be trusted: tls: failed to verify certificate: x509: certificate signed by unknown authority": &remote.UnreachableError{
+		"the agent of node n1 cannot be trusted: tls: failed to verify certificate: " +
+			"x509: certificate signed by unknown authority": &remote.UnreachableError{
 			Node: "n1", Err: &tls.CertificateVerificationError{Err: x509.UnknownAuthorityError{}},
 		},
 		"the agent of node n1 does not answer":                                                &remote.UnreachableError{Node: "n1"},
@@ -99,13 +102,16 @@ func TestRefusalsOfAgentsNameTheNodeAndSurviveTheStore(t *testing.T) {
 		"the agent of node n1 has lost contact: the state of the node's incoming replications is unknown": &remote.UnreachableError{
 			Node: "n1", Err: &remote.LostEventsError{Node: "n1"},
 		},
-		"the agent of node n1 cannot be trusted: the certificate is for shearpin:agent:n2, not for shearpin:agent:n1": &remote.UnreachableError{
+		"the agent of node n1 cannot be trusted: the certificate is for shearpin:agent:n2, " +
+			"not for shearpin:agent:n1": &remote.UnreachableError{
 			Node: "n1", Err: &transport.IdentityError{Wanted: transport.Agent("n1"), Is: []transport.Identity{transport.Agent("n2")}},
 		},
-		"node n1 belongs to another cluster (uuid abc): remove it there, or if this manager has lost its store: shearpin buckets adopt BUCKET": &wire.WrongCluster{
+		"node n1 belongs to another cluster (uuid abc): remove it there, " +
+			"or if this manager has lost its store: shearpin buckets adopt BUCKET": &wire.WrongCluster{
 			Node: "n1", Cluster: "abc",
 		},
-		"node n1 belongs to another cluster (uuid abc), which has replaced this one: if this machine was declared lost, turn it off and erase its disks": &wire.WrongCluster{
+		"node n1 belongs to another cluster (uuid abc), which has replaced this one: " +
+			"if this machine was declared lost, turn it off and erase its disks": &wire.WrongCluster{
 			Node: "n1", Cluster: "abc", Left: true,
 		},
 	} {
@@ -122,7 +128,8 @@ func TestRefusalsOfAgentsNameTheNodeAndSurviveTheStore(t *testing.T) {
 	assert.Equal(t, other, nodes.PublicAgentError("n1", other))
 }
 
-// A node's former agent is remembered until it has been released, however the node's agent was changed.
+// A node's former agent is remembered until it has been released, however the node's
+// agent was changed.
 func TestFormerAgentsAreRemembered(t *testing.T) {
 	node := func(agent string) Node { return Node{Name: "n1", Addr: "127.0.0.1:1", Agent: agent} }
 	doc := &catalog.ClusterDocument{Members: []Member{{Node: node("")}}}

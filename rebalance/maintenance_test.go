@@ -77,7 +77,8 @@ func TestAMaintenanceWindowCanBeShortenedOrEnded(t *testing.T) {
 	})
 }
 
-// Without agents, replication runs in the manager. So the next manager resumes replication, but does nothing else.
+// Without agents, replication runs in the manager. So the next manager resumes replication, but
+// does nothing else.
 func TestAMaintenanceWindowOutlivesItsManager(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
@@ -128,7 +129,9 @@ func TestAFailedOverNodeIsDemotedEvenInAMaintenanceWindow(t *testing.T) {
 		actortest.Elapse(time.Minute)
 		require.Empty(t, reasons())
 		require.NotEmpty(t, actives(), "nobody has noticed its return")
-		fc.cluster.nodesChanged.Publish(NodeChanged{Before: NodeStatus{Node: "n0", State: NodeDown}, After: NodeStatus{Node: "n0", State: NodeUp}})
+		fc.cluster.nodesChanged.Publish(NodeChanged{
+			Before: NodeStatus{Node: "n0", State: NodeDown}, After: NodeStatus{Node: "n0", State: NodeUp},
+		})
 		actortest.Elapse(time.Minute)
 		assert.Empty(t, actives())
 		assert.Equal(t, []string{janitor.ReasonOutdated}, reasons())

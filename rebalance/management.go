@@ -62,7 +62,8 @@ func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 
 const loopbackHost = "127.0.0.1"
 
-// listenForClients listens on addr. If that is empty it takes the last port that clients were given, or a free one.
+// listenForClients listens on addr. If that is empty it takes the last port that clients were
+// given, or a free one.
 func (p *clientPort) listenForClients(ctx context.Context, addr string) (net.Listener, error) {
 	var listening net.ListenConfig
 	if addr != "" {
@@ -201,8 +202,9 @@ func (p *clientPort) askUntilDecided(
 	return cmp.Or(refusal, err)
 }
 
-// The store decides which collections manifest a bucket has, and the nodes get it from there. So two managers never give the same uid to different
-// manifests, and a node that was away or has lost its disk gets the right one.
+// The store decides which collections manifest a bucket has, and the nodes get it from there. So
+// two managers never give the same uid to different manifests, and a node that was away or has lost
+// its disk gets the right one.
 
 // errStored ends an update that would change nothing.
 var errStored = errors.New("the manifest is already stored")
@@ -223,8 +225,8 @@ func (p *clientPort) SetManifest(ctx context.Context, bucket string, manifest []
 	if err != nil {
 		return err
 	}
-	// A newer manifest would delete collections that only some nodes have, so share the current one first. This also finds a manifest
-	// that a client gave to a node directly.
+	// A newer manifest would delete collections that only some nodes have, so share the current one
+	// first. This also finds a manifest that a client gave to a node directly.
 	if err := refusedBy(p.share(ctx, bucket)); err != nil {
 		return err
 	}
@@ -293,9 +295,10 @@ func refusedBy(err error) error {
 	return &mgmt.RefusedError{Reason: reason}
 }
 
-// restoreManifest restores the previous manifest after a node has refused a new one. Other nodes may have accepted the new one, so the restored manifest gets a
-// higher uid. Some uids are skipped, because a client such as a restore may be setting the next ones on the nodes. If the store and a node had different
-// manifests with the same uid, neither would replace the other.
+// restoreManifest restores the previous manifest after a node has refused a new one. Other nodes
+// may have accepted the new one, so the restored manifest gets a higher uid. Some uids are skipped,
+// because a client such as a restore may be setting the next ones on the nodes. If the store and a
+// node had different manifests with the same uid, neither would replace the other.
 func (p *clientPort) restoreManifest(ctx context.Context, bucket string, refused, before kv.Manifest) error {
 	const skipped = 64
 	again, err := publish.Renumbered(before, refused.UID+1+skipped)
@@ -318,8 +321,8 @@ func (p *clientPort) restoreManifest(ctx context.Context, bucket string, refused
 	return nil
 }
 
-// MayChange implements [mgmt.Collections]. A user may change the manifest if it has the necessary role, or if a node would accept its current manifest
-// from that user.
+// MayChange implements [mgmt.Collections]. A user may change the manifest if it has the necessary
+// role, or if a node would accept its current manifest from that user.
 func (p *clientPort) MayChange(ctx context.Context, user, password, bucket string) error {
 	if p.users.MayChangeCollections(user, password, bucket) {
 		return nil

@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// abortScenario is a rebalance in which one move is aborted when a chosen operation reaches the gate.
+// abortScenario is a rebalance in which one move is aborted when a chosen operation
+// reaches the gate.
 type abortScenario struct {
 	*fakeCluster
 	run *Run
@@ -120,7 +121,8 @@ func TestAnAbortedMoveLeavesItsVBucketAsItWas(t *testing.T) {
 	}
 }
 
-// A node that was to leave stays a server of the bucket as long as it holds vbuckets that were not moved.
+// A node that was to leave stays a server of the bucket as long as it holds vbuckets
+// that were not moved.
 func TestANodeThatStillHoldsAnAbortedVBucketStays(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		before := fc.chains()
@@ -224,7 +226,8 @@ func TestAbortingAllMovesLeavesTheMapUnchanged(t *testing.T) {
 	})
 }
 
-// If undoing the move fails, so does the rebalance: the vbucket may be in a state that only the janitor can repair.
+// If undoing the move fails, so does the rebalance: the vbucket may be in a state that only the
+// janitor can repair.
 func TestAnAbortThatFailsEndsTheRebalance(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		a := fc.abortAt(func(op fakeOp) bool { return op.What == "estimate" }, func(ctx context.Context, op fakeOp) error {

@@ -15,9 +15,9 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// Each case interrupts a move, and checks the state before and after the janitor's repair. Each runs twice:
-// a node refuses, so that the move fails; and the manager dies while the node does not answer, and another one takes
-// over.
+// Each case interrupts a move, and checks the state before and after the janitor's repair. Each
+// runs twice: a node refuses, so that the move fails; and the manager dies while the node does not
+// answer, and another one takes over.
 
 // interruption breaks off a move from [A B] to wanted, at the nth operation of one kind.
 type interruption struct {
@@ -78,7 +78,8 @@ func (i interruption) run(t *testing.T) {
 			w.world.setGate(nil)
 			left := w.states()
 			assert.Equal(t, i.left, left)
-			// The janitor runs when the manager starts. It must change nothing before the test has checked the states.
+			// The janitor runs when the manager starts. It must change nothing before the test has
+			// checked the states.
 			w.world.setGate(func(context.Context, fakeOp) error { return errInjected })
 			w.open(4)
 			synctest.Wait()
@@ -209,7 +210,8 @@ func TestInterruption_half_applied(t *testing.T) {
 	})
 }
 
-// A completed takeover is not repeated, and the fast-forward map of the failed rebalance is ignored.
+// A completed takeover is not repeated, and the fast-forward map of the failed
+// rebalance is ignored.
 func TestARepeatedMoveStartsFromTheCurrentChain(t *testing.T) {
 	inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 		w.refuseAt("close", nodeB, 1)

@@ -225,7 +225,8 @@ func (fc *fakeCluster) secondView() *store.Buckets {
 	return buckets
 }
 
-// A rebalance writes only its own chains into the map, one by one. A concurrent change of another chain survives.
+// A rebalance writes only its own chains into the map, one by one. A concurrent change of another
+// chain survives.
 func TestAChangeOfAnotherChainIsNotOverwritten(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		moves := fc.plan().Buckets[0].Moves
@@ -254,7 +255,8 @@ func TestAChangeOfAnotherChainIsNotOverwritten(t *testing.T) {
 	})
 }
 
-// A change of the chain that a move is about to replace is not overwritten either: the move fails, and says why.
+// A change of the chain that a move is about to replace is not overwritten either: the move fails,
+// and says why.
 func TestAChangeOfAMovingChainFailsItsMove(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		before := fc.chains()
@@ -329,7 +331,8 @@ func (w *moveWorld) at(nth int, do func(ctx context.Context) error) {
 	})
 }
 
-// The stream, or its whole connection, dies while its data is waited for: the move fails at once, with the cause.
+// The stream, or its whole connection, dies while its data is waited for: the move fails at once,
+// with the cause.
 func TestHistory_13_AMoveFailsAtOnceWhenItsStreamDies(t *testing.T) {
 	long.Only(t)
 	ops := operations(t, futureChain)
@@ -460,7 +463,8 @@ func TestHistory_15_ABackfillKeepsItsSlotUntilItIsPersisted(t *testing.T) {
 	})
 }
 
-// A copy never has two streams, and neither concurrent queries nor a run of the janitor reopen a stream that a move has just closed.
+// A copy never has two streams, and neither concurrent queries nor a run of the janitor reopen a
+// stream that a move has just closed.
 func TestHistory_17_NobodyReopensAStreamThatAMoveHasClosed(t *testing.T) {
 	long.Only(t)
 	for name, wanted := range map[string]vbmap.Chain{
@@ -507,8 +511,8 @@ func TestHistory_17_NobodyReopensAStreamThatAMoveHasClosed(t *testing.T) {
 	}
 }
 
-// A takeover that is abandoned at any of its messages, in any way, does not leave its vbucket without an active: the old
-// one serves again, or the new one does, and never both.
+// A takeover that is abandoned at any of its messages, in any way, does not leave its vbucket
+// without an active: the old one serves again, or the new one does, and never both.
 func TestHistory_18_AnAbandonedTakeoverLeavesExactlyOneActive(t *testing.T) {
 	long.Only(t)
 	ways := map[string]func(ctx context.Context, w *moveWorld) error{
@@ -549,7 +553,8 @@ func TestHistory_18_AnAbandonedTakeoverLeavesExactlyOneActive(t *testing.T) {
 	}
 }
 
-// The copy stays a replica until its takeover, so clients get NOT_MY_VBUCKET at once. A pending copy would make them wait.
+// The copy stays a replica until its takeover, so clients get NOT_MY_VBUCKET at once. A pending
+// copy would make them wait.
 func TestHistory_19_ACopyIsNotPendingBeforeItsTakeover(t *testing.T) {
 	long.Only(t)
 	inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {

@@ -17,7 +17,9 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// These tests define progress for each step. Without progress the move fails, and its error names the vbucket, the step and the awaited event. The moves are real, the nodes are fakes, the time is virtual.
+// These tests define progress for each step. Without progress the move fails, and its error names
+// the vbucket, the step and the awaited event. The moves are real, the nodes are fakes, the time is
+// virtual.
 
 // Progress is signalled at intervals of signalEvery, and stops after signals times.
 const (
@@ -185,7 +187,8 @@ func TestWatchdog_persistence(t *testing.T) {
 	})
 }
 
-// The replication has a shorter timeout for the frames of the takeover. This one is the move's, for an answer that is lost.
+// The replication has a shorter timeout for the frames of the takeover. This one is the move's, for
+// an answer that is lost.
 func TestWatchdog_takeover(t *testing.T) {
 	long.Only(t)
 	stands := stalledStep{
@@ -249,7 +252,8 @@ func TestWatchdog_deletion(t *testing.T) {
 	})
 }
 
-// An engine runs a limited number of backfills for a connection. The others wait, without any sign of life.
+// An engine runs a limited number of backfills for a connection. The others wait,
+// without any sign of life.
 func TestABackfillWaitsWhileThoseAheadOfItMakeProgress(t *testing.T) {
 	long.Only(t)
 	const queued = 5 * time.Minute
@@ -258,7 +262,8 @@ func TestABackfillWaitsWhileThoseAheadOfItMakeProgress(t *testing.T) {
 		require.GreaterOrEqual(t, vb, 0)
 		return uint16(vb)
 	}
-	// run holds back one backfill from n0 to n1 for a while. Meanwhile, it calls each every ten seconds with the number of calls before.
+	// run holds back one backfill from n0 to n1 for a while. Meanwhile, it calls each every ten
+	// seconds with the number of calls before.
 	run := func(t *testing.T, fc *fakeCluster, each func(nth uint64)) *Report {
 		began, held := time.Now(), withChain(t, fc, "n0", "n2")
 		fc.world.overrideStats(func(vb uint16) kv.Estimate {

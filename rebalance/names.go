@@ -261,7 +261,7 @@ type JanitorReport = cluster.JanitorReport
 // JanitorStarted is published when the janitor starts a run. See [cluster.JanitorStarted].
 type JanitorStarted = cluster.JanitorStarted
 
-// KeptPromotion is a request to make kept copies active. See [cluster.KeptPromotion].
+// KeptPromotion is a request to make diverged copies active. See [cluster.KeptPromotion].
 type KeptPromotion = cluster.KeptPromotion
 
 // Knowledge says whether the numbers in an [Amount] come from a complete count, a partial count,
@@ -322,7 +322,7 @@ type MoveOutcome = cluster.MoveOutcome
 // MoveStarted is published when the move of a vbucket begins. See [cluster.MoveStarted].
 type MoveStarted = cluster.MoveStarted
 
-// MoveStatus is a move under way. See [cluster.MoveStatus].
+// MoveStatus is a move in progress. See [cluster.MoveStatus].
 type MoveStatus = cluster.MoveStatus
 
 // MoveStepped is published when a move reaches a step, and without a Step when it ends. See
@@ -345,7 +345,7 @@ type NoConflictError = cluster.NoConflictError
 type NoData = cluster.NoData
 
 // NoKeptCopyError means that a [KeptPromotion] selects no copy at all, or names a vbucket of which
-// the node has no kept copy. See [cluster.NoKeptCopyError].
+// the node has no diverged copy. See [cluster.NoKeptCopyError].
 type NoKeptCopyError = cluster.NoKeptCopyError
 
 // NoRoomError means that a rebalance was refused, because nodes have too little memory or disk for
@@ -390,7 +390,7 @@ type NodePlan = cluster.NodePlan
 // [cluster.NodeProblem].
 type NodeProblem = cluster.NodeProblem
 
-// NodeResource is what a node may run out of. See [cluster.NodeResource].
+// NodeResource is a resource that a node may run out of. See [cluster.NodeResource].
 type NodeResource = cluster.NodeResource
 
 // NodeRestartedError means that a KV engine was restarted during a rebalance. See
@@ -504,7 +504,7 @@ type Seconds = cluster.Seconds
 // the bucket standalone and have their own documents in it. See [cluster.SeparateBucketsError].
 type SeparateBucketsError = cluster.SeparateBucketsError
 
-// Stage is what a rebalance does with a bucket. See [cluster.Stage].
+// Stage is the phase of a rebalance for one bucket. See [cluster.Stage].
 type Stage = cluster.Stage
 
 // Step is one stage of a vbucket's move. See [cluster.Step].

@@ -380,7 +380,8 @@ func TestARebalanceIsOnlyResumedAfterTheMaintenanceWindow(t *testing.T) {
 	})
 }
 
-// The nodes in Request.Remove leave the cluster before the rebalance is reported as complete, whichever manager completes it.
+// The nodes in Request.Remove leave the cluster before the rebalance is reported as complete,
+// whichever manager completes it.
 func TestEmptiedNodesLeaveTheCluster(t *testing.T) {
 	for name, lost := range map[string]bool{"at the end": false, "under the next manager": true} {
 		t.Run(name, func(t *testing.T) {
@@ -432,7 +433,8 @@ func TestAStoppedRebalanceStaysStoppedIfTheNextManagerIsLostToo(t *testing.T) {
 	})
 }
 
-// Another operation has kept it from resuming. It must not start by itself days later, at the manager's next start.
+// Another operation has kept it from resuming. It must not start by itself days later, at the
+// manager's next start.
 func TestARebalanceThatCouldNotBeResumedIsForgotten(t *testing.T) {
 	inResumingCluster(t, 8, func(t *testing.T, fc *fakeCluster) {
 		_, err := fc.cluster.StartMaintenance(t.Context(), time.Hour, "")
@@ -462,7 +464,8 @@ func TestARebalanceThatCouldNotBeResumedIsForgotten(t *testing.T) {
 	})
 }
 
-// requireRebalanceCount gives the manager time to start rebalances, and checks how many there have been.
+// requireRebalanceCount gives the manager time to start rebalances, and checks how many
+// there have been.
 func (fc *fakeCluster) requireRebalanceCount(rebalances int) {
 	fc.t.Helper()
 	actortest.Elapse(time.Minute)

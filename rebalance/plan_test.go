@@ -86,7 +86,8 @@ func TestAPlanSaysWhatMoves(t *testing.T) {
 		for node, counts := range bucket.ByNode {
 			built -= counts.Built
 			dropped -= counts.Dropped
-			assert.Equal(t, counts.ActivesBefore+counts.ReplicasBefore+counts.Built-counts.Dropped, counts.ActivesAfter+counts.ReplicasAfter, node)
+			assert.Equal(t, counts.ActivesBefore+counts.ReplicasBefore+counts.Built-counts.Dropped,
+				counts.ActivesAfter+counts.ReplicasAfter, node)
 		}
 		assert.Zero(t, built)
 		assert.Zero(t, dropped)
@@ -209,10 +210,18 @@ func TestAnOutdatedPlanIsRefused(t *testing.T) {
 // People may edit plans.
 func TestAnInconsistentPlanIsRefused(t *testing.T) {
 	for want, edit := range map[string]func(r *Request){
-		"rebalance: Request.Keep and Request.Plan are mutually exclusive: the plan says which nodes are kept":       func(r *Request) { r.Keep = []string{"n1"} },
-		"rebalance: Request.Buckets and Request.Plan are mutually exclusive: the plan says which buckets are moved": func(r *Request) { r.Buckets = []string{"orders"} },
-		"rebalance: Request.Plan.Version is 2, must be 1":                                                           func(r *Request) { r.Plan.Version = 2 },
-		"rebalance: Request.Plan has no nodes":                                                                      func(r *Request) { r.Plan.Nodes = nil },
+		"rebalance: Request.Keep and Request.Plan are mutually exclusive: the plan says which nodes are kept": func(r *Request) {
+			r.Keep = []string{"n1"}
+		},
+		"rebalance: Request.Buckets and Request.Plan are mutually exclusive: the plan says which buckets are moved": func(r *Request) {
+			r.Buckets = []string{"orders"}
+		},
+		"rebalance: Request.Plan.Version is 2, must be 1": func(r *Request) {
+			r.Plan.Version = 2
+		},
+		"rebalance: Request.Plan has no nodes": func(r *Request) {
+			r.Plan.Nodes = nil
+		},
 		`rebalance: Request.Plan has bucket "orders" twice`: func(r *Request) {
 			r.Plan.Buckets = append(r.Plan.Buckets, r.Plan.Buckets[0])
 		},

@@ -112,7 +112,8 @@ func TestProgressShowsEachRunningMoveWithItsStep(t *testing.T) {
 	})
 }
 
-// One event lists the waiting vbuckets with their steps, and another follows when the rebalance advances again.
+// One event lists the waiting vbuckets with their steps, and another follows when the rebalance
+// advances again.
 func TestAStuckRebalanceIsReported(t *testing.T) {
 	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {

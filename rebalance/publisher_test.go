@@ -22,7 +22,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// touch changes the bucket's document, so that there is something to publish, and returns its revision.
+// touch changes the bucket's document, so that there is something to publish, and returns its
+// revision.
 func (fc *fakeCluster) touch() int64 {
 	doc, err := fc.cluster.buckets.Update(fc.t.Context(), "orders", func(*store.BucketDoc) error { return nil })
 	require.NoError(fc.t, err)
@@ -96,7 +97,8 @@ func TestANodeThatDoesNotTakeItsMapIsTriedAgain(t *testing.T) {
 
 func TestAnUnchangedMapIsNotSentAgain(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
-		// The admissions of the new bucket may have changed the list, which then waits for its batch.
+		// The admissions of the new bucket may have changed the list, which then waits
+		// for its batch.
 		require.NoError(t, fc.cluster.publisher.Publish(t.Context(), publish.NodeList))
 		synctest.Wait()
 		ops := fc.journal()
@@ -106,7 +108,8 @@ func TestAnUnchangedMapIsNotSentAgain(t *testing.T) {
 	})
 }
 
-// A request of the dead publisher may still be running. Nodes keep whichever map arrives last, so the successor must not overtake that request.
+// A request of the dead publisher may still be running. Nodes keep whichever map arrives last, so
+// the successor must not overtake that request.
 func TestARestartedPublisherWaitsForItsPredecessorsRequest(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		underWay, goOn := make(chan struct{}), make(chan struct{})
@@ -133,7 +136,8 @@ func TestARestartedPublisherWaitsForItsPredecessorsRequest(t *testing.T) {
 	})
 }
 
-// An abandoned request may still be on the wire, and arrive after the next one. So the newest map is sent once more when that can no longer happen.
+// An abandoned request may still be on the wire, and arrive after the next one. So the newest map
+// is sent once more when that can no longer happen.
 func TestTheNewestMapIsSentAgainAfterAnAbandonedRequest(t *testing.T) {
 	for name, c := range map[string]struct {
 		interrupt func(*fakeCluster)
@@ -199,7 +203,8 @@ func (l nodeList) addrs() (addrs []string) {
 	return addrs
 }
 
-// nodeLists returns each node's [nodeList], without the engine's identity. Lists that name no node are left out.
+// nodeLists returns each node's [nodeList], without the engine's identity. Lists that name no node
+// are left out.
 func (fc *fakeCluster) nodeLists() map[string]string {
 	fc.world.mu.Lock()
 	defer fc.world.mu.Unlock()
@@ -219,7 +224,8 @@ func (fc *fakeCluster) nodeLists() map[string]string {
 	return lists
 }
 
-// Clients that have selected no bucket get a list of all nodes. It is only sent again when the nodes change.
+// Clients that have selected no bucket get a list of all nodes. It is only sent again when the
+// nodes change.
 func TestTheListOfNodesIsPublishedToo(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		addrs := func(names ...string) (addrs []string) {
@@ -301,8 +307,9 @@ func TestPublishedAlsoWaitsForTheListOfNodes(t *testing.T) {
 	})
 }
 
-// Clients close their connection to a node that gives them a map without that node, and one widely used SDK never recovers from this. The last map
-// that lists the node already says where every vbucket is.
+// Clients close their connection to a node that gives them a map without that node, and one widely
+// used SDK never recovers from this. The last map that lists the node already says where every
+// vbucket is.
 func TestALeavingNodeKeepsTheLastMapThatListsIt(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
@@ -463,7 +470,8 @@ func TestANodeThatJoinsLowersTheCapabilities(t *testing.T) {
 	})
 }
 
-// The manager polls the nodes' features, because nodes may be upgraded, and an earlier manager may not have stored them.
+// The manager polls the nodes' features, because nodes may be upgraded, and an earlier manager may
+// not have stored them.
 func TestCapabilitiesAreUpdatedAfterAnUpgrade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := &fakeCluster{t: t, world: newFakeWorld(2), store: store.NewMemory()}

@@ -23,12 +23,13 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// These tests interrupt a rebalance at its operations, one after another: every state change, stream, query, takeover and
-// publication that it makes. The flag -points chooses among them. Afterwards the janitor must have repaired what it can, no vbucket may have lost
-// data or ever had two actives, and another rebalance must complete.
+// These tests interrupt a rebalance at its operations, one after another: every state change,
+// stream, query, takeover and publication that it makes. The flag -points chooses among them.
+// Afterwards the janitor must have repaired what it can, no vbucket may have lost data or ever had
+// two actives, and another rebalance must complete.
 
-// everyPoint calls interrupt for all or a sample of a rebalance's operations, with a gate that lets it act at that
-// operation.
+// everyPoint calls interrupt for all or a sample of a rebalance's operations, with a gate that lets
+// it act at that operation.
 func everyPoint(t *testing.T, interrupt func(t *testing.T, fc *fakeCluster, at int)) {
 	t.Helper()
 	t.Parallel()
@@ -78,7 +79,8 @@ func TestARebalanceThatFailsAtAnyPoint(t *testing.T) {
 	assertOften(t, failed)
 }
 
-// An operation that is never answered ends in a failure that says what was waited for, and is fenced.
+// An operation that is never answered ends in a failure that says what was waited for,
+// and is fenced.
 func TestARebalanceThatHangsAtAnyPoint(t *testing.T) {
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
@@ -152,8 +154,8 @@ func (fc *fakeCluster) hangAt(at int) (reached <-chan struct{}) {
 	return hit
 }
 
-// reaches waits until a rebalance has reached a point. It returns false if the rebalance ends first, since it may take fewer operations this time.
-// ended is closed when Run.Wait returns.
+// reaches waits until a rebalance has reached a point. It returns false if the rebalance ends
+// first, since it may take fewer operations this time. ended is closed when Run.Wait returns.
 func reaches(t *testing.T, run *Run, reached <-chan struct{}) (did bool, ended <-chan struct{}) {
 	t.Helper()
 	answered := make(chan struct{})
@@ -182,8 +184,8 @@ func TestAManagerThatDiesAtAnyPoint(t *testing.T) {
 	})
 }
 
-// A process dies while it is needed. Its supervisor starts it again; the rebalance fails and its waiters get the error,
-// unless the process was not needed.
+// A process dies while it is needed. Its supervisor starts it again; the rebalance fails and its
+// waiters get the error, unless the process was not needed.
 func TestAProcessThatDiesAtAnyPoint(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
@@ -215,7 +217,8 @@ func TestAProcessThatDiesAtAnyPoint(t *testing.T) {
 	}
 }
 
-// A replication's crash ends the rebalance as soon as it is published, whatever the moves are doing.
+// A replication's crash ends the rebalance as soon as it is published, whatever the
+// moves are doing.
 func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
 	failed := 0
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
@@ -244,10 +247,11 @@ func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
 	assertOften(t, failed)
 }
 
-// points says where the tests named "at any point" interrupt their operation. A rebalance of three vbuckets has about a hundred
-// operations, many of them alike.
+// points says where the tests named "at any point" interrupt their operation. A rebalance of three
+// vbuckets has about a hundred operations, many of them alike.
 var points = flag.String("points", long.Choose("two", "sample"),
-	"operations at which rebalances and failovers are interrupted: all, a sample with one of each kind, two, or their numbers, separated by commas")
+	"operations at which rebalances and failovers are interrupted: all, "+
+		"a sample with one of each kind, two, or their numbers, separated by commas")
 
 // pointsOf returns the numbers of the operations that -points chooses.
 func pointsOf(t *testing.T, operations []fakeOp) []int {

@@ -19,8 +19,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// slowDown makes opening a stream and creating a bucket take a second, so that a test can act during the moves, or before the first. The result
-// counts the moves that have begun.
+// slowDown makes opening a stream and creating a bucket take a second, so that a test can act
+// during the moves, or before the first. The result counts the moves that have begun.
 func (fc *fakeCluster) slowDown() (begun func() int) {
 	fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 		if op.What == "open" || op.What == "create bucket" {
@@ -189,11 +189,13 @@ func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
 // A rebalance that is stopped ends within this time, whatever it waits for.
 const stopBound = 10 * time.Second
 
-// stopPoints lists every kind of answer that a rebalance waits for: from a node, from the replications into it, or from the store. The test fails if
-// a rebalance waits for a kind that is missing here.
+// stopPoints lists every kind of answer that a rebalance waits for: from a node, from the
+// replications into it, or from the store. The test fails if a rebalance waits for a kind that is
+// missing here.
 var stopPoints = []string{
 	"create bucket", "warm-up", "enable traffic", "query", "look", "prepare", "state replica", "state active", "open", "close", "seqno",
-	"estimate", "persistence", "takeover", "takeover with the consumer pending", "takeover with nobody active", "takeover that has happened", "delete", "release",
+	"estimate", "persistence", "takeover", "takeover with the consumer pending",
+	"takeover with nobody active", "takeover that has happened", "delete", "release",
 	"configuration", "node list", "shut",
 	"store get", "store set", "store list",
 }
@@ -236,7 +238,8 @@ func (s *gatedStore) List(ctx context.Context, prefix string) ([]store.Entry, er
 	return s.Store.List(ctx, prefix)
 }
 
-// A rebalance from n0, n1, n2 to n1, n2, n3 is stopped while the first, and while the last, of each kind hangs.
+// A rebalance from n0, n1, n2 to n1, n2, n3 is stopped while the first, and while the last, of each
+// kind hangs.
 func TestStopAtEverySuspensionPoint(t *testing.T) {
 	long.Only(t)
 	seen := map[string]int{}

@@ -10,14 +10,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
-// Reconfigure applies a changed configuration while the cluster is open. A configuration that [Open] would refuse changes nothing.
+// Reconfigure applies a changed configuration while the cluster is open. A configuration that
+// [Open] would refuse changes nothing.
 //
-// New credentials, certificates, Mechanisms and AllowPlainAuth apply to new connections to nodes. The Peers field applies to new connections to
-// agents. Throttle, AutoFailover, Compaction, JanitorInterval, Retry, Verify and DiskSpace apply from now on. Nodes are added and changed as by
-// [Cluster.AddNode] and [Cluster.EditNodes], so they may swap addresses. If some nodes are refused, the error lists them, and the rest of the
-// configuration is still applied.
+// New credentials, certificates, Mechanisms and AllowPlainAuth apply to new connections to nodes.
+// The Peers field applies to new connections to agents. Throttle, AutoFailover, Compaction,
+// JanitorInterval, Retry, Verify and DiskSpace apply from now on. Nodes are added and changed as by
+// [Cluster.AddNode] and [Cluster.EditNodes], so they may swap addresses. If some nodes are refused,
+// the error lists them, and the rest of the configuration is still applied.
 //
-// restart lists the changed fields that take effect only with the next [Open]. Store, Log, Metrics, ActorSystem, Dial and LookupHost are ignored.
+// restart lists the changed fields that take effect only with the next [Open]. Store, Log, Metrics,
+// ActorSystem, Dial and LookupHost are ignored.
 func (c *Cluster) Reconfigure(ctx context.Context, config Config) (restart []string, err error) {
 	return ask(ctx, c, func(ctx context.Context) ([]string, error) { return c.reconfigure(ctx, config) })
 }
@@ -47,7 +50,8 @@ func (c *Cluster) reconfigure(ctx context.Context, config Config) (restart []str
 	return restart, c.followNodes(ctx, config)
 }
 
-// fixedFields lists the fields that are different in another configuration but cannot change while the cluster is open.
+// fixedFields lists the fields that are different in another configuration but cannot change while
+// the cluster is open.
 func fixedFields(c *Config, other *Config) (fields []string) {
 	mine, others := c.Management, other.Management
 	for _, field := range []struct {
@@ -96,7 +100,8 @@ func (c *Cluster) setAccess(config Config) error {
 	return nil
 }
 
-// followNodes adds and changes members to match a configuration. Changes that are refused are tried again the next time.
+// followNodes adds and changes members to match a configuration. Changes that are refused are tried
+// again the next time.
 func (c *Cluster) followNodes(ctx context.Context, config Config) error {
 	if len(config.Nodes) == 0 || config.NodesOnlySeed {
 		return nil
@@ -132,7 +137,8 @@ func (c *Cluster) followNodes(ctx context.Context, config Config) error {
 	return errors.Join(append(errs, err)...)
 }
 
-// movingTogether divides changed nodes into groups. If one node gets the address that another has among the members, they are in the same group.
+// movingTogether divides changed nodes into groups. If one node gets the address that another has
+// among the members, they are in the same group.
 func movingTogether(changed, members []Node) (groups [][]Node) {
 	takes := func(a, b Node) bool {
 		return slices.ContainsFunc(members, func(m Node) bool { return m.Name == b.Name && m.Addr == a.Addr })
@@ -156,7 +162,8 @@ func (c *Cluster) replaceNodes(ctx context.Context, nodes []Node) error {
 	edits := map[string]NodeEdit{}
 	for _, node := range nodes {
 		edits[node.Name] = NodeEdit{
-			Addr: node.Addr, Group: &node.Group, Weight: &node.Weight, Agent: &node.Agent, External: &node.External, SystemPort: &node.SystemPort,
+			Addr: node.Addr, Group: &node.Group, Weight: &node.Weight,
+			Agent: &node.Agent, External: &node.External, SystemPort: &node.SystemPort,
 		}
 	}
 	return c.EditNodes(ctx, edits)

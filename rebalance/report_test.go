@@ -46,7 +46,8 @@ func TestAReportListsEveryMoveAndNode(t *testing.T) {
 		assert.Equal(t, []string{"n3"}, report.NodesAdded)
 		assert.Equal(t, []string{"n0"}, report.NodesRemoved)
 		assert.Equal(t, ReportNodes{
-			Active: []string{"n0", "n1", "n2"}, Keep: []string{"n1", "n2", "n3"}, Eject: []string{"n0"}, Failed: []string{}, Delta: []string{},
+			Active: []string{"n0", "n1", "n2"}, Keep: []string{"n1", "n2", "n3"},
+			Eject: []string{"n0"}, Failed: []string{}, Delta: []string{},
 		}, report.Nodes)
 		assert.Contains(t, report.Message, fmt.Sprintf("Rebalance completed: %d of %d moves in ", report.Moves, report.MovesPlanned))
 		assert.InDelta(t, 1, report.Fraction, 0)
@@ -69,7 +70,8 @@ func TestAReportListsEveryMoveAndNode(t *testing.T) {
 				sum += s.Took
 			}
 			assert.InDelta(t, float64(v.Took), float64(sum), 1e-6)
-			assert.Equal(t, StepDelete == v.Steps[len(v.Steps)-1].Step, slices.Contains(v.Before, "n0") || len(lists.Exclude(v.Before, v.After...)) > 0)
+			assert.Equal(t, StepDelete == v.Steps[len(v.Steps)-1].Step,
+				slices.Contains(v.Before, "n0") || len(lists.Exclude(v.Before, v.After...)) > 0)
 		}
 		assert.Equal(t, b.Moves, b.Steps[StepCommit].Count)
 		summary := b.Steps[StepBackfill]
@@ -162,7 +164,8 @@ func TestTheReportOfAStopHasTheOutcomeOfEachRunningMove(t *testing.T) {
 	}
 }
 
-// A rebalance that does not stop in time is killed. Its report still says which buckets were begun, and how many of their moves were done.
+// A rebalance that does not stop in time is killed. Its report still says which buckets were begun,
+// and how many of their moves were done.
 func TestTheReportOfAKilledRebalanceStillCountsItsMoves(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
@@ -230,7 +233,9 @@ func TestReportsSayWhoAskedAndWhy(t *testing.T) {
 		assert.Equal(t, "bob: new disk", report.Who+": "+report.Reason)
 		assert.Equal(t, "bob: new disk", report.Failover.Who+": "+report.Failover.Reason)
 
-		failover, err := fc.cluster.Failover(t.Context(), FailoverRequest{Nodes: []string{"n2"}, AllowUnsafe: true, Who: "cron", Reason: "dead"})
+		failover, err := fc.cluster.Failover(t.Context(), FailoverRequest{
+			Nodes: []string{"n2"}, AllowUnsafe: true, Who: "cron", Reason: "dead",
+		})
 		require.NoError(t, err)
 		assert.Equal(t, "cron: dead", failover.Who+": "+failover.Reason)
 
@@ -249,8 +254,8 @@ func TestReportsSayWhoAskedAndWhy(t *testing.T) {
 	})
 }
 
-// The leader is lost at every step of a rebalance. The next manager finds the rebalance interrupted, says so in
-// a report, and can rebalance.
+// The leader is lost at every step of a rebalance. The next manager finds the rebalance
+// interrupted, says so in a report, and can rebalance.
 func TestHistory_25_TheNextManagerReportsAnInterruptedRebalance(t *testing.T) {
 	unfinished := 0
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
@@ -537,7 +542,14 @@ func TestTheTypeOfARebalanceFollowsFromAddedAndRemovedNodes(t *testing.T) {
 	for _, test := range []struct {
 		added, removed int
 		want           RebalanceType
-	}{{0, 0, NormalRebalance}, {2, 0, NodeAddition}, {0, 1, NodeRemoval}, {2, 2, SwapRebalance}, {2, 1, NormalRebalance}, {1, 2, NormalRebalance}} {
+	}{
+		{0, 0, NormalRebalance},
+		{2, 0, NodeAddition},
+		{0, 1, NodeRemoval},
+		{2, 2, SwapRebalance},
+		{2, 1, NormalRebalance},
+		{1, 2, NormalRebalance},
+	} {
 		assert.Equal(t, test.want, progress.RebalanceType(test.added, test.removed), test)
 	}
 }
@@ -586,7 +598,8 @@ func documentedReport(t *testing.T) Report {
 	return r
 }
 
-// testdata/report.json, which docs/monitoring.md shows to people, is a report that the code makes, to the byte.
+// testdata/report.json, which docs/monitoring.md shows to people, is a report that the code makes,
+// to the byte.
 func TestTheDocumentedReportMatchesTheCode(t *testing.T) {
 	documented, err := os.ReadFile("testdata/report.json")
 	require.NoError(t, err)

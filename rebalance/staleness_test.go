@@ -18,7 +18,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// agedStore returns the check of a store's age, and the guard that uses it, for the bucket orders on fake nodes.
+// agedStore returns the check of a store's age, and the guard that uses it, for the bucket orders
+// on fake nodes.
 func agedStore(t *testing.T, world *fakeWorld, connect engineconn.Dial) (*nodes.Staleness, *nodes.Guard) {
 	memory := store.NewMemory()
 	buckets, err := store.NewBuckets(t.Context(), memory)
@@ -27,10 +28,14 @@ func agedStore(t *testing.T, world *fakeWorld, connect engineconn.Dial) (*nodes.
 	for name := range world.nodes {
 		config.Nodes = append(config.Nodes, Node{Name: name, Addr: name + ":11210"})
 	}
-	_, err = buckets.Create(t.Context(), store.BucketDoc{Name: "orders", UUID: "1", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}}})
+	_, err = buckets.Create(t.Context(), store.BucketDoc{
+		Name: "orders", UUID: "1", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}},
+	})
 	require.NoError(t, err)
 	engines := enginecmd.NewEngines(connect, func(string) string { return "" })
-	n := nodes.New(nodes.Options{Buckets: buckets, Members: catalog.NewMembers(config), Store: memory, Limits: &Limits{Query: time.Second}}, engines.Send)
+	n := nodes.New(nodes.Options{
+		Buckets: buckets, Members: catalog.NewMembers(config), Store: memory, Limits: &Limits{Query: time.Second},
+	}, engines.Send)
 	return n.Staleness, n.Guard
 }
 
@@ -86,7 +91,8 @@ func TestANodeIsAskedForItsMapBeforeItGetsOurs(t *testing.T) {
 	require.ErrorAs(t, guard.ForPublisher().Map(t.Context(), "orders", "n0"), &older)
 }
 
-// Members that are not servers of the bucket may have copies from after the store was copied. Only opening the bucket there shows them.
+// Members that are not servers of the bucket may have copies from after the store was copied. Only
+// opening the bucket there shows them.
 func TestABucketThatWasOnlyOpenedToLookForCopiesIsDeletedAgain(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.close()
@@ -105,7 +111,8 @@ func TestABucketThatWasOnlyOpenedToLookForCopiesIsDeletedAgain(t *testing.T) {
 	})
 }
 
-// The restart of a node breaks off the janitor. Its next run finds the bucket that the first one has opened.
+// The restart of a node breaks off the janitor. Its next run finds the bucket that the first one
+// has opened.
 func TestACancelledSearchForCopiesLeavesNoBucket(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.close()

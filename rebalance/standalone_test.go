@@ -26,7 +26,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// serveStandalone makes a node serve a bucket without a manager. Unless value is empty, each vbucket gets a document.
+// serveStandalone makes a node serve a bucket without a manager. Unless value is empty, each
+// vbucket gets a document.
 func serveStandalone(w *clustertest.World, name string, bucket rebalance.BucketConfig, value string) {
 	w.T.Helper()
 	node := w.Nodes[name]
@@ -46,7 +47,8 @@ func serveStandalone(w *clustertest.World, name string, bucket rebalance.BucketC
 	if value == "" {
 		return
 	}
-	client, err := kv.Connect(w.Ctx, kv.Endpoint{Node: name, Addr: node.Addr(), Credentials: clustertest.Admin, Dial: clustertest.Dialer(w.T, "client")}, bucket.Name)
+	client, err := kv.Connect(w.Ctx,
+		kv.Endpoint{Node: name, Addr: node.Addr(), Credentials: clustertest.Admin, Dial: clustertest.Dialer(w.T, "client")}, bucket.Name)
 	require.NoError(w.T, err)
 	defer client.Close()
 	for vb := range bucket.VBuckets {
@@ -55,7 +57,8 @@ func serveStandalone(w *clustertest.World, name string, bucket rebalance.BucketC
 	}
 }
 
-// requireStandaloneDocuments checks that the actives in the map have the documents that serveStandalone wrote, and that there is no other active.
+// requireStandaloneDocuments checks that the actives in the map have the documents that
+// serveStandalone wrote, and that there is no other active.
 func requireStandaloneDocuments(w *clustertest.World, bucket rebalance.BucketConfig, value string, nodes ...string) {
 	w.T.Helper()
 	chains, err := w.Cluster.Map(w.Ctx, bucket.Name)
@@ -88,14 +91,15 @@ func requireStandaloneDocuments(w *clustertest.World, bucket rebalance.BucketCon
 
 var stock = rebalance.BucketConfig{Name: "stock", VBuckets: 16, Replicas: 1}
 
-// A node that has a manager's map admits no clients by itself after a restart. Without that map it would, and vbuckets that have moved away would
-// have two actives.
+// A node that has a manager's map admits no clients by itself after a restart. Without that map it
+// would, and vbuckets that have moved away would have two actives.
 func TestAStandaloneNodeGetsTheClustersMapBeforeAnythingMoves(t *testing.T) {
 	script := fault.NewScript(1)
 	w := clustertest.NewWith(t, 2, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 4}, func(o *kvnode.Options) { o.Faults = script })
 	serveStandalone(w, "n1", stock, "old")
 	_, err := script.Add(fault.Rule{
-		Match: fault.Match{Node: "n1", Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpSetClusterConfig}}, Do: fault.Delay{For: 300 * time.Millisecond},
+		Match: fault.Match{Node: "n1", Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpSetClusterConfig}},
+		Do:    fault.Delay{For: 300 * time.Millisecond},
 	})
 	require.NoError(t, err)
 	require.NoError(t, w.Cluster.AddNode(w.Ctx, w.Node("n1")))
@@ -181,7 +185,9 @@ func TestCreateBucketAdoptsTheDocumentsOfAStandaloneNode(t *testing.T) {
 	w := clustertest.New(t, 3, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 4})
 	serveStandalone(w, "n1", stock, "")
 	serveStandalone(w, "n2", stock, "here")
-	cluster, err := rebalance.Open(w.Ctx, rebalance.Config{Credentials: clustertest.Admin, Nodes: []rebalance.Node{w.Node("n1"), w.Node("n2")}, JanitorInterval: time.Hour})
+	cluster, err := rebalance.Open(w.Ctx, rebalance.Config{
+		Credentials: clustertest.Admin, Nodes: []rebalance.Node{w.Node("n1"), w.Node("n2")}, JanitorInterval: time.Hour,
+	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, cluster.Close(context.Background())) })
 	w.Cluster = cluster
@@ -219,8 +225,8 @@ func TestDifferentBucketsOfOneNameAreNotMerged(t *testing.T) {
 	assert.Equal(t, "n3", string(document.Value), "it stays standalone")
 }
 
-// A node without a disk forgets that it is part of a cluster. If it restarts standalone and clients write to it at once, its new data must not
-// replace the replicas of its old data.
+// A node without a disk forgets that it is part of a cluster. If it restarts standalone and clients
+// write to it at once, its new data must not replace the replicas of its old data.
 func TestANodeThatRestartsStandaloneDoesNotOverwriteItsReplicas(t *testing.T) {
 	t.Parallel()
 	for _, watched := range []time.Duration{0, 10 * time.Second} { // the first manager may not have polled the copies since the writes
@@ -241,14 +247,17 @@ func restartsStandalone(t *testing.T, watched time.Duration) {
 	actortest.Elapse(10 * time.Second) // longer than the lag that a failover accepts
 	addr := w.Nodes["n1"].Addr()
 	require.NoError(t, w.Nodes["n1"].Close())
-	again, err := kvnode.Start(kvnode.Options{Name: "n1", Listener: clustertest.Network(t).Listen(addr), User: clustertest.Admin.User, Password: clustertest.Admin.Password})
+	again, err := kvnode.Start(kvnode.Options{
+		Name: "n1", Listener: clustertest.Network(t).Listen(addr), User: clustertest.Admin.User, Password: clustertest.Admin.Password,
+	})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = again.Close() })
 	w.Nodes["n1"] = again
 	w.ForgetClient("n1")
 	serveStandalone(w, "n1", stock, "new")
 	cluster, err := rebalance.Open(w.Ctx, rebalance.Config{
-		Store: kept, Credentials: clustertest.Admin, JanitorInterval: time.Hour, Dial: clustertest.Dialer(t, "manager"), Management: rebalance.Management{Disabled: true},
+		Store: kept, Credentials: clustertest.Admin, JanitorInterval: time.Hour,
+		Dial: clustertest.Dialer(t, "manager"), Management: rebalance.Management{Disabled: true},
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, cluster.Close(context.Background())) })

@@ -145,7 +145,8 @@ func TestTheStatusShowsTheRetry(t *testing.T) {
 	})
 }
 
-// A frozen node is named within the limit; the others' copies are there anyway, and nothing is changed.
+// A frozen node is named within the limit; the others' copies are there anyway, and
+// nothing is changed.
 func TestAVBucketIsExplainedWhileANodeHangs(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		// The list of nodes may still be waiting for its batch.

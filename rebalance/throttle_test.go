@@ -84,7 +84,8 @@ func TestAThrottleCanBeChangedDuringARebalance(t *testing.T) {
 	})
 }
 
-// Moves are few and far between then. Each is shown with its step and what it waits for from the beginning.
+// Moves are few and far between then. Each is shown with its step and what it waits for from the
+// beginning.
 func TestAThrottledMoveIsShownWithItsStep(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
@@ -149,8 +150,10 @@ func TestANegativeThrottleIsRefused(t *testing.T) {
 }
 
 func TestAThrottleNeverExceedsTheSchedule(t *testing.T) {
-	assert.Equal(t, schedule.Limits{BackfillsPerNode: 1, MovesPerNode: 1}, settings.ThrottledLimits(Throttle{MovesPerNode: 1}, schedule.Limits{}))
-	assert.Equal(t, schedule.Limits{BackfillsPerNode: 3, MovesPerNode: 10}, settings.ThrottledLimits(Throttle{MovesPerNode: 10}, schedule.Limits{BackfillsPerNode: 3}))
+	assert.Equal(t, schedule.Limits{BackfillsPerNode: 1, MovesPerNode: 1},
+		settings.ThrottledLimits(Throttle{MovesPerNode: 1}, schedule.Limits{}))
+	assert.Equal(t, schedule.Limits{BackfillsPerNode: 3, MovesPerNode: 10},
+		settings.ThrottledLimits(Throttle{MovesPerNode: 10}, schedule.Limits{BackfillsPerNode: 3}))
 	assert.Equal(t, schedule.Limits{BackfillsPerNode: 3}, settings.ThrottledLimits(Throttle{}, schedule.Limits{BackfillsPerNode: 3}))
 }
 
@@ -168,11 +171,14 @@ func TestARebalanceOnlyCountsItsOwnTraffic(t *testing.T) {
 	})
 }
 
-// An operator who slows rebalances down does not expect a restart to undo that. A changed throttle in the configuration does undo it.
+// An operator who slows rebalances down does not expect a restart to undo that. A changed throttle
+// in the configuration does undo it.
 func TestAThrottleSetByACommandOutlivesItsManager(t *testing.T) {
 	kept := store.NewMemory()
 	open := func(configured Throttle) *Cluster {
-		c, err := Open(t.Context(), Config{Store: kept, Nodes: []Node{{Name: "n0", Addr: "127.0.0.1:1"}}, Throttle: configured, Management: Management{Disabled: true}})
+		c, err := Open(t.Context(), Config{
+			Store: kept, Nodes: []Node{{Name: "n0", Addr: "127.0.0.1:1"}}, Throttle: configured, Management: Management{Disabled: true},
+		})
 		require.NoError(t, err)
 		return c
 	}

@@ -8,83 +8,96 @@ import (
 
 //go:generate go run ../test/aliases
 
-// The types that most programs use. They are aliases, for which go doc shows no fields, so their comments name the important ones.
+// The types that most programs use. They are aliases, for which go doc shows no fields, so their
+// comments name the important ones.
 
 // Config is the configuration for [Open]. Most programs set these fields:
 //
 //   - [cluster.Config.Nodes]: the first nodes, as a []Node. [Cluster.AddNode] adds more.
-//   - [cluster.Config.Credentials]: the manager's user on the nodes, as a kv.Credentials{User, Password}.
-//   - [cluster.Config.Store]: where maps are kept, from store.OpenFile. Without a store, the next Open sees the nodes as belonging to
-//     another manager.
-//   - [cluster.Config.TLS], [cluster.Config.Log], [cluster.Config.Metrics] and [cluster.Config.ActorSystem].
+//   - [cluster.Config.Credentials]: the manager's user on the nodes, as a kv.Credentials{User,
+//     Password}.
+//   - [cluster.Config.Store]: where maps are kept, from store.OpenFile. Without a store, the next
+//     Open sees the nodes as belonging to another manager.
+//   - [cluster.Config.TLS], [cluster.Config.Log], [cluster.Config.Metrics] and
+//     [cluster.Config.ActorSystem].
 //
 // All others have defaults.
 //
 // The definition is [cluster.Config].
 type Config = cluster.Config
 
-// Node is a KV node. [cluster.Node.Name] identifies it permanently, and [cluster.Node.Addr] is its host:port. Replicas are placed outside the
-// [cluster.Node.Group] of their active if possible. If [cluster.Node.Agent] is set, that [Agent] runs the node's incoming replication
-// instead of this process.
+// Node is a KV node. [cluster.Node.Name] identifies it permanently, and [cluster.Node.Addr] is its
+// host:port. Replicas are placed outside the [cluster.Node.Group] of their active if possible. If
+// [cluster.Node.Agent] is set, that [Agent] runs the node's incoming replication instead of this
+// process.
 //
 // The definition is [cluster.Node].
 type Node = cluster.Node
 
-// BucketConfig describes a bucket for [Cluster.CreateBucket]. Its main fields are [cluster.BucketConfig.Name], [cluster.BucketConfig.VBuckets]
-// (default 1024), [cluster.BucketConfig.Replicas] (default 0) and [cluster.BucketConfig.QuotaBytes], the memory quota on each node.
+// BucketConfig describes a bucket for [Cluster.CreateBucket]. Its main fields are
+// [cluster.BucketConfig.Name], [cluster.BucketConfig.VBuckets] (default 1024),
+// [cluster.BucketConfig.Replicas] (default 0) and [cluster.BucketConfig.QuotaBytes], the memory
+// quota on each node.
 //
 // The definition is [cluster.BucketConfig].
 type BucketConfig = cluster.BucketConfig
 
-// BucketEdit is for [Cluster.EditBucket]. Its fields, such as [cluster.BucketEdit.Replicas], are pointers: nil leaves a setting as it is.
+// BucketEdit is for [Cluster.EditBucket]. Its fields, such as [cluster.BucketEdit.Replicas], are
+// pointers: nil leaves a setting as it is.
 //
 // The definition is [cluster.BucketEdit].
 type BucketEdit = cluster.BucketEdit
 
-// Request is for [Cluster.Rebalance]. The zero value spreads all buckets over all active nodes. [cluster.Request.Keep] names the nodes that have data
-// afterwards, and [cluster.Request.Remove] those that then leave the cluster; either is enough. [cluster.Request.Buckets] limits the rebalance to some
-// buckets.
+// Request is for [Cluster.Rebalance]. The zero value spreads all buckets over all active nodes.
+// [cluster.Request.Keep] names the nodes that have data afterwards, and [cluster.Request.Remove]
+// those that then leave the cluster; either is enough. [cluster.Request.Buckets] limits the
+// rebalance to some buckets.
 //
 // The definition is [cluster.Request].
 type Request = cluster.Request
 
-// Plan is the result of [Cluster.Plan], and says what a rebalance would do. [cluster.Plan.Buckets] has the moves. Pass the plan in
-// [cluster.Request.Plan] to execute exactly these moves.
+// Plan is the result of [Cluster.Plan], and says what a rebalance would do. [cluster.Plan.Buckets]
+// has the moves. Pass the plan in [cluster.Request.Plan] to execute exactly these moves.
 //
 // The definition is [cluster.Plan].
 type Plan = cluster.Plan
 
-// Progress says how far a rebalance has come; [Run.Progress] yields it. [cluster.Progress.Fraction] goes from 0 to 1, and
-// [cluster.Progress.MovesDone] counts the finished moves out of [cluster.Progress.MovesPlanned].
+// Progress says how far a rebalance has come; [Run.Progress] yields it. [cluster.Progress.Fraction]
+// goes from 0 to 1, and [cluster.Progress.MovesDone] counts the finished moves out of
+// [cluster.Progress.MovesPlanned].
 //
 // The definition is [cluster.Progress].
 type Progress = cluster.Progress
 
-// Report is the result of [Run.Wait], and says how a rebalance has ended. [cluster.Report.Outcome] sums it up, and [cluster.Report.Moves] counts the
-// moves. Unless the outcome is [Complete], [cluster.Report.Err] is the error, and [cluster.Report.Cause] has its chain of causes as text, one per
-// line.
+// Report is the result of [Run.Wait], and says how a rebalance has ended. [cluster.Report.Outcome]
+// sums it up, and [cluster.Report.Moves] counts the moves. Unless the outcome is [Complete],
+// [cluster.Report.Err] is the error, and [cluster.Report.Cause] has its chain of causes as text,
+// one per line.
 //
 // The definition is [cluster.Report].
 type Report = cluster.Report
 
-// Outcome is how a rebalance has ended: [Complete], [Partial], [Failed], [Stopped] or [Interrupted].
+// Outcome is how a rebalance has ended: [Complete], [Partial], [Failed], [Stopped] or
+// [Interrupted].
 //
 // The definition is [cluster.Outcome].
 type Outcome = cluster.Outcome
 
-// Throttle slows rebalances down, by [cluster.Throttle.MovesPerNode] or [cluster.Throttle.BytesPerSecond]. See [Cluster.SetThrottle].
+// Throttle slows rebalances down, by [cluster.Throttle.MovesPerNode] or
+// [cluster.Throttle.BytesPerSecond]. See [Cluster.SetThrottle].
 //
 // The definition is [cluster.Throttle].
 type Throttle = cluster.Throttle
 
-// Status is the result of [Cluster.Status], and describes the whole cluster: [cluster.Status.Nodes] is a []NodeStatus, [cluster.Status.Buckets] a
-// []BucketStatus, and [cluster.Status.Advice] says what to do if something is wrong.
+// Status is the result of [Cluster.Status], and describes the whole cluster: [cluster.Status.Nodes]
+// is a []NodeStatus, [cluster.Status.Buckets] a []BucketStatus, and [cluster.Status.Advice] says
+// what to do if something is wrong.
 //
 // The definition is [cluster.Status].
 type Status = cluster.Status
 
-// State is the result of [Cluster.State], and says what the cluster is doing: [Idle], [Rebalancing], [Paused], [Stopping], [FailingOver] or
-// [ChangingMembers].
+// State is the result of [Cluster.State], and says what the cluster is doing: [Idle],
+// [Rebalancing], [Paused], [Stopping], [FailingOver] or [ChangingMembers].
 //
 // The definition is [cluster.State].
 type State = cluster.State
@@ -94,92 +107,105 @@ type State = cluster.State
 // The definition is [cluster.Condition].
 type Condition = cluster.Condition
 
-// Unmet is one reason why a [Condition] doesn't hold. [cluster.Unmet.Reason] is a sentence, and [cluster.Unmet.Node] or [cluster.Unmet.Bucket] says
-// which one it concerns.
+// Unmet is one reason why a [Condition] doesn't hold. [cluster.Unmet.Reason] is a sentence, and
+// [cluster.Unmet.Node] or [cluster.Unmet.Bucket] says which one it concerns.
 //
 // The definition is [cluster.Unmet].
 type Unmet = cluster.Unmet
 
-// NodeStatus is the health of the node named in [cluster.NodeStatus.Node]. Its [cluster.NodeStatus.State] is [NodeUp], [NodeDown] or [NodeUnknown].
-// [cluster.NodeStatus.Problem] is empty if all is well, and [cluster.NodeStatus.Reason] describes the problem. A dead node still shows as up for about
-// a second, a frozen one for [cluster.Limits.Frozen]. A failover changes the node's [Member] entry, not its health.
+// NodeStatus is the health of the node named in [cluster.NodeStatus.Node]. Its
+// [cluster.NodeStatus.State] is [NodeUp], [NodeDown] or [NodeUnknown]. [cluster.NodeStatus.Problem]
+// is empty if all is well, and [cluster.NodeStatus.Reason] describes the problem. A dead node still
+// shows as up for about a second, a frozen one for [cluster.Limits.Frozen]. A failover changes the
+// node's [Member] entry, not its health.
 //
 // The definition is [cluster.NodeStatus].
 type NodeStatus = cluster.NodeStatus
 
-// BucketStatus describes the bucket named in [cluster.BucketStatus.Name]. [cluster.BucketStatus.Map] is a [MapSummary] that counts missing
-// replicas, [cluster.BucketStatus.Held] lists the vbuckets that can't be repaired,
-// and [cluster.BucketStatus.Losses] the changes that may be lost.
+// BucketStatus describes the bucket named in [cluster.BucketStatus.Name].
+// [cluster.BucketStatus.Map] is a [MapSummary] that counts missing replicas,
+// [cluster.BucketStatus.Held] lists the vbuckets that can't be repaired, and
+// [cluster.BucketStatus.Losses] the changes that may be lost.
 //
 // The definition is [cluster.BucketStatus].
 type BucketStatus = cluster.BucketStatus
 
-// MapSummary sums up a bucket's map. [cluster.MapSummary.Lost] counts the vbuckets without an active, [cluster.MapSummary.Short] those with too few
-// replicas, and [cluster.MapSummary.NotDurable] those that cannot accept durable writes. [cluster.MapSummary.Nodes] counts the copies on each node.
+// MapSummary sums up a bucket's map. [cluster.MapSummary.Lost] counts the vbuckets without an
+// active, [cluster.MapSummary.Short] those with too few replicas, and
+// [cluster.MapSummary.NotDurable] those that cannot accept durable writes.
+// [cluster.MapSummary.Nodes] counts the copies on each node.
 //
 // The definition is [cluster.MapSummary].
 type MapSummary = cluster.MapSummary
 
-// Member is a [Node] and its [cluster.Member.Membership], [Active] or [FailedOver]. See [Cluster.Members].
+// Member is a [Node] and its [cluster.Member.Membership], [Active] or [FailedOver]. See
+// [Cluster.Members].
 //
 // The definition is [cluster.Member].
 type Member = cluster.Member
 
-// FailoverRequest is for [Cluster.Failover]. [cluster.FailoverRequest.Nodes] names all nodes that are down, as a []string. A failover that
-// may lose data needs [cluster.FailoverRequest.AllowUnsafe].
+// FailoverRequest is for [Cluster.Failover]. [cluster.FailoverRequest.Nodes] names all nodes that
+// are down, as a []string. A failover that may lose data needs
+// [cluster.FailoverRequest.AllowUnsafe].
 //
 // The definition is [cluster.FailoverRequest].
 type FailoverRequest = cluster.FailoverRequest
 
-// FailoverReport says what a failover has done in each of the [cluster.FailoverReport.Buckets]. Check the field
-// [cluster.FailoverReport.Err]: it reports any work that could not be done, and is not part of the error that [Cluster.Failover] returns.
+// FailoverReport says what a failover has done in each of the [cluster.FailoverReport.Buckets].
+// Check the field [cluster.FailoverReport.Err]: it reports any work that could not be done, and is
+// not part of the error that [Cluster.Failover] returns.
 //
 // The definition is [cluster.FailoverReport].
 type FailoverReport = cluster.FailoverReport
 
-// UnsafeFailover is the error of a failover that would lose data. [cluster.UnsafeFailover.Lost] has the vbuckets without another copy, and
-// [cluster.UnsafeFailover.Incomplete] those whose other copies may lack changes.
+// UnsafeFailover is the error of a failover that would lose data. [cluster.UnsafeFailover.Lost] has
+// the vbuckets without another copy, and [cluster.UnsafeFailover.Incomplete] those whose other
+// copies may lack changes.
 //
 // The definition is [cluster.UnsafeFailover].
 type UnsafeFailover = cluster.UnsafeFailover
 
-// PossibleLoss says that [cluster.PossibleLoss.VBuckets] may lack acknowledged changes made after [cluster.PossibleLoss.Since].
+// PossibleLoss says that [cluster.PossibleLoss.VBuckets] may lack acknowledged changes made after
+// [cluster.PossibleLoss.Since].
 //
 // The definition is [cluster.PossibleLoss].
 type PossibleLoss = cluster.PossibleLoss
 
-// Event is something that has happened in the cluster; [Cluster.Events] delivers events. Tell them apart with a type switch: they are values, not
-// pointers. The main types are [RebalanceStarted], [MoveEnded], [RebalanceEnded], [NodeChanged], [FailoverEnded] and [JanitorEnded].
+// Event is something that has happened in the cluster; [Cluster.Events] delivers events. Tell them
+// apart with a type switch: they are values, not pointers. The main types are [RebalanceStarted],
+// [MoveEnded], [RebalanceEnded], [NodeChanged], [FailoverEnded] and [JanitorEnded].
 //
 // The definition is [cluster.Event].
 type Event = cluster.Event
 
-// RebalanceEnded is the [Event] at the end of a rebalance, with its [cluster.RebalanceEnded.Report].
+// RebalanceEnded is the [Event] at the end of a rebalance, with its
+// [cluster.RebalanceEnded.Report].
 //
 // The definition is [cluster.RebalanceEnded].
 type RebalanceEnded = cluster.RebalanceEnded
 
-// NodeChanged is the [Event] for a node whose health has changed. [cluster.NodeChanged.Before] and [cluster.NodeChanged.After] are each a
-// [NodeStatus].
+// NodeChanged is the [Event] for a node whose health has changed. [cluster.NodeChanged.Before] and
+// [cluster.NodeChanged.After] are each a [NodeStatus].
 //
 // The definition is [cluster.NodeChanged].
 type NodeChanged = cluster.NodeChanged
 
-// Explanation is the result of [Cluster.Explain], and says where one vbucket is. [cluster.Explanation.Findings] say what is wrong with it, and what
-// to do.
+// Explanation is the result of [Cluster.Explain], and says where one vbucket is.
+// [cluster.Explanation.Findings] say what is wrong with it, and what to do.
 //
 // The definition is [cluster.Explanation].
 type Explanation = cluster.Explanation
 
-// Limits holds a cluster's timeouts; a zero field means the default. For example, [cluster.Limits.Frozen] is how long a node may be silent before
-// it counts as down.
+// Limits holds a cluster's timeouts; a zero field means the default. For example,
+// [cluster.Limits.Frozen] is how long a node may be silent before it counts as down.
 //
 // The definition is [cluster.Limits].
 type Limits = cluster.Limits
 
-// AgentConfig is the configuration for [OpenAgent]. [cluster.AgentConfig.Node] is the name of the agent's node, and [cluster.AgentConfig.Engine] the
-// address of that node's KV engine. [cluster.AgentConfig.Listen] is where the agent listens for managers, and [cluster.AgentConfig.State] is its
-// state file.
+// AgentConfig is the configuration for [OpenAgent]. [cluster.AgentConfig.Node] is the name of the
+// agent's node, and [cluster.AgentConfig.Engine] the address of that node's KV engine.
+// [cluster.AgentConfig.Listen] is where the agent listens for managers, and
+// [cluster.AgentConfig.State] is its state file.
 //
 // The definition is [cluster.AgentConfig].
 type AgentConfig = cluster.AgentConfig

@@ -29,8 +29,8 @@ type (
 	}
 )
 
-// Key identifies a child: its ID or, under SimpleOneForOne, its process. A dynamic child whose restarts keep failing is
-// identified by its last process.
+// Key identifies a child: its ID or, under SimpleOneForOne, its process. A dynamic child whose
+// restarts keep failing is identified by its last process.
 type Key interface{ ~string | *actors.PID }
 
 // key is a Key: a process, which may be nil, or an ID.
@@ -47,37 +47,41 @@ func keyOf[K Key](child K) key {
 	return key{id: reflect.ValueOf(child).String()}
 }
 
-// StartChild adds a child to a running supervisor, after the others, and starts it. If the start is ignored
-// (actors.ErrIgnore), it returns a nil PID and no error, and keeps the spec unless it is temporary. Errors: *SpecError,
-// *AlreadyStartedError, ErrAlreadyPresent, ErrSimpleOneForOne, *StartError, *actors.AlreadyStartedError if another
-// process has the child's registered name (the spec is not kept then), or those of PID.Call.
+// StartChild adds a child to a running supervisor, after the others, and starts it. If the start is
+// ignored (actors.ErrIgnore), it returns a nil PID and no error, and keeps the spec unless it is
+// temporary. Errors: *SpecError, *AlreadyStartedError, ErrAlreadyPresent, ErrSimpleOneForOne,
+// *StartError, *actors.AlreadyStartedError if another process has the child's registered name (the
+// spec is not kept then), or those of PID.Call.
 func StartChild(ctx context.Context, sup *actors.PID, spec ChildSpec) (*actors.PID, error) {
 	return actors.Call[*actors.PID](ctx, sup, adminRequest{kind: evStart, spec: spec})
 }
 
-// StartChildWith starts a child of a SimpleOneForOne supervisor by passing arg to the template's StartWith. If the
-// start is ignored, it returns a nil PID and no error, and keeps nothing. Errors: ErrNotSimpleOneForOne, the unwrapped
-// error of the start, or those of PID.Call.
+// StartChildWith starts a child of a SimpleOneForOne supervisor by passing arg to the template's
+// StartWith. If the start is ignored, it returns a nil PID and no error, and keeps nothing. Errors:
+// ErrNotSimpleOneForOne, the unwrapped error of the start, or those of PID.Call.
 func StartChildWith(ctx context.Context, sup *actors.PID, arg any) (*actors.PID, error) {
 	return actors.Call[*actors.PID](ctx, sup, adminRequest{kind: evStartWith, arg: arg})
 }
 
-// TerminateChild stops a child and returns when it is dead. The child is not restarted. Its spec stays, unless it is temporary or dynamic. A child
-// that is down, or whose restarts keep failing, stays down. Terminating a dynamic child that is already dead is not an error. Errors: ErrNotFound,
-// including when a child that has an ID is specified by its PID; ErrSimpleOneForOne for an ID under SimpleOneForOne; or those of PID.Call.
+// TerminateChild stops a child and returns when it is dead. The child is not restarted. Its spec
+// stays, unless it is temporary or dynamic. A child that is down, or whose restarts keep failing,
+// stays down. Terminating a dynamic child that is already dead is not an error. Errors:
+// ErrNotFound, including when a child that has an ID is specified by its PID; ErrSimpleOneForOne
+// for an ID under SimpleOneForOne; or those of PID.Call.
 func TerminateChild[K Key](ctx context.Context, sup *actors.PID, child K) error {
 	_, err := sup.Call(ctx, adminRequest{kind: evTerminate, key: keyOf(child)})
 	return err
 }
 
-// RestartChild starts a child that is down. Errors: ErrNotFound, ErrRunning, ErrRestarting, ErrSimpleOneForOne, those
-// of a failed start as in StartChild (the spec stays), or those of PID.Call.
+// RestartChild starts a child that is down. Errors: ErrNotFound, ErrRunning, ErrRestarting,
+// ErrSimpleOneForOne, those of a failed start as in StartChild (the spec stays), or those of
+// PID.Call.
 func RestartChild(ctx context.Context, sup *actors.PID, id string) (*actors.PID, error) {
 	return actors.Call[*actors.PID](ctx, sup, adminRequest{kind: evRestart, key: key{id: id}})
 }
 
-// DeleteChild removes the spec of a child that is down. Errors: ErrNotFound, ErrRunning, ErrRestarting,
-// ErrSimpleOneForOne, or those of PID.Call.
+// DeleteChild removes the spec of a child that is down. Errors: ErrNotFound, ErrRunning,
+// ErrRestarting, ErrSimpleOneForOne, or those of PID.Call.
 func DeleteChild(ctx context.Context, sup *actors.PID, id string) error {
 	_, err := sup.Call(ctx, adminRequest{kind: evDelete, key: key{id: id}})
 	return err
@@ -95,8 +99,9 @@ func WhichChildren(ctx context.Context, sup *actors.PID) ([]ChildInfo, error) {
 	return l.children, err
 }
 
-// GetChildSpec returns the spec of a child with its defaults filled in; for a dynamic child, the template. Once a
-// temporary child has started, its spec has no start function any more. Errors are those of TerminateChild.
+// GetChildSpec returns the spec of a child with its defaults filled in; for a dynamic child, the
+// template. Once a temporary child has started, its spec has no start function any more. Errors are
+// those of TerminateChild.
 func GetChildSpec[K Key](ctx context.Context, sup *actors.PID, child K) (ChildSpec, error) {
 	return actors.Call[ChildSpec](ctx, sup, specRequest(keyOf(child)))
 }

@@ -18,11 +18,13 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// A million takes about a minute: go test ./supervisor -run TestCycles -cycles 1000000 -v -timeout 1h.
+// A million takes about a minute: go test ./supervisor -run TestCycles -cycles 1000000
+// -v -timeout 1h.
 var cycles = flag.Int("cycles", 3000, "how many crash-and-restart cycles TestCycles runs")
 
-// Named children of a real supervisor are brought down in every possible way, one or several at a time, over and over:
-// each death is reported once and for the right process, each restart gets the name, and nothing leaks.
+// Named children of a real supervisor are brought down in every possible way, one or several at a
+// time, over and over: each death is reported once and for the right process, each restart gets the
+// name, and nothing leaks.
 func TestCycles(t *testing.T) {
 	long.Only(t)
 	for _, strategy := range []supervisor.Strategy{
@@ -53,8 +55,8 @@ func TestCycles(t *testing.T) {
 	}
 }
 
-// registryRoom is the memory that Proto.Actor's registry keeps permanently after that many processes: a map in each of its
-// 32768 shards, made when the shard is first used.
+// registryRoom is the memory that Proto.Actor's registry keeps permanently after that many
+// processes: a map in each of its 32768 shards, made when the shard is first used.
 func registryRoom(processes int) uint64 { return 320 * uint64(min(2*processes, 1<<15)) }
 
 func heapInUse() uint64 {
@@ -238,8 +240,8 @@ func (p *cycleProcess) Terminate(*actors.Context, error) {
 	}
 }
 
-// cycleBook follows the children through the supervisor's events, knows when all are up again, and finds
-// contradictions.
+// cycleBook follows the children through the supervisor's events, knows when all are up again, and
+// finds contradictions.
 type cycleBook struct {
 	actors.Base
 	t           *testing.T
@@ -348,7 +350,9 @@ func TestTheRestartCycleCheckerDetectsViolations(t *testing.T) {
 			event(failed, nil, 1, errBoom), event(started, second, 2, nil), event(exited, second, 2, errBoom),
 		}},
 		{"started while it was running", []supervisor.Event{event(started, first, 1, nil), event(started, second, 2, nil)}},
-		{"an incarnation was left out", []supervisor.Event{event(started, first, 1, nil), event(exited, first, 1, actors.Killed), event(started, second, 3, nil)}},
+		{"an incarnation was left out", []supervisor.Event{
+			event(started, first, 1, nil), event(exited, first, 1, actors.Killed), event(started, second, 3, nil),
+		}},
 		{"the exit of somebody else", []supervisor.Event{event(started, first, 1, nil), event(exited, second, 1, errBoom)}},
 		{"the exit of somebody else", []supervisor.Event{
 			event(started, first, 1, nil), event(exited, first, 1, actors.Killed), event(exited, first, 1, actors.Killed),

@@ -1,11 +1,12 @@
-// Package supervisor keeps processes running the way OTP's supervisors do. A process can then be written for the normal
-// case: when something goes wrong it crashes, and its supervisor starts a fresh one. docs/actors.md shows how to write a
-// tree, and docs/otp.md maps OTP's features to this API.
+// Package supervisor keeps processes running the way OTP's supervisors do. A process can then be
+// written for the normal case: when something goes wrong it crashes, and its supervisor starts a
+// fresh one. docs/actors.md shows how to write a tree, and docs/otp.md maps OTP's features to this
+// API.
 //
 // # A tree
 //
-// A [Spec] describes a supervisor, and a [ChildSpec] each of its children. [Worker] and [Sub] build the common kinds of
-// ChildSpec:
+// A [Spec] describes a supervisor, and a [ChildSpec] each of its children. [Worker] and [Sub] build
+// the common kinds of ChildSpec:
 //
 //	spec := supervisor.Spec{
 //		Name:     "replication",
@@ -17,14 +18,15 @@
 //	}
 //	sup, err := sys.Start(ctx, supervisor.New(spec))
 //
-// The start returns when both children have started, in this order. If the consumer dies now, the producer is stopped,
-// and both are started again; each is then a new incarnation with a new PID, under the same name. If this happens more
-// often than [Spec.Intensity] times in [Spec.Period], restarting does not help: the supervisor stops its children and
-// exits, with a [*GaveUpError] in its reason, and its own supervisor decides what to do. A supervisor is a process, so
-// it can be another one's child, and [Tree] shows the whole tree at any time.
+// The start returns when both children have started, in this order. If the consumer dies now, the
+// producer is stopped, and both are started again; each is then a new incarnation with a new PID,
+// under the same name. If this happens more often than [Spec.Intensity] times in [Spec.Period],
+// restarting does not help: the supervisor stops its children and exits, with a [*GaveUpError] in
+// its reason, and its own supervisor decides what to do. A supervisor is a process, so it can be
+// another one's child, and [Tree] shows the whole tree at any time.
 //
-// To end a tree, stop its top process: sup.Stop(ctx, actors.Shutdown). Children are stopped in the reverse order of
-// their start. Each gets the time set by its [Shutdown] and is killed after that.
+// To end a tree, stop its top process: sup.Stop(ctx, actors.Shutdown). Children are stopped in the
+// reverse order of their start. Each gets the time set by its [Shutdown] and is killed after that.
 //
 // # Who is restarted
 //
@@ -33,18 +35,19 @@
 //	shutdown     restarted   stays down, spec kept    gone
 //	other        restarted   restarted                gone
 //
-// A panic is always "other", and so is the error of a failed call or start that the child returns: see [actors.IsNormal].
+// A panic is always "other", and so is the error of a failed call or start that the child returns:
+// see [actors.IsNormal].
 //
-// The [Strategy] says which siblings are restarted with it. A failed restart is retried, by a message that the supervisor
-// sends to itself: it answers requests between attempts, and each attempt counts as a restart. Under OneForAll a retry
-// begins with the first child, under RestForOne with the one that failed. A [Backoff], which OTP does not have, delays
-// restarts.
+// The [Strategy] says which siblings are restarted with it. A failed restart is retried, by a
+// message that the supervisor sends to itself: it answers requests between attempts, and each
+// attempt counts as a restart. Under OneForAll a retry begins with the first child, under
+// RestForOne with the one that failed. A [Backoff], which OTP does not have, delays restarts.
 //
 // # Dynamic children
 //
-// [StartChild] adds a child with an ID of its own to a running supervisor. For many children of one kind, such as one
-// per connection or session, use SimpleOneForOne: the spec has one child, the template, and [StartChildWith] starts any
-// number of children from it, each with an argument:
+// [StartChild] adds a child with an ID of its own to a running supervisor. For many children of one
+// kind, such as one per connection or session, use SimpleOneForOne: the spec has one child, the
+// template, and [StartChildWith] starts any number of children from it, each with an argument:
 //
 //	spec := supervisor.Spec{
 //		Name:     "sessions",
@@ -53,22 +56,26 @@
 //	}
 //	pid, err := supervisor.StartChildWith(ctx, sup, "ada")
 //
-// Such children have no ID; [TerminateChild], [WhichChild] and [GetChildSpec] take the process instead.
+// Such children have no ID; [TerminateChild], [WhichChild] and [GetChildSpec] take the
+// process instead.
 //
 // # Actors of Proto.Actor
 //
-// [Actor] makes a child of any *actor.Props. The actor then gets features that Proto.Actor lacks: RestForOne, ordered start
-// and stop, a restart limit that escalates, a shutdown timeout, and its panic as the exit reason.
+// [Actor] makes a child of any *actor.Props. The actor then gets features that Proto.Actor lacks:
+// RestForOne, ordered start and stop, a restart limit that escalates, a shutdown timeout, and its
+// panic as the exit reason.
 //
 // # What differs from OTP
 //
 //   - The zero value of Intensity means OTP's default of one restart; use [Never] for none.
-//   - A start function returns a process or an error. There is no {ok, Pid, Extra}: in Go, a closure can capture any
-//     extra result.
-//   - While a supervisor waits for a child to stop, it still answers [WhichChildren], [CountChildren] and [Tree].
-//     Requests that make changes have to wait, as in OTP.
-//   - A supervisor that gives up exits with reason Shutdown, as in OTP; here the reason also says which child it gave up
-//     on, and why. The same goes for a failed start.
-//   - A supervisor that is told to end in the middle of a restart does not finish the restart first.
-//   - An exit signal from a child that is still alive is ignored; it does not count as the child's death.
+//   - A start function returns a process or an error. There is no {ok, Pid, Extra}: in Go, a
+//     closure can capture any extra result.
+//   - While a supervisor waits for a child to stop, it still answers [WhichChildren],
+//     [CountChildren] and [Tree]. Requests that make changes have to wait, as in OTP.
+//   - A supervisor that gives up exits with reason Shutdown, as in OTP; here the reason also says
+//     which child it gave up on, and why. The same goes for a failed start.
+//   - A supervisor that is told to end in the middle of a restart does not finish the
+//     restart first.
+//   - An exit signal from a child that is still alive is ignored; it does not count as
+//     the child's death.
 package supervisor

@@ -53,8 +53,8 @@ func TestNewFunc(t *testing.T) {
 	require.Equal(t, 2, made)
 }
 
-// The tree shows how close a supervisor is to giving up, how many messages wait in mailboxes, and which dead processes
-// still run.
+// The tree shows how close a supervisor is to giving up, how many messages wait in mailboxes, and
+// which dead processes still run.
 func TestIntrospection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
@@ -116,7 +116,8 @@ func TestTreeWithOneHangingSupervisor(t *testing.T) {
 		sys := newSystem(t)
 		hang := make(chan struct{})
 		sub := func(id string) supervisor.ChildSpec {
-			return supervisor.Sub(id, supervisor.Spec{Name: id, Children: []supervisor.ChildSpec{probe("below " + id)}}, actors.WithName(id))
+			return supervisor.Sub(id,
+				supervisor.Spec{Name: id, Children: []supervisor.ChildSpec{probe("below " + id)}}, actors.WithName(id))
 		}
 		deep := supervisor.Sub("deep", supervisor.Spec{Name: "deep", Children: []supervisor.ChildSpec{sub("z")}})
 		top := start(t, sys, supervisor.Spec{Name: "top", Children: []supervisor.ChildSpec{sub("x"), sub("y"), deep}})

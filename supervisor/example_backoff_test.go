@@ -11,7 +11,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// A child that keeps dying is restarted after longer and longer delays, until its supervisor gives up.
+// A child that keeps dying is restarted after longer and longer delays, until its
+// supervisor gives up.
 func ExampleBackoff() {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()

@@ -24,8 +24,8 @@ func oneOfEach() (children []supervisor.ChildSpec) {
 	return children
 }
 
-// After a normal end the permanent child is restarted, the transient one stays down until it is restarted by hand, and
-// the temporary one is forgotten.
+// After a normal end the permanent child is restarted, the transient one stays down until it is
+// restarted by hand, and the temporary one is forgotten.
 func ExampleRestart() {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()

@@ -20,7 +20,8 @@ func (s *session) HandleCall(_ *actors.Context, from actors.From, _ any) error {
 	return nil
 }
 
-// newSession is called whenever a session starts or restarts, with the argument that StartChildWith was given.
+// newSession is called whenever a session starts or restarts, with the argument that StartChildWith
+// was given.
 func newSession(user string) actors.Process { return &session{user: user} }
 
 // sessions has a single child spec, the template for every session.

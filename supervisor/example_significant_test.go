@@ -9,7 +9,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// batch runs a job next to a logger. When the job is done, the supervisor stops the logger and ends too.
+// batch runs a job next to a logger. When the job is done, the supervisor stops the
+// logger and ends too.
 func batch() supervisor.Spec {
 	job := supervisor.Worker("job", func() actors.Process { return doer{} }, actors.WithName("job"))
 	job.Restart = supervisor.Transient // restarted after a crash, but not when it is done

@@ -54,8 +54,8 @@ func (refuser) HandleCall(_ *actors.Context, from actors.From, msg any) error {
 	return nil
 }
 
-// OTP 25 agrees, except in two cases: it takes an uncaught exit of a call, {shutdown, {gen_server, call, …}}, for an orderly one, and also
-// error(shutdown), which becomes {shutdown, Stack}.
+// OTP 25 agrees, except in two cases: it takes an uncaught exit of a call, {shutdown, {gen_server,
+// call, …}}, for an orderly one, and also error(shutdown), which becomes {shutdown, Stack}.
 func TestAFailureIsNeverAnOrderlyExit(t *testing.T) {
 	for name, tc := range map[string]struct {
 		end     actortest.Func
@@ -110,15 +110,19 @@ func TestAFailureIsNeverAnOrderlyExit(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var log bytes.Buffer
 				sys := actortest.NewSystem(t, actors.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
-				child := of(supervisor.Transient, supervisor.Worker("child", func() actors.Process { return actortest.NewProbe() }, actors.WithName("child")))
+				child := of(supervisor.Transient,
+					supervisor.Worker("child", func() actors.Process { return actortest.NewProbe() }, actors.WithName("child")))
 				child.Significant = true
-				sup := start(t, sys, supervisor.Spec{Name: "sup", AutoShutdown: supervisor.AnySignificant, Children: []supervisor.ChildSpec{child}})
+				sup := start(t, sys, supervisor.Spec{
+					Name: "sup", AutoShutdown: supervisor.AnySignificant, Children: []supervisor.ChildSpec{child},
+				})
 				old := sys.Whereis("child")
 				old.Send(tc.end)
 				synctest.Wait()
 
 				require.False(t, old.Alive())
-				assert.True(t, errors.Is(old.Reason(), actors.Shutdown) || errors.Is(old.Reason(), actors.Normal), "errors.Is still finds the cause")
+				assert.True(t, errors.Is(old.Reason(), actors.Shutdown) || errors.Is(old.Reason(), actors.Normal),
+					"errors.Is still finds the cause")
 				assert.Equal(t, !tc.orderly, sys.Whereis("child").Alive(), "restarted")
 				assert.Equal(t, tc.orderly, !sup.Alive(), "the significant child has ended its supervisor")
 				assert.Equal(t, !tc.orderly, strings.Contains(log.String(), "process_crashed"), "logged")

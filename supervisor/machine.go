@@ -8,12 +8,13 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// machine is the supervisor's entire logic: events go in, actions come out. It has no goroutine and no clock, and
-// starts nothing itself; the process around it performs the actions and reports the results.
+// machine is the supervisor's entire logic: events go in, actions come out. It has no goroutine and
+// no clock, and starts nothing itself; the process around it performs the actions and reports the
+// results.
 //
-// It does one job at a time: stop these children one after the other, then start those. While it waits for a child to
-// stop, deaths of other children and requests are queued, as OTP's supervisor leaves them in its mailbox. Read requests
-// are always answered.
+// It does one job at a time: stop these children one after the other, then start those. While it
+// waits for a child to stop, deaths of other children and requests are queued, as OTP's supervisor
+// leaves them in its mailbox. Read requests are always answered.
 type machine struct {
 	spec     Spec // validated; Children is unused after boot
 	children roster
@@ -33,7 +34,8 @@ type job struct {
 	stops  []*child // still to be stopped, next first
 	starts []*child // still to be started, next first
 	kind   jobKind
-	// left counts the dynamic children that have yet to die, while a supervisor that is ending stops them all at once.
+	// left counts the dynamic children that have yet to die, while a supervisor that is ending
+	// stops them all at once.
 	left int
 	// These fields are used to answer the caller of a jobAPI.
 	caller any
@@ -117,9 +119,9 @@ func newMachine(spec Spec) *machine {
 	}
 }
 
-// step handles an event and returns the actions, in order; only the last one may report an event at once. The slice
-// belongs to the machine and is valid until the next step. The caller clears each action once it is done, so that
-// nothing keeps dead children in memory.
+// step handles an event and returns the actions, in order; only the last one may report an event at
+// once. The slice belongs to the machine and is valid until the next step. The caller clears each
+// action once it is done, so that nothing keeps dead children in memory.
 func (m *machine) step(ev *event, now time.Time) []action {
 	m.now = now
 	m.actions = m.actions[:0]
@@ -302,8 +304,8 @@ func (m *machine) handleStartFailure(c *child, err error) {
 	}
 }
 
-// startFailure is the error for the caller of StartChild, StartChildWith or RestartChild. It is unwrapped where OTP's
-// is.
+// startFailure is the error for the caller of StartChild, StartChildWith or RestartChild. It is
+// unwrapped where OTP's is.
 func (m *machine) startFailure(c *child, err error) error {
 	if _, taken := err.(*actors.AlreadyStartedError); taken || m.isDynamic() { //nolint:errorlint // as the start returned it, not as a part of another failure
 		return err
@@ -380,8 +382,8 @@ func (m *machine) setState(c *child, s state) {
 	}
 }
 
-// do appends an action for the caller to fill in. Actions are too large to pass by value on the small stack of a
-// process that was idle.
+// do appends an action for the caller to fill in. Actions are too large to pass by value on the
+// small stack of a process that was idle.
 func (m *machine) do(kind actionKind) *action {
 	n := len(m.actions)
 	m.actions = slices.Grow(m.actions, 1)[:n+1]
@@ -492,7 +494,8 @@ func (m *machine) find(k key) (*child, error) {
 	return c, nil
 }
 
-// idle returns a child that may be restarted or deleted by request, or an error that says why it may not.
+// idle returns a child that may be restarted or deleted by request, or an error that
+// says why it may not.
 func (m *machine) idle(k key) (*child, error) {
 	c, err := m.find(k)
 	if err != nil {
@@ -582,8 +585,8 @@ func (m *machine) handleDeath(c *child, reason error) {
 	}
 }
 
-// hasSignificantChild reports whether a significant child has a process, or is waiting for its own restart. As in OTP,
-// children that are down because of a sibling do not count.
+// hasSignificantChild reports whether a significant child has a process, or is waiting for its own
+// restart. As in OTP, children that are down because of a sibling do not count.
 func (m *machine) hasSignificantChild() bool {
 	for c := range m.children.newest() {
 		if c.spec.Significant && c.state != stopped {
@@ -593,7 +596,8 @@ func (m *machine) hasSignificantChild() bool {
 	return false
 }
 
-// retry handles a delayed restart that is now due. Each attempt after a failed one counts as another restart.
+// retry handles a delayed restart that is now due. Each attempt after a failed one counts as
+// another restart.
 func (m *machine) retry(c *child) {
 	if c.counted || m.allowRestart(c, c.why) {
 		c.counted = false
@@ -628,7 +632,8 @@ func (m *machine) restart(c *child) {
 	}
 }
 
-// stopGroup starts a job that stops c and the siblings that its strategy includes, and returns the first of them.
+// stopGroup starts a job that stops c and the siblings that its strategy includes, and returns the
+// first of them.
 func (m *machine) stopGroup(c *child) (first *child) {
 	m.job = &job{kind: jobRestart}
 	if m.restartsAlone() {
@@ -638,7 +643,8 @@ func (m *machine) stopGroup(c *child) (first *child) {
 		first = m.children.first
 	}
 	for sibling := range m.children.newest() {
-		// Queue even siblings that are waiting for a restart, or they would be mistaken for children that stay down.
+		// Queue even siblings that are waiting for a restart, or they would be mistaken for
+		// children that stay down.
 		if sibling != c {
 			m.queueStop(m.job, sibling)
 		}
@@ -670,9 +676,9 @@ func (m *machine) backoff(c *child) time.Duration {
 	return wait
 }
 
-// Under SimpleOneForOne all children share one spec, the template, and have no ids. Each is identified by its process
-// or, while restarting, by its last process. A child that is down and will not be restarted is forgotten. When the
-// supervisor ends, all are stopped at once.
+// Under SimpleOneForOne all children share one spec, the template, and have no ids. Each is
+// identified by its process or, while restarting, by its last process. A child that is down and
+// will not be restarted is forgotten. When the supervisor ends, all are stopped at once.
 
 // isDynamic reports whether children are started from a template.
 func (m *machine) isDynamic() bool { return m.children.dynamic }
@@ -687,7 +693,8 @@ func (m *machine) findDynamic(pid *actors.PID) *child {
 	return m.children.byFormer[pid]
 }
 
-// stopTogether stops all dynamic children at once. They all have the same shutdown time, so one alarm is enough.
+// stopTogether stops all dynamic children at once. They all have the same shutdown time, so one
+// alarm is enough.
 func (m *machine) stopTogether(j *job) {
 	how := m.template().Shutdown
 	alarm := how > 0
@@ -721,15 +728,16 @@ func (m *machine) killAll() {
 	}
 }
 
-// Backoff delays restarts; OTP has no equivalent. The first restart of a child waits for Min, and each further one
-// twice as long as the one before, up to Max. Once a child has lived for Max, the next delay is Min again. The zero
-// value means no delay.
+// Backoff delays restarts; OTP has no equivalent. The first restart of a child waits for Min, and
+// each further one twice as long as the one before, up to Max. Once a child has lived for Max, the
+// next delay is Min again. The zero value means no delay.
 //
-// A child that is waiting for its restart is listed as restarting, with the time of the next attempt; under OneForAll
-// and RestForOne its siblings are already stopped. The supervisor keeps serving requests meanwhile. TerminateChild
-// cancels the restart; the siblings then stay down until RestartChild or a later restart of the group starts them.
-// Delayed restarts count towards the intensity like any others. There is no jitter, so that a run can be repeated;
-// children that should not all reconnect at once must add their own.
+// A child that is waiting for its restart is listed as restarting, with the time of the next
+// attempt; under OneForAll and RestForOne its siblings are already stopped. The supervisor keeps
+// serving requests meanwhile. TerminateChild cancels the restart; the siblings then stay down until
+// RestartChild or a later restart of the group starts them. Delayed restarts count towards the
+// intensity like any others. There is no jitter, so that a run can be repeated; children that
+// should not all reconnect at once must add their own.
 type Backoff struct {
 	// Min is the first delay. It must be positive if Max is.
 	Min time.Duration
@@ -762,8 +770,8 @@ func (b Backoff) delay(row int) time.Duration {
 	return d
 }
 
-// window holds the times of the restarts within the last period. Each restart is added and dropped once, so that
-// counting costs the same whatever the intensity.
+// window holds the times of the restarts within the last period. Each restart is added and dropped
+// once, so that counting costs the same whatever the intensity.
 type window struct {
 	limit  int
 	period time.Duration

@@ -13,8 +13,9 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// TestMachine runs the stories in testdata/machine. A story creates a machine, feeds it events, and shows the actions
-// it asks for. Starts succeed at once unless the story says otherwise; the story reports everything else itself:
+// TestMachine runs the stories in testdata/machine. A story creates a machine, feeds it events, and
+// shows the actions it asks for. Starts succeed at once unless the story says otherwise; the story
+// reports everything else itself:
 //
 //	new      strategy=… intensity=… period=… auto=… backoff=min,max, one child per line:
 //	         id restart=… shutdown=… type=… significant

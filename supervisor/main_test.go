@@ -50,7 +50,8 @@ func (r *trace) take() []string {
 	return lines
 }
 
-// probe describes a child that is a probe registered under its id, traps exits and records its start and end.
+// probe describes a child that is a probe registered under its id, traps exits and records its
+// start and end.
 func (r *trace) probe(id string) supervisor.ChildSpec {
 	return supervisor.Worker(id, func() actors.Process {
 		return &actortest.Probe{

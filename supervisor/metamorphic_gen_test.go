@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// storyGenerator generates a story: a tree, and then one event after the other, each fitting the tree's current state.
+// storyGenerator generates a story: a tree, and then one event after the other, each fitting the
+// tree's current state.
 type storyGenerator struct {
 	rng   *rand.Rand
 	plain bool // nothing with an ambiguous order, so that naiveWorld can play it
@@ -332,8 +333,8 @@ func (g *storyGenerator) addition(sup, id string) (ops []op) {
 	return append(ops, g.call(op{kind: opStart, target: sup, node: n}))
 }
 
-// commotion generates several events that reach one supervisor at the same moment, in this order. living are its
-// children.
+// commotion generates several events that reach one supervisor at the same moment, in this order.
+// living are its children.
 func (g *storyGenerator) commotion(sup string, living []string) (ops []op) {
 	if g.plain {
 		// Queries are answered at once, and the answer depends on how far the supervisor has got.

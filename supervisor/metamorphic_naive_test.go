@@ -13,9 +13,10 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// naiveWorld tells a story to simple supervisors, written straight from the behaviour of OTP's, with functions that
-// return when all is done. They share nothing with the machine: no jobs, no actions, nothing kept for later but the
-// mailbox. They only understand plain stories, in which one supervisor at a time has something to do.
+// naiveWorld tells a story to simple supervisors, written straight from the behaviour of OTP's,
+// with functions that return when all is done. They share nothing with the machine: no jobs, no
+// actions, nothing kept for later but the mailbox. They only understand plain stories, in which one
+// supervisor at a time has something to do.
 type naiveWorld struct {
 	now   time.Time
 	plans *plans
@@ -262,7 +263,8 @@ func naiveOutcome(b behaviour) error {
 	return nil
 }
 
-// die ends a process. Its supervisor and its children get a signal; those children are no longer traced.
+// die ends a process. Its supervisor and its children get a signal; those children are
+// no longer traced.
 func (p *naiveProc) die(reason error) {
 	p.dead, p.reason = true, reason
 	delete(p.w.alive, p.label)
@@ -302,7 +304,8 @@ func (s *naiveSup) forget() {
 	}
 }
 
-// requestStop tells a process to end and waits for it: up to the shutdown timeout, after which it is killed.
+// requestStop tells a process to end and waits for it: up to the shutdown timeout, after which it
+// is killed.
 func (p *naiveProc) requestStop(reason error, how Shutdown) {
 	w := p.w
 	if how == 0 {
@@ -348,7 +351,8 @@ func (nc *naiveChild) enter(state string, now time.Time) {
 	}
 }
 
-// boot starts the children. The first failure ends the start, and those already started are stopped in reverse order.
+// boot starts the children. The first failure ends the start, and those already started are stopped
+// in reverse order.
 func (s *naiveSup) boot() error {
 	if s.p.node.isDynamic() {
 		return nil
@@ -388,7 +392,8 @@ func (s *naiveSup) start(nc *naiveChild, again bool) error {
 	return nil
 }
 
-// rest puts a child that is not restarted into its final state. Temporary and dynamic ones are forgotten.
+// rest puts a child that is not restarted into its final state. Temporary and dynamic ones are
+// forgotten.
 func (s *naiveSup) rest(nc *naiveChild) {
 	nc.enter("stopped", s.w.now)
 	if nc.n.child.Restart == Temporary || s.p.node.isDynamic() {
@@ -402,8 +407,8 @@ func (s *naiveSup) key(nc *naiveChild) string {
 	return fmt.Sprintf("%s%q", s.p.label, i.ID)
 }
 
-// takeOther is a start function that returns the oldest child. That child is linked again if necessary, and the start
-// fails.
+// takeOther is a start function that returns the oldest child. That child is linked again if
+// necessary, and the start fails.
 func (s *naiveSup) takeOther() error {
 	var oldest *naiveProc
 	for _, nc := range s.kids {
@@ -538,7 +543,8 @@ func (s *naiveSup) handleDeath(nc *naiveChild, reason error, lived time.Duration
 	}
 }
 
-// again delays a restart, by a back-off or, as in OTP, by a message to itself, so that other requests come in between.
+// again delays a restart, by a back-off or, as in OTP, by a message to itself, so that other
+// requests come in between.
 func (s *naiveSup) again(nc *naiveChild, why error, counted bool) {
 	backoff := s.p.node.sup.Backoff
 	wait := backoff.Min
@@ -579,7 +585,8 @@ func (s *naiveSup) recent() (n, intensity int, period time.Duration) {
 	return n, intensity, period
 }
 
-// allowRestart counts a restart, which may be a failed attempt, and ends the supervisor if it is one too many.
+// allowRestart counts a restart, which may be a failed attempt, and ends the supervisor if it is
+// one too many.
 func (s *naiveSup) allowRestart(nc *naiveChild, reason error) bool {
 	s.restarts = append(s.restarts, s.w.now)
 	if n, intensity, _ := s.recent(); n > intensity {
@@ -604,8 +611,8 @@ func (s *naiveSup) group(nc *naiveChild) []*naiveChild {
 	}
 }
 
-// restart does a restart that has been counted. If a start fails, it is tried again from that child, with the same
-// strategy.
+// restart does a restart that has been counted. If a start fails, it is tried again from that
+// child, with the same strategy.
 func (s *naiveSup) restart(nc *naiveChild) {
 	group := s.group(nc)
 	if strategy := s.p.node.sup.Strategy; strategy == OneForAll || strategy == RestForOne {
@@ -670,7 +677,8 @@ func (s *naiveSup) call(o op) {
 	}
 }
 
-// find returns the child that a request is about, or neither child nor error for one that is dead and forgotten.
+// find returns the child that a request is about, or neither child nor error for one that is dead
+// and forgotten.
 func (s *naiveSup) find(o op) (*naiveChild, error) {
 	byPID := o.kind == opTermPID || o.kind == opWhichPID || o.kind == opSpecPID
 	switch {
@@ -739,8 +747,8 @@ func (s *naiveSup) add(o op) {
 	s.w.answer(o.call, nc.p, s.failure(nc, err))
 }
 
-// failure is the answer to a failed start request. If an unrelated process has the name, it is the bare error, as in
-// OTP's case already_started_outside_supervisor.
+// failure is the answer to a failed start request. If an unrelated process has the name, it is the
+// bare error, as in OTP's case already_started_outside_supervisor.
 func (s *naiveSup) failure(nc *naiveChild, err error) error {
 	if _, taken := any(err).(*actors.AlreadyStartedError); taken || err == nil {
 		return err
@@ -750,9 +758,10 @@ func (s *naiveSup) failure(nc *naiveChild, err error) error {
 
 var sinces = regexp.MustCompile(" since=[^ ]*")
 
-// plainly returns a trace without the events that this world doesn't model, and sorts the events by supervisor. Some orders are
-// left to chance and do not matter: when a death is recorded if the child died before it was to be stopped, and which
-// of several children that stop together is recorded first.
+// plainly returns a trace without the events that this world doesn't model, and sorts the events by
+// supervisor. Some orders are left to chance and do not matter: when a death is recorded if the
+// child died before it was to be stopped, and which of several children that stop together is
+// recorded first.
 func (w *naiveWorld) plainly(trace []string) (plain []string) {
 	events := map[string][]string{}
 	var exits, counts []string

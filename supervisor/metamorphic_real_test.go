@@ -14,9 +14,10 @@ import (
 
 // realWorld tells a story to real supervisors and processes, in a testing/synctest bubble.
 //
-// Every callback, including those of supervisors, waits for its turn before it begins, and so does a supervisor that
-// continues after a start. When all processes are waiting, the story chooses which one runs next. So the story decides the order of
-// events, and can produce any possible order.
+// Every callback, including those of supervisors, waits for its turn before it begins, and so does
+// a supervisor that continues after a start. When all processes are waiting, the story chooses
+// which one runs next. So the story decides the order of events, and can produce any possible
+// order.
 type realWorld struct {
 	*worldHost
 	plans *plans
@@ -130,7 +131,8 @@ func (w *realWorld) spec(n *node) ChildSpec {
 	return c
 }
 
-// supSpec returns the Spec of a node that is a supervisor. Dynamic children differ in their start argument.
+// supSpec returns the Spec of a node that is a supervisor. Dynamic children differ in their start
+// argument.
 func (w *realWorld) supSpec(n *node) Spec {
 	s := *n.sup
 	s.Name = n.path
@@ -269,7 +271,8 @@ func (w *realWorld) checkRest() {
 	}
 }
 
-// guard makes a process wait for its turn before every callback. Listings are for the test and do not wait.
+// guard makes a process wait for its turn before every callback. Listings are for the test and do
+// not wait.
 type guard struct {
 	w    *realWorld
 	p    *realProc
@@ -396,7 +399,8 @@ func (r *realWorker) HandleStop(c *actors.Context, reason error) error {
 	return nil
 }
 
-// do makes o happen. When it returns, no process has run as a result, except to die of an exit signal.
+// do makes o happen. When it returns, no process has run as a result, except to die of
+// an exit signal.
 func (w *realWorld) do(o op) {
 	w.mu.Lock()
 	target, child := w.byLabel[o.target], w.byLabel[o.child]
@@ -519,8 +523,8 @@ func (w *realWorld) fire(t *stepTimer) {
 	synctest.Wait()
 }
 
-// take returns the trace since the last take: events first, then deaths, answers, and listings. Call it when everything
-// is idle.
+// take returns the trace since the last take: events first, then deaths, answers, and listings.
+// Call it when everything is idle.
 func (w *realWorld) take() []string {
 	w.unseen = slices.DeleteFunc(w.unseen, func(p *realProc) bool {
 		if p.pid.Alive() {
@@ -541,8 +545,8 @@ func (w *realWorld) take() []string {
 	return t
 }
 
-// list adds to the trace what the supervisors report about themselves. One that is in the middle of a start reports
-// nothing.
+// list adds to the trace what the supervisors report about themselves. One that is in the middle of
+// a start reports nothing.
 func (w *realWorld) list() {
 	if n := w.sys.Lingering(); n > 0 {
 		w.linef("%d callbacks are lingering", n)

@@ -10,9 +10,9 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// A story is a tree and a sequence of events. Real supervisors with real processes play it (metamorphic_real_test.go) and,
-// if the order of events is never ambiguous, a simple supervisor written from OTP's cases (metamorphic_naive_test.go).
-// The two must agree on everything visible.
+// A story is a tree and a sequence of events. Real supervisors with real processes play it
+// (metamorphic_real_test.go) and, if the order of events is never ambiguous, a simple supervisor
+// written from OTP's cases (metamorphic_naive_test.go). The two must agree on everything visible.
 
 // node describes a child of a tree, and everything below it.
 type node struct {
@@ -140,7 +140,8 @@ func (p *plans) change(o op) {
 	}
 }
 
-// These are the reasons of deaths and failed starts. A panic has only a text, because the panicking process creates the value.
+// These are the reasons of deaths and failed starts. A panic has only a text, because the panicking
+// process creates the value.
 var (
 	errBoomed     = errors.New("boom")
 	errOther      = errors.New("other")
@@ -306,7 +307,8 @@ func specText(c ChildSpec) string {
 }
 
 func eventText(sup string, e Event, pid string) string {
-	return fmt.Sprintf("event %s %v %v id=%s pid=%s incarnation=%d reason=%s", sup, e.At.Sub(epoch), e.Kind, e.ID, pid, e.Incarnation, text(e.Reason))
+	return fmt.Sprintf("event %s %v %v id=%s pid=%s incarnation=%d reason=%s",
+		sup, e.At.Sub(epoch), e.Kind, e.ID, pid, e.Incarnation, text(e.Reason))
 }
 
 func answerText(call int, at time.Time, value string, err error) string {

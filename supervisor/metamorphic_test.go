@@ -23,11 +23,13 @@ var (
 	seed  = flag.Uint64("seed", seeds.First(), "the seed of the first tree; each of the others has that of the one before plus one")
 )
 
-// TestMetamorphic plays random stories with random trees on real supervisors. Half of the stories are plain ones, which
-// naiveWorld plays too: after each step it must have the same state, answers and events. In the others everything
-// happens at once, in any order, and realWorld itself sees that no rule is broken.
+// TestMetamorphic plays random stories with random trees on real supervisors. Half of the stories
+// are plain ones, which naiveWorld plays too: after each step it must have the same state, answers
+// and events. In the others everything happens at once, in any order, and realWorld itself sees
+// that no rule is broken.
 //
-// A story that fails is printed with its seed. To repeat it: go test ./supervisor -run TestMetamorphic -seed N -trees 1
+// A story that fails is printed with its seed. To repeat it: go test ./supervisor -run
+// TestMetamorphic -seed N -trees 1
 func TestMetamorphic(t *testing.T) {
 	seen := map[string]int{}
 	const perHost = 50
@@ -207,7 +209,8 @@ func (s *storyRun) playOne(o op) bool {
 	return s.naive == nil || s.naively(o, got)
 }
 
-// ahead plays o in naiveWorld first, since that cannot stop partway, and returns what the real one is to do.
+// ahead plays o in naiveWorld first, since that cannot stop partway, and returns what the real one
+// is to do.
 func (s *storyRun) ahead(o op) op {
 	switch o.kind {
 	case opAdvance:
@@ -245,7 +248,8 @@ func (s *storyRun) naively(o op, got []string) bool {
 	return s.agree(want, got)
 }
 
-// happen makes o happen in the real world. If everything becomes idle, it returns the observable state.
+// happen makes o happen in the real world. If everything becomes idle, it returns the
+// observable state.
 func (s *storyRun) happen(o op) []string {
 	w := s.real
 	switch o.kind {
@@ -338,7 +342,8 @@ func (s *storyRun) count(line string) {
 // answerKind is an answer without names.
 func answerKind(answer string) string {
 	for _, kind := range []string{
-		"pid=", "is taken", "start=", "failed to start child", "is already started", "gave up", "start function", "no start", "significant", "panic",
+		"pid=", "is taken", "start=", "failed to start child", "is already started",
+		"gave up", "start function", "no start", "significant", "panic",
 	} {
 		if strings.Contains(answer, kind) {
 			return kind

@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/workers"
 )
 
-// All administration calls, for children with ids. OTP's case also has the supervisor hibernate; an idle Go process
-// always does, in effect.
+// All administration calls, for children with ids. OTP's case also has the supervisor hibernate; an
+// idle Go process always does, in effect.
 func TestOTP_child_adm(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *actors.System, parent *workers.Parent) {
 		ctx := t.Context()
@@ -144,7 +144,8 @@ func TestOTP_child_adm_simple(t *testing.T) {
 		require.Same(t, supervisor.ErrSimpleOneForOne, err)
 		requireKids(t, sup, childSummary{"", second}, childSummary{"", first})
 
-		// TerminateChild by process stops a child permanently, regardless of its restart type; a dead one is no error.
+		// TerminateChild by process stops a child permanently, regardless of its restart type; a
+		// dead one is no error.
 		require.NoError(t, supervisor.TerminateChild(ctx, sup, first))
 		require.Equal(t, actors.Shutdown, first.Reason())
 		synctest.Wait()
@@ -167,9 +168,9 @@ func TestOTP_child_adm_simple(t *testing.T) {
 	})
 }
 
-// Adapted: OTP's start functions can return an extra term, which StartChild and RestartChild pass on. Here a start
-// function is a closure and can pass on any value itself, at every start. The rest of the case checks the states that a
-// child goes through.
+// Adapted: OTP's start functions can return an extra term, which StartChild and RestartChild pass
+// on. Here a start function is a closure and can pass on any value itself, at every start. The rest
+// of the case checks the states that a child goes through.
 func TestOTP_extra_return(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *actors.System, parent *workers.Parent) {
 		ctx := t.Context()
@@ -217,7 +218,8 @@ func TestOTP_extra_return(t *testing.T) {
 // ignored is the start function for children of which only the spec matters.
 func ignored(*actors.Context) (*actors.PID, error) { return nil, actors.ErrIgnore }
 
-// checkSpec returns the error for a child's spec, and checks that it is the same in a Spec and in StartChild.
+// checkSpec returns the error for a child's spec, and checks that it is the same in a Spec and in
+// StartChild.
 func checkSpec(t *testing.T, parent *workers.Parent, sup *actors.PID, spec supervisor.Spec, child supervisor.ChildSpec) error {
 	t.Helper()
 	_, added := supervisor.StartChild(t.Context(), sup, child)
@@ -238,8 +240,9 @@ func checkSpec(t *testing.T, parent *workers.Parent, sup *actors.PID, spec super
 	return added
 }
 
-// Each wrong field has its own error, every good combination is accepted, ids must be unique, and a simple_one_for_one
-// supervisor has exactly one child spec. OTP's check_childspecs is the start here: of a supervisor, and of a child.
+// Each wrong field has its own error, every good combination is accepted, ids must be unique, and a
+// simple_one_for_one supervisor has exactly one child spec. OTP's check_childspecs is the start
+// here: of a supervisor, and of a child.
 func TestOTP_child_specs(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *actors.System, parent *workers.Parent) {
 		plain := supervisor.Spec{Name: "sup"}
@@ -276,7 +279,8 @@ func TestOTP_child_specs(t *testing.T) {
 
 		a, b := supervisor.ChildSpec{ID: "a", Start: ignored}, supervisor.ChildSpec{ID: "b", Start: ignored}
 		for _, ids := range [][]supervisor.ChildSpec{{a, a}, {a, b, a}, {b, a, a}} {
-			require.Equal(t, wrong("a", "duplicate id"), requireNoStart(t, parent, supervisor.New(supervisor.Spec{Name: "sup", Children: ids})))
+			require.Equal(t, wrong("a", "duplicate id"),
+				requireNoStart(t, parent, supervisor.New(supervisor.Spec{Name: "sup", Children: ids})))
 		}
 
 		simple := supervisor.ChildSpec{ID: "a", StartWith: workers.StartWith}
@@ -314,9 +318,9 @@ var (
 	}
 )
 
-// Every combination of the fields and the supervisor's auto-shutdown. A significant child must not be permanent, which
-// is the default, and needs a supervisor with auto-shutdown. Everything else is accepted. An unknown flag does not
-// compile in Go.
+// Every combination of the fields and the supervisor's auto-shutdown. A significant child must not
+// be permanent, which is the default, and needs a supervisor with auto-shutdown. Everything else is
+// accepted. An unknown flag does not compile in Go.
 func TestOTP_child_specs_map(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *actors.System, parent *workers.Parent) {
 		combinations := 0
@@ -357,8 +361,9 @@ func TestOTP_child_specs_map(t *testing.T) {
 	})
 }
 
-// Each wrong flag of a supervisor has its own error, and every combination of good ones is accepted. Unknown flags do
-// not compile in Go. OTP refuses a period of 0; here that is an omitted flag and means the default.
+// Each wrong flag of a supervisor has its own error, and every combination of good ones is
+// accepted. Unknown flags do not compile in Go. OTP refuses a period of 0; here that is an omitted
+// flag and means the default.
 func TestOTP_sup_flags(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *actors.System, parent *workers.Parent) {
 		for _, faulty := range []struct {
@@ -391,7 +396,8 @@ func TestOTP_sup_flags(t *testing.T) {
 	})
 }
 
-// The list of children is youngest first, and each can be queried by its id, whether it has a process or not.
+// The list of children is youngest first, and each can be queried by its id, whether it has a
+// process or not.
 func TestOTP_which_children(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *actors.System, parent *workers.Parent) {
 		ctx := t.Context()
@@ -534,7 +540,8 @@ func countDynamic(t *testing.T, typ supervisor.ChildType) {
 	})
 }
 
-// Children that cannot currently be restarted count as children but not as active, until they are back.
+// Children that cannot currently be restarted count as children but not as active,
+// until they are back.
 func TestOTP_count_restarting_children(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *actors.System, parent *workers.Parent) {
 		ctx := t.Context()
@@ -571,7 +578,8 @@ func TestOTP_count_restarting_children(t *testing.T) {
 	})
 }
 
-// If an unrelated process has a child's name, the error identifies that process, and is the bare error of the start.
+// If an unrelated process has a child's name, the error identifies that process, and is the bare
+// error of the start.
 func TestOTP_already_started_outside_supervisor(t *testing.T) {
 	inBubble(t, func(t *testing.T, sys *actors.System, parent *workers.Parent) {
 		stranger := actortest.NewProbe().Start(t, sys, actors.WithName("child"))

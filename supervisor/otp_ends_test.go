@@ -13,13 +13,14 @@ import (
 	"github.com/shearpin/shearpin/test/support/workers"
 )
 
-// The TestOTP tests of restarts, strategies, significance and robustness are the cases of the same names in OTP's
-// supervisor_SUITE. They run in synctest bubbles: where OTP's suite sleeps and hopes that everything has happened,
-// synctest.Wait returns once it has.
+// The TestOTP tests of restarts, strategies, significance and robustness are the cases of the same
+// names in OTP's supervisor_SUITE. They run in synctest bubbles: where OTP's suite sleeps and hopes
+// that everything has happened, synctest.Wait returns once it has.
 
 var errInfo = errors.New("some info")
 
-// end ends the worker registered under a child's id, and returns its process when all consequences are over.
+// end ends the worker registered under a child's id, and returns its process when all consequences
+// are over.
 func end(t testing.TB, sup *actors.PID, id string, how workers.How) *actors.PID {
 	t.Helper()
 	pid := sup.System().Whereis(id)
@@ -29,7 +30,8 @@ func end(t testing.TB, sup *actors.PID, id string, how workers.How) *actors.PID 
 	return pid
 }
 
-// often describes a supervisor that allows this many restarts per hour, in effect without a time limit.
+// often describes a supervisor that allows this many restarts per hour, in effect
+// without a time limit.
 func often(strategy supervisor.Strategy, intensity int, children ...supervisor.ChildSpec) supervisor.Spec {
 	return supervisor.Spec{Name: "sup", Strategy: strategy, Intensity: intensity, Period: time.Hour, Children: children}
 }

@@ -29,7 +29,8 @@ func TestOTP_permanent_abnormal(t *testing.T) {
 	requireRestarts(t, supervisor.Permanent, workers.Abnormal, workers.Kill)
 }
 
-// A transient child that ends normally stays down. Its spec stays, and RestartChild starts it again.
+// A transient child that ends normally stays down. Its spec stays, and RestartChild
+// starts it again.
 func TestOTP_transient_normal(t *testing.T) { requireStaysDown(t, workers.Normal) }
 
 // The same holds for a child that shuts down, with or without a reason.
@@ -117,9 +118,9 @@ type faultyError struct{ Module string }
 
 func (e *faultyError) Error() string { return "undefined: " + e.Module }
 
-// An application whose worker crashes in its Init does not start, and gets the reason. Go has no applications, so this
-// test checks the starter of the topmost supervisor, one level further up, whose error contains that of the child.
-// OTP's crash by an undefined function is a panic here.
+// An application whose worker crashes in its Init does not start, and gets the reason. Go has no
+// applications, so this test checks the starter of the topmost supervisor, one level further up,
+// whose error contains that of the child. OTP's crash by an undefined function is a panic here.
 func TestOTP_faulty_application_shutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
@@ -156,8 +157,8 @@ func TestOTP_faulty_application_shutdown(t *testing.T) {
 	})
 }
 
-// A temporary child that is stopped because a sibling died is not started again, and its spec is gone. (OTP's
-// supervisor once tried to, with arguments that it had not kept, and crashed.)
+// A temporary child that is stopped because a sibling died is not started again, and its spec is
+// gone. (OTP's supervisor once tried to, with arguments that it had not kept, and crashed.)
 func TestOTP_temporary_bystander(t *testing.T) {
 	for _, strategy := range []supervisor.Strategy{supervisor.OneForAll, supervisor.RestForOne} {
 		t.Run(strategy.String(), func(t *testing.T) {
@@ -184,8 +185,10 @@ func TestOTP_temporary_bystander(t *testing.T) {
 	}
 }
 
-// The supervisor does not keep the start arguments of a temporary child, which it never restarts: their memory can be
-// freed as soon as the child runs. It must keep those of other children; OTP's case compares the two. OTP checks the size of the supervisor's state; here a weak pointer tells whether anything still holds the payload.
+// The supervisor does not keep the start arguments of a temporary child, which it never restarts:
+// their memory can be freed as soon as the child runs. It must keep those of other children; OTP's
+// case compares the two. OTP checks the size of the supervisor's state; here a weak pointer tells
+// whether anything still holds the payload.
 func TestOTP_do_not_save_start_parameters_for_temporary_children(t *testing.T) {
 	for _, strategy := range []supervisor.Strategy{supervisor.OneForOne, supervisor.OneForAll, supervisor.RestForOne} {
 		for _, restart := range []supervisor.Restart{supervisor.Permanent, supervisor.Transient, supervisor.Temporary} {
@@ -215,8 +218,8 @@ func TestOTP_do_not_save_start_parameters_for_temporary_children(t *testing.T) {
 // load is held by a start function, but not by its process.
 type load [1 << 16]byte
 
-// startLoaded starts a supervisor with a loaded child in its spec and others that are added later. It is a function of its
-// own, so that nothing of them is left on the stack of the test.
+// startLoaded starts a supervisor with a loaded child in its spec and others that are added later.
+// It is a function of its own, so that nothing of them is left on the stack of the test.
 //
 //go:noinline
 func startLoaded(
@@ -264,8 +267,8 @@ func awaitCollection(t testing.TB, p weak.Pointer[load]) {
 	}, "collection")
 }
 
-// After a temporary child has ended, for any reason, its spec is gone, and it can be started again. The spec of a
-// permanent or transient child stays, whether the child was restarted or is down.
+// After a temporary child has ended, for any reason, its spec is gone, and it can be started again.
+// The spec of a permanent or transient child stays, whether the child was restarted or is down.
 func TestOTP_do_not_save_child_specs_for_temporary_children(t *testing.T) {
 	for _, strategy := range []supervisor.Strategy{supervisor.OneForAll, supervisor.OneForOne, supervisor.RestForOne} {
 		for _, way := range []way{always(workers.Kill), always(workers.Normal), always(workers.Abnormal), workers.ByAPI} {

@@ -20,8 +20,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/workers"
 )
 
-// A child that has cut its link cannot block the supervisor, because TerminateChild uses a monitor. Messages that
-// arrive meanwhile are handled.
+// A child that has cut its link cannot block the supervisor, because TerminateChild uses a monitor.
+// Messages that arrive meanwhile are handled.
 func TestOTP_child_unlink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
@@ -36,7 +36,8 @@ func TestOTP_child_unlink(t *testing.T) {
 		require.Zero(t, sup.MailboxLen())
 		require.Equal(t, []string{"naughty_child stopped"}, listed(t, sup))
 
-		// The death of an unlinked child is noticed only when somebody asks, and then with its true reason.
+		// The death of an unlinked child is noticed only when somebody asks, and then
+		// with its true reason.
 		child, err = supervisor.RestartChild(t.Context(), sup, "naughty_child")
 		require.NoError(t, err)
 		_, err = child.Call(t.Context(), workers.Unlink{})
@@ -47,9 +48,9 @@ func TestOTP_child_unlink(t *testing.T) {
 	})
 }
 
-// A crash stays below its supervisor as long as that can cope. A child that cannot be restarted takes its supervisor
-// down, and the one above restarts the whole tree from the specs: without children that were added later, and with one
-// that had been stopped by request.
+// A crash stays below its supervisor as long as that can cope. A child that cannot be restarted
+// takes its supervisor down, and the one above restarts the whole tree from the specs: without
+// children that were added later, and with one that had been stopped by request.
 func TestOTP_tree(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
@@ -105,14 +106,15 @@ func TestOTP_tree(t *testing.T) {
 	})
 }
 
-// loop returns the flag that keeps a worker in a restart loop with 2 s per attempt, and a supervisor that never gives
-// up on it, because no more than 8 attempts fit into its period.
+// loop returns the flag that keeps a worker in a restart loop with 2 s per attempt, and a
+// supervisor that never gives up on it, because no more than 8 attempts fit into its period.
 func loop(strategy supervisor.Strategy) (*workers.Flag, supervisor.Spec) {
 	return &workers.Flag{Pause: 2 * time.Second},
 		supervisor.Spec{Name: "sup", Strategy: strategy, Intensity: 8, Period: 10 * time.Second}
 }
 
-// hang crashes a worker that cannot be restarted, and returns when the supervisor has been trying for a minute.
+// hang crashes a worker that cannot be restarted, and returns when the supervisor has been trying
+// for a minute.
 func hang(t *testing.T, flag *workers.Flag, pid *actors.PID) {
 	t.Helper()
 	flag.Set()
@@ -120,9 +122,9 @@ func hang(t *testing.T, flag *workers.Flag, pid *actors.PID) {
 	actortest.Elapse(time.Minute)
 }
 
-// A child that keeps failing to restart does not block its supervisor: each attempt is a message that the supervisor
-// sends to itself, and it answers other requests in between. The child can be taken out of the loop, and the supervisor
-// can be stopped.
+// A child that keeps failing to restart does not block its supervisor: each attempt is a message
+// that the supervisor sends to itself, and it answers other requests in between. The child can be
+// taken out of the loop, and the supervisor can be stopped.
 func TestOTP_hanging_restart_loop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
@@ -155,8 +157,9 @@ func TestOTP_hanging_restart_loop(t *testing.T) {
 	})
 }
 
-// The same in the middle of a rest_for_one: the child before it is not affected, and the one after it is down for as
-// long as the loop lasts. Once out of the loop, the child is started alone by request, as in OTP.
+// The same in the middle of a rest_for_one: the child before it is not affected, and the one after
+// it is down for as long as the loop lasts. Once out of the loop, the child is started alone by
+// request, as in OTP.
 func TestOTP_hanging_restart_loop_rest_for_one(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
@@ -197,9 +200,10 @@ func TestOTP_hanging_restart_loop_rest_for_one(t *testing.T) {
 	})
 }
 
-// Named supervisors and workers come back under their names, however they ended: no name is still taken when it is
-// needed again. OTP's case registers them globally; here each system has one registry. As in OTP's case the worker does
-// not trap exits: one that does may still be terminating, with its name, when its killed supervisor is restarted.
+// Named supervisors and workers come back under their names, however they ended: no name is still
+// taken when it is needed again. OTP's case registers them globally; here each system has one
+// registry. As in OTP's case the worker does not trap exits: one that does may still be
+// terminating, with its name, when its killed supervisor is restarted.
 func TestOTP_simple_global_supervisor(t *testing.T) {
 	for name, bringDown := range map[string]func(t *testing.T, sup2, server *actors.PID){
 		"kill_supervisor": func(_ *testing.T, sup2, _ *actors.PID) { sup2.Kill() },
@@ -216,7 +220,9 @@ func TestOTP_simple_global_supervisor(t *testing.T) {
 				sys := newSystem(t)
 				spec := supervisor.Spec{
 					Strategy: supervisor.OneForAll, Intensity: 3, Period: time.Minute,
-					Children: []supervisor.ChildSpec{supervisor.Worker("child", func() actors.Process { return actortest.NewProbe() }, actors.WithName("server"))},
+					Children: []supervisor.ChildSpec{
+						supervisor.Worker("child", func() actors.Process { return actortest.NewProbe() }, actors.WithName("server")),
+					},
 				}
 				middle := supervisor.Sub("middle", spec, actors.WithName("sup2"))
 				spec.Children = []supervisor.ChildSpec{middle}
@@ -246,8 +252,9 @@ func TestOTP_simple_global_supervisor(t *testing.T) {
 	}
 }
 
-// OTP's format_log_1 and format_log_2 check the text of its reports. Here the log handler writes the text, so this test
-// checks what handlers and readers can rely on: message, level and attributes for each kind of event.
+// OTP's format_log_1 and format_log_2 check the text of its reports. Here the log handler writes
+// the text, so this test checks what handlers and readers can rely on: message, level and
+// attributes for each kind of event.
 func TestLogAttributes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer

@@ -13,9 +13,10 @@ import (
 	"github.com/shearpin/shearpin/test/support/workers"
 )
 
-// OTP's scale cases were written for a bug: the set of children was copied for each one that came or went. They measure
-// time, which is unreliable in a test. The same bug shows in the memory allocated per child, which must be the same for
-// many children as for few. test/bench measures the time.
+// OTP's scale cases were written for a bug: the set of children was copied for each one that came
+// or went. They measure time, which is unreliable in a test. The same bug shows in the memory
+// allocated per child, which must be the same for many children as for few. test/bench measures the
+// time.
 
 // allocated returns how many bytes f allocates for each of n.
 func allocated(n int, f func()) float64 {
@@ -49,8 +50,8 @@ func TestOTP_simple_one_for_one_scale_many_temporary_children(t *testing.T) {
 	require.Less(t, many, 1.5*few)
 }
 
-// Starting and stopping children with ids is as cheap with 10,000 as with 1,000. OTP goes up to 100,000, as the
-// benchmark does.
+// Starting and stopping children with ids is as cheap with 10,000 as with 1,000. OTP goes up to
+// 100,000, as the benchmark does.
 func TestOTP_scale_start_stop_many_children(t *testing.T) {
 	long.Only(t)
 	measure := func(n int) (starts, stops float64) {

@@ -21,7 +21,8 @@ func significant(spec supervisor.ChildSpec) supervisor.ChildSpec {
 	return spec
 }
 
-// family starts a supervisor with two significant children, child1 and child2, and child3, which is not significant.
+// family starts a supervisor with two significant children, child1 and child2, and child3, which is
+// not significant.
 func family(t *testing.T, sys *actors.System, auto supervisor.AutoShutdown, restart supervisor.Restart) *actors.PID {
 	t.Helper()
 	spec := often(supervisor.OneForOne, 5)
@@ -41,7 +42,8 @@ func requireUntouched(t *testing.T, sup, child2, child3 *actors.PID) {
 	require.Same(t, child3, children(t, sup)["child3"].PID)
 }
 
-// requireAutoShutdown checks that the supervisor has ended as if it had been told to, and its children with it.
+// requireAutoShutdown checks that the supervisor has ended as if it had been told to, and its
+// children with it.
 func requireAutoShutdown(t *testing.T, sup *actors.PID, siblings ...*actors.PID) {
 	t.Helper()
 	require.False(t, sup.Alive())
@@ -52,8 +54,8 @@ func requireAutoShutdown(t *testing.T, sup *actors.PID, siblings ...*actors.PID)
 	require.Empty(t, sup.System().Processes())
 }
 
-// A temporary child that is not significant never ends its supervisor, whatever its exit reason and the supervisor's
-// auto-shutdown.
+// A temporary child that is not significant never ends its supervisor, whatever its exit reason and
+// the supervisor's auto-shutdown.
 func TestOTP_nonsignificant_temporary(t *testing.T) {
 	for _, auto := range autoShutdowns {
 		t.Run(auto.String(), func(t *testing.T) {
@@ -99,8 +101,9 @@ func TestOTP_nonsignificant_transient(t *testing.T) {
 	}
 }
 
-// A significant temporary child that ends by itself, for any reason, ends its supervisor: under any_significant
-// the first one, under all_significant the last. Termination by request does not count.
+// A significant temporary child that ends by itself, for any reason, ends its supervisor: under
+// any_significant the first one, under all_significant the last. Termination by request does not
+// count.
 func TestOTP_significant_temporary(t *testing.T) {
 	t.Run("terminate_child", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
@@ -139,8 +142,8 @@ func TestOTP_significant_temporary(t *testing.T) {
 	}
 }
 
-// A significant transient child ends its supervisor only by an orderly exit: after a kill or crash it is restarted, and
-// if terminated by request it stays down.
+// A significant transient child ends its supervisor only by an orderly exit: after a kill or crash
+// it is restarted, and if terminated by request it stays down.
 func TestOTP_significant_transient(t *testing.T) {
 	t.Run("any", func(t *testing.T) {
 		for _, last := range []workers.How{workers.Normal, workers.Shutdown, workers.ShutdownWith(errInfo)} {
@@ -201,8 +204,8 @@ func TestOTP_significant_simple(t *testing.T) {
 	}
 }
 
-// When a sibling crashes, neither the significant children stopped because of it nor those that keep running end the
-// supervisor.
+// When a sibling crashes, neither the significant children stopped because of it nor those that
+// keep running end the supervisor.
 func TestOTP_significant_bystander(t *testing.T) {
 	for _, strategy := range []supervisor.Strategy{supervisor.OneForOne, supervisor.OneForAll, supervisor.RestForOne} {
 		for _, auto := range []supervisor.AutoShutdown{supervisor.AnySignificant, supervisor.AllSignificant} {
@@ -215,7 +218,8 @@ func TestOTP_significant_bystander(t *testing.T) {
 	}
 }
 
-// OTP's case has transient bystanders. Temporary ones, which are forgotten afterwards, must not count either.
+// OTP's case has transient bystanders. Temporary ones, which are forgotten afterwards, must not
+// count either.
 func testSignificantBystander(
 	t *testing.T, strategy supervisor.Strategy, auto supervisor.AutoShutdown, restart supervisor.Restart,
 ) {
@@ -247,8 +251,8 @@ func testSignificantBystander(
 	require.NoError(t, sup.Stop(t.Context(), actors.Shutdown))
 }
 
-// A supervisor that ends by auto-shutdown is a child with an orderly exit: if it is significant itself, the supervisor
-// above ends too, otherwise not.
+// A supervisor that ends by auto-shutdown is a child with an orderly exit: if it is significant
+// itself, the supervisor above ends too, otherwise not.
 func TestOTP_significant_escalation(t *testing.T) {
 	for _, isSignificant := range []bool{true, false} {
 		t.Run(fmt.Sprint("significant=", isSignificant), func(t *testing.T) {

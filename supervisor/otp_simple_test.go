@@ -60,8 +60,8 @@ func running(t testing.TB, sup *actors.PID) (pids []*actors.PID) {
 	return pids
 }
 
-// Only the dynamic child that died is restarted. Restarts are counted for all children together, and the third is one
-// too many.
+// Only the dynamic child that died is restarted. Restarts are counted for all children together,
+// and the third is one too many.
 func TestOTP_simple_one_for_one(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sup := start(t, newSystem(t), simple(supervisor.Permanent, 2))
@@ -83,8 +83,8 @@ func TestOTP_simple_one_for_one(t *testing.T) {
 	})
 }
 
-// A dynamic child whose restart is ignored is forgotten, even if it is permanent or transient. The supervisor keeps
-// running.
+// A dynamic child whose restart is ignored is forgotten, even if it is permanent or transient. The
+// supervisor keeps running.
 func TestOTP_simple_one_for_one_restart_ignore(t *testing.T) {
 	for _, restart := range []supervisor.Restart{supervisor.Transient, supervisor.Permanent} {
 		t.Run(restart.String(), func(t *testing.T) {
@@ -107,9 +107,9 @@ func TestOTP_simple_one_for_one_restart_ignore(t *testing.T) {
 	}
 }
 
-// Dynamic children are stopped at the same time and share one timeout. With two that need 1 s and one that needs 5 s,
-// it takes the 2 s of the timeout, after which the remaining one is killed: not less, because the others are waited
-// for, and not the sum.
+// Dynamic children are stopped at the same time and share one timeout. With two that need 1 s and
+// one that needs 5 s, it takes the 2 s of the timeout, after which the remaining one is killed: not
+// less, because the others are waited for, and not the sum.
 func TestOTP_simple_one_for_one_shutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
@@ -158,9 +158,9 @@ func TestOTP_simple_one_for_one_shutdown(t *testing.T) {
 	})
 }
 
-// OTP's start functions can return something extra, which its case passes through StartChild, and checks that restarts
-// still work. Here a start function is a closure that can pass on any value itself: the extra value arrives, at
-// restarts too.
+// OTP's start functions can return something extra, which its case passes through StartChild, and
+// checks that restarts still work. Here a start function is a closure that can pass on any value
+// itself: the extra value arrives, at restarts too.
 func TestOTP_simple_one_for_one_extra(t *testing.T) {
 	type extra struct {
 		pid  *actors.PID
@@ -197,7 +197,8 @@ func TestOTP_simple_one_for_one_extra(t *testing.T) {
 	})
 }
 
-// A dynamic child that cannot be restarted makes the supervisor give up, and its siblings end with it.
+// A dynamic child that cannot be restarted makes the supervisor give up, and its
+// siblings end with it.
 func TestOTP_simple_one_for_one_escalation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
@@ -217,8 +218,9 @@ func TestOTP_simple_one_for_one_escalation(t *testing.T) {
 	})
 }
 
-// The start argument of a temporary child is not kept, and the end of one child does not change that for later ones.
-// (In OTP the set of children once changed its type then.) For other children it is kept, for restarts.
+// The start argument of a temporary child is not kept, and the end of one child does not change
+// that for later ones. (In OTP the set of children once changed its type then.) For other children
+// it is kept, for restarts.
 func TestOTP_simple_one_for_one_corruption(t *testing.T) {
 	sys := newSystem(t)
 	sup := start(t, sys, simple(supervisor.Temporary, 2, startLoad))
@@ -267,8 +269,8 @@ func addLoad(t *testing.T, sup *actors.PID) (*actors.PID, weak.Pointer[load]) {
 	return pid, weak.Make(arg)
 }
 
-// A dynamic child in a restart loop has no id, so it is identified by its last process. TerminateChild with that ends
-// the loop, and nothing is left of the child.
+// A dynamic child in a restart loop has no id, so it is identified by its last process.
+// TerminateChild with that ends the loop, and nothing is left of the child.
 func TestOTP_hanging_restart_loop_simple(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)

@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/workers"
 )
 
-// The TestOTP tests are the cases of OTP's supervisor_SUITE, one each, under the same names. A case runs in a bubble of
-// virtual time, with a parent in place of the suite's test process.
+// The TestOTP tests are the cases of OTP's supervisor_SUITE, one each, under the same names. A case
+// runs in a bubble of virtual time, with a parent in place of the suite's test process.
 
 func inBubble(t *testing.T, run func(t *testing.T, sys *actors.System, parent *workers.Parent)) {
 	t.Helper()
@@ -24,8 +24,8 @@ func inBubble(t *testing.T, run func(t *testing.T, sys *actors.System, parent *w
 	})
 }
 
-// simpleSpec describes a simple_one_for_one supervisor whose children are started with a workers.Worker passed to
-// StartChildWith.
+// simpleSpec describes a simple_one_for_one supervisor whose children are started with a
+// workers.Worker passed to StartChildWith.
 func simpleSpec(restart supervisor.Restart, shutdown supervisor.Shutdown) supervisor.Spec {
 	return supervisor.Spec{Name: "sup", Strategy: supervisor.SimpleOneForOne, Children: []supervisor.ChildSpec{
 		{ID: "template", StartWith: workers.StartWith, Restart: restart, Shutdown: shutdown},
@@ -79,8 +79,8 @@ func requireKids(t testing.TB, sup *actors.PID, want ...childSummary) {
 	}
 }
 
-// requireNoStart checks that a start failed and left nothing behind: the parent has only the error, and the name is
-// free.
+// requireNoStart checks that a start failed and left nothing behind: the parent has only the error,
+// and the name is free.
 func requireNoStart(t testing.TB, parent *workers.Parent, impl actors.Process) error {
 	t.Helper()
 	heard := len(parent.Exits(t))
@@ -93,8 +93,8 @@ func requireNoStart(t testing.TB, parent *workers.Parent, impl actors.Process) e
 	return err
 }
 
-// A supervisor is linked to its starter, obeys its parent's exit signal, and exits with that reason once its children
-// are dead.
+// A supervisor is linked to its starter, obeys its parent's exit signal, and exits with that reason
+// once its children are dead.
 func TestOTP_sup_start_normal(t *testing.T) {
 	inBubble(t, func(t *testing.T, sys *actors.System, parent *workers.Parent) {
 		parent.Shutdown(t, parent.Supervisor(t, supervisor.Spec{}))
@@ -179,8 +179,8 @@ func ignoreDynamic(t *testing.T, restart supervisor.Restart) {
 	})
 }
 
-// Adapted: an init that returns nonsense does not compile in Go. It can still return a wrong Spec, or an error, and
-// that is the error of the start.
+// Adapted: an init that returns nonsense does not compile in Go. It can still return a wrong Spec,
+// or an error, and that is the error of the start.
 func TestOTP_sup_start_error_return(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *actors.System, parent *workers.Parent) {
 		wrong := supervisor.Spec{Name: "sup", Intensity: -7}
@@ -206,7 +206,8 @@ func TestOTP_sup_start_fail(t *testing.T) {
 	})
 }
 
-// A child that fails to restart by request stays down and keeps its spec, and no other child is affected.
+// A child that fails to restart by request stays down and keeps its spec, and no other child is
+// affected.
 func TestOTP_sup_start_restart_child_returns_error(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *actors.System, parent *workers.Parent) {
 		sup := parent.Supervisor(t, supervisor.Spec{Name: "sup"})
@@ -250,8 +251,9 @@ var failures = []struct {
 	}},
 }
 
-// A child that fails to start when added leaves nothing behind, and the error names it. OTP's other terms that are not
-// ok are panics here, and a start function that returns neither a process nor an error.
+// A child that fails to start when added leaves nothing behind, and the error names it. OTP's other
+// terms that are not ok are panics here, and a start function that returns neither a process nor an
+// error.
 func TestOTP_sup_start_child_returns_error(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *actors.System, parent *workers.Parent) {
 		sup := parent.Supervisor(t, supervisor.Spec{Name: "sup"})
@@ -289,7 +291,8 @@ func TestOTP_sup_start_child_returns_error_simple(t *testing.T) {
 	}
 }
 
-// Omitted fields have OTP's defaults; zero values count as omitted. OTP's list of modules has no counterpart.
+// Omitted fields have OTP's defaults; zero values count as omitted. OTP's list of modules has no
+// counterpart.
 func TestOTP_sup_start_map(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *actors.System, parent *workers.Parent) {
 		running := workers.Worker{}.Start()
@@ -341,8 +344,8 @@ func TestOTP_sup_start_map_simple(t *testing.T) {
 	}
 }
 
-// Adapted: something that is no spec, or a key that specs do not have, does not compile in Go. This test omits each
-// required field in turn, for the children of a Spec and those that are added.
+// Adapted: something that is no spec, or a key that specs do not have, does not compile in Go. This
+// test omits each required field in turn, for the children of a Spec and those that are added.
 func TestOTP_sup_start_map_faulty_specs(t *testing.T) {
 	inBubble(t, func(t *testing.T, _ *actors.System, parent *workers.Parent) {
 		sup := parent.Supervisor(t, supervisor.Spec{Name: "sup"})

@@ -29,8 +29,8 @@ func requireDuration(t *testing.T, want time.Duration, f func()) {
 	require.Equal(t, want, time.Since(begin))
 }
 
-// endOf is Parent.Shutdown in exact time: it returns when the supervisor is dead, not when polling shows that the
-// parent has heard.
+// endOf is Parent.Shutdown in exact time: it returns when the supervisor is dead, not when polling
+// shows that the parent has heard.
 func endOf(t *testing.T, parent *workers.Parent, sup *actors.PID) {
 	t.Helper()
 	parent.Exit(t, sup, actors.Shutdown)
@@ -56,8 +56,8 @@ func TestOTP_sup_stop_infinity(t *testing.T) {
 	})
 }
 
-// A child that stops in time exits with shutdown. One that is stuck in a callback is killed at its timeout. Go cannot
-// end the callback: it counts as lingering, and nobody waits for it.
+// A child that stops in time exits with shutdown. One that is stuck in a callback is killed at its
+// timeout. Go cannot end the callback: it counts as lingering, and nobody waits for it.
 func TestOTP_sup_stop_timeout(t *testing.T) {
 	inBubble(t, func(t *testing.T, sys *actors.System, parent *workers.Parent) {
 		sup := parent.Supervisor(t, supervisor.Spec{})
@@ -73,7 +73,8 @@ func TestOTP_sup_stop_timeout(t *testing.T) {
 		synctest.Wait()
 		require.Zero(t, sys.Lingering())
 	})
-	// Children stop one after the other, each with its own timeout; the one that needs nearly all of it is not killed.
+	// Children stop one after the other, each with its own timeout; the one that needs nearly all
+	// of it is not killed.
 	inBubble(t, func(t *testing.T, sys *actors.System, parent *workers.Parent) {
 		sup := parent.Supervisor(t, supervisor.Spec{})
 		var pids []*actors.PID
@@ -183,9 +184,9 @@ func racers(t *testing.T, sup *actors.PID, significant bool) (pids []*actors.PID
 	return pids, reasons
 }
 
-// While the supervisor waits for the last child to stop, the others end by themselves, with every reason and every
-// restart type. No reason is changed, nobody is restarted, and the supervisor ends as planned, even if significant
-// children end.
+// While the supervisor waits for the last child to stop, the others end by themselves, with every
+// reason and every restart type. No reason is changed, nobody is restarted, and the supervisor ends
+// as planned, even if significant children end.
 func TestOTP_sup_stop_race(t *testing.T) {
 	for _, strategy := range []supervisor.Strategy{supervisor.OneForOne, supervisor.OneForAll, supervisor.RestForOne} {
 		for _, auto := range everyAutoShutdown {
@@ -224,8 +225,8 @@ func TestOTP_sup_stop_race(t *testing.T) {
 			})
 		}
 	}
-	// The same with ends at any moment of the supervisor's end. A child that ends by itself has its own reason or the
-	// supervisor's; everything else is the same.
+	// The same with ends at any moment of the supervisor's end. A child that ends by itself has its
+	// own reason or the supervisor's; everything else is the same.
 	t.Run("at any moment", func(t *testing.T) {
 		for range 50 {
 			sys := newSystem(t)
@@ -247,7 +248,8 @@ func TestOTP_sup_stop_race(t *testing.T) {
 	})
 }
 
-// requireExitsOnly checks that the supervisor has reported the end of every child, and nothing else.
+// requireExitsOnly checks that the supervisor has reported the end of every child, and
+// nothing else.
 func requireExitsOnly(t *testing.T, events *actors.Subscription[supervisor.Event], pids []*actors.PID, reasons []error) {
 	t.Helper()
 	events.Close()
@@ -265,7 +267,8 @@ func requireExitsOnly(t *testing.T, events *actors.Subscription[supervisor.Event
 	}
 }
 
-// Dynamic children that answer the order to stop with their own reason keep it, and the supervisor exits with its own.
+// Dynamic children that answer the order to stop with their own reason keep it, and the supervisor
+// exits with its own.
 func TestOTP_sup_stop_non_shutdown_exit_dynamic(t *testing.T) {
 	for _, restart := range everyRestart {
 		inBubble(t, func(t *testing.T, sys *actors.System, parent *workers.Parent) {

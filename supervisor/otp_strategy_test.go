@@ -13,8 +13,9 @@ import (
 	"github.com/shearpin/shearpin/test/support/workers"
 )
 
-// Restarts older than the period do not count: with one restart allowed per second, a child may crash every 2.1 s
-// forever, by the system's clock. Within the period the limit still holds, which OTP's case does not check.
+// Restarts older than the period do not count: with one restart allowed per second, a child may
+// crash every 2.1 s forever, by the system's clock. Within the period the limit still holds, which
+// OTP's case does not check.
 func TestOTP_multiple_restarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clock := actortest.NewClock(time.Unix(0, 0))
@@ -40,7 +41,8 @@ func TestOTP_multiple_restarts(t *testing.T) {
 	})
 }
 
-// Only the child that died is restarted. Restarts are counted for all children together, and the third is one too many.
+// Only the child that died is restarted. Restarts are counted for all children together, and the
+// third is one too many.
 func TestOTP_one_for_one(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
@@ -62,14 +64,14 @@ func TestOTP_one_for_one(t *testing.T) {
 	})
 }
 
-// A child that cannot be restarted makes the supervisor give up once the attempts have used up the intensity, and its
-// sibling ends too.
+// A child that cannot be restarted makes the supervisor give up once the attempts have used up the
+// intensity, and its sibling ends too.
 func TestOTP_one_for_one_escalation(t *testing.T) {
 	requireEscalation(t, supervisor.OneForOne, "child1", "-child1", "!child1", "!child1", "!child1", "!child1", "-child2")
 }
 
-// requireEscalation crashes child1. One of the two children cannot be restarted: the supervisor gives up on it, after
-// these steps.
+// requireEscalation crashes child1. One of the two children cannot be restarted: the supervisor
+// gives up on it, after these steps.
 func requireEscalation(t *testing.T, strategy supervisor.Strategy, brittle string, steps ...string) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -87,8 +89,8 @@ func requireEscalation(t *testing.T, strategy supervisor.Strategy, brittle strin
 	})
 }
 
-// brittle describes a probe that can be started only once, like OTP's child with the argument error. A failed restart
-// is recorded with a !.
+// brittle describes a probe that can be started only once, like OTP's child with the argument
+// error. A failed restart is recorded with a !.
 func (r *trace) brittle(id string) supervisor.ChildSpec {
 	outcome := workers.Once()
 	return supervisor.Worker(id, func() actors.Process {
@@ -104,7 +106,8 @@ func (r *trace) brittle(id string) supervisor.ChildSpec {
 	}, actors.WithName(id))
 }
 
-// All children are stopped and restarted with the one that died; no old process survives. This counts as one restart.
+// All children are stopped and restarted with the one that died; no old process survives. This
+// counts as one restart.
 func TestOTP_one_for_all(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
@@ -127,7 +130,8 @@ func TestOTP_one_for_all(t *testing.T) {
 	})
 }
 
-// A sibling that cannot be restarted makes the supervisor give up. Each attempt restarts all children.
+// A sibling that cannot be restarted makes the supervisor give up. Each attempt restarts all
+// children.
 func TestOTP_one_for_all_escalation(t *testing.T) {
 	requireEscalation(t, supervisor.OneForAll, "child2",
 		"-child1", "-child2",
@@ -137,8 +141,8 @@ func TestOTP_one_for_all_escalation(t *testing.T) {
 		"+child1", "!child2", "-child1")
 }
 
-// If a sibling fails to start during the restart of all, those already restarted are stopped, in order, and everything
-// starts again from the first child.
+// If a sibling fails to start during the restart of all, those already restarted are stopped, in
+// order, and everything starts again from the first child.
 func TestOTP_one_for_all_other_child_fails_restart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
@@ -164,8 +168,8 @@ func TestOTP_one_for_all_other_child_fails_restart(t *testing.T) {
 	})
 }
 
-// The child that died and those started after it are stopped and restarted. Those before it keep their process, and the
-// order of the list stays. This counts as one restart.
+// The child that died and those started after it are stopped and restarted. Those before it keep
+// their process, and the order of the list stays. This counts as one restart.
 func TestOTP_rest_for_one(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
@@ -191,14 +195,15 @@ func TestOTP_rest_for_one(t *testing.T) {
 	})
 }
 
-// A later child that cannot be restarted makes the supervisor give up. Those before it are restarted once.
+// A later child that cannot be restarted makes the supervisor give up. Those before it are
+// restarted once.
 func TestOTP_rest_for_one_escalation(t *testing.T) {
 	requireEscalation(t, supervisor.RestForOne, "child2",
 		"-child1", "-child2", "+child1", "!child2", "!child2", "!child2", "!child2", "-child1")
 }
 
-// Unlike with one_for_all, the restart is tried again from the child that failed: the one before it, already restarted,
-// keeps its new process.
+// Unlike with one_for_all, the restart is tried again from the child that failed: the one before
+// it, already restarted, keeps its new process.
 func TestOTP_rest_for_one_other_child_fails_restart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
@@ -221,8 +226,9 @@ func TestOTP_rest_for_one_other_child_fails_restart(t *testing.T) {
 	})
 }
 
-// Children are started in the order of the spec, whatever their ids, and stopped in reverse order: in a restart, from
-// the dead child on; at the end, all. The children themselves record what happens to them.
+// Children are started in the order of the spec, whatever their ids, and stopped in reverse order:
+// in a restart, from the dead child on; at the end, all. The children themselves record what
+// happens to them.
 func TestOTP_order_of_children(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)

@@ -21,7 +21,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// subject is an actor under test, and what has happened to it. It runs the functions that it is sent, and notes all other messages.
+// subject is an actor under test, and what has happened to it. It runs the functions that it is
+// sent, and notes all other messages.
 type subject struct {
 	*actorTree
 	pid *actor.PID
@@ -103,11 +104,13 @@ func (s mailboxSpy) MessageReceived(msg any)             { s.note("mailbox " + d
 
 func nothing(actor.Context) {}
 
-// sameRow is a story that an actor goes through twice: spawned by Proto.Actor alone, and as a supervised child.
+// sameRow is a story that an actor goes through twice: spawned by Proto.Actor alone, and as a
+// supervised child.
 type sameRow struct {
 	options func(s *subject) actor.PropsOption
 	story   func(s *subject)
-	// want is what happens after Started. supervised is only set for the differences that docs/actors.md lists.
+	// want is what happens after Started. supervised is only set for the differences that
+	// docs/actors.md lists.
 	want, supervised string
 	// atRoot means that the actor has no parent when Proto.Actor spawns it.
 	atRoot bool
@@ -143,9 +146,11 @@ var sameRows = map[string]sameRow{
 		s.Root.Send(s.pid, "hello")
 		s.Root.Send(s.pid, &actor.MessageEnvelope{})
 	}},
-	"Message that waits during a crash": {want: restarted + ", waiting", supervised: respawned + ", dead letter waiting", story: func(s *subject) {
-		s.busy(func() { s.Root.Send(s.pid, "waiting") }, panics)
-	}},
+	"Message that waits during a crash": {
+		want: restarted + ", waiting", supervised: respawned + ", dead letter waiting", story: func(s *subject) {
+			s.busy(func() { s.Root.Send(s.pid, "waiting") }, panics)
+		},
+	},
 	"MessageHeader": {want: "blue", story: func(s *subject) {
 		envelope := actor.WrapEnvelope(func(c actor.Context) { s.note(c.MessageHeader().Get("colour")) })
 		envelope.SetHeader("colour", "blue")
@@ -199,12 +204,18 @@ var sameRows = map[string]sameRow{
 			panics(c)
 		})
 	}},
-	"Get":                  inside("<nil>", func(s *subject, c actor.Context) { s.notef("%v", c.Get(extensionID)) }),
-	"Set":                  inside("{}", func(s *subject, c actor.Context) { c.Set(extension{}); s.notef("%v", c.Get(extensionID)) }),
-	"ReceiveTimeout":       inside("1h0m0s", func(s *subject, c actor.Context) { c.SetReceiveTimeout(time.Hour); s.notef("%v", c.ReceiveTimeout()) }),
-	"SetReceiveTimeout":    inside("ReceiveTimeout", func(_ *subject, c actor.Context) { c.SetReceiveTimeout(time.Millisecond) }),
-	"CancelReceiveTimeout": inside("", func(_ *subject, c actor.Context) { c.SetReceiveTimeout(time.Millisecond); c.CancelReceiveTimeout() }),
-	"Watch":                inside("Terminated", func(s *subject, c actor.Context) { peer := s.peer(); c.Watch(peer); c.Stop(peer) }),
+	"Get": inside("<nil>", func(s *subject, c actor.Context) { s.notef("%v", c.Get(extensionID)) }),
+	"Set": inside("{}", func(s *subject, c actor.Context) { c.Set(extension{}); s.notef("%v", c.Get(extensionID)) }),
+	"ReceiveTimeout": inside("1h0m0s", func(s *subject, c actor.Context) {
+		c.SetReceiveTimeout(time.Hour)
+		s.notef("%v", c.ReceiveTimeout())
+	}),
+	"SetReceiveTimeout": inside("ReceiveTimeout", func(_ *subject, c actor.Context) { c.SetReceiveTimeout(time.Millisecond) }),
+	"CancelReceiveTimeout": inside("", func(_ *subject, c actor.Context) {
+		c.SetReceiveTimeout(time.Millisecond)
+		c.CancelReceiveTimeout()
+	}),
+	"Watch": inside("Terminated", func(s *subject, c actor.Context) { peer := s.peer(); c.Watch(peer); c.Stop(peer) }),
 	"Watch by another actor, during a crash": {want: restarted, supervised: respawned + ", watcher told", story: func(s *subject) {
 		s.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
 			on[*actor.Started](func(actor.Context) { c.Watch(s.pid) })(c)
@@ -318,7 +329,9 @@ var sameRows = map[string]sameRow{
 			s.do(func(c actor.Context) { s.notef("%v", strings.HasSuffix(c.Self().Id, "-custom")) })
 		},
 		options: func(*subject) actor.PropsOption {
-			return actor.WithSpawnFunc(func(system *actor.ActorSystem, id string, props *actor.Props, parent actor.SpawnerContext) (*actor.PID, error) {
+			return actor.WithSpawnFunc(func(
+				system *actor.ActorSystem, id string, props *actor.Props, parent actor.SpawnerContext,
+			) (*actor.PID, error) {
 				return actor.DefaultSpawner(system, id+"-custom", props, parent)
 			})
 		},
@@ -357,7 +370,9 @@ func allRows() map[string]sameRow {
 			})
 		}
 	}
-	rows["Capture"] = sameRow{want: "replayed, response pong", story: replay("Receive", func(_ *subject, c actor.Context) { c.Respond("pong") })}
+	rows["Capture"] = sameRow{
+		want: "replayed, response pong", story: replay("Receive", func(_ *subject, c actor.Context) { c.Respond("pong") }),
+	}
 	rows["Apply"] = sameRow{
 		want:  "true, response error: future: timeout",
 		story: replay("Apply", func(s *subject, c actor.Context) { s.notef("%v", c.Sender() == nil) }),
@@ -367,7 +382,8 @@ func allRows() map[string]sameRow {
 
 var stopping = actor.NewOneForOneStrategy(1, time.Second, func(any) actor.Directive { return actor.StopDirective })
 
-// tell plays a row's story, and returns the recorded events. Dead letters come last, because their order relative to a restart is open.
+// tell plays a row's story, and returns the recorded events. Dead letters come last, because their
+// order relative to a restart is open.
 func (row sameRow) tell(t *testing.T, spawn func(s *subject, props *actor.Props) *actor.PID) (happened string) {
 	inHousehold(t, func(_ *testing.T, at *actorTree) {
 		s, dead := &subject{actorTree: at}, new(actorTree)

@@ -31,7 +31,9 @@ type actorTree struct {
 
 func inHousehold(t *testing.T, test func(t *testing.T, at *actorTree)) {
 	synctest.Test(t, func(t *testing.T) {
-		system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
+		system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger {
+			return slog.New(slog.DiscardHandler)
+		}))
 		t.Cleanup(func() { actortest.Elapse(2 * time.Second) }) // the throttle for dead letters has a goroutine
 		test(t, &actorTree{ActorSystem: system, t: t, sys: actortest.NewSystem(t, actors.Options{ActorSystem: system})})
 	})
@@ -51,8 +53,8 @@ func (at *actorTree) takeNotes() (notes []string) {
 	return notes
 }
 
-// child takes a moment to start and to stop, which only a supervisor that waits keeps in order. It runs the functions that it is sent, and
-// answers strings. before sees each message first.
+// child takes a moment to start and to stop, which only a supervisor that waits keeps in order. It
+// runs the functions that it is sent, and answers strings. before sees each message first.
 func (at *actorTree) child(name string, before func(actor.Context), opts ...actor.PropsOption) supervisor.ChildSpec {
 	return supervisor.Actor(name, actor.PropsFromFunc(func(c actor.Context) {
 		if before != nil {
@@ -165,7 +167,9 @@ func TestAnActorThatDoesNotStopIsKilledAfterItsTimeout(t *testing.T) {
 
 func TestEveryEndOfAnActorIsAnExitReason(t *testing.T) {
 	stop := func(c actor.Context) { c.Stop(c.Self()) }
-	escalating := actor.WithSupervisor(actor.NewOneForOneStrategy(1, time.Second, func(any) actor.Directive { return actor.EscalateDirective }))
+	escalating := actor.WithSupervisor(actor.NewOneForOneStrategy(1, time.Second, func(any) actor.Directive {
+		return actor.EscalateDirective
+	}))
 	for name, test := range map[string]struct {
 		before, do func(actor.Context)
 		opts       []actor.PropsOption
@@ -177,10 +181,12 @@ func TestEveryEndOfAnActorIsAnExitReason(t *testing.T) {
 		"a panic in Stopping":   {before: on[*actor.Stopping](panics), do: stop, want: errActor},
 		"a panic in Stopped":    {before: on[*actor.Stopped](panics), do: stop, want: errActor},
 		"a panic in middleware": {opts: []actor.PropsOption{panicsAt[*actor.Stopping]()}, do: stop, want: errActor},
-		"a panic in middleware, after its children": {opts: []actor.PropsOption{panicsAt[*actor.Stopped]()}, want: errActor, do: func(c actor.Context) {
-			c.Spawn(actor.PropsFromFunc(func(actor.Context) {}))
-			stop(c)
-		}},
+		"a panic in middleware, after its children": {
+			opts: []actor.PropsOption{panicsAt[*actor.Stopped]()}, want: errActor, do: func(c actor.Context) {
+				c.Spawn(actor.PropsFromFunc(func(actor.Context) {}))
+				stop(c)
+			},
+		},
 		"a child escalates": {opts: []actor.PropsOption{escalating}, want: errActor, do: func(c actor.Context) {
 			c.Spawn(actor.PropsFromFunc(on[*actor.Started](panics)))
 		}},
@@ -207,7 +213,9 @@ func TestEveryEndOfAnActorIsAnExitReason(t *testing.T) {
 
 func TestAnActorThatPanicsInStartedFailsTheStart(t *testing.T) {
 	inHousehold(t, func(t *testing.T, at *actorTree) {
-		_, err := at.sys.Start(t.Context(), supervisor.New(supervisor.Spec{Children: []supervisor.ChildSpec{at.child("a", nil), at.child("b", on[*actor.Started](panics))}}))
+		_, err := at.sys.Start(t.Context(), supervisor.New(supervisor.Spec{
+			Children: []supervisor.ChildSpec{at.child("a", nil), at.child("b", on[*actor.Started](panics))},
+		}))
 		require.ErrorAs(t, err, new(*supervisor.StartError))
 		require.ErrorIs(t, err, errActor)
 		assert.Equal(t, []string{"start a", "stop b", "stop a"}, at.takeNotes())

@@ -16,7 +16,8 @@ type heartbeat struct{}
 
 func (heartbeat) NotInfluenceReceiveTimeout() {}
 
-// Proto.Actor's timer races with such a message, with or without a supervisor, so the race detector doesn't run this row.
+// Proto.Actor's timer races with such a message, with or without a supervisor, so the race detector
+// doesn't run this row.
 func TestAMessageNeedNotInfluenceTheReceiveTimeout(t *testing.T) {
 	sameRow{want: "supervisor_test.heartbeat, ReceiveTimeout, later", story: func(s *subject) {
 		s.do(func(c actor.Context) { c.SetReceiveTimeout(3 * time.Second) })

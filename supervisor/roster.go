@@ -42,8 +42,8 @@ type child struct {
 	prev, next *child
 }
 
-// roster holds the children in the order of their start, and finds them by id and by process. Dynamic children have no
-// id.
+// roster holds the children in the order of their start, and finds them by id and by process.
+// Dynamic children have no id.
 type roster struct {
 	dynamic     bool
 	first, last *child

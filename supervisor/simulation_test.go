@@ -35,7 +35,9 @@ func forest(t *testing.T, seed uint64) (story string) {
 			var err error
 			top, err = sys.Start(context.Background(), supervisor.New(supervisor.Spec{
 				Name: "top", Intensity: 9, Events: bus,
-				Children: []supervisor.ChildSpec{sub("a", supervisor.OneForAll), sub("b", supervisor.RestForOne), sub("c", supervisor.OneForOne)},
+				Children: []supervisor.ChildSpec{
+					sub("a", supervisor.OneForAll), sub("b", supervisor.RestForOne), sub("c", supervisor.OneForOne),
+				},
 			}))
 			require.NoError(t, err)
 		})

@@ -20,11 +20,13 @@ const (
 	OneForOne Strategy = iota
 	// OneForAll stops all children, in reverse order of start, and starts them all again in order.
 	OneForAll
-	// RestForOne is like OneForAll, but restarts only the child that died and the children started after it.
+	// RestForOne is like OneForAll, but restarts only the child that died and the children started
+	// after it.
 	RestForOne
-	// SimpleOneForOne is OneForOne for any number of similar children, started from a template by StartChildWith. Spec.Children must contain only the
-	// template. Children are identified by their process, not by an ID. A child that ends and is not restarted is forgotten, regardless of its restart
-	// type. On shutdown, all children are stopped in parallel.
+	// SimpleOneForOne is OneForOne for any number of similar children, started from a template by
+	// StartChildWith. Spec.Children must contain only the template. Children are identified by
+	// their process, not by an ID. A child that ends and is not restarted is forgotten, regardless
+	// of its restart type. On shutdown, all children are stopped in parallel.
 	SimpleOneForOne
 )
 
@@ -46,7 +48,8 @@ const (
 
 func (r Restart) String() string { return name(r, "permanent", "transient", "temporary") }
 
-// ChildType says whether a child is a worker or a supervisor. It decides the default Shutdown and is shown in lists.
+// ChildType says whether a child is a worker or a supervisor. It decides the default Shutdown and
+// is shown in lists.
 type ChildType uint8
 
 const (
@@ -56,50 +59,55 @@ const (
 
 func (t ChildType) String() string { return name(t, "worker", "supervisor") }
 
-// AutoShutdown says whether the supervisor ends, with reason Shutdown, when significant children have ended by
-// themselves and are not restarted.
+// AutoShutdown says whether the supervisor ends, with reason Shutdown, when significant children
+// have ended by themselves and are not restarted.
 type AutoShutdown uint8
 
 const (
 	AutoShutdownNever AutoShutdown = iota
 	// AnySignificant ends the supervisor when any significant child has ended and is not restarted.
 	AnySignificant
-	// AllSignificant ends the supervisor when the last significant child has ended and is not restarted. As in OTP, a child that was stopped because
-	// of a sibling does not keep the supervisor alive, but a child that is waiting for its own restart does.
+	// AllSignificant ends the supervisor when the last significant child has ended and is not
+	// restarted. As in OTP, a child that was stopped because of a sibling does not keep the
+	// supervisor alive, but a child that is waiting for its own restart does.
 	AllSignificant
 )
 
 func (a AutoShutdown) String() string { return name(a, "never", "any_significant", "all_significant") }
 
-// Shutdown says how a child is stopped. By default a worker gets 5 s, and a supervisor unlimited time.
+// Shutdown says how a child is stopped. By default a worker gets 5 s, and a supervisor
+// unlimited time.
 type Shutdown time.Duration
 
 const (
 	// BrutalKill kills the child without asking.
 	BrutalKill Shutdown = -1
-	// Infinity asks the child to stop and waits without limit. Meant for supervisors, whose children have limits of
-	// their own.
+	// Infinity asks the child to stop and waits without limit. Meant for supervisors, whose
+	// children have limits of their own.
 	Infinity Shutdown = -2
 )
 
-// After asks the child to stop (exit signal actors.Shutdown) and kills it if it is still alive after d.
+// After asks the child to stop (exit signal actors.Shutdown) and kills it if it is
+// still alive after d.
 func After(d time.Duration) Shutdown { return Shutdown(max(d, 1)) }
 
 // defaultShutdown is OTP's 5000 ms.
 const defaultShutdown = Shutdown(5 * time.Second)
 
-// Never is the value of Spec.Intensity that allows no restarts: the supervisor exits the first time that a child needs a restart.
+// Never is the value of Spec.Intensity that allows no restarts: the supervisor exits the first time
+// that a child needs a restart.
 const Never = -1
 
-// Spec describes a supervisor. The zero value is a one_for_one supervisor without children that allows one restart in 5
-// s.
+// Spec describes a supervisor. The zero value is a one_for_one supervisor without children that
+// allows one restart in 5 s.
 type Spec struct {
 	// Name identifies the supervisor in events, errors and logs. It is not a registered name.
 	Name string
 	// Strategy is OneForOne by default.
 	Strategy Strategy
-	// Intensity is the number of restarts allowed within Period. If more are needed, the supervisor stops its children in reverse order and exits,
-	// with a reason that is a Shutdown and contains a *GaveUpError. The zero value allows one restart; use Never to allow none.
+	// Intensity is the number of restarts allowed within Period. If more are needed, the supervisor
+	// stops its children in reverse order and exits, with a reason that is a Shutdown and contains
+	// a *GaveUpError. The zero value allows one restart; use Never to allow none.
 	Intensity int
 	// Period is 5 s if zero.
 	Period time.Duration
@@ -107,26 +115,28 @@ type Spec struct {
 	Backoff Backoff
 	// AutoShutdown defaults to AutoShutdownNever, the only value allowed under SimpleOneForOne.
 	AutoShutdown AutoShutdown
-	// Children are started in this order and stopped in reverse. If one fails to start, the others are stopped and the
-	// supervisor's start fails with a *StartError.
+	// Children are started in this order and stopped in reverse. If one fails to start, the others
+	// are stopped and the supervisor's start fails with a *StartError.
 	Children []ChildSpec
 	// Log gets a line per event; nil means the actor system's logger.
 	Log *slog.Logger
-	// Events receives the events; may be nil. If the system has an ActorSystem, they also appear on its EventStream.
+	// Events receives the events; may be nil. If the system has an ActorSystem, they also appear on
+	// its EventStream.
 	Events *actors.Bus[Event]
 }
 
 // ChildSpec describes a child.
 type ChildSpec struct {
-	// ID identifies the child within its supervisor. It must not be empty. In events and logs, a template's ID stands
-	// for all of its children.
+	// ID identifies the child within its supervisor. It must not be empty. In events and logs, a
+	// template's ID stands for all of its children.
 	ID string
-	// Start starts the child. It runs in the supervisor's process, for the first start and for every restart. It must use c.StartLink, and should
-	// return soon: the supervisor waits for it. actors.ErrIgnore means that the child is not needed now. The start fails if Start returns any other
-	// error, panics, or returns a process that is already a child.
+	// Start starts the child. It runs in the supervisor's process, for the first start and for
+	// every restart. It must use c.StartLink, and should return soon: the supervisor waits for it.
+	// actors.ErrIgnore means that the child is not needed now. The start fails if Start returns any
+	// other error, panics, or returns a process that is already a child.
 	Start func(c *actors.Context) (*actors.PID, error)
-	// StartWith replaces Start in the template of a SimpleOneForOne supervisor, and only there. arg is the argument of
-	// StartChildWith, which the supervisor keeps for restarts.
+	// StartWith replaces Start in the template of a SimpleOneForOne supervisor, and only there. arg
+	// is the argument of StartChildWith, which the supervisor keeps for restarts.
 	StartWith func(c *actors.Context, arg any) (*actors.PID, error)
 	// Restart is Permanent by default.
 	Restart Restart
@@ -138,7 +148,8 @@ type ChildSpec struct {
 	Significant bool
 }
 
-// Worker describes a permanent child. The function fresh is called for every start, and must return a new [actors.Process] each time.
+// Worker describes a permanent child. The function fresh is called for every start, and must return
+// a new [actors.Process] each time.
 func Worker(id string, fresh func() actors.Process, opts ...actors.StartOption) ChildSpec {
 	opts = slices.Clone(opts)
 	return ChildSpec{ID: id, Start: func(c *actors.Context) (*actors.PID, error) {
@@ -146,14 +157,16 @@ func Worker(id string, fresh func() actors.Process, opts ...actors.StartOption) 
 	}}
 }
 
-// Actor describes a permanent child that is an actor of Proto.Actor. Each start spawns a new one, with an empty mailbox: see [actors.FromProps].
-// To reach it across restarts, add [actors.WithName] and send to ActorSystem.NewLocalPID(NamePrefix + name).
+// Actor describes a permanent child that is an actor of Proto.Actor. Each start spawns a new one,
+// with an empty mailbox: see [actors.FromProps]. To reach it across restarts, add [actors.WithName]
+// and send to ActorSystem.NewLocalPID(NamePrefix + name).
 func Actor(id string, props *actor.Props, opts ...actors.StartOption) ChildSpec {
-	return Worker(id, func() actors.Process { return actors.FromProps(props) }, append([]actors.StartOption{actors.WithKind("actor")}, opts...)...)
+	return Worker(id, func() actors.Process { return actors.FromProps(props) },
+		append([]actors.StartOption{actors.WithKind("actor")}, opts...)...)
 }
 
-// Sub describes a permanent child that is itself a supervisor. After a restart, that supervisor has only the children in spec; those added by
-// StartChild are gone.
+// Sub describes a permanent child that is itself a supervisor. After a restart, that supervisor has
+// only the children in spec; those added by StartChild are gone.
 func Sub(id string, spec Spec, opts ...actors.StartOption) ChildSpec {
 	opts = append([]actors.StartOption{actors.WithKind("supervisor")}, opts...)
 	spec.Children = slices.Clone(spec.Children)
@@ -162,9 +175,10 @@ func Sub(id string, spec Spec, opts ...actors.StartOption) ChildSpec {
 	return child
 }
 
-// Template describes the permanent children of a SimpleOneForOne supervisor. For every start, the function fresh is called with the argument of
-// StartChildWith, and must return a new [actors.Process]. A nil argument is A's zero value; an argument of another type fails the start with an
-// *ArgumentError.
+// Template describes the permanent children of a SimpleOneForOne supervisor. For every start, the
+// function fresh is called with the argument of StartChildWith, and must return a new
+// [actors.Process]. A nil argument is A's zero value; an argument of another type fails the start
+// with an *ArgumentError.
 func Template[A any](id string, fresh func(arg A) actors.Process, opts ...actors.StartOption) ChildSpec {
 	opts = slices.Clone(opts)
 	return ChildSpec{ID: id, StartWith: func(c *actors.Context, arg any) (*actors.PID, error) {
@@ -269,7 +283,8 @@ func name[T ~uint8](v T, names ...string) string {
 
 // SpecError describes any problem with a Spec or ChildSpec.
 type SpecError struct {
-	// Supervisor is Spec.Name. Child is the child's ID, or empty if the error is in the supervisor's own fields.
+	// Supervisor is Spec.Name. Child is the child's ID, or empty if the error is in the
+	// supervisor's own fields.
 	Supervisor, Child string
 	Problem           string
 }
@@ -287,8 +302,8 @@ var (
 	ErrRunning        = errors.New("child is running")
 	ErrRestarting     = errors.New("child is restarting")
 	ErrAlreadyPresent = errors.New("child is present but not running")
-	// ErrSimpleOneForOne means that the operation needs children with IDs. ErrNotSimpleOneForOne is returned
-	// by StartChildWith if the supervisor is not SimpleOneForOne.
+	// ErrSimpleOneForOne means that the operation needs children with IDs. ErrNotSimpleOneForOne is
+	// returned by StartChildWith if the supervisor is not SimpleOneForOne.
 	ErrSimpleOneForOne    = errors.New("supervisor is simple_one_for_one")
 	ErrNotSimpleOneForOne = errors.New("supervisor is not simple_one_for_one")
 )
@@ -313,7 +328,8 @@ func (e *StartError) Error() string {
 
 func (e *StartError) Unwrap() error { return e.Err }
 
-// GaveUpError says which child needed more restarts than allowed, and gives the reason for its last exit or failed start.
+// GaveUpError says which child needed more restarts than allowed, and gives the reason for its last
+// exit or failed start.
 type GaveUpError struct {
 	Supervisor, ID string
 	Err            error
@@ -344,13 +360,15 @@ const (
 	ChildStarted EventKind = iota
 	// ChildExited reports a child's exit and the reason, whatever caused it.
 	ChildExited
-	// ChildRestarting reports the decision to restart. Reason says why; Incarnation is the one that ended.
+	// ChildRestarting reports the decision to restart. Reason says why; Incarnation is
+	// the one that ended.
 	ChildRestarting
 	// ChildIgnored reports a start that was not needed (actors.ErrIgnore).
 	ChildIgnored
 	// ChildStartFailed reports a failed start or restart.
 	ChildStartFailed
-	// GaveUp reports that the supervisor ends because of too many restarts. ID is the child that needed the last restart.
+	// GaveUp reports that the supervisor ends because of too many restarts. ID is the child that
+	// needed the last restart.
 	GaveUp
 	// AutoShutdownBegun reports that the supervisor ends because of a significant child.
 	AutoShutdownBegun

@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// supervisor is the process around the machine. It traps exits, and never blocks except for the Init of its children.
+// supervisor is the process around the machine. It traps exits, and never blocks except for the
+// Init of its children.
 type supervisor struct {
 	actors.Base
 	makeSpec  func(c *actors.Context) (Spec, error)
@@ -19,7 +20,8 @@ type supervisor struct {
 	next      event // the next event for the machine; a field, to keep it off the goroutine's small stack
 	since     time.Time
 	lingering lingeringSet
-	// booting is true during Init, when no messages are handled, so the supervisor must block to see a child die.
+	// booting is true during Init, when no messages are handled, so the supervisor must block to
+	// see a child die.
 	booting bool
 	waiting map[*actors.PID]wait
 }
@@ -30,17 +32,18 @@ type wait struct {
 	timer actors.Timer
 }
 
-// New returns a supervisor, to be started once by actors.System.Start or actors.Context.StartLink. That call returns when all children have started.
-// The supervisor ends when it is stopped, when its parent tells it to, or when it gives up. Before it ends, it stops its children, youngest first. If
-// it is killed, its children get an exit signal over their links.
+// New returns a supervisor, to be started once by actors.System.Start or actors.Context.StartLink.
+// That call returns when all children have started. The supervisor ends when it is stopped, when
+// its parent tells it to, or when it gives up. Before it ends, it stops its children, youngest
+// first. If it is killed, its children get an exit signal over their links.
 func New(spec Spec) actors.Process {
 	spec.Children = slices.Clone(spec.Children)
 	return NewFunc(func(*actors.Context) (Spec, error) { return spec, nil })
 }
 
-// NewFunc is New with a spec that is computed by makeSpec, like OTP's Module:init. makeSpec runs in the supervisor's
-// process at every start and restart. An error or panic in it fails the start; actors.ErrIgnore means that the
-// supervisor is not needed.
+// NewFunc is New with a spec that is computed by makeSpec, like OTP's Module:init. makeSpec runs in
+// the supervisor's process at every start and restart. An error or panic in it fails the start;
+// actors.ErrIgnore means that the supervisor is not needed.
 func NewFunc(makeSpec func(c *actors.Context) (Spec, error)) actors.Process {
 	return &supervisor{makeSpec: makeSpec, waiting: make(map[*actors.PID]wait)}
 }
@@ -116,8 +119,8 @@ type retry struct {
 	attempt int
 }
 
-// HandleInfo handles deaths. It takes the reason from the dead process: the message says NoProcess if the link or
-// monitor was set too late.
+// HandleInfo handles deaths. It takes the reason from the dead process: the message says NoProcess
+// if the link or monitor was set too late.
 func (s *supervisor) HandleInfo(c *actors.Context, msg any) error {
 	switch msg := msg.(type) {
 	case actors.Exit:
@@ -145,7 +148,8 @@ func (s *supervisor) handleDeath(c *actors.Context, heard eventKind, pid *actors
 	return s.feed(c, heard)
 }
 
-// feed sets the kind of s.next, passes that event to the machine, and performs the resulting actions. A non-nil result is the supervisor's exit reason.
+// feed sets the kind of s.next, passes that event to the machine, and performs the resulting
+// actions. A non-nil result is the supervisor's exit reason.
 func (s *supervisor) feed(c *actors.Context, kind eventKind) error {
 	for s.next.kind = kind; s.next.kind != evNone; {
 		if !c.Self().Alive() {
@@ -163,8 +167,8 @@ func (s *supervisor) feed(c *actors.Context, kind eventKind) error {
 	return nil
 }
 
-// perform performs one action. If that has an immediate result, it is the next event. A non-nil return value is the
-// supervisor's exit reason.
+// perform performs one action. If that has an immediate result, it is the next event. A non-nil
+// return value is the supervisor's exit reason.
 func (s *supervisor) perform(c *actors.Context, a *action) error {
 	switch a.kind {
 	case doStart:
@@ -241,15 +245,16 @@ func startChild(c *actors.Context, k *child) (pid *actors.PID, err error) {
 	return pid, nil
 }
 
-// Errors for start functions that report success but return no process, the supervisor itself, or another child's
-// process.
+// Errors for start functions that report success but return no process, the supervisor itself, or
+// another child's process.
 var (
 	errNoPID   = errors.New("start function returned no process")
 	errOwnPID  = errors.New("start function returned the supervisor")
 	errSamePID = errors.New("start function returned the process of another child")
 )
 
-// stop tells a child to end. It uses a monitor to learn of the end, because a child can remove its link.
+// stop tells a child to end. It uses a monitor to learn of the end, because a child can
+// remove its link.
 func (s *supervisor) stop(c *actors.Context, pid *actors.PID, how Shutdown) {
 	w := wait{ref: c.Monitor(pid)}
 	if how > 0 {
@@ -293,7 +298,8 @@ func stopAndWait(c *actors.Context, pid *actors.PID, how Shutdown) {
 		}
 	}
 	c.Exit(pid, actors.Killed)
-	// A kill takes effect at once, unless this process has been killed itself and can do nothing any more.
+	// A kill takes effect at once, unless this process has been killed itself and can do nothing
+	// any more.
 	select {
 	case <-pid.Done():
 	case <-c.Ctx().Done():
@@ -363,7 +369,8 @@ func (s *supervisor) log(e *Event, level slog.Level, msg string) {
 	s.spec.Log.LogAttrs(context.Background(), level, msg, attrs...) //nolint:sloglint // one of the fixed names above
 }
 
-// lingeringSet are dead children that still have a callback or goroutine running. They are kept only to be listed.
+// lingeringSet are dead children that still have a callback or goroutine running. They are kept
+// only to be listed.
 type lingeringSet struct {
 	all   []deadChild
 	limit int // length at which to drop those that have finished

@@ -61,7 +61,8 @@ func TestAChildIsListedWhileItStops(t *testing.T) {
 	require.NoError(t, <-stopped)
 }
 
-// If a start function does not link the child, the supervisor does, because it must learn of every death.
+// If a start function does not link the child, the supervisor does, because it must
+// learn of every death.
 func TestChildThatWasNotLinked(t *testing.T) {
 	sys := newSystem(t)
 	sup := start(t, sys, supervisor.Spec{Children: []supervisor.ChildSpec{{
@@ -123,8 +124,8 @@ func TestStartFunctionReturnsProcessAndError(t *testing.T) {
 	require.Nil(t, sys.Whereis("comes with an error"))
 }
 
-// A child that cannot be restarted does not block the supervisor, even if it fails so fast that the supervisor does
-// nothing but retry. (OTP's slow loop is TestOTP_hanging_restart_loop.)
+// A child that cannot be restarted does not block the supervisor, even if it fails so fast that the
+// supervisor does nothing but retry. (OTP's slow loop is TestOTP_hanging_restart_loop.)
 func TestRestartLoop(t *testing.T) {
 	sys := newSystem(t)
 	var broken bool

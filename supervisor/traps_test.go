@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// The traps of Proto.Actor that concern supervision. For the others, and those that do not apply here, see
-// actors/traps_test.go. Other tests show that some cannot be hit:
+// The traps of Proto.Actor that concern supervision. For the others, and those that do not apply
+// here, see actors/traps_test.go. Other tests show that some cannot be hit:
 //
 //	E13   the list of children is the internal slice              TestOTP_which_children, TestOTP_order_of_children
 //	E15   a child that does not return blocks its parent's stop   TestOTP_sup_stop_timeout
@@ -24,9 +24,9 @@ import (
 //	-     a panic in a producer hits whoever spawns               TestOTP_start_child_returns_error
 //	#299  a death during a restart is lost                        TestMetamorphic, TestTreeUnderStress
 
-// E1, E2: in Proto.Actor a child that panics on its way out is restarted, and the stop is lost; or its parent is never
-// told and cannot stop either. Here a child that was told to stop is dead whatever it dies of, and its supervisor goes
-// on to the next.
+// E1, E2: in Proto.Actor a child that panics on its way out is restarted, and the stop is lost; or
+// its parent is never told and cannot stop either. Here a child that was told to stop is dead
+// whatever it dies of, and its supervisor goes on to the next.
 func TestTrap_E2(t *testing.T) {
 	for name, crash := range map[string]func(){"panic": func() { panic(errBoom) }, "goexit": runtime.Goexit} {
 		t.Run(name, func(t *testing.T) {
@@ -46,8 +46,8 @@ func TestTrap_E2(t *testing.T) {
 	}
 }
 
-// E9: a restart keeps the PID and the queued messages, and watchers hear nothing. Here a restart makes a new process:
-// the old one's death is reported, and its messages are gone with it.
+// E9: a restart keeps the PID and the queued messages, and watchers hear nothing. Here a restart
+// makes a new process: the old one's death is reported, and its messages are gone with it.
 func TestTrap_E9(t *testing.T) {
 	sys := newSystem(t)
 	var incarnations []*actortest.Probe
@@ -75,8 +75,8 @@ func TestTrap_E9(t *testing.T) {
 	require.Equal(t, []any{"for the second"}, incarnations[1].Received())
 }
 
-// Issue #391: a PoisonPill stops the children at once, before earlier messages have been handled. Here a stop waits its
-// turn among the messages.
+// Issue #391: a PoisonPill stops the children at once, before earlier messages have been handled.
+// Here a stop waits its turn among the messages.
 func TestTrap_StopTakesItsTurn(t *testing.T) {
 	sys := newSystem(t)
 	var r trace

@@ -17,7 +17,8 @@ type ChildInfo struct {
 	Name, Kind string
 	Type       ChildType
 	Restart    Restart
-	// State is "running", "stopping", "stopped", or "restarting" if a restart has failed or is delayed.
+	// State is "running", "stopping", "stopped", or "restarting" if a restart has
+	// failed or is delayed.
 	State string
 	// Since is when the state began.
 	Since time.Time
@@ -29,8 +30,8 @@ type ChildInfo struct {
 	LastExit error
 	// MailboxLen is the number of messages waiting for the process.
 	MailboxLen int
-	// Lingering counts dead processes of this child that still have callbacks or goroutines running: see
-	// actors.PID.Lingering.
+	// Lingering counts dead processes of this child that still have callbacks or goroutines
+	// running: see actors.PID.Lingering.
 	Lingering int
 }
 
@@ -38,17 +39,19 @@ type ChildInfo struct {
 type SupervisorInfo struct {
 	Strategy     Strategy
 	AutoShutdown AutoShutdown
-	// Restarts is the number of restarts within the last Period. The supervisor gives up when Restarts exceeds
-	// Intensity.
+	// Restarts is the number of restarts within the last Period. The supervisor gives up when
+	// Restarts exceeds Intensity.
 	Restarts, Intensity int
 	Period              time.Duration
-	// Lingering counts dead processes of removed children that still have callbacks or goroutines running.
+	// Lingering counts dead processes of removed children that still have callbacks or
+	// goroutines running.
 	Lingering int
 }
 
 // Counts is the result of CountChildren.
 type Counts struct {
-	// Specs is the number of child specs. Under SimpleOneForOne it is 1, because all children share the template.
+	// Specs is the number of child specs. Under SimpleOneForOne it is 1, because all children share
+	// the template.
 	Specs int
 	// Active is the number of children with a process.
 	Active int
@@ -58,8 +61,8 @@ type Counts struct {
 
 // Node is a process in a supervision tree.
 type Node struct {
-	// ChildInfo is what the process's supervisor knows about the process. For the root, ID is Spec.Name, and Restart, Incarnation, Restarts and
-	// LastExit are zero.
+	// ChildInfo is what the process's supervisor knows about the process. For the root, ID is
+	// Spec.Name, and Restart, Incarnation, Restarts and LastExit are zero.
 	ChildInfo
 	// Supervisor is nil for a worker, and for a supervisor that did not answer.
 	Supervisor *SupervisorInfo
@@ -69,8 +72,9 @@ type Node struct {
 	Children []Node
 }
 
-// Tree returns a supervisor and everything below it. A supervisor below the root may not answer, because it is dying or stays busy until ctx ends. It
-// then appears with Err set and without children, and the rest of the tree is still listed.
+// Tree returns a supervisor and everything below it. A supervisor below the root may not answer,
+// because it is dying or stays busy until ctx ends. It then appears with Err set and without
+// children, and the rest of the tree is still listed.
 func Tree(ctx context.Context, sup *actors.PID) (Node, error) {
 	l, err := actors.Call[listing](ctx, sup, listRequest{})
 	if err != nil {
@@ -92,7 +96,8 @@ func Tree(ctx context.Context, sup *actors.PID) (Node, error) {
 	}
 }
 
-// treeQuery holds the outstanding requests of [Tree], which queries each supervisor as soon as it finds it.
+// treeQuery holds the outstanding requests of [Tree], which queries each supervisor as soon as it
+// finds it.
 type treeQuery struct {
 	requests actors.Collection
 	left     map[*Node]bool

@@ -55,8 +55,8 @@ func TestTreeWithAnUnresponsiveSupervisor(t *testing.T) {
 	})
 }
 
-// As in OTP, a supervisor that gives up exits with shutdown: its parent restarts it if it is permanent, but not if it
-// is transient.
+// As in OTP, a supervisor that gives up exits with shutdown: its parent restarts it if it is
+// permanent, but not if it is transient.
 func TestEscalation(t *testing.T) {
 	sys := newSystem(t)
 	never := func(id string) supervisor.Spec {
@@ -74,7 +74,8 @@ func TestEscalation(t *testing.T) {
 	require.True(t, top.Alive())
 }
 
-// Processes anywhere in a tree are killed from several sides at once. Afterwards the tree is complete again: each child runs once under its name, and no other process is left.
+// Processes anywhere in a tree are killed from several sides at once. Afterwards the tree is
+// complete again: each child runs once under its name, and no other process is left.
 func TestTreeUnderStress(t *testing.T) {
 	sys := newSystem(t)
 	const plenty = 1 << 30
@@ -157,8 +158,8 @@ func TestTreeRequestedFromInsideTheTree(t *testing.T) {
 	})
 }
 
-// A dead child that still runs is counted once, though the supervisor learns of its death twice: when it dies before its
-// turn to stop, and again at its turn.
+// A dead child that still runs is counted once, though the supervisor learns of its death twice:
+// when it dies before its turn to stop, and again at its turn.
 func TestLingeringIsCountedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)

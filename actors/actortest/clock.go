@@ -28,8 +28,8 @@ func (c *Clock) Now() time.Time {
 	return c.now
 }
 
-// AfterFunc calls f once the clock has been advanced by d, in the goroutine that advances it. With d <= 0 it fires on
-// the next Advance.
+// AfterFunc calls f once the clock has been advanced by d, in the goroutine that advances it. With
+// d <= 0 it fires on the next Advance.
 func (c *Clock) AfterFunc(d time.Duration, f func()) actors.Stopper {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -39,8 +39,9 @@ func (c *Clock) AfterFunc(d time.Duration, f func()) actors.Stopper {
 	return t
 }
 
-// Advance moves the clock forward by d and runs the functions that become due, ordered by time, then by the order of
-// their AfterFunc calls. While a function runs, the clock shows the time it was due; timers it sets within d fire too.
+// Advance moves the clock forward by d and runs the functions that become due, ordered by time,
+// then by the order of their AfterFunc calls. While a function runs, the clock shows the time it
+// was due; timers it sets within d fire too.
 func (c *Clock) Advance(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -11,8 +11,9 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// Probe is a process that records its messages. It records a call as [Called], a cast as [Casted], its own exit as [Terminated], and any other
-// message unchanged. It answers a call by echoing the call's message. A [Func] is run instead of being recorded, no matter how it was sent. Set the
+// Probe is a process that records its messages. It records a call as [Called], a cast as [Casted],
+// its own exit as [Terminated], and any other message unchanged. It answers a call by echoing the
+// call's message. A [Func] is run instead of being recorded, no matter how it was sent. Set the
 // fields before starting the probe.
 type Probe struct {
 	// Trap makes the probe trap exits.
@@ -68,7 +69,8 @@ func (p *Probe) Await(t testing.TB, msg any) {
 	}, "awaiting", msg)
 }
 
-// Expect waits until len(want) messages have been recorded, and fails the test unless they equal want, in order.
+// Expect waits until len(want) messages have been recorded, and fails the test unless they equal
+// want, in order.
 func (p *Probe) Expect(t testing.TB, want ...any) {
 	t.Helper()
 	Eventually(t, func() bool { return len(p.Received()) >= len(want) }, "expecting", want)

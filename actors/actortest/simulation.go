@@ -10,14 +10,15 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// Simulation is a dispatcher that runs the processes of a system one at a time, in an order that depends only on a seed
-// and the program: the same seed gives the same run. It works only inside a testing/synctest bubble, where it can tell
-// that every goroutine is blocked.
+// Simulation is a dispatcher that runs the processes of a system one at a time, in an order that
+// depends only on a seed and the program: the same seed gives the same run. It works only inside a
+// testing/synctest bubble, where it can tell that every goroutine is blocked.
 //
-// Nothing runs until the test asks for it. [Simulation.Run] runs the processes until all are idle or waiting, and [Simulation.Do] runs a
-// function alongside them, as a plain goroutine that may start, call and stop processes. Take the time from a [Clock]
-// and advance it between runs, because timers of the bubble that are due at the same moment fire in random order. If
-// processes wait for each other outside package actors, on a channel for example, they must say so: see
+// Nothing runs until the test asks for it. [Simulation.Run] runs the processes until all are idle
+// or waiting, and [Simulation.Do] runs a function alongside them, as a plain goroutine that may
+// start, call and stop processes. Take the time from a [Clock] and advance it between runs, because
+// timers of the bubble that are due at the same moment fire in random order. If processes wait for
+// each other outside package actors, on a channel for example, they must say so: see
 // actors.Context.Resumed.
 //
 //	synctest.Test(t, func(t *testing.T) {
@@ -40,7 +41,9 @@ type Simulation struct {
 
 var _ actors.Resumer = (*Simulation)(nil)
 
-// turn is something that can run now. Scheduled functions are identified by the order in which they were scheduled, resumed waiters by their identity, because the order in which they wake up is random.
+// turn is something that can run now. Scheduled functions are identified by the order in which they
+// were scheduled, resumed waiters by their identity, because the order in which they wake up is
+// random.
 type turn struct {
 	waited bool
 	key    uint64
@@ -82,7 +85,8 @@ func (s *Simulation) queue(waited bool, key uint64) (begin chan struct{}) {
 	return begin
 }
 
-// Run runs everything that can run, one at a time, until nothing can. It must not be called from inside the simulation.
+// Run runs everything that can run, one at a time, until nothing can. It must not be called from
+// inside the simulation.
 func (s *Simulation) Run() {
 	for {
 		synctest.Wait() // wait until the running function has ended or blocked, and any goroutine that it woke has called Resume
@@ -116,7 +120,8 @@ func (s *Simulation) pick() (turn, bool) {
 	return next, true
 }
 
-// Do runs f alongside the processes and returns when nothing can run any more; f must have returned by then.
+// Do runs f alongside the processes and returns when nothing can run any more; f must
+// have returned by then.
 func (s *Simulation) Do(f func()) {
 	done := false
 	s.Schedule(func() {

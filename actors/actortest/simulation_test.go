@@ -15,8 +15,8 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 )
 
-// market simulates processes that do everything that can be waited for: they call each other, start each other, run
-// helpers that call back, set timers, and die. It returns what happened, in order.
+// market simulates processes that do everything that can be waited for: they call each other, start
+// each other, run helpers that call back, set timers, and die. It returns what happened, in order.
 func market(t *testing.T, seed uint64) (trace string) {
 	synctest.Test(t, func(t *testing.T) {
 		sim := actortest.NewSimulation(seed)

@@ -7,8 +7,9 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// State calls a function with a process's state, between two callbacks, and returns its result, which should be a copy. The test
-// fails if the process is dead, busy for too long, or not a P. See actors.Inspect.
+// State calls a function with a process's state, between two callbacks, and returns its result,
+// which should be a copy. The test fails if the process is dead, busy for too long, or not a P. See
+// actors.Inspect.
 func State[P actors.Process, T any](t testing.TB, pid *actors.PID, poll func(P) T) T {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)

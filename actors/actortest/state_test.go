@@ -40,8 +40,8 @@ func TestStateAndReplace(t *testing.T) {
 	require.True(t, run(func(t testing.TB) { actortest.State(t, pid, count) }))
 }
 
-// A process that waits for requests in a simulation takes turns with the others: nothing runs concurrently, and every run
-// has the same order.
+// A process that waits for requests in a simulation takes turns with the others: nothing runs
+// concurrently, and every run has the same order.
 func TestSimulationOfRequests(t *testing.T) {
 	bargain := func(t *testing.T, seed uint64) (trace string) {
 		synctest.Test(t, func(t *testing.T) {

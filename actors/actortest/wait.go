@@ -10,12 +10,12 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// testTimeout is how long a test waits before it fails. It is far longer than anything takes, so that a busy machine does
-// not fail a correct test.
+// testTimeout is how long a test waits before it fails. It is far longer than anything takes, so
+// that a busy machine does not fail a correct test.
 const testTimeout = 20 * time.Second
 
-// Eventually returns when cond is true, and fails the test if that takes more than 20 s. It polls cond in the calling
-// goroutine.
+// Eventually returns when cond is true, and fails the test if that takes more than 20 s. It polls
+// cond in the calling goroutine.
 func Eventually(t testing.TB, cond func() bool, what ...any) {
 	t.Helper()
 	end := time.Now().Add(testTimeout)
@@ -43,7 +43,8 @@ func NewSystem(t testing.TB, o actors.Options) *actors.System {
 	return sys
 }
 
-// NoLeaks fails the test if goroutines started after this call are still running when the test has ended.
+// NoLeaks fails the test if goroutines started after this call are still running when
+// the test has ended.
 func NoLeaks(t testing.TB) {
 	t.Helper()
 	before := goleak.IgnoreCurrent()

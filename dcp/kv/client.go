@@ -16,11 +16,13 @@ import (
 )
 
 const (
-	// maxAnswerBody bounds the body of an answer, in bytes: a document of 20 MiB with metadata, and some room.
+	// maxAnswerBody bounds the body of an answer, in bytes: a document of 20 MiB with metadata, and
+	// some room.
 	maxAnswerBody = 32 << 20
 	// maxBacklog bounds the unread answers of one call, in bytes.
 	maxBacklog = 64 << 20
-	// maxAbandoned bounds abandoned calls that are still unanswered. A node with more has stopped answering.
+	// maxAbandoned bounds abandoned calls that are still unanswered. A node with more has stopped
+	// answering.
 	maxAbandoned = 4096
 	// sendQueue is how many requests can wait for the socket; after that, callers block.
 	sendQueue = 256
@@ -30,18 +32,20 @@ const (
 	ioBuffer  = 32 << 10
 )
 
-// clientFeatures are requested by a [Client]. JSON is required, because topologies are sent as JSON.
+// clientFeatures are requested by a [Client]. JSON is required, because topologies are
+// sent as JSON.
 var clientFeatures = hello{
 	agent:   "shearpin:manager",
 	want:    []mcbp.Feature{mcbp.FeatureMutationSeqno, mcbp.FeatureXerror, mcbp.FeatureSelectBucket, mcbp.FeatureJSON},
 	mayLack: []mcbp.Feature{mcbp.FeatureMutationSeqno, mcbp.FeatureXerror, mcbp.FeatureSelectBucket},
 }
 
-// Client is a connection for commands. Safe for concurrent use: requests are pipelined, and answers are matched by
-// opaque.
+// Client is a connection for commands. Safe for concurrent use: requests are pipelined, and answers
+// are matched by opaque.
 //
-// Every call returns when its context ends. The request may have been sent by then, and may still be executed. The late answer is dropped, and the
-// request's opaque is not reused until that answer has arrived. When the connection breaks or is closed, all calls fail at once with an error that
+// Every call returns when its context ends. The request may have been sent by then, and may still
+// be executed. The late answer is dropped, and the request's opaque is not reused until that answer
+// has arrived. When the connection breaks or is closed, all calls fail at once with an error that
 // wraps [ErrClosed] and the cause. A client does not reconnect; a [Session] does.
 type Client struct {
 	node string
@@ -51,7 +55,8 @@ type Client struct {
 	wg   sync.WaitGroup
 	// redact redacts the error that ended reading.
 	redact func(error) error
-	// bucket was selected when connecting. It, engineTLS and noDownload are for [Client.DownloadSnapshot].
+	// bucket was selected when connecting. It, engineTLS and noDownload are for
+	// [Client.DownloadSnapshot].
 	bucket     string
 	engineTLS  TLSPaths
 	noDownload error
@@ -63,8 +68,8 @@ type Client struct {
 	abandoned int
 	next      uint32
 	err       error
-	// config is the latest cluster configuration that came with a NOT_MY_VBUCKET. Every such answer has one, maybe
-	// megabytes long, so that errors share it.
+	// config is the latest cluster configuration that came with a NOT_MY_VBUCKET. Every such answer
+	// has one, maybe megabytes long, so that errors share it.
 	config []byte
 }
 
@@ -75,7 +80,8 @@ type call struct {
 	// first is the opaque of the first request; the others have the numbers after it.
 	first uint32
 
-	// Guarded by Client.mu. open is the number of requests whose last answer is missing. For a STAT, an element of answers may have several frames.
+	// Guarded by Client.mu. open is the number of requests whose last answer is missing. For a
+	// STAT, an element of answers may have several frames.
 	open      int
 	answers   []mcbp.Frame
 	bytes     int
@@ -85,7 +91,8 @@ type call struct {
 	ready chan struct{} // signalled when the caller has work to do
 }
 
-// Connect connects to a node and selects bucket, unless the name is empty. Errors are *[ConnectError].
+// Connect connects to a node and selects bucket, unless the name is empty. Errors are
+// *[ConnectError].
 func Connect(ctx context.Context, ep Endpoint, bucket string) (*Client, error) {
 	h, err := connect(ctx, &ep, bucket, clientFeatures)
 	if err != nil {
@@ -106,7 +113,8 @@ func Connect(ctx context.Context, ep Endpoint, bucket string) (*Client, error) {
 	return c, nil
 }
 
-// Close closes the connection and waits for its goroutines. It returns nil even if the connection was broken.
+// Close closes the connection and waits for its goroutines. It returns nil even if the connection
+// was broken.
 func (c *Client) Close() error {
 	c.fail(nil)
 	c.wg.Wait()
@@ -116,14 +124,16 @@ func (c *Client) Close() error {
 // Done returns a channel that is closed when the connection has ended.
 func (c *Client) Done() <-chan struct{} { return c.done }
 
-// Err returns nil while the connection is open. Afterwards it returns an error that wraps [ErrClosed] and says why the connection ended.
+// Err returns nil while the connection is open. Afterwards it returns an error that wraps
+// [ErrClosed] and says why the connection ended.
 func (c *Client) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.err
 }
 
-// Transferred returns how many bytes of requests have been written and of answers have been read. It distinguishes a slow call from one that hangs.
+// Transferred returns how many bytes of requests have been written and of answers have been read.
+// It distinguishes a slow call from one that hangs.
 func (c *Client) Transferred() uint64 { return c.transferred.Load() }
 
 // fail ends the connection; only the first cause is kept. A nil cause is an orderly close.
@@ -139,8 +149,8 @@ func (c *Client) fail(cause error) {
 	Abort(c.conn)
 }
 
-// Do sends a request and returns its answer, regardless of the status. It sets the opaque. Use it only for commands with
-// exactly one answer.
+// Do sends a request and returns its answer, regardless of the status. It sets the opaque. Use it
+// only for commands with exactly one answer.
 func (c *Client) Do(ctx context.Context, p *mcbp.Packet) (mcbp.Frame, error) {
 	answers, err := c.DoAll(ctx, []mcbp.Packet{*p})
 	if err != nil {
@@ -149,9 +159,11 @@ func (c *Client) Do(ctx context.Context, p *mcbp.Packet) (mcbp.Frame, error) {
 	return answers[0], nil
 }
 
-// DoAll pipelines requests that all have the same opcode, and returns their answers in the same order, regardless of the statuses. It sets the opaques.
-// For many small requests, this is much cheaper than calling [Client.Do] for each. After an error, any of the requests may or may not have been
-// executed. The error is [ErrBacklog] if the answers exceed 64 MiB in total. Use DoAll only for commands with exactly one answer.
+// DoAll pipelines requests that all have the same opcode, and returns their answers in the same
+// order, regardless of the statuses. It sets the opaques. For many small requests, this is much
+// cheaper than calling [Client.Do] for each. After an error, any of the requests may or may not
+// have been executed. The error is [ErrBacklog] if the answers exceed 64 MiB in total. Use DoAll
+// only for commands with exactly one answer.
 func (c *Client) DoAll(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	if len(requests) == 0 {
 		return nil, nil
@@ -176,7 +188,8 @@ func (c *Client) begin(ctx context.Context, requests []mcbp.Packet, multi bool) 
 		return nil, context.Cause(ctx)
 	}
 	call := &call{
-		op: requests[0].Opcode, multi: multi, open: len(requests), answers: make([]mcbp.Frame, 0, len(requests)), ready: make(chan struct{}, 1),
+		op: requests[0].Opcode, multi: multi, open: len(requests),
+		answers: make([]mcbp.Frame, 0, len(requests)), ready: make(chan struct{}, 1),
 	}
 	if err := c.register(call); err != nil {
 		return nil, err
@@ -230,8 +243,8 @@ func (c *Client) forget(call *call) {
 	}
 }
 
-// wait returns the answers to a call: all of them or, to a STAT, those received since the last time, at least one. If
-// ctx ends first, the call is abandoned.
+// wait returns the answers to a call: all of them or, to a STAT, those received since the last
+// time, at least one. If ctx ends first, the call is abandoned.
 func (c *Client) wait(ctx context.Context, call *call) ([]mcbp.Frame, error) {
 	for {
 		var ended error
@@ -297,8 +310,9 @@ func (c *Client) read() error {
 	}
 }
 
-// furtherStats takes the entries that follow an answer to a STAT and have already arrived, and returns their frames in one piece. A group may have
-// thousands of entries, and passing each on by itself costs more than parsing it.
+// furtherStats takes the entries that follow an answer to a STAT and have already arrived, and
+// returns their frames in one piece. A group may have thousands of entries, and passing each on by
+// itself costs more than parsing it.
 func furtherStats(in *bufio.Reader, first mcbp.Frame) []byte {
 	if first.Opcode() != mcbp.OpStat || isLastStat(first) {
 		return nil
@@ -363,7 +377,8 @@ func (c *Client) answer(f mcbp.Frame, further []byte) error {
 	return nil
 }
 
-// isLastStat reports whether f is the last answer to a STAT: one with an empty key, or an error, which can only be the first.
+// isLastStat reports whether f is the last answer to a STAT: one with an empty key, or an error,
+// which can only be the first.
 func isLastStat(f mcbp.Frame) bool {
 	return f.KeyLen() == 0 || f.Status() != mcbp.StatusSuccess
 }

@@ -293,8 +293,8 @@ func TestCallOnACancelledContextSendsNothing(t *testing.T) {
 	assert.Len(t, s.receivedRequests(), before+1)
 }
 
-// A node that stops reading: calls end with their contexts, even those that could not be queued, and the connection
-// breaks when one request has waited too long.
+// A node that stops reading: calls end with their contexts, even those that could not be queued,
+// and the connection breaks when one request has waited too long.
 func TestNodeThatStopsReading(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)

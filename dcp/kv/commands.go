@@ -17,12 +17,14 @@ import (
 // engine is the storage engine of the buckets that we create.
 const engine = "ep.so"
 
-// EscapeConfig escapes a value for the `key=value;…` list that [Client.CreateBucket] takes. It protects semicolons, backslashes, and leading and
-// trailing spaces. Engines 8.0 and later parse the list twice, which undoes the escaping. On those engines, a semicolon or backslash still ends the
-// value, so a value that contains either character should be at the end of the list.
+// EscapeConfig escapes a value for the `key=value;…` list that [Client.CreateBucket] takes. It
+// protects semicolons, backslashes, and leading and trailing spaces. Engines 8.0 and later parse
+// the list twice, which undoes the escaping. On those engines, a semicolon or backslash still ends
+// the value, so a value that contains either character should be at the end of the list.
 func EscapeConfig(value string) string { return configEscaper.Replace(value) }
 
-var configEscaper = strings.NewReplacer(`\`, `\\`, `;`, `\;`, " ", `\ `, "\t", "\\\t", "\n", "\\\n", "\r", "\\\r", "\v", "\\\v", "\f", "\\\f")
+var configEscaper = strings.NewReplacer(`\`, `\\`, `;`, `\;`, " ",
+	`\ `, "\t", "\\\t", "\n", "\\\n", "\r", "\\\r", "\v", "\\\v", "\f", "\\\f")
 
 // CheckBucketName returns an error if engines would refuse to create a bucket with this name.
 func CheckBucketName(name string) error {
@@ -40,8 +42,9 @@ func CheckBucketName(name string) error {
 	return nil
 }
 
-// CreateBucket creates a bucket. config is the engine's `key=value;…` list; escape arbitrary values with [EscapeConfig]. If the bucket exists, the
-// error is a [StatusError] with mcbp.StatusKeyExists. If a bucket of that name is being created or deleted, the status is
+// CreateBucket creates a bucket. config is the engine's `key=value;…` list; escape arbitrary values
+// with [EscapeConfig]. If the bucket exists, the error is a [StatusError] with
+// mcbp.StatusKeyExists. If a bucket of that name is being created or deleted, the status is
 // mcbp.StatusTemporaryFailure, and the caller should retry.
 func (c *Client) CreateBucket(ctx context.Context, name, config string) error {
 	_, err := c.request(ctx, &mcbp.Packet{
@@ -50,14 +53,15 @@ func (c *Client) CreateBucket(ctx context.Context, name, config string) error {
 	return err
 }
 
-// SelectBucket sets the bucket for all later requests on this connection, including those of other goroutines.
+// SelectBucket sets the bucket for all later requests on this connection, including those of other
+// goroutines.
 func (c *Client) SelectBucket(ctx context.Context, name string) error {
 	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpSelectBucket, Key: []byte(name)})
 	return err
 }
 
-// Buckets lists the node's buckets that the user can access. Some may not be selectable because they are being created, deleted or paused;
-// [Client.BucketDetails] reports their state.
+// Buckets lists the node's buckets that the user can access. Some may not be selectable because
+// they are being created, deleted or paused; [Client.BucketDetails] reports their state.
 func (c *Client) Buckets(ctx context.Context) ([]string, error) {
 	f, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpListBuckets})
 	if err != nil {
@@ -76,19 +80,21 @@ const (
 	BucketDestroying   = "destroying"
 )
 
-// BucketDetails is the information about a bucket that a node reports without the bucket being selected.
+// BucketDetails is the information about a bucket that a node reports without the bucket being
+// selected.
 type BucketDetails struct {
 	Name string `json:"name"`
 	// State is one of the Bucket constants.
 	State string `json:"state"`
-	// Type is "Couchbase" for a bucket with data, and "ClusterConfigOnly" if the node only has its map.
+	// Type is "Couchbase" for a bucket with data, and "ClusterConfigOnly" if the node
+	// only has its map.
 	Type string `json:"type"`
 	// Clients is the number of connections that have selected the bucket.
 	Clients int `json:"clients"`
 }
 
-// BucketDetails describes a bucket, which need not be selected. If the node does not have it, the error is a
-// [StatusError] with mcbp.StatusKeyNotFound. The user needs the privilege Stats.
+// BucketDetails describes a bucket, which need not be selected. If the node does not have it, the
+// error is a [StatusError] with mcbp.StatusKeyNotFound. The user needs the privilege Stats.
 func (c *Client) BucketDetails(ctx context.Context, name string) (details BucketDetails, err error) {
 	err = c.bucketDetails(ctx, "bucket_details "+name, &details)
 	if !errors.Is(err, mcbp.StatusInvalid) {
@@ -127,12 +133,13 @@ type Warmup struct {
 	Complete bool
 	// State is the engine's name for the current phase; may be empty.
 	State string
-	// OutOfMemory means that the engine has stopped loading keys because they don't fit the quota. Until it is restarted, it would tell clients
-	// that the other documents don't exist.
+	// OutOfMemory means that the engine has stopped loading keys because they don't fit the quota.
+	// Until it is restarted, it would tell clients that the other documents don't exist.
 	OutOfMemory bool
 }
 
-// Warmup returns the warm-up progress of the selected bucket. A bucket that stores nothing on disk is always complete.
+// Warmup returns the warm-up progress of the selected bucket. A bucket that stores nothing on disk
+// is always complete.
 func (c *Client) Warmup(ctx context.Context) (Warmup, error) {
 	var w Warmup
 	reported, counts := map[string]bool{}, map[string]uint64{}
@@ -150,7 +157,8 @@ func (c *Client) Warmup(ctx context.Context) (Warmup, error) {
 	if errors.Is(err, mcbp.StatusKeyNotFound) {
 		return Warmup{Complete: true}, nil
 	}
-	// Values that didn't fit are counted too, but they are read from disk when needed. So are keys, with full eviction.
+	// Values that didn't fit are counted too, but they are read from disk when needed. So are keys,
+	// with full eviction.
 	if err == nil && counts["ep_warmup_oom"] > 0 && counts["ep_warmup_key_count"] < counts["ep_warmup_estimated_key_count"] {
 		w.OutOfMemory = true
 		err = c.Stats(ctx, "config", func(key, value string) {
@@ -165,14 +173,14 @@ func (c *Client) Warmup(ctx context.Context) (Warmup, error) {
 	return w, missingStat("warmup", reported, "ep_warmup_thread")
 }
 
-// SetQuota changes the memory quota of the selected bucket, in bytes. The change lasts until the bucket is created again. Engines free memory before
-// a lower quota takes effect.
+// SetQuota changes the memory quota of the selected bucket, in bytes. The change lasts until the
+// bucket is created again. Engines free memory before a lower quota takes effect.
 func (c *Client) SetQuota(ctx context.Context, bytes int64) error {
 	return c.SetParam(ctx, "max_size", strconv.FormatInt(bytes, 10))
 }
 
-// SetParam changes a parameter of the selected bucket until the bucket is created again. The key must
-// be in the engine's category "flush", as most are.
+// SetParam changes a parameter of the selected bucket until the bucket is created again. The key
+// must be in the engine's category "flush", as most are.
 func (c *Client) SetParam(ctx context.Context, key, value string) error {
 	const flush = 1 // the category of the setting
 	_, err := c.request(ctx, &mcbp.Packet{
@@ -181,9 +189,10 @@ func (c *Client) SetParam(ctx context.Context, key, value string) error {
 	return err
 }
 
-// DeleteBucket deletes a bucket and waits until it is gone. Writes that are not on disk yet are lost, and connections that have selected the bucket
-// are closed. Engines leave the bucket's files on disk; to remove the files too, delete the vbuckets first. If there is no such bucket, the error is
-// a [StatusError] with mcbp.StatusKeyNotFound.
+// DeleteBucket deletes a bucket and waits until it is gone. Writes that are not on disk yet are
+// lost, and connections that have selected the bucket are closed. Engines leave the bucket's files
+// on disk; to remove the files too, delete the vbuckets first. If there is no such bucket, the
+// error is a [StatusError] with mcbp.StatusKeyNotFound.
 func (c *Client) DeleteBucket(ctx context.Context, name string) error {
 	p := &mcbp.Packet{Opcode: mcbp.OpDeleteBucket, Key: []byte(name), Value: []byte(`{"force":true}`)}
 	_, err := c.request(ctx, p)
@@ -194,21 +203,24 @@ func (c *Client) DeleteBucket(ctx context.Context, name string) error {
 	return err
 }
 
-// EnableTraffic opens the selected bucket to client traffic. During warm-up it fails with a [StatusError] with mcbp.StatusTemporaryFailure.
+// EnableTraffic opens the selected bucket to client traffic. During warm-up it fails with a
+// [StatusError] with mcbp.StatusTemporaryFailure.
 func (c *Client) EnableTraffic(ctx context.Context) error {
 	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpEnableTraffic})
 	return err
 }
 
-// DisableTraffic makes the selected bucket refuse to store values, with mcbp.StatusTemporaryFailure, until traffic is enabled again. Durable writes that
-// were accepted before still commit, and replication continues. Clients can still read, touch and delete, and documents still expire.
+// DisableTraffic makes the selected bucket refuse to store values, with
+// mcbp.StatusTemporaryFailure, until traffic is enabled again. Durable writes that were accepted
+// before still commit, and replication continues. Clients can still read, touch and delete, and
+// documents still expire.
 func (c *Client) DisableTraffic(ctx context.Context) error {
 	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpDisableTraffic})
 	return err
 }
 
-// SetClusterConfig gives the node a bucket's cluster map, as JSON, for its clients. Nodes do not compare revisions, so
-// the caller must make sure that (epoch, rev) only grows.
+// SetClusterConfig gives the node a bucket's cluster map, as JSON, for its clients. Nodes do not
+// compare revisions, so the caller must make sure that (epoch, rev) only grows.
 func (c *Client) SetClusterConfig(ctx context.Context, bucket string, epoch, rev int64, config []byte) error {
 	extras := binary.BigEndian.AppendUint64(nil, uint64(epoch))
 	extras = binary.BigEndian.AppendUint64(extras, uint64(rev))
@@ -227,11 +239,12 @@ func (c *Client) ClusterConfig(ctx context.Context) ([]byte, error) {
 	return f.Value(), nil
 }
 
-// SetVBucket sets the state of a vbucket, and creates it if necessary. topology is one chain of node names, active
-// first, or two during a move; "" stands for an undefined member. Pass nil for every state but active.
+// SetVBucket sets the state of a vbucket, and creates it if necessary. topology is one chain of
+// node names, active first, or two during a move; "" stands for an undefined member. Pass nil for
+// every state but active.
 //
-// A vbucket that becomes active gets a new entry in its failover log. A change of state may end streams from and to the
-// vbucket.
+// A vbucket that becomes active gets a new entry in its failover log. A change of state may end
+// streams from and to the vbucket.
 func (c *Client) SetVBucket(ctx context.Context, vb uint16, state mcbp.VBucketState, topology [][]string) error {
 	p := &mcbp.Packet{Opcode: mcbp.OpSetVBucket, VBucket: vb, Extras: []byte{byte(state)}}
 	if topology != nil {
@@ -258,8 +271,8 @@ func encodeTopology(topology [][]string) ([]byte, error) {
 	return json.Marshal(map[string]any{"topology": chains})
 }
 
-// VBucketState returns the state of a vbucket, or mcbp.VBucketMissing if the node does not have it. An unknown state is
-// a [ProtocolError].
+// VBucketState returns the state of a vbucket, or mcbp.VBucketMissing if the node does not have it.
+// An unknown state is a [ProtocolError].
 func (c *Client) VBucketState(ctx context.Context, vb uint16) (mcbp.VBucketState, error) {
 	f, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpGetVBucket, VBucket: vb})
 	switch {
@@ -277,7 +290,8 @@ func (c *Client) VBucketState(ctx context.Context, vb uint16) (mcbp.VBucketState
 	return mcbp.VBucketState(state), nil
 }
 
-// DeleteVBucket deletes a vbucket. It succeeds if the vbucket is already missing. The node answers before the files are gone.
+// DeleteVBucket deletes a vbucket. It succeeds if the vbucket is already missing. The node answers
+// before the files are gone.
 func (c *Client) DeleteVBucket(ctx context.Context, vb uint16) error {
 	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpDelVBucket, VBucket: vb})
 	if errors.Is(err, mcbp.StatusNotMyVBucket) {
@@ -286,8 +300,9 @@ func (c *Client) DeleteVBucket(ctx context.Context, vb uint16) error {
 	return err
 }
 
-// SeqnoPersistence waits until everything up to seqno is on the node's disk. If the node times out first, the error is a [StatusError] with
-// mcbp.StatusTemporaryFailure, and the caller should retry.
+// SeqnoPersistence waits until everything up to seqno is on the node's disk. If the node times out
+// first, the error is a [StatusError] with mcbp.StatusTemporaryFailure, and the caller should
+// retry.
 func (c *Client) SeqnoPersistence(ctx context.Context, vb uint16, seqno uint64) error {
 	_, err := c.request(ctx, &mcbp.Packet{
 		Opcode: mcbp.OpSeqnoPersistence, VBucket: vb, Extras: binary.BigEndian.AppendUint64(nil, seqno),
@@ -295,7 +310,8 @@ func (c *Client) SeqnoPersistence(ctx context.Context, vb uint16, seqno uint64) 
 	return err
 }
 
-// FailoverEntry is one branch of a vbucket's history: the changes from Seqno on were written under UUID.
+// FailoverEntry is one branch of a vbucket's history: the changes from Seqno on were
+// written under UUID.
 type FailoverEntry = mcbp.FailoverEntry
 
 // FailoverLog returns a vbucket's failover log, newest entry first.
@@ -311,8 +327,9 @@ func (c *Client) FailoverLog(ctx context.Context, vb uint16) ([]FailoverEntry, e
 	return log, nil
 }
 
-// AllVBSeqnos returns the high seqno of every active, replica or pending vbucket of the node. It does not use GET_ALL_VB_SEQNOS, because that command
-// covers only the default collection unless the connection has enabled collections.
+// AllVBSeqnos returns the high seqno of every active, replica or pending vbucket of the node. It
+// does not use GET_ALL_VB_SEQNOS, because that command covers only the default collection unless
+// the connection has enabled collections.
 func (c *Client) AllVBSeqnos(ctx context.Context) (map[uint16]uint64, error) {
 	infos, err := c.vbucketInfos(ctx, "vbucket-durability-state", 0)
 	if err != nil {
@@ -334,8 +351,8 @@ type Item struct {
 	Flags uint32
 }
 
-// MutationToken identifies a write: its place in the vbucket's history, and the document's new CAS. Seqno and UUID are
-// 0 if the node does not send them.
+// MutationToken identifies a write: its place in the vbucket's history, and the document's new CAS.
+// Seqno and UUID are 0 if the node does not send them.
 type MutationToken struct {
 	UUID, Seqno uint64
 	CAS         uint64
@@ -354,8 +371,9 @@ func (c *Client) Get(ctx context.Context, vb uint16, key string) (Item, error) {
 	return item, nil
 }
 
-// Set writes a document. If cas is not 0 and the document's CAS is different, the error is a [StatusError] with
-// mcbp.StatusKeyExists. expiry is in seconds from now, or a Unix time; 0 means never.
+// Set writes a document. If cas is not 0 and the document's CAS is different, the error is a
+// [StatusError] with mcbp.StatusKeyExists. expiry is in seconds from now, or a Unix time; 0 means
+// never.
 func (c *Client) Set(
 	ctx context.Context, vb uint16, key string, value []byte, cas uint64, flags, expiry uint32,
 ) (MutationToken, error) {
@@ -364,7 +382,8 @@ func (c *Client) Set(
 	})
 }
 
-// SetDurably is like [Client.Set], but waits until a majority of the copies have the document in memory.
+// SetDurably is like [Client.Set], but waits until a majority of the copies have the
+// document in memory.
 func (c *Client) SetDurably(
 	ctx context.Context, vb uint16, key string, value []byte, cas uint64, flags, expiry uint32,
 ) (MutationToken, error) {
@@ -374,7 +393,8 @@ func (c *Client) SetDurably(
 	})
 }
 
-// Add writes a document that must not exist; if it does, the error is a [StatusError] with mcbp.StatusKeyExists.
+// Add writes a document that must not exist; if it does, the error is a [StatusError] with
+// mcbp.StatusKeyExists.
 func (c *Client) Add(
 	ctx context.Context, vb uint16, key string, value []byte, flags, expiry uint32,
 ) (MutationToken, error) {
@@ -383,8 +403,8 @@ func (c *Client) Add(
 	})
 }
 
-// Replace is [Client.Set] for a document that must exist; if it does not, the error is a [StatusError] with
-// mcbp.StatusKeyNotFound.
+// Replace is [Client.Set] for a document that must exist; if it does not, the error is a
+// [StatusError] with mcbp.StatusKeyNotFound.
 func (c *Client) Replace(
 	ctx context.Context, vb uint16, key string, value []byte, cas uint64, flags, expiry uint32,
 ) (MutationToken, error) {
@@ -393,8 +413,8 @@ func (c *Client) Replace(
 	})
 }
 
-// Delete deletes a document; cas works as in [Client.Set]. If there is none, the error is a [StatusError] with
-// mcbp.StatusKeyNotFound.
+// Delete deletes a document; cas works as in [Client.Set]. If there is none, the error is a
+// [StatusError] with mcbp.StatusKeyNotFound.
 func (c *Client) Delete(ctx context.Context, vb uint16, key string, cas uint64) (MutationToken, error) {
 	return c.mutate(ctx, &mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: vb, Key: []byte(key), CAS: cas})
 }
@@ -435,7 +455,8 @@ func (c *Client) Manifest(ctx context.Context) (Manifest, error) {
 	return m, nil
 }
 
-// ParseManifest reads the UID from a manifest's JSON, and returns a Manifest with that UID and the unchanged text.
+// ParseManifest reads the UID from a manifest's JSON, and returns a Manifest with that UID and the
+// unchanged text.
 func ParseManifest(text []byte) (m Manifest, err error) {
 	var parsed struct {
 		UID string `json:"uid"`
@@ -447,7 +468,8 @@ func ParseManifest(text []byte) (m Manifest, err error) {
 	return m, err
 }
 
-// SetManifest sends the node a manifest. If the node has a newer one, it refuses with mcbp.StatusManifestAhead.
+// SetManifest sends the node a manifest. If the node has a newer one, it refuses with
+// mcbp.StatusManifestAhead.
 func (c *Client) SetManifest(ctx context.Context, m Manifest) error {
 	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpSetManifest, Value: m.Text})
 	return err
@@ -456,11 +478,13 @@ func (c *Client) SetManifest(ctx context.Context, m Manifest) error {
 // FileSize is the size of a vbucket's file, and how much of it is live data, in bytes.
 type FileSize struct{ File, Data uint64 }
 
-// couchstore is the only storage backend that must be told to compact; engines call it by this name.
+// couchstore is the only storage backend that must be told to compact; engines call it
+// by this name.
 const couchstore = "couchdb"
 
-// VBucketFiles returns the file sizes of the selected bucket's vbuckets, for deciding which files to compact. The map is empty if the storage backend
-// compacts on its own or has no files. The node opens every file to answer.
+// VBucketFiles returns the file sizes of the selected bucket's vbuckets, for deciding which files
+// to compact. The map is empty if the storage backend compacts on its own or has no files. The node
+// opens every file to answer.
 func (c *Client) VBucketFiles(ctx context.Context) (map[uint16]FileSize, error) {
 	backend := ""
 	err := c.Stats(ctx, "config", func(key, value string) {
@@ -503,8 +527,9 @@ func (c *Client) FileSize(ctx context.Context, vb uint16) (size uint64, err erro
 	return size, err
 }
 
-// Compact makes the node rewrite a vbucket's file with its live data only. Tombstones of documents deleted before purge are dropped. The node answers
-// only when the compaction is done, and other answers on this connection wait until then.
+// Compact makes the node rewrite a vbucket's file with its live data only. Tombstones of documents
+// deleted before purge are dropped. The node answers only when the compaction is done, and other
+// answers on this connection wait until then.
 func (c *Client) Compact(ctx context.Context, vb uint16, purge time.Time) error {
 	extras := binary.BigEndian.AppendUint64(nil, uint64(max(purge.Unix(), 0)))
 	extras = append(extras, make([]byte, 8+2)...) // no limit by seqno; keep younger tombstones

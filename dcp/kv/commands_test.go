@@ -251,13 +251,15 @@ func groups(answers map[string][]string) reply {
 	}
 }
 
-// The high seqno that an engine reports can be the end of a snapshot that it is still receiving. Only the last received seqno shows whether everything has arrived.
+// The high seqno that an engine reports can be the end of a snapshot that it is still receiving.
+// Only the last received seqno shows whether everything has arrived.
 func TestVBucketSeqnoReturnsTheLastReceivedSeqno(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	want := kv.SeqnoInfo{High: 80, SnapshotEnd: 200, Persisted: 11, UUID: 77, HighPrepared: 2}
 	seqnos := []string{
-		"vb_5:high_seqno", "200", "vb_5:last_persisted_seqno", "11", "vb_5:uuid", "77", "vb_5:high_prepared_seqno", "2", "vb_6:high_seqno", "1",
+		"vb_5:high_seqno", "200", "vb_5:last_persisted_seqno", "11", "vb_5:uuid",
+		"77", "vb_5:high_prepared_seqno", "2", "vb_6:high_seqno", "1",
 	}
 	for version, answers := range map[string]map[string][]string{
 		"8.0": {"vbucket-seqno 5": append([]string{"vb_5:abs_high_seqno", "80"}, seqnos...)},
@@ -293,7 +295,10 @@ func TestTheStatesOfAllVBucketsAreAskedForWithoutTheirDetails(t *testing.T) {
 	got, err := c.VBucketStates(t.Context())
 	require.NoError(t, err)
 	assert.Equal(t, map[uint16]kv.VBucketInfo{
-		1: {State: mcbp.VBucketActive, Topology: [][]string{{"n0"}}, HighSeqno: 12, CompleteSeqno: 12, HighPreparedSeqno: 3, HighCompletedSeqno: 2, PersistedSeqno: 11, UUID: 7},
+		1: {
+			State: mcbp.VBucketActive, Topology: [][]string{{"n0"}}, HighSeqno: 12, CompleteSeqno: 12,
+			HighPreparedSeqno: 3, HighCompletedSeqno: 2, PersistedSeqno: 11, UUID: 7,
+		},
 		2: {State: mcbp.VBucketReplica, HighSeqno: 80, SnapshotEnd: 200, CompleteSeqno: 40, PersistedSeqno: 50, VisibleSeqno: 78, UUID: 8},
 	}, got)
 
@@ -324,7 +329,9 @@ func TestAPartialSnapshotIsCompleteOnlyUpToThePreviousOne(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var reported []string
-			for i, key := range []string{"high_seqno", "abs_high_seqno", "last_persisted_seqno", "last_persisted_snap_start", "last_persisted_snap_end"} {
+			for i, key := range []string{
+				"high_seqno", "abs_high_seqno", "last_persisted_seqno", "last_persisted_snap_start", "last_persisted_snap_end",
+			} {
 				reported = append(reported, "vb_5:"+key, test.seqnos[i])
 			}
 			s.on(mcbp.OpStat, groups(map[string][]string{
@@ -373,7 +380,12 @@ func TestTheBucketsOfANode(t *testing.T) {
 	for _, test := range []struct {
 		oom, keys, eviction string
 		short               bool
-	}{{"3", "70", "value_only", true}, {"3", "100", "value_only", false}, {"3", "70", "full_eviction", false}, {"0", "70", "value_only", false}} {
+	}{
+		{"3", "70", "value_only", true},
+		{"3", "100", "value_only", false},
+		{"3", "70", "full_eviction", false},
+		{"0", "70", "value_only", false},
+	} {
 		s.on(mcbp.OpStat, stats("ep_warmup_thread", "complete", "ep_warmup_oom", test.oom, "ep_warmup_key_count", test.keys,
 			"ep_warmup_estimated_key_count", "100", "ep_item_eviction_policy", test.eviction))
 		w, err = c.Warmup(t.Context())
@@ -389,7 +401,8 @@ func TestTheBucketsOfANode(t *testing.T) {
 	require.Error(t, err)
 }
 
-// Characters that would end a value, or be trimmed, must be escaped in the list that creates a bucket.
+// Characters that would end a value, or be trimmed, must be escaped in the list that
+// creates a bucket.
 func TestValuesInABucketsConfigurationAreEscaped(t *testing.T) {
 	assert.Equal(t, `/data/a\;b\\c=d`, kv.EscapeConfig(`/data/a;b\c=d`))
 	assert.Equal(t, `\ x\ `, kv.EscapeConfig(" x "))
@@ -461,7 +474,8 @@ func TestDCPTakeovers(t *testing.T) {
 	))
 	assert.Empty(t, taken(closing, "true", stream+"5_flags", "1"))
 	assert.Empty(t, taken(closing, "true", open, "false", stream+"5_flags", "0"))
-	assert.Equal(t, map[string][]uint16{"a->b:x/1": {5}}, taken(closing, "true", open, "false", stream+"5_flags", "1"), "it may be either's")
+	assert.Equal(t, map[string][]uint16{"a->b:x/1": {5}},
+		taken(closing, "true", open, "false", stream+"5_flags", "1"), "it may be either's")
 	s.on(mcbp.OpStat, stats(open, "false", stream+"5_flags", "odd"))
 	_, err := c.DCPTakeovers(t.Context())
 	var malformed *kv.ProtocolError

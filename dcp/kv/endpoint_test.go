@@ -110,7 +110,8 @@ func TestPasswordIsNeverFormattedOrLogged(t *testing.T) {
 		out.Write(encoded)
 	}
 	for _, h := range []slog.Handler{slog.NewTextHandler(&out, nil), slog.NewJSONHandler(&out, nil)} {
-		slog.New(h).Info("x", "credentials", ep.Credentials, "endpoint", ep, "pointer", &ep, "session", session, "all", []any{ep, ep.Credentials})
+		slog.New(h).Info("x", "credentials", ep.Credentials, "endpoint", ep,
+			"pointer", &ep, "session", session, "all", []any{ep, ep.Credentials})
 	}
 	require.NoError(t, session.Close())
 	assert.Contains(t, out.String(), "user")
@@ -123,7 +124,8 @@ func requireNoSecret(t *testing.T, text string) {
 	text = strings.ToLower(text)
 	numbers := strings.Trim(fmt.Sprintf("%d", []byte(password)), "[]")
 	for _, form := range []string{
-		password, fmt.Sprintf("%x", password), numbers, strings.ReplaceAll(numbers, " ", ","), strings.Trim(fmt.Sprintf("%#v", []byte(password)), "[]byte{}"),
+		password, fmt.Sprintf("%x", password), numbers, strings.ReplaceAll(numbers, " ", ","),
+		strings.Trim(fmt.Sprintf("%#v", []byte(password)), "[]byte{}"),
 	} {
 		if at := strings.Index(text, form); at >= 0 {
 			require.Fail(t, "the password is in it", "…%s", text[max(0, at-200):at+len(form)])
@@ -135,7 +137,9 @@ func requireNoSecret(t *testing.T, text string) {
 func TestPasswordNeverAppearsInHandshakeErrors(t *testing.T) {
 	echo := func(s mcbp.Status) reply {
 		return func(_ net.Conn, request mcbp.Frame) [][]byte {
-			return answer(request, mcbp.Packet{Status: s, Key: []byte(password), Value: append([]byte(password+" "), request.Value()...), Extras: []byte(password)})
+			return answer(request, mcbp.Packet{
+				Status: s, Key: []byte(password), Value: append([]byte(password+" "), request.Value()...), Extras: []byte(password),
+			})
 		}
 	}
 	garbled := raw(func(f mcbp.Frame) []byte { return append([]byte(password), f...) })

@@ -30,15 +30,18 @@ const (
 var (
 	// ErrClosed means that the connection was closed or has broken.
 	ErrClosed = errors.New("connection closed")
-	// ErrPlainRefused means that the password was not sent, because the connection is not encrypted and
-	// Endpoint.AllowPlainAuth is not set.
-	ErrPlainRefused = errors.New("the password was not sent, because SASL PLAIN would expose it to eavesdroppers: use TLS, or set allow_plain_auth to send it anyway")
-	// ErrServerUnproven means that the node did not prove, as SCRAM requires, that it knows the password. The node is either an impostor or does not
-	// implement SCRAM.
+	// ErrPlainRefused means that the password was not sent, because the connection is not encrypted
+	// and Endpoint.AllowPlainAuth is not set.
+	ErrPlainRefused = errors.New("the password was not sent, " +
+		"because SASL PLAIN would expose it to eavesdroppers: use TLS, or set allow_plain_auth to send it anyway")
+	// ErrServerUnproven means that the node did not prove, as SCRAM requires, that it knows the
+	// password. The node is either an impostor or does not implement SCRAM.
 	ErrServerUnproven = errors.New("the node did not prove that it knows the password")
-	// ErrNukeUnanswered means that [Nuke] sent its OPEN but got no answer: the old connection may or may not be gone.
+	// ErrNukeUnanswered means that [Nuke] sent its OPEN but got no answer: the old connection may
+	// or may not be gone.
 	ErrNukeUnanswered = errors.New("DCP_OPEN was not answered: the old connection may or may not be gone")
-	// ErrBacklog means that the answers to a call arrived faster than the caller read them, and overflowed the buffer.
+	// ErrBacklog means that the answers to a call arrived faster than the caller read them, and
+	// overflowed the buffer.
 	ErrBacklog = errors.New("too many unread answers")
 )
 
@@ -65,8 +68,9 @@ func (e *ConnectError) Error() string {
 // Unwrap returns the cause.
 func (e *ConnectError) Unwrap() error { return e.Err }
 
-// MayReturn reports whether a connection error is temporary: the node is down, frozen or starting, or does not have the bucket at the moment. In that
-// case, try again soon. Other failures, such as a refused password, last until somebody fixes the cause.
+// MayReturn reports whether a connection error is temporary: the node is down, frozen or starting,
+// or does not have the bucket at the moment. In that case, try again soon. Other failures, such as
+// a refused password, last until somebody fixes the cause.
 func MayReturn(err error) bool {
 	var (
 		failed  *ConnectError
@@ -98,7 +102,8 @@ func isConnectionLost(err error) bool {
 		return true
 	}
 	var socket *net.OpError
-	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &socket) && (socket.Op == "read" || socket.Op == "write")
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
+		errors.As(err, &socket) && (socket.Op == "read" || socket.Op == "write")
 }
 
 // EndpointError reports an invalid field of an [Endpoint].
@@ -127,10 +132,11 @@ func (e *TLSFileError) Unwrap() error { return e.Err }
 type MechanismError struct {
 	// Allowed are the mechanisms allowed on this connection.
 	Allowed []Mechanism
-	// Listed are the mechanisms that the node supports, without any that this package does not know.
+	// Listed are the mechanisms that the node supports, without any that this package
+	// does not know.
 	Listed []Mechanism
-	// PlainRefused means that the login would have worked over an encrypted connection. errors.Is then finds
-	// [ErrPlainRefused].
+	// PlainRefused means that the login would have worked over an encrypted connection. errors.Is
+	// then finds [ErrPlainRefused].
 	PlainRefused bool
 }
 
@@ -177,8 +183,8 @@ func (e *FeatureError) Error() string {
 	return "features refused: " + strings.Join(names, ", ")
 }
 
-// ProtocolError reports an answer that matches no request, or that lacks the requested data. The two ends then disagree about the state of the
-// connection.
+// ProtocolError reports an answer that matches no request, or that lacks the requested data. The
+// two ends then disagree about the state of the connection.
 type ProtocolError struct {
 	// Answer describes the offending frame's header, or names the statistic that was requested.
 	Answer string
@@ -214,11 +220,11 @@ type StatusError struct {
 	Status mcbp.Status
 	// Message is the node's explanation; often empty.
 	Message string
-	// Privilege names the privilege that the user lacks, such as DcpConsumer. It is set only if the status is mcbp.StatusNoAccess and the node names
-	// the privilege.
+	// Privilege names the privilege that the user lacks, such as DcpConsumer. It is set only if the
+	// status is mcbp.StatusNoAccess and the node names the privilege.
 	Privilege string
-	// Config is the cluster configuration that came with NOT_MY_VBUCKET; often empty. Errors from the same connection share the slice, so do not
-	// modify it.
+	// Config is the cluster configuration that came with NOT_MY_VBUCKET; often empty. Errors from
+	// the same connection share the slice, so do not modify it.
 	Config []byte
 }
 

@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A cluster manager creates a bucket on a node, makes a vbucket active there, and asks how far it has come.
+// A cluster manager creates a bucket on a node, makes a vbucket active there, and asks how far it
+// has come.
 func Example() {
 	node, err := kvnode.Start(kvnode.Options{Name: "n0", User: "admin", Password: "secret"})
 	if err != nil {

@@ -79,8 +79,9 @@ func isProtocol(t *testing.T, err error) {
 	assert.ErrorAs(t, err, &protocol)
 }
 
-// Whatever goes wrong in whichever exchange, connecting ends in time, with an error that names the step, the peer and
-// the problem. The connection is closed, and no goroutine is left, or the bubble would not end.
+// Whatever goes wrong in whichever exchange, connecting ends in time, with an error that names the
+// step, the peer and the problem. The connection is closed, and no goroutine is left, or the bubble
+// would not end.
 func TestEachHandshakeStepTimesOutAndIsNamed(t *testing.T) {
 	const timeout = 3 * time.Second
 	faults := map[string]struct {
@@ -115,7 +116,9 @@ func TestEachHandshakeStepTimesOutAndIsNamed(t *testing.T) {
 				assert.Empty(t, refused.Message)
 			}
 		}},
-		"unheard-of status":                       {status(0xbeef), 0, func(t *testing.T, err error) { assert.ErrorIs(t, err, mcbp.Status(0xbeef)) }},
+		"unheard-of status": {
+			status(0xbeef), 0, func(t *testing.T, err error) { assert.ErrorIs(t, err, mcbp.Status(0xbeef)) },
+		},
 		"another opaque":                          {header(12, 9, 9, 9, 9), 0, isProtocol},
 		"another command":                         {header(1, byte(mcbp.OpNoop)), 0, isProtocol},
 		"magic of a request":                      {header(0, byte(mcbp.MagicRequest)), 0, isProtocol},
@@ -240,7 +243,8 @@ func TestANilConnectionFromTheDialerIsAnError(t *testing.T) {
 	assert.Equal(t, kv.StepDial, step(t, err))
 }
 
-// Dialers that wrap a connection, or return a *tls.Conn, may return a non-nil connection with their error.
+// Dialers that wrap a connection, or return a *tls.Conn, may return a non-nil
+// connection with their error.
 func TestAConnectionReturnedWithADialErrorIsIgnored(t *testing.T) {
 	ep := kv.Endpoint{Node: "n0", Addr: "n0:11210", Dial: func(context.Context, string, string) (net.Conn, error) {
 		return struct{ net.Conn }{}, net.ErrClosed
@@ -303,7 +307,8 @@ func (s *server) scram(list ...kv.Mechanism) {
 	s.on(mcbp.OpSASLStep, func(conn net.Conn, request mcbp.Frame) [][]byte { return respond(conn, request, mcbp.StatusSuccess) })
 }
 
-// accounts are the keys that a node would store for each mechanism and user, which take time to derive.
+// accounts are the keys that a node would store for each mechanism and user, which take
+// time to derive.
 var accounts sync.Map
 
 // newLogin is the node's side of SCRAM for one account.

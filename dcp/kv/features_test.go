@@ -28,9 +28,17 @@ func TestAllRefusedFeaturesAreListed(t *testing.T) {
 		missing []mcbp.Feature
 		text    string
 	}{
-		{nil, []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureCollections, mcbp.FeatureJSON}, "features refused: xattr (0x06), collections (0x12), json (0x0b)"},
-		{[]mcbp.Feature{mcbp.FeatureSnappy}, []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureCollections, mcbp.FeatureJSON}, "xattr (0x06), collections (0x12), json (0x0b)"},
-		{[]mcbp.Feature{mcbp.FeatureJSON, mcbp.FeatureSnappy}, []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureCollections}, "xattr (0x06), collections (0x12)"},
+		{nil, []mcbp.Feature{
+			mcbp.FeatureXattr, mcbp.FeatureCollections, mcbp.FeatureJSON,
+		}, "features refused: xattr (0x06), collections (0x12), json (0x0b)"},
+		{[]mcbp.Feature{mcbp.FeatureSnappy}, []mcbp.Feature{
+			mcbp.FeatureXattr, mcbp.FeatureCollections, mcbp.FeatureJSON,
+		}, "xattr (0x06), collections (0x12), json (0x0b)"},
+		{
+			[]mcbp.Feature{mcbp.FeatureJSON, mcbp.FeatureSnappy},
+			[]mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureCollections},
+			"xattr (0x06), collections (0x12)",
+		},
 		{[]mcbp.Feature{mcbp.FeatureJSON, mcbp.FeatureXattr}, []mcbp.Feature{mcbp.FeatureCollections}, "collections (0x12)"},
 		{[]mcbp.Feature{0x0600, 0x1200, 0x0b00}, []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureCollections, mcbp.FeatureJSON}, "xattr"},
 	} {
@@ -84,7 +92,8 @@ func TestACommandConnectionNeedsJSONOnly(t *testing.T) {
 	assert.Equal(t, []mcbp.Feature{mcbp.FeatureJSON}, refused.Missing)
 }
 
-// Both ends of a replication must use the same features: the caller is told what was granted, and can ask for less.
+// Both ends of a replication must use the same features: the caller is told what was granted, and
+// can ask for less.
 func TestNegotiateDCPRequestsOnlyAllowedFeaturesAndReturnsTheGrantedOnes(t *testing.T) {
 	for _, c := range []struct {
 		without bool
@@ -116,7 +125,8 @@ func TestNegotiateDCPRequestsOnlyAllowedFeaturesAndReturnsTheGrantedOnes(t *test
 	}
 }
 
-// Granted features change how a connection works, so they must not be probed on the connection in use.
+// Granted features change how a connection works, so they must not be probed on the
+// connection in use.
 func TestASessionAsksForFeaturesOnAConnectionOfItsOwn(t *testing.T) {
 	s := newServer(t)
 	session := kv.NewSession(s.endpoint(), "orders", nil)

@@ -39,19 +39,23 @@ func (c *replayConn) SetReadDeadline(time.Time) error { return nil }
 // endpoint leads to the tape.
 func (c *replayConn) endpoint(mechanisms ...Mechanism) Endpoint {
 	return Endpoint{
-		Node: "n0", Addr: "[::1]:11210", Credentials: Credentials{User: "user", Password: "battery-staple"}, Mechanisms: mechanisms, AllowPlainAuth: true,
+		Node: "n0", Addr: "[::1]:11210", Credentials: Credentials{User: "user", Password: "battery-staple"},
+		Mechanisms: mechanisms, AllowPlainAuth: true,
 		Dial: func(context.Context, string, string) (net.Conn, error) { return c, nil },
 	}
 }
 
-// FuzzHandshake lets a peer send anything. Connecting must end, with a connection or with a typed error that does not
-// quote the password. It must not read a byte too many, must use little memory, and must close the connection on failure.
+// FuzzHandshake lets a peer send anything. Connecting must end, with a connection or with a typed
+// error that does not quote the password. It must not read a byte too many, must use little memory,
+// and must close the connection on failure.
 func FuzzHandshake(f *testing.F) {
 	for _, answers := range recordedAnswers(f) {
 		f.Add(answers, false, uint8(1))
 		f.Add(answers, false, uint8(255))
 		f.Add(answers[:len(answers)/2], false, uint8(7))
-		list := (&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: mcbp.OpSASLListMechs, Opaque: mcbp.OpaqueFromUint32(1), Value: []byte("PLAIN SCRAM-SHA1")}).Frame()
+		list := (&mcbp.Packet{
+			Magic: mcbp.MagicResponse, Opcode: mcbp.OpSASLListMechs, Opaque: mcbp.OpaqueFromUint32(1), Value: []byte("PLAIN SCRAM-SHA1"),
+		}).Frame()
 		f.Add([]byte(append(list, answers...)), true, uint8(24))
 	}
 	challenge := mcbp.Packet{
@@ -92,11 +96,12 @@ func FuzzHandshake(f *testing.F) {
 	})
 }
 
-// FuzzScramChallenge lets a node send any challenge. It is answered with a proof, or refused with a message of our own;
-// a challenge that means too much work is refused.
+// FuzzScramChallenge lets a node send any challenge. It is answered with a proof, or refused with a
+// message of our own; a challenge that means too much work is refused.
 func FuzzScramChallenge(f *testing.F) {
 	for _, rest := range []string{
-		"x,s=c2FsdA==,i=4096", "x,s=c2FsdA==,i=1048577", "x,s=,i=4096", ",s=c2FsdA==,i=4096", "x,s=c2FsdA==", "x,s=c2FsdA==,i=4096,x=1", "x,m=1,s=c2FsdA==,i=4096",
+		"x,s=c2FsdA==,i=4096", "x,s=c2FsdA==,i=1048577", "x,s=,i=4096", ",s=c2FsdA==,i=4096",
+		"x,s=c2FsdA==", "x,s=c2FsdA==,i=4096,x=1", "x,m=1,s=c2FsdA==,i=4096",
 	} {
 		f.Add(true, rest)
 		f.Add(false, "r="+rest)
@@ -138,8 +143,8 @@ func consumed(b []byte, n int) (length int) {
 	return length
 }
 
-// recordedAnswers are answers of real engines, with our opaques, in the order of our requests. In the recording, the
-// bucket was selected before HELLO.
+// recordedAnswers are answers of real engines, with our opaques, in the order of our requests. In
+// the recording, the bucket was selected before HELLO.
 func recordedAnswers(t testing.TB) (all [][]byte) {
 	t.Helper()
 	file, err := os.Open("testdata/handshakes.txt")

@@ -15,14 +15,15 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// maxHandshakeBody bounds the body of an answer during the handshake, in bytes. Real ones have a few dozen.
+// maxHandshakeBody bounds the body of an answer during the handshake, in bytes. Real ones have a
+// few dozen.
 const maxHandshakeBody = 64 << 10
 
 // maxBucketName is the longest name, in bytes, that any engine accepts.
 const maxBucketName = 100
 
-// handshake is a connection being set up. Each step has the whole step timeout, so that a silent or trickling peer
-// costs at most one timeout per step.
+// handshake is a connection being set up. Each step has the whole step timeout, so that a silent or
+// trickling peer costs at most one timeout per step.
 type handshake struct {
 	ep      *Endpoint
 	conn    net.Conn
@@ -35,9 +36,9 @@ type handshake struct {
 // Format prints only the node, for any verb, so that secrets are never printed.
 func (h *handshake) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "handshake with %v", h.ep) }
 
-// connect dials, encrypts, authenticates, negotiates, and selects the bucket unless its name is empty. HELLO comes
-// before SELECT_BUCKET because engines answer some refusals only if extended errors are on, and otherwise just close
-// the socket. On an error nothing stays open.
+// connect dials, encrypts, authenticates, negotiates, and selects the bucket unless its name is
+// empty. HELLO comes before SELECT_BUCKET because engines answer some refusals only if extended
+// errors are on, and otherwise just close the socket. On an error nothing stays open.
 func connect(ctx context.Context, ep *Endpoint, bucket string, hello hello) (*handshake, error) {
 	h := &handshake{ep: ep, secrets: secrets{[]byte(ep.Credentials.Password)}}
 	type step struct {
@@ -95,7 +96,8 @@ func (h *handshake) step(ctx context.Context, name string, run func(context.Cont
 	return &ConnectError{Node: h.ep.Node, Addr: h.ep.Addr, Step: name, Err: err}
 }
 
-// interrupt ends a read or write in progress. Connections through proxies may not support deadlines.
+// interrupt ends a read or write in progress. Connections through proxies may not support
+// deadlines.
 func interrupt(conn net.Conn) {
 	if err := conn.SetDeadline(time.Unix(1, 0)); err != nil {
 		Abort(conn)
@@ -167,8 +169,9 @@ func (h *handshake) hello(ask hello) error {
 	return nil
 }
 
-// roundTrip is like exchange, but returns any status other than success as a *[StatusError]. The node's message is left out, because it might repeat ours;
-// only the name of a missing privilege is kept.
+// roundTrip is like exchange, but returns any status other than success as a *[StatusError]. The
+// node's message is left out, because it might repeat ours; only the name of a missing privilege is
+// kept.
 func (h *handshake) roundTrip(p *mcbp.Packet) (mcbp.Frame, error) {
 	f, err := h.exchange(p)
 	if err != nil {
@@ -180,8 +183,8 @@ func (h *handshake) roundTrip(p *mcbp.Packet) (mcbp.Frame, error) {
 	return f, nil
 }
 
-// exchange sends a request and reads its answer, regardless of the status, and not one byte more: what follows belongs to
-// the connection's next user.
+// exchange sends a request and reads its answer, regardless of the status, and not one byte more:
+// what follows belongs to the connection's next user.
 func (h *handshake) exchange(p *mcbp.Packet) (mcbp.Frame, error) {
 	h.opaque++
 	p.Opaque = mcbp.OpaqueFromUint32(h.opaque)
@@ -210,8 +213,8 @@ func (h *handshake) answerTo(p *mcbp.Packet) (mcbp.Frame, error) {
 // firstRead limits the buffer that is allocated before any of a frame's body has arrived, in bytes.
 const firstRead = 64 << 10
 
-// readFrame reads exactly one frame. Its buffer doubles as data arrives, so that a peer cannot make us allocate much by
-// only announcing a long body.
+// readFrame reads exactly one frame. Its buffer doubles as data arrives, so that a peer cannot make
+// us allocate much by only announcing a long body.
 func readFrame(r io.Reader, maxBody uint32) (mcbp.Frame, error) {
 	header := make([]byte, mcbp.HeaderLen)
 	if _, err := io.ReadFull(r, header); err != nil {
@@ -238,8 +241,9 @@ func readFrame(r io.Reader, maxBody uint32) (mcbp.Frame, error) {
 	}
 }
 
-// Features asks the node which of these features it grants for the session's bucket. Granted features change how a connection works, so Features
-// opens a separate connection and closes it afterwards. Errors are *[ConnectError].
+// Features asks the node which of these features it grants for the session's bucket. Granted
+// features change how a connection works, so Features opens a separate connection and closes it
+// afterwards. Errors are *[ConnectError].
 func (s *Session) Features(ctx context.Context, want []mcbp.Feature) ([]mcbp.Feature, error) {
 	endpoint := s.endpoint()
 	h, err := connect(ctx, &endpoint, s.bucket, clientFeatures)
@@ -277,23 +281,27 @@ func (r Role) String() string {
 // DCPOpen describes a DCP connection to open.
 type DCPOpen struct {
 	Bucket string
-	// Name is the connection's name, 1 to [mcbp.MaxConnectionNameLen] bytes. If the node already has a connection of that name, the node closes the
-	// old connection and ends its streams before answering.
+	// Name is the connection's name, 1 to [mcbp.MaxConnectionNameLen] bytes. If the node already
+	// has a connection of that name, the node closes the old connection and ends its streams before
+	// answering.
 	Name string
 	Role Role
-	// WithoutSnappy turns off the request for Snappy compression. Both ends of a replication must use the same setting.
+	// WithoutSnappy turns off the request for Snappy compression. Both ends of a replication must
+	// use the same setting.
 	WithoutSnappy bool
-	// ConsumerName is the node's name in topologies, under which the producer counts the node's acknowledgements of durable writes. It is sent only
-	// with the role Consumer, and only if it is not empty.
+	// ConsumerName is the node's name in topologies, under which the producer counts the node's
+	// acknowledgements of durable writes. It is sent only with the role Consumer, and only if it is
+	// not empty.
 	ConsumerName string
 	// WithoutValues, with the role Producer, has the node send documents without their values.
 	WithoutValues bool
-	// RequireTraffic fails with mcbp.StatusTemporaryFailure unless the bucket's traffic is enabled. It needs the privilege SimpleStats.
+	// RequireTraffic fails with mcbp.StatusTemporaryFailure unless the bucket's traffic is enabled.
+	// It needs the privilege SimpleStats.
 	RequireTraffic bool
 }
 
-// dcpFeatures are requested by a DCP connection. Both ends of a replication must have the same, except for compression
-// and extended errors.
+// dcpFeatures are requested by a DCP connection. Both ends of a replication must have the same,
+// except for compression and extended errors.
 var dcpFeatures = []mcbp.Feature{
 	mcbp.FeatureXerror, mcbp.FeatureXattr, mcbp.FeatureCollections, mcbp.FeatureSnappy, mcbp.FeatureJSON,
 }
@@ -304,8 +312,9 @@ type Granted struct {
 	Snappy bool
 }
 
-// OpenDCP connects to a node and opens a DCP connection. It stops reading right after the answer to DCP_OPEN, so the caller gets everything that
-// follows. The returned connection has no deadline. Errors are *[ConnectError], and leave no connection open.
+// OpenDCP connects to a node and opens a DCP connection. It stops reading right after the answer to
+// DCP_OPEN, so the caller gets everything that follows. The returned connection has no deadline.
+// Errors are *[ConnectError], and leave no connection open.
 func OpenDCP(ctx context.Context, ep Endpoint, open DCPOpen) (net.Conn, error) {
 	conn, _, err := NegotiateDCP(ctx, ep, open)
 	return conn, err
@@ -344,7 +353,8 @@ func (h *handshake) openDCP(open DCPOpen) error {
 	flags := mcbp.OpenFlagsReplicaConsumer
 	switch {
 	case open.Role == Producer && open.WithoutValues:
-		// With OpenFlagNoValue engines leave out the metadata too, and send deletions as mutations, if they have these on disk.
+		// With OpenFlagNoValue engines leave out the metadata too, and send deletions as mutations,
+		// if they have these on disk.
 		flags = mcbp.OpenFlagProducer | mcbp.OpenFlagNoValueKeepType
 	case open.Role == Producer:
 		flags = mcbp.OpenFlagsReplicaProducer
@@ -362,7 +372,8 @@ func (h *handshake) openDCP(open DCPOpen) error {
 
 var errNoTraffic = &StatusError{Op: mcbp.OpDCPOpen, Status: mcbp.StatusTemporaryFailure, Message: "the bucket doesn't admit clients yet"}
 
-// checkBucket asks over the connection itself, so that the answers can't be from before a restart, or from another engine.
+// checkBucket asks over the connection itself, so that the answers can't be from before a restart,
+// or from another engine.
 func (h *handshake) checkBucket(open DCPOpen) error {
 	if h.ep.BeforeDCP != nil {
 		uuid, err := h.stat("uuid", "uuid")
@@ -395,12 +406,15 @@ func (h *handshake) stat(group, key string) (value string, err error) {
 	return value, err
 }
 
-// Nuke makes the node drop the named DCP connection and all its streams, no matter who opened it. To do so, Nuke opens a consumer with the same name,
-// which makes the node close the old connection before answering. Nuke then closes its own connection.
+// Nuke makes the node drop the named DCP connection and all its streams, no matter who opened it.
+// To do so, Nuke opens a consumer with the same name, which makes the node close the old connection
+// before answering. Nuke then closes its own connection.
 //
-// A nil error means that the old connection can no longer do anything. If the OPEN was sent but not answered, for example because another client
-// opened the name at the same time, the error wraps [ErrNukeUnanswered]: without an answer, there is no proof that the old connection is closed. Nuke
-// does not retry, because the client that has the name by then may be its rightful owner. Errors wrap a *[ConnectError].
+// A nil error means that the old connection can no longer do anything. If the OPEN was sent but not
+// answered, for example because another client opened the name at the same time, the error wraps
+// [ErrNukeUnanswered]: without an answer, there is no proof that the old connection is closed. Nuke
+// does not retry, because the client that has the name by then may be its rightful owner. Errors
+// wrap a *[ConnectError].
 func Nuke(ctx context.Context, ep Endpoint, bucket, name string) error {
 	conn, err := OpenDCP(ctx, ep, DCPOpen{Bucket: bucket, Name: name, Role: Consumer})
 	if err != nil {

@@ -61,8 +61,9 @@ func recordings(t *testing.T) (all []recordedHandshake) {
 	return all
 }
 
-// We must send what opened a connection to real engines, except for the order of HELLO and SELECT_BUCKET, extended
-// errors, opaques, the agent's name and white space in JSON. The engines' own answers must satisfy us.
+// We must send what opened a connection to real engines, except for the order of HELLO and
+// SELECT_BUCKET, extended errors, opaques, the agent's name and white space in JSON. The engines'
+// own answers must satisfy us.
 func TestOpenDCPMatchesRecordedHandshakes(t *testing.T) {
 	all := recordings(t)
 	require.Len(t, all, 4)
@@ -149,7 +150,8 @@ func TestHelloWithExtendedErrorsComesBeforeTheBucketIsSelected(t *testing.T) {
 	}
 }
 
-// The node's message says which privilege is missing; that is all an error of the handshake quotes of it.
+// The node's message says which privilege is missing; that is all an error of the
+// handshake quotes of it.
 func TestAMissingPrivilegeIsNamed(t *testing.T) {
 	refuse := func(_ net.Conn, request mcbp.Frame) [][]byte {
 		return answer(request, mcbp.Packet{Status: mcbp.StatusNoAccess, Datatype: mcbp.DatatypeJSON, Value: []byte(
@@ -392,8 +394,9 @@ func TestNukeOpensAConsumerOfTheNameAndClosesIt(t *testing.T) {
 	assert.Equal(t, []byte{0, 0, 0, 0, 0, 0, 1, 0x24}, open.Extras())
 }
 
-// Only an answered OPEN has certainly ended the old connection. An unanswered one may have been executed: perhaps
-// somebody opened the name again, and ended ours. A caller who has to be sure tries again.
+// Only an answered OPEN has certainly ended the old connection. An unanswered one may have been
+// executed: perhaps somebody opened the name again, and ended ours. A caller who has to be sure
+// tries again.
 func TestAnUnansweredNukeReportsAnUnknownOutcome(t *testing.T) {
 	closed := func(conn net.Conn, _ mcbp.Frame) [][]byte {
 		_ = conn.Close()

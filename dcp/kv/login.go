@@ -20,7 +20,8 @@ import (
 // Mechanism is a SASL mechanism, spelled the way engines spell it.
 type Mechanism string
 
-// The mechanisms. SCRAM proves that both sides know the password, without sending it. PLAIN sends it.
+// The mechanisms. SCRAM proves that both sides know the password, without sending it.
+// PLAIN sends it.
 const (
 	ScramSHA512 Mechanism = "SCRAM-SHA512"
 	ScramSHA256 Mechanism = "SCRAM-SHA256"
@@ -48,8 +49,9 @@ func (h *handshake) authenticate(ctx context.Context) error {
 	return nil
 }
 
-// mechanism chooses a mechanism, and asks the node for its list only if that makes a difference. Without encryption PLAIN
-// has to be allowed, on this machine too: while an engine is down, any local user can listen on its port.
+// mechanism chooses a mechanism, and asks the node for its list only if that makes a difference.
+// Without encryption PLAIN has to be allowed, on this machine too: while an engine is down, any
+// local user can listen on its port.
 func (h *handshake) mechanism() (Mechanism, error) {
 	allowed := h.ep.Mechanisms
 	if len(allowed) == 0 {
@@ -72,7 +74,8 @@ func (h *handshake) mechanism() (Mechanism, error) {
 	return chooseMechanism(allowed, safe, listed)
 }
 
-// listMechanisms asks for the node's list. A node that does not know the command is older than SCRAM.
+// listMechanisms asks for the node's list. A node that does not know the command is
+// older than SCRAM.
 func (h *handshake) listMechanisms() ([]Mechanism, error) {
 	f, err := h.roundTrip(&mcbp.Packet{Opcode: mcbp.OpSASLListMechs})
 	switch {
@@ -90,7 +93,8 @@ func (h *handshake) listMechanisms() ([]Mechanism, error) {
 	return listed, nil
 }
 
-// chooseMechanism returns the first mechanism in safe that the node lists. safe is the subset of allowed that can be used safely on this connection.
+// chooseMechanism returns the first mechanism in safe that the node lists. safe is the subset of
+// allowed that can be used safely on this connection.
 func chooseMechanism(allowed, safe, listed []Mechanism) (Mechanism, error) {
 	for _, m := range safe {
 		if slices.Contains(listed, m) {
@@ -111,8 +115,8 @@ func (h *handshake) plain() error {
 	return err
 }
 
-// scram sends our first message with SASL_AUTH, answered by the node's challenge, then our proof with SASL_STEP,
-// answered by the node's proof.
+// scram sends our first message with SASL_AUTH, answered by the node's challenge, then our proof
+// with SASL_STEP, answered by the node's proof.
 func (h *handshake) scram(ctx context.Context, m Mechanism) error {
 	c, first, err := newScramConversation(m, h.ep.Credentials)
 	if err != nil {
@@ -141,8 +145,8 @@ func (h *handshake) scram(ctx context.Context, m Mechanism) error {
 	return c.verify(string(f.Value()))
 }
 
-// The iterations that a node may ask for. Engines 7.2 ask for 4000. Fewer would make the proof easy to brute-force; more add
-// no security, only work that cannot be interrupted.
+// The iterations that a node may ask for. Engines 7.2 ask for 4000. Fewer would make the proof easy
+// to brute-force; more add no security, only work that cannot be interrupted.
 const (
 	minIterations = 4000
 	maxIterations = 1 << 20
@@ -153,16 +157,17 @@ var scramHashes = map[Mechanism]scram.HashGeneratorFcn{ScramSHA512: scram.SHA512
 // errScramClient cannot happen: the library only fails when it prepares names, which we skip.
 var errScramClient = errors.New("SCRAM client failed to start")
 
-// scramConversation is the client side of RFC 5802. The library's errors quote the message they complain about, so they
-// are not passed on.
+// scramConversation is the client side of RFC 5802. The library's errors quote the message they
+// complain about, so they are not passed on.
 type scramConversation struct {
 	client *scramClient
 	steps  *scram.ClientConversation
 	nonce  string
 }
 
-// scramClient is a client of the library, for one user and mechanism. It keeps the keys that it has derived, which takes some milliseconds
-// each time, and a manager connects to every node several times for each bucket.
+// scramClient is a client of the library, for one user and mechanism. It keeps the keys that it has
+// derived, which takes some milliseconds each time, and a manager connects to every node several
+// times for each bucket.
 type scramClient struct {
 	*scram.Client
 	// salts are the salts for which the client has cached keys.
@@ -209,7 +214,8 @@ func (s *scramClients) get(m Mechanism, as Credentials) (*scramClient, error) {
 	return s.all[who], nil
 }
 
-// recordSalt notes that a client will have the keys for a salt. A client with too many salts is not used again.
+// recordSalt notes that a client will have the keys for a salt. A client with too many salts is not
+// used again.
 func (s *scramClients) recordSalt(client *scramClient, salt string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -221,8 +227,9 @@ func (s *scramClients) recordSalt(client *scramClient, salt string) {
 	}
 }
 
-// newScramConversation also returns the first message. Names and passwords are sent as given, without the preparation
-// that RFC 5802 §5.1 asks for, because engines do not prepare theirs either.
+// newScramConversation also returns the first message. Names and passwords are sent as given,
+// without the preparation that RFC 5802 §5.1 asks for, because engines do not prepare theirs
+// either.
 func newScramConversation(m Mechanism, who Credentials) (c *scramConversation, first string, err error) {
 	client, err := scramClientsInUse.get(m, who)
 	if err != nil {
@@ -251,10 +258,12 @@ func (c *scramConversation) answer(challenge string) (proof, why string) {
 	return proof, ""
 }
 
-// badChallenge checks the parts of a challenge that determine our cost, or that deserve a specific error.
+// badChallenge checks the parts of a challenge that determine our cost, or that deserve
+// a specific error.
 func badChallenge(challenge, nonce string) (why string) {
 	fields := strings.Split(challenge, ",")
-	if len(fields) < 3 || !strings.HasPrefix(fields[0], "r=") || !strings.HasPrefix(fields[1], "s=") || !strings.HasPrefix(fields[2], "i=") {
+	if len(fields) < 3 || !strings.HasPrefix(fields[0], "r=") ||
+		!strings.HasPrefix(fields[1], "s=") || !strings.HasPrefix(fields[2], "i=") {
 		return "the challenge is malformed"
 	}
 	if theirs := fields[0][len("r="):]; !strings.HasPrefix(theirs, nonce) || theirs == nonce {
@@ -282,15 +291,16 @@ func (c *scramConversation) verify(final string) error {
 	return nil
 }
 
-// secrets holds the sent data that must never appear in an error: the password first, then the messages of the login. A
-// peer that does not speak the protocol may echo anything at any time, and then it is parsed as a frame header.
+// secrets holds the sent data that must never appear in an error: the password first, then the
+// messages of the login. A peer that does not speak the protocol may echo anything at any time, and
+// then it is parsed as a frame header.
 type secrets [][]byte
 
 // secretPiece is the number of consecutive bytes of a secret that counts as a leak.
 const secretPiece = 4
 
-// errRedacted replaces the error about a malformed frame that repeats a secret. Even the numbers in that error may be
-// made of its bytes.
+// errRedacted replaces the error about a malformed frame that repeats a secret. Even the numbers in
+// that error may be made of its bytes.
 var errRedacted error = &mcbp.MalformedError{Why: "redacted, because it repeats part of the login"}
 
 // redact returns err, or errRedacted if err shows a header with part of a secret.
@@ -318,8 +328,8 @@ func (s secrets) in(header []byte) bool {
 				return true
 			}
 		}
-		// The header may start inside the password, or end there. That does not count for the other messages, which may
-		// start like any frame.
+		// The header may start inside the password, or end there. That does not count for the other
+		// messages, which may start like any frame.
 		for n := 1; i == 0 && n <= min(len(words), secretPiece-1); n++ {
 			if bytes.HasPrefix(header, words[len(words)-n:]) || bytes.HasSuffix(header, words[:n]) {
 				return true

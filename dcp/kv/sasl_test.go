@@ -56,7 +56,8 @@ func TestScramEscapesTheUsersName(t *testing.T) {
 	s.connect()
 }
 
-// Engines do not prepare names and passwords, and neither do we; preparation would change or reject these.
+// Engines do not prepare names and passwords, and neither do we; preparation would
+// change or reject these.
 func TestScramTakesNamesAndPasswordsAsTheyAre(t *testing.T) {
 	for _, words := range []string{"soft\u00adhyphen", "\u2168", "thin\u2009space", "\U0001f512", "\u0627a", "tab\there", "\xff\xfe"} {
 		s := newServer(t)
@@ -89,10 +90,13 @@ func TestScramWithAWrongPasswordIsRefused(t *testing.T) {
 	}
 }
 
-// After a refused login there is no second try with a weaker mechanism: a man in the middle would only have to refuse.
+// After a refused login there is no second try with a weaker mechanism: a man in the middle would
+// only have to refuse.
 func TestARefusedLoginIsNotTriedAgainWithAWeakerMechanism(t *testing.T) {
 	for _, op := range []mcbp.Opcode{mcbp.OpSASLAuth, mcbp.OpSASLStep} {
-		for _, refusal := range []mcbp.Status{mcbp.StatusAuthError, mcbp.StatusAuthStale, mcbp.StatusUnknownCommand, mcbp.StatusNotSupported} {
+		for _, refusal := range []mcbp.Status{
+			mcbp.StatusAuthError, mcbp.StatusAuthStale, mcbp.StatusUnknownCommand, mcbp.StatusNotSupported,
+		} {
 			s := newServer(t)
 			s.scram(kv.DefaultMechanisms()...)
 			s.on(op, status(refusal))
@@ -223,7 +227,8 @@ func TestSCRAMIsPreferredEvenIfPLAINIsAllowed(t *testing.T) {
 	require.NoError(t, client.Close())
 }
 
-// Success means nothing until the node has proved that it knows the password: it may be an impostor.
+// Success means nothing until the node has proved that it knows the password: it may be an
+// impostor.
 func TestAnInvalidServerSignatureIsRefused(t *testing.T) {
 	proof := func(text string) reply { return value([]byte(text)) }
 	type lie struct {
@@ -232,12 +237,14 @@ func TestAnInvalidServerSignatureIsRefused(t *testing.T) {
 		want error
 	}
 	for name, l := range map[string]lie{
-		"nothing":             {mcbp.OpSASLStep, proof(""), kv.ErrServerUnproven},
-		"no proof":            {mcbp.OpSASLStep, proof("v="), kv.ErrServerUnproven},
-		"not base64":          {mcbp.OpSASLStep, proof("v=?"), kv.ErrServerUnproven},
-		"another's":           {mcbp.OpSASLStep, proof("v=" + base64.StdEncoding.EncodeToString(make([]byte, 20))), kv.ErrServerUnproven},
-		"an error":            {mcbp.OpSASLStep, proof("e=other-error"), kv.ErrServerUnproven},
-		"ours back":           {mcbp.OpSASLStep, func(_ net.Conn, r mcbp.Frame) [][]byte { return answer(r, mcbp.Packet{Value: r.Value()}) }, kv.ErrServerUnproven},
+		"nothing":    {mcbp.OpSASLStep, proof(""), kv.ErrServerUnproven},
+		"no proof":   {mcbp.OpSASLStep, proof("v="), kv.ErrServerUnproven},
+		"not base64": {mcbp.OpSASLStep, proof("v=?"), kv.ErrServerUnproven},
+		"another's":  {mcbp.OpSASLStep, proof("v=" + base64.StdEncoding.EncodeToString(make([]byte, 20))), kv.ErrServerUnproven},
+		"an error":   {mcbp.OpSASLStep, proof("e=other-error"), kv.ErrServerUnproven},
+		"ours back": {mcbp.OpSASLStep, func(_ net.Conn, r mcbp.Frame) [][]byte {
+			return answer(r, mcbp.Packet{Value: r.Value()})
+		}, kv.ErrServerUnproven},
 		"more than there is":  {mcbp.OpSASLStep, proof(strings.Repeat("v=", 1000)), kv.ErrServerUnproven},
 		"without a challenge": {mcbp.OpSASLAuth, status(mcbp.StatusSuccess), kv.ErrServerUnproven},
 		"a step too many":     {mcbp.OpSASLStep, status(mcbp.StatusAuthContinue), mcbp.StatusAuthContinue},
@@ -304,7 +311,9 @@ func TestAChallengeMayHaveExtensions(t *testing.T) {
 	s.scram(kv.ScramSHA1)
 	s.on(mcbp.OpSASLAuth, func(_ net.Conn, request mcbp.Frame) [][]byte {
 		_, nonce, _ := bytes.Cut(request.Value(), []byte(",r="))
-		return answer(request, mcbp.Packet{Status: mcbp.StatusAuthContinue, Value: []byte("r=" + string(nonce) + "x,s=c2FsdA==,i=4096,x=1")})
+		return answer(request, mcbp.Packet{
+			Status: mcbp.StatusAuthContinue, Value: []byte("r=" + string(nonce) + "x,s=c2FsdA==,i=4096,x=1"),
+		})
 	})
 	s.on(mcbp.OpSASLStep, status(mcbp.StatusAuthError))
 	_, err := kv.Connect(t.Context(), s.endpoint(), "orders")

@@ -9,7 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A manager with a hundred buckets logs in thousands of times, and derives the keys once for each node.
+// A manager with a hundred buckets logs in thousands of times, and derives the keys
+// once for each node.
 func TestTheKeyCacheIsBounded(t *testing.T) {
 	clients := scramClients{all: map[scramUser]*scramClient{}}
 	get := func(name string) *scramClient {

@@ -20,7 +20,8 @@ import (
 
 var shownHeader = regexp.MustCompile(`header ([0-9a-f]{48})`)
 
-// requireRedacted fails if an error shows n bytes in a row of a secret, or a number made of four of them.
+// requireRedacted fails if an error shows n bytes in a row of a secret, or a number
+// made of four of them.
 func requireRedacted(t *testing.T, err error, words string, n int) {
 	t.Helper()
 	text := fmt.Sprintf("%v %+v %#v %q", err, err, err, err)
@@ -37,8 +38,8 @@ func requireRedacted(t *testing.T, err error, words string, n int) {
 	}
 }
 
-// A peer that does not speak the protocol may echo what it got, at once or later, starting at any byte. Some of it may
-// look like the start of a frame.
+// A peer that does not speak the protocol may echo what it got, at once or later, starting at any
+// byte. Some of it may look like the start of a frame.
 func TestAMalformedFrameThatRepeatsALoginIsNotShown(t *testing.T) {
 	long.Only(t)
 	const words = "p\u00c0ssw\u00f6rd-\u0100-correct-horse-battery-\u0081-staple-\u0103-x"

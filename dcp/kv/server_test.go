@@ -45,7 +45,9 @@ type server struct {
 
 // newServer answers the handshake as engines do, and nothing else until on is called.
 func newServer(t testing.TB) *server {
-	s := &server{t: t, replies: make(map[mcbp.Opcode]reply), closed: make(chan struct{}, 100), user: "user", password: password, allowPlain: true}
+	s := &server{
+		t: t, replies: make(map[mcbp.Opcode]reply), closed: make(chan struct{}, 100), user: "user", password: password, allowPlain: true,
+	}
 	ok := func(_ net.Conn, request mcbp.Frame) [][]byte { return answer(request, mcbp.Packet{}) }
 	s.replies[mcbp.OpSASLAuth] = ok
 	s.replies[mcbp.OpSelectBucket] = ok

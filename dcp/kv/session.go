@@ -20,7 +20,8 @@ const (
 	shortLife = time.Second
 )
 
-// Session keeps one [Client] connected to a node, and reconnects when the connection is lost. All callers share that client. Safe for concurrent use.
+// Session keeps one [Client] connected to a node, and reconnects when the connection is lost. All
+// callers share that client. Safe for concurrent use.
 type Session struct {
 	// endpoint is called for each connection; node is the name that it always has.
 	endpoint func() Endpoint
@@ -57,8 +58,9 @@ func NewSession(ep Endpoint, bucket string, log *slog.Logger) *Session {
 	return NewSessionFrom(func() Endpoint { return ep }, bucket, log)
 }
 
-// NewSessionFrom is [NewSession] for an endpoint that may change. The session calls endpoint before each connection, so a new address or password
-// applies to the next connection and does not disturb the current one. The node's name must stay the same. endpoint must not block.
+// NewSessionFrom is [NewSession] for an endpoint that may change. The session calls endpoint before
+// each connection, so a new address or password applies to the next connection and does not disturb
+// the current one. The node's name must stay the same. endpoint must not block.
 func NewSessionFrom(endpoint func() Endpoint, bucket string, log *slog.Logger) *Session {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
@@ -74,9 +76,11 @@ func (s *Session) Format(f fmt.State, _ rune) {
 	fmt.Fprintf(f, "session with %v of %q", s.endpoint(), s.bucket)
 }
 
-// Client returns the connected client. If there is none, it makes one attempt to connect, which concurrent callers share. If the previous attempt
-// failed, the new one starts after a backoff with jitter. The backoff starts at 100 ms and doubles up to 10 s, or only up to 1 s if [MayReturn] is
-// true for the failure. If ctx ends, the attempt continues for the next caller. After [Session.Close], the error wraps [ErrClosed].
+// Client returns the connected client. If there is none, it makes one attempt to connect, which
+// concurrent callers share. If the previous attempt failed, the new one starts after a backoff with
+// jitter. The backoff starts at 100 ms and doubles up to 10 s, or only up to 1 s if [MayReturn] is
+// true for the failure. If ctx ends, the attempt continues for the next caller. After
+// [Session.Close], the error wraps [ErrClosed].
 func (s *Session) Client(ctx context.Context) (*Client, error) {
 	s.mu.Lock()
 	if s.closed {
@@ -103,7 +107,8 @@ func (s *Session) Client(ctx context.Context) (*Client, error) {
 	}
 }
 
-// isAlive reports whether the client can be used, and counts a failure if its connection broke soon after it was opened. s.mu is held.
+// isAlive reports whether the client can be used, and counts a failure if its connection broke soon
+// after it was opened. s.mu is held.
 func (s *Session) isAlive() bool {
 	if s.client == nil {
 		return false
@@ -178,7 +183,8 @@ func (s *Session) connect(a *attempt, wait time.Duration) {
 	}
 }
 
-// Retry resets the backoff, so that a delayed attempt to connect starts at once. Call it when the node may be back.
+// Retry resets the backoff, so that a delayed attempt to connect starts at once. Call it when the
+// node may be back.
 func (s *Session) Retry() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -204,8 +210,8 @@ func (s *Session) Reset() {
 	}
 }
 
-// Close closes the live client and cancels an attempt in progress, whose callers get an error that wraps [ErrClosed].
-// It returns when all goroutines of the session have ended.
+// Close closes the live client and cancels an attempt in progress, whose callers get an error that
+// wraps [ErrClosed]. It returns when all goroutines of the session have ended.
 func (s *Session) Close() error {
 	s.mu.Lock()
 	s.closed = true

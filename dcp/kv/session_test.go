@@ -78,7 +78,8 @@ func TestSessionBacksOffWithEachFailure(t *testing.T) {
 		c, err := session.Client(t.Context())
 		require.NoError(t, err)
 
-		// A connection that is lost at once counts as a failure; one that has lived for a while does not.
+		// A connection that is lost at once counts as a failure; one that has lived for a while
+		// does not.
 		require.NoError(t, s.all()[0].Close())
 		<-c.Done()
 		since := time.Now()

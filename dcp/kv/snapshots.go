@@ -13,8 +13,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Engines 8.0 can copy a vbucket's file from each other. They call such a file a snapshot, on the node that offers it and on the node that
-// has downloaded it. These snapshots have nothing to do with those of DCP.
+// Engines 8.0 can copy a vbucket's file from each other. They call such a file a snapshot, on the
+// node that offers it and on the node that has downloaded it. These snapshots have nothing to do
+// with those of DCP.
 
 // SnapshotStatus is the state of a vbucket's file snapshot on a node.
 type SnapshotStatus string
@@ -22,7 +23,8 @@ type SnapshotStatus string
 // The states of a file snapshot.
 const (
 	SnapshotNone SnapshotStatus = "none"
-	// SnapshotRunning means that the node is downloading the snapshot. A download can't be cancelled, and must not be released.
+	// SnapshotRunning means that the node is downloading the snapshot. A download can't be
+	// cancelled, and must not be released.
 	SnapshotRunning SnapshotStatus = "running"
 	// SnapshotAvailable means that the files are complete.
 	SnapshotAvailable SnapshotStatus = "available"
@@ -55,7 +57,8 @@ func (c *Client) SnapshotStatus(ctx context.Context, vb uint16) (status Snapshot
 	return status, err
 }
 
-// Snapshots returns the file snapshots of the selected bucket by vbucket, including running and failed downloads.
+// Snapshots returns the file snapshots of the selected bucket by vbucket, including running and
+// failed downloads.
 func (c *Client) Snapshots(ctx context.Context) (map[uint16]Snapshot, error) {
 	all := map[uint16]Snapshot{}
 	err := c.vbStats(ctx, "snapshot-details", 0, func(vb uint16, name, value string) (err error) {
@@ -87,11 +90,13 @@ func (c *Client) Snapshots(ctx context.Context) (map[uint16]Snapshot, error) {
 	return all, nil
 }
 
-// ReleaseSnapshot deletes a vbucket's file snapshot, if there is one. Engines never do that themselves: a snapshot survives restarts and the
-// deletion of its vbucket, and would be used in place of a newer one.
+// ReleaseSnapshot deletes a vbucket's file snapshot, if there is one. Engines never do that
+// themselves: a snapshot survives restarts and the deletion of its vbucket, and would be used in
+// place of a newer one.
 func (c *Client) ReleaseSnapshot(ctx context.Context, vb uint16) error {
 	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpReleaseSnapshot, VBucket: vb})
-	if errors.Is(err, mcbp.StatusKeyNotFound) || errors.Is(err, mcbp.StatusInternalError) { // the second status means that the files were already gone
+	// the second status means that the files were already gone
+	if errors.Is(err, mcbp.StatusKeyNotFound) || errors.Is(err, mcbp.StatusInternalError) {
 		return nil
 	}
 	return err
@@ -111,15 +116,17 @@ func (e *Endpoint) checkDownload() error {
 	return nil
 }
 
-// fsyncInterval is how many bytes of a download the node writes between two fsyncs. The default of 50 MiB delays clients' reads, and 0
-// crashes the engine.
+// fsyncInterval is how many bytes of a download the node writes between two fsyncs. The default of
+// 50 MiB delays clients' reads, and 0 crashes the engine.
 const fsyncInterval = 2 << 20
 
-// DownloadSnapshot makes the node download a vbucket's files from the active copy at source, for the bucket that was given to [Connect]. It returns
-// at once, even if the download will fail; see [Client.SnapshotStatus]. The node gets the credentials of source, whose user needs the privilege
+// DownloadSnapshot makes the node download a vbucket's files from the active copy at source, for
+// the bucket that was given to [Connect]. It returns at once, even if the download will fail; see
+// [Client.SnapshotStatus]. The node gets the credentials of source, whose user needs the privilege
 // Administrator on both nodes.
 //
-// Each download occupies one of the node's AuxIO threads. If none is left to serve other nodes, engines can deadlock.
+// Each download occupies one of the node's AuxIO threads. If none is left to serve other nodes,
+// engines can deadlock.
 func (c *Client) DownloadSnapshot(ctx context.Context, vb uint16, source Endpoint) error {
 	if c.noDownload != nil {
 		return c.noDownload
@@ -148,8 +155,8 @@ func (c *Client) DownloadSnapshot(ctx context.Context, vb uint16, source Endpoin
 	return err
 }
 
-// downloadMechanism chooses how one engine logs in to another. TLS doesn't make PLAIN safe here, because a downloading engine doesn't verify the
-// certificate of its source.
+// downloadMechanism chooses how one engine logs in to another. TLS doesn't make PLAIN safe here,
+// because a downloading engine doesn't verify the certificate of its source.
 func (e *Endpoint) downloadMechanism() (Mechanism, error) {
 	switch i := slices.IndexFunc(e.Mechanisms, func(m Mechanism) bool { return m != Plain }); {
 	case len(e.Mechanisms) == 0:
@@ -162,8 +169,9 @@ func (e *Endpoint) downloadMechanism() (Mechanism, error) {
 	return "", ErrPlainRefused
 }
 
-// LoadSnapshot creates a replica of a vbucket from its downloaded files. The node must not have the vbucket yet. Only use it with a bucket that
-// has full eviction: otherwise clients don't find the documents until the node restarts.
+// LoadSnapshot creates a replica of a vbucket from its downloaded files. The node must not have the
+// vbucket yet. Only use it with a bucket that has full eviction: otherwise clients don't find the
+// documents until the node restarts.
 func (c *Client) LoadSnapshot(ctx context.Context, vb uint16) error {
 	status, err := c.SnapshotStatus(ctx, vb)
 	if err != nil {
@@ -173,7 +181,8 @@ func (c *Client) LoadSnapshot(ctx context.Context, vb uint16) error {
 		return fmt.Errorf("the snapshot of vb %d can't be loaded, because its status is %q", vb, status)
 	}
 	_, err = c.request(ctx, &mcbp.Packet{
-		Opcode: mcbp.OpSetVBucket, VBucket: vb, Extras: []byte{byte(mcbp.VBucketReplica)}, Datatype: mcbp.DatatypeJSON, Value: []byte(`{"use_snapshot":"fbr"}`),
+		Opcode: mcbp.OpSetVBucket, VBucket: vb, Extras: []byte{byte(mcbp.VBucketReplica)},
+		Datatype: mcbp.DatatypeJSON, Value: []byte(`{"use_snapshot":"fbr"}`),
 	})
 	return err
 }

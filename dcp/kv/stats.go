@@ -14,8 +14,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Stats reads a stat group and calls fn for each entry, in the node's order and in the calling goroutine. If fn cannot keep up with the node, the
-// call fails with [ErrBacklog]; other calls are not held up.
+// Stats reads a stat group and calls fn for each entry, in the node's order and in the calling
+// goroutine. If fn cannot keep up with the node, the call fails with [ErrBacklog]; other calls are
+// not held up.
 func (c *Client) Stats(ctx context.Context, group string, fn func(key, value string)) error {
 	return c.stats(ctx, &mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte(group)}, func(key, value string) error {
 		fn(strings.Clone(key), strings.Clone(value))
@@ -23,7 +24,8 @@ func (c *Client) Stats(ctx context.Context, group string, fn func(key, value str
 	})
 }
 
-// stats stops at the first error of fn; later answers are dropped. Keys and values are parts of a large string, so fn should not keep them.
+// stats stops at the first error of fn; later answers are dropped. Keys and values are parts of a
+// large string, so fn should not keep them.
 func (c *Client) stats(ctx context.Context, p *mcbp.Packet, fn func(key, value string) error) error {
 	call, err := c.begin(ctx, []mcbp.Packet{*p}, true)
 	if err != nil {
@@ -64,7 +66,8 @@ func eachStat(frames []byte, fn func(key, value string) error) error {
 	return nil
 }
 
-// vbStats reads a stat group with keys vb_N (name is then empty) or vb_N:name, and skips other keys.
+// vbStats reads a stat group with keys vb_N (name is then empty) or vb_N:name, and
+// skips other keys.
 func (c *Client) vbStats(ctx context.Context, group string, vb uint16, fn func(vb uint16, name, value string) error) error {
 	p := &mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte(group), VBucket: vb}
 	return c.stats(ctx, p, func(key, value string) error {
@@ -89,45 +92,51 @@ func cutVBucket(key string) (vb uint16, name string, ok bool) {
 // VBucketInfo describes one copy of a vbucket.
 type VBucketInfo struct {
 	State mcbp.VBucketState
-	// Topology is from the last SET_VBUCKET: one or two chains of node names, "" for an undefined member; nil if none
-	// was sent.
+	// Topology is from the last SET_VBUCKET: one or two chains of node names, "" for an undefined
+	// member; nil if none was sent.
 	Topology [][]string
 	// HighSeqno is the newest seqno received.
 	HighSeqno uint64
-	// SnapshotEnd is the end seqno of a partly received snapshot, or 0 if there is none. Only [Client.VBucketStates] sets it. A copy with a partial
-	// snapshot may lack documents that a complete copy has, even if the complete copy has a lower HighSeqno.
+	// SnapshotEnd is the end seqno of a partly received snapshot, or 0 if there is none. Only
+	// [Client.VBucketStates] sets it. A copy with a partial snapshot may lack documents that a
+	// complete copy has, even if the complete copy has a lower HighSeqno.
 	SnapshotEnd uint64
-	// CompleteSeqno is the seqno up to which the copy is known to be complete. It equals HighSeqno unless SnapshotEnd is set, or a snapshot began while
-	// the engine answered. Only [Client.VBucketStates] sets it.
+	// CompleteSeqno is the seqno up to which the copy is known to be complete. It equals HighSeqno
+	// unless SnapshotEnd is set, or a snapshot began while the engine answered. Only
+	// [Client.VBucketStates] sets it.
 	CompleteSeqno     uint64
 	PersistedSeqno    uint64
 	HighPreparedSeqno uint64
-	// HighCompletedSeqno is the seqno of the newest durable write that was committed or aborted. Only [Client.VBucketStates] sets it.
+	// HighCompletedSeqno is the seqno of the newest durable write that was committed or aborted.
+	// Only [Client.VBucketStates] sets it.
 	HighCompletedSeqno uint64
-	// VisibleSeqno is the seqno of the newest change that clients can read, or 0 if the engine does not report it. Any later changes are durable
-	// writes that are uncommitted or aborted. Only [Client.VBucketStates] sets it.
+	// VisibleSeqno is the seqno of the newest change that clients can read, or 0 if the engine does
+	// not report it. Any later changes are durable writes that are uncommitted or aborted. Only
+	// [Client.VBucketStates] sets it.
 	VisibleSeqno uint64
 	UUID         uint64
 	NumItems     uint64
-	// Newest is the time of the newest change, derived from its CAS, or zero if there is no change. [Client.VBuckets] and [Client.VBucketDetails] set
-	// it.
+	// Newest is the time of the newest change, derived from its CAS, or zero if there is no change.
+	// [Client.VBuckets] and [Client.VBucketDetails] set it.
 	Newest time.Time
-	// MemoryBytes and DiskBytes are the current size of the documents in memory and on disk, or 0 if the engine does not report it. [Client.VBuckets]
-	// and [Client.VBucketDetails] set them.
+	// MemoryBytes and DiskBytes are the current size of the documents in memory and on disk, or 0
+	// if the engine does not report it. [Client.VBuckets] and [Client.VBucketDetails] set them.
 	MemoryBytes, DiskBytes uint64
-	// FileBytes is the size of the copy's file, and NonResident the number of documents that are only on disk. [Client.VBuckets] and
-	// [Client.VBucketDetails] set them.
+	// FileBytes is the size of the copy's file, and NonResident the number of documents that are
+	// only on disk. [Client.VBuckets] and [Client.VBucketDetails] set them.
 	FileBytes, NonResident uint64 `json:",omitempty"`
 }
 
-// VBuckets describes every vbucket of the selected bucket on this node. The engine opens every data file for that, so
-// for frequent use prefer [Client.VBucketStates], and [Client.VBucketDetails] for individual vbuckets.
+// VBuckets describes every vbucket of the selected bucket on this node. The engine opens every data
+// file for that, so for frequent use prefer [Client.VBucketStates], and [Client.VBucketDetails] for
+// individual vbuckets.
 func (c *Client) VBuckets(ctx context.Context) (map[uint16]VBucketInfo, error) {
 	return c.vbucketInfos(ctx, "vbucket-details", 0)
 }
 
-// VBucketStates is like [Client.VBuckets], but leaves out NumItems and the sizes. That makes it cheap, because the node answers from memory. It sends
-// two requests, and data may arrive between them, so a busy copy can wrongly appear to have a partial snapshot.
+// VBucketStates is like [Client.VBuckets], but leaves out NumItems and the sizes. That makes it
+// cheap, because the node answers from memory. It sends two requests, and data may arrive between
+// them, so a busy copy can wrongly appear to have a partial snapshot.
 func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, error) {
 	read, err := c.readCopies(ctx, "vbucket-durability-state", 0)
 	if err != nil {
@@ -164,7 +173,8 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 	for _, info := range read.all {
 		switch {
 		case info.State == mcbp.VBucketReplica && info.SnapshotEnd > 0 && info.SnapshotEnd < info.HighSeqno:
-			// The engine reads the snapshot's end first, and changes of a later snapshot have arrived before it read the high seqno.
+			// The engine reads the snapshot's end first, and changes of a later snapshot have
+			// arrived before it read the high seqno.
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.SnapshotEnd
 		case info.State == mcbp.VBucketActive || info.SnapshotEnd <= info.HighSeqno:
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.HighSeqno
@@ -175,8 +185,9 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 	return read.infos(), nil
 }
 
-// persistedSnapshot is the snapshot that contains a copy's newest seqno on disk. Engines do not say where the previous snapshot in memory ended, but a copy was complete at the end of its last persisted snapshot, and up to the durable writes that it has
-// acknowledged.
+// persistedSnapshot is the snapshot that contains a copy's newest seqno on disk. Engines do not say
+// where the previous snapshot in memory ended, but a copy was complete at the end of its last
+// persisted snapshot, and up to the durable writes that it has acknowledged.
 type persistedSnapshot struct{ start, end uint64 }
 
 // complete is the seqno up to which the disk lacks nothing.
@@ -187,8 +198,8 @@ func (s persistedSnapshot) complete(persisted uint64) uint64 {
 	return s.start
 }
 
-// VBucketDetails describes one vbucket. If the node does not have it, the error is a [StatusError] with
-// mcbp.StatusNotMyVBucket.
+// VBucketDetails describes one vbucket. If the node does not have it, the error is a [StatusError]
+// with mcbp.StatusNotMyVBucket.
 func (c *Client) VBucketDetails(ctx context.Context, vb uint16) (VBucketInfo, error) {
 	group := "vbucket-details " + strconv.Itoa(int(vb))
 	infos, err := c.vbucketInfos(ctx, group, vb)
@@ -210,7 +221,8 @@ func (c *Client) vbucketInfos(ctx context.Context, group string, vb uint16) (map
 	return read.infos(), nil
 }
 
-// copyStats collects the statistics of copies. Engines send those of one copy together, so it is only looked up once.
+// copyStats collects the statistics of copies. Engines send those of one copy together, so it is
+// only looked up once.
 type copyStats struct {
 	all  map[uint16]*copyStat
 	last *copyStat
@@ -287,7 +299,8 @@ func (c *Client) readCopies(ctx context.Context, group string, vb uint16) (*copy
 	return read, err
 }
 
-// SeqnoInfo is the progress of one copy of a vbucket. High is the newest seqno received, which may be in the middle of a snapshot.
+// SeqnoInfo is the progress of one copy of a vbucket. High is the newest seqno received, which may
+// be in the middle of a snapshot.
 type SeqnoInfo struct {
 	High, Persisted, HighPrepared uint64
 	UUID                          uint64
@@ -295,8 +308,9 @@ type SeqnoInfo struct {
 	SnapshotEnd uint64
 }
 
-// VBucketSeqno returns the progress of one vbucket. If it is dead or not on the node, the error is a [StatusError] with mcbp.StatusNotMyVBucket. If
-// the answer lacks High or Persisted, the error is a [ProtocolError].
+// VBucketSeqno returns the progress of one vbucket. If it is dead or not on the node, the error is
+// a [StatusError] with mcbp.StatusNotMyVBucket. If the answer lacks High or Persisted, the error is
+// a [ProtocolError].
 func (c *Client) VBucketSeqno(ctx context.Context, vb uint16) (SeqnoInfo, error) {
 	var info SeqnoInfo
 	numbers := map[string]*uint64{
@@ -329,8 +343,8 @@ func (c *Client) VBucketSeqno(ctx context.Context, vb uint16) (SeqnoInfo, error)
 	return info, err
 }
 
-// receivedSeqno reads the high seqno of a vbucket from engines without abs_high_seqno, whose seqno stats have the end of the
-// snapshot under that name.
+// receivedSeqno reads the high seqno of a vbucket from engines without abs_high_seqno, whose seqno
+// stats have the end of the snapshot under that name.
 func (c *Client) receivedSeqno(ctx context.Context, vb uint16) (uint64, error) {
 	group := "vbucket-durability-state " + strconv.Itoa(int(vb))
 	infos, err := c.vbucketInfos(ctx, group, vb)
@@ -343,7 +357,8 @@ func (c *Client) receivedSeqno(ctx context.Context, vb uint16) (uint64, error) {
 	return infos[vb].HighSeqno, nil
 }
 
-// missingStat returns an error if the node's answer lacks a value: a missing value must not pass for 0.
+// missingStat returns an error if the node's answer lacks a value: a missing value must
+// not pass for 0.
 func missingStat(group string, reported map[string]bool, names ...string) error {
 	for _, name := range names {
 		if !reported[name] {
@@ -355,14 +370,17 @@ func missingStat(group string, reported map[string]bool, names ...string) error 
 
 // Estimate says how many items of a vbucket a DCP connection still has to send.
 type Estimate struct {
-	// Status is the state of the stream, as the node names it. Items is only meaningful while Status shows a live stream, because the node also
-	// reports 0 items for a connection or stream that does not exist.
+	// Status is the state of the stream, as the node names it. Items is only meaningful while
+	// Status shows a live stream, because the node also reports 0 items for a connection or stream
+	// that does not exist.
 	Status string
 	Items  uint64
 }
 
-// TakeoverEstimate asks the producer how many items of vb the DCP connection named conn still has to send. If the node does not have the vbucket, the
-// error is a [StatusError] with mcbp.StatusNotMyVBucket. If the answer lacks the item count or the status, the error is a [ProtocolError].
+// TakeoverEstimate asks the producer how many items of vb the DCP connection named conn still has
+// to send. If the node does not have the vbucket, the error is a [StatusError] with
+// mcbp.StatusNotMyVBucket. If the answer lacks the item count or the status, the error is a
+// [ProtocolError].
 func (c *Client) TakeoverEstimate(ctx context.Context, vb uint16, conn string) (Estimate, error) {
 	var e Estimate
 	group, reported := fmt.Sprintf("dcp-vbtakeover %d %s", vb, conn), map[string]bool{}
@@ -390,8 +408,8 @@ type DCPConnection struct {
 	Type string
 }
 
-// DCPConnections lists the node's DCP connections for the selected bucket. Two with the same name appear as one: the
-// node reports both under the same keys while it closes the older one.
+// DCPConnections lists the node's DCP connections for the selected bucket. Two with the same name
+// appear as one: the node reports both under the same keys while it closes the older one.
 func (c *Client) DCPConnections(ctx context.Context) ([]DCPConnection, error) {
 	var list []DCPConnection
 	err := c.Stats(ctx, "dcp", func(key, value string) {
@@ -410,9 +428,10 @@ func (c *Client) DCPConnections(ctx context.Context) ([]DCPConnection, error) {
 	return list, nil
 }
 
-// DCPTakeovers returns the takeovers in which this node is handing vbuckets of the selected bucket to other nodes, as a map from connection name to
-// vbuckets. It leaves out connections that the node has decided to close. The exception is a closing connection that shares its name with another
-// connection, because their streams cannot be distinguished.
+// DCPTakeovers returns the takeovers in which this node is handing vbuckets of the selected bucket
+// to other nodes, as a map from connection name to vbuckets. It leaves out connections that the
+// node has decided to close. The exception is a closing connection that shares its name with
+// another connection, because their streams cannot be distinguished.
 func (c *Client) DCPTakeovers(ctx context.Context) (map[string][]uint16, error) {
 	open, takeovers := map[string]bool{}, map[string][]uint16{}
 	var unreadable error

@@ -61,7 +61,8 @@ func (h *handshake) encrypt(ctx context.Context) error {
 	return nil
 }
 
-// serverName is the host of an address without the zone of an IPv6 address, which certificates do not have.
+// serverName is the host of an address without the zone of an IPv6 address, which certificates do
+// not have.
 func serverName(addr string) string {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
@@ -73,14 +74,15 @@ func serverName(addr string) string {
 	return host
 }
 
-// refusedTLS reports whether the peer refused our certificate or parameters. With TLS 1.3 that comes only after our
-// side of the handshake is over, in the middle of a later step.
+// refusedTLS reports whether the peer refused our certificate or parameters. With TLS 1.3 that
+// comes only after our side of the handshake is over, in the middle of a later step.
 func refusedTLS(err error) bool {
 	var alert *net.OpError // crypto/tls wraps the peer's alerts in these
 	return errors.As(err, &alert) && alert.Op == "remote error"
 }
 
-// Abort closes conn at once. It skips the TLS close_notify alert, because sending it can block if the peer is not reading.
+// Abort closes conn at once. It skips the TLS close_notify alert, because sending it can block if
+// the peer is not reading.
 func Abort(conn net.Conn) {
 	if t, ok := conn.(*tls.Conn); ok {
 		_ = t.NetConn().Close()
@@ -93,20 +95,23 @@ const maxTLSFile = 1 << 20
 
 // TLSPaths are the PEM files of a [TLSFiles].
 type TLSPaths struct {
-	// CA is the file with the certificate authorities that verify the nodes. If it is empty, the system's authorities are used.
+	// CA is the file with the certificate authorities that verify the nodes. If it is empty, the
+	// system's authorities are used.
 	CA string
-	// Certificate and Key are the files of the client certificate, for nodes that ask for one. Certificate has the chain, leaf first, and Key has the
-	// unencrypted private key. Set both or neither.
+	// Certificate and Key are the files of the client certificate, for nodes that ask for one.
+	// Certificate has the chain, leaf first, and Key has the unencrypted private key. Set both or
+	// neither.
 	Certificate, Key string
 	// ServerName is verified instead of the host in an endpoint's address. Usually empty.
 	ServerName string
 }
 
-// TLSFiles is a TLS configuration that is reloaded when its files change. To renew certificates, replace the files. New connections use the new
-// files; open ones continue. Use its Config as the TLSSource of endpoints. Safe for concurrent use.
+// TLSFiles is a TLS configuration that is reloaded when its files change. To renew certificates,
+// replace the files. New connections use the new files; open ones continue. Use its Config as the
+// TLSSource of endpoints. Safe for concurrent use.
 //
-// Files that cannot be used, because they are invalid or because they are just being replaced, do not take effect: the last
-// good ones stay in use, and one line is logged.
+// Files that cannot be used, because they are invalid or because they are just being replaced, do
+// not take effect: the last good ones stay in use, and one line is logged.
 type TLSFiles struct {
 	paths TLSPaths
 	log   *slog.Logger
@@ -121,8 +126,8 @@ type TLSFiles struct {
 // tlsDigest detects changed files, without a second copy of the private key in memory.
 type tlsDigest [3][sha256.Size]byte
 
-// NewTLSFiles reads the files. Errors are *[TLSFileError]. log gets a line when changed files are accepted or rejected;
-// it may be nil.
+// NewTLSFiles reads the files. Errors are *[TLSFileError]. log gets a line when changed files are
+// accepted or rejected; it may be nil.
 func NewTLSFiles(paths TLSPaths, log *slog.Logger) (*TLSFiles, error) {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
@@ -136,8 +141,8 @@ func NewTLSFiles(paths TLSPaths, log *slog.Logger) (*TLSFiles, error) {
 	return f, nil
 }
 
-// Config rereads the files if they have changed, and returns the current configuration, which the caller may modify.
-// The error is always nil.
+// Config rereads the files if they have changed, and returns the current configuration, which the
+// caller may modify. The error is always nil.
 func (f *TLSFiles) Config() (*tls.Config, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -168,7 +173,9 @@ func (f *TLSFiles) read() (*tls.Config, tlsDigest, error) {
 	var digest tlsDigest
 	var contents [3][]byte
 	if (f.paths.Certificate == "") != (f.paths.Key == "") {
-		return nil, digest, &TLSFileError{File: f.paths.Certificate + f.paths.Key, Err: errors.New("certificate and key are needed together")}
+		return nil, digest, &TLSFileError{
+			File: f.paths.Certificate + f.paths.Key, Err: errors.New("certificate and key are needed together"),
+		}
 	}
 	for i, path := range []string{f.paths.CA, f.paths.Certificate, f.paths.Key} {
 		if path == "" {

@@ -85,7 +85,8 @@ func TestTLSWithAnExpiredCertificateIsRefused(t *testing.T) {
 	assert.Equal(t, x509.Expired, invalid.Reason)
 }
 
-// With TLS 1.3 the refusal only arrives with the answer to our first request, but it still counts as the TLS step.
+// With TLS 1.3 the refusal only arrives with the answer to our first request, but it still counts
+// as the TLS step.
 func TestAMissingClientCertificateFailsTheTLSStep(t *testing.T) {
 	ca := newAuthority(t)
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
@@ -258,10 +259,12 @@ func TestAPeerThatBreaksTheTLSHandshakeCostsOneAttempt(t *testing.T) {
 				}
 			}
 		}, kv.DefaultStepTimeout, isDeadline},
-		"garbage": {func(conn net.Conn) { _, _ = conn.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n")) }, 0, func(t *testing.T, err error) {
-			var header tls.RecordHeaderError
-			assert.ErrorAs(t, err, &header)
-		}},
+		"garbage": {
+			func(conn net.Conn) { _, _ = conn.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n")) }, 0, func(t *testing.T, err error) {
+				var header tls.RecordHeaderError
+				assert.ErrorAs(t, err, &header)
+			},
+		},
 		"plain": {func(conn net.Conn) {
 			_, _ = conn.Write((&mcbp.Packet{Magic: mcbp.MagicResponse, Status: mcbp.StatusInvalid}).Frame())
 		}, 0, func(t *testing.T, err error) {
@@ -295,7 +298,9 @@ func TestAPeerThatBreaksTheTLSHandshakeCostsOneAttempt(t *testing.T) {
 						_, _ = io.Copy(io.Discard, far) // whatever we are sent in return
 					})
 				}
-				ep := kv.Endpoint{Node: "n0", Addr: "n0.example:11210", TLS: &tls.Config{}, Credentials: kv.Credentials{User: "user", Password: password}}
+				ep := kv.Endpoint{
+					Node: "n0", Addr: "n0.example:11210", TLS: &tls.Config{}, Credentials: kv.Credentials{User: "user", Password: password},
+				}
 				ep.Dial = func(context.Context, string, string) (net.Conn, error) { return ours, nil }
 				since := time.Now()
 				_, err := kv.Connect(t.Context(), ep, "orders")
@@ -343,8 +348,8 @@ func TestScramAndPlainUnderTLS(t *testing.T) {
 	}
 }
 
-// listenIPv6 makes the server listen on IPv6 loopback, and returns its address. If the machine has no IPv6, there is
-// only the address.
+// listenIPv6 makes the server listen on IPv6 loopback, and returns its address. If the machine has
+// no IPv6, there is only the address.
 func (s *server) listenIPv6() (addr string, present bool) {
 	listener, err := net.Listen("tcp", "[::1]:0")
 	if err != nil {

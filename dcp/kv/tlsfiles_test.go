@@ -103,17 +103,19 @@ func TestFilesThatCannotBeUsedLeaveTheLastGoodOnesInForce(t *testing.T) {
 	ca := newAuthority(t)
 	cert, _ := pair(t, ca.node("manager"))
 	spoil := map[string]func(f *tlsFolder){
-		"authority gone":            func(f *tlsFolder) { require.NoError(t, os.Remove(f.paths.CA)) },
-		"authority empty":           func(f *tlsFolder) { f.write(f.paths.CA, nil) },
-		"authority no certificate":  func(f *tlsFolder) { f.write(f.paths.CA, []byte("-----BEGIN NONSENSE-----")) },
-		"authority endless":         func(f *tlsFolder) { f.write(f.paths.CA, append(ca.pem(), bytes.Repeat([]byte("\n"), 1<<20)...)) },
-		"certificate gone":          func(f *tlsFolder) { require.NoError(t, os.Remove(f.paths.Certificate)) },
-		"certificate half written":  func(f *tlsFolder) { f.write(f.paths.Certificate, cert[:len(cert)/2]) },
-		"key of another":            func(f *tlsFolder) { f.write(f.paths.Certificate, cert) },
-		"key gone":                  func(f *tlsFolder) { require.NoError(t, os.Remove(f.paths.Key)) },
-		"key endless":               func(f *tlsFolder) { f.write(f.paths.Key, bytes.Repeat([]byte("x"), 1<<20+1)) },
-		"key a folder":              func(f *tlsFolder) { f.replace(f.paths.Key, func(p string) error { return os.Mkdir(p, 0o700) }) },
-		"key a pipe that says none": func(f *tlsFolder) { f.replace(f.paths.Key, func(p string) error { return syscall.Mkfifo(p, 0o600) }) },
+		"authority gone":           func(f *tlsFolder) { require.NoError(t, os.Remove(f.paths.CA)) },
+		"authority empty":          func(f *tlsFolder) { f.write(f.paths.CA, nil) },
+		"authority no certificate": func(f *tlsFolder) { f.write(f.paths.CA, []byte("-----BEGIN NONSENSE-----")) },
+		"authority endless":        func(f *tlsFolder) { f.write(f.paths.CA, append(ca.pem(), bytes.Repeat([]byte("\n"), 1<<20)...)) },
+		"certificate gone":         func(f *tlsFolder) { require.NoError(t, os.Remove(f.paths.Certificate)) },
+		"certificate half written": func(f *tlsFolder) { f.write(f.paths.Certificate, cert[:len(cert)/2]) },
+		"key of another":           func(f *tlsFolder) { f.write(f.paths.Certificate, cert) },
+		"key gone":                 func(f *tlsFolder) { require.NoError(t, os.Remove(f.paths.Key)) },
+		"key endless":              func(f *tlsFolder) { f.write(f.paths.Key, bytes.Repeat([]byte("x"), 1<<20+1)) },
+		"key a folder":             func(f *tlsFolder) { f.replace(f.paths.Key, func(p string) error { return os.Mkdir(p, 0o700) }) },
+		"key a pipe that says none": func(f *tlsFolder) {
+			f.replace(f.paths.Key, func(p string) error { return syscall.Mkfifo(p, 0o600) })
+		},
 	}
 	for name, f := range spoil {
 		t.Run(name, func(t *testing.T) {
@@ -192,7 +194,8 @@ func TestACertificateWithoutItsKeyIsRefused(t *testing.T) {
 	}
 }
 
-// A CA file is enough for nodes that identify us by a password; with no files at all, the system's CAs apply.
+// A CA file is enough for nodes that identify us by a password; with no files at all, the system's
+// CAs apply.
 func TestEveryFileIsOptional(t *testing.T) {
 	folder := newTLSFolder(t)
 	ca := newAuthority(t)
@@ -246,7 +249,8 @@ func TestTLSFilesLeakNoSecrets(t *testing.T) {
 	assert.Contains(t, out.String(), folder.paths.Key)
 }
 
-// Editors on Windows start files with a byte-order mark, or write UTF-16; old ones end lines with a carriage return.
+// Editors on Windows start files with a byte-order mark, or write UTF-16; old ones end lines with a
+// carriage return.
 func TestTLSFilesTolerateEditorFormatting(t *testing.T) {
 	folder := newTLSFolder(t)
 	folder.fill(newAuthority(t), "manager")

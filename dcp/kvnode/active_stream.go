@@ -13,8 +13,8 @@ import (
 
 // activeStream sends the changes of a vbucket.
 //
-// It never misses one: every change queues the vbucket's streams, and the pump clears the queued mark before it looks
-// for changes, so that a later one queues the stream again.
+// It never misses one: every change queues the vbucket's streams, and the pump clears the queued
+// mark before it looks for changes, so that a later one queues the stream again.
 type activeStream struct {
 	p       *producer
 	vb      *vbucket
@@ -28,21 +28,23 @@ type activeStream struct {
 	sent     atomic.Uint64
 	takeover takeover
 	backfill backfill
-	// syncWrites means that the consumer is told about durable writes. node is its name in topologies if its
-	// acknowledgements count.
+	// syncWrites means that the consumer is told about durable writes. node is its name in
+	// topologies if its acknowledgements count.
 	syncWrites bool
 	node       string
 	// flatEvents means that the consumer gets changes of collections as FlatBuffers.
 	flatEvents bool
 	filter     *streamFilter
 
-	// The fields below belong to the pump. queue is the snapshot being sent. captured is the highest seqno that has been queued so far. marked is the
-	// snapshot's end, as announced to the consumer.
+	// The fields below belong to the pump. queue is the snapshot being sent. captured is the
+	// highest seqno that has been queued so far. marked is the snapshot's end, as announced to the
+	// consumer.
 	queue    []entry
 	buffer   []entry
 	captured uint64
 	marked   uint64
-	// whole is the seqno up to which the consumer is complete once it has received the captured items; from is its previous value.
+	// whole is the seqno up to which the consumer is complete once it has received the captured
+	// items; from is its previous value.
 	whole, from uint64
 	markers     int
 }
@@ -52,8 +54,8 @@ const (
 	endBase   uint64 = 2
 )
 
-// newActiveStream makes a stream that counts as queued, so that it sends nothing until the caller lets it. The caller
-// has locked the vbucket.
+// newActiveStream makes a stream that counts as queued, so that it sends nothing until the caller
+// lets it. The caller has locked the vbucket.
 func newActiveStream(p *producer, v *vbucket, r mcbp.StreamRequest, filter *streamFilter) *activeStream {
 	s := &activeStream{
 		p: p, vb: v, request: r, opened: time.Now(), captured: r.Start, whole: r.Start,
@@ -73,8 +75,8 @@ func newActiveStream(p *producer, v *vbucket, r mcbp.StreamRequest, filter *stre
 	return s
 }
 
-// mayStream checks whether a copy accepts a STREAM_REQ with these flags. A replica can be streamed from, but not taken
-// over. The caller holds mu.
+// mayStream checks whether a copy accepts a STREAM_REQ with these flags. A replica can be streamed
+// from, but not taken over. The caller holds mu.
 func (v *vbucket) mayStream(flags uint32) bool {
 	switch {
 	case v.deleted:
@@ -119,7 +121,8 @@ const (
 	turnLimit = 32 << 10
 )
 
-// fill lets ready streams send in turns, until there is enough for a write or flow control stops them.
+// fill lets ready streams send in turns, until there is enough for a write or flow
+// control stops them.
 func (p *producer) fill() {
 	for p.c.out.len() < fillLimit && p.windowOpen() {
 		s := p.ready.pop()
@@ -133,8 +136,8 @@ func (p *producer) fill() {
 	}
 }
 
-// advance takes one turn and reports whether there may be more to send at once. Only the pump calls it, while flow
-// control allows sending.
+// advance takes one turn and reports whether there may be more to send at once. Only the pump calls
+// it, while flow control allows sending.
 func (s *activeStream) advance() (again bool) {
 	if last := s.last.Load(); last != 0 {
 		s.finish(last)
@@ -150,8 +153,10 @@ func (s *activeStream) advance() (again bool) {
 	return true
 }
 
-// capture takes all items since the last capture as one snapshot, and announces it. They are captured atomically, so later changes to the documents don't affect the snapshot while it is sent. A snapshot may reach beyond
-// the stream's end seqno: cut off there, it would lack the documents that were written both before and after.
+// capture takes all items since the last capture as one snapshot, and announces it. They are
+// captured atomically, so later changes to the documents don't affect the snapshot while it is
+// sent. A snapshot may reach beyond the stream's end seqno: cut off there, it would lack the
+// documents that were written both before and after.
 func (s *activeStream) capture() bool {
 	v := s.vb
 	v.mu.Lock()
@@ -185,7 +190,8 @@ func (s *activeStream) capture() bool {
 		return false
 	}
 	s.buffer = s.queue
-	// A replica in the middle of a snapshot announces that snapshot's end, because later items may still belong to it.
+	// A replica in the middle of a snapshot announces that snapshot's end, because later items may
+	// still belong to it.
 	if newest := s.queue[len(s.queue)-1].seqno(); newest > s.marked {
 		end = min(end, max(s.request.End, high))
 		s.mark(mcbp.SnapshotMarker{
@@ -195,8 +201,9 @@ func (s *activeStream) capture() bool {
 	return true
 }
 
-// mark sends a snapshot marker. A stream's first one starts where the consumer's snapshot does, of which this may be the rest: inside a snapshot
-// the consumer lacks documents, and after a failover it has to roll back to where that began.
+// mark sends a snapshot marker. A stream's first one starts where the consumer's snapshot does, of
+// which this may be the rest: inside a snapshot the consumer lacks documents, and after a failover
+// it has to roll back to where that began.
 func (s *activeStream) mark(m mcbp.SnapshotMarker, disk bool) {
 	m.VBucket, m.Opaque, m.Flags, m.Version = s.vb.id, s.request.Opaque, mcbp.SnapshotMemory, s.p.marker(disk)
 	if disk {
@@ -262,8 +269,8 @@ const prepareSurcharge = 2
 // bufferKeep is the longest list of items that a stream keeps for reuse.
 const bufferKeep = 64
 
-// encode appends an item as a MUTATION, DELETION or EXPIRATION, or as part of a durable write. A document that was a
-// prepare is sent as a COMMIT if the consumer has the prepare.
+// encode appends an item as a MUTATION, DELETION or EXPIRATION, or as part of a durable write. A
+// document that was a prepare is sent as a COMMIT if the consumer has the prepare.
 func (s *activeStream) encode(b []byte, it *item) []byte {
 	if isEvent(it.key) {
 		return s.encodeEvent(b, it)
@@ -296,8 +303,8 @@ func (s *activeStream) encode(b []byte, it *item) []byte {
 	return m.Append(b)
 }
 
-// withoutBody is a document for consumers that want no values: only its extended attributes are left, if they want those. Some consumers still need the
-// datatype of the whole document.
+// withoutBody is a document for consumers that want no values: only its extended attributes are
+// left, if they want those. Some consumers still need the datatype of the whole document.
 func (p *producer) withoutBody(it *item) (value []byte, datatype mcbp.Datatype) {
 	if section, _, status := it.split(); p.xattrs && status == mcbp.StatusSuccess && section != nil {
 		value, datatype = section, mcbp.DatatypeXattr
@@ -308,8 +315,8 @@ func (p *producer) withoutBody(it *item) (value []byte, datatype mcbp.Datatype) 
 	return value, datatype
 }
 
-// visibleValue is a version's value as the consumer can read it: inflated if it did not negotiate compression, and only with
-// the extended attributes that it asked for.
+// visibleValue is a version's value as the consumer can read it: inflated if it did not negotiate
+// compression, and only with the extended attributes that it asked for.
 func (p *producer) visibleValue(it *item) ([]byte, mcbp.Datatype) {
 	if !it.deleted && p.flags&(mcbp.OpenFlagNoValue|mcbp.OpenFlagNoValueKeepType) != 0 {
 		return p.withoutBody(it)
@@ -366,8 +373,8 @@ func (s *activeStream) finish(last uint64) {
 	}
 }
 
-// streamFilter is what a stream is limited to: some collections, or a scope with all its current and future collections. It follows the events that it
-// sees. Nil means everything.
+// streamFilter is what a stream is limited to: some collections, or a scope with all its current
+// and future collections. It follows the events that it sees. Nil means everything.
 type streamFilter struct {
 	// events means that the consumer knows collections.
 	events      bool
@@ -386,7 +393,8 @@ type streamOptions struct {
 	limited, scoped bool
 }
 
-// parseStreamOptions reads the value of a STREAM_REQ. Several streams for a vbucket are not supported.
+// parseStreamOptions reads the value of a STREAM_REQ. Several streams for a vbucket are not
+// supported.
 func parseStreamOptions(value []byte) (o streamOptions, status mcbp.Status) {
 	if len(value) == 0 {
 		return o, mcbp.StatusSuccess
@@ -429,8 +437,8 @@ func parseStreamOptions(value []byte) (o streamOptions, status mcbp.Status) {
 	return o, mcbp.StatusSuccess
 }
 
-// filter makes the filter of a new stream from a copy with these collections. Consumers that do not know collections
-// get the default one.
+// filter makes the filter of a new stream from a copy with these collections. Consumers that do not
+// know collections get the default one.
 func (o streamOptions) filter(open *collectionSet, collections bool) (*streamFilter, mcbp.Status) {
 	switch {
 	case !collections:
@@ -510,10 +518,11 @@ func (s *activeStream) encodeEvent(b []byte, it *item) []byte {
 	return m.Append(b)
 }
 
-// backfill is the progress of a stream with what its producer reads from disk: the changes no longer in the checkpoints
-// in memory. A node without a disk pretends that this is so for all but the newest changes. The answer to STAT
-// dcp-vbtakeover has three forms, because "nothing left" and "not counted yet" must not look alike: a manager that
-// mistakes one for the other moves a vbucket too early.
+// backfill is the progress of a stream with what its producer reads from disk: the changes no
+// longer in the checkpoints in memory. A node without a disk pretends that this is so for all but
+// the newest changes. The answer to STAT dcp-vbtakeover has three forms, because "nothing left" and
+// "not counted yet" must not look alike: a manager that mistakes one for the other moves a vbucket
+// too early.
 type backfill struct {
 	phase atomic.Int32
 	// left is the number of items of a running backfill that are not in the outbox yet.
@@ -554,15 +563,15 @@ func (b *backfill) countSent() {
 	}
 }
 
-// outOfMemory reports whether a stream from seqno needs items that are no longer in the checkpoints. The caller holds
-// mu.
+// outOfMemory reports whether a stream from seqno needs items that are no longer in the
+// checkpoints. The caller holds mu.
 func (v *vbucket) outOfMemory(seqno uint64) bool {
 	limit := v.bucket.node.opts.CheckpointItems
 	return seqno < v.purged || v.high > seqno && v.high-seqno > uint64(limit) && v.items.countSince(seqno, limit+1) > limit
 }
 
-// estimate is the answer to dcp-vbtakeover for a live stream. The number is meaningless while the items are not
-// counted.
+// estimate is the answer to dcp-vbtakeover for a live stream. The number is meaningless while the
+// items are not counted.
 func (s *activeStream) estimate() (status, backfillRemaining string, items, memory uint64) {
 	left := s.remaining()
 	switch s.backfill.in() {
@@ -576,7 +585,8 @@ func (s *activeStream) estimate() (status, backfillRemaining string, items, memo
 	}
 }
 
-// takeoverPhase is the progress of a vbucket's handover, from the view of the copy that gives it up.
+// takeoverPhase is the progress of a vbucket's handover, from the view of the copy that
+// gives it up.
 type takeoverPhase int32
 
 const (
@@ -590,8 +600,8 @@ const (
 	takeoverActive
 )
 
-// takeover is the handover at the end of a stream with the takeover flag. The pump does the steps, the reader handles
-// the answers.
+// takeover is the handover at the end of a stream with the takeover flag. The pump does the steps,
+// the reader handles the answers.
 type takeover struct {
 	phase atomic.Int32
 	// unacknowledged is the number of snapshot markers that the consumer has not answered.
@@ -623,7 +633,8 @@ func (t *takeover) step(s *activeStream) {
 	s.p.send(s.vb.id, mcbp.SetVBucketState{VBucket: s.vb.id, Opaque: s.request.Opaque, State: state}.Append(nil))
 }
 
-// blockWritesIfSlow blocks further writes if the stream has been catching up for too long. The vbucket is locked.
+// blockWritesIfSlow blocks further writes if the stream has been catching up for too long. The
+// vbucket is locked.
 func (t *takeover) blockWritesIfSlow(s *activeStream) {
 	if s.isTakeover() && t.in(takeoverStreaming) && !s.vb.backup && !s.ending() &&
 		time.Since(s.opened) > s.p.c.node.opts.TakeoverMaxTime {
@@ -644,8 +655,9 @@ func (s *activeStream) handleMarkerAnswer(status mcbp.Status) {
 	s.notify()
 }
 
-// handleStateAnswer handles the answer to a SET_VBUCKET_STATE. When the consumer is pending, this copy becomes dead, which
-// ends no stream; when the consumer is active, the stream is done. The producer is locked.
+// handleStateAnswer handles the answer to a SET_VBUCKET_STATE. When the consumer is pending, this
+// copy becomes dead, which ends no stream; when the consumer is active, the stream is done. The
+// producer is locked.
 func (s *activeStream) handleStateAnswer(status mcbp.Status) {
 	t, v := &s.takeover, s.vb
 	if !t.isWaiting() {

@@ -131,7 +131,8 @@ func TestDeletingABucketClosesItsConnections(t *testing.T) {
 	user.awaitClosed()
 }
 
-// A connection that deletes its own bucket has none afterwards, not even a new one of the same name.
+// A connection that deletes its own bucket has none afterwards, not even a new one of
+// the same name.
 func TestDeletingTheSelectedBucketDeselectsIt(t *testing.T) {
 	n := startNode(t, "n0")
 	c := login(t, n)
@@ -329,7 +330,9 @@ func TestStatistics(t *testing.T) {
 	assert.Equal(t, "1", pairs["vb_1:high_seqno"])
 
 	pairs, _ = c.stats("vbucket-seqno")
-	for _, key := range []string{"high_seqno", "last_persisted_seqno", "uuid", "high_prepared_seqno", "high_completed_seqno", "purge_seqno"} {
+	for _, key := range []string{
+		"high_seqno", "last_persisted_seqno", "uuid", "high_prepared_seqno", "high_completed_seqno", "purge_seqno",
+	} {
 		assert.Contains(t, pairs, "vb_1:"+key)
 		assert.Contains(t, pairs, "vb_2:"+key)
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// BenchmarkSets writes small documents over four connections with 32 requests in flight each, on the node's own
-// processors. One operation is one document.
+// BenchmarkSets writes small documents over four connections with 32 requests in flight each, on
+// the node's own processors. One operation is one document.
 func BenchmarkSets(b *testing.B) {
 	const connections, inFlight, vbuckets = 4, 32, 64
 	n := startNode(b, "n0")
@@ -68,8 +68,8 @@ func roomy(b *testing.B, n *kvnode.Node) {
 	c.ok(&mcbp.Packet{Opcode: mcbp.OpCreateBucket, Key: []byte(testBucket), Value: []byte("ep.so\x00max_size=1099511627776")})
 }
 
-// BenchmarkReplication streams existing documents between two nodes, through a relay that looks at every frame. One
-// operation is a document of 256 bytes.
+// BenchmarkReplication streams existing documents between two nodes, through a relay that looks at
+// every frame. One operation is a document of 256 bytes.
 func BenchmarkReplication(b *testing.B) {
 	const vbuckets = 16
 	n0, n1 := startNode(b, "n0"), startNode(b, "n1")

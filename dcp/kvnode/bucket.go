@@ -23,7 +23,8 @@ const (
 	maxVBuckets      = 65536
 	// defaultQuota is the default memory quota of a bucket, in bytes.
 	defaultQuota = 256 << 20
-	// maxQuota, in bytes, is more than any machine's memory, and small enough for calculations in an int64.
+	// maxQuota, in bytes, is more than any machine's memory, and small enough for calculations in
+	// an int64.
 	maxQuota = 1 << 50
 )
 
@@ -52,12 +53,14 @@ type bucket struct {
 	vbs      []atomic.Pointer[vbucket]
 	// ephemeral buckets have no file, even if the node has a directory.
 	ephemeral bool
-	// flusher writes changes to disk; nil without one. warmup is the loading after a restart; nil in a new bucket.
+	// flusher writes changes to disk; nil without one. warmup is the loading after a restart; nil
+	// in a new bucket.
 	flusher   *flusher
 	warmup    *warmup
 	scans     rangeScans
 	snapshots snapshots
-	// dbname is the directory that CREATE_BUCKET has named, if any. It is only reported: the file is always in the node's own directory.
+	// dbname is the directory that CREATE_BUCKET has named, if any. It is only reported: the file
+	// is always in the node's own directory.
 	dbname string
 	documentSettings
 	values atomic.Pointer[parameterValues]
@@ -67,8 +70,9 @@ type bucket struct {
 
 	// admin serialises commands that create, change and delete vbuckets.
 	admin sync.Mutex
-	// standalone is the bucket's UUID while the node serves it without a cluster manager, and empty otherwise. admitsAtStart means
-	// that such a bucket, or a former one, admits clients after a restart. Both are guarded by admin.
+	// standalone is the bucket's UUID while the node serves it without a cluster manager, and empty
+	// otherwise. admitsAtStart means that such a bucket, or a former one, admits clients after a
+	// restart. Both are guarded by admin.
 	standalone    string
 	admitsAtStart bool
 
@@ -175,9 +179,9 @@ func (b *bucket) deleteVBucket(id uint16) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// openDCP registers a connection under its name. When it returns, the connection that had the name before has lost its
-// streams and can no longer change anything: that is why opening a name fences off its previous owner. It returns false
-// if the bucket is being deleted.
+// openDCP registers a connection under its name. When it returns, the connection that had the name
+// before has lost its streams and can no longer change anything: that is why opening a name fences
+// off its previous owner. It returns false if the bucket is being deleted.
 func (b *bucket) openDCP(c *conn, end dcpEnd) bool {
 	name := end.connection().Name
 	b.mu.Lock()
@@ -240,8 +244,8 @@ const (
 	minConsumerBuffer72 = 10 << 20
 )
 
-// consumerBuffer is the flow-control buffer of each consumer connection, in bytes: a twentieth of the quota, divided
-// among the bucket's consumers.
+// consumerBuffer is the flow-control buffer of each consumer connection, in bytes: a twentieth of
+// the quota, divided among the bucket's consumers.
 func (b *bucket) consumerBuffer() uint32 {
 	b.mu.Lock()
 	n := max(b.consumers, 1)
@@ -262,7 +266,8 @@ func (b *bucket) handleConsumersChanged() {
 	}
 }
 
-// shut deletes the bucket: its connections close without a STREAM_END, and its documents are deleted from memory and disk. Any error comes from the disk.
+// shut deletes the bucket: its connections close without a STREAM_END, and its documents are
+// deleted from memory and disk. Any error comes from the disk.
 func (b *bucket) shut() error {
 	b.mu.Lock()
 	b.closed = true
@@ -294,7 +299,8 @@ type bucketSettings struct {
 	ephemeral bool
 	// since80 means that the configuration has a setting that 7.2 engines reject as unknown.
 	since80 bool
-	// manifest lists the bucket's collections; nil if none was given. Engines 7.2 do not know it, and ignore it.
+	// manifest lists the bucket's collections; nil if none was given. Engines 7.2 do not know it,
+	// and ignore it.
 	manifest *manifest
 	// dbname is where an engine would keep the bucket's files.
 	dbname     string
@@ -306,16 +312,18 @@ type bucketSettings struct {
 type documentSettings struct {
 	// MaxItem is the size of the largest value, in bytes; 0 for the usual limit.
 	MaxItem int `json:"max_item_size,omitempty"`
-	// FullEviction only matters for snapshots and for misses in a degraded bucket: the node keeps all documents in memory anyway.
+	// FullEviction only matters for snapshots and for misses in a degraded bucket: the node keeps
+	// all documents in memory anyway.
 	FullEviction bool `json:"full_eviction,omitempty"`
 	// FullPolicy is what an ephemeral bucket does when it is full.
 	FullPolicy string `json:"-"`
-	// DurableCopies is the most copies, the active included, that a chain may have for durable writes; 0 for no limit. As in
-	// engines, each CREATE_BUCKET sets it again.
+	// DurableCopies is the most copies, the active included, that a chain may have for durable
+	// writes; 0 for no limit. As in engines, each CREATE_BUCKET sets it again.
 	DurableCopies uint64 `json:"-"`
 }
 
-// bucketChoices are the values that engines accept for some settings. Some of them have no effect on this node.
+// bucketChoices are the values that engines accept for some settings. Some of them have no effect
+// on this node.
 var bucketChoices = map[string][]string{
 	"bucket_type":           {"persistent", "ephemeral"},
 	"ephemeral_full_policy": {"auto_delete", "fail_new_data"},
@@ -324,8 +332,8 @@ var bucketChoices = map[string][]string{
 
 const defaultVBuckets = 1024
 
-// nextField splits config at the next stop. A backslash makes the next character an ordinary one; unescaped white space
-// around a field is dropped. found reports whether there was a stop.
+// nextField splits config at the next stop. A backslash makes the next character an ordinary one;
+// unescaped white space around a field is dropped. found reports whether there was a stop.
 func nextField(config string, stop byte) (field, rest string, found bool) {
 	const blanks = " \t\n\r\v\f"
 	config = strings.TrimLeft(config, blanks)
@@ -346,8 +354,8 @@ func nextField(config string, stop byte) (field, rest string, found bool) {
 	return b.String()[:keep] + strings.TrimRight(b.String()[keep:], blanks), "", false
 }
 
-// parseBucketConfig parses "key=value" pairs separated by semicolons. It returns false for a pair without "=", or an
-// invalid value.
+// parseBucketConfig parses "key=value" pairs separated by semicolons. It returns false for a pair
+// without "=", or an invalid value.
 func parseBucketConfig(config string) (bucketSettings, bool) {
 	s := bucketSettings{vbuckets: defaultVBuckets, quota: defaultQuota, traffic: true}
 	s.DurableCopies = 3 // the default of engines
@@ -423,11 +431,12 @@ func decodeManifest(text string) (m *manifest, ok bool) {
 	return m, status == mcbp.StatusSuccess
 }
 
-// bucketDetailsGroup is the only stat group about the node's buckets instead of the selected one's content.
+// bucketDetailsGroup is the only stat group about the node's buckets instead of the
+// selected one's content.
 const bucketDetailsGroup = "bucket_details"
 
-// bucketInQuestion returns the name in a `STAT bucket_details NAME`, empty for all buckets; ok is false if f is something
-// else.
+// bucketInQuestion returns the name in a `STAT bucket_details NAME`, empty for all buckets; ok is
+// false if f is something else.
 func bucketInQuestion(f mcbp.Frame) (name string, ok bool) {
 	if f.Opcode() != mcbp.OpStat {
 		return "", false
@@ -436,7 +445,8 @@ func bucketInQuestion(f mcbp.Frame) (name string, ok bool) {
 	return name, group == bucketDetailsGroup
 }
 
-// bucketDetails is the node's description of a bucket. A bucket in warm-up is "ready", because it can be selected.
+// bucketDetails is the node's description of a bucket. A bucket in warm-up is "ready", because it
+// can be selected.
 type bucketDetails struct {
 	Name    string `json:"name"`
 	State   string `json:"state"`
@@ -465,7 +475,8 @@ func (c *conn) describeBuckets(f mcbp.Frame, name string) *mcbp.Packet {
 	return c.answer(f, mcbp.StatusSuccess)
 }
 
-// describeBuckets describes all buckets, by name, with the number of connections that have selected each.
+// describeBuckets describes all buckets, by name, with the number of connections that
+// have selected each.
 func (n *Node) describeBuckets() map[string]bucketDetails {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -486,15 +497,17 @@ func (n *Node) describeBuckets() map[string]bucketDetails {
 	return all
 }
 
-// A bucket has three limits. Clients may fill it up to the first; beyond that they get a temporary failure, because the
-// rest is for replication. A document that could never fit is permanently refused. At the quota, consumers stop
-// acknowledging, so that producers stop sending once the buffers are full. That bounds the data that a peer can make the node store; a peer that keeps sending is disconnected.
+// A bucket has three limits. Clients may fill it up to the first; beyond that they get a temporary
+// failure, because the rest is for replication. A document that could never fit is permanently
+// refused. At the quota, consumers stop acknowledging, so that producers stop sending once the
+// buffers are full. That bounds the data that a peer can make the node store; a peer that keeps
+// sending is disconnected.
 
 // clientShare is the part of the quota that clients may fill, in per cent.
 const clientShare = 93
 
-// QuotaFor returns the quota, in bytes, that a bucket needs on one node to hold the given number of documents. size is the length of one document's
-// key plus its value.
+// QuotaFor returns the quota, in bytes, that a bucket needs on one node to hold the given number of
+// documents. size is the length of one document's key plus its value.
 func QuotaFor(documents, size int) int64 {
 	return int64(documents)*itemSize(1, size)*100/clientShare + 1
 }
@@ -513,9 +526,11 @@ func (b *bucket) checkQuota(size int64) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// shortage returns and logs a message if a request was refused because the bucket's memory is full. Otherwise it returns "".
+// shortage returns and logs a message if a request was refused because the bucket's memory is full.
+// Otherwise it returns "".
 func (b *bucket) shortage(f mcbp.Frame, status mcbp.Status) string {
-	if status != mcbp.StatusNoMemory && status != mcbp.StatusTemporaryFailure || b.checkQuota(itemSize(0, int(f.BodyLen()))) == mcbp.StatusSuccess {
+	if status != mcbp.StatusNoMemory && status != mcbp.StatusTemporaryFailure ||
+		b.checkQuota(itemSize(0, int(f.BodyLen()))) == mcbp.StatusSuccess {
 		return ""
 	}
 	b.warnFull(time.Now())
@@ -543,8 +558,9 @@ func (b *bucket) takesReplicas() bool {
 	return b.memory.Load() <= b.quota.Load()
 }
 
-// isOverrun reports whether more has arrived than the quota and the consumers' buffers allow. Each limit may be exceeded
-// by one document, and an item takes no more memory than its message on the wire.
+// isOverrun reports whether more has arrived than the quota and the consumers' buffers allow. Each
+// limit may be exceeded by one document, and an item takes no more memory than its message on the
+// wire.
 func (b *bucket) isOverrun() bool {
 	if b.takesReplicas() {
 		return false

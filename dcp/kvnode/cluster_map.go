@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// clusterConfig is the map for clients. The node stores it and passes it on, without looking inside.
+// clusterConfig is the map for clients. The node stores it and passes it on, without
+// looking inside.
 type clusterConfig struct {
 	epoch, revision int64
 	json            []byte
@@ -23,9 +24,9 @@ type clusterConfig struct {
 // clusterConfigExtras is the length of an epoch and a revision.
 const clusterConfigExtras = 16
 
-// setClusterConfig answers SET_CLUSTER_CONFIG. As in real engines, a lower revision replaces a higher one: the
-// publisher must make sure that revisions only grow. An empty key sets the configuration for connections without a
-// bucket.
+// setClusterConfig answers SET_CLUSTER_CONFIG. As in real engines, a lower revision replaces a
+// higher one: the publisher must make sure that revisions only grow. An empty key sets the
+// configuration for connections without a bucket.
 func (c *conn) setClusterConfig(f mcbp.Frame) *mcbp.Packet {
 	config := configIn(f)
 	if config.revision < 1 {
@@ -43,15 +44,17 @@ func (c *conn) setClusterConfig(f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, status)
 }
 
-// configIn returns the configuration in a request, or just its version if the client names the one that it has.
+// configIn returns the configuration in a request, or just its version if the client names the one
+// that it has.
 func configIn(f mcbp.Frame) *clusterConfig {
 	return &clusterConfig{
-		epoch: int64(binary.BigEndian.Uint64(f.Extras())), revision: int64(binary.BigEndian.Uint64(f.Extras()[8:])), json: bytes.Clone(f.Value()),
+		epoch:    int64(binary.BigEndian.Uint64(f.Extras())),
+		revision: int64(binary.BigEndian.Uint64(f.Extras()[8:])), json: bytes.Clone(f.Value()),
 	}
 }
 
-// configOf is the configuration for clients of b, or for clients without a bucket if b is nil. It is nil if none was
-// set.
+// configOf is the configuration for clients of b, or for clients without a bucket if b is nil. It
+// is nil if none was set.
 func (n *Node) configOf(b *bucket) *clusterConfig {
 	if b == nil {
 		return n.config.Load()
@@ -59,7 +62,8 @@ func (n *Node) configOf(b *bucket) *clusterConfig {
 	return b.config.Load()
 }
 
-// getClusterConfig answers GET_CLUSTER_CONFIG with the configuration of the selected bucket, or the node's. The answer is empty if the client already has this version or a newer one.
+// getClusterConfig answers GET_CLUSTER_CONFIG with the configuration of the selected bucket, or the
+// node's. The answer is empty if the client already has this version or a newer one.
 func (c *conn) getClusterConfig(f mcbp.Frame) *mcbp.Packet {
 	if f.ExtrasLen() > 0 && configIn(f).revision < 1 {
 		return c.answer(f, mcbp.StatusInvalid)
@@ -84,7 +88,8 @@ func (c *clusterConfig) newerThan(other *clusterConfig) bool {
 	return c.epoch > other.epoch || c.epoch == other.epoch && c.revision > other.revision
 }
 
-// attachConfig adds a configuration to an answer, unless the client has it and has negotiated not to get it twice.
+// attachConfig adds a configuration to an answer, unless the client has it and has negotiated not
+// to get it twice.
 func (c *conn) attachConfig(p *mcbp.Packet, config *clusterConfig) {
 	if config == nil || c.sent == config && c.features.has(mcbp.FeatureDedupeNotMyVBucket) {
 		return
@@ -96,10 +101,10 @@ func (c *conn) attachConfig(p *mcbp.Packet, config *clusterConfig) {
 // opClusterMapChanged is a request from node to client. A client command has the same number.
 const opClusterMapChanged mcbp.Opcode = 0x01
 
-// announcements tell clients that have logged in and asked for it that there is a new cluster configuration: its epoch
-// and revision, so that they fetch it if they do not have it. They have their own goroutine, because setting a
-// configuration must not wait for a client that does not read. Such a client gets only the newest announcement, once it
-// reads again.
+// announcements tell clients that have logged in and asked for it that there is a new cluster
+// configuration: its epoch and revision, so that they fetch it if they do not have it. They have
+// their own goroutine, because setting a configuration must not wait for a client that does not
+// read. Such a client gets only the newest announcement, once it reads again.
 type announcements struct {
 	wanted atomic.Bool
 	// running belongs to the reader: the goroutine is running.
@@ -109,8 +114,8 @@ type announcements struct {
 
 func newAnnouncements() announcements { return announcements{wake: make(chan struct{}, 1)} }
 
-// announce starts or stops the announcements to a connection, depending on what it has negotiated so far. Only the
-// reader calls it.
+// announce starts or stops the announcements to a connection, depending on what it has negotiated
+// so far. Only the reader calls it.
 func (c *conn) announce() {
 	wanted := c.authenticated && c.features.has(mcbp.FeatureClusterMapPushBrief)
 	c.announcements.wanted.Store(wanted)
@@ -120,8 +125,9 @@ func (c *conn) announce() {
 	}
 }
 
-// announce tells every interested client with the bucket selected that there is a new configuration. For clients without
-// a bucket, b is nil and the configuration is the node's. It never blocks.
+// announce tells every interested client with the bucket selected that there is a new
+// configuration. For clients without a bucket, b is nil and the configuration is the node's. It
+// never blocks.
 func (n *Node) announce(b *bucket) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -168,19 +174,24 @@ func announcement(b *bucket, config *clusterConfig) *mcbp.Packet {
 	return p
 }
 
-// Without a cluster manager a node can serve a bucket alone: all vbuckets are active here, and the node makes the map for clients itself. That ends permanently when a manager uses the bucket, because from then on others may have newer copies. The bucket's file says so before the manager gets its answer, so
-// a restart never reactivates vbuckets that have moved.
+// Without a cluster manager a node can serve a bucket alone: all vbuckets are active here, and the
+// node makes the map for clients itself. That ends permanently when a manager uses the bucket,
+// because from then on others may have newer copies. The bucket's file says so before the manager
+// gets its answer, so a restart never reactivates vbuckets that have moved.
 
-// ErrManaged means that a node cannot serve a bucket standalone, because a cluster manager uses the bucket or has used it. That is the case if the
-// bucket was created by CREATE_BUCKET or [Node.CreateBucket], if a manager has sent SET_VBUCKET, DEL_VBUCKET or SET_CLUSTER_CONFIG, or if other nodes
-// have replicated the bucket.
+// ErrManaged means that a node cannot serve a bucket standalone, because a cluster manager uses the
+// bucket or has used it. That is the case if the bucket was created by CREATE_BUCKET or
+// [Node.CreateBucket], if a manager has sent SET_VBUCKET, DEL_VBUCKET or SET_CLUSTER_CONFIG, or if
+// other nodes have replicated the bucket.
 var ErrManaged = errors.New("the bucket belongs to a cluster manager")
 
-// ServeAlone serves a bucket standalone, without a cluster manager. If the bucket does not exist yet, ServeAlone creates it as [Node.CreateBucket]
-// does, with all vbuckets active. It waits until the bucket is usable and returns the bucket's UUID, which never changes. Clients also need a map:
+// ServeAlone serves a bucket standalone, without a cluster manager. If the bucket does not exist
+// yet, ServeAlone creates it as [Node.CreateBucket] does, with all vbuckets active. It waits until
+// the bucket is usable and returns the bucket's UUID, which never changes. Clients also need a map:
 // see [Node.TellAlone].
 //
-// If the error is [ErrManaged], nothing was changed. Vbuckets that are damaged on disk stay dead: see [Node.Warm].
+// If the error is [ErrManaged], nothing was changed. Vbuckets that are damaged on disk stay dead:
+// see [Node.Warm].
 func (n *Node) ServeAlone(ctx context.Context, name string, vbuckets int) (uuid string, err error) {
 	created, err := newBucket(n, name, vbuckets, 0, true)
 	if err != nil {
@@ -241,9 +252,11 @@ func (n *Node) standaloneBucket(name string) (b *bucket, release func(), err err
 	return b, b.admin.Unlock, nil
 }
 
-// TellAlone sets the cluster configuration that the node advertises to clients of a standalone bucket. If the bucket is not standalone, the error is
-// [ErrManaged]. An empty name sets the configuration for clients that have not selected a bucket, but only if the node has no such configuration yet.
-// The configuration has epoch 0, so clients treat any configuration from a manager as newer.
+// TellAlone sets the cluster configuration that the node advertises to clients of a standalone
+// bucket. If the bucket is not standalone, the error is [ErrManaged]. An empty name sets the
+// configuration for clients that have not selected a bucket, but only if the node has no such
+// configuration yet. The configuration has epoch 0, so clients treat any configuration from a
+// manager as newer.
 func (n *Node) TellAlone(name string, revision int64, config []byte) error {
 	reported := &clusterConfig{revision: revision, json: slices.Clone(config)}
 	if name == "" {
@@ -263,8 +276,9 @@ func (n *Node) TellAlone(name string, revision int64, config []byte) error {
 	return nil
 }
 
-// ClusterConfig returns the cluster configuration that the node currently advertises for a bucket, or nil if there is none. An empty name selects the
-// configuration for clients that have not selected a bucket. The caller must not modify the result.
+// ClusterConfig returns the cluster configuration that the node currently advertises for a bucket,
+// or nil if there is none. An empty name selects the configuration for clients that have not
+// selected a bucket. The caller must not modify the result.
 func (n *Node) ClusterConfig(bucket string) []byte {
 	b := n.bucket(bucket)
 	if b == nil && bucket != "" {
@@ -279,8 +293,8 @@ func (n *Node) ClusterConfig(bucket string) []byte {
 // Features returns the HELLO features that the node accepts, in ascending order.
 func (n *Node) Features() []mcbp.Feature { return offered.list() }
 
-// fillStandalone makes the missing vbuckets active. The node is their only member, so durable writes are possible; it may have
-// had another name before. The caller holds admin.
+// fillStandalone makes the missing vbuckets active. The node is their only member, so durable
+// writes are possible; it may have had another name before. The caller holds admin.
 func (b *bucket) fillStandalone() {
 	topology := mustMarshal([][]string{{b.member()}})
 	for id := range b.vbs {
@@ -297,16 +311,18 @@ func (b *bucket) fillStandalone() {
 	}
 }
 
-// markManaged ends standalone mode, because a manager is about to use the bucket. If the bucket never had a document, the manager finds an ordinary new one
-// without vbuckets. Any status but success means that the manager has to try again.
+// markManaged ends standalone mode, because a manager is about to use the bucket. If the bucket
+// never had a document, the manager finds an ordinary new one without vbuckets. Any status but
+// success means that the manager has to try again.
 func (b *bucket) markManaged() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	return b.handOver()
 }
 
-// markPublished is like markManaged, for a manager that publishes the bucket's map. That manager is then also responsible for admitting clients after a restart,
-// once it has checked that no vbucket has become active elsewhere.
+// markPublished is like markManaged, for a manager that publishes the bucket's map. That manager is
+// then also responsible for admitting clients after a restart, once it has checked that no vbucket
+// has become active elsewhere.
 func (b *bucket) markPublished() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
@@ -344,8 +360,8 @@ func (b *bucket) markReplicated() mcbp.Status {
 	return b.endStandalone(false)
 }
 
-// offer is like markManaged, for a manager that wants to create a bucket of this name. It changes nothing if there are documents: the manager may not want
-// them.
+// offer is like markManaged, for a manager that wants to create a bucket of this name. It changes
+// nothing if there are documents: the manager may not want them.
 func (b *bucket) offer(given map[string]string) mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
@@ -383,8 +399,8 @@ func (b *bucket) endStandalone(cleared bool) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// clearUnused deletes all vbuckets unless one has ever had a document. Damaged vbuckets count as having had documents. The caller holds
-// admin.
+// clearUnused deletes all vbuckets unless one has ever had a document. Damaged vbuckets count as
+// having had documents. The caller holds admin.
 func (b *bucket) clearUnused() bool {
 	used := func(v *vbucket) bool { return v.high > 0 || v.state != mcbp.VBucketActive }
 	for _, remove := range []bool{false, true} {

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// startStandalone starts a node with a disk that serves a bucket of eight vbuckets without a manager.
+// startStandalone starts a node with a disk that serves a bucket of eight vbuckets
+// without a manager.
 func startStandalone(t *testing.T) *kvnode.Node {
 	t.Helper()
 	n, err := kvnode.Start(kvnode.Options{Name: "n0", User: testUser, Password: testPassword, Dir: t.TempDir(), DiskNoSync: true})
@@ -50,7 +51,8 @@ func TestAStandaloneNodeServesItsBucketAfterARestart(t *testing.T) {
 	assert.Equal(t, "value", string(login(t, n).get(7, "key").Value()))
 }
 
-// From the first command with which a manager uses a bucket, others may have newer copies of its vbuckets.
+// From the first command with which a manager uses a bucket, others may have newer copies of its
+// vbuckets.
 func TestAManagedBucketNeverBecomesStandaloneAgain(t *testing.T) {
 	stream := func(consumerName string, flags uint32) func(t *testing.T, n *kvnode.Node, c *client) {
 		return func(t *testing.T, n *kvnode.Node, _ *client) {
@@ -68,7 +70,9 @@ func TestAManagedBucketNeverBecomesStandaloneAgain(t *testing.T) {
 		use  func(t *testing.T, n *kvnode.Node, c *client)
 		ends bool
 	}{
-		"SET_VBUCKET":               {send(&mcbp.Packet{Opcode: mcbp.OpSetVBucket, VBucket: 1, Extras: []byte{byte(mcbp.VBucketActive)}}), true},
+		"SET_VBUCKET": {
+			send(&mcbp.Packet{Opcode: mcbp.OpSetVBucket, VBucket: 1, Extras: []byte{byte(mcbp.VBucketActive)}}), true,
+		},
 		"DEL_VBUCKET":               {send(&mcbp.Packet{Opcode: mcbp.OpDelVBucket, VBucket: 2}), true},
 		"a map for the bucket":      {send(clusterConfig(testBucket, 1, 1, `{}`)), true},
 		"a stream to a replica":     {stream("n1", 0), true},
@@ -99,7 +103,8 @@ func TestAManagedBucketNeverBecomesStandaloneAgain(t *testing.T) {
 			if name == "a map for the bucket" {
 				require.Equal(t, mcbp.StatusTemporaryFailure, client.trySet(1), "the manager lets clients in")
 				for _, op := range []mcbp.Opcode{mcbp.OpGet, mcbp.OpDelete} {
-					assert.Equal(t, mcbp.StatusTemporaryFailure, client.do(&mcbp.Packet{Opcode: op, VBucket: 1, Key: []byte("key")}).Status(), op)
+					assert.Equal(t, mcbp.StatusTemporaryFailure,
+						client.do(&mcbp.Packet{Opcode: op, VBucket: 1, Key: []byte("key")}).Status(), op)
 				}
 				client.ok(&mcbp.Packet{Opcode: mcbp.OpEnableTraffic})
 			}
@@ -159,14 +164,16 @@ func TestABucketCreatedByAManagerIsNotServedStandalone(t *testing.T) {
 	assert.Empty(t, states)
 }
 
-// The node is the only member of its topologies, so it is the majority, whatever it is called by now.
+// The node is the only member of its topologies, so it is the majority, whatever it is
+// called by now.
 func TestAStandaloneNodeAcceptsDurableWrites(t *testing.T) {
 	dir := t.TempDir()
 	for _, name := range []string{"n0", "renamed"} {
 		n, err := kvnode.Start(kvnode.Options{Name: name, User: testUser, Password: testPassword, Dir: dir, DiskNoSync: true})
 		require.NoError(t, err)
 		serveStandalone(t, n)
-		assert.Equal(t, mcbp.StatusSuccess, login(t, n, durableFeatures...).do(durably(setPacket(1, "key", "value"), majority, 0)).Status(), name)
+		assert.Equal(t, mcbp.StatusSuccess,
+			login(t, n, durableFeatures...).do(durably(setPacket(1, "key", "value"), majority, 0)).Status(), name)
 		require.NoError(t, n.Close())
 	}
 }
@@ -259,8 +266,8 @@ func TestADCPConnectionIsToldOfANewConfiguration(t *testing.T) {
 	}
 }
 
-// A client that does not read delays neither the setter of a configuration nor other clients, and gets the newest one
-// when it reads.
+// A client that does not read delays neither the setter of a configuration nor other clients, and
+// gets the newest one when it reads.
 func TestASlowClientGetsOnlyTheNewestConfiguration(t *testing.T) {
 	long.Only(t)
 	n := startNode(t, "n0", func(o *kvnode.Options) { o.IdleTimeout = time.Minute })

@@ -23,8 +23,8 @@ func (b *bucket) currentManifest() *manifest {
 	return firstManifest
 }
 
-// changeManifest stores a new manifest and makes the active copies of all vbuckets follow it. Replicas follow the events of their actives. why has details
-// about a refusal, if there are any.
+// changeManifest stores a new manifest and makes the active copies of all vbuckets follow it.
+// Replicas follow the events of their actives. why has details about a refusal, if there are any.
 func (b *bucket) changeManifest(text []byte) (status mcbp.Status, why string) {
 	next, status := parseManifest(text)
 	if status != mcbp.StatusSuccess {
@@ -58,7 +58,8 @@ func (b *bucket) changeManifest(text []byte) (status mcbp.Status, why string) {
 	return mcbp.StatusSuccess, ""
 }
 
-// Manifest returns the scopes and collections of a bucket, as JSON. ok is false if there is no such bucket.
+// Manifest returns the scopes and collections of a bucket, as JSON. ok is false if
+// there is no such bucket.
 func (n *Node) Manifest(bucket string) (manifest []byte, ok bool) {
 	b := n.bucket(bucket)
 	if b == nil || b.isWarmingUp() {
@@ -67,8 +68,9 @@ func (n *Node) Manifest(bucket string) (manifest []byte, ok bool) {
 	return slices.Clone(b.currentManifest().text), true
 }
 
-// SetManifest changes the scopes and collections of a bucket, as if a cluster manager had sent the manifest. The error is a [mcbp.Status], such as
-// [mcbp.StatusManifestAhead] if the bucket already has a newer manifest.
+// SetManifest changes the scopes and collections of a bucket, as if a cluster manager had sent the
+// manifest. The error is a [mcbp.Status], such as [mcbp.StatusManifestAhead] if the bucket already
+// has a newer manifest.
 func (n *Node) SetManifest(bucket string, manifest []byte) error {
 	b := n.bucket(bucket)
 	status, why := mcbp.StatusNoBucket, ""
@@ -105,8 +107,9 @@ func (c *conn) collectionsManifest(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.withJSON(mcbp.Response(f, mcbp.StatusSuccess), b.currentManifest().text)
 }
 
-// collectionID answers GET_COLLECTION_ID and GET_SCOPE_ID: it returns the manifest's uid and the id of a "scope.collection" or a scope. Clients send the
-// name as key or as value. An empty name means the default.
+// collectionID answers GET_COLLECTION_ID and GET_SCOPE_ID: it returns the manifest's uid and the id
+// of a "scope.collection" or a scope. Clients send the name as key or as value. An empty name means
+// the default.
 func (c *conn) collectionID(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	path := string(f.Key()) + string(f.Value())
 	names := strings.Split(path, ".")
@@ -137,8 +140,8 @@ func (c *conn) collectionID(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return p
 }
 
-// unknownContext is the value of an answer about a scope or collection that does not exist. It tells clients whether
-// their manifest is old, or the node's.
+// unknownContext is the value of an answer about a scope or collection that does not exist. It
+// tells clients whether their manifest is old, or the node's.
 func (b *bucket) unknownContext() []byte {
 	type why struct {
 		Context string `json:"context"`
@@ -150,7 +153,8 @@ func (b *bucket) unknownContext() []byte {
 	return text
 }
 
-// newestIn is the seqno of the newest version in a collection; 0 if there is none. The caller holds mu.
+// newestIn is the seqno of the newest version in a collection; 0 if there is none. The
+// caller holds mu.
 func (v *vbucket) newestIn(collection uint32) uint64 {
 	for _, e := range v.items.newestFirst() {
 		if e.kind() == document && collectionOf(string(e.key())) == collection {
@@ -160,7 +164,8 @@ func (v *vbucket) newestIn(collection uint32) uint64 {
 	return 0
 }
 
-// manifest lists the scopes and collections of a bucket, as its cluster manager has set them. It never changes.
+// manifest lists the scopes and collections of a bucket, as its cluster manager has set them. It
+// never changes.
 type manifest struct {
 	uid    uint64
 	scopes []scope
@@ -184,7 +189,8 @@ type collection struct {
 	metered bool
 }
 
-// maxTTL limits the expiry of a collection's documents. A limit that is set to 0 seconds means that they never expire.
+// maxTTL limits the expiry of a collection's documents. A limit that is set to 0 seconds means that
+// they never expire.
 type maxTTL struct {
 	set     bool
 	seconds uint32
@@ -227,8 +233,9 @@ type (
 	}
 )
 
-// parseManifest reads a manifest from a cluster manager. The error status is "not supported" for one that empties a
-// collection without dropping it, and "invalid" for any other that engines refuse too.
+// parseManifest reads a manifest from a cluster manager. The error status is "not supported" for
+// one that empties a collection without dropping it, and "invalid" for any other that engines
+// refuse too.
 func parseManifest(text []byte) (*manifest, mcbp.Status) {
 	var from manifestJSON
 	if json.Unmarshal(text, &from) != nil || len(from.Scopes) == 0 {
@@ -315,8 +322,10 @@ func (m *manifest) complete() {
 	m.text, _ = json.Marshal(out) //nolint:errchkjson // it has only text and numbers
 }
 
-// checkSuccessor returns why next must not replace the manifest, or "" if it may. next must be newer, or identical. An id must keep its name and scope, because
-// vbuckets identify scopes and collections by id. fixedTTL means that a collection's maximum TTL can't change either, as in engine 7.2.
+// checkSuccessor returns why next must not replace the manifest, or "" if it may. next must be
+// newer, or identical. An id must keep its name and scope, because vbuckets identify scopes and
+// collections by id. fixedTTL means that a collection's maximum TTL can't change either, as in
+// engine 7.2.
 func (m *manifest) checkSuccessor(next *manifest, fixedTTL bool) (why string) {
 	switch {
 	case next.uid < m.uid:
@@ -348,7 +357,8 @@ func (m *manifest) checkSuccessor(next *manifest, fixedTTL bool) (why string) {
 		}
 		for _, c := range s.collections {
 			if old, known := collections[c.id]; known && old != placeOf(s, c) {
-				return fmt.Sprintf("collection %x is %q in scope %x already, and its name, scope or expiry cannot change", c.id, old.name, old.scope)
+				return fmt.Sprintf("collection %x is %q in scope %x already, and its name, scope or expiry cannot change",
+					c.id, old.name, old.scope)
 			}
 		}
 	}
@@ -379,8 +389,9 @@ func (s *scope) collectionNamed(name string) (*collection, mcbp.Status) {
 	return &s.collections[at], mcbp.StatusSuccess
 }
 
-// collectionSet is the scopes and collections of one copy of a vbucket. It follows a manifest by events, which are ordered with the changes of documents,
-// so that every replica has the collections that its documents need. A set never changes; copies of vbuckets share it.
+// collectionSet is the scopes and collections of one copy of a vbucket. It follows a manifest by
+// events, which are ordered with the changes of documents, so that every replica has the
+// collections that its documents need. A set never changes; copies of vbuckets share it.
 type collectionSet struct {
 	// uid is the uid of the manifest that the set follows.
 	uid uint64
@@ -394,7 +405,8 @@ type openCollection struct {
 	ttl       maxTTL
 }
 
-// collectionEvent is a change of a copy's scopes or collections. Events of scopes have no collection, and drop events have no name.
+// collectionEvent is a change of a copy's scopes or collections. Events of scopes have no
+// collection, and drop events have no name.
 type collectionEvent struct {
 	kind              mcbp.EventID
 	manifest          uint64
@@ -417,9 +429,9 @@ func (s *collectionSet) hasScope(id uint32) bool {
 	return found
 }
 
-// changes are the events that lead to a manifest, in the order in which replicas need them: a collection is dropped
-// before its scope and created after it. Only the last one has the new manifest's uid, since a copy that knows fewer of
-// them does not follow that manifest yet.
+// changes are the events that lead to a manifest, in the order in which replicas need them: a
+// collection is dropped before its scope and created after it. Only the last one has the new
+// manifest's uid, since a copy that knows fewer of them does not follow that manifest yet.
 func (s *collectionSet) changes(m *manifest) (events []collectionEvent) {
 	for _, c := range s.collections {
 		if !m.open.has(c.id) {
@@ -460,7 +472,8 @@ func (s *collectionSet) changes(m *manifest) (events []collectionEvent) {
 	return events
 }
 
-// with returns the set after some events. A copy that was away may get an event that drops something it never had.
+// with returns the set after some events. A copy that was away may get an event that drops
+// something it never had.
 func (s *collectionSet) with(events ...collectionEvent) *collectionSet {
 	next := &collectionSet{uid: s.uid, scopes: slices.Clone(s.scopes), collections: slices.Clone(s.collections)}
 	for _, e := range events {
@@ -496,8 +509,8 @@ func (t maxTTL) limit(expiry uint32, now time.Time) uint32 {
 	return expiry
 }
 
-// Events are kept among a vbucket's documents, with seqnos like theirs, under keys that no client can use. The value is
-// the FlatBuffers table that engines store and stream.
+// Events are kept among a vbucket's documents, with seqnos like theirs, under keys that no client
+// can use. The value is the FlatBuffers table that engines store and stream.
 
 // eventPrefix is the collection id of events.
 const eventPrefix = 1
@@ -505,8 +518,8 @@ const eventPrefix = 1
 // isEvent reports whether a key is that of an event.
 func isEvent(key string) bool { return key != "" && key[0] == eventPrefix }
 
-// The key of an event is eventPrefix, one of these, and the id of the scope or collection. So a drop replaces the
-// creation, and a change of settings does not.
+// The key of an event is eventPrefix, one of these, and the id of the scope or collection. So a
+// drop replaces the creation, and a change of settings does not.
 const (
 	scopeEvent      = 's'
 	collectionBegun = 'c'
@@ -533,7 +546,8 @@ func (e *collectionEvent) item() *item {
 	return &item{key: e.key(), deleted: e.drops(), value: e.flat()}
 }
 
-// eventOf decodes the event in an item. That can't fail, because the item is our own or was checked when it arrived.
+// eventOf decodes the event in an item. That can't fail, because the item is our own or was checked
+// when it arrived.
 func eventOf(it *item) collectionEvent {
 	kind := mcbp.EventCollectionBegin
 	switch {
@@ -578,8 +592,8 @@ func (e *collectionEvent) message(flat bool) mcbp.SystemEvent {
 	return m
 }
 
-// A FlatBuffers table has a vtable with the offsets of its fields. Our fields always have the same offsets, and the vtable says which of them an event
-// has.
+// A FlatBuffers table has a vtable with the offsets of its fields. Our fields always have the same
+// offsets, and the vtable says which of them an event has.
 const (
 	flatList   = 4
 	flatTable  = 20
@@ -631,7 +645,8 @@ func (e *collectionEvent) flat() []byte {
 	return append(append(b, e.name...), 0)
 }
 
-// parseFlat decodes a FlatBuffers table, which may have its fields anywhere, and more of them than we know.
+// parseFlat decodes a FlatBuffers table, which may have its fields anywhere, and more
+// of them than we know.
 func parseFlat(kind mcbp.EventID, b []byte) (e collectionEvent, ok bool) {
 	r := flatReader{b: b, ok: true}
 	r.table = r.word(0)
@@ -693,7 +708,8 @@ func (r *flatReader) field(number int) int64 {
 	return r.table + at
 }
 
-// open is the copy's scopes and collections. Any goroutine may call it; they only change with mu locked.
+// open is the copy's scopes and collections. Any goroutine may call it; they only
+// change with mu locked.
 func (v *vbucket) open() *collectionSet {
 	if s := v.collections.Load(); s != nil {
 		return s
@@ -701,8 +717,9 @@ func (v *vbucket) open() *collectionSet {
 	return firstManifest.open
 }
 
-// followManifest makes an active copy have the collections of the bucket's manifest. A copy that has just become active
-// may know a newer manifest than this node, and keeps it. The caller holds mu.
+// followManifest makes an active copy have the collections of the bucket's manifest. A copy that
+// has just become active may know a newer manifest than this node, and keeps it. The caller holds
+// mu.
 func (v *vbucket) followManifest() {
 	m := v.bucket.manifest.Load()
 	if m == nil || m.uid <= v.open().uid {
@@ -714,10 +731,11 @@ func (v *vbucket) followManifest() {
 	v.collections.Store(m.open)
 }
 
-// record stores an event and removes the documents of a collection that it drops. The caller holds mu and updates
-// collections.
+// record stores an event and removes the documents of a collection that it drops. The caller holds
+// mu and updates collections.
 func (v *vbucket) record(e collectionEvent, seqno uint64) {
-	// A replica that was offline may see a collection created again, without seeing the drop in between.
+	// A replica that was offline may see a collection created again, without seeing the
+	// drop in between.
 	if e.kind == mcbp.EventCollectionEnd || e.kind == mcbp.EventCollectionBegin && v.open().has(e.collection) {
 		v.purge(e.collection)
 	}
@@ -726,8 +744,8 @@ func (v *vbucket) record(e collectionEvent, seqno uint64) {
 	v.put(it)
 }
 
-// purge removes all versions in a collection. Clients that wait for a durable write there are told that the outcome is
-// unknown. The caller holds mu.
+// purge removes all versions in a collection. Clients that wait for a durable write there are told
+// that the outcome is unknown. The caller holds mu.
 func (v *vbucket) purge(collection uint32) {
 	prefix := string(mcbp.AppendCollectionID(nil, collection))
 	settings := (&collectionEvent{kind: mcbp.EventCollectionModify, collection: collection}).key()
@@ -780,13 +798,15 @@ func (c *consumer) handleSystemEvent(s *passiveStream, m mcbp.SystemEvent) mcbp.
 	return mcbp.StatusSuccess
 }
 
-// Inside the node, a document's key starts with the id of its collection, encoded as on the wire. So one map and one
-// history have all documents of a vbucket, and equal keys in different collections are different documents. Peers that
-// do not know collections see only the default collection, and its keys without the id.
+// Inside the node, a document's key starts with the id of its collection, encoded as on the wire.
+// So one map and one history have all documents of a vbucket, and equal keys in different
+// collections are different documents. Peers that do not know collections see only the default
+// collection, and its keys without the id.
 
 const (
-	// maxKeyLen is the maximum length of a key in the default collection, which predates the others, and maxCollectionKeyLen the maximum in other
-	// collections. Both are in bytes, without the collection id.
+	// maxKeyLen is the maximum length of a key in the default collection, which predates the
+	// others, and maxCollectionKeyLen the maximum in other collections. Both are in bytes, without
+	// the collection id.
 	maxKeyLen           = 250
 	maxCollectionKeyLen = 246
 	// maxDocumentKey is the length of the longest key with its collection id.
@@ -799,8 +819,9 @@ const (
 	defaultCollectionPrefix = "\x00"
 )
 
-// parseKey returns the document's key for a key from the wire, and the id of its collection. With collections
-// negotiated, the key must start with an id; without, it belongs to the default collection.
+// parseKey returns the document's key for a key from the wire, and the id of its collection. With
+// collections negotiated, the key must start with an id; without, it belongs to the default
+// collection.
 func parseKey(key []byte, collections bool) (parsed string, id uint32, status mcbp.Status) {
 	limit := maxKeyLen
 	rest := key
@@ -839,8 +860,8 @@ func collectionOf(key string) (id uint32) {
 // inDefaultCollection reports whether a document's key belongs to the default collection.
 func inDefaultCollection(key string) bool { return key[0] == defaultCollection }
 
-// plainKey is a document's key as it is stored and as peers without collections know it: without the id of the default
-// collection. Keys of other collections keep theirs.
+// plainKey is a document's key as it is stored and as peers without collections know it: without
+// the id of the default collection. Keys of other collections keep theirs.
 func plainKey(key string) string {
 	if inDefaultCollection(key) {
 		return key[1:]

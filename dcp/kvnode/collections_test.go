@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// withCollections makes a manifest with these collections, numbers 8, 9 and so on, in the default scope.
+// withCollections makes a manifest with these collections, numbers 8, 9 and so on, in
+// the default scope.
 func withCollections(uid int, ids ...int) []byte {
 	list := `{"name":"_default","uid":"0"}`
 	for _, id := range ids {
@@ -41,7 +42,8 @@ func TestADroppedCollectionNeedsNoMemory(t *testing.T) {
 	assert.JSONEq(t, string(withCollections(2)), string(text))
 }
 
-// A collection may be dropped and created again with the same id while a replica is away. The documents of the first collection are gone.
+// A collection may be dropped and created again with the same id while a replica is away. The
+// documents of the first collection are gone.
 func TestAReplicaDropsTheOldDocumentsOfACollection(t *testing.T) {
 	p := pairOf(t, 7)
 	a := login(t, p.n0, mcbp.FeatureCollections)
@@ -58,7 +60,8 @@ func TestAReplicaDropsTheOldDocumentsOfACollection(t *testing.T) {
 	assert.Equal(t, "1", p.b.stat("vbucket-details", 7, "num_items"))
 }
 
-// After any change to collections and copies, a node can read back everything that it has written to disk.
+// After any change to collections and copies, a node can read back everything that it
+// has written to disk.
 func TestCollectionsAndRollbacksKeepTheDiskConsistent(t *testing.T) {
 	long.Only(t)
 	random := seeds.Rand()
@@ -126,7 +129,8 @@ func TestCollectionsAndRollbacksKeepTheDiskConsistent(t *testing.T) {
 	}
 }
 
-// Engines 8.0 keep no manifest on the disk, and take the one in CREATE_BUCKET. Those of version 7.2 find theirs again. The copies keep their own collections in any case.
+// Engines 8.0 keep no manifest on the disk, and take the one in CREATE_BUCKET. Those of version 7.2
+// find theirs again. The copies keep their own collections in any case.
 func TestARestartRestoresTheInitialManifest(t *testing.T) {
 	for _, c := range []struct {
 		name    string

@@ -14,15 +14,15 @@ import (
 )
 
 const (
-	// maxFrame is the longest frame, in bytes with its header; a longer one closes the connection. Before the login it is maxFrameBeforeAuth. Both values
-	// are the same as in real engines.
+	// maxFrame is the longest frame, in bytes with its header; a longer one closes the connection.
+	// Before the login it is maxFrameBeforeAuth. Both values are the same as in real engines.
 	maxFrame           = 30 << 20
 	maxFrameBeforeAuth = 16 << 10
-	// maxBody is the longest body of a request that is kept: a document of [maxValue], and some room. Longer ones are
-	// refused without being read into memory.
+	// maxBody is the longest body of a request that is kept: a document of [maxValue], and some
+	// room. Longer ones are refused without being read into memory.
 	maxBody = 22 << 20
-	// outboxLimit is how many bytes may wait for a peer that does not read. Beyond that, its requests are not read
-	// either.
+	// outboxLimit is how many bytes may wait for a peer that does not read. Beyond that, its
+	// requests are not read either.
 	outboxLimit = 1 << 20
 )
 
@@ -37,9 +37,10 @@ var (
 	errQuit          = errors.New("kvnode: the peer has sent QUIT")
 )
 
-// conn is an accepted connection. Its reader goroutine owns it. Until it becomes a DCP connection, that goroutine also
-// writes, so that a client which does not read is not served. A DCP connection has a second goroutine for writing, the
-// pump, so that changing a document never waits for a replica's socket.
+// conn is an accepted connection. Its reader goroutine owns it. Until it becomes a DCP connection,
+// that goroutine also writes, so that a client which does not read is not served. A DCP connection
+// has a second goroutine for writing, the pump, so that changing a document never waits for a
+// replica's socket.
 type conn struct {
 	node   *Node
 	socket net.Conn
@@ -80,7 +81,8 @@ type dcpEnd interface {
 	settle()
 	// fill adds waiting stream data to the outbox, up to a limit. Only the pump calls it.
 	fill()
-	// shut ends all streams without a STREAM_END. When it returns, frames of this connection have no effect any more.
+	// shut ends all streams without a STREAM_END. When it returns, frames of this connection have
+	// no effect any more.
 	shut()
 	tick(now time.Time)
 	streamCount() int
@@ -247,7 +249,8 @@ func (c *conn) flush() {
 	}
 }
 
-// socketWriter limits the time of each write, so that a peer that stopped reading does not block a goroutine forever.
+// socketWriter limits the time of each write, so that a peer that stopped reading does not block a
+// goroutine forever.
 type socketWriter struct{ c *conn }
 
 func (w socketWriter) Write(b []byte) (int, error) {
@@ -309,8 +312,9 @@ func (c *conn) reply(p *mcbp.Packet) {
 	}
 }
 
-// answer builds a response to f with a status. NOT_MY_VBUCKET includes the selected bucket's cluster configuration, unless the peer already has it and has
-// asked not to get duplicates. Only the reader may call it.
+// answer builds a response to f with a status. NOT_MY_VBUCKET includes the selected bucket's
+// cluster configuration, unless the peer already has it and has asked not to get duplicates. Only
+// the reader may call it.
 func (c *conn) answer(f mcbp.Frame, status mcbp.Status) *mcbp.Packet {
 	p := mcbp.Response(f, c.compatibleStatus(f, status))
 	b := c.bucket.Load()
@@ -336,8 +340,8 @@ type frameReader struct {
 	buf []byte
 	// buf[from:to] has been read but not returned.
 	from, to int
-	// keep is the longest body to keep, in bytes. A longer one is dropped as it arrives; skip is how much is still to
-	// come.
+	// keep is the longest body to keep, in bytes. A longer one is dropped as it arrives; skip is
+	// how much is still to come.
 	keep uint32
 	skip int
 }
@@ -346,8 +350,9 @@ func newFrameReader(r io.Reader) *frameReader {
 	return &frameReader{r: r, buf: make([]byte, readBufferSize), keep: math.MaxUint32}
 }
 
-// next returns the next frame, or ok false if more must be read first. The frame is valid until the next fill. One whose
-// body is too long to keep comes as its header alone. The error, a [mcbp.MalformedError], is final.
+// next returns the next frame, or ok false if more must be read first. The frame is valid until the
+// next fill. One whose body is too long to keep comes as its header alone. The error, a
+// [mcbp.MalformedError], is final.
 func (r *frameReader) next(maxBody uint32) (f mcbp.Frame, ok bool, err error) {
 	if dropped := min(r.skip, r.to-r.from); dropped > 0 {
 		r.skip -= dropped
@@ -385,8 +390,8 @@ func (r *frameReader) fill() error {
 	return err
 }
 
-// makeRoom makes room for reading. The buffer doubles when it is full of a single frame, so that it never grows because
-// of a header alone, and shrinks after a large frame has been read.
+// makeRoom makes room for reading. The buffer doubles when it is full of a single frame, so that it
+// never grows because of a header alone, and shrinks after a large frame has been read.
 func (r *frameReader) makeRoom() {
 	rest := r.buf[r.from:r.to]
 	switch {
@@ -406,8 +411,9 @@ func (r *frameReader) makeRoom() {
 // outboxKeep is the largest buffer, in bytes, that an outbox keeps between writes.
 const outboxKeep = 1 << 20
 
-// outbox buffers a connection's output, so that many small frames go out with one write. Any goroutine may
-// append. The first goroutine to flush writes the frames of all, and the lock is not held while writing.
+// outbox buffers a connection's output, so that many small frames go out with one write. Any
+// goroutine may append. The first goroutine to flush writes the frames of all, and the lock is not
+// held while writing.
 type outbox struct {
 	mu      sync.Mutex
 	changed sync.Cond
@@ -494,8 +500,8 @@ func (o *outbox) abandon() {
 	o.fail()
 }
 
-// waitBelow waits until fewer than limit bytes are pending, or the outbox has failed: while a peer does not read its answers, its requests are not read
-// either.
+// waitBelow waits until fewer than limit bytes are pending, or the outbox has failed: while a peer
+// does not read its answers, its requests are not read either.
 func (o *outbox) waitBelow(limit int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -534,8 +540,8 @@ func (n *noopState) handleAnswer(opaque mcbp.Opaque) error {
 	return nil
 }
 
-// tick sends a NOOP if nothing was sent for an interval and the last one was answered. It gives up on a peer that has
-// not answered for too long.
+// tick sends a NOOP if nothing was sent for an interval and the last one was answered. It gives up
+// on a peer that has not answered for too long.
 func (p *producer) tick(now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -558,8 +564,8 @@ func (p *producer) tick(now time.Time) {
 	p.c.signal()
 }
 
-// hostOpaque encodes a counter the way engines do: in the byte order of their host, which is little-endian on all
-// supported machines.
+// hostOpaque encodes a counter the way engines do: in the byte order of their host, which is
+// little-endian on all supported machines.
 func hostOpaque(counter uint32) (o mcbp.Opaque) {
 	binary.LittleEndian.PutUint32(o[:], counter)
 	return o

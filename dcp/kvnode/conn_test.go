@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// If a peer sends requests without reading, the node waits instead of buffering more, even on a DCP connection, where
-// another goroutine writes.
+// If a peer sends requests without reading, the node waits instead of buffering more, even on a DCP
+// connection, where another goroutine writes.
 func TestTheQueueForASlowPeerIsBounded(t *testing.T) {
 	n, b := startInside(t, mcbp.VBucketActive)
 	const size, requests = 256 << 10, 200
@@ -34,8 +34,8 @@ func TestTheQueueForASlowPeerIsBounded(t *testing.T) {
 		}
 		return bytes
 	}
-	// Start reading only when more is waiting than the sockets can hold; otherwise the node may keep up, and nothing is
-	// tested.
+	// Start reading only when more is waiting than the sockets can hold; otherwise the node may
+	// keep up, and nothing is tested.
 	require.Eventually(t, func() bool { return waiting() > size }, time.Minute, time.Millisecond, "it was never slow")
 	largest, received := 0, 0
 	chunk := make([]byte, 64<<10)
@@ -48,8 +48,8 @@ func TestTheQueueForASlowPeerIsBounded(t *testing.T) {
 	assert.LessOrEqual(t, largest, outboxLimit+size+mcbp.HeaderLen+4)
 }
 
-// For a client that does not read, at most one announcement is being written and one waits, however often the
-// configuration changes.
+// For a client that does not read, at most one announcement is being written and one waits, however
+// often the configuration changes.
 func TestTheNotificationQueueIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &Node{opts: Options{IdleTimeout: time.Minute}, log: slog.New(slog.DiscardHandler), conns: map[*conn]struct{}{}}
@@ -80,7 +80,8 @@ func TestTheNotificationQueueIsBounded(t *testing.T) {
 	})
 }
 
-// Clients that have not logged in are not told about configurations, just as they may not ask for them.
+// Clients that have not logged in are not told about configurations, just as they may
+// not ask for them.
 func TestUnauthenticatedClientsGetNoConfiguration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		opts := Options{User: "u", Password: "p", IdleTimeout: time.Minute}
@@ -117,8 +118,8 @@ func TestUnauthenticatedClientsGetNoConfiguration(t *testing.T) {
 	})
 }
 
-// endOf opens one end of a replication on a node with a bucket of 4 vbuckets, and returns the socket and the node's
-// view of it.
+// endOf opens one end of a replication on a node with a bucket of 4 vbuckets, and returns the
+// socket and the node's view of it.
 func endOf(t *testing.T, flags uint32, state mcbp.VBucketState) (net.Conn, dcpEnd) {
 	t.Helper()
 	n, _ := startInside(t, state)
@@ -128,8 +129,8 @@ func endOf(t *testing.T, flags uint32, state mcbp.VBucketState) (net.Conn, dcpEn
 	return socket, n.dcpConns()[0].end()
 }
 
-// sendAll sends the frames and reads until the last one, a NOOP with its own opaque, is answered. It counts the answers
-// to op by status.
+// sendAll sends the frames and reads until the last one, a NOOP with its own opaque, is answered.
+// It counts the answers to op by status.
 func sendAll(t *testing.T, socket net.Conn, out []byte, op mcbp.Opcode) map[mcbp.Status]int {
 	t.Helper()
 	last := mcbp.Opaque{0xab, 1, 2, 3}
@@ -149,7 +150,8 @@ func sendAll(t *testing.T, socket net.Conn, out []byte, op mcbp.Opcode) map[mcbp
 	}
 }
 
-// A peer that opens and closes streams without reading cannot fill the node's memory with their ends.
+// A peer that opens and closes streams without reading cannot fill the node's memory
+// with their ends.
 func TestStreamsThatCannotEndAreBounded(t *testing.T) {
 	socket, end := endOf(t, mcbp.OpenFlagProducer, mcbp.VBucketActive)
 	out := mcbp.Control{Key: "connection_buffer_size", Value: "1"}.Append(nil)
@@ -165,8 +167,8 @@ func TestStreamsThatCannotEndAreBounded(t *testing.T) {
 	assert.LessOrEqual(t, end.(*producer).ready.len(), 20)
 }
 
-// A manager that adds and closes streams, with a producer that never answers, cannot fill the node's memory with their
-// requests.
+// A manager that adds and closes streams, with a producer that never answers, cannot fill the
+// node's memory with their requests.
 func TestRequestsThatNobodyAnswersAreBounded(t *testing.T) {
 	socket, end := endOf(t, 0, mcbp.VBucketReplica)
 	c := end.(*consumer)

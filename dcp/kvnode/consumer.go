@@ -10,8 +10,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// consumer is the receiving end of a replication. A cluster manager tells it what to stream with ADD_STREAM; it does
-// everything else by itself. It holds mu while handling a frame, so that no frame has an effect after shut.
+// consumer is the receiving end of a replication. A cluster manager tells it what to stream with
+// ADD_STREAM; it does everything else by itself. It holds mu while handling a frame, so that no
+// frame has an effect after shut.
 type consumer struct {
 	link
 	consumerName string
@@ -23,8 +24,9 @@ type consumer struct {
 	negotiation negotiation
 	// wanted is the buffer size to advertise, advertised the one requested last.
 	wanted, advertised uint32
-	// streams has the stream of each vbucket; a closed one stays until its STREAM_END or the next stream. requests has
-	// those with an unanswered STREAM_REQ, by opaque; queued those that wait for the end of the negotiation.
+	// streams has the stream of each vbucket; a closed one stays until its STREAM_END or the next
+	// stream. requests has those with an unanswered STREAM_REQ, by opaque; queued those that wait
+	// for the end of the negotiation.
 	streams  map[uint16]*passiveStream
 	requests map[mcbp.Opaque]*passiveStream
 	queued   []*passiveStream
@@ -155,7 +157,8 @@ func (c *consumer) nextOpaque() mcbp.Opaque {
 	return hostOpaque(c.counter)
 }
 
-// settle sends the frames that result from the frames handled so far: the next setting, STREAM_REQs that waited for the last one, an acknowledgement.
+// settle sends the frames that result from the frames handled so far: the next setting, STREAM_REQs
+// that waited for the last one, an acknowledgement.
 func (c *consumer) settle() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -251,13 +254,14 @@ func (c *consumer) shut() {
 	c.queued = nil
 }
 
-// negotiation is what a consumer asks its producer before its first STREAM_REQ, in the order of real engines: an error
-// map, which is not needed for anything, and CONTROLs. It asks in groups, and waits for all answers of a group before
-// the next one; with current engines every group has one member. It only decides; the consumer sends.
+// negotiation is what a consumer asks its producer before its first STREAM_REQ, in the order of
+// real engines: an error map, which is not needed for anything, and CONTROLs. It asks in groups,
+// and waits for all answers of a group before the next one; with current engines every group has
+// one member. It only decides; the consumer sends.
 type negotiation struct {
 	started bool
-	// finishedOnce means that the first round is complete: streams may be requested, even while something is negotiated
-	// again.
+	// finishedOnce means that the first round is complete: streams may be requested, even while
+	// something is negotiated again.
 	finishedOnce bool
 	rest         [][]setting
 	// waiting are the unanswered requests, by opaque.
@@ -385,7 +389,8 @@ func (n *negotiation) handleAnswer(opaque mcbp.Opaque, status mcbp.Status) bool 
 	return true
 }
 
-// passiveStream receives the changes of a vbucket. Its fields belong to its consumer, except for cut.
+// passiveStream receives the changes of a vbucket. Its fields belong to its consumer,
+// except for cut.
 type passiveStream struct {
 	vb     *vbucket
 	opaque mcbp.Opaque
@@ -398,12 +403,13 @@ type passiveStream struct {
 	start     uint64
 	// A closed stream ignores any further messages.
 	closed bool
-	// last is the newest seqno received. If confirm is set, the snapshot must be confirmed at ackAt.
+	// last is the newest seqno received. If confirm is set, the snapshot must be
+	// confirmed at ackAt.
 	last    uint64
 	ackAt   uint64
 	confirm bool
-	// consumer gets the vbucket's acknowledgements, if the producer has accepted the stream and wants them;
-	// acknowledged is the last one. The vbucket guards these fields.
+	// consumer gets the vbucket's acknowledgements, if the producer has accepted the stream and
+	// wants them; acknowledged is the last one. The vbucket guards these fields.
 	consumer     *consumer
 	acknowledges bool
 	acknowledged uint64
@@ -474,8 +480,8 @@ func (c *consumer) addStream(f mcbp.Frame) error {
 	return nil
 }
 
-// request sends a stream's STREAM_REQ, the first one or another after a rollback. If the vbucket has changed while the
-// stream was queued, that is an ordinary refusal.
+// request sends a stream's STREAM_REQ, the first one or another after a rollback. If the vbucket
+// has changed while the stream was queued, that is an ordinary refusal.
 func (c *consumer) request(s *passiveStream) {
 	v := s.vb
 	v.mu.Lock()
@@ -496,9 +502,10 @@ func (c *consumer) request(s *passiveStream) {
 	c.send(v.id, r.Append(nil))
 }
 
-// handleRequestAnswer handles the producer's answer to a STREAM_REQ. If the stream was closed or cut off meanwhile, its
-// ADD_STREAM is never answered, as in real engines. The same goes for a stream that another one has replaced: a manager
-// that adds again must not mistake the old answer for the new one.
+// handleRequestAnswer handles the producer's answer to a STREAM_REQ. If the stream was closed or
+// cut off meanwhile, its ADD_STREAM is never answered, as in real engines. The same goes for a
+// stream that another one has replaced: a manager that adds again must not mistake the old answer
+// for the new one.
 func (c *consumer) handleRequestAnswer(f mcbp.Frame) error {
 	s := c.requests[f.Opaque()]
 	if s == nil {
@@ -530,9 +537,10 @@ func (c *consumer) handleRequestAnswer(f mcbp.Frame) error {
 	return nil
 }
 
-// applyStreamAnswer applies the answer to the vbucket: it adopts the failover log, or rolls back. It returns the status for the
-// ADD_STREAM, [mcbp.StatusRollback] to request again, or [mcbp.StatusStreamNotFound] if the stream was cut off. A
-// rollback that changes nothing is returned as an error, because the producer would only repeat it.
+// applyStreamAnswer applies the answer to the vbucket: it adopts the failover log, or rolls back.
+// It returns the status for the ADD_STREAM, [mcbp.StatusRollback] to request again, or
+// [mcbp.StatusStreamNotFound] if the stream was cut off. A rollback that changes nothing is
+// returned as an error, because the producer would only repeat it.
 func (c *consumer) applyStreamAnswer(s *passiveStream, answer mcbp.StreamRequestAnswer) mcbp.Status {
 	v := s.vb
 	v.mu.Lock()
@@ -568,8 +576,9 @@ func (c *consumer) answerAdd(s *passiveStream, status mcbp.Status) {
 	c.send(s.vb.id, answer.Append(nil))
 }
 
-// closeStream answers CLOSE_STREAM as real engines do. If the stream is still waiting for the negotiation, the answer is "not found", and the stream opens
-// anyway. If it has already been requested, it is closed, and its ADD_STREAM is never answered.
+// closeStream answers CLOSE_STREAM as real engines do. If the stream is still waiting for the
+// negotiation, the answer is "not found", and the stream opens anyway. If it has already been
+// requested, it is closed, and its ADD_STREAM is never answered.
 func (c *consumer) closeStream(f mcbp.Frame) error {
 	vb := f.VBucket()
 	if proceed, err := c.interceptReceived(vb, f); !proceed {
@@ -642,8 +651,9 @@ func (c *consumer) transfer(s *passiveStream, f mcbp.Frame) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// apply applies a message with data. It is answered only if it cannot be applied, or if it completes a snapshot that
-// the producer wants confirmed. A producer that sends more than fits into bucket and buffer loses its connection.
+// apply applies a message with data. It is answered only if it cannot be applied, or if it
+// completes a snapshot that the producer wants confirmed. A producer that sends more than fits into
+// bucket and buffer loses its connection.
 func (c *consumer) apply(s *passiveStream, f mcbp.Frame) error {
 	if c.b.isOverrun() {
 		return errOverrun
@@ -700,8 +710,8 @@ func (c *consumer) apply(s *passiveStream, f mcbp.Frame) error {
 	return nil
 }
 
-// marker starts a snapshot. If the last one was not received completely, the range in which the copy is incomplete
-// grows.
+// marker starts a snapshot. If the last one was not received completely, the range in which the
+// copy is incomplete grows.
 func (s *passiveStream) marker(m mcbp.SnapshotMarker) mcbp.Status {
 	v := s.vb
 	v.mu.Lock()
@@ -730,7 +740,8 @@ func (c *consumer) documentKey(v *vbucket, wire []byte) (string, mcbp.Status) {
 	return key, status
 }
 
-// handleDocument stores a version as the producer has it. As in engines, a maximum TTL applies again.
+// handleDocument stores a version as the producer has it. As in engines, a maximum TTL
+// applies again.
 func (c *consumer) handleDocument(s *passiveStream, wire []byte, it *item) mcbp.Status {
 	key, status := c.documentKey(s.vb, wire)
 	if status != mcbp.StatusSuccess {
@@ -770,8 +781,8 @@ func (s *passiveStream) handleSeqnoAdvance(seqno uint64) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// admits checks that the stream may send this seqno: it must increase and belong to the snapshot. The vbucket is
-// locked.
+// admits checks that the stream may send this seqno: it must increase and belong to the snapshot.
+// The vbucket is locked.
 func (s *passiveStream) admits(seqno uint64) mcbp.Status {
 	switch v := s.vb; {
 	case v.passive != s:
@@ -783,7 +794,8 @@ func (s *passiveStream) admits(seqno uint64) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// confirm answers the snapshot's marker once the snapshot is complete, if the producer asked for that.
+// confirm answers the snapshot's marker once the snapshot is complete, if the producer
+// asked for that.
 func (c *consumer) confirm(s *passiveStream) {
 	if !s.confirm || s.last < s.ackAt {
 		return

@@ -31,16 +31,17 @@ type version struct {
 	deleted    bool
 }
 
-// copyOf is everything that a node has of a vbucket: its newest versions, its failover log, and the seqno up to which
-// it claims to have everything: its high seqno, or the start of a snapshot that it has in part.
+// copyOf is everything that a node has of a vbucket: its newest versions, its failover log, and the
+// seqno up to which it claims to have everything: its high seqno, or the start of a snapshot that
+// it has in part.
 type copyOf struct {
 	docs map[string]version
 	log  []mcbp.FailoverEntry
 	high uint64
 }
 
-// dump streams a vbucket from a node up to its current seqno. The node may still be handling frames from a closed
-// connection; the documents may then be newer than the high seqno, but never older.
+// dump streams a vbucket from a node up to its current seqno. The node may still be handling frames
+// from a closed connection; the documents may then be newer than the high seqno, but never older.
 func dump(t testing.TB, n *kvnode.Node, vb uint16) copyOf {
 	t.Helper()
 	admin := login(t, n)
@@ -72,7 +73,9 @@ func dump(t testing.TB, n *kvnode.Node, vb uint16) copyOf {
 	}
 }
 
-// claims returns the seqno up to which a replica is complete, according to its STREAM_REQ. Inside a snapshot, it may lack versions that were deduplicated. The stream of a closed connection may stay for a while.
+// claims returns the seqno up to which a replica is complete, according to its STREAM_REQ. Inside a
+// snapshot, it may lack versions that were deduplicated. The stream of a closed connection may stay
+// for a while.
 func claims(t testing.TB, n *kvnode.Node, vb uint16) (upTo uint64) {
 	t.Helper()
 	c := openDCP(t, n, kvnode.RoleConsumer, "claims", "")
@@ -98,7 +101,8 @@ func claims(t testing.TB, n *kvnode.Node, vb uint16) (upTo uint64) {
 	}
 }
 
-// upper returns the seqno up to which a copy has the history of a UUID; ok is false if it has none of it.
+// upper returns the seqno up to which a copy has the history of a UUID; ok is false if
+// it has none of it.
 func (c copyOf) upper(uuid uint64) (seqno uint64, ok bool) {
 	for i, e := range c.log {
 		if e.UUID != uuid {
@@ -123,8 +127,8 @@ func common(a, b copyOf) uint64 {
 	return 0
 }
 
-// agrees requires that two copies have the same documents, as far as they claim the same history. A document that one
-// of them has replaced by a newer version may be missing.
+// agrees requires that two copies have the same documents, as far as they claim the same history. A
+// document that one of them has replaced by a newer version may be missing.
 func agrees(t testing.TB, what string, a, b copyOf) {
 	t.Helper()
 	upTo := common(a, b)
@@ -142,16 +146,18 @@ func agrees(t testing.TB, what string, a, b copyOf) {
 	}
 }
 
-// crashCluster is a cluster that is taken down again and again. Vbucket i has an active and two replicas.
+// crashCluster is a cluster that is taken down again and again. Vbucket i has an active and two
+// replicas.
 type crashCluster struct {
 	t      *testing.T
 	rng    *rand.Rand
 	nodes  []*kvnode.Node
 	active []int
-	// acked and durable are what each vbucket's writer knows: the acknowledged versions, and those before a
-	// SEQNO_PERSISTENCE.
+	// acked and durable are what each vbucket's writer knows: the acknowledged versions, and those
+	// before a SEQNO_PERSISTENCE.
 	acked, durable []map[string]version
-	// attemptLog records the attempts of each vbucket's durable writers. kept selects the attempts that must survive once everything is reconnected, and what describes the fault.
+	// attemptLog records the attempts of each vbucket's durable writers. kept selects the attempts
+	// that must survive once everything is reconnected, and what describes the fault.
 	attemptLog [][]attemptLog
 	kept       []func(attempt) bool
 	what       []string
@@ -169,8 +175,8 @@ func (cc *crashCluster) vbuckets() []int { return []int{0, 1, 2, 3} }
 // crashRates are the speeds of a fast disk, of slow ones, and of one that hangs.
 var crashRates = []int64{0, 0, 4 << 20, 300 << 10, kvnode.DiskStalled}
 
-// connect replicates every active to the two other nodes, waits until all copies are equal, and looks for lost durable
-// writes.
+// connect replicates every active to the two other nodes, waits until all copies are equal, and
+// looks for lost durable writes.
 func (cc *crashCluster) connect() {
 	t := cc.t
 	for _, n := range cc.nodes {
@@ -270,8 +276,9 @@ func (cc *crashCluster) writer(vb int, rng *rand.Rand, c *client, ops *atomic.In
 	}
 }
 
-// writeWithoutReplicas lets actives write before their replicas are back. If they have lost something, they reuse its seqnos for
-// other documents, and replicas that still have the old ones must not confuse the two.
+// writeWithoutReplicas lets actives write before their replicas are back. If they have lost
+// something, they reuse its seqnos for other documents, and replicas that still have the old ones
+// must not confuse the two.
 func (cc *crashCluster) writeWithoutReplicas() {
 	for _, vb := range cc.vbuckets() {
 		c := login(cc.t, cc.nodes[cc.active[vb]], mcbp.FeatureMutationSeqno)
@@ -347,8 +354,8 @@ func (cc *crashCluster) cycle() {
 	}
 }
 
-// compare looks for lost data, and for copies that differ although they claim the same history. Sometimes it then fails
-// the active over to the copy with the most prepares.
+// compare looks for lost data, and for copies that differ although they claim the same history.
+// Sometimes it then fails the active over to the copy with the most prepares.
 func (cc *crashCluster) compare(vb int, how []string) {
 	t := cc.t
 	copies := make([]copyOf, len(cc.nodes))
@@ -409,8 +416,9 @@ func (cc *crashCluster) compare(vb int, how []string) {
 	cc.acked[vb], cc.durable[vb] = maps.Clone(copies[next].docs), map[string]version{}
 }
 
-// Nodes that are killed at any moment lose nothing that they reported as persisted, nor what a durable write's level
-// guarantees, and no replica differs from its active where both claim the same history.
+// Nodes that are killed at any moment lose nothing that they reported as persisted, nor what a
+// durable write's level guarantees, and no replica differs from its active where both claim the
+// same history.
 func TestCrashes(t *testing.T) {
 	long.Only(t)
 	seed := seeds.First()
@@ -453,8 +461,8 @@ func TestCrashes(t *testing.T) {
 		cc.lost, cc.rolled, cc.promoted)
 }
 
-// Durable writers of TestCrashes: who writes what, what each level promises when nodes are killed, and which copy
-// should replace a lost active.
+// Durable writers of TestCrashes: who writes what, what each level promises when nodes are killed,
+// and which copy should replace a lost active.
 
 // attempt is a durable write. All attempts for a key come from one writer, one after another.
 type attempt struct {
@@ -469,7 +477,8 @@ type attempt struct {
 // onEveryDisk is the level of attempts that are on the disk of every copy.
 const onEveryDisk mcbp.DurabilityLevel = 0xff
 
-// attemptLog has the attempts for each key since everything was on every disk, oldest first. The first entry is the version at that time.
+// attemptLog has the attempts for each key since everything was on every disk, oldest first. The
+// first entry is the version at that time.
 type attemptLog map[string][]attempt
 
 const (
@@ -490,8 +499,8 @@ func (cc *crashCluster) chains(active int) string {
 	return `[["` + strings.Join(names, `","`) + `"]]`
 }
 
-// durableWriter writes durably to a vbucket until its node goes down. An attempt without an answer, or with an
-// ambiguous one, may have succeeded.
+// durableWriter writes durably to a vbucket until its node goes down. An attempt without an answer,
+// or with an ambiguous one, may have succeeded.
 func (cc *crashCluster) durableWriter(vb int, h attemptLog, keys []string, rng *rand.Rand, c *client, ops *atomic.Int64) {
 	for {
 		key := keys[rng.IntN(len(keys))]
@@ -524,7 +533,8 @@ func (cc *crashCluster) durableWriter(vb int, h attemptLog, keys []string, rng *
 	}
 }
 
-// possible returns the attempts that the key may show: the newest one that must have survived, and all later ones.
+// possible returns the attempts that the key may show: the newest one that must have survived, and
+// all later ones.
 func possible(list []attempt, kept func(attempt) bool) []attempt {
 	for i, a := range slices.Backward(list) {
 		if a.level == onEveryDisk || a.acked && kept(a) {
@@ -534,9 +544,10 @@ func possible(list []attempt, kept func(attempt) bool) []attempt {
 	return list
 }
 
-// keeps decides which attempts the levels guarantee when a vbucket's active changes from old to next, and nodes have
-// gone down as how says. A killed node loses its memory, but keeps its disk. An active has on
-// disk what it acknowledged as persisted there; other copies may have started from scratch in an earlier cycle.
+// keeps decides which attempts the levels guarantee when a vbucket's active changes from old to
+// next, and nodes have gone down as how says. A killed node loses its memory, but keeps its disk.
+// An active has on disk what it acknowledged as persisted there; other copies may have started from
+// scratch in an earlier cycle.
 func (cc *crashCluster) keeps(old, next int, how []string) func(attempt) bool {
 	killed := 0
 	for i := range how {
@@ -570,8 +581,8 @@ func (cc *crashCluster) best(vb int) (at int) {
 	return at
 }
 
-// awaitDecided waits until a vbucket has no undecided durable writes: the active commits those that it found once its
-// replicas are back.
+// awaitDecided waits until a vbucket has no undecided durable writes: the active commits those that
+// it found once its replicas are back.
 func (cc *crashCluster) awaitDecided(vb int) {
 	c := login(cc.t, cc.nodes[cc.active[vb]])
 	defer c.socket.Close()
@@ -584,7 +595,8 @@ func (cc *crashCluster) awaitDecided(vb int) {
 	}
 }
 
-// verify looks for lost durable writes once all copies are equal. With onDisk, everything is on every disk, so the current data must survive.
+// verify looks for lost durable writes once all copies are equal. With onDisk, everything is on
+// every disk, so the current data must survive.
 func (cc *crashCluster) verify(vb int, onDisk bool) {
 	c := login(cc.t, cc.nodes[cc.active[vb]])
 	defer c.socket.Close()
@@ -600,7 +612,8 @@ func (cc *crashCluster) verify(vb int, onDisk bool) {
 			index := slices.IndexFunc(may, func(a attempt) bool { return a.value == now.value && a.deleted == now.deleted })
 			require.GreaterOrEqualf(cc.t, index, 0, "%s: %q is %+v, which is none of %+v\nof %+v", cc.what[vb], key, now, may, list)
 			for i := index + 1; i < len(may); i++ {
-				may[i].acked = may[i].acked && may[i].deleted && now.deleted // lost, as its level allows; the attempts of deletions are indistinguishable
+				// lost, as its level allows; the attempts of deletions are indistinguishable
+				may[i].acked = may[i].acked && may[i].deleted && now.deleted
 			}
 			if onDisk {
 				h[key] = []attempt{now}

@@ -49,8 +49,8 @@ func (c *client) persist(vb uint16, seqno uint64) mcbp.Status {
 	return c.do(&mcbp.Packet{Opcode: mcbp.OpSeqnoPersistence, VBucket: vb, Extras: binary.BigEndian.AppendUint64(nil, seqno)}).Status()
 }
 
-// awaitSettled waits until everything about a copy is on disk, including state and failover log: a deletion with async=0
-// waits for all earlier changes.
+// awaitSettled waits until everything about a copy is on disk, including state and failover log: a
+// deletion with async=0 waits for all earlier changes.
 func (c *client) awaitSettled() {
 	c.t.Helper()
 	eventually(c.t, "all is on disk", func() bool {
@@ -220,7 +220,9 @@ func TestAllBucketsSurviveARestart(t *testing.T) {
 	n := startNode(t, "n0", onDisks(t))
 	c := login(t, n)
 	created := func(name, config string) mcbp.Status {
-		return c.do(&mcbp.Packet{Opcode: mcbp.OpCreateBucket, Key: []byte(name), Value: []byte("ep.so\x00max_vbuckets=8;" + config)}).Status()
+		return c.do(&mcbp.Packet{
+			Opcode: mcbp.OpCreateBucket, Key: []byte(name), Value: []byte("ep.so\x00max_vbuckets=8;" + config),
+		}).Status()
 	}
 	assert.Equal(t, mcbp.StatusInvalid, created("\xff", ""), "no name that can be written down")
 	assert.Equal(t, mcbp.StatusSuccess, created("\u2028 <\"\x00", ""))
@@ -363,7 +365,8 @@ func TestWhatIsDeletedStaysDeleted(t *testing.T) {
 	assert.Empty(t, pairs)
 }
 
-// A rollback is stored together with what follows it: after a restart, nothing of the abandoned branch is left.
+// A rollback is stored together with what follows it: after a restart, nothing of the abandoned
+// branch is left.
 func TestARollbackReachesTheDisk(t *testing.T) {
 	for _, changed := range []bool{false, true} { // a copy that is only ahead rolls back a little, a diverged one to zero
 		p := pairWith(t, onDisks(t), 7)
@@ -403,7 +406,9 @@ func TestAReplicaComesBackInsideItsSnapshot(t *testing.T) {
 		c.write(m.Append(nil))
 		seqno := m.Start + 1
 		for ; seqno <= min(m.End, 5); seqno++ {
-			d := mcbp.Mutation{VBucket: 7, Opaque: mcbp.Opaque{1}, BySeqno: seqno, RevSeqno: 1, CAS: farCAS, Key: []byte{0, 'k', byte(seqno)}}
+			d := mcbp.Mutation{
+				VBucket: 7, Opaque: mcbp.Opaque{1}, BySeqno: seqno, RevSeqno: 1, CAS: farCAS, Key: []byte{0, 'k', byte(seqno)},
+			}
 			c.write(d.Append(nil))
 		}
 	}
@@ -481,9 +486,9 @@ func TestADeletedBucketLeavesNoReplacement(t *testing.T) {
 	}
 }
 
-// testdata/format2.bucket.gz is the first format with other collections than the default one: the bucket "default" with
-// 16 vbuckets, manifest 3 with the collections 8 and 10, and in vbucket 7 a document "k" in each. Collection 9 was
-// dropped. Files of format 1 are in test/compat.
+// testdata/format2.bucket.gz is the first format with other collections than the default one: the
+// bucket "default" with 16 vbuckets, manifest 3 with the collections 8 and 10, and in vbucket 7 a
+// document "k" in each. Collection 9 was dropped. Files of format 1 are in test/compat.
 func TestFilesOfFormat2Open(t *testing.T) {
 	dir := t.TempDir()
 	packed, err := os.Open("testdata/format2.bucket.gz")
@@ -537,7 +542,8 @@ func TestCompactionIsAnsweredAsByAnEngine(t *testing.T) {
 	assert.Equal(t, mcbp.StatusKeyNotFound, status)
 }
 
-// A file that is mostly unused gets smaller, while others write, and everything in it is there after a restart.
+// A file that is mostly unused gets smaller, while others write, and everything in it is there
+// after a restart.
 func TestCompactionFreesWhatDeletedDocumentsLeave(t *testing.T) {
 	long.Only(t)
 	dir := t.TempDir()
@@ -583,7 +589,8 @@ func TestCompactionFreesWhatDeletedDocumentsLeave(t *testing.T) {
 
 var damages = flag.Int("damages", long.Choose(5, 20), "how many files TestDamageShows damages")
 
-// damagedDir is the directory of a node that is damaged between its runs. The bucket has 8 vbuckets.
+// damagedDir is the directory of a node that is damaged between its runs. The bucket has 8
+// vbuckets.
 type damagedDir struct {
 	t     *testing.T
 	dir   string
@@ -642,7 +649,8 @@ func (d *damagedDir) client(n *kvnode.Node) *client {
 	return c
 }
 
-// A copy that cannot be read completely is empty and not active. The others are served, and the file is kept.
+// A copy that cannot be read completely is empty and not active. The others are served, and the
+// file is kept.
 func TestACorruptDocumentInvalidatesItsVBucket(t *testing.T) {
 	d := newDamaged(t)
 	broken := bytes.ReplaceAll(d.whole, []byte("value 19 of"), []byte("value 91 of"))
@@ -686,7 +694,8 @@ func TestACorruptDocumentInvalidatesItsVBucket(t *testing.T) {
 	require.NoError(t, n.Close())
 }
 
-// The active fills a damaged replica from the beginning, although it does not roll back to what the replica has lost.
+// The active fills a damaged replica from the beginning, although it does not roll back to what the
+// replica has lost.
 func TestADamagedReplicaIsFilledAgain(t *testing.T) {
 	dir := t.TempDir()
 	n0, n1 := startNode(t, "n0"), startNode(t, "n1", onDisk(dir))
@@ -718,7 +727,8 @@ func TestADamagedReplicaIsFilledAgain(t *testing.T) {
 	assert.NotContains(t, pairs, "vb_7:damaged")
 }
 
-// A completely unreadable bucket is reported by name. The node serves the other buckets, and creates no empty bucket of that name.
+// A completely unreadable bucket is reported by name. The node serves the other buckets, and
+// creates no empty bucket of that name.
 func TestAnUnreadableFileIsNamed(t *testing.T) {
 	d := newDamaged(t)
 	for what, content := range map[string][]byte{
@@ -743,7 +753,8 @@ func TestAnUnreadableFileIsNamed(t *testing.T) {
 	require.NoError(t, n.Close())
 }
 
-// If the page that names the newest transaction is damaged, the file is as it was before. Its writes may already have been reported as persisted.
+// If the page that names the newest transaction is damaged, the file is as it was before. Its
+// writes may already have been reported as persisted.
 func TestALostTransactionIsNamed(t *testing.T) {
 	d := newDamaged(t)
 	n, err := d.start()
@@ -775,7 +786,8 @@ func TestALostTransactionIsNamed(t *testing.T) {
 	require.NoError(t, n.Close())
 }
 
-// Wherever a file is damaged, no document is missing from a copy that is served, and none is an older version.
+// Wherever a file is damaged, no document is missing from a copy that is served, and none is an
+// older version.
 func TestDamageShows(t *testing.T) {
 	seed := seeds.First()
 	rng := rand.New(rand.NewPCG(seed, 0))

@@ -1,81 +1,95 @@
-// Package kvnode is an embedded KV node like Couchbase's: a TCP server for the memcached binary protocol and both ends
-// of DCP. It is for tests of code that talks to nodes, and for trying out a manager without installing anything.
+// Package kvnode is an embedded KV node like Couchbase's: a TCP server for the memcached binary
+// protocol and both ends of DCP. It is for tests of code that talks to nodes, and for trying out a
+// manager without installing anything.
 //
-// A node has buckets, a bucket has vbuckets, and a vbucket has documents, seqnos and a failover log, in memory and, if
-// the node has a directory, on disk. Clients read and write documents, a cluster manager sets vbucket states, and
-// replications stream a vbucket from one node's producer to another node's consumer.
+// A node has buckets, a bucket has vbuckets, and a vbucket has documents, seqnos and a failover
+// log, in memory and, if the node has a directory, on disk. Clients read and write documents, a
+// cluster manager sets vbucket states, and replications stream a vbucket from one node's producer
+// to another node's consumer.
 //
-// The node's behaviour follows recorded conversations with real engines, and the protocol's description where those say
-// nothing. It copies their quirks on purpose: a consumer is silent until its first ADD_STREAM and then negotiates one
-// CONTROL at a time, stream opaques count in little-endian order, the STREAM_END of a closed stream follows the answer
-// to its CLOSE_STREAM, a stream closed while it is being added is never answered, and SEQNO_PERSISTENCE holds up the
-// connection that asked. Engines differ: a node behaves like the newest, or like [Options.Version]. docs/kvnode.md is the
-// manual, and testdata/behaviour.txt lists everything that engines do and this node does too.
+// The node's behaviour follows recorded conversations with real engines, and the protocol's
+// description where those say nothing. It copies their quirks on purpose: a consumer is silent
+// until its first ADD_STREAM and then negotiates one CONTROL at a time, stream opaques count in
+// little-endian order, the STREAM_END of a closed stream follows the answer to its CLOSE_STREAM, a
+// stream closed while it is being added is never answered, and SEQNO_PERSISTENCE holds up the
+// connection that asked. Engines differ: a node behaves like the newest, or like [Options.Version].
+// docs/kvnode.md is the manual, and testdata/behaviour.txt lists everything that engines do and
+// this node does too.
 //
 // # Extensions
 //
-// STAT vbucket-digest, with or without a vbucket's number, returns vb_N:high_seqno, vb_N:snap_end, vb_N:uuid and
-// vb_N:digest, all from the same moment. Two copies with the same high seqno and digest have the same documents: keys,
-// values, CAS, seqnos, revisions and flags. Real engines do not have it.
+// STAT vbucket-digest, with or without a vbucket's number, returns vb_N:high_seqno, vb_N:snap_end,
+// vb_N:uuid and vb_N:digest, all from the same moment. Two copies with the same high seqno and
+// digest have the same documents: keys, values, CAS, seqnos, revisions and flags. Real engines do
+// not have it.
 //
 // # Disk and restart
 //
-// With [Options.Dir] every bucket has a file. Changes are written in the background, vbucket by vbucket, each as a
-// consistent whole: documents, state, topology, failover log, seqnos and snapshot as they were at one moment. The disk
-// lags behind as a fast disk does, or as a slow one with [Node.SetDiskRate]. Seqnos count as persisted once they are on disk.
+// With [Options.Dir] every bucket has a file. Changes are written in the background, vbucket by
+// vbucket, each as a consistent whole: documents, state, topology, failover log, seqnos and
+// snapshot as they were at one moment. The disk lags behind as a fast disk does, or as a slow one
+// with [Node.SetDiskRate]. Seqnos count as persisted once they are on disk.
 //
-// [Node.Kill] takes a node down as if its process had died, [Node.Stop] cleanly; [Node.Restart] brings it back on the
-// same port. A copy comes back as it was on disk: after a kill, that is a state from a moment earlier. If it is active,
-// it then starts a new entry in its failover log, and replicas that are ahead roll back. Buckets warm up first.
+// [Node.Kill] takes a node down as if its process had died, [Node.Stop] cleanly; [Node.Restart]
+// brings it back on the same port. A copy comes back as it was on disk: after a kill, that is a
+// state from a moment earlier. If it is active, it then starts a new entry in its failover log, and
+// replicas that are ahead roll back. Buckets warm up first.
 //
-// [Node.Warm] reports unreadable data, which stays on disk. A damaged vbucket comes back as an empty copy
-// that is not active, so that it never passes for a complete one.
+// [Node.Warm] reports unreadable data, which stays on disk. A damaged vbucket comes back as an
+// empty copy that is not active, so that it never passes for a complete one.
 //
 // # Parts of documents
 //
-// Clients can read and change paths in a JSON document and in its extended attributes, and get a result for each path. A request's changes are atomic. The
-// attributes are kept in front of the document's body, where commands for whole documents do not touch them; those whose names begin with an underscore
-// outlive the document.
+// Clients can read and change paths in a JSON document and in its extended attributes, and get a
+// result for each path. A request's changes are atomic. The attributes are kept in front of the
+// document's body, where commands for whole documents do not touch them; those whose names begin
+// with an underscore outlive the document.
 //
 // # Durable writes
 //
-// Writes, also of parts, can have a durability requirement if HELLO negotiated alternative requests and
-// synchronous replication. The active prepares the write, replicas on named connections acknowledge it, and it commits
-// once a majority of each chain in the topology has. The client waits, and so do the requests behind it. On a timeout,
-// by default 30 s, the write is aborted and the answer is "ambiguous". Until then others read the previous version.
+// Writes, also of parts, can have a durability requirement if HELLO negotiated alternative requests
+// and synchronous replication. The active prepares the write, replicas on named connections
+// acknowledge it, and it commits once a majority of each chain in the topology has. The client
+// waits, and so do the requests behind it. On a timeout, by default 30 s, the write is aborted and
+// the answer is "ambiguous". Until then others read the previous version.
 //
-// A copy that becomes active, or is active after a restart, may find prepared writes. Some client may know them as
-// committed already, so it never aborts them: it commits them as soon as the topology allows, and until then tells
-// readers of their keys that a durable write is being recommitted.
+// A copy that becomes active, or is active after a restart, may find prepared writes. Some client
+// may know them as committed already, so it never aborts them: it commits them as soon as the
+// topology allows, and until then tells readers of their keys that a durable write is being
+// recommitted.
 //
 // # Collections
 //
-// SET_COLLECTIONS_MANIFEST, or [Node.SetManifest], changes the scopes and collections of a bucket. Each active copy of a
-// vbucket turns the new manifest into events, which have seqnos among those of its documents. Replicas follow the events,
-// so that every copy has the collections that its documents need, whatever its node's manifest says. Dropping a
-// collection removes its documents at once.
+// SET_COLLECTIONS_MANIFEST, or [Node.SetManifest], changes the scopes and collections of a bucket.
+// Each active copy of a vbucket turns the new manifest into events, which have seqnos among those
+// of its documents. Replicas follow the events, so that every copy has the collections that its
+// documents need, whatever its node's manifest says. Dropping a collection removes its documents at
+// once.
 //
 // # Limitations
 //
-// All documents are in memory; the disk is only read after a restart. Without a directory, every seqno counts as
-// persisted at once, and a node that goes down loses everything. Only ephemeral buckets purge
-// tombstones. With auto_delete they evict the oldest documents, and not those that are used least.
+// All documents are in memory; the disk is only read after a restart. Without a directory, every
+// seqno counts as persisted at once, and a node that goes down loses everything. Only ephemeral
+// buckets purge tombstones. With auto_delete they evict the oldest documents, and not those that
+// are used least.
 //
 // # As a test double
 //
-// Package fault injects faults into nodes: late, lost, duplicated, held, refused or corrupted frames, connections that
-// close or stall, streams that end at any step, a frozen node; see its documentation for examples. [Node.Pause] freezes
-// a node by hand. Everything injected is recorded, so that a test can wait for it instead of sleeping.
+// Package fault injects faults into nodes: late, lost, duplicated, held, refused or corrupted
+// frames, connections that close or stall, streams that end at any step, a frozen node; see its
+// documentation for examples. [Node.Pause] freezes a node by hand. Everything injected is recorded,
+// so that a test can wait for it instead of sleeping.
 //
 // # Concurrency
 //
-// Each connection has a goroutine that reads, and a DCP connection a second one that writes. Each vbucket has a lock
-// for its documents, so vbuckets never wait for each other. Lock order is: connection end, vbucket, ready list or
-// output buffer. No lock is held while writing to a socket.
+// Each connection has a goroutine that reads, and a DCP connection a second one that writes. Each
+// vbucket has a lock for its documents, so vbuckets never wait for each other. Lock order is:
+// connection end, vbucket, ready list or output buffer. No lock is held while writing to a socket.
 //
 // # Where to look
 //
-// conn.go reads frames, and request.go says who answers which command. vbucket.go has a copy of a vbucket and items.go its
-// documents. producer.go and active_stream.go send them to other nodes, where consumer.go receives them. flusher.go writes
-// them to disk, and warmup.go reads them after a restart. The files named after a machine decide and do no I/O.
+// conn.go reads frames, and request.go says who answers which command. vbucket.go has a copy of a
+// vbucket and items.go its documents. producer.go and active_stream.go send them to other nodes,
+// where consumer.go receives them. flusher.go writes them to disk, and warmup.go reads them after a
+// restart. The files named after a machine decide and do no I/O.
 package kvnode

@@ -17,7 +17,8 @@ import (
 // maxValue is the size of the largest document, in bytes.
 const maxValue = 20 << 20
 
-// access is the common part of reads and writes: it returns the key, and the vbucket if the client may use it.
+// access is the common part of reads and writes: it returns the key, and the vbucket if the client
+// may use it.
 func (c *conn) access(b *bucket, f mcbp.Frame) (v *vbucket, key string, status mcbp.Status) {
 	key, collection, status := parseKey(f.Key(), c.features.has(mcbp.FeatureCollections))
 	v = b.vb(f.VBucket())
@@ -32,7 +33,8 @@ func (c *conn) access(b *bucket, f mcbp.Frame) (v *vbucket, key string, status m
 	return v, key, mcbp.StatusSuccess
 }
 
-// statusHeld is never sent: the request waits until its vbucket is no longer pending, and is then handled again.
+// statusHeld is never sent: the request waits until its vbucket is no longer pending, and is then
+// handled again.
 const statusHeld mcbp.Status = math.MaxUint16
 
 // hold waits while a copy is pending. It returns false if the connection has been closed.
@@ -58,7 +60,8 @@ func (c *conn) hold(v *vbucket) (alive bool) {
 	}
 }
 
-// admits checks whether clients may use the copy. A pending one is about to become active, so they wait. The caller holds mu.
+// admits checks whether clients may use the copy. A pending one is about to become active, so they
+// wait. The caller holds mu.
 func (v *vbucket) admits() mcbp.Status {
 	switch {
 	case v.deleted:
@@ -136,7 +139,8 @@ func (v *vbucket) read(key string, now time.Time) (*item, mcbp.Status) {
 	return v.readVersion(key, now, false, func() *item { return v.live(key, now) })
 }
 
-// newest returns the newest version of a key, which may be a deletion or have expired. A pending copy answers too.
+// newest returns the newest version of a key, which may be a deletion or have expired. A pending
+// copy answers too.
 func (v *vbucket) newest(key string, now time.Time) (*item, mcbp.Status) {
 	return v.readVersion(key, now, true, func() *item { return v.visibleVersion(key) })
 }
@@ -220,8 +224,8 @@ func (v *vbucket) leavesAttributes(key string, now time.Time) bool {
 	return len(value) > 0
 }
 
-// writeResponse answers a change: if it was successful, with a value and, if negotiated, the mutation token. Quiet commands then
-// get no answer.
+// writeResponse answers a change: if it was successful, with a value and, if negotiated, the
+// mutation token. Quiet commands then get no answer.
 func (c *conn) writeResponse(f mcbp.Frame, it *item, uuid uint64, status mcbp.Status, value []byte) *mcbp.Packet {
 	switch {
 	case status != mcbp.StatusSuccess:
@@ -234,8 +238,8 @@ func (c *conn) writeResponse(f mcbp.Frame, it *item, uuid uint64, status mcbp.St
 	return p
 }
 
-// mutationResponse makes the answer to a successful change, with the mutation token if negotiated. The token of a durable write refers to its prepare, as in real
-// engines.
+// mutationResponse makes the answer to a successful change, with the mutation token if negotiated.
+// The token of a durable write refers to its prepare, as in real engines.
 func (c *conn) mutationResponse(f mcbp.Frame, it *item, uuid uint64) *mcbp.Packet {
 	p := mcbp.Response(f, mcbp.StatusSuccess)
 	p.CAS = it.cas
@@ -249,12 +253,14 @@ func (c *conn) mutationResponse(f mcbp.Frame, it *item, uuid uint64) *mcbp.Packe
 	return p
 }
 
-// stamp completes a version that has got its CAS and seqno, before anybody else sees it. It may only change bytes of the
-// value. The vbucket is locked.
+// stamp completes a version that has got its CAS and seqno, before anybody else sees it. It may
+// only change bytes of the value. The vbucket is locked.
 type stamp func(it *item)
 
 // put stores a client's new version, durably if d is set. It returns the resulting version.
-func (c *conn) put(v *vbucket, op mcbp.Opcode, it *item, cas uint64, d *mcbp.Durability, now time.Time, stamps ...stamp) (*item, uint64, mcbp.Status) {
+func (c *conn) put(
+	v *vbucket, op mcbp.Opcode, it *item, cas uint64, d *mcbp.Durability, now time.Time, stamps ...stamp,
+) (*item, uint64, mcbp.Status) {
 	if d != nil {
 		return c.writeDurably(v, op, it, cas, *d, now, stamps...)
 	}
@@ -262,8 +268,8 @@ func (c *conn) put(v *vbucket, op mcbp.Opcode, it *item, cas uint64, d *mcbp.Dur
 	return it, uuid, status
 }
 
-// write stores a client's new version if the operation's condition on the current one holds, and gives it its seqno and
-// CAS. It returns the UUID of their history.
+// write stores a client's new version if the operation's condition on the current one holds, and
+// gives it its seqno and CAS. It returns the UUID of their history.
 func (v *vbucket) write(op mcbp.Opcode, it *item, cas uint64, now time.Time, stamps ...stamp) (uuid uint64, status mcbp.Status) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -281,8 +287,9 @@ func (v *vbucket) write(op mcbp.Opcode, it *item, cas uint64, now time.Time, sta
 	return v.log.uuid(), mcbp.StatusSuccess
 }
 
-// accepts checks whether an active copy accepts a client's new version. If so, it sets its revision, and adds the
-// extended attributes of the old version unless the new one has its own. The caller holds mu.
+// accepts checks whether an active copy accepts a client's new version. If so, it sets its
+// revision, and adds the extended attributes of the old version unless the new one has its own. The
+// caller holds mu.
 func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) mcbp.Status {
 	if v.backup {
 		return mcbp.StatusTemporaryFailure
@@ -350,19 +357,23 @@ func (c *conn) refuse(f mcbp.Frame, status mcbp.Status) *mcbp.Packet {
 	return c.withReason(c.answer(f, status), b.shortage(f, status))
 }
 
-// Commands whose new version depends on the current one: APPEND and PREPEND, INCREMENT and DECREMENT, TOUCH and GAT.
+// Commands whose new version depends on the current one: APPEND and PREPEND, INCREMENT and
+// DECREMENT, TOUCH and GAT.
 
-// updateAttempts bounds how many times such a command starts over because another change came first. Each retry means that another change has succeeded,
-// so only an extremely busy document reaches the limit.
+// updateAttempts bounds how many times such a command starts over because another change came
+// first. Each retry means that another change has succeeded, so only an extremely busy document
+// reaches the limit.
 const updateAttempts = 1000
 
-// updateFunc computes a new version from the current one, which is nil if there is none and must not be modified. A nil
-// version with success changes nothing.
+// updateFunc computes a new version from the current one, which is nil if there is none and must
+// not be modified. A nil version with success changes nothing.
 type updateFunc func(present *item) (*item, mcbp.Status)
 
-// update replaces the current version of a key, if the client's CAS is 0 or matches it. It returns the resulting
-// version and the UUID of its history; 0 if nothing changed.
-func (c *conn) update(v *vbucket, key string, cas uint64, d *mcbp.Durability, revise updateFunc) (it *item, uuid uint64, status mcbp.Status) {
+// update replaces the current version of a key, if the client's CAS is 0 or matches it. It returns
+// the resulting version and the UUID of its history; 0 if nothing changed.
+func (c *conn) update(
+	v *vbucket, key string, cas uint64, d *mcbp.Durability, revise updateFunc,
+) (it *item, uuid uint64, status mcbp.Status) {
 	for range updateAttempts {
 		now := c.node.opts.Now()
 		present, status := v.read(key, now)
@@ -441,15 +452,15 @@ func decompress(value []byte, datatype mcbp.Datatype) ([]byte, mcbp.Status) {
 }
 
 const (
-	// countExtras is the length of the extras of INCREMENT and DECREMENT: the difference, the initial value of a new
-	// counter, its expiry.
+	// countExtras is the length of the extras of INCREMENT and DECREMENT: the difference, the
+	// initial value of a new counter, its expiry.
 	countExtras = 20
 	// noNewCounter as the expiry means: do not create a missing counter.
 	noNewCounter = math.MaxUint32
 )
 
-// arithmetic answers INCREMENT and DECREMENT of a document that is a decimal number. The first wraps around at 64 bits, the
-// second stops at 0.
+// arithmetic answers INCREMENT and DECREMENT of a document that is a decimal number. The first
+// wraps around at 64 bits, the second stops at 0.
 func (c *conn) arithmetic(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	x := f.Extras()
 	by, initial, expiry := binary.BigEndian.Uint64(x), binary.BigEndian.Uint64(x[8:]), binary.BigEndian.Uint32(x[16:])
@@ -530,10 +541,12 @@ func (c *conn) touch(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.document(f, it)
 }
 
-// Clients stop seeing a document the second it expires. The deletion, with its own seqno, is made when somebody asks
-// for the document or the expiry pager finds it, and only on the active copy: replicas receive it.
+// Clients stop seeing a document the second it expires. The deletion, with its own seqno, is made
+// when somebody asks for the document or the expiry pager finds it, and only on the active copy:
+// replicas receive it.
 
-// longestRelative is the largest expiry, in seconds, that is relative to now; a larger one is a Unix time.
+// longestRelative is the largest expiry, in seconds, that is relative to now; a larger one is a
+// Unix time.
 const longestRelative = 30 * 24 * 60 * 60
 
 // expiryAt converts a client's expiry to a Unix time; 0 means never.
@@ -549,8 +562,9 @@ func (it *item) isExpiredAt(now time.Time) bool {
 	return !it.deleted && it.expiry != 0 && int64(it.expiry) <= now.Unix()
 }
 
-// live returns the document of a key as clients see it, or nil. It turns an expired one into a deletion, unless the end
-// of a takeover blocks new changes. The copy must be active; the caller holds mu.
+// live returns the document of a key as clients see it, or nil. It turns an expired one into a
+// deletion, unless the end of a takeover blocks new changes. The copy must be active; the caller
+// holds mu.
 func (v *vbucket) live(key string, now time.Time) *item {
 	it := v.visibleVersion(key)
 	if it == nil || it.deleted {
@@ -569,7 +583,8 @@ func (v *vbucket) live(key string, now time.Time) *item {
 func (v *vbucket) expire(it *item, now time.Time) {
 	value, datatype := it.tombstoneValue()
 	v.put(&item{
-		key: it.key, value: value, datatype: datatype, deleted: true, expired: true, deleteTime: uint32(now.Unix()), rev: it.rev + 1, cas: v.nextCAS(), seqno: v.high + 1,
+		key: it.key, value: value, datatype: datatype, deleted: true, expired: true,
+		deleteTime: uint32(now.Unix()), rev: it.rev + 1, cas: v.nextCAS(), seqno: v.high + 1,
 	})
 }
 
@@ -580,7 +595,8 @@ func (v *vbucket) noteExpiry(it *item) {
 	}
 }
 
-// expireDue expires every document that is due. It only scans the documents if one may have expired.
+// expireDue expires every document that is due. It only scans the documents if one may
+// have expired.
 func (v *vbucket) expireDue(now time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -613,15 +629,17 @@ func (n *Node) expireDue(now time.Time) {
 	}
 }
 
-// GET_LOCKED locks a document for a short time: until then, only a client that knows the lock's CAS can change it. Locks are neither stored nor
-// replicated. They are stored separately from the documents, because few documents have one.
+// GET_LOCKED locks a document for a short time: until then, only a client that knows the lock's CAS
+// can change it. Locks are neither stored nor replicated. They are stored separately from the
+// documents, because few documents have one.
 
 const (
-	// lockTime is how long a document is locked if the client does not say, or asks for more than maxLockTime. Both are
-	// in seconds.
+	// lockTime is how long a document is locked if the client does not say, or asks for more than
+	// maxLockTime. Both are in seconds.
 	lockTime    = 15
 	maxLockTime = 30
-	// lockedCAS is the CAS that a locked document shows to all clients except the holder of the lock.
+	// lockedCAS is the CAS that a locked document shows to all clients except the
+	// holder of the lock.
 	lockedCAS = math.MaxUint64
 )
 
@@ -649,8 +667,8 @@ func (v *vbucket) maskLockedCAS(it *item, now time.Time) *item {
 	return it
 }
 
-// checkLock is a version that was read to be changed, which may be nil. If it is locked, the client must know the lock's
-// CAS; whether it does is decided when the change is stored.
+// checkLock is a version that was read to be changed, which may be nil. If it is locked, the client
+// must know the lock's CAS; whether it does is decided when the change is stored.
 func (it *item) checkLock(cas uint64) (*item, mcbp.Status) {
 	switch {
 	case it == nil || it.cas != lockedCAS:
@@ -704,7 +722,8 @@ func (v *vbucket) lock(key string, now time.Time, until int64) (*item, mcbp.Stat
 	return it, mcbp.StatusSuccess
 }
 
-// changeable returns the document of a key that a client wants to lock or unlock. The caller holds mu.
+// changeable returns the document of a key that a client wants to lock or unlock. The
+// caller holds mu.
 func (v *vbucket) changeable(key string, now time.Time) (*item, mcbp.Status) {
 	if v.admits() != mcbp.StatusSuccess { // these requests don't wait for a pending copy
 		return nil, mcbp.StatusNotMyVBucket
@@ -744,7 +763,8 @@ func (v *vbucket) unlock(key string, cas uint64, now time.Time) mcbp.Status {
 	return mcbp.StatusLocked
 }
 
-// readReplica returns the document of a key on a replica. An expired one is hidden; only the active deletes it.
+// readReplica returns the document of a key on a replica. An expired one is hidden; only the active
+// deletes it.
 func (v *vbucket) readReplica(key string, now time.Time) (*item, mcbp.Status) {
 	it, status := v.newestReplica(key, now)
 	if status == mcbp.StatusSuccess && it.deleted {
@@ -790,8 +810,9 @@ const (
 	observedFailover
 )
 
-// observeSeqno answers OBSERVE_SEQNO, which tells clients whether their writes have reached a copy and its disk. The
-// value is the UUID that the client knows; if there was a failover since, the answer says where that history ended.
+// observeSeqno answers OBSERVE_SEQNO, which tells clients whether their writes have reached a copy
+// and its disk. The value is the UUID that the client knows; if there was a failover since, the
+// answer says where that history ended.
 func (c *conn) observeSeqno(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if len(f.Value()) != 8 {
 		return c.answer(f, mcbp.StatusInvalid)
@@ -840,7 +861,8 @@ func (v *vbucket) observe(uuid uint64) (value []byte, status mcbp.Status) {
 	return nil, mcbp.StatusKeyNotFound
 }
 
-// randomKey answers GET_RANDOM_KEY with any document of the bucket's active vbuckets. Clients with collections name one.
+// randomKey answers GET_RANDOM_KEY with any document of the bucket's active vbuckets. Clients with
+// collections name one.
 func (c *conn) randomKey(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	x, collection := f.Extras(), uint32(defaultCollection)
 	if len(x) > 0 {
@@ -883,8 +905,9 @@ func (v *vbucket) anyDocument(prefix string, now time.Time) *item {
 
 var errSnappy = errors.New("kvnode: not a snappy block")
 
-// snappyDecode decompresses a raw snappy block to at most limit bytes. The node never compresses: it keeps values as
-// clients sent them, and decompresses for clients that did not negotiate compression.
+// snappyDecode decompresses a raw snappy block to at most limit bytes. The node never compresses:
+// it keeps values as clients sent them, and decompresses for clients that did not negotiate
+// compression.
 func snappyDecode(src []byte, limit int) ([]byte, error) {
 	size, n := binary.Uvarint(src)
 	if n <= 0 || size > uint64(limit) {
@@ -918,8 +941,8 @@ func snappyDecode(src []byte, limit int) ([]byte, error) {
 	return dst, nil
 }
 
-// snappyElement parses a tag: a literal of length bytes after the used ones, with offset 0, or a copy. used is 0 if the
-// tag is truncated or invalid.
+// snappyElement parses a tag: a literal of length bytes after the used ones, with offset 0, or a
+// copy. used is 0 if the tag is truncated or invalid.
 func snappyElement(src []byte) (length, offset, used int) {
 	tag := src[0]
 	switch tag & 3 {

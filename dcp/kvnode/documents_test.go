@@ -35,7 +35,8 @@ func TestABucketCanStoreValuesUncompressed(t *testing.T) {
 	assert.Equal(t, "abcabcabcabc", string(got.Value()))
 }
 
-// Replicas get a compressed value unchanged; a client that did not negotiate compression gets it decompressed.
+// Replicas get a compressed value unchanged; a client that did not negotiate compression gets it
+// decompressed.
 func TestCompressedValuesPassThroughReplications(t *testing.T) {
 	const compressed = "\x0c\x08111\x15\x03"
 	p := pairOf(t, 7)
@@ -132,8 +133,8 @@ func TestStreamsReportExpirations(t *testing.T) {
 	}
 }
 
-// The pager finds expired documents that nobody asks for. A replica never expires anything by itself; it receives the
-// deletion and passes it on unchanged.
+// The pager finds expired documents that nobody asks for. A replica never expires anything by
+// itself; it receives the deletion and passes it on unchanged.
 func TestThePagerExpiresOnTheActiveOnly(t *testing.T) {
 	mc := newHand()
 	p := pairWith(t, mc.set, 7)
@@ -162,13 +163,15 @@ func TestThePagerExpiresOnTheActiveOnly(t *testing.T) {
 	mc.unix.Add(9 * 3600)
 	eventually(t, "the pager has come by", func() bool { return high(a) == 5 })
 	assert.EqualValues(t, 4, high(b), "a replica waits to be told")
-	assert.Equal(t, mcbp.StatusKeyNotFound, b.do(&mcbp.Packet{Opcode: mcbp.OpGetReplica, VBucket: 7, Key: []byte("later")}).Status(), "but hides what has expired")
+	assert.Equal(t, mcbp.StatusKeyNotFound, b.do(&mcbp.Packet{Opcode: mcbp.OpGetReplica, VBucket: 7, Key: []byte("later")}).Status(),
+		"but hides what has expired")
 	b.setVBucket(7, mcbp.VBucketActive)
 	mc.unix.Add(3600)
 	eventually(t, "active, it expires by itself", func() bool { return high(b) == 5 })
 }
 
-// While the end of a takeover blocks writes, readers no longer see an expired document, but it is not deleted yet.
+// While the end of a takeover blocks writes, readers no longer see an expired document, but it is
+// not deleted yet.
 func TestNothingExpiresAtTheEndOfATakeover(t *testing.T) {
 	mc := newHand()
 	n := startNode(t, "n0", func(o *kvnode.Options) {

@@ -18,7 +18,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file downloads the snapshot of a vbucket from another node. As in engines, a download has no timeout and can't be cancelled.
+// This file downloads the snapshot of a vbucket from another node. As in engines, a download has no
+// timeout and can't be cancelled.
 
 // downloadOrder is the value of DOWNLOAD_SNAPSHOT.
 type downloadOrder struct {
@@ -46,7 +47,8 @@ var (
 // downloadAttempts is how many times a file is fetched if it arrives damaged.
 const downloadAttempts = 5
 
-// downloadSnapshot answers DOWNLOAD_SNAPSHOT at once. It refuses an fsync_interval of 0, with which an engine would crash.
+// downloadSnapshot answers DOWNLOAD_SNAPSHOT at once. It refuses an fsync_interval of 0, with which
+// an engine would crash.
 func (c *conn) downloadSnapshot(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	var order downloadOrder
 	if json.Unmarshal(f.Value(), &order) != nil || order.FsyncInterval != nil && *order.FsyncInterval == 0 {
@@ -116,7 +118,8 @@ func (b *bucket) download(vb uint16, order *downloadOrder, halted <-chan struct{
 	return b.receive(from, m, halted)
 }
 
-// receive stores a snapshot. If the node goes down meanwhile, the part that has arrived stays on disk.
+// receive stores a snapshot. If the node goes down meanwhile, the part that has arrived
+// stays on disk.
 func (b *bucket) receive(from *source, m snapshotManifest, halted <-chan struct{}) (err error) {
 	s := &b.snapshots
 	s.mu.Lock()
@@ -181,7 +184,9 @@ func (s *source) open(order *downloadOrder) error {
 		if err = errors.Join(err, unreadable); err != nil {
 			return err
 		}
-		config := &tls.Config{Certificates: []tls.Certificate{own}, RootCAs: x509.NewCertPool(), ServerName: order.Host, MinVersion: tls.VersionTLS12}
+		config := &tls.Config{
+			Certificates: []tls.Certificate{own}, RootCAs: x509.NewCertPool(), ServerName: order.Host, MinVersion: tls.VersionTLS12,
+		}
 		config.RootCAs.AppendCertsFromPEM(authorities)
 		s.Conn = tls.Client(s.Conn, config)
 	}

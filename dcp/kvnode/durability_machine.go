@@ -8,16 +8,18 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file decides whether durable writes commit or abort. A durable write is first prepared: it has a seqno and is
-// replicated, but cannot be read. Copies acknowledge the prepares that they have. The active commits a write when a
-// majority of each of its chains has it, and aborts it on a timeout.
+// This file decides whether durable writes commit or abort. A durable write is first prepared: it
+// has a seqno and is replicated, but cannot be read. Copies acknowledge the prepares that they
+// have. The active commits a write when a majority of each of its chains has it, and aborts it on a
+// timeout.
 //
-// Writes commit in the order of their seqnos. Only writes whose client still waits are aborted, in any order. A write
-// that a copy already had when it became active or restarted may have been committed and acknowledged by the previous
-// active: it is committed again as soon as its chains allow, and never aborted.
+// Writes commit in the order of their seqnos. Only writes whose client still waits are aborted, in
+// any order. A write that a copy already had when it became active or restarted may have been
+// committed and acknowledged by the previous active: it is committed again as soon as its chains
+// allow, and never aborted.
 
-// chain is the copies that a durable write needs, the active first. Empty names are missing members; they count for the
-// size of the majority.
+// chain is the copies that a durable write needs, the active first. Empty names are missing
+// members; they count for the size of the majority.
 type chain []string
 
 func (c chain) majority() int { return len(c)/2 + 1 }
@@ -37,7 +39,8 @@ type completion struct {
 	commit bool
 }
 
-// durability is the state of the durable writes in one copy of a vbucket. The active decides on them; any other copy reports up to which seqno it has them.
+// durability is the state of the durable writes in one copy of a vbucket. The active decides on
+// them; any other copy reports up to which seqno it has them.
 type durability struct {
 	name   string
 	active bool
@@ -45,7 +48,8 @@ type durability struct {
 	copies uint64
 	// abortsOldest is [Options].AbortsWrongWrites.
 	abortsOldest bool
-	// chains has one or two chains, each of which needs a majority. Without any, durable writes are impossible.
+	// chains has one or two chains, each of which needs a majority. Without any, durable writes are
+	// impossible.
 	chains []chain
 	// queue has the undecided writes, by seqno.
 	queue []preparedWrite
@@ -53,11 +57,11 @@ type durability struct {
 	acks map[string]uint64
 	// complete is the end of the last complete snapshot, persisted the newest seqno on disk.
 	complete, persisted uint64
-	// backfilled is the end of the last disk snapshot. Such a snapshot hides the levels of its durable writes, so the copy acknowledges nothing more
-	// until it has persisted the snapshot.
+	// backfilled is the end of the last disk snapshot. Such a snapshot hides the levels of its
+	// durable writes, so the copy acknowledges nothing more until it has persisted the snapshot.
 	backfilled uint64
-	// highPrepared is the seqno up to which this copy has every prepare, on disk if its level requires that, or knows
-	// that it is decided. highCompleted is the newest decided prepare.
+	// highPrepared is the seqno up to which this copy has every prepare, on disk if its level
+	// requires that, or knows that it is decided. highCompleted is the newest decided prepare.
 	highPrepared, highCompleted uint64
 }
 
@@ -65,7 +69,8 @@ func newDurability(name string) durability {
 	return durability{name: name, acks: map[string]uint64{}}
 }
 
-// isPossible reports whether the chains are allowed, and could commit a write if all of their members were up.
+// isPossible reports whether the chains are allowed, and could commit a write if all of their
+// members were up.
 func (d *durability) isPossible() bool {
 	for _, c := range d.chains {
 		defined := 0
@@ -81,8 +86,8 @@ func (d *durability) isPossible() bool {
 	return len(d.chains) > 0
 }
 
-// setRole sets the copy's role. After a change nobody waits for the existing prepares, so they are committed, never
-// aborted, and earlier acknowledgements no longer count.
+// setRole sets the copy's role. After a change nobody waits for the existing prepares, so they are
+// committed, never aborted, and earlier acknowledgements no longer count.
 func (d *durability) setRole(active bool, chains []chain) {
 	if active != d.active {
 		for i := range d.queue {
@@ -94,14 +99,16 @@ func (d *durability) setRole(active bool, chains []chain) {
 	d.active, d.chains = active, chains
 }
 
-// prepare adds a write, with the newest seqno of all. An earlier undecided one of the same key was decided without this
-// copy hearing of it.
+// prepare adds a write, with the newest seqno of all. An earlier undecided one of the same key was
+// decided without this copy hearing of it.
 func (d *durability) prepare(w preparedWrite) { d.queue = append(d.queue, w) }
 
-// recordAck records up to which seqno another copy has the prepares. That never decreases while the copy exists.
+// recordAck records up to which seqno another copy has the prepares. That never decreases while the
+// copy exists.
 func (d *durability) recordAck(name string, seqno uint64) { d.acks[name] = max(d.acks[name], seqno) }
 
-// removeCopy forgets a copy that is gone, and its acknowledgement. If it comes back, it acknowledges again.
+// removeCopy forgets a copy that is gone, and its acknowledgement. If it comes back, it
+// acknowledges again.
 func (d *durability) removeCopy(name string) { delete(d.acks, name) }
 
 // recordSnapshot records the marker of a snapshot.
@@ -117,8 +124,8 @@ func (d *durability) recordProgress(complete, persisted uint64) {
 	d.raise()
 }
 
-// raise updates highPrepared. Decided writes only count once the snapshot is complete: until then, earlier prepares may
-// be missing because a newer version replaces them that has not arrived yet.
+// raise updates highPrepared. Decided writes only count once the snapshot is complete: until then,
+// earlier prepares may be missing because a newer version replaces them that has not arrived yet.
 func (d *durability) raise() {
 	if d.persisted < d.backfilled {
 		return
@@ -150,8 +157,8 @@ func (d *durability) recordCompletion(seqno uint64) {
 	d.raiseCompleted(seqno)
 }
 
-// raiseCompleted records the newest decided write. This includes writes that this copy never saw because something newer
-// replaced them.
+// raiseCompleted records the newest decided write. This includes writes that this copy never saw
+// because something newer replaced them.
 func (d *durability) raiseCompleted(seqno uint64) {
 	d.highCompleted = max(d.highCompleted, seqno)
 	d.raise()
@@ -165,8 +172,8 @@ func (d *durability) handleRollback(to uint64) {
 	d.complete, d.persisted, d.backfilled = min(d.complete, to), min(d.persisted, to), min(d.backfilled, to)
 }
 
-// decide commits or aborts all writes that can be decided. It returns the decisions in the order in which to carry them out, and has
-// recorded them already.
+// decide commits or aborts all writes that can be decided. It returns the decisions in the order in
+// which to carry them out, and has recorded them already.
 func (d *durability) decide(now time.Time) []completion {
 	if !d.active {
 		return nil
@@ -199,7 +206,8 @@ func (d *durability) commits() (ends []completion) {
 	return ends
 }
 
-// aborts returns the writes that have timed out, or, if durable writes are impossible, all writes that clients are waiting for.
+// aborts returns the writes that have timed out, or, if durable writes are impossible, all writes
+// that clients are waiting for.
 func (d *durability) aborts(now time.Time) (ends []completion) {
 	possible := d.isPossible()
 	for _, w := range d.queue {
@@ -214,7 +222,8 @@ func (d *durability) aborts(now time.Time) (ends []completion) {
 	return ends
 }
 
-// isCommittable reports whether this copy and a majority of each chain have every prepare up to a seqno.
+// isCommittable reports whether this copy and a majority of each chain have every
+// prepare up to a seqno.
 func (d *durability) isCommittable(seqno uint64) bool {
 	if d.highPrepared < seqno || len(d.chains) == 0 {
 		return false
@@ -233,7 +242,8 @@ func (d *durability) isCommittable(seqno uint64) bool {
 	return true
 }
 
-// find returns the position of the first write with at least this seqno, and whether it is exactly this one.
+// find returns the position of the first write with at least this seqno, and whether it is exactly
+// this one.
 func (d *durability) find(seqno uint64) (at int, found bool) {
 	return slices.BinarySearchFunc(d.queue, seqno, func(w preparedWrite, seqno uint64) int { return cmp.Compare(w.seqno, seqno) })
 }

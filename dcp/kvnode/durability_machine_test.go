@@ -42,8 +42,8 @@ func enough(c chain, have map[string]bool) bool {
 	return 2*missing < len(c)
 }
 
-// For a single write, every topology of one or two small chains, every level, and every state of the copies: it is
-// committed if and only if the active and a majority of each chain have it.
+// For a single write, every topology of one or two small chains, every level, and every state of
+// the copies: it is committed if and only if the active and a majority of each chain have it.
 func TestAWriteIsCommittedByTheMajorityOfEachChain(t *testing.T) {
 	var topologies [][]chain
 	for _, first := range smallChains() {
@@ -116,8 +116,9 @@ func TestTheNodeCompletesDurableWritesThatHaveNoWaiter(t *testing.T) {
 	}
 }
 
-// A copy's progress with prepares includes decided ones, in any order, but nothing from an incomplete snapshot: the
-// decision on one write says nothing about others, which something newer may have replaced.
+// A copy's progress with prepares includes decided ones, in any order, but nothing from an
+// incomplete snapshot: the decision on one write says nothing about others, which something newer
+// may have replaced.
 func TestCompletedWritesCountAsPrepared(t *testing.T) {
 	d := newDurability("a")
 	for seqno := uint64(1); seqno <= 3; seqno++ {
@@ -143,7 +144,8 @@ func TestCompletedWritesCountAsPrepared(t *testing.T) {
 	require.Equal(t, []uint64{3, 3}, []uint64{d.highPrepared, d.highCompleted})
 }
 
-// durabilityModel models an active: the progress of its replicas, all writes so far, and their outcomes.
+// durabilityModel models an active: the progress of its replicas, all writes so far, and their
+// outcomes.
 type durabilityModel struct {
 	d         durability
 	high      uint64
@@ -209,8 +211,8 @@ func (m *durabilityModel) decide(t *rapid.T) {
 	}
 }
 
-// Whatever happens, each write is decided once, commits are in order and justified, and every write that can be decided
-// is.
+// Whatever happens, each write is decided once, commits are in order and justified, and every write
+// that can be decided is.
 func TestEveryDurableWriteEndsOnceAndInOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &durabilityModel{
@@ -265,8 +267,8 @@ func TestEveryDurableWriteEndsOnceAndInOrder(t *testing.T) {
 	})
 }
 
-// A replica only acknowledges a write if it has it and all earlier ones, each as its level requires, in a complete
-// snapshot.
+// A replica only acknowledges a write if it has it and all earlier ones, each as its level
+// requires, in a complete snapshot.
 func TestAReplicaAcknowledgesItsPreparedSeqno(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := newDurability("b")
@@ -302,7 +304,8 @@ func TestAReplicaAcknowledgesItsPreparedSeqno(t *testing.T) {
 				d.recordProgress(complete, persisted)
 				require.Len(t, d.queue, len(levels))
 				require.GreaterOrEqual(t, d.highPrepared, output)
-				require.True(t, d.highPrepared == output || d.highPrepared <= complete, "%d of a whole copy up to %d", d.highPrepared, complete)
+				require.True(t, d.highPrepared == output || d.highPrepared <= complete,
+					"%d of a whole copy up to %d", d.highPrepared, complete)
 				output = d.highPrepared
 				has := func(seqno uint64) bool {
 					return seqno <= complete && (levels[seqno] != mcbp.DurabilityPersistToMajority || seqno <= persisted)
@@ -311,7 +314,8 @@ func TestAReplicaAcknowledgesItsPreparedSeqno(t *testing.T) {
 					if w.seqno <= output {
 						require.True(t, has(w.seqno), "%d is here", w.seqno)
 					} else {
-						require.True(t, slices.ContainsFunc(d.queue[:i+1], func(w preparedWrite) bool { return !has(w.seqno) }), "%d could be said", w.seqno)
+						require.True(t, slices.ContainsFunc(d.queue[:i+1], func(w preparedWrite) bool { return !has(w.seqno) }),
+							"%d could be said", w.seqno)
 					}
 				}
 				require.Empty(t, d.decide(someday))
@@ -320,7 +324,8 @@ func TestAReplicaAcknowledgesItsPreparedSeqno(t *testing.T) {
 	})
 }
 
-// With the bug of engine 8.0.1, a topology without a majority aborts an inherited write in place of a client's.
+// With the bug of engine 8.0.1, a topology without a majority aborts an inherited write in place of
+// a client's.
 func TestWhichWriteIsAbortedWithoutAMajority(t *testing.T) {
 	for bug, aborted := range map[bool]uint64{false: 2, true: 1} {
 		d := newDurability("a")

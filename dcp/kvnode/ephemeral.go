@@ -122,7 +122,8 @@ func (v *vbucket) evict(fraction float64, now time.Time) {
 
 func (it *item) isTombstone() bool { return it.kind == document && it.deleted && !isEvent(it.key) }
 
-// purgeTombstones removes those up to a Unix time. The newest change stays, so that streams reach it.
+// purgeTombstones removes those up to a Unix time. The newest change stays, so that
+// streams reach it.
 func (v *vbucket) purgeTombstones(until int64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

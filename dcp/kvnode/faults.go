@@ -11,35 +11,39 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Faults injects faults into a node. Package fault has a scriptable implementation. A node without Faults has no overhead. Implementations must be
-// safe for concurrent use by several nodes.
+// Faults injects faults into a node. Package fault has a scriptable implementation. A node without
+// Faults has no overhead. Implementations must be safe for concurrent use by several nodes.
 type Faults interface {
-	// Accepted is called for every new connection, before the node reads from it. All frames of the connection then pass through the returned Tap.
-	// Return nil to leave the connection untapped.
+	// Accepted is called for every new connection, before the node reads from it. All frames of the
+	// connection then pass through the returned Tap. Return nil to leave the connection untapped.
 	Accepted(s *Session) Tap
 
-	// Disk is called before each disk access, in the goroutine that makes the access, with no locks held. The access waits until Disk returns. Disk
-	// must return soon after done is closed.
+	// Disk is called before each disk access, in the goroutine that makes the access, with no locks
+	// held. The access waits until Disk returns. Disk must return soon after done is closed.
 	Disk(op DiskOp, done <-chan struct{})
 }
 
 // DiskErrors is an optional interface that a [Faults] can implement to make disk writes fail.
 type DiskErrors interface {
-	// DiskError is called after Disk, under the same conditions, before each write to disk. If it returns an error, the node behaves as if the write
-	// had failed with that error.
+	// DiskError is called after Disk, under the same conditions, before each write to disk. If it
+	// returns an error, the node behaves as if the write had failed with that error.
 	DiskError(op DiskOp) error
 }
 
-// Tap intercepts the frames between a connection's socket and the node. Receive never runs concurrently with the [Faults].Accepted call that returned
-// the Tap, and calls of Send never overlap, but Receive and Send may run at the same time. The node holds no lock during these calls, so both may
-// block: only this connection stalls, as on a slow network. Both must return once [Session.Done] is closed.
+// Tap intercepts the frames between a connection's socket and the node. Receive never runs
+// concurrently with the [Faults].Accepted call that returned the Tap, and calls of Send never
+// overlap, but Receive and Send may run at the same time. The node holds no lock during these
+// calls, so both may block: only this connection stalls, as on a slow network. Both must return
+// once [Session.Done] is closed.
 type Tap interface {
-	// Receive is called with each incoming frame, in order. The node handles the frame only if Receive passes it to [Session.Act]. To keep a frame,
-	// copy it. Returning an error closes the connection.
+	// Receive is called with each incoming frame, in order. The node handles the frame only if
+	// Receive passes it to [Session.Act]. To keep a frame, copy it. Returning an error closes the
+	// connection.
 	Receive(f mcbp.Frame) error
 
-	// Send is called with one or more complete outgoing frames. They are sent only if Send passes them to [Session.Write]. Send may modify the bytes,
-	// but must not keep them. Returning an error closes the connection.
+	// Send is called with one or more complete outgoing frames. They are sent only if Send passes
+	// them to [Session.Write]. Send may modify the bytes, but must not keep them. Returning an
+	// error closes the connection.
 	Send(frames []byte) error
 
 	// Closed is called once, when the connection has ended.
@@ -49,8 +53,9 @@ type Tap interface {
 // DiskKind is a kind of disk access.
 type DiskKind uint8
 
-// The kinds of disk access. During warm-up, a node reads one vbucket at a time. It writes changes in batches, and a batch survives a crash once it is
-// written. A node without a disk reports only the writes that a SEQNO_PERSISTENCE would wait for.
+// The kinds of disk access. During warm-up, a node reads one vbucket at a time. It writes changes
+// in batches, and a batch survives a crash once it is written. A node without a disk reports only
+// the writes that a SEQNO_PERSISTENCE would wait for.
 const (
 	DiskRead DiskKind = iota
 	DiskWrite
@@ -72,8 +77,8 @@ type DiskOp struct {
 	Kind         DiskKind
 }
 
-// beforeDisk delays an access to the disk while the node is paused or a fault holds it up, at most until done is
-// closed. The caller holds no lock.
+// beforeDisk delays an access to the disk while the node is paused or a fault holds it up, at most
+// until done is closed. The caller holds no lock.
 func (n *Node) beforeDisk(bucket string, kind DiskKind, done <-chan struct{}) {
 	n.waitResumed(done)
 	if n.opts.Faults != nil {
@@ -89,8 +94,8 @@ func (n *Node) diskError(bucket string) error {
 	return nil
 }
 
-// Session is the handle through which a [Tap] controls its connection. It is safe for concurrent use, except that only Tap.Receive may call Act and
-// Settle, and only Tap.Send may call Write.
+// Session is the handle through which a [Tap] controls its connection. It is safe for concurrent
+// use, except that only Tap.Receive may call Act and Settle, and only Tap.Send may call Write.
 type Session struct{ c *conn }
 
 // Node is the node's name.
@@ -102,14 +107,16 @@ func (s *Session) Peer() string { return s.c.socket.RemoteAddr().String() }
 // Done is closed when the connection has ended.
 func (s *Session) Done() <-chan struct{} { return s.c.done }
 
-// Act makes the node handle a frame as if it had just been read from the socket. It first waits until the connection has room for the response.
+// Act makes the node handle a frame as if it had just been read from the socket. It first waits
+// until the connection has room for the response.
 func (s *Session) Act(f mcbp.Frame) error {
 	s.c.node.waitResumed(s.c.done)
 	s.c.drainOutbox()
 	return s.c.handle(f)
 }
 
-// Settle flushes the responses to all frames that the node has handled so far. Call it before blocking in Tap.Receive.
+// Settle flushes the responses to all frames that the node has handled so far. Call it before
+// blocking in Tap.Receive.
 func (s *Session) Settle() { s.c.settle() }
 
 // Write writes b to the socket. After HalfClose or Finish, the bytes are silently discarded.
@@ -121,7 +128,8 @@ func (s *Session) Write(b []byte) error {
 // Reply queues a frame as the next one that the node sends. It passes through Send like any other.
 func (s *Session) Reply(f mcbp.Frame) { s.c.out.append(f) }
 
-// HalfClose closes the node's half of the connection: the peer reads the end of the stream, but may keep writing.
+// HalfClose closes the node's half of the connection: the peer reads the end of the stream, but may
+// keep writing.
 func (s *Session) HalfClose() {
 	s.c.mute.Store(true)
 	if half, ok := s.c.socket.(interface{ CloseWrite() error }); ok {
@@ -129,8 +137,8 @@ func (s *Session) HalfClose() {
 	}
 }
 
-// Finish closes the connection gracefully: the peer receives everything written so far, and then EOF. Anything that the peer still sends is read and
-// discarded, for ten seconds at most.
+// Finish closes the connection gracefully: the peer receives everything written so far, and then
+// EOF. Anything that the peer still sends is read and discarded, for ten seconds at most.
 func (s *Session) Finish() {
 	s.c.finishing.Store(true)
 	s.HalfClose()
@@ -145,8 +153,9 @@ func (s *Session) Reset() {
 	s.c.close()
 }
 
-// DropStream makes a producer forget a vbucket's stream without a STREAM_END, and returns the stream's opaque. It returns false if there is no such
-// stream. Frames that are already queued still reach Tap.Send.
+// DropStream makes a producer forget a vbucket's stream without a STREAM_END, and returns the
+// stream's opaque. It returns false if there is no such stream. Frames that are already queued
+// still reach Tap.Send.
 func (s *Session) DropStream(vb uint16) (mcbp.Opaque, bool) {
 	if p, ok := s.c.end().(*producer); ok {
 		return p.dropStream(vb)
@@ -154,8 +163,9 @@ func (s *Session) DropStream(vb uint16) (mcbp.Opaque, bool) {
 	return mcbp.Opaque{}, false
 }
 
-// Sent adds bytes to a producer's flow control count of unacknowledged bytes. Pass a positive number for frames that the Tap has injected, and a
-// negative number for frames that it has dropped.
+// Sent adds bytes to a producer's flow control count of unacknowledged bytes. Pass a positive
+// number for frames that the Tap has injected, and a negative number for frames that it has
+// dropped.
 func (s *Session) Sent(bytes int64) {
 	if p, ok := s.c.end().(*producer); ok {
 		p.outstanding.Add(bytes)
@@ -163,12 +173,12 @@ func (s *Session) Sent(bytes int64) {
 	}
 }
 
-// Pause pauses the connection's node, as [Node.Pause] does. It returns a function that ends this pause only, or nil if
-// the node was already paused.
+// Pause pauses the connection's node, as [Node.Pause] does. It returns a function that ends this
+// pause only, or nil if the node was already paused.
 func (s *Session) Pause() (resume func()) { return s.c.node.pause() }
 
-// EndStream makes a producer end a vbucket's stream with a STREAM_END, after what it has already sent. It returns false
-// if there is no such stream. The vbucket's state does not change.
+// EndStream makes a producer end a vbucket's stream with a STREAM_END, after what it has already
+// sent. It returns false if there is no such stream. The vbucket's state does not change.
 func (s *Session) EndStream(vb uint16, reason mcbp.EndReason) bool {
 	p, ok := s.c.end().(*producer)
 	return ok && p.endStream(vb, reason)
@@ -203,8 +213,8 @@ func (p *producer) dropStream(vb uint16) (mcbp.Opaque, bool) {
 // tapState is a connection's Tap and its state.
 type tapState struct {
 	tap Tap
-	// mute discards everything that the node sends, because its half of the connection is closed. finishing makes the
-	// reader discard what the peer still sends.
+	// mute discards everything that the node sends, because its half of the connection is closed.
+	// finishing makes the reader discard what the peer still sends.
 	mute, finishing atomic.Bool
 }
 
@@ -245,14 +255,15 @@ func (c *conn) writer() io.Writer {
 // lingerLimit is how long a finished connection waits for its peer to close too.
 const lingerLimit = 10 * time.Second
 
-// linger waits for the peer to close a finished connection. If the node closed it while unread bytes remain, it would
-// be reset, and on some systems the peer would lose what was written last.
+// linger waits for the peer to close a finished connection. If the node closed it while unread
+// bytes remain, it would be reset, and on some systems the peer would lose what was written last.
 func (c *conn) linger() {
 	deadline := time.Now().Add(lingerLimit)
 	scrap := make([]byte, 4<<10)
 	for c.socket.SetReadDeadline(deadline) == nil {
 		_, err := c.socket.Read(scrap)
-		woken := errors.Is(err, os.ErrDeadlineExceeded) && time.Now().Before(deadline) // Finish has just set the deadline to wake the reader
+		// Finish has just set the deadline to wake the reader
+		woken := errors.Is(err, os.ErrDeadlineExceeded) && time.Now().Before(deadline)
 		if err != nil && !woken {
 			return
 		}
@@ -262,14 +273,17 @@ func (c *conn) linger() {
 // errInjectedFinish ends the reader of a finished connection.
 var errInjectedFinish = errors.New("kvnode: finished by a fault")
 
-// Interceptor changes how a node handles the control frames of its DCP connections: OPEN, ADD_STREAM, CLOSE_STREAM, STREAM_REQ, STREAM_END and
-// SET_VBUCKET_STATE, requests and answers alike. It never sees documents. A node without an Interceptor has no overhead.
+// Interceptor changes how a node handles the control frames of its DCP connections: OPEN,
+// ADD_STREAM, CLOSE_STREAM, STREAM_REQ, STREAM_END and SET_VBUCKET_STATE, requests and answers
+// alike. It never sees documents. A node without an Interceptor has no overhead.
 //
-// Both methods are called concurrently for different connections, and in frame order per connection and direction. The node holds the locks of the
-// producer or consumer during the call, so the methods must not block or call any node. To keep a frame, copy it.
+// Both methods are called concurrently for different connections, and in frame order per connection
+// and direction. The node holds the locks of the producer or consumer during the call, so the
+// methods must not block or call any node. To keep a frame, copy it.
 type Interceptor interface {
-	// Received is called before the node handles a frame. For an ADD_STREAM, it is called only if the consumer would go on to request the stream. vb
-	// is the vbucket that the frame refers to, even if the frame has no vbucket field.
+	// Received is called before the node handles a frame. For an ADD_STREAM, it is called only if
+	// the consumer would go on to request the stream. vb is the vbucket that the frame refers to,
+	// even if the frame has no vbucket field.
 	Received(c Connection, vb uint16, f mcbp.Frame) Action
 
 	// Sending is called before a frame is sent.
@@ -280,12 +294,13 @@ type Interceptor interface {
 type Action struct {
 	// Drop makes the node ignore an incoming frame, or discard an outgoing one.
 	Drop bool
-	// Send lists complete frames that the node sends on this connection before it deals with the intercepted frame.
+	// Send lists complete frames that the node sends on this connection before it deals with the
+	// intercepted frame.
 	Send []mcbp.Frame
 	// Close closes the connection's socket. The frame is neither handled nor sent.
 	Close bool
-	// End makes a producer end the frame's stream with Reason, right after it has accepted the STREAM_REQ. The
-	// vbucket's state does not change.
+	// End makes a producer end the frame's stream with Reason, right after it has accepted the
+	// STREAM_REQ. The vbucket's state does not change.
 	End    bool
 	Reason mcbp.EndReason
 }

@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// armedPair is a pair of nodes that share an armed plan, with one vbucket replicated already and another as the fault's target.
+// armedPair is a pair of nodes that share an armed plan, with one vbucket replicated already and
+// another as the fault's target.
 type armedPair struct {
 	*pair
 	plan *fault.Plan
@@ -78,7 +79,8 @@ func (p *armedPair) record(t *testing.T, add mcbp.Opaque) fault.Record {
 	return r
 }
 
-// recovers checks that everything works after the replication is rebuilt, and that the fault does not strike again.
+// recovers checks that everything works after the replication is rebuilt, and that the fault does
+// not strike again.
 func (p *armedPair) recovers(t *testing.T) {
 	t.Helper()
 	p.r.close()
@@ -88,8 +90,8 @@ func (p *armedPair) recovers(t *testing.T) {
 	p.same(t, struck)
 }
 
-// awaitSettled waits until both ends have handled everything relayed so far, and returns what they sent. It does two rounds,
-// because what one end sends meanwhile must reach the other.
+// awaitSettled waits until both ends have handled everything relayed so far, and returns what they
+// sent. It does two rounds, because what one end sends meanwhile must reach the other.
 func (p *armedPair) awaitSettled(t *testing.T, at int) []relayedFrame {
 	t.Helper()
 	for i := range byte(2) {
@@ -224,7 +226,8 @@ func TestFaultStaleStreamEnd(t *testing.T) {
 	assert.Equal(t, 2, ends, "the stale one and the takeover's own")
 }
 
-// If a closed stream is added again as a replica, its end is released; the fault waits for a takeover.
+// If a closed stream is added again as a replica, its end is released; the fault waits for a
+// takeover.
 func TestFaultStaleStreamEndWaitsForATakeover(t *testing.T) {
 	p := faultyPair(t, fault.StaleStreamEnd)
 	p.r.open(struck, 0)

@@ -13,21 +13,23 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// flusher writes a bucket to its disk in the background: writers only tell it which vbuckets have changed. Waiting
-// documents are in the vbuckets anyway, and versions that are replaced before the flush are never written, so the
-// backlog is bounded by the quota like everything in memory.
+// flusher writes a bucket to its disk in the background: writers only tell it which vbuckets have
+// changed. Waiting documents are in the vbuckets anyway, and versions that are replaced before the
+// flush are never written, so the backlog is bounded by the quota like everything in memory.
 type flusher struct {
 	b       *bucket
 	file    *disk.File
 	limiter *rateLimiter
 
 	mu sync.Mutex
-	// queue has the changed vbuckets in order, each once. passed is closed when the whole queue is on disk; it only exists while somebody waits for that.
+	// queue has the changed vbuckets in order, each once. passed is closed when the whole queue is
+	// on disk; it only exists while somebody waits for that.
 	queue  []uint16
 	queued map[uint16]bool
 	passed chan struct{}
 	wake   chan struct{}
-	// expedited is signalled when a client waits for persistence. compact means that a compaction was requested.
+	// expedited is signalled when a client waits for persistence. compact means that a compaction
+	// was requested.
 	expedited chan struct{}
 	compact   bool
 
@@ -51,7 +53,8 @@ const (
 	// A failed write is retried after a delay, which doubles.
 	firstFlushRetry = 100 * time.Millisecond
 	lastFlushRetry  = 5 * time.Second
-	// Between rounds, changes accumulate for this multiple of the last round's duration, up to a limit.
+	// Between rounds, changes accumulate for this multiple of the last round's
+	// duration, up to a limit.
 	gatherFactor = 4
 	gatherLimit  = 250 * time.Millisecond
 )
@@ -77,8 +80,8 @@ func (fl *flusher) push(vb uint16) {
 	wake(fl.wake)
 }
 
-// barrier returns a channel that is closed when everything queued so far is on disk. If the node goes down first, it
-// stays open.
+// barrier returns a channel that is closed when everything queued so far is on disk. If the node
+// goes down first, it stays open.
 func (fl *flusher) barrier() <-chan struct{} {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
@@ -90,12 +93,13 @@ func (fl *flusher) barrier() <-chan struct{} {
 	return fl.passed
 }
 
-// expedite tells the flusher that a client is waiting for the current changes to be persisted. It never blocks, and may be called with the
-// vbucket locked.
+// expedite tells the flusher that a client is waiting for the current changes to be persisted. It
+// never blocks, and may be called with the vbucket locked.
 func (fl *flusher) expedite() { wake(fl.expedited) }
 
-// gather lets changes accumulate unless a client is waiting for persistence. The disk writes whole pages: the more documents of a
-// round share one, the less each of them costs, and one that changes often is written once.
+// gather lets changes accumulate unless a client is waiting for persistence. The disk writes whole
+// pages: the more documents of a round share one, the less each of them costs, and one that changes
+// often is written once.
 func (fl *flusher) gather(took time.Duration) {
 	limit := time.NewTimer(min(gatherFactor*took, gatherLimit))
 	defer limit.Stop()
@@ -115,8 +119,9 @@ func (fl *flusher) take() (vbs []uint16, passed chan struct{}) {
 	return vbs, passed
 }
 
-// end stops the flusher and waits for it. With flush, it first writes the rest at full speed and marks the file as
-// complete; otherwise a restart finds what is on disk now. Only the first call decides.
+// end stops the flusher and waits for it. With flush, it first writes the rest at full speed and
+// marks the file as complete; otherwise a restart finds what is on disk now. Only the first call
+// decides.
 func (fl *flusher) end(flush bool) error {
 	fl.once.Do(func() {
 		fl.flush = flush
@@ -298,8 +303,8 @@ func forClients(err error) string {
 	return ""
 }
 
-// retry repeats a write until it succeeds; the log and the statistics say why it fails. Once quit is closed, the next
-// attempt is the last one.
+// retry repeats a write until it succeeds; the log and the statistics say why it fails. Once quit
+// is closed, the next attempt is the last one.
 func (fl *flusher) retry(quit <-chan struct{}, write func() error) error {
 	for retry := firstFlushRetry; ; retry = min(2*retry, lastFlushRetry) {
 		err := write()
@@ -328,7 +333,8 @@ func (fl *flusher) retry(quit <-chan struct{}, write func() error) error {
 	}
 }
 
-// statDiskFailures counts failed writes, and says why writes fail, under a key that engines do not have.
+// statDiskFailures counts failed writes, and says why writes fail, under a key that
+// engines do not have.
 func statDiskFailures(b *bucket, s stats, _ []string) mcbp.Status {
 	if b.flusher == nil {
 		return mcbp.StatusKeyNotFound
@@ -341,7 +347,8 @@ func statDiskFailures(b *bucket, s stats, _ []string) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// markDirty tells the flusher, if there is one, that the copy differs from the disk. The caller holds mu.
+// markDirty tells the flusher, if there is one, that the copy differs from the disk. The caller
+// holds mu.
 func (v *vbucket) markDirty() {
 	if fl := v.bucket.flusher; fl != nil && !v.unflushed {
 		v.unflushed = true
@@ -349,14 +356,16 @@ func (v *vbucket) markDirty() {
 	}
 }
 
-// expedite tells the flusher, if there is one, that a client is waiting for the copy's changes to be on disk.
+// expedite tells the flusher, if there is one, that a client is waiting for the copy's changes to
+// be on disk.
 func (v *vbucket) expedite() {
 	if fl := v.bucket.flusher; fl != nil {
 		fl.expedite()
 	}
 }
 
-// persistedSeqno is the newest seqno that survives a restart. Without a disk, it is the high seqno. The caller holds mu.
+// persistedSeqno is the newest seqno that survives a restart. Without a disk, it is the high seqno.
+// The caller holds mu.
 func (v *vbucket) persistedSeqno() uint64 {
 	if v.bucket.flusher == nil {
 		return v.high
@@ -364,8 +373,8 @@ func (v *vbucket) persistedSeqno() uint64 {
 	return v.disk.persisted
 }
 
-// persistedSnapshot is the snapshot that contains the newest seqno on disk; at its end, both are that seqno. The caller
-// holds mu.
+// persistedSnapshot is the snapshot that contains the newest seqno on disk; at its end, both are
+// that seqno. The caller holds mu.
 func (v *vbucket) persistedSnapshot() (start, end uint64) {
 	if v.bucket.flusher == nil {
 		return v.snapshot()
@@ -398,7 +407,8 @@ func (v *vbucket) handleFlushed(b batch) {
 	}
 }
 
-// restoreVBucket builds a vbucket from its data on disk. It is only written back if the restart has changed it.
+// restoreVBucket builds a vbucket from its data on disk. It is only written back if the restart has
+// changed it.
 func restoreVBucket(b *bucket, id uint16, found header, items []*item, clean bool) *vbucket {
 	events := eventsIn(items)
 	collections := firstManifest.open.with(events...)
@@ -435,8 +445,9 @@ func restoreVBucket(b *bucket, id uint16, found header, items []*item, clean boo
 	return v
 }
 
-// awaitDisk waits for the disk, as long as a SEQNO_PERSISTENCE may. The status is a temporary failure if that is not
-// long enough. alive is false if the connection has ended meanwhile and needs no answer.
+// awaitDisk waits for the disk, as long as a SEQNO_PERSISTENCE may. The status is a temporary
+// failure if that is not long enough. alive is false if the connection has ended meanwhile and
+// needs no answer.
 func (c *conn) awaitDisk(reached <-chan struct{}) (status mcbp.Status, alive bool) {
 	return c.awaitDiskFor(reached, c.node.opts.PersistenceTimeout)
 }
@@ -455,11 +466,13 @@ func (c *conn) awaitDiskFor(reached <-chan struct{}, limit time.Duration) (statu
 	}
 }
 
-// Engines have a file per vbucket, which grows until it is compacted. This node has one file per bucket and reuses free
-// space. Only after many deletions is it worth making the file smaller: then it reports that more is used than needed, in
-// proportion for each vbucket, and the first COMPACT_DB compacts all.
+// Engines have a file per vbucket, which grows until it is compacted. This node has one file per
+// bucket and reuses free space. Only after many deletions is it worth making the file smaller: then
+// it reports that more is used than needed, in proportion for each vbucket, and the first
+// COMPACT_DB compacts all.
 
-// compactExtras is the length of two purge limits, a flag for dropping tombstones, the vbucket, and padding.
+// compactExtras is the length of two purge limits, a flag for dropping tombstones, the
+// vbucket, and padding.
 const compactExtras = 24
 
 // compact answers COMPACT_DB.
@@ -483,7 +496,8 @@ func (c *conn) compact(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return nil
 }
 
-// compactionDone returns a channel that is closed when the file no longer has too much unused space.
+// compactionDone returns a channel that is closed when the file no longer has too much
+// unused space.
 func (fl *flusher) compactionDone() <-chan struct{} {
 	fl.mu.Lock()
 	fl.compact = true
@@ -608,7 +622,8 @@ func (l *rateLimiter) get() (rate int64, changed <-chan struct{}) {
 	return l.rate, l.changed
 }
 
-// wait sleeps for as long as the disk would need for the given bytes. It returns false if quit is closed first.
+// wait sleeps for as long as the disk would need for the given bytes. It returns false if quit is
+// closed first.
 func (l *rateLimiter) wait(bytes int64, quit <-chan struct{}) bool {
 	for left := float64(bytes); left > 0; {
 		rate, changed := l.get()

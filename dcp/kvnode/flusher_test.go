@@ -34,8 +34,8 @@ func diskBucket(t *testing.T) *bucket {
 	return b
 }
 
-// Failed writes are retried as long as the node runs, and do not count as persisted. A stop reports that it could not
-// save everything, and the file is not marked as complete.
+// Failed writes are retried as long as the node runs, and do not count as persisted. A stop reports
+// that it could not save everything, and the file is not marked as complete.
 func TestADiskThatFails(t *testing.T) {
 	b := diskBucket(t)
 	require.Equal(t, mcbp.StatusSuccess, b.setVBucket(7, mcbp.VBucketActive, nil))
@@ -61,7 +61,8 @@ func TestADiskThatFails(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// While the disk is full, changes wait in memory and the reason is reported. They are persisted once there is space again.
+// While the disk is full, changes wait in memory and the reason is reported. They are persisted
+// once there is space again.
 func TestAFullDiskIsReportedUntilSpaceIsFreed(t *testing.T) {
 	n, b := startInside(t, mcbp.VBucketActive, func(o *Options) {
 		o.Dir, o.DiskNoSync, o.PersistenceTimeout = t.TempDir(), true, time.Millisecond

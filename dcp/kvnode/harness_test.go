@@ -170,8 +170,9 @@ func (c *client) stream(r mcbp.StreamRequest) {
 	require.Equal(c.t, mcbp.StatusSuccess, c.read().Status())
 }
 
-// agreeUntil plays a producer that accepts all requests of the node's consumer until a frame with this opcode arrives.
-// A consumer may renegotiate its buffer size at any time, because that depends on the number of consumers.
+// agreeUntil plays a producer that accepts all requests of the node's consumer until a frame with
+// this opcode arrives. A consumer may renegotiate its buffer size at any time, because that depends
+// on the number of consumers.
 func (c *client) agreeUntil(opcode mcbp.Opcode) mcbp.Frame {
 	c.t.Helper()
 	for {
@@ -203,7 +204,8 @@ func (c *client) streams(flags uint32, log ...mcbp.FailoverEntry) mcbp.StreamReq
 	return r
 }
 
-// incoming grants a stream of vbucket 7, and starts a snapshot from 1 to end. Messages must have the returned opaque.
+// incoming grants a stream of vbucket 7, and starts a snapshot from 1 to end. Messages must have
+// the returned opaque.
 func (c *client) incoming(end uint64) mcbp.Opaque {
 	c.t.Helper()
 	opaque := c.streams(0, mcbp.FailoverEntry{UUID: 77}).Opaque

@@ -141,7 +141,8 @@ func TestItemLogAgainstAModel(t *testing.T) {
 // keyOf is a key as long as those of many applications.
 func keyOf(i int) string { return fmt.Sprintf("\x00document-%08d", i) }
 
-// Quota accounting matches the allocated memory for any size and number of documents. A node is never full without documents, and never uses twice its quota.
+// Quota accounting matches the allocated memory for any size and number of documents. A node is
+// never full without documents, and never uses twice its quota.
 func TestMemoryCostOfItems(t *testing.T) {
 	long.Only(t)
 	for _, size := range []int{0, 16, 256, 4096} {

@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// item is a version of a document, or its deletion. A vbucket keeps its own copy, in an [itemLog], and hands out copies. Their values are shared, so they
-// must not be modified.
+// item is a version of a document, or its deletion. A vbucket keeps its own copy, in an [itemLog],
+// and hands out copies. Their values are shared, so they must not be modified.
 type item struct {
 	key      string
 	value    []byte
@@ -28,15 +28,18 @@ type item struct {
 	expiry uint32
 	// expired means that a deletion is due to expiry.
 	expired bool
-	// keepsExpiry is set in a client's new version that takes the expiry of the document that it replaces. It isn't stored.
+	// keepsExpiry is set in a client's new version that takes the expiry of the document that it
+	// replaces. It isn't stored.
 	keepsExpiry bool
 	// deleteTime is in Unix seconds.
 	deleteTime uint32
-	// kind says whether the version is a document or part of a durable write; level belongs to a prepare.
+	// kind says whether the version is a document or part of a durable write; level
+	// belongs to a prepare.
 	kind  itemKind
 	level mcbp.DurabilityLevel
-	// prior is the seqno of the prepare that this version commits or aborts; otherwise 0. since is the first seqno of
-	// an unbroken sequence of prepares and aborts of the key before this version; 0 if there is none.
+	// prior is the seqno of the prepare that this version commits or aborts; otherwise 0. since is
+	// the first seqno of an unbroken sequence of prepares and aborts of the key before this
+	// version; 0 if there is none.
 	prior, since uint64
 }
 
@@ -72,34 +75,38 @@ func (it *item) version() uint64 {
 	return it.cas
 }
 
-// itemOverhead is what an item costs beyond its key, with collection id, and value, in bytes: its other fields, its
-// place in the index, and some unused memory. TestMemoryCostOfItems compares it with what is allocated.
+// itemOverhead is what an item costs beyond its key, with collection id, and value, in bytes: its
+// other fields, its place in the index, and some unused memory. TestMemoryCostOfItems compares it
+// with what is allocated.
 const itemOverhead = 47
 
 func (it *item) size() int64 { return itemSize(len(it.key), len(it.value)) }
 
 func itemSize(key, value int) int64 { return int64(key+value) + itemOverhead }
 
-// itemLog has the items of a vbucket, ordered by seqno: the newest version of each key and, beside it, the prepare or
-// abort mark of its last durable write. Newer items replace older ones, so a stream from any seqno sees each at most
-// once.
+// itemLog has the items of a vbucket, ordered by seqno: the newest version of each key and, beside
+// it, the prepare or abort mark of its last durable write. Newer items replace older ones, so a
+// stream from any seqno sees each at most once.
 //
-// A node may have millions of items. So in the log they are not structs, but entries of a few bytes more than key and value, one after the other in large
-// blocks, where the garbage collector has nothing to follow. A replaced entry becomes a gap. When a third of the log is gaps, it is compacted.
+// A node may have millions of items. So in the log they are not structs, but entries of a few bytes
+// more than key and value, one after the other in large blocks, where the garbage collector has
+// nothing to follow. A replaced entry becomes a gap. When a third of the log is gaps, it is
+// compacted.
 //
 // Entries never change and are never overwritten: a caller may read one without the vbucket's lock.
 type itemLog struct {
 	blocks [][]byte
-	// index finds documents by key. It is a hash table with open addressing, at most seven eighths full; used is the number of its slots in use. marks
-	// finds prepares and abort marks, which are rare.
+	// index finds documents by key. It is a hash table with open addressing, at most seven eighths
+	// full; used is the number of its slots in use. marks finds prepares and abort marks, which are
+	// rare.
 	index []address
 	used  int
 	marks map[string]address
 	// written is the length of all entries in bytes, gaps that of the replaced ones among them.
 	written, gaps int
 
-	// tally counts the items, documents those that are documents and not deletions. size is what the items count in the
-	// bucket's quota.
+	// tally counts the items, documents those that are documents and not deletions. size is what
+	// the items count in the bucket's quota.
 	tally     tally
 	documents int
 	size      int64
@@ -108,8 +115,9 @@ type itemLog struct {
 	tombstones int
 }
 
-// address says where an entry is: the number of its block in 20 bits, and its end there in the lowest 32. In the index,
-// the highest 12 are from the key's hash, so that other keys are rarely looked at. No entry has address 0.
+// address says where an entry is: the number of its block in 20 bits, and its end there in the
+// lowest 32. In the index, the highest 12 are from the key's hash, so that other keys are rarely
+// looked at. No entry has address 0.
 type address uint64
 
 const (
@@ -118,7 +126,8 @@ const (
 
 	minBlock = 2 << 10
 	maxBlock = 1 << 20
-	// blockShare limits a new block to 1/blockShare of the log's size, which also bounds the unused space.
+	// blockShare limits a new block to 1/blockShare of the log's size, which also
+	// bounds the unused space.
 	blockShare = 16
 )
 
@@ -158,7 +167,8 @@ func (l *itemLog) mark(key string) *item {
 	return &it
 }
 
-// put copies an item into the log, which must be newer than all others, and removes the one that it replaces.
+// put copies an item into the log, which must be newer than all others, and removes the one that it
+// replaces.
 func (l *itemLog) put(it *item) {
 	if 8*l.used >= 7*len(l.index) {
 		l.reindex(max(2*len(l.index), 8))
@@ -349,8 +359,9 @@ func (l *itemLog) reindex(size int) {
 	}
 }
 
-// entry is an item in a log: shape, datatype, length of the key, CAS, key, seqno, revision, optional fields according to the shape, value. In its block, a
-// byte in front of it says whether it is in use, and its length follows, so that the log can be read from its end.
+// entry is an item in a log: shape, datatype, length of the key, CAS, key, seqno, revision,
+// optional fields according to the shape, value. In its block, a byte in front of it says whether
+// it is in use, and its length follows, so that the log can be read from its end.
 type entry []byte
 
 const (
@@ -490,8 +501,9 @@ func entryBefore(block []byte, end int) (e entry, start int) {
 	return entry(block[start+1 : end-4 : end-4]), start
 }
 
-// An item on disk: flags, datatype, CAS, seqno, revision, client's flags, expiry, delete time, value. Items of durable writes have, before the
-// value, their level and the seqnos of the versions before them.
+// An item on disk: flags, datatype, CAS, seqno, revision, client's flags, expiry, delete time,
+// value. Items of durable writes have, before the value, their level and the seqnos of the versions
+// before them.
 const (
 	itemFixed    = 1 + 1 + 8 + 8 + 8 + 4 + 4 + 4
 	durableFixed = 1 + 8 + 8

@@ -55,8 +55,8 @@ func TestANodeThatCannotStartClosesItsListener(t *testing.T) {
 	}
 }
 
-// storm sends a node all kinds of requests that involve its disk, over connections that break whenever the node goes
-// down.
+// storm sends a node all kinds of requests that involve its disk, over connections that break
+// whenever the node goes down.
 func storm(t *testing.T, n *kvnode.Node, number uint64, stop <-chan struct{}) {
 	rng := rand.New(rand.NewPCG(number, 0))
 	name := func() []byte { return []byte(fmt.Sprint("bucket-", rng.IntN(3))) }
@@ -100,7 +100,8 @@ func storm(t *testing.T, n *kvnode.Node, number uint64, stop <-chan struct{}) {
 	}
 }
 
-// A node can go down and come up whatever its clients are doing, and a bucket then either exists or does not.
+// A node can go down and come up whatever its clients are doing, and a bucket then either exists or
+// does not.
 func TestANodeRestartsUnderHeavyLoad(t *testing.T) {
 	long.Only(t)
 	n, err := kvnode.Start(kvnode.Options{Name: "n0", Dir: t.TempDir(), DiskNoSync: true, PersistenceTimeout: 10 * time.Millisecond})
@@ -135,8 +136,8 @@ func TestANodeRestartsUnderHeavyLoad(t *testing.T) {
 	clients.Wait()
 }
 
-// processDir is the environment variable that turns this test binary into a node with that directory. The node prints
-// its address and runs until its input ends or it is killed.
+// processDir is the environment variable that turns this test binary into a node with that
+// directory. The node prints its address and runs until its input ends or it is killed.
 const processDir = "SHEARPIN_TEST_KVNODE_DIR"
 
 func beNode(dir string) error {
@@ -179,7 +180,8 @@ func (p *process) kill() {
 	}
 }
 
-// If a process is killed while it writes, the next one finds everything that was reported as persisted.
+// If a process is killed while it writes, the next one finds everything that was reported as
+// persisted.
 func TestAProcessThatIsKilledKeepsWhatIsOnDisk(t *testing.T) {
 	long.Only(t)
 	dir := t.TempDir()
@@ -230,8 +232,8 @@ func TestAProcessThatIsKilledKeepsWhatIsOnDisk(t *testing.T) {
 	}
 }
 
-// After a restart, real engines have no bucket until it is created; then its vbuckets have their former states,
-// including actives.
+// After a restart, real engines have no bucket until it is created; then its vbuckets have their
+// former states, including actives.
 func TestAnOnDemandBucketReloadsItsStatesAndRefusesWrites(t *testing.T) {
 	n := startNode(t, "n0", onDisks(t), func(o *kvnode.Options) { o.BucketsOnDemand = true })
 	c := login(t, n)

@@ -43,11 +43,12 @@ func (o *Options) offers(mechanism string) bool {
 	return len(o.Mechanisms) == 0 || slices.Contains(o.Mechanisms, mechanism)
 }
 
-// login is a SCRAM conversation in progress. A connection has at most one, between the answer to its AUTH and its next
-// SASL message.
+// login is a SCRAM conversation in progress. A connection has at most one, between the answer to
+// its AUTH and its next SASL message.
 type login struct {
 	mechanism string
-	// steps has a conversation for each valid password. They share their salt and nonce, so the client sees only one.
+	// steps has a conversation for each valid password. They share their salt and nonce, so the
+	// client sees only one.
 	steps []*scram.ServerConversation
 	// user is empty for the node's own account.
 	user string
@@ -124,7 +125,8 @@ func (c *conn) authScram(mechanism string, f mcbp.Frame) *mcbp.Packet {
 	return p
 }
 
-// saslStep answers SASL_STEP, the client's proof, with the node's own. Any error ends the SASL exchange.
+// saslStep answers SASL_STEP, the client's proof, with the node's own. Any error ends the SASL
+// exchange.
 func (c *conn) saslStep(f mcbp.Frame) *mcbp.Packet {
 	l := c.login
 	c.login = nil
@@ -173,8 +175,9 @@ var scramMechanisms = []scramMechanism{
 
 // scramAccount is the node's account in the form that one mechanism needs.
 //
-// An unknown user name must not be recognisable. It gets a salt derived from the name, so that asking again gives the
-// same one, and the account's keys, so that the work is the same; the proof is then refused.
+// An unknown user name must not be recognisable. It gets a salt derived from the name, so that
+// asking again gives the same one, and the account's keys, so that the work is the same; the proof
+// is then refused.
 type scramAccount struct {
 	mechanism  scramMechanism
 	iterations int
@@ -216,7 +219,8 @@ func (a *scramAccount) salt(name string) []byte {
 	return mac.Sum(nil)[:scramSaltLen]
 }
 
-// derive computes the account's keys (RFC 5802 §3). Names and passwords are used as they are, as in engines.
+// derive computes the account's keys (RFC 5802 §3). Names and passwords are used as
+// they are, as in engines.
 func (a *scramAccount) derive(password string) (scram.StoredCredentials, error) {
 	salt, newHash := a.salt(a.user), a.mechanism.newHash
 	salted, err := pbkdf2.Key(newHash, password, salt, a.iterations, newHash().Size())
@@ -238,8 +242,8 @@ func keyed(newHash func() hash.Hash, key []byte, text string) []byte {
 	return mac.Sum(nil)
 }
 
-// lookup returns the keys for a name, known or not. A node without an account accepts logins with an empty password,
-// because some clients always log in.
+// lookup returns the keys for a name, known or not. A node without an account accepts logins with
+// an empty password, because some clients always log in.
 func (a *scramAccount) lookup(name string) (scram.StoredCredentials, error) {
 	if a.open {
 		return (&scramAccount{mechanism: a.mechanism, iterations: a.iterations, user: name, saltKey: a.saltKey}).derive("")
@@ -249,8 +253,8 @@ func (a *scramAccount) lookup(name string) (scram.StoredCredentials, error) {
 	return stored, err
 }
 
-// A node with certificates accepts only TLS on its port. Clients still have to log in by SASL, even if they need a
-// certificate.
+// A node with certificates accepts only TLS on its port. Clients still have to log in by SASL, even
+// if they need a certificate.
 
 var errNoCertificate = errors.New("kvnode: Options.TLS has no certificate")
 
@@ -270,7 +274,8 @@ func (n *Node) wrap(socket net.Conn) net.Conn {
 	return tls.Server(socket, n.opts.TLS)
 }
 
-// handshakeTLS does the TLS handshake, if there is one. A peer that takes too long loses the connection.
+// handshakeTLS does the TLS handshake, if there is one. A peer that takes too long loses the
+// connection.
 func (c *conn) handshakeTLS() error {
 	secured, ok := c.socket.(*tls.Conn)
 	if !ok {
@@ -285,7 +290,8 @@ func (c *conn) handshakeTLS() error {
 	return err
 }
 
-// rawConn is the plain socket. Closing it takes effect at once, while TLS would first send a closing message.
+// rawConn is the plain socket. Closing it takes effect at once, while TLS would first send a
+// closing message.
 func rawConn(socket net.Conn) net.Conn {
 	if secured, ok := socket.(*tls.Conn); ok {
 		return secured.NetConn()

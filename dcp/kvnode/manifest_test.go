@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// scopes makes a manifest: each word is "name:id" of a scope or, with a dot, "scope.name:id" of a collection. The
-// default scope and collection are there too.
+// scopes makes a manifest: each word is "name:id" of a scope or, with a dot, "scope.name:id" of a
+// collection. The default scope and collection are there too.
 func scopes(uid int, words ...string) string {
 	inside := map[string][]string{"_default": {`{"name":"_default","uid":"0"}`}}
 	order, ids := []string{"_default"}, map[string]string{"_default": "0"}
@@ -37,14 +37,15 @@ func scopes(uid int, words ...string) string {
 func TestManifestsThatAreInvalid(t *testing.T) {
 	onlyDefault := `{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"%s}]}]}`
 	for name, text := range map[string]string{
-		"nothing":                               ``,
-		"no scopes":                             `{"uid":"1","scopes":[]}`,
-		"no default scope":                      `{"uid":"1","scopes":[{"name":"a","uid":"8","collections":[]}]}`,
-		"no list of collections":                `{"uid":"1","scopes":[{"name":"_default","uid":"0"}]}`,
-		"no uid":                                strings.Replace(scopes(1), `"uid":"1"`, `"id":"1"`, 1),
-		"a uid that is a number":                strings.Replace(scopes(1), `"uid":"1"`, `"uid":1`, 1),
-		"manifest 0 with more":                  scopes(0, "a:8"),
-		"default scope by another name":         strings.Replace(scopes(1), `{"name":"_default","uid":"0","c`, `{"name":"a","uid":"0","c`, 1),
+		"nothing":                ``,
+		"no scopes":              `{"uid":"1","scopes":[]}`,
+		"no default scope":       `{"uid":"1","scopes":[{"name":"a","uid":"8","collections":[]}]}`,
+		"no list of collections": `{"uid":"1","scopes":[{"name":"_default","uid":"0"}]}`,
+		"no uid":                 strings.Replace(scopes(1), `"uid":"1"`, `"id":"1"`, 1),
+		"a uid that is a number": strings.Replace(scopes(1), `"uid":"1"`, `"uid":1`, 1),
+		"manifest 0 with more":   scopes(0, "a:8"),
+		"default scope by another name": strings.Replace(scopes(1),
+			`{"name":"_default","uid":"0","c`, `{"name":"a","uid":"0","c`, 1),
 		"scope twice":                           scopes(1, "a:8", "b:8"),
 		"name of a scope twice":                 scopes(1, "_default:8"),
 		"reserved id of a scope":                scopes(1, "a:7"),
@@ -88,8 +89,12 @@ func TestValidManifestTransitions(t *testing.T) {
 		"another with the same uid": {scopes(5), "another manifest has the uid 5 already"},
 		"a newer one":               {scopes(6, "a:8", "a.z:b"), ""},
 		"a scope is renamed":        {scopes(6, "b:8"), `scope 8 is "a" already, not "b"`},
-		"a collection is renamed":   {scopes(6, "a:8", "a.z:9"), `collection 9 is "x" in scope 8 already, and its name, scope or expiry cannot change`},
-		"a collection moves":        {scopes(6, "a:8", "_default.x:9"), `collection 9 is "x" in scope 8 already, and its name, scope or expiry cannot change`},
+		"a collection is renamed": {
+			scopes(6, "a:8", "a.z:9"), `collection 9 is "x" in scope 8 already, and its name, scope or expiry cannot change`,
+		},
+		"a collection moves": {
+			scopes(6, "a:8", "_default.x:9"), `collection 9 is "x" in scope 8 already, and its name, scope or expiry cannot change`,
+		},
 	} {
 		old, status := parseManifest([]byte(now))
 		require.Equal(t, mcbp.StatusSuccess, status)
@@ -105,8 +110,9 @@ func TestValidManifestTransitions(t *testing.T) {
 	assert.NotEmpty(t, unlimited.checkSuccessor(limited, true), "engines 7.2 do not change it")
 }
 
-// Whatever the manager changes at once, the events lead from one manifest to the next, also on a replica, which gets
-// them in either encoding, and after a restart, which finds them among the documents.
+// Whatever the manager changes at once, the events lead from one manifest to the next, also on a
+// replica, which gets them in either encoding, and after a restart, which finds them among the
+// documents.
 func TestSystemEventsTransformOneManifestIntoTheNext(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		active := firstManifest.open

@@ -34,8 +34,9 @@ type Node struct {
 	limiter *rateLimiter
 	// aux has a token for each AuxIO thread that is busy.
 	aux chan struct{}
-	// gone is closed by Close, which stops the accept loop. wg tracks the goroutines that exit whenever the node goes down, which halted signals. Each
-	// restart creates a new halted channel, so only those goroutines may read the field.
+	// gone is closed by Close, which stops the accept loop. wg tracks the goroutines that exit
+	// whenever the node goes down, which halted signals. Each restart creates a new halted channel,
+	// so only those goroutines may read the field.
 	gone      chan struct{}
 	accepting sync.WaitGroup
 	halted    chan struct{}
@@ -59,13 +60,15 @@ type Node struct {
 	unreadable map[string]error
 	// managed are the names of buckets being created or deleted.
 	managed map[string]bool
-	// handedOver are the names of buckets that a cluster manager has taken from the node since it was started.
+	// handedOver are the names of buckets that a cluster manager has taken from the node since it
+	// was started.
 	handedOver map[string]bool
 }
 
-// Start starts a node, which serves until [Node.Close]. If the options name a directory, the node loads the buckets stored there. They may still be
-// warming up when Start returns: [Node.Warm] waits for them and reports unreadable data. Start fails if the options are invalid, if the node cannot
-// listen, or with a disk error such as [ErrDirectoryInUse].
+// Start starts a node, which serves until [Node.Close]. If the options name a directory, the node
+// loads the buckets stored there. They may still be warming up when Start returns: [Node.Warm]
+// waits for them and reports unreadable data. Start fails if the options are invalid, if the node
+// cannot listen, or with a disk error such as [ErrDirectoryInUse].
 func Start(opts Options) (node *Node, err error) {
 	defer func() {
 		if err != nil && opts.Listener != nil {
@@ -133,8 +136,8 @@ func (n *Node) Name() string { return n.opts.Name }
 // Format prints the node's name and address for every verb, so that fmt never reads the fields.
 func (n *Node) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "node %s (%s)", n.Name(), n.Addr()) }
 
-// Close stops the node permanently: like [Node.Stop], but it also stops listening and releases the directory. It returns
-// when all of the node's goroutines have ended. A second Close does nothing.
+// Close stops the node permanently: like [Node.Stop], but it also stops listening and releases the
+// directory. It returns when all of the node's goroutines have ended. A second Close does nothing.
 func (n *Node) Close() error {
 	n.life.Lock()
 	defer n.life.Unlock()
@@ -154,8 +157,9 @@ func (n *Node) Close() error {
 	return err
 }
 
-// CreateBucket creates a bucket with the default quota, like the CREATE_BUCKET command. The bucket accepts traffic at once. CreateBucket fails if the
-// bucket exists, if the node is down, or on a disk error.
+// CreateBucket creates a bucket with the default quota, like the CREATE_BUCKET command. The bucket
+// accepts traffic at once. CreateBucket fails if the bucket exists, if the node is down, or on a
+// disk error.
 func (n *Node) CreateBucket(name string, vbuckets int) error {
 	b, err := newBucket(n, name, vbuckets, 0, true)
 	if err != nil {
@@ -179,8 +183,8 @@ func (n *Node) VBuckets(bucket string) int {
 	return 0
 }
 
-// reserveBucketName reserves a bucket's name for a creation or deletion. It returns false if another one is in progress; the
-// caller does not wait, and the client has to retry.
+// reserveBucketName reserves a bucket's name for a creation or deletion. It returns false if
+// another one is in progress; the caller does not wait, and the client has to retry.
 func (n *Node) reserveBucketName(name string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -197,7 +201,8 @@ func (n *Node) unmanage(name string) {
 	delete(n.managed, name)
 }
 
-// addBucket adds a new bucket, or the one of that name from the disk. The status is a summary of the error.
+// addBucket adds a new bucket, or the one of that name from the disk. The status is a summary of
+// the error.
 func (n *Node) addBucket(b *bucket) (mcbp.Status, error) {
 	if !n.reserveBucketName(b.name) {
 		return mcbp.StatusTemporaryFailure, nil
@@ -270,8 +275,8 @@ func (n *Node) selectBucket(c *conn, name string) bool {
 	return b != nil
 }
 
-// deleteBucket deletes a bucket and closes every connection that has selected it, except the one that asked, which is
-// then without a bucket.
+// deleteBucket deletes a bucket and closes every connection that has selected it, except the one
+// that asked, which is then without a bucket.
 func (n *Node) deleteBucket(name string, asking *conn) mcbp.Status {
 	if !n.reserveBucketName(name) {
 		return mcbp.StatusTemporaryFailure
@@ -400,14 +405,15 @@ func (n *Node) dcpConns() []*conn {
 	return list
 }
 
-// A node that is down keeps its listener, so that nobody else gets the port, and resets new connections at once. It
-// keeps its directory too.
+// A node that is down keeps its listener, so that nobody else gets the port, and resets new
+// connections at once. It keeps its directory too.
 
 // ErrRunning is returned by operations that need the node to be down.
 var ErrRunning = errors.New("kvnode: the node is running")
 
-// Stop shuts the node down cleanly: it closes all connections and flushes everything in memory to disk. It returns when all goroutines except the
-// listener's have exited. An error means that a disk operation failed. If the node is already down, Stop does nothing.
+// Stop shuts the node down cleanly: it closes all connections and flushes everything in memory to
+// disk. It returns when all goroutines except the listener's have exited. An error means that a
+// disk operation failed. If the node is already down, Stop does nothing.
 //
 // [Node.Restart] brings the node up again. A node without a directory loses its buckets.
 func (n *Node) Stop() error {
@@ -416,17 +422,19 @@ func (n *Node) Stop() error {
 	return n.takeDown(true)
 }
 
-// Kill takes the node down as if its process had died. Data that is not on disk yet is lost, and connections close the way the operating system
-// closes those of a dead process. [Node.Restart] recovers the data on disk; a node without a directory comes back empty. If the node is already down,
-// Kill does nothing.
+// Kill takes the node down as if its process had died. Data that is not on disk yet is lost, and
+// connections close the way the operating system closes those of a dead process. [Node.Restart]
+// recovers the data on disk; a node without a directory comes back empty. If the node is already
+// down, Kill does nothing.
 func (n *Node) Kill() {
 	n.life.Lock()
 	defer n.life.Unlock()
 	_ = n.takeDown(false) // errors while closing do not matter here
 }
 
-// Restart starts a stopped or killed node again, at the same address. It returns when the node is listening; buckets may still be warming up, see
-// [Node.Warm]. It fails with [ErrRunning] if the node is already up, and with [net.ErrClosed] if the node was closed. After a disk error, the node
+// Restart starts a stopped or killed node again, at the same address. It returns when the node is
+// listening; buckets may still be warming up, see [Node.Warm]. It fails with [ErrRunning] if the
+// node is already up, and with [net.ErrClosed] if the node was closed. After a disk error, the node
 // stays down.
 func (n *Node) Restart() error {
 	n.life.Lock()
@@ -444,7 +452,8 @@ func (n *Node) Restart() error {
 	return nil
 }
 
-// Wipe deletes all of the node's buckets from disk. The node must be down; otherwise the error is [ErrRunning]. Any other error is a disk error.
+// Wipe deletes all of the node's buckets from disk. The node must be down; otherwise the error is
+// [ErrRunning]. Any other error is a disk error.
 func (n *Node) Wipe() error {
 	n.life.Lock()
 	defer n.life.Unlock()
@@ -457,7 +466,8 @@ func (n *Node) Wipe() error {
 	return n.disk.Wipe()
 }
 
-// SetDiskRate changes [Options].DiskRate. The new rate also applies to writes in progress. It has no effect on a node without a directory.
+// SetDiskRate changes [Options].DiskRate. The new rate also applies to writes in progress. It has
+// no effect on a node without a directory.
 func (n *Node) SetDiskRate(bytesPerSecond int64) { n.limiter.set(max(bytesPerSecond, DiskStalled)) }
 
 func (n *Node) isDown() bool {
@@ -510,7 +520,8 @@ func (n *Node) takeDown(flush bool) error {
 	return err
 }
 
-// bringUp reads the buckets from disk and starts serving. The node must be down; the caller holds life.
+// bringUp reads the buckets from disk and starts serving. The node must be down; the
+// caller holds life.
 func (n *Node) bringUp() error {
 	if err := n.readUsers(); err != nil {
 		return err
@@ -533,8 +544,8 @@ func (n *Node) bringUp() error {
 	return nil
 }
 
-// findBuckets opens every bucket on disk, unless they are opened on demand. A damaged file does not keep the others
-// from being opened; unreadable has the reason for each.
+// findBuckets opens every bucket on disk, unless they are opened on demand. A damaged file does not
+// keep the others from being opened; unreadable has the reason for each.
 func (n *Node) findBuckets() (buckets map[string]*bucket, unreadable map[string]error, err error) {
 	buckets, unreadable = map[string]*bucket{}, map[string]error{}
 	if n.disk == nil {
@@ -606,8 +617,8 @@ func (n *Node) findBucket(path string) (*bucket, error) {
 	return b, nil
 }
 
-// reopen returns the existing data on disk of a bucket that is being created, or nil. The number of vbuckets
-// stays as it was; whether clients are admitted is decided again by each creation.
+// reopen returns the existing data on disk of a bucket that is being created, or nil. The number of
+// vbuckets stays as it was; whether clients are admitted is decided again by each creation.
 func (n *Node) reopen(created *bucket) (*bucket, error) {
 	if n.disk == nil || created.ephemeral {
 		return nil, nil
@@ -636,14 +647,16 @@ type storedSettings struct {
 	Quota    int64  `json:"quota"`
 	// Traffic means that clients are admitted without ENABLE_TRAFFIC.
 	Traffic bool `json:"traffic"`
-	// Alone is the bucket's UUID while the node serves it without a cluster manager. BeganAlone stays true.
+	// Alone is the bucket's UUID while the node serves it without a cluster manager. BeganAlone
+	// stays true.
 	Alone      string `json:"alone,omitempty"`
 	BeganAlone bool   `json:"began_alone,omitempty"`
 	documentSettings
 	storedParameters
 }
 
-// createFile creates a new bucket's file unless it is ephemeral, and starts flushing to it. If there is a damaged file of that name, an operator has to move it away first.
+// createFile creates a new bucket's file unless it is ephemeral, and starts flushing to it. If
+// there is a damaged file of that name, an operator has to move it away first.
 func (b *bucket) createFile() error {
 	d := b.node.disk
 	if d == nil || b.ephemeral {
@@ -715,12 +728,15 @@ type pauseGate struct {
 	shut chan struct{}
 }
 
-// Pause makes the node behave like a process that got SIGSTOP. The kernel still accepts connections, but the node handles and sends no frames, writes
-// nothing to disk, and its clocks stand still. Frames that are already being handled are finished. The pause lasts until [Node.Resume], even across a
-// restart. A paused node can be stopped, killed and closed. A second Pause does nothing.
+// Pause makes the node behave like a process that got SIGSTOP. The kernel still accepts
+// connections, but the node handles and sends no frames, writes nothing to disk, and its clocks
+// stand still. Frames that are already being handled are finished. The pause lasts until
+// [Node.Resume], even across a restart. A paused node can be stopped, killed and closed. A second
+// Pause does nothing.
 func (n *Node) Pause() { n.pause() }
 
-// pause returns a function that ends this pause only. It returns nil if the node was already paused.
+// pause returns a function that ends this pause only. It returns nil if the node was
+// already paused.
 func (n *Node) pause() (resume func()) {
 	n.gate.mu.Lock()
 	defer n.gate.mu.Unlock()

@@ -20,8 +20,9 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// The conversations of testdata/observed are recordings of real engines, and the vectors of the protocol's
-// description, byte by byte. A conversation begins with "=== name", has a node of its own, and has one step per line:
+// The conversations of testdata/observed are recordings of real engines, and the vectors of the
+// protocol's description, byte by byte. A conversation begins with "=== name", has a node of its
+// own, and has one step per line:
 //
 //	node key=value …     before anything else: version=7.2, persistence=20ms
 //	vb N state           the administrator sets a vbucket's state; "missing" deletes it
@@ -268,7 +269,9 @@ func TestBufferAcksAccumulate(t *testing.T) {
 }
 
 func TestTheOlderEngineReportsAMissingConnectionDifferently(t *testing.T) {
-	for version, want := range map[kvnode.Version]string{kvnode.Version72: "does_not_exist", kvnode.Version80: "connection_does_not_exist"} {
+	for version, want := range map[kvnode.Version]string{
+		kvnode.Version72: "does_not_exist", kvnode.Version80: "connection_does_not_exist",
+	} {
 		n := startNode(t, "n0", func(o *kvnode.Options) { o.Version = version })
 		c := login(t, n)
 		c.setVBucket(7, mcbp.VBucketActive)

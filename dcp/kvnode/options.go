@@ -13,8 +13,9 @@ import (
 	"time"
 )
 
-// Options describe a node. Only Name is required. Formatting, logging or encoding Options never shows the password. The exception is an Options value
-// in an unexported struct field, because package fmt calls no methods on such fields.
+// Options describe a node. Only Name is required. Formatting, logging or encoding Options never
+// shows the password. The exception is an Options value in an unexported struct field, because
+// package fmt calls no methods on such fields.
 type Options struct {
 	// Name is the node's name in topologies, logs and fault records.
 	Name string
@@ -22,31 +23,36 @@ type Options struct {
 	// Addr is the TCP address to listen on. The default is a free port on the loopback interface.
 	Addr string
 
-	// Listener replaces Addr, for example with an in-memory listener for tests in virtual time. The node closes it,
-	// even if the start fails.
+	// Listener replaces Addr, for example with an in-memory listener for tests in virtual time. The
+	// node closes it, even if the start fails.
 	Listener net.Listener
 
-	// Dial connects to another node, to download a vbucket's file from it. The default is a [net.Dialer].
+	// Dial connects to another node, to download a vbucket's file from it. The default is a
+	// [net.Dialer].
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 
-	// TLS makes the node accept only TLS connections, and must include a certificate. If ClientAuth is set, clients need a certificate in addition to
-	// their login. The node uses a clone of the configuration.
+	// TLS makes the node accept only TLS connections, and must include a certificate. If ClientAuth
+	// is set, clients need a certificate in addition to their login. The node uses a clone of the
+	// configuration.
 	TLS *tls.Config
 
-	// User and Password are the node's own account, for SASL PLAIN and SCRAM. If both are empty and there is no PasswordFile, clients need not log in.
+	// User and Password are the node's own account, for SASL PLAIN and SCRAM. If both are empty and
+	// there is no PasswordFile, clients need not log in.
 	User, Password string
 
-	// PasswordFile and RBACFile are the paths of files that define additional users, in the formats of engines 7.6 and later. The node reads them at
-	// each start, and again on ISASL_REFRESH and RBAC_REFRESH. Privileges apply to whole buckets. The privileges for system attributes and system
-	// collections are not checked.
+	// PasswordFile and RBACFile are the paths of files that define additional users, in the formats
+	// of engines 7.6 and later. The node reads them at each start, and again on ISASL_REFRESH and
+	// RBAC_REFRESH. Privileges apply to whole buckets. The privileges for system attributes and
+	// system collections are not checked.
 	PasswordFile, RBACFile string
 
-	// Mechanisms are the supported SASL mechanisms: SCRAM-SHA512, SCRAM-SHA256, SCRAM-SHA1, PLAIN. Empty means all.
-	// Without PLAIN the password is never sent.
+	// Mechanisms are the supported SASL mechanisms: SCRAM-SHA512, SCRAM-SHA256, SCRAM-SHA1, PLAIN.
+	// Empty means all. Without PLAIN the password is never sent.
 	Mechanisms []string
 
-	// WithoutPrivileges lists privileges to withhold from the node's own account; by default it has all of them. Use the engine's names:
-	// NodeSupervisor, Administrator, SimpleStats, Stats, DcpConsumer, DcpProducer, DcpStream. [Version72] has BucketManagement, NodeManagement and
+	// WithoutPrivileges lists privileges to withhold from the node's own account; by default it has
+	// all of them. Use the engine's names: NodeSupervisor, Administrator, SimpleStats, Stats,
+	// DcpConsumer, DcpProducer, DcpStream. [Version72] has BucketManagement, NodeManagement and
 	// SecurityManagement instead of the first two.
 	WithoutPrivileges []string
 
@@ -56,53 +62,62 @@ type Options struct {
 	// Log gets one line per state change. By default, nothing is logged.
 	Log *slog.Logger
 
-	// Hooks is called for the control frames of replications, for tests that need a faulty node. May be nil.
+	// Hooks is called for the control frames of replications, for tests that need a faulty node.
+	// May be nil.
 	Hooks Interceptor
 
-	// Faults is called for every connection and every disk access. Package fault has a scriptable implementation. May
-	// be nil.
+	// Faults is called for every connection and every disk access. Package fault has a scriptable
+	// implementation. May be nil.
 	Faults Faults
 
-	// Dir is the directory for the buckets. It is created if necessary, and only one node can use it at a time. Without
-	// it, [Node.Stop] and [Node.Kill] lose everything, and every seqno counts as persisted at once.
+	// Dir is the directory for the buckets. It is created if necessary, and only one node can use
+	// it at a time. Without it, [Node.Stop] and [Node.Kill] lose everything, and every seqno counts
+	// as persisted at once.
 	Dir string
 
-	// BucketsOnDemand makes the node start with no open buckets, as real engines do. CREATE_BUCKET then opens the bucket of that name in Dir, which
-	// warms up with its vbuckets in their former states. By default, the node opens all buckets in Dir when it starts.
+	// BucketsOnDemand makes the node start with no open buckets, as real engines do. CREATE_BUCKET
+	// then opens the bucket of that name in Dir, which warms up with its vbuckets in their former
+	// states. By default, the node opens all buckets in Dir when it starts.
 	BucketsOnDemand bool
 
-	// DiskRate limits the speed of the disk, in bytes per second, for writes and for reads after a restart. 0 means no limit, and [DiskStalled] makes
-	// the disk hang. [Node.SetDiskRate] changes it.
+	// DiskRate limits the speed of the disk, in bytes per second, for writes and for reads after a
+	// restart. 0 means no limit, and [DiskStalled] makes the disk hang. [Node.SetDiskRate] changes
+	// it.
 	DiskRate int64
 
-	// DiskNoSync skips fsync, for tests. Persisted data then survives a crash of the process, but not a crash of the machine.
+	// DiskNoSync skips fsync, for tests. Persisted data then survives a crash of the process, but
+	// not a crash of the machine.
 	DiskNoSync bool
 
-	// AbortsWrongWrites reproduces a bug of engine 8.0.1. When a vbucket gets a topology without a majority, the node aborts its oldest durable
-	// writes instead of those that clients wait for. The oldest writes may have been inherited from a previous active, which has already acknowledged
-	// them to clients.
+	// AbortsWrongWrites reproduces a bug of engine 8.0.1. When a vbucket gets a topology without a
+	// majority, the node aborts its oldest durable writes instead of those that clients wait for.
+	// The oldest writes may have been inherited from a previous active, which has already
+	// acknowledged them to clients.
 	AbortsWrongWrites bool
 
-	// PersistenceTimeout limits how long a SEQNO_PERSISTENCE waits before it gets a temporary failure. The default is
-	// 30 s, as in real engines.
+	// PersistenceTimeout limits how long a SEQNO_PERSISTENCE waits before it gets a temporary
+	// failure. The default is 30 s, as in real engines.
 	PersistenceTimeout time.Duration
 
-	// IdleTimeout is how long a DCP peer may go without reading or answering NOOPs before the node closes the connection. It is also the timeout for
-	// TLS handshakes. The default is 360 s.
+	// IdleTimeout is how long a DCP peer may go without reading or answering NOOPs before the node
+	// closes the connection. It is also the timeout for TLS handshakes. The default is 360 s.
 	IdleTimeout time.Duration
 
 	// Now is the clock for expiring documents. The default is [time.Now].
 	Now func() time.Time
 
-	// ExpiryInterval is how often the expiry pager runs. The default is 10 minutes, as in real engines.
+	// ExpiryInterval is how often the expiry pager runs. The default is 10 minutes, as
+	// in real engines.
 	ExpiryInterval time.Duration
 
-	// CheckpointItems is how many of a vbucket's newest changes are streamed as if from memory. A stream that needs older changes gets a disk
-	// snapshot, and its statistics report a backfill. The default is 10 000.
+	// CheckpointItems is how many of a vbucket's newest changes are streamed as if from memory. A
+	// stream that needs older changes gets a disk snapshot, and its statistics report a backfill.
+	// The default is 10 000.
 	CheckpointItems int
 
-	// TakeoverMaxTime is how long a takeover may stream while clients keep writing. After that, writes to the vbucket get a temporary failure, so
-	// that the takeover can finish. The default is 60 s.
+	// TakeoverMaxTime is how long a takeover may stream while clients keep writing. After that,
+	// writes to the vbucket get a temporary failure, so that the takeover can finish. The default
+	// is 60 s.
 	TakeoverMaxTime time.Duration
 }
 
@@ -191,9 +206,10 @@ func (o *Options) validate() error {
 	return nil
 }
 
-// Version is the engine version that a node behaves like. Versions differ in what a consumer negotiates with its producer and in which order, in the
-// settings that a producer accepts, in how buckets are deleted and described, in the privileges that commands need, and in a few reported strings and
-// numbers.
+// Version is the engine version that a node behaves like. Versions differ in what a consumer
+// negotiates with its producer and in which order, in the settings that a producer accepts, in how
+// buckets are deleted and described, in the privileges that commands need, and in a few reported
+// strings and numbers.
 type Version uint8
 
 // The versions. The zero value is the newest.
@@ -229,7 +245,8 @@ func (v Version) noSuchConnection() string {
 	return v.choose("does_not_exist", "connection_does_not_exist")
 }
 
-// isValidDeleteValue reports whether DELETE_BUCKET may have this value. It says whether to wait for clients, which a node never does.
+// isValidDeleteValue reports whether DELETE_BUCKET may have this value. It says whether to wait for
+// clients, which a node never does.
 func (v Version) isValidDeleteValue(value []byte) bool {
 	if v == Version72 {
 		return len(value) == 0 || string(value) == "force=true" || string(value) == "force=false"
@@ -237,7 +254,8 @@ func (v Version) isValidDeleteValue(value []byte) bool {
 	return len(value) == 0 || json.Unmarshal(value, &struct{ Force bool }{}) == nil
 }
 
-// scramIterations is the cost of deriving keys from a password. The older version's number comes from the password files which come with the engine.
+// scramIterations is the cost of deriving keys from a password. The older version's number comes
+// from the password files which come with the engine.
 func (v Version) scramIterations() int {
 	if v == Version72 {
 		return 4000

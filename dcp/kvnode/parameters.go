@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file has the parameters of a bucket that CREATE_BUCKET sets, SET_PARAM changes and STAT reports.
+// This file has the parameters of a bucket that CREATE_BUCKET sets, SET_PARAM changes
+// and STAT reports.
 
 // parameter is either one of some choices, or a number from least up.
 type parameter struct {
@@ -90,8 +91,8 @@ func (b *bucket) useParameters(given map[string]string) {
 	b.values.Store(p)
 }
 
-// saveParameters also stores the parameters, because a node that opens its buckets by itself gets no
-// CREATE_BUCKET after a restart. The caller holds admin.
+// saveParameters also stores the parameters, because a node that opens its buckets by itself gets
+// no CREATE_BUCKET after a restart. The caller holds admin.
 func (b *bucket) saveParameters(given map[string]string) mcbp.Status {
 	if b.flusher != nil {
 		if err := b.changeSettings(func(s *storedSettings) { s.storedParameters = storeParameters(given) }); err != nil {

@@ -149,9 +149,11 @@ func TestSnappy(t *testing.T) {
 		want string
 		ok   bool
 	}{
-		"empty":                    {[]byte{0}, "", true},
-		"literal":                  {[]byte{5, 4 << 2, 'h', 'e', 'l', 'l', 'o'}, "hello", true},
-		"literal with a length":    {append([]byte{61, 60 << 2, 60}, bytes.Repeat([]byte("x"), 61)...), string(bytes.Repeat([]byte("x"), 61)), true},
+		"empty":   {[]byte{0}, "", true},
+		"literal": {[]byte{5, 4 << 2, 'h', 'e', 'l', 'l', 'o'}, "hello", true},
+		"literal with a length": {
+			append([]byte{61, 60 << 2, 60}, bytes.Repeat([]byte("x"), 61)...), string(bytes.Repeat([]byte("x"), 61)), true,
+		},
 		"overlapping copy":         {run, "abcabcabcabc", true},
 		"copy with two bytes":      {[]byte{6, 0x08, 'a', 'b', 'c', 2 | 2<<2, 3, 0}, "abcabc", true},
 		"copy with four bytes":     {[]byte{6, 0x08, 'a', 'b', 'c', 3 | 2<<2, 3, 0, 0, 0}, "abcabc", true},
@@ -239,7 +241,9 @@ func TestBucketConfig(t *testing.T) {
 	assert.Equal(t, bucketSettings{vbuckets: defaultVBuckets, quota: defaultQuota, traffic: true, documentSettings: usual}, s)
 	s, ok = parseBucketConfig(`dbname=/x\;max_size=7\\; max_size = 1000 `)
 	require.True(t, ok)
-	assert.Equal(t, bucketSettings{vbuckets: defaultVBuckets, quota: 1000, traffic: true, dbname: `/x;max_size=7\`, documentSettings: usual}, s,
+	assert.Equal(t, bucketSettings{
+		vbuckets: defaultVBuckets, quota: 1000, traffic: true, dbname: `/x;max_size=7\`, documentSettings: usual,
+	}, s,
 		"the first value has a semicolon in it")
 	for _, bad := range []string{"max_size", "max_size=x", "max_vbuckets=1.5", "data_traffic_enabled=perhaps"} {
 		_, ok = parseBucketConfig(bad)

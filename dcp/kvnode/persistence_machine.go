@@ -7,11 +7,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file decides what to write to disk for a copy, and how it is recovered after a restart. It does no I/O.
+// This file decides what to write to disk for a copy, and how it is recovered after a restart. It
+// does no I/O.
 //
-// A batch has all of a copy's unwritten changes as of one moment, and is written completely or not at all. So the disk always has the copy as it was at
-// some earlier moment, with its high seqno, snapshot and failover log, and a restarted copy is in a state that has existed. Partial batches would not do:
-// only the newest version of a key is kept, so the versions up to a seqno in the middle are not all available.
+// A batch has all of a copy's unwritten changes as of one moment, and is written completely or not
+// at all. So the disk always has the copy as it was at some earlier moment, with its high seqno,
+// snapshot and failover log, and a restarted copy is in a state that has existed. Partial batches
+// would not do: only the newest version of a key is kept, so the versions up to a seqno in the
+// middle are not all available.
 
 // header is everything about a copy except its documents.
 type header struct {
@@ -32,7 +35,8 @@ type header struct {
 	Damage *damage `json:"damage,omitempty"`
 }
 
-// tally summarises the items of a copy. Items have checksums, but those don't reveal an item that is missing or has reverted to an older version.
+// tally summarises the items of a copy. Items have checksums, but those don't reveal an item that
+// is missing or has reverted to an older version.
 type tally struct {
 	VBucket uint16 `json:"vb"`
 	Items   uint64 `json:"items"`
@@ -50,16 +54,18 @@ func (t *tally) remove(seqno uint64) {
 	t.Seqnos -= seqno
 }
 
-// Valid checks that a header is consistent. A replica has its active's failover log, whose entries may start after the replica's high seqno.
+// Valid checks that a header is consistent. A replica has its active's failover log, whose entries
+// may start after the replica's high seqno.
 func (h header) Valid() bool {
 	return h.State >= mcbp.VBucketActive && h.State <= mcbp.VBucketDead && len(h.Log) > 0 && len(h.Log) <= maxFailoverEntries &&
 		h.SnapStart <= h.High && h.High <= h.SnapEnd && h.HighPrepared <= h.High && h.HighCompleted <= h.High
 }
 
-// afterRestart is the header after a restart. After a clean stop nothing changes. Otherwise an active copy may have told its
-// peers about documents that it has lost, so its new writes are another history: they get a new entry in the failover
-// log, with the given UUID, from the end of the last complete snapshot. Other copies have no history of their own: they
-// continue with their active's, from where they are.
+// afterRestart is the header after a restart. After a clean stop nothing changes. Otherwise an
+// active copy may have told its peers about documents that it has lost, so its new writes are
+// another history: they get a new entry in the failover log, with the given UUID, from the end of
+// the last complete snapshot. Other copies have no history of their own: they continue with their
+// active's, from where they are.
 func (h header) afterRestart(clean bool, uuid uint64) header {
 	if clean || h.State != mcbp.VBucketActive {
 		return h
@@ -69,15 +75,17 @@ func (h header) afterRestart(clean bool, uuid uint64) header {
 	return h
 }
 
-// damage is why a copy has lost its documents. It is part of the copy's header until the copy has documents again.
+// damage is why a copy has lost its documents. It is part of the copy's header until the copy has
+// documents again.
 type damage struct {
 	// File is the name of the file that still has the lost documents, in the node's directory.
 	File string `json:"file"`
 	Why  string `json:"why"`
 }
 
-// afterDamage is the header of a copy that could not be read, made of the readable parts of the old one. Its history is a new one
-// with the given UUID, so that a stream from another copy starts from scratch, and its seqnos are not used again.
+// afterDamage is the header of a copy that could not be read, made of the readable parts of the old
+// one. Its history is a new one with the given UUID, so that a stream from another copy starts from
+// scratch, and its seqnos are not used again.
 func (h header) afterDamage(d *damage, uuid uint64) header {
 	state := h.State
 	if state != mcbp.VBucketReplica {
@@ -92,12 +100,14 @@ type batch struct {
 	vb uint16
 	// drop removes the vbucket; all other fields are then empty.
 	drop bool
-	// fresh first deletes the vbucket's data on disk: an earlier copy, or one that was rolled back to nothing.
+	// fresh first deletes the vbucket's data on disk: an earlier copy, or one that was rolled back
+	// to nothing.
 	fresh bool
 	// empty lists dropped collections, whose items are all deleted.
 	empty  []uint32
 	remove []string
-	// settle are keys without a prepare or abort mark any more. Writing a document settles its key too.
+	// settle are keys without a prepare or abort mark any more. Writing a document
+	// settles its key too.
 	settle []string
 	write  []*item
 	header header
@@ -138,16 +148,18 @@ func (b *batch) size() int64 {
 	return n
 }
 
-// persistence tracks how much of a copy is on disk. At most one batch is being written at a time, and it succeeds in the
-// end unless the node goes down.
+// persistence tracks how much of a copy is on disk. At most one batch is being written at a time,
+// and it succeeds in the end unless the node goes down.
 type persistence struct {
 	// persisted is the newest seqno on disk, captured the newest in a batch.
 	persisted, captured uint64
 	// snapStart and snapEnd are the snapshot that contains persisted, as in a header.
 	snapStart, snapEnd uint64
-	// fresh means that the next batch is the first of this copy, or the first since it was rolled back to nothing.
+	// fresh means that the next batch is the first of this copy, or the first since it was rolled
+	// back to nothing.
 	fresh bool
-	// gone are keys that a batch has written to disk and a rollback has removed; settled are those of prepares that may be on disk.
+	// gone are keys that a batch has written to disk and a rollback has removed; settled are those
+	// of prepares that may be on disk.
 	gone      []string
 	settled   []string
 	dropped   []uint32
@@ -162,10 +174,12 @@ func foundOnDisk(h header) persistence {
 	return persistence{persisted: h.High, captured: h.High, snapStart: h.SnapStart, snapEnd: h.SnapEnd}
 }
 
-// capture makes a batch of what has changed since the last one: the items after p.captured, oldest first, and the
-// header that belongs to them.
+// capture makes a batch of what has changed since the last one: the items after p.captured, oldest
+// first, and the header that belongs to them.
 func (p *persistence) capture(vb uint16, h header, changes []*item) batch {
-	b := batch{vb: vb, fresh: p.fresh, empty: p.dropped, remove: p.gone, settle: p.settled, write: changes, header: h, rollbacks: p.rollbacks}
+	b := batch{
+		vb: vb, fresh: p.fresh, empty: p.dropped, remove: p.gone, settle: p.settled, write: changes, header: h, rollbacks: p.rollbacks,
+	}
 	p.captured, p.fresh, p.dropped, p.gone, p.settled = h.High, false, nil, nil, nil
 	return b
 }
@@ -175,8 +189,8 @@ func (p *persistence) recordCollectionDrop(collection uint32, settings string) {
 	p.dropped, p.gone = append(p.dropped, collection), append(p.gone, settings)
 }
 
-// handleRollback records that the copy went back to a seqno and lost these items. Those that a batch has brought to disk,
-// or is bringing there, must be removed by the next one.
+// handleRollback records that the copy went back to a seqno and lost these items. Those that a
+// batch has brought to disk, or is bringing there, must be removed by the next one.
 func (p *persistence) handleRollback(to uint64, lost []*item) {
 	p.rollbacks++
 	if to == 0 {
@@ -195,8 +209,8 @@ func (p *persistence) handleRollback(to uint64, lost []*item) {
 	p.snapStart, p.snapEnd = min(p.snapStart, to), min(p.snapEnd, to)
 }
 
-// recordCommit records that a batch is on disk. If the copy was rolled back meanwhile, the batch's seqnos are no longer
-// valid, and only the next batch shows how far the disk is.
+// recordCommit records that a batch is on disk. If the copy was rolled back meanwhile, the batch's
+// seqnos are no longer valid, and only the next batch shows how far the disk is.
 func (p *persistence) recordCommit(b batch) {
 	if b.rollbacks == p.rollbacks {
 		p.persisted, p.snapStart, p.snapEnd = b.header.High, b.header.SnapStart, b.header.SnapEnd

@@ -76,7 +76,9 @@ func (i *image) apply(b batch) {
 	i.header = b.header
 }
 
-// flushModel is a state machine for rapid. It holds a copy, the disk image that the batches have produced, and the batch being written, with a snapshot of the copy at that time. Actions that do not apply do nothing.
+// flushModel is a state machine for rapid. It holds a copy, the disk image that the batches have
+// produced, and the batch being written, with a snapshot of the copy at that time. Actions that do
+// not apply do nothing.
 type flushModel struct {
 	b      *bucket
 	v      *vbucket
@@ -209,14 +211,15 @@ func (m *flushModel) check(t *rapid.T) {
 			require.Equal(t, it, m.image.docs[key], "%s is said to be on disk", key)
 		}
 	}
-	if m.flight == nil && v.persistedSeqno() == v.high && v.disk.captured == v.high && !v.disk.fresh && len(v.disk.gone)+len(v.disk.settled)+len(v.disk.dropped) == 0 {
+	if m.flight == nil && v.persistedSeqno() == v.high && v.disk.captured == v.high &&
+		!v.disk.fresh && len(v.disk.gone)+len(v.disk.settled)+len(v.disk.dropped) == 0 {
 		require.Equal(t, now.docs, m.image.docs, "the disk lacks nothing")
 		require.Equal(t, now.prepares, m.image.prepares, "the disk lacks no prepare")
 	}
 }
 
-// However far the disk lags, it has the copy as it was at some moment, every seqno that counts as persisted is there,
-// and a restarted copy is in a state that has existed.
+// However far the disk lags, it has the copy as it was at some moment, every seqno that counts as
+// persisted is there, and a restarted copy is in a state that has existed.
 func TestAPersistedCopyRoundTrips(t *testing.T) {
 	long.Only(t)
 	d, err := disk.Open(t.TempDir(), true)
@@ -245,7 +248,8 @@ func TestAPersistedCopyRoundTrips(t *testing.T) {
 	})
 }
 
-// After an unclean restart, an active starts a new branch, because its peers may have more of the old history.
+// After an unclean restart, an active starts a new branch, because its peers may have more of the
+// old history.
 func TestAnUncleanRestartOfAnActiveBeginsABranch(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := header{State: mcbp.VBucketActive, High: rapid.Uint64Range(0, 50).Draw(t, "high"), Log: failoverLog{{UUID: 1}}}

@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// openDCP answers OPEN: the connection becomes an end of a replication. The previous connection of that name is shut
-// down by then.
+// openDCP answers OPEN: the connection becomes an end of a replication. The previous connection of
+// that name is shut down by then.
 func (c *conn) openDCP(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	open, err := mcbp.ParseOpen(f)
 	if err != nil || c.end() != nil || !validOpen(open) {
@@ -82,8 +82,8 @@ func (l *link) put(f mcbp.Frame) {
 	l.c.out.append(f)
 }
 
-// interceptReceived asks the interceptor about a received control frame. It reports whether to handle the frame; an error closes
-// the connection.
+// interceptReceived asks the interceptor about a received control frame. It reports whether to
+// handle the frame; an error closes the connection.
 func (l *link) interceptReceived(vb uint16, f mcbp.Frame) (proceed bool, err error) {
 	hooks := l.c.node.opts.Hooks
 	if hooks == nil {
@@ -97,7 +97,8 @@ func (l *link) interceptReceived(vb uint16, f mcbp.Frame) (proceed bool, err err
 	return !act.Drop, nil
 }
 
-// send asks the interceptor about a control frame, and sends it if allowed. Of the result, callers only use End.
+// send asks the interceptor about a control frame, and sends it if allowed. Of the result, callers
+// only use End.
 func (l *link) send(vb uint16, f mcbp.Frame) Action {
 	hooks := l.c.node.opts.Hooks
 	if hooks == nil {
@@ -125,19 +126,20 @@ func (l *link) respond(vb uint16, to mcbp.Frame, status mcbp.Status) {
 	l.send(vb, l.c.answer(to, status).Frame())
 }
 
-// producer is the sending end of a replication. Its reader answers requests, its pump streams; they meet in the ready
-// list.
+// producer is the sending end of a replication. Its reader answers requests, its pump streams; they
+// meet in the ready list.
 type producer struct {
 	link
 	// flags are the flags of the OPEN.
 	flags uint32
-	// xattrs means that the consumer gets extended attributes, deletedXattrs that it also gets user attributes in deletions.
+	// xattrs means that the consumer gets extended attributes, deletedXattrs that it also gets user
+	// attributes in deletions.
 	xattrs, deletedXattrs bool
 	// datatypes are those that the consumer has negotiated.
 	datatypes mcbp.Datatype
 
-	// window is the size of the consumer's buffer in bytes; 0 without flow control. The producer sends while fewer
-	// bytes are outstanding, so one message may exceed it.
+	// window is the size of the consumer's buffer in bytes; 0 without flow control. The producer
+	// sends while fewer bytes are outstanding, so one message may exceed it.
 	window atomic.Int64
 	// itemsSent counts the changes of all streams.
 	itemsSent atomic.Uint64
@@ -159,8 +161,8 @@ type producerSettings struct {
 	noopInterval time.Duration
 	// endOnClose sends a STREAM_END after the answer to a CLOSE_STREAM.
 	endOnClose bool
-	// syncWrites uses the V2 layout for snapshot markers and sends durable writes; consumerName is the consumer's name
-	// in topologies.
+	// syncWrites uses the V2 layout for snapshot markers and sends durable writes; consumerName is
+	// the consumer's name in topologies.
 	syncWrites   bool
 	consumerName string
 	// flatEvents sends changes of collections as FlatBuffers.
@@ -215,8 +217,8 @@ func (p *producer) handle(f mcbp.Frame) error {
 	return nil
 }
 
-// streamRequest answers STREAM_REQ. The stream cannot send anything before the answer is in the outbox, because it
-// counts as queued until then.
+// streamRequest answers STREAM_REQ. The stream cannot send anything before the answer is in the
+// outbox, because it counts as queued until then.
 func (p *producer) streamRequest(f mcbp.Frame) error {
 	vb := f.VBucket()
 	if proceed, err := p.interceptReceived(vb, f); !proceed {
@@ -314,7 +316,8 @@ func (p *producer) openStream(r mcbp.StreamRequest) (*activeStream, mcbp.StreamR
 	return s, answer
 }
 
-// closeStream answers CLOSE_STREAM. If the consumer has asked for a STREAM_END, it follows the answer.
+// closeStream answers CLOSE_STREAM. If the consumer has asked for a STREAM_END, it
+// follows the answer.
 func (p *producer) closeStream(f mcbp.Frame) error {
 	vb := f.VBucket()
 	if proceed, err := p.interceptReceived(vb, f); !proceed {
@@ -340,7 +343,8 @@ func (p *producer) closeStream(f mcbp.Frame) error {
 	return nil
 }
 
-// handleAnswer handles an answer from the consumer. Errors about messages of a stream that it no longer has do not matter.
+// handleAnswer handles an answer from the consumer. Errors about messages of a stream that it no
+// longer has do not matter.
 func (p *producer) handleAnswer(f mcbp.Frame) error {
 	switch f.Opcode() {
 	case mcbp.OpDCPNoop:
@@ -457,7 +461,8 @@ func (p *producer) control(f mcbp.Frame) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// permissions are the settings that allow optional behaviour which this producer never uses, with their values.
+// permissions are the settings that allow optional behaviour which this producer never uses, with
+// their values.
 var permissions = map[string][]string{
 	"set_priority":                  {"high", "medium", "low"},
 	"backfill_order":                {"round-robin", "sequential"},
@@ -524,8 +529,8 @@ func (p *producer) streamCount() int {
 	return len(p.streams)
 }
 
-// readyList has the streams of a producer that may have something to send, in order. Its lock is innermost: streams are
-// added while their vbucket is locked.
+// readyList has the streams of a producer that may have something to send, in order. Its lock is
+// innermost: streams are added while their vbucket is locked.
 type readyList struct {
 	mu   sync.Mutex
 	list []*activeStream

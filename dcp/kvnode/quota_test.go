@@ -22,7 +22,8 @@ func (c *client) smallBucket(quota int) {
 	c.choose("small")
 }
 
-// documentOf makes a document that uses the given number of bytes of a bucket's memory, including 48 of overhead.
+// documentOf makes a document that uses the given number of bytes of a bucket's memory, including
+// 48 of overhead.
 func documentOf(key string, size int) *mcbp.Packet {
 	return setPacket(7, key, strings.Repeat("x", size-48-len(key)))
 }
@@ -53,7 +54,8 @@ func TestAFullBucketIsNamed(t *testing.T) {
 	f := c.do(setPacket(7, "c", strings.Repeat("x", 500_000)))
 	require.Equal(t, mcbp.StatusNoMemory, f.Status())
 	assert.Equal(t, mcbp.DatatypeJSON, f.Datatype())
-	assert.JSONEq(t, `{"error":{"context":"out of memory: bucket \"small\" uses 0.9 MiB of its quota of 1.0 MiB on node n0"}}`, string(f.Value()))
+	assert.JSONEq(t,
+		`{"error":{"context":"out of memory: bucket \"small\" uses 0.9 MiB of its quota of 1.0 MiB on node n0"}}`, string(f.Value()))
 	assert.Empty(t, c.get(7, "none").Value(), "another reason")
 	require.NoError(t, n.Close())
 	assert.Contains(t, log.String(), "level=WARN msg=bucket_full part=node node=n0 bucket=small memory=900098 quota=1048576")
@@ -86,7 +88,8 @@ func TestQuotasAreBounded(t *testing.T) {
 	c.ok(documentOf("k", 1000))
 }
 
-// fullReplica is a consumer with a stream of vbucket 7, a bucket of 200 000 bytes, and a buffer of 64 KiB.
+// fullReplica is a consumer with a stream of vbucket 7, a bucket of 200 000 bytes, and
+// a buffer of 64 KiB.
 func fullReplica(t *testing.T) (n *kvnode.Node, c *client, opaque mcbp.Opaque, send func(seqno uint64, key string, size int)) {
 	t.Helper()
 	n = startNode(t, "n1")
@@ -97,7 +100,9 @@ func fullReplica(t *testing.T) (n *kvnode.Node, c *client, opaque mcbp.Opaque, s
 	require.Equal(t, mcbp.StatusSuccess, c.read().Status())
 	opaque = c.incoming(10_000)
 	return n, c, opaque, func(seqno uint64, key string, size int) {
-		m := mcbp.Mutation{VBucket: 7, Opaque: opaque, BySeqno: seqno, RevSeqno: seqno, Key: []byte("\x00" + key), Value: make([]byte, size)}
+		m := mcbp.Mutation{
+			VBucket: 7, Opaque: opaque, BySeqno: seqno, RevSeqno: seqno, Key: []byte("\x00" + key), Value: make([]byte, size),
+		}
 		_, _ = c.socket.Write(m.Append(nil)) // the node may have closed it
 	}
 }
@@ -111,8 +116,8 @@ func acknowledged(t *testing.T, frames []mcbp.Frame) (sum int) {
 	return sum
 }
 
-// If its bucket is full, a consumer stops acknowledging, so that its producer stops when the buffer is full. It
-// continues when there is room.
+// If its bucket is full, a consumer stops acknowledging, so that its producer stops when the buffer
+// is full. It continues when there is room.
 func TestAFullReplicaAcknowledgesNothing(t *testing.T) {
 	_, c, _, send := fullReplica(t)
 	seqno := uint64(0)
@@ -154,7 +159,8 @@ func TestAFullReplicaGoesOnWhenThereIsRoom(t *testing.T) {
 	assert.Greater(t, early+int(ack.Bytes), 3*20_000)
 }
 
-// A producer that does not stop loses its connection before the node stores much more than the quota and the buffer.
+// A producer that does not stop loses its connection before the node stores much more than the
+// quota and the buffer.
 func TestAProducerThatOverrunsAFullReplicaLosesItsConnection(t *testing.T) {
 	_, c, _, send := fullReplica(t)
 	for seqno := range uint64(30) {

@@ -20,7 +20,8 @@ const scanIDLen = 16
 // scanID is random, so that clients can't guess each other's scans.
 type scanID [scanIDLen]byte
 
-// rangeScans are the scans of a bucket that no connection is working on. They end with the connection that created them, or when they expire.
+// rangeScans are the scans of a bucket that no connection is working on. They end with the
+// connection that created them, or when they expire.
 type rangeScans struct {
 	mu   sync.Mutex
 	idle map[scanID]*rangeScan
@@ -41,7 +42,8 @@ func (r *rangeScans) add(s *rangeScan) (id scanID, ok bool) {
 	return id, true
 }
 
-// take removes a scan of a vbucket, so that nobody else works on it. It returns nil if there is none.
+// take removes a scan of a vbucket, so that nobody else works on it. It returns nil if
+// there is none.
 func (r *rangeScans) take(id scanID, vb uint16) *rangeScan {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -69,19 +71,21 @@ func (n *Node) endScans(ended func(*rangeScan) bool) {
 	}
 }
 
-// A range scan reads documents of a vbucket in the order of their keys: all in a range, or a random sample. It sees the vbucket as it was when the scan was created, which must meet the client's requirements. The client fetches the
-// documents in parts, each as large as it wants.
+// A range scan reads documents of a vbucket in the order of their keys: all in a range, or a random
+// sample. It sees the vbucket as it was when the scan was created, which must meet the client's
+// requirements. The client fetches the documents in parts, each as large as it wants.
 
 const (
-	// scanLifetime is how long a scan may take, and maxScans how many a bucket can have, because a scan keeps documents in
-	// memory that have been replaced meanwhile.
+	// scanLifetime is how long a scan may take, and maxScans how many a bucket can have, because a
+	// scan keeps documents in memory that have been replaced meanwhile.
 	scanLifetime = 180 * time.Second
 	maxScans     = 128
 	// scanFrame is how many bytes are gathered for one answer.
 	scanFrame = 8 << 10
 )
 
-// rangeScan is a scan in progress. Only the goroutine that has taken it out of its [rangeScans] may use it.
+// rangeScan is a scan in progress. Only the goroutine that has taken it out of its
+// [rangeScans] may use it.
 type rangeScan struct {
 	owner    *conn
 	vb       *vbucket
@@ -121,7 +125,8 @@ type scanSampling struct {
 	Seed    uint64  `json:"seed"`
 }
 
-// scanSnapshot is the state that the vbucket must have on disk: a seqno in a history and, optionally, the version with that seqno.
+// scanSnapshot is the state that the vbucket must have on disk: a seqno in a history and,
+// optionally, the version with that seqno.
 type scanSnapshot struct {
 	UUID        string  `json:"vb_uuid"`
 	Seqno       *uint64 `json:"seqno"`
@@ -129,7 +134,8 @@ type scanSnapshot struct {
 	TimeoutMS   uint32  `json:"timeout_ms"`
 }
 
-// maxScanName is the length of the longest name of a scan, in bytes. Names are for the logs of engines.
+// maxScanName is the length of the longest name of a scan, in bytes. Names are for the
+// logs of engines.
 const maxScanName = 50
 
 // parseScan decodes and checks a request. The collection is in hexadecimal.
@@ -179,7 +185,8 @@ func (r *scanRange) contains(key []byte) bool {
 	return bytes.Compare(key, r.End) <= 0
 }
 
-// sample keeps about as many documents as were asked for, or all if there are fewer. The same seed chooses the same ones.
+// sample keeps about as many documents as were asked for, or all if there are fewer. The same seed
+// chooses the same ones.
 func (s *scanSampling) sample(all []entry) []entry {
 	if s == nil || uint64(len(all)) <= *s.Samples {
 		return all
@@ -217,7 +224,8 @@ func (v *vbucket) scan(r scanRequest, now time.Time) (found []entry, uuid uint64
 	return r.Sampling.sample(found), v.log.uuid(), mcbp.StatusSuccess
 }
 
-// checkRequirements checks whether the copy is active and meets a scan's requirements. The caller holds mu.
+// checkRequirements checks whether the copy is active and meets a scan's requirements. The caller
+// holds mu.
 func (v *vbucket) checkRequirements(wanted *scanSnapshot) mcbp.Status {
 	switch {
 	case v.deleted || v.state != mcbp.VBucketActive:
@@ -272,7 +280,8 @@ func (c *conn) createScan(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return success(f, id[:])
 }
 
-// awaitSeqno waits until a seqno is on disk, or the time is over. It returns false if the client has left.
+// awaitSeqno waits until a seqno is on disk, or the time is over. It returns false if the client
+// has left.
 func (c *conn) awaitSeqno(v *vbucket, seqno uint64, limit time.Duration) (alive bool) {
 	w := v.await(seqno)
 	if w == nil {
@@ -283,7 +292,8 @@ func (c *conn) awaitSeqno(v *vbucket, seqno uint64, limit time.Duration) (alive 
 	return alive
 }
 
-// scanContinueExtras is the length of the id and of the limits on documents, milliseconds and bytes.
+// scanContinueExtras is the length of the id and of the limits on documents,
+// milliseconds and bytes.
 const scanContinueExtras = scanIDLen + 12
 
 // scanLimits are how much of a scan a client wants now; 0 means everything.
@@ -305,8 +315,8 @@ func (l *scanLimits) isReached(documents, size uint32, now time.Time) bool {
 	return l.documents > 0 && documents >= l.documents || l.bytes > 0 && size >= l.bytes || !l.until.IsZero() && !now.Before(l.until)
 }
 
-// continueScan answers RANGE_SCAN_CONTINUE with documents, in as many answers as it takes. The last one says whether
-// there are more.
+// continueScan answers RANGE_SCAN_CONTINUE with documents, in as many answers as it takes. The last
+// one says whether there are more.
 func (c *conn) continueScan(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	id, limits := scanID(f.Extras()), scanLimitsIn(f.Extras()[scanIDLen:], time.Now())
 	if b.vb(f.VBucket()) == nil {

@@ -18,8 +18,8 @@ type relayedFrame struct {
 	frame mcbp.Frame
 }
 
-// relay connects two nodes as a cluster manager does: it passes frames on, keeps the answers to its own requests, and
-// records everything in order.
+// relay connects two nodes as a cluster manager does: it passes frames on, keeps the answers to its
+// own requests, and records everything in order.
 type relay struct {
 	t                  testing.TB
 	name               string
@@ -111,7 +111,8 @@ func own(f mcbp.Frame) bool {
 	return false
 }
 
-// probeMark starts the opaques of the tests' own NOOPs. It takes a long time until a node's opaques start like that.
+// probeMark starts the opaques of the tests' own NOOPs. It takes a long time until a node's opaques
+// start like that.
 const probeMark = 0xab
 
 func (r *relay) note(change func()) {
@@ -134,7 +135,8 @@ func (r *relay) inject(to kvnode.Role, f mcbp.Frame) {
 	_, _ = c.socket.Write(f) // a broken socket shows up in the other direction
 }
 
-// await returns the first matching frame at or after a position in the log, and the position after it.
+// await returns the first matching frame at or after a position in the log, and the
+// position after it.
 func (r *relay) await(what string, at int, match func(relayedFrame) bool) (mcbp.Frame, int) {
 	r.t.Helper()
 	deadline := time.After(testTimeout)

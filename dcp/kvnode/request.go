@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// command is a request that the node knows. Its handler returns the answer, or nil if there is none.
+// command is a request that the node knows. Its handler returns the answer, or nil if
+// there is none.
 type command struct {
 	// layout is nil if the handler checks the header.
 	layout *layout
@@ -24,8 +25,8 @@ type command struct {
 	bucket func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet
 }
 
-// commands has the node's commands by opcode, quiet forms included. Unlike engines, the node also allows NOOP, VERSION and QUIT before the login, because
-// they reveal nothing.
+// commands has the node's commands by opcode, quiet forms included. Unlike engines, the node also
+// allows NOOP, VERSION and QUIT before the login, because they reveal nothing.
 var commands = func() (all [256]command) {
 	const none = 1 << 0
 	bare := &layout{extras: none}
@@ -36,7 +37,9 @@ var commands = func() (all [256]command) {
 	removed := &layout{extras: none, key: must, cas: may}
 	counted := &layout{extras: 1 << countExtras, key: must}
 	touched := &layout{extras: 1 << touchExtras, key: must}
-	copied := &layout{extras: 1<<metaExtras | 1<<(metaExtras+4), key: must, value: may, cas: may, datatype: storedTypes | mcbp.DatatypeXattr}
+	copied := &layout{
+		extras: 1<<metaExtras | 1<<(metaExtras+4), key: must, value: may, cas: may, datatype: storedTypes | mcbp.DatatypeXattr,
+	}
 	named := &layout{extras: none, key: may, value: may}
 	for op, c := range map[mcbp.Opcode]command{
 		mcbp.OpHello:         {layout: named, early: true, node: (*conn).hello},
@@ -48,11 +51,13 @@ var commands = func() (all [256]command) {
 		mcbp.OpVersion:       {layout: bare, early: true, node: (*conn).version},
 		mcbp.OpQuit:          {layout: bare, early: true, node: (*conn).noop},
 
-		mcbp.OpSelectBucket:     {layout: &layout{extras: none, key: may, cas: may}, node: (*conn).selectBucket},
-		mcbp.OpListBuckets:      {layout: &layout{extras: none, cas: may}, node: (*conn).listBuckets},
-		mcbp.OpCreateBucket:     {layout: &layout{extras: none, key: must, value: must, cas: may}, node: (*conn).createBucket},
-		mcbp.OpDeleteBucket:     {layout: &layout{extras: none, key: must, value: may, cas: may}, node: (*conn).deleteBucket},
-		mcbp.OpSetClusterConfig: {layout: &layout{extras: 1 << clusterConfigExtras, key: may, value: must, datatype: mcbp.DatatypeJSON}, node: (*conn).setClusterConfig},
+		mcbp.OpSelectBucket: {layout: &layout{extras: none, key: may, cas: may}, node: (*conn).selectBucket},
+		mcbp.OpListBuckets:  {layout: &layout{extras: none, cas: may}, node: (*conn).listBuckets},
+		mcbp.OpCreateBucket: {layout: &layout{extras: none, key: must, value: must, cas: may}, node: (*conn).createBucket},
+		mcbp.OpDeleteBucket: {layout: &layout{extras: none, key: must, value: may, cas: may}, node: (*conn).deleteBucket},
+		mcbp.OpSetClusterConfig: {layout: &layout{
+			extras: 1 << clusterConfigExtras, key: may, value: must, datatype: mcbp.DatatypeJSON,
+		}, node: (*conn).setClusterConfig},
 		mcbp.OpGetClusterConfig: {layout: &layout{extras: none | 1<<clusterConfigExtras}, node: (*conn).getClusterConfig},
 		opRefreshPasswords:      {layout: bare, node: (*conn).refresh},
 		opRefreshRBAC:           {layout: bare, node: (*conn).refresh},
@@ -78,7 +83,9 @@ var commands = func() (all [256]command) {
 		mcbp.OpGetAndTouch:  {layout: touched, bucket: (*conn).touch},
 		mcbp.OpGetRandomKey: {layout: &layout{extras: none | 1<<4 | 1<<5}, bucket: (*conn).randomKey},
 
-		mcbp.OpStat:                {layout: &layout{extras: none, key: may, value: may, datatype: mcbp.DatatypeJSON}, bucket: (*conn).stat},
+		mcbp.OpStat: {
+			layout: &layout{extras: none, key: may, value: may, datatype: mcbp.DatatypeJSON}, bucket: (*conn).stat,
+		},
 		mcbp.OpSetVBucket:          {layout: &layout{extras: 1 << 1, value: may, datatype: mcbp.DatatypeJSON}, bucket: (*conn).setVBucket},
 		mcbp.OpGetVBucket:          {layout: &layout{extras: none, key: may}, bucket: (*conn).getVBucket},
 		mcbp.OpDelVBucket:          {layout: &layout{extras: none, value: may}, bucket: (*conn).delVBucket},
@@ -99,9 +106,13 @@ var commands = func() (all [256]command) {
 		mcbp.OpRangeScanCancel:     {layout: &layout{extras: 1 << scanIDLen}, bucket: (*conn).cancelScan},
 		mcbp.OpPrepareSnapshot:     {layout: bare, bucket: onSnapshots(true, (*conn).prepareSnapshot)},
 		mcbp.OpReleaseSnapshot:     {layout: bare, bucket: onSnapshots(true, (*conn).releaseSnapshot)},
-		mcbp.OpDownloadSnapshot:    {layout: &layout{extras: none, value: must, datatype: mcbp.DatatypeJSON}, bucket: onSnapshots(false, (*conn).downloadSnapshot)},
-		mcbp.OpGetFileFragment:     {layout: &layout{extras: none, key: must, value: must, datatype: mcbp.DatatypeJSON}, bucket: onSnapshots(true, (*conn).getFragment)},
-		mcbp.OpDCPOpen:             {bucket: (*conn).openDCP},
+		mcbp.OpDownloadSnapshot: {
+			layout: &layout{extras: none, value: must, datatype: mcbp.DatatypeJSON}, bucket: onSnapshots(false, (*conn).downloadSnapshot),
+		},
+		mcbp.OpGetFileFragment: {layout: &layout{
+			extras: none, key: must, value: must, datatype: mcbp.DatatypeJSON,
+		}, bucket: onSnapshots(true, (*conn).getFragment)},
+		mcbp.OpDCPOpen: {bucket: (*conn).openDCP},
 	} {
 		all[op] = c
 	}
@@ -181,8 +192,8 @@ func (c *conn) deleteBucket(f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, c.node.deleteBucket(string(f.Key()), c))
 }
 
-// errorMap answers GET_ERROR_MAP with a version that the client knows. There is none for version 0, which is what DCP
-// consumers ask for.
+// errorMap answers GET_ERROR_MAP with a version that the client knows. There is none for version 0,
+// which is what DCP consumers ask for.
 func (c *conn) errorMap(f mcbp.Frame) *mcbp.Packet {
 	if len(f.Value()) != 2 || f.VBucket() != 0 {
 		return c.answer(f, mcbp.StatusInvalid)
@@ -213,8 +224,9 @@ func (c *conn) selectBucket(f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, status)
 }
 
-// createBucket answers CREATE_BUCKET. The key is the name; the value is a module name, NUL, and "key=value" pairs
-// separated by semicolons. Unknown keys are accepted, as in engines 8.0; clients cannot choose where the files are.
+// createBucket answers CREATE_BUCKET. The key is the name; the value is a module name, NUL, and
+// "key=value" pairs separated by semicolons. Unknown keys are accepted, as in engines 8.0; clients
+// cannot choose where the files are.
 func (c *conn) createBucket(f mcbp.Frame) *mcbp.Packet {
 	module, config, ok := strings.Cut(string(f.Value()), "\x00")
 	if !ok || module != "ep.so" || f.KeyLen() > maxBucketNameLen || !utf8.Valid(f.Key()) {
@@ -257,7 +269,8 @@ type layout struct {
 	datatype mcbp.Datatype
 }
 
-// presence says whether a part of a request must be empty or 0, may be anything, or must not be empty.
+// presence says whether a part of a request must be empty or 0, may be anything, or
+// must not be empty.
 type presence uint8
 
 const (
@@ -268,8 +281,8 @@ const (
 
 func (p presence) allows(present bool) bool { return p == may || present == (p == must) }
 
-// storedTypes are the datatypes of documents that clients may send: only sub-document commands change extended
-// attributes.
+// storedTypes are the datatypes of documents that clients may send: only sub-document commands
+// change extended attributes.
 const storedTypes = mcbp.DatatypeJSON | mcbp.DatatypeSnappy
 
 // allows checks the header of a request. It does not look at the body.
@@ -290,7 +303,8 @@ func (l *layout) tooLong(f mcbp.Frame) mcbp.Status {
 	return mcbp.StatusTooBig
 }
 
-// validateRequest checks a request before any handler sees it, and records the options in its framing extras.
+// validateRequest checks a request before any handler sees it, and records the options in its
+// framing extras.
 func (c *conn) validateRequest(f mcbp.Frame) (status mcbp.Status) {
 	op := f.Opcode()
 	if !c.authenticated && !commands[op].early {
@@ -314,7 +328,8 @@ type framingOptions struct {
 	keepExpiry bool
 }
 
-// framing reads the framing extras of a request. Options that the command does not have, and unknown ones, are refused.
+// framing reads the framing extras of a request. Options that the command does not have, and
+// unknown ones, are refused.
 func (c *conn) framing(f mcbp.Frame) (a framingOptions, status mcbp.Status) {
 	if f.Magic() != mcbp.MagicFramingRequest {
 		return a, mcbp.StatusSuccess
@@ -355,8 +370,9 @@ func onlyLen(info mcbp.FrameInfo, n int) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// actFor decides whether a request may be carried out for another user. For the cluster manager, whose name begins with an @, that changes nothing. Any
-// other user may only act for itself; a caret marks users from an external directory.
+// actFor decides whether a request may be carried out for another user. For the cluster manager,
+// whose name begins with an @, that changes nothing. Any other user may only act for itself; a
+// caret marks users from an external directory.
 func (c *conn) actFor(user string) mcbp.Status {
 	own := cmp.Or(c.user, c.node.opts.User)
 	switch {
@@ -370,7 +386,8 @@ func (c *conn) actFor(user string) mcbp.Status {
 	return mcbp.StatusNoAccess
 }
 
-// canKeepExpiry lists the commands that know the option. APPEND and the counters keep the expiry anyway.
+// canKeepExpiry lists the commands that know the option. APPEND and the counters keep
+// the expiry anyway.
 func canKeepExpiry(op mcbp.Opcode) bool {
 	switch nonQuietOpcode(op) {
 	case mcbp.OpSet, mcbp.OpReplace, mcbp.OpAppend, mcbp.OpPrepend, mcbp.OpIncrement, mcbp.OpDecrement:
@@ -401,8 +418,8 @@ func (s featureSet) list() (features []mcbp.Feature) {
 	return features
 }
 
-// offered are the node's features, including those that change nothing for a client that does not use them, such as
-// extended error codes.
+// offered are the node's features, including those that change nothing for a client that does not
+// use them, such as extended error codes.
 var offered = func() (s featureSet) {
 	for _, f := range []mcbp.Feature{
 		mcbp.FeatureMutationSeqno,
@@ -431,13 +448,15 @@ var offered = func() (s featureSet) {
 	return s
 }()
 
-// dependencies are features that make no sense without another one. Engines refuse a HELLO that has only the first.
+// dependencies are features that make no sense without another one. Engines refuse a HELLO that has
+// only the first.
 var dependencies = map[mcbp.Feature]mcbp.Feature{
 	mcbp.FeatureClusterMapPushBrief: mcbp.FeatureDuplex,
 	mcbp.FeatureDocumentMacros:      mcbp.FeatureXattr,
 }
 
-// hello answers HELLO with the requested features that the node supports, in ascending order. They replace the ones from an earlier HELLO.
+// hello answers HELLO with the requested features that the node supports, in ascending order. They
+// replace the ones from an earlier HELLO.
 func (c *conn) hello(f mcbp.Frame) *mcbp.Packet {
 	list := f.Value()
 	if len(list)%2 != 0 || f.KeyLen() > mcbp.MaxAgentNameLen {
@@ -479,7 +498,8 @@ func (s featureSet) datatypes() mcbp.Datatype {
 	return d
 }
 
-// compatibleStatus maps a status to one that the peer understands. Peers that have not negotiated extended errors only get the original status codes.
+// compatibleStatus maps a status to one that the peer understands. Peers that have not negotiated
+// extended errors only get the original status codes.
 func (c *conn) compatibleStatus(f mcbp.Frame, status mcbp.Status) mcbp.Status {
 	if c.features.has(mcbp.FeatureXerror) {
 		return status
@@ -497,10 +517,12 @@ func (c *conn) compatibleStatus(f mcbp.Frame, status mcbp.Status) mcbp.Status {
 	return status
 }
 
-// Quiet commands are only answered if there is something to say: a read if it finds the document, a change if it fails.
-// A client sends many of them, then a NOOP, whose answer means that all are done.
+// Quiet commands are only answered if there is something to say: a read if it finds the document, a
+// change if it fails. A client sends many of them, then a NOOP, whose answer means that all are
+// done.
 
-// ordinaryForms maps quiet commands to their ordinary form. GET is missing, because its number is 0.
+// ordinaryForms maps quiet commands to their ordinary form. GET is missing, because its
+// number is 0.
 var ordinaryForms = [256]mcbp.Opcode{
 	mcbp.OpGetKQ:        mcbp.OpGetK,
 	mcbp.OpGetAndTouchQ: mcbp.OpGetAndTouch,
@@ -535,8 +557,8 @@ func isQuietRead(op mcbp.Opcode) bool {
 
 var errNoPrivilege = errors.New("kvnode: missing privilege, and the peer has not negotiated extended errors")
 
-// privilegeFor is the privilege that engines require for a request; empty if none. Commands that this node does not
-// have are not listed.
+// privilegeFor is the privilege that engines require for a request; empty if none. Commands that
+// this node does not have are not listed.
 func (v Version) privilegeFor(f mcbp.Frame) string {
 	switch f.Opcode() {
 	case mcbp.OpCreateBucket, mcbp.OpDeleteBucket, mcbp.OpSetVBucket, mcbp.OpDelVBucket, mcbp.OpSetManifest:
@@ -565,8 +587,8 @@ func (v Version) privilegeFor(f mcbp.Frame) string {
 	return ""
 }
 
-// authorise reports whether the user has the privileges for a request, and answers if not. An error closes the
-// connection, as engines do for peers that have not asked for extended errors.
+// authorise reports whether the user has the privileges for a request, and answers if not. An error
+// closes the connection, as engines do for peers that have not asked for extended errors.
 func (c *conn) authorise(f mcbp.Frame) (bool, error) {
 	needed := ""
 	if lacked := c.node.opts.WithoutPrivileges; c.user != "" {

@@ -11,8 +11,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A node is killed while its disk hangs. Everything that had reached the disk is there again, at the same address; the
-// rest is lost, and the failover log says where the history that other copies may know ended.
+// A node is killed while its disk hangs. Everything that had reached the disk is there again, at
+// the same address; the rest is lost, and the failover log says where the history that other copies
+// may know ended.
 func ExampleNode_Kill() {
 	dir, err := os.MkdirTemp("", "node")
 	if err != nil {

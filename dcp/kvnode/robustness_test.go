@@ -148,7 +148,8 @@ func TestTheLastWriteBeforeSilenceArrives(t *testing.T) {
 	}
 }
 
-// Many vbuckets, writers, closes and takeovers at once: in the end each vbucket has one active, and both copies agree.
+// Many vbuckets, writers, closes and takeovers at once: in the end each vbucket has one active, and
+// both copies agree.
 func TestManyVBucketsAtOnce(t *testing.T) {
 	long.Only(t)
 	const vbuckets, writers, rounds = 64, 4, 30

@@ -19,7 +19,8 @@ import (
 // victim is the name of the connection that the tests' rules match.
 const victim = "victim"
 
-// scriptedNode is a scripted node with vbucket 7 active, the victim, and a client that the rules do not match.
+// scriptedNode is a scripted node with vbucket 7 active, the victim, and a client that the rules do
+// not match.
 type scriptedNode struct {
 	t      *testing.T
 	script *fault.Script
@@ -88,7 +89,8 @@ func (c *client) send(p *mcbp.Packet) mcbp.Opaque {
 	return p.Opaque
 }
 
-// aWhile is how long tests wait to confirm that nothing arrives. Silence may be luck, but any frame is a bug.
+// aWhile is how long tests wait to confirm that nothing arrives. Silence may be luck, but any frame
+// is a bug.
 const aWhile = 30 * time.Millisecond
 
 // silent checks that nothing comes for a while.
@@ -357,7 +359,8 @@ func TestRulesComeAndGoUnderTraffic(t *testing.T) {
 	p.same(t, 7)
 }
 
-// A node can be closed while faults hold everything up and connections come and go, and leaves nothing behind.
+// A node can be closed while faults hold everything up and connections come and go, and leaves
+// nothing behind.
 func TestAStalledNodeCanBeClosed(t *testing.T) {
 	s := scriptedNodeFor(t)
 	for _, r := range []fault.Rule{

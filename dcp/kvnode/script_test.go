@@ -134,8 +134,10 @@ func TestAnswer(t *testing.T) {
 func TestTheAnswerActionOnAReceivedFrame(t *testing.T) {
 	p, script := scriptedPair(t, 7)
 	addRule(t, script, fault.Rule{
-		Match: fault.Match{Role: fault.Consumer, Direction: fault.Received, Frames: fault.Answers, Opcodes: []mcbp.Opcode{mcbp.OpDCPStreamReq}},
-		Do:    fault.Answer{Status: mcbp.StatusNoMemory},
+		Match: fault.Match{
+			Role: fault.Consumer, Direction: fault.Received, Frames: fault.Answers, Opcodes: []mcbp.Opcode{mcbp.OpDCPStreamReq},
+		},
+		Do: fault.Answer{Status: mcbp.StatusNoMemory},
 	})
 	assert.Equal(t, mcbp.StatusNoMemory, p.r.answer(kvnode.RoleConsumer, p.r.add(7, 0)).Status())
 }
@@ -663,8 +665,8 @@ func TestEndAStreamBeforeOrAfterAnyStep(t *testing.T) {
 	}
 }
 
-// The producer ends a stream because of a frame that it receives: here the consumer's answer, in a takeover, that it is
-// pending.
+// The producer ends a stream because of a frame that it receives: here the consumer's answer, in a
+// takeover, that it is pending.
 func TestEndAStreamByWhatIsReceived(t *testing.T) {
 	for _, before := range []bool{true, false} {
 		p, script := scriptedPair(t, 7)

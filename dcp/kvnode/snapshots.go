@@ -19,24 +19,28 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file keeps the file snapshots of a bucket: it makes them, serves them to other nodes, and turns them into copies. The node is as unforgiving as an
-// engine 8.0, so that a manager that breaks one of the engine's rules fails in tests. It never releases a snapshot by itself, and reuses an old one in
-// place of making or downloading a new one.
+// This file keeps the file snapshots of a bucket: it makes them, serves them to other nodes, and
+// turns them into copies. The node is as unforgiving as an engine 8.0, so that a manager that
+// breaks one of the engine's rules fails in tests. It never releases a snapshot by itself, and
+// reuses an old one in place of making or downloading a new one.
 
-// auxThreads is the number of AuxIO threads, the least that an engine has by default. A download occupies one until it ends, and
-// serving or releasing a snapshot needs one for a moment.
+// auxThreads is the number of AuxIO threads, the least that an engine has by default. A download
+// occupies one until it ends, and serving or releasing a snapshot needs one for a moment.
 const auxThreads = 2
 
-// snapshots is the state of a bucket's snapshots that is not on disk. A snapshot is a file and a manifest in the bucket's folder.
+// snapshots is the state of a bucket's snapshots that is not on disk. A snapshot is a file and a
+// manifest in the bucket's folder.
 type snapshots struct {
 	// read counts the bytes that were downloaded.
 	read atomic.Uint64
 
 	// mu is held while the folder is changed, too.
 	mu sync.Mutex
-	// downloads are those that were requested and not released, with their errors; errRunning until they end.
+	// downloads are those that were requested and not released, with their errors; errRunning until
+	// they end.
 	downloads map[uint16]*error
-	// writing counts the downloads that write a vbucket's snapshot, even if they were released. The snapshot doesn't exist until they end.
+	// writing counts the downloads that write a vbucket's snapshot, even if they were released. The
+	// snapshot doesn't exist until they end.
 	writing map[uint16]int
 }
 
@@ -72,7 +76,8 @@ func (b *bucket) snapshotFile(vb uint16) string {
 
 func (b *bucket) manifestFile(vb uint16) string { return b.snapshotFile(vb) + ".json" }
 
-// snapshot returns the manifest of a vbucket's snapshot, if there is one. The caller holds snapshots.mu.
+// snapshot returns the manifest of a vbucket's snapshot, if there is one. The caller holds
+// snapshots.mu.
 func (b *bucket) snapshot(vb uint16) (m snapshotManifest, ok bool) {
 	text, err := os.ReadFile(b.manifestFile(vb))
 	return m, err == nil && b.snapshots.writing[vb] == 0 && json.Unmarshal(text, &m) == nil && len(m.Files) == 1
@@ -90,7 +95,8 @@ func (b *bucket) storedSnapshots() (vbs []uint16) {
 	return vbs
 }
 
-// beginSnapshot stores a manifest and creates its file, in this order, so that no file is left without a manifest.
+// beginSnapshot stores a manifest and creates its file, in this order, so that no file is left
+// without a manifest.
 func (b *bucket) beginSnapshot(m snapshotManifest) (*os.File, error) {
 	if err := os.MkdirAll(b.node.disk.Snapshots(b.name), 0o700); err != nil {
 		return nil, err
@@ -105,7 +111,8 @@ func (b *bucket) removeSnapshot(vb uint16) error {
 	return errors.Join(os.RemoveAll(b.snapshotFile(vb)), os.RemoveAll(b.manifestFile(vb)))
 }
 
-// onSnapshots makes the handler of a command about snapshots. With aux, the command waits for an AuxIO thread.
+// onSnapshots makes the handler of a command about snapshots. With aux, the command waits for an
+// AuxIO thread.
 func onSnapshots(aux bool, handle func(*conn, *bucket, mcbp.Frame) *mcbp.Packet) func(*conn, *bucket, mcbp.Frame) *mcbp.Packet {
 	return func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet {
 		switch {
@@ -128,7 +135,8 @@ func onSnapshots(aux bool, handle func(*conn, *bucket, mcbp.Frame) *mcbp.Packet)
 	}
 }
 
-// prepareSnapshot answers PREPARE_SNAPSHOT. The snapshot contains the persisted data, without the writes that are only in memory.
+// prepareSnapshot answers PREPARE_SNAPSHOT. The snapshot contains the persisted data, without the
+// writes that are only in memory.
 func (c *conn) prepareSnapshot(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	v := b.vb(f.VBucket())
 	if v == nil || v.stats().state != mcbp.VBucketActive {
@@ -155,7 +163,9 @@ func (c *conn) prepareSnapshot(b *bucket, f mcbp.Frame) *mcbp.Packet {
 }
 
 func (b *bucket) makeSnapshot(vb uint16) (snapshotManifest, error) {
-	m := snapshotManifest{UUID: rand.Text(), VB: vb, Keys: []snapshotFile{}, Files: []snapshotFile{{ID: 1, Path: filepath.Base(b.snapshotFile(vb))}}}
+	m := snapshotManifest{
+		UUID: rand.Text(), VB: vb, Keys: []snapshotFile{}, Files: []snapshotFile{{ID: 1, Path: filepath.Base(b.snapshotFile(vb))}},
+	}
 	h, items, err := readCopy(b.flusher.file, vb)
 	if err != nil {
 		return m, err
@@ -273,8 +283,9 @@ func readSnapshot(path string, vb uint16) (header, []*item, error) {
 	return c.header, items, err
 }
 
-// visibleVersion returns the newest version of a key, as far as clients can see it. With value eviction, an engine expects all keys to be in memory, and
-// so overlooks those that came in a snapshot until it restarts. The caller holds mu.
+// visibleVersion returns the newest version of a key, as far as clients can see it. With value
+// eviction, an engine expects all keys to be in memory, and so overlooks those that came in a
+// snapshot until it restarts. The caller holds mu.
 func (v *vbucket) visibleVersion(key string) *item {
 	if it := v.items.get(key); it != nil && it.seqno > v.unknownUpTo {
 		return it

@@ -30,10 +30,13 @@ type copier struct {
 }
 
 func newCopier(t *testing.T, network *memnet.Network, name string, version kvnode.Version) *copier {
-	c := &copier{t: t, dir: t.TempDir(), faults: fault.NewScript(1), endpoint: kv.Endpoint{Node: name, Addr: name + ":11210", Dial: network.Dialer("test")}}
+	c := &copier{t: t, dir: t.TempDir(), faults: fault.NewScript(1), endpoint: kv.Endpoint{
+		Node: name, Addr: name + ":11210", Dial: network.Dialer("test"),
+	}}
 	var err error
 	c.node, err = kvnode.Start(kvnode.Options{
-		Name: name, Listener: network.Listen(c.endpoint.Addr), Dial: network.Dialer(name), Dir: c.dir, DiskNoSync: true, Faults: c.faults, Version: version,
+		Name: name, Listener: network.Listen(c.endpoint.Addr), Dial: network.Dialer(name),
+		Dir: c.dir, DiskNoSync: true, Faults: c.faults, Version: version,
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, c.node.Close()) })
@@ -55,7 +58,9 @@ func (c *copier) connect() {
 }
 
 func (c *copier) delay(op mcbp.Opcode) {
-	_, err := c.faults.Add(fault.Rule{Match: fault.Match{Opcodes: []mcbp.Opcode{op}, Direction: fault.Received}, Do: fault.Delay{For: 10 * time.Second}})
+	_, err := c.faults.Add(fault.Rule{
+		Match: fault.Match{Opcodes: []mcbp.Opcode{op}, Direction: fault.Received}, Do: fault.Delay{For: 10 * time.Second},
+	})
 	require.NoError(c.t, err)
 }
 
@@ -117,7 +122,9 @@ func TestTwoDownloadsInEachDirectionHangUntilANodeIsKilled(t *testing.T) {
 func TestSnapshotsOfThisFormatAreLoadedAndOthersRefused(t *testing.T) {
 	ours, err := os.ReadFile("testdata/0.kvnode.1")
 	require.NoError(t, err)
-	for content, expected := range map[string]error{string(ours): nil, "a file of an engine": mcbp.StatusInternalError, string(ours[:len(ours)-1]): mcbp.StatusInternalError} {
+	for content, expected := range map[string]error{
+		string(ours): nil, "a file of an engine": mcbp.StatusInternalError, string(ours[:len(ours)-1]): mcbp.StatusInternalError,
+	} {
 		withCopiers(t, func(t *testing.T, _, target *copier) {
 			file := filepath.Join(target.dir, "snapshots", "orders.d", "0.kvnode.1")
 			require.NoError(t, os.MkdirAll(filepath.Dir(file), 0o700))

@@ -31,8 +31,8 @@ func (s stats) add(key, value string) { s(key, value) }
 
 func (s stats) addUint(key string, value uint64) { s.add(key, strconv.FormatUint(value, 10)) }
 
-// statGroup adds the entries of a group. args is what follows the group's name. With any status but success nothing may
-// have been added, and the status is the whole answer.
+// statGroup adds the entries of a group. args is what follows the group's name. With any status but
+// success nothing may have been added, and the status is the whole answer.
 type statGroup func(b *bucket, s stats, args []string) mcbp.Status
 
 // statGroups has the groups by name. The usual tools request the unnamed group.
@@ -69,8 +69,8 @@ func statUUID(b *bucket, s stats, args []string) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// stat answers STAT: one answer per entry, then one without key and value. The request may have a JSON filter, which
-// has no effect here, because all connections belong to the same user.
+// stat answers STAT: one answer per entry, then one without key and value. The request may have a
+// JSON filter, which has no effect here, because all connections belong to the same user.
 func (c *conn) stat(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if len(f.Value()) != 0 && (f.Datatype() != mcbp.DatatypeJSON || !json.Valid(f.Value())) {
 		return c.answer(f, mcbp.StatusInvalid)
@@ -86,8 +86,8 @@ func (c *conn) stat(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, group(b, c.stats(f), words[1:]))
 }
 
-// perVBucket makes a group that takes the number of a vbucket, or none for all copies. The stats of each copy are from
-// one moment.
+// perVBucket makes a group that takes the number of a vbucket, or none for all copies. The stats of
+// each copy are from one moment.
 func perVBucket(one func(v *vbucket, s stats, prefix string)) statGroup {
 	return func(b *bucket, s stats, args []string) mcbp.Status {
 		if len(args) > 1 {
@@ -121,8 +121,8 @@ func (b *bucket) parseVBucket(word string) (*vbucket, mcbp.Status) {
 
 func (v *vbucket) statPrefix() string { return "vb_" + strconv.Itoa(int(v.id)) }
 
-// statCheckpoint only says where a copy's first checkpoint starts. An engine drops that checkpoint once it is full and on disk; here that takes
-// [checkpointItems] changes.
+// statCheckpoint only says where a copy's first checkpoint starts. An engine drops that checkpoint
+// once it is full and on disk; here that takes [checkpointItems] changes.
 func statCheckpoint(v *vbucket, s stats, prefix string) {
 	v.mu.Lock()
 	full := (v.high - min(v.high, v.loaded)) / checkpointItems
@@ -209,7 +209,8 @@ func statSeqnos(b *bucket, s stats, args []string) mcbp.Status {
 	return perVBucket(statSeqno)(b, s, args)
 }
 
-// statSeqno reports, as the high seqno of a copy, the end of the snapshot that it is receiving. The last received seqno is a separate statistic, which older engines lack.
+// statSeqno reports, as the high seqno of a copy, the end of the snapshot that it is receiving. The
+// last received seqno is a separate statistic, which older engines lack.
 func statSeqno(v *vbucket, s stats, prefix string) {
 	st := v.stats()
 	if v.bucket.ephemeral { // vbucket-details and SEQNO_PERSISTENCE count memory as persisted, but this group doesn't
@@ -241,7 +242,8 @@ func statDCP(b *bucket, s stats, args []string) mcbp.Status {
 		}
 		name := end.connection()
 		s.add("eq_dcpq:"+name.Name+":type", name.Role.String())
-		s.add("eq_dcpq:"+name.Name+":pending_disconnect", "false") // of two connections with the same name, the older is closed before the newer is opened
+		// of two connections with the same name, the older is closed before the newer is opened
+		s.add("eq_dcpq:"+name.Name+":pending_disconnect", "false")
 		s.addUint("eq_dcpq:"+name.Name+":num_streams", uint64(end.streamCount()))
 		if p, ok := end.(*producer); ok {
 			s.addUint("eq_dcpq:"+name.Name+":items_sent", p.itemsSent.Load())
@@ -251,7 +253,8 @@ func statDCP(b *bucket, s stats, args []string) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// statTakeover reports how much a stream still has to send. The estimate is 0 only if nothing is left.
+// statTakeover reports how much a stream still has to send. The estimate is 0 only if
+// nothing is left.
 func statTakeover(b *bucket, s stats, args []string) mcbp.Status {
 	if len(args) < 1 || len(args) > 2 {
 		return mcbp.StatusInvalid
@@ -304,7 +307,8 @@ func (s stats) takeover(status, name string, estimate, memory uint64, disk strin
 // operations counts clients' document operations on a bucket.
 type operations struct{ hits, misses, sets, deletes atomic.Uint64 }
 
-// statGeneral is the answer to a STAT without a group: what the usual tools show of a bucket and its node.
+// statGeneral is the answer to a STAT without a group: what the usual tools show of a bucket and
+// its node.
 func statGeneral(b *bucket, s stats, _ []string) mcbp.Status {
 	s.general(b.node)
 	s.storage(b)
@@ -366,8 +370,8 @@ func (s stats) storage(b *bucket) {
 	s.add("ep_backend", "couchdb")
 }
 
-// Statistics returns the default STAT group of a bucket, or only the node's own statistics if the name is empty. It returns nil if there is no such
-// bucket.
+// Statistics returns the default STAT group of a bucket, or only the node's own statistics if the
+// name is empty. It returns nil if there is no such bucket.
 func (n *Node) Statistics(bucket string) map[string]string {
 	found := map[string]string{}
 	all := stats(func(key, value string) { found[key] = value })
@@ -383,7 +387,8 @@ func (n *Node) Statistics(bucket string) map[string]string {
 	return found
 }
 
-// The stat groups about collections: all of them, one by its name or number, or what each copy of a vbucket has.
+// The stat groups about collections: all of them, one by its name or number, or what each copy of a
+// vbucket has.
 
 // collectionStats are the documents of a collection or scope in the active copies.
 type collectionStats struct{ items, bytes uint64 }
@@ -536,7 +541,8 @@ func parseStatID(args []string) (id uint32, ok bool) {
 	return uint32(parsed), err == nil
 }
 
-// statCollectionDetails reports a copy's collections, which may differ from the manifest while the copy is not active.
+// statCollectionDetails reports a copy's collections, which may differ from the manifest while the
+// copy is not active.
 func statCollectionDetails(v *vbucket, s stats, prefix string) {
 	found := map[uint32]collectionStats{}
 	v.mu.Lock()
@@ -577,8 +583,8 @@ func statScopeDetails(v *vbucket, s stats, prefix string) {
 	}
 }
 
-// nameOf is the name of a scope or collection that the copy has, which is only in the event of its creation. The caller
-// holds mu.
+// nameOf is the name of a scope or collection that the copy has, which is only in the event of its
+// creation. The caller holds mu.
 func (v *vbucket) nameOf(created collectionEvent) string {
 	it, ok := v.items.lookup(created.key())
 	if !ok {
@@ -587,10 +593,10 @@ func (v *vbucket) nameOf(created collectionEvent) string {
 	return eventOf(&it).name
 }
 
-// statDigest is this node's own stat group, which real engines do not have: vb_N:high_seqno, vb_N:snap_end, vb_N:uuid
-// and vb_N:digest, all taken at one moment. Two copies with the same high seqno and digest have the same live
-// documents, with the same values, CAS, seqnos and flags. A copy inside a snapshot, which ends at snap_end, cannot be
-// compared.
+// statDigest is this node's own stat group, which real engines do not have: vb_N:high_seqno,
+// vb_N:snap_end, vb_N:uuid and vb_N:digest, all taken at one moment. Two copies with the same high
+// seqno and digest have the same live documents, with the same values, CAS, seqnos and flags. A
+// copy inside a snapshot, which ends at snap_end, cannot be compared.
 func statDigest(v *vbucket, s stats, prefix string) {
 	v.mu.Lock()
 	entries := v.items.since(nil, 0)
@@ -603,7 +609,8 @@ func statDigest(v *vbucket, s stats, prefix string) {
 	s.add(prefix+":digest", digest(entries))
 }
 
-// digest is the lane-wise sum of the SHA-256 hashes of the live documents, so that their order does not matter.
+// digest is the lane-wise sum of the SHA-256 hashes of the live documents, so that their order does
+// not matter.
 func digest(entries []entry) string {
 	var lanes [4]uint64
 	h := sha256.New()

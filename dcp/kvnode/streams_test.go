@@ -75,7 +75,8 @@ func TestControls(t *testing.T) {
 	}
 }
 
-// pair is two nodes with a replication from the first to the second, and an administrator's connection to each.
+// pair is two nodes with a replication from the first to the second, and an administrator's
+// connection to each.
 type pair struct {
 	n0, n1 *kvnode.Node
 	a, b   *client
@@ -199,7 +200,8 @@ func TestAStreamEndsAtItsEndSeqno(t *testing.T) {
 	}
 }
 
-// A replica inside a snapshot has no state at which a consumer could stop, so it passes on the end of that snapshot.
+// A replica inside a snapshot has no state at which a consumer could stop, so it passes on the end
+// of that snapshot.
 func TestAPartialSnapshotIsPassedOnAsSuch(t *testing.T) {
 	n := startNode(t, "n1")
 	login(t, n).setVBucket(7, mcbp.VBucketReplica)
@@ -252,8 +254,8 @@ func TestTakeoverEstimates(t *testing.T) {
 	assert.Equal(t, mcbp.StatusKeyNotFound, status, "it is a consumer")
 }
 
-// progress is what the node reports about a stream of vbucket 7: status, estimate, and what is left on disk and in
-// memory.
+// progress is what the node reports about a stream of vbucket 7: status, estimate, and what is left
+// on disk and in memory.
 func (c *client) progress(connection string) string {
 	c.t.Helper()
 	pairs, status := c.stats("dcp-vbtakeover 7 " + connection)
@@ -301,7 +303,8 @@ func TestABackfillEstimateIncludesAStatus(t *testing.T) {
 	}
 	m = parsed(t, mcbp.ParseSnapshotMarker, nextOf7())
 	assert.Equal(t, mcbp.SnapshotMarker{
-		VBucket: 7, Opaque: mcbp.Opaque{7}, Version: mcbp.MarkerV22, End: 10, Flags: mcbp.SnapshotDisk | mcbp.SnapshotCheckpoint, MaxVisible: 10,
+		VBucket: 7, Opaque: mcbp.Opaque{7}, Version: mcbp.MarkerV22, End: 10,
+		Flags: mcbp.SnapshotDisk | mcbp.SnapshotCheckpoint, MaxVisible: 10,
 	}, m)
 	assert.Equal(t, "backfilling 10 10 0", admin.progress(testLink))
 	admin.set(7, "new", "v")
@@ -345,8 +348,8 @@ func (c *client) untilQuiet() (messages []mcbp.Frame) {
 	}
 }
 
-// The producer sends while fewer bytes than the buffer's size are outstanding, so one message may exceed it, but
-// nothing more.
+// The producer sends while fewer bytes than the buffer's size are outstanding, so one message may
+// exceed it, but nothing more.
 func TestAProducerStopsWhenTheFlowControlBufferIsFull(t *testing.T) {
 	n := startNode(t, "n0")
 	admin := login(t, n)
@@ -405,8 +408,8 @@ func TestAProducerStopsWhenTheFlowControlBufferIsFull(t *testing.T) {
 	}
 }
 
-// Whatever streams are opened and closed: in the end every byte that the producer sent is acknowledged, except for less
-// than a fifth of the buffer, which follows after five seconds.
+// Whatever streams are opened and closed: in the end every byte that the producer sent is
+// acknowledged, except for less than a fifth of the buffer, which follows after five seconds.
 func TestEveryByteIsAcknowledged(t *testing.T) {
 	long.Only(t)
 	t.Parallel() // it waits for a timer
@@ -482,7 +485,8 @@ func TestASilentProducerIsDisconnected(t *testing.T) {
 	c.awaitClosed()
 }
 
-// Streams from a copy that rolls back end first, because their consumers have changes that are about to be removed.
+// Streams from a copy that rolls back end first, because their consumers have changes that are
+// about to be removed.
 func TestStreamsFromACopyThatRollsBackEnd(t *testing.T) {
 	n := startNode(t, "n1")
 	admin := login(t, n)
@@ -540,10 +544,12 @@ func TestInvalidStreamMessagesAreRefused(t *testing.T) {
 	assert.Equal(t, mcbp.StatusRange, send(mutation(1, 6, "\x00k")), "behind the snapshot")
 	c.write(mutation(1, 2, "\x00k"))
 	assert.Equal(t, mcbp.StatusRange, send(mutation(1, 2, "\x00k")), "not forward")
-	assert.Equal(t, mcbp.StatusRange, send(mcbp.SnapshotMarker{VBucket: 7, Opaque: mcbp.Opaque{1}, Start: 1, End: 1}.Append(nil)), "in the past")
+	assert.Equal(t, mcbp.StatusRange, send(mcbp.SnapshotMarker{VBucket: 7, Opaque: mcbp.Opaque{1}, Start: 1, End: 1}.Append(nil)),
+		"in the past")
 	assert.Equal(t, mcbp.StatusStreamNotFound, send(mcbp.StreamEnd{VBucket: 8, Opaque: mcbp.Opaque{1}}.Append(nil)))
 	assert.Equal(t, mcbp.StatusOpaqueNoMatch, send(mcbp.StreamEnd{VBucket: 7, Opaque: mcbp.Opaque{2}}.Append(nil)), "a stale end")
-	assert.Equal(t, mcbp.StatusNotSupported, send((&mcbp.Packet{Opcode: mcbp.OpDCPPrepare, VBucket: 7, Extras: make([]byte, 31), Key: []byte("k")}).Frame()))
+	assert.Equal(t, mcbp.StatusNotSupported,
+		send((&mcbp.Packet{Opcode: mcbp.OpDCPPrepare, VBucket: 7, Extras: make([]byte, 31), Key: []byte("k")}).Frame()))
 	c.write(mcbp.SeqnoMessage{Opcode: mcbp.OpDCPSeqnoAdvanced, VBucket: 7, Opaque: mcbp.Opaque{1}, Seqno: 4}.Append(nil))
 	eventually(t, "advanced", func() bool { return statUint(t, admin, "vbucket-seqno", 7, "abs_high_seqno") == 4 })
 }

@@ -141,7 +141,8 @@ func (v *vbucket) newestReplica(key string, now time.Time) (*item, mcbp.Status) 
 }
 
 const (
-	// maxPaths is how many paths a sub-document command can have, maxPathLen how many bytes a path can have.
+	// maxPaths is how many paths a sub-document command can have, maxPathLen how many bytes a path
+	// can have.
 	maxPaths, maxPathLen = 16, 1024
 	// maxXattrKeyLen is how many bytes the key of an extended attribute can have.
 	maxXattrKeyLen = 15
@@ -149,7 +150,8 @@ const (
 
 // subdocRequest is a sub-document command.
 type subdocRequest struct {
-	// single means that there is one path, whose status is that of the answer. changes means that the commands are mutations.
+	// single means that there is one path, whose status is that of the answer. changes means that
+	// the commands are mutations.
 	single, changes bool
 
 	flags mcbp.SubdocFlags
@@ -196,22 +198,32 @@ var subdocRules = map[mcbp.Opcode]subdocRule{
 	mcbp.OpSubdocExists:   {flags: mcbp.SubdocXattr, documentFlags: lookupFlags},
 	mcbp.OpSubdocGetCount: {flags: mcbp.SubdocXattr, documentFlags: lookupFlags, pathMayBeEmpty: true},
 
-	mcbp.OpSet:                  {documentFlags: mcbp.SubdocCreate | mcbp.SubdocAdd, changes: true, value: true, pathMayBeEmpty: true},
-	mcbp.OpDelete:               {documentFlags: changeFlags, changes: true, pathMayBeEmpty: true},
-	mcbp.OpSubdocDictAdd:        {flags: mcbp.SubdocCreatePath | xattrMacro | xattrValue, documentFlags: createFlags, changes: true, value: true},
-	mcbp.OpSubdocDictUpsert:     {flags: mcbp.SubdocCreatePath | xattrMacro | xattrValue, documentFlags: createFlags, changes: true, value: true},
-	mcbp.OpSubdocDelete:         {flags: mcbp.SubdocXattr, documentFlags: changeFlags, changes: true},
-	mcbp.OpSubdocReplace:        {flags: xattrMacro | xattrValue, documentFlags: changeFlags | mcbp.SubdocAdd, changes: true, value: true},
-	mcbp.OpSubdocArrayPushLast:  {flags: mcbp.SubdocCreatePath | xattrMacro, documentFlags: createFlags, changes: true, value: true, pathMayBeEmpty: true},
-	mcbp.OpSubdocArrayPushFirst: {flags: mcbp.SubdocCreatePath | xattrMacro, documentFlags: createFlags, changes: true, value: true, pathMayBeEmpty: true},
-	mcbp.OpSubdocArrayInsert:    {flags: xattrMacro, documentFlags: insertFlags, changes: true, value: true},
-	mcbp.OpSubdocArrayAddUnique: {flags: mcbp.SubdocCreatePath | mcbp.SubdocXattr, documentFlags: createFlags, changes: true, value: true, pathMayBeEmpty: true},
-	mcbp.OpSubdocCounter:        {flags: mcbp.SubdocCreatePath | mcbp.SubdocXattr, documentFlags: createFlags, changes: true, value: true},
-	mcbp.OpSubdocReplaceBody:    {flags: xattrValue, documentFlags: changeFlags, changes: true},
+	mcbp.OpSet:    {documentFlags: mcbp.SubdocCreate | mcbp.SubdocAdd, changes: true, value: true, pathMayBeEmpty: true},
+	mcbp.OpDelete: {documentFlags: changeFlags, changes: true, pathMayBeEmpty: true},
+	mcbp.OpSubdocDictAdd: {
+		flags: mcbp.SubdocCreatePath | xattrMacro | xattrValue, documentFlags: createFlags, changes: true, value: true,
+	},
+	mcbp.OpSubdocDictUpsert: {
+		flags: mcbp.SubdocCreatePath | xattrMacro | xattrValue, documentFlags: createFlags, changes: true, value: true,
+	},
+	mcbp.OpSubdocDelete:  {flags: mcbp.SubdocXattr, documentFlags: changeFlags, changes: true},
+	mcbp.OpSubdocReplace: {flags: xattrMacro | xattrValue, documentFlags: changeFlags | mcbp.SubdocAdd, changes: true, value: true},
+	mcbp.OpSubdocArrayPushLast: {
+		flags: mcbp.SubdocCreatePath | xattrMacro, documentFlags: createFlags, changes: true, value: true, pathMayBeEmpty: true,
+	},
+	mcbp.OpSubdocArrayPushFirst: {
+		flags: mcbp.SubdocCreatePath | xattrMacro, documentFlags: createFlags, changes: true, value: true, pathMayBeEmpty: true,
+	},
+	mcbp.OpSubdocArrayInsert: {flags: xattrMacro, documentFlags: insertFlags, changes: true, value: true},
+	mcbp.OpSubdocArrayAddUnique: {
+		flags: mcbp.SubdocCreatePath | mcbp.SubdocXattr, documentFlags: createFlags, changes: true, value: true, pathMayBeEmpty: true,
+	},
+	mcbp.OpSubdocCounter:     {flags: mcbp.SubdocCreatePath | mcbp.SubdocXattr, documentFlags: createFlags, changes: true, value: true},
+	mcbp.OpSubdocReplaceBody: {flags: xattrValue, documentFlags: changeFlags, changes: true},
 }
 
-// parseSubdoc parses a request. xattrs means that the client has negotiated extended attributes. It refuses what real
-// engines refuse, with the same status.
+// parseSubdoc parses a request. xattrs means that the client has negotiated extended attributes. It
+// refuses what real engines refuse, with the same status.
 func parseSubdoc(f mcbp.Frame, xattrs bool) (r *subdocRequest, status mcbp.Status) {
 	if f.KeyLen() == 0 || f.Datatype() != 0 {
 		return nil, mcbp.StatusInvalid
@@ -317,8 +329,8 @@ func (r *subdocRequest) check(cas uint64) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// checkPaths checks each path, that extended attributes come first, and that a command to delete the body is the only one
-// for it.
+// checkPaths checks each path, that extended attributes come first, and that a command to delete
+// the body is the only one for it.
 func (r *subdocRequest) checkPaths(xattrs bool) mcbp.Status {
 	inBody, deleted := false, false
 	for i := range r.paths {
@@ -341,7 +353,8 @@ func (r *subdocRequest) checkPaths(xattrs bool) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// check checks the command for a path. xattrs means that the client has negotiated extended attributes.
+// check checks the command for a path. xattrs means that the client has negotiated extended
+// attributes.
 func (p *subdocPath) check(flags mcbp.SubdocFlags, xattrs bool) mcbp.Status {
 	rule, ofBody := subdocRules[p.op], p.op < mcbp.OpSubdocGet
 	switch {
@@ -392,8 +405,8 @@ func (p *subdocPath) attribute() string {
 // isVirtual reports whether the node computes the attribute when somebody reads it.
 func (p *subdocPath) isVirtual() bool { return strings.HasPrefix(p.path, "$") }
 
-// isXattrKey checks the key of an extended attribute. Punctuation at its beginning is reserved: an underscore for system attributes, a dollar sign for
-// virtual ones.
+// isXattrKey checks the key of an extended attribute. Punctuation at its beginning is reserved: an
+// underscore for system attributes, a dollar sign for virtual ones.
 func isXattrKey(key string) bool {
 	if key == "" || len(key) > maxXattrKeyLen {
 		return false
@@ -439,7 +452,8 @@ func (it *item) open(uuid uint64, now time.Time) (*openDocument, mcbp.Status) {
 	}, mcbp.StatusSuccess
 }
 
-// split returns the section with the extended attributes, if there is one, and the body. Both are uncompressed.
+// split returns the section with the extended attributes, if there is one, and the body. Both are
+// uncompressed.
 func (it *item) split() (section, body []byte, status mcbp.Status) {
 	value, status := decompress(it.value, it.datatype)
 	if status != mcbp.StatusSuccess || it.datatype&mcbp.DatatypeXattr == 0 {
@@ -455,7 +469,8 @@ func (it *item) split() (section, body []byte, status mcbp.Status) {
 // isJSON reports whether a body counts as JSON.
 func isJSON(body []byte) bool { return len(body) > 0 && json.Valid(body) && utf8.Valid(body) }
 
-// detectDatatype returns the datatype of a client's value. Whether it is JSON depends on the value, not on what the client says.
+// detectDatatype returns the datatype of a client's value. Whether it is JSON depends on the value,
+// not on what the client says.
 func detectDatatype(value []byte, datatype mcbp.Datatype) (mcbp.Datatype, mcbp.Status) {
 	body, status := decompress(value, datatype)
 	if status != mcbp.StatusSuccess {
@@ -496,7 +511,8 @@ func (d *openDocument) lookupXattr(p *subdocPath) ([]byte, mcbp.Status) {
 	return decodeBinary(found)
 }
 
-// binaryPrefix marks an attribute that is not JSON: it is kept as a string with the prefix and the value in base64.
+// binaryPrefix marks an attribute that is not JSON: it is kept as a string with the prefix and the
+// value in base64.
 const binaryPrefix = "cb-content-base64-encoded:"
 
 // decodeBinary returns the value of such an attribute.
@@ -527,14 +543,15 @@ func datatypesOf(d mcbp.Datatype) (names []string) {
 	return slices.Clip(names)
 }
 
-// maxSystemXattrs is the maximum size of the system attributes, in addition to [maxValue] for the rest of a value. maxStored is the sum of both.
+// maxSystemXattrs is the maximum size of the system attributes, in addition to [maxValue] for the
+// rest of a value. maxStored is the sum of both.
 const (
 	maxSystemXattrs = 1 << 20
 	maxStored       = maxValue + maxSystemXattrs
 )
 
-// changeParts answers a request that changes a document: either all of its commands work, or nothing changes. Without a
-// CAS, it starts over if another change comes first.
+// changeParts answers a request that changes a document: either all of its commands work, or
+// nothing changes. Without a CAS, it starts over if another change comes first.
 func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Packet {
 	v, key, durability, status := c.accessToChange(b, f)
 	if status != mcbp.StatusSuccess {
@@ -584,7 +601,8 @@ func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 	return c.refuse(f, mcbp.StatusTemporaryFailure)
 }
 
-// begin opens the document to be changed. old is its newest version, which may be a deletion, or nil.
+// begin opens the document to be changed. old is its newest version, which may be a
+// deletion, or nil.
 func (r *subdocRequest) begin(old *item, cas, uuid uint64, now time.Time) (*openDocument, mcbp.Status) {
 	if old != nil && (!old.deleted || r.has(mcbp.SubdocAccessDeleted)) {
 		switch {
@@ -608,7 +626,8 @@ func (r *subdocRequest) begin(old *item, cas, uuid uint64, now time.Time) (*open
 	return d, status
 }
 
-// emptyBody is the body of a new document before the first change: an object or array, depending on the first path.
+// emptyBody is the body of a new document before the first change: an object or array, depending on
+// the first path.
 func (r *subdocRequest) emptyBody() []byte {
 	for _, p := range r.paths {
 		switch {
@@ -622,7 +641,8 @@ func (r *subdocRequest) emptyBody() []byte {
 	return nil
 }
 
-// changeAll carries out all commands, or those up to the first that fails. results holds their results.
+// changeAll carries out all commands, or those up to the first that fails. results
+// holds their results.
 func (d *openDocument) changeAll(r *subdocRequest) (results [][]byte, failed int, status mcbp.Status) {
 	for i := range r.paths {
 		result, status := d.change(&r.paths[i], r)
@@ -749,8 +769,8 @@ func (c *conn) subdocMutationResponse(r *subdocRequest, deleted bool, p *mcbp.Pa
 	return p
 }
 
-// inherit gives a client's new version the extended attributes of the old one, which clients that store whole documents do not know. A deletion keeps the
-// system attributes.
+// inherit gives a client's new version the extended attributes of the old one, which clients that
+// store whole documents do not know. A deletion keeps the system attributes.
 func (it *item) inherit(old *item) mcbp.Status {
 	if it.deleted {
 		it.value, it.datatype = old.tombstoneValue()
@@ -835,7 +855,8 @@ const (
 	macroCAS      = `"${Mutation.CAS}"`
 	macroSeqno    = `"${Mutation.seqno}"`
 	macroChecksum = `"${Mutation.value_crc32c}"`
-	// macroDocument is followed by nothing or by a dot and a field of $document, and then by macroEnd.
+	// macroDocument is followed by nothing or by a dot and a field of $document, and then by
+	// macroEnd.
 	macroDocument, macroEnd = `"${$document`, `}"`
 )
 
@@ -848,10 +869,12 @@ func isMacro(value string) bool {
 	return strings.HasPrefix(value, macroDocument) && strings.HasSuffix(value, macroEnd)
 }
 
-// macro is a placeholder in the extended attributes for a value that is only known once the version has its CAS and seqno.
+// macro is a placeholder in the extended attributes for a value that is only known once the version
+// has its CAS and seqno.
 type macro struct {
 	name string
-	// token is the placeholder's text. It has the length of the final value, and occurs nowhere else.
+	// token is the placeholder's text. It has the length of the final value, and occurs
+	// nowhere else.
 	token []byte
 }
 
@@ -900,7 +923,8 @@ func (d *openDocument) reserve(name string, length int, r *subdocRequest) []byte
 	return m.token
 }
 
-// stamp replaces the tokens in a version that has got its CAS and seqno. Engines write the CAS with its lowest byte first.
+// stamp replaces the tokens in a version that has got its CAS and seqno. Engines write the CAS with
+// its lowest byte first.
 func (d *openDocument) stamp(it *item) {
 	for _, m := range d.macros {
 		switch m.name {

@@ -20,7 +20,8 @@ const (
 	onlySystem  = "\x00\x00\x00\x09" + systemXattr
 )
 
-// withXattrs adds a document with both attributes. With [mcbp.SubdocCreateAsDeleted] it has nothing else.
+// withXattrs adds a document with both attributes. With [mcbp.SubdocCreateAsDeleted] it
+// has nothing else.
 func withXattrs(c *client, vb uint16, key string, expiry byte, flags mcbp.SubdocFlags) {
 	path := func(name string, flags mcbp.SubdocPathFlags) []byte {
 		return append([]byte{byte(mcbp.OpSubdocDictUpsert), byte(flags), 0, byte(len(name)), 0, 0, 0, 1}, name+"1"...)
@@ -31,13 +32,14 @@ func withXattrs(c *client, vb uint16, key string, expiry byte, flags mcbp.Subdoc
 		value, want = append(value, path("a", 0)...), mcbp.StatusSuccess
 	}
 	f := c.do(&mcbp.Packet{
-		Opcode: mcbp.OpSubdocMultiMutation, VBucket: vb, Key: []byte(key), Extras: []byte{0, 0, 0, expiry, byte(mcbp.SubdocAdd | flags)}, Value: value,
+		Opcode: mcbp.OpSubdocMultiMutation, VBucket: vb, Key: []byte(key),
+		Extras: []byte{0, 0, 0, expiry, byte(mcbp.SubdocAdd | flags)}, Value: value,
 	})
 	require.Equal(c.t, want, f.Status())
 }
 
-// A consumer gets extended attributes only if it asked for them, and those of users in deletions only if it asked for
-// these too.
+// A consumer gets extended attributes only if it asked for them, and those of users in deletions
+// only if it asked for these too.
 func TestConsumersGetTheExtendedAttributesThatTheyAskFor(t *testing.T) {
 	began := time.Now()
 	var later atomic.Int64

@@ -8,8 +8,11 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Until a durable write is decided (durability_machine.go) it is a prepare: a version with a seqno that is streamed, counted and stored like a document, but kept separately and invisible to readers. A commit turns it into the document, with a new seqno. An abort leaves a mark in its place,
-// because every copy with the prepare must learn of it, however long it was away. The next version of the key removes the mark.
+// Until a durable write is decided (durability_machine.go) it is a prepare: a version with a seqno
+// that is streamed, counted and stored like a document, but kept separately and invisible to
+// readers. A commit turns it into the document, with a new seqno. An abort leaves a mark in its
+// place, because every copy with the prepare must learn of it, however long it was away. The next
+// version of the key removes the mark.
 
 // defaultDurabilityTimeout applies to durable writes without a timeout.
 const defaultDurabilityTimeout = 30 * time.Second
@@ -22,7 +25,8 @@ func (b *bucket) newDurability() durability {
 	return d
 }
 
-// syncWrite is a durable write that a client waits for. done is closed once the other fields are set.
+// syncWrite is a durable write that a client waits for. done is closed once the other
+// fields are set.
 type syncWrite struct {
 	done   chan struct{}
 	status mcbp.Status
@@ -30,8 +34,10 @@ type syncWrite struct {
 	uuid   uint64
 }
 
-// durabilityOf returns the durability requirement of the current request, nil if it has none, or a status if it cannot be met. Answers keep the order of
-// requests, so everything that the client sends after a durable write waits too. A DCP connection must not block like that, so it cannot have one.
+// durabilityOf returns the durability requirement of the current request, nil if it has none, or a
+// status if it cannot be met. Answers keep the order of requests, so everything that the client
+// sends after a durable write waits too. A DCP connection must not block like that, so it cannot
+// have one.
 func (c *conn) durabilityOf() (*mcbp.Durability, mcbp.Status) {
 	if c.asked.durability != nil && c.end() != nil {
 		return nil, mcbp.StatusNotSupported
@@ -39,8 +45,8 @@ func (c *conn) durabilityOf() (*mcbp.Durability, mcbp.Status) {
 	return c.asked.durability, mcbp.StatusSuccess
 }
 
-// durabilityIn reads the durability requirement of a command. If it has the right length but an impossible value,
-// engines treat it as an unknown level.
+// durabilityIn reads the durability requirement of a command. If it has the right length but an
+// impossible value, engines treat it as an unknown level.
 func durabilityIn(data []byte, op mcbp.Opcode) (*mcbp.Durability, mcbp.Status) {
 	d, err := mcbp.ParseDurability(data)
 	switch {
@@ -63,9 +69,11 @@ func mayBeDurable(op mcbp.Opcode) bool {
 	return changesParts(op)
 }
 
-// writeDurably is [vbucket.write] for a durable write: it waits until the write is decided, and returns the committed
-// version.
-func (c *conn) writeDurably(v *vbucket, op mcbp.Opcode, it *item, cas uint64, d mcbp.Durability, now time.Time, stamps ...stamp) (*item, uint64, mcbp.Status) {
+// writeDurably is [vbucket.write] for a durable write: it waits until the write is decided, and
+// returns the committed version.
+func (c *conn) writeDurably(
+	v *vbucket, op mcbp.Opcode, it *item, cas uint64, d mcbp.Durability, now time.Time, stamps ...stamp,
+) (*item, uint64, mcbp.Status) {
 	if v.bucket.ephemeral && d.Level != mcbp.DurabilityMajority {
 		return nil, 0, mcbp.StatusDurabilityInvalidLevel
 	}
@@ -84,8 +92,8 @@ func (c *conn) writeDurably(v *vbucket, op mcbp.Opcode, it *item, cas uint64, d 
 	return w.it, w.uuid, w.status
 }
 
-// waitFor waits until a write is decided, at the latest on its timeout. It returns false if the client has left; the
-// write continues without it.
+// waitFor waits until a write is decided, at the latest on its timeout. It returns false if the
+// client has left; the write continues without it.
 func (v *vbucket) waitFor(w *syncWrite, timeout time.Duration, gone <-chan struct{}) bool {
 	over := time.NewTimer(timeout)
 	defer over.Stop()
@@ -143,8 +151,8 @@ func (v *vbucket) pending(key string) *item {
 	return nil
 }
 
-// isRecommitting reports whether readers of a key have to wait: it has a prepare from before this copy became active, which
-// some client may already know as committed. The caller holds mu.
+// isRecommitting reports whether readers of a key have to wait: it has a prepare from before this
+// copy became active, which some client may already know as committed. The caller holds mu.
 func (v *vbucket) isRecommitting(key string) bool {
 	p := v.pending(key)
 	return p != nil && v.writers[p.seqno] == nil
@@ -192,8 +200,9 @@ func (it *item) abortAt(seqno uint64) *item {
 	return &item{kind: aborted, key: it.key, deleted: true, cas: it.cas, seqno: seqno, rev: it.rev, prior: it.seqno}
 }
 
-// progress commits or aborts the durable writes that are due, or reports this copy's progress to the active. It is called when a change arrives, is
-// persisted or is acknowledged, and as time passes. The caller holds mu.
+// progress commits or aborts the durable writes that are due, or reports this copy's progress to
+// the active. It is called when a change arrives, is persisted or is acknowledged, and as time
+// passes. The caller holds mu.
 func (v *vbucket) progress() {
 	complete := v.high
 	switch {
@@ -235,8 +244,8 @@ func (v *vbucket) release(seqno uint64, status mcbp.Status) {
 	close(w.done)
 }
 
-// handleRoleChanged is called after a change of state or topology. If this copy is no longer active, clients waiting for
-// writes are told that the outcome is unknown. The caller holds mu.
+// handleRoleChanged is called after a change of state or topology. If this copy is no longer
+// active, clients waiting for writes are told that the outcome is unknown. The caller holds mu.
 func (v *vbucket) handleRoleChanged() {
 	active := v.state == mcbp.VBucketActive && !v.deleted
 	if active {
@@ -261,7 +270,8 @@ func chainsOf(topology []byte) (chains []chain) {
 	return chains
 }
 
-// expireSyncWrites decides durable writes that have timed out, including those whose clients have left.
+// expireSyncWrites decides durable writes that have timed out, including those whose
+// clients have left.
 func (n *Node) expireSyncWrites() {
 	for _, b := range n.allBuckets() {
 		if b.undecided.Load() == 0 {
@@ -290,7 +300,8 @@ func (v *vbucket) findVisible() uint64 {
 	return 0
 }
 
-// acknowledge tells the active up to which seqno this copy has the prepares, if that has changed. The caller holds mu.
+// acknowledge tells the active up to which seqno this copy has the prepares, if that has changed.
+// The caller holds mu.
 func (v *vbucket) acknowledge() {
 	if s := v.passive; s != nil && v.state != mcbp.VBucketActive && s.acknowledges && v.durability.highPrepared > s.acknowledged {
 		s.acknowledged = v.durability.highPrepared
@@ -325,8 +336,8 @@ func (v *vbucket) handleAck(s *activeStream, seqno uint64) {
 	v.progress()
 }
 
-// prepareOf converts a producer's prepare, without its key. A deletion has no expiry; the field then has the time of
-// the deletion.
+// prepareOf converts a producer's prepare, without its key. A deletion has no expiry; the field
+// then has the time of the deletion.
 func prepareOf(m mcbp.Prepare) *item {
 	it := &item{
 		kind: prepared, level: m.Level, value: m.Value, datatype: m.Datatype, cas: m.CAS, seqno: m.BySeqno,
@@ -394,8 +405,9 @@ func (s *activeStream) encodeSyncWrite(b []byte, it *item, key []byte) []byte {
 	return m.Append(b)
 }
 
-// hide filters a snapshot for the consumer: it removes collections that weren't requested, and durable writes if the consumer doesn't support
-// them. If that includes the end, the consumer is told to advance to that seqno or, if it does not know collections either, that the snapshot ends
+// hide filters a snapshot for the consumer: it removes collections that weren't requested, and
+// durable writes if the consumer doesn't support them. If that includes the end, the consumer is
+// told to advance to that seqno or, if it does not know collections either, that the snapshot ends
 // earlier. It returns the new end.
 func (s *activeStream) hide(end uint64) uint64 {
 	n := len(s.queue)

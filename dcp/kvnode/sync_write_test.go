@@ -193,7 +193,8 @@ func TestDurableWritesThatAreImpossible(t *testing.T) {
 	assert.Equal(t, mcbp.StatusSyncWriteAmbiguous, (<-answer).Status(), "it became impossible")
 }
 
-// A write that is not acknowledged in time is aborted, even if its client has left, and replicas learn of it.
+// A write that is not acknowledged in time is aborted, even if its client has left, and replicas
+// learn of it.
 func TestADurableWriteIsAbortedOnTimeout(t *testing.T) {
 	p := durablePair(t, `[["n0","n1","n2","n3"]]`)
 	p.a.set(7, "k", "old")
@@ -247,8 +248,8 @@ func TestDurabilityLevelsWaitForPersistence(t *testing.T) {
 	}
 }
 
-// A promoted replica commits what was prepared, because the old active may have acknowledged it; until then nobody may
-// read the key.
+// A promoted replica commits what was prepared, because the old active may have acknowledged it;
+// until then nobody may read the key.
 func TestAPromotedReplicaCommitsWhatWasPrepared(t *testing.T) {
 	p := durablePair(t, `[["n0","n1","n2"]]`)
 	p.r.hold(true)
@@ -259,7 +260,8 @@ func TestAPromotedReplicaCommitsWhatWasPrepared(t *testing.T) {
 	p.r.await("the acknowledgement", 0, isRequest(mcbp.OpDCPSeqnoAcknowledged, 7))
 	p.b.topology(7, `[["n1","n0"]]`)
 	assert.Equal(t, mcbp.StatusSyncWriteRecommitInProgress, p.b.get(7, "k").Status())
-	assert.Equal(t, mcbp.StatusSyncWriteRecommitInProgress, p.b.do(&mcbp.Packet{Opcode: mcbp.OpGetMeta, VBucket: 7, Key: []byte("k")}).Status())
+	assert.Equal(t, mcbp.StatusSyncWriteRecommitInProgress,
+		p.b.do(&mcbp.Packet{Opcode: mcbp.OpGetMeta, VBucket: 7, Key: []byte("k")}).Status())
 	assert.Equal(t, mcbp.StatusSyncWriteInProgress, p.b.do(setPacket(7, "k", "w")).Status())
 	p.a.setVBucket(7, mcbp.VBucketReplica)
 	assert.Equal(t, mcbp.StatusSyncWriteAmbiguous, (<-answer).Status(), "nobody knows here any more")
@@ -388,8 +390,8 @@ func TestOtherConsumersSeeDocumentsOnly(t *testing.T) {
 	assert.Equal(t, []uint64{5, 5}, []uint64{m.Start, m.End})
 }
 
-// A copy that has to roll back to where a write was still prepared starts from scratch, because the prepare is no
-// longer there.
+// A copy that has to roll back to where a write was still prepared starts from scratch, because the
+// prepare is no longer there.
 func TestRollbackOfPrepares(t *testing.T) {
 	p := durablePair(t, `[["n0","n1"]]`)
 	require.Equal(t, mcbp.StatusSuccess, p.a.do(durably(setPacket(7, "k", "v"), majority, 0)).Status())
@@ -410,8 +412,8 @@ func TestRollbackOfPrepares(t *testing.T) {
 	p.same(t, 7)
 }
 
-// openStream opens a producer as a consumer with durable writes, under a name in topologies if there is one, and
-// streams vbucket 7 from a position.
+// openStream opens a producer as a consumer with durable writes, under a name in topologies if
+// there is one, and streams vbucket 7 from a position.
 func openStream(t *testing.T, n *kvnode.Node, consumer string, uuid, start, snapStart, snapEnd uint64) *client {
 	t.Helper()
 	d := openDCP(t, n, kvnode.RoleProducer, "stream of "+t.Name(), "")
@@ -470,7 +472,8 @@ func TestOnlyAcknowledgementsFromChainMembersCount(t *testing.T) {
 	}
 }
 
-// An acknowledgement is only valid while its stream exists: a replica that comes back must acknowledge again.
+// An acknowledgement is only valid while its stream exists: a replica that comes back must
+// acknowledge again.
 func TestAcknowledgementsOfADepartedReplicaDoNotCount(t *testing.T) {
 	n := startNode(t, "n0")
 	a := login(t, n, durableFeatures...)
@@ -492,7 +495,8 @@ func TestAcknowledgementsOfADepartedReplicaDoNotCount(t *testing.T) {
 	assert.Equal(t, mcbp.StatusSuccess, (<-answer).Status())
 }
 
-// A commit without a prepare means that the two are out of step: continuing would lose the document.
+// A commit without a prepare means that the two are out of step: continuing would lose the
+// document.
 func TestACommitWithoutAPrepareClosesTheConnection(t *testing.T) {
 	n := startNode(t, "n1")
 	admin := login(t, n)
@@ -569,8 +573,8 @@ func TestAConsumerWithoutANameAcknowledgesNothing(t *testing.T) {
 	}
 }
 
-// A copy that got a document instead of a prepare does not pass it on as a commit of that prepare, which may have had
-// another value.
+// A copy that got a document instead of a prepare does not pass it on as a commit of that prepare,
+// which may have had another value.
 func TestADocumentThatReplacedAPrepareIsNotItsCommit(t *testing.T) {
 	p := durablePair(t, `[["n0","n1"],["n0","n3"]]`)
 	n2 := startNode(t, "n2")
@@ -596,7 +600,8 @@ func TestADocumentThatReplacedAPrepareIsNotItsCommit(t *testing.T) {
 	})
 }
 
-// An ABORT must refer to an earlier seqno; otherwise a copy's knowledge of durable writes would be ahead of its seqnos.
+// An ABORT must refer to an earlier seqno; otherwise a copy's knowledge of durable writes would be
+// ahead of its seqnos.
 func TestAnAbortAppliesToAnEarlierPrepare(t *testing.T) {
 	n := startNode(t, "n1", onDisks(t))
 	admin := login(t, n)
@@ -655,7 +660,8 @@ func TestReadersSeeNoFurtherThanTheCopy(t *testing.T) {
 	eventually(t, "it sees as far", func() bool { return statUint(t, admin, "vbucket-seqno", 7, "max_visible_seqno") == 5 })
 }
 
-// durableStorm writes to the active of a pair, durably and not, while its topology and stream come and go.
+// durableStorm writes to the active of a pair, durably and not, while its topology and
+// stream come and go.
 type durableStorm struct {
 	t      *testing.T
 	p      *pair
@@ -745,7 +751,8 @@ func (s *durableStorm) recordResult(key, value string, status mcbp.Status) {
 // settle forgets the values that undecided writes may have changed.
 func (s *durableStorm) settle() { clear(s.values) }
 
-// Whatever happens in between, the replica ends up with the documents of its active, and without undecided writes.
+// Whatever happens in between, the replica ends up with the documents of its active, and without
+// undecided writes.
 func TestManyConcurrentDurableWritesAreReplicated(t *testing.T) {
 	for seed := range uint64(*storms) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -769,7 +776,8 @@ func TestManyConcurrentDurableWritesAreReplicated(t *testing.T) {
 				p.b.set(7, fmt.Sprintf("k%d", i), "nothing is undecided")
 			}
 			for _, s := range p.r.frames(0) {
-				if f := s.frame; s.from == kvnode.RoleConsumer && f.IsResponse() && f.Opcode() >= mcbp.OpDCPPrepare && f.Opcode() <= mcbp.OpDCPAbort {
+				if f := s.frame; s.from == kvnode.RoleConsumer && f.IsResponse() &&
+					f.Opcode() >= mcbp.OpDCPPrepare && f.Opcode() <= mcbp.OpDCPAbort {
 					require.Equal(t, mcbp.StatusOpaqueNoMatch, f.Status(), "only what came for a stream that was closed is refused: %v", f)
 				}
 			}

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// The states are sent in order, each after the previous one was answered, with the last writes in between.
+// The states are sent in order, each after the previous one was answered, with the last
+// writes in between.
 func TestTakeoverOrder(t *testing.T) {
 	p := pairOf(t, 7)
 	p.a.set(7, "k", "v")
@@ -131,7 +132,8 @@ func TestAStateSetDuringATakeoverEndsIt(t *testing.T) {
 	assert.Equal(t, "replica", admin.stat("vbucket", 7, ""), "the late answer changes nothing")
 }
 
-// A takeover that cannot keep up with the writers blocks them after a while, and lets them continue if it ends.
+// A takeover that cannot keep up with the writers blocks them after a while, and lets them continue
+// if it ends.
 func TestTakeoverBackup(t *testing.T) {
 	n := startNode(t, "n0", func(o *kvnode.Options) { o.TakeoverMaxTime = time.Nanosecond })
 	admin := login(t, n)
@@ -155,8 +157,8 @@ func TestTakeoverBackup(t *testing.T) {
 	eventually(t, "the connection is gone", func() bool { return admin.do(setPacket(7, "k", "v")).Status() == mcbp.StatusSuccess })
 }
 
-// Opening a consumer under the name of one that is taking over fences it off: once the OPEN has been answered, the old
-// connection can no longer make the vbucket active.
+// Opening a consumer under the name of one that is taking over fences it off: once the OPEN has
+// been answered, the old connection can no longer make the vbucket active.
 func TestOpeningTheNameFencesATakeover(t *testing.T) {
 	long.Only(t)
 	n := startNode(t, "n1")
@@ -187,8 +189,8 @@ func TestOpeningTheNameFencesATakeover(t *testing.T) {
 	t.Logf("active before the fence in %d of 100 rounds", changed)
 }
 
-// stall is an interceptor that blocks a consumer while it handles a SET_VBUCKET_STATE, until the test has looked at the
-// result, or for so long that the test must be waiting.
+// stall is an interceptor that blocks a consumer while it handles a SET_VBUCKET_STATE, until the
+// test has looked at the result, or for so long that the test must be waiting.
 type stall struct {
 	reached, looked chan struct{}
 }
@@ -221,8 +223,8 @@ func TestTheFenceWaitsForAFrameInProgress(t *testing.T) {
 	close(s.looked)
 }
 
-// addStreamBlocker is an interceptor that blocks a consumer at the first of many ADD_STREAMs until another connection opens its
-// name, so that the others are still unread when it loses the name.
+// addStreamBlocker is an interceptor that blocks a consumer at the first of many ADD_STREAMs until
+// another connection opens its name, so that the others are still unread when it loses the name.
 type addStreamBlocker struct {
 	opens  atomic.Int32
 	second chan struct{} // one of each two connections
@@ -249,7 +251,8 @@ func (*addStreamBlocker) Sending(kvnode.Connection, uint16, mcbp.Frame) kvnode.A
 	return kvnode.Action{}
 }
 
-// A connection that has lost its name does not keep the vbucket, whichever commands it received just before.
+// A connection that has lost its name does not keep the vbucket, whichever commands it received
+// just before.
 func TestAReplacedConnectionLeavesNoStreamBehind(t *testing.T) {
 	long.Only(t)
 	const vbuckets = 1000

@@ -2,8 +2,9 @@ package kvnode
 
 import "github.com/shearpin/shearpin/dcp/mcbp"
 
-// Before ENABLE_TRAFFIC and after DISABLE_TRAFFIC a bucket is degraded, as in engines: it only refuses to store values. Clients still read, lock,
-// touch and delete the documents that exist, and documents still expire. Touches, deletions and expiry take new seqnos.
+// Before ENABLE_TRAFFIC and after DISABLE_TRAFFIC a bucket is degraded, as in engines: it only
+// refuses to store values. Clients still read, lock, touch and delete the documents that exist, and
+// documents still expire. Touches, deletions and expiry take new seqnos.
 
 func (c *conn) setTraffic(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if f.Opcode() == mcbp.OpEnableTraffic && b.refusesAdmission() {
@@ -27,8 +28,9 @@ func (b *bucket) keepsFile() bool {
 	return false
 }
 
-// shutsOut reports whether a request is refused because the node has loaded a former standalone bucket by itself. An engine would have no bucket
-// until a manager creates it, and the vbuckets may have moved while the node was down.
+// shutsOut reports whether a request is refused because the node has loaded a former standalone
+// bucket by itself. An engine would have no bucket until a manager creates it, and the vbuckets may
+// have moved while the node was down.
 func (b *bucket) shutsOut(op mcbp.Opcode) bool {
 	if !b.shutOut.Load() || op == mcbp.OpGetFailoverLog { // managers need it to decide on the admission
 		return false
@@ -37,8 +39,9 @@ func (b *bucket) shutsOut(op mcbp.Opcode) bool {
 	return privilege != ""
 }
 
-// tempFailIfDegraded turns an answer that a degraded bucket can't be sure of into a temporary failure. An engine with value eviction may not have loaded a key
-// yet, and an ephemeral bucket may not have been given its vbuckets yet.
+// tempFailIfDegraded turns an answer that a degraded bucket can't be sure of into a temporary
+// failure. An engine with value eviction may not have loaded a key yet, and an ephemeral bucket may
+// not have been given its vbuckets yet.
 func (b *bucket) tempFailIfDegraded(status mcbp.Status) mcbp.Status {
 	unsure := status == mcbp.StatusKeyNotFound && !b.FullEviction || status == mcbp.StatusNotMyVBucket && b.ephemeral
 	if unsure && b.isDegraded() {

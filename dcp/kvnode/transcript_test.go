@@ -19,7 +19,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// transcriptDir has recorded conversations of a manager M with two real engines, C and P, one frame per line.
+// transcriptDir has recorded conversations of a manager M with two real engines, C and P, one frame
+// per line.
 const transcriptDir = "../mcbp/testdata/transcripts"
 
 // line is a line of a recording: a frame, or a comment about what was done.
@@ -65,8 +66,8 @@ func (l line) stateChange(t testing.TB, whose string) (vb uint16, state mcbp.VBu
 	return uint16(n), state, true
 }
 
-// consumerReplay replays the manager's side of a recording to a node, which must send exactly what the recorded
-// consumer sent, in the same order.
+// consumerReplay replays the manager's side of a recording to a node, which must send exactly what
+// the recorded consumer sent, in the same order.
 type consumerReplay struct {
 	t     testing.TB
 	admin *client
@@ -90,7 +91,8 @@ func TestConsumerMatchesTheRecording(t *testing.T) {
 	}
 }
 
-// In the recording with an early STREAM_END, the consumer never answers. The node only does that with the fault.
+// In the recording with an early STREAM_END, the consumer never answers. The node only does that
+// with the fault.
 func TestFaultyConsumerMatchesTheRecording(t *testing.T) {
 	plan := fault.New(fault.Options{Kind: fault.EarlyStreamEnd, VB: 35})
 	n := startNode(t, "n_B@127.0.0.1", func(o *kvnode.Options) { o.Hooks = plan.For("n_B@127.0.0.1") })
@@ -168,8 +170,8 @@ func isBuffer(f mcbp.Frame, size string) bool {
 
 func (r *consumerReplay) say() { r.sayFirst(len(r.pending)) }
 
-// sayFirst sends some of the pending frames together. Recorded consumers read one or all of the first ADD_STREAMs
-// before they continued, which shows in the numbers of their opaques.
+// sayFirst sends some of the pending frames together. Recorded consumers read one or all of the
+// first ADD_STREAMs before they continued, which shows in the numbers of their opaques.
 func (r *consumerReplay) sayFirst(n int) {
 	if n > 0 {
 		r.c.write(slices.Concat(r.pending[:n]...))
@@ -187,7 +189,8 @@ func (r *consumerReplay) expect(want mcbp.Frame) {
 	require.Equal(r.t, hex.EncodeToString(want), hex.EncodeToString(got), "%v", want)
 }
 
-// withUUIDs replaces a UUID in a STREAM_REQ that a recorded engine made up by the node's own. Others stay.
+// withUUIDs replaces a UUID in a STREAM_REQ that a recorded engine made up by the node's own.
+// Others stay.
 func withUUIDs(f mcbp.Frame, uuids map[string][]byte) mcbp.Frame {
 	const at, end = mcbp.HeaderLen + 24, mcbp.HeaderLen + 32
 	if mine, ok := uuids[string(f[at:end])]; ok {
@@ -197,13 +200,15 @@ func withUUIDs(f mcbp.Frame, uuids map[string][]byte) mcbp.Frame {
 	return f
 }
 
-// awaitSettled waits until the node has handled everything that was sent, and checks that it has sent nothing more.
+// awaitSettled waits until the node has handled everything that was sent, and checks that it has
+// sent nothing more.
 func (r *consumerReplay) awaitSettled() {
 	r.t.Helper()
 	require.Empty(r.t, r.c.untilQuiet())
 }
 
-// diverge makes the replica active, writes, and makes it a replica again, so that it has a history of its own.
+// diverge makes the replica active, writes, and makes it a replica again, so that it has a history
+// of its own.
 func (r *consumerReplay) diverge(vb uint16, writes int) {
 	r.t.Helper()
 	r.admin.setVBucket(vb, mcbp.VBucketActive)
@@ -217,9 +222,9 @@ func (r *consumerReplay) diverge(vb uint16, writes int) {
 	}
 }
 
-// producerReplay replays the manager's side of a recording to a node, which must send what the recorded producer sent:
-// all answers in the same order, and the messages of each stream in the same order. Random values such as UUIDs and CAS
-// are translated or ignored.
+// producerReplay replays the manager's side of a recording to a node, which must send what the
+// recorded producer sent: all answers in the same order, and the messages of each stream in the
+// same order. Random values such as UUIDs and CAS are translated or ignored.
 type producerReplay struct {
 	t     testing.TB
 	lines []line
@@ -282,8 +287,9 @@ func replayProducer(t *testing.T, name string) {
 	r.nothingElse()
 }
 
-// say sends a frame of the manager. Documents that were in the recorded stream's first snapshot are written before the
-// stream is requested; a stream is closed once it has sent everything, as in the recording.
+// say sends a frame of the manager. Documents that were in the recorded stream's first snapshot are
+// written before the stream is requested; a stream is closed once it has sent everything, as in the
+// recording.
 func (r *producerReplay) say(f mcbp.Frame) {
 	r.t.Helper()
 	switch {
@@ -309,7 +315,8 @@ func (r *producerReplay) firstSnapshotEnd(request mcbp.Frame) uint64 {
 	return 0
 }
 
-// writeUpTo writes the recorded documents of a vbucket up to a seqno, unless they are there already.
+// writeUpTo writes the recorded documents of a vbucket up to a seqno, unless they are
+// there already.
 func (r *producerReplay) writeUpTo(vb uint16, seqno uint64) {
 	r.t.Helper()
 	for _, l := range r.lines {
@@ -368,8 +375,8 @@ func (r *producerReplay) expectAnswer(want mcbp.Frame) {
 	require.Equal(r.t, hex.EncodeToString(want), hex.EncodeToString(got), "%v", want)
 }
 
-// expectMessage compares a stream's next message. How many writes share a snapshot of a live stream depends on timing,
-// so only its first marker is compared exactly.
+// expectMessage compares a stream's next message. How many writes share a snapshot of a live stream
+// depends on timing, so only its first marker is compared exactly.
 func (r *producerReplay) expectMessage(want mcbp.Frame) {
 	r.t.Helper()
 	opaque := want.Opaque()

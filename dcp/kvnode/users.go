@@ -22,8 +22,9 @@ const (
 	opRefreshRBAC      mcbp.Opcode = 0xf7
 )
 
-// SetUsers replaces all users except [Options].User. The arguments are the contents of a password file and an RBAC file, as in [Options].PasswordFile
-// and RBACFile. The users survive a restart, unless the options name such files.
+// SetUsers replaces all users except [Options].User. The arguments are the contents of a password
+// file and an RBAC file, as in [Options].PasswordFile and RBACFile. The users survive a restart,
+// unless the options name such files.
 func (n *Node) SetUsers(passwords, privileges []byte) error {
 	if n.opts.open() {
 		return errors.New("kvnode: a node without an account requires no login, so it can have no users")
@@ -50,7 +51,8 @@ func load(path string, set func([]byte) error) error {
 	return set(text)
 }
 
-// refresh answers the requests to reload the password file and the RBAC file. An invalid file changes nothing.
+// refresh answers the requests to reload the password file and the RBAC file. An invalid file
+// changes nothing.
 func (c *conn) refresh(f mcbp.Frame) *mcbp.Packet {
 	path, set := c.node.opts.PasswordFile, c.node.setPasswords
 	if f.Opcode() == opRefreshRBAC {
@@ -159,7 +161,8 @@ func grants(granted []string, privilege string) bool {
 	return privilege == "" || slices.Contains(granted, privilege) || slices.Contains(granted, "all")
 }
 
-// rights returns the current rights of the connection's user, so that a change applies from the next request on.
+// rights returns the current rights of the connection's user, so that a change applies from the
+// next request on.
 func (c *conn) rights() rights {
 	if all := c.node.rights.Load(); all != nil {
 		return (*all)[c.user]
@@ -177,12 +180,14 @@ func (r rights) in(bucket string) []string {
 
 func (c *conn) maySelect(bucket string) bool { return c.user == "" || len(c.rights().in(bucket)) > 0 }
 
-// missingPrivilege returns a privilege that the connection's user needs for a request and does not have, or "".
+// missingPrivilege returns a privilege that the connection's user needs for a request and does not
+// have, or "".
 func (c *conn) missingPrivilege(f mcbp.Frame) string {
 	r, b := c.rights(), c.bucket.Load()
 	has := func(privilege string) bool {
 		granted := r.Node
-		if !strings.HasSuffix(privilege, "Management") && !slices.Contains([]string{"NodeSupervisor", "Administrator", "Stats"}, privilege) {
+		if !strings.HasSuffix(privilege, "Management") &&
+			!slices.Contains([]string{"NodeSupervisor", "Administrator", "Stats"}, privilege) {
 			if b == nil {
 				return true // the request fails because it has no bucket
 			}
@@ -208,7 +213,8 @@ func (c *conn) missingPrivilege(f mcbp.Frame) string {
 // documentPrivileges returns the privileges that engines require for a request about documents.
 func documentPrivileges(op mcbp.Opcode) (first, second string) {
 	switch op {
-	case mcbp.OpGet, mcbp.OpGetK, mcbp.OpGetReplica, mcbp.OpGetMeta, mcbp.OpGetLocked, mcbp.OpUnlockKey, mcbp.OpGetRandomKey, mcbp.OpGetFailoverLog,
+	case mcbp.OpGet, mcbp.OpGetK, mcbp.OpGetReplica, mcbp.OpGetMeta,
+		mcbp.OpGetLocked, mcbp.OpUnlockKey, mcbp.OpGetRandomKey, mcbp.OpGetFailoverLog,
 		mcbp.OpObserveSeqno, mcbp.OpSubdocGet, mcbp.OpSubdocExists, mcbp.OpSubdocGetCount, mcbp.OpSubdocMultiLookup:
 		return "Read", ""
 	case mcbp.OpIncrement, mcbp.OpDecrement, mcbp.OpGetAndTouch, mcbp.OpSubdocCounter:

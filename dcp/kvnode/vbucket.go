@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// vbucket is this node's copy of a vbucket. If a copy is deleted and created again, that is another vbucket.
+// vbucket is this node's copy of a vbucket. If a copy is deleted and created again,
+// that is another vbucket.
 type vbucket struct {
 	id     uint16
 	bucket *bucket
@@ -22,21 +23,24 @@ type vbucket struct {
 	deleted  bool
 	topology []byte
 	log      failoverLog
-	// high is the newest seqno, lastCAS the largest CAS assigned or received. visible is the newest seqno with a
-	// document or deletion; prepares and aborts do not raise it.
+	// high is the newest seqno, lastCAS the largest CAS assigned or received. visible is the newest
+	// seqno with a document or deletion; prepares and aborts do not raise it.
 	high, lastCAS, visible uint64
 	// purged is the seqno of the newest tombstone that this copy has purged. As in engines, a
 	// new copy does not learn it from its producer.
 	purged uint64
-	// loaded is the seqno that the copy had when it was read from disk, or the end of its last complete snapshot then. It never changes.
+	// loaded is the seqno that the copy had when it was read from disk, or the end of its last
+	// complete snapshot then. It never changes.
 	loaded uint64
-	// snapStart is the end of the last complete snapshot. snapEnd is the end of the one being received, which is
-	// complete when high reaches it.
+	// snapStart is the end of the last complete snapshot. snapEnd is the end of the one being
+	// received, which is complete when high reaches it.
 	snapStart, snapEnd uint64
-	// promotedAt is the high seqno at which the copy became active, and promotedFrom the end of its last complete snapshot then. As in engines,
-	// the disk has it inside that snapshot until its next change.
+	// promotedAt is the high seqno at which the copy became active, and promotedFrom the end of its
+	// last complete snapshot then. As in engines, the disk has it inside that snapshot until its
+	// next change.
 	promotedFrom, promotedAt uint64
-	// snapCompleted is the newest durable write decided by the end of the snapshot, if its marker says so.
+	// snapCompleted is the newest durable write decided by the end of the snapshot, if
+	// its marker says so.
 	snapCompleted uint64
 	// collections are the scopes and collections; nil for those of a new bucket.
 	collections atomic.Pointer[collectionSet]
@@ -53,15 +57,19 @@ type vbucket struct {
 	nextExpiry uint32
 	// backup blocks writes, for the end of a takeover that could not keep up with them.
 	backup bool
-	// disk tracks how much of this copy is persisted. unflushed means that the flusher knows of a change.
+	// disk tracks how much of this copy is persisted. unflushed means that the flusher
+	// knows of a change.
 	disk      persistence
 	unflushed bool
-	// damage is why the copy has lost its documents. It is nil for an intact copy, and is reset once the copy can be relied on again.
+	// damage is why the copy has lost its documents. It is nil for an intact copy, and is reset
+	// once the copy can be relied on again.
 	damage *damage
-	// durability decides on durable writes. writers are the waiting clients, by the seqno of the prepare.
+	// durability decides on durable writes. writers are the waiting clients, by the
+	// seqno of the prepare.
 	durability durability
 	writers    map[uint64]*syncWrite
-	// nonResident is the number of documents that came in a snapshot, which an engine would not have in memory. For unknownUpTo, see visibleVersion.
+	// nonResident is the number of documents that came in a snapshot, which an engine would not
+	// have in memory. For unknownUpTo, see visibleVersion.
 	nonResident int
 	unknownUpTo uint64
 	// locks has the locked documents by key; nil until there is one.
@@ -75,8 +83,9 @@ func newVBucket(b *bucket, id uint16, state mcbp.VBucketState) *vbucket {
 	}
 }
 
-// put stores an item as the newest version of its key. It also replaces a prepare or abort mark: a copy that has the prepare and then receives a document
-// knows that the prepare was decided. The caller holds mu and has set the item's seqno.
+// put stores an item as the newest version of its key. It also replaces a prepare or abort mark: a
+// copy that has the prepare and then receives a document knows that the prepare was decided. The
+// caller holds mu and has set the item's seqno.
 func (v *vbucket) put(it *item) {
 	delete(v.locks, it.key)
 	if p := v.items.mark(it.key); p != nil {
@@ -109,7 +118,8 @@ func (v *vbucket) advance(seqno uint64) {
 	}
 }
 
-// nextCAS returns a new CAS: the time in nanoseconds, with its low 16 bits as a counter. The caller holds mu.
+// nextCAS returns a new CAS: the time in nanoseconds, with its low 16 bits as a counter. The caller
+// holds mu.
 func (v *vbucket) nextCAS() uint64 {
 	v.lastCAS = max(v.lastCAS+1, uint64(time.Now().UnixNano())&^0xffff)
 	return v.lastCAS
@@ -123,12 +133,14 @@ func (v *vbucket) snapshot() (start, end uint64) {
 	return v.snapStart, v.snapEnd
 }
 
-// setState changes the state for a SET_VBUCKET, or for a takeover that transfers the vbucket. The caller holds mu.
+// setState changes the state for a SET_VBUCKET, or for a takeover that transfers the vbucket. The
+// caller holds mu.
 //
-// A transfer keeps the failover log, so that the history continues under its UUID. Any other way to become active
-// starts a new branch at the end of the last complete snapshot: inside a partial one, the copy may lack older versions
-// of keys, and a peer that has them must not be told that they agree. Every change of state ends the outgoing streams.
-// Becoming active also ends the incoming one, unless it was a transfer.
+// A transfer keeps the failover log, so that the history continues under its UUID. Any other way to
+// become active starts a new branch at the end of the last complete snapshot: inside a partial one,
+// the copy may lack older versions of keys, and a peer that has them must not be told that they
+// agree. Every change of state ends the outgoing streams. Becoming active also ends the incoming
+// one, unless it was a transfer.
 func (v *vbucket) setState(state mcbp.VBucketState, topology []byte, transfer bool) {
 	from := v.state
 	v.state, v.topology, v.backup = state, topology, false
@@ -163,7 +175,8 @@ func (v *vbucket) endStreams(reason mcbp.EndReason) {
 	v.streams = nil
 }
 
-// closePassive cuts off the incoming stream; its consumer notices with the next frame. The caller holds mu.
+// closePassive cuts off the incoming stream; its consumer notices with the next frame. The caller
+// holds mu.
 func (v *vbucket) closePassive() {
 	if v.passive != nil {
 		v.passive.cut.Store(true)
@@ -199,9 +212,10 @@ func (v *vbucket) destroy() {
 
 // rollback takes the copy back to at most seqno, and returns where it is now. The caller holds mu.
 //
-// Older versions are not kept. So the exact state at seqno is only available if no later item replaced a version that
-// it needs, that is, if every later item is the first of its key and decided no earlier prepare. Otherwise the copy
-// starts again from scratch, as a real engine does without an old enough snapshot.
+// Older versions are not kept. So the exact state at seqno is only available if no later item
+// replaced a version that it needs, that is, if every later item is the first of its key and
+// decided no earlier prepare. Otherwise the copy starts again from scratch, as a real engine does
+// without an old enough snapshot.
 func (v *vbucket) rollback(seqno uint64) uint64 {
 	v.endStreams(mcbp.EndRollback)
 	if v.purged > 0 {
@@ -232,8 +246,8 @@ func (v *vbucket) rollback(seqno uint64) uint64 {
 	return v.high
 }
 
-// setVBucket answers SET_VBUCKET: one byte with the state, and optionally JSON with the topology, which the node stores
-// and reports in its statistics. Without a topology, the old one is cleared.
+// setVBucket answers SET_VBUCKET: one byte with the state, and optionally JSON with the topology,
+// which the node stores and reports in its statistics. Without a topology, the old one is cleared.
 func (c *conn) setVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	topology, ok := c.vbucketTopology(f)
 	state := mcbp.VBucketState(f.Extras()[0])
@@ -253,8 +267,9 @@ func (c *conn) setVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, status)
 }
 
-// vbucketTopology returns the topology in the value of a SET_VBUCKET; nil if there is none. As in real engines, the
-// value must be marked as JSON, which requires the feature: a manager that forgets it finds out here.
+// vbucketTopology returns the topology in the value of a SET_VBUCKET; nil if there is none. As in
+// real engines, the value must be marked as JSON, which requires the feature: a manager that
+// forgets it finds out here.
 func (c *conn) vbucketTopology(f mcbp.Frame) (topology []byte, ok bool) {
 	if len(f.Value()) == 0 {
 		return nil, f.Datatype() == 0
@@ -288,8 +303,8 @@ const maxTopology = 16 << 10
 // maxChain is the length of the longest chain: an active and three replicas.
 const maxChain = 4
 
-// isNoChain reports whether members cannot be a chain: it is empty or too long, has no active, or has a member twice,
-// which would then have two votes.
+// isNoChain reports whether members cannot be a chain: it is empty or too long, has no active, or
+// has a member twice, which would then have two votes.
 func isNoChain(members []*string) bool {
 	if len(members) == 0 || len(members) > maxChain || members[0] == nil {
 		return true
@@ -314,8 +329,8 @@ func (c *conn) getVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return success(f, binary.BigEndian.AppendUint32(nil, uint32(state)))
 }
 
-// delVBucket answers DEL_VBUCKET once the copy is gone. With "async=0" it must be gone from the disk too, or the answer
-// is a temporary failure because the disk takes too long.
+// delVBucket answers DEL_VBUCKET once the copy is gone. With "async=0" it must be gone from the
+// disk too, or the answer is a temporary failure because the disk takes too long.
 func (c *conn) delVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if value := string(f.Value()); value != "" && value != "async=0" {
 		return c.answer(f, mcbp.StatusInvalid)
@@ -333,9 +348,10 @@ func (c *conn) delVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, status)
 }
 
-// allVBSeqnos answers GET_ALL_VB_SEQNOS: vbucket and high seqno of every copy that is not dead, or only of those in the
-// requested state, in ascending order. Clients that cannot receive anything but documents get the seqno of the newest
-// document. The request may name a collection, and then gets the seqno of its newest version.
+// allVBSeqnos answers GET_ALL_VB_SEQNOS: vbucket and high seqno of every copy that is not dead, or
+// only of those in the requested state, in ascending order. Clients that cannot receive anything
+// but documents get the seqno of the newest document. The request may name a collection, and then
+// gets the seqno of its newest version.
 func (c *conn) allVBSeqnos(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	var state mcbp.VBucketState
 	collection, one := uint32(0), false
@@ -396,7 +412,8 @@ type persistenceWaiter struct {
 	done  chan struct{}
 }
 
-// releaseWaiters wakes those whose seqno is persisted, or all if the copy is gone. The caller holds mu.
+// releaseWaiters wakes those whose seqno is persisted, or all if the copy is gone. The
+// caller holds mu.
 func (v *vbucket) releaseWaiters() {
 	v.waiters = slices.DeleteFunc(v.waiters, func(w *persistenceWaiter) bool {
 		ready := v.deleted || v.persistedSeqno() >= w.seqno
@@ -426,9 +443,9 @@ func (v *vbucket) stopWaiting(gone *persistenceWaiter) {
 	v.waiters = slices.DeleteFunc(v.waiters, func(w *persistenceWaiter) bool { return w == gone })
 }
 
-// seqnoPersistence answers SEQNO_PERSISTENCE once the seqno is on disk, or with a temporary failure if that takes too
-// long. Answers keep the order of requests, so everything that the client sent after it waits too. A DCP connection
-// must not block like that, so it cannot ask.
+// seqnoPersistence answers SEQNO_PERSISTENCE once the seqno is on disk, or with a temporary failure
+// if that takes too long. Answers keep the order of requests, so everything that the client sent
+// after it waits too. A DCP connection must not block like that, so it cannot ask.
 func (c *conn) seqnoPersistence(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if c.end() != nil {
 		return c.answer(f, mcbp.StatusNotSupported)
@@ -466,14 +483,16 @@ const maxFailoverEntries = 25
 // failoverLog has the branches of a vbucket's history, newest first. It is never empty.
 type failoverLog []mcbp.FailoverEntry
 
-// newUUID returns a random vbucket UUID: 48 bits, and never 0, which means "from scratch" in a STREAM_REQ.
+// newUUID returns a random vbucket UUID: 48 bits, and never 0, which means "from scratch" in a
+// STREAM_REQ.
 func newUUID() uint64 { return rand.Uint64N(1<<48-1) + 1 }
 
 func newFailoverLog() failoverLog { return failoverLog{{UUID: newUUID()}} }
 
 func (l failoverLog) uuid() uint64 { return l[0].UUID }
 
-// branch starts a new history after seqno. Entries after seqno belong to an abandoned branch and are removed.
+// branch starts a new history after seqno. Entries after seqno belong to an abandoned branch and
+// are removed.
 func (l failoverLog) branch(seqno uint64) failoverLog { return l.branchAs(seqno, newUUID()) }
 
 // branchAs is branch with a given UUID.
@@ -505,8 +524,8 @@ type resumption struct {
 	log         failoverLog
 }
 
-// rollback returns the seqno that the consumer must roll back to before it can stream, and whether it must. The order
-// of the rules matters.
+// rollback returns the seqno that the consumer must roll back to before it can stream, and whether
+// it must. The order of the rules matters.
 func (r resumption) rollback() (seqno uint64, needed bool) {
 	start, snapStart, snapEnd := r.request.Start, r.request.SnapStart, r.request.SnapEnd
 	strict := r.request.Flags&mcbp.StreamFlagStrictVBUUID != 0

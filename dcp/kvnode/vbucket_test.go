@@ -185,8 +185,8 @@ func TestThePagerRemembersTheNextExpiry(t *testing.T) {
 	assert.Equal(t, 1, v.items.documents)
 }
 
-// Every rule for resuming a stream, with its edge cases. The producer is at seqno 100; its history 3 began after 60, 2
-// after 20, and 1 at the start.
+// Every rule for resuming a stream, with its edge cases. The producer is at seqno 100; its history
+// 3 began after 60, 2 after 20, and 1 at the start.
 func TestRollbackDecision(t *testing.T) {
 	log := failoverLog{{UUID: 3, Seqno: 60}, {UUID: 2, Seqno: 20}, {UUID: 1, Seqno: 0}}
 	for name, c := range map[string]struct {
@@ -196,14 +196,16 @@ func TestRollbackDecision(t *testing.T) {
 		to                              uint64
 		needed                          bool
 	}{
-		"1 from scratch":                            {},
-		"1 from scratch, any uuid":                  {uuid: 99},
-		"1 strict, no uuid":                         {flags: mcbp.StreamFlagStrictVBUUID},
-		"1 strict, unknown uuid":                    {uuid: 99, flags: mcbp.StreamFlagStrictVBUUID, needed: true},
-		"1 strict, known uuid":                      {uuid: 1, flags: mcbp.StreamFlagStrictVBUUID},
-		"2 purged":                                  {start: 10, snapStart: 10, snapEnd: 10, uuid: 3, purge: 30, needed: true},
-		"2 purged, but the consumer knows":          {start: 10, snapStart: 10, snapEnd: 10, uuid: 3, purge: 30, consumerPurge: 30},
-		"2 purged, but it does not matter":          {start: 10, snapStart: 10, snapEnd: 10, uuid: 3, purge: 30, flags: mcbp.StreamFlagIgnorePurged},
+		"1 from scratch":                   {},
+		"1 from scratch, any uuid":         {uuid: 99},
+		"1 strict, no uuid":                {flags: mcbp.StreamFlagStrictVBUUID},
+		"1 strict, unknown uuid":           {uuid: 99, flags: mcbp.StreamFlagStrictVBUUID, needed: true},
+		"1 strict, known uuid":             {uuid: 1, flags: mcbp.StreamFlagStrictVBUUID},
+		"2 purged":                         {start: 10, snapStart: 10, snapEnd: 10, uuid: 3, purge: 30, needed: true},
+		"2 purged, but the consumer knows": {start: 10, snapStart: 10, snapEnd: 10, uuid: 3, purge: 30, consumerPurge: 30},
+		"2 purged, but it does not matter": {
+			start: 10, snapStart: 10, snapEnd: 10, uuid: 3, purge: 30, flags: mcbp.StreamFlagIgnorePurged,
+		},
 		"2 not purged":                              {start: 30, snapStart: 30, snapEnd: 30, uuid: 3, purge: 30},
 		"3 unknown uuid":                            {start: 10, snapStart: 10, snapEnd: 10, uuid: 99, needed: true},
 		"4 newest history":                          {start: 100, snapStart: 100, snapEnd: 100, uuid: 3},
@@ -299,8 +301,8 @@ func TestAPauseIsEndedOnce(t *testing.T) {
 	assert.False(t, n.paused.Load())
 }
 
-// STAT warmup is answered at any time, so it must not look at a result that the warm-up is just writing: the race detector
-// sees it.
+// STAT warmup is answered at any time, so it must not look at a result that the warm-up is just
+// writing: the race detector sees it.
 func TestStatWarmupWhileAWarmUpFails(t *testing.T) {
 	b := &bucket{warmup: newWarmup(nil), flusher: &flusher{}}
 	question := (&mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte(warmupGroup)}).Frame()
@@ -318,7 +320,8 @@ func TestStatWarmupWhileAWarmUpFails(t *testing.T) {
 	assert.Contains(t, string(c.out.begin()), errDown.Error())
 }
 
-// If another change comes between the read and the write of an update, the update starts over from the new version.
+// If another change comes between the read and the write of an update, the update starts over from
+// the new version.
 func TestAnUpdateRetriesFromTheCurrentDocument(t *testing.T) {
 	n, b := startInside(t, mcbp.VBucketActive)
 	c, v := &conn{node: n}, b.vb(1)

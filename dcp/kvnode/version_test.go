@@ -24,10 +24,13 @@ func TestVersionsDeleteAndDescribeBucketsDifferently(t *testing.T) {
 			_, status := c.stats("bucket_details " + testBucket)
 			assert.Equal(t, want.one, status)
 			all, _ := c.stats("bucket_details")
-			assert.JSONEq(t, `{"buckets":[{"name":"`+testBucket+`","state":"ready","type":"Couchbase","clients":1}]}`, all["bucket details"])
+			assert.JSONEq(t, `{"buckets":[{"name":"`+testBucket+`","state":"ready","type":"Couchbase","clients":1}]}`,
+				all["bucket details"])
 			assert.Regexp(t, ",i="+want.iterations+"$", saltOf(t, n, "SCRAM-SHA512", testUser))
 
-			for value, want := range map[string]mcbp.Status{"force=true": want.force, `{"force":true}`: want.json, "": mcbp.StatusSuccess, "now": mcbp.StatusInvalid} {
+			for value, want := range map[string]mcbp.Status{
+				"force=true": want.force, `{"force":true}`: want.json, "": mcbp.StatusSuccess, "now": mcbp.StatusInvalid,
+			} {
 				c.ok(&mcbp.Packet{Opcode: mcbp.OpCreateBucket, Key: []byte("other"), Value: []byte("ep.so\x00max_vbuckets=4")})
 				remove := &mcbp.Packet{Opcode: mcbp.OpDeleteBucket, Key: []byte("other"), Value: []byte(value)}
 				assert.Equal(t, want, c.do(remove).Status(), "%q", value)

@@ -17,28 +17,34 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// warmup loads a bucket from disk after a restart. Until it is done, the bucket refuses every command, except a few STAT groups.
+// warmup loads a bucket from disk after a restart. Until it is done, the bucket refuses every
+// command, except a few STAT groups.
 type warmup struct {
 	file  *disk.File
 	began time.Time
-	// quit is closed to interrupt it. done is closed at its end, when err, damaged and took are set.
+	// quit is closed to interrupt it. done is closed at its end, when err, damaged and
+	// took are set.
 	quit, done chan struct{}
 	once       sync.Once
 	err        error
 	damaged    *DamagedError
 	took       time.Duration
-	// manifest is the manifest from the bucket's creation. As in engines, it replaces the one on disk. If it is nil, the one on disk is used.
+	// manifest is the manifest from the bucket's creation. As in engines, it replaces the one on
+	// disk. If it is nil, the one on disk is used.
 	manifest *manifest
-	// clean means that the node was stopped cleanly, shortened that the newest writes may be missing.
+	// clean means that the node was stopped cleanly, shortened that the newest writes
+	// may be missing.
 	clean     bool
 	shortened error
 	// unsaved means that it couldn't write the copies' states. As in engines, the bucket then
 	// refuses ENABLE_TRAFFIC until it is loaded again.
 	unsaved atomic.Bool
 
-	// reading lets one reader at a time wait for a disk with a limited rate. With a mutex, virtual time would stand still meanwhile.
+	// reading lets one reader at a time wait for a disk with a limited rate. With a mutex, virtual
+	// time would stand still meanwhile.
 	reading chan struct{}
-	// loaded is the number of documents loaded so far, expected the number on disk; negative if that is not known.
+	// loaded is the number of documents loaded so far, expected the number on disk; negative if
+	// that is not known.
 	loaded, expected atomic.Int64
 	reported         atomic.Int64
 
@@ -64,7 +70,8 @@ func answeredWhileWarming(f mcbp.Frame) bool {
 	return f.Opcode() == mcbp.OpStat && (group == warmupGroup || group == uuidGroup)
 }
 
-// refusalWhileWarming is a temporary failure, except for the commands for which engines don't hide that they have no vbuckets yet.
+// refusalWhileWarming is a temporary failure, except for the commands for which engines don't hide
+// that they have no vbuckets yet.
 func refusalWhileWarming(op mcbp.Opcode) mcbp.Status {
 	switch op {
 	case mcbp.OpGetLocked, mcbp.OpRangeScanCreate, mcbp.OpObserveSeqno:
@@ -86,7 +93,8 @@ func (b *bucket) isWarmingUp() bool {
 	return !ended || err != nil
 }
 
-// outcome says whether the warm-up has ended, and why it has failed. err must not be read before then.
+// outcome says whether the warm-up has ended, and why it has failed. err must not be
+// read before then.
 func (w *warmup) outcome() (ended bool, err error) {
 	if isClosed(w.done) {
 		return true, w.err
@@ -113,7 +121,8 @@ func (b *bucket) warmUp() {
 	}
 	w.damaged = b.damageError()
 	if w.damaged != nil {
-		b.node.log.Error("vbuckets_damaged", "bucket", b.name, "vbs", w.damaged.VBuckets, "set_aside_as", w.damaged.File, "err", w.damaged.Cause)
+		b.node.log.Error("vbuckets_damaged", "bucket", b.name, "vbs", w.damaged.VBuckets,
+			"set_aside_as", w.damaged.File, "err", w.damaged.Cause)
 	}
 	select { // a write that was repeated until it succeeded doesn't count
 	case <-b.flusher.failed:
@@ -182,7 +191,8 @@ func (b *bucket) load(w *warmup) error {
 	return nil
 }
 
-// storedManifest returns the manifest of the bucket's collections that is on disk; nil if there is none.
+// storedManifest returns the manifest of the bucket's collections that is on disk; nil
+// if there is none.
 func storedManifest(f *disk.File) (*manifest, error) {
 	text, err := f.Manifest()
 	if text == nil || err != nil {
@@ -217,7 +227,8 @@ func (b *bucket) loadOne(w *warmup, id uint16) bool {
 	return true
 }
 
-// damage records that something cannot be read, and returns the note for the copy that it belongs to.
+// damage records that something cannot be read, and returns the note for the copy that
+// it belongs to.
 func (w *warmup) damage(err error) *damage {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -231,7 +242,8 @@ func (w *warmup) damage(err error) *damage {
 	return &damage{File: filepath.Base(w.setAside), Why: err.Error()}
 }
 
-// openForWriting opens the file for writing. If anything in it is damaged, a new one takes its place.
+// openForWriting opens the file for writing. If anything in it is damaged, a new one
+// takes its place.
 func (b *bucket) openForWriting(w *warmup) error {
 	if w.setAside == "" {
 		err := w.file.Reopen(false)
@@ -272,7 +284,8 @@ func (w *warmup) estimate() string {
 	return "unknown"
 }
 
-// statWarmup reports the warm-up's progress with the keys that engines use. It adds a key for each damaged vbucket, which engines don't have.
+// statWarmup reports the warm-up's progress with the keys that engines use. It adds a key for each
+// damaged vbucket, which engines don't have.
 func statWarmup(b *bucket, s stats, args []string) mcbp.Status {
 	if len(args) != 0 {
 		return mcbp.StatusInvalid
@@ -322,9 +335,11 @@ func (w *warmup) problem() error {
 	return w.shortened
 }
 
-// Warm waits until every bucket has been loaded after a start or restart, and returns nil if all buckets are fully usable. Otherwise it returns the
-// joined errors of the buckets: a [DamagedError] if vbuckets could not be read, a [CorruptError] if the newest writes may be missing, or another
-// error if the bucket cannot be used at all. If ctx ends first, the error wraps the context's error.
+// Warm waits until every bucket has been loaded after a start or restart, and returns nil if all
+// buckets are fully usable. Otherwise it returns the joined errors of the buckets: a [DamagedError]
+// if vbuckets could not be read, a [CorruptError] if the newest writes may be missing, or another
+// error if the bucket cannot be used at all. If ctx ends first, the error wraps the context's
+// error.
 func (n *Node) Warm(ctx context.Context) error {
 	err := n.unreadableBuckets()
 	for _, b := range n.allBuckets() {
@@ -344,7 +359,8 @@ func (n *Node) Warm(ctx context.Context) error {
 	return err
 }
 
-// readCopy returns a vbucket's header and its items, oldest first. With an error, it returns the header if that is intact.
+// readCopy returns a vbucket's header and its items, oldest first. With an error, it returns the
+// header if that is intact.
 func readCopy(f *disk.File, id uint16) (header, []*item, error) {
 	var c storedCopy
 	if err := f.Read(id, &c.header, c.add, func() { copyValues(c.list) }); err != nil {
@@ -392,7 +408,8 @@ func (c *storedCopy) items(id uint16, corrupt func(what string, cause error) err
 	return items, nil
 }
 
-// copyValues copies the items' values, which are part of the mapped file, to one place: a vbucket has thousands of them.
+// copyValues copies the items' values, which are part of the mapped file, to one place: a vbucket
+// has thousands of them.
 func copyValues(items []item) {
 	size := 0
 	for i := range items {
@@ -422,25 +439,29 @@ func countItems(f *disk.File, ids []uint16) (items int64) {
 
 // This file handles buckets whose file is damaged.
 //
-// A copy with holes must never pass for a complete one: a manager might make it the active, and its replicas would roll
-// back to it. So if any part of a vbucket cannot be read, the copy loses all of its documents and looks like one that
-// was interrupted in its first snapshot: it is not active, and complete up to seqno 0. Managers fill such a copy from
-// another one, or report that there is none.
+// A copy with holes must never pass for a complete one: a manager might make it the active, and its
+// replicas would roll back to it. So if any part of a vbucket cannot be read, the copy loses all of
+// its documents and looks like one that was interrupted in its first snapshot: it is not active,
+// and complete up to seqno 0. Managers fill such a copy from another one, or report that there is
+// none.
 //
-// All that could be read goes to a new file. The damaged one is kept, and never deleted, in case somebody wants to
-// rescue documents from it.
+// All that could be read goes to a new file. The damaged one is kept, and never deleted, in case
+// somebody wants to rescue documents from it.
 
-// ErrDirectoryInUse means that another running node, in this or another process, is using [Options].Dir.
+// ErrDirectoryInUse means that another running node, in this or another process, is using
+// [Options].Dir.
 var ErrDirectoryInUse = disk.ErrInUse
 
 // CorruptError means that a file in the node's directory has invalid content.
 type CorruptError = disk.CorruptError
 
-// DamagedError means that some vbuckets of a bucket could not be read from disk. The bucket still serves its other vbuckets.
+// DamagedError means that some vbuckets of a bucket could not be read from disk. The bucket still
+// serves its other vbuckets.
 type DamagedError struct {
 	Bucket string
-	// VBuckets lists the damaged vbuckets in ascending order. Their copies on this node are empty and not active. A vbucket stops counting as damaged
-	// once it is made active or is filled from another copy.
+	// VBuckets lists the damaged vbuckets in ascending order. Their copies on this node are empty
+	// and not active. A vbucket stops counting as damaged once it is made active or is filled from
+	// another copy.
 	VBuckets []uint16
 	// File is the path of the damaged file, which is kept with its full contents.
 	File string
@@ -477,8 +498,8 @@ func (b *bucket) damageError() (e *DamagedError) {
 	return e
 }
 
-// replaceFile writes all copies to a new file, which replaces the damaged one. If the disk is full, it waits until
-// there is room.
+// replaceFile writes all copies to a new file, which replaces the damaged one. If the disk is full,
+// it waits until there is room.
 func (b *bucket) replaceFile(w *warmup) error {
 	var other *disk.File
 	err := b.flusher.retry(w.quit, func() (err error) {

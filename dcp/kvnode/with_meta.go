@@ -9,7 +9,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// SET_WITH_META, ADD_WITH_META and DEL_WITH_META store a version that was made elsewhere, with its revision, CAS and extended attributes.
+// SET_WITH_META, ADD_WITH_META and DEL_WITH_META store a version that was made elsewhere, with its
+// revision, CAS and extended attributes.
 
 const (
 	opSetWithMeta mcbp.Opcode = 0xa2
@@ -21,7 +22,8 @@ const (
 const metaExtras = 24
 
 const (
-	// metaAccept is refused by buckets that resolve conflicts by revision. The others need it, or metaNewCAS.
+	// metaAccept is refused by buckets that resolve conflicts by revision. The others need it, or
+	// metaNewCAS.
 	metaAccept = 0x02
 	metaNewCAS = 0x04
 	// metaNoResolution has both options that skip conflict resolution.
@@ -37,7 +39,8 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		options = binary.BigEndian.Uint32(x[metaExtras:])
 	}
 	it := &item{
-		value: f.Value(), datatype: f.Datatype() &^ mcbp.DatatypeJSON, flags: binary.BigEndian.Uint32(x), expiry: binary.BigEndian.Uint32(x[4:]),
+		value: f.Value(), datatype: f.Datatype() &^ mcbp.DatatypeJSON,
+		flags: binary.BigEndian.Uint32(x), expiry: binary.BigEndian.Uint32(x[4:]),
 		rev: binary.BigEndian.Uint64(x[8:]), cas: binary.BigEndian.Uint64(x[16:]),
 	}
 	section, body, status := it.split()
@@ -74,8 +77,8 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.writeResponse(f, it, uuid, status, nil)
 }
 
-// writeWithMeta is [vbucket.write] for a version that has its metadata. Deletions and expired documents take part in conflict resolution, and
-// can be named by cas.
+// writeWithMeta is [vbucket.write] for a version that has its metadata. Deletions and expired
+// documents take part in conflict resolution, and can be named by cas.
 func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options uint32, now time.Time) (uuid uint64, status mcbp.Status) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -86,7 +89,8 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	switch {
 	case it.cas == 0 || it.cas == math.MaxUint64:
 		return 0, statusInvalidCAS
-	case old != nil && options&metaNoResolution == 0 && !it.winsConflict(old, v.bucket.parameters().lww), old != nil && op == opAddWithMeta && !old.deleted:
+	case old != nil && options&metaNoResolution == 0 &&
+		!it.winsConflict(old, v.bucket.parameters().lww), old != nil && op == opAddWithMeta && !old.deleted:
 		return 0, mcbp.StatusKeyExists
 	case held != 0 && cas != held:
 		return 0, mcbp.StatusLocked
@@ -111,8 +115,8 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	return v.log.uuid(), mcbp.StatusSuccess
 }
 
-// winsConflict reports whether a version wins conflict resolution. Without lww, revisions come first,
-// so an older version can beat a newer one.
+// winsConflict reports whether a version wins conflict resolution. Without lww, revisions come
+// first, so an older version can beat a newer one.
 func (it *item) winsConflict(old *item, lww bool) bool {
 	if lww && it.cas != old.cas {
 		return it.cas > old.cas

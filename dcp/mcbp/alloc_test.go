@@ -29,7 +29,8 @@ func TestTheHeaderViewAllocatesNothing(t *testing.T) {
 	assert.NotZero(t, sink)
 }
 
-// Messages that alias their frame or consist of numbers are decoded in place, and encoded into an existing buffer.
+// Messages that alias their frame or consist of numbers are decoded in place, and encoded into an
+// existing buffer.
 func TestMessagesOfAStreamAreDecodedInPlace(t *testing.T) {
 	all := allLayouts()
 	buf := make([]byte, 0, 1<<10)

@@ -14,20 +14,22 @@ func commands() map[string]*Packet {
 		"hello": {
 			Opcode: OpHello, Key: []byte("agent"), Value: AppendFeatures(nil, []Feature{FeatureXattr, FeatureJSON}),
 		},
-		"list mechanisms":     {Opcode: OpSASLListMechs},
-		"auth":                {Opcode: OpSASLAuth, Key: []byte("PLAIN"), Value: []byte("\x00user\x00word")},
-		"step":                {Opcode: OpSASLStep, Key: []byte("SCRAM-SHA512"), Value: []byte("c=biws")},
-		"stat":                {Opcode: OpStat, VBucket: 3, Key: []byte("dcp"), Value: []byte("{}"), Datatype: DatatypeJSON},
-		"set vbucket":         {Opcode: OpSetVBucket, VBucket: 3, Extras: []byte{2}, Value: []byte("{}"), Datatype: DatatypeJSON},
-		"get vbucket":         {Opcode: OpGetVBucket, VBucket: 3},
-		"del vbucket":         {Opcode: OpDelVBucket, VBucket: 3, Value: []byte("async=0")},
-		"seqnos":              {Opcode: OpGetAllVBSeqnos, Extras: []byte{0, 0, 0, 1, 0, 0, 0, 8}},
-		"set param":           {Opcode: OpSetParam, Extras: make([]byte, 4), Key: []byte("k"), Value: []byte("v")},
-		"select bucket":       {Opcode: OpSelectBucket, Key: []byte("orders")},
-		"failover log":        {Opcode: OpGetFailoverLog, VBucket: 3},
-		"enable traffic":      {Opcode: OpEnableTraffic},
-		"disable traffic":     {Opcode: OpDisableTraffic},
-		"set config":          {Opcode: OpSetClusterConfig, Extras: make([]byte, 16), Key: []byte("b"), Value: []byte("{}"), Datatype: DatatypeJSON},
+		"list mechanisms": {Opcode: OpSASLListMechs},
+		"auth":            {Opcode: OpSASLAuth, Key: []byte("PLAIN"), Value: []byte("\x00user\x00word")},
+		"step":            {Opcode: OpSASLStep, Key: []byte("SCRAM-SHA512"), Value: []byte("c=biws")},
+		"stat":            {Opcode: OpStat, VBucket: 3, Key: []byte("dcp"), Value: []byte("{}"), Datatype: DatatypeJSON},
+		"set vbucket":     {Opcode: OpSetVBucket, VBucket: 3, Extras: []byte{2}, Value: []byte("{}"), Datatype: DatatypeJSON},
+		"get vbucket":     {Opcode: OpGetVBucket, VBucket: 3},
+		"del vbucket":     {Opcode: OpDelVBucket, VBucket: 3, Value: []byte("async=0")},
+		"seqnos":          {Opcode: OpGetAllVBSeqnos, Extras: []byte{0, 0, 0, 1, 0, 0, 0, 8}},
+		"set param":       {Opcode: OpSetParam, Extras: make([]byte, 4), Key: []byte("k"), Value: []byte("v")},
+		"select bucket":   {Opcode: OpSelectBucket, Key: []byte("orders")},
+		"failover log":    {Opcode: OpGetFailoverLog, VBucket: 3},
+		"enable traffic":  {Opcode: OpEnableTraffic},
+		"disable traffic": {Opcode: OpDisableTraffic},
+		"set config": {
+			Opcode: OpSetClusterConfig, Extras: make([]byte, 16), Key: []byte("b"), Value: []byte("{}"), Datatype: DatatypeJSON,
+		},
 		"get config":          {Opcode: OpGetClusterConfig},
 		"seqno persistence":   {Opcode: OpSeqnoPersistence, VBucket: 3, Extras: make([]byte, 8)},
 		"error map":           {Opcode: OpGetErrorMap, Value: []byte{0, 2}},
@@ -108,7 +110,8 @@ func TestCommandsThatDoNotFitTheirLayout(t *testing.T) {
 	}
 }
 
-// Every command that nodes and managers use has a layout for its request and its answer, or a reason why not.
+// Every command that nodes and managers use has a layout for its request and its answer, or a
+// reason why not.
 func TestEveryCommandHasALayoutOrAReason(t *testing.T) {
 	const (
 		unsaid = "the pages name it and do not say what its parts are"
@@ -116,12 +119,15 @@ func TestEveryCommandHasALayoutOrAReason(t *testing.T) {
 		fusion = "of fusion: JSON of a kind of storage that is not supported here"
 	)
 	for op, reason := range map[Opcode]string{
-		OpHello: "", OpSASLListMechs: "", OpSASLAuth: "", OpSASLStep: "", OpSelectBucket: "", OpStat: "", OpSetVBucket: "", OpGetVBucket: "",
-		OpDelVBucket: "", OpGetAllVBSeqnos: "", OpGetFailoverLog: "", OpSeqnoPersistence: "", OpSetClusterConfig: "", OpGetClusterConfig: "",
+		OpHello: "", OpSASLListMechs: "", OpSASLAuth: "", OpSASLStep: "",
+		OpSelectBucket: "", OpStat: "", OpSetVBucket: "", OpGetVBucket: "",
+		OpDelVBucket: "", OpGetAllVBSeqnos: "", OpGetFailoverLog: "",
+		OpSeqnoPersistence: "", OpSetClusterConfig: "", OpGetClusterConfig: "",
 		OpEnableTraffic: "", OpDisableTraffic: "", OpSetParam: "", OpCreateBucket: "", OpGetErrorMap: "",
 		OpCheckpointPersist: "obsolete", OpCompactDB: unsaid, OpSetDataIngress: unsaid,
 		OpPrepareSnapshot: files, OpReleaseSnapshot: files, OpDownloadSnapshot: files, OpGetFileFragment: files,
-		0x70: fusion, 0x71: fusion, 0x72: fusion, 0x73: fusion, 0x74: fusion, 0x75: fusion, 0x76: fusion, 0x77: fusion, 0x78: fusion, 0x79: fusion,
+		0x70: fusion, 0x71: fusion, 0x72: fusion, 0x73: fusion, 0x74: fusion,
+		0x75: fusion, 0x76: fusion, 0x77: fusion, 0x78: fusion, 0x79: fusion,
 	} {
 		for _, magic := range []Magic{MagicRequest, MagicResponse} {
 			known, _ := CheckLayout((&Packet{Magic: magic, Opcode: op}).Frame())

@@ -15,10 +15,11 @@ type Open struct {
 	Flags uint32
 	// Sequence is a value that some clients send in the reserved bytes. Engines ignore it.
 	Sequence uint32
-	// ConsumerName is the node name that a consumer sends in the JSON value; if empty, no value is sent.
+	// ConsumerName is the node name that a consumer sends in the JSON value; if empty,
+	// no value is sent.
 	ConsumerName string
-	// Value is the received JSON value, which includes ConsumerName. It aliases the parsed frame. If it is not empty,
-	// Append sends it as it is.
+	// Value is the received JSON value, which includes ConsumerName. It aliases the parsed frame.
+	// If it is not empty, Append sends it as it is.
 	Value []byte
 }
 
@@ -57,8 +58,8 @@ func ParseOpen(f Frame) (Open, error) {
 	return m, nil
 }
 
-// Append appends the encoding of m to b. If Append generates the JSON value, it puts a space after the colon, as
-// cluster managers do.
+// Append appends the encoding of m to b. If Append generates the JSON value, it puts a space after
+// the colon, as cluster managers do.
 func (m Open) Append(b []byte) []byte {
 	var extras [8]byte
 	binary.BigEndian.PutUint32(extras[:], m.Sequence)
@@ -78,7 +79,8 @@ func (m Open) Append(b []byte) []byte {
 	return p.Append(b)
 }
 
-// BufferAck tells a producer how many bytes the consumer has processed since the previous BufferAck. It has no answer.
+// BufferAck tells a producer how many bytes the consumer has processed since the previous
+// BufferAck. It has no answer.
 type BufferAck struct {
 	Opaque Opaque
 	Bytes  uint32
@@ -101,10 +103,10 @@ func (m BufferAck) Append(b []byte) []byte {
 	return (&Packet{Opcode: OpDCPBufferAck, Opaque: m.Opaque, Extras: extras[:]}).Append(b)
 }
 
-// FlowControlCost returns the number of bytes that f counts for in flow control: the producer adds them to its
-// outstanding bytes, and the consumer acknowledges them. The cost is the size of the frame, except that it is 0 for
-// responses, CONTROL and NOOP, and the size plus 2 for a PREPARE. Both ends must count exactly the same way. f must be
-// a frame from a producer to a consumer.
+// FlowControlCost returns the number of bytes that f counts for in flow control: the producer adds
+// them to its outstanding bytes, and the consumer acknowledges them. The cost is the size of the
+// frame, except that it is 0 for responses, CONTROL and NOOP, and the size plus 2 for a PREPARE.
+// Both ends must count exactly the same way. f must be a frame from a producer to a consumer.
 func FlowControlCost(f Frame) uint32 {
 	if f.IsResponse() {
 		return 0
@@ -127,7 +129,8 @@ type Control struct {
 
 var controlShape = shape{opcode: OpDCPControl, scope: ofConnection, extras: noExtras, key: required, value: optional}
 
-// ParseControl decodes a CONTROL. An empty key is an error; whether an empty value is valid depends on the key.
+// ParseControl decodes a CONTROL. An empty key is an error; whether an empty value is valid depends
+// on the key.
 func ParseControl(f Frame) (Control, error) {
 	if err := controlShape.check(f); err != nil {
 		return Control{}, err
@@ -140,7 +143,8 @@ func (m Control) Append(b []byte) []byte {
 	return (&Packet{Opcode: OpDCPControl, Opaque: m.Opaque, Key: []byte(m.Key), Value: []byte(m.Value)}).Append(b)
 }
 
-// Noop asks a consumer whether it is alive. The consumer must answer at once, with a bare header and the same opaque.
+// Noop asks a consumer whether it is alive. The consumer must answer at once, with a bare header
+// and the same opaque.
 type Noop struct{ Opaque Opaque }
 
 var noopShape = shape{opcode: OpDCPNoop, scope: ofConnection, extras: noExtras}
@@ -220,15 +224,16 @@ func (m AddStream) Append(b []byte) []byte {
 	return (&Packet{Opcode: OpDCPAddStream, VBucket: m.VBucket, Opaque: m.Opaque, Extras: extras[:]}).Append(b)
 }
 
-// AddStreamAnswer is the consumer's answer to an ADD_STREAM. It is sent once the consumer's STREAM_REQ has been
-// answered, or at once if the consumer refuses.
+// AddStreamAnswer is the consumer's answer to an ADD_STREAM. It is sent once the consumer's
+// STREAM_REQ has been answered, or at once if the consumer refuses.
 type AddStreamAnswer struct {
 	Opaque Opaque
 	Status Status
 	// Requested means that a STREAM_REQ was sent; otherwise the answer has no extras.
 	Requested bool
-	// Stream is the counter from which the consumer derived the stream's opaque. Never compare it with the opaque in the stream's frames: this field
-	// is in network byte order, but the opaque is not.
+	// Stream is the counter from which the consumer derived the stream's opaque. Never compare it
+	// with the opaque in the stream's frames: this field is in network byte order, but the opaque
+	// is not.
 	Stream uint32
 	// Text is the engine's optional explanation of a refusal. It aliases the parsed frame.
 	Text Text
@@ -238,7 +243,8 @@ var addStreamAnswerShape = shape{
 	opcode: OpDCPAddStream, response: true, extras: []int{0, 4}, value: optional, datatype: datatypeAny,
 }
 
-// ParseAddStreamAnswer decodes the answer to an ADD_STREAM. A successful answer must identify the stream.
+// ParseAddStreamAnswer decodes the answer to an ADD_STREAM. A successful answer must
+// identify the stream.
 func ParseAddStreamAnswer(f Frame) (AddStreamAnswer, error) {
 	if err := addStreamAnswerShape.check(f); err != nil {
 		return AddStreamAnswer{}, err
@@ -291,13 +297,15 @@ func (m CloseStream) Append(b []byte) []byte {
 	return (&Packet{Opcode: OpDCPCloseStream, VBucket: m.VBucket, Opaque: m.Opaque}).appendInStream(b, m.StreamID)
 }
 
-// StreamRequest asks a producer for the changes of a vbucket. Its opaque identifies the stream from now on.
+// StreamRequest asks a producer for the changes of a vbucket. Its opaque identifies the
+// stream from now on.
 type StreamRequest struct {
 	VBucket uint16
 	Opaque  Opaque
 	// Flags are StreamFlag values.
 	Flags uint32
-	// Start is the last seqno that the consumer has. End is the last that it wants, [EndSeqnoForever] for replication.
+	// Start is the last seqno that the consumer has. End is the last that it wants,
+	// [EndSeqnoForever] for replication.
 	Start, End uint64
 	// VBUUID is the failover log entry that Start belongs to; 0 starts from scratch.
 	VBUUID uint64
@@ -305,13 +313,15 @@ type StreamRequest struct {
 	SnapStart, SnapEnd uint64
 	// Value is an optional JSON filter, which is not decoded. It aliases the parsed frame.
 	Value []byte
-	// Unmarked means that there is a value but its datatype is not JSON. Some clients send that, and engines accept it.
+	// Unmarked means that there is a value but its datatype is not JSON. Some clients send that,
+	// and engines accept it.
 	Unmarked bool
 }
 
 var streamRequestShape = shape{opcode: OpDCPStreamReq, extras: []int{48}, value: optional, datatype: DatatypeJSON}
 
-// ParseStreamRequest decodes a STREAM_REQ. The order of the seqnos is not checked; the producer does that.
+// ParseStreamRequest decodes a STREAM_REQ. The order of the seqnos is not checked; the producer
+// does that.
 func ParseStreamRequest(f Frame) (StreamRequest, error) {
 	if err := streamRequestShape.check(f); err != nil {
 		return StreamRequest{}, err
@@ -338,7 +348,8 @@ func ParseStreamRequest(f Frame) (StreamRequest, error) {
 	}, nil
 }
 
-// Append appends the encoding of m to b. A value is sent with datatype JSON, unless Unmarked is set.
+// Append appends the encoding of m to b. A value is sent with datatype JSON, unless
+// Unmarked is set.
 func (m StreamRequest) Append(b []byte) []byte {
 	var x [48]byte
 	binary.BigEndian.PutUint32(x[:], m.Flags)
@@ -354,7 +365,8 @@ func (m StreamRequest) Append(b []byte) []byte {
 	return p.Append(b)
 }
 
-// StreamRequestAnswer is the producer's answer to a STREAM_REQ. Status decides which of Log, Rollback and Text is used.
+// StreamRequestAnswer is the producer's answer to a STREAM_REQ. Status decides which of Log,
+// Rollback and Text is used.
 type StreamRequestAnswer struct {
 	Opaque Opaque
 	Status Status
@@ -426,8 +438,8 @@ type StreamEnd struct {
 
 var streamEndShape = shape{opcode: OpDCPStreamEnd, scope: ofStream, extras: []int{4}}
 
-// ParseStreamEnd decodes a STREAM_END. Unknown reasons are accepted: they mean that the stream failed, not that the
-// frame is malformed.
+// ParseStreamEnd decodes a STREAM_END. Unknown reasons are accepted: they mean that the stream
+// failed, not that the frame is malformed.
 func ParseStreamEnd(f Frame) (StreamEnd, error) {
 	if err := streamEndShape.check(f); err != nil {
 		return StreamEnd{}, err
@@ -444,8 +456,8 @@ func (m StreamEnd) Append(b []byte) []byte {
 	return (&Packet{Opcode: OpDCPStreamEnd, VBucket: m.VBucket, Opaque: m.Opaque, Extras: extras[:]}).appendInStream(b, m.StreamID)
 }
 
-// SetVBucketState tells the consumer of a takeover stream the new state of its vbucket. It is always answered, with the
-// same opaque.
+// SetVBucketState tells the consumer of a takeover stream the new state of its vbucket. It is
+// always answered, with the same opaque.
 type SetVBucketState struct {
 	VBucket uint16
 	Opaque  Opaque
@@ -460,8 +472,8 @@ var setVBucketStateShape = shape{
 	opcode: OpDCPSetVBucketState, scope: ofStream, extras: []int{1}, value: optional, datatype: DatatypeJSON,
 }
 
-// ParseSetVBucketState decodes a SET_VBUCKET_STATE. Unknown states are an error, and so is a value that is not marked
-// as JSON.
+// ParseSetVBucketState decodes a SET_VBUCKET_STATE. Unknown states are an error, and so is a value
+// that is not marked as JSON.
 func ParseSetVBucketState(f Frame) (SetVBucketState, error) {
 	if err := setVBucketStateShape.check(f); err != nil {
 		return SetVBucketState{}, err
@@ -491,7 +503,8 @@ func (m SetVBucketState) Append(b []byte) []byte {
 // MarkerVersion is the layout of a SNAPSHOT_MARKER.
 type MarkerVersion uint8
 
-// The marker layouts. V1 has all fields in the extras. The V2 layouts have only a version byte in the extras, and the fields in the value.
+// The marker layouts. V1 has all fields in the extras. The V2 layouts have only a version byte in
+// the extras, and the fields in the value.
 const (
 	MarkerV1 MarkerVersion = iota
 	MarkerV20
@@ -519,7 +532,8 @@ type SnapshotMarker struct {
 	// Start and End are the first and last seqno of the snapshot, both inclusive.
 	Start, End uint64
 	Flags      uint32
-	// MaxVisible and HighCompleted are sent by all V2 layouts. Purge and HighPrepared are sent only by [MarkerV22].
+	// MaxVisible and HighCompleted are sent by all V2 layouts. Purge and HighPrepared are sent only
+	// by [MarkerV22].
 	MaxVisible, HighCompleted, Purge, HighPrepared uint64
 }
 
@@ -607,8 +621,9 @@ const (
 	OSOEnd   OSOPhase = 2
 )
 
-// OSOSnapshot marks the start or end of a snapshot whose documents are not in seqno order. A consumer that loses the connection during such a
-// snapshot must resume from the highest seqno that it had before the snapshot began.
+// OSOSnapshot marks the start or end of a snapshot whose documents are not in seqno order. A
+// consumer that loses the connection during such a snapshot must resume from the highest seqno that
+// it had before the snapshot began.
 type OSOSnapshot struct {
 	VBucket uint16
 	Opaque  Opaque
@@ -639,8 +654,8 @@ func (m OSOSnapshot) Append(b []byte) []byte {
 	return p.appendInStream(b, m.StreamID)
 }
 
-// Mutation carries a new version of a document. Key and Value alias the parsed frame. The key includes the collection
-// id if collections were negotiated.
+// Mutation carries a new version of a document. Key and Value alias the parsed frame. The key
+// includes the collection id if collections were negotiated.
 type Mutation struct {
 	VBucket uint16
 	Opaque  Opaque
@@ -706,16 +721,16 @@ func (m *Mutation) Append(b []byte) []byte {
 // DeletionVersion is the layout of a DELETION.
 type DeletionVersion uint8
 
-// The layouts. V2 is used if DCP_OPEN had [OpenFlagDeleteTimes]. An EXPIRATION has its own opcode, but the same content
-// as a deletion.
+// The layouts. V2 is used if DCP_OPEN had [OpenFlagDeleteTimes]. An EXPIRATION has its own opcode,
+// but the same content as a deletion.
 const (
 	DeletionV1 DeletionVersion = iota
 	DeletionV2
 	DeletionByExpiry
 )
 
-// Deletion says that a document was deleted or has expired. Key and Value alias the parsed frame. The value, if any,
-// holds only extended attributes.
+// Deletion says that a document was deleted or has expired. Key and Value alias the parsed frame.
+// The value, if any, holds only extended attributes.
 type Deletion struct {
 	VBucket uint16
 	Opaque  Opaque
@@ -798,8 +813,8 @@ func (m *Deletion) Append(b []byte) []byte {
 	return p.appendInStream(b, m.StreamID)
 }
 
-// Prepare carries a durable write that is neither committed nor aborted yet. Key and Value alias the parsed frame. In
-// flow control it counts two bytes more than its size; see [FlowControlCost].
+// Prepare carries a durable write that is neither committed nor aborted yet. Key and Value alias
+// the parsed frame. In flow control it counts two bytes more than its size; see [FlowControlCost].
 type Prepare struct {
 	VBucket uint16
 	Opaque  Opaque
@@ -950,7 +965,8 @@ const (
 	EventFlatBuffers uint8 = 2
 )
 
-// SystemEvent tells a consumer about a change of collections or scopes. Key and Value alias the parsed frame.
+// SystemEvent tells a consumer about a change of collections or scopes. Key and Value alias the
+// parsed frame.
 type SystemEvent struct {
 	VBucket uint16
 	Opaque  Opaque
@@ -978,8 +994,8 @@ var packedLen = map[EventID][2]int{
 	EventScopeDrop:       {12, 0},
 }
 
-// ParseSystemEvent decodes a SYSTEM_EVENT. It rejects unknown events and versions, a packed value of the wrong length, and a name in an event that
-// should have none.
+// ParseSystemEvent decodes a SYSTEM_EVENT. It rejects unknown events and versions, a packed value
+// of the wrong length, and a name in an event that should have none.
 func ParseSystemEvent(f Frame) (SystemEvent, error) {
 	if err := systemEventShape.check(f); err != nil {
 		return SystemEvent{}, err
@@ -1019,8 +1035,9 @@ func (m *SystemEvent) Append(b []byte) []byte {
 	return p.appendInStream(b, m.StreamID)
 }
 
-// PackedEvent is the decoded value of a [SystemEvent] that uses one of the packed encodings, [EventPackedV0] or [EventPackedV1]. Collection is 0 in
-// scope events. MaxTTL, in seconds, is only sent by version 1.
+// PackedEvent is the decoded value of a [SystemEvent] that uses one of the packed encodings,
+// [EventPackedV0] or [EventPackedV1]. Collection is 0 in scope events. MaxTTL, in seconds, is only
+// sent by version 1.
 type PackedEvent struct {
 	Manifest   uint64
 	Scope      uint32
@@ -1028,7 +1045,8 @@ type PackedEvent struct {
 	MaxTTL     uint32
 }
 
-// Packed decodes the value of a parsed event. ok is false if the value is encoded with FlatBuffers rather than packed.
+// Packed decodes the value of a parsed event. ok is false if the value is encoded with FlatBuffers
+// rather than packed.
 func (m *SystemEvent) Packed() (e PackedEvent, ok bool) {
 	if m.Version == EventFlatBuffers {
 		return PackedEvent{}, false
@@ -1044,8 +1062,8 @@ func (m *SystemEvent) Packed() (e PackedEvent, ok bool) {
 	return e, true
 }
 
-// AppendPacked encodes e as the value of a SYSTEM_EVENT with the given event ID and version, and appends the result to b. It panics if there is no
-// such encoding.
+// AppendPacked encodes e as the value of a SYSTEM_EVENT with the given event ID and version, and
+// appends the result to b. It panics if there is no such encoding.
 func (e PackedEvent) AppendPacked(b []byte, event EventID, version uint8) []byte {
 	if version > EventPackedV1 || packedLen[event][version] == 0 {
 		panic(fmt.Sprintf("mcbp: no packed encoding of %v, version %d", event, version))
@@ -1112,8 +1130,8 @@ func (m CacheTransfer) Append(b []byte) []byte {
 	return p.appendInStream(b, m.StreamID)
 }
 
-// NextCacheRecord decodes the first record of a parsed [CacheTransfer], and returns that record and the bytes of the remaining records. records must
-// not be empty.
+// NextCacheRecord decodes the first record of a parsed [CacheTransfer], and returns that record and
+// the bytes of the remaining records. records must not be empty.
 func NextCacheRecord(records []byte) (r CacheRecord, rest []byte, err error) {
 	r, rest, why := cutCacheRecord(records)
 	if why != "" {

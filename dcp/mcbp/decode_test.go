@@ -69,7 +69,8 @@ func framed(m Magic) Magic {
 	return MagicFramingRequest
 }
 
-// If a decoder dropped a part of the header, a relay or a test would send something else than it got.
+// If a decoder dropped a part of the header, a relay or a test would send something
+// else than it got.
 func TestDecodersKeepOrRefuseTheWholeHeader(t *testing.T) {
 	for name, f := range allLayouts() {
 		for what, change := range map[string]func(*Packet){

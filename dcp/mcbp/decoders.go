@@ -3,7 +3,8 @@ package mcbp
 // message is a decoded frame.
 type message interface{ Append(b []byte) []byte }
 
-// asDecoder adapts a decoder to a common signature, whether its message has a value or a pointer receiver.
+// asDecoder adapts a decoder to a common signature, whether its message has a value or a pointer
+// receiver.
 func asDecoder[M any, P interface {
 	*M
 	message

@@ -18,8 +18,8 @@ const DefaultMaxBody = 64 << 20
 // Magic is the first byte of a frame.
 type Magic byte
 
-// The magics. Frames with a framing magic have a one-byte key length and carry framing extras before the ordinary
-// extras.
+// The magics. Frames with a framing magic have a one-byte key length and carry framing extras
+// before the ordinary extras.
 const (
 	MagicRequest         Magic = 0x80
 	MagicResponse        Magic = 0x81
@@ -48,7 +48,8 @@ func (m Magic) hasFraming() bool { return m == MagicFramingRequest || m == Magic
 // ErrShortHeader means that there are fewer than [HeaderLen] bytes so far: read more and try again.
 var ErrShortHeader = errors.New("mcbp: header incomplete")
 
-// MalformedError is a frame that violates the protocol. The connection it came from cannot be used any more.
+// MalformedError is a frame that violates the protocol. The connection it came from cannot be used
+// any more.
 type MalformedError struct {
 	Header [HeaderLen]byte
 	Why    string
@@ -60,8 +61,8 @@ func (e *MalformedError) Error() string {
 
 // FrameLen returns the length in bytes, header included, of the frame that starts at b[0].
 //
-// It returns [ErrShortHeader] if b is shorter than a header, and a *[MalformedError] for an unknown magic, a body
-// longer than maxBody, or parts that do not fit into the body.
+// It returns [ErrShortHeader] if b is shorter than a header, and a *[MalformedError] for an unknown
+// magic, a body longer than maxBody, or parts that do not fit into the body.
 func FrameLen(b []byte, maxBody uint32) (int, error) {
 	if len(b) < HeaderLen {
 		return 0, ErrShortHeader
@@ -85,12 +86,12 @@ func malformed(b []byte, why string) error {
 	return e
 }
 
-// Frame is a whole frame. The header accessors need only the header. Validate the frame with [FrameLen] or [Parse]
-// first: the other accessors trust the lengths in the header.
+// Frame is a whole frame. The header accessors need only the header. Validate the frame with
+// [FrameLen] or [Parse] first: the other accessors trust the lengths in the header.
 type Frame []byte
 
-// Parse splits b into its first frame, which aliases b, and the rest. Errors are those of [FrameLen]. If the body is
-// incomplete, the error wraps [ErrShortHeader].
+// Parse splits b into its first frame, which aliases b, and the rest. Errors are those of
+// [FrameLen]. If the body is incomplete, the error wraps [ErrShortHeader].
 func Parse(b []byte, maxBody uint32) (Frame, []byte, error) {
 	n, err := FrameLen(b, maxBody)
 	if err != nil {
@@ -105,14 +106,15 @@ func Parse(b []byte, maxBody uint32) (Frame, []byte, error) {
 // Magic is byte 0.
 func (f Frame) Magic() Magic { return Magic(f[0]) }
 
-// Opcode is byte 1. Server-initiated requests and their answers (0x82, 0x83) have their own set of opcodes, which is
-// not defined here.
+// Opcode is byte 1. Server-initiated requests and their answers (0x82, 0x83) have their own set of
+// opcodes, which is not defined here.
 func (f Frame) Opcode() Opcode { return Opcode(f[1]) }
 
 // IsResponse reports whether the frame answers a request.
 func (f Frame) IsResponse() bool { return f.Magic().IsResponse() }
 
-// KeyLen is the length of the key in bytes. The field has 16 bits, or 8 in frames with framing extras.
+// KeyLen is the length of the key in bytes. The field has 16 bits, or 8 in frames with
+// framing extras.
 func (f Frame) KeyLen() int {
 	if f.Magic().hasFraming() {
 		return int(f[3])
@@ -213,8 +215,9 @@ func (p *Packet) Len() int {
 
 // Append appends the encoding of p to b.
 //
-// It panics if a part is too long for its length field (extras and framing extras 255 bytes; key 65 535, or 255 with framing extras; body 4 GiB).
-// These lengths must come from the program itself, never from a peer.
+// It panics if a part is too long for its length field (extras and framing extras 255 bytes; key 65
+// 535, or 255 with framing extras; body 4 GiB). These lengths must come from the program itself,
+// never from a peer.
 func (p *Packet) Append(b []byte) []byte {
 	magic := p.Magic
 	if magic == 0 {
@@ -278,7 +281,8 @@ type Opaque [4]byte
 // String returns eight hex digits, in the order on the wire.
 func (o Opaque) String() string { return hex.EncodeToString(o[:]) }
 
-// Uint32 reads the opaque in network byte order. Use it only for opaques that this program created, because a peer's byte order is unknown.
+// Uint32 reads the opaque in network byte order. Use it only for opaques that this program created,
+// because a peer's byte order is unknown.
 func (o Opaque) Uint32() uint32 { return binary.BigEndian.Uint32(o[:]) }
 
 // OpaqueFromUint32 encodes v in network byte order.
@@ -322,8 +326,8 @@ const (
 	MaxFrameInfoLen = frameInfoEscape + math.MaxUint8
 )
 
-// FramingError means that the framing extras are not a sequence of frame infos, or that a frame info has the wrong
-// content for its id.
+// FramingError means that the framing extras are not a sequence of frame infos, or that a frame
+// info has the wrong content for its id.
 type FramingError struct {
 	// At is the offset of the frame info in the parsed bytes.
 	At  int
@@ -334,8 +338,9 @@ func (e *FramingError) Error() string {
 	return fmt.Sprintf("bad framing extras at byte %d: %s", e.At, e.Why)
 }
 
-// NextFrameInfo splits framing extras, which must not be empty, into the first frame info and the rest. The error is a
-// *[FramingError]. Each frame info has only one valid encoding, so [FrameInfo.Append] reproduces the parsed bytes.
+// NextFrameInfo splits framing extras, which must not be empty, into the first frame info and the
+// rest. The error is a *[FramingError]. Each frame info has only one valid encoding, so
+// [FrameInfo.Append] reproduces the parsed bytes.
 func NextFrameInfo(b []byte) (info FrameInfo, rest []byte, err error) {
 	info, rest, why := cutFrameInfo(b)
 	if why != "" {
@@ -344,8 +349,8 @@ func NextFrameInfo(b []byte) (info FrameInfo, rest []byte, err error) {
 	return info, rest, nil
 }
 
-// CheckFrameInfos checks that b is a sequence of frame infos, and that known ones have the right size for a request or
-// response. The error is a *[FramingError].
+// CheckFrameInfos checks that b is a sequence of frame infos, and that known ones have the right
+// size for a request or response. The error is a *[FramingError].
 func CheckFrameInfos(b []byte, response bool) error {
 	for rest := b; len(rest) > 0; {
 		info, next, why := cutFrameInfo(rest)
@@ -382,7 +387,8 @@ func cutFrameInfo(b []byte) (info FrameInfo, rest []byte, why string) {
 	return FrameInfo{ID: uint16(id), Data: b[at : at+size : at+size]}, b[at+size:], ""
 }
 
-// Append appends the encoding of the frame info to b. It panics if the id or the data exceeds its limit.
+// Append appends the encoding of the frame info to b. It panics if the id or the data
+// exceeds its limit.
 func (i FrameInfo) Append(b []byte) []byte {
 	if i.ID > MaxFrameInfoID || len(i.Data) > MaxFrameInfoLen {
 		panic(fmt.Sprintf("mcbp: a frame info %d of %d bytes does not fit", i.ID, len(i.Data)))
@@ -447,7 +453,8 @@ func (l DurabilityLevel) isKnown() bool {
 // Durability is the durability requirement of a write.
 type Durability struct {
 	Level DurabilityLevel
-	// Timeout is the timeout of the write, in whole milliseconds from 1 to 65 534; 0 means the engine's default.
+	// Timeout is the timeout of the write, in whole milliseconds from 1 to 65 534; 0 means the
+	// engine's default.
 	Timeout time.Duration
 }
 
@@ -478,8 +485,8 @@ func parseDurability(data []byte) (d Durability, why string) {
 	return d, ""
 }
 
-// AppendInfo appends the requirement to b as a frame info. The timeout is rounded up to a millisecond and limited to
-// the maximum.
+// AppendInfo appends the requirement to b as a frame info. The timeout is rounded up to a
+// millisecond and limited to the maximum.
 func (d Durability) AppendInfo(b []byte) []byte {
 	data := [durabilityLenWithTimeout]byte{byte(d.Level)}
 	if d.Timeout <= 0 {

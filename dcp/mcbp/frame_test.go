@@ -39,7 +39,9 @@ func TestMalformedFrames(t *testing.T) {
 		f[at] = b
 		return f
 	}
-	framing := (&Packet{Magic: MagicFramingRequest, Opcode: OpSet, FramingExtras: []byte{0}, Extras: make([]byte, 8), Key: []byte("key")}).Frame()
+	framing := (&Packet{
+		Magic: MagicFramingRequest, Opcode: OpSet, FramingExtras: []byte{0}, Extras: make([]byte, 8), Key: []byte("key"),
+	}).Frame()
 	framing[2]++
 	long := bytes.Clone(base)
 	binary.BigEndian.PutUint32(long[8:], 1025)

@@ -156,7 +156,8 @@ func TestInvalidCollectionIDs(t *testing.T) {
 
 func TestDatatypesByName(t *testing.T) {
 	for d, want := range map[Datatype]string{
-		0: "raw", DatatypeJSON: "json", DatatypeSnappy | DatatypeXattr: "snappy|xattr", 0x81: "json|0x80", 0x08: "0x08", 0x07: "json|snappy|xattr",
+		0: "raw", DatatypeJSON: "json", DatatypeSnappy | DatatypeXattr: "snappy|xattr",
+		0x81: "json|0x80", 0x08: "0x08", 0x07: "json|snappy|xattr",
 	} {
 		assert.Equal(t, want, d.String())
 		assert.Equal(t, want, fmt.Sprint(d))

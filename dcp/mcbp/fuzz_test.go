@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// FuzzParse passes anything to the parser and, if it is a frame, to the accessors and decoders. Nothing may panic, or
-// allocate much more than the size of the input, and a frame must survive decoding and encoding.
+// FuzzParse passes anything to the parser and, if it is a frame, to the accessors and decoders.
+// Nothing may panic, or allocate much more than the size of the input, and a frame must survive
+// decoding and encoding.
 func FuzzParse(f *testing.F) {
 	for _, frames := range recordedFrames(f) {
 		for _, frame := range frames[:min(len(frames), 60)] {
@@ -93,7 +94,8 @@ func checkFrameInfos(t *testing.T, b []byte) {
 	}
 }
 
-// inBounds fails if do allocates far more than n bytes of input justify, as it would if it trusted a length.
+// inBounds fails if do allocates far more than n bytes of input justify, as it would if it trusted
+// a length.
 func inBounds(t *testing.T, n int, do func()) {
 	t.Helper()
 	before := allocatedBytes()
@@ -110,8 +112,8 @@ func allocatedBytes() uint64 {
 	return sample[0].Value.Uint64()
 }
 
-// fuzzFamily fuzzes the frames of some opcodes. The lengths in their headers are correct, so that the layouts get to
-// see the parts.
+// fuzzFamily fuzzes the frames of some opcodes. The lengths in their headers are correct, so that
+// the layouts get to see the parts.
 func fuzzFamily(f *testing.F, magics []Magic, opcodes []Opcode, seeds []Frame) {
 	f.Helper()
 	for _, s := range seeds {
@@ -142,8 +144,8 @@ func fuzzFamily(f *testing.F, magics []Magic, opcodes []Opcode, seeds []Frame) {
 
 func cut(b []byte, n int) []byte { return b[:min(len(b), n)] }
 
-// seedsOf returns the frames of allLayouts and of the recordings with these magics and opcodes, and the requests of
-// allLayouts also with a stream id.
+// seedsOf returns the frames of allLayouts and of the recordings with these magics and opcodes, and
+// the requests of allLayouts also with a stream id.
 func seedsOf(f *testing.F, magics []Magic, opcodes []Opcode) []Frame {
 	f.Helper()
 	var seeds []Frame

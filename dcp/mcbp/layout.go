@@ -10,8 +10,8 @@ import (
 	"slices"
 )
 
-// LayoutError is a well-formed frame whose parts have the wrong lengths or values for its opcode. The byte stream is
-// still intact, so the receiver may answer with [StatusInvalid] and continue.
+// LayoutError is a well-formed frame whose parts have the wrong lengths or values for its opcode.
+// The byte stream is still intact, so the receiver may answer with [StatusInvalid] and continue.
 type LayoutError struct {
 	Header [HeaderLen]byte
 	Why    string
@@ -55,13 +55,14 @@ const (
 	_ scope = iota // a vbucket, as in most requests
 	// ofConnection: the request is about the connection or the node, and the field must be 0.
 	ofConnection
-	// ofStream: the request is about a stream of the vbucket; if there are several, framing extras say which.
+	// ofStream: the request is about a stream of the vbucket; if there are several, framing extras
+	// say which.
 	ofStream
 )
 
-// shape is the frame layout that an opcode allows in one direction. Decoders check it first, so that indexing is safe afterwards. A
-// field that a decoder does not keep must have its only valid value, so that a decoded frame encodes to the same bytes
-// again.
+// shape is the frame layout that an opcode allows in one direction. Decoders check it first, so
+// that indexing is safe afterwards. A field that a decoder does not keep must have its only valid
+// value, so that a decoded frame encodes to the same bytes again.
 type shape struct {
 	opcode     Opcode
 	response   bool
@@ -141,9 +142,10 @@ func checkJSON(f Frame) error {
 
 var noExtras = []int{0}
 
-// CheckLayout checks a whole frame against the layout of its opcode and direction. known is false if this package has no layout for the frame. That
-// applies to most client document commands, file-based rebalance commands, new opcodes, server-initiated requests, and responses with framing extras.
-// The error is a *[LayoutError].
+// CheckLayout checks a whole frame against the layout of its opcode and direction. known is false
+// if this package has no layout for the frame. That applies to most client document commands,
+// file-based rebalance commands, new opcodes, server-initiated requests, and responses with framing
+// extras. The error is a *[LayoutError].
 func CheckLayout(f Frame) (known bool, err error) {
 	switch f.Magic() {
 	case MagicServerRequest, MagicServerResponse, MagicFramingResponse:
@@ -213,8 +215,8 @@ var commandRules = ruleBook(
 	&rule{shape{opcode: OpGetErrorMap, scope: ofConnection, extras: noExtras, value: required}, valueOf(2)},
 )
 
-// answerRules are for answers. A refusal may have any value, as an explanation; a success must have the value that the
-// rule demands.
+// answerRules are for answers. A refusal may have any value, as an explanation; a success must have
+// the value that the rule demands.
 var answerRules = ruleBook(
 	answerRule(OpHello, absent, valuesOf(featureLen)),
 	answerRule(OpSASLListMechs, absent, anyValue),
@@ -317,8 +319,8 @@ func AppendFeatures(b []byte, features []Feature) []byte {
 	return b
 }
 
-// ParseFeatures decodes the value of a HELLO or its answer. Engines answer in their own order, so compare features as
-// sets.
+// ParseFeatures decodes the value of a HELLO or its answer. Engines answer in their own order, so
+// compare features as sets.
 func ParseFeatures(value []byte) ([]Feature, error) {
 	if len(value)%featureLen != 0 {
 		return nil, fmt.Errorf("mcbp: feature list of %d bytes is not a list of %d-byte features", len(value), featureLen)
@@ -357,7 +359,8 @@ func ParseVBSeqnos(value []byte) ([]VBSeqno, error) {
 	return seqnos, nil
 }
 
-// FailoverEntry is an entry of a vbucket's failover log: the branch of history identified by UUID starts after Seqno.
+// FailoverEntry is an entry of a vbucket's failover log: the branch of history identified by UUID
+// starts after Seqno.
 type FailoverEntry struct {
 	UUID  uint64
 	Seqno uint64
@@ -365,8 +368,8 @@ type FailoverEntry struct {
 
 const failoverEntryLen = 16
 
-// AppendFailoverLog appends the encoding of a log, newest entry first, to b, as in the answers of STREAM_REQ and
-// GET_FAILOVER_LOG.
+// AppendFailoverLog appends the encoding of a log, newest entry first, to b, as in the answers of
+// STREAM_REQ and GET_FAILOVER_LOG.
 func AppendFailoverLog(b []byte, log []FailoverEntry) []byte {
 	for _, e := range log {
 		b = binary.BigEndian.AppendUint64(b, e.UUID)
@@ -375,7 +378,8 @@ func AppendFailoverLog(b []byte, log []FailoverEntry) []byte {
 	return b
 }
 
-// ParseFailoverLog decodes a failover log. Its length must be a multiple of 16 bytes; it may be empty.
+// ParseFailoverLog decodes a failover log. Its length must be a multiple of 16 bytes;
+// it may be empty.
 func ParseFailoverLog(value []byte) ([]FailoverEntry, error) {
 	if len(value)%failoverEntryLen != 0 {
 		return nil, fmt.Errorf("mcbp: failover log of %d bytes is not a list of %d-byte entries", len(value), failoverEntryLen)
@@ -417,7 +421,8 @@ func (m FailoverLogRequest) Append(b []byte) []byte {
 	return (&Packet{Opcode: m.Opcode, VBucket: m.VBucket, Opaque: m.Opaque}).Append(b)
 }
 
-// FailoverLogAnswer is the answer to a GET_FAILOVER_LOG. Log is set with [StatusSuccess], Text otherwise.
+// FailoverLogAnswer is the answer to a GET_FAILOVER_LOG. Log is set with [StatusSuccess], Text
+// otherwise.
 type FailoverLogAnswer struct {
 	Opcode Opcode
 	Opaque Opaque
@@ -462,8 +467,8 @@ func (m FailoverLogAnswer) Append(b []byte) []byte {
 	return p.Append(b)
 }
 
-// Text is the body that an engine sends with a status other than success: an explanation or, with [StatusNotMyVBucket], the cluster map. It is for
-// information only.
+// Text is the body that an engine sends with a status other than success: an explanation or, with
+// [StatusNotMyVBucket], the cluster map. It is for information only.
 type Text struct {
 	Datatype Datatype
 	Value    []byte
@@ -487,8 +492,9 @@ func (t Text) answer(op Opcode, opaque Opaque, status Status) Packet {
 	return Packet{Magic: MagicResponse, Opcode: op, Opaque: opaque, Status: status, Datatype: t.Datatype, Value: t.Value}
 }
 
-// StatusAnswer is an answer with nothing but a status. Every DCP request has such an answer, except ADD_STREAM,
-// STREAM_REQ and GET_FAILOVER_LOG. Messages of a stream are only answered if something is wrong.
+// StatusAnswer is an answer with nothing but a status. Every DCP request has such an answer, except
+// ADD_STREAM, STREAM_REQ and GET_FAILOVER_LOG. Messages of a stream are only answered if something
+// is wrong.
 type StatusAnswer struct {
 	Opcode Opcode
 	Opaque Opaque
@@ -522,11 +528,13 @@ func (m StatusAnswer) Append(b []byte) []byte {
 	return p.Append(b)
 }
 
-// noPrivilege matches the engines' message: "can't execute DCP_OPEN operation without the DcpConsumer privilege".
+// noPrivilege matches the engines' message: "can't execute DCP_OPEN operation without the
+// DcpConsumer privilege".
 var noPrivilege = regexp.MustCompile(`without the ([A-Za-z]{1,64}) privilege`)
 
-// MissingPrivilege returns the name of the privilege that the user lacks, if f is an answer with [StatusNoAccess] that
-// names it. Without [FeatureXerror] an engine sends no such answer, and closes the socket instead.
+// MissingPrivilege returns the name of the privilege that the user lacks, if f is an answer with
+// [StatusNoAccess] that names it. Without [FeatureXerror] an engine sends no such answer, and
+// closes the socket instead.
 func MissingPrivilege(f Frame) string {
 	if !f.IsResponse() || f.Status() != StatusNoAccess {
 		return ""
@@ -537,11 +545,12 @@ func MissingPrivilege(f Frame) string {
 	return ""
 }
 
-// ErrCollectionID means that a key does not start with a collection id: unsigned LEB128 of at most 32 bits, in its
-// shortest form.
+// ErrCollectionID means that a key does not start with a collection id: unsigned LEB128 of at most
+// 32 bits, in its shortest form.
 var ErrCollectionID = errors.New("mcbp: no collection id at the start of the key")
 
-// AppendCollectionID appends the encoding of id to b. Once collections have been negotiated, keys start with it.
+// AppendCollectionID appends the encoding of id to b. Once collections have been negotiated, keys
+// start with it.
 func AppendCollectionID(b []byte, id uint32) []byte {
 	for ; id >= 0x80; id >>= 7 {
 		b = append(b, byte(id)|0x80)
@@ -549,8 +558,8 @@ func AppendCollectionID(b []byte, id uint32) []byte {
 	return append(b, byte(id))
 }
 
-// SplitCollection splits a key into collection id and rest. The rest aliases the key, and may be empty. The error is
-// [ErrCollectionID].
+// SplitCollection splits a key into collection id and rest. The rest aliases the key, and may be
+// empty. The error is [ErrCollectionID].
 func SplitCollection(key []byte) (id uint32, rest []byte, err error) {
 	var v uint64
 	for i, c := range key {

@@ -18,23 +18,33 @@ func allLayouts() map[string]Frame {
 		"add stream":        AddStream{VBucket: 7, Opaque: x, Flags: 1}.Append(nil),
 		"add stream answer": AddStreamAnswer{Opaque: x, Requested: true, Stream: 1}.Append(nil),
 		"close stream":      CloseStream{VBucket: 7, Opaque: x}.Append(nil),
-		"stream request":    StreamRequest{VBucket: 7, Opaque: x, Flags: 1, Start: 2, End: 3, VBUUID: 4, SnapStart: 5, SnapEnd: 6}.Append(nil),
+		"stream request": StreamRequest{
+			VBucket: 7, Opaque: x, Flags: 1, Start: 2, End: 3, VBUUID: 4, SnapStart: 5, SnapEnd: 6,
+		}.Append(nil),
 		"stream request answer": StreamRequestAnswer{
 			Opaque: x, Log: []FailoverEntry{{UUID: 1, Seqno: 2}, {UUID: 3}},
 		}.Append(nil),
-		"rollback":    StreamRequestAnswer{Opaque: x, Status: StatusRollback, Rollback: 9}.Append(nil),
-		"stream end":  StreamEnd{VBucket: 7, Opaque: x, Reason: EndStateChanged}.Append(nil),
-		"marker v1":   SnapshotMarker{VBucket: 7, Opaque: x, Start: 1, End: 2, Flags: 3}.Append(nil),
-		"marker v2.0": SnapshotMarker{VBucket: 7, Opaque: x, Version: MarkerV20, Start: 1, End: 2, Flags: 3, MaxVisible: 4, HighCompleted: 5}.Append(nil),
+		"rollback":   StreamRequestAnswer{Opaque: x, Status: StatusRollback, Rollback: 9}.Append(nil),
+		"stream end": StreamEnd{VBucket: 7, Opaque: x, Reason: EndStateChanged}.Append(nil),
+		"marker v1":  SnapshotMarker{VBucket: 7, Opaque: x, Start: 1, End: 2, Flags: 3}.Append(nil),
+		"marker v2.0": SnapshotMarker{
+			VBucket: 7, Opaque: x, Version: MarkerV20, Start: 1, End: 2, Flags: 3, MaxVisible: 4, HighCompleted: 5,
+		}.Append(nil),
 		"marker v2.2": SnapshotMarker{
-			VBucket: 7, Opaque: x, Version: MarkerV22, Start: 1, End: 2, Flags: 3, MaxVisible: 4, HighCompleted: 5, Purge: 6, HighPrepared: 7,
+			VBucket: 7, Opaque: x, Version: MarkerV22, Start: 1, End: 2, Flags: 3,
+			MaxVisible: 4, HighCompleted: 5, Purge: 6, HighPrepared: 7,
 		}.Append(nil),
 		"mutation": (&Mutation{
-			VBucket: 7, Opaque: x, CAS: 1, BySeqno: 2, RevSeqno: 3, Flags: 4, Expiration: 5, LockTime: 6, NRU: 7, Key: []byte("k"), Value: []byte("v"),
+			VBucket: 7, Opaque: x, CAS: 1, BySeqno: 2, RevSeqno: 3, Flags: 4,
+			Expiration: 5, LockTime: 6, NRU: 7, Key: []byte("k"), Value: []byte("v"),
 		}).Append(nil),
-		"deletion v1":       (&Deletion{VBucket: 7, Opaque: x, CAS: 1, BySeqno: 2, RevSeqno: 3, Key: []byte("k")}).Append(nil),
-		"deletion v2":       (&Deletion{VBucket: 7, Opaque: x, Version: DeletionV2, CAS: 1, BySeqno: 2, RevSeqno: 3, DeleteTime: 4, Key: []byte("k")}).Append(nil),
-		"expiration":        (&Deletion{VBucket: 7, Opaque: x, Version: DeletionByExpiry, CAS: 1, BySeqno: 2, RevSeqno: 3, DeleteTime: 4, Key: []byte("k")}).Append(nil),
+		"deletion v1": (&Deletion{VBucket: 7, Opaque: x, CAS: 1, BySeqno: 2, RevSeqno: 3, Key: []byte("k")}).Append(nil),
+		"deletion v2": (&Deletion{
+			VBucket: 7, Opaque: x, Version: DeletionV2, CAS: 1, BySeqno: 2, RevSeqno: 3, DeleteTime: 4, Key: []byte("k"),
+		}).Append(nil),
+		"expiration": (&Deletion{
+			VBucket: 7, Opaque: x, Version: DeletionByExpiry, CAS: 1, BySeqno: 2, RevSeqno: 3, DeleteTime: 4, Key: []byte("k"),
+		}).Append(nil),
 		"set vbucket state": SetVBucketState{VBucket: 7, Opaque: x, State: VBucketPending, Value: []byte("{}")}.Append(nil),
 		"buffer ack":        BufferAck{Opaque: x, Bytes: 17}.Append(nil),
 		"control":           Control{Opaque: x, Key: "enable_noop", Value: "true"}.Append(nil),
@@ -85,7 +95,10 @@ func allLayouts() map[string]Frame {
 
 // cacheRecords has two records, one without a value.
 func cacheRecords() []byte {
-	first := CacheRecord{CAS: 1, BySeqno: 2, RevSeqno: 3, Flags: 4, Expiration: 5, Datatype: DatatypeJSON, Hint: 6, Key: []byte("\x08k"), Value: []byte("{}")}
+	first := CacheRecord{
+		CAS: 1, BySeqno: 2, RevSeqno: 3, Flags: 4, Expiration: 5,
+		Datatype: DatatypeJSON, Hint: 6, Key: []byte("\x08k"), Value: []byte("{}"),
+	}
 	second := CacheRecord{CAS: 7, BySeqno: 1, RevSeqno: 8, Key: []byte("\x00key")}
 	return second.Append(first.Append(nil))
 }
@@ -181,8 +194,10 @@ func TestLayoutsRefuseWrongContents(t *testing.T) {
 		"a record's header cut short": rebuilt(all["cache transfer"], func(p *Packet) { p.Value = p.Value[:39] }),
 		"a record's value cut short":  rebuilt(all["cache transfer"], func(p *Packet) { p.Value = p.Value[:43] }),
 		"a record of 4 GiB":           rebuilt(all["cache transfer"], func(p *Packet) { copy(p.Value[24:], "\xff\xff\xff\xff") }),
-		"a record with a short key":   rebuilt(all["cache transfer"], func(p *Packet) { p.Value = (&CacheRecord{Key: []byte("k")}).Append(nil) }),
-		"a record of no datatype":     rebuilt(all["cache transfer"], func(p *Packet) { p.Value[38] = 8 }),
+		"a record with a short key": rebuilt(all["cache transfer"], func(p *Packet) {
+			p.Value = (&CacheRecord{Key: []byte("k")}).Append(nil)
+		}),
+		"a record of no datatype": rebuilt(all["cache transfer"], func(p *Packet) { p.Value[38] = 8 }),
 	} {
 		_, ok, err := reencode(f)
 		require.True(t, ok, name)
@@ -234,7 +249,9 @@ func TestFlowControlCost(t *testing.T) {
 	assert.Zero(t, FlowControlCost((&Packet{Opcode: OpDCPNoop}).Frame()))
 	prepare := (&Packet{Opcode: OpDCPPrepare, Extras: make([]byte, 31), Key: []byte("k"), Value: []byte("v")}).Frame()
 	assert.EqualValues(t, len(prepare)+2, FlowControlCost(prepare), "the historic two bytes")
-	framed := (&Packet{Magic: MagicFramingRequest, Opcode: OpDCPMutation, FramingExtras: []byte{0x22, 0, 1}, Extras: make([]byte, 31)}).Frame()
+	framed := (&Packet{
+		Magic: MagicFramingRequest, Opcode: OpDCPMutation, FramingExtras: []byte{0x22, 0, 1}, Extras: make([]byte, 31),
+	}).Frame()
 	assert.EqualValues(t, len(framed), FlowControlCost(framed))
 }
 

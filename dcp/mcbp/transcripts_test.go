@@ -30,8 +30,8 @@ type recordedLine struct {
 	frame Frame
 }
 
-// recordedLines reads the recordings. Each line is a frame: milliseconds, sender and receiver, hex. Lines with "#" are
-// comments.
+// recordedLines reads the recordings. Each line is a frame: milliseconds, sender and receiver, hex.
+// Lines with "#" are comments.
 func recordedLines(t testing.TB) map[string][]recordedLine {
 	t.Helper()
 	files, err := filepath.Glob("testdata/transcripts/*.txt")
@@ -70,7 +70,8 @@ func packetOf(f Frame) *Packet {
 	return p
 }
 
-// Every frame that real engines and their manager have sent fits a layout, including the opening and all answers.
+// Every frame that real engines and their manager have sent fits a layout, including the opening
+// and all answers.
 func TestEveryRecordedFrameFitsItsLayout(t *testing.T) {
 	covered := map[Opcode]bool{}
 	for name, frames := range recordedFrames(t) {
@@ -96,7 +97,9 @@ func TestEveryRecordedFrameFitsItsLayout(t *testing.T) {
 	}
 }
 
-// A real consumer acknowledges exactly the bytes that we count. If a producer counted differently, it would eventually stall. The recording ends with an acknowledgement after five seconds of silence, so it covers everything.
+// A real consumer acknowledges exactly the bytes that we count. If a producer counted differently,
+// it would eventually stall. The recording ends with an acknowledgement after five seconds of
+// silence, so it covers everything.
 func TestHistory_35_RealConsumersCountBytesAsWeDo(t *testing.T) {
 	acks := 0
 	for name, lines := range recordedLines(t) {

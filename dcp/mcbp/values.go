@@ -98,8 +98,8 @@ func (f Feature) String() string {
 	return fmt.Sprintf("feature 0x%02x", uint16(f))
 }
 
-// VBucketState is the state of one copy of a vbucket. The zero value means that there is no copy; engines never send
-// it.
+// VBucketState is the state of one copy of a vbucket. The zero value means that there is no copy;
+// engines never send it.
 type VBucketState byte
 
 // The states.
@@ -131,7 +131,8 @@ func ParseVBucketState(word string) (VBucketState, error) {
 	return VBucketMissing, fmt.Errorf("mcbp: unknown vbucket state %q", word)
 }
 
-// EndReason says why a producer ended a stream. Any value that is not named here means that the stream failed.
+// EndReason says why a producer ended a stream. Any value that is not named here means that the
+// stream failed.
 type EndReason uint32
 
 // The reasons of a STREAM_END.
@@ -191,8 +192,8 @@ const (
 // Opcode is a command, byte 1 of a frame.
 type Opcode byte
 
-// Commands used by cluster managers, replications and plain clients. Those that end in Q are quiet: some outcomes have
-// no answer.
+// Commands used by cluster managers, replications and plain clients. Those that end in Q are quiet:
+// some outcomes have no answer.
 const (
 	OpGet                  Opcode = 0x00
 	OpSet                  Opcode = 0x01
@@ -427,8 +428,8 @@ func (o Opcode) String() string {
 	return fmt.Sprintf("opcode %#02x", byte(o))
 }
 
-// Status is the outcome in a response. It implements error, so that errors.Is can find it in a chain of causes.
-// [StatusSuccess] is never returned as an error.
+// Status is the outcome in a response. It implements error, so that errors.Is can find it in a
+// chain of causes. [StatusSuccess] is never returned as an error.
 type Status uint16
 
 // Statuses that matter to replication and rebalance.
@@ -515,7 +516,8 @@ const (
 	StatusSyncWriteAmbiguous          Status = 0xa3
 	StatusSyncWriteRecommitInProgress Status = 0xa4
 
-	// Range scans. StatusVBUUIDNotEqual means that the requested snapshot belongs to a different vbucket history.
+	// Range scans. StatusVBUUIDNotEqual means that the requested snapshot belongs to a different
+	// vbucket history.
 	StatusRangeScanCancelled Status = 0xa5
 	StatusRangeScanMore      Status = 0xa6
 	StatusRangeScanComplete  Status = 0xa7
@@ -615,9 +617,9 @@ func (s Status) String() string {
 	return fmt.Sprintf("status %#02x", uint16(s))
 }
 
-// Temporary reports whether a retry of the same request may soon succeed without intervention: the node is busy,
-// starting or throttling, or a durable write to the same key is in progress. A full disk, missing bucket data and
-// missing privileges are not temporary in this sense.
+// Temporary reports whether a retry of the same request may soon succeed without intervention: the
+// node is busy, starting or throttling, or a durable write to the same key is in progress. A full
+// disk, missing bucket data and missing privileges are not temporary in this sense.
 func (s Status) Temporary() bool {
 	switch s {
 	case StatusTemporaryFailure, StatusBusy, StatusNoMemory, StatusBucketPaused, StatusNotInitialized, StatusWouldThrottle,

@@ -15,9 +15,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestFrames decodes the frames in testdata/frames, and encodes them again. Each begins with the header: magic, opcode, length of the
-// key, length of the extras, datatype, vbucket or status, length of the body, opaque, CAS. In magic 08 the length of the key has a byte
-// less, and that of the framing extras comes before it.
+// TestFrames decodes the frames in testdata/frames, and encodes them again. Each begins with the
+// header: magic, opcode, length of the key, length of the extras, datatype, vbucket or status,
+// length of the body, opaque, CAS. In magic 08 the length of the key has a byte less, and that of
+// the framing extras comes before it.
 func TestFrames(t *testing.T) {
 	datadriven.RunTest(t, "testdata/frames", func(t *testing.T, d *datadriven.TestData) string {
 		digits := d.Cmd
@@ -130,7 +131,8 @@ func TestCacheRecords(t *testing.T) {
 	first, rest, err := NextCacheRecord(cacheRecords())
 	require.NoError(t, err)
 	assert.Equal(t, CacheRecord{
-		CAS: 1, BySeqno: 2, RevSeqno: 3, Flags: 4, Expiration: 5, Datatype: DatatypeJSON, Hint: 6, Key: []byte("\x08k"), Value: []byte("{}"),
+		CAS: 1, BySeqno: 2, RevSeqno: 3, Flags: 4, Expiration: 5,
+		Datatype: DatatypeJSON, Hint: 6, Key: []byte("\x08k"), Value: []byte("{}"),
 	}, first)
 	second, rest, err := NextCacheRecord(rest)
 	require.NoError(t, err)

@@ -65,7 +65,8 @@ func TestTableDistinguishesMagicBytes(t *testing.T) {
 	}
 }
 
-// An action for an opcode under one magic does not apply to the same opcode under another, in either direction.
+// An action for an opcode under one magic does not apply to the same opcode under another, in
+// either direction.
 func TestActionsDependOnTheMagicByte(t *testing.T) {
 	magics := []mcbp.Magic{0x80, 0x81, 0x82, 0x83, 0x08, 0x18}
 	for _, dropped := range magics {
@@ -139,14 +140,15 @@ func TestEarlierFramesAreWrittenBeforeADecision(t *testing.T) {
 func TestBothDirectionsRequestDecisionsConcurrently(t *testing.T) {
 	both := make(chan relay.Side, 2)
 	release := make(chan struct{})
-	g := start(t, tcp, relay.Config{Decider: deciderFunc(func(ctx context.Context, side relay.Side, _ []mcbp.Frame, _ []relay.Verdict) error {
-		both <- side
-		select {
-		case <-release:
-		case <-ctx.Done():
-		}
-		return nil
-	})})
+	g := start(t, tcp,
+		relay.Config{Decider: deciderFunc(func(ctx context.Context, side relay.Side, _ []mcbp.Frame, _ []relay.Verdict) error {
+			both <- side
+			select {
+			case <-release:
+			case <-ctx.Done():
+			}
+			return nil
+		})})
 	request := (&mcbp.Packet{Opcode: mcbp.OpDCPStreamReq, Extras: make([]byte, 48)}).Frame()
 	g.write(relay.Consumer, request)
 	g.write(relay.Producer, streamEnd(1, 0))
@@ -169,14 +171,15 @@ func TestDeciderErrorPassesNothingOfItsBatch(t *testing.T) {
 	assert.Error(t, err, "nothing follows")
 }
 
-// The process that decides may still be reading when nobody waits for its answer any more: its frames must not be
-// reused by another relay.
+// The process that decides may still be reading when nobody waits for its answer any more: its
+// frames must not be reused by another relay.
 func TestFramesOfAFailedDecisionStayAsTheyAre(t *testing.T) {
 	var kept []mcbp.Frame
-	g := start(t, tcp, relay.Config{Decider: deciderFunc(func(_ context.Context, _ relay.Side, frames []mcbp.Frame, _ []relay.Verdict) error {
-		kept = frames
-		return assert.AnError
-	})})
+	g := start(t, tcp,
+		relay.Config{Decider: deciderFunc(func(_ context.Context, _ relay.Side, frames []mcbp.Frame, _ []relay.Verdict) error {
+			kept = frames
+			return assert.AnError
+		})})
 	g.write(relay.Producer, join(streamEnd(1, 0), streamEnd(2, 0)))
 	require.ErrorIs(t, g.end(), assert.AnError)
 	for range 20 { // these use whatever memory is free
@@ -197,10 +200,11 @@ func TestADeadDeciderStopsTheRelay(t *testing.T) {
 	defer func() { require.NoError(t, system.Close(context.Background())) }()
 	pid, err := system.Start(t.Context(), nobody{})
 	require.NoError(t, err)
-	g := start(t, tcp, relay.Config{Decider: deciderFunc(func(ctx context.Context, _ relay.Side, frames []mcbp.Frame, _ []relay.Verdict) error {
-		_, err := pid.Call(ctx, frames)
-		return err
-	})})
+	g := start(t, tcp,
+		relay.Config{Decider: deciderFunc(func(ctx context.Context, _ relay.Side, frames []mcbp.Frame, _ []relay.Verdict) error {
+			_, err := pid.Call(ctx, frames)
+			return err
+		})})
 	g.write(relay.Producer, noop(1))
 	g.expect(relay.Consumer, noop(1))
 	require.NoError(t, pid.Stop(t.Context(), actors.Normal))

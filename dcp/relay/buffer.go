@@ -2,26 +2,27 @@ package relay
 
 import "sync"
 
-// MaxBuffer is the maximum buffer size for one direction, in bytes. Larger writes let TCP send and acknowledge in larger
-// batches, which helps until the data no longer fits in the CPU caches. An injected frame may have to wait behind this many
-// bytes.
+// MaxBuffer is the maximum buffer size for one direction, in bytes. Larger writes let TCP send and
+// acknowledge in larger batches, which helps until the data no longer fits in the CPU caches. An
+// injected frame may have to wait behind this many bytes.
 const MaxBuffer = 4 << 20
 
-// maxAssembled is the longest frame that is assembled in a buffer. Buffers up to this size are always available.
+// maxAssembled is the longest frame that is assembled in a buffer. Buffers up to this size are
+// always available.
 const maxAssembled = 512 << 10
 
-// bufferSizes are the lengths that a buffer can have, by class. They grow fast enough to reach the largest after five full
-// reads, and are few enough that pooled buffers get reused.
+// bufferSizes are the lengths that a buffer can have, by class. They grow fast enough to reach the
+// largest after five full reads, and are few enough that pooled buffers get reused.
 var bufferSizes = [...]int{4 << 10, 16 << 10, 64 << 10, 256 << 10, maxAssembled, MaxBuffer}
 
 const largest = len(bufferSizes) - 1
 
-// largeBuffers has a token for each buffer of the largest class in use, so that thousands of replications with slow consumers
-// do not hold one each.
+// largeBuffers has a token for each buffer of the largest class in use, so that thousands of
+// replications with slow consumers do not hold one each.
 var largeBuffers = make(chan struct{}, 16)
 
-// bufferPools share unused buffers among all relays of the process, one pool per length. Most replications are idle at any
-// moment, so a busy one gets the memory of an idle one.
+// bufferPools share unused buffers among all relays of the process, one pool per length. Most
+// replications are idle at any moment, so a busy one gets the memory of an idle one.
 var bufferPools [len(bufferSizes)]sync.Pool
 
 // buffer holds the bytes that a direction has read and not yet passed on: bytes[start:end].
@@ -56,7 +57,8 @@ func (b *buffer) free() {
 	b.forget()
 }
 
-// forget drops the memory without pooling it, because another goroutine may still be reading it. Only free may be called afterwards.
+// forget drops the memory without pooling it, because another goroutine may still be reading it.
+// Only free may be called afterwards.
 func (b *buffer) forget() {
 	if b.class == largest {
 		<-largeBuffers
@@ -75,8 +77,8 @@ func (b *buffer) consume(n int) {
 	}
 }
 
-// room moves the pending bytes to the front and returns the space behind them. The buffer then holds at least need bytes
-// in total, pending ones included; need is at most maxAssembled.
+// room moves the pending bytes to the front and returns the space behind them. The buffer then
+// holds at least need bytes in total, pending ones included; need is at most maxAssembled.
 func (b *buffer) room(need int) []byte {
 	if class := classFor(max(need, b.end-b.start+1)); class > b.class {
 		b.resize(class)
@@ -87,8 +89,8 @@ func (b *buffer) room(need int) []byte {
 	return b.bytes[b.end:]
 }
 
-// recordRead records that n bytes were read into the space that room returned. The buffer grows after a read that fills it, and
-// shrinks after many small ones in a row.
+// recordRead records that n bytes were read into the space that room returned. The buffer grows
+// after a read that fills it, and shrinks after many small ones in a row.
 func (b *buffer) recordRead(n int) {
 	b.end += n
 	b.adapt(b.end)

@@ -14,7 +14,8 @@ func acknowledged(vb uint16, seqno uint64) mcbp.Frame {
 	return mcbp.SeqnoMessage{Opcode: mcbp.OpDCPSeqnoAcknowledged, VBucket: vb, Seqno: seqno}.Append(nil)
 }
 
-// The highest seqno counts, over all connections of the consumer: the one that a stream starts from, or one that was acknowledged since.
+// The highest seqno counts, over all connections of the consumer: the one that a stream starts
+// from, or one that was acknowledged since.
 func TestWhatAConsumerHasConfirmedOutlivesItsConnections(t *testing.T) {
 	confirmed := new(relay.Confirmed)
 	send := func(from relay.Side, frames ...mcbp.Frame) {
@@ -26,7 +27,8 @@ func TestWhatAConsumerHasConfirmedOutlivesItsConnections(t *testing.T) {
 		return mcbp.StreamRequest{VBucket: vb, Start: seqno, End: math.MaxUint64, SnapStart: seqno, SnapEnd: seqno}.Append(nil)
 	}
 	malformed := (&mcbp.Packet{Opcode: mcbp.OpDCPSeqnoAcknowledged, VBucket: 9, Extras: make([]byte, 7)}).Frame()
-	send(relay.Consumer, streamRequest(1, 40), streamRequest(2, 0), streamRequest(1024, 7), acknowledged(1, 50), noop(0), acknowledged(1, 60), malformed)
+	send(relay.Consumer, streamRequest(1, 40), streamRequest(2, 0), streamRequest(1024, 7),
+		acknowledged(1, 50), noop(0), acknowledged(1, 60), malformed)
 	send(relay.Consumer, streamRequest(1, 55), acknowledged(1024, 8))
 	send(relay.Producer, acknowledged(3, 100))
 	assert.Equal(t, map[uint16]uint64{1: 60, 2: 0, 9: math.MaxUint64 - 1, 1024: 8}, confirmed.Seal())

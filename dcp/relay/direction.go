@@ -15,12 +15,13 @@ import (
 const (
 	// quiet is how long a direction must be idle before it gives back the memory of its buffer.
 	quiet = time.Second
-	// streamFrom is how many bytes of a frame must be missing for it to be streamed through instead of assembled, even if
-	// it would fit into the buffer.
+	// streamFrom is how many bytes of a frame must be missing for it to be streamed through instead
+	// of assembled, even if it would fit into the buffer.
 	streamFrom = 64 << 10
 )
 
-// direction moves frames from one side to the other. Its goroutine is the only one that reads from that side.
+// direction moves frames from one side to the other. Its goroutine is the only one that reads from
+// that side.
 type direction struct {
 	r     *Relay
 	from  Side
@@ -78,15 +79,16 @@ func (d *direction) run(ctx context.Context) error {
 	}
 }
 
-// fill reads once into the buffer, at most limit bytes, after making room for need bytes, pending ones included.
+// fill reads once into the buffer, at most limit bytes, after making room for need bytes, pending
+// ones included.
 func (d *direction) fill(need, limit int) error {
 	n, err := d.read(need, limit)
 	d.buf.recordRead(n)
 	return d.readFailure(err, len(d.buf.pending()) > 0)
 }
 
-// copy reads once, at most n bytes of a frame, and writes them to out, or discards them if out is nil. It returns how many
-// there were. The buffer must be empty.
+// copy reads once, at most n bytes of a frame, and writes them to out, or discards them if out is
+// nil. It returns how many there were. The buffer must be empty.
 func (d *direction) copy(n int, out *outlet) (int, error) {
 	got, err := d.read(0, n)
 	if err != nil {
@@ -101,8 +103,9 @@ func (d *direction) copy(n int, out *outlet) (int, error) {
 	return got, nil
 }
 
-// read reads once, at most limit bytes, into the space behind the pending ones. The caller decides what to do with them. While there is memory to give
-// back, a deadline tells when the peer has gone quiet.
+// read reads once, at most limit bytes, into the space behind the pending ones. The caller decides
+// what to do with them. While there is memory to give back, a deadline tells when the peer has gone
+// quiet.
 func (d *direction) read(need, limit int) (int, error) {
 	for {
 		space := d.buf.room(need)
@@ -129,7 +132,8 @@ func (d *direction) receive(p []byte) (int, error) {
 	return d.src.Read(p)
 }
 
-// arm sets the read deadline that notices a quiet peer, or clears it if there is no memory to release.
+// arm sets the read deadline that notices a quiet peer, or clears it if there is no
+// memory to release.
 func (d *direction) arm(now time.Time) error {
 	switch wanted := !d.buf.isSmallest() || d.splicer.hasPipe(); {
 	case wanted && d.deadline.Sub(now) < d.r.quiet/2:

@@ -11,7 +11,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// Pass a frame from a producer to a consumer, until the producer goes away. Pipes stand in for the sockets to two KV nodes.
+// Pass a frame from a producer to a consumer, until the producer goes away. Pipes stand in for the
+// sockets to two KV nodes.
 func Example() {
 	producer, toProducer := net.Pipe()
 	consumer, toConsumer := net.Pipe()

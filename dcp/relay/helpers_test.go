@@ -39,7 +39,8 @@ type rig struct {
 	err    error
 }
 
-// start runs a relay between two pipes, or between two loopback TCP connections. It is stopped when the test ends.
+// start runs a relay between two pipes, or between two loopback TCP connections. It is stopped when
+// the test ends.
 func start(t *testing.T, dial func(testing.TB) (near, far net.Conn), cfg relay.Config) *rig {
 	t.Helper()
 	g := &rig{t: t, done: make(chan struct{})}
@@ -103,7 +104,8 @@ func (g *rig) read(side relay.Side, n int) []byte {
 	return got
 }
 
-// until reads frames from a node's end up to the first one with this opcode. r buffers what it reads.
+// until reads frames from a node's end up to the first one with this opcode. r buffers
+// what it reads.
 func (g *rig) until(r *bufio.Reader, op mcbp.Opcode) mcbp.Frame {
 	g.t.Helper()
 	for range 1_000_000 {
@@ -206,7 +208,8 @@ func join(frames ...mcbp.Frame) []byte {
 	return b
 }
 
-// writeAsync writes to a node's end in another goroutine, because a write to a pipe blocks until it is read.
+// writeAsync writes to a node's end in another goroutine, because a write to a pipe
+// blocks until it is read.
 func (g *rig) writeAsync(side relay.Side, b []byte) {
 	go func() { _, _ = g.far[side].Write(b) }()
 }

@@ -113,14 +113,16 @@ func TestInjectAfterTheEndNamesTheFailure(t *testing.T) {
 	assert.Equal(t, relay.Producer, f.Side)
 }
 
-// A busy direction: frames of all sizes without a pause, while others are injected into the same socket.
+// A busy direction: frames of all sizes without a pause, while others are injected into
+// the same socket.
 func TestInjectedFramesStandBetweenFramesAndAreNotStarved(t *testing.T) {
 	long.Only(t)
 	for name, dial := range map[string]func(testing.TB) (net.Conn, net.Conn){"pipe": pipe, "tcp": tcp} {
 		t.Run(name, func(t *testing.T) {
 			g := start(t, dial, relay.Config{})
 			block := join(
-				noop(1), mutation(1, 1, 50), mutation(1, 2, 5000), noop(2), mutation(1, 3, 200_000), mutation(1, 4, 1200<<10), mutation(1, 5, 70_000),
+				noop(1), mutation(1, 1, 50), mutation(1, 2, 5000), noop(2), mutation(1,
+					3, 200_000), mutation(1, 4, 1200<<10), mutation(1, 5, 70_000),
 			)
 			ctx, stop := context.WithCancel(context.Background())
 			var writer sync.WaitGroup

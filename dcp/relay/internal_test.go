@@ -64,7 +64,8 @@ func TestARunOfFramesGoesOutInOneWrite(t *testing.T) {
 	assert.LessOrEqual(t, producer.reads, 8, "the buffer has grown under load")
 }
 
-// After a streamed frame there may be another long one, whose body should not go through the buffer either.
+// After a streamed frame there may be another long one, whose body should not go
+// through the buffer either.
 func TestAfterAStreamedFrameOnlyAHeaderIsRead(t *testing.T) {
 	producer, consumer := new(script), new(script)
 	large := (&mcbp.Packet{Opcode: mcbp.OpDCPMutation, Value: make([]byte, streamFrom+bufferSizes[0])}).Frame()
@@ -118,8 +119,8 @@ func TestBufferGrowsUnderLoadAndIsGivenBackWhenQuiet(t *testing.T) {
 	})
 }
 
-// A buffer returned by one direction is reused by another. A garbage collection may come in between, so once in a
-// hundred times is enough.
+// A buffer returned by one direction is reused by another. A garbage collection may come in
+// between, so once in a hundred times is enough.
 func TestBuffersArePooled(t *testing.T) {
 	for class, size := range bufferSizes {
 		found := 0
@@ -304,8 +305,8 @@ func TestNoAllocationsPerFrame(t *testing.T) {
 			for range 20 {
 				round()
 			}
-			// Fewer than one allocation per block of frames: the runtime's timers and pools may cause a few, but one
-			// per frame would show.
+			// Fewer than one allocation per block of frames: the runtime's timers and pools may
+			// cause a few, but one per frame would show.
 			allocs := testing.AllocsPerRun(10, round)
 			// A buffer may occasionally change its size, which costs one; frames must cost none.
 			assert.LessOrEqual(t, allocs, float64(1+repeat*len(frames)/1000))
@@ -317,7 +318,8 @@ func TestNoAllocationsPerFrame(t *testing.T) {
 	}
 }
 
-// If the source pauses for so long that buffer and pipe are released, the frame still continues correctly.
+// If the source pauses for so long that buffer and pipe are released, the frame still continues
+// correctly.
 func TestPausesWithinAStreamedFrame(t *testing.T) {
 	consumer, producer, _ := running(t, Config{}, 4*time.Millisecond)
 	load := bytes.Repeat(tiny(1), 100_000)

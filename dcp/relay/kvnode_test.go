@@ -32,7 +32,8 @@ func node(t *testing.T, name string) (kv.Endpoint, *kv.Client) {
 	return ep, c
 }
 
-// A replication between two nodes, from the injected ADD_STREAM to a takeover, with only a relay in between.
+// A replication between two nodes, from the injected ADD_STREAM to a takeover, with
+// only a relay in between.
 func TestReplicationAndTakeoverBetweenEmbeddedNodes(t *testing.T) {
 	const vb, name = 5, "replication:n0->n1:orders"
 	ctx := t.Context()

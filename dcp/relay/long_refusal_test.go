@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// Engines send the map of the whole cluster with every NOT_MY_VBUCKET: megabytes in a large cluster.
+// Engines send the map of the whole cluster with every NOT_MY_VBUCKET: megabytes in a
+// large cluster.
 func TestARefusalWithTheClusterMapIsJudgedByItsHeader(t *testing.T) {
 	refusal := func(op mcbp.Opcode, body int) mcbp.Frame {
 		return (&mcbp.Packet{

@@ -43,8 +43,8 @@ func genFrame(t *rapid.T) mcbp.Frame {
 	return p.Frame()
 }
 
-// Random frames in random pieces in both directions, with random injections. Frames that the table and the decider let through
-// must come out in order, with the injected frames in order in between.
+// Random frames in random pieces in both directions, with random injections. Frames that the table
+// and the decider let through must come out in order, with the injected frames in order in between.
 func TestRandomConversations(t *testing.T) {
 	long.Only(t)
 	t.Run("pipe", rapid.MakeCheck(func(rt *rapid.T) { randomConversation(t, rt, pipe) }))
@@ -127,8 +127,8 @@ func randomConversation(t *testing.T, rt *rapid.T, dial func(testing.TB) (near, 
 	}
 }
 
-// FuzzStream sends arbitrary bytes. Valid frames come out whole, nothing after an invalid one does, and the relay ends
-// and says why.
+// FuzzStream sends arbitrary bytes. Valid frames come out whole, nothing after an invalid one does,
+// and the relay ends and says why.
 func FuzzStream(f *testing.F) {
 	f.Add(join(assorted()...), uint16(30))
 	f.Add(join(noop(1), streamEnd(1, 2)[:20]), uint16(3))

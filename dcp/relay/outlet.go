@@ -12,9 +12,10 @@ import (
 	"time"
 )
 
-// outlet is the writing end of a socket. Two goroutines share it: the direction that leads there, and one that writes
-// injected frames while that direction is idle. Only the holder of the turn may write, and it releases the turn only at a frame
-// boundary. A new holder writes the injected frames first, so that a busy direction cannot starve them.
+// outlet is the writing end of a socket. Two goroutines share it: the direction that leads there,
+// and one that writes injected frames while that direction is idle. Only the holder of the turn may
+// write, and it releases the turn only at a frame boundary. A new holder writes the injected frames
+// first, so that a busy direction cannot starve them.
 type outlet struct {
 	side    Side
 	conn    net.Conn
@@ -85,8 +86,8 @@ func (o *outlet) unwritten() int {
 	return len(o.queue) + o.inFlight
 }
 
-// close closes the socket without blocking: with TLS it closes the plain socket first, so that the closing message does
-// not wait for a peer that does not read.
+// close closes the socket without blocking: with TLS it closes the plain socket first, so that the
+// closing message does not wait for a peer that does not read.
 func (o *outlet) close() {
 	o.mu.Lock()
 	o.stopped = true
@@ -113,7 +114,8 @@ func (o *outlet) writeInjected(ctx context.Context) error {
 	}
 }
 
-// take waits for the turn and writes the injected frames. On an error, the caller does not have the turn.
+// take waits for the turn and writes the injected frames. On an error, the caller does
+// not have the turn.
 func (o *outlet) take(ctx context.Context) error {
 	select {
 	case o.turn <- struct{}{}:
@@ -128,8 +130,9 @@ func (o *outlet) take(ctx context.Context) error {
 	}
 }
 
-// takeWatched is take for frames that have no other stall detection: if they cannot get their turn because an earlier
-// frame is stuck half-way, and the socket accepts nothing meanwhile, it fails with [ErrStalled].
+// takeWatched is take for frames that have no other stall detection: if they cannot get their turn
+// because an earlier frame is stuck half-way, and the socket accepts nothing meanwhile, it fails
+// with [ErrStalled].
 func (o *outlet) takeWatched(ctx context.Context) error {
 	select {
 	case o.turn <- struct{}{}:
@@ -245,9 +248,10 @@ func (o *outlet) begin() stallWatch {
 	return stallWatch{o: o, now: now, waiting: now}
 }
 
-// arm sets a deadline, so that a stuck write returns and can be judged. The deadline is short, so that single accepted
-// bytes are noticed. A TLS connection does not survive a write timeout, so there each record gets one long deadline.
-// Setting deadlines costs time; one that still has half of its span is kept.
+// arm sets a deadline, so that a stuck write returns and can be judged. The deadline is short, so
+// that single accepted bytes are noticed. A TLS connection does not survive a write timeout, so
+// there each record gets one long deadline. Setting deadlines costs time; one that still has half
+// of its span is kept.
 func (w *stallWatch) arm() error {
 	o := w.o
 	span := o.stall / 8

@@ -21,25 +21,26 @@ const (
 
 // Config describes a relay. Only the two sockets are required.
 type Config struct {
-	// Consumer and Producer are sockets on which DCP_OPEN has been answered and nothing further has been read. Writes to
-	// one must not block writes to the other. The relay closes both.
+	// Consumer and Producer are sockets on which DCP_OPEN has been answered and nothing further has
+	// been read. Writes to one must not block writes to the other. The relay closes both.
 	Consumer, Producer net.Conn
 	// Decider decides what happens to frames marked [ActionAsk]; nil passes them all.
 	Decider Decider
-	// ConsumerTable and ProducerTable say what to do with frames read from that side; nil means [DefaultTable]. They
-	// are copied.
+	// ConsumerTable and ProducerTable say what to do with frames read from that side; nil means
+	// [DefaultTable]. They are copied.
 	ConsumerTable, ProducerTable *Table
-	// MaxBody limits the body of a frame, in bytes; a longer one is a protocol error. 0 means [mcbp.DefaultMaxBody].
+	// MaxBody limits the body of a frame, in bytes; a longer one is a protocol error. 0 means
+	// [mcbp.DefaultMaxBody].
 	MaxBody uint32
-	// Stall is how long a socket may accept no bytes while data is waiting to be written. A stall is detected at most
-	// Stall/8 late. 0 means [DefaultStall].
+	// Stall is how long a socket may accept no bytes while data is waiting to be written. A stall
+	// is detected at most Stall/8 late. 0 means [DefaultStall].
 	Stall time.Duration
 	// InjectLimit bounds the injected bytes waiting for one socket. 0 means [DefaultInjectLimit].
 	InjectLimit int
 	// Confirmed records which durable writes the consumer acknowledges; nil records nothing.
 	Confirmed *Confirmed
-	// Log gets a line when the relay starts, and one when it fails or is cancelled. The caller adds attributes such as
-	// "part" and "link". nil discards the lines.
+	// Log gets a line when the relay starts, and one when it fails or is cancelled. The caller adds
+	// attributes such as "part" and "link". nil discards the lines.
 	Log *slog.Logger
 }
 
@@ -71,8 +72,8 @@ type passAll struct{}
 
 func (passAll) Decide(context.Context, Side, []mcbp.Frame, []Verdict) error { return nil }
 
-// Relay moves frames between two sockets. Create it with [New] and start it with [Relay.Run]. All other methods may be
-// called at any time, also before and after Run, by any goroutine.
+// Relay moves frames between two sockets. Create it with [New] and start it with [Relay.Run]. All
+// other methods may be called at any time, also before and after Run, by any goroutine.
 type Relay struct {
 	cfg     Config
 	log     *slog.Logger
@@ -102,8 +103,9 @@ func New(cfg Config) *Relay {
 	return r
 }
 
-// Run moves frames until something fails or ctx ends. Then it closes both sockets, and returns the first failure once all goroutines of the relay
-// have ended: a *[Failure] or, if ctx ended first, an error that wraps its cause. It never returns nil. A peer that stops reading cannot keep Run
+// Run moves frames until something fails or ctx ends. Then it closes both sockets, and returns the
+// first failure once all goroutines of the relay have ended: a *[Failure] or, if ctx ended first,
+// an error that wraps its cause. It never returns nil. A peer that stops reading cannot keep Run
 // from returning, but a [Decider] that ignores its context can. Call Run only once.
 func (r *Relay) Run(ctx context.Context) error {
 	if !r.ran.CompareAndSwap(false, true) {
@@ -156,10 +158,11 @@ func (r *Relay) fail(err error) {
 	})
 }
 
-// Inject queues one or more whole frames, to be written to a side's socket at the next frame boundary. It never blocks, and the caller may reuse the
-// slice afterwards. While the peer does not read, frames wait in memory, up to Config.InjectLimit bytes. If Inject fails, nothing was queued. The
-// error is [ErrInjectFull] if there is not enough room. If the relay has ended, the error wraps both [ErrStopped] and the relay's failure. A queued
-// frame may still be lost if the relay fails.
+// Inject queues one or more whole frames, to be written to a side's socket at the next frame
+// boundary. It never blocks, and the caller may reuse the slice afterwards. While the peer does not
+// read, frames wait in memory, up to Config.InjectLimit bytes. If Inject fails, nothing was queued.
+// The error is [ErrInjectFull] if there is not enough room. If the relay has ended, the error wraps
+// both [ErrStopped] and the relay's failure. A queued frame may still be lost if the relay fails.
 func (r *Relay) Inject(side Side, frame []byte) error {
 	for rest := frame; len(rest) > 0; {
 		var err error
@@ -178,11 +181,13 @@ func (r *Relay) Inject(side Side, frame []byte) error {
 func (r *Relay) Unwritten(side Side) int { return r.outlets[side].unwritten() }
 
 var (
-	// ErrStalled means that a socket accepted no bytes for the whole of Config.Stall although some were waiting.
+	// ErrStalled means that a socket accepted no bytes for the whole of Config.Stall although some
+	// were waiting.
 	ErrStalled = errors.New("peer stalled: accepts no bytes")
 	// ErrInjectFull means that an injection would exceed Config.InjectLimit; nothing was queued.
 	ErrInjectFull = errors.New("relay: injection queue full")
-	// ErrStopped means that the relay has failed or was cancelled, so an injection would never be written.
+	// ErrStopped means that the relay has failed or was cancelled, so an injection
+	// would never be written.
 	ErrStopped = errors.New("relay: stopped")
 )
 
@@ -190,8 +195,8 @@ var (
 type Failure struct {
 	// Side is the socket that failed, or that the offending frame came from.
 	Side Side
-	// Err is the cause: io.EOF if the peer closed the connection, a *mcbp.MalformedError, [ErrStalled], the decider's
-	// error, or a network error.
+	// Err is the cause: io.EOF if the peer closed the connection, a *mcbp.MalformedError,
+	// [ErrStalled], the decider's error, or a network error.
 	Err error
 }
 
@@ -200,7 +205,8 @@ func (f *Failure) Error() string { return fmt.Sprintf("%v socket: %v", f.Side, f
 // Unwrap returns the cause.
 func (f *Failure) Unwrap() error { return f.Err }
 
-// Side is one of the two sockets of a relay: where a frame was read from, or where an injected one is written to.
+// Side is one of the two sockets of a relay: where a frame was read from, or where an injected one
+// is written to.
 type Side uint8
 
 const (
@@ -242,27 +248,29 @@ const (
 	ActionAsk
 )
 
-// MaxAskBody is the largest body, in bytes, that a [Decider] gets. All the bodies that a decider needs are short; the
-// longest is a failover log of 25 entries. Only refusals may be longer, because NOT_MY_VBUCKET comes with the map of
-// the whole cluster: for such a refusal the decider gets just the header. Any other [ActionAsk] frame with a longer
-// body is a protocol error.
+// MaxAskBody is the largest body, in bytes, that a [Decider] gets. All the bodies that a decider
+// needs are short; the longest is a failover log of 25 entries. Only refusals may be longer,
+// because NOT_MY_VBUCKET comes with the map of the whole cluster: for such a refusal the decider
+// gets just the header. Any other [ActionAsk] frame with a longer body is a protocol error.
 const MaxAskBody = 64 << 10
 
 // Decider decides what happens to the frames that a [Table] marks [ActionAsk].
 type Decider interface {
-	// Decide handles a batch of consecutive [ActionAsk] frames read from one side. It sets verdicts[i] for frames[i]; all
-	// start as Pass. Everything read before the batch has been written to the other side. A refusal with a body longer
-	// than [MaxAskBody] comes in a batch of its own, as a bare header; the verdict applies to the whole frame.
+	// Decide handles a batch of consecutive [ActionAsk] frames read from one side. It sets
+	// verdicts[i] for frames[i]; all start as Pass. Everything read before the batch has been
+	// written to the other side. A refusal with a body longer than [MaxAskBody] comes in a batch of
+	// its own, as a bare header; the verdict applies to the whole frame.
 	//
-	// The frames are only valid during the call. If Decide returns an error, however, the relay never reuses the frames
-	// or the verdicts, because a process that Decide called may still be reading them. Calls for the two sides come from
-	// two goroutines and may overlap; those for one side come in order. An error stops the relay with that error, and
-	// nothing of the batch is passed on. Decide must return when ctx ends, which happens as soon as the relay fails.
+	// The frames are only valid during the call. If Decide returns an error, however, the relay
+	// never reuses the frames or the verdicts, because a process that Decide called may still be
+	// reading them. Calls for the two sides come from two goroutines and may overlap; those for one
+	// side come in order. An error stops the relay with that error, and nothing of the batch is
+	// passed on. Decide must return when ctx ends, which happens as soon as the relay fails.
 	Decide(ctx context.Context, side Side, frames []mcbp.Frame, verdicts []Verdict) error
 }
 
-// Table has an [Action] for every magic and opcode. The zero value passes everything. A magic that is not
-// [mcbp.Magic.Known] is always a protocol error.
+// Table has an [Action] for every magic and opcode. The zero value passes everything. A magic that
+// is not [mcbp.Magic.Known] is always a protocol error.
 type Table struct {
 	rows [6][256]Action
 }
@@ -291,7 +299,8 @@ func (t *Table) Action(m mcbp.Magic, op mcbp.Opcode) Action {
 	return t.rows[row(m)][op]
 }
 
-// In a direction's own copy of its table, some frames are marked, so that a passing one still costs one look-up.
+// In a direction's own copy of its table, some frames are marked, so that a passing one still costs
+// one look-up.
 const (
 	// actionCount is for frames that [Relay.Controls] counts.
 	actionCount Action = 1 << 7
@@ -314,10 +323,11 @@ func (t *Table) withMarks(confirm bool) *Table {
 	return &c
 }
 
-// DefaultTable returns the table that a replication uses for frames from side. It marks these frames [ActionAsk]: the
-// answers to ADD_STREAM and CLOSE_STREAM, which we sent ourselves; STREAM_REQ and its answer, which carry a stream's
-// opaque and any rollback; STREAM_END; and SET_VBUCKET_STATE and its answer, the steps of a takeover. Everything else
-// passes, including frames with framing extras and unknown opcodes.
+// DefaultTable returns the table that a replication uses for frames from side. It marks these
+// frames [ActionAsk]: the answers to ADD_STREAM and CLOSE_STREAM, which we sent ourselves;
+// STREAM_REQ and its answer, which carry a stream's opaque and any rollback; STREAM_END; and
+// SET_VBUCKET_STATE and its answer, the steps of a takeover. Everything else passes, including
+// frames with framing extras and unknown opcodes.
 func DefaultTable(side Side) *Table {
 	t := new(Table)
 	t.Set(mcbp.MagicResponse, mcbp.OpDCPAddStream, ActionAsk)

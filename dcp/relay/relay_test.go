@@ -22,13 +22,16 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// assorted is a conversation with one frame of every kind that passes: all magics, unknown opcodes, every part.
+// assorted is a conversation with one frame of every kind that passes: all magics, unknown opcodes,
+// every part.
 func assorted() []mcbp.Frame {
 	return []mcbp.Frame{
 		noop(1),
 		mutation(7, 2, 100),
 		(&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: mcbp.OpDCPNoop, Opaque: mcbp.Opaque{9}}).Frame(),
-		(&mcbp.Packet{Magic: mcbp.MagicFramingRequest, Opcode: mcbp.OpDCPMutation, FramingExtras: []byte{0x22, 0, 1}, Key: []byte("k")}).Frame(),
+		(&mcbp.Packet{
+			Magic: mcbp.MagicFramingRequest, Opcode: mcbp.OpDCPMutation, FramingExtras: []byte{0x22, 0, 1}, Key: []byte("k"),
+		}).Frame(),
 		(&mcbp.Packet{Magic: mcbp.MagicFramingResponse, Opcode: mcbp.OpDCPAddStream, FramingExtras: []byte{0x02, 0, 1}}).Frame(),
 		(&mcbp.Packet{Magic: mcbp.MagicServerRequest, Opcode: mcbp.OpDCPStreamEnd, Value: []byte("{}")}).Frame(),
 		(&mcbp.Packet{Magic: mcbp.MagicServerResponse, Opcode: mcbp.OpDCPStreamReq}).Frame(),
@@ -66,7 +69,9 @@ func TestEverySplitPositionIsByteExact(t *testing.T) {
 func TestFramesOfAllSizesPassOverTCP(t *testing.T) {
 	g := start(t, tcp, relay.Config{})
 	var frames []mcbp.Frame
-	for _, n := range []int{0, 1, 4000, 4096, 16 << 10, 64<<10 - 24, 64 << 10, 65 << 10, 100_000, 256 << 10, 1<<20 - 58, 1 << 20, 3 << 20, 0, 10} {
+	for _, n := range []int{
+		0, 1, 4000, 4096, 16 << 10, 64<<10 - 24, 64 << 10, 65 << 10, 100_000, 256 << 10, 1<<20 - 58, 1 << 20, 3 << 20, 0, 10,
+	} {
 		frames = append(frames, mutation(1, uint32(n), n), noop(1))
 	}
 	data := join(frames...)
@@ -100,7 +105,8 @@ func TestHugeFrameStreamsThrough(t *testing.T) {
 	}
 }
 
-// Frames that need a decision, or are invalid, are found among long ones that the kernel moves unseen.
+// Frames that need a decision, or are invalid, are found among long ones that the
+// kernel moves unseen.
 func TestLongFramesDoNotHideLaterFrames(t *testing.T) {
 	long.Only(t)
 	table := relay.DefaultTable(relay.Producer)
@@ -117,7 +123,9 @@ func TestLongFramesDoNotHideLaterFrames(t *testing.T) {
 	g.relay.Watch([]uint16{1})
 	dropped := (&mcbp.Packet{Opcode: mcbp.OpDCPDeletion, Value: make([]byte, 300_000)}).Frame()
 	control := (&mcbp.Packet{Opcode: mcbp.OpDCPControl, Value: make([]byte, 100_000)}).Frame()
-	framing := (&mcbp.Packet{Magic: mcbp.MagicFramingRequest, Opcode: mcbp.OpDCPMutation, FramingExtras: []byte{0x22, 0, 1}, Value: make([]byte, 100_000)}).Frame()
+	framing := (&mcbp.Packet{
+		Magic: mcbp.MagicFramingRequest, Opcode: mcbp.OpDCPMutation, FramingExtras: []byte{0x22, 0, 1}, Value: make([]byte, 100_000),
+	}).Frame()
 	three := join(mutation(1, 1, 200_000), mutation(1, 2, 200_000), mutation(1, 3, 200_000))
 	bad := noop(9)
 	bad[0] = 0x42
@@ -147,7 +155,8 @@ func TestDroppedFramesLeaveNoTrace(t *testing.T) {
 	table := relay.DefaultTable(relay.Producer)
 	table.Set(mcbp.MagicRequest, mcbp.OpDCPMutation, relay.ActionDrop)
 	g := start(t, pipe, relay.Config{ProducerTable: table})
-	g.writeAsync(relay.Producer, join(mutation(1, 1, 0), noop(1), mutation(1, 2, 3<<20), noop(2), mutation(1, 3, 70_000), mutation(1, 4, 10), noop(3)))
+	g.writeAsync(relay.Producer,
+		join(mutation(1, 1, 0), noop(1), mutation(1, 2, 3<<20), noop(2), mutation(1, 3, 70_000), mutation(1, 4, 10), noop(3)))
 	g.expect(relay.Consumer, join(noop(1), noop(2), noop(3)))
 }
 
@@ -288,14 +297,17 @@ func TestCancelledBeforeRun(t *testing.T) {
 
 func TestFirstFailureIsTheOneReported(t *testing.T) {
 	mine := errors.New("out of step")
-	g := start(t, tcp, relay.Config{Decider: deciderFunc(func(context.Context, relay.Side, []mcbp.Frame, []relay.Verdict) error { return mine })})
+	g := start(t, tcp, relay.Config{
+		Decider: deciderFunc(func(context.Context, relay.Side, []mcbp.Frame, []relay.Verdict) error { return mine }),
+	})
 	g.write(relay.Producer, streamEnd(1, 2))
 	f := g.failure()
 	assert.Equal(t, relay.Producer, f.Side)
 	assert.Same(t, mine, f.Err)
 }
 
-// The data direction is permanently blocked, because its consumer does not read. That must not block the consumer's frames, our frames to the producer, or the decisions about them.
+// The data direction is permanently blocked, because its consumer does not read. That must not
+// block the consumer's frames, our frames to the producer, or the decisions about them.
 func TestBlockedDataDirectionHoldsUpNothingElse(t *testing.T) {
 	long.Only(t)
 	g := start(t, tcp, relay.Config{})
@@ -310,8 +322,8 @@ func TestBlockedDataDirectionHoldsUpNothingElse(t *testing.T) {
 	}
 }
 
-// The data direction runs at full speed. Every control frame of the other direction gets through, and so does its
-// answer, which travels with the data.
+// The data direction runs at full speed. Every control frame of the other direction gets through,
+// and so does its answer, which travels with the data.
 func TestSaturatedDataDirectionDoesNotStarveControlFrames(t *testing.T) {
 	long.Only(t)
 	for name, block := range map[string][]byte{"small": bytes.Repeat(mutation(1, 1, 1000), 100), "long": mutation(1, 1, 300_000)} {

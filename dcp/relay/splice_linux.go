@@ -14,15 +14,17 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// pipeSize is the pipe size to ask for: the most that an unprivileged process may have. The kernel may grant less.
+// pipeSize is the pipe size to ask for: the most that an unprivileged process may have. The kernel
+// may grant less.
 const pipeSize = 1 << 20
 
-// leastPipe is the smallest pipe that is still faster than copying. The kernel grants smaller ones to users whose pipes
-// already take up too much memory.
+// leastPipe is the smallest pipe that is still faster than copying. The kernel grants smaller ones
+// to users whose pipes already take up too much memory.
 const leastPipe = 64 << 10
 
-// splicer moves bytes from one TCP socket to another inside the kernel, through a pipe that exists from its first use until
-// release. It can also look at headers without reading them, so that whole frames can be moved this way.
+// splicer moves bytes from one TCP socket to another inside the kernel, through a pipe that exists
+// from its first use until release. It can also look at headers without reading them, so that whole
+// frames can be moved this way.
 type splicer struct {
 	d        *direction
 	src, dst syscall.RawConn
@@ -32,7 +34,8 @@ type splicer struct {
 	open     bool
 	unusable bool // the kernel refused, and would again
 
-	// Input and results of the callbacks. The callbacks are created once, so that moving bytes allocates nothing.
+	// Input and results of the callbacks. The callbacks are created once, so that moving bytes
+	// allocates nothing.
 	want     int
 	done     int
 	err      error
@@ -87,8 +90,8 @@ func (s *splicer) splice(from, to int) bool {
 	}
 }
 
-// move moves 1 to n bytes of a frame. If it returns 0 without an error, the kernel cannot do it and the caller has to copy.
-// The caller has the outlet's turn.
+// move moves 1 to n bytes of a frame. If it returns 0 without an error, the kernel cannot do it and
+// the caller has to copy. The caller has the outlet's turn.
 func (s *splicer) move(n int) (moved int, err error) {
 	if s == nil || s.unusable || !s.acquire() {
 		return 0, nil
@@ -169,8 +172,8 @@ func (s *splicer) acquire() bool {
 	return true
 }
 
-// peek returns the header at offset in the unread bytes, or nil if it has not arrived completely. It is valid until the
-// next call.
+// peek returns the header at offset in the unread bytes, or nil if it has not arrived completely.
+// It is valid until the next call.
 func (s *splicer) peek(offset int) mcbp.Frame {
 	if s == nil || s.unusable || s.near && offset > 0 {
 		return nil
@@ -182,7 +185,8 @@ func (s *splicer) peek(offset int) mcbp.Frame {
 	return s.peekedHeader()
 }
 
-// peekedHeader returns the header found by the last peek, or nil if it was incomplete or the peek failed.
+// peekedHeader returns the header found by the last peek, or nil if it was incomplete
+// or the peek failed.
 func (s *splicer) peekedHeader() mcbp.Frame {
 	if s.err != nil || s.done < len(s.header) {
 		return nil
@@ -190,9 +194,9 @@ func (s *splicer) peekedHeader() mcbp.Frame {
 	return s.header[:]
 }
 
-// await waits until bytes arrive and returns the header that they begin with, or nil if they must be read to find out. It
-// does not wait for the rest of a header: the kernel accounts for a whole segment until its last byte is read, so there may
-// be no room for the rest to arrive.
+// await waits until bytes arrive and returns the header that they begin with, or nil if they must
+// be read to find out. It does not wait for the rest of a header: the kernel accounts for a whole
+// segment until its last byte is read, so there may be no room for the rest to arrive.
 func (s *splicer) await() (mcbp.Frame, error) {
 	if s == nil || s.unusable {
 		return nil, nil
@@ -212,7 +216,8 @@ func (s *splicer) await() (mcbp.Frame, error) {
 	}
 }
 
-// peekHeader copies a header without taking it out of the socket. It returns false if nothing has arrived.
+// peekHeader copies a header without taking it out of the socket. It returns false if
+// nothing has arrived.
 func (s *splicer) peekHeader(fd uintptr) bool {
 	const peekOffset = 42 // SO_PEEK_OFF
 	s.done, s.err = 0, nil

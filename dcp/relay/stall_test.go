@@ -18,7 +18,8 @@ import (
 
 const stall = 8 * time.Second
 
-// In a synctest bubble time stands still while anything can run, and a leftover goroutine fails the test.
+// In a synctest bubble time stands still while anything can run, and a leftover
+// goroutine fails the test.
 
 func TestPeerThatAcceptsNothingIsStalled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -111,8 +112,8 @@ func TestSourceThatPausesInAStreamedFrameIsNoStall(t *testing.T) {
 	})
 }
 
-// The injected bytes wait for the consumer's socket, which accepts none because the producer stopped in the middle of a
-// frame.
+// The injected bytes wait for the consumer's socket, which accepts none because the producer
+// stopped in the middle of a frame.
 func TestInjectionBehindAFrameThatNeverEndsIsAStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, pipe, relay.Config{Stall: stall})
@@ -187,7 +188,8 @@ func TestStalledPeerUnderTLS(t *testing.T) {
 	})
 }
 
-// A long write to a TLS connection, accepted a record at a time, may take longer than the stall limit.
+// A long write to a TLS connection, accepted a record at a time, may take longer than
+// the stall limit.
 func TestSlowPeerUnderTLS(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ends := []func(testing.TB) (net.Conn, net.Conn){tlsPipe, pipe}

@@ -17,7 +17,8 @@ type Traffic struct {
 	Last time.Time
 }
 
-// Stats is the traffic of a relay. Each figure is exact, but the figures are not read at the same instant.
+// Stats is the traffic of a relay. Each figure is exact, but the figures are not read
+// at the same instant.
 type Stats struct {
 	FromConsumer, FromProducer Traffic
 }
@@ -49,8 +50,8 @@ func (r *Relay) Stats() Stats {
 	}
 }
 
-// Controls is the number of CONTROL requests and answers seen in both directions. While a connection is being
-// negotiated, a rising count shows progress. It may be called by any goroutine.
+// Controls is the number of CONTROL requests and answers seen in both directions. While a
+// connection is being negotiated, a rising count shows progress. It may be called by any goroutine.
 func (r *Relay) Controls() uint64 { return r.controls.Load() }
 
 // tallySet is a set of vbuckets, as bits. It is immutable, so that counting needs no lock.
@@ -80,16 +81,18 @@ func (s tallySet) weigh(f mcbp.Frame) uint64 {
 	return mcbp.HeaderLen + uint64(f.BodyLen())
 }
 
-// Tally sets the vbuckets whose bytes [Relay.Tallied] adds up. With an empty set, counting costs nothing. It may be
-// called by any goroutine.
+// Tally sets the vbuckets whose bytes [Relay.Tallied] adds up. With an empty set, counting costs
+// nothing. It may be called by any goroutine.
 func (r *Relay) Tally(vbs []uint16) { r.tallySet.Store(newTallySet(vbs)) }
 
-// Tallied is the total size, in bytes, of the producer's requests for the vbuckets selected by [Relay.Tally]. A request counts if its vbucket was
-// selected when it arrived. NOOPs do not count. A frame counts once its header has been read. The number never decreases.
+// Tallied is the total size, in bytes, of the producer's requests for the vbuckets selected by
+// [Relay.Tally]. A request counts if its vbucket was selected when it arrived. NOOPs do not count.
+// A frame counts once its header has been read. The number never decreases.
 func (r *Relay) Tallied() uint64 { return r.tallied.Load() }
 
-// watchSet is the set of vbuckets whose frames are counted. It is immutable except for the counters, so that counting
-// needs no lock. A page covers 256 vbuckets and exists only if one of them is watched.
+// watchSet is the set of vbuckets whose frames are counted. It is immutable except for the
+// counters, so that counting needs no lock. A page covers 256 vbuckets and exists only if one of
+// them is watched.
 type watchSet struct {
 	pages [256]*watchPage
 }
@@ -143,16 +146,18 @@ func (s *watchSet) count(f mcbp.Frame) {
 	}
 }
 
-// Watch sets the vbuckets whose frames from the producer are counted. With an empty set, counting costs nothing. It may
-// be called by any goroutine, and takes about a microsecond plus a nanosecond per vbucket.
+// Watch sets the vbuckets whose frames from the producer are counted. With an empty set, counting
+// costs nothing. It may be called by any goroutine, and takes about a microsecond plus a nanosecond
+// per vbucket.
 func (r *Relay) Watch(vbs []uint16) {
 	r.watchMu.Lock()
 	defer r.watchMu.Unlock()
 	r.watched.Store(r.watched.Load().with(vbs))
 }
 
-// Seen is the number of requests from the producer for a watched vbucket, excluding NOOPs; 0 if the vbucket is not
-// watched. Only differences between readings are meaningful: counting may have begun before the latest Watch.
+// Seen is the number of requests from the producer for a watched vbucket, excluding NOOPs; 0 if the
+// vbucket is not watched. Only differences between readings are meaningful: counting may have begun
+// before the latest Watch.
 func (r *Relay) Seen(vb uint16) uint64 {
 	if c := r.watched.Load().counter(vb); c != nil {
 		return c.Load()
@@ -160,24 +165,28 @@ func (r *Relay) Seen(vb uint16) uint64 {
 	return 0
 }
 
-// Confirmed records, for each vbucket, the highest seqno up to which a consumer may have acknowledged durable writes. All relays of a consumer share
-// one Confirmed, so the seqnos are kept when a connection ends. The zero value is empty.
+// Confirmed records, for each vbucket, the highest seqno up to which a consumer may have
+// acknowledged durable writes. All relays of a consumer share one Confirmed, so the seqnos are kept
+// when a connection ends. The zero value is empty.
 type Confirmed struct {
-	// pages have the seqnos plus one, 256 vbuckets each, since 0 stands for an unknown one. A page exists only if it is needed.
+	// pages have the seqnos plus one, 256 vbuckets each, since 0 stands for an unknown one. A page
+	// exists only if it is needed.
 	pages  [256]atomic.Pointer[[256]atomic.Uint64]
 	sealed atomic.Bool
 }
 
 var errSealed = errors.New("the consumer's acknowledgements are no longer forwarded")
 
-// note records a frame from the consumer before it is passed on, and reports whether it may be passed on.
+// note records a frame from the consumer before it is passed on, and reports whether it may be
+// passed on.
 func (c *Confirmed) note(f mcbp.Frame) bool {
 	c.raise(f.VBucket(), confirmedBy(f))
 	return !c.sealed.Load() // checked last: either Seal has seen the seqno, or the frame is not forwarded
 }
 
-// confirmedBy returns up to which seqno a frame confirms durable writes; others may follow it in f. A STREAM_REQ shows
-// what the replica has, and so what it may have confirmed over connections of another process.
+// confirmedBy returns up to which seqno a frame confirms durable writes; others may follow it in f.
+// A STREAM_REQ shows what the replica has, and so what it may have confirmed over connections of
+// another process.
 func confirmedBy(f mcbp.Frame) uint64 {
 	if n := mcbp.HeaderLen + int(f.BodyLen()); n <= len(f) {
 		f = f[:n]
@@ -203,8 +212,8 @@ func (c *Confirmed) raise(vb uint16, seqno uint64) {
 	}
 }
 
-// Seal returns the seqnos of all known vbuckets. From then on, a relay fails when the consumer tries to acknowledge
-// a durable write.
+// Seal returns the seqnos of all known vbuckets. From then on, a relay fails when the consumer
+// tries to acknowledge a durable write.
 func (c *Confirmed) Seal() map[uint16]uint64 {
 	c.sealed.Store(true)
 	all := map[uint16]uint64{}

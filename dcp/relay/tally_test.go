@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// The sum is the number of bytes that the producer has sent for the vbuckets, in short frames and long ones, including those that the
-// kernel moves.
+// The sum is the number of bytes that the producer has sent for the vbuckets, in short frames and
+// long ones, including those that the kernel moves.
 func TestBytesOfAVBucketAreAddedUp(t *testing.T) {
 	for name, dial := range map[string]func(testing.TB) (near, far net.Conn){"pipe": pipe, "tcp": tcp} {
 		t.Run(name, func(t *testing.T) {

@@ -8,16 +8,19 @@ import (
 	"sync"
 )
 
-// tlsBatch is the most that is read from a socket under TLS, or encrypted for it, at a time. It fits into the CPU's cache.
+// tlsBatch is the most that is read from a socket under TLS, or encrypted for it, at a time. It
+// fits into the CPU's cache.
 const tlsBatch = 256 << 10
 
 var errTLSBacklog = errors.New("too many unsent TLS messages")
 
-// UnderTLS wraps a socket that is about to be passed to [tls.Client] or [tls.Server]. A relay can then read and write many records with one system
-// call, where crypto/tls makes one for each. Until a relay gets the TLS connection, the wrapper changes nothing.
+// UnderTLS wraps a socket that is about to be passed to [tls.Client] or [tls.Server]. A relay can
+// then read and write many records with one system call, where crypto/tls makes one for each. Until
+// a relay gets the TLS connection, the wrapper changes nothing.
 func UnderTLS(socket net.Conn) net.Conn { return &recordSocket{Conn: socket} }
 
-// recordSocket buffers encrypted records between a TLS connection and its socket. It borrows its buffers, so an idle one has none.
+// recordSocket buffers encrypted records between a TLS connection and its socket. It borrows its
+// buffers, so an idle one has none.
 type recordSocket struct {
 	net.Conn
 
@@ -27,13 +30,15 @@ type recordSocket struct {
 	draining bool  // Read must not wait for the socket
 	failure  error // an error that came together with data, and is returned next
 
-	// TLS also writes while it reads, to answer a key update. That answer waits for the next data, as TLS 1.3 allows.
+	// TLS also writes while it reads, to answer a key update. That answer waits for the next data,
+	// as TLS 1.3 allows.
 	mu      sync.Mutex
 	holding bool // an outlet does the writing
 	out     []byte
 }
 
-// recordSocketOf returns nil unless conn is a TLS connection over [UnderTLS] that has finished its handshake.
+// recordSocketOf returns nil unless conn is a TLS connection over [UnderTLS] that has finished its
+// handshake.
 func recordSocketOf(conn net.Conn) *recordSocket {
 	if secure, ok := conn.(*tls.Conn); ok {
 		if s, ok := secure.NetConn().(*recordSocket); ok && secure.ConnectionState().HandshakeComplete {
@@ -43,8 +48,10 @@ func recordSocketOf(conn net.Conn) *recordSocket {
 	return nil
 }
 
-// decrypt waits for one record, and adds those that have arrived with it, as far as they fit into p. class is that of the direction's buffer. It reads
-// further ahead than that, or the buffer would never fill up and grow. With the smallest buffer no deadline ends the wait, so it borrows nothing.
+// decrypt waits for one record, and adds those that have arrived with it, as far as they fit into
+// p. class is that of the direction's buffer. It reads further ahead than that, or the buffer would
+// never fill up and grow. With the smallest buffer no deadline ends the wait, so it borrows
+// nothing.
 func (s *recordSocket) decrypt(secure net.Conn, p []byte, class int) (n int, err error) {
 	if s.failure != nil {
 		return 0, s.failure
@@ -89,7 +96,8 @@ func (s *recordSocket) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// hold makes Write collect records for encrypt. It returns the socket, to which the caller must write them.
+// hold makes Write collect records for encrypt. It returns the socket, to which the caller must
+// write them.
 func (s *recordSocket) hold() net.Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -97,7 +105,8 @@ func (s *recordSocket) hold() net.Conn {
 	return s.Conn
 }
 
-// encrypt returns the records for b, after any that TLS has written since the last call. They are in space if they fit.
+// encrypt returns the records for b, after any that TLS has written since the last call. They are
+// in space if they fit.
 func (s *recordSocket) encrypt(secure net.Conn, b, space []byte) ([]byte, error) {
 	s.mu.Lock()
 	s.out = append(space[:0], s.out...)

@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// withAndWithoutBatches runs a test in virtual time, on TLS connections with and without [relay.UnderTLS].
+// withAndWithoutBatches runs a test in virtual time, on TLS connections with and without
+// [relay.UnderTLS].
 func withAndWithoutBatches(t *testing.T, test func(*testing.T, *rig)) {
 	for name, dial := range map[string]func(testing.TB) (near, far net.Conn){
 		"records": tlsPipe,

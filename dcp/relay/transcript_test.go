@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// transcript is a conversation of real engines: what each has sent, and what the manager in the middle passed on.
+// transcript is a conversation of real engines: what each has sent, and what the manager in the
+// middle passed on.
 type transcript struct {
 	read, passed [2][]mcbp.Frame // by the sending side, and by the receiving side
 }
@@ -56,7 +57,8 @@ func readTranscript(t *testing.T, path string) (tr transcript) {
 	return tr
 }
 
-// dropAnswers drops the answers to a manager's own requests, which must never reach the other engine.
+// dropAnswers drops the answers to a manager's own requests, which must never reach the
+// other engine.
 func dropAnswers(_ context.Context, _ relay.Side, frames []mcbp.Frame, verdicts []relay.Verdict) error {
 	for i, f := range frames {
 		if f.IsResponse() && (f.Opcode() == mcbp.OpDCPAddStream || f.Opcode() == mcbp.OpDCPCloseStream) {

@@ -32,9 +32,9 @@ const (
 	pagesAhead   = 6 * pageSize
 )
 
-// walk handles the frames in the buffer, and the missing rest of the last one if it can be streamed. It returns how many
-// bytes the buffer must hold before it is worth calling again. Frames that pass have been written when it returns, even with
-// an error.
+// walk handles the frames in the buffer, and the missing rest of the last one if it can be
+// streamed. It returns how many bytes the buffer must hold before it is worth calling again. Frames
+// that pass have been written when it returns, even with an error.
 func (d *direction) walk(ctx context.Context) (need int, err error) {
 	w := d.pass()
 	w.data = d.buf.pending()
@@ -102,14 +102,15 @@ func (w *walk) run(ctx context.Context) (need int, err error) {
 	}
 }
 
-// passRun skips a run of ordinary frames that simply pass, which are nearly all of them. The loop in run could handle them
-// too, but takes several times as long. Anything special ends the run: another action, framing extras, an unknown magic,
-// impossible lengths, or missing bytes.
+// passRun skips a run of ordinary frames that simply pass, which are nearly all of them. The loop
+// in run could handle them too, but takes several times as long. Anything special ends the run:
+// another action, framing extras, an unknown magic, impossible lengths, or missing bytes.
 //
-// Nearly all its time goes into waiting for memory, because the place of a header is known only when the one before it has
-// been read. So it touches bytes ahead of it: a little ahead, to have the next short frames in the cache, and once per page
-// far ahead, to have the address translated. That saves a third of the time for frames of 64 bytes to 1 KiB, and costs
-// nothing for longer ones.
+// Nearly all its time goes into waiting for memory, because the place of a header is known only
+// when the one before it has been read. So it touches bytes ahead of it: a little ahead, to have
+// the next short frames in the cache, and once per page far ahead, to have the address translated.
+// That saves a third of the time for frames of 64 bytes to 1 KiB, and costs nothing for longer
+// ones.
 func (w *walk) passRun() {
 	data, pos, seen, prefetched := w.data, w.pos, uint64(0), byte(0)
 	table, watched, tally, maxBody := w.table, w.watched, w.tally, w.r.cfg.MaxBody
@@ -158,8 +159,8 @@ func (w *walk) count(f mcbp.Frame, action Action) {
 	}
 }
 
-// publish makes the counts visible. It runs before the frames are written, so that nobody sees their effect before they
-// are counted.
+// publish makes the counts visible. It runs before the frames are written, so that nobody sees
+// their effect before they are counted.
 func (w *walk) publish() {
 	w.meter.frames.Add(w.seen)
 	if w.controls > 0 {
@@ -171,7 +172,8 @@ func (w *walk) publish() {
 	w.seen, w.controls, w.tallied = 0, 0, 0
 }
 
-// ask has the decider judge the current frame and the asked frames that directly follow it, and carries out the verdicts.
+// ask has the decider judge the current frame and the asked frames that directly follow it, and
+// carries out the verdicts.
 func (w *walk) ask(ctx context.Context) error {
 	if err := w.flush(ctx); err != nil {
 		return err
@@ -209,13 +211,14 @@ func (w *walk) decide(ctx context.Context) ([]Verdict, error) {
 	return verdicts, nil
 }
 
-// isRefusal reports whether a frame is a response whose status says everything; its body is just a text or the cluster map.
+// isRefusal reports whether a frame is a response whose status says everything; its body is just a
+// text or the cluster map.
 func isRefusal(f mcbp.Frame) bool {
 	return f.IsResponse() && f.Status() != mcbp.StatusSuccess && f.Status() != mcbp.StatusRollback
 }
 
-// askByHeader has the decider judge only the header of a refusal that is too long to assemble. It returns the action for the
-// whole frame.
+// askByHeader has the decider judge only the header of a refusal that is too long to assemble. It
+// returns the action for the whole frame.
 func (w *walk) askByHeader(ctx context.Context, f mcbp.Frame, action Action) (Action, error) {
 	if err := w.flush(ctx); err != nil {
 		return 0, err
@@ -235,8 +238,8 @@ func (w *walk) askByHeader(ctx context.Context, f mcbp.Frame, action Action) (Ac
 	return ActionPass | action&actionMarks, nil
 }
 
-// collect gathers the batch that begins with the current frame, which is complete. It ends at the first frame that is
-// incomplete or malformed; that one is handled later.
+// collect gathers the batch that begins with the current frame, which is complete. It ends at the
+// first frame that is incomplete or malformed; that one is handled later.
 func (w *walk) collect() {
 	w.batch = w.batch[:0]
 	for rest := w.data[w.pos:]; len(w.batch) < maxBatch; {
@@ -290,8 +293,9 @@ func (w *walk) refuse(ctx context.Context, reason error) error {
 	return &Failure{Side: w.from, Err: reason}
 }
 
-// stream passes on a frame, of which missing bytes have not arrived yet, without assembling it, and then the long frames
-// right behind it. It keeps the turn from the first byte of a frame to the last, so that nothing is injected into it.
+// stream passes on a frame, of which missing bytes have not arrived yet, without assembling it, and
+// then the long frames right behind it. It keeps the turn from the first byte of a frame to the
+// last, so that nothing is injected into it.
 func (w *walk) stream(ctx context.Context, missing int) error {
 	w.publish()
 	if err := w.out.take(ctx); err != nil {
@@ -306,9 +310,10 @@ func (w *walk) stream(ctx context.Context, missing int) error {
 	return w.moveLongFrames(missing)
 }
 
-// streamNext waits for the frame after a streamed one. If that is long too, it is streamed without reading even its header.
-// Otherwise streamNext returns how many bytes may be read into the buffer: only a header if the frame may still turn out to
-// be long, because its body should bypass the buffer. The buffer must be empty.
+// streamNext waits for the frame after a streamed one. If that is long too, it is streamed without
+// reading even its header. Otherwise streamNext returns how many bytes may be read into the buffer:
+// only a header if the frame may still turn out to be long, because its body should bypass the
+// buffer. The buffer must be empty.
 func (d *direction) streamNext(ctx context.Context) (limit int, err error) {
 	h, err := d.splicer.await()
 	switch {
@@ -328,11 +333,12 @@ func (d *direction) streamNext(ctx context.Context) (limit int, err error) {
 	return 0, w.moveLongFrames(0)
 }
 
-// runLength is how many bytes of long frames are moved at once if they have arrived. It matches the size of the pipe: longer
-// runs make fewer and fuller packets.
+// runLength is how many bytes of long frames are moved at once if they have arrived. It matches the
+// size of the pipe: longer runs make fewer and fuller packets.
 const runLength = 1 << 20
 
-// moveLongFrames moves the rest of a frame and the long frames right behind it as they arrive. The caller has the turn.
+// moveLongFrames moves the rest of a frame and the long frames right behind it as they arrive. The
+// caller has the turn.
 func (w *walk) moveLongFrames(left int) error {
 	for {
 		left += w.extend(left)
@@ -350,8 +356,8 @@ func (w *walk) moveLongFrames(left int) error {
 	}
 }
 
-// extend finds and counts the long frames that have arrived behind the next left bytes, and returns their total length. It
-// stops when injected frames are waiting for the end of the run.
+// extend finds and counts the long frames that have arrived behind the next left bytes, and returns
+// their total length. It stops when injected frames are waiting for the end of the run.
 func (w *walk) extend(left int) (more int) {
 	for left+more < runLength && !w.out.hasInjected() {
 		h := w.splicer.peek(left + more)
@@ -369,7 +375,8 @@ func (w *walk) extend(left int) (more int) {
 	return more
 }
 
-// longFrame returns the length of the frame with header h if it passes and is long enough to stream, and otherwise 0.
+// longFrame returns the length of the frame with header h if it passes and is long enough to
+// stream, and otherwise 0.
 func (w *walk) longFrame(h mcbp.Frame) int {
 	n, err := mcbp.FrameLen(h, w.r.cfg.MaxBody)
 	if err != nil || n < streamFrom || w.table.rows[row(h.Magic())][h.Opcode()]&^actionMarks != ActionPass {

@@ -20,7 +20,8 @@ const IncompleteHeader = "Shearpin-Incomplete"
 // Current can be used in place of an ID to refer to the running rebalance.
 const Current = "current"
 
-// Heartbeat is the longest that a stream stays silent. A client may give up after several heartbeats without any data.
+// Heartbeat is the longest that a stream stays silent. A client may give up after several
+// heartbeats without any data.
 const Heartbeat = 2 * time.Second
 
 // Longest is the manager's timeout for requests that have to wait for the nodes.
@@ -30,8 +31,9 @@ const Longest = 10 * time.Minute
 type RebalanceRequest struct {
 	// Add lists nodes to add to the cluster before the rebalance starts.
 	Add []cluster.Node `json:"add,omitempty"`
-	// Keep are the nodes that should hold data afterwards. Remove are those that should not; they leave the cluster
-	// once the rebalance is complete. Set at most one of the two; with neither, all nodes of the cluster hold data.
+	// Keep are the nodes that should hold data afterwards. Remove are those that should not; they
+	// leave the cluster once the rebalance is complete. Set at most one of the two; with neither,
+	// all nodes of the cluster hold data.
 	Keep   []string `json:"keep,omitempty"`
 	Remove []string `json:"remove,omitempty"`
 	// Buckets are the buckets to rebalance, in this order; empty means all.
@@ -40,20 +42,21 @@ type RebalanceRequest struct {
 	Plan *cluster.Plan `json:"plan,omitempty"`
 	// Force starts the rebalance even if nodes lack memory or disk space for their new copies.
 	Force bool `json:"force,omitempty"`
-	// RebuildOnly only builds the missing replicas, on the nodes that already have copies. It can only
-	// be combined with Buckets and Force, and can't be planned.
+	// RebuildOnly only builds the missing replicas, on the nodes that already have copies. It can
+	// only be combined with Buckets and Force, and can't be planned.
 	RebuildOnly bool `json:"rebuild_only,omitempty"`
 }
 
 // Started has the ID of a new rebalance.
 type Started struct {
 	ID string `json:"id"`
-	// Resumes means that if this manager is lost, the next one resumes the rebalance, which can still be found under this ID.
+	// Resumes means that if this manager is lost, the next one resumes the rebalance, which can
+	// still be found under this ID.
 	Resumes bool `json:"resumes,omitempty"`
 }
 
-// Update is one line in the stream of a rebalance. Every update except the last has the progress. The last has the report, or a problem if the
-// outcome will never be known.
+// Update is one line in the stream of a rebalance. Every update except the last has the progress.
+// The last has the report, or a problem if the outcome will never be known.
 type Update struct {
 	Progress *cluster.Progress `json:"progress,omitempty"`
 	Report   *cluster.Report   `json:"report,omitempty"`
@@ -68,11 +71,12 @@ type Bucket struct {
 	Replicas   *int   `json:"replicas"`
 	QuotaBytes int64  `json:"quota_bytes,omitempty"`
 	Directory  string `json:"directory,omitempty"`
-	// Eviction is value_only (the default) or full_eviction; for an ephemeral bucket, fail_new_data (the default) or auto_delete. Copy is dcp (the
-	// default) or files.
+	// Eviction is value_only (the default) or full_eviction; for an ephemeral bucket, fail_new_data
+	// (the default) or auto_delete. Copy is dcp (the default) or files.
 	Eviction cluster.Eviction   `json:"eviction,omitempty"`
 	Copy     cluster.CopyMethod `json:"copy,omitempty"`
-	// Kind is persistent or ephemeral. Without it, an existing bucket keeps its kind, and a new one is persistent.
+	// Kind is persistent or ephemeral. Without it, an existing bucket keeps its kind, and a new one
+	// is persistent.
 	Kind cluster.BucketKind `json:"kind,omitempty"`
 	// Backend is empty for Couchstore, or magma, which is untested.
 	Backend string `json:"backend,omitempty"`
@@ -89,7 +93,8 @@ type NewBucket struct {
 
 // Erase is the body of a request to flush or delete a bucket.
 type Erase struct {
-	// Confirm is required, because the documents are permanently deleted. Without it, the answer says how many documents would be deleted.
+	// Confirm is required, because the documents are permanently deleted. Without it, the answer
+	// says how many documents would be deleted.
 	Confirm bool `json:"confirm,omitempty"`
 }
 
@@ -105,7 +110,8 @@ type Janitor struct {
 	cluster.JanitorReport
 	// Problems describes, for each bucket, what could not be repaired.
 	Problems map[string][]string `json:"problems,omitempty"`
-	// Held lists, for each bucket, the vbuckets that were left unchanged. Their reasons are among the problems.
+	// Held lists, for each bucket, the vbuckets that were left unchanged. Their reasons are among
+	// the problems.
 	Held map[string][]cluster.HeldVBucket `json:"held,omitempty"`
 }
 
@@ -121,30 +127,35 @@ type Failover struct {
 	*cluster.FailoverReport
 	// Problems describes, for each bucket, what could not be done.
 	Problems map[string][]string `json:"problems,omitempty"`
-	// Held lists, for each bucket, the vbuckets that were left unchanged. Their reasons are among the problems.
+	// Held lists, for each bucket, the vbuckets that were left unchanged. Their reasons are among
+	// the problems.
 	Held map[string][]cluster.HeldVBucket `json:"held,omitempty"`
-	// Short lists the remaining nodes that lack memory or disk space for the copies that the next rebalance would give them.
+	// Short lists the remaining nodes that lack memory or disk space for the copies that the next
+	// rebalance would give them.
 	Short []cluster.NodeRoom `json:"short,omitempty"`
 }
 
-// AddBack is the body of a request to add a failed-over node back. It says whether the node's diverged copies may be deleted, and how long to wait
-// for the node.
+// AddBack is the body of a request to add a failed-over node back. It says whether the node's
+// diverged copies may be deleted, and how long to wait for the node.
 type AddBack struct {
 	// DiscardDiverged lets the next rebalance delete copies with data that their active lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
-	// WaitSeconds is how long to wait until the node answers, is added back, and is ready. If it is 0, a node that does not answer is refused at
-	// once.
+	// WaitSeconds is how long to wait until the node answers, is added back, and is ready. If it is
+	// 0, a node that does not answer is refused at once.
 	WaitSeconds float64 `json:"wait_s,omitempty"`
 }
 
 // AddedBack is the result of adding a node back.
 type AddedBack struct {
-	// Was is the node's previous membership. For a node that was active already, only DiscardDiverged is applied.
+	// Was is the node's previous membership. For a node that was active already, only
+	// DiscardDiverged is applied.
 	Was cluster.Membership `json:"was,omitempty"`
-	// DiscardDiverged means that the next rebalance may delete copies with data that their active lacks.
+	// DiscardDiverged means that the next rebalance may delete copies with data that
+	// their active lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
-	// Diverged describes, as text, how many changes only the diverged copies have. It covers the buckets in which a rebalance has
-	// compared the copies. The status has the same numbers as fields.
+	// Diverged describes, as text, how many changes only the diverged copies have. It covers the
+	// buckets in which a rebalance has compared the copies. The status has the same numbers as
+	// fields.
 	Diverged string `json:"diverged,omitempty"`
 }
 
@@ -160,7 +171,8 @@ type Maintenance struct {
 	*cluster.Maintenance
 }
 
-// Adopt is the body of a request to adopt a bucket's map from its nodes. It names the nodes that do not have to answer.
+// Adopt is the body of a request to adopt a bucket's map from its nodes. It names the nodes that do
+// not have to answer.
 type Adopt struct {
 	Without []string `json:"without,omitempty"`
 }
@@ -183,7 +195,8 @@ type Status struct {
 	Release string `json:"release,omitempty"`
 }
 
-// Managers describes the managers of a cluster, and their etcd. The leader checks them every two seconds.
+// Managers describes the managers of a cluster, and their etcd. The leader checks them
+// every two seconds.
 type Managers struct {
 	// Age is the time since that check began. Older releases leave it out.
 	Age time.Duration `json:"age_ns,omitempty"`
@@ -193,13 +206,17 @@ type Managers struct {
 	// Missing is the number of configured managers that are neither the leader nor a standby.
 	Missing int          `json:"missing,omitempty"`
 	Etcd    []EtcdMember `json:"etcd"`
-	// EtcdPeers has the peer URL of each member that etcd really has, whereas Etcd has the configured endpoints. It is empty if etcd doesn't say.
+	// EtcdPeers has the peer URL of each member that etcd really has, whereas Etcd has the
+	// configured endpoints. It is empty if etcd doesn't say.
 	EtcdPeers []string `json:"etcd_peers,omitempty"`
-	// EmptyStore means that the store has no buckets and all agents reject this manager, so the cluster may already have another leader.
+	// EmptyStore means that the store has no buckets and all agents reject this manager, so the
+	// cluster may already have another leader.
 	EmptyStore bool `json:"empty_store,omitempty"`
-	// LostButAnswering are the nodes that a recovery has declared lost in the last 30 days, but whose addresses accept connections.
+	// LostButAnswering are the nodes that a recovery has declared lost in the last 30 days, but
+	// whose addresses accept connections.
 	LostButAnswering []cluster.Node `json:"lost_but_answering,omitempty"`
-	// Strays are managers that are running, but don't belong to the cluster. They are not in Standbys.
+	// Strays are managers that are running, but don't belong to the cluster. They are not in
+	// Standbys.
 	Strays []StrayManager `json:"strays,omitempty"`
 }
 
@@ -215,15 +232,16 @@ type StrayManager struct {
 // Manager is a leader or a standby.
 type Manager struct {
 	Name string `json:"name"`
-	// URL is this manager's entry in the configured list of managers. It is empty if no entry has an address of the manager's machine.
+	// URL is this manager's entry in the configured list of managers. It is empty if no entry has
+	// an address of the manager's machine.
 	URL string `json:"url,omitempty"`
 	// Unfit is the reason why this manager can't act as leader, such as an expired certificate.
 	Unfit string `json:"unfit,omitempty"`
 	// Differs lists the cluster-wide keys, separated by commas, in which a standby's configuration
 	// differs from the leader's. Standbys before 0.8 are not compared.
 	Differs string `json:"differs,omitempty"`
-	// Unverified means that managers have been retired, and that this standby's release is too old to
-	// show that it isn't one of them.
+	// Unverified means that managers have been retired, and that this standby's release is too old
+	// to show that it isn't one of them.
 	Unverified bool `json:"unverified,omitempty"`
 }
 
@@ -231,8 +249,8 @@ type Manager struct {
 type EtcdMember struct {
 	Endpoint string `json:"endpoint"`
 	Version  string `json:"version,omitempty"`
-	// Problem is why the member can't be used. Full means that etcd has no space left, Outdated that its version is older than the oldest
-	// supported one.
+	// Problem is why the member can't be used. Full means that etcd has no space left, Outdated
+	// that its version is older than the oldest supported one.
 	Problem  string `json:"problem,omitempty"`
 	Full     bool   `json:"full,omitempty"`
 	Outdated bool   `json:"outdated,omitempty"`
@@ -243,7 +261,8 @@ type Configuration struct {
 	File string `json:"file"`
 	// Read is when the configuration in force was read.
 	Read time.Time `json:"read"`
-	// Errors lists why the last reload rejected the file, or which of the file's settings could not be applied.
+	// Errors lists why the last reload rejected the file, or which of the file's settings could not
+	// be applied.
 	Errors []string `json:"errors,omitempty"`
 	// Expiring has a sentence for each certificate that has expired, or will within two weeks.
 	Expiring []string `json:"expiring,omitempty"`
@@ -255,11 +274,13 @@ type Configuration struct {
 	Differences []Difference `json:"differences,omitempty"`
 }
 
-// MissingBucket is a configured bucket that does not exist yet. Reason is empty as long as nothing has failed.
+// MissingBucket is a configured bucket that does not exist yet. Reason is empty as long as nothing
+// has failed.
 type MissingBucket struct {
 	Name   string `json:"name"`
 	Reason string `json:"reason,omitempty"`
-	// Node is the node that keeps the bucket from being created, or one of them. It is empty if no node is to blame.
+	// Node is the node that keeps the bucket from being created, or one of them. It is empty if no
+	// node is to blame.
 	Node string `json:"node,omitempty"`
 }
 
@@ -273,11 +294,13 @@ func (b MissingBucket) String() string {
 
 // Difference is one setting in which a cluster differs from its configuration.
 type Difference struct {
-	// Field is the key, such as nodes[2].addr, and Line its line in the file. Name is the node or bucket.
+	// Field is the key, such as nodes[2].addr, and Line its line in the file. Name is
+	// the node or bucket.
 	Field string `json:"field"`
 	Line  int    `json:"line,omitempty"`
 	Name  string `json:"name"`
-	// Configured and Cluster are the values in the file and in the cluster; a missing value is empty.
+	// Configured and Cluster are the values in the file and in the cluster; a missing
+	// value is empty.
 	Configured string `json:"configured,omitempty"`
 	Cluster    string `json:"cluster,omitempty"`
 	// Text describes the difference and how to resolve it.
@@ -286,10 +309,12 @@ type Difference struct {
 
 // Reloaded is the result of reading the configuration again.
 type Reloaded struct {
-	// Changed are the keys that have changed and are now in effect. Restart are those that need a restart.
+	// Changed are the keys that have changed and are now in effect. Restart are those
+	// that need a restart.
 	Changed []string `json:"changed"`
 	Restart []string `json:"restart,omitempty"`
-	// Errors are the changes that could not be applied, such as adding a node that belongs to another cluster.
+	// Errors are the changes that could not be applied, such as adding a node that belongs to
+	// another cluster.
 	Errors []string `json:"errors,omitempty"`
 }
 
@@ -321,12 +346,14 @@ type Process struct {
 type Problem struct {
 	// Code identifies the problem for programs.
 	Code string `json:"code"`
-	// Text is the message for people. Cause is the same message split into its chain of causes, outermost first.
+	// Text is the message for people. Cause is the same message split into its chain of causes,
+	// outermost first.
 	Text  string   `json:"text"`
 	Cause []string `json:"cause,omitempty"`
 	// Documents is the number of documents that an unconfirmed request would delete.
 	Documents *uint64 `json:"documents,omitempty"`
-	// Unsafe is what a refused failover would lose. Text may list only the first few of these vbuckets.
+	// Unsafe is what a refused failover would lose. Text may list only the first few of these
+	// vbuckets.
 	Unsafe *cluster.UnsafeFailover `json:"unsafe,omitempty"`
 	// Leader is the URL of the manager that leads, if a standby knows it.
 	Leader string `json:"leader,omitempty"`

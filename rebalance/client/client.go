@@ -84,7 +84,8 @@ func NewTCPClient(addr, token string) *Client {
 	return newClient("http://"+addr, addr, token, dialTCP)
 }
 
-// NewTLSClient is [NewTCPClient] for a manager that uses TLS. config says which certificates are trusted.
+// NewTLSClient is [NewTCPClient] for a manager that uses TLS. config says which
+// certificates are trusted.
 func NewTLSClient(addr, token string, config *tls.Config) *Client {
 	c := newClient("https://"+addr, addr, token, dialTCP)
 	c.managers[0].http.Transport.(*http.Transport).TLSClientConfig = config
@@ -97,8 +98,8 @@ func dialTCP(ctx context.Context, network, addr string) (net.Conn, error) {
 	return resolve.System.Dial(ctx, network, addr)
 }
 
-// NewLeaderClient returns a client that talks to whichever of the given managers is the leader. It never contacts any other address,
-// because its requests carry the token.
+// NewLeaderClient returns a client that talks to whichever of the given managers is the leader. It
+// never contacts any other address, because its requests carry the token.
 func NewLeaderClient(clients ...*Client) *Client {
 	all := &Client{last: new(atomic.Int64)}
 	for _, c := range clients {
@@ -115,8 +116,8 @@ func newClient(base, where, token string, dial func(ctx context.Context, network
 	}}}}
 }
 
-// WithReason returns a client that sends this reason with every change. The manager records the reason in its log, its event log and its
-// reports. The new client shares its connections with c.
+// WithReason returns a client that sends this reason with every change. The manager records the
+// reason in its log, its event log and its reports. The new client shares its connections with c.
 func (c *Client) WithReason(reason string) *Client {
 	with := *c
 	with.reason = reason
@@ -130,7 +131,8 @@ func (c *Client) Close() {
 	}
 }
 
-// Do sends any request, such as one that only a newer manager supports. It decodes the response into out, unless out is nil.
+// Do sends any request, such as one that only a newer manager supports. It decodes the response
+// into out, unless out is nil.
 func (c *Client) Do(ctx context.Context, method, path string, in, out any) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, Longest+silenceTimeout, errSilent)
 	defer cancel()
@@ -152,12 +154,14 @@ func (c *Client) Do(ctx context.Context, method, path string, in, out any) error
 	return nil
 }
 
-// IncompleteError means that the response is partial, because the manager could not collect all of the data.
+// IncompleteError means that the response is partial, because the manager could not collect all of
+// the data.
 type IncompleteError struct{ Why string }
 
 func (e *IncompleteError) Error() string { return e.Why }
 
-// Copy writes the response to any GET request to w, unchanged. It returns an *[IncompleteError] if the response is marked as incomplete.
+// Copy writes the response to any GET request to w, unchanged. It returns an *[IncompleteError] if
+// the response is marked as incomplete.
 func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
 	if w == nil {
 		return errors.New("client: the writer is nil")
@@ -181,12 +185,14 @@ func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
 // livenessTimeout bounds the liveness check of one of several managers.
 const livenessTimeout = 2 * time.Second
 
-// send returns a successful answer. The caller closes its body. With several managers, it skips those that fail a liveness check, and standbys refuse
-// without acting, so no request is carried out twice.
+// send returns a successful answer. The caller closes its body. With several managers, it skips
+// those that fail a liveness check, and standbys refuse without acting, so no request is carried
+// out twice.
 func (c *Client) send(ctx context.Context, method, path string, in any) (*http.Response, error) {
 	names, _, _ := strings.Cut(path, "?")
 	switch {
-	case strings.Contains(names, "//") || len(names) > 1 && strings.HasSuffix(names, "/"): // an empty name, probably from an unset variable in a script
+	case strings.Contains(names, "//") || len(names) > 1 && strings.HasSuffix(names, "/"):
+		// an empty name, probably from an unset variable in a script
 		return nil, &Problem{Code: CodeBadRequest, Text: "a name is empty"}
 	case len(c.managers) == 0:
 		return nil, errors.New("the client has no manager address")
@@ -280,7 +286,9 @@ func refusal(answer *http.Response, where string) error {
 	}
 	switch answer.StatusCode {
 	case http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout: // a manager would have sent JSON
-		return &UnreachableError{Where: where, Err: fmt.Errorf("a proxy answers with %d %s", answer.StatusCode, http.StatusText(answer.StatusCode))}
+		return &UnreachableError{
+			Where: where, Err: fmt.Errorf("a proxy answers with %d %s", answer.StatusCode, http.StatusText(answer.StatusCode)),
+		}
 	}
 	return &Problem{Code: CodeFailed, Text: "status " + answer.Status + ": " + strings.TrimSpace(string(text[:min(len(text), 200)]))}
 }
@@ -288,8 +296,8 @@ func refusal(answer *http.Response, where string) error {
 // errSilent means that the manager stopped sending.
 var errSilent = errors.New("it stopped answering")
 
-// stream yields the objects of a streamed answer. An error is the last thing it yields; what happened afterwards is
-// unknown.
+// stream yields the objects of a streamed answer. An error is the last thing it yields; what
+// happened afterwards is unknown.
 func stream[T any](ctx context.Context, c *Client, path string) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		ctx, cancel := context.WithCancelCause(ctx)

@@ -81,7 +81,9 @@ func TestAnAbsentManagerIsUnreachable(t *testing.T) {
 // An operator who reads "no manager" would start a second one.
 func TestASocketOfAnotherUserIsNotReportedAsAMissingManager(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "c.sock")
-	err := &client.UnreachableError{Where: path, Err: &net.OpError{Op: "dial", Net: "unix", Err: os.NewSyscallError("connect", syscall.EACCES)}}
+	err := &client.UnreachableError{
+		Where: path, Err: &net.OpError{Op: "dial", Net: "unix", Err: os.NewSyscallError("connect", syscall.EACCES)},
+	}
 	me, failed := user.Current()
 	require.NoError(t, failed)
 	require.EqualError(t, err, "no permission to open the manager's socket "+path+", which belongs to "+me.Username)
@@ -169,7 +171,8 @@ func TestASilentManagerTimesOut(t *testing.T) {
 		after   time.Duration
 	}{
 		"stream": {
-			message: "HTTP/1.1 200 OK\r\nContent-Type: application/x-ndjson\r\n\r\n" + `{"progress":{}}` + "\n", ask: follow, after: 20 * time.Second,
+			message: "HTTP/1.1 200 OK\r\nContent-Type: application/x-ndjson\r\n\r\n" + `{"progress":{}}` + "\n",
+			ask:     follow, after: 20 * time.Second,
 		},
 		"half an answer": {message: "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n{", ask: ask, after: client.Longest + 20*time.Second},
 		"no answer":      {ask: ask, after: client.Longest + 20*time.Second},

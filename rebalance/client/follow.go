@@ -18,8 +18,9 @@ const (
 	retryInterval = 100 * time.Millisecond
 )
 
-// Follow yields the updates of a rebalance until it has ended; the last one has its report or a problem. If Follow yields an error, the sequence ends
-// there, and the outcome of the rebalance is unknown.
+// Follow yields the updates of a rebalance until it has ended; the last one has its report or a
+// problem. If Follow yields an error, the sequence ends there, and the outcome of the rebalance is
+// unknown.
 func (c *Client) Follow(ctx context.Context, id string) iter.Seq2[Update, error] {
 	return func(yield func(Update, error) bool) {
 		for update, err := range stream[Update](ctx, c, path("/rebalances", id, "progress")) {
@@ -32,9 +33,9 @@ func (c *Client) Follow(ctx context.Context, id string) iter.Seq2[Update, error]
 	}
 }
 
-// FollowOn is [Client.Follow] for a rebalance that survives the loss of its manager. If the manager is lost, FollowOn calls waiting, then
-// waits for the next manager to resume the rebalance. Use it instead of Follow if [Started].Resumes is set.
-// waiting may be nil.
+// FollowOn is [Client.Follow] for a rebalance that survives the loss of its manager. If the manager
+// is lost, FollowOn calls waiting, then waits for the next manager to resume the rebalance. Use it
+// instead of Follow if [Started].Resumes is set. waiting may be nil.
 func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error)) iter.Seq2[Update, error] {
 	return func(yield func(Update, error) bool) {
 		answered, notified := time.Now(), false
@@ -83,7 +84,8 @@ func isTemporary(p *Problem) bool {
 	return p.Code == CodeClosing || p.Code == CodeFailed || p.Code == CodeNotLeader
 }
 
-// reportUnlessPending returns the report of an interrupted rebalance, or nil if the rebalance will be resumed.
+// reportUnlessPending returns the report of an interrupted rebalance, or nil if the rebalance will
+// be resumed.
 func (c *Client) reportUnlessPending(ctx context.Context, id string) (*cluster.Report, error) {
 	if pending, err := c.PendingRetry(ctx); err != nil || pending.RebalanceID == id {
 		return nil, err

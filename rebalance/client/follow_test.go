@@ -55,8 +55,10 @@ func TestARebalanceIsFollowedFromOneManagerToTheNext(t *testing.T) {
 		},
 		"it is about to go on": {
 			script: map[string][]http.HandlerFunc{
-				progress: {says(client.Update{Problem: &client.Problem{Code: client.CodeFailed}}), refuses(client.CodeNoRebalance), says(complete)},
-				retry:    {says(rebalance.PendingRetry{RebalanceID: "a"})},
+				progress: {
+					says(client.Update{Problem: &client.Problem{Code: client.CodeFailed}}), refuses(client.CodeNoRebalance), says(complete),
+				},
+				retry: {says(rebalance.PendingRetry{RebalanceID: "a"})},
 			},
 			want: rebalance.Complete, waiting: 1,
 		},

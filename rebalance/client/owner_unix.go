@@ -10,7 +10,8 @@ import (
 	"syscall"
 )
 
-// ownerOf returns the owner of a file, or of the folder that denies us access to it. It returns "" if that is unknown.
+// ownerOf returns the owner of a file, or of the folder that denies us access to it. It returns ""
+// if that is unknown.
 func ownerOf(path string) string {
 	path, err := filepath.Abs(path)
 	if err != nil {

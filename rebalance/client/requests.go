@@ -44,7 +44,8 @@ func (c *Client) Alive(ctx context.Context) error {
 	return c.Do(ctx, http.MethodGet, "/healthz", nil, nil)
 }
 
-// Ready succeeds if the manager is the leader, the configured buckets exist, and at least one node accepts the manager's password. It needs no token.
+// Ready succeeds if the manager is the leader, the configured buckets exist, and at least one node
+// accepts the manager's password. It needs no token.
 func (c *Client) Ready(ctx context.Context) (ready Readiness, err error) {
 	err = c.Do(ctx, http.MethodGet, "/readyz", nil, &ready)
 	return ready, err
@@ -53,7 +54,8 @@ func (c *Client) Ready(ctx context.Context) (ready Readiness, err error) {
 // Metrics writes the metrics, in the text format of Prometheus.
 func (c *Client) Metrics(ctx context.Context, w io.Writer) error { return c.Copy(ctx, "/metrics", w) }
 
-// Status returns what the manager is doing, and the health of nodes and buckets. The manager answers without waiting for any node.
+// Status returns what the manager is doing, and the health of nodes and buckets. The manager
+// answers without waiting for any node.
 func (c *Client) Status(ctx context.Context) (Status, error) { return get[Status](ctx, c, "/status") }
 
 // Reload makes the manager read its configuration again. An invalid file changes nothing.
@@ -64,13 +66,15 @@ func (c *Client) Reload(ctx context.Context) (Reloaded, error) {
 // Tree returns the supervision trees of the manager and of the agents.
 func (c *Client) Tree(ctx context.Context) (Process, error) { return get[Process](ctx, c, "/tree") }
 
-// Events yields the logged events whose Seq is greater than since. If follow is set, it then yields new events until ctx ends or the manager shuts
-// down. If Events yields an error, the sequence ends there, and later events are not reported.
+// Events yields the logged events whose Seq is greater than since. If follow is set, it then yields
+// new events until ctx ends or the manager shuts down. If Events yields an error, the sequence ends
+// there, and later events are not reported.
 func (c *Client) Events(ctx context.Context, since uint64, follow bool) iter.Seq2[cluster.LoggedEvent, error] {
 	return stream[cluster.LoggedEvent](ctx, c, fmt.Sprintf("/events?since=%d&follow=%t", since, follow))
 }
 
-// Diagnostics writes one part of a bug report to w. part is configuration, engines, goroutines, log, nodes, replications or version.
+// Diagnostics writes one part of a bug report to w. part is configuration, engines, goroutines,
+// log, nodes, replications or version.
 func (c *Client) Diagnostics(ctx context.Context, part string, w io.Writer) error {
 	return c.Copy(ctx, Prefix+path("/diagnostics", part), w)
 }
@@ -80,17 +84,20 @@ func (c *Client) Backup(ctx context.Context, w io.Writer) error {
 	return c.Copy(ctx, Prefix+"/store/backup", w)
 }
 
-// RecordBackup tells the manager about an attempt to back up a bucket, which the status and the metrics then show.
+// RecordBackup tells the manager about an attempt to back up a bucket, which the status and the
+// metrics then show.
 func (c *Client) RecordBackup(ctx context.Context, bucket string, attempt cluster.BackupAttempt) error {
 	return c.Do(ctx, http.MethodPut, Prefix+path("/buckets", bucket, "backup"), attempt, nil)
 }
 
-// SetRestoring marks a restore of a whole cluster as unfinished, so that it may be repeated although there are documents. An empty mark ends that.
+// SetRestoring marks a restore of a whole cluster as unfinished, so that it may be repeated
+// although there are documents. An empty mark ends that.
 func (c *Client) SetRestoring(ctx context.Context, mark cluster.Restoring) error {
 	return c.Do(ctx, http.MethodPut, Prefix+"/restoring", mark, nil)
 }
 
-// RestoreUsers adds the accounts of a backup with their old passwords. It replaces users of the same names, and keeps all others.
+// RestoreUsers adds the accounts of a backup with their old passwords. It replaces users of the
+// same names, and keeps all others.
 func (c *Client) RestoreUsers(ctx context.Context, saved cluster.SavedUsers) (cluster.Users, error) {
 	return call[cluster.Users](ctx, c, http.MethodPatch, "/users", saved)
 }
@@ -105,7 +112,8 @@ func (c *Client) Maintenance(ctx context.Context) (Maintenance, error) {
 	return get[Maintenance](ctx, c, "/maintenance")
 }
 
-// StartMaintenance starts a maintenance window, during which the manager takes no automatic action. length counts from now, and is at most a week.
+// StartMaintenance starts a maintenance window, during which the manager takes no automatic action.
+// length counts from now, and is at most a week.
 func (c *Client) StartMaintenance(ctx context.Context, length time.Duration) (Maintenance, error) {
 	return call[Maintenance](ctx, c, http.MethodPut, "/maintenance", MaintenanceRequest{For: cluster.Seconds(length.Seconds())})
 }
@@ -142,8 +150,8 @@ func (c *Client) Resume(ctx context.Context, id string) (Started, error) {
 	return call[Started](ctx, c, http.MethodPost, path("/rebalances", id, "resume"), nil)
 }
 
-// AbortMove aborts the move of one vbucket, and lets the rest of the rebalance continue. It is refused once the vbucket has begun to switch to its
-// new chain.
+// AbortMove aborts the move of one vbucket, and lets the rest of the rebalance continue. It is
+// refused once the vbucket has begun to switch to its new chain.
 func (c *Client) AbortMove(ctx context.Context, id string, move Move) (Move, error) {
 	return call[Move](ctx, c, http.MethodPost, path("/rebalances", id, "abort-move"), move)
 }
@@ -163,7 +171,8 @@ func (c *Client) Throttle(ctx context.Context) (cluster.Throttle, error) {
 	return get[cluster.Throttle](ctx, c, "/throttle")
 }
 
-// SetThrottle replaces the limits that slow rebalances down, and also applies them to a running rebalance.
+// SetThrottle replaces the limits that slow rebalances down, and also applies them to a running
+// rebalance.
 func (c *Client) SetThrottle(ctx context.Context, throttle cluster.Throttle) (cluster.Throttle, error) {
 	return call[cluster.Throttle](ctx, c, http.MethodPut, "/throttle", throttle)
 }
@@ -205,8 +214,8 @@ func (c *Client) RemoveNode(ctx context.Context, name string) error {
 	return c.Do(ctx, http.MethodDelete, Prefix+path("/nodes", name), nil, nil)
 }
 
-// Users returns the accounts of applications, and the nodes that don't have the latest change yet. AddUser, EditUser and RemoveUser return the same
-// information.
+// Users returns the accounts of applications, and the nodes that don't have the latest change yet.
+// AddUser, EditUser and RemoveUser return the same information.
 func (c *Client) Users(ctx context.Context) (cluster.Users, error) {
 	return get[cluster.Users](ctx, c, "/users")
 }
@@ -226,18 +235,21 @@ func (c *Client) RemoveUser(ctx context.Context, name string) (cluster.Users, er
 	return call[cluster.Users](ctx, c, http.MethodDelete, path("/users", name), nil)
 }
 
-// Failover fails over nodes, and makes copies on other nodes active. The answer says what was left undone.
+// Failover fails over nodes, and makes copies on other nodes active. The answer says
+// what was left undone.
 func (c *Client) Failover(ctx context.Context, request cluster.FailoverRequest) (Failover, error) {
 	return call[Failover](ctx, c, http.MethodPost, "/failover", request)
 }
 
-// GracefulFailover starts a rebalance that moves the actives off working nodes, and then fails them over.
+// GracefulFailover starts a rebalance that moves the actives off working nodes, and
+// then fails them over.
 func (c *Client) GracefulFailover(ctx context.Context, nodes []string) (Started, error) {
 	request := FailoverRequest{FailoverRequest: cluster.FailoverRequest{Nodes: nodes}, Graceful: true}
 	return call[Started](ctx, c, http.MethodPost, "/failover", request)
 }
 
-// CheckFailover returns what a failover would do, or the error with which it would be refused. Nothing changes.
+// CheckFailover returns what a failover would do, or the error with which it would be refused.
+// Nothing changes.
 func (c *Client) CheckFailover(ctx context.Context, request cluster.FailoverRequest) (Failover, error) {
 	return call[Failover](ctx, c, http.MethodPost, "/failover/check", request)
 }
@@ -247,7 +259,8 @@ func (c *Client) AddBack(ctx context.Context, name string, request AddBack) (Add
 	return call[AddedBack](ctx, c, http.MethodPost, path("/nodes", name, "add-back"), request)
 }
 
-// AutoFailover returns the conditions for automatic failovers, and the decision about the nodes that are down now.
+// AutoFailover returns the conditions for automatic failovers, and the decision about the nodes
+// that are down now.
 func (c *Client) AutoFailover(ctx context.Context) (cluster.AutoFailover, error) {
 	return get[cluster.AutoFailover](ctx, c, "/auto-failover")
 }
@@ -257,8 +270,8 @@ func (c *Client) ResetAutoFailover(ctx context.Context) (cluster.AutoFailover, e
 	return call[cluster.AutoFailover](ctx, c, http.MethodPost, "/auto-failover/reset", nil)
 }
 
-// CancelRebuild cancels the automatic rebuild of the replicas lost in an automatic failover, unless the rebuild has already started. The next
-// rebalance builds those replicas instead.
+// CancelRebuild cancels the automatic rebuild of the replicas lost in an automatic failover, unless
+// the rebuild has already started. The next rebalance builds those replicas instead.
 func (c *Client) CancelRebuild(ctx context.Context) (cluster.AutoFailover, error) {
 	return call[cluster.AutoFailover](ctx, c, http.MethodDelete, "/auto-failover/rebuild", nil)
 }
@@ -290,7 +303,8 @@ func (c *Client) EditBucket(ctx context.Context, bucket string, edit cluster.Buc
 	return call[cluster.BucketChange](ctx, c, http.MethodPatch, path("/buckets", bucket), edit)
 }
 
-// AcknowledgeLosses removes the possible losses of a bucket from its status and its metrics, and returns them.
+// AcknowledgeLosses removes the possible losses of a bucket from its status and its metrics, and
+// returns them.
 func (c *Client) AcknowledgeLosses(ctx context.Context, bucket string) ([]cluster.PossibleLoss, error) {
 	return call[[]cluster.PossibleLoss](ctx, c, http.MethodDelete, path("/buckets", bucket, "losses"), nil)
 }
@@ -305,29 +319,34 @@ func (c *Client) DeleteBucket(ctx context.Context, bucket string, request Erase)
 	return call[cluster.BucketChange](ctx, c, http.MethodDelete, path("/buckets", bucket), request)
 }
 
-// Adopt copies the newest map of a bucket from the nodes into the store. Use it if the store is out of date or was lost.
+// Adopt copies the newest map of a bucket from the nodes into the store. Use it if the store is out
+// of date or was lost.
 func (c *Client) Adopt(ctx context.Context, bucket string, request Adopt) (cluster.BucketStatus, error) {
 	return call[cluster.BucketStatus](ctx, c, http.MethodPost, path("/buckets", bucket, "adopt"), request)
 }
 
-// PromoteKept makes diverged copies active, and returns them. These are copies that the janitor has kept because they have changes that their actives
-// lack. Without promotion.Confirm, it fails with [CodeNotConfirmed], and the error says how many changes exist only on the diverged copies, and how many
-// only on the actives.
+// PromoteKept makes diverged copies active, and returns them. These are copies that the janitor has
+// kept because they have changes that their actives lack. Without promotion.Confirm, it fails with
+// [CodeNotConfirmed], and the error says how many changes exist only on the diverged copies, and
+// how many only on the actives.
 func (c *Client) PromoteKept(ctx context.Context, bucket string, promotion cluster.KeptPromotion) (cluster.Divergence, error) {
 	return call[cluster.Divergence](ctx, c, http.MethodPost, path("/buckets", bucket, "promote-kept"), promotion)
 }
 
-// Promote resolves a conflict between the copies of a vbucket, by making the copy on the given node the active.
+// Promote resolves a conflict between the copies of a vbucket, by making the copy on the given node
+// the active.
 func (c *Client) Promote(ctx context.Context, bucket string, promotion Promotion) (Promotion, error) {
 	return call[Promotion](ctx, c, http.MethodPost, path("/buckets", bucket, "promote"), promotion)
 }
 
-// Map returns the chain of each vbucket: the names of its nodes, the active first, and an empty name for a missing copy.
+// Map returns the chain of each vbucket: the names of its nodes, the active first, and an empty
+// name for a missing copy.
 func (c *Client) Map(ctx context.Context, bucket string) (vbmap.Map, error) {
 	return get[vbmap.Map](ctx, c, path("/buckets", bucket, "map"))
 }
 
-// Explain says where a vbucket's copies are, why the manager is not repairing or moving it, and how to fix that.
+// Explain says where a vbucket's copies are, why the manager is not repairing or moving it, and how
+// to fix that.
 func (c *Client) Explain(ctx context.Context, bucket string, vb uint16) (*cluster.Explanation, error) {
 	return get[*cluster.Explanation](ctx, c, fmt.Sprintf("%s?vb=%d", path("/buckets", bucket, "explain"), vb))
 }

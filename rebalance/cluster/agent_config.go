@@ -19,53 +19,64 @@ type AgentConfig struct {
 	Node string
 	// Engine is the host:port of that node's KV service, as the agent reaches it.
 	Engine string
-	// Local is a loopback host:port of the same engine, without TLS. If it is set, the agent uses it instead of Engine, and logs in with SCRAM.
-	// It should be one of the engine's system ports, whose connections applications can't use up.
+	// Local is a loopback host:port of the same engine, without TLS. If it is set, the agent uses
+	// it instead of Engine, and logs in with SCRAM. It should be one of the engine's system ports,
+	// whose connections applications can't use up.
 	Local string
-	// LocalTLS is a TLS port of the same engine, as a host:port on this machine. If it is set, an engine that has started only counts as up once it
-	// completes a handshake there. Local answers even if the engine has no certificate yet.
+	// LocalTLS is a TLS port of the same engine, as a host:port on this machine. If it is set, an
+	// engine that has started only counts as up once it completes a handshake there. Local answers
+	// even if the engine has no certificate yet.
 	LocalTLS string
-	// EngineFolder is the engine's working directory on this machine. If it is set, the agent reports the machine's memory, and the free space
-	// of the disks that hold the buckets. That needs Linux.
+	// EngineFolder is the engine's working directory on this machine. If it is set, the agent
+	// reports the machine's memory, and the free space of the disks that hold the buckets. That
+	// needs Linux.
 	//
-	// If the folder has a file daemon.lock, the engine's process must hold an exclusive flock on it, as
-	// it does under "shearpin engine". A free lock then proves that its ephemeral copies are gone.
+	// If the folder has a file daemon.lock, the engine's process must hold an exclusive flock on
+	// it, as it does under "shearpin engine". A free lock then proves that its ephemeral copies are
+	// gone.
 	EngineFolder string
 	// Listen is the host:port at which managers reach the agent. Port 0 picks a free one.
 	Listen string
-	// Listener replaces Listen, for example with a socket that another process has opened, or an in-memory one for tests. The agent
-	// closes it, even if it fails to start.
+	// Listener replaces Listen, for example with a socket that another process has opened, or an
+	// in-memory one for tests. The agent closes it, even if it fails to start.
 	Listener net.Listener
-	// Peers returns the agent's certificate and the CA that must have signed the managers' certificates. It is called for each connection. If Peers
-	// is nil, the agent uses neither TLS nor passwords. It then listens only on a unix socket given as Listener, or on a loopback address, where any
-	// local user can send it commands.
+	// Peers returns the agent's certificate and the CA that must have signed the managers'
+	// certificates. It is called for each connection. If Peers is nil, the agent uses neither TLS
+	// nor passwords. It then listens only on a unix socket given as Listener, or on a loopback
+	// address, where any local user can send it commands.
 	Peers func() (*tls.Config, error)
-	// State is the file in which the agent records its cluster and its current manager, so that it still refuses a replaced manager after a restart. The
-	// file also prevents a second agent for the same node from starting. Diverged changes are saved next to it, in the folder "diverged". If State is
-	// empty, no file is kept and diverged changes can't be saved.
+	// State is the file in which the agent records its cluster and its current manager, so that it
+	// still refuses a replaced manager after a restart. The file also prevents a second agent for
+	// the same node from starting. Diverged changes are saved next to it, in the folder "diverged".
+	// If State is empty, no file is kept and diverged changes can't be saved.
 	State string
 
-	// Credentials are the agent's user and password on its own node, and on the nodes that it replicates from.
+	// Credentials are the agent's user and password on its own node, and on the nodes that it
+	// replicates from.
 	Credentials kv.Credentials
-	// TLS, TLSSource, Mechanisms, AllowPlainAuth, Dial and LookupHost are as in [Config], for connections to KV nodes.
+	// TLS, TLSSource, Mechanisms, AllowPlainAuth, Dial and LookupHost are as in [Config], for
+	// connections to KV nodes.
 	TLS            *tls.Config
 	TLSSource      func() (*tls.Config, error)
 	Mechanisms     []kv.Mechanism
 	AllowPlainAuth bool
 	Dial           func(ctx context.Context, network, addr string) (net.Conn, error)
 	LookupHost     func(ctx context.Context, host string) ([]string, error)
-	// EngineTLS names the TLS files that the node's engine uses to connect to other engines, as in [kv.Endpoint]. If TLS is in use and EngineTLS is
-	// not set, copies on this node are never built from files.
+	// EngineTLS names the TLS files that the node's engine uses to connect to other engines, as in
+	// [kv.Endpoint]. If TLS is in use and EngineTLS is not set, copies on this node are never built
+	// from files.
 	EngineTLS kv.TLSPaths
 
-	// SetUsers installs the application accounts in the engine. The arguments are JSON objects in the formats of the engine's password file and RBAC
-	// file. They replace the accounts of the previous call, and don't include the engine's own users. SetUsers must not return nil until the engine
-	// uses the new accounts. Calls never overlap, and often have the same arguments as the previous call. Leave SetUsers nil if the engine's users
-	// are managed elsewhere.
+	// SetUsers installs the application accounts in the engine. The arguments are JSON objects in
+	// the formats of the engine's password file and RBAC file. They replace the accounts of the
+	// previous call, and don't include the engine's own users. SetUsers must not return nil until
+	// the engine uses the new accounts. Calls never overlap, and often have the same arguments as
+	// the previous call. Leave SetUsers nil if the engine's users are managed elsewhere.
 	SetUsers func(ctx context.Context, passwords, privileges []byte) error
-	// AfterAdmission is called when the agent has enabled a bucket's traffic, before the manager learns of it. Until then a restarted engine serves reads,
-	// touches and deletions from copies that may be outdated, so a program that keeps applications out can now let them in. Calls may overlap, and
-	// one is missed if the agent dies at that moment. It may be nil.
+	// AfterAdmission is called when the agent has enabled a bucket's traffic, before the manager
+	// learns of it. Until then a restarted engine serves reads, touches and deletions from copies
+	// that may be outdated, so a program that keeps applications out can now let them in. Calls may
+	// overlap, and one is missed if the agent dies at that moment. It may be nil.
 	AfterAdmission func(ctx context.Context, bucket string)
 
 	// Release is the version reported to managers, for display only. The default is Shearpin's.
@@ -84,7 +95,8 @@ func (c AgentConfig) String() string {
 	return fmt.Sprintf("agent of %s (%v)", c.Node, engine)
 }
 
-// Format prints [AgentConfig.String] for every verb, because printing the fields would reveal the password.
+// Format prints [AgentConfig.String] for every verb, because printing the fields would reveal the
+// password.
 func (c AgentConfig) Format(f fmt.State, _ rune) { fmt.Fprint(f, c.String()) }
 
 // LogValue is [AgentConfig.String], for log records.

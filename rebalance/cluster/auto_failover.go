@@ -17,35 +17,43 @@ const (
 	AutoFailoverOn AutoFailoverMode = "on"
 )
 
-// Never turns a feature off when used as [AutoFailoverSettings].RebuildAfter, AddBackAfter or DiskPeriod.
+// Never turns a feature off when used as [AutoFailoverSettings].RebuildAfter, AddBackAfter or
+// DiskPeriod.
 const Never Seconds = -1
 
-// AutoFailoverSettings are the conditions for an automatic failover. A zero field selects the default, except in a call of
-// rebalance.Cluster.SetAutoFailover, where it leaves the setting unchanged.
+// AutoFailoverSettings are the conditions for an automatic failover. A zero field selects the
+// default, except in a call of rebalance.Cluster.SetAutoFailover, where it leaves the setting
+// unchanged.
 type AutoFailoverSettings struct {
 	// Mode is off by default.
 	Mode AutoFailoverMode `json:"mode"`
-	// After is how long nodes must have been down, counted from their last answer: 1 s to 1 h, by default 2 min.
+	// After is how long nodes must have been down, counted from their last answer: 1 s to 1 h, by
+	// default 2 min.
 	After Seconds `json:"after_s"`
-	// MaxNodes is how many nodes may be failed over automatically before an operator has to reset the count: 1 to 100, by default 1.
+	// MaxNodes is how many nodes may be failed over automatically before an operator has to reset
+	// the count: 1 to 100, by default 1.
 	MaxNodes int `json:"max_nodes"`
-	// RebuildAfter is the time from an automatic failover until the missing replicas are rebuilt: 1 s to 24 h, by default 1 min, or
-	// [Never], which is -1.
+	// RebuildAfter is the time from an automatic failover until the missing replicas are rebuilt:
+	// 1 s to 24 h, by default 1 min, or [Never], which is -1.
 	RebuildAfter Seconds `json:"rebuild_after_s,omitempty"`
-	// AddBackAfter is how long a node that was failed over automatically must have been healthy before it is added back automatically: 1 s to 24 h,
-	// or [Never], which is the default. It doubles with each further failover of the node within a day. If it is set, an engine that is warming
-	// up or shutting down is not failed over before it has been down for 2 min.
+	// AddBackAfter is how long a node that was failed over automatically must have been healthy
+	// before it is added back automatically: 1 s to 24 h, or [Never], which is the default. It
+	// doubles with each further failover of the node within a day. If it is set, an engine that is
+	// warming up or shutting down is not failed over before it has been down for 2 min.
 	AddBackAfter Seconds `json:"add_back_after_s,omitempty"`
-	// KeepDurable refuses a failover unless enough copies are left to guarantee that no durable write is lost. It is true by default.
+	// KeepDurable refuses a failover unless enough copies are left to guarantee that no durable
+	// write is lost. It is true by default.
 	KeepDurable *bool `json:"keep_durable,omitempty"`
-	// StopRebalance stops a running rebalance for a failover, instead of waiting for its end. It is true by default.
+	// StopRebalance stops a running rebalance for a failover, instead of waiting for its end. It is
+	// true by default.
 	StopRebalance *bool `json:"stop_rebalance,omitempty"`
-	// DiskPeriod makes a node count as down if its disk has been failing for 60 % of this period, or hanging for all of it. The range is 5 s to 1 h,
-	// and the default is [Never].
+	// DiskPeriod makes a node count as down if its disk has been failing for 60 % of this period,
+	// or hanging for all of it. The range is 5 s to 1 h, and the default is [Never].
 	DiskPeriod Seconds `json:"disk_period_s,omitempty"`
 }
 
-// AutoFailover is the state of automatic failover: its settings, and the current decision about the nodes that are down.
+// AutoFailover is the state of automatic failover: its settings, and the current decision about the
+// nodes that are down.
 type AutoFailover struct {
 	AutoFailoverSettings
 	// Decision is nil if no node has been down for too long.
@@ -54,7 +62,8 @@ type AutoFailover struct {
 	Count int `json:"count,omitempty"`
 	// Rebuild is nil unless replicas are waiting to be rebuilt, or are being rebuilt.
 	Rebuild *Rebuild `json:"rebuild,omitempty"`
-	// Warning has a line for each setting that won't have its expected effect in this cluster. A [Status] leaves it out.
+	// Warning has a line for each setting that won't have its expected effect in this cluster. A
+	// [Status] leaves it out.
 	Warning string `json:"warning,omitempty"`
 }
 
@@ -70,12 +79,14 @@ type Rebuild struct {
 // Return is the automatic add-back of a node, and the rebalance that follows it.
 type Return struct {
 	Node string `json:"node"`
-	// At is the earliest time at which it can start. It is zero while the node is unhealthy, and while Running is set.
+	// At is the earliest time at which it can start. It is zero while the node is unhealthy, and
+	// while Running is set.
 	At      time.Time `json:"at,omitzero"`
 	Running bool      `json:"running,omitempty"`
 	// Obstacle says why the node stays out even if it is up.
 	Obstacle string `json:"obstacle,omitempty"`
-	// Manual means that the obstacle may not go away by itself. Only then does the status advise commands for the node.
+	// Manual means that the obstacle may not go away by itself. Only then does the status advise
+	// commands for the node.
 	Manual bool `json:"manual,omitempty"`
 }
 
@@ -90,13 +101,15 @@ type Incident struct {
 	ToDo string `json:"to_do,omitempty"`
 }
 
-// IncidentStep is one entry in the timeline of an [Incident]: a time, and a sentence that says what happened.
+// IncidentStep is one entry in the timeline of an [Incident]: a time, and a sentence that says what
+// happened.
 type IncidentStep struct {
 	At   time.Time `json:"at"`
 	Text string    `json:"text"`
 }
 
-// AutoFailoverDecision says whether the nodes that are down get failed over. In watch mode, it says whether they would be.
+// AutoFailoverDecision says whether the nodes that are down get failed over. In watch mode, it says
+// whether they would be.
 type AutoFailoverDecision struct {
 	Nodes []string `json:"nodes"`
 	// Refused is the reason for not failing the nodes over. It is empty if the failover is allowed.
@@ -115,11 +128,14 @@ func (AutoFailoverDecision) clusterEvent() {}
 type AutoFailoverRefusal string
 
 const (
-	// RefusedMaintenance means that a maintenance window is in effect, so the manager takes no automatic action.
+	// RefusedMaintenance means that a maintenance window is in effect, so the manager takes no
+	// automatic action.
 	RefusedMaintenance AutoFailoverRefusal = "maintenance"
-	// RefusedHeld means that the manager refuses to change a bucket, because its nodes have a newer map than the store.
+	// RefusedHeld means that the manager refuses to change a bucket, because its nodes have a newer
+	// map than the store.
 	RefusedHeld AutoFailoverRefusal = "held"
-	// RefusedNoMajority means that at least half of the nodes are down, so the manager may be the one that is cut off.
+	// RefusedNoMajority means that at least half of the nodes are down, so the manager may be the
+	// one that is cut off.
 	RefusedNoMajority AutoFailoverRefusal = "no_majority"
 	// RefusedMaxNodes means that more nodes are down than may be failed over.
 	RefusedMaxNodes AutoFailoverRefusal = "max_nodes"
@@ -127,23 +143,27 @@ const (
 	RefusedNoCopy AutoFailoverRefusal = "no_copy"
 	// RefusedDurableMajority means that a durable write may exist only on the nodes that are down.
 	RefusedDurableMajority AutoFailoverRefusal = "durable_majority"
-	// RefusedIncompleteCopy means that the copies on the remaining nodes may never have been built completely.
+	// RefusedIncompleteCopy means that the copies on the remaining nodes may never have been built
+	// completely.
 	RefusedIncompleteCopy AutoFailoverRefusal = "incomplete_copy"
 	// RefusedStaleCopy means that the copies on the remaining nodes have fallen behind.
 	RefusedStaleCopy AutoFailoverRefusal = "stale_copy"
 	// RefusedFull means that the nodes with the remaining copies can't take writes either.
 	RefusedFull AutoFailoverRefusal = "full"
-	// RefusedConflict means that the copies on the remaining nodes conflict: each has changes that the others lack.
+	// RefusedConflict means that the copies on the remaining nodes conflict: each has changes that
+	// the others lack.
 	RefusedConflict AutoFailoverRefusal = "conflict"
 	// RefusedCopiesSilent means that nodes with the remaining copies don't answer.
 	RefusedCopiesSilent AutoFailoverRefusal = "copies_silent"
-	// RefusedBusy means that another operation is running: a failover, a membership change, or a rebalance that may not be stopped.
+	// RefusedBusy means that another operation is running: a failover, a membership change, or a
+	// rebalance that may not be stopped.
 	RefusedBusy AutoFailoverRefusal = "busy"
 	// RefusedOther is any other reason.
 	RefusedOther AutoFailoverRefusal = "other"
 )
 
-// RefusalOf classifies an error that says why a failover would be refused, or could not be completed.
+// RefusalOf classifies an error that says why a failover would be refused, or could not be
+// completed.
 func RefusalOf(err error) AutoFailoverRefusal {
 	var unsafe *UnsafeFailover
 	switch {

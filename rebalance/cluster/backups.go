@@ -23,19 +23,23 @@ type BackupStatus struct {
 	Error  string    `json:"error,omitempty"`
 }
 
-// Restoring marks a cluster whose documents come from an unfinished restore of another cluster, so that the restore may be repeated.
+// Restoring marks a cluster whose documents come from an unfinished restore of another cluster, so
+// that the restore may be repeated.
 type Restoring struct {
 	// From is the UUID of the cluster that was backed up; empty if no restore is unfinished.
 	From string `json:"from,omitempty"`
-	// Folder is the absolute path of the backups, on the machine that ran the restore. It may be empty.
+	// Folder is the absolute path of the backups, on the machine that ran the restore.
+	// It may be empty.
 	Folder string `json:"folder,omitempty"`
-	// Buckets are those whose restore has failed. It is only set once everything else has been restored.
+	// Buckets are those whose restore has failed. It is only set once everything else has been
+	// restored.
 	Buckets []string `json:"buckets,omitempty"`
 }
 
 // SavedUsers are the accounts in a backup of the store.
 type SavedUsers struct {
-	// Accounts is the value of the store's key users, which has the roles and password hashes by name.
+	// Accounts is the value of the store's key users, which has the roles and password
+	// hashes by name.
 	Accounts json.RawMessage `json:"accounts"`
 }
 

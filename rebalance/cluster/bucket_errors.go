@@ -12,7 +12,8 @@ import (
 // ErrNoPublishedMap means that neither the store nor any node has a map of the bucket.
 var ErrNoPublishedMap = errors.New("no node has a map of the bucket")
 
-// AdoptIncompleteError means that a bucket was not adopted because a node that may have a newer map does not answer.
+// AdoptIncompleteError means that a bucket was not adopted because a node that may have a newer map
+// does not answer.
 type AdoptIncompleteError struct {
 	Bucket string
 	Nodes  []string
@@ -25,12 +26,14 @@ func (e *AdoptIncompleteError) Error() string {
 		strings.Join(e.Nodes, ", "), e.Bucket, advice.StoreUnconfirmed(e.Bucket, slices.Concat(e.Without, e.Nodes)).Command)
 }
 
-// DocumentsLostError means that a bucket was not flushed or deleted, because the caller did not confirm the loss with rebalance.DiscardDocuments.
+// DocumentsLostError means that a bucket was not flushed or deleted, because the caller did not
+// confirm the loss with rebalance.DiscardDocuments.
 type DocumentsLostError struct {
 	Bucket string
 	// Deleted means that the bucket would be deleted, and not just its documents.
 	Deleted bool
-	// Documents is the number of documents. Uncounted is the number of vbuckets left out of that count, because their nodes do not answer.
+	// Documents is the number of documents. Uncounted is the number of vbuckets left out of that
+	// count, because their nodes do not answer.
 	Documents uint64
 	Uncounted int
 }
@@ -52,7 +55,8 @@ type BucketSizeError struct {
 	Bucket string
 	// Has is the number of vbuckets on the node, and Needed the number that this cluster needs.
 	Has, Needed int
-	// Documents means that the node's bucket has documents, and could have been taken over with them if it had the right number of vbuckets.
+	// Documents means that the node's bucket has documents, and could have been taken over with
+	// them if it had the right number of vbuckets.
 	Documents bool
 }
 
@@ -60,11 +64,13 @@ func (e *BucketSizeError) Error() string {
 	if e.Documents {
 		return fmt.Sprintf("its bucket %q has documents in %d vbuckets, not %d: create it with %d", e.Bucket, e.Has, e.Needed, e.Has)
 	}
-	return fmt.Sprintf("its bucket %q has %d vbuckets, but %d are needed: delete the bucket there if nobody needs its data, or leave the node out",
+	return fmt.Sprintf("its bucket %q has %d vbuckets, but %d are needed: "+
+		"delete the bucket there if nobody needs its data, or leave the node out",
 		e.Bucket, e.Has, e.Needed)
 }
 
-// BucketStateError means that a node has a bucket that cannot be used, for example because it is paused.
+// BucketStateError means that a node has a bucket that cannot be used, for example
+// because it is paused.
 type BucketStateError struct {
 	Bucket string
 	// State is as the node reports it.
@@ -75,8 +81,9 @@ func (e *BucketStateError) Error() string {
 	return fmt.Sprintf("bucket %q is %s on the node", e.Bucket, e.State)
 }
 
-// BucketTakenError means that a node has the bucket already and another manager publishes its map. Two managers with different stores would
-// undo each other's work. A manager that has lost its store also gets this error.
+// BucketTakenError means that a node has the bucket already and another manager publishes its map.
+// Two managers with different stores would undo each other's work. A manager that has lost its
+// store also gets this error.
 type BucketTakenError struct {
 	Bucket, Node string
 	// UUID is the bucket's UUID on that node.
@@ -88,9 +95,11 @@ type BucketTakenError struct {
 }
 
 func (e *BucketTakenError) Error() string {
-	text := fmt.Sprintf("bucket %q is on node %s already and belongs to another manager, or to another store (uuid %s)", e.Bucket, e.Node, e.UUID)
+	text := fmt.Sprintf("bucket %q is on node %s already and belongs to another manager, or to another store (uuid %s)",
+		e.Bucket, e.Node, e.UUID)
 	if e.Cluster != "" {
-		text += fmt.Sprintf(": it is part of the cluster %q; if this manager has lost its store: %s", e.Cluster, advice.BucketTaken(e.Bucket).Command)
+		text += fmt.Sprintf(": it is part of the cluster %q; if this manager has lost its store: %s",
+			e.Cluster, advice.BucketTaken(e.Bucket).Command)
 	}
 	return text
 }
@@ -106,8 +115,8 @@ func (e *BucketTakenError) Unwrap() error {
 	return e.Taken
 }
 
-// SeparateBucketsError means that buckets of the same name cannot be merged: some nodes have served the bucket standalone and have their own
-// documents in it. None of the buckets is changed.
+// SeparateBucketsError means that buckets of the same name cannot be merged: some nodes have served
+// the bucket standalone and have their own documents in it. None of the buckets is changed.
 type SeparateBucketsError struct {
 	Bucket string
 	// Nodes are the nodes that have their own documents.
@@ -122,7 +131,8 @@ func (e *SeparateBucketsError) Error() string {
 			"copy its documents and start it with an empty --data, or leave the node out", e.Bucket, strings.Join(e.Nodes, ", "))
 	}
 	return fmt.Sprintf("%s have served different buckets %q without a manager: "+
-		"copy the documents to one of them and start the others with an empty --data, or leave the others out", strings.Join(e.Nodes, " and "), e.Bucket)
+		"copy the documents to one of them and start the others with an empty --data, or leave the others out", strings.Join(e.Nodes,
+		" and "), e.Bucket)
 }
 
 // NoSuchVBucketError means that a bucket has no vbucket with this number.
@@ -136,13 +146,14 @@ func (e *NoSuchVBucketError) Error() string {
 	return fmt.Sprintf("bucket %q has no vb %d: they are numbered from 0 to %d", e.Bucket, e.VB, e.VBuckets-1)
 }
 
-// NoConflictError means that a request to resolve a conflict was refused: either there is no conflict, or the chosen node has none of the conflicting
-// copies.
+// NoConflictError means that a request to resolve a conflict was refused: either there is no
+// conflict, or the chosen node has none of the conflicting copies.
 type NoConflictError struct {
 	Bucket string
 	VB     uint16
 	Node   string
-	// Held is the reason why the janitor leaves the vbucket unchanged, or nil if the vbucket is not held.
+	// Held is the reason why the janitor leaves the vbucket unchanged, or nil if the
+	// vbucket is not held.
 	Held error
 }
 

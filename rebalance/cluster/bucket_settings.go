@@ -14,18 +14,19 @@ import (
 // Values other than the defaults keep older releases from opening the store. So they are refused
 // while a standby manager is older than 0.8.
 type BucketSettings struct {
-	// MaxTTL limits the expiry of documents whose collection has no limit of its own: a duration, or
-	// none (the default). Engines also apply it to older documents when they build a new copy.
+	// MaxTTL limits the expiry of documents whose collection has no limit of its own: a duration,
+	// or none (the default). Engines also apply it to older documents when they build a new copy.
 	MaxTTL Lifetime `json:"max_ttl,omitempty"`
 	// MinDurability raises every write to this level: none (the default), majority,
-	// majority_and_persist_active or persist_to_majority. Ephemeral buckets only have the first two.
-	// Plain writes then fail wherever durable writes do.
+	// majority_and_persist_active or persist_to_majority. Ephemeral buckets only have the first
+	// two. Plain writes then fail wherever durable writes do.
 	MinDurability string `json:"min_durability,omitempty"`
-	// Compression says which values are compressed in memory: those that arrive compressed (passive,
-	// the default), all (active) or none (off).
+	// Compression says which values are compressed in memory: those that arrive compressed
+	// (passive, the default), all (active) or none (off).
 	Compression string `json:"compression,omitempty"`
-	// TombstoneAge is how long deletions are remembered: a duration, or default, which is three days.
-	// An ephemeral bucket's default is one day, or less in a full cache; none keeps them for ever.
+	// TombstoneAge is how long deletions are remembered: a duration, or default, which is three
+	// days. An ephemeral bucket's default is one day, or less in a full cache; none keeps them for
+	// ever.
 	TombstoneAge Lifetime `json:"tombstone_age,omitempty"`
 	// ConflictResolution decides between versions of a document from different clusters: seqno (the
 	// default) or lww. It cannot be changed once the store has it.
@@ -36,8 +37,8 @@ type BucketSettings struct {
 // "30d". Some settings also accept "none" or "default".
 type Lifetime string
 
-// ErrExpiryNotConfirmed means that a maximum TTL was not set or lowered, because the bucket may have
-// documents and [BucketEdit].Confirm is not set.
+// ErrExpiryNotConfirmed means that a maximum TTL was not set or lowered, because the bucket may
+// have documents and [BucketEdit].Confirm is not set.
 var ErrExpiryNotConfirmed = errors.New("this needs confirmation")
 
 // describe lists the fields that are set, with their values.

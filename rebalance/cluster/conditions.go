@@ -5,22 +5,26 @@ type Condition string
 
 // The conditions. The command shearpin wait has flags of the same names.
 const (
-	// Healthy means that all active nodes and their agents are up, and every vbucket has its active and all replicas, in sync. No durable writes
-	// wait for a backfill to reach a disk.
+	// Healthy means that all active nodes and their agents are up, and every vbucket has its active
+	// and all replicas, in sync. No durable writes wait for a backfill to reach a disk.
 	Healthy Condition = "healthy"
-	// Balanced means that no operation is running or pending, and a rebalance would have nothing to move.
+	// Balanced means that no operation is running or pending, and a rebalance would
+	// have nothing to move.
 	Balanced Condition = "balanced"
-	// Settled means that a machine can be taken away: the cluster is healthy and balanced, with no failed-over node and no maintenance window.
+	// Settled means that a machine can be taken away: the cluster is healthy and balanced, with no
+	// failed-over node and no maintenance window.
 	Settled Condition = "settled"
 )
 
 // Unmet is one reason why a [Condition] doesn't hold.
 type Unmet struct {
-	// Condition is the condition that the reason rules out. It may be Healthy or Balanced even if the caller asked about Settled, which includes both.
+	// Condition is the condition that the reason rules out. It may be Healthy or Balanced even if
+	// the caller asked about Settled, which includes both.
 	Condition Condition
 	// Node or Bucket is set if the reason concerns only that one.
 	Node, Bucket string
-	// VBuckets counts the bucket's vbuckets that the reason concerns; 0 if it is not about single vbuckets.
+	// VBuckets counts the bucket's vbuckets that the reason concerns; 0 if it is not about single
+	// vbuckets.
 	VBuckets int
 	// Reason describes the problem in a sentence, whose wording may change.
 	Reason string

@@ -19,63 +19,79 @@ import (
 
 // Config is the configuration of a cluster, for rebalance.Open.
 type Config struct {
-	// Name is the cluster's name, shown to other managers that try to use its nodes. If empty, it is derived from the cluster's UUID.
+	// Name is the cluster's name, shown to other managers that try to use its nodes. If empty, it
+	// is derived from the cluster's UUID.
 	Name string
-	// Nodes are added to those in the store. If a node is in both, whichever changed last wins: the configuration, or
-	// rebalance.Cluster.EditNode. There must be at least one node in total; rebalance.Cluster.AddNode adds more.
+	// Nodes are added to those in the store. If a node is in both, whichever changed last wins: the
+	// configuration, or rebalance.Cluster.EditNode. There must be at least one node in total;
+	// rebalance.Cluster.AddNode adds more.
 	Nodes []Node
-	// KeepRemoved keeps a node out of the cluster after rebalance.Cluster.RemoveNode, even if Nodes still lists it, until its entry in Nodes changes.
-	// Without KeepRemoved, such nodes are added again.
+	// KeepRemoved keeps a node out of the cluster after rebalance.Cluster.RemoveNode, even if Nodes
+	// still lists it, until its entry in Nodes changes. Without KeepRemoved, such nodes are added
+	// again.
 	KeepRemoved bool
-	// NodesOnlySeed ignores Nodes once the store has had a bucket, and in rebalance.Cluster.Reconfigure.
-	// Set it if there are standby managers, whose Nodes may be outdated by the time that they lead.
+	// NodesOnlySeed ignores Nodes once the store has had a bucket, and in
+	// rebalance.Cluster.Reconfigure. Set it if there are standby managers, whose Nodes may be
+	// outdated by the time that they lead.
 	NodesOnlySeed bool
-	// DiskSpace is how many bytes each node has for the files of its buckets, by node name. It is needed to check for room on real engines
-	// whose agents don't measure their disks. If there is a measurement too, the lower figure counts.
+	// DiskSpace is how many bytes each node has for the files of its buckets, by node name. It is
+	// needed to check for room on real engines whose agents don't measure their disks. If there is
+	// a measurement too, the lower figure counts.
 	DiskSpace map[string]int64
 	// Credentials are the manager's user and password on every node.
 	Credentials kv.Credentials
 	// TLS encrypts the connections to all nodes. Nil means plain TCP, unless TLSSource is set.
 	TLS *tls.Config
-	// TLSSource replaces TLS. It is called for each connection, so certificates can change while the cluster is open. See
-	// [kv.Endpoint] and [kv.TLSFiles].
+	// TLSSource replaces TLS. It is called for each connection, so certificates can change while
+	// the cluster is open. See [kv.Endpoint] and [kv.TLSFiles].
 	TLSSource func() (*tls.Config, error)
-	// Peers returns this manager's certificate and the CA that signed the agents' certificates. It is called for each connection to an
-	// agent. Nil means no encryption, which agents accept only from their own machine.
+	// Peers returns this manager's certificate and the CA that signed the agents' certificates. It
+	// is called for each connection to an agent. Nil means no encryption, which agents accept only
+	// from their own machine.
 	Peers func() (*tls.Config, error)
-	// Mechanisms are the SASL mechanisms to use, preferred first; see [kv.Endpoint]. Empty means all.
+	// Mechanisms are the SASL mechanisms to use, preferred first; see [kv.Endpoint].
+	// Empty means all.
 	Mechanisms []kv.Mechanism
-	// AllowPlainAuth allows sending the password over an unencrypted connection. Connections within this machine need it too.
+	// AllowPlainAuth allows sending the password over an unencrypted connection. Connections within
+	// this machine need it too.
 	AllowPlainAuth bool
 	// Dial opens all connections; nil means a net.Dialer.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// LookupHost returns the addresses of a host, as [net.Resolver.LookupHost] does. While it is slow or fails, the last known addresses are used. A
-	// call gets 30 s, and may outlast the cluster. Nil means the system's resolver, unless Dial is set: Dial then gets names as they are.
+	// LookupHost returns the addresses of a host, as [net.Resolver.LookupHost] does. While it is
+	// slow or fails, the last known addresses are used. A call gets 30 s, and may outlast the
+	// cluster. Nil means the system's resolver, unless Dial is set: Dial then gets names as they
+	// are.
 	LookupHost func(ctx context.Context, host string) ([]string, error)
-	// Store keeps maps and epochs. The caller closes it. Nil means an in-memory store that is lost when the cluster is closed. An in-memory store is
-	// not enough for nodes with agents, because agents accept a new manager only if it has the previous manager's state. With a [store.Leased] every
-	// node needs an agent, and the cluster shuts down when the lease is lost.
+	// Store keeps maps and epochs. The caller closes it. Nil means an in-memory store that is lost
+	// when the cluster is closed. An in-memory store is not enough for nodes with agents, because
+	// agents accept a new manager only if it has the previous manager's state. With a
+	// [store.Leased] every node needs an agent, and the cluster shuts down when the lease is lost.
 	Store store.Store
-	// DivergedFolder is where the changes of diverged copies are saved before the copies are deleted, for nodes without an agent. If it is empty,
-	// those changes are not saved. An agent saves them next to its state file.
+	// DivergedFolder is where the changes of diverged copies are saved before the copies are
+	// deleted, for nodes without an agent. If it is empty, those changes are not saved. An agent
+	// saves them next to its state file.
 	DivergedFolder string
-	// Supersede makes the nodes' agents follow this manager even if its store may be older than the last manager's, for example because it is a copy
-	// of the file. As after store.Restore, the manager changes no bucket until it has checked whether the bucket's nodes have a newer map; see
-	// rebalance.Cluster.Adopt.
+	// Supersede makes the nodes' agents follow this manager even if its store may be older than the
+	// last manager's, for example because it is a copy of the file. As after store.Restore, the
+	// manager changes no bucket until it has checked whether the bucket's nodes have a newer map;
+	// see rebalance.Cluster.Adopt.
 	Supersede bool
 	// Log gets one line per state change; nil discards them.
 	Log *slog.Logger
-	// Metrics registers the metrics of docs/monitoring.md while the cluster is open; nil means none. Clusters that share a
-	// registerer need prometheus.WrapRegistererWith to tell them apart.
+	// Metrics registers the metrics of docs/monitoring.md while the cluster is open; nil means
+	// none. Clusters that share a registerer need prometheus.WrapRegistererWith to tell them apart.
 	Metrics prometheus.Registerer
-	// ActorSystem is the program's Proto.Actor system, if it has one. The cluster's processes are then actors in it, and the events of the cluster,
-	// its replications and its supervisors appear on its EventStream, as values. To watch a process, take its PID.Actor from a supervisor.Event or
-	// from rebalance.Cluster.Tree. Some processes have names, such as "shearpin/NAME/orchestrator", so clusters that share a system need different
-	// cluster names. The system's Shutdown does not stop the cluster; call rebalance.Cluster.Close first.
+	// ActorSystem is the program's Proto.Actor system, if it has one. The cluster's processes are
+	// then actors in it, and the events of the cluster, its replications and its supervisors appear
+	// on its EventStream, as values. To watch a process, take its PID.Actor from a supervisor.Event
+	// or from rebalance.Cluster.Tree. Some processes have names, such as
+	// "shearpin/NAME/orchestrator", so clusters that share a system need different cluster names.
+	// The system's Shutdown does not stop the cluster; call rebalance.Cluster.Close first.
 	ActorSystem *actor.ActorSystem
 	// Limits sets timeouts and concurrency limits.
 	Limits Limits
-	// Connections is the number of DCP connections per pair of nodes and bucket, 1 to 64; 0 means 1.
+	// Connections is the number of DCP connections per pair of nodes and bucket, 1 to
+	// 64; 0 means 1.
 	Connections int
 	// Verify compares new copies with the active before a vbucket switches over.
 	Verify Verification
@@ -89,10 +105,12 @@ type Config struct {
 	JanitorInterval time.Duration
 	// Retry restarts failed rebalances automatically.
 	Retry RetryConfig
-	// AutoFailover says whether nodes that stay down are failed over. Every node needs an agent for that. Settings from
-	// rebalance.Cluster.SetAutoFailover take precedence until this field changes.
+	// AutoFailover says whether nodes that stay down are failed over. Every node needs an agent for
+	// that. Settings from rebalance.Cluster.SetAutoFailover take precedence until this field
+	// changes.
 	AutoFailover AutoFailoverSettings
-	// EventLog is how many events rebalance.Cluster.EventLog keeps, up to 1 000 000; 0 means 20 000, which take about 10 MB.
+	// EventLog is how many events rebalance.Cluster.EventLog keeps, up to 1 000 000; 0 means 20
+	// 000, which take about 10 MB.
 	EventLog int
 	// Seed makes generated maps reproducible.
 	Seed uint64
@@ -111,7 +129,8 @@ func (c Config) String() string {
 	return fmt.Sprintf("cluster of %v (%s, %v)", names, transport, c.Credentials)
 }
 
-// Format prints [Config.String] for every verb, because printing the fields would reveal the password.
+// Format prints [Config.String] for every verb, because printing the fields would reveal the
+// password.
 func (c Config) Format(f fmt.State, _ rune) { fmt.Fprint(f, c.String()) }
 
 // LogValue is [Config.String], for log records.
@@ -125,31 +144,35 @@ type Limits struct {
 	Move MoveLimits
 	// Schedule bounds how many moves run at once.
 	Schedule schedule.Limits
-	// Grace is how long a new epoch waits for outstanding commands of older epochs. After that, the connections of those commands are closed. Default
-	// 5 s.
+	// Grace is how long a new epoch waits for outstanding commands of older epochs. After that, the
+	// connections of those commands are closed. Default 5 s.
 	Grace time.Duration
-	// Prepare is how long all bucket workers together may take to accept a new epoch. Default 30 s. The actual timeout is never less than
-	// [dcp.Limits.PrepareTime], so that abandoned takeovers can be fenced.
+	// Prepare is how long all bucket workers together may take to accept a new epoch. Default 30 s.
+	// The actual timeout is never less than [dcp.Limits.PrepareTime], so that abandoned takeovers
+	// can be fenced.
 	Prepare time.Duration
 	// Query is how long a node may take to report the states of its vbuckets. Default 10 s.
 	Query time.Duration
-	// Apply is how long a node may take for one phase of a repair. Default 5 min. With the default, saving diverged changes only times out
-	// after that long without progress.
+	// Apply is how long a node may take for one phase of a repair. Default 5 min. With the default,
+	// saving diverged changes only times out after that long without progress.
 	Apply time.Duration
-	// Ready is how long a node may take to create a bucket and load it. By default, it only times out after 60 s without progress.
+	// Ready is how long a node may take to create a bucket and load it. By default, it only times
+	// out after 60 s without progress.
 	Ready time.Duration
-	// Stop is how long a rebalance that is being stopped may wait for moves that have already begun to switch to the new chain. Default 8 s.
+	// Stop is how long a rebalance that is being stopped may wait for moves that have already begun
+	// to switch to the new chain. Default 8 s.
 	Stop time.Duration
-	// Frozen is how long a node may leave requests unanswered and send nothing on any connection before it counts as down. Default 5 s. The minimum
-	// is 1 s, or 3 s for nodes with agents.
+	// Frozen is how long a node may leave requests unanswered and send nothing on any connection
+	// before it counts as down. Default 5 s. The minimum is 1 s, or 3 s for nodes with agents.
 	Frozen time.Duration
-	// Stuck is how long a rebalance may make no progress before it is reported as stuck. A stuck rebalance keeps running, unless a step exceeds its
-	// own timeout. Default 30 min.
+	// Stuck is how long a rebalance may make no progress before it is reported as stuck. A stuck
+	// rebalance keeps running, unless a step exceeds its own timeout. Default 30 min.
 	Stuck time.Duration
 }
 
-// RetryConfig configures automatic retries of rebalances and graceful failovers that have failed. A run is not retried if it was stopped, or if it
-// was started from a [Plan]. Pending retries are lost when the manager stops.
+// RetryConfig configures automatic retries of rebalances and graceful failovers that have failed. A
+// run is not retried if it was stopped, or if it was started from a [Plan]. Pending retries are
+// lost when the manager stops.
 type RetryConfig struct {
 	// Enabled turns retries on.
 	Enabled bool
@@ -159,8 +182,8 @@ type RetryConfig struct {
 	MaxAttempts int
 }
 
-// Compaction says when nodes compact vbucket files. Engines append every change, and most never compact on their own,
-// so the files would grow forever.
+// Compaction says when nodes compact vbucket files. Engines append every change, and most never
+// compact on their own, so the files would grow forever.
 type Compaction struct {
 	// Disabled turns compaction off, for when something else compacts the files.
 	Disabled bool
@@ -170,24 +193,29 @@ type Compaction struct {
 	PerNode int
 }
 
-// Management configures the manager's HTTP port for SDK clients, which cluster maps list as "mgmt". Clients use it to check whether the cluster is
-// ready, and some also to follow the map or manage collections. It accepts the same users as the nodes, with the same permissions for collections. It
-// uses TLS if the nodes do.
+// Management configures the manager's HTTP port for SDK clients, which cluster maps list as "mgmt".
+// Clients use it to check whether the cluster is ready, and some also to follow the map or manage
+// collections. It accepts the same users as the nodes, with the same permissions for collections.
+// It uses TLS if the nodes do.
 //
-// Clients reject a map without such a port, so every map lists the manager as an extra node without data.
+// Clients reject a map without such a port, so every map lists the manager as an extra
+// node without data.
 type Management struct {
-	// Listen is the host:port to listen on. Empty means a free port on 127.0.0.1, the same as last time if possible. Clients on other
-	// machines cannot reach that port, but they need it only if they wait for the whole cluster to be ready, rather than for a bucket.
+	// Listen is the host:port to listen on. Empty means a free port on 127.0.0.1, the same as last
+	// time if possible. Clients on other machines cannot reach that port, but they need it only if
+	// they wait for the whole cluster to be ready, rather than for a bucket.
 	Listen string
-	// Advertise is the host:port that clients are given, if it differs from Listen. It is required if Listen is a wildcard address.
+	// Advertise is the host:port that clients are given, if it differs from Listen. It is required
+	// if Listen is a wildcard address.
 	Advertise string
-	// TLS has the certificate for this port. If it is nil, the port uses the certificate in the TLS configuration for the nodes, if there is one. The
-	// port uses TLS only if the nodes do.
+	// TLS has the certificate for this port. If it is nil, the port uses the certificate in the TLS
+	// configuration for the nodes, if there is one. The port uses TLS only if the nodes do.
 	TLS *tls.Config
-	// Disabled turns the port off. Maps then advertise port 8091 on each node (18091 with TLS), and another program has to serve that port.
+	// Disabled turns the port off. Maps then advertise port 8091 on each node (18091 with TLS), and
+	// another program has to serve that port.
 	Disabled bool
-	// External is the host:port for clients that use the external addresses of the nodes; empty means the same address as for other
-	// clients.
+	// External is the host:port for clients that use the external addresses of the nodes; empty
+	// means the same address as for other clients.
 	External string
 }
 
@@ -205,24 +233,29 @@ func (e *ManagementError) Error() string {
 // Unwrap returns the cause.
 func (e *ManagementError) Unwrap() error { return e.Err }
 
-// MoveLimits say how long each step of a move may go without progress. A zero field means its default.
+// MoveLimits say how long each step of a move may go without progress. A zero field
+// means its default.
 type MoveLimits struct {
-	// Backfill is the timeout for a backfill. Any change of the producer's estimate, of the estimate's status or of a seqno counts as progress.
-	// Default 2 min.
+	// Backfill is the timeout for a backfill. Any change of the producer's estimate, of the
+	// estimate's status or of a seqno counts as progress. Default 2 min.
 	Backfill time.Duration
-	// Persistence is the timeout for persisting a new copy. A higher persisted seqno counts as progress. Default 2 min.
+	// Persistence is the timeout for persisting a new copy. A higher persisted seqno counts as
+	// progress. Default 2 min.
 	Persistence time.Duration
-	// Takeover is the timeout for a takeover. A higher seqno on the new active counts as progress. The replication itself has a stricter timeout;
-	// this one catches a lost response, and a producer that stays short of memory. Default 2 min.
+	// Takeover is the timeout for a takeover. A higher seqno on the new active counts as progress.
+	// The replication itself has a stricter timeout; this one catches a lost response, and a
+	// producer that stays short of memory. Default 2 min.
 	Takeover time.Duration
 	// State is the timeout for a state change, a deletion, or the commit of a chain. Default 2 min.
 	State time.Duration
-	// Stream is the timeout for opening or closing a stream. The replication itself has stricter timeouts; this one catches a lost
-	// response, and a producer that stays short of memory. Default 11 min.
+	// Stream is the timeout for opening or closing a stream. The replication itself has stricter
+	// timeouts; this one catches a lost response, and a producer that stays short of memory.
+	// Default 11 min.
 	Stream time.Duration
-	// Missing is how long a producer may report that a connection or stream does not exist, as happens right after connecting. Default
-	// 10 s.
+	// Missing is how long a producer may report that a connection or stream does not exist, as
+	// happens right after connecting. Default 10 s.
 	Missing time.Duration
-	// CaughtUp is how many items may still be missing when a backfill counts as done; the takeover transfers the rest. Default 1000.
+	// CaughtUp is how many items may still be missing when a backfill counts as done; the takeover
+	// transfers the rest. Default 1000.
 	CaughtUp uint64
 }

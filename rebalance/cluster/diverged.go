@@ -11,8 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// DivergedCopy is a copy of a vbucket that is not in the vbucket's chain and has changes that the active lacks. Its counts of changes are upper
-// bounds: they count seqnos, and a durable write uses two seqnos.
+// DivergedCopy is a copy of a vbucket that is not in the vbucket's chain and has changes that the
+// active lacks. Its counts of changes are upper bounds: they count seqnos, and a durable write uses
+// two seqnos.
 type DivergedCopy struct {
 	VB   uint16 `json:"vb"`
 	Node string `json:"node"`
@@ -29,7 +30,8 @@ func (d Divergence) On(node string) Divergence {
 	return slices.DeleteFunc(slices.Clone(d), func(c DivergedCopy) bool { return c.Node != node })
 }
 
-// String reports, for each node, how many changes exist only on that node's copies, and how many only on the actives.
+// String reports, for each node, how many changes exist only on that node's copies, and how many
+// only on the actives.
 func (d Divergence) String() string {
 	var texts []string
 	for _, node := range d.nodes() {
@@ -38,7 +40,8 @@ func (d Divergence) String() string {
 		for _, c := range d.On(node) {
 			vbs, changes, missing = append(vbs, c.VB), changes+c.Changes, missing+c.Missing
 		}
-		texts = append(texts, fmt.Sprintf("in %s, up to %d changes are only on %s, and up to %d only on the active", vbucketList(vbs), changes, node, missing))
+		texts = append(texts, fmt.Sprintf("in %s, up to %d changes are only on %s, and up to %d only on the active",
+			vbucketList(vbs), changes, node, missing))
 	}
 	return strings.Join(texts, "; ")
 }
@@ -51,13 +54,15 @@ func (d Divergence) nodes() (nodes []string) {
 	return nodes
 }
 
-// SavedChanges are the changes that only one node's diverged copies of a bucket had. They were saved as a backup, before the copies were deleted.
+// SavedChanges are the changes that only one node's diverged copies of a bucket had. They were
+// saved as a backup, before the copies were deleted.
 type SavedChanges struct {
 	Bucket string `json:"bucket"`
 	Node   string `json:"node"`
 	// Changes counts the versions of documents, and the deletions.
 	Changes int `json:"changes"`
-	// Machine is the host name of the machine that has the Folder: the node's if it has an agent, and otherwise the manager's.
+	// Machine is the host name of the machine that has the Folder: the node's if it has an agent,
+	// and otherwise the manager's.
 	Machine string    `json:"machine"`
 	Folder  string    `json:"folder"`
 	At      time.Time `json:"at"`
@@ -72,17 +77,21 @@ func (s SavedChanges) String() string {
 	return fmt.Sprintf("%s saved in %s on %s", changes, s.Folder, s.Machine)
 }
 
-// KeptPromotion is a request to make diverged copies active. These are copies outside their vbucket's chain that the janitor has kept instead of deleting them.
+// KeptPromotion is a request to make diverged copies active. These are copies outside their
+// vbucket's chain that the janitor has kept instead of deleting them.
 type KeptPromotion struct {
 	// Node is the node that has the diverged copies.
 	Node string `json:"node"`
-	// VBuckets selects the copies to promote. If it is empty, a copy is selected if it has more unique changes than its active does.
+	// VBuckets selects the copies to promote. If it is empty, a copy is selected if it has more
+	// unique changes than its active does.
 	VBuckets []uint16 `json:"vbuckets,omitempty"`
-	// Confirm must be set, because the promotion hides from clients all changes that only the current actives have.
+	// Confirm must be set, because the promotion hides from clients all changes that only the
+	// current actives have.
 	Confirm bool `json:"confirm,omitempty"`
 }
 
-// PromotionNotConfirmedError is returned for a [KeptPromotion] without Confirm. It describes what the promotion would do.
+// PromotionNotConfirmedError is returned for a [KeptPromotion] without Confirm. It describes what
+// the promotion would do.
 type PromotionNotConfirmedError struct {
 	Bucket string
 	Copies Divergence
@@ -92,7 +101,8 @@ func (e *PromotionNotConfirmedError) Error() string {
 	return fmt.Sprintf("promoting diverged copies of %q loses the changes that only the current actives have: %s", e.Bucket, e.Copies)
 }
 
-// NoKeptCopyError means that a [KeptPromotion] selects no copy at all, or names a vbucket of which the node has no diverged copy.
+// NoKeptCopyError means that a [KeptPromotion] selects no copy at all, or names a vbucket of which
+// the node has no diverged copy.
 type NoKeptCopyError struct {
 	Bucket, Node string
 	// VBuckets lists the selected vbuckets of which the node has no diverged copy.
@@ -103,11 +113,12 @@ func (e *NoKeptCopyError) Error() string {
 	if len(e.VBuckets) > 0 {
 		return fmt.Sprintf("%s has no diverged copy of %s of %q", e.Node, vbucketList(e.VBuckets), e.Bucket)
 	}
-	return fmt.Sprintf("%s has no diverged copy of %q with more changes of its own than its active; to promote other copies, name their vbuckets", e.Node, e.Bucket)
+	return fmt.Sprintf("%s has no diverged copy of %q with more changes of its own than its active; "+
+		"to promote other copies, name their vbuckets", e.Node, e.Bucket)
 }
 
-// DivergedCopies means that a rebalance would delete or overwrite copies with data that no active has. An operator has to
-// decide what happens to them.
+// DivergedCopies means that a rebalance would delete or overwrite copies with data that no active
+// has. An operator has to decide what happens to them.
 type DivergedCopies struct {
 	Bucket string
 	// ByVB maps each vbucket to the nodes with such a copy.

@@ -130,7 +130,8 @@ func (e *NodeError) Error() string {
 	return fmt.Sprintf("node %s: %v", e.Node, e.Err)
 }
 
-// namesNode reports whether the error's text already names the node. Errors of this package say so with a method about, which returns that node.
+// namesNode reports whether the error's text already names the node. Errors of this package say so
+// with a method about, which returns that node.
 func namesNode(err error, node string) bool {
 	switch e := err.(type) { //nolint:errorlint // a wrapped error's node may not be in the text
 	case *kv.ConnectError:
@@ -148,7 +149,8 @@ type AgentError struct {
 	Node string
 	// Problem says why, such as "does not answer".
 	Problem string
-	// Refused means that the agent rejects this manager's commands, and will keep doing so until the cause is fixed.
+	// Refused means that the agent rejects this manager's commands, and will keep doing so until
+	// the cause is fixed.
 	Refused bool
 	// Err is the cause, if there is one.
 	Err error
@@ -167,7 +169,8 @@ func (e *AgentError) Unwrap() error { return e.Err }
 // namedNode returns the node that the error's text names; see [namesNode].
 func (e *AgentError) namedNode() string { return e.Node }
 
-// AgentRestartedError means that a node's agent was restarted, which also restarted all replications into the node.
+// AgentRestartedError means that a node's agent was restarted, which also restarted all
+// replications into the node.
 type AgentRestartedError struct{ Node string }
 
 func (e *AgentRestartedError) Error() string {
@@ -177,7 +180,8 @@ func (e *AgentRestartedError) Error() string {
 // namedNode returns the node that the error's text names; see [namesNode].
 func (e *AgentRestartedError) namedNode() string { return e.Node }
 
-// ReplacedError means that the agents now follow another manager. This manager has stopped and makes no more changes.
+// ReplacedError means that the agents now follow another manager. This manager has stopped and
+// makes no more changes.
 type ReplacedError struct {
 	// Node is the node whose agent reported it.
 	Node string
@@ -190,7 +194,8 @@ func (e *ReplacedError) Error() string {
 	if e.Copied {
 		store = ", using a copy of this manager's store"
 	}
-	return fmt.Sprintf("another manager leads the cluster%s: the agent of node %s follows it; if no other manager is running, this store is out of date, so run: %s",
+	return fmt.Sprintf("another manager leads the cluster%s: the agent of node %s follows it; "+
+		"if no other manager is running, this store is out of date, so run: %s",
 		store, e.Node, advice.Replaced().Command)
 }
 
@@ -222,12 +227,14 @@ func (e *NodesError) Unwrap() []error {
 	return errs
 }
 
-// EstimateError means that a backfill cannot be tracked: its producer reports a status that says nothing about progress.
+// EstimateError means that a backfill cannot be tracked: its producer reports a status that says
+// nothing about progress.
 type EstimateError struct {
 	Producer, Consumer string
 	// Status is as the producer reported it.
 	Status string
-	// Waited is how long the move waited for the status to change; 0 for a status that is permanent.
+	// Waited is how long the move waited for the status to change; 0 for a status that is
+	// permanent.
 	Waited time.Duration
 }
 
@@ -251,7 +258,8 @@ func (e *StreamLost) Error() string {
 
 func (e *StreamLost) Unwrap() error { return e.Err }
 
-// NoActive means that a vbucket cannot be moved: it has copies, but none of them can become active without losing data.
+// NoActive means that a vbucket cannot be moved: it has copies, but none of them can become active
+// without losing data.
 type NoActive struct {
 	VB    uint16
 	Chain vbmap.Chain
@@ -261,7 +269,8 @@ func (e *NoActive) Error() string {
 	return fmt.Sprintf("vb %d has no active in its chain %v", e.VB, e.Chain)
 }
 
-// ActiveCopy is the error for an attempt to delete an active copy. A rebalance never makes such an attempt.
+// ActiveCopy is the error for an attempt to delete an active copy. A rebalance never
+// makes such an attempt.
 type ActiveCopy struct{ VB uint16 }
 
 func (e *ActiveCopy) Error() string {
@@ -288,10 +297,11 @@ var ErrMoveAborted = errors.New("aborted on request")
 
 // Reasons not to abort a move, found in [AbortRefused] by errors.Is.
 var (
-	// ErrNotMoving means that the vbucket is neither being moved nor waiting for its turn in the current bucket.
+	// ErrNotMoving means that the vbucket is neither being moved nor waiting for its turn in the
+	// current bucket.
 	ErrNotMoving = errors.New("it is not being moved")
-	// ErrSwitchBegun means that the move is already switching to the new chain, so the new copy may be active. The move has to finish, which will not
-	// take long.
+	// ErrSwitchBegun means that the move is already switching to the new chain, so the new copy may
+	// be active. The move has to finish, which will not take long.
 	ErrSwitchBegun = errors.New("its switch has begun")
 )
 
@@ -309,7 +319,8 @@ func (e *AbortRefused) Error() string {
 
 func (e *AbortRefused) Unwrap() error { return e.Err }
 
-// MovesAborted is the error of a rebalance that ended as [Partial]. It lists the moves that were aborted.
+// MovesAborted is the error of a rebalance that ended as [Partial]. It lists the moves
+// that were aborted.
 type MovesAborted struct {
 	// ByBucket lists the vbuckets whose moves were aborted, sorted.
 	ByBucket map[string][]uint16
@@ -333,9 +344,10 @@ func (e *MovesAborted) Error() string {
 
 func (e *MovesAborted) Unwrap() error { return ErrMoveAborted }
 
-// Causes returns the message of each error in err's chain, outermost first. Each message leaves out the text of the error that it wraps. If an error
-// wraps several others, only the first is followed; in this module's errors, that is the error of the first node or vbucket. The result is empty for
-// nil.
+// Causes returns the message of each error in err's chain, outermost first. Each message leaves out
+// the text of the error that it wraps. If an error wraps several others, only the first is
+// followed; in this module's errors, that is the error of the first node or vbucket. The result is
+// empty for nil.
 func Causes(err error) []string {
 	var causes []string
 	for err != nil {
@@ -351,8 +363,9 @@ func Causes(err error) []string {
 	return causes
 }
 
-// coversCauses reports whether an error rewords the layers below it but still ends with the root cause's text. Those layers then add nothing: to a
-// person, "connection refused" is one cause, however many layers the standard library wraps it in.
+// coversCauses reports whether an error rewords the layers below it but still ends with the root
+// cause's text. Those layers then add nothing: to a person, "connection refused" is one cause,
+// however many layers the standard library wraps it in.
 func coversCauses(err, cause error) bool {
 	if strings.HasSuffix(err.Error(), cause.Error()) {
 		return false
@@ -417,7 +430,8 @@ func listProblems[T any](problems []T, text func(T) string) string {
 	return strings.Join(texts, "; ")
 }
 
-// VerifyError means that a new copy differs from its active. The vbucket has not switched to the new chain, so nothing is lost.
+// VerifyError means that a new copy differs from its active. The vbucket has not switched to the
+// new chain, so nothing is lost.
 type VerifyError struct {
 	VB             uint16
 	Active, Copied string
@@ -429,19 +443,21 @@ func (e *VerifyError) Error() string {
 	return fmt.Sprintf("vb %d on %s differs from its active on %s: %s", e.VB, e.Copied, e.Active, e.Why)
 }
 
-// ErrInterrupted is the cause in the report of a rebalance whose manager stopped while it was running.
+// ErrInterrupted is the cause in the report of a rebalance whose manager stopped while
+// it was running.
 var ErrInterrupted = errors.New("the manager stopped during the rebalance")
 
-// NodeRestartedError means that a KV engine was restarted during a rebalance. The engine serves no clients until the janitor has checked its
-// vbuckets, and the janitor cannot do that until the rebalance has ended.
+// NodeRestartedError means that a KV engine was restarted during a rebalance. The engine serves no
+// clients until the janitor has checked its vbuckets, and the janitor cannot do that until the
+// rebalance has ended.
 type NodeRestartedError struct{ Node string }
 
 func (e *NodeRestartedError) Error() string {
 	return fmt.Sprintf("the engine of node %q was restarted", e.Node)
 }
 
-// LostVBuckets means that a rebalance would recreate vbuckets empty while failed-over nodes may still have their data. First add those nodes back, or
-// remove them from the cluster.
+// LostVBuckets means that a rebalance would recreate vbuckets empty while failed-over nodes may
+// still have their data. First add those nodes back, or remove them from the cluster.
 type LostVBuckets struct {
 	Bucket string
 	// VBs is sorted and not empty.
@@ -450,12 +466,13 @@ type LostVBuckets struct {
 }
 
 func (e *LostVBuckets) Error() string {
-	return fmt.Sprintf("%d vbuckets of %q are lost (the first is vb %d), but %s may still have their data: add back or remove these nodes first",
+	return fmt.Sprintf("%d vbuckets of %q are lost (the first is vb %d), "+
+		"but %s may still have their data: add back or remove these nodes first",
 		len(e.VBs), e.Bucket, e.VBs[0], strings.Join(e.FailedOver, ", "))
 }
 
-// StoppedByFailover is the cause in the report of a rebalance that was stopped to make way for a failover. errors.Is finds
-// [ErrStopped] in it.
+// StoppedByFailover is the cause in the report of a rebalance that was stopped to make way for a
+// failover. errors.Is finds [ErrStopped] in it.
 type StoppedByFailover struct {
 	// Nodes are the nodes that were failed over.
 	Nodes []string

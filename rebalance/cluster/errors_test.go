@@ -17,7 +17,9 @@ import (
 )
 
 func TestCausesListsEachLayerWithoutTheTextThatItWraps(t *testing.T) {
-	ended := &dcp.UnexpectedStreamEnd{VB: 17, AddOpaque: mcbp.Opaque{0xff, 0, 0x11, 0xff}, StreamOpaque: mcbp.Opaque{1}, Reason: mcbp.EndStateChanged}
+	ended := &dcp.UnexpectedStreamEnd{
+		VB: 17, AddOpaque: mcbp.Opaque{0xff, 0, 0x11, 0xff}, StreamOpaque: mcbp.Opaque{1}, Reason: mcbp.EndStateChanged,
+	}
 	err := &RebalanceError{Bucket: "orders", Err: &MoveError{
 		VB: 17, From: "n0", To: "n3", Step: StepStream,
 		Err: &dcp.ReplicationError{Producer: "n0", Consumer: "n3", Err: &dcp.CrashError{Role: dcp.RoleConsumer, Err: ended}},
@@ -29,7 +31,8 @@ func TestCausesListsEachLayerWithoutTheTextThatItWraps(t *testing.T) {
 		"consumer connection crashed",
 		ended.Error(),
 	}, Causes(err))
-	assert.Contains(t, err.Error(), `rebalance of "orders" aborted: move of vb 17 n0→n3: replication n0→n3/0: consumer connection crashed: `)
+	assert.Contains(t, err.Error(),
+		`rebalance of "orders" aborted: move of vb 17 n0→n3: replication n0→n3/0: consumer connection crashed: `)
 	var found *dcp.UnexpectedStreamEnd
 	require.ErrorAs(t, err, &found)
 }
@@ -52,7 +55,8 @@ type silent struct{ err error }
 func (s silent) Error() string { return s.err.Error() }
 func (s silent) Unwrap() error { return s.err }
 
-// Names chosen by users may contain anything. The commands in errors can be pasted into a shell anyway.
+// Names chosen by users may contain anything. The commands in errors can be pasted into
+// a shell anyway.
 func TestNamesInCommandsAreQuoted(t *testing.T) {
 	for name, want := range map[string]string{
 		"n1.rack-2": "n1.rack-2", "n1;reboot": "'n1;reboot'", "$(x)": "'$(x)'", "o'neil": `'o'\''neil'`, "": "''", "Žofie": "'Žofie'",
@@ -60,22 +64,33 @@ func TestNamesInCommandsAreQuoted(t *testing.T) {
 		assert.Equal(t, "shearpin nodes remove "+want, advice.TwoNames(name).Command)
 	}
 	assert.ErrorContains(t, &TwoNamesError{Nodes: []string{"n1", "n1;reboot"}}, "shearpin nodes remove 'n1;reboot'")
-	assert.ErrorContains(t, &DivergedCopies{ByVB: map[uint16][]string{1: {"n1;reboot"}}}, "shearpin add-back 'n1;reboot' --discard-diverged")
+	assert.ErrorContains(t, &DivergedCopies{ByVB: map[uint16][]string{1: {"n1;reboot"}}},
+		"shearpin add-back 'n1;reboot' --discard-diverged")
 }
 
 func TestErrorTexts(t *testing.T) {
 	for want, err := range map[string]error{
-		"rebalance aborted: EOF":                                                     &RebalanceError{Err: io.EOF},
-		"move of vb 3 -→n1: EOF":                                                     &MoveError{VB: 3, To: "n1", Err: io.EOF},
-		"node n0: EOF":                                                               &NodeError{Node: "n0", Err: io.EOF},
-		"vb 3 has no active in its chain [- n1]":                                     &NoActive{VB: 3, Chain: vbmap.Chain{"", "n1"}},
-		"5 differences from the map: a; b; c; d; …":                                  &Leftovers{Problems: []string{"a", "b", "c", "d", "e"}},
-		"1 differences from the map: a":                                              &Leftovers{Problems: []string{"a"}},
-		`janitor could not repair "orders": EOF; EOF`:                                &JanitorError{Bucket: "orders", Errs: []error{io.EOF, io.EOF}},
-		`janitor could not repair "orders": EOF; EOF; EOF; EOF; … (5 in all)`:        &JanitorError{Bucket: "orders", Errs: []error{io.EOF, io.EOF, io.EOF, io.EOF, io.EOF}},
-		"step persist of vb 3 made no progress for 2m0s: waited for n1: persistence": &StepTimeout{VB: 3, Step: StepPersist, WaitedFor: "n1: persistence", Limit: 2 * time.Minute},
+		"rebalance aborted: EOF":                 &RebalanceError{Err: io.EOF},
+		"move of vb 3 -→n1: EOF":                 &MoveError{VB: 3, To: "n1", Err: io.EOF},
+		"node n0: EOF":                           &NodeError{Node: "n0", Err: io.EOF},
+		"vb 3 has no active in its chain [- n1]": &NoActive{VB: 3, Chain: vbmap.Chain{"", "n1"}},
+		"5 differences from the map: a; b; c; d; …": &Leftovers{
+			Problems: []string{"a", "b", "c", "d", "e"},
+		},
+		"1 differences from the map: a": &Leftovers{Problems: []string{"a"}},
+		`janitor could not repair "orders": EOF; EOF`: &JanitorError{
+			Bucket: "orders", Errs: []error{io.EOF, io.EOF},
+		},
+		`janitor could not repair "orders": EOF; EOF; EOF; EOF; … (5 in all)`: &JanitorError{
+			Bucket: "orders", Errs: []error{io.EOF, io.EOF, io.EOF, io.EOF, io.EOF},
+		},
+		"step persist of vb 3 made no progress for 2m0s: waited for n1: persistence": &StepTimeout{
+			VB: 3, Step: StepPersist, WaitedFor: "n1: persistence", Limit: 2 * time.Minute,
+		},
 
-		`backfill n0→n1: status "does_not_exist" for 10s`: &EstimateError{Producer: "n0", Consumer: "n1", Status: "does_not_exist", Waited: 10 * time.Second},
+		`backfill n0→n1: status "does_not_exist" for 10s`: &EstimateError{
+			Producer: "n0", Consumer: "n1", Status: "does_not_exist", Waited: 10 * time.Second,
+		},
 		"preparing failed on 2 nodes: node n0: EOF; the same for n1": &NodesError{
 			Doing: "preparing", Failed: []*NodeError{{Node: "n0", Err: io.EOF}, {Node: "n1", Err: io.EOF}},
 		},

@@ -9,12 +9,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// LoggedEvent is an entry of a cluster's event log. Its JSON is an object on one line, without fields that do not apply.
-// docs/monitoring.md lists the types and their fields.
+// LoggedEvent is an entry of a cluster's event log. Its JSON is an object on one line, without
+// fields that do not apply. docs/monitoring.md lists the types and their fields.
 type LoggedEvent struct {
 	// Seq numbers the events of this cluster from 1. If a reader sees a gap, it was too slow.
 	Seq uint64
-	// Type names the kind of event. It is the name that ns_server uses, if ns_server has such an event.
+	// Type names the kind of event. It is the name that ns_server uses, if ns_server
+	// has such an event.
 	Type string
 	At   time.Time
 	// Run is the rebalance that the event belongs to.
@@ -23,7 +24,8 @@ type LoggedEvent struct {
 	// HasVB means that the event is about one vbucket.
 	HasVB bool
 	VB    uint16
-	// Node is the node on which the event happened. For a replication, Node is the consumer and Producer the other side.
+	// Node is the node on which the event happened. For a replication, Node is the consumer and
+	// Producer the other side.
 	Node, Producer string
 	// Nodes lists all nodes involved.
 	Nodes []string
@@ -36,12 +38,14 @@ type LoggedEvent struct {
 	State string
 	// Connection is the name of a DCP connection.
 	Connection string
-	// Reason says why the event happened, in a word or a sentence. Cause is the text of an error, one entry per wrapped error, outermost first.
+	// Reason says why the event happened, in a word or a sentence. Cause is the text of an error,
+	// one entry per wrapped error, outermost first.
 	Reason string
 	Cause  []string
 	// Count is a number whose meaning depends on the type.
 	Count int
-	// Who is the caller that asked for a change, From is where the command came from, and What is the command. Reason says why.
+	// Who is the caller that asked for a change, From is where the command came from, and What is
+	// the command. Reason says why.
 	Who, From, What string
 	// Role says which connection of a replication crashed first: "consumer" or "producer".
 	Role string
@@ -96,7 +100,8 @@ func (e *LoggedEvent) UnmarshalJSON(text []byte) error {
 		return err
 	}
 	*e = LoggedEvent{
-		in.Seq, in.Type, time.UnixMicro(int64(math.Round(in.Time * 1e6))), in.Run, in.Bucket, in.VB != nil, 0, in.Node, in.Producer, in.Nodes,
+		in.Seq, in.Type, time.UnixMicro(int64(math.Round(in.Time * 1e6))),
+		in.Run, in.Bucket, in.VB != nil, 0, in.Node, in.Producer, in.Nodes,
 		in.Keep, in.Eject, in.Failed, in.Delta, in.Before, in.After, in.Step, in.State, in.Connection, in.Reason, in.Cause, in.Count,
 		in.Who, in.From, in.What, in.Role,
 	}
@@ -106,8 +111,8 @@ func (e *LoggedEvent) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// Event is something that happened in a cluster. Events are published on rebalance.Cluster.Events. A slow subscriber misses events but
-// never blocks the cluster.
+// Event is something that happened in a cluster. Events are published on rebalance.Cluster.Events.
+// A slow subscriber misses events but never blocks the cluster.
 type Event interface{ clusterEvent() }
 
 type (
@@ -142,7 +147,8 @@ type (
 		Stuck Stuck
 		At    time.Time
 	}
-	// RebalanceUnstuck is published when a stuck rebalance makes progress again. It is not published if the rebalance ends while it is stuck.
+	// RebalanceUnstuck is published when a stuck rebalance makes progress again. It is not
+	// published if the rebalance ends while it is stuck.
 	RebalanceUnstuck struct {
 		ID     string
 		Bucket string
@@ -151,7 +157,8 @@ type (
 	// FilesCompacted is published when a node has compacted a bucket's files.
 	FilesCompacted struct {
 		Bucket, Node string
-		// Files counts the compacted files, and Failed those that could not be compacted. Before and After are the sizes in bytes.
+		// Files counts the compacted files, and Failed those that could not be compacted. Before
+		// and After are the sizes in bytes.
 		Files, Failed int
 		Before, After uint64
 		At            time.Time
@@ -163,12 +170,14 @@ type (
 	}
 	// JanitorEnded is published when the run ends.
 	JanitorEnded struct{ Report JanitorReport }
-	// MaintenanceStarted is published when a maintenance window begins or is changed, and when a manager starts during one.
+	// MaintenanceStarted is published when a maintenance window begins or is changed, and when a
+	// manager starts during one.
 	MaintenanceStarted struct{ Maintenance Maintenance }
 	// MaintenanceEnded is published when a maintenance window ends.
 	MaintenanceEnded struct{ At time.Time }
-	// Audit is one entry of the audit log: a command to change something, after it has been carried out or refused. The program that accepts commands
-	// for the cluster publishes an Audit to add the command to the event log.
+	// Audit is one entry of the audit log: a command to change something, after it has been carried
+	// out or refused. The program that accepts commands for the cluster publishes an Audit to add
+	// the command to the event log.
 	Audit struct {
 		// Who is the caller, From is where the command came from, and What is the command itself.
 		Who, From, What string
@@ -227,11 +236,13 @@ type (
 	MoveStepped struct {
 		Bucket string
 		VB     uint16
-		// From and To are the old and the new active; From is empty if there was none. Build are the nodes that get a copy.
+		// From and To are the old and the new active; From is empty if there was none. Build are
+		// the nodes that get a copy.
 		From, To string
 		Build    []string
 		Step     Step
-		// Previous is the step before this one, empty at the first step. Took is how long Previous took.
+		// Previous is the step before this one, empty at the first step. Took is how
+		// long Previous took.
 		Previous Step
 		Took     time.Duration
 		At       time.Time
@@ -243,7 +254,8 @@ type (
 		Before, After vbmap.Chain
 		At            time.Time
 	}
-	// TargetSet is published when a bucket gets a fast-forward map. Moves is how many chains differ from the current map.
+	// TargetSet is published when a bucket gets a fast-forward map. Moves is how many chains differ
+	// from the current map.
 	TargetSet struct {
 		Bucket string
 		Moves  int
@@ -267,7 +279,8 @@ type (
 		Bucket string
 		At     time.Time
 	}
-	// BucketFlushed is published when the documents of a bucket have been deleted on all nodes that answer.
+	// BucketFlushed is published when the documents of a bucket have been deleted on
+	// all nodes that answer.
 	BucketFlushed struct {
 		Bucket string
 		At     time.Time

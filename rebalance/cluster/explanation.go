@@ -6,17 +6,20 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Explanation says where a vbucket is, what keeps it from being where it should be, and how to fix that.
+// Explanation says where a vbucket is, what keeps it from being where it should be, and
+// how to fix that.
 type Explanation struct {
 	Bucket string `json:"bucket"`
 	VB     uint16 `json:"vb"`
 	// Key is the document key that was asked about. It is empty if the request named a vbucket.
 	Key string `json:"key,omitempty"`
-	// Chain is the vbucket's chain in the map: the active first, "" for a missing copy. Target is the chain to which a running or unfinished
-	// rebalance is moving the vbucket. Target is nil if it would equal Chain.
+	// Chain is the vbucket's chain in the map: the active first, "" for a missing copy. Target is
+	// the chain to which a running or unfinished rebalance is moving the vbucket. Target is nil if
+	// it would equal Chain.
 	Chain  vbmap.Chain `json:"chain"`
 	Target vbmap.Chain `json:"target,omitempty"`
-	// Served means that clients can read and write the vbucket: the first node of the chain answers, and its copy is in the active state.
+	// Served means that clients can read and write the vbucket: the first node of the chain
+	// answers, and its copy is in the active state.
 	Served bool `json:"served"`
 	// Copies are all copies that nodes have or should have, in the order of the chain.
 	Copies []ExplainedCopy `json:"copies"`
@@ -29,28 +32,31 @@ type Explanation struct {
 // ExplainedCopy is a copy of a vbucket as its node describes it.
 type ExplainedCopy struct {
 	Node string `json:"node"`
-	// Role is the copy's role in the map: active, replica, or empty for none. Next is its role in Target.
+	// Role is the copy's role in the map: active, replica, or empty for none. Next is
+	// its role in Target.
 	Role string `json:"role,omitempty"`
 	Next string `json:"next,omitempty"`
-	// Error says why the node could not describe the copy: the node does not answer, or does not have the bucket.
+	// Error says why the node could not describe the copy: the node does not answer, or does not
+	// have the bucket.
 	Error string `json:"error,omitempty"`
 	// DownSince is when the node went down, if it is down.
 	DownSince time.Time `json:"down_since,omitzero"`
 	// State is active, replica, pending, dead or missing.
 	State string `json:"state,omitempty"`
-	// Seqno is the seqno of the newest change that the copy has received, and Persisted that of the newest change on disk. Behind is how many seqnos
-	// the copy lags behind the active.
+	// Seqno is the seqno of the newest change that the copy has received, and Persisted that of the
+	// newest change on disk. Behind is how many seqnos the copy lags behind the active.
 	Seqno     uint64 `json:"seqno"`
 	Persisted uint64 `json:"persisted"`
 	Behind    uint64 `json:"behind,omitempty"`
-	// History is the copy's failover log: the branches of history in which its changes were written, newest first. Copies have the same data in the
-	// branches that they share.
+	// History is the copy's failover log: the branches of history in which its changes were
+	// written, newest first. Copies have the same data in the branches that they share.
 	History []HistoryBranch `json:"history,omitempty"`
 	// Stream is the stream that feeds the copy, or nil if the copy needs none.
 	Stream *ExplainedStream `json:"stream,omitempty"`
 }
 
-// HistoryBranch is an entry of a failover log: from Seqno on, changes were written under UUID, a hexadecimal number.
+// HistoryBranch is an entry of a failover log: from Seqno on, changes were written under UUID, a
+// hexadecimal number.
 type HistoryBranch struct {
 	UUID  string `json:"uuid"`
 	Seqno uint64 `json:"seqno"`
@@ -58,8 +64,8 @@ type HistoryBranch struct {
 
 // ExplainedStream is the replication of one copy.
 type ExplainedStream struct {
-	// From is the producer node, or the intended producer if Live is false. In that case, Problem says why the stream is down, and RetryAt is the
-	// time of the next attempt, if known.
+	// From is the producer node, or the intended producer if Live is false. In that case, Problem
+	// says why the stream is down, and RetryAt is the time of the next attempt, if known.
 	From    string    `json:"from"`
 	Live    bool      `json:"live"`
 	Problem string    `json:"problem,omitempty"`
@@ -77,7 +83,8 @@ type Finding struct {
 // Remedy is something that an operator can do.
 type Remedy struct {
 	Text string `json:"text"`
-	// Command is ready to be pasted into a shell. It is empty if there is no shearpin command for the remedy.
+	// Command is ready to be pasted into a shell. It is empty if there is no shearpin command for
+	// the remedy.
 	Command string `json:"command,omitempty"`
 }
 
@@ -86,7 +93,8 @@ type FindingCode string
 
 // The values of [FindingCode].
 const (
-	// FoundBucketHeld and FoundHeld mean that the manager leaves the whole bucket, or this vbucket, unchanged, because any change could lose data.
+	// FoundBucketHeld and FoundHeld mean that the manager leaves the whole bucket, or this vbucket,
+	// unchanged, because any change could lose data.
 	FoundBucketHeld FindingCode = "bucket_held"
 	FoundHeld       FindingCode = "held"
 	// FoundLost means that the map has no active for the vbucket.
@@ -101,8 +109,8 @@ const (
 	FoundDiverged FindingCode = "diverged"
 	// FoundShort means that the map has fewer replicas than the bucket should have.
 	FoundShort FindingCode = "too_few_replicas"
-	// FoundMoving means that a rebalance is moving the vbucket, FoundWaiting that the move has not started yet, and FoundUnmoved that a rebalance
-	// ended without moving the vbucket.
+	// FoundMoving means that a rebalance is moving the vbucket, FoundWaiting that the move has not
+	// started yet, and FoundUnmoved that a rebalance ended without moving the vbucket.
 	FoundMoving  FindingCode = "moving"
 	FoundWaiting FindingCode = "waiting_to_move"
 	FoundUnmoved FindingCode = "not_moved"

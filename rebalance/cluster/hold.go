@@ -23,7 +23,8 @@ func leftAlone(vb uint16, h hold) string {
 	return fmt.Sprintf("vb %d is left alone: %s", vb, h.cause())
 }
 
-// WaitingForNodes means that nodes did not answer, and one of them may have the only active copy, or the only data.
+// WaitingForNodes means that nodes did not answer, and one of them may have the only active copy,
+// or the only data.
 type WaitingForNodes struct {
 	VB uint16
 	// Nodes is sorted.
@@ -36,8 +37,9 @@ func (e *WaitingForNodes) cause() string {
 	return "no answer from " + strings.Join(e.Nodes, ", ")
 }
 
-// UnknownVBucket means that it is not known which copy of a vbucket will end up active. A takeover was abandoned, but its connection could not be
-// closed (fenced), so another copy may still become active at any moment.
+// UnknownVBucket means that it is not known which copy of a vbucket will end up active. A takeover
+// was abandoned, but its connection could not be closed (fenced), so another copy may still become
+// active at any moment.
 type UnknownVBucket struct {
 	VB uint16
 	// Nodes are those that could not be fenced, sorted.
@@ -50,12 +52,14 @@ func (e *UnknownVBucket) cause() string {
 	return fmt.Sprintf("an abandoned takeover is not fenced on %s", strings.Join(e.Nodes, ", "))
 }
 
-// IncompleteCopies means that a failover would leave only copies that may lack acknowledged changes.
+// IncompleteCopies means that a failover would leave only copies that may lack
+// acknowledged changes.
 type IncompleteCopies struct {
 	VB uint16
 	// Nodes are the nodes with these copies, sorted.
 	Nodes []string
-	// Since is when the first missing change may have been made, or [Unwatched] if that is not known.
+	// Since is when the first missing change may have been made, or [Unwatched] if that
+	// is not known.
 	Since time.Time
 }
 
@@ -78,8 +82,8 @@ func (e *HistoryNeeded) cause() string {
 	return fmt.Sprintf("failover logs of %s are needed", strings.Join(e.Nodes, ", "))
 }
 
-// Conflict means that no copy has all the data, so that any choice would lose acknowledged writes. rebalance.Cluster.Promote makes the
-// choice. Until then the vbucket cannot be moved.
+// Conflict means that no copy has all the data, so that any choice would lose acknowledged writes.
+// rebalance.Cluster.Promote makes the choice. Until then the vbucket cannot be moved.
 type Conflict struct {
 	Bucket string
 	VB     uint16
@@ -105,7 +109,8 @@ func (e *Conflict) Error() string {
 		e.VB, strings.Join(sides, " against "), strings.Join(ways, ", or "))
 }
 
-// String returns a text such as "n0 (active, seqno 105, history 7@100 3@0)", where branch 7 begins at seqno 100.
+// String returns a text such as "n0 (active, seqno 105, history 7@100 3@0)", where branch 7 begins
+// at seqno 100.
 func (c ConflictingCopy) String() string {
 	history := fmt.Sprintf(" %x", c.UUID)
 	if len(c.FailoverLog) > 0 {
@@ -117,7 +122,8 @@ func (c ConflictingCopy) String() string {
 	return fmt.Sprintf("%s (%v, seqno %d, history%s)", c.Node, c.State, c.HighSeqno, history)
 }
 
-// OrphanedData means that a vbucket's data exists only on nodes outside its chain. The manager does not replace such a vbucket with an empty one.
+// OrphanedData means that a vbucket's data exists only on nodes outside its chain. The manager does
+// not replace such a vbucket with an empty one.
 type OrphanedData struct {
 	VB uint16
 	// Nodes is sorted.
@@ -130,8 +136,10 @@ func (e *OrphanedData) cause() string {
 	return fmt.Sprintf("its only data is on %s, which is not in its chain", strings.Join(e.Nodes, ", "))
 }
 
-// HalfBuilt means that the only copies left were still receiving their first snapshot. Documents are missing, and it is impossible to tell which. To
-// accept the loss, set [FailoverRequest].AllowUnsafe and fail over the nodes that had the data. If those are up again, use Cluster.Promote.
+// HalfBuilt means that the only copies left were still receiving their first snapshot. Documents
+// are missing, and it is impossible to tell which. To accept the loss, set
+// [FailoverRequest].AllowUnsafe and fail over the nodes that had the data. If those are up again,
+// use Cluster.Promote.
 type HalfBuilt struct {
 	VB uint16
 	// Nodes is sorted.
@@ -144,8 +152,8 @@ func (e *HalfBuilt) cause() string {
 	return fmt.Sprintf("only incomplete copies are left, on %s", strings.Join(e.Nodes, ", "))
 }
 
-// NoData means that a vbucket is lost: its chain is empty, and none of the bucket's current nodes has its data. A node that was failed over may still
-// have the data.
+// NoData means that a vbucket is lost: its chain is empty, and none of the bucket's current nodes
+// has its data. A node that was failed over may still have the data.
 type NoData struct {
 	VB uint16
 }
@@ -159,7 +167,8 @@ func (e *NoData) cause() string {
 // HoldKind is a short code for the reason why the janitor left a vbucket unchanged.
 type HoldKind string
 
-// The kinds of holds. The details are in the matching error: [Conflict], [UnknownVBucket], [WaitingForNodes], [OrphanedData] and [NoData].
+// The kinds of holds. The details are in the matching error: [Conflict], [UnknownVBucket],
+// [WaitingForNodes], [OrphanedData] and [NoData].
 const (
 	HeldConflict HoldKind = "conflict"
 	HeldUnknown  HoldKind = "unknown"
@@ -186,7 +195,8 @@ func KindOfHold(err error) HoldKind {
 	return HeldOther
 }
 
-// DescribeHolds turns the reasons in [JanitorBucketReport].Held or [BucketFailover].Refused into data that can be sent as JSON, sorted by vbucket.
+// DescribeHolds turns the reasons in [JanitorBucketReport].Held or [BucketFailover].Refused into
+// data that can be sent as JSON, sorted by vbucket.
 func DescribeHolds(reasons map[uint16]error) (held []HeldVBucket) {
 	for _, vb := range slices.Sorted(maps.Keys(reasons)) {
 		err := reasons[vb]

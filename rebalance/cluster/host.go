@@ -2,21 +2,25 @@ package cluster
 
 // NodeMachine is what a node's agent has measured on its machine.
 type NodeMachine struct {
-	// MemoryBytes is the memory of the machine, or the limit of the engine's cgroup if that is lower. AvailableBytes is how much of it is
-	// free or only holds caches. Both are 0 if they are unknown.
+	// MemoryBytes is the memory of the machine, or the limit of the engine's cgroup if that is
+	// lower. AvailableBytes is how much of it is free or only holds caches. Both are 0 if they are
+	// unknown.
 	MemoryBytes    uint64 `json:"memory_bytes"`
 	AvailableBytes uint64 `json:"available_bytes"`
-	// ClockOffset is how far the machine's clock is ahead of the manager's, at least. It is negative if the clock is behind.
+	// ClockOffset is how far the machine's clock is ahead of the manager's, at least. It is
+	// negative if the clock is behind.
 	ClockOffset Seconds `json:"clock_offset_s"`
 }
 
-// NodeConnections are the connections to a node's KV engine. System counts those to its system ports, and User all others.
+// NodeConnections are the connections to a node's KV engine. System counts those to its system
+// ports, and User all others.
 type NodeConnections struct {
 	User   ConnectionPool `json:"user"`
 	System ConnectionPool `json:"system"`
 }
 
-// ConnectionPool counts connections. The engine refuses new ones beyond Limit, which is 0 if the engine doesn't report one.
+// ConnectionPool counts connections. The engine refuses new ones beyond Limit, which is 0 if the
+// engine doesn't report one.
 type ConnectionPool struct {
 	Open  uint64 `json:"open"`
 	Limit uint64 `json:"limit"`
@@ -39,13 +43,15 @@ const (
 	WarningDisk WarningKind = "disk"
 	// WarningMemory means that the node's machine has little memory left.
 	WarningMemory WarningKind = "memory"
-	// WarningQuota means that the quotas of the node's buckets don't fit into the memory of its machine.
+	// WarningQuota means that the quotas of the node's buckets don't fit into the
+	// memory of its machine.
 	WarningQuota WarningKind = "quota"
 	// WarningConnections means that the node's engine will soon refuse connections.
 	WarningConnections WarningKind = "connections"
 	// WarningClock means that the clock of the node's machine differs from the manager's.
 	WarningClock WarningKind = "clock"
-	// WarningResolver means that name lookups are slow or fail, in the manager or in the node's agent.
+	// WarningResolver means that name lookups are slow or fail, in the manager or in
+	// the node's agent.
 	WarningResolver WarningKind = "resolver"
 	// WarningConfiguration means that the node's agent or engine has refused its configuration.
 	WarningConfiguration WarningKind = "configuration"

@@ -22,7 +22,8 @@ type NodeTakenError struct {
 	Node string
 	// Cluster is the other cluster's name, empty if it is not known.
 	Cluster, UUID string
-	// Left means that the other cluster has taken the node over from this one, in a recovery or an adoption.
+	// Left means that the other cluster has taken the node over from this one, in a recovery or an
+	// adoption.
 	Left bool `json:",omitempty"`
 }
 
@@ -32,7 +33,8 @@ func (e *NodeTakenError) Error() string {
 		cluster = fmt.Sprintf("the cluster %q", e.Cluster)
 	}
 	if e.Left { // adopting would take the node away from the cluster that clients use now
-		return fmt.Sprintf("node %s belongs to %s (uuid %s), which has replaced this one: if this machine was declared lost, turn it off and erase its disks",
+		return fmt.Sprintf("node %s belongs to %s (uuid %s), which has replaced this one: "+
+			"if this machine was declared lost, turn it off and erase its disks",
 			e.Node, cluster, e.UUID)
 	}
 	return fmt.Sprintf("node %s belongs to %s (uuid %s): remove it there, or if this manager has lost its store: %s",
@@ -57,8 +59,9 @@ func (e *SameEngineError) Error() string {
 	return text
 }
 
-// TwoNamesError means that several members are the same KV engine. The engine is not managed until all names but one are removed with
-// rebalance.Cluster.RemoveNode. The buckets stay under the remaining name.
+// TwoNamesError means that several members are the same KV engine. The engine is not managed until
+// all names but one are removed with rebalance.Cluster.RemoveNode. The buckets stay under the
+// remaining name.
 type TwoNamesError struct {
 	// Nodes are in the order in which they were added.
 	Nodes []string
@@ -69,9 +72,11 @@ func (e *TwoNamesError) Error() string {
 		strings.Join(e.Nodes, " and "), advice.TwoNames(e.Nodes[len(e.Nodes)-1]).Command)
 }
 
-// AnotherManagerError means that another manager replicates the same bucket, so the two keep closing each other's replications.
+// AnotherManagerError means that another manager replicates the same bucket, so the two keep
+// closing each other's replications.
 type AnotherManagerError struct {
-	// Nodes are the nodes that closed this manager's connections in favour of the other manager's, sorted.
+	// Nodes are the nodes that closed this manager's connections in favour of the other
+	// manager's, sorted.
 	Nodes []string
 	// Err is the error of the first connection that was closed in this way.
 	Err error
@@ -79,17 +84,19 @@ type AnotherManagerError struct {
 
 func (e *AnotherManagerError) Error() string {
 	return fmt.Sprintf("another manager replicates this bucket too, probably with a copy of this manager's store: "+
-		"it has taken over the connections to %s; stop one of the two managers, or the old agent of a node that has moved", advice.And(e.Nodes))
+		"it has taken over the connections to %s; stop one of the two managers, or the old agent of a node that has moved",
+		advice.And(e.Nodes))
 }
 
 func (e *AnotherManagerError) Unwrap() error { return e.Err }
 
-// StoreOlderError means that the manager refuses to change a bucket, because its nodes have newer state than the store. rebalance.Cluster.Adopt
-// brings the store up to date.
+// StoreOlderError means that the manager refuses to change a bucket, because its nodes have newer
+// state than the store. rebalance.Cluster.Adopt brings the store up to date.
 type StoreOlderError struct {
 	Bucket, Node string
-	// Published is the version of the map on the node, and Stored the version in the store. Published is zero if it was the node's copy of vbucket
-	// VB, rather than a map, that showed the store to be out of date.
+	// Published is the version of the map on the node, and Stored the version in the store.
+	// Published is zero if it was the node's copy of vbucket VB, rather than a map, that showed the
+	// store to be out of date.
 	Published, Stored store.Version
 	VB                uint16
 	// Rival means that another manager replicates the bucket.
@@ -98,20 +105,23 @@ type StoreOlderError struct {
 
 func (e *StoreOlderError) Error() string {
 	if e.Rival {
-		return fmt.Sprintf("another manager has taken over: node %s has revision %d.%d of the map of %q, but this manager's store has %d.%d; "+
+		return fmt.Sprintf("another manager has taken over: "+
+			"node %s has revision %d.%d of the map of %q, but this manager's store has %d.%d; "+
 			"stop this manager, or stop the other one and run %s",
-			e.Node, e.Published.Generation, e.Published.Revision, e.Bucket, e.Stored.Generation, e.Stored.Revision, advice.StoreOlder(e.Bucket).Command)
+			e.Node, e.Published.Generation, e.Published.Revision, e.Bucket,
+			e.Stored.Generation, e.Stored.Revision, advice.StoreOlder(e.Bucket).Command)
 	}
 	text := fmt.Sprintf("the store is older than the cluster: node %s has revision %d.%d of the map of %q, but the store has %d.%d",
 		e.Node, e.Published.Generation, e.Published.Revision, e.Bucket, e.Stored.Generation, e.Stored.Revision)
 	if e.Published == (store.Version{}) {
-		text = fmt.Sprintf("the store is older than the cluster: node %s has an active of vb %d of %q that the store does not know", e.Node, e.VB, e.Bucket)
+		text = fmt.Sprintf("the store is older than the cluster: node %s has an active of vb %d of %q that the store does not know",
+			e.Node, e.VB, e.Bucket)
 	}
 	return text + "; the bucket is left alone until you run " + advice.StoreOlder(e.Bucket).Command
 }
 
-// StoreUnconfirmedError means that the store was restored from a backup, and the manager refuses to change a bucket until all its nodes have reported
-// which map they have.
+// StoreUnconfirmedError means that the store was restored from a backup, and the manager refuses to
+// change a bucket until all its nodes have reported which map they have.
 type StoreUnconfirmedError struct {
 	Bucket string
 	// Nodes are the nodes that did not answer.
@@ -119,12 +129,13 @@ type StoreUnconfirmedError struct {
 }
 
 func (e *StoreUnconfirmedError) Error() string {
-	return fmt.Sprintf("the store was restored, and %s may have a newer map of %q: the bucket is left alone until they answer, or until you run %s",
+	return fmt.Sprintf("the store was restored, and %s may have a newer map of %q: "+
+		"the bucket is left alone until they answer, or until you run %s",
 		strings.Join(e.Nodes, ", "), e.Bucket, advice.StoreUnconfirmed(e.Bucket, e.Nodes).Command)
 }
 
-// ExchangedNodesError means that the manager refuses to change a bucket, because KV engines have swapped addresses. rebalance.Cluster.EditNodes
-// corrects that.
+// ExchangedNodesError means that the manager refuses to change a bucket, because KV engines have
+// swapped addresses. rebalance.Cluster.EditNodes corrects that.
 type ExchangedNodesError struct {
 	Bucket string
 	// Addrs are the nodes' actual addresses, by node name, empty for a node that was not found.

@@ -8,12 +8,13 @@ import (
 // AgentStatus is what an agent reports about its managers.
 type AgentStatus struct {
 	Node string `json:"node"`
-	// Cluster is the UUID of the cluster that the agent belongs to, empty until the agent has had a manager.
+	// Cluster is the UUID of the cluster that the agent belongs to, empty until the
+	// agent has had a manager.
 	Cluster string `json:"cluster,omitempty"`
 	// Silence is how long the agent has been without a manager; 0 while it has one.
 	Silence time.Duration `json:"silence_ns,omitempty"`
-	// Orphaned lists, by bucket, the vbuckets that were being moved when the manager went away. The next manager restores their
-	// replication.
+	// Orphaned lists, by bucket, the vbuckets that were being moved when the manager went away. The
+	// next manager restores their replication.
 	Orphaned map[string][]uint16 `json:"orphaned,omitempty"`
 }
 
@@ -41,8 +42,8 @@ type Membership string
 const (
 	// Active members may hold data.
 	Active Membership = "active"
-	// FailedOver members get no documents: no map includes them, and no rebalance moves anything to them until they are added back with
-	// rebalance.Cluster.AddBack.
+	// FailedOver members get no documents: no map includes them, and no rebalance moves anything to
+	// them until they are added back with rebalance.Cluster.AddBack.
 	FailedOver Membership = "failed over"
 )
 
@@ -50,7 +51,8 @@ const (
 type Member struct {
 	Node
 	Membership Membership `json:"membership"`
-	// DiscardDiverged means that the node was added back with rebalance.DiscardDiverged and has not been rebalanced since.
+	// DiscardDiverged means that the node was added back with rebalance.DiscardDiverged and has not
+	// been rebalanced since.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
 }
 
@@ -64,23 +66,26 @@ func (e *NotActiveError) Error() string {
 	return fmt.Sprintf("node %q is %s: add it back first", e.Node, e.Membership)
 }
 
-// NodeEdit describes the changes for rebalance.Cluster.EditNode. Empty and nil fields change nothing.
+// NodeEdit describes the changes for rebalance.Cluster.EditNode. Empty and nil fields
+// change nothing.
 type NodeEdit struct {
 	// Addr is the new host:port of the node's KV service.
 	Addr string `json:"addr,omitempty"`
 	// Group and Weight are as in [Node]. The next rebalance takes them into account.
 	Group  *string `json:"group,omitempty"`
 	Weight *int    `json:"weight,omitempty"`
-	// Agent is as in [Node]. Changing it restarts the replications into the node at the new agent. An empty string moves those replications into the
-	// manager's process.
+	// Agent is as in [Node]. Changing it restarts the replications into the node at the new agent.
+	// An empty string moves those replications into the manager's process.
 	Agent *string `json:"agent,omitempty"`
 	// External is as in [Node]. An empty string removes the external address.
 	External *string `json:"external,omitempty"`
-	// SystemPort is as in [Node]; 0 removes it. The port must lead to the same KV engine as the node's address.
+	// SystemPort is as in [Node]; 0 removes it. The port must lead to the same KV engine as the
+	// node's address.
 	SystemPort *int `json:"system_port,omitempty"`
 }
 
-// AnotherEngineError means that a node's new address was refused, because a different node's KV engine listens there.
+// AnotherEngineError means that a node's new address was refused, because a different node's KV
+// engine listens there.
 type AnotherEngineError struct{ Node, Addr, Why string }
 
 func (e *AnotherEngineError) Error() string {
@@ -92,7 +97,8 @@ type NodeState string
 
 // The states of a node.
 const (
-	// NodeUnknown means that it is too early to tell: the manager has just started, the node has just been added, or its name is [NodeUnresolved].
+	// NodeUnknown means that it is too early to tell: the manager has just started, the node has
+	// just been added, or its name is [NodeUnresolved].
 	NodeUnknown NodeState = "unknown"
 	NodeUp      NodeState = "up"
 	NodeDown    NodeState = "down"
@@ -107,7 +113,8 @@ const (
 	NodeRefused NodeProblem = "refused"
 	// NodeUnreachable means that there is no response from the node's address.
 	NodeUnreachable NodeProblem = "unreachable"
-	// NodeUnresolved means that the name server has not answered, so that the node's address and state are unknown.
+	// NodeUnresolved means that the name server has not answered, so that the node's address and
+	// state are unknown.
 	NodeUnresolved NodeProblem = "unresolved"
 	// NodeLogin means that the node refuses the manager's user or password.
 	NodeLogin NodeProblem = "login"
@@ -115,26 +122,31 @@ const (
 	NodeTLS NodeProblem = "tls"
 	// NodeForeign means that something other than a KV engine listens at the node's address.
 	NodeForeign NodeProblem = "no_kv_engine"
-	// NodeFrozen means that the node has answered no request and sent nothing on any connection for Limits.Frozen.
+	// NodeFrozen means that the node has answered no request and sent nothing on any connection for
+	// Limits.Frozen.
 	NodeFrozen NodeProblem = "frozen"
-	// NodeNoAgent means that the node's agent does not answer, or refuses this manager. The node counts as up while its engine still
-	// talks to other nodes.
+	// NodeNoAgent means that the node's agent does not answer, or refuses this manager. The node
+	// counts as up while its engine still talks to other nodes.
 	NodeNoAgent NodeProblem = "no_agent"
-	// NodeSlow means that the node has answered no request for Limits.Frozen, but still sends data. It counts as up.
+	// NodeSlow means that the node has answered no request for Limits.Frozen, but still sends data.
+	// It counts as up.
 	NodeSlow NodeProblem = "slow"
-	// NodeWarmingUp means that the node is loading a bucket from disk. It counts as up if it is about to join or return, and serves its other buckets.
+	// NodeWarmingUp means that the node is loading a bucket from disk. It counts as up if it is
+	// about to join or return, and serves its other buckets.
 	NodeWarmingUp NodeProblem = "warming_up"
-	// NodeNoBucket means that the node lacks a bucket that it should have. This is normal after a restart, until the manager has
-	// created the bucket again.
+	// NodeNoBucket means that the node lacks a bucket that it should have. This is normal after a
+	// restart, until the manager has created the bucket again.
 	NodeNoBucket NodeProblem = "no_bucket"
-	// NodeFull means that the node has no memory or disk left for more data, or that writes to its disk fail or hang. It counts as up.
+	// NodeFull means that the node has no memory or disk left for more data, or that writes to its
+	// disk fail or hang. It counts as up.
 	NodeFull NodeProblem = "full"
-	// NodeWarmupOOM means that the keys of a bucket did not fit its quota when the node loaded them from disk. The bucket accepts no
-	// clients.
+	// NodeWarmupOOM means that the keys of a bucket did not fit its quota when the node loaded them
+	// from disk. The bucket accepts no clients.
 	NodeWarmupOOM NodeProblem = "warmup_oom"
 	// NodeDiskFailing means that reads from the node's disk fail or hang. It counts as up.
 	NodeDiskFailing NodeProblem = "disk"
-	// NodeFlapping means that the node is up, but has gone down repeatedly, not counting clean stops.
+	// NodeFlapping means that the node is up, but has gone down repeatedly, not
+	// counting clean stops.
 	NodeFlapping NodeProblem = "flapping"
 	// NodeOther is any other problem.
 	NodeOther NodeProblem = "other"
@@ -144,7 +156,8 @@ const (
 type NodeStatus struct {
 	Node  string    `json:"node"`
 	State NodeState `json:"state"`
-	// Since is when State began. For a node that stopped responding, it is when the node last sent something.
+	// Since is when State began. For a node that stopped responding, it is when the node last sent
+	// something.
 	Since time.Time `json:"since"`
 	// Problem is empty if all is well. Reason describes it in a sentence.
 	Problem NodeProblem `json:"problem,omitempty"`
@@ -159,7 +172,8 @@ type NodeStatus struct {
 	Connections NodeConnections `json:"connections,omitzero"`
 	// OpsPerSecond is the rate of client reads, writes and deletions. It may be a few seconds old.
 	OpsPerSecond uint64 `json:"ops_per_second,omitempty"`
-	// Agent is the state of the node's agent. It is nil if the node has no agent, in which case the manager's process replicates into the node.
+	// Agent is the state of the node's agent. It is nil if the node has no agent, in which case the
+	// manager's process replicates into the node.
 	Agent *NodeAgent `json:"agent,omitempty"`
 }
 
@@ -168,7 +182,8 @@ type AgentState string
 
 // The states of an agent.
 const (
-	// AgentConnecting means that the agent has not been reached yet, or no longer answers. If it is running, it keeps replicating.
+	// AgentConnecting means that the agent has not been reached yet, or no longer answers. If it is
+	// running, it keeps replicating.
 	AgentConnecting AgentState = "connecting"
 	// AgentConnected means that the agent takes commands.
 	AgentConnected AgentState = "connected"
@@ -176,9 +191,11 @@ const (
 	AgentRefused AgentState = "refused"
 )
 
-// Gone reports whether the node is down and may never return. It is false for problems that only need a corrected setting or a little time.
+// Gone reports whether the node is down and may never return. It is false for problems that only
+// need a corrected setting or a little time.
 func (s NodeStatus) Gone() bool {
-	return s.State == NodeDown && (s.Problem == NodeRefused || s.Problem == NodeUnreachable || s.Problem == NodeFrozen || s.Problem == NodeNoAgent)
+	return s.State == NodeDown &&
+		(s.Problem == NodeRefused || s.Problem == NodeUnreachable || s.Problem == NodeFrozen || s.Problem == NodeNoAgent)
 }
 
 // NodeAgent describes a node's agent.
@@ -194,7 +211,8 @@ type NodeAgent struct {
 	Release string `json:"release,omitempty"`
 }
 
-// AgentChanged is published when the manager reaches a node's agent, loses contact with it, or is refused by it.
+// AgentChanged is published when the manager reaches a node's agent, loses contact with it, or is
+// refused by it.
 type AgentChanged struct {
 	Node  string
 	Agent NodeAgent
@@ -212,14 +230,15 @@ type NodeMemory struct {
 // NodeDisk is the disk space of a node's buckets, in bytes.
 type NodeDisk struct {
 	Used uint64 `json:"used_bytes"`
-	// Free is the free space in the file system, nil if it is unknown. Real engines need an agent to measure it. If the buckets are on several
-	// file systems, it is that with the least room.
+	// Free is the free space in the file system, nil if it is unknown. Real engines need an agent
+	// to measure it. If the buckets are on several file systems, it is that with the least room.
 	Free *uint64 `json:"free_bytes,omitempty"`
 	// Size is the size of that file system, 0 if it is unknown.
 	Size uint64 `json:"size_bytes,omitempty"`
 }
 
-// ContestedMember is a member that the manager leaves unchanged until a conflict over its KV engine is resolved. See [Status].Contested.
+// ContestedMember is a member that the manager leaves unchanged until a conflict over its KV engine
+// is resolved. See [Status].Contested.
 type ContestedMember struct {
 	Node   string `json:"node"`
 	Reason string `json:"reason"`
@@ -233,7 +252,8 @@ type NodeChanged struct {
 
 func (NodeChanged) clusterEvent() {}
 
-// NodeDownError means that an operation needs a node that is down, or that has too little memory or disk space.
+// NodeDownError means that an operation needs a node that is down, or that has too little memory or
+// disk space.
 type NodeDownError struct {
 	Node string
 	// Problem and Reason are as in the node's [NodeStatus].

@@ -5,8 +5,8 @@ import (
 	"context"
 )
 
-// Origin says who asked for a change, and why. It is kept in the event log and in the reports of the rebalances and
-// failovers that follow from the change.
+// Origin says who asked for a change, and why. It is kept in the event log and in the reports of
+// the rebalances and failovers that follow from the change.
 type Origin struct {
 	// Who is a person or a program. Reason is free text.
 	Who    string `json:"who,omitempty"`
@@ -15,13 +15,14 @@ type Origin struct {
 
 type originKey struct{}
 
-// WithOrigin returns a context for calling methods of rebalance.Cluster on someone else's behalf. The origin takes precedence over Who and Reason of
-// a [Request] or [FailoverRequest].
+// WithOrigin returns a context for calling methods of rebalance.Cluster on someone else's behalf.
+// The origin takes precedence over Who and Reason of a [Request] or [FailoverRequest].
 func WithOrigin(ctx context.Context, origin Origin) context.Context {
 	return context.WithValue(ctx, originKey{}, origin)
 }
 
-// OriginOf returns the origin of ctx. The arguments who and reason are the defaults for its empty fields.
+// OriginOf returns the origin of ctx. The arguments who and reason are the defaults for
+// its empty fields.
 func OriginOf(ctx context.Context, who, reason string) Origin {
 	origin, _ := ctx.Value(originKey{}).(Origin)
 	return Origin{Who: cmp.Or(origin.Who, who), Reason: cmp.Or(origin.Reason, reason)}

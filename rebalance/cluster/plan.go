@@ -7,8 +7,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Plan describes a rebalance before it happens. To make a plan, call rebalance.Cluster.Plan. To execute it, set the Plan field of a [Request]: the
-// rebalance then follows the plan exactly, or is refused if the plan no longer fits the cluster. A plan can be stored as JSON.
+// Plan describes a rebalance before it happens. To make a plan, call rebalance.Cluster.Plan. To
+// execute it, set the Plan field of a [Request]: the rebalance then follows the plan exactly, or is
+// refused if the plan no longer fits the cluster. A plan can be stored as JSON.
 type Plan struct {
 	// Version is 1. Other versions are refused.
 	Version int `json:"version"`
@@ -18,12 +19,13 @@ type Plan struct {
 	Nodes []PlannedNode `json:"nodes"`
 	// Buckets are in the order in which they are moved.
 	Buckets []BucketPlan `json:"buckets"`
-	// Room says whether the nodes have enough memory and disk space for the copies that they will receive. It leaves out nodes whose usage will not
-	// grow.
+	// Room says whether the nodes have enough memory and disk space for the copies that they will
+	// receive. It leaves out nodes whose usage will not grow.
 	Room []NodeRoom `json:"room,omitempty"`
 }
 
-// PlannedNode describes a node as it was when the plan was made. Its address may change before the plan is executed.
+// PlannedNode describes a node as it was when the plan was made. Its address may change before the
+// plan is executed.
 type PlannedNode struct {
 	Name  string `json:"name"`
 	Group string `json:"group,omitempty"`
@@ -45,8 +47,8 @@ type BucketPlan struct {
 	Moves []PlannedMove `json:"moves"`
 	// ByNode counts the copies on each node that holds the bucket now or afterwards.
 	ByNode map[string]NodePlan `json:"by_node"`
-	// Items counts the documents in the copies to be built, nil if a node did not answer. Nodes do not report the bytes of
-	// a vbucket.
+	// Items counts the documents in the copies to be built, nil if a node did not answer. Nodes do
+	// not report the bytes of a vbucket.
 	Items *uint64 `json:"items,omitempty"`
 }
 
@@ -71,8 +73,9 @@ type PlannedMove struct {
 	New  vbmap.Chain `json:"new"`
 	// Items counts the documents in the active, nil if its node did not answer.
 	Items *uint64 `json:"items,omitempty"`
-	// Files lists the nodes whose new copies will be built by copying files. If the bucket is set to [CopyFiles], NoFiles gives the reason for each
-	// new copy that will use DCP instead. The rebalance decides again when it reaches the bucket.
+	// Files lists the nodes whose new copies will be built by copying files. If the bucket is set
+	// to [CopyFiles], NoFiles gives the reason for each new copy that will use DCP instead. The
+	// rebalance decides again when it reaches the bucket.
 	Files   []string          `json:"files,omitempty"`
 	NoFiles map[string]string `json:"no_files,omitempty"`
 }
@@ -88,7 +91,8 @@ type NodePlan struct {
 	Dropped int `json:"dropped"`
 }
 
-// PlanChangedError means that the cluster has changed since the plan was made. Nothing has been moved.
+// PlanChangedError means that the cluster has changed since the plan was made. Nothing
+// has been moved.
 type PlanChangedError struct {
 	// Bucket is the bucket that changed. It is empty if the change concerns the nodes.
 	Bucket string

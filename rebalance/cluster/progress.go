@@ -5,34 +5,39 @@ import (
 	"time"
 )
 
-// Progress is how far a rebalance has got. Unknown quantities are marked as such, not shown as zero.
+// Progress is how far a rebalance has got. Unknown quantities are marked as such, not
+// shown as zero.
 type Progress struct {
 	// State is Idle once the rebalance has ended.
 	State State `json:"state"`
-	// Stage is the stage of the current bucket. It is empty before the first bucket and after the last.
+	// Stage is the stage of the current bucket. It is empty before the first bucket and
+	// after the last.
 	Stage Stage `json:"stage,omitempty"`
-	// Fraction goes from 0 to 1 and never falls. All buckets have equal weight, as do all moves within a bucket.
+	// Fraction goes from 0 to 1 and never falls. All buckets have equal weight, as do all moves
+	// within a bucket.
 	Fraction float64 `json:"fraction"`
 	// MovesDone and MovesPlanned count vbuckets. A bucket's moves are planned when its turn comes.
 	MovesDone    int `json:"moves_done"`
 	MovesPlanned int `json:"moves_planned"`
-	// Bucket is the bucket being rebalanced, empty before the first one starts. BucketNumber is its position, counting from 1. Buckets is the number
-	// of buckets, 0 until it is known.
+	// Bucket is the bucket being rebalanced, empty before the first one starts. BucketNumber is its
+	// position, counting from 1. Buckets is the number of buckets, 0 until it is known.
 	Bucket       string `json:"bucket,omitempty"`
 	BucketNumber int    `json:"bucket_number"`
 	Buckets      int    `json:"buckets"`
-	// Nodes gives, for each node, the completed fraction of its moves in the current bucket, from 0 to 1.
+	// Nodes gives, for each node, the completed fraction of its moves in the current
+	// bucket, from 0 to 1.
 	Nodes map[string]float64 `json:"nodes,omitempty"`
 	// Items counts the documents to be copied by all moves planned so far.
 	Items Amount `json:"items"`
-	// Bytes is the traffic of the moves so far. Engines do not say how large a vbucket is, so Total equals Done, and Known
-	// is never Counted.
+	// Bytes is the traffic of the moves so far. Engines do not say how large a vbucket is, so Total
+	// equals Done, and Known is never Counted.
 	Bytes Amount `json:"bytes"`
 	// Rate covers the last two minutes, or the last twenty moves if they took longer.
 	Rate Rate `json:"rate"`
-	// Remaining is the estimated time until all moves are done. It is the longer of two estimates, one from the rate of moves and one from the rate
-	// of items. It is valid only if RemainingKnown is set. RemainingKnown is false at the start, during a pause, after two minutes without progress,
-	// and until all buckets are planned.
+	// Remaining is the estimated time until all moves are done. It is the longer of two estimates,
+	// one from the rate of moves and one from the rate of items. It is valid only if RemainingKnown
+	// is set. RemainingKnown is false at the start, during a pause, after two minutes without
+	// progress, and until all buckets are planned.
 	Remaining      time.Duration `json:"remaining_ns"`
 	RemainingKnown bool          `json:"remaining_known"`
 	// Throttle is the throttle in effect, or nil if the moves are not throttled.
@@ -69,7 +74,8 @@ const (
 	StagePreparing Stage = "preparing"
 	// StageMoving moves vbuckets.
 	StageMoving Stage = "moving"
-	// StageFinishing checks the result and removes nodes that no longer have any of the bucket's vbuckets.
+	// StageFinishing checks the result and removes nodes that no longer have any of the bucket's
+	// vbuckets.
 	StageFinishing Stage = "finishing"
 )
 
@@ -84,7 +90,8 @@ type Amount struct {
 // Left returns the amount that remains to be done.
 func (a Amount) Left() uint64 { return a.Total - min(a.Done, a.Total) }
 
-// Knowledge says whether the numbers in an [Amount] come from a complete count, a partial count, or no count at all.
+// Knowledge says whether the numbers in an [Amount] come from a complete count, a partial count, or
+// no count at all.
 type Knowledge string
 
 // The numbers in an Amount are meaningless if it is Uncounted, and too low if it is PartlyCounted.
@@ -105,7 +112,8 @@ type Rate struct {
 type MoveStatus struct {
 	Bucket string `json:"bucket"`
 	VB     uint16 `json:"vb"`
-	// From is the old active, empty if there is none. To is the new active, or the first new replica if the active stays.
+	// From is the old active, empty if there is none. To is the new active, or the first new
+	// replica if the active stays.
 	From string `json:"from"`
 	To   string `json:"to"`
 	// Step is the move's current step, empty before the first one. Since is when that step began.
@@ -125,7 +133,8 @@ func (m MoveStatus) String() string {
 	return fmt.Sprintf("vb %d %s→%s at %s: %s", m.VB, m.From, m.To, m.Step, m.WaitingFor)
 }
 
-// Stuck describes a rebalance that makes no progress: no move begins, ends or reaches its next step, and no new copy advances.
+// Stuck describes a rebalance that makes no progress: no move begins, ends or reaches its next
+// step, and no new copy advances.
 type Stuck struct {
 	// Since is when something last advanced.
 	Since time.Time `json:"since"`
@@ -146,10 +155,11 @@ func (s Stuck) String() string {
 // Step is one stage of a vbucket's move.
 type Step string
 
-// The steps, in order. If the active stays, the takeover and state steps are skipped, and activate comes after commit. A vbucket that has
-// no copy yet starts with activate.
+// The steps, in order. If the active stays, the takeover and state steps are skipped, and activate
+// comes after commit. A vbucket that has no copy yet starts with activate.
 const (
-	// StepFiles copies the vbucket's file to new copies, in buckets with [CopyFiles]. The later steps then have only recent writes to stream.
+	// StepFiles copies the vbucket's file to new copies, in buckets with [CopyFiles]. The later
+	// steps then have only recent writes to stream.
 	StepFiles Step = "files"
 	// StepReplica creates the new copies, as replicas, because only replicas can be backfilled.
 	StepReplica Step = "replica"
@@ -157,22 +167,25 @@ const (
 	StepStream Step = "stream"
 	// StepBackfill waits until the new copies have nearly all data, so that the takeover is short.
 	StepBackfill Step = "backfill"
-	// StepPersist waits until the new copies have persisted all of the active's data. The next backfill may start only then, so that the disks can
-	// keep up.
+	// StepPersist waits until the new copies have persisted all of the active's data. The next
+	// backfill may start only then, so that the disks can keep up.
 	StepPersist Step = "persist"
 	// StepTopology makes durable writes wait for the old and the new chain.
 	StepTopology Step = "topology"
-	// StepBarrier waits until the new copies have persisted the writes that only the old chain has acknowledged.
+	// StepBarrier waits until the new copies have persisted the writes that only the old chain has
+	// acknowledged.
 	StepBarrier Step = "barrier"
 	// StepVerify, if Config.Verify asks for it, compares the new copies with the active.
 	StepVerify Step = "verify"
-	// StepTakeover makes the new active take over from the old one. From here on a move cannot be stopped or aborted.
+	// StepTakeover makes the new active take over from the old one. From here on a move cannot be
+	// stopped or aborted.
 	StepTakeover Step = "takeover"
 	// StepActivate makes durable writes wait only for the new chain.
 	StepActivate Step = "activate"
 	// StepCommit writes the new chain into the map.
 	StepCommit Step = "commit"
-	// StepClose closes the streams from the old active, since a copy can have only one incoming stream.
+	// StepClose closes the streams from the old active, since a copy can have only one
+	// incoming stream.
 	StepClose Step = "close"
 	// StepState makes the old active a replica, if it stays in the chain.
 	StepState Step = "state"
@@ -180,10 +193,11 @@ const (
 	StepOpen Step = "open"
 	// StepDelete deletes the copies that are no longer in any chain.
 	StepDelete Step = "delete"
-	// StepUndoTopology is the first step of aborting a move: durable writes again wait only for the old chain. It precedes closing the streams, so
-	// that no write waits for a copy whose stream is closed.
+	// StepUndoTopology is the first step of aborting a move: durable writes again wait only for the
+	// old chain. It precedes closing the streams, so that no write waits for a copy whose stream is
+	// closed.
 	StepUndoTopology Step = "undo-topology"
-	// StepUndoStreams closes the streams to the new copies, when a move is aborted. The copies are not deleted; the janitor decides what to do with
-	// them.
+	// StepUndoStreams closes the streams to the new copies, when a move is aborted. The copies are
+	// not deleted; the janitor decides what to do with them.
 	StepUndoStreams Step = "undo-streams"
 )

@@ -24,26 +24,29 @@ type JanitorBucketReport struct {
 	Name string `json:"name"`
 	// Epoch is the epoch of the run, 0 if nothing had to change.
 	Epoch uint64 `json:"epoch"`
-	// Chains, States, Deletions and Streams count the changes: chains in the map, states of copies, deleted copies, opened
-	// streams.
+	// Chains, States, Deletions and Streams count the changes: chains in the map, states of copies,
+	// deleted copies, opened streams.
 	Chains    int `json:"chains"`
 	States    int `json:"states"`
 	Deletions int `json:"deletions"`
 	Streams   int `json:"streams"`
-	// CatchingUp counts the replicas that are up but not in sync yet. The janitor runs again soon if there are any.
+	// CatchingUp counts the replicas that are up but not in sync yet. The janitor runs again soon
+	// if there are any.
 	CatchingUp int `json:"catching_up,omitempty"`
 	// Held gives the reason for each vbucket that the janitor left unchanged.
 	Held map[uint16]error `json:"-"`
-	// Kept lists, by vbucket, the nodes with a diverged copy: one that is outside the chain, but was not deleted because it has data that the active
-	// lacks.
+	// Kept lists, by vbucket, the nodes with a diverged copy: one that is outside the chain, but
+	// was not deleted because it has data that the active lacks.
 	Kept map[uint16][]string `json:"kept,omitempty"`
-	// Discarded lists the diverged copies that were deleted, as allowed by rebalance.DiscardDiverged.
+	// Discarded lists the diverged copies that were deleted, as allowed by
+	// rebalance.DiscardDiverged.
 	Discarded map[uint16][]string `json:"discarded,omitempty"`
-	// KeptChanges and DiscardedChanges count the changes by which the kept and the discarded copies diverge from their actives.
+	// KeptChanges and DiscardedChanges count the changes by which the kept and the discarded copies
+	// diverge from their actives.
 	KeptChanges      Divergence `json:"kept_changes,omitempty"`
 	DiscardedChanges Divergence `json:"discarded_changes,omitempty"`
-	// Losses are changes that may be missing because every node that had them was killed and restarted, or had its files replaced by
-	// older ones.
+	// Losses are changes that may be missing because every node that had them was killed and
+	// restarted, or had its files replaced by older ones.
 	Losses []PossibleLoss `json:"losses,omitempty"`
 	// Errs are failures of individual nodes and steps.
 	Errs []error `json:"-"`
@@ -84,19 +87,21 @@ func (e *JanitorError) Unwrap() []error { return e.Errs }
 
 // FailoverRequest says which nodes to fail over.
 type FailoverRequest struct {
-	// Nodes must include every node that does not answer. If such a node is left out, it may have more data than the other survivors, so the failover
-	// skips the vbuckets that may depend on it.
+	// Nodes must include every node that does not answer. If such a node is left out, it may have
+	// more data than the other survivors, so the failover skips the vbuckets that may depend on it.
 	Nodes []string `json:"nodes"`
-	// AllowUnsafe accepts data loss. The failover then goes ahead even if a vbucket has no copy on another node, has only copies that may be
-	// incomplete, or has surviving copies that conflict.
+	// AllowUnsafe accepts data loss. The failover then goes ahead even if a vbucket has no copy on
+	// another node, has only copies that may be incomplete, or has surviving copies that conflict.
 	AllowUnsafe bool `json:"allow_unsafe,omitempty"`
-	// Who and Reason say who asked for the failover, and why, unless the context overrides them: see [WithOrigin].
+	// Who and Reason say who asked for the failover, and why, unless the context overrides them:
+	// see [WithOrigin].
 	Who    string `json:"who,omitempty"`
 	Reason string `json:"reason,omitempty"`
-	// Force fails over working nodes even if the nodes that would take over are full and refuse writes.
+	// Force fails over working nodes even if the nodes that would take over are full
+	// and refuse writes.
 	Force bool `json:"force,omitempty"`
-	// RiskDurable accepts the risk that the latest durable writes exist only on the nodes being failed over. Each vbucket still needs a copy that is
-	// in sync.
+	// RiskDurable accepts the risk that the latest durable writes exist only on the nodes being
+	// failed over. Each vbucket still needs a copy that is in sync.
 	RiskDurable bool `json:"risk_durable,omitempty"`
 }
 
@@ -112,8 +117,8 @@ type FailoverReport struct {
 	Ended   time.Time `json:"ended"`
 	// Buckets are the buckets that the nodes served, sorted by name.
 	Buckets []BucketFailover `json:"buckets"`
-	// Err describes the parts of the failover that could not be done, and is nil if it is complete. Cause is the text of Err, one entry per wrapped
-	// error.
+	// Err describes the parts of the failover that could not be done, and is nil if it is complete.
+	// Cause is the text of Err, one entry per wrapped error.
 	Err   error    `json:"-"`
 	Cause []string `json:"cause,omitempty"`
 }
@@ -135,21 +140,24 @@ type BucketFailover struct {
 	Promoted map[uint16]string `json:"promoted,omitempty"`
 	// Shortened counts the vbuckets that only lost a replica.
 	Shortened int `json:"shortened"`
-	// NotDurable counts the vbuckets that are left with too few copies for durable writes, until a rebalance.
+	// NotDurable counts the vbuckets that are left with too few copies for durable writes, until a
+	// rebalance.
 	NotDurable int `json:"not_durable,omitempty"`
-	// Lost are the vbuckets without a surviving copy, sorted. They have no active until a node with their data is added
-	// back, or a rebalance recreates them empty.
+	// Lost are the vbuckets without a surviving copy, sorted. They have no active until a node with
+	// their data is added back, or a rebalance recreates them empty.
 	Lost []uint16 `json:"lost,omitempty"`
-	// Overruled maps each vbucket whose surviving copies conflict to the node whose copy was made active, as the request allowed. The other copies
-	// keep their data.
+	// Overruled maps each vbucket whose surviving copies conflict to the node whose copy was made
+	// active, as the request allowed. The other copies keep their data.
 	Overruled map[uint16]string `json:"overruled,omitempty"`
-	// HalfBuilt are the vbuckets that had only an incomplete copy left. It became active, with documents missing, because the request
-	// allowed it.
+	// HalfBuilt are the vbuckets that had only an incomplete copy left. It became active, with
+	// documents missing, because the request allowed it.
 	HalfBuilt map[uint16]string `json:"half_built,omitempty"`
-	// Losses are changes that may have been lost in the failover. The request had accepted that risk.
+	// Losses are changes that may have been lost in the failover. The request had
+	// accepted that risk.
 	Losses []PossibleLoss `json:"losses,omitempty"`
-	// Refused says why a vbucket was left as it was: *[WaitingForNodes], *[UnknownVBucket], *[Conflict], *[OrphanedData], *[HalfBuilt],
-	// *[IncompleteCopies] or *[StillReplicating]. The failed-over node stays in the chain of such a vbucket.
+	// Refused says why a vbucket was left as it was: *[WaitingForNodes], *[UnknownVBucket],
+	// *[Conflict], *[OrphanedData], *[HalfBuilt], *[IncompleteCopies] or *[StillReplicating]. The
+	// failed-over node stays in the chain of such a vbucket.
 	Refused map[uint16]error `json:"-"`
 	// Errs are failures of individual nodes and steps. The janitor completes what they left undone.
 	Errs []error `json:"-"`
@@ -169,7 +177,8 @@ func (b *BucketFailover) Problem() error {
 // FailoverError lists what a failover could not do in a bucket.
 type FailoverError struct {
 	Bucket string
-	// Errs is not empty. It has failures of nodes and steps first, then the vbuckets that were refused.
+	// Errs is not empty. It has failures of nodes and steps first, then the vbuckets
+	// that were refused.
 	Errs []error
 }
 
@@ -185,7 +194,8 @@ type UnsafeFailover struct {
 	Nodes []string `json:"nodes"`
 	// Lost lists the vbuckets without a copy on another node, by bucket, sorted.
 	Lost map[string][]uint16 `json:"lost,omitempty"`
-	// Incomplete lists, by bucket, the vbuckets that would be left only with copies that may lack acknowledged changes.
+	// Incomplete lists, by bucket, the vbuckets that would be left only with copies that may lack
+	// acknowledged changes.
 	Incomplete map[string][]PossibleLoss `json:"incomplete,omitempty"`
 }
 
@@ -207,28 +217,35 @@ func (e *UnsafeFailover) Losses() string {
 	return strings.Join(texts, "; ")
 }
 
-// PossibleLoss lists vbuckets that may have lost acknowledged changes, meaning that none of their copies has those changes.
+// PossibleLoss lists vbuckets that may have lost acknowledged changes, meaning that none of their
+// copies has those changes.
 type PossibleLoss struct {
-	// Since is the earliest time at which a missing change may have been made. It is [Unwatched] (the Unix epoch) if that time is unknown. It is only
-	// zero in a loss that an earlier release has reported, and then stands for the changes made just before the copies were lost, or since they were cut off.
+	// Since is the earliest time at which a missing change may have been made. It is [Unwatched]
+	// (the Unix epoch) if that time is unknown. It is only zero in a loss that an earlier release
+	// has reported, and then stands for the changes made just before the copies were lost, or since
+	// they were cut off.
 	Since time.Time `json:"since,omitzero"`
 	// Found is when the loss was noticed, zero if it can still be avoided.
 	Found time.Time `json:"found,omitzero"`
 	// VBuckets is sorted.
 	VBuckets []uint16 `json:"vbuckets"`
-	// InSync means that a remaining copy is in sync, but the other copies are a majority, and can have acknowledged durable writes without it.
-	// [FailoverRequest.RiskDurable] accepts such a loss. InSync is only set while the loss can still be avoided.
+	// InSync means that a remaining copy is in sync, but the other copies are a majority, and can
+	// have acknowledged durable writes without it. [FailoverRequest.RiskDurable] accepts such a
+	// loss. InSync is only set while the loss can still be avoided.
 	InSync bool `json:"in_sync,omitempty"`
-	// Reason explains a loss that the map doesn't, for example if the active may count copies that its chain no longer names. It is empty otherwise.
+	// Reason explains a loss that the map doesn't, for example if the active may count copies that
+	// its chain no longer names. It is empty otherwise.
 	Reason string `json:"reason,omitempty"`
-	// Emptied means that the loss is certain and total: no copy was left, and the vbuckets were recreated empty.
+	// Emptied means that the loss is certain and total: no copy was left, and the vbuckets were
+	// recreated empty.
 	Emptied bool `json:"emptied,omitempty"`
 }
 
 // Unwatched stands for an unknown time in a [PossibleLoss].
 var Unwatched = time.Unix(0, 0).UTC()
 
-// String returns a text such as "341 vbuckets (0-340) may lack changes made since 2026-12-21 03:12:05".
+// String returns a text such as "341 vbuckets (0-340) may lack changes made since 2026-12-21
+// 03:12:05".
 func (l PossibleLoss) String() string {
 	if l.Emptied {
 		return vbucketList(l.VBuckets) + " lost all documents, and had to be recreated empty"
@@ -265,16 +282,20 @@ func vbucketList(vbs []uint16) string {
 	return fmt.Sprintf("%d vbuckets (%s)", len(vbs), strings.Join(ranges, ", "))
 }
 
-// StillServing means that a failover was refused, with nothing changed, because some of the nodes still serve clients and cannot be told to stop.
-// Their agents do not answer, but their engines still talk to other nodes. Anything that clients wrote to these nodes after a failover would be lost.
+// StillServing means that a failover was refused, with nothing changed, because some of the nodes
+// still serve clients and cannot be told to stop. Their agents do not answer, but their engines
+// still talk to other nodes. Anything that clients wrote to these nodes after a failover would be
+// lost.
 type StillServing struct{ Nodes []string }
 
 func (e *StillServing) Error() string {
-	return fmt.Sprintf("failover of %s would lose data: the engine still serves clients, and the manager cannot block them while the node's agent does not answer; "+
+	return fmt.Sprintf("failover of %s would lose data: the engine still serves clients, "+
+		"and the manager cannot block them while the node's agent does not answer; "+
 		"start the agent, or stop the engine", strings.Join(e.Nodes, ", "))
 }
 
-// StillReplicating means that a copy was not promoted because its stream from a failed-over node could not be ended, so the copy may still change.
+// StillReplicating means that a copy was not promoted because its stream from a failed-over node
+// could not be ended, so the copy may still change.
 type StillReplicating struct {
 	VB                 uint16
 	Producer, Consumer string

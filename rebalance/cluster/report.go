@@ -16,10 +16,12 @@ const (
 	Complete Outcome = "complete"
 	Stopped  Outcome = "stopped"
 	Failed   Outcome = "failed"
-	// Partial means that the rebalance is complete except for moves that were aborted on request. Nodes that should be empty may still hold vbuckets:
-	// check [BucketReport.Aborted] before you shut such a node down.
+	// Partial means that the rebalance is complete except for moves that were aborted on request.
+	// Nodes that should be empty may still hold vbuckets: check [BucketReport.Aborted] before you
+	// shut such a node down.
 	Partial Outcome = "partial"
-	// Interrupted means that the manager or its orchestrator died, so it is unknown how far the rebalance got.
+	// Interrupted means that the manager or its orchestrator died, so it is unknown how far the
+	// rebalance got.
 	Interrupted Outcome = "interrupted"
 )
 
@@ -52,7 +54,8 @@ type Report struct {
 	ID      string        `json:"id"`
 	Outcome Outcome       `json:"outcome"`
 	Type    RebalanceType `json:"type"`
-	// Who and Reason say who asked for the rebalance, and why. A retry keeps the values of the original rebalance.
+	// Who and Reason say who asked for the rebalance, and why. A retry keeps the values of the
+	// original rebalance.
 	Who    string `json:"who,omitempty"`
 	Reason string `json:"reason,omitempty"`
 	// Message is the outcome in one sentence.
@@ -66,24 +69,27 @@ type Report struct {
 	Items Amount `json:"items"`
 	// Bytes is as in [Progress].
 	Bytes Amount `json:"bytes"`
-	// Started and Ended are zero if the rebalance has not started or not ended. For an interrupted rebalance, Ended is when the interruption was
-	// discovered.
+	// Started and Ended are zero if the rebalance has not started or not ended. For an interrupted
+	// rebalance, Ended is when the interruption was discovered.
 	Started time.Time `json:"started"`
 	Ended   time.Time `json:"ended"`
 	Took    Seconds   `json:"took_s"`
-	// Err is why the rebalance did not complete, nil if it did. Cause is the text of Err, one entry per wrapped error, outermost first.
+	// Err is why the rebalance did not complete, nil if it did. Cause is the text of Err, one entry
+	// per wrapped error, outermost first.
 	Err   error    `json:"-"`
 	Cause []string `json:"cause"`
-	// NodesAdded are the nodes that held no data of these buckets before. NodesRemoved are the nodes that should hold none afterwards. Both are
-	// sorted.
+	// NodesAdded are the nodes that held no data of these buckets before. NodesRemoved are the
+	// nodes that should hold none afterwards. Both are sorted.
 	NodesAdded   []string    `json:"nodes_added"`
 	NodesRemoved []string    `json:"nodes_removed"`
 	Nodes        ReportNodes `json:"nodes_info"`
 	// Buckets are the ones that the rebalance reached, in order.
 	Buckets []BucketReport `json:"buckets"`
-	// RetryOf is set if this rebalance is an automatic retry, or continues an interrupted one. It is the ID of the rebalance that failed first.
+	// RetryOf is set if this rebalance is an automatic retry, or continues an interrupted one. It
+	// is the ID of the rebalance that failed first.
 	RetryOf string `json:"retry_of,omitempty"`
-	// Failover is the report of the failover that ends a graceful failover. It is nil if the rebalance did not get that far.
+	// Failover is the report of the failover that ends a graceful failover. It is nil if the
+	// rebalance did not get that far.
 	Failover *FailoverReport `json:"failover,omitempty"`
 }
 
@@ -94,7 +100,8 @@ type ReportNodes struct {
 	// Keep are the nodes that should have data afterwards, and Eject the nodes that should not.
 	Keep  []string `json:"keep_nodes"`
 	Eject []string `json:"eject_nodes"`
-	// Failed are the nodes that had been failed over before the rebalance, and Delta the nodes that had been added back.
+	// Failed are the nodes that had been failed over before the rebalance, and Delta the nodes that
+	// had been added back.
 	Failed []string `json:"failed_nodes"`
 	Delta  []string `json:"delta_nodes"`
 }
@@ -117,8 +124,8 @@ type BucketReport struct {
 	Evicts uint64 `json:"evicts,omitempty"`
 	// Leftovers are copies that could not be deleted. The janitor deletes them later.
 	Leftovers []string `json:"leftovers,omitempty"`
-	// Aborted are the vbuckets whose moves were aborted on request, sorted. Their chains are unchanged, so the nodes in those chains still serve the
-	// bucket.
+	// Aborted are the vbuckets whose moves were aborted on request, sorted. Their chains are
+	// unchanged, so the nodes in those chains still serve the bucket.
 	Aborted []uint16 `json:"aborted,omitempty"`
 	// Steps sums up each step over all moves, including unfinished ones.
 	Steps map[Step]StepSummary `json:"steps,omitempty"`
@@ -126,8 +133,8 @@ type BucketReport struct {
 	Move StepSummary `json:"move"`
 	// Items is the number of documents that the new copies need, if they were counted.
 	Items Amount `json:"items"`
-	// VBuckets are the moves that were started. If the rebalance has very many moves in total, only the failed and the slowest ones are listed;
-	// Omitted counts the rest.
+	// VBuckets are the moves that were started. If the rebalance has very many moves in total, only
+	// the failed and the slowest ones are listed; Omitted counts the rest.
 	VBuckets []VBucketReport `json:"vbuckets,omitempty"`
 	Omitted  int             `json:"omitted,omitempty"`
 }
@@ -148,11 +155,13 @@ const (
 	MoveDone MoveOutcome = "done"
 	// MoveFailed means that the move made the rebalance fail, or failed along with the rebalance.
 	MoveFailed MoveOutcome = "failed"
-	// MoveStopped means that the rebalance was stopped, which ended the move before it switched to the new chain.
+	// MoveStopped means that the rebalance was stopped, which ended the move before it switched to
+	// the new chain.
 	MoveStopped MoveOutcome = "stopped"
 	// MoveAborted means that the move was aborted on request.
 	MoveAborted MoveOutcome = "aborted"
-	// MoveUnfinished means that the move was still running when the rebalance ended. The janitor cleans up after it.
+	// MoveUnfinished means that the move was still running when the rebalance ended. The janitor
+	// cleans up after it.
 	MoveUnfinished MoveOutcome = "unfinished"
 )
 
@@ -160,7 +169,8 @@ const (
 type VBucketReport struct {
 	VB      uint16      `json:"vb"`
 	Outcome MoveOutcome `json:"outcome"`
-	// Before and After are the vbucket's old and new chain. If the move did not complete, the map says which of them is in force.
+	// Before and After are the vbucket's old and new chain. If the move did not complete, the map
+	// says which of them is in force.
 	Before vbmap.Chain `json:"before_chain"`
 	After  vbmap.Chain `json:"after_chain"`
 	// Started and Ended are zero if the move has not started or not ended.
@@ -186,7 +196,8 @@ type StepTime struct {
 type CopyReport struct {
 	Node  string `json:"node"`
 	Items Amount `json:"items"`
-	// By is how the copy was built. It is empty if the node already had a copy, or if the move ended while files were being copied.
+	// By is how the copy was built. It is empty if the node already had a copy, or if the move
+	// ended while files were being copied.
 	By CopyMethod `json:"by,omitempty"`
 	// Bytes is the size of the files, if the copy was built from files.
 	Bytes uint64 `json:"bytes,omitempty"`

@@ -7,12 +7,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// NodeRoom says whether a node has room for the copies that it gets: how much more of a resource it will use, and how much
-// it has left.
+// NodeRoom says whether a node has room for the copies that it gets: how much more of a resource it
+// will use, and how much it has left.
 type NodeRoom struct {
 	Node     string       `json:"node"`
 	Resource NodeResource `json:"resource"`
-	// Bucket is the bucket whose memory quota the numbers refer to. It is empty for disk space, which all buckets share.
+	// Bucket is the bucket whose memory quota the numbers refer to. It is empty for disk space,
+	// which all buckets share.
 	Bucket  string      `json:"bucket,omitempty"`
 	Verdict RoomVerdict `json:"verdict"`
 	// Needs and Left are in bytes. Left means nothing if the verdict is [RoomUnknown].
@@ -38,12 +39,14 @@ type RoomVerdict string
 const (
 	// RoomEnough means that everything fits.
 	RoomEnough RoomVerdict = "fits"
-	// RoomEjects means that everything fits, but not all of it in memory: the node ejects documents, and reads them back from disk on demand. A cache
-	// bucket loses the ejected documents.
+	// RoomEjects means that everything fits, but not all of it in memory: the node ejects
+	// documents, and reads them back from disk on demand. A cache bucket loses the ejected
+	// documents.
 	RoomEjects RoomVerdict = "ejects"
 	// RoomShort means that the copies cannot be built.
 	RoomShort RoomVerdict = "short"
-	// RoomUnknown means that a node does not answer, or does not report its free space. Real engines need an agent for that.
+	// RoomUnknown means that a node does not answer, or does not report its free space. Real
+	// engines need an agent for that.
 	RoomUnknown RoomVerdict = "unknown"
 )
 
@@ -62,17 +65,19 @@ func (r NodeRoom) String() string {
 			return fmt.Sprintf("%s will evict about %d documents from the cache %q: it will receive %s more and has %s left",
 				r.Node, r.Evicts, r.Bucket, needs, left)
 		}
-		return fmt.Sprintf("%s will not keep all documents of %q in memory: it will receive %s more and has %s left", r.Node, r.Bucket, needs, left)
+		return fmt.Sprintf("%s will not keep all documents of %q in memory: it will receive %s more and has %s left",
+			r.Node, r.Bucket, needs, left)
 	case RoomUnknown:
 		return fmt.Sprintf("%s needs %s more %s; how much it has left is unknown", r.Node, needs, what)
 	}
 	return fmt.Sprintf("%s needs %s more %s and has %s left", r.Node, needs, what, left)
 }
 
-// NoRoomError means that a rebalance was refused, because nodes have too little memory or disk for the copies that they would get. Nothing has
-// changed. [Request].Force starts the rebalance anyway.
+// NoRoomError means that a rebalance was refused, because nodes have too little memory or disk for
+// the copies that they would get. Nothing has changed. [Request].Force starts the rebalance anyway.
 type NoRoomError struct {
-	// Short lists the nodes that have too little room, with the verdict [RoomShort]. It is not empty.
+	// Short lists the nodes that have too little room, with the verdict [RoomShort]. It
+	// is not empty.
 	Short []NodeRoom
 }
 
@@ -84,8 +89,9 @@ func (e *NoRoomError) Error() string {
 	return strings.Join(texts, "; ") + "; add nodes, add memory or disk space, or force the rebalance"
 }
 
-// FullNodesError means that a failover of working nodes was refused. All nodes that could take over are full, and would reject writes that currently
-// succeed. Nothing has changed. [FailoverRequest].Force overrides this check.
+// FullNodesError means that a failover of working nodes was refused. All nodes that could take over
+// are full, and would reject writes that currently succeed. Nothing has changed.
+// [FailoverRequest].Force overrides this check.
 type FullNodesError struct {
 	// Nodes are the working nodes, Full the ones that would take over from them.
 	Nodes []string

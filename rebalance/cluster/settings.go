@@ -14,22 +14,28 @@ type Node struct {
 	Name string `json:"name"`
 	// Addr is the host:port of its KV service.
 	Addr string `json:"addr"`
-	// Group is the node's server group. If there are several groups, replicas are placed in a different group from their active.
+	// Group is the node's server group. If there are several groups, replicas are placed in a
+	// different group from their active.
 	Group string `json:"group,omitempty"`
-	// Weight is the node's share of the copies relative to other nodes, at most 1 048 576; 0 means 1.
+	// Weight is the node's share of the copies relative to other nodes, at most 1 048
+	// 576; 0 means 1.
 	Weight int `json:"weight,omitempty"`
-	// Agent is the host:port of the node's agent, which does all replication into the node and makes all changes to the node. If Agent is empty, the
-	// manager's process does that work.
+	// Agent is the host:port of the node's agent, which does all replication into the node and
+	// makes all changes to the node. If Agent is empty, the manager's process does that work.
 	Agent string `json:"agent,omitempty"`
-	// External is the host:port of the node's KV service for clients that cannot reach Addr, such as clients outside a container network. Maps
-	// advertise it as the alternate address "external". The manager itself never uses it.
+	// External is the host:port of the node's KV service for clients that cannot reach Addr, such
+	// as clients outside a container network. Maps advertise it as the alternate address
+	// "external". The manager itself never uses it.
 	External string `json:"external,omitempty"`
-	// SystemPort is a second port of the node's KV service, on the host of Addr and with the same TLS settings; 0 means none. Managers, agents and
-	// replication connect to it, so that they still get in when applications have used up the engine's connections. Maps never advertise it.
+	// SystemPort is a second port of the node's KV service, on the host of Addr and with the same
+	// TLS settings; 0 means none. Managers, agents and replication connect to it, so that they
+	// still get in when applications have used up the engine's connections. Maps never advertise
+	// it.
 	SystemPort int `json:"system_port,omitempty"`
 }
 
-// SystemAddr returns the host:port that managers, agents and replication connect to: the system port if the node has one, otherwise Addr.
+// SystemAddr returns the host:port that managers, agents and replication connect to: the system
+// port if the node has one, otherwise Addr.
 func (n Node) SystemAddr() string {
 	host, _, err := net.SplitHostPort(n.Addr)
 	if n.SystemPort == 0 || err != nil {
@@ -41,23 +47,27 @@ func (n Node) SystemAddr() string {
 // BucketConfig describes a new bucket. It is the argument of rebalance.Cluster.CreateBucket.
 type BucketConfig struct {
 	Name string
-	// VBuckets is the number of vbuckets, 1 to 65 535; 0 means 1024. It cannot be changed later. Engines expect 1024 or 128.
+	// VBuckets is the number of vbuckets, 1 to 65 535; 0 means 1024. It cannot be changed later.
+	// Engines expect 1024 or 128.
 	VBuckets int
 	// Replicas is how many copies there are besides the active, 0 to 3.
 	Replicas int
 	// QuotaBytes is the memory that each node may use for the bucket; 0 means 256 MiB.
 	QuotaBytes int64
-	// Directory is where each node keeps the bucket's files, a path on that node. Empty means "data". Embedded nodes ignore
-	// it.
+	// Directory is where each node keeps the bucket's files, a path on that node. Empty means
+	// "data". Embedded nodes ignore it.
 	Directory string
-	// Eviction is the eviction policy, which cannot be changed later. Empty means [ValueEviction], or [FailNewData] for an ephemeral bucket.
+	// Eviction is the eviction policy, which cannot be changed later. Empty means [ValueEviction],
+	// or [FailNewData] for an ephemeral bucket.
 	Eviction Eviction `json:",omitempty"`
 	// Copy is how rebalances build new copies. Empty means [CopyDCP].
 	Copy CopyMethod `json:",omitempty"`
-	// Kind cannot be changed later. Empty means [Persistent], unless engines have the bucket already: it then keeps their kind.
+	// Kind cannot be changed later. Empty means [Persistent], unless engines have the bucket
+	// already: it then keeps their kind.
 	Kind BucketKind `json:",omitempty"`
-	// Backend is the storage back end of a persistent bucket, which cannot be changed later. Empty means Couchstore, unless engines have the bucket
-	// already. The only other one is "magma", which is untested.
+	// Backend is the storage back end of a persistent bucket, which cannot be changed later. Empty
+	// means Couchstore, unless engines have the bucket already. The only other one is "magma",
+	// which is untested.
 	Backend string `json:",omitempty"`
 
 	BucketSettings
@@ -69,18 +79,20 @@ type BucketKind string
 const (
 	// Persistent buckets write their documents to disk.
 	Persistent BucketKind = "persistent"
-	// Ephemeral buckets only have their documents in memory. Even after a clean stop, an engine's copies are empty, and are built again from the others.
+	// Ephemeral buckets only have their documents in memory. Even after a clean stop, an engine's
+	// copies are empty, and are built again from the others.
 	Ephemeral BucketKind = "ephemeral"
 )
 
-// Eviction is a bucket's eviction policy: it decides what engines remove from memory when a bucket reaches its quota. Embedded nodes keep everything
-// in memory.
+// Eviction is a bucket's eviction policy: it decides what engines remove from memory when a bucket
+// reaches its quota. Embedded nodes keep everything in memory.
 type Eviction string
 
 const (
 	// ValueEviction keeps all keys in memory, so the keys must fit into the quota.
 	ValueEviction Eviction = "value_only"
-	// FullEviction removes keys too. It allows far more documents, but looking up a missing key may need a disk read.
+	// FullEviction removes keys too. It allows far more documents, but looking up a missing key may
+	// need a disk read.
 	FullEviction Eviction = "full_eviction"
 	// FailNewData makes a full ephemeral bucket refuse writes.
 	FailNewData Eviction = "fail_new_data"
@@ -94,15 +106,17 @@ type CopyMethod string
 const (
 	// CopyDCP streams every document.
 	CopyDCP CopyMethod = "dcp"
-	// CopyFiles copies the vbucket's file between the engines, and streams only later writes. It needs [FullEviction] and engines 8.0. If copying the
-	// file is impossible or fails, the copy is built by DCP; [PlannedMove] and [CopyReport] say why.
+	// CopyFiles copies the vbucket's file between the engines, and streams only later writes. It
+	// needs [FullEviction] and engines 8.0. If copying the file is impossible or fails, the copy is
+	// built by DCP; [PlannedMove] and [CopyReport] say why.
 	CopyFiles CopyMethod = "files"
 )
 
 // ErrInvalidSetting means that a setting has an invalid value.
 var ErrInvalidSetting = errors.New("invalid setting")
 
-// BucketEdit describes the changes for rebalance.Cluster.EditBucket. Nil and empty fields change nothing.
+// BucketEdit describes the changes for rebalance.Cluster.EditBucket. Nil and empty
+// fields change nothing.
 type BucketEdit struct {
 	// Replicas is how many copies there should be besides the active, 0 to 3.
 	Replicas *int `json:"replicas,omitempty"`
@@ -145,22 +159,26 @@ func (e BucketEdit) String() string {
 type BucketChange struct {
 	// Documents is the number of documents that were deleted.
 	Documents uint64 `json:"documents,omitempty"`
-	// Waiting are the nodes that have not answered, sorted. The change is made there when they return.
+	// Waiting are the nodes that have not answered, sorted. The change is made there
+	// when they return.
 	Waiting []string `json:"waiting,omitempty"`
-	// Serving are those of Waiting that may still serve clients after a flush. Writes that they acknowledge before they are reached will be erased too,
-	// and then reported in [BucketStatus].Losses.
+	// Serving are those of Waiting that may still serve clients after a flush. Writes that they
+	// acknowledge before they are reached will be erased too, and then reported in
+	// [BucketStatus].Losses.
 	Serving []string `json:"serving,omitempty"`
-	// Limits lists the restrictions that follow from the new number of replicas, as in [BucketStatus]. It also says where the new quota is too low
-	// for the bucket's data.
+	// Limits lists the restrictions that follow from the new number of replicas, as in
+	// [BucketStatus]. It also says where the new quota is too low for the bucket's data.
 	Limits []string `json:"limits,omitempty"`
 }
 
 // Throttle slows down rebalances. The zero value means no throttling.
 type Throttle struct {
-	// MovesPerNode is how many moves may involve one node at once. It can only lower the limit in [Limits].Schedule; 0 leaves that limit unchanged.
+	// MovesPerNode is how many moves may involve one node at once. It can only lower the limit in
+	// [Limits].Schedule; 0 leaves that limit unchanged.
 	MovesPerNode int `json:"moves_per_node,omitempty"`
-	// BytesPerSecond limits the average traffic of all moves together; 0 means no limit. It delays moves that have not begun. Running
-	// moves keep their full speed, so they don't block others on the same connections.
+	// BytesPerSecond limits the average traffic of all moves together; 0 means no limit. It delays
+	// moves that have not begun. Running moves keep their full speed, so they don't block others on
+	// the same connections.
 	BytesPerSecond int64 `json:"bytes_per_second,omitempty"`
 }
 
@@ -168,7 +186,8 @@ type Throttle struct {
 type BucketCompaction struct {
 	// Disabled means that the bucket's files are not compacted.
 	Disabled bool `json:"disabled,omitempty"`
-	// Threshold is the percentage of a file that must be unused before it is compacted; 0 means the cluster's threshold.
+	// Threshold is the percentage of a file that must be unused before it is compacted; 0 means the
+	// cluster's threshold.
 	Threshold int `json:"threshold,omitempty"`
 }
 
@@ -182,7 +201,8 @@ func (c BucketCompaction) String() string {
 	return "as in the cluster"
 }
 
-// Verification selects how each new copy is compared with the active before a vbucket switches over.
+// Verification selects how each new copy is compared with the active before a vbucket
+// switches over.
 type Verification string
 
 const (
@@ -190,8 +210,8 @@ const (
 	VerifyNothing Verification = ""
 	// VerifySeqnos compares the branch of history and the seqno.
 	VerifySeqnos Verification = "seqnos"
-	// VerifyData also compares digests of the documents if both nodes offer them. Embedded nodes do; for other engines it
-	// works like VerifySeqnos. Digests can only be compared at the same seqno. If writes prevent that for a second, only
-	// seqnos are compared.
+	// VerifyData also compares digests of the documents if both nodes offer them. Embedded nodes
+	// do; for other engines it works like VerifySeqnos. Digests can only be compared at the same
+	// seqno. If writes prevent that for a second, only seqnos are compared.
 	VerifyData Verification = "data"
 )

@@ -7,17 +7,19 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 )
 
-// Status describes a cluster and its buckets. The manager builds it from information that it already has, without querying any node.
+// Status describes a cluster and its buckets. The manager builds it from information that it
+// already has, without querying any node.
 type Status struct {
-	// Maintenance is the current maintenance window, during which the manager takes no automatic action. It is nil if there is none.
+	// Maintenance is the current maintenance window, during which the manager takes no automatic
+	// action. It is nil if there is none.
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
 	// AutoFailover is nil if automatic failover is off.
 	AutoFailover *AutoFailover `json:"auto_failover,omitempty"`
 	// Returns are the nodes that will be added back automatically.
 	Returns []Return `json:"returns,omitempty"`
 
-	// Incidents are the automatic failovers and refusals of the last day, newest first. Older incidents are included if they still need an operator's
-	// action.
+	// Incidents are the automatic failovers and refusals of the last day, newest first. Older
+	// incidents are included if they still need an operator's action.
 	Incidents []Incident `json:"incidents,omitempty"`
 
 	// Saved says where the changes of diverged copies were saved in the last week, newest first.
@@ -29,10 +31,12 @@ type Status struct {
 	State State `json:"state"`
 	// Cluster identifies this cluster to other managers.
 	Cluster ClusterIdentity `json:"cluster"`
-	// Run is the ID of the current rebalance, empty if there is none. Progress is how far it has got.
+	// Run is the ID of the current rebalance, empty if there is none. Progress is how
+	// far it has got.
 	Run      string    `json:"rebalance_id,omitempty"`
 	Progress *Progress `json:"progress,omitempty"`
-	// Origin says who asked for the current rebalance, and why. It is nil if no rebalance is running.
+	// Origin says who asked for the current rebalance, and why. It is nil if no
+	// rebalance is running.
 	Origin *Origin `json:"origin,omitempty"`
 	// Retry is a failed rebalance that will be retried or is being retried, nil if there is none.
 	Retry *PendingRetry `json:"retry,omitempty"`
@@ -42,27 +46,30 @@ type Status struct {
 	Nodes []NodeStatus `json:"nodes"`
 	// Warnings are about nodes that are up, but are running out of something.
 	Warnings []NodeWarning `json:"warnings,omitempty"`
-	// Contested are the members that the manager leaves unchanged because of a conflict over their KV engine. The engine belongs to another cluster,
-	// is a member under two names, or has its own documents in a bucket that it served standalone.
+	// Contested are the members that the manager leaves unchanged because of a conflict over their
+	// KV engine. The engine belongs to another cluster, is a member under two names, or has its own
+	// documents in a bucket that it served standalone.
 	Contested []ContestedMember `json:"contested,omitempty"`
 	// UsersBehind is as in [Users].Behind.
 	UsersBehind map[string]string `json:"users_behind,omitempty"`
 	// Erasing are flushes and deletions of buckets that some nodes have not carried out yet.
 	Erasing []Erasing `json:"erasing,omitempty"`
-	// Advice says what to do about nodes that are full or not running. If all nodes are running, it covers failed-over nodes and missing or lagging replicas.
-	// Each entry is one step; some may be alternatives.
+	// Advice says what to do about nodes that are full or not running. If all nodes are running, it
+	// covers failed-over nodes and missing or lagging replicas. Each entry is one step; some may be
+	// alternatives.
 	Advice []Remedy `json:"advice,omitempty"`
-	// Unsafe describes the data that would be lost by failing over Unsafe.Nodes, and is nil if none would be. It lists all affected vbuckets, whereas
-	// Advice may name only the first few.
+	// Unsafe describes the data that would be lost by failing over Unsafe.Nodes, and is nil if none
+	// would be. It lists all affected vbuckets, whereas Advice may name only the first few.
 	Unsafe *UnsafeFailover `json:"unsafe,omitempty"`
 	// Buckets are sorted by name.
 	Buckets []BucketStatus `json:"buckets"`
-	// LastReport is the report of the last rebalance, without its list of vbuckets. It is nil if there was none.
+	// LastReport is the report of the last rebalance, without its list of vbuckets. It is nil if
+	// there was none.
 	LastReport *Report `json:"last_report,omitempty"`
 }
 
-// Erasing describes an unfinished flush or deletion of a bucket: some nodes did not answer at the time. Those nodes delete their copies when they
-// return.
+// Erasing describes an unfinished flush or deletion of a bucket: some nodes did not answer at the
+// time. Those nodes delete their copies when they return.
 type Erasing struct {
 	Bucket  string   `json:"bucket"`
 	Deleted bool     `json:"deleted,omitempty"`
@@ -77,8 +84,8 @@ type BucketStatus struct {
 	UUID     string `json:"uuid"`
 	VBuckets int    `json:"vbuckets"`
 	Replicas int    `json:"replicas"`
-	// QuotaBytes is the memory that each node may use for the bucket, Directory where nodes keep its files. Compaction is nil if the
-	// bucket uses the cluster's settings.
+	// QuotaBytes is the memory that each node may use for the bucket, Directory where nodes keep
+	// its files. Compaction is nil if the bucket uses the cluster's settings.
 	QuotaBytes int64             `json:"quota_bytes,omitempty"`
 	Directory  string            `json:"directory,omitempty"`
 	Compaction *BucketCompaction `json:"compaction,omitempty"`
@@ -93,24 +100,28 @@ type BucketStatus struct {
 	Servers []string `json:"servers"`
 	// Map counts the vbuckets that lack an active or replicas, and the copies on each node.
 	Map MapSummary `json:"map"`
-	// Documents is the number of documents in the bucket, and may be a few seconds old. It is nil unless all nodes with actives have reported their
-	// counts.
+	// Documents is the number of documents in the bucket, and may be a few seconds old. It is nil
+	// unless all nodes with actives have reported their counts.
 	Documents *uint64 `json:"documents,omitempty"`
 	// Limits lists the restrictions that follow from the bucket's settings, one sentence each.
 	Limits []string `json:"limits,omitempty"`
-	// Checked is when the janitor last checked the bucket, zero if it has not yet. Problems lists the nodes and steps that failed in that run.
+	// Checked is when the janitor last checked the bucket, zero if it has not yet. Problems lists
+	// the nodes and steps that failed in that run.
 	Checked time.Time `json:"checked"`
-	// Hold says why the manager refuses to change the bucket: its nodes have newer state than the store. It is empty if all is well.
+	// Hold says why the manager refuses to change the bucket: its nodes have newer state than the
+	// store. It is empty if all is well.
 	Hold     string   `json:"hold,omitempty"`
 	Problems []string `json:"problems,omitempty"`
-	// Held are the vbuckets that the janitor left unchanged because it could not repair them safely, sorted.
+	// Held are the vbuckets that the janitor left unchanged because it could not repair them
+	// safely, sorted.
 	Held []HeldVBucket `json:"held,omitempty"`
-	// Kept lists, by vbucket, the nodes with a diverged copy: one that is outside the chain, but was not deleted because it has data that the active
-	// lacks.
+	// Kept lists, by vbucket, the nodes with a diverged copy: one that is outside the chain, but
+	// was not deleted because it has data that the active lacks.
 	Kept map[uint16][]string `json:"kept,omitempty"`
 	// KeptChanges counts the changes by which the diverged copies diverge from their actives.
 	KeptChanges Divergence `json:"kept_changes,omitempty"`
-	// Losses are acknowledged changes that may be missing, from the last few days. Emptied vbuckets stay listed until that is acknowledged.
+	// Losses are acknowledged changes that may be missing, from the last few days. Emptied vbuckets
+	// stay listed until that is acknowledged.
 	Losses []PossibleLoss `json:"losses,omitempty"`
 	// Backup is what backup commands have reported about this bucket.
 	Backup BackupStatus `json:"backup,omitzero"`
@@ -125,19 +136,21 @@ type MapSummary struct {
 	// Lost counts the vbuckets without an active, Short those with too few replicas.
 	Lost  int `json:"lost"`
 	Short int `json:"short"`
-	// Dead counts the vbuckets that clients can't use although the active's node is up: the copy there doesn't serve them, usually until a node
-	// that is down returns or is failed over.
+	// Dead counts the vbuckets that clients can't use although the active's node is up: the copy
+	// there doesn't serve them, usually until a node that is down returns or is failed over.
 	Dead int `json:"dead,omitempty"`
-	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less than a majority of their chain is up.
+	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less
+	// than a majority of their chain is up.
 	NotDurable int `json:"not_durable,omitempty"`
-	// AwaitingDisk counts, for each node, the vbuckets that acknowledge no durable writes until the node has persisted its replica. That is usual for a
-	// moment after a backfill.
+	// AwaitingDisk counts, for each node, the vbuckets that acknowledge no durable writes until the
+	// node has persisted its replica. That is usual for a moment after a backfill.
 	AwaitingDisk map[string]int `json:"awaiting_disk,omitempty"`
-	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes or has no fresh proof that it keeps up.
-	// The copies are polled every 2 s.
+	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes or
+	// has no fresh proof that it keeps up. The copies are polled every 2 s.
 	OutOfSync int `json:"out_of_sync,omitempty"`
-	// Moving counts the vbuckets that the current rebalance still has to move. If no rebalance is running, it counts those that a rebalance of all
-	// nodes would move. It is 0 while Planning is set, because the number is still being computed.
+	// Moving counts the vbuckets that the current rebalance still has to move. If no rebalance is
+	// running, it counts those that a rebalance of all nodes would move. It is 0 while Planning is
+	// set, because the number is still being computed.
 	Moving   int  `json:"moving"`
 	Planning bool `json:"planning,omitempty"`
 }
@@ -153,7 +166,8 @@ type HeldVBucket struct {
 	VB     uint16   `json:"vb"`
 	Kind   HoldKind `json:"kind"`
 	Reason string   `json:"reason"`
-	// Cause is Reason without the vbucket, so that vbuckets can be grouped by it. It is empty if the reason is particular to this vbucket.
+	// Cause is Reason without the vbucket, so that vbuckets can be grouped by it. It is empty if
+	// the reason is particular to this vbucket.
 	Cause string `json:"cause,omitempty"`
 }
 
@@ -195,7 +209,8 @@ const (
 // PendingRetry is a failed rebalance that will be retried, or is being retried.
 type PendingRetry struct {
 	State RetryState `json:"retry_rebalance"`
-	// RebalanceID is the ID of the rebalance that failed first. Each retry has the same ID in [Report].RetryOf.
+	// RebalanceID is the ID of the rebalance that failed first. Each retry has the same ID in
+	// [Report].RetryOf.
 	RebalanceID string        `json:"rebalance_id"`
 	Type        RebalanceType `json:"type"`
 	// AttemptsRemaining counts the retries that have not started.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// A Role lets a user do certain things in a bucket. It is written NAME:BUCKET, such as "data_reader:orders". The bucket * stands for all
-// buckets. The names are:
+// A Role lets a user do certain things in a bucket. It is written NAME:BUCKET, such as
+// "data_reader:orders". The bucket * stands for all buckets. The names are:
 //
 //   - data_reader reads and scans documents.
 //   - data_writer creates, changes and deletes documents, and cannot read them.
@@ -26,13 +26,15 @@ type User struct {
 // Users are the accounts of applications, sorted by name.
 type Users struct {
 	Users []User `json:"users"`
-	// Behind has the active nodes that have not confirmed the latest change, each with the reason. They may still accept old passwords and roles.
+	// Behind has the active nodes that have not confirmed the latest change, each with the reason.
+	// They may still accept old passwords and roles.
 	Behind map[string]string `json:"behind,omitempty"`
 }
 
 // NewUser describes an account to create.
 type NewUser struct {
-	// Name has up to 128 ASCII letters, digits and the characters - _ . + @, and begins with a letter or digit.
+	// Name has up to 128 ASCII letters, digits and the characters - _ . + @, and begins with a
+	// letter or digit.
 	Name  string `json:"name"`
 	Roles []Role `json:"roles"`
 	// Password has 8 to 256 bytes. Only its hashes are stored.
@@ -46,10 +48,12 @@ func (u NewUser) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "user %q, roles %q
 type UserEdit struct {
 	// Roles replace all roles of the user.
 	Roles []Role `json:"roles,omitempty"`
-	// Password replaces all passwords of the user. With KeepOld, the current one stays valid too, so that applications can switch one by one.
+	// Password replaces all passwords of the user. With KeepOld, the current one stays valid too,
+	// so that applications can switch one by one.
 	Password string `json:"password,omitempty"`
 	KeepOld  bool   `json:"keep_old,omitempty"`
-	// DropOld ends a password rotation that was started with KeepOld: only the newer password stays valid.
+	// DropOld ends a password rotation that was started with KeepOld: only the newer
+	// password stays valid.
 	DropOld bool `json:"drop_old,omitempty"`
 }
 

@@ -8,8 +8,8 @@ import (
 type VerifyRequest struct {
 	// VBuckets are the vbuckets to compare; nil means all.
 	VBuckets []uint16
-	// Documents also compares each document: key, seqno, CAS, flags and expiry. For that, the nodes read all copies from
-	// disk, two vbuckets at a time.
+	// Documents also compares each document: key, seqno, CAS, flags and expiry. For that, the nodes
+	// read all copies from disk, two vbuckets at a time.
 	Documents bool
 	// Values also compares the values, which the nodes then have to send.
 	Values bool
@@ -20,16 +20,19 @@ type VerifyReport struct {
 	Bucket  string    `json:"bucket"`
 	Started time.Time `json:"started"`
 	Ended   time.Time `json:"ended"`
-	// Equal is true if there are replicas, and all of them were compared and found equal to their actives.
+	// Equal is true if there are replicas, and all of them were compared and found
+	// equal to their actives.
 	Equal bool `json:"equal"`
-	// Replicas is the number of replicas that there should be. EqualReplicas is the number of replicas that equal their active.
+	// Replicas is the number of replicas that there should be. EqualReplicas is the number of
+	// replicas that equal their active.
 	Replicas      int `json:"replicas"`
 	EqualReplicas int `json:"equal_replicas"`
-	// Compared says what was compared: [ComparedSeqnos], [ComparedDocuments] or [ComparedValues]. DocumentsRead is the number of documents read,
-	// summed over all copies.
+	// Compared says what was compared: [ComparedSeqnos], [ComparedDocuments] or [ComparedValues].
+	// DocumentsRead is the number of documents read, summed over all copies.
 	Compared      string `json:"compared"`
 	DocumentsRead int    `json:"documents_read,omitempty"`
-	// Differences are the replicas that do not equal their active, or could not be compared, by vbucket.
+	// Differences are the replicas that do not equal their active, or could not be
+	// compared, by vbucket.
 	Differences []ReplicaDifference `json:"differences,omitempty"`
 }
 
@@ -43,7 +46,8 @@ const (
 // ReplicaDifference is a replica that does not equal its active, or was not compared.
 type ReplicaDifference struct {
 	VB uint16 `json:"vb"`
-	// Active is the node that has the active, and Replica the node that should have the replica. Either is empty if the map names no node.
+	// Active is the node that has the active, and Replica the node that should have the replica.
+	// Either is empty if the map names no node.
 	Active  string         `json:"active"`
 	Replica string         `json:"replica"`
 	Kind    DifferenceKind `json:"kind"`
@@ -59,9 +63,11 @@ type DifferenceKind string
 
 // The kinds.
 const (
-	// DiffersBehind means that the replica lacks changes that its active had when the active was first queried.
+	// DiffersBehind means that the replica lacks changes that its active had when the active was
+	// first queried.
 	DiffersBehind DifferenceKind = "behind"
-	// DiffersHistory means that the replica has changes that its active lacks, or was written under another branch of history.
+	// DiffersHistory means that the replica has changes that its active lacks, or was written under
+	// another branch of history.
 	DiffersHistory DifferenceKind = "history"
 	// DiffersDocuments means that the replica has different documents at the same seqno.
 	DiffersDocuments DifferenceKind = "documents"

@@ -1,7 +1,9 @@
-// Package kvclient reads and writes the documents of a bucket, each on the node that is active for it. It follows the map that the manager
-// publishes on the nodes, so it needs no manager, and keeps working through rebalances and failovers.
+// Package kvclient reads and writes the documents of a bucket, each on the node that is active for
+// it. It follows the map that the manager publishes on the nodes, so it needs no manager, and keeps
+// working through rebalances and failovers.
 //
-// It supports only the default collection and one durability level, majority. For more, use [Client.Do] or one of Couchbase's SDKs.
+// It supports only the default collection and one durability level, majority. For more, use
+// [Client.Do] or one of Couchbase's SDKs.
 package kvclient
 
 import (
@@ -21,12 +23,15 @@ import (
 // Options say how to reach a bucket.
 type Options struct {
 	Bucket string
-	// Seeds are the host:port addresses of some nodes; at least one must answer. If they refuse the bucket, as after a restart, the
-	// client asks the nodes that they list. Like the SDKs, the client uses the nodes' external addresses if the
-	// map has any, unless a seed is a node's internal address.
+	// Seeds are the host:port addresses of some nodes; at least one must answer. If they refuse the
+	// bucket, as after a restart, the client asks the nodes that they list. Like the SDKs, the
+	// client uses the nodes' external addresses if the map has any, unless a seed is a node's
+	// internal address.
 	//
-	// The client first waits up to 2 s for all seeds, and fails if they have different buckets of that name. From then on it stays with its bucket, even if a
-	// seed joins another cluster. It only follows a new bucket that the same cluster has created, or that has replaced the old one on most of its nodes.
+	// The client first waits up to 2 s for all seeds, and fails if they have different buckets of
+	// that name. From then on it stays with its bucket, even if a seed joins another cluster. It
+	// only follows a new bucket that the same cluster has created, or that has replaced the old one
+	// on most of its nodes.
 	Seeds []string
 	// Credentials, TLS, Mechanisms, AllowPlainAuth and Dial are as in [kv.Endpoint].
 	Credentials    kv.Credentials
@@ -45,11 +50,13 @@ func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, ver
 
 // Client has one connection per node. Safe for concurrent use.
 //
-// An operation is retried as long as nodes report that they have not executed it, or cannot be reached. If a node rejects it permanently,
-// errors.Is finds the status, such as [mcbp.StatusKeyNotFound].
+// An operation is retried as long as nodes report that they have not executed it, or cannot be
+// reached. If a node rejects it permanently, errors.Is finds the status, such as
+// [mcbp.StatusKeyNotFound].
 type Client route.Client
 
-// UnansweredError means that a write was sent but not answered. The write may have been executed, may be executed later, or may be lost.
+// UnansweredError means that a write was sent but not answered. The write may have been executed,
+// may be executed later, or may be lost.
 type UnansweredError struct {
 	// Err is the cause.
 	Err error
@@ -69,7 +76,8 @@ var (
 	ErrNoMap = route.ErrNoMap
 )
 
-// New makes a client that connects on first use. From then on it fetches the map every 2.5 s, until [Client.Close].
+// New makes a client that connects on first use. From then on it fetches the map every 2.5 s, until
+// [Client.Close].
 func New(o Options) *Client { return (*Client)(route.New(route.Options(o))) }
 
 func (c *Client) router() *route.Client { return (*route.Client)(c) }
@@ -77,8 +85,8 @@ func (c *Client) router() *route.Client { return (*route.Client)(c) }
 // Close closes all connections. Requests in flight fail.
 func (c *Client) Close() { c.router().Close() }
 
-// Map returns the newest map that the client has seen. If the client has no map yet and every seed fails permanently, as with a wrong
-// password, Map fails at once.
+// Map returns the newest map that the client has seen. If the client has no map yet and every seed
+// fails permanently, as with a wrong password, Map fails at once.
 func (c *Client) Map(ctx context.Context) (*Map, error) {
 	m, err := c.router().Map(ctx)
 	return (*Map)(m), err
@@ -93,7 +101,8 @@ func (c *Client) Get(ctx context.Context, key string) (item kv.Item, err error) 
 	return item, err
 }
 
-// Set writes a document and returns its new CAS. If item.CAS is not 0, it must match the document's current CAS.
+// Set writes a document and returns its new CAS. If item.CAS is not 0, it must match the document's
+// current CAS.
 func (c *Client) Set(ctx context.Context, key string, item kv.Item) (cas uint64, err error) {
 	err = c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
 		token, err := node.Set(ctx, vb, key, item.Value, item.CAS, item.Flags, 0)
@@ -103,8 +112,8 @@ func (c *Client) Set(ctx context.Context, key string, item kv.Item) (cas uint64,
 	return cas, err
 }
 
-// SetDurably is like [Client.Set], but waits until a majority of the copies have the document in memory. If the error wraps
-// [mcbp.StatusSyncWriteAmbiguous], the write may still take effect.
+// SetDurably is like [Client.Set], but waits until a majority of the copies have the document in
+// memory. If the error wraps [mcbp.StatusSyncWriteAmbiguous], the write may still take effect.
 func (c *Client) SetDurably(ctx context.Context, key string, item kv.Item) (cas uint64, err error) {
 	err = c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
 		token, err := node.SetDurably(ctx, vb, key, item.Value, item.CAS, item.Flags, 0)
@@ -122,8 +131,9 @@ func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
 	})
 }
 
-// Do runs one request on the node that is active for key. It never repeats a request that may have been executed. If such a request gets no answer,
-// Do fails with an *[UnansweredError], as Set and Delete do.
+// Do runs one request on the node that is active for key. It never repeats a request that may have
+// been executed. If such a request gets no answer, Do fails with an *[UnansweredError], as Set and
+// Delete do.
 func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Context, node *kv.Client, vb uint16) error) error {
 	if request == nil {
 		return errors.New("kvclient: the request is nil")
@@ -135,9 +145,10 @@ func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Co
 	return err
 }
 
-// Batch sends requests of the same command, each to the active node of its key, and returns the answers in the same order. This is much
-// cheaper than sending them one by one, but nothing is retried: an answer may be NOT_MY_VBUCKET, and a missing answer is nil. Batch sets
-// the VBucket field of each request.
+// Batch sends requests of the same command, each to the active node of its key, and returns the
+// answers in the same order. This is much cheaper than sending them one by one, but nothing is
+// retried: an answer may be NOT_MY_VBUCKET, and a missing answer is nil. Batch sets the VBucket
+// field of each request.
 func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	m, err := c.router().Map(ctx)
 	if err != nil {
@@ -153,8 +164,8 @@ func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Fram
 	return answers, nil
 }
 
-// Map says where the active of each vbucket is, as published by a node. A Map is immutable. Its fields Epoch and Rev are its version: maps are
-// ordered by Epoch, then by Rev.
+// Map says where the active of each vbucket is, as published by a node. A Map is immutable. Its
+// fields Epoch and Rev are its version: maps are ordered by Epoch, then by Rev.
 type Map route.Map
 
 // NewerThan reports whether m was published after old; every map is newer than nil.
@@ -166,7 +177,8 @@ func (m *Map) VBuckets() int { return (*route.Map)(m).VBuckets() }
 // VBucketOf returns the vbucket of a document.
 func (m *Map) VBucketOf(key string) uint16 { return (*route.Map)(m).VBucketOf(key) }
 
-// Active returns the address of the node that is active for vb. ok is false if the vbucket currently has no active.
+// Active returns the address of the node that is active for vb. ok is false if the vbucket
+// currently has no active.
 func (m *Map) Active(vb uint16) (addr string, ok bool) { return (*route.Map)(m).Active(vb) }
 
 // Addrs are the addresses of all nodes with the data service.

@@ -23,7 +23,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// These tests have a real manager. Those with nodes that disagree about the map, or lose answers, are in the demo's package workload.
+// These tests have a real manager. Those with nodes that disagree about the map, or lose answers,
+// are in the demo's package workload.
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
@@ -115,7 +116,8 @@ func TestARefusedConnectionIsReportedEvenAfterATimeout(t *testing.T) {
 				timing.Sleep(ctx, delay)
 				return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
 			}
-			_, err := connect(t, kvclient.Options{Bucket: "orders", Seeds: []string{"n0:11210"}, Dial: dial, Timeout: time.Second}).Get(t.Context(), "k")
+			_, err := connect(t,
+				kvclient.Options{Bucket: "orders", Seeds: []string{"n0:11210"}, Dial: dial, Timeout: time.Second}).Get(t.Context(), "k")
 			assert.ErrorIs(t, err, syscall.ECONNREFUSED, "refused after %v", delay)
 		})
 	}

@@ -18,7 +18,8 @@ import (
 	"github.com/shearpin/shearpin/test/memnet"
 )
 
-// inMemory runs a test in virtual time, with the bucket orders on three nodes and a client that has written to all of them.
+// inMemory runs a test in virtual time, with the bucket orders on three nodes and a client that has
+// written to all of them.
 func inMemory(t *testing.T, test func(*testing.T, *memnet.Network, *rebalance.Cluster, *kvclient.Client)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

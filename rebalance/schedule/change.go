@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// Cancel removes the move of vb from the plan, and reports whether it was still waiting. A cancelled move counts as done in [Schedule.Progress].
+// Cancel removes the move of vb from the plan, and reports whether it was still waiting. A
+// cancelled move counts as done in [Schedule.Progress].
 func (s *Schedule) Cancel(vb int) bool {
 	isIt := func(m Move) bool { return m.VB == vb }
 	if slices.ContainsFunc(s.lost, isIt) {
@@ -28,7 +29,8 @@ func (s *Schedule) Cancel(vb int) bool {
 	return false
 }
 
-// Tightened returns a copy of l in which BackfillsPerNode and MovesPerNode are capped at the given value. A value below 1 counts as 1.
+// Tightened returns a copy of l in which BackfillsPerNode and MovesPerNode are capped at the given
+// value. A value below 1 counts as 1.
 func (l Limits) Tightened(most int) Limits {
 	l = l.withDefaults()
 	l.BackfillsPerNode = min(l.BackfillsPerNode, max(most, 1))
@@ -50,8 +52,9 @@ func (s *Schedule) forget(g *group) {
 	}
 }
 
-// SetLimits replaces the limits on backfills and moves, from the next [Schedule.Next] on. Moves in flight continue, even if they exceed the new
-// limits. It panics if MovesPerCompaction changes, because the nodes are already counting down to their next compaction.
+// SetLimits replaces the limits on backfills and moves, from the next [Schedule.Next] on. Moves in
+// flight continue, even if they exceed the new limits. It panics if MovesPerCompaction changes,
+// because the nodes are already counting down to their next compaction.
 func (s *Schedule) SetLimits(limits Limits) {
 	limits = limits.withDefaults()
 	if limits.group() != s.limits.group() || max(0, limits.MovesPerCompaction) != max(0, s.limits.MovesPerCompaction) {

@@ -2,18 +2,23 @@ package schedule
 
 import "slices"
 
-// Next returns all moves that may start now, in the order in which to start them, and counts them as started. Moves of
-// vbuckets without an active come first and ignore the limits: there is nothing to wait for.
+// Next returns all moves that may start now, in the order in which to start them, and counts them
+// as started. Moves of vbuckets without an active come first and ignore the limits: there is
+// nothing to wait for.
 //
-// Next repeatedly starts the highest-scoring move that the limits allow. Two facts save most of the work. First, a move that was blocked at the end
-// of the last call stays blocked unless one of its nodes has been freed since. Second, starting a move never raises the score of another move. The
-// nodes of the started move have fewer waiting moves afterwards, and more backfills, connections and moves in flight. Another move may gain because
-// its node is now closer to a compaction, but that node then also has more backfills, which cost more than the gain. So Next only has to recompute
-// the score of the first move in the queue: if that score is unchanged, it is still the highest.
+// Next repeatedly starts the highest-scoring move that the limits allow. Two facts save most of the
+// work. First, a move that was blocked at the end of the last call stays blocked unless one of its
+// nodes has been freed since. Second, starting a move never raises the score of another move. The
+// nodes of the started move have fewer waiting moves afterwards, and more backfills, connections
+// and moves in flight. Another move may gain because its node is now closer to a compaction, but
+// that node then also has more backfills, which cost more than the gain. So Next only has to
+// recompute the score of the first move in the queue: if that score is unchanged, it is still the
+// highest.
 func (s *Schedule) Next() []Move { return s.NextFew(s.left) }
 
-// NextFew is like [Schedule.Next], but limits how many moves it starts: it takes the first ones that Next would start, up to the given number. Moves
-// of vbuckets without an active do not count towards that number.
+// NextFew is like [Schedule.Next], but limits how many moves it starts: it takes the first ones
+// that Next would start, up to the given number. Moves of vbuckets without an active do not count
+// towards that number.
 func (s *Schedule) NextFew(most int) []Move {
 	started := s.startLost()
 	most += len(started)
@@ -155,10 +160,11 @@ func (s *Schedule) start(index int) Move {
 type candidate struct {
 	// bottleneck is the number of moves waiting for the busiest backfill node of this one.
 	bottleneck int
-	// connections prefers moves whose connections have few backfills in flight. It is their number, negated.
+	// connections prefers moves whose connections have few backfills in flight. It is
+	// their number, negated.
 	connections int
-	// spread puts moves that change the active first, and among them those to nodes that are getting few actives at the
-	// moment.
+	// spread puts moves that change the active first, and among them those to nodes that are
+	// getting few actives at the moment.
 	spread int
 	// idle prefers moves whose nodes have few backfills in flight. It is their number, negated.
 	idle int

@@ -5,8 +5,8 @@ import (
 	"strconv"
 )
 
-// group is a set of waiting moves that differ only in their vbucket: they have the same old and new active and the same
-// backfill nodes, and so the same score except for the tie-break.
+// group is a set of waiting moves that differ only in their vbucket: they have the same old and new
+// active and the same backfill nodes, and so the same score except for the tie-break.
 type group struct {
 	// vbuckets is ascending; the highest starts first.
 	vbuckets []int
@@ -14,8 +14,8 @@ type group struct {
 	moves []Move
 	// from and to are the old and the new active.
 	from, to int
-	// backfill has the nodes that take part in the backfill, each once: from, to, and every new replica that had no
-	// copy.
+	// backfill has the nodes that take part in the backfill, each once: from, to, and every new
+	// replica that had no copy.
 	backfill []int
 	// links are the connections from the old active to every member that had no copy.
 	links []int
@@ -79,25 +79,27 @@ func (s *Schedule) plan(moves []Move) {
 	}
 }
 
-// partner has the groups of a node that also need one other node. Most nodes are at their limit most of the time, so a single check of the other node then
-// rules out all of these groups.
+// partner has the groups of a node that also need one other node. Most nodes are at their limit
+// most of the time, so a single check of the other node then rules out all of these groups.
 type partner struct {
 	// number is the other node, or the constant nobody.
 	number int32
 	groups []member
 }
 
-// member is a group in the list of one of its nodes, with the data that is needed most next to it in memory.
+// member is a group in the list of one of its nodes, with the data that is needed most next to it
+// in memory.
 type member struct {
 	group int32
-	// others are the remaining backfill nodes, or nobody. Chains of up to four members have no more.
+	// others are the remaining backfill nodes, or nobody. Chains of up to four members
+	// have no more.
 	others [3]int32
 }
 
 const nobody = -1
 
-// introduce adds a group to its backfill nodes: to the new active and the replicas with the old active as the partner,
-// and to the old active with one of them.
+// introduce adds a group to its backfill nodes: to the new active and the replicas with the old
+// active as the partner, and to the old active with one of them.
 func (s *Schedule) introduce(index int) {
 	g := &s.groups[index]
 	for i, number := range g.backfill {

@@ -2,8 +2,9 @@ package schedule
 
 import "slices"
 
-// rule is a second, simple implementation: it looks at every move each time and counts everything again. Only the
-// countdowns, which depend on past compactions, are read from the schedule that it checks.
+// rule is a second, simple implementation: it looks at every move each time and counts everything
+// again. Only the countdowns, which depend on past compactions, are read from the schedule that it
+// checks.
 type rule struct {
 	limits     Limits
 	left, lost []Move
@@ -43,7 +44,8 @@ func (r *rule) cancel(vb int) bool {
 	return len(r.left)+len(r.lost) < before
 }
 
-// backfillNodes are the old active, the new one, and every new replica that is not in the old chain, each once.
+// backfillNodes are the old active, the new one, and every new replica that is not in the old
+// chain, each once.
 func backfillNodes(m Move) []string {
 	nodes := []string{active(m.Old)}
 	for i, name := range m.New {

@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// Move moves a vbucket from its old chain to its new one. Position 0 is the active, the others are replicas; an empty
-// name means no node.
+// Move moves a vbucket from its old chain to its new one. Position 0 is the active, the others are
+// replicas; an empty name means no node.
 type Move struct {
 	VB       int
 	Old, New []string
@@ -16,18 +16,20 @@ type Move struct {
 
 // Limits bound the number of concurrent operations. The zero value has ns_server's defaults.
 type Limits struct {
-	// BackfillsPerNode bounds the backfills that involve one node; 0 means 4. With 0, a rebalance runs up to 32 at a time if the vbuckets
-	// turn out to be nearly empty.
+	// BackfillsPerNode bounds the backfills that involve one node; 0 means 4. With 0, a rebalance
+	// runs up to 32 at a time if the vbuckets turn out to be nearly empty.
 	BackfillsPerNode int
-	// MovesPerNode bounds the moves in flight that have one node as their old or new active; 0 means 64.
-	// If both limits are 0, a rebalance rebuilds up to 512 nearly empty vbuckets per node together.
+	// MovesPerNode bounds the moves in flight that have one node as their old or new active; 0
+	// means 64. If both limits are 0, a rebalance rebuilds up to 512 nearly empty vbuckets per node
+	// together.
 	MovesPerNode int
-	// MovesPerCompaction is how many moves of actives a node may take part in before it has to be compacted; see [Schedule.Compactions]. Only view
-	// indexes need that; 0 means never.
+	// MovesPerCompaction is how many moves of actives a node may take part in before it has to be
+	// compacted; see [Schedule.Compactions]. Only view indexes need that; 0 means never.
 	MovesPerCompaction int
 }
 
-// Defaults of [Limits]. compactionGroup is also used if nothing is compacted, because it influences the order.
+// Defaults of [Limits]. compactionGroup is also used if nothing is compacted, because it influences
+// the order.
 const (
 	defaultBackfills = 4
 	defaultMoves     = 64
@@ -37,8 +39,8 @@ const (
 // ErrMoves means that the moves cannot be scheduled. The error that wraps it says why.
 var ErrMoves = errors.New("schedule: unusable moves")
 
-// Check validates moves before they are passed to [New]. Each move needs a new active, and a vbucket number that is not negative and occurs in no
-// other move. Errors wrap [ErrMoves].
+// Check validates moves before they are passed to [New]. Each move needs a new active, and a
+// vbucket number that is not negative and occurs in no other move. Errors wrap [ErrMoves].
 func Check(moves []Move) error {
 	seen := make(map[int]bool, len(moves))
 	for _, move := range moves {
@@ -55,7 +57,8 @@ func Check(moves []Move) error {
 	return nil
 }
 
-// Schedule tracks which moves are waiting and which are in flight, and decides which ones start next. It is not safe for concurrent use.
+// Schedule tracks which moves are waiting and which are in flight, and decides which ones start
+// next. It is not safe for concurrent use.
 type Schedule struct {
 	limits Limits
 	// names and nodes are indexed by node number; numbers maps names to numbers.
@@ -83,7 +86,8 @@ type Schedule struct {
 type node struct {
 	// waiting is the number of waiting moves that have this node as a backfill node.
 	waiting int
-	// backfills and moves are in flight. towards counts those moves that make it an active, including lost vbuckets.
+	// backfills and moves are in flight. towards counts those moves that make it an active,
+	// including lost vbuckets.
 	backfills, moves, towards int
 	// handovers is the number of waiting moves that give this node an active or take one away.
 	handovers int
@@ -92,7 +96,8 @@ type node struct {
 	compacting bool
 	// initial and remaining count the node's moves, as old and as new active, for the progress.
 	initial, remaining int
-	// partners has the groups that use this node for a backfill, grouped by one other node that they need.
+	// partners has the groups that use this node for a backfill, grouped by one other node that
+	// they need.
 	partners []partner
 	// places finds a partner while planning.
 	places map[int]int
@@ -107,8 +112,8 @@ type flight struct {
 
 const noGroup = -1
 
-// New plans the moves; it drops those whose old and new chains are equal. It panics if [Check] rejects the moves. A plan made from two valid maps
-// always passes.
+// New plans the moves; it drops those whose old and new chains are equal. It panics if [Check]
+// rejects the moves. A plan made from two valid maps always passes.
 func New(moves []Move, limits Limits) *Schedule {
 	if err := Check(moves); err != nil {
 		panic(err)
@@ -144,8 +149,9 @@ func (s *Schedule) Done() bool {
 // Remaining is the number of unfinished moves, including those in flight.
 func (s *Schedule) Remaining() int { return s.left + len(s.inFlight) }
 
-// Progress returns the completed fraction of each node's moves, from 0 to 1. A move counts once for its old active and once for its new active, so
-// nodes that only get replicas are not in the result. The fractions never decrease.
+// Progress returns the completed fraction of each node's moves, from 0 to 1. A move counts once for
+// its old active and once for its new active, so nodes that only get replicas are not in the
+// result. The fractions never decrease.
 func (s *Schedule) Progress() map[string]float64 {
 	progress := make(map[string]float64, len(s.nodes))
 	for number, n := range s.nodes {
@@ -156,8 +162,8 @@ func (s *Schedule) Progress() map[string]float64 {
 	return progress
 }
 
-// BackfillDone reports that the move of vb has its data in place, which frees its backfill slots. Repeating it changes
-// nothing. It panics if the move is not in flight.
+// BackfillDone reports that the move of vb has its data in place, which frees its backfill slots.
+// Repeating it changes nothing. It panics if the move is not in flight.
 func (s *Schedule) BackfillDone(vb int) {
 	move := s.flying(vb)
 	if !move.backfilling {
@@ -176,7 +182,8 @@ func (s *Schedule) BackfillDone(vb int) {
 	}
 }
 
-// MoveDone reports that the move of vb is finished, including its backfill. It panics if the move is not in flight.
+// MoveDone reports that the move of vb is finished, including its backfill. It panics if the move
+// is not in flight.
 func (s *Schedule) MoveDone(vb int) {
 	s.BackfillDone(vb)
 	move := s.flying(vb)

@@ -61,8 +61,9 @@ func randomLimits(t *rapid.T) Limits {
 	}
 }
 
-// The schedule starts the same moves in the same order as a direct implementation of the rule, whatever happens in
-// between: backfills, moves and compactions end, moves are cancelled, and limits change.
+// The schedule starts the same moves in the same order as a direct implementation of the rule,
+// whatever happens in between: backfills, moves and compactions end, moves are cancelled, and
+// limits change.
 func TestScheduleMatchesTheReferenceImplementation(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		moves, limits := randomMoves(t), randomLimits(t)
@@ -158,7 +159,8 @@ func checkCounters(t require.TestingT, s *Schedule) {
 	}
 }
 
-// A node that only receives replicas has no progress of its own, but its backfills count towards the limits.
+// A node that only receives replicas has no progress of its own, but its backfills count towards
+// the limits.
 func TestReplicaReceiversAreLimitedToo(t *testing.T) {
 	var moves []Move
 	for vb := range 10 {

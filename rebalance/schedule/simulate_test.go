@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A simulator in which only backfills and the rest of a move take time. It measures how good the order of the moves is.
+// A simulator in which only backfills and the rest of a move take time. It measures how good the
+// order of the moves is.
 
 // event is the end of a backfill or a move.
 type event struct {

@@ -17,8 +17,8 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// backupVersion is the version of the backup format: JSON lines, first a backupHead, then the entries, last a
-// backupEnd.
+// backupVersion is the version of the backup format: JSON lines, first a backupHead, then the
+// entries, last a backupEnd.
 const backupVersion = 1
 
 // BackupPrefix is what every backup starts with, regardless of its version.
@@ -71,9 +71,10 @@ func Backup(ctx context.Context, s Store, w io.Writer) error {
 	return json.NewEncoder(w).Encode(backupEnd{&count, hex.EncodeToString(sum.Sum(nil))})
 }
 
-// Restore fills an empty store from a backup, and starts a new generation of the store. The nodes may have newer maps than the backup, so a manager
-// changes no restored bucket until it has checked the maps on that bucket's nodes: see [Buckets.Copied]. If the backup is incomplete, Restore writes
-// nothing.
+// Restore fills an empty store from a backup, and starts a new generation of the store. The nodes
+// may have newer maps than the backup, so a manager changes no restored bucket until it has checked
+// the maps on that bucket's nodes: see [Buckets.Copied]. If the backup is incomplete, Restore
+// writes nothing.
 func Restore(ctx context.Context, r io.Reader, s Store) error {
 	entries, err := readBackup(r)
 	if err != nil {
@@ -82,8 +83,8 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 	if found, err := s.List(ctx, ""); err != nil || len(found) > 0 {
 		return cmp.Or(err, ErrNotEmpty)
 	}
-	// The schema is written last. So an interrupted restore leaves a store that is not empty but has no schema: it can
-	// neither be used nor restored into.
+	// The schema is written last. So an interrupted restore leaves a store that is not empty but
+	// has no schema: it can neither be used nor restored into.
 	from := NewMemory()
 	defer func() { _ = from.Close() }() // it is in memory
 	for _, entry := range entries {
@@ -143,7 +144,8 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 	return writeCounter(ctx, s, schemaKey, format.value, 0)
 }
 
-// RemoveUnfinished empties s if it contains the remains of an interrupted [Restore]. Otherwise it does nothing.
+// RemoveUnfinished empties s if it contains the remains of an interrupted [Restore]. Otherwise it
+// does nothing.
 func RemoveUnfinished(ctx context.Context, s Store) error {
 	if _, _, err := s.Get(ctx, schemaKey); !errors.Is(err, ErrNotFound) {
 		return err
@@ -162,7 +164,8 @@ func readBackup(r io.Reader) (entries []Entry, err error) {
 		return nil, errors.New("store: the reader of the backup is nil")
 	}
 	sum := sha256.New()
-	// Mail, editors and file transfers may have added a byte-order mark, changed the line ends, or made it UTF-16.
+	// Mail, editors and file transfers may have added a byte-order mark, changed the line ends, or
+	// made it UTF-16.
 	lines := bufio.NewReader(transform.NewReader(r, unicode.BOMOverride(transform.Nop)))
 	for number := 1; ; number++ {
 		line, err := lines.ReadBytes('\n')

@@ -24,7 +24,9 @@ func backedUp(t *testing.T) (doc store.BucketDoc, text []byte) {
 	require.NoError(t, err)
 	_, err = buckets.NextEpoch(t.Context())
 	require.NoError(t, err)
-	doc, err = buckets.Create(t.Context(), store.BucketDoc{Name: "orders", UUID: "u", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}}})
+	doc, err = buckets.Create(t.Context(), store.BucketDoc{
+		Name: "orders", UUID: "u", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}},
+	})
 	require.NoError(t, err)
 	var out bytes.Buffer
 	require.NoError(t, store.Backup(t.Context(), s, &out))

@@ -10,12 +10,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The maps with which a bucket was balanced are stored outside its document, because the document is written with every move. They are
-// written once per rebalance, and only help the next one to find a map.
+// The maps with which a bucket was balanced are stored outside its document, because the document
+// is written with every move. They are written once per rebalance, and only help the next one to
+// find a map.
 
 const (
 	balancedPrefix = "balanced/"
-	// maxBalancedMaps is how many maps are kept: the target of a stopped rebalance, the map before it, and one from before a failover.
+	// maxBalancedMaps is how many maps are kept: the target of a stopped rebalance, the map before
+	// it, and one from before a failover.
 	maxBalancedMaps = 3
 )
 
@@ -32,14 +34,15 @@ type balancedStored struct {
 	Map     [][]int      `json:"map"`
 }
 
-// Balanced returns the saved balanced maps of the bucket with this UUID, newest first. There may be none.
+// Balanced returns the saved balanced maps of the bucket with this UUID, newest first.
+// There may be none.
 func (b *Buckets) Balanced(ctx context.Context, bucket, uuid string) ([]vbmap.Past, error) {
 	past, _, err := b.readBalanced(ctx, bucket, uuid)
 	return past, err
 }
 
-// KeepBalanced saves m as the newest balanced map, replacing any saved map for the same nodes. The two most recent other maps are kept,
-// unless they cannot be read.
+// KeepBalanced saves m as the newest balanced map, replacing any saved map for the same nodes. The
+// two most recent other maps are kept, unless they cannot be read.
 func (b *Buckets) KeepBalanced(ctx context.Context, bucket, uuid string, m vbmap.Past) error {
 	if err := vbmap.Validate(m.Map, vbmap.Rules{}); err != nil {
 		return fmt.Errorf("bucket %q: %w", bucket, err)

@@ -17,8 +17,8 @@ const (
 	fillingKey   = "filling"
 )
 
-// Buckets gives typed access to a [Store]: bucket documents and epochs. Safe for concurrent use, also by several
-// managers on the same store.
+// Buckets gives typed access to a [Store]: bucket documents and epochs. Safe for concurrent use,
+// also by several managers on the same store.
 type Buckets struct {
 	store     Store
 	documents documentCache
@@ -28,8 +28,8 @@ type Buckets struct {
 	queues map[string]*commitQueue // by bucket
 }
 
-// NewBuckets opens a store. It marks an empty store with the current schema version, and returns a *[SchemaError] if the store has an
-// unsupported one.
+// NewBuckets opens a store. It marks an empty store with the current schema version, and returns a
+// *[SchemaError] if the store has an unsupported one.
 func NewBuckets(ctx context.Context, s Store) (*Buckets, error) {
 	if err := checkSchema(ctx, s); err != nil {
 		return nil, err
@@ -37,8 +37,9 @@ func NewBuckets(ctx context.Context, s Store) (*Buckets, error) {
 	return &Buckets{store: s, epochs: epochQueue{writing: make(chan struct{}, 1)}, queues: map[string]*commitQueue{}}, nil
 }
 
-// Untouched reports whether a store still has to be populated from a configuration. That is the case if no manager has ever managed a bucket in the
-// store, or if [SetFilling] has recorded that some of the initial buckets may be missing.
+// Untouched reports whether a store still has to be populated from a configuration. That is the
+// case if no manager has ever managed a bucket in the store, or if [SetFilling] has recorded that
+// some of the initial buckets may be missing.
 func Untouched(ctx context.Context, s Store) (bool, error) {
 	filling, err := readCounter(ctx, s, fillingKey)
 	if err != nil || filling.revision > 0 {
@@ -48,7 +49,8 @@ func Untouched(ctx context.Context, s Store) (bool, error) {
 	return err == nil && epoch.revision == 0, err
 }
 
-// SetFilling records whether the initial buckets from a configuration are still being created. While that is so, [Untouched] returns true.
+// SetFilling records whether the initial buckets from a configuration are still being created.
+// While that is so, [Untouched] returns true.
 func SetFilling(ctx context.Context, s Store, filling bool) error {
 	if err := checkSchema(ctx, s); err != nil {
 		return err
@@ -67,7 +69,8 @@ func SetFilling(ctx context.Context, s Store, filling bool) error {
 // cutBucket returns the bucket's name in the key of its document.
 func cutBucket(key string) (name string, ok bool) { return strings.CutPrefix(key, bucketPrefix) }
 
-// Create stores a new bucket and returns it with its revision. If the bucket already exists, the error is [ErrConflict].
+// Create stores a new bucket and returns it with its revision. If the bucket already exists, the
+// error is [ErrConflict].
 func (b *Buckets) Create(ctx context.Context, doc BucketDoc) (BucketDoc, error) {
 	return b.write(ctx, doc.Clone(), 0)
 }
@@ -78,7 +81,8 @@ func (b *Buckets) Get(ctx context.Context, bucket string) (BucketDoc, error) {
 	return doc.Clone(), err
 }
 
-// Look is like [Buckets.Get], but cheaper because it does not copy the maps. The caller must not modify the document.
+// Look is like [Buckets.Get], but cheaper because it does not copy the maps. The caller must not
+// modify the document.
 func (b *Buckets) Look(ctx context.Context, bucket string) (BucketDoc, error) {
 	key := bucketPrefix + bucket
 	value, revision, err := b.store.Get(ctx, key)
@@ -108,19 +112,21 @@ func (b *Buckets) List(ctx context.Context) ([]BucketDoc, error) {
 	return docs, nil
 }
 
-// Delete deletes a bucket if it has not changed since doc was read; otherwise the error is [ErrConflict].
+// Delete deletes a bucket if it has not changed since doc was read; otherwise the error is
+// [ErrConflict].
 func (b *Buckets) Delete(ctx context.Context, doc BucketDoc) error {
 	return b.store.Delete(ctx, bucketPrefix+doc.Name, doc.Revision)
 }
 
-// Watch reports changes of a bucket. Call Get after each change; a slow receiver may miss intermediate changes, as described at [Store.Watch].
+// Watch reports changes of a bucket. Call Get after each change; a slow receiver may miss
+// intermediate changes, as described at [Store.Watch].
 func (b *Buckets) Watch(ctx context.Context, bucket string) (<-chan Change, error) {
 	return b.store.Watch(ctx, bucketPrefix+bucket)
 }
 
-// Update changes a bucket: edit gets the current document and modifies it. If the bucket is changed concurrently, edit is
-// called again with the new document. An error from edit is returned, and nothing changes. Name and Revision cannot be
-// modified.
+// Update changes a bucket: edit gets the current document and modifies it. If the bucket is changed
+// concurrently, edit is called again with the new document. An error from edit is returned, and
+// nothing changes. Name and Revision cannot be modified.
 func (b *Buckets) Update(ctx context.Context, bucket string, edit func(doc *BucketDoc) error) (BucketDoc, error) {
 	return b.update(ctx, bucket, func(doc *BucketDoc) error {
 		*doc = doc.Clone()
@@ -128,7 +134,8 @@ func (b *Buckets) Update(ctx context.Context, bucket string, edit func(doc *Buck
 	})
 }
 
-// update is like Update, for an edit that replaces maps instead of modifying them, because the document shares them with others.
+// update is like Update, for an edit that replaces maps instead of modifying them, because the
+// document shares them with others.
 func (b *Buckets) update(ctx context.Context, bucket string, edit func(doc *BucketDoc) error) (BucketDoc, error) {
 	for {
 		doc, err := b.Look(ctx, bucket)
@@ -164,8 +171,9 @@ func (b *Buckets) SetServers(ctx context.Context, bucket string, servers []strin
 	return err
 }
 
-// Claim fences out lower epochs: from now on, their writes to the bucket are refused, including writes in progress. If a higher epoch has already
-// claimed the bucket, the error is a *[StaleEpochError].
+// Claim fences out lower epochs: from now on, their writes to the bucket are refused, including
+// writes in progress. If a higher epoch has already claimed the bucket, the error is a
+// *[StaleEpochError].
 func (b *Buckets) Claim(ctx context.Context, bucket string, epoch uint64) error {
 	_, err := b.Update(ctx, bucket, func(doc *BucketDoc) error { return doc.claim(epoch) })
 	return err

@@ -108,13 +108,27 @@ func TestAnyDocumentSurvivesTheStore(t *testing.T) {
 func TestBucketsRefuseInvalidDocuments(t *testing.T) {
 	buckets, memory := openBuckets(t)
 	for want, edit := range map[string]func(*store.BucketDoc){
-		`bucket "": bucket without a name`:                                                               func(d *store.BucketDoc) { d.Name = "" },
-		`bucket "a/b": the name must not contain a slash`:                                                func(d *store.BucketDoc) { d.Name = "a/b" },
-		`bucket "orders": 0 vbuckets`:                                                                    func(d *store.BucketDoc) { d.VBuckets = 0 },
-		`bucket "orders": -1 replicas`:                                                                   func(d *store.BucketDoc) { d.Replicas = -1 },
-		`bucket "orders": map: wrong number of vbuckets: 3, not 4`:                                       func(d *store.BucketDoc) { d.Map = d.Map[:3] },
-		`bucket "orders": map: vb 0 [n0 n0]: the same node appears twice in a chain: "n0" at position 1`: func(d *store.BucketDoc) { d.Map[0][1] = "n0" },
-		`bucket "orders": target: wrong number of vbuckets: 1, not 4`:                                    func(d *store.BucketDoc) { d.Target = d.Map[:1] },
+		`bucket "": bucket without a name`: func(d *store.BucketDoc) {
+			d.Name = ""
+		},
+		`bucket "a/b": the name must not contain a slash`: func(d *store.BucketDoc) {
+			d.Name = "a/b"
+		},
+		`bucket "orders": 0 vbuckets`: func(d *store.BucketDoc) {
+			d.VBuckets = 0
+		},
+		`bucket "orders": -1 replicas`: func(d *store.BucketDoc) {
+			d.Replicas = -1
+		},
+		`bucket "orders": map: wrong number of vbuckets: 3, not 4`: func(d *store.BucketDoc) {
+			d.Map = d.Map[:3]
+		},
+		`bucket "orders": map: vb 0 [n0 n0]: the same node appears twice in a chain: "n0" at position 1`: func(d *store.BucketDoc) {
+			d.Map[0][1] = "n0"
+		},
+		`bucket "orders": target: wrong number of vbuckets: 1, not 4`: func(d *store.BucketDoc) {
+			d.Target = d.Map[:1]
+		},
 	} {
 		doc := orders()
 		edit(&doc)
@@ -228,7 +242,8 @@ func TestEpochsOnlyGrow(t *testing.T) {
 	assert.True(t, seen[80])
 }
 
-// A manager with a superseded epoch cannot write, even if nobody has touched the chain that it wants to change.
+// A manager with a superseded epoch cannot write, even if nobody has touched the chain that it
+// wants to change.
 func TestASupersededEpochCannotWrite(t *testing.T) {
 	buckets, _ := openBuckets(t)
 	created(t, buckets)

@@ -10,9 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Each chain is committed with its own compare-and-set, but a rebalance commits many at about the same time, and every
-// write costs the whole document. So commits that arrive while another one is being written, or soon after it, share the next
-// write; each still succeeds or fails on its own.
+// Each chain is committed with its own compare-and-set, but a rebalance commits many at about the
+// same time, and every write costs the whole document. So commits that arrive while another one is
+// being written, or soon after it, share the next write; each still succeeds or fails on its own.
 
 // ChainChange is a compare-and-set operation on one vbucket's chain.
 type ChainChange struct {
@@ -20,7 +20,8 @@ type ChainChange struct {
 	Old, New vbmap.Chain
 }
 
-// ChainConflictError means that the chain has changed since it was read; errors.Is finds [ErrConflict].
+// ChainConflictError means that the chain has changed since it was read; errors.Is finds
+// [ErrConflict].
 type ChainConflictError struct {
 	Bucket          string
 	VB              int
@@ -38,10 +39,12 @@ func (b *Buckets) UpdateChain(ctx context.Context, bucket string, vb int, old, u
 	return b.UpdateChains(ctx, bucket, 0, ChainChange{VB: vb, Old: old, New: updated})
 }
 
-// UpdateChains changes chains of a bucket's map from Old to New, atomically. A chain that is already New counts as changed, so a call can be repeated
-// if its answer was lost. If a chain is neither Old nor New, the error is a *[ChainConflictError].
+// UpdateChains changes chains of a bucket's map from Old to New, atomically. A chain that is
+// already New counts as changed, so a call can be repeated if its answer was lost. If a chain is
+// neither Old nor New, the error is a *[ChainConflictError].
 //
-// It also claims the bucket for epoch, as [Buckets.Claim] does; epoch 0 claims nothing and is never refused.
+// It also claims the bucket for epoch, as [Buckets.Claim] does; epoch 0 claims nothing
+// and is never refused.
 func (b *Buckets) UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...ChainChange) error {
 	queue := b.queueOf(bucket)
 	c := &commit{epoch: epoch, changes: changes, done: make(chan struct{})}
@@ -80,15 +83,18 @@ type commitQueue struct {
 }
 
 const (
-	// pausePerVBucket is the time between two writes of a document, per vbucket: about ten times what a write costs here, so that commits
-	// take at most a tenth of a processor. For a typical bucket, it is 1 ms.
+	// pausePerVBucket is the time between two writes of a document, per vbucket: about ten times
+	// what a write costs here, so that commits take at most a tenth of a processor. For a typical
+	// bucket, it is 1 ms.
 	pausePerVBucket = time.Microsecond
-	// maxSharedPause caps the pause between writes for a shared store, because clients of a vbucket wait for its commit.
+	// maxSharedPause caps the pause between writes for a shared store, because clients of a vbucket
+	// wait for its commit.
 	maxSharedPause = 100 * time.Millisecond
 )
 
-// pauseAfter returns the pause between two writes. A write to a shared store loads several machines, so the pause keeps that store busy for at most a fifth
-// of the time. The slower it is, the more commits share a write.
+// pauseAfter returns the pause between two writes. A write to a shared store loads several
+// machines, so the pause keeps that store busy for at most a fifth of the time. The slower it is,
+// the more commits share a write.
 func (b *Buckets) pauseAfter(write time.Duration, vbuckets int) time.Duration {
 	rest := time.Duration(vbuckets) * pausePerVBucket
 	if _, shared := b.store.(Leased); shared {
@@ -149,8 +155,8 @@ func (b *Buckets) takeAll(queue *commitQueue) []*commit {
 	return batch
 }
 
-// writeBatch commits a batch with the writer's context. If that ends first, the batch returns to the queue, because the
-// other callers have their own contexts.
+// writeBatch commits a batch with the writer's context. If that ends first, the batch returns to
+// the queue, because the other callers have their own contexts.
 func (b *Buckets) writeBatch(ctx context.Context, bucket string, queue *commitQueue, batch []*commit) {
 	began := time.Now()
 	doc, err := b.update(ctx, bucket, func(doc *BucketDoc) error {

@@ -44,7 +44,8 @@ func openGate(t *testing.T) (*Buckets, *gatedStore) {
 	return &Buckets{store: gate, queues: map[string]*commitQueue{}}, gate
 }
 
-// commitLater starts the commit of a chain, and returns when it waits: for the gate or in the queue.
+// commitLater starts the commit of a chain, and returns when it waits: for the gate or
+// in the queue.
 func commitLater(ctx context.Context, b *Buckets, vb int, updated ...string) <-chan error {
 	result := make(chan error, 1)
 	go func() { result <- b.UpdateChain(ctx, "orders", vb, vbmap.Chain{"a", "b"}, updated) }()

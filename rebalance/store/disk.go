@@ -7,10 +7,11 @@ import (
 	"sync"
 )
 
-// Disk is the persistent backend of a store created by [New]. Only one goroutine at a time calls it.
+// Disk is the persistent backend of a store created by [New]. Only one goroutine at a
+// time calls it.
 type Disk interface {
-	// Load returns everything on the disk, and the revision of the last write, which may have been a delete. It is called once, before any
-	// other method.
+	// Load returns everything on the disk, and the revision of the last write, which may have been
+	// a delete. It is called once, before any other method.
 	Load() (entries []Entry, revision uint64, err error)
 	// Commit applies the changes atomically. Once it has returned nil, they survive any crash.
 	// If it fails but may have applied them, all later commits must fail too.
@@ -19,11 +20,13 @@ type Disk interface {
 	Close() error
 }
 
-// diskStore is a [Store] on a disk. Its content is small, so all of it is in memory too: reads never wait for the disk, and a watch only
-// sees what is already on disk. One goroutine commits the writes in the order of their revisions, all waiting ones together.
+// diskStore is a [Store] on a disk. Its content is small, so all of it is in memory too: reads
+// never wait for the disk, and a watch only sees what is already on disk. One goroutine commits the
+// writes in the order of their revisions, all waiting ones together.
 type diskStore struct {
 	disk Disk
-	// cache is a copy of the content on disk. Only the committing goroutine changes it, after each commit.
+	// cache is a copy of the content on disk. Only the committing goroutine changes it,
+	// after each commit.
 	cache  *Memory
 	writes chan *diskWrite
 	// closing is closed by the first Close, ended when the goroutine has ended.
@@ -34,7 +37,8 @@ type diskStore struct {
 
 var _ Store = (*diskStore)(nil)
 
-// New returns a store backed by d. The disk is closed when the store is closed, or at once if loading fails.
+// New returns a store backed by d. The disk is closed when the store is closed, or at once if
+// loading fails.
 func New(d Disk) (Store, error) {
 	s := &diskStore{
 		disk: d, cache: NewMemory(),
@@ -126,8 +130,9 @@ func (s *diskStore) write(ctx context.Context, w *diskWrite) (uint64, error) {
 	}
 }
 
-// A commit has at most maxBatchWrites writes, so that a steady stream of writes can't delay answers. Unless it is a single write, it has at most maxBatchBytes
-// bytes, because etcd accepts only 1.5 MiB.
+// A commit has at most maxBatchWrites writes, so that a steady stream of writes can't delay
+// answers. Unless it is a single write, it has at most maxBatchBytes bytes, because etcd accepts
+// only 1.5 MiB.
 const (
 	maxBatchWrites = 64
 	maxBatchBytes  = 1 << 20
@@ -150,7 +155,8 @@ func (s *diskStore) commitAll() {
 	}
 }
 
-// nextBatch returns a write and those waiting behind it. A write that doesn't fit into the same commit is returned as next.
+// nextBatch returns a write and those waiting behind it. A write that doesn't fit into the same
+// commit is returned as next.
 func (s *diskStore) nextBatch(first *diskWrite) (writes []*diskWrite, next *diskWrite) {
 	writes = []*diskWrite{first}
 	size := first.size()
@@ -170,8 +176,8 @@ func (s *diskStore) nextBatch(first *diskWrite) (writes []*diskWrite, next *disk
 
 func (w *diskWrite) size() int { return len(w.key) + len(w.value) }
 
-// commit checks each write as if the ones before it were done, writes the accepted ones in one transaction, and
-// answers all.
+// commit checks each write as if the ones before it were done, writes the accepted ones in one
+// transaction, and answers all.
 func (s *diskStore) commit(writes []*diskWrite) {
 	var changes []Change
 	last := s.cache.revision // only this goroutine writes to it

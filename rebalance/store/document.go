@@ -11,15 +11,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// SchemaVersion is the version of the documents that this package reads and writes. Older stores are converted first;
-// newer ones need a newer program.
+// SchemaVersion is the version of the documents that this package reads and writes. Older stores
+// are converted first; newer ones need a newer program.
 const SchemaVersion = 1
 
 // BucketDoc is everything stored about a bucket, except for its earlier maps.
 type BucketDoc struct {
-	// Name and UUID identify the bucket. If a bucket is deleted and created again, it gets a new UUID.
+	// Name and UUID identify the bucket. If a bucket is deleted and created again, it
+	// gets a new UUID.
 	Name, UUID string
-	// VBuckets is the number of vbuckets, which never changes. Map is either nil or has this many chains.
+	// VBuckets is the number of vbuckets, which never changes. Map is either nil or has
+	// this many chains.
 	VBuckets int
 	// Replicas is the number of replicas that each vbucket should have.
 	Replicas int
@@ -27,12 +29,15 @@ type BucketDoc struct {
 	Servers []string
 	// Map is the current map; nil until there is one.
 	Map vbmap.Map
-	// Target is the fast-forward map: the goal of the running or interrupted rebalance. Nil if there is none.
+	// Target is the fast-forward map: the goal of the running or interrupted rebalance. Nil if
+	// there is none.
 	Target vbmap.Map
-	// Clients is additional information for clients. It is stored here so that a change gives the document a new revision: clients ignore a
-	// configuration whose revision they have already seen.
+	// Clients is additional information for clients. It is stored here so that a change gives the
+	// document a new revision: clients ignore a configuration whose revision they have already
+	// seen.
 	Clients ClientInfo
-	// Collections is the newest manifest of the bucket's scopes and collections, as JSON. Nil until a client has changed the scopes or collections.
+	// Collections is the newest manifest of the bucket's scopes and collections, as JSON. Nil until
+	// a client has changed the scopes or collections.
 	Collections []byte
 	// Epoch is the highest epoch that has claimed the bucket; writes of lower ones are refused.
 	Epoch uint64
@@ -42,11 +47,13 @@ type BucketDoc struct {
 
 // ClientInfo is the information about a bucket that is advertised to clients along with its map.
 type ClientInfo struct {
-	// Capabilities are the bucket capabilities that all servers of the bucket support, sorted; nil until the servers have been queried.
+	// Capabilities are the bucket capabilities that all servers of the bucket support, sorted; nil
+	// until the servers have been queried.
 	Capabilities []string `json:"capabilities,omitempty"`
 	// Management is the host:port at which a manager serves clients; empty if none does.
 	Management string `json:"management,omitempty"`
-	// External is the host:port for clients in another network; empty if it is the same as Management.
+	// External is the host:port for clients in another network; empty if it is the same as
+	// Management.
 	External string `json:"external,omitempty"`
 }
 
@@ -96,8 +103,8 @@ func (e *CorruptError) Error() string {
 
 func (e *CorruptError) Unwrap() error { return e.Err }
 
-// document is the stored form of a bucket. Chains refer to nodes by their index in Nodes, which keeps a map of 65 536
-// vbuckets well below the size limit of common stores; -1 means undefined.
+// document is the stored form of a bucket. Chains refer to nodes by their index in Nodes, which
+// keeps a map of 65 536 vbuckets well below the size limit of common stores; -1 means undefined.
 type document struct {
 	Schema   int        `json:"schema"`
 	Name     string     `json:"name"`
@@ -110,7 +117,8 @@ type document struct {
 	Map      [][]int    `json:"map,omitempty"`
 	Target   [][]int    `json:"target,omitempty"`
 	Clients  ClientInfo `json:"clients,omitzero"`
-	// Collections is left out by older programs when they write the document. It is then read from the nodes again.
+	// Collections is left out by older programs when they write the document. It is then read from
+	// the nodes again.
 	Collections json.RawMessage `json:"collections,omitempty"`
 }
 
@@ -255,9 +263,10 @@ func namedMap(chains [][]int, nodes []string) (vbmap.Map, error) {
 	return m, nil
 }
 
-// documentCache caches the buckets' documents as last read or written. A rebalance needs the document for every move, and decoding a large
-// one takes longer than a small move. The cache only saves the decoding: the store is always read first, and a cached document with
-// another revision is not used. The zero value is ready.
+// documentCache caches the buckets' documents as last read or written. A rebalance needs the
+// document for every move, and decoding a large one takes longer than a small move. The cache only
+// saves the decoding: the store is always read first, and a cached document with another revision
+// is not used. The zero value is ready.
 type documentCache struct {
 	mu    sync.Mutex
 	byKey map[string]BucketDoc
@@ -278,7 +287,8 @@ func (d *documentCache) decode(key string, value []byte, revision uint64) (Bucke
 	return doc, err
 }
 
-// keep caches a document, which must equal what decoding returns, and must not be modified afterwards.
+// keep caches a document, which must equal what decoding returns, and must not be modified
+// afterwards.
 func (d *documentCache) keep(key string, doc BucketDoc) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A rebalance commits thousands of chains, and each commit is followed by a read for the clients. If one of them decoded the document
-// again, it would allocate something for each vbucket.
+// A rebalance commits thousands of chains, and each commit is followed by a read for the clients.
+// If one of them decoded the document again, it would allocate something for each vbucket.
 func TestACommitDoesNotDecodeTheWholeMap(t *testing.T) {
 	allocations := func(vbuckets int) float64 {
 		buckets, _ := openBuckets(t)

@@ -6,17 +6,20 @@ import (
 	"sync"
 )
 
-// epochQueue has the callers of [Buckets.NextEpoch]. A failover takes an epoch for every bucket at once. If each caller incremented the counter
-// by itself, only one of them would succeed per commit.
+// epochQueue has the callers of [Buckets.NextEpoch]. A failover takes an epoch for every bucket at
+// once. If each caller incremented the counter by itself, only one of them would succeed per
+// commit.
 type epochQueue struct {
-	// writing is a semaphore for the caller that increments the counter, on behalf of all who are waiting.
+	// writing is a semaphore for the caller that increments the counter, on behalf of
+	// all who are waiting.
 	writing chan struct{}
 
 	mu      sync.Mutex
 	waiting []chan uint64
 }
 
-// NextEpoch allocates a new epoch, larger than every epoch that this store has allocated before. The first is 1.
+// NextEpoch allocates a new epoch, larger than every epoch that this store has allocated before.
+// The first is 1.
 func (b *Buckets) NextEpoch(ctx context.Context) (uint64, error) {
 	q, allocated := &b.epochs, make(chan uint64, 1)
 	q.join(allocated)

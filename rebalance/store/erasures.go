@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// A bucket that is flushed or deleted may have copies on nodes that are down. The pending deletions are recorded first, so
-// that the documents don't come back if the manager dies or a node returns.
+// A bucket that is flushed or deleted may have copies on nodes that are down. The pending deletions
+// are recorded first, so that the documents don't come back if the manager dies or a node returns.
 
 const erasuresKey = "erasures"
 
@@ -23,8 +23,8 @@ type Erasure struct {
 	Config string `json:"config"`
 	// Nodes are the nodes that have not carried out the erasure yet.
 	Nodes []string `json:"nodes"`
-	// Serving are those of Nodes that may have gone on serving clients after the flush that ended at Flushed. Older programs drop both fields.
-	// They were added in 0.7.
+	// Serving are those of Nodes that may have gone on serving clients after the flush that ended
+	// at Flushed. Older programs drop both fields. They were added in 0.7.
 	Serving []string  `json:"serving,omitempty"`
 	Flushed time.Time `json:"flushed,omitzero"`
 }
@@ -52,8 +52,8 @@ func (b *Buckets) erasures(ctx context.Context) (doc erasuresDocument, revision 
 	return doc, revision, err
 }
 
-// ChangeErasures edits the list, drops erasures that all nodes have carried out, and returns the rest. If the list is changed concurrently,
-// edit is called again with the new one.
+// ChangeErasures edits the list, drops erasures that all nodes have carried out, and returns the
+// rest. If the list is changed concurrently, edit is called again with the new one.
 func (b *Buckets) ChangeErasures(ctx context.Context, edit func([]Erasure) []Erasure) ([]Erasure, error) {
 	for {
 		doc, revision, err := b.erasures(ctx)

@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Open a store for rebalance.Config.Store. It survives a restart, and refuses a write that is based on an old value.
+// Open a store for rebalance.Config.Store. It survives a restart, and refuses a write that is based
+// on an old value.
 func Example() {
 	ctx := context.Background()
 	dir, err := os.MkdirTemp("", "example")

@@ -26,7 +26,8 @@ func OpenUnsyncedFile(path string) (Store, error) {
 // FileHandle is the file of a store from [OpenFile].
 func FileHandle(s Store) *os.File { return s.(*diskStore).disk.(*fileDisk).handle }
 
-// StuckFile is a store whose disk hangs: one write is accepted, and none is answered. It need not be closed.
+// StuckFile is a store whose disk hangs: one write is accepted, and none is answered. It need not
+// be closed.
 func StuckFile() Store {
 	f := &diskStore{cache: NewMemory(), writes: make(chan *diskWrite, 1), closing: make(chan struct{})}
 	return f
@@ -39,7 +40,8 @@ type Write struct {
 	Expected uint64
 }
 
-// CommitTogether commits writes in one transaction. The store must come from [OpenFile] and be unused otherwise.
+// CommitTogether commits writes in one transaction. The store must come from [OpenFile] and be
+// unused otherwise.
 func CommitTogether(s Store, writes []Write) (revisions []uint64, errs []error) {
 	var together []*diskWrite
 	for _, w := range writes {

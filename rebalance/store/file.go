@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// ErrInUse means that another process, or this one, already has the store's file open. It comes in a *[FileError].
+// ErrInUse means that another process, or this one, already has the store's file open. It comes in
+// a *[FileError].
 var ErrInUse = errors.New("store: in use by another manager")
 
 // ErrForeign means that the file is another program's database. It comes in a *[FileError].
@@ -27,16 +28,17 @@ type FileError struct {
 func (e *FileError) Error() string { return fmt.Sprintf("%s: %v", e.Path, e.Err) }
 func (e *FileError) Unwrap() error { return e.Err }
 
-// OpenFile opens the store in a file. If there is no file, it creates an empty store that only its owner can read; the
-// directory must exist.
+// OpenFile opens the store in a file. If there is no file, it creates an empty store that only its
+// owner can read; the directory must exist.
 //
-// An acknowledged write is on disk, and survives both a killed process and a power failure. Concurrent writes are committed together. Only one
-// process can have the file open: for others, OpenFile fails at once with a *[FileError] that wraps [ErrInUse]. The error is a *[CorruptError] for an
-// unreadable file, a *[SchemaError] for an unsupported version, and a *[FileError] that wraps [ErrForeign] for another program's file. In all three
-// cases the file is not modified.
+// An acknowledged write is on disk, and survives both a killed process and a power failure.
+// Concurrent writes are committed together. Only one process can have the file open: for others,
+// OpenFile fails at once with a *[FileError] that wraps [ErrInUse]. The error is a *[CorruptError]
+// for an unreadable file, a *[SchemaError] for an unsupported version, and a *[FileError] that
+// wraps [ErrForeign] for another program's file. In all three cases the file is not modified.
 //
-// A key has 1 to 32 768 bytes. If the disk is full, the write fails. After an error that leaves the state of the disk
-// unknown, all writes fail with that cause until the file is reopened.
+// A key has 1 to 32 768 bytes. If the disk is full, the write fails. After an error that leaves the
+// state of the disk unknown, all writes fail with that cause until the file is reopened.
 //
 // Close waits for a commit in progress, however long the disk takes.
 func OpenFile(path string) (Store, error) {
@@ -47,14 +49,14 @@ func OpenFile(path string) (Store, error) {
 	return New(disk)
 }
 
-// A new file is written under another name and then put in place in one step, so that a kill in between leaves either
-// no store or a complete one.
+// A new file is written under another name and then put in place in one step, so that a kill in
+// between leaves either no store or a complete one.
 
 // unfinished is the infix in the temporary name of a store's file, followed by a number.
 const unfinished = ".new-"
 
-// makeFile creates the file of an empty store, unless there is one. Of several concurrent calls one succeeds, and all
-// use its file.
+// makeFile creates the file of an empty store, unless there is one. Of several concurrent calls one
+// succeeds, and all use its file.
 func makeFile(path string) error {
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		return nil // if something is wrong with it, opening it will say so
@@ -75,7 +77,8 @@ func makeFile(path string) error {
 	if err := errors.Join(d.initialise(), d.Close()); err != nil {
 		return failed(err)
 	}
-	// Link it rather than rename it: renaming would replace a file that another process has created meanwhile.
+	// Link it rather than rename it: renaming would replace a file that another process has created
+	// meanwhile.
 	err = os.Link(made.Name(), path)
 	if errors.Is(err, fs.ErrExist) || errors.Is(err, fs.ErrNotExist) {
 		return nil // another process created the file first, and may have removed ours as unfinished
@@ -89,8 +92,8 @@ func makeFile(path string) error {
 	return nil
 }
 
-// removeUnfinished removes the temporary files that killed processes have left. The caller has the store open, so no other process can be creating it
-// successfully now.
+// removeUnfinished removes the temporary files that killed processes have left. The caller has the
+// store open, so no other process can be creating it successfully now.
 func removeUnfinished(path string) {
 	entries, err := os.ReadDir(filepath.Dir(path))
 	if err != nil {
@@ -110,8 +113,9 @@ const readAttempts = 10
 // ErrNoCopy means that [ReadFile] could not make its temporary copy. The file itself may be fine.
 var ErrNoCopy = errors.New("cannot make a temporary copy of the file")
 
-// ReadFile returns the content of a store's file, in memory. The file is neither changed nor locked, and may be in use by a manager.
-// Errors are as for [OpenFile], except that the error wraps fs.ErrNotExist if there is no file.
+// ReadFile returns the content of a store's file, in memory. The file is neither changed nor
+// locked, and may be in use by a manager. Errors are as for [OpenFile], except that the error wraps
+// fs.ErrNotExist if there is no file.
 func ReadFile(path string) (*Memory, error) {
 	for attempt := 1; ; attempt++ {
 		before, err := os.Stat(path)
@@ -122,7 +126,8 @@ func ReadFile(path string) (*Memory, error) {
 		if err == nil {
 			return kept, nil
 		}
-		// A copy of a file that is being written may be half old and half new. The checksums show it.
+		// A copy of a file that is being written may be half old and half new. The
+		// checksums show it.
 		after, stat := os.Stat(path)
 		if attempt == readAttempts || stat == nil && after.ModTime().Equal(before.ModTime()) && after.Size() == before.Size() {
 			return nil, err

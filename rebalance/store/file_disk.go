@@ -20,8 +20,8 @@ import (
 //	head       "head": schema version, last revision, sum of the checksums of all entries; 8 bytes each
 //	entries    a key of the store: revision, checksum of key, revision and value; 8 bytes each; then the value
 //
-// bbolt only checks its first pages. The checksums show that each entry is intact; their sum shows that none is missing
-// or outdated.
+// bbolt only checks its first pages. The checksums show that each entry is intact; their sum shows
+// that none is missing or outdated.
 var (
 	headBucket    = []byte("shearpin.head")
 	entriesBucket = []byte("shearpin.entries")
@@ -33,7 +33,8 @@ const (
 	headSize   = 24
 	recordHead = 16
 	maxFileKey = bbolt.MaxKeySize
-	// lockTimeout is shorter than bbolt's pause between attempts to get the lock, so it tries only once.
+	// lockTimeout is shorter than bbolt's pause between attempts to get the lock, so it
+	// tries only once.
 	lockTimeout = time.Millisecond
 )
 
@@ -180,7 +181,8 @@ func (d *fileDisk) Load() (loaded []Entry, last uint64, err error) {
 				return nil
 			})
 			if err == nil && d.sum != sum {
-				err = d.corrupt(fmt.Errorf("the checksum of the file's %d entries does not match the one saved by the last write", len(loaded)))
+				err = d.corrupt(fmt.Errorf("the checksum of the file's %d entries does not match the one saved by the last write",
+					len(loaded)))
 			}
 			last = revision
 			return err
@@ -230,8 +232,9 @@ func (d *fileDisk) Commit(changes []Change) error {
 	return err
 }
 
-// nothingWritten reports whether a failed commit has left the file as it was: there was no space, or the disk refused
-// data. After any other error, above all a failed fsync, it is unknown what the file would contain after a crash.
+// nothingWritten reports whether a failed commit has left the file as it was: there was no space,
+// or the disk refused data. After any other error, above all a failed fsync, it is unknown what the
+// file would contain after a crash.
 func nothingWritten(err error) bool {
 	var refused *fs.PathError
 	return errors.Is(err, bbolterrors.ErrMaxSizeReached) || errors.As(err, &refused) && refused.Op == "write"
@@ -288,8 +291,8 @@ func decodeRecord(key, record []byte) (entry Entry, checksum uint64, err error) 
 	return entry, checksum, nil
 }
 
-// checksumOf covers a whole entry. It starts with the key's length, so that bytes cannot move between key and value
-// unnoticed.
+// checksumOf covers a whole entry. It starts with the key's length, so that bytes cannot move
+// between key and value unnoticed.
 func checksumOf(key string, value []byte, revision uint64) uint64 {
 	head := binary.BigEndian.AppendUint64(nil, revision)
 	head = binary.BigEndian.AppendUint64(head, uint64(len(key)))

@@ -60,7 +60,8 @@ func writeUntilKilled(out io.Writer, path string) {
 	running.Wait()
 }
 
-// writeKeys writes keys with increasing numbers and deletes old ones, continuing where the last run stopped.
+// writeKeys writes keys with increasing numbers and deletes old ones, continuing where
+// the last run stopped.
 func writeKeys(out io.Writer, s store.Store, writer int) error {
 	ctx := context.Background()
 	entries, err := s.List(ctx, fmt.Sprintf("%d/", writer))
@@ -99,7 +100,8 @@ func keyOf(writer, number int) string { return fmt.Sprintf("%d/%08d", writer, nu
 // valueOf makes some values several kilobytes long, so that commits need pages of their own.
 func valueOf(key string) string { return strings.Repeat(key+" ", int(key[len(key)-1]-'0')*100+1) }
 
-// acknowledged records the writes that the child process has reported. The state of keys in neither map is unknown.
+// acknowledged records the writes that the child process has reported. The state of keys in neither
+// map is unknown.
 type acknowledged struct {
 	set     map[string]uint64 // by key, with its revision
 	deleted map[string]bool
@@ -149,7 +151,8 @@ func TestKilledWriters(t *testing.T) {
 	}
 }
 
-// killAfter starts a writer, kills it after the given number of lines, and reads everything it has printed.
+// killAfter starts a writer, kills it after the given number of lines, and reads
+// everything it has printed.
 func killAfter(t *testing.T, path string, lines int, known *acknowledged) {
 	t.Helper()
 	child := exec.CommandContext(t.Context(), os.Args[0])

@@ -204,7 +204,8 @@ func TestACorruptFileIsReportedAndNotModified(t *testing.T) {
 	}
 }
 
-// breakFreePages overwrites the pages of a bbolt file that list the free ones, which are read on opening.
+// breakFreePages overwrites the pages of a bbolt file that list the free ones, which
+// are read on opening.
 func breakFreePages(whole []byte) []byte {
 	broken := bytes.Clone(whole)
 	pageSize := uint64(os.Getpagesize())

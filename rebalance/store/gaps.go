@@ -5,8 +5,8 @@ import (
 	"errors"
 )
 
-// gapsPrefix is for records of the changes that copies may lack. They are kept outside the bucket's document, because clients need no new map when
-// they change.
+// gapsPrefix is for records of the changes that copies may lack. They are kept outside the bucket's
+// document, because clients need no new map when they change.
 const gapsPrefix = "gaps/"
 
 // Gaps returns the record that [Buckets.KeepGaps] last stored for a bucket, nil if there is none.
@@ -18,7 +18,8 @@ func (b *Buckets) Gaps(ctx context.Context, bucket string) ([]byte, error) {
 	return value, err
 }
 
-// KeepGaps stores a record of the changes that a bucket's copies may be missing; nil deletes the record.
+// KeepGaps stores a record of the changes that a bucket's copies may be missing; nil
+// deletes the record.
 func (b *Buckets) KeepGaps(ctx context.Context, bucket string, value []byte) error {
 	for {
 		_, revision, err := b.store.Get(ctx, gapsPrefix+bucket)

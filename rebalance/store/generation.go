@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// Clients and nodes identify a map by its version: a generation, and the revision of the bucket's document. Revisions
-// grow as long as a store exists. A restored store may start again from a lower one, so it gets a new, higher
-// generation.
+// Clients and nodes identify a map by its version: a generation, and the revision of the bucket's
+// document. Revisions grow as long as a store exists. A restored store may start again from a lower
+// one, so it gets a new, higher generation.
 
 const (
 	generationKey = "generation"
@@ -29,7 +29,8 @@ func (v Version) Newer(other Version) bool {
 	return v.Generation > other.Generation || v.Generation == other.Generation && v.Revision > other.Revision
 }
 
-// Generation returns the store's generation: the first part of a map's [Version], which increases when the store is restored or renewed.
+// Generation returns the store's generation: the first part of a map's [Version], which increases
+// when the store is restored or renewed.
 func (b *Buckets) Generation(ctx context.Context) (uint64, error) { return generation(ctx, b.store) }
 
 func generation(ctx context.Context, s Store) (uint64, error) {
@@ -37,8 +38,9 @@ func generation(ctx context.Context, s Store) (uint64, error) {
 	return max(found.value, firstGeneration), err
 }
 
-// Copied returns the versions of the buckets that were restored from a backup and have not been confirmed since. Before changing such a bucket, check
-// that its nodes have no newer version of the map, and then call [Buckets.Confirm].
+// Copied returns the versions of the buckets that were restored from a backup and have not been
+// confirmed since. Before changing such a bucket, check that its nodes have no newer version of the
+// map, and then call [Buckets.Confirm].
 func (b *Buckets) Copied(ctx context.Context) (map[string]Version, error) {
 	copied, _, err := copiedVersions(ctx, b.store)
 	return copied, err
@@ -72,9 +74,10 @@ func changeCopied(ctx context.Context, s Store, change func(copied map[string]Ve
 	}
 }
 
-// Renew starts a new generation and returns its number, which is higher than all earlier generations of the store and higher than the published
-// argument. Pass the generation of the map on the nodes as published, if they have a map. Renew first records the current version of each bucket, for
-// [Buckets.Copied].
+// Renew starts a new generation and returns its number, which is higher than all earlier
+// generations of the store and higher than the published argument. Pass the generation of the map
+// on the nodes as published, if they have a map. Renew first records the current version of each
+// bucket, for [Buckets.Copied].
 func (b *Buckets) Renew(ctx context.Context, published uint64) (uint64, error) {
 	old, err := b.Generation(ctx)
 	if err != nil {
@@ -104,8 +107,10 @@ func (b *Buckets) Renew(ctx context.Context, published uint64) (uint64, error) {
 	return next, raiseCounter(ctx, b.store, generationKey, next)
 }
 
-// firstEpoch is higher than all epochs of earlier generations. An outdated store may not know the latest epochs, which the nodes' agents may have seen.
+// firstEpoch is higher than all epochs of earlier generations. An outdated store may not know the
+// latest epochs, which the nodes' agents may have seen.
 func firstEpoch(generation uint64) uint64 { return generation * 1000 }
 
-// nextGeneration is the current time, so that two stores restored from one backup differ, but at least last+1.
+// nextGeneration is the current time, so that two stores restored from one backup differ, but at
+// least last+1.
 func nextGeneration(last uint64) uint64 { return max(last+1, uint64(max(0, time.Now().Unix()))) }

@@ -139,8 +139,8 @@ func (m *Memory) expect(ctx context.Context, key string, expected uint64) error 
 	return nil
 }
 
-// apply does a write and passes it to all matching watches. The caller holds the lock, so that they all see the same
-// order. The value must not be modified afterwards.
+// apply does a write and passes it to all matching watches. The caller holds the lock, so that they
+// all see the same order. The value must not be modified afterwards.
 func (m *Memory) apply(change Change) {
 	m.revision = change.Revision
 	if change.Value == nil {
@@ -157,7 +157,8 @@ func (m *Memory) apply(change Change) {
 	}
 }
 
-// watch holds the changes that its receiver has not taken yet: the last one of each key, oldest first.
+// watch holds the changes that its receiver has not taken yet: the last one of each
+// key, oldest first.
 type watch struct {
 	prefix string
 	out    chan Change
@@ -206,7 +207,8 @@ func (w *watch) next() (Change, bool) {
 	return change, ok
 }
 
-// deliver sends changes to the receiver until ctx ends or closed is closed, then closes the receiver's channel.
+// deliver sends changes to the receiver until ctx ends or closed is closed, then closes the
+// receiver's channel.
 func (w *watch) deliver(ctx context.Context, closed <-chan struct{}) {
 	defer close(w.out)
 	for {

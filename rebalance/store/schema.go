@@ -7,26 +7,30 @@ import (
 	"slices"
 )
 
-// The schema versions of a whole store. Using a feature raises the version, which locks out programs that would mishandle the feature.
+// The schema versions of a whole store. Using a feature raises the version, which locks out
+// programs that would mishandle the feature.
 const (
-	// renewedFormat is the schema version of a store with a later generation. Programs that only support the first version would
-	// publish outdated maps from it.
+	// renewedFormat is the schema version of a store with a later generation. Programs that only
+	// support the first version would publish outdated maps from it.
 	renewedFormat = 2
-	// erasuresFormat is the schema version of a store that has had an erasure. Older programs would not carry it out.
+	// erasuresFormat is the schema version of a store that has had an erasure. Older programs would
+	// not carry it out.
 	erasuresFormat = 3
-	// agentsFormat is the schema version of a store whose nodes have had agents. Older programs would replicate into these nodes too.
+	// agentsFormat is the schema version of a store whose nodes have had agents. Older programs
+	// would replicate into these nodes too.
 	agentsFormat = 4
-	// autoFailoverFormat is the schema version of a store in which automatic failover has been on. Older programs would only watch, and
-	// would drop the count.
+	// autoFailoverFormat is the schema version of a store in which automatic failover has been on.
+	// Older programs would only watch, and would drop the count.
 	autoFailoverFormat = 5
-	// fullEvictionFormat is the schema version of a store that has had a bucket with full eviction. Older programs would create the bucket
-	// with value eviction on engines that restart.
+	// fullEvictionFormat is the schema version of a store that has had a bucket with full eviction.
+	// Older programs would create the bucket with value eviction on engines that restart.
 	fullEvictionFormat = autoFailoverFormat
-	// bucketKindsFormat is the schema version of a store that has had an ephemeral or Magma bucket. Older programs would create a Couchstore bucket
-	// on engines that restart.
+	// bucketKindsFormat is the schema version of a store that has had an ephemeral or Magma bucket.
+	// Older programs would create a Couchstore bucket on engines that restart.
 	bucketKindsFormat = 6
-	// bucketSettingsFormat is the schema version of a store that has had a bucket with a maximum TTL,
-	// or another of the settings that came with 0.8. Older programs would reset them on engines that restart.
+	// bucketSettingsFormat is the schema version of a store that has had a bucket with a maximum
+	// TTL, or another of the settings that came with 0.8. Older programs would reset them on
+	// engines that restart.
 	bucketSettingsFormat = 7
 )
 
@@ -35,23 +39,26 @@ func isSupported(format uint64) bool {
 	return format >= SchemaVersion && format <= bucketSettingsFormat
 }
 
-// RequireAutoFailover prevents programs that don't support automatic failover from opening the store.
+// RequireAutoFailover prevents programs that don't support automatic failover from
+// opening the store.
 func (b *Buckets) RequireAutoFailover(ctx context.Context) error {
 	return raiseCounter(ctx, b.store, schemaKey, autoFailoverFormat)
 }
 
-// RequireFullEviction prevents programs that don't support buckets with full eviction from opening the store.
+// RequireFullEviction prevents programs that don't support buckets with full eviction from opening
+// the store.
 func (b *Buckets) RequireFullEviction(ctx context.Context) error {
 	return raiseCounter(ctx, b.store, schemaKey, fullEvictionFormat)
 }
 
-// RequireBucketKinds prevents programs that only support persistent Couchstore buckets from opening the store.
+// RequireBucketKinds prevents programs that only support persistent Couchstore buckets from opening
+// the store.
 func (b *Buckets) RequireBucketKinds(ctx context.Context) error {
 	return raiseCounter(ctx, b.store, schemaKey, bucketKindsFormat)
 }
 
-// RequireBucketSettings prevents programs older than 0.8, which would drop some settings of buckets,
-// from opening the store.
+// RequireBucketSettings prevents programs older than 0.8, which would drop some settings of
+// buckets, from opening the store.
 func (b *Buckets) RequireBucketSettings(ctx context.Context) error {
 	return raiseCounter(ctx, b.store, schemaKey, bucketSettingsFormat)
 }
@@ -84,7 +91,8 @@ func checkSchema(ctx context.Context, s Store) error {
 	return nil
 }
 
-// SchemaError means that a document, or a whole store, has a version that this program does not support.
+// SchemaError means that a document, or a whole store, has a version that this program
+// does not support.
 type SchemaError struct {
 	Key   string
 	Found int

@@ -10,7 +10,8 @@ import (
 var (
 	// ErrNotFound means that a key has no value.
 	ErrNotFound = errors.New("does not exist")
-	// ErrConflict means that the value has changed since it was read. It comes in a *[ConflictError].
+	// ErrConflict means that the value has changed since it was read. It comes in a
+	// *[ConflictError].
 	ErrConflict = errors.New("store: changed in the meantime")
 	// ErrTooLarge means that the store can't take a value of this size.
 	ErrTooLarge = errors.New("store: too large")
@@ -48,24 +49,28 @@ type Change struct {
 	Revision uint64
 }
 
-// Store keeps values under keys. Revisions increase across the whole store with every write, so a key that is deleted and written again never reuses
-// a revision.
+// Store keeps values under keys. Revisions increase across the whole store with every write, so a
+// key that is deleted and written again never reuses a revision.
 //
-// It is safe for concurrent use. Values are copied in and out, so the caller and the store never share memory. On a closed store, calls fail with
-// [ErrClosed]. If its context ends, a call fails with the context's error, and a write may or may not have happened.
+// It is safe for concurrent use. Values are copied in and out, so the caller and the store never
+// share memory. On a closed store, calls fail with [ErrClosed]. If its context ends, a call fails
+// with the context's error, and a write may or may not have happened.
 type Store interface {
 	// Get returns the value of key and its revision, or [ErrNotFound].
 	Get(ctx context.Context, key string) (value []byte, revision uint64, err error)
-	// CompareAndSet writes value only if the revision of key equals expected; 0 means that there must be no value. It returns the new
-	// revision, or a *[ConflictError]. If several writers expect the same revision, at most one succeeds.
+	// CompareAndSet writes value only if the revision of key equals expected; 0 means that there
+	// must be no value. It returns the new revision, or a *[ConflictError]. If several writers
+	// expect the same revision, at most one succeeds.
 	CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (revision uint64, err error)
-	// Delete deletes the value of key only if its revision equals expected, which must not be 0. It fails like CompareAndSet.
+	// Delete deletes the value of key only if its revision equals expected, which must not be 0. It
+	// fails like CompareAndSet.
 	Delete(ctx context.Context, key string, expected uint64) error
-	// List returns all entries whose keys start with prefix, sorted by key, as a consistent snapshot.
+	// List returns all entries whose keys start with prefix, sorted by key, as a consistent
+	// snapshot.
 	List(ctx context.Context, prefix string) ([]Entry, error)
-	// Watch reports every change of keys that start with prefix, from the moment Watch returns, in revision order. A slow receiver gets
-	// only the last change of each key, so that memory is bounded by the number of keys. The channel is closed when ctx ends or the store
-	// is closed.
+	// Watch reports every change of keys that start with prefix, from the moment Watch returns, in
+	// revision order. A slow receiver gets only the last change of each key, so that memory is
+	// bounded by the number of keys. The channel is closed when ctx ends or the store is closed.
 	Watch(ctx context.Context, prefix string) (<-chan Change, error)
 	// Close ends all watches and makes further calls fail. It may be called more than once.
 	Close() error
@@ -84,8 +89,8 @@ type Leased interface {
 // Shared is a [Leased] store that knows which managers are waiting for it.
 //
 // Its manager steps down if it hangs for 10 s, or if a fit standby is waiting and no agent has been
-// reachable for 10 s (a minute if none ever was). The cluster then stops and closes the store, which
-// must release the lease.
+// reachable for 10 s (a minute if none ever was). The cluster then stops and closes the store,
+// which must release the lease.
 type Shared interface {
 	Leased
 	Standbys(ctx context.Context) ([]Standby, error)
@@ -97,12 +102,14 @@ type Standby struct {
 	URL  string `json:"url,omitempty"`
 	// Unfit says why the standby could not act as leader. It is empty if the standby is fit.
 	Unfit string `json:"unfit,omitempty"`
-	// BucketKinds is false if the standby's release is too old to open a store that has had an ephemeral or Magma bucket.
+	// BucketKinds is false if the standby's release is too old to open a store that has had an
+	// ephemeral or Magma bucket.
 	BucketKinds bool `json:"bucket_kinds,omitempty"`
 	// ID distinguishes the standby from a predecessor with the same name and address. Settings
 	// summarizes its configuration, for the leader to compare. Both are optional. Since 0.8.
 	ID       string `json:"id,omitempty"`
 	Settings string `json:"settings,omitempty"`
-	// BucketSettings is false if its release is older than 0.8: see [Buckets.RequireBucketSettings].
+	// BucketSettings is false if its release is older than 0.8: see
+	// [Buckets.RequireBucketSettings].
 	BucketSettings bool `json:"bucket_settings,omitempty"`
 }

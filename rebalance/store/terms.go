@@ -10,8 +10,8 @@ const (
 	replacedKey = "replaced"
 )
 
-// NextTerm allocates a new term number for a manager, larger than every term that this store has allocated before. Agents obey only the manager with
-// the latest term.
+// NextTerm allocates a new term number for a manager, larger than every term that this store has
+// allocated before. Agents obey only the manager with the latest term.
 func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
 	if err := raiseCounter(ctx, b.store, schemaKey, agentsFormat); err != nil {
 		return 0, err
@@ -22,7 +22,8 @@ func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
 // Replaced records that a manager's term has ended, because the agents now follow another manager.
 type Replaced struct {
 	Term Version `json:"term"`
-	// Node is the node whose agent reported it. Copied means that the other manager had the same term.
+	// Node is the node whose agent reported it. Copied means that the other manager had
+	// the same term.
 	Node   string `json:"node"`
 	Copied bool   `json:"copied,omitempty"`
 }
@@ -40,8 +41,9 @@ func (b *Buckets) NoteReplaced(ctx context.Context, r Replaced) error {
 	}
 }
 
-// Replaced returns the record saved by [Buckets.NoteReplaced], if it is about the latest term that this store has allocated. Such a record means that
-// a manager with a different, newer store has ended that term. Otherwise Replaced returns nil.
+// Replaced returns the record saved by [Buckets.NoteReplaced], if it is about the latest term that
+// this store has allocated. Such a record means that a manager with a different, newer store has
+// ended that term. Otherwise Replaced returns nil.
 func (b *Buckets) Replaced(ctx context.Context) (*Replaced, error) {
 	var r Replaced
 	if revision, err := readJSON(ctx, b.store, replacedKey, &r); err != nil || revision == 0 {

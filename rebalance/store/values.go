@@ -45,7 +45,8 @@ func (b *Buckets) add(ctx context.Context, key string, n uint64) (uint64, error)
 	}
 }
 
-// readJSON decodes the value of a key. If there is none, it leaves into unchanged, and returns revision 0.
+// readJSON decodes the value of a key. If there is none, it leaves into unchanged, and returns
+// revision 0.
 func readJSON(ctx context.Context, s Store, key string, into any) (revision uint64, err error) {
 	value, revision, err := s.Get(ctx, key)
 	if errors.Is(err, ErrNotFound) {

@@ -2,11 +2,12 @@ package vbmap
 
 import "slices"
 
-// placeActives gives every vbucket an active. Each node gets its share, rounded down or up. Within that, as few copies
-// as possible are built, and then as few actives as possible change.
+// placeActives gives every vbucket an active. Each node gets its share, rounded down or up. Within
+// that, as few copies as possible are built, and then as few actives as possible change.
 func (p *plan) placeActives() {
 	vbuckets, nodes := p.params.VBuckets, len(p.nodes)
-	// The vertices are the nodes, the vbuckets, source, sink, and a hub called anywhere, which has an edge to every node.
+	// The vertices are the nodes, the vbuckets, source, sink, and a hub called anywhere, which has
+	// an edge to every node.
 	anywhere, source, sink := nodes+vbuckets, nodes+vbuckets+1, nodes+vbuckets+2
 	f := newFlow(nodes+vbuckets+3+p.groups, vbuckets*(3+p.replicas)+3*nodes+3*p.groups)
 	p.demandActives(f, sink, sink+1)
@@ -36,7 +37,8 @@ func (p *plan) placeActives() {
 	}
 	f.run(source, sink)
 
-	// The flow only says how many vbuckets reach each node through the hub, so those vbuckets are assigned in order.
+	// The flow only says how many vbuckets reach each node through the hub, so those vbuckets are
+	// assigned in order.
 	var free []int
 	for node, arc := range places {
 		for range f.flowOn(arc) {
@@ -64,7 +66,8 @@ func (p *plan) placeActives() {
 	}
 }
 
-// activeNodes has, by node, the active nodes that it holds replicas for; nil if replica nodes have not been chosen yet.
+// activeNodes has, by node, the active nodes that it holds replicas for; nil if replica nodes have
+// not been chosen yet.
 func (p *plan) activeNodes() [][]int {
 	if p.replicaNodes == nil {
 		return nil
@@ -78,9 +81,9 @@ func (p *plan) activeNodes() [][]int {
 	return activeNodes
 }
 
-// demandActives connects the nodes, the first vertices of the flow, with the sink: each takes its share of actives,
-// rounded down or up. The same goes for each group, through vertices that start at groups, because the number of
-// replicas in other groups depends on it.
+// demandActives connects the nodes, the first vertices of the flow, with the sink: each takes its
+// share of actives, rounded down or up. The same goes for each group, through vertices that start
+// at groups, because the number of replicas in other groups depends on it.
 func (p *plan) demandActives(f *flow, sink, groups int) {
 	for node, share := range p.activeShare {
 		to := sink
@@ -100,8 +103,9 @@ func (p *plan) demandActives(f *flow, sink, groups int) {
 // nobody is a placeholder for a node that has no copy of the vbucket.
 const nobody = -1
 
-// costOfActive is the cost of making a node active. A missing copy has to be built anyway, and is best built where the
-// active will be; otherwise the node that has a copy would have to take part too.
+// costOfActive is the cost of making a node active. A missing copy has to be built anyway, and is
+// best built where the active will be; otherwise the node that has a copy would have to take part
+// too.
 func (p *plan) costOfActive(vb, node int) int64 {
 	cost := seatToBuild * int64(p.copiesToBuild(vb, node)-max(0, p.replicas+1-len(p.held[vb])))
 	if node != p.was[vb] || node == nobody {
@@ -122,8 +126,9 @@ func (p *plan) costOfActive(vb, node int) int64 {
 	return cost
 }
 
-// copiesToBuild is the number of copies to build if a node becomes active: its own, and those of replicas that are missing
-// or cannot stay because they are not on its replica nodes, as far as those are known.
+// copiesToBuild is the number of copies to build if a node becomes active: its own, and those of
+// replicas that are missing or cannot stay because they are not on its replica nodes, as far as
+// those are known.
 func (p *plan) copiesToBuild(vb, node int) int {
 	built, stay := 1, 0
 	for _, held := range p.held[vb] {

@@ -18,10 +18,10 @@ import (
 // clusters is how many random clusters are planned and compared with the bound.
 var clusters = flag.Int("clusters", 60, "how many random clusters TestMapCostIsNearTheLowerBound plans")
 
-// A lower bound for the number of copies in any map, found without making one. Give every node a price for holding a
-// copy. Then the cheapest chain of each vbucket can be found separately. Whatever the prices are, the cost of these
-// chains, minus the prices of the copies that the nodes must hold, is at most the cost of any balanced map. Better
-// prices only tighten the bound.
+// A lower bound for the number of copies in any map, found without making one. Give every node a
+// price for holding a copy. Then the cheapest chain of each vbucket can be found separately.
+// Whatever the prices are, the cost of these chains, minus the prices of the copies that the nodes
+// must hold, is at most the cost of any balanced map. Better prices only tighten the bound.
 type bound struct {
 	p      Params
 	copies int
@@ -33,8 +33,8 @@ type bound struct {
 	price       []float64
 }
 
-// leastCopies is the bound for maps that give the nodes of a group as many actives and replicas as m does, or one more
-// or less if they do not all have the same.
+// leastCopies is the bound for maps that give the nodes of a group as many actives and replicas as
+// m does, or one more or less if they do not all have the same.
 func leastCopies(p Params, m Map) int {
 	b := bound{p: p, copies: min(p.Replicas+1, len(p.Nodes)), price: make([]float64, len(p.Nodes))}
 	numbers, stats := map[string]int{}, m.Stats(namesOf(p.Nodes)...)
@@ -100,8 +100,8 @@ func (b *bound) value() (value float64, wanted []float64) {
 	return value, wanted
 }
 
-// chain takes the first nodes in the given order that are in different groups and then, if there are more copies than
-// groups, the first of the others.
+// chain takes the first nodes in the given order that are in different groups and then, if there
+// are more copies than groups, the first of the others.
 func (b *bound) chain(order []int) []int {
 	var chosen, others []int
 	seen := make([]bool, b.groups)

@@ -92,8 +92,8 @@ func everyChain(nodes []string, copies int) []Chain {
 	return chains
 }
 
-// In tiny clusters, whatever the current map, no balanced map needs fewer copies than the generated one, and hardly any
-// needs fewer changes of actives.
+// In tiny clusters, whatever the current map, no balanced map needs fewer copies than the generated
+// one, and hardly any needs fewer changes of actives.
 func TestMapCostMatchesExhaustiveSearch(t *testing.T) {
 	long.Only(t)
 	more, cases := 0, 0

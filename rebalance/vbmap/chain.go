@@ -8,8 +8,8 @@ import (
 // Undefined is a chain member without a node.
 const Undefined = ""
 
-// Chain is the ordered list of a vbucket's copies. Position 0 is the active, the others are replicas. Members may be
-// [Undefined]; in a valid chain these are last.
+// Chain is the ordered list of a vbucket's copies. Position 0 is the active, the others are
+// replicas. Members may be [Undefined]; in a valid chain these are last.
 type Chain []string
 
 // Active is the member at position 0, or [Undefined].
@@ -48,15 +48,16 @@ func (c Chain) Equal(other Chain) bool { return slices.Equal(c, other) }
 // Clone returns a copy of c.
 func (c Chain) Clone() Chain { return slices.Clone(c) }
 
-// Aligned returns a copy of the chain whose length is copies, truncated or padded with [Undefined] as needed.
+// Aligned returns a copy of the chain whose length is copies, truncated or padded with [Undefined]
+// as needed.
 func (c Chain) Aligned(copies int) Chain {
 	aligned := make(Chain, copies)
 	copy(aligned, c)
 	return aligned
 }
 
-// Without returns the chain after a hard failover of nodes: the remaining members keep their order and move forward,
-// and the end is padded with [Undefined].
+// Without returns the chain after a hard failover of nodes: the remaining members keep their order
+// and move forward, and the end is padded with [Undefined].
 func (c Chain) Without(nodes ...string) Chain {
 	left := make(Chain, 0, len(c))
 	for _, node := range c {

@@ -2,11 +2,12 @@ package vbmap
 
 import "slices"
 
-// exchanges finds changes to a finished plan that make it no worse: two nodes swap copies of the same role in two
-// vbuckets. Counts do not change.
+// exchanges finds changes to a finished plan that make it no worse: two nodes swap copies of the
+// same role in two vbuckets. Counts do not change.
 type exchanges struct {
 	*plan
-	// pairs has, by active node, its replica nodes; nil if there is no limit. An exchange never adds a replica node.
+	// pairs has, by active node, its replica nodes; nil if there is no limit. An exchange never
+	// adds a replica node.
 	pairs []map[int]bool
 }
 
@@ -32,8 +33,8 @@ func newExchanges(p *plan) exchanges {
 	return e
 }
 
-// isAllowed reports whether from can swap its copy of vb for another node's copy of other, without worse separation of
-// groups or new replica nodes.
+// isAllowed reports whether from can swap its copy of vb for another node's copy of other, without
+// worse separation of groups or new replica nodes.
 func (e *exchanges) isAllowed(vb, other, from, to, role int) bool {
 	if e.groups == 1 && e.pairs == nil {
 		return true
@@ -47,7 +48,8 @@ func (e *exchanges) isAllowed(vb, other, from, to, role int) bool {
 	return allowed
 }
 
-// isPaired reports whether all replicas of a vbucket are on nodes that the node of its active may replicate to.
+// isPaired reports whether all replicas of a vbucket are on nodes that the node of its active may
+// replicate to.
 func (e *exchanges) isPaired(vb int) bool {
 	return e.pairs == nil || !slices.ContainsFunc(e.replica[vb], func(node int) bool { return !e.pairs[e.active[vb]][node] })
 }
@@ -60,7 +62,8 @@ func (e *exchanges) replaceCopy(vb, from, to, role int) {
 	}
 }
 
-// toBuild is the cost of a node having a copy of a vbucket: slightly less if it still has an old copy to start from.
+// toBuild is the cost of a node having a copy of a vbucket: slightly less if it still has an old
+// copy to start from.
 func (p *plan) toBuild(vb, node int) int {
 	switch {
 	case slices.Contains(p.held[vb], node):

@@ -1,7 +1,7 @@
 package vbmap
 
-// flow is a network for finding a minimum-cost maximum flow. Both halves of a map are such a problem: vbuckets are the
-// supply, nodes the demand, and costs express the priorities.
+// flow is a network for finding a minimum-cost maximum flow. Both halves of a map are such a
+// problem: vbuckets are the supply, nodes the demand, and costs express the priorities.
 //
 // Costs must not be negative. Vertices are small integers, starting at 0.
 type flow struct {
@@ -52,11 +52,11 @@ func (f *flow) flowOn(number int) int { return int(f.arcs[f.arcs[f.place[number]
 // residual is the number of units that an edge could still carry.
 func (f *flow) residual(number int) int { return int(f.arcs[f.place[number]].room) }
 
-// run sends as much as possible from source to sink at the lowest cost, and returns the amount. Call it once, after
-// connecting everything.
+// run sends as much as possible from source to sink at the lowest cost, and returns the amount.
+// Call it once, after connecting everything.
 //
-// It uses the primal-dual method: while the sink can be reached, find the cheapest paths, then fill all of them at
-// once. There are few different costs, so there are few rounds.
+// It uses the primal-dual method: while the sink can be reached, find the cheapest paths, then fill
+// all of them at once. There are few different costs, so there are few rounds.
 func (f *flow) run(source, sink int) int {
 	f.prepare()
 	total := 0
@@ -102,8 +102,8 @@ func (f *flow) reducedCost(from int32, a *arc) int64 {
 	return a.cost + f.potential[from] - f.potential[a.to]
 }
 
-// cheapest raises the potentials so that the arcs on the cheapest paths from source to sink have no reduced cost. It
-// returns false if there is no path.
+// cheapest raises the potentials so that the arcs on the cheapest paths from source to sink have no
+// reduced cost. It returns false if there is no path.
 func (f *flow) cheapest(source, sink int32) bool {
 	for v := range f.distance {
 		f.distance[v] = unreached
@@ -139,8 +139,8 @@ func (f *flow) cheapest(source, sink int32) bool {
 	return true
 }
 
-// layer numbers the vertices by their distance from source, in arcs, along cheapest paths. It returns false if none
-// leads to sink.
+// layer numbers the vertices by their distance from source, in arcs, along cheapest paths. It
+// returns false if none leads to sink.
 func (f *flow) layer(source, sink int32) bool {
 	for v := range f.level {
 		f.level[v] = -1
@@ -163,8 +163,8 @@ func (f *flow) layer(source, sink int32) bool {
 	return false
 }
 
-// push sends up to most units from v to sink along the layers, and returns how many. Arcs that lead nowhere are not
-// tried again in this layer.
+// push sends up to most units from v to sink along the layers, and returns how many. Arcs that lead
+// nowhere are not tried again in this layer.
 func (f *flow) push(v, sink, most int32) int32 {
 	if v == sink {
 		return most

@@ -9,7 +9,8 @@ import (
 	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
-// dumbFlow finds the cheapest flow by sending one unit at a time along the shortest path, found with Bellman-Ford.
+// dumbFlow finds the cheapest flow by sending one unit at a time along the shortest path, found
+// with Bellman-Ford.
 func dumbFlow(vertices int, edges []edge, source, sink int32) (units int, cost int64) {
 	room := make([][2]int32, len(edges))
 	for i, e := range edges {

@@ -11,8 +11,8 @@ import (
 type Node struct {
 	// Name is the node's name in chains and topologies. It must not be empty.
 	Name string
-	// Group is the server group (rack, zone) whose nodes may fail together. Groups matter as soon as there is more than
-	// one.
+	// Group is the server group (rack, zone) whose nodes may fail together. Groups matter as soon
+	// as there is more than one.
 	Group string
 	// Weight is the node's share of the copies relative to others; 0 means 1.
 	Weight int
@@ -22,25 +22,27 @@ type Node struct {
 type Params struct {
 	// VBuckets is the number of chains, 1 to [MaxVBuckets].
 	VBuckets int
-	// Replicas is the number of replicas of each vbucket, 0 to [MaxReplicas]. If there are too few nodes, the remaining
-	// positions are [Undefined].
+	// Replicas is the number of replicas of each vbucket, 0 to [MaxReplicas]. If there are too few
+	// nodes, the remaining positions are [Undefined].
 	Replicas int
-	// MaxSlaves is the maximum number of replica nodes: how many nodes may hold replicas of one node's actives. 0 means
-	// [DefaultMaxReplicaNodes], [NoLimit] any number. It must be at least Replicas.
+	// MaxSlaves is the maximum number of replica nodes: how many nodes may hold replicas of one
+	// node's actives. 0 means [DefaultMaxReplicaNodes], [NoLimit] any number. It must be at least
+	// Replicas.
 	MaxSlaves int
 	// Nodes are the nodes that should hold data: at least one, each name once, in any order.
 	Nodes []Node
-	// Current is the current map, from which the new one should differ as little as possible; nil if there is none. Its
-	// chains may have any length and members.
+	// Current is the current map, from which the new one should differ as little as possible; nil
+	// if there is none. Its chains may have any length and members.
 	Current Map
-	// Past are earlier maps of the bucket, newest first, used as hints. Generate first replaces the nodes of a past map that are gone with other
-	// nodes. It reuses the result if that is as good as a new map for these parameters and costs no more to reach. A node that is in a past map but
-	// not in the current one is assumed to have kept its data, and gets the same copies again, all else being equal. Maps that do not fit are
-	// ignored.
+	// Past are earlier maps of the bucket, newest first, used as hints. Generate first replaces the
+	// nodes of a past map that are gone with other nodes. It reuses the result if that is as good
+	// as a new map for these parameters and costs no more to reach. A node that is in a past map
+	// but not in the current one is assumed to have kept its data, and gets the same copies again,
+	// all else being equal. Maps that do not fit are ignored.
 	Past []Past
-	// Sizes is the amount of data in each vbucket, in bytes or any proportional unit; nil means that all are equal. If
-	// it is set, each node gets roughly its share of the data, as long as that costs no extra copies or changes of
-	// actives and keeps the counts balanced.
+	// Sizes is the amount of data in each vbucket, in bytes or any proportional unit; nil means
+	// that all are equal. If it is set, each node gets roughly its share of the data, as long as
+	// that costs no extra copies or changes of actives and keeps the counts balanced.
 	Sizes []int64
 	// Seed breaks ties between equally good maps. Equal parameters give equal maps.
 	Seed uint64
@@ -61,20 +63,21 @@ const (
 	NoLimit = -1
 )
 
-// ErrParams means that no map can be generated for the parameters. The error that wraps it says why.
+// ErrParams means that no map can be generated for the parameters. The error that wraps
+// it says why.
 var ErrParams = errors.New("vbmap: unusable parameters")
 
 // Generate makes a map for p with these properties:
 //
-//   - The numbers of actives on nodes of equal weight differ by at most 1. So do the numbers of replicas, unless groups or
-//     MaxSlaves prevent it; then they are as even as possible.
-//   - No node appears twice in a chain. Members are undefined only at the end, and only if there are fewer nodes
-//     than copies.
+//   - The numbers of actives on nodes of equal weight differ by at most 1. So do the numbers of
+//     replicas, unless groups or MaxSlaves prevent it; then they are as even as possible.
+//   - No node appears twice in a chain. Members are undefined only at the end, and only if there
+//     are fewer nodes than copies.
 //   - Each copy of a vbucket is in a different group, as long as there are enough groups.
 //   - The replicas of one node's actives are on at most MaxSlaves other nodes.
-//   - Within these limits, getting there from the current map takes few new copies and few changes of actives
-//     ([Cost]), and that work is spread evenly over the nodes. If the current map already has all these properties,
-//     it is returned unchanged.
+//   - Within these limits, getting there from the current map takes few new copies and few changes
+//     of actives ([Cost]), and that work is spread evenly over the nodes. If the current map
+//     already has all these properties, it is returned unchanged.
 //
 // The error wraps [ErrParams].
 func Generate(p Params) (Map, error) {
@@ -83,7 +86,8 @@ func Generate(p Params) (Map, error) {
 	}
 	best := p.best()
 	if p.Sizes != nil {
-		// Sizes only decide between maps that are otherwise equal, so the map made without them is the benchmark.
+		// Sizes only decide between maps that are otherwise equal, so the map made without them is
+		// the benchmark.
 		without := p
 		without.Sizes = nil
 		blind := without.best()
@@ -188,7 +192,8 @@ func (p Params) replicaNodes() int {
 	}
 }
 
-// attempts is how many maps are generated with different random numbers, of which the best is used. Small maps are cheap, so they get more attempts.
+// attempts is how many maps are generated with different random numbers, of which the best is used.
+// Small maps are cheap, so they get more attempts.
 func (p Params) attempts() int {
 	const most, budget = 8, 1 << 14
 	return max(1, min(most, budget/(p.VBuckets*len(p.Nodes))))

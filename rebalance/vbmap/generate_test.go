@@ -68,7 +68,8 @@ func TestSeedsGiveDifferentMapsOfEqualCost(t *testing.T) {
 	assert.NotEqual(t, a, b)
 }
 
-// There are no unnecessary moves: every new copy replaces one that was removed, or evens out the load.
+// There are no unnecessary moves: every new copy replaces one that was removed, or
+// evens out the load.
 func TestFewMoves(t *testing.T) {
 	tests := []struct {
 		name               string
@@ -99,7 +100,8 @@ func TestFewMoves(t *testing.T) {
 	}
 }
 
-// With a limit on replica nodes, only a few copies are built beyond those that replace removed ones or balance the load.
+// With a limit on replica nodes, only a few copies are built beyond those that replace removed ones
+// or balance the load.
 func TestFewMovesWithReplicaNodes(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
@@ -220,7 +222,8 @@ func TestALowerLimitOfReplicaNodesIsObeyedAtOnce(t *testing.T) {
 	}
 }
 
-// Seven vbuckets on thirteen nodes with four replica nodes each: any imbalance that the flow leaves is levelled.
+// Seven vbuckets on thirteen nodes with four replica nodes each: any imbalance that the flow leaves
+// is levelled.
 func TestReplicasAreLevelledWhereReplicaNodesDoNotFit(t *testing.T) {
 	p := Params{VBuckets: 7, Replicas: 2, Nodes: named(1, 3), Seed: 0x848}
 	p.Current = generate(t, p)

@@ -14,9 +14,9 @@ const (
 	gradeSizes         // deviation of nodes from their shares of data
 )
 
-// With groups, saving the last few copies can take two changes of actives each, for vbuckets that could otherwise stay.
-// So with groups, a new copy costs slightly less than two such changes; without groups, it costs more than all such
-// changes together.
+// With groups, saving the last few copies can take two changes of actives each, for vbuckets that
+// could otherwise stay. So with groups, a new copy costs slightly less than two such changes;
+// without groups, it costs more than all such changes together.
 const (
 	copyInGroups, handoverInGroups = 9, 5
 	copyAlone, handoverAlone       = 1 << 20, 1
@@ -40,8 +40,9 @@ func (p *plan) grade() grade {
 	return grade{sameGroup, p.imbalance(), weighed, whole, p.unevenSizes()}
 }
 
-// visibleGrade is the grade as a user sees it in the counts: the balance is the largest difference between two nodes of a group, relative to
-// their shares, and 1 counts as even. That allows comparing plans that give the remainder to different nodes.
+// visibleGrade is the grade as a user sees it in the counts: the balance is the largest difference
+// between two nodes of a group, relative to their shares, and 1 counts as even. That allows
+// comparing plans that give the remainder to different nodes.
 func (p *plan) visibleGrade() grade {
 	g := p.grade()
 	beyond := make([]int, len(p.nodes))
@@ -115,8 +116,8 @@ func (p *plan) imbalance() int {
 	return sum
 }
 
-// evenEnough reports whether the balance is good enough not to move data for it. Where groups keep the nodes from
-// having equal numbers of replicas, small deviations are accepted too.
+// evenEnough reports whether the balance is good enough not to move data for it. Where groups keep
+// the nodes from having equal numbers of replicas, small deviations are accepted too.
 func (p *plan) evenEnough() bool {
 	if slices.Min(p.share) == slices.Max(p.share) {
 		return p.imbalance() == 0
@@ -129,7 +130,8 @@ func (p *plan) evenEnough() bool {
 	return true
 }
 
-// A map is kept if no node deviates from its share of replicas by more than 1/evenTolerance of that share.
+// A map is kept if no node deviates from its share of replicas by more than
+// 1/evenTolerance of that share.
 const evenTolerance = 16
 
 // isPerfect reports whether the plan is optimal, apart from the cost of reaching it.
@@ -138,8 +140,8 @@ func (p *plan) isPerfect() bool {
 	return grade[gradeGroups] == 0 && (grade[gradeEven] == 0 || p.kept && p.evenEnough())
 }
 
-// betterThan compares finished plans. If limits make perfect balance impossible, slightly better balance is no reason
-// to leave the current map.
+// betterThan compares finished plans. If limits make perfect balance impossible, slightly better
+// balance is no reason to leave the current map.
 func (p *plan) betterThan(other *plan) bool {
 	a, b := p.grade(), other.grade()
 	if other.kept && a[gradeGroups] == b[gradeGroups] && (4*a[gradeEven] > 3*b[gradeEven] || other.evenEnough()) {
@@ -148,8 +150,9 @@ func (p *plan) betterThan(other *plan) bool {
 	return slices.Compare(a[:], b[:]) < 0
 }
 
-// noDearerThan reports whether a past map can replace a plan made without it: it must be as good, and cost no more
-// copies and changes of actives. Which nodes get the remainder of the actives does not matter.
+// noDearerThan reports whether a past map can replace a plan made without it: it must be as good,
+// and cost no more copies and changes of actives. Which nodes get the remainder of the actives does
+// not matter.
 func (p *plan) noDearerThan(other *plan) bool {
 	a, b := p.grade(), other.grade()
 	if a[gradeGroups] > b[gradeGroups] || a[gradeEven] > b[gradeEven] && !p.evenEnough() {
@@ -159,7 +162,8 @@ func (p *plan) noDearerThan(other *plan) bool {
 	return mine.NewCopies <= theirs.NewCopies && mine.ActiveChanges <= theirs.ActiveChanges+p.countRoundedUp()
 }
 
-// countRoundedUp is the number of nodes that get new actives and have one more than their share rounded down.
+// countRoundedUp is the number of nodes that get new actives and have one more than their share
+// rounded down.
 func (p *plan) countRoundedUp() int {
 	now, then := make([]int, len(p.nodes)), make([]int, len(p.nodes))
 	for vb, active := range p.active {
@@ -177,7 +181,8 @@ func (p *plan) countRoundedUp() int {
 	return n
 }
 
-// sameGroup counts the replicas of a vbucket in a group that already has a copy; twice if it has the active.
+// sameGroup counts the replicas of a vbucket in a group that already has a copy; twice if it has
+// the active.
 func (p *plan) sameGroup(vb int) int {
 	if p.groups == 1 {
 		return 0

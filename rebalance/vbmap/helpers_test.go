@@ -58,8 +58,8 @@ func replicaNodesOf(m Map) map[string]map[string]bool {
 	return replicaNodes
 }
 
-// drawMap draws a map that an operator may meet: generated, after a failover, or completely random, with undefined
-// members.
+// drawMap draws a map that an operator may meet: generated, after a failover, or completely random,
+// with undefined members.
 func drawMap(t *rapid.T, p Params, nodes []Node) Map {
 	names := namesOf(nodes)
 	kind := rapid.SampledFrom([]string{"none", "generated", "failed over", "anything"}).Draw(t, "current map")

@@ -7,8 +7,8 @@ import (
 
 // Often the best plan is to change nothing, or only to replace nodes.
 
-// keep uses the current map as the plan. It returns false if the map is incomplete, has uneven actives or too many
-// replica nodes.
+// keep uses the current map as the plan. It returns false if the map is incomplete, has uneven
+// actives or too many replica nodes.
 func (p *plan) keep() bool {
 	p.active, p.replica = p.was, make([][]int, len(p.held))
 	replicaNodes := make([]map[int]bool, len(p.nodes))
@@ -35,8 +35,9 @@ func (p *plan) keep() bool {
 	return true
 }
 
-// swap puts new nodes in the place of the same number of leaving ones, and changes nothing else. It returns false if
-// that is not the situation, or the current map was not good enough. No plan is cheaper.
+// swap puts new nodes in the place of the same number of leaving ones, and changes nothing else. It
+// returns false if that is not the situation, or the current map was not good enough. No plan is
+// cheaper.
 func (p *plan) swap() bool {
 	added := map[string]bool{}
 	for _, node := range p.nodes {

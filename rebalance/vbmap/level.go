@@ -2,11 +2,12 @@ package vbmap
 
 import "slices"
 
-// The replica nodes are chosen before the replicas are placed. With few replica nodes and few vbuckets, the result is
-// sometimes uneven. It is then corrected by moving single replicas, or all the replicas that a node holds for one
-// active node.
+// The replica nodes are chosen before the replicas are placed. With few replica nodes and few
+// vbuckets, the result is sometimes uneven. It is then corrected by moving single replicas, or all
+// the replicas that a node holds for one active node.
 
-// level evens out the replicas as far as single changes can, within each group and the limit of replica nodes.
+// level evens out the replicas as far as single changes can, within each group and the limit of
+// replica nodes.
 func (p *plan) level() {
 	if p.replicas == 0 {
 		return
@@ -47,8 +48,9 @@ func (l *leveller) gap(from, to int) int {
 	return l.loads[from] - l.share[from] - (l.loads[to] - l.share[to])
 }
 
-// shift moves replicas from one node to another: a single one if the active node may have another replica node or
-// already has this one, otherwise all of that active node's. Every shift reduces the sum of squares, so this ends.
+// shift moves replicas from one node to another: a single one if the active node may have another
+// replica node or already has this one, otherwise all of that active node's. Every shift reduces
+// the sum of squares, so this ends.
 func (l *leveller) shift(from, to int) bool {
 	for _, vb := range l.on[from] {
 		activeNode := l.active[vb]

@@ -62,8 +62,8 @@ type Change struct {
 	Old, New Chain
 }
 
-// Diff lists the vbuckets whose chains differ, in vbucket order. If only one map has a vbucket, its chain in the other
-// counts as empty. The chains are not copied.
+// Diff lists the vbuckets whose chains differ, in vbucket order. If only one map has a vbucket, its
+// chain in the other counts as empty. The chains are not copied.
 func Diff(old, updated Map) []Change {
 	var changes []Change
 	for vb := range max(len(old), len(updated)) {
@@ -81,8 +81,8 @@ func Diff(old, updated Map) []Change {
 	return changes
 }
 
-// Cost is the cost of getting from one map to another. [Generate] minimises it: first the number of copies to build, then the number of vbuckets
-// whose active changes.
+// Cost is the cost of getting from one map to another. [Generate] minimises it: first the number of
+// copies to build, then the number of vbuckets whose active changes.
 type Cost struct {
 	// NewCopies is the number of members in new chains that are not in the old ones.
 	NewCopies int
@@ -98,8 +98,8 @@ func (c Cost) Less(other Cost) bool {
 	return c.ActiveChanges < other.ActiveChanges
 }
 
-// Moving returns the cost of getting from old to updated, which must have the same number of vbuckets. A nil old means
-// a bucket without copies.
+// Moving returns the cost of getting from old to updated, which must have the same number of
+// vbuckets. A nil old means a bucket without copies.
 func Moving(old, updated Map) Cost {
 	var cost Cost
 	for _, change := range Diff(old, updated) {
@@ -115,8 +115,9 @@ func Moving(old, updated Map) Cost {
 	return cost
 }
 
-// Failover returns the map after a hard failover of nodes, with [Chain.Without] for every chain: the first remaining
-// replica becomes active. A vbucket without remaining copies is lost; its chain is all undefined.
+// Failover returns the map after a hard failover of nodes, with [Chain.Without] for every chain:
+// the first remaining replica becomes active. A vbucket without remaining copies is lost; its chain
+// is all undefined.
 func Failover(m Map, nodes ...string) Map {
 	left := make(Map, len(m))
 	for vb, chain := range m {
@@ -125,8 +126,9 @@ func Failover(m Map, nodes ...string) Map {
 	return left
 }
 
-// GracefulFailover returns the map that moves the actives off the given nodes wherever another copy can take over. In each chain, the other members
-// come first, then the given nodes, and then the undefined members. Within these groups, the old order is kept.
+// GracefulFailover returns the map that moves the actives off the given nodes wherever another copy
+// can take over. In each chain, the other members come first, then the given nodes, and then the
+// undefined members. Within these groups, the old order is kept.
 func GracefulFailover(m Map, nodes ...string) Map {
 	ordered := make(Map, len(m))
 	for vb, chain := range m {
@@ -143,8 +145,8 @@ type Stream struct {
 	Producer, Consumer string
 }
 
-// WantedStreams lists the replica streams that a map needs: from every defined active to each of its defined replicas,
-// sorted by vbucket and position.
+// WantedStreams lists the replica streams that a map needs: from every defined active to each of
+// its defined replicas, sorted by vbucket and position.
 func WantedStreams(m Map) []Stream {
 	var streams []Stream
 	for vb, chain := range m {

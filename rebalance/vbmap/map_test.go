@@ -67,8 +67,8 @@ func TestMoving(t *testing.T) {
 	assert.False(t, Cost{1, 1}.Less(Cost{1, 1}))
 }
 
-// After a hard failover the remaining members keep their order, the first becomes active, and other chains stay the
-// same.
+// After a hard failover the remaining members keep their order, the first becomes active, and other
+// chains stay the same.
 func TestFailover(t *testing.T) {
 	m := Map{{"a", "b", "c"}, {"b", "a", "c"}, {"c", "b", Undefined}, {"a", Undefined, Undefined}}
 	assert.Equal(t, Map{
@@ -138,7 +138,11 @@ func TestValidate(t *testing.T) {
 		{Chain{"a", "b", "a"}, 2, ErrTwice, `vb 0 [a b a]: the same node appears twice in a chain: "a" at position 2`},
 		{Chain{"a", Undefined, "b"}, 1, ErrGap, `vb 0 [a - b]: the chain has an empty slot before an assigned node: position 1`},
 		{Chain{"a", "x", "b"}, 1, ErrUnknownNode, `vb 0 [a x b]: unknown node in a chain: "x" at position 1`},
-		{Chain{"a", "b", Undefined}, 2, ErrUndefined, `vb 0 [a b -]: the chain has an empty slot, although there are enough nodes to fill it: position 2`},
+		{
+			Chain{"a", "b", Undefined},
+			2, ErrUndefined,
+			`vb 0 [a b -]: the chain has an empty slot, although there are enough nodes to fill it: position 2`,
+		},
 	} {
 		err := Validate(Map{test.chain}, rules)
 		require.EqualError(t, err, test.text)
@@ -150,7 +154,8 @@ func TestValidate(t *testing.T) {
 	}
 	err := Validate(Map{{"a", "a", "b"}, {"a", "b", "c"}, {"b", "b", "c"}}, rules)
 	require.EqualError(t, err, "wrong number of vbuckets: 3, not 1\n"+
-		"vb 0 [a a b]: the same node appears twice in a chain: \"a\" at position 1\nvb 2 [b b c]: the same node appears twice in a chain: \"b\" at position 1")
+		"vb 0 [a a b]: the same node appears twice in a chain: \"a\" at position 1\n"+
+		"vb 2 [b b c]: the same node appears twice in a chain: \"b\" at position 1")
 	require.ErrorIs(t, err, ErrVBuckets)
 }
 

@@ -5,15 +5,15 @@ import (
 	"slices"
 )
 
-// Earlier maps of a bucket are worth trying again: a node that was failed over and comes back finds the copies that it
-// left, a replacement node takes over its predecessor's role, and a rebalance that was stopped half-way continues to
-// the same target.
+// Earlier maps of a bucket are worth trying again: a node that was failed over and comes back finds
+// the copies that it left, a replacement node takes over its predecessor's role, and a rebalance
+// that was stopped half-way continues to the same target.
 
 // Past is a map that was balanced when it was made.
 type Past struct {
 	Map Map
-	// Nodes are the nodes that the map was made for, with their groups at the time. Nil means the members of the map,
-	// all in one group.
+	// Nodes are the nodes that the map was made for, with their groups at the time. Nil means the
+	// members of the map, all in one group.
 	Nodes []Node
 }
 
@@ -31,8 +31,8 @@ func (p Past) groups() map[string]string {
 	return groups
 }
 
-// readPast finds the copies that returning nodes may still have. These are nodes without a copy in the current map;
-// their copies are those of the newest past map that has them.
+// readPast finds the copies that returning nodes may still have. These are nodes without a copy in
+// the current map; their copies are those of the newest past map that has them.
 func (p *plan) readPast() {
 	p.left = make([][]int, p.params.VBuckets)
 	present := map[int]bool{}
@@ -61,8 +61,8 @@ func (p *plan) readPast() {
 	}
 }
 
-// reuse uses a past map as the plan, with its nodes replaced by current ones. It returns false if their number differs,
-// or the map is no longer good enough.
+// reuse uses a past map as the plan, with its nodes replaced by current ones. It returns false if
+// their number differs, or the map is no longer good enough.
 func (p *plan) reuse(past Past) bool {
 	if len(past.Map) != p.params.VBuckets {
 		return false
@@ -80,8 +80,8 @@ func (p *plan) reuse(past Past) bool {
 	return p.keepOf(renamed)
 }
 
-// successors maps the nodes of a past map to current ones. Nodes that still exist map to themselves as far as groups
-// allow; the others are paired so that as little as possible has to be built.
+// successors maps the nodes of a past map to current ones. Nodes that still exist map to themselves
+// as far as groups allow; the others are paired so that as little as possible has to be built.
 func (p *plan) successors(past Past) (map[string]string, bool) {
 	then := past.groups()
 	if len(then) != len(p.nodes) {
@@ -122,8 +122,8 @@ func (p *plan) successors(past Past) (map[string]string, bool) {
 // allGroups stands for every group.
 const allGroups = -1
 
-// pairGroups maps former groups to current ones of the same size, those with the most nodes in common first. If groups
-// do not matter or cannot be paired, one entry stands for all groups.
+// pairGroups maps former groups to current ones of the same size, those with the most nodes in
+// common first. If groups do not matter or cannot be paired, one entry stands for all groups.
 func (p *plan) pairGroups(then map[string]string) map[string]int {
 	one := map[string]int{"": allGroups}
 	sizes, now := map[string]int{}, make([]int, p.groups)
@@ -175,7 +175,8 @@ const (
 // mostToAssign bounds the number of nodes that are paired by cost; with more, any pairing will do.
 const mostToAssign = 128
 
-// assign pairs each node that is gone with a new node, and returns the new nodes in the order of gone.
+// assign pairs each node that is gone with a new node, and returns the new nodes in the
+// order of gone.
 func (p *plan) assign(past Map, gone []string, added []int) []int {
 	if len(gone) < 2 || len(gone) > mostToAssign {
 		return added
@@ -204,7 +205,8 @@ func (p *plan) assign(past Map, gone []string, added []int) []int {
 	return chosen
 }
 
-// costOfPairs returns, for each pair of a departed and a new node, the cost of giving the new node the departed one's copies.
+// costOfPairs returns, for each pair of a departed and a new node, the cost of giving the new node
+// the departed one's copies.
 func (p *plan) costOfPairs(past Map, gone []string, added []int) [][]int64 {
 	cost := make([][]int64, len(gone))
 	rows, columns := map[string]int{}, map[int]int{}

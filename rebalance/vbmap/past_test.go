@@ -63,7 +63,8 @@ func TestANodeThatIsAddedBackGetsItsOldVBuckets(t *testing.T) {
 	})
 }
 
-// The same holds if the cluster was rebalanced without it meanwhile: its old copies are still preferred.
+// The same holds if the cluster was rebalanced without it meanwhile: its old copies are still
+// preferred.
 func TestANodeThatIsAddedBackAfterARebalanceGetsItsOldCopies(t *testing.T) {
 	long.Only(t)
 	for _, test := range []struct{ nodes, replicas, more int }{{4, 1, 0}, {5, 2, 0}, {15, 1, 0}, {4, 1, 1}, {15, 1, 1}} {
@@ -253,7 +254,8 @@ func cheapestPairs(p Params, before Map, gone, added []string) Cost {
 	return best
 }
 
-// If several nodes are gone and as many are new, they are paired at the lowest cost, whatever copies exist.
+// If several nodes are gone and as many are new, they are paired at the lowest cost, whatever
+// copies exist.
 func TestNewNodesArePairedAsCheaplyAsCanBe(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(2, 8).Draw(t, "nodes")
@@ -274,8 +276,8 @@ func TestNewNodesArePairedAsCheaplyAsCanBe(t *testing.T) {
 	})
 }
 
-// A past map is only a hint: whatever has happened to the cluster, it never causes more new copies, nor more changes of
-// actives, except when nodes get one active more or less.
+// A past map is only a hint: whatever has happened to the cluster, it never causes more new copies,
+// nor more changes of actives, except when nodes get one active more or less.
 func TestPastMapsCauseNoExtraMoves(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
@@ -296,8 +298,8 @@ func TestPastMapsCauseNoExtraMoves(t *testing.T) {
 	}
 }
 
-// If a node has changed its group, or was replaced by one of another group, the old map has the old groups and does not
-// help.
+// If a node has changed its group, or was replaced by one of another group, the old map has the old
+// groups and does not help.
 func TestAPastMapOfOtherGroupsIsNoReasonToMove(t *testing.T) {
 	p := Params{VBuckets: 128, Replicas: 1, Nodes: inGroups(9, 2)}
 	p.Current = generate(t, p)

@@ -6,33 +6,37 @@ import (
 	"slices"
 )
 
-// plan is a map being made. Nodes are numbers, shuffled for each plan so that no name is preferred. A plan is made in
-// three steps: the actives, the replica nodes of each active node, the replicas.
+// plan is a map being made. Nodes are numbers, shuffled for each plan so that no name is preferred.
+// A plan is made in three steps: the actives, the replica nodes of each active node, the replicas.
 type plan struct {
 	params Params
 	rng    *rand.Rand
 	// nodes is indexed by number.
 	nodes   []Node
 	numbers map[string]int
-	// group has the group number of each node, groups the number of groups; 1 if groups do not matter.
+	// group has the group number of each node, groups the number of groups; 1 if groups
+	// do not matter.
 	group  []int
 	groups int
-	// replicas is the number of replicas that each vbucket gets; less than requested if there are too few nodes.
+	// replicas is the number of replicas that each vbucket gets; less than requested if there are
+	// too few nodes.
 	replicas int
 
-	// held has, by vbucket, the nodes that have a copy and stay, in the order of the current chain. was is the current
-	// active if it stays, or -1.
+	// held has, by vbucket, the nodes that have a copy and stay, in the order of the current chain.
+	// was is the current active if it stays, or -1.
 	held [][]int
 	was  []int
-	// left has, by vbucket, nodes without any copy in the current map that may still have an old one of this vbucket.
+	// left has, by vbucket, nodes without any copy in the current map that may still have an old
+	// one of this vbucket.
 	left [][]int
 
-	// The result of the steps: the active by vbucket, the replica nodes by node, the replicas by vbucket.
+	// The result of the steps: the active by vbucket, the replica nodes by node, the
+	// replicas by vbucket.
 	active       []int
 	replicaNodes [][]int
 	replica      [][]int
-	// share is the number of replicas that each node should have, rounded down; activeShare the same for actives, and
-	// groupShare for the actives of each group, if groups matter.
+	// share is the number of replicas that each node should have, rounded down; activeShare the
+	// same for actives, and groupShare for the actives of each group, if groups matter.
 	share, activeShare, groupShare []int
 	// exact says, by node, whether its share of replicas is a whole number.
 	exact []bool
@@ -122,8 +126,9 @@ func (p *plan) byActive() [][]int {
 	return vbuckets
 }
 
-// chains is the finished map. Existing members come first, in their old order, so that unchanged chains stay the same.
-// The first replica is promoted in a failover, so new replicas are ordered to spread that position evenly.
+// chains is the finished map. Existing members come first, in their old order, so that unchanged
+// chains stay the same. The first replica is promoted in a failover, so new replicas are ordered to
+// spread that position evenly.
 func (p *plan) chains() Map {
 	m := make(Map, p.params.VBuckets)
 	first := make([]int, len(p.nodes))

@@ -22,7 +22,8 @@ func (p *plan) activeNames() []string {
 	return names
 }
 
-// A copy is worth more than any number of changes of actives: actives are passed on along nodes that have copies.
+// A copy is worth more than any number of changes of actives: actives are passed on along nodes
+// that have copies.
 func TestActivesGoWhereCopiesAre(t *testing.T) {
 	for seed := range uint64(20) {
 		p := planFor(t, Params{
@@ -37,7 +38,8 @@ func TestActivesGoWhereCopiesAre(t *testing.T) {
 	}
 }
 
-// A missing copy is built where the active will be, so that the node with the other copy takes no part in the move.
+// A missing copy is built where the active will be, so that the node with the other copy takes no
+// part in the move.
 func TestMissingCopiesAreBuiltForTheNewActive(t *testing.T) {
 	for seed := range uint64(20) {
 		p := planFor(t, Params{

@@ -2,10 +2,10 @@ package vbmap
 
 import "slices"
 
-// If only a few replica nodes are allowed, or there are many vbuckets, replicas are placed in two steps. First each
-// pair of active node and replica node gets a number of replicas; that does not depend on the number of vbuckets.
-// Then, vbuckets are chosen for one active node at a time, which gives many small flow problems instead of one large
-// one.
+// If only a few replica nodes are allowed, or there are many vbuckets, replicas are placed in two
+// steps. First each pair of active node and replica node gets a number of replicas; that does not
+// depend on the number of vbuckets. Then, vbuckets are chosen for one active node at a time, which
+// gives many small flow problems instead of one large one.
 
 // shareReplicas gives every vbucket its replicas, like [plan.placeReplicas].
 func (p *plan) shareReplicas() {
@@ -16,7 +16,8 @@ func (p *plan) shareReplicas() {
 	}
 }
 
-// quotas returns, by active node and index of the replica node, the number of replicas that it gets.
+// quotas returns, by active node and index of the replica node, the number of replicas
+// that it gets.
 func (p *plan) quotas(byActive [][]int) [][]int {
 	nodes, pairs := len(p.nodes), 0
 	for _, replicaNodes := range p.replicaNodes {
@@ -52,7 +53,8 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 				gateways[p.group[replicaNode]] = gateway
 				p.addGateway(f, nodes+activeNode, gateway, all, p.group[replicaNode] == p.group[activeNode])
 			}
-			// In order of cost: its current replicas, its old copies, its even share, and then any others.
+			// In order of cost: its current replicas, its old copies, its even share,
+			// and then any others.
 			room, even := all, (p.replicas*all+len(replicaNodes)-1)/len(replicaNodes)
 			arcs[activeNode] = append(arcs[activeNode], len(f.edges))
 			for _, part := range [4]struct {
@@ -80,7 +82,8 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 	return quotas
 }
 
-// addGateway adds the vertex through which replicas enter a group: one replica of each vbucket costs nothing, unless the active is in the group.
+// addGateway adds the vertex through which replicas enter a group: one replica of each vbucket
+// costs nothing, unless the active is in the group.
 func (p *plan) addGateway(f *flow, from, gateway, vbuckets int, home bool) {
 	switch {
 	case p.groups == 1:
@@ -93,11 +96,13 @@ func (p *plan) addGateway(f *flow, from, gateway, vbuckets int, home bool) {
 	}
 }
 
-// distribute places the replicas of an active node's vbuckets, as many on each replica node as its quota says.
+// distribute places the replicas of an active node's vbuckets, as many on each replica node as its
+// quota says.
 func (p *plan) distribute(activeNode int, vbuckets, quotas []int) {
 	replicaNodes := p.replicaNodes[activeNode]
 	source, sink := len(replicaNodes), len(replicaNodes)+1
-	f := newFlow(len(replicaNodes)+2+len(vbuckets)*(1+min(p.groups, len(replicaNodes))), len(vbuckets)*(1+3*len(replicaNodes))+2*len(replicaNodes))
+	f := newFlow(len(replicaNodes)+2+len(vbuckets)*(1+min(p.groups, len(replicaNodes))),
+		len(vbuckets)*(1+3*len(replicaNodes))+2*len(replicaNodes))
 	for i, quota := range quotas {
 		f.connect(i, sink, quota, 0)
 		f.connect(i, sink, len(vbuckets), replicaTooMany)

@@ -5,11 +5,12 @@ import (
 	"slices"
 )
 
-// The fewer replica nodes an active node has, the fewer connections there are, and the fewer pairs of nodes whose failure
-// loses data. So the replicas of a node's actives are placed only on its replica nodes. These are chosen here, taking
-// existing replicas into account.
+// The fewer replica nodes an active node has, the fewer connections there are, and the fewer pairs
+// of nodes whose failure loses data. So the replicas of a node's actives are placed only on its
+// replica nodes. These are chosen here, taking existing replicas into account.
 
-// mostCandidates bounds vbuckets × replica nodes if there is no limit, and so the work of placing replicas.
+// mostCandidates bounds vbuckets × replica nodes if there is no limit, and so the work of placing
+// replicas.
 const mostCandidates = 1 << 22
 
 // chooseReplicaNodes chooses each node's replica nodes.
@@ -37,9 +38,11 @@ func (p *plan) chooseReplicaNodes() {
 type relation struct {
 	*plan
 	limit int
-	// uses counts, by active node and possible replica node, the vbuckets of the first that the second has a copy of.
+	// uses counts, by active node and possible replica node, the vbuckets of the first that the
+	// second has a copy of.
 	uses []map[int]int
-	// even is, by active node, the number of replicas that each replica node gets in an even spread.
+	// even is, by active node, the number of replicas that each replica node gets in an
+	// even spread.
 	even []int
 	// activeNodes counts, by node, the active nodes that it is a replica node of.
 	activeNodes []int
@@ -69,7 +72,8 @@ func newRelation(p *plan, limit int) *relation {
 	return r
 }
 
-// uses counts, by active node and other node, the vbuckets of the first that the second has a copy of.
+// uses counts, by active node and other node, the vbuckets of the first that the second
+// has a copy of.
 func (p *plan) uses(byActive, copies [][]int) []map[int]int {
 	uses := make([]map[int]int, len(p.nodes))
 	for node, vbuckets := range byActive {
@@ -104,7 +108,8 @@ func (r *relation) replace(activeNode, place, replicaNode int) {
 	r.add(activeNode, replicaNode)
 }
 
-// keep chooses as replica nodes those whose copies can stay, the most useful first. It leaves room for other groups.
+// keep chooses as replica nodes those whose copies can stay, the most useful first. It leaves room
+// for other groups.
 func (r *relation) keep() {
 	for activeNode, uses := range r.uses {
 		useful := make([]int, 0, len(uses))
@@ -122,7 +127,8 @@ func (r *relation) keep() {
 	}
 }
 
-// groupsMissing is how many replica nodes in other groups activeNode still needs, besides those it has and next.
+// groupsMissing is how many replica nodes in other groups activeNode still needs, besides those it
+// has and next.
 func (r *relation) groupsMissing(activeNode, next int) int {
 	if r.groups == 1 {
 		return 0
@@ -138,7 +144,8 @@ func (r *relation) groupsMissing(activeNode, next int) int {
 	return max(0, min(r.replicas, r.groups-1)-(len(seen)-1), min(r.replicas, len(r.nodes)-r.size[home])-away)
 }
 
-// admit lets nodes below their share, such as new ones, replace replica nodes that are above theirs.
+// admit lets nodes below their share, such as new ones, replace replica nodes that are
+// above theirs.
 func (r *relation) admit() {
 	for _, node := range r.rng.Perm(len(r.nodes)) {
 		for r.surplus[node] < 0 && r.makeRoom(node) {
@@ -146,7 +153,8 @@ func (r *relation) admit() {
 	}
 }
 
-// makeRoom makes a node a replica node of one more active node. It returns false if no other replica node can be spared.
+// makeRoom makes a node a replica node of one more active node. It returns false if no other
+// replica node can be spared.
 func (r *relation) makeRoom(node int) bool {
 	activeNode, place := r.dispensable(node)
 	if activeNode >= 0 {
@@ -155,8 +163,8 @@ func (r *relation) makeRoom(node int) bool {
 	return activeNode >= 0
 }
 
-// dispensable finds a replica node that node can replace: the one with the largest surplus, and among these the one that is least
-// useful to its active node. activeNode is -1 if there is none.
+// dispensable finds a replica node that node can replace: the one with the largest surplus, and
+// among these the one that is least useful to its active node. activeNode is -1 if there is none.
 func (r *relation) dispensable(node int) (activeNode, place int) {
 	activeNode = -1
 	most, least := r.surplus[node], 0
@@ -178,7 +186,8 @@ func (r *relation) dispensable(node int) (activeNode, place int) {
 	return activeNode, place
 }
 
-// onlyOfItsGroup reports whether groups are in use and replicaNode is activeNode's only replica node in its group.
+// onlyOfItsGroup reports whether groups are in use and replicaNode is activeNode's only replica
+// node in its group.
 func (r *relation) onlyOfItsGroup(activeNode, replicaNode int) bool {
 	if r.groups == 1 || r.closer(activeNode, replicaNode) {
 		return false
@@ -193,8 +202,8 @@ func (r *relation) closer(activeNode, node int) bool {
 	return r.groups > 1 && r.group[activeNode] == r.group[node]
 }
 
-// fill gives every node as many replica nodes as allowed: from other groups first, then those with the fewest active
-// nodes.
+// fill gives every node as many replica nodes as allowed: from other groups first, then those with
+// the fewest active nodes.
 func (r *relation) fill() {
 	rank := r.rng.Perm(len(r.nodes))
 	for range r.limit {

@@ -2,10 +2,11 @@ package vbmap
 
 import "slices"
 
-// Costs of a unit of flow when replicas are placed. Each outweighs all the smaller costs that a single change can save.
+// Costs of a unit of flow when replicas are placed. Each outweighs all the smaller costs that a
+// single change can save.
 const (
-	// Building more copies on a replica node than an even spread would, or giving the surplus replica to a node that
-	// has a surplus active.
+	// Building more copies on a replica node than an even spread would, or giving the surplus
+	// replica to a node that has a surplus active.
 	replicaUneven = 1
 	// The cost of building a copy from scratch instead of from an old one.
 	replicaWhole = int64(1) << 12
@@ -17,11 +18,12 @@ const (
 	replicaSameGroup = int64(1) << 56
 )
 
-// mostAtOnce is the limit, in vbuckets × replica nodes, for placing all replicas with one flow; see shareReplicas.
+// mostAtOnce is the limit, in vbuckets × replica nodes, for placing all replicas with one flow; see
+// shareReplicas.
 const mostAtOnce = 1 << 16
 
-// placeReplicas gives every vbucket its replicas on the replica nodes of its active: in separate groups, evenly spread,
-// and with as few copies to build as possible.
+// placeReplicas gives every vbucket its replicas on the replica nodes of its active: in separate
+// groups, evenly spread, and with as few copies to build as possible.
 func (p *plan) placeReplicas() {
 	p.replica = make([][]int, p.params.VBuckets)
 	if p.replicas == 0 {
@@ -45,8 +47,9 @@ func (p *plan) placeReplicas() {
 	}
 }
 
-// replicaNet is the flow from vbuckets to nodes. Existing copies go straight to their node; those to build go through a
-// vertex for the pair of active node and replica node, so that they are spread.
+// replicaNet is the flow from vbuckets to nodes. Existing copies go straight to their node; those
+// to build go through a vertex for the pair of active node and replica node, so that they are
+// spread.
 type replicaNet struct {
 	*plan
 	f            *flow
@@ -94,9 +97,9 @@ func newReplicaNet(p *plan) *replicaNet {
 	return n
 }
 
-// steps divides the replicas beyond a node's share into steps, each more expensive than the one before. The first are
-// single replicas; later ones get longer, or there would be too many. Only uneven groups get that far, and are levelled
-// afterwards.
+// steps divides the replicas beyond a node's share into steps, each more expensive than the one
+// before. The first are single replicas; later ones get longer, or there would be too many. Only
+// uneven groups get that far, and are levelled afterwards.
 func (p *plan) steps() []int {
 	const fine = 16
 	var steps []int
@@ -113,7 +116,8 @@ func (n *replicaNet) vertex() int {
 	return n.vertices - 1
 }
 
-// demand connects a node to the sink. The capacity is the number of replicas that the node can take.
+// demand connects a node to the sink. The capacity is the number of replicas that the
+// node can take.
 func (n *replicaNet) demand(node int, activeTooMany bool, steps []int) {
 	n.f.connect(node, n.sink, n.share[node], 0)
 	preference := int64(0)
@@ -153,8 +157,8 @@ func (n *replicaNet) offer(vb int) {
 	}
 }
 
-// gateway is the vertex between a vbucket and the nodes of a group: the first replica there is free, unless the active is
-// in the group.
+// gateway is the vertex between a vbucket and the nodes of a group: the first replica there is
+// free, unless the active is in the group.
 func (n *replicaNet) gateway(here int, gateways map[int]int, group, home int) int {
 	gateway, ok := gateways[group]
 	if ok {

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Costs of a unit of flow when all copies are placed together. Each outweighs all the smaller costs that a single
-// change can save.
+// Costs of a unit of flow when all copies are placed together. Each outweighs all the smaller costs
+// that a single change can save.
 const (
 	// Doing several things for one vbucket when fewer would be enough.
 	seatBusy = 1
@@ -18,14 +18,15 @@ const (
 	seatToBuild = int64(1) << 32
 	// Having one copy more than the share, rounded down.
 	seatTooMany = int64(1) << 44
-	// Having one active more than the share, rounded down. That matters more than any balance of replicas.
+	// Having one active more than the share, rounded down. That matters more than any balance of
+	// replicas.
 	seatActiveTooMany = int64(1) << 50
 	// The cost of sharing a group with another copy although another group has none.
 	seatSameGroup = int64(1) << 56
 )
 
-// seats is a flow from vbuckets to nodes. Nodes with a copy are connected directly. For copies to build, all nodes of a
-// group are equal, so they share one vertex, and are assigned afterwards.
+// seats is a flow from vbuckets to nodes. Nodes with a copy are connected directly. For copies to
+// build, all nodes of a group are equal, so they share one vertex, and are assigned afterwards.
 type seats struct {
 	*plan
 	f            *flow
@@ -71,7 +72,8 @@ func (s *seats) row() *row {
 	return r
 }
 
-// demand connects the nodes with the sink: each gets its share of actives and of replicas, rounded down or up.
+// demand connects the nodes with the sink: each gets its share of actives and of replicas, rounded
+// down or up.
 func (s *seats) demand(actives, replicas *row) {
 	for node := range s.nodes {
 		s.f.connect(actives.node+node, s.sink, s.activeShare[node], 0)
@@ -96,8 +98,9 @@ func (s *seats) costOfCopy(vb, node int) int64 {
 	return seatToBuild + seatWhole
 }
 
-// offer lets a vbucket have up to most copies in a group, at each node's own cost. If most is more than one, all nodes
-// are connected directly, because the same node could otherwise be chosen twice.
+// offer lets a vbucket have up to most copies in a group, at each node's own cost. If most is more
+// than one, all nodes are connected directly, because the same node could otherwise be chosen
+// twice.
 func (s *seats) offer(r *row, vb, from, group, most int, cost func(node int) int64) {
 	if most > 1 {
 		for node, other := range s.group {
@@ -117,8 +120,8 @@ func (s *seats) offer(r *row, vb, from, group, most int, cost func(node int) int
 	r.offers[vb] = append(r.offers[vb], offer{s.f.connect(from, r.hub+group, 1, cost(nobody)), -1 - group})
 }
 
-// chosenNodes returns, by vbucket, the nodes that get the copies of a row. Places taken through a hub are assigned to the
-// vbuckets in the given order, so that neighbours get different nodes.
+// chosenNodes returns, by vbucket, the nodes that get the copies of a row. Places taken through a
+// hub are assigned to the vbuckets in the given order, so that neighbours get different nodes.
 func (s *seats) chosenNodes(r *row, order []int) [][]int {
 	free := make([][]int, s.groups)
 	for group := range free {
@@ -141,8 +144,8 @@ func (s *seats) chosenNodes(r *row, order []int) [][]int {
 	return members
 }
 
-// interleave lists the places on the nodes of a group that were taken through its hub, with those of the same node as
-// far apart as possible.
+// interleave lists the places on the nodes of a group that were taken through its hub, with those
+// of the same node as far apart as possible.
 func (s *seats) interleave(r *row, group int) []int {
 	type place struct {
 		at   float64

@@ -17,8 +17,9 @@ func (p *plan) settle() {
 	}
 }
 
-// replan makes the plan a second time, now that the replica nodes are chosen and it is known which replicas can stay with which
-// active. It returns false, and leaves the plan unchanged, if the result is no better.
+// replan makes the plan a second time, now that the replica nodes are chosen and it is known which
+// replicas can stay with which active. It returns false, and leaves the plan unchanged, if the
+// result is no better.
 func (p *plan) replan() bool {
 	if p.params.Current == nil || p.params.VBuckets*(p.params.replicaNodes()+p.replicas) > mostAtOnce {
 		return false
@@ -32,11 +33,13 @@ func (p *plan) replan() bool {
 	return true
 }
 
-// With groups, each vbucket's home group must be known: the server group of its active. Then no node can be chosen for both the
-// active and a replica, and one flow places all copies at the lowest cost.
+// With groups, each vbucket's home group must be known: the server group of its active. Then no
+// node can be chosen for both the active and a replica, and one flow places all copies at the
+// lowest cost.
 
-// settleApart places everything from scratch, but keeps each active in its group. Its starting plan is a valid solution, so the
-// result is never worse. It returns false if some replicas have to share the group of their active.
+// settleApart places everything from scratch, but keeps each active in its group. Its starting plan
+// is a valid solution, so the result is never worse. It returns false if some replicas have to
+// share the group of their active.
 func (p *plan) settleApart() bool {
 	if !p.roomApart() {
 		return false
@@ -48,8 +51,8 @@ func (p *plan) settleApart() bool {
 	return p.take(p.seatApart(homes))
 }
 
-// take adopts the result of a flow as the plan. It returns false if actives are missing or uneven, because no such map
-// has all of them in these groups.
+// take adopts the result of a flow as the plan. It returns false if actives are missing or uneven,
+// because no such map has all of them in these groups.
 func (p *plan) take(active, replica [][]int) bool {
 	counts, chosen := make([]int, len(p.nodes)), make([]int, len(active))
 	for vb, nodes := range active {
@@ -78,12 +81,14 @@ func (p *plan) roomApart() bool {
 	return true
 }
 
-// openRounds is how many rounds may choose the active's group freely. In the second, only the vbuckets that came out wrong have their group
-// fixed. After that all groups are fixed, so that the search ends.
+// openRounds is how many rounds may choose the active's group freely. In the second, only the
+// vbuckets that came out wrong have their group fixed. After that all groups are fixed, so that the
+// search ends.
 const openRounds = 2
 
-// placeApart also chooses the server group of each vbucket's active. A vbucket without a chosen group may get two actives or none; then a group is
-// chosen for it, and everything is placed again. It returns false if some replicas have to share the group of their active.
+// placeApart also chooses the server group of each vbucket's active. A vbucket without a chosen
+// group may get two actives or none; then a group is chosen for it, and everything is placed again.
+// It returns false if some replicas have to share the group of their active.
 func (p *plan) placeApart() bool {
 	if !p.roomApart() {
 		return false
@@ -116,8 +121,8 @@ func (p *plan) isApart(active, replica []int) bool {
 	return len(active) == 1 && !slices.ContainsFunc(replica, func(node int) bool { return p.group[node] == p.group[active[0]] })
 }
 
-// homes returns the group of each active. Where there is no active, or a replica shares its group, a group is chosen, at
-// the lowest cost and so that each group gets its share.
+// homes returns the group of each active. Where there is no active, or a replica shares its group,
+// a group is chosen, at the lowest cost and so that each group gets its share.
 func (p *plan) homes(active, replica [][]int) (homes, wrong []int) {
 	homes = make([]int, len(active))
 	left := slices.Clone(p.groupShare)
@@ -212,8 +217,8 @@ func (s *seats) offerBoth(actives, replicas *row, vb int) {
 		if most > 1 {
 			s.f.connect(here, gateway, most-1, seatSameGroup)
 		}
-		// A change of active has two halves: the old node stops being active, and another one starts. All costs are
-		// half a change higher, so that none is negative.
+		// A change of active has two halves: the old node stops being active, and another one
+		// starts. All costs are half a change higher, so that none is negative.
 		s.offer(actives, vb, gateway, group, 1, func(node int) int64 {
 			if node == s.was[vb] && node != nobody {
 				return 0
@@ -262,7 +267,8 @@ func (s *seats) offerReplicas(r *row, vb, home int) {
 	}
 }
 
-// gateway is a vertex that lets one copy of a vbucket through, if there are several paths into a group.
+// gateway is a vertex that lets one copy of a vbucket through, if there are several
+// paths into a group.
 func (s *seats) gateway(vb, from, group int) int {
 	for _, some := range [2][]int{s.held[vb], s.left[vb]} {
 		for _, node := range some {

@@ -2,11 +2,12 @@ package vbmap
 
 import "math"
 
-// A node's share of copies depends on its weight and, for replicas, on the groups: replicas of a group's actives are
-// all in other groups, so the nodes of a small group get more of them than those of a large one. The groups as a whole
-// limit how even the nodes can be.
+// A node's share of copies depends on its weight and, for replicas, on the groups: replicas of a
+// group's actives are all in other groups, so the nodes of a small group get more of them than
+// those of a large one. The groups as a whole limit how even the nodes can be.
 
-// setShares computes the actives and replicas that each node should have, rounded down, and the actives of each group.
+// setShares computes the actives and replicas that each node should have, rounded down, and the
+// actives of each group.
 func (p *plan) setShares() {
 	weights, sum := p.weights()
 	p.activeShare, p.share, p.exact = make([]int, len(p.nodes)), make([]int, len(p.nodes)), make([]bool, len(p.nodes))
@@ -54,8 +55,8 @@ func (p *plan) groupSums() groupSums {
 // fewReplicas is the number of replicas per node up to which one more or less matters.
 const fewReplicas = 100
 
-// wholeActives rounds each group's share of actives, preferably towards its current number. The rounding must not make
-// the groups' numbers of replicas less even.
+// wholeActives rounds each group's share of actives, preferably towards its current number. The
+// rounding must not make the groups' numbers of replicas less even.
 func (p *plan) wholeActives(g groupSums) []int {
 	whole, most := p.nearestActives(g)
 	least, many, _ := extremes(g.loads(p.replicas), nil, nil)
@@ -98,8 +99,8 @@ func extremes(loads []float64, mayBeLeast, mayBeLargest func(group int) bool) (l
 	return least, largest, at
 }
 
-// nearestActives returns, by group, the number of actives that is closest to the current one while each node has its
-// share, and the largest number allowed.
+// nearestActives returns, by group, the number of actives that is closest to the current one while
+// each node has its share, and the largest number allowed.
 func (p *plan) nearestActives(g groupSums) (whole, most []int) {
 	whole, most = make([]int, p.groups), make([]int, p.groups)
 	now, left := make([]int, len(p.nodes)), p.params.VBuckets
@@ -131,8 +132,8 @@ func (p *plan) nearestActives(g groupSums) (whole, most []int) {
 	return whole, most
 }
 
-// loads is the number of replicas that a node of weight 1 gets in each group, if copies are separated as far as
-// possible and spread as evenly as that allows.
+// loads is the number of replicas that a node of weight 1 gets in each group, if copies are
+// separated as far as possible and spread as evenly as that allows.
 func (g groupSums) loads(replicas int) []float64 {
 	var loads []float64
 	if replicas < len(g.size) {
@@ -146,8 +147,9 @@ func (g groupSums) loads(replicas int) []float64 {
 	return loads
 }
 
-// apart is the number of replicas in each group if there are enough groups for all copies: a group has at most one of
-// each vbucket. Groups that would get more get one of every vbucket, and the others share the rest.
+// apart is the number of replicas in each group if there are enough groups for all copies: a group
+// has at most one of each vbucket. Groups that would get more get one of every vbucket, and the
+// others share the rest.
 func (g groupSums) apart(replicas int) []float64 {
 	total := 0.0
 	for _, actives := range g.actives {
@@ -179,15 +181,17 @@ func (g groupSums) apart(replicas int) []float64 {
 	}
 }
 
-// crowdedLoads is the number of replicas in each group if there are fewer groups than copies, so two or three: each group has at least one
-// copy of a vbucket, and the active's group gets no second one while the others have free nodes.
+// crowdedLoads is the number of replicas in each group if there are fewer groups than copies, so
+// two or three: each group has at least one copy of a vbucket, and the active's group gets no
+// second one while the others have free nodes.
 func (g groupSums) crowdedLoads(replicas int) []float64 {
 	loads := make([]float64, len(g.size))
 	nodes := 0
 	for _, size := range g.size {
 		nodes += size
 	}
-	// choice is a set of replicas that can go to either of two groups, and how many go to the first.
+	// choice is a set of replicas that can go to either of two groups, and how many go
+	// to the first.
 	type choice struct {
 		groups       [2]int
 		extra, first float64

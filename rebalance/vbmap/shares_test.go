@@ -18,8 +18,8 @@ func inGroups(n, groups int) []Node {
 	return nodes
 }
 
-// However large a cluster is, the nodes of a group have equal numbers of replicas, and those of different groups differ
-// only as much as the sizes of the groups require.
+// However large a cluster is, the nodes of a group have equal numbers of replicas, and those of
+// different groups differ only as much as the sizes of the groups require.
 func TestReplicasAreEvenInClustersOfAnySize(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
@@ -71,7 +71,8 @@ func TestSharesAddUp(t *testing.T) {
 					actives += share
 				}
 				assert.Equal(t, 1000, actives)
-				assert.InDelta(t, 1000*replicas-nodes/2, sum, float64(nodes)/2+0.5, "%d nodes in %d groups, %d replicas", nodes, groups, replicas)
+				assert.InDelta(t, 1000*replicas-nodes/2, sum, float64(nodes)/2+0.5,
+					"%d nodes in %d groups, %d replicas", nodes, groups, replicas)
 			}
 		}
 	}

@@ -6,12 +6,13 @@ import (
 	"slices"
 )
 
-// Nodes with the same number of copies hold equal amounts of data only if all vbuckets are equally large. If not,
-// copies are swapped: a large vbucket on a node with a lot of data for a smaller one on a node with less, if that costs
-// no extra copy or change of an active. Counts do not change.
+// Nodes with the same number of copies hold equal amounts of data only if all vbuckets are equally
+// large. If not, copies are swapped: a large vbucket on a node with a lot of data for a smaller one
+// on a node with less, if that costs no extra copy or change of an active. Counts do not change.
 
 const (
-	// Copies are only swapped if a node deviates from its share of the data by more than 1/sizeTolerance of that share.
+	// Copies are only swapped if a node deviates from its share of the data by more than
+	// 1/sizeTolerance of that share.
 	sizeTolerance = 16
 	// maxSize prevents sums from overflowing.
 	maxSize = int64(1) << 44
@@ -81,8 +82,8 @@ type sizeLeveller struct {
 	work int
 }
 
-// step makes one swap, between the fullest node and the emptiest possible one. It returns false if there is none. Every
-// swap reduces the sum of squares, so this ends.
+// step makes one swap, between the fullest node and the emptiest possible one. It returns false if
+// there is none. Every swap reduces the sum of squares, so this ends.
 func (l *sizeLeveller) step() bool {
 	l.work -= len(l.nodes)
 	order := make([]int, len(l.nodes))
@@ -120,7 +121,8 @@ func (l *sizeLeveller) exchange(from, to int) bool {
 				if slices.Contains(l.replica[vb], to) || l.active[vb] == to || l.costOf(vb, from, to, role)+cost > 0 {
 					continue
 				}
-				// The ideal vbucket to get in return is smaller by half of the gap between the two nodes.
+				// The ideal vbucket to get in return is smaller by half of the gap
+				// between the two nodes.
 				at, _ := slices.BinarySearchFunc(theirs, l.params.Sizes[vb]-gap/2, func(other int, size int64) int {
 					return cmp.Compare(l.params.Sizes[other], size)
 				})
@@ -141,7 +143,8 @@ func (l *sizeLeveller) exchange(from, to int) bool {
 	return true
 }
 
-// candidatesByCost returns the vbuckets of a node that another node can take, grouped by extra cost, ascending by size.
+// candidatesByCost returns the vbuckets of a node that another node can take, grouped by extra
+// cost, ascending by size.
 func (l *sizeLeveller) candidatesByCost(node, taker, role int) map[int][]int {
 	byCost := map[int][]int{}
 	for _, vb := range l.on[node][role] {
@@ -157,8 +160,8 @@ func (l *sizeLeveller) candidatesByCost(node, taker, role int) map[int][]int {
 	return byCost
 }
 
-// costOf is the extra cost of having a copy on another node: copies to build, which matter more than any change of
-// actives, and such changes.
+// costOf is the extra cost of having a copy on another node: copies to build, which matter more
+// than any change of actives, and such changes.
 func (l *sizeLeveller) costOf(vb, from, to, role int) int {
 	cost := l.toBuild(vb, to) - l.toBuild(vb, from)
 	if role == activeRole {

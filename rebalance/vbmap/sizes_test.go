@@ -78,8 +78,8 @@ func TestSizesAreEven(t *testing.T) {
 	}
 }
 
-// Sizes only decide between otherwise equal maps: they never cost a copy, a change of an active, balance, separation of
-// groups, or a replica node.
+// Sizes only decide between otherwise equal maps: they never cost a copy, a change of an active,
+// balance, separation of groups, or a replica node.
 func TestBalancingBySizeCausesNoExtraMoves(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := drawParams(t)
@@ -120,7 +120,8 @@ func TestBalancingBySizeCausesNoExtraMoves(t *testing.T) {
 	})
 }
 
-// replicaSpread is the largest difference in replicas between two nodes of a group; a difference of one counts as none.
+// replicaSpread is the largest difference in replicas between two nodes of a group; a difference of
+// one counts as none.
 func replicaSpread(m Map, nodes []Node) (spread int) {
 	spread = 1
 	replicas := map[string]int{}

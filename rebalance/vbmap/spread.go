@@ -2,9 +2,11 @@ package vbmap
 
 import "slices"
 
-// Two maps that need the same copies and takeovers can take different times to reach, because a node takes part in only a few moves at once, and
-// the busiest node finishes last. A node takes part in every move of a vbucket for which it was active, so it matters which vbuckets change.
-// This pass moves a change to another vbucket if that relieves busy nodes. The numbers of copies and takeovers stay the same.
+// Two maps that need the same copies and takeovers can take different times to reach, because a
+// node takes part in only a few moves at once, and the busiest node finishes last. A node takes
+// part in every move of a vbucket for which it was active, so it matters which vbuckets change.
+// This pass moves a change to another vbucket if that relieves busy nodes. The numbers of copies
+// and takeovers stay the same.
 
 const (
 	// A move that builds a copy keeps its nodes busy much longer than one that does not.
@@ -17,13 +19,14 @@ const (
 // spreader tracks how much each node has to do.
 type spreader struct {
 	exchanges
-	// source is the current active of each vbucket. Nodes that leave have numbers after all others; nobody if there is
-	// none.
+	// source is the current active of each vbucket. Nodes that leave have numbers after all others;
+	// nobody if there is none.
 	source []int
 	busy   []int64
 	// on has, by node and role, the vbuckets in which it has kept that role.
 	on [][2][]int
-	// kind is, by vbucket, a number for its source and the changes made to it; tried marks the kinds already looked at.
+	// kind is, by vbucket, a number for its source and the changes made to it; tried marks the
+	// kinds already looked at.
 	kind  []int
 	tried []bool
 	work  int
@@ -47,7 +50,9 @@ func (p *plan) spreadMoves() {
 }
 
 func newSpreader(p *plan) *spreader {
-	s := &spreader{exchanges: newExchanges(p), source: make([]int, p.params.VBuckets), on: make([][2][]int, len(p.nodes)), work: mostSpreadWork}
+	s := &spreader{
+		exchanges: newExchanges(p), source: make([]int, p.params.VBuckets), on: make([][2][]int, len(p.nodes)), work: mostSpreadWork,
+	}
 	leaving := map[string]int{}
 	for vb := range s.source {
 		s.source[vb] = nobody
@@ -134,8 +139,8 @@ func (s *spreader) count(vb int, sign int64) {
 	}
 }
 
-// pass shifts a planned change from one vbucket to another: the node that was to give up its copy of the first vbucket
-// gives up its copy of the second instead.
+// pass shifts a planned change from one vbucket to another: the node that was to give up its copy
+// of the first vbucket gives up its copy of the second instead.
 func (s *spreader) pass(vb, role int) bool {
 	if s.work <= 0 {
 		return false
@@ -145,7 +150,8 @@ func (s *spreader) pass(vb, role int) bool {
 			continue
 		}
 		for _, from := range s.held[vb] {
-			if !s.hadRole(vb, role, from) || slices.Contains(s.in(vb, role), from) || s.active[vb] == from || slices.Contains(s.replica[vb], from) {
+			if !s.hadRole(vb, role, from) || slices.Contains(s.in(vb, role), from) ||
+				s.active[vb] == from || slices.Contains(s.replica[vb], from) {
 				continue
 			}
 			if s.exchange(vb, place, role, from, to) {
@@ -156,7 +162,8 @@ func (s *spreader) pass(vb, role int) bool {
 	return false
 }
 
-// exchange finds the best other vbucket to move between these two nodes, so that the planned move of vb can be undone.
+// exchange finds the best other vbucket to move between these two nodes, so that the planned move
+// of vb can be undone.
 func (s *spreader) exchange(vb, place, role, from, to int) bool {
 	best, least := -1, int64(0)
 	build := s.toBuild(vb, to)

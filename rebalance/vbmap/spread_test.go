@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// busiest returns the number of moves with a new copy that the busiest node takes part in, and the average over all
-// nodes that were active or get a copy.
+// busiest returns the number of moves with a new copy that the busiest node takes part in, and the
+// average over all nodes that were active or get a copy.
 func busiest(current, m Map, nodes []Node) (most int, least float64) {
 	busy, sum := map[string]int{}, 0
 	for _, change := range Diff(current, m) {
@@ -40,7 +40,8 @@ func busiest(current, m Map, nodes []Node) (most int, least float64) {
 	return most, float64(sum) / float64(len(nodes))
 }
 
-// The last node to finish decides how long a rebalance takes. So when nodes leave, the remaining ones get about equal shares of the work.
+// The last node to finish decides how long a rebalance takes. So when nodes leave, the remaining
+// ones get about equal shares of the work.
 func TestMovesAreSpreadOverTheNodes(t *testing.T) {
 	for _, test := range []struct{ vbuckets, replicas, before, after int }{
 		{256, 1, 3, 2}, {1024, 1, 7, 5}, {512, 2, 6, 5}, {1024, 1, 12, 9}, {256, 1, 10, 6}, {1024, 1, 20, 15}, // with replica nodes
@@ -55,8 +56,9 @@ func TestMovesAreSpreadOverTheNodes(t *testing.T) {
 	}
 }
 
-// The same holds if a few nodes have too many copies. They have more to do than the others in any case, but not everything
-// that could be left to them: if two copies of a vbucket have to go, they go in one move.
+// The same holds if a few nodes have too many copies. They have more to do than the others in any
+// case, but not everything that could be left to them: if two copies of a vbucket have to go, they
+// go in one move.
 func TestRepairIsSpreadOverTheNodes(t *testing.T) {
 	p := Params{VBuckets: 256, Replicas: 1, Nodes: named(0, 8)}
 	p.Current = generate(t, p)

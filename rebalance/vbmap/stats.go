@@ -68,12 +68,14 @@ func (s Stats) spread(of func(Load) int) int {
 	return most - least
 }
 
-// balancedReplicaRange is the largest difference in replicas between two nodes of a map that needs no rebalance.
-// Generation gets within 1 if nothing prevents it, but a smaller difference than this is not worth moving data.
+// balancedReplicaRange is the largest difference in replicas between two nodes of a map that needs
+// no rebalance. Generation gets within 1 if nothing prevents it, but a smaller difference than this
+// is not worth moving data.
 const balancedReplicaRange = 5
 
-// Balanced reports whether the map needs no rebalance to serve exactly these nodes, assuming equal weights. That is the case if no other node has
-// copies, no copy is missing that a node could hold, the nodes' active counts differ by at most 1, and their replica counts differ by at most 5.
+// Balanced reports whether the map needs no rebalance to serve exactly these nodes, assuming equal
+// weights. That is the case if no other node has copies, no copy is missing that a node could hold,
+// the nodes' active counts differ by at most 1, and their replica counts differ by at most 5.
 func (m Map) Balanced(nodes ...string) bool {
 	if Validate(m, Rules{Nodes: nodes, Complete: true}) != nil {
 		return false

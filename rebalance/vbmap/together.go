@@ -2,16 +2,16 @@ package vbmap
 
 import "slices"
 
-// Placing the actives first can cost copies: a node may get a vbucket that it has to build, although it is losing the
-// replica of another. The other way round, placing copies first and then choosing the actives among them, builds as few
-// copies as possible, but ignores replica nodes and does not always end up even. So if replica nodes do not matter,
-// both ways are tried.
+// Placing the actives first can cost copies: a node may get a vbucket that it has to build,
+// although it is losing the replica of another. The other way round, placing copies first and then
+// choosing the actives among them, builds as few copies as possible, but ignores replica nodes and
+// does not always end up even. So if replica nodes do not matter, both ways are tried.
 
 // mostTogether is the limit, in vbuckets × nodes, for trying both ways.
 const mostTogether = 1 << 18
 
-// placeTogether gives every vbucket its copies and then chooses its active among them. It returns false if that cannot
-// be done evenly.
+// placeTogether gives every vbucket its copies and then chooses its active among them. It returns
+// false if that cannot be done evenly.
 func (p *plan) placeTogether() bool {
 	switch {
 	case p.params.Current == nil, p.params.replicaNodes() < len(p.nodes)-1, p.params.VBuckets*len(p.nodes) > mostTogether:
@@ -68,9 +68,9 @@ func (p *plan) placeCopies() [][]int {
 	return s.chosenNodes(r, order)
 }
 
-// placeCopiesApart is placeCopies with each copy in its own group. Which node can pass an active to which depends on
-// the groups, so actives and replicas are placed separately here, though a vbucket may get more or less than one
-// active.
+// placeCopiesApart is placeCopies with each copy in its own group. Which node can pass an active to
+// which depends on the groups, so actives and replicas are placed separately here, though a vbucket
+// may get more or less than one active.
 func (p *plan) placeCopiesApart() [][]int {
 	open := make([]int, p.params.VBuckets)
 	for vb := range open {
@@ -83,7 +83,8 @@ func (p *plan) placeCopiesApart() [][]int {
 	return members
 }
 
-// chooseActives chooses the actives among the members so that both they and the remaining replicas are even.
+// chooseActives chooses the actives among the members so that both they and the remaining replicas
+// are even.
 func (p *plan) chooseActives(members [][]int) bool {
 	vbuckets, nodes := p.params.VBuckets, len(p.nodes)
 	copies := make([]int, nodes)

@@ -52,7 +52,8 @@ func (e *ChainError) Unwrap() error { return e.Err }
 type Rules struct {
 	// VBuckets is the required number of chains; 0 accepts any.
 	VBuckets int
-	// Copies is the required length of every chain, the number of replicas plus 1; 0 accepts any, even different ones.
+	// Copies is the required length of every chain, the number of replicas plus 1; 0 accepts any,
+	// even different ones.
 	Copies int
 	// Nodes are the allowed members; nil accepts all.
 	Nodes []string
@@ -60,7 +61,9 @@ type Rules struct {
 	Complete bool
 }
 
-// Validate checks that no node appears twice in a chain, that undefined members come last, and that the map meets the given rules. It returns nil, or an error that joins one *[ChainError] for each invalid chain, describing that chain's first error. At most 16 chains are reported.
+// Validate checks that no node appears twice in a chain, that undefined members come last, and that
+// the map meets the given rules. It returns nil, or an error that joins one *[ChainError] for each
+// invalid chain, describing that chain's first error. At most 16 chains are reported.
 func Validate(m Map, rules Rules) error {
 	var errs []error
 	if rules.VBuckets != 0 && len(m) != rules.VBuckets {

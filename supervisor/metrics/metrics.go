@@ -1,6 +1,6 @@
-// Package metrics exports the processes and supervisors of a system to Prometheus: how many processes of each kind are
-// alive, how often supervisors restarted one or gave up, and how many callbacks and goroutines of dead processes are
-// still running.
+// Package metrics exports the processes and supervisors of a system to Prometheus: how many
+// processes of each kind are alive, how often supervisors restarted one or gave up, and how many
+// callbacks and goroutines of dead processes are still running.
 //
 // It is a separate package so that programs without Prometheus do not depend on it.
 //
@@ -8,7 +8,8 @@
 //	collector, err := metrics.New(ctx, system, events)
 //	err = registerer.Register(collector)
 //
-// To register several systems with one registerer, tell them apart with prometheus.WrapRegistererWith.
+// To register several systems with one registerer, tell them apart with
+// prometheus.WrapRegistererWith.
 package metrics
 
 import (
@@ -34,8 +35,8 @@ var (
 		"Callbacks and goroutines of dead processes that are still running.", nil, nil)
 )
 
-// Collector is a prometheus.Collector for one system. Safe for concurrent use. It counts while the system is open and
-// need not be stopped; unregister it yourself.
+// Collector is a prometheus.Collector for one system. Safe for concurrent use. It counts while the
+// system is open and need not be stopped; unregister it yourself.
 type Collector struct {
 	system *actors.System
 
@@ -44,11 +45,13 @@ type Collector struct {
 	giveUps  uint64
 }
 
-// New starts counting the supervisor events published on the events bus. It adds a process of kind "metrics" to the
-// system. The kinds given to actors.WithKind become label values, so use only a few different ones.
+// New starts counting the supervisor events published on the events bus. It adds a process of kind
+// "metrics" to the system. The kinds given to actors.WithKind become label values, so use only a
+// few different ones.
 func New(ctx context.Context, system *actors.System, events *actors.Bus[supervisor.Event]) (*Collector, error) {
 	c := &Collector{system: system, restarts: map[string]uint64{}}
-	// The process gets no messages. Counting happens in the publisher's goroutine, so nothing is lost or delayed.
+	// The process gets no messages. Counting happens in the publisher's goroutine, so nothing is
+	// lost or delayed.
 	pid, err := system.Start(ctx, &counting{}, actors.WithKind("metrics"))
 	if err != nil {
 		return nil, err

@@ -141,7 +141,8 @@ var (
 	backReference = regexp.MustCompile(`\brebalance\.([A-Z]\w*(?:\.[A-Z]\w*)?)`)
 )
 
-// summary returns the comment of an alias: the first sentence about its type, and a link to the rest.
+// summary returns the comment of an alias: the first sentence about its type, and a
+// link to the rest.
 func summary(name, text string) string {
 	sentence := backReference.ReplaceAllString(sentenceEnd.Split(text, 2)[0], "[$1]")
 	paragraph := &comment.Paragraph{Text: []comment.Text{comment.Plain(sentence + ". See [cluster." + name + "].")}}

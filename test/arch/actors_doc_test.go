@@ -76,7 +76,8 @@ func runProgram(t *testing.T, program string) {
 	assert.Contains(t, stderr.String(), "process_crashed")
 }
 
-// containsIndented reports whether source has the lines of block, all of which may be indented there.
+// containsIndented reports whether source has the lines of block, all of which may be
+// indented there.
 func containsIndented(source, block string) bool {
 	source = "\n" + source
 	for range 4 {

@@ -13,7 +13,8 @@ import (
 // advised matches a command in a text, or a placeholder for one.
 var advised = regexp.MustCompile(`\bshearpin (%s|[a-z]+)`)
 
-// notAdvised are texts that only look like advice: the command's own help, a file's origin, and a name in certificates.
+// notAdvised are texts that only look like advice: the command's own help, a file's origin, and a
+// name in certificates.
 var notAdvised = []string{"shearpin %s", "shearpin at", "shearpin managers"}
 
 // plans are the files whose commands are run or recorded, not advised.
@@ -31,7 +32,8 @@ func TestCommandsAreAdvisedInOnePlace(t *testing.T) {
 				return n.Tag == nil // the help of a flag
 			case *ast.BasicLit:
 				if found := advised.FindString(n.Value); n.Kind == token.STRING && found != "" {
-					assert.Truef(t, slices.Contains(notAdvised, found), "%s advises %q: that belongs to rebalance/internal/advice", s.at(n), found)
+					assert.Truef(t, slices.Contains(notAdvised, found),
+						"%s advises %q: that belongs to rebalance/internal/advice", s.at(n), found)
 				}
 			}
 			return true

@@ -11,7 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The table in docs/architecture.md has each package of rebalance/internal once, and one row for each layer, from the top down.
+// The table in docs/architecture.md has each package of rebalance/internal once, and one row for
+// each layer, from the top down.
 func TestArchitectureListsTheManagersPartsByLayer(t *testing.T) {
 	const internal = "rebalance/internal/"
 	packages := map[string]bool{}

@@ -55,12 +55,14 @@ func testFunctions(t *testing.T, dir string) map[string]*ast.FuncDecl {
 	return tests
 }
 
-// withoutRule removes the rule in words that may end the name of a numbered test: "h3_AResetFailsAdds" becomes "h3".
+// withoutRule removes the rule in words that may end the name of a numbered test:
+// "h3_AResetFailsAdds" becomes "h3".
 func withoutRule(name string) string {
 	return regexp.MustCompile(`_[A-Z][A-Za-z0-9]*$`).ReplaceAllString(name, "")
 }
 
-// rowsOf takes a test's name apart into the rows that it is named after; nil if it names something else too.
+// rowsOf takes a test's name apart into the rows that it is named after; nil if it names something
+// else too.
 func rowsOf(name string, rows []referenceRow) []referenceRow {
 	longest := slices.SortedFunc(slices.Values(rows), func(a, b referenceRow) int { return len(b.id) - len(a.id) })
 	var named []referenceRow
@@ -75,7 +77,8 @@ func rowsOf(name string, rows []referenceRow) []referenceRow {
 	return named
 }
 
-// A story shows rows of the reference: one written in Go is named after them, one in dcp/testdata names them in its first line.
+// A story shows rows of the reference: one written in Go is named after them, one in dcp/testdata
+// names them in its first line.
 type story struct {
 	name, comment string
 	rows          []referenceRow
@@ -99,7 +102,8 @@ func storiesOf(t *testing.T, kind string, rows []referenceRow) []story {
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		require.NoError(t, err)
-		for _, m := range regexp.MustCompile(`(?m)((?:^#.*\n)*)^(?:connection|replicator|manager|processes) (.*)$`).FindAllStringSubmatch(string(text), -1) {
+		for _, m := range regexp.MustCompile(`(?m)((?:^#.*\n)*)^(?:connection|replicator|manager|processes) (.*)$`).
+			FindAllStringSubmatch(string(text), -1) {
 			s := story{name: filepath.Base(file) + ": " + m[2], comment: m[1]}
 			for _, id := range strings.Fields(m[2]) {
 				i := slices.IndexFunc(rows, func(r referenceRow) bool { return r.id == id })
@@ -112,7 +116,8 @@ func storiesOf(t *testing.T, kind string, rows []referenceRow) []story {
 	return stories
 }
 
-// Every row of the reference has its story, or the list says why not; and where a row differs on purpose a story says how.
+// Every row of the reference has its story, or the list says why not; and where a row differs on
+// purpose a story says how.
 func TestEveryRowOfTheReferenceHasATestOrAReason(t *testing.T) {
 	for kind, rows := range referenceRows(t) {
 		reported, explained := map[string]bool{}, map[string]bool{}

@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// unwanted are modules that a program which embeds Shearpin must not get: each brings a cluster technology or a
-// framework that the program chooses for itself, or does not need.
+// unwanted are modules that a program which embeds Shearpin must not get: each brings a cluster
+// technology or a framework that the program chooses for itself, or does not need.
 var unwanted = []string{
 	"google.golang.org/grpc",
 	"k8s.io",

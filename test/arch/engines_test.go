@@ -9,11 +9,12 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// All access to a KV engine goes through commands. Only the code that executes them has connections, and only agents set the
-// states of vbuckets.
+// All access to a KV engine goes through commands. Only the code that executes them has
+// connections, and only agents set the states of vbuckets.
 func TestOnlyAgentsReachEngines(t *testing.T) {
 	for _, s := range goFiles(t) {
-		if s.test || !within(s.dir, "rebalance") || within(s.dir, "rebalance/internal/bucketworker") || within(s.dir, "rebalance/internal/remote") ||
+		if s.test || !within(s.dir, "rebalance") || within(s.dir, "rebalance/internal/bucketworker") ||
+			within(s.dir, "rebalance/internal/remote") ||
 			s.dir == "rebalance/internal/enginecmd" ||
 			s.dir == "rebalance/internal/engineconn" {
 			continue
@@ -29,7 +30,8 @@ func TestOnlyAgentsReachEngines(t *testing.T) {
 	}
 }
 
-// askedBy maps each check on a node to the only files that may call it. All other code asks the guard of package nodes. It also lists the calls that bypass the guard.
+// askedBy maps each check on a node to the only files that may call it. All other code asks the
+// guard of package nodes. It also lists the calls that bypass the guard.
 var askedBy = map[string][]string{
 	"engines.problem":  {"rebalance/internal/nodes/guard.go"},
 	"staleness.fact":   {"rebalance/internal/nodes/guard.go"},

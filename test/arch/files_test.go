@@ -50,7 +50,8 @@ func (s source) imports() []string {
 	return paths
 }
 
-// goFiles are all Go files of the root module, without nested modules, testdata and hidden folders. Tests share them, and only read them.
+// goFiles are all Go files of the root module, without nested modules, testdata and hidden folders.
+// Tests share them, and only read them.
 func goFiles(t *testing.T) []source {
 	t.Helper()
 	return slices.DeleteFunc(slices.Clone(goFilesOfAllModules(t)), func(s source) bool { return s.nested })

@@ -10,8 +10,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// layers orders our packages from the bottom up. A package may only import packages of lower layers, so those in one layer don't know of
-// each other. "~" stands for rebalance/internal/. The command is above all of them.
+// layers orders our packages from the bottom up. A package may only import packages of lower
+// layers, so those in one layer don't know of each other. "~" stands for rebalance/internal/. The
+// command is above all of them.
 var layers = [][]string{
 	{"dcp/mcbp"},
 	{"dcp/kvnode/internal/disk", "dcp/kvnode/internal/subdoc"},
@@ -62,8 +63,8 @@ func layer(dir string) int {
 	return slices.IndexFunc(layers, func(packages []string) bool { return slices.Contains(packages, name) })
 }
 
-// folder returns the position of a package's top-level folder. Tests may import more than the package that they test, such as the embedded
-// node, but nothing from a later folder.
+// folder returns the position of a package's top-level folder. Tests may import more than the
+// package that they test, such as the embedded node, but nothing from a later folder.
 func folder(dir string) int {
 	for i, top := range slices.Backward([]string{"actors", "supervisor", "dcp", "rebalance", "rebalance/cmd"}) {
 		if within(dir, top) {
@@ -99,7 +100,8 @@ func TestImportsGoOneWay(t *testing.T) {
 	}
 }
 
-// A struct that embeds a part of the manager from another package hands all of that part's fields and methods to its own users.
+// A struct that embeds a part of the manager from another package hands all of that part's fields
+// and methods to its own users.
 func TestNoPackageEmbedsAnother(t *testing.T) {
 	for _, s := range goFiles(t) {
 		if s.test || !within(s.dir, "rebalance/internal") {

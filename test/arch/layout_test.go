@@ -145,9 +145,9 @@ func exists(t *testing.T, document, name string) {
 	assert.NoErrorf(t, err, "%s points at it", document)
 }
 
-// Tests wait for conditions instead of sleeping. Virtual time passes through actortest.Elapse, which panics in real time. A test
-// may wait for a timer to play a slow peer, in files that use a synctest bubble.
-// Only the nested modules, which test real processes, may use package realtime.
+// Tests wait for conditions instead of sleeping. Virtual time passes through actortest.Elapse,
+// which panics in real time. A test may wait for a timer to play a slow peer, in files that use a
+// synctest bubble. Only the nested modules, which test real processes, may use package realtime.
 func TestNoTestSleeps(t *testing.T) {
 	for _, s := range goFilesOfAllModules(t) {
 		if !s.nested {
@@ -175,7 +175,8 @@ func TestNoTestSleeps(t *testing.T) {
 	}
 }
 
-// A skipped test tests nothing, so only package needs may skip one. An action of a property test that does not apply should do nothing instead.
+// A skipped test tests nothing, so only package needs may skip one. An action of a property test
+// that does not apply should do nothing instead.
 func TestNoTestIsSkipped(t *testing.T) {
 	for _, s := range goFiles(t) {
 		if !s.test {

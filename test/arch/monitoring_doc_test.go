@@ -78,12 +78,15 @@ func TestMonitoringListsTheMetrics(t *testing.T) {
 	require.NoError(t, cluster.Close(t.Context()))
 
 	of.Registerer = prometheus.NewRegistry()
-	agent, err := rebalance.OpenAgent(t.Context(), rebalance.AgentConfig{Node: "n1", Engine: "127.0.0.1:1", Listen: "127.0.0.1:0", Metrics: of})
+	agent, err := rebalance.OpenAgent(t.Context(), rebalance.AgentConfig{
+		Node: "n1", Engine: "127.0.0.1:1", Listen: "127.0.0.1:0", Metrics: of,
+	})
 	require.NoError(t, err)
 	require.NoError(t, agent.Close(t.Context()))
 	maps.Copy(registered.names, map[string]string{ // of the command
-		"shearpin_leader": "", "shearpin_standbys_lost": "", "shearpin_etcd_members_failing": "", "shearpin_certificate_expiry_timestamp_seconds": "key",
-		"shearpin_lost_machines_answering": "", "shearpin_stray_managers": "",
+		"shearpin_leader": "", "shearpin_standbys_lost": "", "shearpin_etcd_members_failing": "",
+		"shearpin_certificate_expiry_timestamp_seconds": "key",
+		"shearpin_lost_machines_answering":              "", "shearpin_stray_managers": "",
 	})
 	assert.Equal(t, registered.names, documented)
 }

@@ -11,10 +11,11 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// All layers have the same structure: a pure machine decides, an actor acts. The deciding code takes an event and
-// returns effects, so that it can be explored, simulated and fuzzed exactly as it is shipped. That applies to these
-// packages, to files named after a machine or a decision, and to all methods of types declared in such files. They use
-// no socket, file, clock, lock, logger or goroutine, and no randomness except from a given seed.
+// All layers have the same structure: a pure machine decides, an actor acts. The deciding code
+// takes an event and returns effects, so that it can be explored, simulated and fuzzed exactly as
+// it is shipped. That applies to these packages, to files named after a machine or a decision, and
+// to all methods of types declared in such files. They use no socket, file, clock, lock, logger or
+// goroutine, and no randomness except from a given seed.
 var purePackages = []string{
 	"dcp/mcbp", "dcp/kvnode/internal/subdoc", "rebalance/vbmap", "rebalance/schedule",
 	"rebalance/internal/move", "rebalance/internal/capacity", "rebalance/internal/insync", "rebalance/internal/reconcile",
@@ -26,11 +27,13 @@ var impure = []string{
 	module + "/supervisor",
 }
 
-// only lists what a decision may use of packages that can do more. It may distinguish processes, exit reasons and
-// context errors, but not start, send or wait; and it may use random numbers from the caller's seed.
+// only lists what a decision may use of packages that can do more. It may distinguish processes,
+// exit reasons and context errors, but not start, send or wait; and it may use random numbers from
+// the caller's seed.
 var only = map[string][]string{
 	"actors": {
-		"PID", "Ref", "Normal", "Shutdown", "ShutdownWith", "Killed", "NoProcess", "ErrIgnore", "AlreadyStartedError", "IsNormal", "PanicError",
+		"PID", "Ref", "Normal", "Shutdown", "ShutdownWith", "Killed", "NoProcess",
+		"ErrIgnore", "AlreadyStartedError", "IsNormal", "PanicError",
 	},
 	"context": {"Canceled", "DeadlineExceeded"},
 	"timing":  {"NextTick"},
@@ -107,13 +110,16 @@ func machineTypes(sources []source) map[typeName]bool {
 	return types
 }
 
-// namedForMachine matches whole words of a file name, because the files of the command "shearpin machines" are about computers.
+// namedForMachine matches whole words of a file name, because the files of the command "shearpin
+// machines" are about computers.
 func namedForMachine(s source) bool {
 	name := strings.TrimSuffix(path.Base(s.file), ".go")
-	return slices.Contains(strings.Split(name, "_"), "machine") || strings.Contains(name, "decision") || s.file == "rebalance/internal/nodes/gate.go"
+	return slices.Contains(strings.Split(name, "_"), "machine") ||
+		strings.Contains(name, "decision") || s.file == "rebalance/internal/nodes/gate.go"
 }
 
-// partOfMachine reports whether a file is named after a machine, or has a method of a machine's type.
+// partOfMachine reports whether a file is named after a machine, or has a method of a
+// machine's type.
 func partOfMachine(s source, types map[typeName]bool) bool {
 	return namedForMachine(s) || slices.ContainsFunc(s.ast.Decls, func(declaration ast.Decl) bool {
 		method, ok := declaration.(*ast.FuncDecl)
@@ -129,7 +135,8 @@ func partOfMachine(s source, types map[typeName]bool) bool {
 	})
 }
 
-// A process that wants others to react first notifies them, and cleans up in a later message. Only mailboxes yield, to be fair.
+// A process that wants others to react first notifies them, and cleans up in a later message. Only
+// mailboxes yield, to be fair.
 func TestOnlyMailboxesYield(t *testing.T) {
 	for _, s := range goFiles(t) {
 		if s.test || s.dir == "actors" {

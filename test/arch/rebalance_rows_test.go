@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// rowPrefixes are the name prefixes of the tests for each kind of row in rebalance/testdata/rows.txt.
+// rowPrefixes are the name prefixes of the tests for each kind of row in
+// rebalance/testdata/rows.txt.
 var rowPrefixes = map[string]string{
 	"shape": "TestShape_", "interruption": "TestInterruption_", "janitor": "TestJanitor_", "order": "TestOrder_",
 	"rule": "TestRule_", "watchdog": "TestWatchdog_",
@@ -33,8 +34,8 @@ func rebalanceRows(t *testing.T) map[string][]referenceRow {
 	return rows
 }
 
-// rowComments are the comments of the tests that are named after rows, by the test's name. The janitor's decisions are text, with
-// the row as the heading of its cases.
+// rowComments are the comments of the tests that are named after rows, by the test's name. The
+// janitor's decisions are text, with the row as the heading of its cases.
 func rowComments(t *testing.T) map[string]string {
 	t.Helper()
 	comments := map[string]string{}
@@ -48,7 +49,8 @@ func rowComments(t *testing.T) map[string]string {
 	return comments
 }
 
-// Every row has a test, no test is named after a missing row, and intended differences are marked in both.
+// Every row has a test, no test is named after a missing row, and intended differences
+// are marked in both.
 func TestEveryRowOfMovesAndRepairsHasATest(t *testing.T) {
 	tests, all := rowComments(t), rebalanceRows(t)
 	for kind, prefix := range rowPrefixes {
@@ -71,7 +73,8 @@ func TestEveryRowOfMovesAndRepairsHasATest(t *testing.T) {
 	}
 }
 
-// Every bug on the list has a test, all tests on it exist, and those that are named after a bug are on it.
+// Every bug on the list has a test, all tests on it exist, and those that are named
+// after a bug are on it.
 func TestEveryKnownUpstreamBugHasATest(t *testing.T) {
 	list, tests := readDoc(t, "test/arch/testdata/history.txt"), testFunctions(t, ".")
 	for n := 1; n <= 37; n++ {

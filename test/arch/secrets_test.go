@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Package fmt does not call methods on unexported fields, nor on any field if the verb does not suit a pointer. So it
-// would print a password there, whatever methods its type has. A struct with a password must hold a pointer to it,
-// which fmt does not follow, or have a Format method.
+// Package fmt does not call methods on unexported fields, nor on any field if the verb does not
+// suit a pointer. So it would print a password there, whatever methods its type has. A struct with
+// a password must hold a pointer to it, which fmt does not follow, or have a Format method.
 func TestTypesWithPasswordsImplementFormat(t *testing.T) {
 	type named struct{ dir, name string }
 	structs := map[named]*ast.StructType{}

@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// "go test" tries the same cases each time, so that it can't fail for a change that has nothing to do with the failure.
+// "go test" tries the same cases each time, so that it can't fail for a change that has nothing to
+// do with the failure.
 func TestRandomTestsAreSeeded(t *testing.T) {
 	properties, seeded := map[string]bool{}, map[string]bool{}
 	for _, s := range goFiles(t) {

@@ -14,8 +14,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// A comparison is worthless if one side does less. Every workload checks that the other side saw its work; here it must
-// also leave no process behind.
+// A comparison is worthless if one side does less. Every workload checks that the other side saw
+// its work; here it must also leave no process behind.
 func TestEveryBenchmarkSetupRuns(t *testing.T) {
 	for _, work := range workloads {
 		for _, c := range contenders {

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// BenchmarkMoves times the moves of empty vbuckets to a new node, without agents and with them. All run in this process.
+// BenchmarkMoves times the moves of empty vbuckets to a new node, without agents and with them. All
+// run in this process.
 func BenchmarkMoves(b *testing.B) {
 	for _, vbuckets := range []int{48, 1024} {
 		for _, agents := range []bool{false, true} {

@@ -20,11 +20,11 @@ import (
 // planningCost is the cost of planning for one cluster size, and of ordering all moves.
 type planningCost struct {
 	vbuckets, nodes, replicas int
-	// fresh is the time for a new map, joins with one more node, leaves with one node fewer again, and returns with a
-	// failed-over node back, given the past maps.
+	// fresh is the time for a new map, joins with one more node, leaves with one node fewer again,
+	// and returns with a failed-over node back, given the past maps.
 	fresh, joins, leaves, returns time.Duration
-	// order is the time spent in the schedule while every vbucket moves, moves is their number, and makespan is how
-	// long that took in the simulator, divided by the minimum.
+	// order is the time spent in the schedule while every vbucket moves, moves is their number, and
+	// makespan is how long that took in the simulator, divided by the minimum.
 	order    time.Duration
 	moves    int
 	makespan float64
@@ -93,8 +93,9 @@ func (e *simulated) Pop() any {
 	return last
 }
 
-// carryOut runs all moves in a simulator, in which a backfill takes 80 ticks and the rest of a move 20. It returns the
-// schedule's cost, and the total time divided by what the busiest node needs for its backfills.
+// carryOut runs all moves in a simulator, in which a backfill takes 80 ticks and the rest of a
+// move 20. It returns the schedule's cost, and the total time divided by what the busiest node
+// needs for its backfills.
 func carryOut(t testing.TB, changes []vbmap.Change) (spent time.Duration, count int, makespan float64) {
 	t.Helper()
 	moves := make([]schedule.Move, len(changes))
@@ -157,8 +158,9 @@ func (e moveEnd) tell(s *schedule.Schedule) {
 	}
 }
 
-// processorTime returns the CPU time that f costs this process, garbage collection included, which hardly depends on
-// what else the machine does. Where the CPU time is not known, it is the elapsed time.
+// processorTime returns the CPU time that f costs this process, garbage collection included, which
+// hardly depends on what else the machine does. Where the CPU time is not known, it is the elapsed
+// time.
 func processorTime(f func()) time.Duration {
 	runtime.GC()
 	began, used := time.Now(), cpuTime()
@@ -169,12 +171,14 @@ func processorTime(f func()) time.Duration {
 	return cpuTime() - used
 }
 
-// BenchmarkPlan prints how the CPU time of planning and ordering grows. Each figure is the minimum over the rounds: the
-// work is the same, and other load can only add to it. Growth is per vbucket, relative to the row above: 1 is linear.
+// BenchmarkPlan prints how the CPU time of planning and ordering grows. Each figure is the minimum
+// over the rounds: the work is the same, and other load can only add to it. Growth is per vbucket,
+// relative to the row above: 1 is linear.
 func BenchmarkPlan(b *testing.B) {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
 	defer func() { must(w.Flush()) }()
-	fmt.Fprintln(w, "\nnodes\treplicas\tvbuckets\tnew map\tgrowth\tnode joins\tgrowth\tnode leaves\tnode returns\tmoves\torder\tgrowth\tmakespan\t")
+	fmt.Fprintln(w,
+		"\nnodes\treplicas\tvbuckets\tnew map\tgrowth\tnode joins\tgrowth\tnode leaves\tnode returns\tmoves\torder\tgrowth\tmakespan\t")
 	for replicas := 1; replicas <= 2; replicas++ {
 		var above planningCost
 		for _, size := range planSizes() {

@@ -34,8 +34,8 @@ func block(value int) ([]byte, int) {
 	return b, n
 }
 
-// playProducer prints its address, sends a number of blocks to the first client, and closes. On request it prints
-// their checksum.
+// playProducer prints its address, sends a number of blocks to the first client, and closes. On
+// request it prints their checksum.
 func playProducer(args string, out io.Writer) error {
 	var value, blocks int
 	var check bool
@@ -69,8 +69,8 @@ func playProducer(args string, out io.Writer) error {
 	return conn.Close()
 }
 
-// playConsumer connects to a mover and reads until the end. It prints the number of bytes, the time since the first one
-// and, on request, their checksum.
+// playConsumer connects to a mover and reads until the end. It prints the number of bytes, the time
+// since the first one and, on request, their checksum.
 func playConsumer(args string, out io.Writer) error {
 	var addr string
 	var check bool

@@ -12,11 +12,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// engines are scripted KV nodes in their own process, as fast as possible: consumer and producer of any number of
-// links, and sources and sinks of load. They answer everything from one read with one write.
+// engines are scripted KV nodes in their own process, as fast as possible: consumer and producer of
+// any number of links, and sources and sinks of load. They answer everything from one read with one
+// write.
 type engines struct {
-	// victim is the vbucket whose stream the producer ends right after accepting it. The consumer, like real ones, then
-	// leaves the ADD_STREAM unanswered. -1 is none.
+	// victim is the vbucket whose stream the producer ends right after accepting it. The consumer,
+	// like real ones, then leaves the ADD_STREAM unanswered. -1 is none.
 	victim int
 	// flood is the MiB of documents per second that the consumer sends by itself.
 	flood int

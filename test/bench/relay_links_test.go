@@ -22,7 +22,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// replicationSet is the set of replications into one node. The engines of that node and of all its producers are scripted.
+// replicationSet is the set of replications into one node. The engines of that node and of all its
+// producers are scripted.
 type replicationSet struct {
 	t       testing.TB
 	sys     *actors.System
@@ -34,7 +35,9 @@ type replicationSet struct {
 
 func openTroupe(t testing.TB, victim, flood, load int) *replicationSet {
 	t.Helper()
-	s := &replicationSet{t: t, sys: actors.NewSystem(actors.Options{}), engines: cast(t, "engines", victim, flood, load), endings: new(endings)}
+	s := &replicationSet{
+		t: t, sys: actors.NewSystem(actors.Options{}), engines: cast(t, "engines", victim, flood, load), endings: new(endings),
+	}
 	s.engines.scanLine(&s.addr)
 	s.engines.scanLine(&s.load)
 	return s
@@ -77,7 +80,8 @@ func (e *endings) dial(ctx context.Context, network, addr string) (net.Conn, err
 	return &endingConn{Conn: conn, endings: e}, nil
 }
 
-// endingConn is a producer's connection. The scripted producers write little at a time, so a read begins with a frame.
+// endingConn is a producer's connection. The scripted producers write little at a time, so a read
+// begins with a frame.
 type endingConn struct {
 	net.Conn
 	endings *endings
@@ -114,8 +118,8 @@ func vbuckets(n int, producer string) map[uint16]string {
 	return changes
 }
 
-// earlyEnds sets up streams, one of which ends before its ADD_STREAM is answered, and returns the delays: from the read
-// that returned the STREAM_END to the return of the caller's set-up.
+// earlyEnds sets up streams, one of which ends before its ADD_STREAM is answered, and returns the
+// delays: from the read that returned the STREAM_END to the return of the caller's set-up.
 func (s *replicationSet) earlyEnds(n int) (took []time.Duration) {
 	const streams = 16
 	for range n {
@@ -132,8 +136,8 @@ func (s *replicationSet) earlyEnds(n int) (took []time.Duration) {
 	return took
 }
 
-// busy runs relays between sources and sinks of load until stopped; stop returns how many MiB they have moved. All
-// relays are moving when busy returns.
+// busy runs relays between sources and sinks of load until stopped; stop returns how many MiB they
+// have moved. All relays are moving when busy returns.
 func (s *replicationSet) busy(links int) (stop func() float64) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -167,7 +171,8 @@ func (s *replicationSet) loadConn(kind byte) net.Conn {
 	return conn
 }
 
-// setUps sets up streams and closes them again, with one call each, and returns the times per stream.
+// setUps sets up streams and closes them again, with one call each, and returns the
+// times per stream.
 func (s *replicationSet) setUps(streams, n int) (up, down []time.Duration) {
 	m := s.manager()
 	require.NoError(s.t, m.Apply(context.Background(), 1, "bench", map[uint16]string{0: "n2"}))

@@ -24,12 +24,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// mover is a way to get a producer's bytes to a consumer, in its own process that listens for the consumer and connects
-// to the producer.
+// mover is a way to get a producer's bytes to a consumer, in its own process that listens for the
+// consumer and connects to the producer.
 type mover struct {
 	name string
-	// start starts the process, which then listens on addr. Call usage when all bytes have arrived: it returns what
-	// moving them has cost, and ends the process.
+	// start starts the process, which then listens on addr. Call usage when all bytes have arrived:
+	// it returns what moving them has cost, and ends the process.
 	start func(t testing.TB, producer string, keys sides) (addr string, usage func() usage)
 }
 
@@ -121,8 +121,8 @@ func scan(consumer, producer net.Conn) error {
 	}
 }
 
-// playMover is a mover's process. It prints its address and, when everything has been moved, the CPU time and
-// allocations that it took.
+// playMover is a mover's process. It prints its address and, when everything has been moved, the
+// CPU time and allocations that it took.
 func playMover(args string, out io.Writer) error {
 	var kind, addr string
 	var keys sides

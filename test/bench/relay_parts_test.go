@@ -13,9 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Relays are measured in a process that does nothing else: the test binary, started again to play one part. A part gets
-// its arguments in the environment, prints its results as lines on standard output, and ends by itself or when its
-// standard input ends, which happens when its parent dies.
+// Relays are measured in a process that does nothing else: the test binary, started again to play
+// one part. A part gets its arguments in the environment, prints its results as lines on standard
+// output, and ends by itself or when its standard input ends, which happens when its parent dies.
 const (
 	partEnv = "SHEARPIN_BENCH_PART"
 	argsEnv = "SHEARPIN_BENCH_ARGS"
@@ -54,8 +54,9 @@ type part struct {
 	lines *bufio.Scanner
 }
 
-// cast starts a process for a part. The test waits for its end with done; otherwise the process is killed at the end of
-// the test. The engines stand for other machines, so they must not take processor time from the measured process.
+// cast starts a process for a part. The test waits for its end with done; otherwise the process is
+// killed at the end of the test. The engines stand for other machines, so they must not take
+// processor time from the measured process.
 func cast(t testing.TB, name string, args ...any) *part {
 	t.Helper()
 	self, err := os.Executable()

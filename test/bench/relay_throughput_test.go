@@ -21,7 +21,8 @@ type moverResult struct {
 	allocs    float64 // per frame
 }
 
-// values are the document sizes, each with the target for the relay's CPU time per byte, relative to io.Copy.
+// values are the document sizes, each with the target for the relay's CPU time per byte, relative
+// to io.Copy.
 var values = []struct {
 	size  int
 	limit float64
@@ -34,7 +35,8 @@ var values = []struct {
 	{1 << 20, 1.15},
 }
 
-// volume is roughly how many bytes a mover moves per round: enough for the kernel to settle on its buffer sizes early.
+// volume is roughly how many bytes a mover moves per round: enough for the kernel to settle on its
+// buffer sizes early.
 const volume = 1 << 30
 
 // move runs one mover on blocks of documents.

@@ -40,12 +40,14 @@ func newKeyFile(t testing.TB) keyFile {
 	require.NoError(t, err)
 	path := filepath.Join(t.TempDir(), "node.pem")
 	require.NoError(t, os.WriteFile(path, slices.Concat(
-		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}),
+		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}),
+		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}),
 	), 0o600))
 	return keyFile(path)
 }
 
-// secure does the handshake, if a certificate file is given. [relay.UnderTLS] makes no difference to other movers than the relay.
+// secure does the handshake, if a certificate file is given. [relay.UnderTLS] makes no difference
+// to other movers than the relay.
 func (k keyFile) secure(conn net.Conn, role func(net.Conn, *tls.Config) *tls.Conn) (net.Conn, error) {
 	if k == unencrypted {
 		return conn, nil
@@ -54,13 +56,16 @@ func (k keyFile) secure(conn net.Conn, role func(net.Conn, *tls.Config) *tls.Con
 	if err != nil {
 		return nil, err
 	}
-	config := &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: x509.NewCertPool(), ServerName: "node", MinVersion: tls.VersionTLS13}
+	config := &tls.Config{
+		Certificates: []tls.Certificate{pair}, RootCAs: x509.NewCertPool(), ServerName: "node", MinVersion: tls.VersionTLS13,
+	}
 	config.RootCAs.AddCert(pair.Leaf)
 	secure := role(relay.UnderTLS(conn), config)
 	return secure, secure.Handshake()
 }
 
-// BenchmarkRelayTLS reports the relay's CPU time per byte, and its ratio to that of the others: see the package documentation.
+// BenchmarkRelayTLS reports the relay's CPU time per byte, and its ratio to that of the others: see
+// the package documentation.
 func BenchmarkRelayTLS(b *testing.B) {
 	contenders := slices.Delete(movers(), ioCopy+1, len(ourMovers)) // without splicing, the loops are the same as io.Copy
 	keys := newKeyFile(b)

@@ -44,7 +44,8 @@ func (w *stopwatch) p50() float64 {
 	return float64(median(w.laps)-w.reading) / float64(time.Microsecond)
 }
 
-// median returns the middle value, the higher of the two if the number is even, and zero for no values.
+// median returns the middle value, the higher of the two if the number is even, and
+// zero for no values.
 func median[T ~int64 | ~float64](values []T) T {
 	if len(values) == 0 {
 		return 0

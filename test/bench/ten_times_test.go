@@ -23,7 +23,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// To create ten times as many buckets costs about ten times as much. It measures allocations, because timings are unreliable on a busy machine, and work that is repeated for each existing bucket shows in both.
+// To create ten times as many buckets costs about ten times as much. It measures allocations,
+// because timings are unreliable on a busy machine, and work that is repeated for each existing
+// bucket shows in both.
 func TestTenTimesAsManyBuckets(t *testing.T) {
 	few, many := createBuckets(t, 3), createBuckets(t, 30)
 	assert.Less(t, many, 15*few)
@@ -53,14 +55,16 @@ func createBuckets(t *testing.T, n int) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// Ten times as many vbuckets cost about ten times as much to write. Each move commits a chain, and each commit writes the whole map: without a
-// limit that would be a hundred times as much. It measures the bytes written to the store, in virtual time.
+// Ten times as many vbuckets cost about ten times as much to write. Each move commits a chain, and
+// each commit writes the whole map: without a limit that would be a hundred times as much. It
+// measures the bytes written to the store, in virtual time.
 func TestTenTimesAsManyVBuckets(t *testing.T) {
 	few, many := commitAll(t, 400), commitAll(t, 4000)
 	assert.Less(t, many, 15*few)
 }
 
-// commitAll moves all vbuckets, 64 at a time for 20 ms each, and returns the bytes that were written for that.
+// commitAll moves all vbuckets, 64 at a time for 20 ms each, and returns the bytes that were
+// written for that.
 func commitAll(t *testing.T, vbuckets int) (written int64) {
 	synctest.Test(t, func(t *testing.T) {
 		counted := &countedStore{Store: store.NewMemory()}

@@ -14,7 +14,8 @@ type workload struct {
 	values []figure
 	// n is the amount of work in a round, few that in a check of correctness.
 	n, few int
-	// rounds is the number of rounds per iteration: many for quick work, which a short disturbance spoils.
+	// rounds is the number of rounds per iteration: many for quick work, which a short
+	// disturbance spoils.
 	rounds int
 	// run does n units of work in a fresh world, checks that it was done, and returns the figures.
 	run func(t testing.TB, w world, n int) []float64
@@ -111,7 +112,8 @@ var workloads = []workload{
 		},
 	},
 	{
-		name: "crashperiod", values: []figure{{"crash, counted in a period, p50", micros, target{0.9, ratioAtMost}}}, n: 3000, few: 50, rounds: 3,
+		name: "crashperiod", values: []figure{{"crash, counted in a period, p50", micros, target{0.9, ratioAtMost}}},
+		n: 3000, few: 50, rounds: 3,
 		run: func(t testing.TB, w world, n int) []float64 {
 			return p50(t, n, func(sw *stopwatch) int { return w.crash(5*time.Second, n, sw) })
 		},
@@ -136,7 +138,8 @@ var workloads = []workload{
 	},
 }
 
-// aboutLinear is how much more a child may cost among a hundred times as many. Caches and garbage collection add some overhead; quadratic growth would show as a factor of 100.
+// aboutLinear is how much more a child may cost among a hundred times as many. Caches and garbage
+// collection add some overhead; quadratic growth would show as a factor of 100.
 const aboutLinear = 2
 
 // rate returns how many million units of n were done per second.
@@ -167,8 +170,8 @@ func idle(t testing.TB, w world, n int) []float64 {
 	return []float64{float64(memory) / float64(n) / 1000, float64(goroutines) / float64(n)}
 }
 
-// resident returns the memory in use after garbage collection. The second collection frees what the first one's
-// finalizers and pools released.
+// resident returns the memory in use after garbage collection. The second collection frees what the
+// first one's finalizers and pools released.
 func resident() int64 {
 	runtime.GC()
 	runtime.GC()
@@ -177,8 +180,8 @@ func resident() int64 {
 	return int64(m.HeapAlloc) + int64(m.StackInuse)
 }
 
-// children starts and stops a supervisor with n children, and others with a hundredth of that, for as many children in
-// total. The figures are per child.
+// children starts and stops a supervisor with n children, and others with a hundredth of that, for
+// as many children in total. The figures are per child.
 func children(t testing.TB, w world, n int) []float64 {
 	t.Helper()
 	const parts = 100

@@ -35,7 +35,8 @@ func openOneNode(t *testing.T, kept store.Store, metrics prometheus.Registerer) 
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, agent.Close(context.Background())) })
 	c, err := rebalance.Open(ctx, rebalance.Config{
-		Nodes: []rebalance.Node{{Name: "n0", Addr: node.Addr(), Agent: agent.Addr()}}, Credentials: clustertest.Admin, Store: kept, Metrics: metrics,
+		Nodes:       []rebalance.Node{{Name: "n0", Addr: node.Addr(), Agent: agent.Addr()}},
+		Credentials: clustertest.Admin, Store: kept, Metrics: metrics,
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, c.Close(context.Background())) })
@@ -60,14 +61,20 @@ func TestRestoredUsersHaveTheirOldPasswords(t *testing.T) {
 	for _, name := range []string{"shop", "other"} {
 		require.NoError(t, c.AddUser(ctx, cluster.NewUser{Name: name, Roles: roles, Password: "new password"}))
 	}
-	for from, to := range map[string]string{`"shop"`: `"manager"`, `{"shop"`: `{"@shop"`, "data_reader": "admin", `"scram-sha-1"`: `"other"`, "{": "["} {
+	for from, to := range map[string]string{
+		`"shop"`: `"manager"`, `{"shop"`: `{"@shop"`, "data_reader": "admin", `"scram-sha-1"`: `"other"`, "{": "[",
+	} {
 		require.Error(t, c.RestoreUsers(ctx, cluster.SavedUsers{Accounts: []byte(strings.Replace(string(accounts), from, to, 1))}), to)
 	}
 	saved := cluster.SavedUsers{Accounts: accounts}
 	assert.NotContains(t, fmt.Sprintf("%v %#v", saved, saved), "salt")
 	require.NoError(t, c.RestoreUsers(ctx, saved))
-	for login, accepted := range map[[2]string]bool{{"shop", "old password"}: true, {"shop", "new password"}: false, {"other", "new password"}: true} {
-		client, err := kv.Connect(ctx, kv.Endpoint{Addr: node.Addr(), Credentials: kv.Credentials{User: login[0], Password: login[1]}}, "orders")
+	for login, accepted := range map[[2]string]bool{
+		{"shop", "old password"}: true, {"shop", "new password"}: false, {"other", "new password"}: true,
+	} {
+		client, err := kv.Connect(ctx, kv.Endpoint{
+			Addr: node.Addr(), Credentials: kv.Credentials{User: login[0], Password: login[1]},
+		}, "orders")
 		if assert.Equal(t, accepted, err == nil, login); err == nil {
 			require.NoError(t, client.Close())
 		}

@@ -30,7 +30,9 @@ func collections(uid uint64, names ...string) kv.Manifest {
 	for i, name := range names {
 		list += fmt.Sprintf(`,{"name":%q,"uid":"%x"}`, name, 8+i)
 	}
-	return kv.Manifest{UID: uid, Text: fmt.Appendf(nil, `{"uid":"%x","scopes":[{"name":"_default","uid":"0","collections":[%s]}]}`, uid, list)}
+	return kv.Manifest{
+		UID: uid, Text: fmt.Appendf(nil, `{"uid":"%x","scopes":[{"name":"_default","uid":"0","collections":[%s]}]}`, uid, list),
+	}
 }
 
 // sendInCollection sends a request for a document in a collection to the vbucket's active.
@@ -42,7 +44,9 @@ func sendInCollection(w *clustertest.World, opcode mcbp.Opcode, id uint32, key, 
 		return nil, err
 	}
 	defer func() { _ = client.Close() }()
-	hello := &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("test"), Value: binary.BigEndian.AppendUint16(nil, uint16(mcbp.FeatureCollections))}
+	hello := &mcbp.Packet{
+		Opcode: mcbp.OpHello, Key: []byte("test"), Value: binary.BigEndian.AppendUint16(nil, uint16(mcbp.FeatureCollections)),
+	}
 	if _, err = client.Do(w.Ctx, hello); err != nil {
 		return nil, err
 	}
@@ -57,7 +61,8 @@ func sendInCollection(w *clustertest.World, opcode mcbp.Opcode, id uint32, key, 
 	return f, err
 }
 
-// awaitManifests waits until the manifest of each of these nodes contains the first text, and not the second.
+// awaitManifests waits until the manifest of each of these nodes contains the first text, and not
+// the second.
 func awaitManifests(w *clustertest.World, with, without string, nodes ...string) {
 	w.T.Helper()
 	require.Eventually(w.T, func() bool {
@@ -71,7 +76,8 @@ func awaitManifests(w *clustertest.World, with, without string, nodes ...string)
 	}, 20*time.Second, 10*time.Millisecond, "%q on %v", with, nodes)
 }
 
-// A client gives a manifest to one node. Before anybody else has seen it, all engines restart, and forget it.
+// A client gives a manifest to one node. Before anybody else has seen it, all engines restart, and
+// forget it.
 func TestCollectionsOutliveARestartOfAllEngines(t *testing.T) {
 	long.Only(t)
 	for _, beside := range []bool{false, true} {
@@ -113,7 +119,8 @@ func TestCollectionsOutliveARestartOfAllEngines(t *testing.T) {
 	}
 }
 
-// Engines 8.0 have the collections as soon as the bucket is created again, before anything else reaches them.
+// Engines 8.0 have the collections as soon as the bucket is created again, before anything else
+// reaches them.
 func TestABucketIsCreatedAgainWithItsCollections(t *testing.T) {
 	long.Only(t)
 	script := fault.NewScript(1)
@@ -122,15 +129,16 @@ func TestABucketIsCreatedAgainWithItsCollections(t *testing.T) {
 	status, text := w.ManageCollections("POST", "/_default/collections", "name=paid")
 	require.Equal(t, http.StatusOK, status, text)
 	_, err := script.Add(fault.Rule{
-		Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpSetManifest}}, Do: fault.Answer{Status: mcbp.StatusTemporaryFailure},
+		Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpSetManifest}},
+		Do:    fault.Answer{Status: mcbp.StatusTemporaryFailure},
 	})
 	require.NoError(t, err)
 	w.Restart("n0", "n1")
 	awaitManifests(w, `"paid"`, "nothing", "n0", "n1")
 }
 
-// Engines up to 7.6 load the manifest of an earlier bucket of the same name from disk. It may have a higher uid, and use the same ids for other
-// collections.
+// Engines up to 7.6 load the manifest of an earlier bucket of the same name from disk. It may have
+// a higher uid, and use the same ids for other collections.
 func TestAnOldManifestNeverWins(t *testing.T) {
 	long.Only(t)
 	dirs := map[string]string{"n0": t.TempDir(), "n1": t.TempDir(), "n2": t.TempDir()}
@@ -168,7 +176,8 @@ func TestAChangeOfCollectionsFailsIfAnyNodeRefusesIt(t *testing.T) {
 	require.Equal(t, http.StatusOK, status, text)
 	status, text = w.ManageCollections("PATCH", "/_default/collections/paid", "maxTTL=60")
 	assert.Equal(t, http.StatusBadRequest, status)
-	assert.Contains(t, text, `node n1 refuses this: collection 8 is \"paid\" in scope 0 already, and its name, scope or expiry cannot change`)
+	assert.Contains(t, text,
+		`node n1 refuses this: collection 8 is \"paid\" in scope 0 already, and its name, scope or expiry cannot change`)
 	awaitManifests(w, `"maxTTL":0`, `"maxTTL":60`, "n0", "n1")
 	_, text = w.ManageCollections("GET", "", "")
 	assert.Contains(t, text, `"maxTTL":-1`)
@@ -196,7 +205,8 @@ func (c watchedWrites) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// A restore creates collections on the nodes directly. Here it is just ahead of both a change and the undoing of that change.
+// A restore creates collections on the nodes directly. Here it is just ahead of both a change and
+// the undoing of that change.
 func TestCollectionsCanBeChangedAfterARaceWithAClient(t *testing.T) {
 	var w *clustertest.World
 	var mu sync.Mutex

@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// A second manager on the same nodes, with a store of its own, is refused before it touches the bucket. The first continues.
+// A second manager on the same nodes, with a store of its own, is refused before it touches the
+// bucket. The first continues.
 func TestABucketOfAnotherManagerIsNotTaken(t *testing.T) {
 	long.Only(t)
 	var nodes []rebalance.Node
@@ -85,7 +86,8 @@ func TestAForeignBucketWithTooFewVBucketsFailsTheRebalance(t *testing.T) {
 	assert.True(t, w.Map().Balanced("n0"), "nothing has been changed")
 }
 
-// If one node has no room for the bucket, it is deleted from the others. The next attempt may choose another size.
+// If one node has no room for the bucket, it is deleted from the others. The next attempt may
+// choose another size.
 func TestAFailedCreationLeavesNoBucketBehind(t *testing.T) {
 	long.Only(t)
 	script := fault.NewScript(1)

@@ -81,7 +81,8 @@ func TestAnAcknowledgedLossIsNotReportedAgainButTheNextOneIs(t *testing.T) {
 func TestDeletingABucketDeletesItsGapRecords(t *testing.T) {
 	long.Only(t)
 	documents := store.NewMemory()
-	w := clustertest.New(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}, func(c *rebalance.Config) { c.Store = documents })
+	w := clustertest.New(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1},
+		func(c *rebalance.Config) { c.Store = documents })
 	w.Write(40, "before ")
 	w.Janitor()
 	stored, err := documents.List(w.Ctx, "gaps/")
@@ -94,7 +95,8 @@ func TestDeletingABucketDeletesItsGapRecords(t *testing.T) {
 	assert.Empty(t, stored)
 }
 
-// Engines 7.2 have another form of DELETE_BUCKET, describe no single bucket, and ask for fewer iterations at login.
+// Engines 7.2 have another form of DELETE_BUCKET, describe no single bucket, and ask for fewer
+// iterations at login.
 func TestBucketsOnOlderEnginesCanBeFlushedAndDeleted(t *testing.T) {
 	long.Only(t)
 	w := clustertest.NewWith(t, 2, 2, clustertest.Orders, func(o *kvnode.Options) {

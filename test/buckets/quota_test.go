@@ -18,7 +18,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// shortOfMemory makes an embedded node, which always loads everything, report that no keys have fitted.
+// shortOfMemory makes an embedded node, which always loads everything, report that no
+// keys have fitted.
 type shortOfMemory struct {
 	net.Conn
 	on *atomic.Bool

@@ -93,10 +93,12 @@ func TestRaisingReplicasToThreeWarnsOfEnginesThatWillRefuseDurableWrites(t *test
 	}
 }
 
-// Replicas equal their actives while clients write. A replica that has lost a write in transit is found, although it has the seqno of its active.
+// Replicas equal their actives while clients write. A replica that has lost a write in transit is
+// found, although it has the seqno of its active.
 func TestReplicasAreVerifiedUnderWrites(t *testing.T) {
 	script := fault.NewScript(1)
-	w := clustertest.NewWith(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1}, func(o *kvnode.Options) { o.Faults = script })
+	w := clustertest.NewWith(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1},
+		func(o *kvnode.Options) { o.Faults = script })
 	verify := func(request rebalance.VerifyRequest) *rebalance.VerifyReport {
 		t.Helper()
 		report, err := w.Cluster.VerifyReplicas(w.Ctx, "orders", request)

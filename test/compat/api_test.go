@@ -21,7 +21,8 @@ import (
 
 var released = flag.String("released", "", "add what is exported by the release in this folder to testdata/api.txt")
 
-// Every name that a release exported still exists, with the same type. A type may have moved, if the old name is an alias of it.
+// Every name that a release exported still exists, with the same type. A type may have moved, if
+// the old name is an alias of it.
 func TestExportedNamesAreKept(t *testing.T) {
 	t.Parallel()
 	const file = "testdata/api.txt"
@@ -44,11 +45,12 @@ func TestExportedNamesAreKept(t *testing.T) {
 			missing = append(missing, line)
 		}
 	}
-	require.Empty(t, missing, "keep the old name as a deprecated alias, put a new method on a new interface, give a changed function a new name")
+	require.Empty(t, missing,
+		"keep the old name as a deprecated alias, put a new method on a new interface, give a changed function a new name")
 }
 
-// listAPI returns a line for each exported name, field, method and constant of the public packages in a folder. Types that were exported
-// before are called by the names that they had.
+// listAPI returns a line for each exported name, field, method and constant of the public packages
+// in a folder. Types that were exported before are called by the names that they had.
 func listAPI(t *testing.T, folder string, before []string) []string {
 	t.Helper()
 	l := &listing{names: map[*types.TypeName]string{}}
@@ -70,7 +72,8 @@ func listAPI(t *testing.T, folder string, before []string) []string {
 		require.NoError(t, err)
 		files[p.ImportPath] = p.Export
 		part := strings.TrimPrefix(p.ImportPath, module)
-		if p.Module != nil && p.Module.Main && p.Name != "main" && !strings.Contains(part, "/internal/") && !strings.HasPrefix(part, "test/") {
+		if p.Module != nil && p.Module.Main && p.Name != "main" &&
+			!strings.Contains(part, "/internal/") && !strings.HasPrefix(part, "test/") {
 			public = append(public, p.ImportPath)
 		}
 	}
@@ -158,7 +161,8 @@ func (l *listing) object(name string, object types.Object) {
 	}
 }
 
-// listNamedType lists a type with its fields and methods. An interface is one line, because adding a method would break its implementations.
+// listNamedType lists a type with its fields and methods. An interface is one line, because adding
+// a method would break its implementations.
 func (l *listing) listNamedType(name string, named *types.Named) {
 	if under, ok := named.Underlying().(*types.Struct); ok {
 		l.addf("type %s struct", name)
@@ -185,7 +189,8 @@ func (l *listing) listNamedType(name string, named *types.Named) {
 	}
 }
 
-// text writes a type as [types.TypeString] does, but without the names of parameters, and with the names that types are known by.
+// text writes a type as [types.TypeString] does, but without the names of parameters, and with the
+// names that types are known by.
 func (l *listing) text(t types.Type) string {
 	switch t := types.Unalias(t).(type) {
 	case *types.Named:

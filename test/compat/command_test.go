@@ -60,7 +60,8 @@ func quietly(dir, name string, args ...string) error {
 // programs are what a command line can begin with.
 var programs = map[string]func() (string, error){"shearpin": shearpin, "neighbour": neighbour}
 
-// readSources reads the command's sources, so that the test cache knows when to run the sessions again.
+// readSources reads the command's sources, so that the test cache knows when to run the
+// sessions again.
 func readSources() error {
 	for _, name := range []string{"go.mod", "go.sum", "actors", "supervisor", "dcp", "rebalance"} {
 		err := filepath.WalkDir(filepath.Join(root, name), func(path string, _ fs.DirEntry, err error) error {
@@ -90,7 +91,8 @@ func run(m *testing.M) int {
 	return m.Run()
 }
 
-// typed returns the command for a line as people type it: words separated by spaces, with environment variables first.
+// typed returns the command for a line as people type it: words separated by spaces, with
+// environment variables first.
 func typed(ctx context.Context, t *testing.T, dir, line string) *exec.Cmd {
 	t.Helper()
 	words := strings.Fields(line)
@@ -152,7 +154,8 @@ func start(t *testing.T, dir, line string) (*process, string) {
 	return p, output
 }
 
-// end sends a signal and waits for the process to end. status is -1 if the signal ended it. A second call does nothing.
+// end sends a signal and waits for the process to end. status is -1 if the signal ended it. A
+// second call does nothing.
 func (p *process) end(t *testing.T, signal os.Signal) (status int) {
 	t.Helper()
 	if p.cmd.ProcessState != nil {

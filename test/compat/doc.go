@@ -1,18 +1,21 @@
-// Package compat tests backward compatibility: programs, commands and data from earlier releases must still work as
-// they did.
+// Package compat tests backward compatibility: programs, commands and data from earlier releases
+// must still work as they did.
 //
-//   - testdata/api.txt lists everything that the public packages of the releases exported, with its type, and testdata/examples.txt
-//     what the documentation's examples print.
-//   - testdata/session holds recorded sessions with the shearpin command: what was typed and sent, and the exit
-//     statuses, HTTP statuses and JSON that came back.
-//   - testdata/stored are archives of what a manager and its nodes had stored; testdata/json are plans, reports and
-//     events that programs keep. The current code must be able to read everything in them.
+//   - testdata/api.txt lists everything that the public packages of the releases exported, with its
+//     type, and testdata/examples.txt what the documentation's examples print.
+//   - testdata/session holds recorded sessions with the shearpin command: what was typed and sent,
+//     and the exit statuses, HTTP statuses and JSON that came back.
+//   - testdata/stored are archives of what a manager and its nodes had stored; testdata/json are
+//     plans, reports and events that programs keep. The current code must be able to read
+//     everything in them.
 //   - testdata/settings has a store with settings that only commands can make.
 //   - testdata/agents is a session whose manager and agents may be of different releases.
 //
-// Files named after a release were recorded at that release, and the others, except the last item above, at 0.1. Configuration keys,
-// the folder of init, the records of gaps and the layout in etcd are recorded beside their packages. Do not adapt a recording to a change: if it fails,
-// programs and clusters in use would fail too. The only exception is the correction of a wrong result; say so in the commit.
+// Files named after a release were recorded at that release, and the others, except the last item
+// above, at 0.1. Configuration keys, the folder of init, the records of gaps and the layout in etcd
+// are recorded beside their packages. Do not adapt a recording to a change: if it fails, programs
+// and clusters in use would fail too. The only exception is the correction of a wrong result; say
+// so in the commit.
 //
 // # Recording
 //
@@ -20,7 +23,8 @@
 //
 //	go test ./test/compat -run TestExportedNamesAreKept -released ../released
 //
-// Record sessions with the released command, at least twice, so that whatever differs between runs is left out:
+// Record sessions with the released command, at least twice, so that whatever differs between runs
+// is left out:
 //
 //	git worktree add ../released COMMIT # from docs/upgrading.md
 //	(cd ../released && go build -o /tmp/shearpin ./rebalance/cmd/shearpin)
@@ -30,11 +34,12 @@
 //
 //	go test -tags long ./test/compat -run TestSessions/stored -shearpin /tmp/shearpin -keep testdata/stored/format1.tar.gz
 //
-// The format 2 archive is the format 1 archive with the manager's store recreated by store.Backup and store.Restore. The format 4
-// archive is made from format 3; its nodes had agents, which have since exited.
+// The format 2 archive is the format 1 archive with the manager's store recreated by store.Backup
+// and store.Restore. The format 4 archive is made from format 3; its nodes had agents, which have
+// since exited.
 //
-// The text file beside an archive lists what its nodes hold. To record it, copy this folder into the released source
-// and run TestNodes there.
+// The text file beside an archive lists what its nodes hold. To record it, copy this folder into
+// the released source and run TestNodes there.
 //
 // # Agents
 //

@@ -30,7 +30,8 @@ const testTimeout = time.Second
 
 // durable are the features that clients negotiate for durable writes.
 var durable = []mcbp.Feature{
-	mcbp.FeatureMutationSeqno, mcbp.FeatureXerror, mcbp.FeatureSelectBucket, mcbp.FeatureJSON, mcbp.FeatureAltRequest, mcbp.FeatureSyncReplication,
+	mcbp.FeatureMutationSeqno, mcbp.FeatureXerror, mcbp.FeatureSelectBucket,
+	mcbp.FeatureJSON, mcbp.FeatureAltRequest, mcbp.FeatureSyncReplication,
 }
 
 // documents writes and reads like a client, one command per line, and returns statuses and values:
@@ -93,7 +94,9 @@ func document(ctx context.Context, node *kv.Client, do string, vb uint16, words 
 		_, err := node.Delete(ctx, vb, words[0], 0)
 		return nil, err
 	}
-	p := mcbp.Packet{Opcode: mcbp.OpSet, VBucket: vb, Extras: binary.BigEndian.AppendUint32(nil, flags), Key: []byte(words[0]), Value: []byte(words[1])}
+	p := mcbp.Packet{
+		Opcode: mcbp.OpSet, VBucket: vb, Extras: binary.BigEndian.AppendUint32(nil, flags), Key: []byte(words[0]), Value: []byte(words[1]),
+	}
 	how := append(words, "")[2]
 	if how == "expires" {
 		p.Extras = binary.BigEndian.AppendUint32(p.Extras, expiry)

@@ -16,7 +16,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// The documentation's examples run with the tests of their packages. What they print may not change, and none may go.
+// The documentation's examples run with the tests of their packages. What they print may not
+// change, and none may go.
 func TestExampleOutputIsUnchanged(t *testing.T) {
 	long.Only(t)
 	t.Parallel()

@@ -14,8 +14,9 @@ import (
 	"strings"
 )
 
-// facts are what a program can rely on in an answer, one line each: the path of a value in the JSON with its type, or
-// with the value itself if it is one of a fixed set of words. Answers may have more than was recorded.
+// facts are what a program can rely on in an answer, one line each: the path of a value in the JSON
+// with its type, or with the value itself if it is one of a fixed set of words. Answers may have
+// more than was recorded.
 type facts map[string]bool
 
 func (f facts) String() string {
@@ -64,8 +65,8 @@ func (f facts) learn(path string, value any) {
 	}
 }
 
-// learnJSON reads a sequence of objects and lists. If there is anything else, it learns nothing and returns false.
-// Events are identified by their type.
+// learnJSON reads a sequence of objects and lists. If there is anything else, it learns nothing and
+// returns false. Events are identified by their type.
 func (f facts) learnJSON(text []byte) bool {
 	seen := facts{}
 	for values := json.NewDecoder(bytes.NewReader(text)); ; {
@@ -128,8 +129,8 @@ func recorded(text string) facts {
 	return f
 }
 
-// brief leaves out implied facts: that something with keys is an object, something with elements a list,
-// and a word a string.
+// brief leaves out implied facts: that something with keys is an object, something with elements a
+// list, and a word a string.
 func (f facts) brief() facts {
 	short := maps.Clone(f)
 	for fact := range f {
@@ -146,8 +147,9 @@ func (f facts) brief() facts {
 	return short
 }
 
-// compared returns the record if all of it was seen, otherwise what was seen. Rewriting a record keeps only what was
-// seen both times; to start afresh, delete it first. The record "anything" is for output that differs in every run.
+// compared returns the record if all of it was seen, otherwise what was seen. Rewriting a record
+// keeps only what was seen both times; to start afresh, delete it first. The record "anything" is
+// for output that differs in every run.
 func compared(record string, seen facts) string {
 	expected := recorded(record)
 	if expected["anything"] {

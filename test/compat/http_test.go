@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// ask sends a request to a process: a line with method and path, optional headers, and the body. A manager with a
-// socket is asked there, unless the request has a token.
+// ask sends a request to a process: a line with method and path, optional headers, and the body. A
+// manager with a socket is asked there, unless the request has a token.
 func (p *process) ask(t *testing.T, text string) (status int, kind string, answer []byte) {
 	t.Helper()
 	addr, client := p.up["addr"], &http.Client{Timeout: within}

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// Programs store plans, reports and events as JSON, and read them with later versions. Nothing in them may get lost.
+// Programs store plans, reports and events as JSON, and read them with later versions. Nothing in
+// them may get lost.
 func TestReleasedJSONIsStillRead(t *testing.T) {
 	t.Parallel()
 	for name, into := range map[string]func() any{

@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// metrics are those of the release, with their labels. Some have a value only after something went wrong.
+// metrics are those of the release, with their labels. Some have a value only after
+// something went wrong.
 var metrics = map[string]string{
 	"shearpin_actor_give_ups_total":                 "",
 	"shearpin_actor_lingering":                      "",

@@ -18,7 +18,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/releases"
 )
 
-var otherRelease = flag.String("neighbour", "", "another release, as a command or a version, that has to work with today's; without, today's")
+var otherRelease = flag.String("neighbour", "",
+	"another release, as a command or a version, that has to work with today's; without, today's")
 
 // neighbour is the path of the other release's command.
 var neighbour = sync.OnceValues(func() (string, error) {
@@ -45,7 +46,8 @@ var neighbour = sync.OnceValues(func() (string, error) {
 	return built(sources, "neighbour-shearpin")
 })
 
-// A manager and agents of neighbouring releases understand each other. The session has $manager and $agent for their commands.
+// A manager and agents of neighbouring releases understand each other. The session has $manager and
+// $agent for their commands.
 func TestNeighbouringReleases(t *testing.T) {
 	t.Parallel()
 	directions := map[string][2]string{"agents of the other release": {"shearpin", "neighbour"}}
@@ -55,7 +57,10 @@ func TestNeighbouringReleases(t *testing.T) {
 	for name, programs := range directions {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := &session{t: t, dir: t.TempDir(), processes: map[string]*process{}, known: map[string]string{"$manager": programs[0], "$agent": programs[1]}}
+			s := &session{
+				t: t, dir: t.TempDir(), processes: map[string]*process{},
+				known: map[string]string{"$manager": programs[0], "$agent": programs[1]},
+			}
 			datadriven.RunTest(t, "testdata/agents/session.txt", func(t *testing.T, d *datadriven.TestData) string {
 				if d.Cmd == "causes" {
 					s.causes(t, d.CmdArgs[0].Key)

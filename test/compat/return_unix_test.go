@@ -19,8 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// selfHealing is a cluster of three nodes whose manager fails them over and adds them back. Its agents
-// are of the other release.
+// selfHealing is a cluster of three nodes whose manager fails them over and adds them back. Its
+// agents are of the other release.
 type selfHealing struct{ *session }
 
 func newSelfHealing(t *testing.T, buckets string) selfHealing {

@@ -42,14 +42,15 @@ type session struct {
 	t         *testing.T
 	dir       string
 	processes map[string]*process
-	// known are the values of $variables: the addresses of processes, the $id in the last answer, and the vbuckets
-	// that [session.findMoves] has found.
+	// known are the values of $variables: the addresses of processes, the $id in the last answer,
+	// and the vbuckets that [session.findMoves] has found.
 	known map[string]string
 	// planned are the vbuckets that the last plan moves.
 	planned []int
 }
 
-// step runs one step and returns its facts. If they include everything that was recorded, it returns the record.
+// step runs one step and returns its facts. If they include everything that was recorded, it
+// returns the record.
 func (s *session) step(t *testing.T, d *datadriven.TestData) string {
 	var seen facts
 	switch d.Cmd {
@@ -65,7 +66,8 @@ func (s *session) step(t *testing.T, d *datadriven.TestData) string {
 	case "http":
 		const counted = ".buckets[].documents number"
 		if strings.Contains(d.Expected, counted) { // the status has it once the nodes have reported their counts
-			require.Eventually(t, func() bool { return s.http(d.CmdArgs[0].Key, "GET /api/v1/status")[counted] }, within, 50*time.Millisecond)
+			require.Eventually(t, func() bool { return s.http(d.CmdArgs[0].Key, "GET /api/v1/status")[counted] },
+				within, 50*time.Millisecond)
 		}
 		seen = s.http(d.CmdArgs[0].Key, d.Input)
 	case "await":
@@ -92,7 +94,8 @@ func (s *session) step(t *testing.T, d *datadriven.TestData) string {
 
 var variable = regexp.MustCompile(`\$[a-z]\w*(\.\w+)?`)
 
-// fill replaces $n0 with the address of the process n0, $n0.admin with another value that it printed, and $id.
+// fill replaces $n0 with the address of the process n0, $n0.admin with another value that it
+// printed, and $id.
 func (s *session) fill(text string) string {
 	return variable.ReplaceAllStringFunc(text, func(name string) string {
 		value, ok := s.known[name]
@@ -113,7 +116,8 @@ func (s *session) start(name, line string) facts {
 	return seen
 }
 
-// run runs commands, one after the other, and records their exit statuses and the output meant for programs.
+// run runs commands, one after the other, and records their exit statuses and the output meant for
+// programs.
 func (s *session) run(lines string) facts {
 	seen := facts{}
 	for line := range strings.Lines(lines) {
@@ -152,7 +156,8 @@ func (s *session) learn(seen facts, answer []byte) {
 	}
 }
 
-// findMoves sets $done to a vbucket that a paused rebalance has moved, and $waiting to one whose planned move hasn't started.
+// findMoves sets $done to a vbucket that a paused rebalance has moved, and $waiting to one whose
+// planned move hasn't started.
 func (s *session) findMoves(name string) {
 	var started, done []int
 	_, _, answer := s.processes[name].ask(s.t, "GET /api/v1/events?since=0")
@@ -192,7 +197,8 @@ func (s *session) http(name, text string) facts {
 	return seen
 }
 
-// await waits until a manager is ready and in a given state, and its rebalance has that many moves done and running.
+// await waits until a manager is ready and in a given state, and its rebalance has that many moves
+// done and running.
 func (s *session) await(name, state string, done, running int) {
 	p := s.processes[name]
 	ticker := time.NewTicker(20 * time.Millisecond)

@@ -33,9 +33,12 @@ const (
 	expiry = 4_102_444_800
 )
 
-// keys are the documents of the session that made the archives, including deleted ones, by bucket and vbucket.
+// keys are the documents of the session that made the archives, including deleted ones, by bucket
+// and vbucket.
 var keys = map[string][]string{
-	"orders": {"plain", "majority", "persisted-on-active", "persisted", "expiring", "json", "twice", "gone", "gone-for-sure", "after-failover"},
+	"orders": {
+		"plain", "majority", "persisted-on-active", "persisted", "expiring", "json", "twice", "gone", "gone-for-sure", "after-failover",
+	},
 	"stock":  {"a", "after-failover", "c", "d"},
 	"single": {"pending", "before"},
 }
@@ -119,8 +122,8 @@ func startStored(t *testing.T, dir, name string) *kvnode.Node {
 	return node
 }
 
-// A manager continues from its stored state: it knows members, buckets and reports, repairs what was left half-done,
-// and every document is there.
+// A manager continues from its stored state: it knows members, buckets and reports, repairs what
+// was left half-done, and every document is there.
 func TestAManagerOpensStoresOfEarlierReleases(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
@@ -177,7 +180,9 @@ func checkMembers(ctx context.Context, t *testing.T, cluster *rebalance.Cluster)
 	}, memberships)
 	require.Len(t, status.Buckets, 2)
 	orders, stock := status.Buckets[0], status.Buckets[1]
-	assert.Equal(t, []any{"orders", 16, 1, "stock", 4, 2}, []any{orders.Name, orders.VBuckets, orders.Replicas, stock.Name, stock.VBuckets, stock.Replicas})
+	assert.Equal(t, []any{"orders", 16, 1, "stock", 4, 2}, []any{
+		orders.Name, orders.VBuckets, orders.Replicas, stock.Name, stock.VBuckets, stock.Replicas,
+	})
 	assert.NotEmpty(t, orders.UUID)
 }
 
@@ -204,7 +209,9 @@ func checkReports(ctx context.Context, t *testing.T, cluster *rebalance.Cluster)
 			assert.NotEmpty(t, report.Buckets[0].Aborted)
 		}
 	}
-	assert.Equal(t, []rebalance.Outcome{rebalance.Interrupted, rebalance.Partial, rebalance.Stopped, rebalance.Failed, rebalance.Complete}, outcomes)
+	assert.Equal(t, []rebalance.Outcome{
+		rebalance.Interrupted, rebalance.Partial, rebalance.Stopped, rebalance.Failed, rebalance.Complete,
+	}, outcomes)
 }
 
 // checkDocuments reads like a client, from the active copy of each vbucket.
@@ -260,7 +267,8 @@ func TestAStoreKeepsItsAutomaticFailover(t *testing.T) {
 	require.NoError(t, cluster.Close(t.Context()))
 }
 
-// The archive has the store after `shearpin buckets create carts --vbuckets 2 --replicas 0 --kind ephemeral --eviction auto_delete`.
+// The archive has the store after `shearpin buckets create carts --vbuckets 2 --replicas 0 --kind
+// ephemeral --eviction auto_delete`.
 func TestAStoreKeepsTheKindOfABucket(t *testing.T) {
 	t.Parallel()
 	kept, err := store.OpenFile(filepath.Join(unpack(t, "testdata/settings/format6.tar.gz"), "store.db"))

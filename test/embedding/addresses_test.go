@@ -38,7 +38,8 @@ func (e *testEnv) openWithData() *rebalance.Cluster {
 
 func (e *testEnv) await(c *rebalance.Cluster, condition rebalance.Condition) {
 	e.t.Helper()
-	ctx, cancel := context.WithTimeout(e.ctx, 5*time.Minute) // a replication that has lost its name to an old agent pauses for a minute or more
+	// a replication that has lost its name to an old agent pauses for a minute or more
+	ctx, cancel := context.WithTimeout(e.ctx, 5*time.Minute)
 	defer cancel()
 	require.NoError(e.t, c.Await(ctx, condition))
 }
@@ -133,7 +134,8 @@ func TestNodesSwapAddresses(t *testing.T) {
 	}
 }
 
-// The caller is wrong: the old machine is only cut off from the manager, and still has its streams to the replicas.
+// The caller is wrong: the old machine is only cut off from the manager, and still has its streams
+// to the replicas.
 func TestAnOldEngineGetsNoConfirmationsAndIsDemotedWhenItIsReached(t *testing.T) {
 	long.Only(t)
 	for name, follow := range map[string]func(e *testEnv, c *rebalance.Cluster) *rebalance.Cluster{
@@ -212,7 +214,8 @@ func TestTheDemotionOfAnOldEngineIsRepeated(t *testing.T) {
 	})
 }
 
-// The manager can't tell the replicas' agents of the move, so they go on confirming the writes of the old engine.
+// The manager can't tell the replicas' agents of the move, so they go on confirming the writes of
+// the old engine.
 func TestANewEngineGetsNoClientsWhileReplicasFollowTheOldOne(t *testing.T) {
 	long.Only(t)
 	withEnv(t, true, func(t *testing.T, e *testEnv) {
@@ -250,7 +253,8 @@ func TestAMembersEngineIsNotDemotedAtAFormerAddress(t *testing.T) {
 	})
 }
 
-// The files were closed cleanly, but the old engine may have been started on them again, and taken writes that the manager never saw.
+// The files were closed cleanly, but the old engine may have been started on them again, and taken
+// writes that the manager never saw.
 func TestAMoveCountsAsACrash(t *testing.T) {
 	long.Only(t)
 	withAndWithoutAgents(t, func(t *testing.T, e *testEnv) {

@@ -19,7 +19,9 @@ func TestUnmetConditionsAreStructured(t *testing.T) {
 		require.NoError(t, c.Await(e.ctx, rebalance.Healthy))
 		unmet, err := c.Unmet(e.ctx, rebalance.Balanced, rebalance.Settled)
 		require.NoError(t, err)
-		assert.Equal(t, []rebalance.Unmet{{Condition: rebalance.Balanced, Bucket: bucket, VBuckets: 4, Reason: "orders: 4 vbuckets have to move"}}, unmet)
+		assert.Equal(t, []rebalance.Unmet{
+			{Condition: rebalance.Balanced, Bucket: bucket, VBuckets: 4, Reason: "orders: 4 vbuckets have to move"},
+		}, unmet)
 
 		_, err = c.Unmet(e.ctx)
 		require.ErrorIs(t, err, rebalance.ErrInvalidSetting)

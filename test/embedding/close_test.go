@@ -19,12 +19,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// call calls a method by its name, with arguments that make sense on a cluster of n0, n1 and n2. Those that aren't listed here are zero.
+// call calls a method by its name, with arguments that make sense on a cluster of n0, n1 and n2.
+// Those that aren't listed here are zero.
 func (e *testEnv) call(receiver any, name string) []reflect.Value {
 	given := map[string][]any{
-		"AddBack":          {"n1"},
-		"AddNode":          {rebalance.Node{Name: "n9", Addr: "n9" + enginePort}},
-		"AddUser":          {cluster.NewUser{Name: "other", Password: "a long password", Roles: []cluster.Role{"bucket_full_access:orders"}}},
+		"AddBack": {"n1"},
+		"AddNode": {rebalance.Node{Name: "n9", Addr: "n9" + enginePort}},
+		"AddUser": {
+			cluster.NewUser{Name: "other", Password: "a long password", Roles: []cluster.Role{"bucket_full_access:orders"}},
+		},
 		"AwaitNode":        {"n1"},
 		"Backup":           {io.Discard},
 		"CheckFailover":    {rebalance.FailoverRequest{Nodes: []string{"n1"}, AllowUnsafe: true}},
@@ -68,7 +71,9 @@ func (e *testEnv) call(receiver any, name string) []reflect.Value {
 func TestAClosedClusterSaysSoAndChangesNothing(t *testing.T) {
 	withEnv(t, true, func(t *testing.T, e *testEnv) {
 		c := e.cluster("n0", "n1", "n2")
-		require.NoError(t, c.AddUser(e.ctx, cluster.NewUser{Name: "shop", Password: "a long password", Roles: []cluster.Role{"bucket_full_access:orders"}}))
+		require.NoError(t, c.AddUser(e.ctx, cluster.NewUser{
+			Name: "shop", Password: "a long password", Roles: []cluster.Role{"bucket_full_access:orders"},
+		}))
 		require.NoError(t, c.Close(e.ctx))
 		for method := range reflect.TypeOf(c).Methods() {
 			last := method.Type.NumOut() - 1
@@ -146,7 +151,8 @@ func TestASecondCloseDoesNothing(t *testing.T) {
 			system := actors.NewSystem(actors.Options{})
 			e.t.Cleanup(func() { assert.NoError(e.t, system.Close(context.Background())) })
 			m, err := dcp.Start(e.ctx, dcp.Options{
-				System: system, Bucket: bucket, Consumer: "n0", Metrics: metrics, Endpoints: func(string) (kv.Endpoint, bool) { return kv.Endpoint{}, false },
+				System: system, Bucket: bucket, Consumer: "n0", Metrics: metrics,
+				Endpoints: func(string) (kv.Endpoint, bool) { return kv.Endpoint{}, false },
 			})
 			return m.Stop, err
 		},

@@ -153,7 +153,9 @@ func (e *testEnv) move(name, host string) *machine {
 }
 
 func (e *testEnv) config(nodes ...rebalance.Node) rebalance.Config {
-	return rebalance.Config{Nodes: nodes, Store: e.store, Dial: e.dialer("manager"), Log: e.log, Management: rebalance.Management{Disabled: true}}
+	return rebalance.Config{
+		Nodes: nodes, Store: e.store, Dial: e.dialer("manager"), Log: e.log, Management: rebalance.Management{Disabled: true},
+	}
 }
 
 func (e *testEnv) open(config rebalance.Config) *rebalance.Cluster {

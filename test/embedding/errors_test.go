@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// An engine that restarts while its manager is away has no bucket, and says so with the same status.
+// An engine that restarts while its manager is away has no bucket, and says so with the
+// same status.
 func TestAMissingBucketIsNotAMissingDocument(t *testing.T) {
 	withEnv(t, false, func(t *testing.T, e *testEnv) {
 		e.closedProd()

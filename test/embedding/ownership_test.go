@@ -20,7 +20,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// memoryOf adds the slices, maps and pointers in a value to found, with their paths. It leaves out errors, and handles such as PIDs.
+// memoryOf adds the slices, maps and pointers in a value to found, with their paths. It leaves out
+// errors, and handles such as PIDs.
 func memoryOf(v reflect.Value, path string, found map[uintptr]string) {
 	switch v.Kind() {
 	case reflect.Interface:
@@ -76,7 +77,9 @@ func TestResultsShareNoMemoryWithTheCluster(t *testing.T) {
 		events := c.Events().Subscribe(10_000)
 		defer events.Close()
 		e.write(e.client("n0"), "first")
-		require.NoError(t, c.AddUser(e.ctx, cluster.NewUser{Name: "shop", Password: "a long password", Roles: []cluster.Role{"bucket_full_access:orders"}}))
+		require.NoError(t, c.AddUser(e.ctx, cluster.NewUser{
+			Name: "shop", Password: "a long password", Roles: []cluster.Role{"bucket_full_access:orders"},
+		}))
 		require.NoError(t, c.SetRestoring(e.ctx, cluster.Restoring{From: "another", Buckets: []string{bucket}}))
 		require.NoError(t, c.SetAutoFailover(e.ctx, rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 1}))
 		e.stop(e.machines["n3"])
@@ -146,7 +149,9 @@ func TestACallerMayChangeItsArgumentsAfterwards(t *testing.T) {
 		},
 		"kvclient.New": func(t *testing.T, e *testEnv) {
 			e.cluster("a", "b")
-			o := kvclient.Options{Bucket: bucket, Seeds: []string{"a" + enginePort}, Dial: e.dialer("client"), Mechanisms: kv.DefaultMechanisms()}
+			o := kvclient.Options{
+				Bucket: bucket, Seeds: []string{"a" + enginePort}, Dial: e.dialer("client"), Mechanisms: kv.DefaultMechanisms(),
+			}
 			client := kvclient.New(o)
 			defer client.Close()
 			o.Seeds[0], o.Mechanisms[0] = "changed", "changed"

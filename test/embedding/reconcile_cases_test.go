@@ -28,7 +28,9 @@ func withProgram(t *testing.T, test func(t *testing.T, p *program)) {
 
 func programTest(test func(t *testing.T, p *program)) func(*testing.T, *testEnv) {
 	return func(t *testing.T, e *testEnv) {
-		p := &program{testEnv: e, system: actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return e.log }))}
+		p := &program{
+			testEnv: e, system: actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return e.log })),
+		}
 		defer p.system.Shutdown()
 		p.run(e.startNew("a", "b", "c")...)
 		defer p.exit()
@@ -100,7 +102,8 @@ func TestReconcileDisplacesADeadNodeWhoseAddressIsTaken(t *testing.T) {
 	})
 }
 
-// Without agents, the new engines pass for b and c with empty disks, so vbuckets are recreated empty.
+// Without agents, the new engines pass for b and c with empty disks, so vbuckets are
+// recreated empty.
 func TestReconcileKeepsNodesWhoseAddressesHaveEmptyEngines(t *testing.T) {
 	long.Only(t)
 	withEnv(t, false, programTest(func(t *testing.T, p *program) {
@@ -220,7 +223,8 @@ func TestReconcileReplacesANodeWithAFullDisk(t *testing.T) {
 		d, faults := p.start("d", "d", t.TempDir()), fault.NewScript(1)
 		require.NoError(t, d.engine.Close())
 		engine, err := kvnode.Start(kvnode.Options{
-			Name: "d", Listener: p.net.Listen(d.Addr), Faults: faults, Dir: filepath.Join(d.disk, "data"), DiskNoSync: true, BucketsOnDemand: true,
+			Name: "d", Listener: p.net.Listen(d.Addr), Faults: faults,
+			Dir: filepath.Join(d.disk, "data"), DiskNoSync: true, BucketsOnDemand: true,
 		})
 		require.NoError(t, err)
 		defer engine.Close()

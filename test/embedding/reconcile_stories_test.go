@@ -71,7 +71,9 @@ type story struct {
 func pick[T any](random *rand.Rand, from ...T) T { return from[random.IntN(len(from))] }
 
 func beginStory(env *testEnv, seed uint64) *story {
-	s := &story{testEnv: env, random: rand.New(rand.NewPCG(seed, 0)), failing: &failingStore{Store: env.store}, running: map[string]*machine{}}
+	s := &story{
+		testEnv: env, random: rand.New(rand.NewPCG(seed, 0)), failing: &failingStore{Store: env.store}, running: map[string]*machine{},
+	}
 	for range 3 {
 		s.wantAnother()
 	}
@@ -255,7 +257,8 @@ func (s *story) writeSome() {
 	actortest.Elapse(100 * time.Millisecond) // the writes must reach the disks, because all nodes may die at once
 }
 
-// endFaults starts the wanted nodes, and stops the unwanted ones unless the manager knows their addresses.
+// endFaults starts the wanted nodes, and stops the unwanted ones unless the manager knows their
+// addresses.
 func (s *story) endFaults() {
 	s.notef("the faults end")
 	s.failing.left.Store(0)
@@ -271,7 +274,8 @@ func (s *story) endFaults() {
 	s.publish()
 }
 
-// outcome waits for a result that lasts: a fault takes seconds to show, and a refusal may be retried.
+// outcome waits for a result that lasts: a fault takes seconds to show, and a refusal
+// may be retried.
 func (s *story) outcome() *rebalance.Reconciliation {
 	s.result.Store(&rebalance.Reconciliation{Waiting: []string{"the call has not returned"}})
 	converged, refused := 0, 0

@@ -10,13 +10,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// Want gives a [Reconciler] the nodes that the cluster should have. The sender gets [Converged] once it has them, and is healthy and balanced.
+// Want gives a [Reconciler] the nodes that the cluster should have. The sender gets [Converged]
+// once it has them, and is healthy and balanced.
 type Want []rebalance.Node
 
 // Converged is the response to [Want].
 type Converged struct{}
 
-// Reconciler is an actor that keeps a cluster on the wanted nodes. It remembers nothing else, so a new one can take over at any time.
+// Reconciler is an actor that keeps a cluster on the wanted nodes. It remembers nothing else, so a
+// new one can take over at any time.
 type Reconciler struct {
 	Cluster *rebalance.Cluster
 	Log     *slog.Logger

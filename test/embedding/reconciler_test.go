@@ -41,7 +41,8 @@ func (p *program) wantNodes(names ...string) (want Want) {
 	return want
 }
 
-// converge asks for nodes at their latest addresses. Then it checks that the last step's writes are there, and writes new values.
+// converge asks for nodes at their latest addresses. Then it checks that the last step's writes are
+// there, and writes new values.
 func (p *program) converge(last, step string, names ...string) {
 	p.t.Helper()
 	p.log.Warn("test_step", "step", step)
@@ -65,7 +66,9 @@ func (p *program) converge(last, step string, names ...string) {
 func TestTheReconcilerConverges(t *testing.T) {
 	long.Only(t)
 	withAndWithoutAgents(t, func(t *testing.T, e *testEnv) {
-		p := &program{testEnv: e, system: actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return e.log }))}
+		p := &program{
+			testEnv: e, system: actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return e.log })),
+		}
 		defer p.system.Shutdown()
 		p.run(e.startNew("a", "b")...)
 		defer p.exit()

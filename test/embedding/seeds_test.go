@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// another opens a cluster with a store of its own, and a bucket of the same name whose map has a high revision.
+// another opens a cluster with a store of its own, and a bucket of the same name whose map has a
+// high revision.
 func (e *testEnv) another(nodes ...rebalance.Node) *rebalance.Cluster {
 	e.t.Helper()
 	config := e.config(nodes...)

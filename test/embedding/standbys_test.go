@@ -75,7 +75,9 @@ func TestABucketThatWouldLockAStandbyOutIsRefused(t *testing.T) {
 
 		shared.standby.Store(&store.Standby{Name: "old"})
 		require.ErrorIs(t, c.CreateBucket(e.ctx, cache), store.ErrConflict)
-		for _, b := range []rebalance.BucketConfig{{Name: "a", VBuckets: 2, Kind: rebalance.Ephemeral}, {Name: "b", VBuckets: 2, Backend: "magma"}} {
+		for _, b := range []rebalance.BucketConfig{
+			{Name: "a", VBuckets: 2, Kind: rebalance.Ephemeral}, {Name: "b", VBuckets: 2, Backend: "magma"},
+		} {
 			assert.ErrorContains(t, c.CreateBucket(e.ctx, b), "until Shearpin is upgraded on the standby old")
 		}
 		assert.NoError(t, c.CreateBucket(e.ctx, rebalance.BucketConfig{Name: "c", VBuckets: 2}))

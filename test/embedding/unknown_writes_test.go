@@ -34,7 +34,8 @@ func (d *interruptingDisk) Commit(changes []store.Change) error {
 	return nil
 }
 
-// interruptCommits replaces the store. The result makes contexts that end during the next write of key.
+// interruptCommits replaces the store. The result makes contexts that end during the
+// next write of key.
 func (e *testEnv) interruptCommits(key string) func() context.Context {
 	disk := &interruptingDisk{key: key}
 	kept, err := store.New(disk)

@@ -116,8 +116,9 @@ func TestTheEstimateOfATakeoverWithoutAConnection(t *testing.T) {
 	assert.Equal(t, "12", estimate(3), "whatever its state")
 }
 
-// With a connection name, the estimate is 0 if the stream does not exist, which does not mean that everything has been
-// sent. A name is read up to its first space, so a connection with a space in its name cannot be queried.
+// With a connection name, the estimate is 0 if the stream does not exist, which does not mean that
+// everything has been sent. A name is read up to its first space, so a connection with a space in
+// its name cannot be queried.
 func TestTheEstimateOfAConnectionWithoutAStreamIsZero(t *testing.T) {
 	b := createServing(t)
 	b.fill(3, 12)
@@ -136,8 +137,8 @@ func TestTheEstimateOfAConnectionWithoutAStreamIsZero(t *testing.T) {
 	}
 }
 
-// An ADD_STREAM that arrives before the connection's settings are negotiated is refused, at once or afterwards: the
-// newest engines delay the answer, and put four zero bytes into it.
+// An ADD_STREAM that arrives before the connection's settings are negotiated is refused, at once or
+// afterwards: the newest engines delay the answer, and put four zero bytes into it.
 func TestAnEarlyStreamIsRefusedSoonerOrLater(t *testing.T) {
 	b := createBucket(t)
 	consumer := b.dcp("replication:early", kv.Consumer)

@@ -31,7 +31,8 @@ func TestABucketThatIsNotThereCannotBeSelected(t *testing.T) {
 	assert.ErrorIs(t, err, mcbp.StatusKeyNotFound)
 }
 
-// To delete a bucket without waiting for unpersisted writes, the request needs JSON. Afterwards the bucket is gone.
+// To delete a bucket without waiting for unpersisted writes, the request needs JSON. Afterwards the
+// bucket is gone.
 func TestABucketIsDeleted(t *testing.T) {
 	b := createBucket(t)
 	admin := connect(t, b.node.endpoint, "")

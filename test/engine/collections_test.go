@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// manifest builds a manifest. The given collections go into the default scope, and those after a "|" into the scope "shop", which has ID 9.
+// manifest builds a manifest. The given collections go into the default scope, and those after a
+// "|" into the scope "shop", which has ID 9.
 func manifest(uid uint64, collections string) kv.Manifest {
 	list := func(words string) string {
 		var out []string
@@ -74,8 +75,8 @@ func TestTheFirstManifest(t *testing.T) {
 	assert.Contains(t, string(manifest.Text), `"_default"`)
 }
 
-// A node knows exactly the collections in its manifest, by name and by number. It refuses an older manifest, and one
-// that contradicts it.
+// A node knows exactly the collections in its manifest, by name and by number. It refuses an older
+// manifest, and one that contradicts it.
 func TestANodeServesTheCollectionsOfItsManifest(t *testing.T) {
 	b := createServing(t)
 	client := greeted(b, mcbp.FeatureXerror, mcbp.FeatureCollections, mcbp.FeatureJSON)
@@ -126,7 +127,8 @@ func TestANodeServesTheCollectionsOfItsManifest(t *testing.T) {
 	assert.ErrorIs(t, b.SetManifest(t.Context(), kv.Manifest{Text: []byte(`{"uid":"3"}`)}), mcbp.StatusInvalid)
 }
 
-// A dropped collection is gone for clients at once, and stays so. Others keep their documents, also over a restart.
+// A dropped collection is gone for clients at once, and stays so. Others keep their documents, also
+// over a restart.
 func TestADroppedCollectionIsGone(t *testing.T) {
 	b := createServing(t)
 	client := greeted(b, mcbp.FeatureXerror, mcbp.FeatureCollections)
@@ -169,10 +171,13 @@ func TestACollectionLimitsExpiry(t *testing.T) {
 	assert.False(t, expires(0))
 }
 
-// stream opens a stream from the start and returns a function that describes what comes next, without the snapshots.
+// stream opens a stream from the start and returns a function that describes what comes next,
+// without the snapshots.
 func (b *bucket) stream(name, filter string) (status mcbp.Status, next func() string) {
 	p := b.dcp(name, kv.Producer)
-	p.send(mcbp.StreamRequest{VBucket: 3, Opaque: mcbp.Opaque{7}, End: mcbp.EndSeqnoForever, Value: []byte(filter), Unmarked: true}.Append(nil))
+	p.send(mcbp.StreamRequest{
+		VBucket: 3, Opaque: mcbp.Opaque{7}, End: mcbp.EndSeqnoForever, Value: []byte(filter), Unmarked: true,
+	}.Append(nil))
 	status = p.until(mcbp.OpDCPStreamReq, true).Status()
 	return status, func() string {
 		for {
@@ -185,7 +190,8 @@ func (b *bucket) stream(name, filter string) (status mcbp.Status, next func() st
 				m, err := mcbp.ParseSystemEvent(f)
 				require.NoError(b.t, err)
 				packed, _ := m.Packed()
-				return fmt.Sprintf("%d: %v %q manifest %d, scope %d, collection %d", m.BySeqno, m.Event, m.Key, packed.Manifest, packed.Scope, packed.Collection)
+				return fmt.Sprintf("%d: %v %q manifest %d, scope %d, collection %d",
+					m.BySeqno, m.Event, m.Key, packed.Manifest, packed.Scope, packed.Collection)
 			case mcbp.OpDCPStreamEnd:
 				m, err := mcbp.ParseStreamEnd(f)
 				require.NoError(b.t, err)
@@ -195,8 +201,8 @@ func (b *bucket) stream(name, filter string) (status mcbp.Status, next func() st
 	}
 }
 
-// Collection events are ordered with the changes of documents. A stream can be limited to some collections,
-// or to a scope, and ends when these are gone.
+// Collection events are ordered with the changes of documents. A stream can be limited to some
+// collections, or to a scope, and ends when these are gone.
 func TestStreamsCarryCollectionEvents(t *testing.T) {
 	b := createServing(t)
 	client := greeted(b, mcbp.FeatureXerror, mcbp.FeatureCollections)
@@ -248,8 +254,8 @@ func TestStreamsCarryCollectionEvents(t *testing.T) {
 	assert.Equal(t, "end: "+mcbp.EndFilterEmpty.String(), shop())
 }
 
-// A replica has the collections that its producer streams to it, with their documents, and serves them once it is active,
-// whatever its node's manifest says.
+// A replica has the collections that its producer streams to it, with their documents, and serves
+// them once it is active, whatever its node's manifest says.
 func TestAReplicaFollowsTheCollectionsOfItsProducer(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)
@@ -325,14 +331,16 @@ func TestStatisticsOfCollections(t *testing.T) {
 	}
 	for group, want := range map[string]mcbp.Status{
 		"collections shop.none": mcbp.StatusUnknownCollection, "collections none.x": mcbp.StatusUnknownScope,
-		"collections-byid 0x63": mcbp.StatusUnknownCollection, "collections-byid x": mcbp.StatusInvalid, "scopes none": mcbp.StatusUnknownScope,
+		"collections-byid 0x63": mcbp.StatusUnknownCollection,
+		"collections-byid x":    mcbp.StatusInvalid, "scopes none": mcbp.StatusUnknownScope,
 		"collections-details 9": mcbp.StatusNotMyVBucket,
 	} {
 		assert.ErrorIs(t, b.Stats(t.Context(), group, func(string, string) {}), want, group)
 	}
 }
 
-// A client that waits for a durable write in a collection that is dropped gets an answer, and later writes are not held up.
+// A client that waits for a durable write in a collection that is dropped gets an answer, and later
+// writes are not held up.
 func TestADurableWriteEndsWithItsCollection(t *testing.T) {
 	b := createBucket(t)
 	require.NoError(t, b.SetVBucket(t.Context(), 3, mcbp.VBucketActive, [][]string{{b.node.name, "missing"}}))

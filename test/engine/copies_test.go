@@ -14,7 +14,8 @@ import (
 
 func key(seqno uint64) string { return fmt.Sprintf("k%d", seqno) }
 
-// Within a snapshot, the snapshot's end is higher than the last received seqno; this test shows which statistic is which.
+// Within a snapshot, the snapshot's end is higher than the last received seqno; this test shows
+// which statistic is which.
 func TestTheReceivedSeqnoIsNotTheSnapshotEnd(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)
@@ -33,8 +34,8 @@ func TestTheReceivedSeqnoIsNotTheSnapshotEnd(t *testing.T) {
 	assert.EqualValues(t, 80, seqnos[3])
 }
 
-// A copy that is promoted inside a snapshot has only what the last complete one contained: its new branch begins there,
-// and a copy that has more is rolled back to it.
+// A copy that is promoted inside a snapshot has only what the last complete one contained: its new
+// branch begins there, and a copy that has more is rolled back to it.
 func TestAPromotedCopyBeginsAtItsLastCompleteSnapshot(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)
@@ -63,7 +64,8 @@ func TestAPromotedCopyBeginsAtItsLastCompleteSnapshot(t *testing.T) {
 	assert.Equal(t, []byte{0, 0, 0, 0, 0, 0, 0, 50}, refused.Value())
 }
 
-// A killed engine may come back with less than its replicas have. A replica that then streams from it is rolled back.
+// A killed engine may come back with less than its replicas have. A replica that then streams from
+// it is rolled back.
 func TestAReplicaThatIsAheadIsRolledBack(t *testing.T) {
 	b := createServing(t)
 	b.fill(3, 10)
@@ -76,8 +78,8 @@ func TestAReplicaThatIsAheadIsRolledBack(t *testing.T) {
 	assert.Equal(t, mcbp.StatusRollback, consumer.until(mcbp.OpDCPStreamReq, true).Status())
 }
 
-// A snapshot from disk has only the newest version of each document: a copy in the middle of one may lack documents
-// that an older, complete copy has.
+// A snapshot from disk has only the newest version of each document: a copy in the middle of one
+// may lack documents that an older, complete copy has.
 func TestASnapshotFromDiskHasNoOldVersions(t *testing.T) {
 	b := createBucket(t)
 	b.node.mustBeOurs(t)
@@ -99,9 +101,10 @@ func TestASnapshotFromDiskHasNoOldVersions(t *testing.T) {
 	}
 }
 
-// A client that stopped inside a snapshot gets the rest of that snapshot: the first marker begins where the client's snapshot does, from memory
-// and from disk. If it began where the client stopped, the client would believe that it has everything up to there, and after a failover
-// it would not roll back far enough.
+// A client that stopped inside a snapshot gets the rest of that snapshot: the first marker begins
+// where the client's snapshot does, from memory and from disk. If it began where the client
+// stopped, the client would believe that it has everything up to there, and after a failover it
+// would not roll back far enough.
 func TestTheRestOfASnapshotBeginsWhereTheSnapshotDid(t *testing.T) {
 	b := createServing(t)
 	b.fill(3, 20)
@@ -134,8 +137,8 @@ func TestTheRestOfASnapshotBeginsWhereTheSnapshotDid(t *testing.T) {
 	check("disk")
 }
 
-// A replica reports up to which seqno it has undecided durable writes: after a failover, the survivor with the most of
-// them must become active.
+// A replica reports up to which seqno it has undecided durable writes: after a failover, the
+// survivor with the most of them must become active.
 func TestAReplicaReportsItsPreparedSeqno(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)
@@ -155,7 +158,8 @@ func TestAReplicaReportsItsPreparedSeqno(t *testing.T) {
 	})
 }
 
-// A replica discards the changes that its active lacks, and asks again from there, or from the beginning.
+// A replica discards the changes that its active lacks, and asks again from there, or from the
+// beginning.
 func TestAReplicaDiscardsChangesThatItsActiveLacks(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)

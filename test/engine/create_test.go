@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// While a bucket is being created or deleted, its name is busy, and other requests have to be repeated.
+// While a bucket is being created or deleted, its name is busy, and other requests have to be
+// repeated.
 func TestTheNameOfABucketIsBusyWhileItIsCreatedOrDeleted(t *testing.T) {
 	on := theNode(t)
 	name := newName()
@@ -37,7 +38,9 @@ func TestTheNameOfABucketIsBusyWhileItIsCreatedOrDeleted(t *testing.T) {
 		require.Subset(t, []mcbp.Status{mcbp.StatusSuccess, mcbp.StatusTemporaryFailure, late}, got)
 		return got[0] == mcbp.StatusTemporaryFailure || got[1] == mcbp.StatusTemporaryFailure
 	}
-	create := &mcbp.Packet{Opcode: mcbp.OpCreateBucket, Key: []byte(name), Value: []byte("ep.so\x00" + bucketConfig(name, 16, "persistent"))}
+	create := &mcbp.Packet{
+		Opcode: mcbp.OpCreateBucket, Key: []byte(name), Value: []byte("ep.so\x00" + bucketConfig(name, 16, "persistent")),
+	}
 	creating, deleting := false, false
 	eventually(t, "somebody came too early", func() bool {
 		creating = both(create, mcbp.StatusKeyExists) || creating
@@ -46,7 +49,8 @@ func TestTheNameOfABucketIsBusyWhileItIsCreatedOrDeleted(t *testing.T) {
 	})
 }
 
-// A bucket can limit the expiry and the size of its documents. Values that a setting cannot have are refused.
+// A bucket can limit the expiry and the size of its documents. Values that a setting cannot have
+// are refused.
 func TestASettingIsHonouredOrRefused(t *testing.T) {
 	on := theNode(t)
 	name := newName()
@@ -59,20 +63,26 @@ func TestASettingIsHonouredOrRefused(t *testing.T) {
 	assert.WithinDuration(t, time.Now().Add(10000*time.Second), expiry, testTimeout)
 
 	for size, want := range map[int]mcbp.Status{900: mcbp.StatusSuccess, 1100: mcbp.StatusTooBig} {
-		answer, err := b.Do(t.Context(), &mcbp.Packet{Opcode: mcbp.OpSet, VBucket: 3, Key: []byte("k2"), Extras: make([]byte, 8), Value: make([]byte, size)})
+		answer, err := b.Do(t.Context(), &mcbp.Packet{
+			Opcode: mcbp.OpSet, VBucket: 3, Key: []byte("k2"), Extras: make([]byte, 8), Value: make([]byte, size),
+		})
 		require.NoError(t, err)
 		assert.Equal(t, want, answer.Status(), "%d bytes", size)
 	}
 
-	for _, setting := range []string{"max_ttl=x", "compression_mode=x", "conflict_resolution_type=x", "item_eviction_policy=x", "max_size=x"} {
+	for _, setting := range []string{
+		"max_ttl=x", "compression_mode=x", "conflict_resolution_type=x", "item_eviction_policy=x", "max_size=x",
+	} {
 		name := newName()
-		assert.ErrorIs(t, b.CreateBucket(t.Context(), name, bucketConfig(name, 16, "persistent")+";"+setting), mcbp.StatusNotStored, setting)
+		assert.ErrorIs(t, b.CreateBucket(t.Context(), name, bucketConfig(name, 16, "persistent")+";"+setting),
+			mcbp.StatusNotStored, setting)
 	}
 	name = newName()
 	assert.ErrorIs(t, b.CreateBucket(t.Context(), name, bucketConfig(name, 16, "x")), mcbp.StatusNotStored)
 }
 
-// A configuration that the engine does not accept is answered with "not stored", and leaves no bucket behind.
+// A configuration that the engine does not accept is answered with "not stored", and leaves no
+// bucket behind.
 func TestABucketHasAtMost65535VBuckets(t *testing.T) {
 	on := realEngine(t, "such limit: buckets of 65 536 vbuckets that exist go on living on it")
 	if on.is76(t) {
@@ -88,8 +98,8 @@ func TestABucketHasAtMost65535VBuckets(t *testing.T) {
 	assert.NotContains(t, present, name)
 }
 
-// accepts65536VBuckets shows that 7.6 doesn't check the limit, so the manager must. The engine then spins until it is killed, because its loops
-// count vbuckets in 16 bits.
+// accepts65536VBuckets shows that 7.6 doesn't check the limit, so the manager must. The engine then
+// spins until it is killed, because its loops count vbuckets in 16 bits.
 func accepts65536VBuckets(t *testing.T) {
 	theNode(t).mustBeOurs(t)
 	doomed, err := startNode(t.TempDir(), "n1")
@@ -106,8 +116,8 @@ const (
 	opResumeBucket mcbp.Opcode = 0x8b
 )
 
-// Selecting a paused bucket gives the same status as for a missing one. The bucket's details tell them apart, and
-// creating it again fails.
+// Selecting a paused bucket gives the same status as for a missing one. The bucket's details tell
+// them apart, and creating it again fails.
 func TestAPausedBucketCannotBeSelected(t *testing.T) {
 	b := createOn(t, realEngine(t, "paused buckets"))
 	require.NoError(t, b.Close())
@@ -128,7 +138,8 @@ func TestAPausedBucketCannotBeSelected(t *testing.T) {
 	assert.NoError(t, admin.SelectBucket(t.Context(), b.name))
 }
 
-// So a client that may select a config-only bucket can use the documents as soon as they are loaded.
+// So a client that may select a config-only bucket can use the documents as soon as
+// they are loaded.
 func TestAConfigOnlyBucketKeepsItsMapAndConnectionsWhenItIsCreated(t *testing.T) {
 	on, name := theNode(t), newName()
 	admin := connect(t, on.endpoint, "")
@@ -152,8 +163,9 @@ func TestAConfigOnlyBucketKeepsItsMapAndConnectionsWhenItIsCreated(t *testing.T)
 	assert.JSONEq(t, `{"rev":7,"revEpoch":3}`, string(config))
 }
 
-// A map for a bucket that the node does not have creates an empty entry. Until it is deleted it uses one of the node's
-// slots for buckets, about a hundred; creating the bucket takes over the slot.
+// A map for a bucket that the node does not have creates an empty entry. Until it is deleted it
+// uses one of the node's slots for buckets, about a hundred; creating the bucket takes over the
+// slot.
 func TestAConfigOnlyBucket(t *testing.T) {
 	on := realEngine(t, "limit on the number of buckets")
 	admin := connect(t, on.endpoint, "")
@@ -193,7 +205,8 @@ func TestAConfigOnlyBucket(t *testing.T) {
 	assert.NoError(t, admin.CreateBucket(t.Context(), names[0], bucketConfig(names[0], 16, "persistent")))
 }
 
-// Files written with an encryption key cannot be opened without it, and a create without the key says so. 7.6 ignores the key, and encrypts nothing.
+// Files written with an encryption key cannot be opened without it, and a create without the key
+// says so. 7.6 ignores the key, and encrypts nothing.
 func TestABucketIsNotCreatedWithoutItsKey(t *testing.T) {
 	on := realEngine(t, "encrypted files")
 	on.mustBeOurs(t)
@@ -221,7 +234,8 @@ func TestWritesCanBeRefusedForWantOfSpace(t *testing.T) {
 	b := createOn(t, realEngine(t, "guard rails"))
 	b.serve()
 	for _, reason := range []mcbp.Status{
-		mcbp.StatusBucketTooLarge, mcbp.StatusResidentRatioTooLow, mcbp.StatusBucketDataTooLarge, mcbp.StatusBucketDiskSpaceTooLow, mcbp.StatusSuccess,
+		mcbp.StatusBucketTooLarge, mcbp.StatusResidentRatioTooLow,
+		mcbp.StatusBucketDataTooLarge, mcbp.StatusBucketDiskSpaceTooLow, mcbp.StatusSuccess,
 	} {
 		answer, err := b.Do(t.Context(), &mcbp.Packet{
 			Opcode: mcbp.OpSetDataIngress, Extras: binary.BigEndian.AppendUint16(nil, uint16(reason)), Key: []byte(b.name),

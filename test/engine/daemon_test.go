@@ -23,7 +23,8 @@ import (
 
 const password = "for-this-test-only"
 
-// without returns the name of a user that has every privilege that a cluster manager needs, except the given one.
+// without returns the name of a user that has every privilege that a cluster manager needs, except
+// the given one.
 func without(privilege string) string { return "@without" + privilege }
 
 func moreUsers() map[string]daemon.Privileges {
@@ -115,7 +116,8 @@ func startDaemon(dir, name string, settings map[string]any) (*node, error) {
 		return kv.Endpoint{Node: name, Addr: prepared.Addr, Credentials: kv.Credentials{User: user, Password: password}}
 	}
 	return &node{
-		name: name, endpoint: login(daemon.User), system: prepared.Local, kill: kill, stop: endBy(syscall.SIGTERM), start: start, close: func() { _ = kill() },
+		name: name, endpoint: login(daemon.User), system: prepared.Local, kill: kill,
+		stop: endBy(syscall.SIGTERM), start: start, close: func() { _ = kill() },
 		stallDisk: func(b *bucket) {
 			const stopPersistence = 0x80
 			answer, err := b.Do(b.t.Context(), &mcbp.Packet{Opcode: stopPersistence})
@@ -124,7 +126,8 @@ func startDaemon(dir, name string, settings map[string]any) (*node, error) {
 			eventually(b.t, "the flusher has paused", func() bool { return b.stat("", "ep_flusher_state") == "paused" })
 		},
 		holdWarmup: func(t *testing.T, bucket string) func() {
-			// After a clean stop, warm-up first records in this file that the next one may not be clean, and retries until it can.
+			// After a clean stop, warm-up first records in this file that the next one may not be
+			// clean, and retries until it can.
 			blocked := filepath.Join(prepared.Dir, bucket, "stats.json.new")
 			require.NoError(t, os.Mkdir(blocked, 0o700))
 			return func() { require.NoError(t, os.Remove(blocked)) }

@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// refusesFiles reports whether the nodes are engines 7.6, which can't copy files, and then checks how they refuse. The janitor asks every node for
-// leftover snapshots, and relies on that answer.
+// refusesFiles reports whether the nodes are engines 7.6, which can't copy files, and then checks
+// how they refuse. The janitor asks every node for leftover snapshots, and relies on that answer.
 func refusesFiles(source, target *bucket) bool {
 	t := target.t
 	if !target.node.is76(t) {
@@ -25,7 +25,8 @@ func refusesFiles(source, target *bucket) bool {
 	return true
 }
 
-// twoNodes returns a bucket whose vbucket 3 is active with ten documents, and the same bucket without vbuckets on a second node.
+// twoNodes returns a bucket whose vbucket 3 is active with ten documents, and the same bucket
+// without vbuckets on a second node.
 func twoNodes(t *testing.T, eviction string) (source, target *bucket) {
 	theNode(t).mustBeOurs(t)
 	second, err := startNode(t.TempDir(), "n1")
@@ -136,9 +137,10 @@ func TestAPendingDurableWriteComesWithTheFilesAndEndsOnce(t *testing.T) {
 	system := actors.NewSystem(actors.Options{})
 	defer func() { assert.NoError(t, system.Close(t.Context())) }()
 	endpoints := map[string]kv.Endpoint{source.node.name: source.node.endpoint, target.node.name: target.node.endpoint}
-	streams, err := dcp.Start(t.Context(), dcp.Options{System: system, Bucket: target.name, Consumer: target.node.name, Endpoints: func(node string) (kv.Endpoint, bool) {
-		return endpoints[node], true
-	}})
+	streams, err := dcp.Start(t.Context(),
+		dcp.Options{System: system, Bucket: target.name, Consumer: target.node.name, Endpoints: func(node string) (kv.Endpoint, bool) {
+			return endpoints[node], true
+		}})
 	require.NoError(t, err)
 	require.NoError(t, streams.Prepare(t.Context(), 1))
 	require.NoError(t, streams.Resume(t.Context(), 1, "", map[uint16]string{3: source.node.name}), "without a rollback")

@@ -35,15 +35,16 @@ type node struct {
 	endpoint kv.Endpoint
 	// system is the address of a system port. Only real engines that we started have one.
 	system string
-	// kill ends the node without warning, and stop cleanly; start starts it again on its files. They are nil for nodes that we did not
-	// start.
+	// kill ends the node without warning, and stop cleanly; start starts it again on its files.
+	// They are nil for nodes that we did not start.
 	kill, stop, start func() error
-	// holdWarmup keeps the next warm-up of a bucket that was stopped cleanly from loading any vbucket, until release is called.
+	// holdWarmup keeps the next warm-up of a bucket that was stopped cleanly from loading any
+	// vbucket, until release is called.
 	holdWarmup func(t *testing.T, bucket string) (release func())
 	// stallDisk keeps a bucket's changes from its disk until the node has been killed.
 	stallDisk func(b *bucket)
-	// lacking returns an account that lacks one privilege, on a node that has the bucket. It is nil for nodes that we
-	// did not start.
+	// lacking returns an account that lacks one privilege, on a node that has the bucket. It is nil
+	// for nodes that we did not start.
 	lacking func(t *testing.T, privilege, bucket string) kv.Endpoint
 	close   func()
 }
@@ -83,7 +84,8 @@ func theNode(t *testing.T) *node {
 	return shared.node
 }
 
-// realEngine returns the node if it is a real engine. Otherwise it skips the test, because the embedded node lacks what the rule is about.
+// realEngine returns the node if it is a real engine. Otherwise it skips the test, because the
+// embedded node lacks what the rule is about.
 func realEngine(t *testing.T, lacking string) *node {
 	t.Helper()
 	needs.That(t, *program != "" || *endpoints != "", "-engine or -endpoints: the embedded node has no "+lacking)

@@ -68,7 +68,8 @@ func TestARefusalBeforeHelloEndsTheConnection(t *testing.T) {
 	assert.Equal(t, mcbp.StatusNoAccess, reported.until(mcbp.OpDCPOpen, true).Status())
 }
 
-// A node has the features that it grants in HELLO: the capabilities in the published map are derived from them.
+// A node has the features that it grants in HELLO: the capabilities in the published map are
+// derived from them.
 func TestANodeSupportsTheFeaturesThatItGrants(t *testing.T) {
 	b := createBucket(t)
 	commands := map[mcbp.Feature][]mcbp.Opcode{

@@ -18,7 +18,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// These rules are about what a bucket does between being loaded from disk and admitting clients, and what it reports about that afterwards.
+// These rules are about what a bucket does between being loaded from disk and admitting clients,
+// and what it reports about that afterwards.
 
 // createRestartable is createServing for a test that restarts the node.
 func createRestartable(t *testing.T) *bucket {
@@ -61,12 +62,16 @@ func (b *bucket) persist(vb uint16) {
 }
 
 func (b *bucket) touch(vb uint16, key string) {
-	answer, err := b.Do(b.t.Context(), &mcbp.Packet{Opcode: mcbp.OpTouch, VBucket: vb, Key: []byte(key), Extras: binary.BigEndian.AppendUint32(nil, 5000)})
+	answer, err := b.Do(b.t.Context(), &mcbp.Packet{
+		Opcode: mcbp.OpTouch, VBucket: vb, Key: []byte(key), Extras: binary.BigEndian.AppendUint32(nil, 5000),
+	})
 	require.NoError(b.t, err)
 	require.Equal(b.t, mcbp.StatusSuccess, answer.Status())
 }
 
-// The entry that a crash adds to an active's failover log says how far the copy was when it was loaded, whatever has changed since. The changes of an incarnation that was never admitted lie between two entries.
+// The entry that a crash adds to an active's failover log says how far the copy was when it was
+// loaded, whatever has changed since. The changes of an incarnation that was never admitted lie
+// between two entries.
 func TestTheNewestBranchBeginsWhereAnActiveWasLoaded(t *testing.T) {
 	b := createRestartable(t)
 	b.fill(3, 10)
@@ -85,7 +90,8 @@ func TestTheNewestBranchBeginsWhereAnActiveWasLoaded(t *testing.T) {
 	assert.Equal(t, []uint64{12, 10, 0}, b.branches(3))
 }
 
-// The first checkpoint says the same, also after a clean stop, and whatever the engine or a client has changed since.
+// The first checkpoint says the same, also after a clean stop, and whatever the engine or a client
+// has changed since.
 func TestTheFirstCheckpointStartsWhereAnActiveWasLoaded(t *testing.T) {
 	b := createRestartable(t)
 	b.fill(3, 10)
@@ -105,7 +111,8 @@ func TestTheFirstCheckpointStartsWhereAnActiveWasLoaded(t *testing.T) {
 	}
 }
 
-// An entry is on disk before warm-up ends, so even crashes in quick succession add one each, and push the oldest out.
+// An entry is on disk before warm-up ends, so even crashes in quick succession add one each, and
+// push the oldest out.
 func TestEachCrashAddsABranchAndTheLogKeeps25(t *testing.T) {
 	long.Only(t)
 	b := createRestartable(t)
@@ -138,7 +145,8 @@ func TestACrashOnlyAddsBranchesToActives(t *testing.T) {
 	assert.Len(t, b.branches(3), 2)
 }
 
-// After a clean stop nothing is forgotten, and nothing marks where the loaded data ends: changes before admission continue the old branch.
+// After a clean stop nothing is forgotten, and nothing marks where the loaded data ends: changes
+// before admission continue the old branch.
 func TestACleanStopAddsNoBranch(t *testing.T) {
 	b := createRestartable(t)
 	for _, key := range []string{"k1", "k2"} {
@@ -174,7 +182,8 @@ func TestUnloadingABucketIsACleanStopUnlessItIsForced(t *testing.T) {
 	}
 }
 
-// Warm-up applies the manifest of CREATE_BUCKET to the actives. Its events get a branch of their own, even after a clean stop. 7.6 ignores it.
+// Warm-up applies the manifest of CREATE_BUCKET to the actives. Its events get a branch of their
+// own, even after a clean stop. 7.6 ignores it.
 func TestANewerManifestTakesSeqnosBeforeAdmission(t *testing.T) {
 	b := createRestartable(t)
 	b.fill(3, 2)
@@ -188,7 +197,8 @@ func TestANewerManifestTakesSeqnosBeforeAdmission(t *testing.T) {
 	assert.Equal(t, branches, b.branches(3))
 }
 
-// A copy that was promoted inside a snapshot is still inside it on disk, so its new branch begins below what it has.
+// A copy that was promoted inside a snapshot is still inside it on disk, so its new branch begins
+// below what it has.
 func TestAnActiveInsideASnapshotIsLoadedAtItsLastCompleteOne(t *testing.T) {
 	theNode(t).mustBeOurs(t)
 	b := createBucket(t)
@@ -209,7 +219,8 @@ func TestAnActiveInsideASnapshotIsLoadedAtItsLastCompleteOne(t *testing.T) {
 	assert.Equal(t, "5", b.stat("vbucket-seqno", "vb_3:last_persisted_snap_start"))
 	assert.EqualValues(t, 15, b.copyOf(3).PersistedSeqno)
 
-	// Engine 8.0.1 applies each write that is below the snapshot's end, but then closes the connection.
+	// Engine 8.0.1 applies each write that is below the snapshot's end, but then closes the
+	// connection.
 	b.admit()
 	for seqno := 16; seqno < 20; seqno++ {
 		if _, err := connect(t, b.node.endpoint, b.name).Set(t.Context(), 3, fmt.Sprint("late", seqno), nil, 0, 0, 0); err != nil {
@@ -222,7 +233,8 @@ func TestAnActiveInsideASnapshotIsLoadedAtItsLastCompleteOne(t *testing.T) {
 	assert.Equal(t, "20", b.stat("vbucket-seqno", "vb_3:last_persisted_snap_start"))
 }
 
-// A prepare on disk counts for the new branch. It commits before admission, as soon as the topology from disk has a majority for it.
+// A prepare on disk counts for the new branch. It commits before admission, as soon as the topology
+// from disk has a majority for it.
 func TestALoadedPrepareCommitsBeforeAdmission(t *testing.T) {
 	b := createRestartable(t)
 	b.fill(3, 2)
@@ -266,7 +278,8 @@ func TestADurableDeleteThatTimesOutBeforeAdmissionTakesTwoSeqnos(t *testing.T) {
 	assert.EqualValues(t, 4, b.copyOf(3).HighSeqno)
 }
 
-// An active expires documents by itself before admission, one seqno each. Warm-up doesn't, and neither does a replica.
+// An active expires documents by itself before admission, one seqno each. Warm-up doesn't, and
+// neither does a replica.
 func TestDocumentsExpireBeforeAdmission(t *testing.T) {
 	long.Only(t)
 	theNode(t).mustBeOurs(t)
@@ -311,7 +324,8 @@ func TestDocumentsExpireBeforeAdmission(t *testing.T) {
 	})
 }
 
-// The uuid of CREATE_BUCKET belongs to one incarnation. It isn't stored, and needn't be the one in the bucket's map.
+// The uuid of CREATE_BUCKET belongs to one incarnation. It isn't stored, and needn't be the one in
+// the bucket's map.
 func TestEachIncarnationHasTheUUIDItWasCreatedWith(t *testing.T) {
 	b := createRestartable(t)
 	b.fill(3, 1)
@@ -345,7 +359,8 @@ func TestTheUUIDIsKnownDuringWarmup(t *testing.T) {
 	assert.ErrorIs(t, b.EnableTraffic(t.Context()), mcbp.StatusTemporaryFailure)
 }
 
-// loadSlowly stops the node cleanly, and starts to load the bucket. No vbucket is loaded until release is called, which waits for the rest.
+// loadSlowly stops the node cleanly, and starts to load the bucket. No vbucket is loaded until
+// release is called, which waits for the rest.
 func (b *bucket) loadSlowly() (release func()) {
 	require.NoError(b.t, b.Close())
 	require.NoError(b.t, b.node.stop())
@@ -358,7 +373,8 @@ func (b *bucket) loadSlowly() (release func()) {
 	}
 }
 
-// The statistics only say whether clients are admitted now. The timings of commands say whether they ever were, in this incarnation.
+// The statistics only say whether clients are admitted now. The timings of commands say whether
+// they ever were, in this incarnation.
 func TestABucketTellsWhetherItWasEverAdmitted(t *testing.T) {
 	realEngine(t, "timings of commands")
 	b := createRestartable(t)

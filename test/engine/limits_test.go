@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Above 96 % of a bucket's quota, an engine refuses new streams with a temporary failure. A user is exempt by name, not by privilege.
+// Above 96 % of a bucket's quota, an engine refuses new streams with a temporary failure. A user is
+// exempt by name, not by privilege.
 func TestAFullBucketOnlyGivesStreamsToNsServer(t *testing.T) {
 	on := realEngine(t, "memory threshold for streams")
 	on.mustBeOurs(t)
@@ -34,7 +35,8 @@ func TestAFullBucketOnlyGivesStreamsToNsServer(t *testing.T) {
 		consumer.send(mcbp.StreamRequest{VBucket: 4, Opaque: mcbp.Opaque{1}, End: mcbp.EndSeqnoForever}.Append(nil))
 		return consumer.until(mcbp.OpDCPStreamReq, true).Status()
 	}
-	// Clients cannot fill a bucket that far, so the test lowers the threshold to the memory in use instead.
+	// Clients cannot fill a bucket that far, so the test lowers the threshold to the
+	// memory in use instead.
 	assert.Equal(t, "96", b.stat("config", "ep_backfill_mem_threshold"))
 	used, err := strconv.Atoi(b.stat("", "mem_used"))
 	require.NoError(t, err)
@@ -53,8 +55,8 @@ func TestAFullBucketOnlyGivesStreamsToNsServer(t *testing.T) {
 	assert.Equal(t, mcbp.StatusSuccess, stream(otherManager))
 }
 
-// When applications have used up their connections, the port decides who still gets one: the manager's user is refused too, except on a
-// system port.
+// When applications have used up their connections, the port decides who still gets one: the
+// manager's user is refused too, except on a system port.
 func TestSystemPortsHaveTheirOwnConnections(t *testing.T) {
 	realEngine(t, "system ports").mustBeOurs(t)
 	const all, reserved = 30, 20

@@ -16,7 +16,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// login authenticates with SCRAM (RFC 5802), because our engines refuse PLAIN without TLS. Package kv cannot do it without a HELLO.
+// login authenticates with SCRAM (RFC 5802), because our engines refuse PLAIN without TLS. Package
+// kv cannot do it without a HELLO.
 func (p *peer) login(as kv.Credentials) {
 	mechanism := []byte("SCRAM-SHA512")
 	first := "n=" + as.User + ",r=" + rand.Text()

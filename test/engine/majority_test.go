@@ -65,7 +65,8 @@ func (b *bucket) beginDurably(op mcbp.Opcode, vb uint16, key string) *peer {
 	return client
 }
 
-// A write times out without a majority of each chain, in which empty slots count too. Copies outside the topology don't count.
+// A write times out without a majority of each chain, in which empty slots count too. Copies
+// outside the topology don't count.
 func TestADurableWriteNeedsAMajorityOfEachChain(t *testing.T) {
 	self := theNode(t).name
 	for name, c := range map[string]struct {
@@ -114,7 +115,8 @@ func TestAnActiveWithoutReplicasAcknowledgesAloneUnlessItsChainHasEmptySlots(t *
 	assert.Equal(t, mcbp.StatusDurabilityImpossible, b.durableSet(3, "k"))
 }
 
-// A replica's earlier confirmations don't count for later writes, so an active acknowledges none once its replica's stream has ended.
+// A replica's earlier confirmations don't count for later writes, so an active acknowledges none
+// once its replica's stream has ended.
 func TestAnActiveWithoutStreamsAcknowledgesNoDurableWrite(t *testing.T) {
 	b := createServing(t)
 	b.chain(3, b.node.name, "b")
@@ -155,7 +157,8 @@ func TestAReplicaOnlyConfirmsWhatItHas(t *testing.T) {
 	assert.EqualValues(t, 3, producer.awaitAck(), "the first confirmation")
 }
 
-// A backfill hides the levels of the durable writes in it. So a replica confirms nothing, not even later writes, until the backfill is on its disk.
+// A backfill hides the levels of the durable writes in it. So a replica confirms nothing, not even
+// later writes, until the backfill is on its disk.
 func TestAReplicaConfirmsNothingUntilItsBackfillIsOnDisk(t *testing.T) {
 	b := createRestartable(t)
 	b.become(3, mcbp.VBucketReplica)
@@ -167,7 +170,9 @@ func TestAReplicaConfirmsNothingUntilItsBackfillIsOnDisk(t *testing.T) {
 		producer.snapshot(stream, mcbp.SnapshotMarker{Start: 6, End: 6, Flags: mcbp.SnapshotMemory | mcbp.SnapshotCheckpoint}, 6, 0)
 		producer.prepare(stream, 6)
 		producer.snapshot(stream, mcbp.SnapshotMarker{Start: 7, End: 7, Flags: mcbp.SnapshotMemory}, 7, 0)
-		producer.send(mcbp.Completion{Opcode: mcbp.OpDCPCommit, VBucket: vb, Opaque: stream.Opaque, Prepared: 6, Seqno: 7, Key: collectionKey(0, key(6))}.Append(nil))
+		producer.send(mcbp.Completion{
+			Opcode: mcbp.OpDCPCommit, VBucket: vb, Opaque: stream.Opaque, Prepared: 6, Seqno: 7, Key: collectionKey(0, key(6)),
+		}.Append(nil))
 		eventually(t, "the commit has arrived", func() bool { return b.copyOf(vb).HighCompletedSeqno == 6 })
 		return b.copyOf(vb)
 	}
@@ -179,7 +184,8 @@ func TestAReplicaConfirmsNothingUntilItsBackfillIsOnDisk(t *testing.T) {
 	b.crash() // frees the disk
 }
 
-// promoteWithAPrepare makes vbucket 3 active with a replica "b", after it has confirmed a durable write of k1 that it never saw committed.
+// promoteWithAPrepare makes vbucket 3 active with a replica "b", after it has confirmed a durable
+// write of k1 that it never saw committed.
 func promoteWithAPrepare(t *testing.T) *bucket {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)
@@ -207,7 +213,8 @@ func TestAPromotedCopyCommitsTheWritesThatItInherits(t *testing.T) {
 	assert.NoError(t, err)
 }
 
-// A bug of engines: when a topology has no majority, they mean to abort a client's write, but abort the inherited one before it.
+// A bug of engines: when a topology has no majority, they mean to abort a client's write, but abort
+// the inherited one before it.
 func TestAnInheritedWriteIsLostIfTheTopologyLosesItsMajority(t *testing.T) {
 	b := promoteWithAPrepare(t)
 	b.beginDurably(mcbp.OpSet, 3, "later")

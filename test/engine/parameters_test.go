@@ -24,7 +24,8 @@ func TestOnlyLWWBucketsTakeForceAcceptAndTheyNeedIt(t *testing.T) {
 		set := func(rev, cas uint64, options uint32) mcbp.Status {
 			x := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(make([]byte, 8), rev), cas)
 			answer, err := b.Do(t.Context(), &mcbp.Packet{
-				Opcode: setWithMeta, VBucket: 3, Key: []byte("other"), Extras: binary.BigEndian.AppendUint32(x, options), Value: []byte("v"),
+				Opcode: setWithMeta, VBucket: 3, Key: []byte("other"),
+				Extras: binary.BigEndian.AppendUint32(x, options), Value: []byte("v"),
 			})
 			require.NoError(t, err)
 			return answer.Status()

@@ -92,8 +92,8 @@ func (p *peer) until(opcode mcbp.Opcode, answer bool) mcbp.Frame {
 	}
 }
 
-// feed waits for the node's consumer to request a vbucket, accepts with a failover log of one entry, and returns the
-// request.
+// feed waits for the node's consumer to request a vbucket, accepts with a failover log of one
+// entry, and returns the request.
 func (p *peer) feed(vb uint16, flags uint32) mcbp.StreamRequest {
 	p.send(mcbp.AddStream{VBucket: vb, Opaque: mcbp.Opaque{0xff, 0, 1, 0xff}, Flags: flags}.Append(nil))
 	f := p.until(mcbp.OpDCPStreamReq, false)
@@ -106,7 +106,8 @@ func (p *peer) feed(vb uint16, flags uint32) mcbp.StreamRequest {
 	return request
 }
 
-// snapshot begins a snapshot on the stream and sends the documents k<from> to k<to>, with their numbers as seqnos.
+// snapshot begins a snapshot on the stream and sends the documents k<from> to k<to>, with their
+// numbers as seqnos.
 func (p *peer) snapshot(request mcbp.StreamRequest, marker mcbp.SnapshotMarker, from, to uint64) {
 	marker.VBucket, marker.Opaque, marker.Version = request.VBucket, request.Opaque, mcbp.MarkerV20
 	out := marker.Append(nil)

@@ -18,26 +18,31 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// TestRequests sends the requests in testdata/requests and compares the answers. With -rewrite, the files get the answers
-// of the node under test: only do that with a real engine, which is the judge.
+// TestRequests sends the requests in testdata/requests and compares the answers. With -rewrite, the
+// files get the answers of the node under test: only do that with a real engine, which is the
+// judge.
 //
-// Each file has a bucket of its own, where vbucket 3 is active, 4 a replica, 6 dead, and all others are missing. A block
-// begins with the name of a connection and, at its first use, the features to negotiate: "modern xerror json". Each line
-// below is a request:
+// Each file has a bucket of its own, where vbucket 3 is active, 4 a replica, 6 dead, and all others
+// are missing. A block begins with the name of a connection and, at its first use, the features to
+// negotiate: "modern xerror json". Each line below is a request:
 //
 //	OPCODE [KEY] [vb=N] [cas=NAME|N] [datatype=N] [frames=HEX] [extras=HEX] [value=TEXT] [hex=HEX] [size=N]
 //
-// OPCODE is a name or a number. The vbucket defaults to 3, and extras to what the command must have: flags=N and expiry=N
-// fill them. "key" is a key in hexadecimal, "hex" is a value in hexadecimal, "size" one of that many bytes. Below the dashes is a line per answer: the
-// status and everything in the answer that is not zero. The first CAS is called a, the next one b, and so on; that of a
-// locked document is "locked". An expiry is shown in seconds from now, rounded to hundreds.
+// OPCODE is a name or a number. The vbucket defaults to 3, and extras to what the command must
+// have: flags=N and expiry=N fill them. "key" is a key in hexadecimal, "hex" is a value in
+// hexadecimal, "size" one of that many bytes. Below the dashes is a line per answer: the status and
+// everything in the answer that is not zero. The first CAS is called a, the next one b, and so on;
+// that of a locked document is "locked". An expiry is shown in seconds from now, rounded to
+// hundreds.
 //
-// A range scan is created by a value in which UUID stands for that of vbucket 3. "scan=N,N,N" then fills the extras of
-// RANGE_SCAN_CONTINUE with its id and the limits on documents, milliseconds and bytes, "scan" those of RANGE_SCAN_CANCEL.
+// A range scan is created by a value in which UUID stands for that of vbucket 3. "scan=N,N,N" then
+// fills the extras of RANGE_SCAN_CONTINUE with its id and the limits on documents, milliseconds and
+// bytes, "scan" those of RANGE_SCAN_CANCEL.
 //
 // "unlocked KEY" repeats a GET until the document is not locked.
 //
-// Where the versions differ, each has its own block, marked engine=7.6 or engine=8.0. The embedded node answers as 8.0 does.
+// Where the versions differ, each has its own block, marked engine=7.6 or engine=8.0. The embedded
+// node answers as 8.0 does.
 func TestRequests(t *testing.T) {
 	long.Only(t)
 	datadriven.Walk(t, "testdata/requests", func(t *testing.T, path string) {
@@ -60,15 +65,17 @@ func TestRequests(t *testing.T) {
 	})
 }
 
-// settleClock waits until documents that expired long ago are gone at once. In the first seconds of an engine's life they
-// stay for a moment, because its clock starts with it.
+// settleClock waits until documents that expired long ago are gone at once. In the first seconds of
+// an engine's life they stay for a moment, because its clock starts with it.
 func (b *bucket) settleClock() {
 	b.t.Helper()
 	const elsewhere = 9
 	b.become(elsewhere, mcbp.VBucketActive)
 	longAgo := binary.BigEndian.AppendUint32(make([]byte, 4), 1_000_000_000)
 	eventually(b.t, "the clock runs", func() bool {
-		answer, err := b.Do(b.t.Context(), &mcbp.Packet{Opcode: mcbp.OpSet, VBucket: elsewhere, Key: []byte("k"), Extras: longAgo, Value: []byte("v")})
+		answer, err := b.Do(b.t.Context(), &mcbp.Packet{
+			Opcode: mcbp.OpSet, VBucket: elsewhere, Key: []byte("k"), Extras: longAgo, Value: []byte("v"),
+		})
 		require.NoError(b.t, err)
 		require.Equal(b.t, mcbp.StatusSuccess, answer.Status())
 		answer, err = b.Do(b.t.Context(), &mcbp.Packet{Opcode: mcbp.OpGet, VBucket: elsewhere, Key: []byte("k")})

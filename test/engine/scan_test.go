@@ -16,8 +16,8 @@ const (
 	opStartPersistence mcbp.Opcode = 0x81
 )
 
-// A range scan only finds persisted documents. To include a recent write, the request must name its seqno, and is refused until
-// that is on disk.
+// A range scan only finds persisted documents. To include a recent write, the request must name its
+// seqno, and is refused until that is on disk.
 func TestAScanFindsWhatIsOnDisk(t *testing.T) {
 	b := createOn(t, realEngine(t, "command to stop its disk"))
 	b.serve()

@@ -17,8 +17,9 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// TestEveryCommandInEveryState sends every command about documents to a vbucket in every state, in every state of its bucket, and compares the answers
-// and the number of seqnos that each takes with testdata/states. With -rewrite, the files get what the node under test does: only do that with a
+// TestEveryCommandInEveryState sends every command about documents to a vbucket in every state, in
+// every state of its bucket, and compares the answers and the number of seqnos that each takes with
+// testdata/states. With -rewrite, the files get what the node under test does: only do that with a
 // real engine.
 //
 // The file "table" is for engine 8.0 and a value_only bucket that has been loaded after a restart.
@@ -128,11 +129,13 @@ var situations = []situation{
 	{mcbp.VBucketMissing, absent},
 }
 
-// documentCommands are requests as in TestRequests, each with a name before the colon unless its opcode is enough.
+// documentCommands are requests as in TestRequests, each with a name before the colon unless its
+// opcode is enough.
 var documentCommands = []string{
 	"GET KEY", "GETQ KEY", "GETK KEY", "GETKQ KEY", "GET_REPLICA KEY", "GET_META KEY", "GET_LOCKED KEY", "UNLOCK_KEY KEY cas=1",
 	"TOUCH KEY expiry=5000", "GAT KEY expiry=5000", "GATQ KEY expiry=5000",
-	"SET KEY value=2", "SETQ KEY value=2", "ADD KEY value=2", "ADDQ KEY value=2", "REPLACE KEY value=2", "REPLACEQ KEY value=2", "DELETE KEY", "DELETEQ KEY",
+	"SET KEY value=2", "SETQ KEY value=2", "ADD KEY value=2", "ADDQ KEY value=2",
+	"REPLACE KEY value=2", "REPLACEQ KEY value=2", "DELETE KEY", "DELETEQ KEY",
 	"APPEND KEY value=2", "APPENDQ KEY value=2", "PREPEND KEY value=2", "PREPENDQ KEY value=2",
 	"INCREMENT KEY", "INCREMENTQ KEY", "DECREMENT KEY", "DECREMENTQ KEY",
 	"INCREMENT(existing): INCREMENT KEY expiry=0xffffffff",
@@ -145,7 +148,8 @@ var documentCommands = []string{
 	"ADD_WITH_META KEY value=2 extras=" + newerVersion,
 	"DEL_WITH_META KEY datatype=4 hex=00000009000000055f73003100 extras=" + newerVersion,
 	"SUBDOC_GET KEY extras=000100 value=n", "SUBDOC_EXISTS KEY extras=000100 value=n", "SUBDOC_GET_COUNT KEY extras=000100 value=a",
-	"SUBDOC_DICT_ADD KEY extras=000100 value=x1", "SUBDOC_DICT_UPSERT KEY extras=000100 value=n2", "SUBDOC_DELETE KEY extras=000100 value=n",
+	"SUBDOC_DICT_ADD KEY extras=000100 value=x1",
+	"SUBDOC_DICT_UPSERT KEY extras=000100 value=n2", "SUBDOC_DELETE KEY extras=000100 value=n",
 	"SUBDOC_REPLACE KEY extras=000100 value=n2", "SUBDOC_COUNTER KEY extras=000100 value=n1",
 	"SUBDOC_ARRAY_PUSH_LAST KEY extras=000100 value=a2", "SUBDOC_ARRAY_PUSH_FIRST KEY extras=000100 value=a2",
 	"SUBDOC_ARRAY_INSERT KEY extras=000400 value=a[0]2", "SUBDOC_ARRAY_ADD_UNIQUE KEY extras=000100 value=a2",
@@ -160,7 +164,8 @@ var documentCommands = []string{
 	"OBSERVE_SEQNO hex=0000000000000001", "GET_RANDOM_KEY",
 }
 
-// newerVersion are the extras of a command with metadata that wins against the documents of the table.
+// newerVersion are the extras of a command with metadata that wins against the
+// documents of the table.
 const newerVersion = "000000000000000000000000000000640000000000000100"
 
 // cell is one command in one situation, with a key of its own.
@@ -231,8 +236,8 @@ func (s *stateTable) prepare() {
 	}
 }
 
-// duringWarmup restarts the node, and returns the outcomes while the bucket has not loaded any vbucket. No seqnos can be read then, so it compares
-// them all before and after.
+// duringWarmup restarts the node, and returns the outcomes while the bucket has not loaded any
+// vbucket. No seqnos can be read then, so it compares them all before and after.
 func (s *stateTable) duringWarmup() string {
 	before := s.highSeqnos()
 	release := s.loadSlowly()

@@ -9,7 +9,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A STAT without a group returns the statistics that the usual tools show: cbstats all, cbc stats, monitoring.
+// A STAT without a group returns the statistics that the usual tools show: cbstats all, cbc stats,
+// monitoring.
 func TestStatisticsWithoutAGroup(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketActive)
@@ -31,7 +32,8 @@ func TestStatisticsWithoutAGroup(t *testing.T) {
 		"curr_items": "2", "curr_items_tot": "2", "vb_active_curr_items": "2", "vb_replica_curr_items": "0", "vb_pending_curr_items": "0",
 		"vb_active_num": "1", "vb_replica_num": "1", "vb_pending_num": "0", "vb_dead_num": "1",
 		"cmd_set": "3", "cmd_get": "2", "get_hits": "1", "get_misses": "1", "delete_hits": "1",
-		"ep_degraded_mode": "false", "ep_max_size": "268435456", "ep_max_vbuckets": "16", "ep_bucket_type": "persistent", "ep_backend": "couchdb",
+		"ep_degraded_mode": "false", "ep_max_size": "268435456", "ep_max_vbuckets": "16",
+		"ep_bucket_type": "persistent", "ep_backend": "couchdb",
 	} {
 		assert.Equal(t, want, found[key], key)
 	}

@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Backups rely on this: cut off at its end seqno, the stream would lack a document that was written before that seqno, and again after it.
+// Backups rely on this: cut off at its end seqno, the stream would lack a document that was written
+// before that seqno, and again after it.
 func TestAStreamFinishesTheSnapshotOfItsEndSeqno(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketActive)

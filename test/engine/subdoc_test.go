@@ -193,7 +193,8 @@ func TestSubdocPaths(t *testing.T) {
 	})
 }
 
-// single sends a request for one path. It returns what was found, or the changed document and a counter's value.
+// single sends a request for one path. It returns what was found, or the changed document and a
+// counter's value.
 func (c *subdocClient) single(one part) string {
 	f := c.do(one.op, "k", one.path+one.value, append(binary.BigEndian.AppendUint16(nil, uint16(len(one.path))), byte(one.flags))...)
 	switch {
@@ -211,12 +212,15 @@ func (c *subdocClient) single(one part) string {
 	return changed
 }
 
-// A macro expands to a value that is only known once the change is accepted: its CAS, in little-endian order, or its seqno.
+// A macro expands to a value that is only known once the change is accepted: its CAS, in
+// little-endian order, or its seqno.
 func TestMacrosExpandToValuesOfTheMutation(t *testing.T) {
 	_, c := newParts(t)
 	const macro = mcbp.SubdocXattr | mcbp.SubdocExpandMacros
 	request := multi(mcbp.OpSubdocMultiMutation, "k", mcbp.SubdocAdd,
-		part{mcbp.OpSubdocDictUpsert, macro, "cas", `"${Mutation.CAS}"`}, part{mcbp.OpSubdocDictUpsert, macro, "seqno", `"${Mutation.seqno}"`},
+		part{mcbp.OpSubdocDictUpsert, macro, "cas", `"${Mutation.CAS}"`}, part{
+			mcbp.OpSubdocDictUpsert, macro, "seqno", `"${Mutation.seqno}"`,
+		},
 		part{mcbp.OpSubdocDictUpsert, macro, "sum", `"${Mutation.value_crc32c}"`}, part{mcbp.OpSubdocDictUpsert, 0, "a", "1"})
 	for _, durability := range []*mcbp.Durability{nil, {Level: mcbp.DurabilityMajority}} {
 		if durability != nil {
@@ -279,7 +283,8 @@ func TestSubdocLookupsOnAReplica(t *testing.T) {
 	assert.Equal(t, mcbp.StatusSuccess, ask(mcbp.SubdocReplica))
 }
 
-// In a stream, a value begins with the extended attributes. A consumer takes what a producer sends, also for a deletion.
+// In a stream, a value begins with the extended attributes. A consumer takes what a producer sends,
+// also for a deletion.
 func TestExtendedAttributesTravelInFrontOfTheBody(t *testing.T) {
 	b, c := newParts(t)
 	made := c.request(multi(mcbp.OpSubdocMultiMutation, "k", mcbp.SubdocAdd,
@@ -349,7 +354,8 @@ func TestNoSubdocMutationIsLost(t *testing.T) {
 	assert.Equal(t, fmt.Sprintf(`{"n":%d}`, clients*changes), string(c.do(mcbp.OpGet, "k", "").Value()))
 }
 
-// Extended attributes of the system have a megabyte of their own. Those of users share the limit of the document.
+// Extended attributes of the system have a megabyte of their own. Those of users share the limit of
+// the document.
 func TestExtendedAttributesHaveLimits(t *testing.T) {
 	long.Only(t)
 	_, c := newParts(t)
@@ -359,12 +365,15 @@ func TestExtendedAttributesHaveLimits(t *testing.T) {
 		want mcbp.Status
 	}{{"_s", 1<<20 - 100, mcbp.StatusSuccess}, {"_s", 1 << 20, mcbp.StatusTooBig}, {"u", 1 << 20, mcbp.StatusSuccess}} {
 		value := `"` + strings.Repeat("x", one.size) + `"`
-		f := c.request(multi(mcbp.OpSubdocMultiMutation, "k", mcbp.SubdocCreate, part{mcbp.OpSubdocDictUpsert, mcbp.SubdocXattr, one.key, value}))
+		f := c.request(multi(mcbp.OpSubdocMultiMutation, "k", mcbp.SubdocCreate, part{
+			mcbp.OpSubdocDictUpsert, mcbp.SubdocXattr, one.key, value,
+		}))
 		assert.Equal(t, one.want, f.Status(), "%s: %d", one.key, one.size)
 	}
 }
 
-// Parts of a locked document can be read by all, but changed only with the lock's CAS. 7.6 refuses to read them too.
+// Parts of a locked document can be read by all, but changed only with the lock's CAS. 7.6 refuses
+// to read them too.
 func TestSubdocOperationsOnALockedDocument(t *testing.T) {
 	b, c := newParts(t)
 	require.Equal(t, mcbp.StatusSuccess, c.do(mcbp.OpSet, "k", `{"a":1}`, make([]byte, 8)...).Status())

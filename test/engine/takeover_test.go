@@ -30,7 +30,8 @@ func (b *bucket) state(vb uint16) mcbp.VBucketState {
 	return state
 }
 
-// A consumer becomes active whenever the producer's last message reaches it, whatever state it was set to in between.
+// A consumer becomes active whenever the producer's last message reaches it, whatever state it was
+// set to in between.
 func TestSettingAStateDoesNotStopATakeover(t *testing.T) {
 	for _, state := range []mcbp.VBucketState{mcbp.VBucketReplica, mcbp.VBucketDead} {
 		b := createBucket(t)
@@ -107,9 +108,10 @@ func (b *bucket) durableSet(vb uint16, key string) mcbp.Status {
 	return answer.Status()
 }
 
-// A pending copy serves no reads before it is active. Engines keep the client waiting until the copy goes from pending
-// to active, whatever states it has in between, and a bucket with such a client cannot be deleted. The embedded node
-// sends the client away as soon as the copy is a replica or dead.
+// A pending copy serves no reads before it is active. Engines keep the client waiting until the
+// copy goes from pending to active, whatever states it has in between, and a bucket with such a
+// client cannot be deleted. The embedded node sends the client away as soon as the copy is a
+// replica or dead.
 func TestAPendingCopyServesNoRead(t *testing.T) {
 	b := createServing(t)
 	b.fill(3, 1)
@@ -153,12 +155,14 @@ func TestAPendingCopyServesNoRead(t *testing.T) {
 	assert.NoError(t, err)
 }
 
-// After an interrupted takeover, the producer's dead copy can be made active again, with everything it had.
+// After an interrupted takeover, the producer's dead copy can be made active again,
+// with everything it had.
 func TestTheProducerOfATakeoverThatWasCutOffCanGoOn(t *testing.T) {
 	b := createServing(t)
 	b.fill(3, 10)
 	consumer := b.dcp("replication:taking", kv.Producer)
-	consumer.send(mcbp.StreamRequest{VBucket: 3, Opaque: mcbp.Opaque{1}, Flags: mcbp.StreamFlagTakeover, End: mcbp.EndSeqnoForever}.Append(nil))
+	consumer.send(
+		mcbp.StreamRequest{VBucket: 3, Opaque: mcbp.Opaque{1}, Flags: mcbp.StreamFlagTakeover, End: mcbp.EndSeqnoForever}.Append(nil))
 	require.Equal(t, mcbp.StatusSuccess, consumer.until(mcbp.OpDCPStreamReq, true).Status())
 	f := consumer.until(mcbp.OpDCPSetVBucketState, false)
 	consumer.send(mcbp.Response(f, mcbp.StatusSuccess).Frame())
@@ -171,8 +175,9 @@ func TestTheProducerOfATakeoverThatWasCutOffCanGoOn(t *testing.T) {
 	assert.Equal(t, mcbp.StatusSuccess, b.durableSet(3, "durable"))
 }
 
-// A consumer whose manager is out of reach is expelled by name. From then on its takeover changes nothing at the producer any more, even if it goes
-// on answering; and if the producer's copy is dead, the takeover had come too far.
+// A consumer whose manager is out of reach is expelled by name. From then on its takeover changes
+// nothing at the producer any more, even if it goes on answering; and if the producer's copy is
+// dead, the takeover had come too far.
 func TestATakeoverEndsWhenItsConsumerIsExpelled(t *testing.T) {
 	b := createBucket(t)
 	var m *dcp.Manager
@@ -187,7 +192,9 @@ func TestATakeoverEndsWhenItsConsumerIsExpelled(t *testing.T) {
 		b.fill(vb, 10)
 		plain := b.dcp(dcp.ConnectionName(b.node.name, "far", b.name, 0), kv.Producer)
 		consumer := b.dcp(dcp.ConnectionName(b.node.name, "far", b.name, 1), kv.Producer)
-		consumer.send(mcbp.StreamRequest{VBucket: vb, Opaque: mcbp.Opaque{1}, Flags: mcbp.StreamFlagTakeover, End: mcbp.EndSeqnoForever}.Append(nil))
+		consumer.send(mcbp.StreamRequest{
+			VBucket: vb, Opaque: mcbp.Opaque{1}, Flags: mcbp.StreamFlagTakeover, End: mcbp.EndSeqnoForever,
+		}.Append(nil))
 		pending := consumer.until(mcbp.OpDCPSetVBucketState, false)
 		answer := mcbp.Response(pending, mcbp.StatusSuccess).Frame()
 		if want == mcbp.VBucketDead {

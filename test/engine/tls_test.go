@@ -39,7 +39,8 @@ func TestTLSIsSetUpByACommandAndGoneAfterARestart(t *testing.T) {
 	certificate, keyFile, trusted := writeCertificate(t)
 	settings, err := json.Marshal(map[string]any{
 		"private key": keyFile, "certificate chain": certificate, "CA file": certificate, "minimum version": "TLS 1.2",
-		"cipher list": map[string]string{"TLS 1.2": "HIGH", "TLS 1.3": "TLS_AES_256_GCM_SHA384"}, "cipher order": true, "client cert auth": "disabled",
+		"cipher list":  map[string]string{"TLS 1.2": "HIGH", "TLS 1.3": "TLS_AES_256_GCM_SHA384"},
+		"cipher order": true, "client cert auth": "disabled",
 	})
 	require.NoError(t, err)
 	answer := configure("tls", settings)

@@ -9,8 +9,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// After a restart there are no buckets. The same CREATE_BUCKET brings one back, with its vbuckets in their old states,
-// even active ones, and writes are refused until traffic is enabled.
+// After a restart there are no buckets. The same CREATE_BUCKET brings one back, with its vbuckets
+// in their old states, even active ones, and writes are refused until traffic is enabled.
 func TestARestartedNodeReloadsItsActivesAndRefusesWrites(t *testing.T) {
 	b := createBucket(t)
 	b.node.mustBeOurs(t)
@@ -39,8 +39,9 @@ func TestARestartedNodeReloadsItsActivesAndRefusesWrites(t *testing.T) {
 	assert.Equal(t, "1", string(item.Value))
 }
 
-// A node that has to stop serving refuses new writes, and still commits the durable ones that it has accepted: until it has, its replicas
-// lack what it acknowledges. Engines keep accepting deletes.
+// A node that has to stop serving refuses new writes, and still commits the durable ones that it
+// has accepted: until it has, its replicas lack what it acknowledges. Engines keep accepting
+// deletes.
 func TestDurableWritesCommitWhileTrafficIsDisabled(t *testing.T) {
 	b := createBucket(t)
 	require.NoError(t, b.SetVBucket(t.Context(), 3, mcbp.VBucketActive, [][]string{{b.node.name, "replica"}}))
@@ -67,7 +68,8 @@ func TestDurableWritesCommitWhileTrafficIsDisabled(t *testing.T) {
 	assert.Equal(t, prepared+1, states[3].HighSeqno)
 }
 
-// A dead copy only redirects clients once the node admits them. Until then, it keeps answering with a temporary failure.
+// A dead copy only redirects clients once the node admits them. Until then, it keeps answering with
+// a temporary failure.
 func TestADeadCopyRedirectsClientsOnceTheyAreAdmitted(t *testing.T) {
 	b := createServing(t)
 	require.NoError(t, b.DisableTraffic(t.Context()))

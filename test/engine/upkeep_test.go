@@ -61,7 +61,8 @@ func TestAPublishedMapCanBeReadBack(t *testing.T) {
 	assert.Equal(t, string(config), string(got))
 }
 
-// A map without a bucket is kept separately from those of the buckets, for connections that have selected none.
+// A map without a bucket is kept separately from those of the buckets, for connections that have
+// selected none.
 func TestAMapWithoutABucket(t *testing.T) {
 	on := theNode(t)
 	admin := connect(t, on.endpoint, "")

@@ -10,14 +10,16 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// An engine 8.0 with fewer reader threads than shards (vbucket modulo 4) loads several shards in one task, and skips the rest
-// of them after one without vbuckets: their documents are "not found". With one task per shard they are there.
+// An engine 8.0 with fewer reader threads than shards (vbucket modulo 4) loads several shards in
+// one task, and skips the rest of them after one without vbuckets: their documents are "not found".
+// With one task per shard they are there.
 func TestEveryDocumentIsThereAfterARestart(t *testing.T) {
 	on := theNode(t)
 	for vb := range uint16(4) {
 		t.Run(fmt.Sprintf("only vb %d", vb), func(t *testing.T) {
 			name := newName()
-			b := createConfigured(t, on, name, bucketConfig(name, 16, "persistent")+";max_num_shards=4;warmup_backfill_task_shard_ratio=1.0")
+			b := createConfigured(t, on, name,
+				bucketConfig(name, 16, "persistent")+";max_num_shards=4;warmup_backfill_task_shard_ratio=1.0")
 			b.become(vb, mcbp.VBucketActive)
 			b.admit()
 			b.fill(vb, 3)
@@ -33,7 +35,8 @@ func TestEveryDocumentIsThereAfterARestart(t *testing.T) {
 	}
 }
 
-// Earlier releases asked for four shards. Now the engine chooses, and the number changes with the machine's processors.
+// Earlier releases asked for four shards. Now the engine chooses, and the number changes with the
+// machine's processors.
 func TestEveryDocumentIsThereWithAnotherNumberOfShards(t *testing.T) {
 	name, vbuckets := newName(), []uint16{0, 5, 10, 15}
 	config := bucketConfig(name, 16, "persistent") + ";warmup_backfill_task_shard_ratio=1.0"

@@ -244,7 +244,8 @@ func (w *world) do(a action) {
 	}
 }
 
-// terminate simulates the manager ending the replication after its planned stop, when no caller is waiting.
+// terminate simulates the manager ending the replication after its planned stop, when
+// no caller is waiting.
 func (w *world) terminate() {
 	w.tally.count(invOnce)
 	for i, c := range w.callers {
@@ -291,7 +292,8 @@ func (w *world) read(side relay.Side) {
 	}
 }
 
-// readFrame asks about a frame, compares the decision with the referee's, and reports whether the frame is passed on.
+// readFrame asks about a frame, compares the decision with the referee's, and reports whether the
+// frame is passed on.
 func (w *world) readFrame(side relay.Side, f mcbp.Frame) (pass bool) {
 	shut := w.conn.Phase() == "shut"
 	want := verdict{vb: -1, event: "any frame", opaque: f.Opaque()}
@@ -378,7 +380,8 @@ func (w *world) closeSocket(side relay.Side) {
 	}
 }
 
-// socketLost ends the relay. If the cause was the producer's socket, the producer connection exits first.
+// socketLost ends the relay. If the cause was the producer's socket, the producer
+// connection exits first.
 func (w *world) socketLost(side relay.Side) {
 	if side == relay.Producer && w.procs[relay.Producer].conn != nil {
 		w.lost = true

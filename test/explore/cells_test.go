@@ -11,11 +11,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Every event must have been seen in every state, or be listed in testdata/impossible.txt with the reason why it cannot
-// happen. The file also lists all states and events, so that a state which is no longer reached is noticed.
+// Every event must have been seen in every state, or be listed in testdata/impossible.txt with the
+// reason why it cannot happen. The file also lists all states and events, so that a state which is
+// no longer reached is noticed.
 
-// rule is a line about impossible cells: machine | states | events | reason. States and events are names separated by
-// semicolons, * for all, or all but those after a !.
+// rule is a line about impossible cells: machine | states | events | reason. States and events are
+// names separated by semicolons, * for all, or all but those after a !.
 type rule struct {
 	line, reason   string
 	machine        string
@@ -113,14 +114,16 @@ func checkCoverage(t *testing.T, visited map[cell]int) {
 				r := ic.impossible(c)
 				switch {
 				case visited[c] > 0 && r != nil:
-					assert.Failf(t, "visited, and listed as impossible", "%s\n%s", strings.Join([]string{machine, state, event}, " | "), r.line)
+					assert.Failf(t, "visited, and listed as impossible", "%s\n%s",
+						strings.Join([]string{machine, state, event}, " | "), r.line)
 				case visited[c] > 0:
 					seen++
 				case r != nil:
 					impossible++
 					r.used++
 				default:
-					assert.Failf(t, "never visited, and not listed as impossible", "%s", strings.Join([]string{machine, state, event}, " | "))
+					assert.Failf(t, "never visited, and not listed as impossible", "%s",
+						strings.Join([]string{machine, state, event}, " | "))
 				}
 			}
 		}

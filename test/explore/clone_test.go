@@ -12,8 +12,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// To follow every branch, a world is copied before each step, including its machines. They have no method for that:
-// reflection copies all their fields, so that new fields are copied too. TestAClonedWorldIsIndependent checks it.
+// To follow every branch, a world is copied before each step, including its machines. They have no
+// method for that: reflection copies all their fields, so that new fields are copied too.
+// TestAClonedWorldIsIndependent checks it.
 
 // shared are types that copies share: they are never modified, or are compared by address.
 var shared = map[reflect.Type]bool{
@@ -27,7 +28,8 @@ var shared = map[reflect.Type]bool{
 // deepen turns a flat copy at an address into a deep one. It is nil for types without references.
 type deepen func(c *copier, at unsafe.Pointer)
 
-// copier remembers which pointer was copied to where. There are only a few, so a list is faster than a map.
+// copier remembers which pointer was copied to where. There are only a few, so a list is faster
+// than a map.
 type copier struct {
 	seen []moved
 }
@@ -48,7 +50,8 @@ func deepCopy[T any](v *T) *T {
 	return out
 }
 
-// planFor returns how to deepen values of a type. Interfaces here hold errors and effects, which are immutable.
+// planFor returns how to deepen values of a type. Interfaces here hold errors and effects, which
+// are immutable.
 func planFor(t reflect.Type) deepen {
 	if plan, known := plans.Load(t); known {
 		return plan.(deepen)

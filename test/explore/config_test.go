@@ -58,8 +58,8 @@ const (
 // step is how much time passes at once: half of the shortest deadline.
 const step = 15 * time.Second
 
-// limits are the deadlines in steps. An add, a close, a takeover and waiting for a connection time out at the second
-// step, an add with rollbacks at the third.
+// limits are the deadlines in steps. An add, a close, a takeover and waiting for a connection time
+// out at the second step, an add with rollbacks at the third.
 var limits = dcp.Limits{
 	Add: 2 * step, Close: 2 * step, Takeover: 2 * step, Join: 2 * step, AddAfterRollback: 3 * step,
 }

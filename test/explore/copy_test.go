@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// A search works on copies of worlds: what happens in one must not affect another, and both must have the same future.
+// A search works on copies of worlds: what happens in one must not affect another, and both must
+// have the same future.
 func TestAClonedWorldIsIndependent(t *testing.T) {
 	long.Only(t)
 	t.Parallel()

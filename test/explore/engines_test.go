@@ -7,8 +7,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// The simulated engines can do everything that real ones were seen to do, and more if the config allows it. Each keeps
-// its frames in order; between the engines there is no order.
+// The simulated engines can do everything that real ones were seen to do, and more if the config
+// allows it. Each keeps its frames in order; between the engines there is no order.
 
 // consumerEngine is the node that receives the documents.
 type consumerEngine struct {
@@ -17,7 +17,8 @@ type consumerEngine struct {
 	streams [maxVBs]passiveStream
 	// mute means that it has ignored a request, and owes an answer that will never come.
 	mute bool
-	// leftOver means that it may still have streams of an ended connection; the next OPEN of the name ends them.
+	// leftOver means that it may still have streams of an ended connection; the next OPEN of the
+	// name ends them.
 	leftOver bool
 	// leftOf is the oldest incarnation that left some.
 	leftOf uint64
@@ -39,7 +40,8 @@ const (
 	passiveNone passiveState = iota
 	// passiveRequested: the STREAM_REQ was sent.
 	passiveRequested
-	// passiveAccepted: the producer has accepted. The ADD_STREAM will be answered, but data may come first.
+	// passiveAccepted: the producer has accepted. The ADD_STREAM will be answered, but data may
+	// come first.
 	passiveAccepted
 	// passiveGhost: the end came before the ADD_STREAM was answered, and it is answered anyway.
 	passiveGhost
@@ -208,8 +210,8 @@ func (w *world) consumerTakes(c choice) {
 		case c == chooseGhost:
 			s.state = passiveGhost
 		default:
-			// A complete takeover only waits for the answer to its ADD_STREAM, and nothing shows that this was
-			// forgotten.
+			// A complete takeover only waits for the answer to its ADD_STREAM, and nothing shows
+			// that this was forgotten.
 			e.mute = e.mute || c == chooseForget && s.active
 			*s = passiveStream{}
 		}
@@ -276,7 +278,8 @@ func (w *world) consumerIsAnswered(f mcbp.Frame, c choice) {
 	w.failf(invTraps, "a STREAM_REQ's answer that the consumer's engine does not wait for")
 }
 
-// answerAdd answers the ADD_STREAM of a requested stream; its extras have the opaque in network byte order.
+// answerAdd answers the ADD_STREAM of a requested stream; its extras have the opaque in network
+// byte order.
 func (w *world) answerAdd(s *passiveStream, status mcbp.Status) {
 	extras := binary.BigEndian.AppendUint32(nil, binary.LittleEndian.Uint32(s.opaque[:]))
 	w.answer(relay.Consumer, s.add, status, extras)
@@ -436,8 +439,8 @@ var (
 	firstOpaque = mcbp.Opaque{0xff, 0, 1, 0xff}
 )
 
-// strayFrame are frames that no engine should send. They are unrelated to everything else in transit, so the relay reads
-// them at once, and the other engine ignores them.
+// strayFrame are frames that no engine should send. They are unrelated to everything else in
+// transit, so the relay reads them at once, and the other engine ignores them.
 type strayFrame uint8
 
 const (

@@ -68,8 +68,8 @@ var large = []config{
 	},
 }
 
-// small are the explorations that .ci/run runs. Together they visit every possible cell. They run in parallel, the
-// longest first.
+// small are the explorations that .ci/run runs. Together they visit every possible cell. They run
+// in parallel, the longest first.
 var small = []config{
 	{
 		name: "strangers", vbs: 1, calls: [][][]dcp.RawChange{allOfOne},
@@ -169,8 +169,8 @@ func exploreAll(t *testing.T, configs []config) []*search {
 	return searches
 }
 
-// thorough says whether all small explorations run. The race detector would make them ten times slower, although a machine has no
-// goroutines.
+// thorough says whether all small explorations run. The race detector would make them ten times
+// slower, although a machine has no goroutines.
 const thorough = long.Enabled && !raceEnabled
 
 // quick are the explorations that run in any case.

@@ -12,10 +12,10 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// The four most important mistakes are all about misinterpreting the end of a stream. They are simulated here by
-// showing the shipped machine another end than the real one, or none. To the machine that is the same as deciding
-// wrongly, and it needs no hook. TestMistakes makes the same mistakes, and others, inside the machine; it has to
-// compile each, so only .ci/run runs it.
+// The four most important mistakes are all about misinterpreting the end of a stream. They are
+// simulated here by showing the shipped machine another end than the real one, or none. To the
+// machine that is the same as deciding wrongly, and it needs no hook. TestMistakes makes the same
+// mistakes, and others, inside the machine; it has to compile each, so only .ci/run runs it.
 
 // misreading is a mistake: the end that the machine sees instead of the real one; nil means none.
 type misreading func(v dcp.RawVBucket, end mcbp.Frame) mcbp.Frame
@@ -41,8 +41,8 @@ func withoutRule3(v dcp.RawVBucket, end mcbp.Frame) mcbp.Frame {
 	return end
 }
 
-// byTheOpaqueOfTheAdd compares the end of a stream being added with the opaque of our ADD_STREAM, as ns_server does.
-// Engines number streams by themselves, so the two are never equal.
+// byTheOpaqueOfTheAdd compares the end of a stream being added with the opaque of our ADD_STREAM,
+// as ns_server does. Engines number streams by themselves, so the two are never equal.
 func byTheOpaqueOfTheAdd(v dcp.RawVBucket, end mcbp.Frame) mcbp.Frame {
 	if (v.State == "adding" || v.State == "takeover") && !v.Answered && !v.Active {
 		return nil
@@ -61,7 +61,8 @@ func ofTheTakeover(v dcp.RawVBucket, end mcbp.Frame) mcbp.Frame {
 	return end
 }
 
-// misread runs the exploration that must find the mistake, with one vbucket and every order of the engines' frames.
+// misread runs the exploration that must find the mistake, with one vbucket and every order of the
+// engines' frames.
 func misread(t *testing.T, by misreading, asks string) *search {
 	t.Helper()
 	i := slices.IndexFunc(small, func(cfg config) bool { return cfg.name == "overtake" })

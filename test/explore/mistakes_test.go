@@ -18,13 +18,15 @@ import (
 )
 
 var (
-	mistakes = flag.Int("mistakes", 0, "make this many of the deliberate mistakes in testdata/mistakes, chosen by the seed, and see that they are found")
-	ask      = flag.String("explore.ask", "", "ask for one promise only, by its sentence")
+	mistakes = flag.Int("mistakes", 0,
+		"make this many of the deliberate mistakes in testdata/mistakes, chosen by the seed, and see that they are found")
+	ask = flag.String("explore.ask", "", "ask for one promise only, by its sentence")
 )
 
-// An exploration that finds nothing may just be unable to detect bugs. Each file in testdata/mistakes is a mistake that somebody could make,
-// or has made: a sentence about it, the exploration that must find it, the invariant that it breaks, and the change to
-// the code. An overlay compiles the machines with it; the sources in the repository stay unchanged.
+// An exploration that finds nothing may just be unable to detect bugs. Each file in
+// testdata/mistakes is a mistake that somebody could make, or has made: a sentence about it, the
+// exploration that must find it, the invariant that it breaks, and the change to the code. An
+// overlay compiles the machines with it; the sources in the repository stay unchanged.
 type mistake struct {
 	name, about   string
 	search, finds string
@@ -33,8 +35,8 @@ type mistake struct {
 	changes []change
 }
 
-// Package repair has two searches: inSyncRules, and betweenSteps followed by a scene. The others are configurations of this package, or
-// "./PACKAGE TEST".
+// Package repair has two searches: inSyncRules, and betweenSteps followed by a scene. The others
+// are configurations of this package, or "./PACKAGE TEST".
 const inSyncRules, betweenSteps = "in-sync", "steps: "
 
 // change replaces a piece of a file.
@@ -95,7 +97,8 @@ func (m mistake) apply(t *testing.T) map[string][]byte {
 			text, err = os.ReadFile(file)
 			require.NoError(t, err)
 		}
-		require.Equalf(t, 1, strings.Count(string(text), c.old), "%s: %s has changed; say where the mistake is made now:\n%s", m.name, c.file, c.old)
+		require.Equalf(t, 1, strings.Count(string(text), c.old),
+			"%s: %s has changed; say where the mistake is made now:\n%s", m.name, c.file, c.old)
 		text, err = format.Source([]byte(strings.Replace(string(text), c.old, c.new, 1)))
 		require.NoErrorf(t, err, "%s: %s", m.name, c.file)
 		changed[file] = text

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// referee sees the same frames as a connection's machine and computes the expected results. It knows nothing about
-// the machine, only what was sent and read on this connection.
+// referee sees the same frames as a connection's machine and computes the expected results. It
+// knows nothing about the machine, only what was sent and read on this connection.
 type referee struct {
 	vbs [maxVBs]record
 	// issued is the number of our opaques so far.
@@ -22,18 +22,21 @@ type referee struct {
 
 // record tracks the frames sent and read for a vbucket.
 type record struct {
-	// add means that an ADD_STREAM is unanswered. takeover means that a takeover is in progress: until the consumer has
-	// acknowledged active and answered the ADD_STREAM, or the takeover has failed.
+	// add means that an ADD_STREAM is unanswered. takeover means that a takeover is in progress:
+	// until the consumer has acknowledged active and answered the ADD_STREAM, or the takeover has
+	// failed.
 	add, takeover bool
 	addOpaque     mcbp.Opaque
 	// answered: the takeover's ADD_STREAM was answered; acked: active was acknowledged.
 	answered, acked, failed bool
 	asked                   mcbp.VBucketState
-	// current is the opaque of the last STREAM_REQ since the ADD_STREAM; earlier has those of previous streams.
+	// current is the opaque of the last STREAM_REQ since the ADD_STREAM; earlier has those of
+	// previous streams.
 	known   bool
 	current mcbp.Opaque
 	earlier []mcbp.Opaque
-	// live means that the ADD_STREAM has succeeded, and neither an answered close nor an end has followed.
+	// live means that the ADD_STREAM has succeeded, and neither an answered close nor an end has
+	// followed.
 	live bool
 	// closing are the sides with an unanswered CLOSE_STREAM.
 	closing     [2]bool
@@ -42,8 +45,8 @@ type record struct {
 	refused     bool
 	// tookOver means that the last takeover has succeeded.
 	tookOver bool
-	// apart means that the engines may disagree, because one has refused to close, or a takeover was refused half-way.
-	// Only a fence helps then.
+	// apart means that the engines may disagree, because one has refused to close, or a takeover
+	// was refused half-way. Only a fence helps then.
 	apart bool
 
 	// moved is the time of the last progress of the pending operation.
@@ -104,7 +107,8 @@ func (r *referee) handleInjected(w *world, to relay.Side, f mcbp.Frame) {
 	}
 	w.tally.count(invOpaques)
 	for _, other := range r.vbs {
-		if other.add && other.addOpaque == o || other.closing[0] && other.closeOpaque[0] == o || other.closing[1] && other.closeOpaque[1] == o {
+		if other.add && other.addOpaque == o || other.closing[0] && other.closeOpaque[0] == o ||
+			other.closing[1] && other.closeOpaque[1] == o {
 			w.failf(invOpaques, "the opaque %v is in use", o)
 		}
 	}
@@ -393,8 +397,8 @@ func (r *referee) judgeStateAnswer(w *world, f mcbp.Frame, out *verdict) {
 	out.event = "SET_VBUCKET_STATE answer of another stream"
 }
 
-// stop starts a planned stop. It does not wait for the producer's answers to closes, because the producer may be the
-// reason for the stop.
+// stop starts a planned stop. It does not wait for the producer's answers to closes, because the
+// producer may be the reason for the stop.
 func (r *referee) stop(w *world) {
 	r.stopping = true
 	for vb := range w.cfg.vbs {
@@ -405,7 +409,8 @@ func (r *referee) stop(w *world) {
 	}
 }
 
-// overdue lists the operations that have timed out, by the kind of crash that must follow: adds before takeovers before closes.
+// overdue lists the operations that have timed out, by the kind of crash that must follow: adds
+// before takeovers before closes.
 func (r *referee) overdue(w *world) (adds, takeovers, closes []uint16) {
 	for vb := range w.cfg.vbs {
 		v := &r.vbs[vb]
@@ -536,8 +541,9 @@ func (r *referee) checkCallerAnswer(w *world, c *caller, errs map[uint16]error) 
 		}
 		w.tally.count(invTruth)
 		closing := r.closing(int(vb))
-		// An answer about one vbucket comes at once. One about several waits for all of them, and another caller may
-		// have reopened a closed stream meanwhile; but a stream reported as live must be live.
+		// An answer about one vbucket comes at once. One about several waits for all of them, and
+		// another caller may have reopened a closed stream meanwhile; but a stream reported as live
+		// must be live.
 		now := c.alone || len(last) == 1
 		switch {
 		case kind == dcp.RawAdd && (!v.live || now && closing):

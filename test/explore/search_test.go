@@ -35,8 +35,8 @@ type node struct {
 // keepWorlds bounds the unexpanded worlds in memory; others are rebuilt from their story.
 const keepWorlds = 100_000
 
-// The first states of a search, and then a regular sample, are reached again from the start, to check that they are
-// reproducible.
+// The first states of a search, and then a regular sample, are reached again from the start, to
+// check that they are reproducible.
 const (
 	replayFirst = 1024
 	replayEvery = 64
@@ -165,6 +165,7 @@ func (s *search) summary() string {
 	if !s.complete {
 		reach = fmt.Sprintf("to depth %d", s.cfg.depth)
 	}
-	fmt.Fprintf(&b, "%-14s %9d states %10d transitions  depth %3d  %4d cells  %s", s.cfg.name, len(s.nodes), s.transitions, s.depth, len(s.tally.cells), reach)
+	fmt.Fprintf(&b, "%-14s %9d states %10d transitions  depth %3d  %4d cells  %s",
+		s.cfg.name, len(s.nodes), s.transitions, s.depth, len(s.tally.cells), reach)
 	return b.String()
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A world is written as a text that is the same for all worlds with the same behaviour: opaques by first occurrence,
-// calls by their callers, times as ages. An opaque that no engine, frame or late end has can never be seen again; it
-// gets no name and is left out of lists.
+// A world is written as a text that is the same for all worlds with the same behaviour: opaques by
+// first occurrence, calls by their callers, times as ages. An opaque that no engine, frame or late
+// end has can never be seen again; it gets no name and is left out of lists.
 
 // namer assigns the names.
 type namer struct {

@@ -155,7 +155,8 @@ func (w *world) cellR(event string) {
 	w.tally.cells[cell{"replicator", w.stageOfReplicator(), event}]++
 }
 
-// stageOfReplicator is what the replicator knows about its two connections, and whether it is stopping.
+// stageOfReplicator is what the replicator knows about its two connections, and whether it is
+// stopping.
 func (w *world) stageOfReplicator() string {
 	w.scratch = w.replicator.AppendState(w.scratch[:0], w.time(), dcp.RawNames{
 		Opaque: func(mcbp.Opaque) int { return -1 }, Call: func(dcp.RawCall) int { return -1 },

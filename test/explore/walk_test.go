@@ -33,8 +33,8 @@ var wild = config{
 	stop: true, fence: true, cancel: true, refused: true,
 }
 
-// rare are actions that end much of what is in progress; if they were as frequent as others, a walk would see little
-// else.
+// rare are actions that end much of what is in progress; if they were as frequent as others, a walk
+// would see little else.
 func rare(a action) bool {
 	switch a.kind {
 	case actStop, actReset, actClose, actFence, actCancel, actTick, actStrange, actGiveUp:

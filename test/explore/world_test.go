@@ -12,7 +12,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// world is the complete state: two engines, four queues of frames, the processes of one replication with the production machines, and the callers. What can happen next is listed by actions; do makes it happen.
+// world is the complete state: two engines, four queues of frames, the processes of one replication
+// with the production machines, and the callers. What can happen next is listed by actions; do
+// makes it happen.
 type world struct {
 	cfg   *config
 	tally *tally
@@ -22,15 +24,17 @@ type world struct {
 
 	consumer consumerEngine
 	producer producerEngine
-	// Frames on their way from the relay to the engines and back. An empty frame is the end of the bytes.
+	// Frames on their way from the relay to the engines and back. An empty frame is the
+	// end of the bytes.
 	to, from [2][]mcbp.Frame
 	// gone are the engines that have closed their sockets.
 	gone [2]bool
-	// held are frames that were decided and are not yet written to the other side, by the side they were read from.
+	// held are frames that were decided and are not yet written to the other side, by the side they
+	// were read from.
 	held [2][]mcbp.Frame
 
-	// The machines that ship. They are shared with the worlds that this one was copied from or into until the first event:
-	// use machineR and machineC to send one.
+	// The machines that ship. They are shared with the worlds that this one was copied from or into
+	// until the first event: use machineR and machineC to send one.
 	replicator *dcp.RawReplicator
 	conn       *dcp.RawConsumer
 	ownR, ownC bool
@@ -62,7 +66,8 @@ type world struct {
 	referee referee
 	// cause holds the effects of the current action that may justify an error for any caller.
 	cause cause
-	// hearing means that the current frame ends a live stream, hearingOf is its vbucket, and heard means that the end was reported.
+	// hearing means that the current frame ends a live stream, hearingOf is its vbucket, and heard
+	// means that the end was reported.
 	hearing, heard bool
 	hearingOf      int
 	broken         *violation
@@ -89,7 +94,8 @@ type caller struct {
 	since   int
 	// alone means that no other call has involved the same vbuckets meanwhile.
 	alone bool
-	// reported means that the connection machine has answered or, for a stop, has received the request.
+	// reported means that the connection machine has answered or, for a stop, has
+	// received the request.
 	reported bool
 	// causes are the events since the call that may justify an error, by vbucket.
 	causes [maxVBs]cause
@@ -192,7 +198,8 @@ func (w *world) traffic(full bool) dcp.RawTraffic {
 
 // The processes.
 
-// restartNext carries out the supervisor's next step. A connection that is about to be stopped may crash just before.
+// restartNext carries out the supervisor's next step. A connection that is about to be stopped may
+// crash just before.
 func (w *world) restartNext(byItself bool) {
 	s := w.restart[0]
 	w.restart = w.restart[1:]
@@ -243,7 +250,8 @@ func (w *world) carry(to relay.Side, f mcbp.Frame) {
 	}
 }
 
-// crash is the abnormal exit of a connection process; its supervisor takes the other one down and starts both afresh.
+// crash is the abnormal exit of a connection process; its supervisor takes the other one down and
+// starts both afresh.
 func (w *world) crash(side relay.Side, reason error) {
 	w.sayf("the %v connection exits: %v", side, reason)
 	w.cause |= causeCrash
@@ -381,7 +389,8 @@ func (w *world) performR(effects []dcp.RawEffect) {
 	}
 }
 
-// checkEvent checks an event of the replication: each incarnation is reported up once and lost once.
+// checkEvent checks an event of the replication: each incarnation is reported up once
+// and lost once.
 func (w *world) checkEvent(e dcp.Event) {
 	w.tally.count(invEvents)
 	reported := &w.reportedLost
@@ -398,7 +407,8 @@ func (w *world) checkEvent(e dcp.Event) {
 	*reported = true
 }
 
-// performC carries out the connection machine's effects. It reports whether the machine has crashed.
+// performC carries out the connection machine's effects. It reports whether the machine
+// has crashed.
 func (w *world) performC(effects []dcp.RawEffect) (reason error) {
 	for i, e := range effects {
 		switch e := e.(type) {

@@ -18,8 +18,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// Documents that were replicated before the kill are served after the failover. Documents that are written afterwards survive when the node is added
-// back with its old copies.
+// Documents that were replicated before the kill are served after the failover. Documents that are
+// written afterwards survive when the node is added back with its old copies.
 func TestAKilledNodeIsFailedOverAndAddedBack(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
@@ -54,8 +54,9 @@ func TestAKilledNodeIsFailedOverAndAddedBack(t *testing.T) {
 	}
 }
 
-// A node is failed over while it is frozen, and still has active copies when it resumes. No map lists it, and the janitor demotes its copies. Writes
-// that it has taken meanwhile are kept until an operator discards them.
+// A node is failed over while it is frozen, and still has active copies when it resumes. No map
+// lists it, and the janitor demotes its copies. Writes that it has taken meanwhile are kept until
+// an operator discards them.
 func TestWritesToAStaleActiveAreKeptUntilTheyAreDiscarded(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
@@ -100,7 +101,8 @@ func TestWritesToAStaleActiveAreKeptUntilTheyAreDiscarded(t *testing.T) {
 	})
 }
 
-// An operator adds a node back as soon as its engine has started, before the health check has noticed that.
+// An operator adds a node back as soon as its engine has started, before the health check has
+// noticed that.
 func TestAddingBackWaitsForTheWarmUp(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
@@ -144,7 +146,9 @@ func TestSavingDivergedChangesOnlyTimesOutWithoutProgress(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			clustertest.InVirtualTime(t, func(t *testing.T) {
 				script := fault.NewScript(1)
-				w := clustertest.NewWith(t, 2, 2, clustertest.Orders, func(o *kvnode.Options) { o.Dir, o.DiskNoSync, o.Faults = t.TempDir(), true, script },
+				w := clustertest.NewWith(t, 2, 2, clustertest.Orders, func(o *kvnode.Options) {
+					o.Dir, o.DiskNoSync, o.Faults = t.TempDir(), true, script
+				},
 					func(c *rebalance.Config) { c.DivergedFolder, c.Limits.Apply = t.TempDir(), apply })
 				w.Ctx = t.Context()
 				sent := func(opcodes ...mcbp.Opcode) fault.Match {
@@ -159,7 +163,8 @@ func TestSavingDivergedChangesOnlyTimesOutWithoutProgress(t *testing.T) {
 				w.StartAgain("n1")
 				require.NoError(t, w.Cluster.AddBack(w.Ctx, "n1", rebalance.DiscardDiverged()))
 
-				slow, err := script.Add(fault.Rule{Match: sent(mcbp.OpDCPMutation), Do: fault.Delay{For: 5 * time.Second}}) // for each of 80 changes
+				// for each of 80 changes
+				slow, err := script.Add(fault.Rule{Match: sent(mcbp.OpDCPMutation), Do: fault.Delay{For: 5 * time.Second}})
 				require.NoError(t, err)
 				defer time.AfterFunc(330*time.Second, slow.Remove).Stop()
 				report := w.Rebalance(rebalance.Request{})

@@ -83,7 +83,8 @@ func TestAFailoverDoesNotWaitForAReplicaThatHangs(t *testing.T) {
 	})
 }
 
-// Some of a node's vbuckets can't be failed over while another node is down. The node goes on serving these, and is replicated into.
+// Some of a node's vbuckets can't be failed over while another node is down. The node goes on
+// serving these, and is replicated into.
 func TestAPartlyFailedOverNodeKeepsItsRemainingReplicas(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a := clustertest.Agents{}
@@ -97,7 +98,8 @@ func TestAPartlyFailedOverNodeKeepsItsRemainingReplicas(t *testing.T) {
 		require.NotEmpty(t, report.Buckets[0].Promoted)
 		m := w.Map()
 		require.True(t, slices.ContainsFunc(m, func(chain vbmap.Chain) bool { return slices.Contains(chain.Replicas(), "n1") }))
-		require.Eventually(t, func() bool { return w.Janitor().Fixes() == 0 && len(w.UnequalReplicas(m)) == 0 }, 20*time.Second, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return w.Janitor().Fixes() == 0 && len(w.UnequalReplicas(m)) == 0 },
+			20*time.Second, 10*time.Millisecond)
 		for range 3 {
 			require.Zero(t, w.Janitor().Fixes(), "no stream was closed that has to be reopened")
 		}
@@ -111,7 +113,8 @@ func TestWatchModeOnlyReportsWhichNodesWouldBeFailedOver(t *testing.T) {
 		w := clustertest.New(t, 3, 3, clustertest.Orders, a.OnMembers(t), shortFrozenTimeout)
 		events := w.Cluster.Events().Subscribe(1000)
 		defer events.Close()
-		require.NoError(t, w.Cluster.SetAutoFailover(w.Ctx, rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverWatch, After: 5, MaxNodes: 1}))
+		require.NoError(t,
+			w.Cluster.SetAutoFailover(w.Ctx, rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverWatch, After: 5, MaxNodes: 1}))
 		before := w.Map()
 		w.Nodes["n1"].Kill()
 		for decided := false; !decided; {

@@ -24,8 +24,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// twoBuckets is a self-healing cluster with the bucket "orders", which has a replica, and the bucket
-// "cache", which has none. Both have documents.
+// twoBuckets is a self-healing cluster with the bucket "orders", which has a replica, and the
+// bucket "cache", which has none. Both have documents.
 type twoBuckets struct {
 	*clustertest.World
 	config  rebalance.Config

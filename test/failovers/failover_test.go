@@ -34,8 +34,9 @@ func TestARunningNodeIsFailedOver(t *testing.T) {
 	w.RequireClean()
 }
 
-// Clients that know only an old map ask for a new one on NOT_MY_VBUCKET. A temporary failure would keep them at the node for ever. The map
-// that they get there still has the node: gocbcore hangs otherwise.
+// Clients that know only an old map ask for a new one on NOT_MY_VBUCKET. A temporary failure would
+// keep them at the node for ever. The map that they get there still has the node: gocbcore hangs
+// otherwise.
 func TestARunningNodeRedirectsItsClientsOnceItIsFailedOver(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
@@ -74,7 +75,8 @@ func TestARunningNodeRedirectsItsClientsOnceItIsFailedOver(t *testing.T) {
 	})
 }
 
-// The node's last acknowledged writes reach its replicas before one of them is promoted. So nothing is lost, and the node's copies can be used again.
+// The node's last acknowledged writes reach its replicas before one of them is promoted. So nothing
+// is lost, and the node's copies can be used again.
 func TestAFailoverWaitsForTheLastWritesOfARunningNode(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
@@ -84,7 +86,8 @@ func TestAFailoverWaitsForTheLastWritesOfARunningNode(t *testing.T) {
 		w.RequireDocuments(written)
 		late, err := script.Add(fault.Rule{
 			Match: fault.Match{
-				Node: "n0", Role: fault.Producer, Direction: fault.Sent, Frames: fault.Requests, Opcodes: []mcbp.Opcode{mcbp.OpDCPSnapshotMarker},
+				Node: "n0", Role: fault.Producer, Direction: fault.Sent,
+				Frames: fault.Requests, Opcodes: []mcbp.Opcode{mcbp.OpDCPSnapshotMarker},
 			},
 			Times: 1,
 			Do:    fault.Hold{Until: fault.Match{Node: "n0", Opcodes: []mcbp.Opcode{mcbp.OpDisableTraffic}}},
@@ -153,7 +156,8 @@ func TestAGracefulFailoverLosesNoConcurrentWrite(t *testing.T) {
 	})
 }
 
-// A replica hangs, and then the active is lost. The other replica has everything since, so nobody has to wait for the one that hangs.
+// A replica hangs, and then the active is lost. The other replica has everything since, so nobody
+// has to wait for the one that hangs.
 func TestAFailoverDoesNotWaitForAReplicaThatIsKnownToBeBehind(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
@@ -172,14 +176,18 @@ func TestAFailoverDoesNotWaitForAReplicaThatIsKnownToBeBehind(t *testing.T) {
 			}
 		}
 		w.Nodes["n2"].Resume()
-		// Otherwise it might return between the check of a failover and the failover, which would then differ.
-		require.Eventually(t, func() bool { return w.Cluster.NodeStatuses()[2].State == rebalance.NodeUp }, 20*time.Second, 10*time.Millisecond)
-		require.Eventually(t, func() bool { return w.Janitor().Problem() == nil || w.FailOver("n0").Err == nil }, 20*time.Second, 10*time.Millisecond)
+		// Otherwise it might return between the check of a failover and the failover, which would
+		// then differ.
+		require.Eventually(t, func() bool { return w.Cluster.NodeStatuses()[2].State == rebalance.NodeUp },
+			20*time.Second, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return w.Janitor().Problem() == nil || w.FailOver("n0").Err == nil },
+			20*time.Second, 10*time.Millisecond)
 		w.RequireDocuments(written)
 	})
 }
 
-// Two of three copies are lost before the first poll. They may have had writes that the third lacks.
+// Two of three copies are lost before the first poll. They may have had writes that the
+// third lacks.
 func TestANewBucketIsNotAssumedToBeEmpty(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := clustertest.NewOnDisk(t, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 2})
@@ -191,7 +199,8 @@ func TestANewBucketIsNotAssumedToBeEmpty(t *testing.T) {
 	})
 }
 
-// A copy that was down while the others took writes is not safe to promote just because it is the last one left.
+// A copy that was down while the others took writes is not safe to promote just because it is the
+// last one left.
 func TestACopyThatMissedWritesIsNotPromoted(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {

@@ -44,7 +44,8 @@ func (c *busyCluster) updateClients() {
 	c.mu.Unlock()
 }
 
-// present connects to a port with a certificate and key from the operator's machine, whatever the server's own certificate is.
+// present connects to a port with a certificate and key from the operator's machine, whatever the
+// server's own certificate is.
 func (c *busyCluster) present(pair, address string) *tls.Conn {
 	own, err := tls.LoadX509KeyPair(filepath.Join(c.dir, pair+".pem"), filepath.Join(c.dir, pair+".key"))
 	require.NoError(c.t, err)
@@ -58,7 +59,8 @@ func (c *busyCluster) present(pair, address string) *tls.Conn {
 	return secure
 }
 
-// accepts reports whether an agent or a member of etcd accepts a certificate. With TLS 1.3, that only shows in its first answer.
+// accepts reports whether an agent or a member of etcd accepts a certificate. With TLS 1.3, that
+// only shows in its first answer.
 func (c *busyCluster) accepts(pair, address string) bool {
 	conn := c.present(pair, address)
 	defer conn.Close()
@@ -69,7 +71,8 @@ func (c *busyCluster) accepts(pair, address string) bool {
 	return err == nil
 }
 
-// requireOnlyNewCAs requires that no key of the folder old opens a port, and that no port presents a certificate from its CA.
+// requireOnlyNewCAs requires that no key of the folder old opens a port, and that no port presents
+// a certificate from its CA.
 func (c *busyCluster) requireOnlyNewCAs(hosts ...*host) {
 	c.t.Helper()
 	assert.Equal(c.t, 1, strings.Count(c.read("cluster/_access/ca.pem"), "BEGIN"))
@@ -93,7 +96,8 @@ func (c *busyCluster) requireOnlyNewCAs(hosts ...*host) {
 	}
 }
 
-// worksAfresh requires that commands work on every machine, and that new connections do: those of an SDK, and those of a restarted agent.
+// worksAfresh requires that commands work on every machine, and that new connections do: those of
+// an SDK, and those of a restarted agent.
 func (c *busyCluster) worksAfresh(restarted *host) {
 	restarted.run("systemctl restart shearpin-agent")
 	for _, h := range c.hosts[:3] {
@@ -101,7 +105,9 @@ func (c *busyCluster) worksAfresh(restarted *host) {
 	}
 	c.awaitWrite()
 	cluster := c.cluster()
-	require.NoError(c.t, cluster.Bucket("orders").WaitUntilReady(time.Minute, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
+	require.NoError(c.t, cluster.Bucket("orders").WaitUntilReady(time.Minute, &gocb.WaitUntilReadyOptions{
+		ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue},
+	}))
 	require.NoError(c.t, cluster.Close(nil))
 }
 
@@ -121,13 +127,19 @@ func (c *busyCluster) replaceCAs() {
 	c.then("only the new CAs count", func() { c.requireOnlyNewCAs(c.hosts...) })
 }
 
-// requireOnlyNewSecrets requires that the password and the tokens of the folder work, and that those of the folder old don't.
+// requireOnlyNewSecrets requires that the password and the tokens of the folder work, and that
+// those of the folder old don't.
 func (c *busyCluster) requireOnlyNewSecrets(user string) {
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.trustedCAs()}, DisableKeepAlives: true}, Timeout: timeout}
+	client := &http.Client{
+		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.trustedCAs()}, DisableKeepAlives: true}, Timeout: timeout,
+	}
 	for folder, valid := range map[string]bool{"old": false, "cluster": true} {
 		secret := func(name string) string { return strings.TrimSpace(c.read(folder + "/_private/" + name)) }
 		for _, h := range c.hosts {
-			at := kv.Endpoint{Addr: h.address() + ":11207", Credentials: kv.Credentials{User: user, Password: secret("password")}, TLS: &tls.Config{RootCAs: c.trustedCAs()}}
+			at := kv.Endpoint{
+				Addr: h.address() + ":11207", Credentials: kv.Credentials{User: user, Password: secret("password")},
+				TLS: &tls.Config{RootCAs: c.trustedCAs()},
+			}
 			if engine, err := kv.Connect(c.t.Context(), at, ""); valid {
 				require.NoError(c.t, err)
 				require.NoError(c.t, engine.Close())
@@ -139,13 +151,15 @@ func (c *busyCluster) requireOnlyNewSecrets(user string) {
 				tokens = tokens[:1]
 			}
 			for _, token := range tokens {
-				request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "https://"+net.JoinHostPort(h.address(), token[0])+"/metrics", http.NoBody)
+				request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet,
+					"https://"+net.JoinHostPort(h.address(), token[0])+"/metrics", http.NoBody)
 				require.NoError(c.t, err)
 				request.Header.Set("Authorization", "Bearer "+secret(token[1]))
 				response, err := client.Do(request)
 				require.NoError(c.t, err)
 				require.NoError(c.t, response.Body.Close())
-				assert.Equal(c.t, valid, response.StatusCode == http.StatusOK, "%s of %s at %s: %s", token, folder, h.address(), response.Status)
+				assert.Equal(c.t, valid, response.StatusCode == http.StatusOK,
+					"%s of %s at %s: %s", token, folder, h.address(), response.Status)
 			}
 		}
 	}

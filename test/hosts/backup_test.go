@@ -112,7 +112,8 @@ func TestALostClusterComesBackFromTheNightlyFolder(t *testing.T) {
 		h.awaitLogin()
 		h.install()
 	}
-	addresses := strings.NewReplacer("10.0.0.1", "10.0.0.4", "10.0.0.2", "10.0.0.5", "10.0.0.3", "10.0.0.6", "n0=", "m0=", "n1=", "m1=", "n2=", "m2=")
+	addresses := strings.NewReplacer("10.0.0.1", "10.0.0.4", "10.0.0.2",
+		"10.0.0.5", "10.0.0.3", "10.0.0.6", "n0=", "m0=", "n1=", "m1=", "n2=", "m2=")
 	c.run(addresses.Replace(c.adapt(initCommands(t))) + "ln -s m0 cluster/n0") // where the test looks for the authority
 	h, c.seeds = c.hosts[3], addresses.Replace(c.seeds)
 	h.run("rm /home/admin/.bashrc") // scp fails with any shell that prints text

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// No node can take one of the missing replicas. The rebuild must build the others, and that one as soon as any engine has been restarted.
+// No node can take one of the missing replicas. The rebuild must build the others, and that one as
+// soon as any engine has been restarted.
 func (p *partitionedCluster) blockedRebuild() {
 	operator, lost := p.hosts[0], p.hosts[3]
 	chains := p.chains(operator)
@@ -26,7 +27,8 @@ func (p *partitionedCluster) blockedRebuild() {
 			require.Less(p.t, attempt, 50, "the engine may no longer have the bug")
 		}
 	}
-	// The engine knows the interrupted load by the memory address of its request. A new load that gets the same address would end the block.
+	// The engine knows the interrupted load by the memory address of its request. A new load that
+	// gets the same address would end the block.
 	operator.shearpin("buckets edit orders --copy dcp")
 	operator.shearpin("maintenance off")
 	p.awaitHealthy()
@@ -46,7 +48,8 @@ func (p *partitionedCluster) blockedRebuild() {
 	p.healAndAddBack(lost)
 }
 
-// tryToBlock closes a connection while the engine loads a vbucket's files for it. Engine 8.0 then often refuses the vbucket until it is restarted.
+// tryToBlock closes a connection while the engine loads a vbucket's files for it. Engine 8.0 then
+// often refuses the vbucket until it is restarted.
 func (p *partitionedCluster) tryToBlock(h, source *host, vb uint16) (blocked bool) {
 	ctx, client, loader := p.t.Context(), p.connect(h), p.connect(h)
 	require.NoError(p.t, client.DownloadSnapshot(ctx, vb, p.endpoint(source)))
@@ -59,7 +62,8 @@ func (p *partitionedCluster) tryToBlock(h, source *host, vb uint16) (blocked boo
 	sending, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
 	defer cancel()
 	_, err := loader.Do(sending, &mcbp.Packet{
-		Opcode: mcbp.OpSetVBucket, VBucket: vb, Extras: []byte{byte(mcbp.VBucketReplica)}, Datatype: mcbp.DatatypeJSON, Value: []byte(`{"use_snapshot":"fbr"}`),
+		Opcode: mcbp.OpSetVBucket, VBucket: vb, Extras: []byte{byte(mcbp.VBucketReplica)},
+		Datatype: mcbp.DatatypeJSON, Value: []byte(`{"use_snapshot":"fbr"}`),
 	})
 	require.ErrorIs(p.t, err, context.DeadlineExceeded)
 	_ = loader.Close() // the timeout may have closed it

@@ -28,7 +28,8 @@ func (c *busyCluster) askToRecover(args string) (f forecast, output string) {
 	require.Contains(c.t, output, "nothing has changed")
 	c.t.Log(output)
 	f.emptied, f.mayLack = map[int]bool{}, map[int]bool{}
-	for _, line := range regexp.MustCompile(`orders: \d+ of (\d+) vbuckets .*(EMPTY|may lack changes): (\S+)`).FindAllStringSubmatch(output, -1) {
+	for _, line := range regexp.MustCompile(`orders: \d+ of (\d+) vbuckets .*(EMPTY|may lack changes): (\S+)`).
+		FindAllStringSubmatch(output, -1) {
 		f.vbuckets, _ = strconv.Atoi(line[1])
 		named := f.mayLack
 		if line[2] == "EMPTY" {
@@ -47,7 +48,8 @@ func (c *busyCluster) askToRecover(args string) (f forecast, output string) {
 	return f, output
 }
 
-// missing returns the writes that are gone, and requires that the forecast has named their vbuckets.
+// missing returns the writes that are gone, and requires that the forecast has named their
+// vbuckets.
 func (c *busyCluster) missing(f forecast, writes []int) (gone []int) {
 	for _, n := range writes {
 		key := fmt.Sprint("load", n)
@@ -111,7 +113,8 @@ func TestTwoMachinesAreLostAndComeBack(t *testing.T) {
 			h.boot()
 			h.awaitLogin()
 			c.awaitStatus(h.node() + " was declared lost, but its address")
-			assert.Contains(c.t, h.run("cd /etc/shearpin; ! shearpin get orders order0 --config cluster.yaml --node 10.0.0.1:11207"), "auth")
+			assert.Contains(c.t,
+				h.run("cd /etc/shearpin; ! shearpin get orders order0 --config cluster.yaml --node 10.0.0.1:11207"), "auth")
 		})
 	}
 	c.then("the two form the old cluster", func() {

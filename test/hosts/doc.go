@@ -1,8 +1,10 @@
-// Package hosts tests what Shearpin ships: the Debian package, its units, and the files and commands of `shearpin init --host`, on Debian hosts with
-// a real systemd and sshd. The commands are read from the manual.
+// Package hosts tests what Shearpin ships: the Debian package, its units, and the files and
+// commands of `shearpin init --host`, on Debian hosts with a real systemd and sshd. The commands
+// are read from the manual.
 //
-// The hosts are systemd-nspawn containers. The test process is the operator's machine. It moves into namespaces of its own, where its only network
-// is a bridge to the hosts, so nothing can reach or be reached from outside, and no host outlives it.
+// The hosts are systemd-nspawn containers. The test process is the operator's machine. It moves
+// into namespaces of its own, where its only network is a bridge to the hosts, so nothing can reach
+// or be reached from outside, and no host outlives it.
 //
 // The tests need root, debootstrap, systemd-container, iproute2 and openssh-client:
 //

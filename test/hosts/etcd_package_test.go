@@ -7,7 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The first host has an etcd that the operator installed, and the second host has one that is too old.
+// The first host has an etcd that the operator installed, and the second host has one
+// that is too old.
 func TestThePackagedEtcdReplacesNoneThatIsInUse(t *testing.T) {
 	const running = "readlink /proc/$(systemctl show --value -p MainPID shearpin-etcd)/exe"
 	d := newDeployment(t, 3)
@@ -24,7 +25,9 @@ func TestThePackagedEtcdReplacesNoneThatIsInUse(t *testing.T) {
 	d.run(initCommands(t))
 	assert.Equal(t, "/usr/lib/shearpin/etcd\n", old.run(running))
 	own.install()
-	for _, step := range []struct{ before, want string }{{"true", "/usr/local/bin/etcd\n"}, {"touch /var/lib/shearpin-etcd/packaged", "/usr/lib/shearpin/etcd\n"}} {
+	for _, step := range []struct{ before, want string }{
+		{"true", "/usr/local/bin/etcd\n"}, {"touch /var/lib/shearpin-etcd/packaged", "/usr/lib/shearpin/etcd\n"},
+	} {
 		own.run(step.before + "; systemctl restart shearpin-etcd")
 		d.eventually(func(c *assert.CollectT) {
 			output, err := own.try(running)

@@ -59,7 +59,9 @@ func (d *deployment) awaitStatus(text string) {
 
 // managers returns the host of the leader, and what the other managers answer.
 func (c *tutorial) managers() (leader *host, standbys []string) {
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.trustedCAs()}, DisableKeepAlives: true}, Timeout: timeout}
+	client := &http.Client{
+		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.trustedCAs()}, DisableKeepAlives: true}, Timeout: timeout,
+	}
 	for _, h := range c.hosts {
 		url := "https://" + h.address() + ":8092"
 		request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, url+"/api/v1/status", http.NoBody)
@@ -104,16 +106,21 @@ func (c *tutorial) buckets() {
 	})
 }
 
-// nearlyFull lowers the share of the quota above which engines refuse streams, because clients can't reliably hold a bucket above 96 %. Only the
-// name of the user gets the rebalance its streams.
+// nearlyFull lowers the share of the quota above which engines refuse streams, because clients
+// can't reliably hold a bucket above 96 %. Only the name of the user gets the rebalance its
+// streams.
 func (c *tutorial) nearlyFull() {
 	c.hosts[0].shearpin("buckets create stock --vbuckets 6 --replicas 0")
 	for _, h := range c.hosts {
 		login := kv.Credentials{User: "@ns_server", Password: strings.TrimSpace(c.read("cluster/n0/password"))}
-		client, err := kv.Connect(c.t.Context(), kv.Endpoint{Addr: h.address() + ":11206", Credentials: login, TLS: &tls.Config{RootCAs: c.trustedCAs()}}, "stock")
+		client, err := kv.Connect(c.t.Context(), kv.Endpoint{
+			Addr: h.address() + ":11206", Credentials: login, TLS: &tls.Config{RootCAs: c.trustedCAs()},
+		}, "stock")
 		require.NoError(c.t, err)
 		const flush = "\x00\x00\x00\x01" // the category of the setting
-		answer, err := client.Do(c.t.Context(), &mcbp.Packet{Opcode: mcbp.OpSetParam, Extras: []byte(flush), Key: []byte("backfill_mem_threshold"), Value: []byte("0")})
+		answer, err := client.Do(c.t.Context(), &mcbp.Packet{
+			Opcode: mcbp.OpSetParam, Extras: []byte(flush), Key: []byte("backfill_mem_threshold"), Value: []byte("0"),
+		})
 		require.NoError(c.t, err)
 		require.Equal(c.t, mcbp.StatusSuccess, answer.Status(), "%s", answer.Value())
 		require.NoError(c.t, client.Close())
@@ -192,7 +199,8 @@ func (c *tutorial) connections() {
 
 func (c *tutorial) reboot() {
 	for _, h := range c.hosts {
-		h.run("touch /run/rebooting; systemd-run --quiet --on-active=1 --timer-property=AccuracySec=1ms systemctl reboot") // after ssh has returned
+		// after ssh has returned
+		h.run("touch /run/rebooting; systemd-run --quiet --on-active=1 --timer-property=AccuracySec=1ms systemctl reboot")
 	}
 	for _, h := range c.hosts {
 		h.awaitLogin()

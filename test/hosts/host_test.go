@@ -18,7 +18,8 @@ import (
 // timeout bounds every command and every wait. It is longer than the timeout of `shearpin wait`.
 const timeout = 6 * time.Minute
 
-// deployment is the operator's folder and the hosts. All clusters use the same addresses, so tests don't run in parallel.
+// deployment is the operator's folder and the hosts. All clusters use the same addresses, so tests
+// don't run in parallel.
 type deployment struct {
 	t     *testing.T
 	dir   string
@@ -64,7 +65,8 @@ func (d *deployment) addHost(t *testing.T) *host {
 	t.Cleanup(func() {
 		h.cut()
 		if t.Failed() {
-			output, err := exec.CommandContext(context.Background(), "journalctl", "--root", h.dir+"/root", "-n", "60", "-u", "shearpin*").CombinedOutput()
+			output, err := exec.CommandContext(context.Background(),
+				"journalctl", "--root", h.dir+"/root", "-n", "60", "-u", "shearpin*").CombinedOutput()
 			t.Logf("the journal of %s (%v):\n%s", h.address(), err, output)
 		}
 		h.setUp(`umount "$DIR/root"`)
@@ -152,7 +154,8 @@ func (h *host) environment() []string {
 	if *engine != "" {
 		installation = filepath.Dir(filepath.Dir(*engine))
 	}
-	return []string{"LAB=" + lab, "DIR=" + h.dir, fmt.Sprint("N=", h.number), "ENGINE=" + installation, fmt.Sprintf("GROUP=/sys/fs/cgroup/%s/h%d", filepath.Base(lab), h.number)}
+	return []string{"LAB=" + lab, "DIR=" + h.dir, fmt.Sprint("N=", h.number), "ENGINE=" +
+		installation, fmt.Sprintf("GROUP=/sys/fs/cgroup/%s/h%d", filepath.Base(lab), h.number)}
 }
 
 func (h *host) setUp(text string) {
@@ -167,7 +170,8 @@ func (h *host) boot() {
 	require.NoError(h.deployment.t, h.running.Start())
 }
 
-// cut disconnects the network and then powers the machine off, so that peers get no notice. Unlike in a real power cut, the page cache survives.
+// cut disconnects the network and then powers the machine off, so that peers get no notice. Unlike
+// in a real power cut, the page cache survives.
 func (h *host) cut() {
 	if h.running == nil {
 		return
@@ -194,7 +198,8 @@ func (h *host) unplug() {
 
 // hangUp ends all connections of ssh to the host.
 func (h *host) hangUp() {
-	h.setUp(`for path in "$LAB"/ssh-*@10.0.0.$N "$LAB"/ssh-*@h$N.test; do ! ssh -S "$path" -O check any || ssh -S "$path" -O exit any; done`)
+	h.setUp(
+		`for path in "$LAB"/ssh-*@10.0.0.$N "$LAB"/ssh-*@h$N.test; do ! ssh -S "$path" -O check any || ssh -S "$path" -O exit any; done`)
 }
 
 const awaitOff = `timeout 300 sh -c 'while grep -q "populated 1" "$GROUP/cgroup.events"; do sleep 0.1; done'`
@@ -224,7 +229,8 @@ cp "$LAB/shearpin-etcd.deb" root/root/shearpin-etcd_new.deb
 install -D -m 600 "$LAB/key.pub" root/root/.ssh/authorized_keys
 `
 
-// asInClouds leaves the operator only the user admin, whose shell prints text. The tests look at a host as tester, which is another name for root.
+// asInClouds leaves the operator only the user admin, whose shell prints text. The tests look at a
+// host as tester, which is another name for root.
 const asInClouds = `
 chroot root /usr/sbin/useradd --non-unique --uid 0 --gid 0 --home-dir /root --shell /bin/bash --password '*' tester
 chroot root /usr/sbin/useradd --create-home --shell /bin/bash --password '*' admin

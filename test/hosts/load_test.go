@@ -14,7 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// busyCluster is a cluster with an application that keeps making durable writes, and only connects again when a test says so.
+// busyCluster is a cluster with an application that keeps making durable writes, and only connects
+// again when a test says so.
 type busyCluster struct {
 	*tutorial
 	// test is the outermost one, which owns the hosts.
@@ -25,7 +26,8 @@ type busyCluster struct {
 	acknowledged []int
 }
 
-// smallInit returns the tutorial's commands with other flags in place of the third host. With embedded nodes, the bucket has fewer vbuckets.
+// smallInit returns the tutorial's commands with other flags in place of the third host. With
+// embedded nodes, the bucket has fewer vbuckets.
 func smallInit(t *testing.T, third string) (write, start string) {
 	write, start, _ = strings.Cut(strings.Replace(initCommands(t), "--host n2=10.0.0.3", third, 1), "\n")
 	if *engine == "" {

@@ -11,7 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// requireThreeManagers requires that exactly these machines are the members of etcd, and that the cluster has a leader without any one of them.
+// requireThreeManagers requires that exactly these machines are the members of etcd, and that the
+// cluster has a leader without any one of them.
 func (c *busyCluster) requireThreeManagers(addresses ...string) {
 	c.t.Helper()
 	for _, h := range c.hosts {
@@ -149,8 +150,9 @@ func TestScriptsSkipAMachineThatIsDown(t *testing.T) {
 	})
 }
 
-// interrupt takes each step of the script that a command prints in turn. First the step loses its connections while the machines carry on. Then the
-// script is repeated from its beginning, and stops after that step, whereupon stopped is called.
+// interrupt takes each step of the script that a command prints in turn. First the step loses its
+// connections while the machines carry on. Then the script is repeated from its beginning, and
+// stops after that step, whereupon stopped is called.
 func (d *deployment) interrupt(command string, stopped func()) {
 	const hangUp = `ssh() { timeout -s KILL 0.3 ssh "$@"; }` + "\n"
 	script := d.run("{ " + command + "; } 2> /dev/null; : > variables")

@@ -19,10 +19,12 @@ import (
 )
 
 var (
-	engine = flag.String("engine", "", "a real engine's memcached, whose installation becomes /opt/couchbase on the hosts; without, the embedded node")
-	deb    = flag.String("package", "", "the Debian package to test; without, it is built from this source")
+	engine = flag.String("engine", "",
+		"a real engine's memcached, whose installation becomes /opt/couchbase on the hosts; without, the embedded node")
+	deb = flag.String("package", "", "the Debian package to test; without, it is built from this source")
 
-	releaseDeb  = flag.String("release-package", "", "the Debian package of the last release, to upgrade from; without, it is built from its commit")
+	releaseDeb = flag.String("release-package", "",
+		"the Debian package of the last release, to upgrade from; without, it is built from its commit")
 	etcdDeb     = flag.String("etcd-package", "", "the package shearpin-etcd to test; without, it is built from this source")
 	nodeModules = flag.String("node-modules", "", "a folder node_modules that has the Node SDK, the package couchbase")
 )
@@ -79,7 +81,8 @@ func runIsolated() (err error) {
 		}
 	}
 	runtime.LockOSThread() // Pdeathsig follows the thread
-	isolated := exec.CommandContext(context.Background(), "unshare", append([]string{"--net", "--mount", "--pid", "--mount-proc", "--kill-child"}, os.Args...)...)
+	isolated := exec.CommandContext(context.Background(),
+		"unshare", append([]string{"--net", "--mount", "--pid", "--mount-proc", "--kill-child"}, os.Args...)...)
 	isolated.Env = append(os.Environ(), labVariable+"="+dir, "PATH="+dir+"/operator/usr/bin:"+os.Getenv("PATH"))
 	isolated.Stdout, isolated.Stderr, isolated.SysProcAttr = os.Stdout, os.Stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return isolated.Run()
@@ -87,7 +90,8 @@ func runIsolated() (err error) {
 
 const lastRelease = "0.7"
 
-// firstRelease has the earlier release that a test begins with. It takes long to build, so that is only done if -run selects the test.
+// firstRelease has the earlier release that a test begins with. It takes long to build, so that is
+// only done if -run selects the test.
 var firstRelease = map[string]string{
 	"TestTheLastReleaseIsRestartedAndUpgraded":             lastRelease,
 	"TestTwoOperatorsReplaceAllMachinesAndKeepTheSettings": lastRelease,
@@ -137,8 +141,9 @@ fi
 cp "$DEB" "$LAB/$VERSION.deb"
 `
 
-// isolate sets up the operator's machine. Host N is 10.0.0.N, and also fd00::N under the name hN.test. nspawn needs the unified control groups.
-// ssh keeps one connection to each host, because logging in would take most of the tests' time.
+// isolate sets up the operator's machine. Host N is 10.0.0.N, and also fd00::N under the name
+// hN.test. nspawn needs the unified control groups. ssh keeps one connection to each host, because
+// logging in would take most of the tests' time.
 const isolate = `
 mount -t tmpfs none /run
 mount -t cgroup2 none /sys/fs/cgroup

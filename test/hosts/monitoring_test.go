@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/test/needs"
 )
 
-// startPrometheus types the manual's command on the operator's machine. Prometheus ends with the test.
+// startPrometheus types the manual's command on the operator's machine. Prometheus ends
+// with the test.
 func (d *deployment) startPrometheus() {
 	command := strings.Fields(block(d.t, "monitoring.md", "prometheus --config.file"))
 	prometheus := exec.CommandContext(context.Background(), command[0], append(command[1:], "--storage.tsdb.path", d.t.TempDir())...)
@@ -36,7 +37,8 @@ func (d *deployment) startPrometheus() {
 
 // queryPrometheus returns the labels of the series that match an expression.
 func queryPrometheus(ctx context.Context, expression string) (series []map[string]string, err error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://127.0.0.1:9090/api/v1/query?query="+url.QueryEscape(expression), nil)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet,
+		"http://127.0.0.1:9090/api/v1/query?query="+url.QueryEscape(expression), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -57,7 +59,8 @@ func queryPrometheus(ctx context.Context, expression string) (series []map[strin
 	return series, err
 }
 
-// awaitSeries waits until the given number of series match an expression, and returns them. It logs when, and which alerts are firing then.
+// awaitSeries waits until the given number of series match an expression, and returns them. It logs
+// when, and which alerts are firing then.
 func (d *deployment) awaitSeries(since time.Time, count int, expression string) (series []map[string]string) {
 	d.t.Helper()
 	d.eventually(func(c *assert.CollectT) {

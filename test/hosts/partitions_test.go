@@ -21,7 +21,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// partitionedCluster is a cluster of five hosts whose network is split by packet filters. Clients reach all hosts at all times.
+// partitionedCluster is a cluster of five hosts whose network is split by packet filters. Clients
+// reach all hosts at all times.
 type partitionedCluster struct {
 	*deployment
 	tls *tls.Config
@@ -87,7 +88,8 @@ func (p *partitionedCluster) cutOffTogether() {
 	p.requireKeys(vb, "together", 100)
 }
 
-// The replica goes on replicating while no manager can reach it. It is excluded from the topology, so the two can't acknowledge anything when they are cut off.
+// The replica goes on replicating while no manager can reach it. It is excluded from the topology,
+// so the two can't acknowledge anything when they are cut off.
 func (p *partitionedCluster) unheardReplica() {
 	vb, active, replica := p.chainWithPureReplica()
 	operator, client := p.hostExcept(active, replica), p.connect(active)
@@ -120,11 +122,13 @@ func (p *partitionedCluster) unheardReplica() {
 	p.requireKeys(vb, "unheard", 100)
 }
 
-// The failover of a replica has stored the shorter chain, but the active still counts the replica. The two are a majority when they are cut off.
+// The failover of a replica has stored the shorter chain, but the active still counts the replica.
+// The two are a majority when they are cut off.
 func (p *partitionedCluster) cutBeforeTheTopology() {
 	vb, active, replica := p.chainWithPureReplica()
 	operator, client := p.hostExcept(active, replica), p.connect(active)
-	// The topology follows the chain within a millisecond. To keep it from the engine, drop the agent's SET_VBUCKET and the rest of that connection.
+	// The topology follows the chain within a millisecond. To keep it from the engine, drop the
+	// agent's SET_VBUCKET and the rest of that connection.
 	active.setUp(`ip netns exec "h$N" nft 'add table ip fault; add set ip fault stuck { type inet_service; flags dynamic; }'`)
 	active.drop(fmt.Sprintf("iifname lo tcp dport 11209 @ih,0,16 0x80%02x add @stuck { tcp sport }", uint8(mcbp.OpSetVBucket)))
 	active.drop("iifname lo tcp sport @stuck")
@@ -204,7 +208,8 @@ func (d *deployment) hostExcept(not ...*host) *host {
 
 // drop makes the host ignore the incoming packets that match an nftables expression.
 func (h *host) drop(match string) {
-	h.setUp(`ip netns exec "h$N" nft 'add table ip fault; add chain ip fault in { type filter hook input priority 0; }; add rule ip fault in ` + match + ` drop'`)
+	h.setUp(`ip netns exec "h$N" nft 'add table ip fault; add chain ip fault in { type filter hook input priority 0; }; add rule ip fault in ` +
+		match + ` drop'`)
 }
 
 // split separates some hosts from the others.
@@ -229,8 +234,8 @@ func (d *deployment) chains(operator *host) (chains vbmap.Map) {
 	return chains
 }
 
-// chainWithPureReplica returns a vbucket with a replica on the node that has no active, which no other node would miss. Without these two
-// hosts etcd still has a quorum.
+// chainWithPureReplica returns a vbucket with a replica on the node that has no active, which no
+// other node would miss. Without these two hosts etcd still has a quorum.
 func (p *partitionedCluster) chainWithPureReplica() (vb uint16, active, replica *host) {
 	p.awaitHealthy()
 	chains := p.chains(p.hosts[0])

@@ -24,7 +24,8 @@ func TestAnotherOperatorTakesOverARollingRestart(t *testing.T) {
 		require.Error(c.t, err, output)
 		for _, h := range c.hosts {
 			h.hangUp()
-			// Logins have no scopes here, so this does what KillUserProcesses=yes would. sshd restarts.
+			// Logins have no scopes here, so this does what KillUserProcesses=yes would. sshd
+			// restarts.
 			h.setUp(`echo 1 > "$GROUP/payload/system.slice/ssh.service/cgroup.kill"`)
 			h.awaitLogin()
 			h.run("touch proceed")
@@ -52,7 +53,8 @@ func TestAReplacedMachinesManagerStaysRetired(t *testing.T) {
 		for _, h := range c.hosts[:2] {
 			h.run("systemctl stop shearpin")
 		}
-		assert.Contains(c.t, old.run("! shearpin wait --idle --timeout 10s --control /run/shearpin/shearpin.sock"), "its machine was retired")
+		assert.Contains(c.t, old.run("! shearpin wait --idle --timeout 10s --control /run/shearpin/shearpin.sock"),
+			"its machine was retired")
 		for _, h := range []*host{c.hosts[0], c.hosts[1], successor} {
 			h.run("systemctl start shearpin")
 		}

@@ -15,7 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// killAtEveryStep repeats a command of machines until it ends. Each attempt is killed, with its connections, in the first step that is new.
+// killAtEveryStep repeats a command of machines until it ends. Each attempt is killed, with its
+// connections, in the first step that is new.
 func (c *busyCluster) killAtEveryStep(command string) {
 	left, kills := 1000, 0 // steps are counted from the end, because a repeated plan leaves out the machines that are done
 	for {
@@ -47,8 +48,8 @@ func (c *busyCluster) killAtEveryStep(command string) {
 	}
 }
 
-// launch starts a command in a process group of its own, and returns once its output has matched a pattern. end signals the group, unless the signal
-// is 0, and returns the rest of the output.
+// launch starts a command in a process group of its own, and returns once its output has matched a
+// pattern. end signals the group, unless the signal is 0, and returns the rest of the output.
 func (d *deployment) launch(command, pattern string) (end func(syscall.Signal) (string, error)) {
 	d.t.Helper()
 	ctx, cancel := context.WithTimeout(d.t.Context(), timeout)
@@ -72,7 +73,8 @@ func (d *deployment) launch(command, pattern string) (end func(syscall.Signal) (
 	}
 }
 
-// interruptAt presses Ctrl-C once a step of a command has begun, and the conditions have come true one after the other.
+// interruptAt presses Ctrl-C once a step of a command has begun, and the conditions have come true
+// one after the other.
 func (d *deployment) interruptAt(command, step string, conditions ...func(*assert.CollectT)) {
 	d.t.Helper()
 	end := d.launch(command, `(?s)The plan:.*\n\[\d+/\d+\] [^\n]*`+step)

@@ -38,7 +38,8 @@ func scriptOf(t *testing.T, title string) string {
 	return strings.Replace(strings.TrimSpace(command), "--yes", "--script", 1)
 }
 
-// follow types a runbook line by line, and requires the output that its comments show. own sets variables to other values than the page does.
+// follow types a runbook line by line, and requires the output that its comments show. own sets
+// variables to other values than the page does.
 func (d *deployment) follow(title, own string) {
 	d.t.Helper()
 	d.followOn(func(commands string) string { return d.run(d.adapt(commands)) }, title, own)

@@ -36,7 +36,9 @@ func TestTwoFaultsAtOnce(t *testing.T) {
 		{"one node is killed as another is cut off", "--vbuckets 2", p.killedAndCutOff},
 	}
 	if *engine != "" { // the embedded node doesn't have the bug
-		steps = slices.Insert(steps, 2, step{"engines block a vbucket during a rebuild", "--vbuckets 16 --eviction full_eviction --copy files", p.blockedRebuild})
+		steps = slices.Insert(steps, 2, step{
+			"engines block a vbucket during a rebuild", "--vbuckets 16 --eviction full_eviction --copy files", p.blockedRebuild,
+		})
 	}
 	for _, step := range steps {
 		p.step(step.name, func(*deployment) {
@@ -56,7 +58,8 @@ func TestTwoFaultsAtOnce(t *testing.T) {
 	}
 }
 
-// Only the target of the rebalance names the joining node, but it may have taken over vbuckets of the restarted ones.
+// Only the target of the rebalance names the joining node, but it may have taken over vbuckets of
+// the restarted ones.
 func (p *partitionedCluster) joiningNodeIsLost() {
 	operator, joining := p.hosts[0], p.hosts[4]
 	operator.shearpin("rebalance --keep n0,n1,n2,n3")
@@ -98,7 +101,8 @@ func (p *partitionedCluster) spareIsLost() {
 	p.healAndAddBack(lost)
 }
 
-// The janitor can't trust a crashed active while its replica is away, so clients lose more than the actives of the missing host.
+// The janitor can't trust a crashed active while its replica is away, so clients lose more than the
+// actives of the missing host.
 func (p *partitionedCluster) powerFailure() {
 	for _, h := range p.hosts {
 		h.cut()
@@ -173,7 +177,8 @@ func (p *partitionedCluster) fullDisk() {
 	p.healAndAddBack(full)
 }
 
-// The killed engine is noticed at once, and the other node only after limits.frozen. Either could be failed over alone.
+// The killed engine is noticed at once, and the other node only after limits.frozen. Either could
+// be failed over alone.
 func (p *partitionedCluster) killedAndCutOff() {
 	operator := p.hosts[0]
 	chains := p.chains(operator)

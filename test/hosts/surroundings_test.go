@@ -96,7 +96,8 @@ func TestAClusterHealsWithDeadNameServers(t *testing.T) {
 	t.Log(c.run("shearpin status"))
 }
 
-// A file system with open files only turns read-only after an error. So the agent is stopped for that, and also has to start on such a disk.
+// A file system with open files only turns read-only after an error. So the agent is stopped for
+// that, and also has to start on such a disk.
 func TestANodeWithAReadOnlyDiskIsFailedOverByANewLeader(t *testing.T) {
 	c := newBusy(t, 3, "--host n2=10.0.0.3")
 	c.run("shearpin auto-failover on --disk-period 5s")

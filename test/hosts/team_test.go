@@ -48,7 +48,8 @@ func TestAnOutdatedFolderChangesNothing(t *testing.T) {
 	})
 }
 
-// editSettings adds a token, turns automatic failover off, and changes a setting of agents and etcd.
+// editSettings adds a token, turns automatic failover off, and changes a setting of
+// agents and etcd.
 const editSettings = `cd /etc/shearpin
 	echo the-token-of-the-second-operator > second.token; chmod 640 second.token
 	sed -i 's/mode: "on"/mode: "off"/; s/tokens: \[/&{name: second, role: admin, file: second.token}, /' cluster.yaml

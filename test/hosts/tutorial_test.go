@@ -50,7 +50,9 @@ func addUser(d *deployment, addresses *strings.Replacer) *tutorial {
 	require.NotEmpty(d.t, password, output)
 	page, err := os.ReadFile("../../docs/tutorial.md")
 	require.NoError(d.t, err)
-	return &tutorial{deployment: d, password: password, seeds: addresses.Replace(string(regexp.MustCompile("couchbases://[^`]+").Find(page)))}
+	return &tutorial{
+		deployment: d, password: password, seeds: addresses.Replace(string(regexp.MustCompile("couchbases://[^`]+").Find(page))),
+	}
 }
 
 func (c *tutorial) read(name string) string {
@@ -83,11 +85,14 @@ func (c *tutorial) cluster() *gocb.Cluster {
 	return cluster
 }
 
-// write makes durable writes that must survive even if all hosts lose power, and then reads all that were ever made.
+// write makes durable writes that must survive even if all hosts lose power, and then reads all
+// that were ever made.
 func (c *tutorial) write(documents *gocb.Collection) {
 	c.t.Helper()
 	for range 30 {
-		_, err := documents.Upsert(fmt.Sprint("order", c.written), c.written, &gocb.UpsertOptions{DurabilityLevel: gocb.DurabilityLevelPersistToMajority})
+		_, err := documents.Upsert(fmt.Sprint("order", c.written), c.written, &gocb.UpsertOptions{
+			DurabilityLevel: gocb.DurabilityLevelPersistToMajority,
+		})
 		require.NoError(c.t, err)
 		c.written++
 	}

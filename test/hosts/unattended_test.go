@@ -26,13 +26,15 @@ var (
 	unattendedFor  = flag.Duration("unattended.for", 6*time.Minute, "how long the cluster without an operator gets faults")
 	unattendedSeed = flag.Uint64("unattended.seed", 1, "chooses the hosts and durations of those faults")
 	rebootOff      = flag.Duration("reboot.off", 45*time.Second, "how long a host is off during a reboot")
-	rebootFlags    = flag.String("reboot.settings", "", "flags of shearpin auto-failover to measure reboots with, instead of init's settings")
+	rebootFlags    = flag.String("reboot.settings", "",
+		"flags of shearpin auto-failover to measure reboots with, instead of init's settings")
 )
 
-// Faults follow a schedule, whether or not the cluster has recovered. The test only runs commands that read.
+// Faults follow a schedule, whether or not the cluster has recovered. The test only runs commands
+// that read.
 //
-// The last fault always causes a failover. After a crash without one, the janitor promotes the replicas that are ahead, and only the next rebalance
-// moves those few actives back.
+// The last fault always causes a failover. After a crash without one, the janitor promotes the
+// replicas that are ahead, and only the next rebalance moves those few actives back.
 func TestAClusterHealsWithoutAnOperator(t *testing.T) {
 	const interval = 3 * time.Minute
 	c := newBusy(t, 3, "--host n2=10.0.0.3")
@@ -82,7 +84,9 @@ func TestWritesToANodeThatWasCutOffAreSavedAndRestored(t *testing.T) {
 	leader, _ := c.managers()
 	h, chains := c.hostExcept(leader), c.chains(leader)
 	login := kv.Credentials{User: "shop", Password: c.password}
-	node, err := kv.Connect(t.Context(), kv.Endpoint{Addr: h.address() + ":11207", Credentials: login, TLS: &tls.Config{RootCAs: c.trustedCAs()}}, "orders")
+	node, err := kv.Connect(t.Context(), kv.Endpoint{
+		Addr: h.address() + ":11207", Credentials: login, TLS: &tls.Config{RootCAs: c.trustedCAs()},
+	}, "orders")
 	require.NoError(t, err)
 	defer node.Close()
 	c.split(h)
@@ -120,7 +124,8 @@ func TestWritesToANodeThatWasCutOffAreSavedAndRestored(t *testing.T) {
 	c.requireWrites()
 }
 
-// The test logs for how long writes fail. A container boots in a second, so the host stays off for as long as a server would.
+// The test logs for how long writes fail. A container boots in a second, so the host stays off for
+// as long as a server would.
 func TestOneHostReboots(t *testing.T) {
 	c := newBusy(t, 3, "--host n2=10.0.0.3")
 	if *rebootFlags != "" {
@@ -146,7 +151,8 @@ func TestOneHostReboots(t *testing.T) {
 	reboot("a standby's host loses power", standby, (*host).cut)
 }
 
-// awaitAllBack waits until the cluster is healthy with all its nodes. A node that has failed often waits for many minutes.
+// awaitAllBack waits until the cluster is healthy with all its nodes. A node that has failed often
+// waits for many minutes.
 func (c *busyCluster) awaitAllBack() {
 	require.EventuallyWithT(c.t, func(t *assert.CollectT) {
 		output, err := c.try("shearpin wait --healthy --idle --managers --timeout 1m")
@@ -157,7 +163,8 @@ func (c *busyCluster) awaitAllBack() {
 	}, 4*timeout, 5*time.Second)
 }
 
-// probe starts five writes a second, without waiting for the earlier ones. The returned function stops them, and describes their failures.
+// probe starts five writes a second, without waiting for the earlier ones. The returned function
+// stops them, and describes their failures.
 func (c *busyCluster) probe(level gocb.DurabilityLevel) (stop func() string) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var (

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// Engines send the map of the whole cluster with every NOT_MY_VBUCKET: megabytes in a large cluster. Only that vbucket may lose its stream.
+// Engines send the map of the whole cluster with every NOT_MY_VBUCKET: megabytes in a large
+// cluster. Only that vbucket may lose its stream.
 func TestARefusalWithALargeMapIsAnOrdinaryError(t *testing.T) {
 	p := newPair(t, healthy, dcp.Limits{})
 	require.NoError(t, p.apply(1))
@@ -38,7 +39,8 @@ func TestARefusalWithALargeMapIsAnOrdinaryError(t *testing.T) {
 	p.requireReplicated(1)
 }
 
-// A missing privilege is reported as such, whichever node the user lacks it on, and not as a broken connection.
+// A missing privilege is reported as such, whichever node the user lacks it on, and not as a broken
+// connection.
 func TestAMissingPrivilegeIsReportedByItsName(t *testing.T) {
 	long.Only(t)
 	for privilege, node := range map[string]string{"DcpConsumer": consumer, "DcpProducer": producer, "DcpStream": producer} {
@@ -52,8 +54,8 @@ func TestAMissingPrivilegeIsReportedByItsName(t *testing.T) {
 	}
 }
 
-// If connections are closed as soon as they are open, that need not be a name conflict: a restarting node
-// does it too. The engine knows which connection has the name.
+// If connections are closed as soon as they are open, that need not be a name conflict: a
+// restarting node does it too. The engine knows which connection has the name.
 func TestUncontestedConnectionsReconnectAtOnce(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{})

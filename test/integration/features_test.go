@@ -49,7 +49,8 @@ type handshakeConn struct {
 }
 
 func (c *handshakeConn) Write(b []byte) (int, error) {
-	if f := mcbp.Frame(b); !c.opened && f.Opcode() == mcbp.OpHello && len(f.Key()) > 0 && string(f.Key()[:min(15, f.KeyLen())]) == "shearpin:proxy-" {
+	if f := mcbp.Frame(b); !c.opened && f.Opcode() == mcbp.OpHello &&
+		len(f.Key()) > 0 && string(f.Key()[:min(15, f.KeyLen())]) == "shearpin:proxy-" {
 		var features []mcbp.Feature
 		for v := f.Value(); len(v) >= 2; v = v[2:] {
 			features = append(features, mcbp.Feature(binary.BigEndian.Uint16(v)))
@@ -107,7 +108,8 @@ var (
 	withoutSnappy = []mcbp.Feature{mcbp.FeatureXerror, mcbp.FeatureXattr, mcbp.FeatureCollections, mcbp.FeatureJSON}
 )
 
-// openLog is a log that notices when the manager considers the producer's end of a replication open.
+// openLog is a log that notices when the manager considers the producer's end of a
+// replication open.
 type openLog struct {
 	slog.Handler
 	once *sync.Once

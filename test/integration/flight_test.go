@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// lines are the events of a flight recorder about a vbucket or the whole connection, without their times.
+// lines are the events of a flight recorder about a vbucket or the whole connection,
+// without their times.
 func lines(flight []dcp.FlightEvent, vb uint16) []string {
 	var all []string
 	for _, e := range flight {

@@ -25,14 +25,15 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// Verbs that suit a pointer print the address. Any other makes fmt follow the pointer and everything below it, and read
-// what ending processes may still be writing.
+// Verbs that suit a pointer print the address. Any other makes fmt follow the pointer and
+// everything below it, and read what ending processes may still be writing.
 var (
 	fitting   = []string{"%v", "%+v", "%#v"}
 	everyVerb = []string{"%v", "%+v", "%#v", "%s", "%q", "%d", "%x", "%X", "%t", "%f", "%c", "%U"}
 )
 
-// allFormats returns every rendering of a value by fmt, slog handlers and an encoder, also when it is nested.
+// allFormats returns every rendering of a value by fmt, slog handlers and an encoder, also when it
+// is nested.
 func allFormats(value any, verbs []string) string {
 	var out bytes.Buffer
 	debug := &slog.HandlerOptions{Level: slog.LevelDebug}
@@ -69,8 +70,8 @@ func requireDiscreetIn(t *testing.T, secret string, value any, verbs []string) {
 	}
 }
 
-// Nothing that contains or leads to a password shows it. Running things are checked after they have ended, when nobody
-// modifies them any more.
+// Nothing that contains or leads to a password shows it. Running things are checked after they have
+// ended, when nobody modifies them any more.
 func TestNoConfigurationAndNoHandleShowsThePassword(t *testing.T) {
 	long.Only(t)
 	const secret = "pa55w0rd-of-the-manager"

@@ -17,8 +17,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// garbler is an engine that, once it is armed, sends something else before it answers the request for a vbucket's
-// stream.
+// garbler is an engine that, once it is armed, sends something else before it answers the request
+// for a vbucket's stream.
 type garbler struct {
 	vb    uint16
 	role  kvnode.Role
@@ -36,8 +36,9 @@ func (g *garbler) Received(c kvnode.Connection, vb uint16, f mcbp.Frame) kvnode.
 
 func (*garbler) Sending(kvnode.Connection, uint16, mcbp.Frame) kvnode.Action { return kvnode.Action{} }
 
-// A malformed frame crashes its connection, and the reason shows the frame's header. Nothing else is affected: other
-// links between the same nodes, under constant traffic, keep their incarnation and streams.
+// A malformed frame crashes its connection, and the reason shows the frame's header. Nothing else
+// is affected: other links between the same nodes, under constant traffic, keep their incarnation
+// and streams.
 func TestAMalformedFrameCrashesOneConnection(t *testing.T) {
 	const (
 		links  = 4
@@ -61,7 +62,8 @@ func TestAMalformedFrameCrashesOneConnection(t *testing.T) {
 			kvnode.RoleConsumer, changed(&mcbp.Packet{Opcode: mcbp.OpDCPControl, Key: []byte("k")}, func(f mcbp.Frame) { f[0] = 0 }),
 		},
 		"a body of 4 GiB": {
-			kvnode.RoleProducer, changed(&mcbp.Packet{Opcode: mcbp.OpDCPMutation, Key: []byte("k")}, func(f mcbp.Frame) { copy(f[8:], "\xff\xff\xff\xff") }),
+			kvnode.RoleProducer,
+			changed(&mcbp.Packet{Opcode: mcbp.OpDCPMutation, Key: []byte("k")}, func(f mcbp.Frame) { copy(f[8:], "\xff\xff\xff\xff") }),
 		},
 		"a key longer than the body": {
 			kvnode.RoleProducer, changed(end, func(f mcbp.Frame) { f[3] = 1 }),
@@ -70,13 +72,16 @@ func TestAMalformedFrameCrashesOneConnection(t *testing.T) {
 			kvnode.RoleProducer, changed(end, func(f mcbp.Frame) { f[0], f[2] = byte(mcbp.MagicFramingRequest), 1 }),
 		},
 		"an answer too long to be one": {
-			kvnode.RoleConsumer, changed(&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: mcbp.OpDCPAddStream}, func(f mcbp.Frame) { f[8] = 1 }),
+			kvnode.RoleConsumer,
+			changed(&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: mcbp.OpDCPAddStream}, func(f mcbp.Frame) { f[8] = 1 }),
 		},
 		"an end of five bytes": {
-			kvnode.RoleProducer, (&mcbp.Packet{Opcode: mcbp.OpDCPStreamEnd, VBucket: 1, Opaque: mcbp.Opaque{1}, Extras: make([]byte, 5)}).Frame(),
+			kvnode.RoleProducer,
+			(&mcbp.Packet{Opcode: mcbp.OpDCPStreamEnd, VBucket: 1, Opaque: mcbp.Opaque{1}, Extras: make([]byte, 5)}).Frame(),
 		},
 		"an end with a key": {
-			kvnode.RoleProducer, (&mcbp.Packet{Opcode: mcbp.OpDCPStreamEnd, VBucket: 9, Extras: make([]byte, 4), Key: []byte("key")}).Frame(),
+			kvnode.RoleProducer,
+			(&mcbp.Packet{Opcode: mcbp.OpDCPStreamEnd, VBucket: 9, Extras: make([]byte, 4), Key: []byte("key")}).Frame(),
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

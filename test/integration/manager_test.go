@@ -207,8 +207,8 @@ func TestLeftOverConnectionsAreNukedAndNoOthers(t *testing.T) {
 	p.eventually("only that is left", func() bool { return assert.ObjectsAreEqual([]string{"backup:somebody else's"}, p.connections()) })
 }
 
-// Two managers run the same replication, which ownership in the store should prevent: one of them steps back, and says
-// why.
+// Two managers run the same replication, which ownership in the store should prevent: one of them
+// steps back, and says why.
 func TestNameInUse(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{})
@@ -216,8 +216,8 @@ func TestNameInUse(t *testing.T) {
 	p.startManager(dcp.Limits{})
 	second := p.manager
 	require.NoError(t, first.Apply(p.ctx, 1, "", map[uint16]string{5: producer}))
-	// A call fails when its connection is kicked out, and without calls a manager has no reason to fight for the name.
-	// So keep asking.
+	// A call fails when its connection is kicked out, and without calls a manager has no reason to
+	// fight for the name. So keep asking.
 	fight := background(func() error {
 		for {
 			var used *dcp.NameInUseError

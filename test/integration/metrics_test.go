@@ -22,8 +22,8 @@ func measured(registry prometheus.Registerer) func(*pair) {
 	return func(p *pair) { p.tune = func(o *dcp.Options) { o.Metrics = registry } }
 }
 
-// metricSum is the sum of a metric over the series that have all the labels, given as name=value; for a histogram it is
-// the count. All our counts are whole numbers.
+// metricSum is the sum of a metric over the series that have all the labels, given as name=value;
+// for a histogram it is the count. All our counts are whole numbers.
 func metricSum(t *testing.T, from prometheus.Gatherer, name string, labels ...string) int {
 	t.Helper()
 	families, err := from.Gather()
@@ -110,13 +110,15 @@ func TestMetricsOfACrash(t *testing.T) {
 	assert.Equal(t, 3, metricSum(t, registry, "shearpin_replication_streams"))
 	assert.Equal(t, 1, metricSum(t, registry, "shearpin_replication_link_up", "producer=n0"))
 	assert.Equal(t, 1, metricSum(t, registry, "shearpin_replication_restarts_total"))
-	assert.Equal(t, 1, metricSum(t, registry, "shearpin_replication_restarts_total", "reason=unexpected_stream_end", "producer=n0", "consumer=n1", "bucket=orders"))
+	assert.Equal(t, 1, metricSum(t, registry, "shearpin_replication_restarts_total",
+		"reason=unexpected_stream_end", "producer=n0", "consumer=n1", "bucket=orders"))
 	assert.Greater(t, metricSum(t, registry, "shearpin_proxy_bytes_total"), before, "the bytes of the connections before still count")
 	require.NoError(t, p.manager.Fence(p.ctx, 0, producer))
 	assert.Equal(t, 1, metricSum(t, registry, "shearpin_replication_restarts_total", "reason=fenced"))
 }
 
-// Streams that end because of a takeover are not failures, and are counted separately from those that end late.
+// Streams that end because of a takeover are not failures, and are counted separately from those
+// that end late.
 func TestMetricsOfATakeover(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	p := newPair(t, fault.StaleStreamEnd, dcp.Limits{}, measured(registry))
@@ -134,13 +136,15 @@ func TestMetricsOfAPeerThatIsNotThere(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	p := newPair(t, healthy, dcp.Limits{Join: 50 * time.Millisecond}, measured(registry))
 	require.ErrorIs(t, p.manager.Apply(p.ctx, 1, "", map[uint16]string{0: "n7"}), dcp.ErrUnknownNode)
-	assert.Positive(t, metricSum(t, registry, "shearpin_replication_connect_failures_total", "producer=n7", "role=producer", "step=unknown_node"))
+	assert.Positive(t,
+		metricSum(t, registry, "shearpin_replication_connect_failures_total", "producer=n7", "role=producer", "step=unknown_node"))
 	assert.Zero(t, metricSum(t, registry, "shearpin_replication_connect_failures_total", "role=consumer"))
 	assert.Zero(t, metricSum(t, registry, "shearpin_replication_link_up", "producer=n7"))
 	assert.Equal(t, 1, metricSum(t, registry, "shearpin_replication_connections", "state=connecting"))
 }
 
-// When a manager ends, under any supervisor, its metrics leave the registerer, and those of other managers stay.
+// When a manager ends, under any supervisor, its metrics leave the registerer, and those of other
+// managers stay.
 func TestMetricsEndWithTheirManager(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	p := newPair(t, healthy, dcp.Limits{})

@@ -76,8 +76,8 @@ type pair struct {
 	published []dcp.Event
 }
 
-// newPair starts everything: all vbuckets are active on the producer and replicas on the consumer. A fault plan is made
-// unless kind is healthy; it is not armed yet.
+// newPair starts everything: all vbuckets are active on the producer and replicas on the consumer.
+// A fault plan is made unless kind is healthy; it is not armed yet.
 func newPair(t *testing.T, kind fault.Kind, limits dcp.Limits, prepare ...func(*pair)) *pair {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*testTimeout)
@@ -92,7 +92,9 @@ func newPair(t *testing.T, kind fault.Kind, limits dcp.Limits, prepare ...func(*
 		p.plan = fault.New(fault.Options{Kind: kind, VB: fault.AnyVBucket})
 	}
 	for _, name := range []string{producer, consumer} {
-		opts := kvnode.Options{Name: name, User: user, Password: password, Hooks: p.hooks, Faults: p.script, WithoutPrivileges: p.without[name]}
+		opts := kvnode.Options{
+			Name: name, User: user, Password: password, Hooks: p.hooks, Faults: p.script, WithoutPrivileges: p.without[name],
+		}
 		if p.plan != nil {
 			opts.Hooks = p.plan.For(name)
 		}

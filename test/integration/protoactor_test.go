@@ -25,9 +25,11 @@ import (
 	"github.com/shearpin/shearpin/test/memnet"
 )
 
-// spectator is an actor that knows a cluster only through Proto.Actor: it gets the EventStream, and watches the processes that it learns of.
+// spectator is an actor that knows a cluster only through Proto.Actor: it gets the EventStream, and
+// watches the processes that it learns of.
 type spectator struct {
-	// started has the incarnations of each supervised child, by ID, and reasons has an entry for each Terminated, by address.
+	// started has the incarnations of each supervised child, by ID, and reasons has an entry for
+	// each Terminated, by address.
 	started  map[string][]*actor.PID
 	reasons  map[string][]error
 	crashes  []actors.Crashed
@@ -57,10 +59,14 @@ func (s *spectator) Receive(c actor.Context) {
 }
 
 func TestAProgramOnProtoActorSeesTheCrashAndTheAbort(t *testing.T) {
-	for kind, cause := range map[fault.Kind]any{fault.EarlyStreamEnd: new(*dcp.UnexpectedStreamEnd), fault.UnknownOpaque: new(*dcp.UnknownOpaque)} {
+	for kind, cause := range map[fault.Kind]any{
+		fault.EarlyStreamEnd: new(*dcp.UnexpectedStreamEnd), fault.UnknownOpaque: new(*dcp.UnknownOpaque),
+	} {
 		t.Run(kind.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
+				system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger {
+					return slog.New(slog.DiscardHandler)
+				}))
 				s := &spectator{started: map[string][]*actor.PID{}, reasons: map[string][]error{}}
 				self := system.Root.Spawn(actor.PropsFromProducer(func() actor.Actor { return s }))
 				system.EventStream.Subscribe(func(event any) { system.Root.Send(self, event) })
@@ -89,7 +95,8 @@ func TestAProgramOnProtoActorSeesTheCrashAndTheAbort(t *testing.T) {
 				touch := func(pid *actor.PID) error { return system.Root.RequestFuture(pid, &actor.Touch{}, time.Minute).Wait() }
 				require.ErrorIs(t, touch(crashed), actor.ErrDeadLetter)
 				require.NoError(t, touch(system.NewLocalPID("shearpin/shop/orchestrator")))
-				assert.Equal(t, []error{actors.Shutdown}, seen.reasons[replicator.Id], "it has survived, until the janitor has ended the unused replication")
+				assert.Equal(t, []error{actors.Shutdown}, seen.reasons[replicator.Id],
+					"it has survived, until the janitor has ended the unused replication")
 
 				rebalanceAnd(func() { seen = *s })
 				require.Len(t, seen.reports, 2)
@@ -111,7 +118,8 @@ func growingCluster(t *testing.T, system *actor.ActorSystem, kind fault.Kind) *r
 		nodes = append(nodes, rebalance.Node{Name: name, Addr: name + ":11210"})
 	}
 	cluster, err := rebalance.Open(t.Context(), rebalance.Config{
-		Name: "shop", Nodes: nodes[:1], Dial: network.Dialer("manager"), Management: rebalance.Management{Disabled: true}, ActorSystem: system,
+		Name: "shop", Nodes: nodes[:1], Dial: network.Dialer("manager"),
+		Management: rebalance.Management{Disabled: true}, ActorSystem: system,
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, cluster.Close(context.Background())) })
@@ -126,7 +134,9 @@ func TestEachEventOfAnAgentAppearsOnce(t *testing.T) {
 	for name, shared := range map[string]bool{"in the same actor system": true, "elsewhere": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
+				system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger {
+					return slog.New(slog.DiscardHandler)
+				}))
 				var mu sync.Mutex
 				ups := map[dcp.Replication]int{}
 				system.EventStream.Subscribe(func(event any) {
@@ -138,7 +148,8 @@ func TestEachEventOfAnAgentAppearsOnce(t *testing.T) {
 				})
 				network := memnet.New(1, time.Millisecond)
 				config := rebalance.Config{
-					Store: store.NewMemory(), Dial: network.Dialer("manager"), Management: rebalance.Management{Disabled: true}, ActorSystem: system,
+					Store: store.NewMemory(), Dial: network.Dialer("manager"),
+					Management: rebalance.Management{Disabled: true}, ActorSystem: system,
 				}
 				for _, name := range []string{"n0", "n1"} {
 					member := rebalance.Node{Name: name, Addr: name + ":11210", Agent: name + ":11299"}

@@ -20,7 +20,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// persistentCluster is a cluster of three nodes with disks, each of which can be killed, wiped and restarted.
+// persistentCluster is a cluster of three nodes with disks, each of which can be killed, wiped and
+// restarted.
 type persistentCluster struct {
 	t       *testing.T
 	nodes   map[string]*kvnode.Node
@@ -39,7 +40,9 @@ func newDisked(t *testing.T, replicas int) *persistentCluster {
 			t.Log(output.String())
 		}
 	})
-	config := rebalance.Config{Credentials: c.login, JanitorInterval: 100 * time.Millisecond, Log: slog.New(slog.NewTextHandler(&output, nil))}
+	config := rebalance.Config{
+		Credentials: c.login, JanitorInterval: 100 * time.Millisecond, Log: slog.New(slog.NewTextHandler(&output, nil)),
+	}
 	for i := range 3 {
 		name := fmt.Sprintf("n%d", i)
 		node, err := kvnode.Start(kvnode.Options{
@@ -54,7 +57,8 @@ func newDisked(t *testing.T, replicas int) *persistentCluster {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, cluster.Close(context.WithoutCancel(t.Context()))) })
 	c.cluster = cluster
-	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: diskedVBuckets, Replicas: replicas}))
+	require.NoError(t,
+		cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: diskedVBuckets, Replicas: replicas}))
 	return c
 }
 
@@ -146,8 +150,8 @@ func (c *persistentCluster) requireWhole() {
 	})
 }
 
-// After a restart an engine lets no clients in until the manager tells it to. Without replicas there is no lost stream
-// to alert the manager.
+// After a restart an engine lets no clients in until the manager tells it to. Without replicas
+// there is no lost stream to alert the manager.
 func TestANodeThatWasStartedAgainLetsClientsIn(t *testing.T) {
 	long.Only(t)
 	for _, replicas := range []int{0, 1} {

@@ -27,8 +27,9 @@ func at(role fault.Role, way fault.Direction, op mcbp.Opcode) fault.Match {
 	return fault.Match{Role: role, Direction: way, Opcodes: []mcbp.Opcode{op}, VBuckets: []uint16{10}}
 }
 
-// If the connection breaks while a stream is being set up, the caller gets the cause at once, as an error of its own
-// type. All limits are at their defaults of half a minute and more, which the test could not wait for.
+// If the connection breaks while a stream is being set up, the caller gets the cause at once, as an
+// error of its own type. All limits are at their defaults of half a minute and more, which the test
+// could not wait for.
 func TestABrokenStreamSetupFailsAtOnce(t *testing.T) {
 	long.Only(t)
 	answer := at(fault.Producer, fault.Sent, mcbp.OpDCPStreamReq)
@@ -69,7 +70,11 @@ func TestABrokenStreamSetupFailsAtOnce(t *testing.T) {
 		{"garbage from the producer", answer, fault.Garbage{Bytes: 100}, dcp.RoleProducer, malformed},
 		{"garbage from the consumer", added, fault.Garbage{Bytes: 100}, dcp.RoleConsumer, malformed},
 		{"an answer to nothing", added, fault.Opaque{To: mcbp.Opaque{0xff, 0x77, 0x77, 0xff}}, dcp.RoleConsumer, unknown},
-		{"the stream ends before its set-up is answered", answer, fault.EndStream{Reason: mcbp.EndTooSlow, Before: true}, dcp.RoleConsumer, early},
+		{
+			"the stream ends before its set-up is answered", answer,
+			fault.EndStream{Reason: mcbp.EndTooSlow, Before: true},
+			dcp.RoleConsumer, early,
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p := newPair(t, healthy, dcp.Limits{})
@@ -125,8 +130,8 @@ func TestAnUnansweredStreamSetupTimesOut(t *testing.T) {
 	}
 }
 
-// smallBufferListener accepts sockets with small buffers. Otherwise the kernel would buffer more than flow control allows to be
-// sent, and nothing would wait for the peer.
+// smallBufferListener accepts sockets with small buffers. Otherwise the kernel would buffer more
+// than flow control allows to be sent, and nothing would wait for the peer.
 type smallBufferListener struct{ net.Listener }
 
 func (l smallBufferListener) Accept() (net.Conn, error) {

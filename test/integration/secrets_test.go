@@ -49,7 +49,9 @@ func TestThePasswordIsInNoLogNoCrashReportAndNoError(t *testing.T) {
 		require.NoError(t, node.CreateBucket(bucket, vbuckets))
 		return node.Addr()
 	}
-	good := kv.Endpoint{Node: consumer, Addr: start("PLAIN"), Credentials: kv.Credentials{User: user, Password: secret}, AllowPlainAuth: true}
+	good := kv.Endpoint{
+		Node: consumer, Addr: start("PLAIN"), Credentials: kv.Credentials{User: user, Password: secret}, AllowPlainAuth: true,
+	}
 	scram := start()
 
 	for name, c := range map[string]struct {
@@ -81,7 +83,8 @@ func TestThePasswordIsInNoLogNoCrashReportAndNoError(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 			defer cancel()
 			m, err := dcp.Start(ctx, dcp.Options{
-				System: system, Bucket: bucket, Consumer: consumer, Endpoints: c.endpoints, Log: log, Events: events, SupervisorEvents: tree,
+				System: system, Bucket: bucket, Consumer: consumer, Endpoints: c.endpoints,
+				Log: log, Events: events, SupervisorEvents: tree,
 				Limits: dcp.Limits{Join: 100 * time.Millisecond, Connect: time.Second},
 			})
 			require.NoError(t, err)

@@ -34,7 +34,8 @@ func TestReplicationFollowsTheActive(t *testing.T) {
 	assert.NotContains(t, p.streams(), uint16(3))
 }
 
-// A crash answers the whole call at once, tells the watchers, restarts the connections, and restores the other streams.
+// A crash answers the whole call at once, tells the watchers, restarts the connections, and
+// restores the other streams.
 func crashes(t *testing.T, kind fault.Kind, limits dcp.Limits, child string, check func(t *testing.T, err error, record fault.Record)) {
 	t.Helper()
 	p := newPair(t, kind, limits)
@@ -83,13 +84,14 @@ func TestAnEarlyStreamEndCrashesTheConnection(t *testing.T) {
 }
 
 func TestAnUnansweredAddStreamCrashesTheConnection(t *testing.T) {
-	crashes(t, fault.NoAddResponse, dcp.Limits{Add: 200 * time.Millisecond}, "consumer connection", func(t *testing.T, err error, record fault.Record) {
-		t.Helper()
-		var timeout *dcp.AddStreamTimeout
-		require.ErrorAs(t, err, &timeout)
-		assert.Contains(t, timeout.VBs, record.VB)
-		assert.Contains(t, timeout.AddOpaques, record.AddOpaque)
-	})
+	crashes(t, fault.NoAddResponse, dcp.Limits{Add: 200 * time.Millisecond},
+		"consumer connection", func(t *testing.T, err error, record fault.Record) {
+			t.Helper()
+			var timeout *dcp.AddStreamTimeout
+			require.ErrorAs(t, err, &timeout)
+			assert.Contains(t, timeout.VBs, record.VB)
+			assert.Contains(t, timeout.AddOpaques, record.AddOpaque)
+		})
 }
 
 func TestAnAnswerWithAnUnknownOpaqueCrashesTheConnection(t *testing.T) {

@@ -101,7 +101,8 @@ func TestATakeoverThatFailedIsFencedBeforeTheNextEpoch(t *testing.T) {
 	assert.Equal(t, mcbp.VBucketReplica, info[5].State)
 }
 
-// A new epoch overtakes an add that is never answered. Bystanders of the rebuilt connection keep replicating.
+// A new epoch overtakes an add that is never answered. Bystanders of the rebuilt connection keep
+// replicating.
 func TestANewEpochSupersedesAnUnansweredAddStream(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, fault.NoAddResponse, dcp.Limits{Grace: 200 * time.Millisecond})

@@ -14,8 +14,9 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// Nobody reads from a socket while it waits for the other end of its link, so a kick is only noticed when they are
-// joined. Until then every caller still gets an answer, and afterwards the link comes back by itself.
+// Nobody reads from a socket while it waits for the other end of its link, so a kick is only
+// noticed when they are joined. Until then every caller still gets an answer, and afterwards the
+// link comes back by itself.
 func TestLosingOneSocketWhileTheOtherConnectsBlocksNoCaller(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{Join: 100 * time.Millisecond})

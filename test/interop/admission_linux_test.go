@@ -31,10 +31,13 @@ func spreadKeys() (keys []string) {
 	return keys
 }
 
-// While no manager admits a restarted engine's bucket, applications can't select it. An SDK treats that like a node that is down: its requests wait.
+// While no manager admits a restarted engine's bucket, applications can't select it. An SDK treats
+// that like a node that is down: its requests wait.
 func TestApplicationsWaitUntilARestartedEngineIsAdmitted(t *testing.T) {
 	h := startHosts(t)
-	logins := []kv.Credentials{h.user("add", "one", "--role", "bucket_full_access:orders"), h.user("add", "all", "--role", "bucket_full_access:*")}
+	logins := []kv.Credentials{
+		h.user("add", "one", "--role", "bucket_full_access:orders"), h.user("add", "all", "--role", "bucket_full_access:*"),
+	}
 	connected := h.sdk(logins[0]).DefaultCollection()
 	for _, key := range spreadKeys() {
 		_, err := connected.Upsert(key, 1, &gocb.UpsertOptions{DurabilityLevel: gocb.DurabilityLevelMajority})
@@ -93,7 +96,8 @@ func (h *hosts) configOn(node int, bucket string) ([]byte, error) {
 	return client.ClusterConfig(h.t.Context())
 }
 
-// bucketStatus returns the HTTP status with which the management port answers a request for the map.
+// bucketStatus returns the HTTP status with which the management port answers a request
+// for the map.
 func (h *hosts) bucketStatus(login kv.Credentials) int {
 	url := "https://" + hostAddress(0) + ":" + h.management + "/pools/default/b/orders"
 	request, err := http.NewRequestWithContext(h.t.Context(), http.MethodGet, url, http.NoBody)
@@ -130,7 +134,8 @@ func TestTheManagementPortKnowsABucketThatRestartedEnginesRefuse(t *testing.T) {
 	})
 }
 
-// A node that is added back gets a config-only bucket, and later loads its outdated actives into it.
+// A node that is added back gets a config-only bucket, and later loads its outdated
+// actives into it.
 func TestANodeThatIsAddedBackServesNoOutdatedDocuments(t *testing.T) {
 	h := startHosts(t)
 	h.must("auto-failover", "off")
@@ -171,8 +176,9 @@ func (h *hosts) awaitPersisted(node int) error {
 	return err
 }
 
-// BenchmarkAnEnginesRestart measures how long an SDK can't write after an engine was killed and started again: with an application's login, which is
-// kept out until the bucket is admitted, and at the same time with the cluster's own, which isn't. Use -benchtime 1x with -count: after more
+// BenchmarkAnEnginesRestart measures how long an SDK can't write after an engine was killed and
+// started again: with an application's login, which is kept out until the bucket is admitted, and
+// at the same time with the cluster's own, which isn't. Use -benchtime 1x with -count: after more
 // kills the node counts as flapping, or has been failed over.
 func BenchmarkAnEnginesRestart(b *testing.B) {
 	pc := &processCluster{t: b, dir: b.TempDir()}

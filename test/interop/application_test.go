@@ -20,10 +20,12 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-var appRate = flag.Int("app.rate", 800, "the most durable changes per second that the application makes; it also reads, and uses half as many sessions")
+var appRate = flag.Int("app.rate", 800,
+	"the most durable changes per second that the application makes; it also reads, and uses half as many sessions")
 
-// application uses the unmodified SDK as a shop would. It changes orders durably, and records that in a history. Sessions get only plain
-// changes, and some expire: they aren't judged, but they change vbuckets whenever an engine lets them.
+// application uses the unmodified SDK as a shop would. It changes orders durably, and records that
+// in a history. Sessions get only plain changes, and some expire: they aren't judged, but they
+// change vbuckets whenever an engine lets them.
 type application struct {
 	*processCluster
 	documents *gocb.Collection
@@ -52,7 +54,8 @@ const (
 func orderKey(i int) string   { return fmt.Sprint("order-", i) }
 func sessionKey(i int) string { return fmt.Sprint("session-", i) }
 
-// startApplication returns once every document has been written. Half of the changes to sessions go through privileged, whose login can use an engine even before its admission.
+// startApplication returns once every document has been written. Half of the changes to sessions go
+// through privileged, whose login can use an engine even before its admission.
 func (pc *processCluster) startApplication(documents, privileged *gocb.Collection, keys int) *application {
 	a := &application{processCluster: pc, documents: documents, keys: keys, history: newHistory(), errors: map[string]int{}}
 	a.eachKey(func(i int) bool {
@@ -103,7 +106,8 @@ func (a *application) eachKey(try func(i int) bool) {
 // newValue returns a value that no document has had, not even by increments.
 func (a *application) newValue() int64 { return a.written.Add(1) * 1000 }
 
-// useOrder reads an order before it changes it. Otherwise the change could hide that an earlier one was lost.
+// useOrder reads an order before it changes it. Otherwise the change could hide that an earlier one
+// was lost.
 func (a *application) useOrder(rng *rand.Rand) {
 	key := orderKey(rng.IntN(a.keys))
 	seen, cas, ok := a.read(key, rng.IntN(4) == 0)
@@ -153,7 +157,9 @@ func (a *application) change(key string, r request, cas gocb.Cas) bool {
 	case verbIncrement:
 		var counter *gocb.CounterResult
 		const noNewCounter = -1
-		counter, err = a.documents.Binary().Increment(key, &gocb.IncrementOptions{Initial: noNewCounter, Delta: 1, DurabilityLevel: majority, Timeout: appTimeout})
+		counter, err = a.documents.Binary().Increment(key, &gocb.IncrementOptions{
+			Initial: noNewCounter, Delta: 1, DurabilityLevel: majority, Timeout: appTimeout,
+		})
 		if err == nil {
 			got.value = int64(counter.Content())
 		}
@@ -201,7 +207,8 @@ func (a *application) resultOf(err error) result {
 	return succeeded
 }
 
-// outageErrors are those that every application must expect. It would treat others, such as a refused login, as its own fault.
+// outageErrors are those that every application must expect. It would treat others, such as a
+// refused login, as its own fault.
 var outageErrors = []error{
 	gocb.ErrTimeout, gocb.ErrRequestCanceled, gocb.ErrDurabilityAmbiguous, gocb.ErrDurabilityImpossible, gocb.ErrCircuitBreakerOpen,
 	io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, syscall.ECONNRESET, syscall.EPIPE, // a request was in flight when its engine died
@@ -215,7 +222,8 @@ func (a *application) tolerate(err error) error {
 	kind, _, _ := strings.Cut(err.Error(), " | ") // the SDK appends details
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.errors[kind]++; a.errors[kind] == 1 && !slices.ContainsFunc(outageErrors, func(known error) bool { return errors.Is(err, known) }) {
+	if a.errors[kind]++; a.errors[kind] == 1 &&
+		!slices.ContainsFunc(outageErrors, func(known error) bool { return errors.Is(err, known) }) {
 		a.t.Errorf("the application got: %v", err)
 	}
 	return err

@@ -32,9 +32,10 @@ var (
 	failoverAfter    = flag.Duration("failover.after", time.Second, "how long a node must be down")
 )
 
-// BenchmarkAutomaticFailover measures the time from a fault until the manager begins the failover (s-decided), until the other nodes have the new map
-// and every new active has taken a write (s-serving), and until an unmodified SDK has written to the node's vbuckets again (s-sdk). The figures are
-// medians: -benchtime 9x makes nine rounds.
+// BenchmarkAutomaticFailover measures the time from a fault until the manager begins the failover
+// (s-decided), until the other nodes have the new map and every new active has taken a write
+// (s-serving), and until an unmodified SDK has written to the node's vbuckets again (s-sdk). The
+// figures are medians: -benchtime 9x makes nine rounds.
 func BenchmarkAutomaticFailover(b *testing.B) {
 	for _, fault := range []struct {
 		name       string
@@ -42,7 +43,12 @@ func BenchmarkAutomaticFailover(b *testing.B) {
 	}{
 		{"engine", func(e, _ *process) { e.kill() }, func(e, _ *process) { e.start() }},
 		{"frozen", func(e, _ *process) { e.signal("STOP") }, func(e, _ *process) { e.signal("CONT") }},
-		{"machine", func(e, a *process) { a.signal("STOP"); e.signal("STOP") }, func(e, a *process) { e.kill(); a.kill(); e.start(); a.start() }},
+		{"machine", func(e, a *process) { a.signal("STOP"); e.signal("STOP") }, func(e, a *process) {
+			e.kill()
+			a.kill()
+			e.start()
+			a.start()
+		}},
 	} {
 		b.Run(fault.name, func(b *testing.B) {
 			c := newHealingCluster(b)
@@ -66,7 +72,8 @@ func BenchmarkAutomaticFailover(b *testing.B) {
 	}
 }
 
-// healingCluster has nodes and agents as processes, and a manager in this one. The last node gets the fault.
+// healingCluster has nodes and agents as processes, and a manager in this one. The last node gets
+// the fault.
 type healingCluster struct {
 	serviceProbe
 	cluster *rebalance.Cluster
@@ -84,7 +91,9 @@ type serviceProbe struct {
 }
 
 func newHealingCluster(b *testing.B) *healingCluster {
-	c := &healingCluster{serviceProbe: serviceProbe{processCluster: &processCluster{t: b, dir: b.TempDir()}, connections: map[[2]string]*kv.Client{}}, buckets: []string{bucketName}}
+	c := &healingCluster{serviceProbe: serviceProbe{
+		processCluster: &processCluster{t: b, dir: b.TempDir()}, connections: map[[2]string]*kv.Client{},
+	}, buckets: []string{bucketName}}
 	c.build()
 	kept, err := store.OpenFile(c.path("store.db"))
 	require.NoError(b, err)
@@ -113,7 +122,8 @@ func newHealingCluster(b *testing.B) *healingCluster {
 		c.buckets = append(c.buckets, fmt.Sprint("more-", i))
 	}
 	for _, name := range c.buckets {
-		require.NoError(b, c.cluster.CreateBucket(b.Context(), rebalance.BucketConfig{Name: name, VBuckets: *failoverVBuckets, Replicas: 1}))
+		require.NoError(b,
+			c.cluster.CreateBucket(b.Context(), rebalance.BucketConfig{Name: name, VBuckets: *failoverVBuckets, Replicas: 1}))
 	}
 	c.sdk = c.connect(gocb.TimeoutsConfig{}).DefaultCollection()
 	return c
@@ -170,7 +180,8 @@ func (c *healingCluster) outage(fault func()) map[string]time.Duration {
 func (s *serviceProbe) connectToSuccessors(bucket string, m vbmap.Map, login kv.Endpoint) {
 	for _, n := range s.nodes {
 		at := [2]string{bucket, n.name}
-		if s.connections[at] == nil && slices.ContainsFunc(m, func(c vbmap.Chain) bool { return c.Equal(vbmap.Chain{s.victim.name, n.name}) }) {
+		if s.connections[at] == nil &&
+			slices.ContainsFunc(m, func(c vbmap.Chain) bool { return c.Equal(vbmap.Chain{s.victim.name, n.name}) }) {
 			login.Node, login.Addr = n.name, n.addr
 			client, err := kv.Connect(s.t.Context(), login, bucket)
 			require.NoError(s.t, err)
@@ -182,7 +193,9 @@ func (s *serviceProbe) connectToSuccessors(bucket string, m vbmap.Map, login kv.
 
 // victimsKeys returns a key in each of some vbuckets that the victim serves.
 func (c *healingCluster) victimsKeys() (keys []string) {
-	client := kvclient.New(kvclient.Options{Bucket: bucketName, Seeds: []string{c.nodes[0].addr}, Credentials: kv.Credentials{User: user, Password: password}})
+	client := kvclient.New(kvclient.Options{
+		Bucket: bucketName, Seeds: []string{c.nodes[0].addr}, Credentials: kv.Credentials{User: user, Password: password},
+	})
 	defer client.Close()
 	m, err := client.Map(c.t.Context())
 	require.NoError(c.t, err)
@@ -199,13 +212,15 @@ func (c *healingCluster) sdkWrites(keys []string) {
 	var writers sync.WaitGroup
 	for _, key := range keys {
 		writers.Go(func() {
-			assert.Eventually(c.t, func() bool { _, err := c.sdk.Upsert(key, "value", nil); return err == nil }, killTimeout, 10*time.Millisecond)
+			assert.Eventually(c.t, func() bool { _, err := c.sdk.Upsert(key, "value", nil); return err == nil },
+				killTimeout, 10*time.Millisecond)
 		})
 	}
 	writers.Wait()
 }
 
-// awaitService returns when each replica of the victim's actives has taken a write, and has a map without the victim.
+// awaitService returns when each replica of the victim's actives has taken a write, and has a map
+// without the victim.
 func (s *serviceProbe) awaitService(bucket string, before vbmap.Map) {
 	successors := map[string][]uint16{}
 	for vb, chain := range before {

@@ -31,7 +31,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
-// backupCluster is a cluster whose bucket orders is backed up by the command, and written and compared by an unmodified SDK.
+// backupCluster is a cluster whose bucket orders is backed up by the command, and written and
+// compared by an unmodified SDK.
 type backupCluster struct {
 	*processCluster
 	sdk *gocb.Cluster
@@ -66,7 +67,8 @@ func newBackupCluster(t *testing.T, nodes int) *backupCluster {
 
 func (bc *backupCluster) reconnect() {
 	sdk, err := gocb.Connect("couchbase://"+bc.nodes[0].addr, gocb.ClusterOptions{
-		Username: user, Password: password, Transcoder: rawTranscoder{}, TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: testTimeout, ConnectTimeout: testTimeout},
+		Username: user, Password: password, Transcoder: rawTranscoder{},
+		TimeoutsConfig:       gocb.TimeoutsConfig{KVTimeout: testTimeout, ConnectTimeout: testTimeout},
 		CircuitBreakerConfig: gocb.CircuitBreakerConfig{Disabled: true}, AppTelemetryConfig: gocb.AppTelemetryConfig{Disabled: true},
 	})
 	require.NoError(bc.t, err)
@@ -127,7 +129,8 @@ func (bc *backupCluster) each(all []place, do func(int, place) error) {
 	require.NoError(bc.t, group.Wait())
 }
 
-// put writes JSON of about 1 KiB that the SDK compresses to half. Some documents get an attribute, and some an expiry.
+// put writes JSON of about 1 KiB that the SDK compresses to half. Some documents get an attribute,
+// and some an expiry.
 func (bc *backupCluster) put(all []place) {
 	bc.t.Helper()
 	seed := bc.rng.Uint64()
@@ -135,9 +138,11 @@ func (bc *backupCluster) put(all []place) {
 		noise := make([]byte, 250)
 		_, _ = rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), byte(i), byte(i >> 8)}).Read(noise)
 		c, expiry := bc.collection("orders", p.collection), time.Duration(i%3/2)*time.Hour
-		_, err := c.Upsert(p.key, content{value: fmt.Sprintf(`{"a":"%x","b":"%[1]x"}`, noise), flags: uint32(i)}, &gocb.UpsertOptions{Expiry: expiry})
+		_, err := c.Upsert(p.key, content{value: fmt.Sprintf(`{"a":"%x","b":"%[1]x"}`, noise), flags: uint32(i)},
+			&gocb.UpsertOptions{Expiry: expiry})
 		if err == nil && i%4 == 0 {
-			_, err = c.MutateIn(p.key, []gocb.MutateInSpec{gocb.UpsertSpec("note", i, &gocb.UpsertSpecOptions{IsXattr: true})}, &gocb.MutateInOptions{Expiry: expiry})
+			_, err = c.MutateIn(p.key, []gocb.MutateInSpec{gocb.UpsertSpec("note", i, &gocb.UpsertSpecOptions{IsXattr: true})},
+				&gocb.MutateInOptions{Expiry: expiry})
 		}
 		return err
 	})
@@ -286,7 +291,8 @@ func (bc *backupCluster) emptyBucket() string {
 	return name
 }
 
-// requireRestorable restores the newest backup into a new bucket, which must then be equal to orders.
+// requireRestorable restores the newest backup into a new bucket, which must then be
+// equal to orders.
 func (bc *backupCluster) requireRestorable() {
 	bc.t.Helper()
 	want, bucket := bc.contents("orders"), bc.emptyBucket()
@@ -321,7 +327,8 @@ func TestBackupsUnderWritesAreRestoredIntoAnotherBucket(t *testing.T) {
 		for round := int64(1); ctx.Err() == nil; round++ {
 			for i := range hot {
 				level := []gocb.DurabilityLevel{gocb.DurabilityLevelMajority, gocb.DurabilityLevelNone}[min(i%8, 1)]
-				if _, err := documents.Upsert(fmt.Sprint("hot", i), content{value: fmt.Sprint(round)}, &gocb.UpsertOptions{DurabilityLevel: level}); err != nil {
+				if _, err := documents.Upsert(fmt.Sprint("hot", i), content{value: fmt.Sprint(round)},
+					&gocb.UpsertOptions{DurabilityLevel: level}); err != nil {
 					return err
 				}
 			}
@@ -509,7 +516,8 @@ func TestBackupsSurviveWhatHappensToTheCluster(t *testing.T) {
 	bc.requireRestorable()
 }
 
-// killRepeatedly kills a command at random moments, and then lets it finish. It returns how often it was killed before it could exit.
+// killRepeatedly kills a command at random moments, and then lets it finish. It returns how often
+// it was killed before it could exit.
 func (bc *backupCluster) killRepeatedly(args ...string) (killed int) {
 	for range 3 * *kills {
 		run := bc.start("", append(args, "--rate", "512KiB/s")...)
@@ -576,7 +584,8 @@ func TestBackupsSurviveKillsAndNoticeDamage(t *testing.T) {
 	bc.requireRestorable()
 }
 
-// The commands are those of the runbook. The engine has to look on its disk, both for deletions and for newer documents.
+// The commands are those of the runbook. The engine has to look on its disk, both for deletions and
+// for newer documents.
 func TestDocumentsThatWereDeletedByMistakeComeBack(t *testing.T) {
 	for _, eviction := range []string{"value_only", "full_eviction"} {
 		t.Run(eviction, func(t *testing.T) {
@@ -634,7 +643,8 @@ func TestBackupsNeedOnlyTheirRoles(t *testing.T) {
 	as := func(role string, args ...string) (string, error) {
 		login := h.user("add", strings.NewReplacer(":", "-", "*", "all").Replace(role)+args[0], "--role", role)
 		t.Setenv("SHEARPIN_PASSWORD", login.Password)
-		return h.try(append(append([]string{"backup"}, args...), "--node", h.endpoint(0, login).Addr, "--ca", "cluster/n0/ca.pem", "--user", login.User)...)
+		return h.try(append(append([]string{"backup"}, args...), "--node", h.endpoint(0, login).Addr,
+			"--ca", "cluster/n0/ca.pem", "--user", login.User)...)
 	}
 	output, err := as("data_reader:orders", "create", "orders", "backups")
 	require.Error(t, err, output)

@@ -18,14 +18,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// diesAfterCommit is a client that does nothing more once it has marked its transaction as committed.
+// diesAfterCommit is a client that does nothing more once it has marked its transaction as
+// committed.
 type diesAfterCommit struct {
 	*gocbcore.TransactionDefaultHooks
 }
 
 func (diesAfterCommit) BeforeDocCommitted(_ []byte, done func(error)) { done(gocbcore.ErrHard) }
 
-// abandonTransaction replaces the document from and inserts the document to, up to the commit point.
+// abandonTransaction replaces the document from and inserts the document to, up to the
+// commit point.
 func (bc *backupCluster) abandonTransaction() {
 	t := bc.t
 	agent, err := bc.sdk.Bucket("orders").Internal().IORouter()
@@ -46,7 +48,9 @@ func (bc *backupCluster) abandonTransaction() {
 		require.NoError(t, err)
 		require.NoError(t, <-ended)
 	}
-	await(tx.Get(gocbcore.TransactionGetOptions{Agent: agent, ScopeName: "_default", CollectionName: "_default", Key: []byte("from")}, done))
+	await(tx.Get(gocbcore.TransactionGetOptions{
+		Agent: agent, ScopeName: "_default", CollectionName: "_default", Key: []byte("from"),
+	}, done))
 	await(tx.Replace(gocbcore.TransactionReplaceOptions{Document: document, Value: json.RawMessage(`{"balance":3}`)}, done))
 	await(tx.Insert(gocbcore.TransactionInsertOptions{
 		Agent: agent, ScopeName: "_default", CollectionName: "_default", Key: []byte("to"), Value: json.RawMessage(`{"balance":7}`),
@@ -70,7 +74,9 @@ func TestTheSDKCompletesARestoredTransaction(t *testing.T) {
 	sdk, err := gocb.Connect("couchbase://"+bc.nodes[0].addr, gocb.ClusterOptions{
 		Username: user, Password: password, Transcoder: rawTranscoder{}, TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: testTimeout},
 		TransactionsConfig: gocb.TransactionsConfig{CleanupConfig: gocb.TransactionsCleanupConfig{
-			CleanupWindow: 5 * time.Second, CleanupCollections: []gocb.TransactionKeyspace{{BucketName: "orders", ScopeName: "_default", CollectionName: "_default"}},
+			CleanupWindow: 5 * time.Second, CleanupCollections: []gocb.TransactionKeyspace{
+				{BucketName: "orders", ScopeName: "_default", CollectionName: "_default"},
+			},
 		}},
 	})
 	require.NoError(t, err)
@@ -95,8 +101,8 @@ func TestTheSDKCompletesARestoredTransaction(t *testing.T) {
 	}
 }
 
-// writeToOwnCollection gives one node a collection, as a restore does, and writes documents there. The manager's store doesn't know of it, so the
-// node won't get it back after a restart.
+// writeToOwnCollection gives one node a collection, as a restore does, and writes documents there.
+// The manager's store doesn't know of it, so the node won't get it back after a restart.
 func (bc *backupCluster) writeToOwnCollection(node *process, documents int) {
 	const manifest = `{"uid":"3","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]},
 		{"name":"shop","uid":"8","collections":[{"name":"items","uid":"9"},{"name":"own","uid":"a"}]}]}`

@@ -31,8 +31,9 @@ const (
 	speedTimeout  = 30 * time.Minute
 )
 
-// TestBackupSpeed logs what a backup and a restore cost at two sizes, compared with a reader that discards the same streams and a writer of plain SETs.
-// Those two run in the test's process, and like a restore, the writer waits for replicas and disks.
+// TestBackupSpeed logs what a backup and a restore cost at two sizes, compared with a reader that
+// discards the same streams and a writer of plain SETs. Those two run in the test's process, and
+// like a restore, the writer waits for replicas and disks.
 func TestBackupSpeed(t *testing.T) {
 	bc := newBackupCluster(t, 2)
 	bc.timeout = speedTimeout
@@ -60,7 +61,9 @@ func TestBackupSpeed(t *testing.T) {
 			report(what, time.Since(began), state.UserTime()+state.SystemTime(), fmt.Sprintf(", peak memory %d MiB", peak()>>10))
 			return result
 		}
-		client := kvclient.New(kvclient.Options{Bucket: source, Seeds: []string{bc.nodes[0].addr}, Credentials: kv.Credentials{User: user, Password: password}})
+		client := kvclient.New(kvclient.Options{
+			Bucket: source, Seeds: []string{bc.nodes[0].addr}, Credentials: kv.Credentials{User: user, Password: password},
+		})
 		t.Cleanup(client.Close)
 		values := speedValues()
 		here("plain SETs", func() {
@@ -80,7 +83,9 @@ func TestBackupSpeed(t *testing.T) {
 func (bc *backupCluster) awaitDisks(bucket string) {
 	var nodes []*kv.Client
 	for _, p := range bc.nodes {
-		node, err := kv.Connect(bc.t.Context(), kv.Endpoint{Node: p.name, Addr: p.addr, Credentials: kv.Credentials{User: user, Password: password}}, bucket)
+		node, err := kv.Connect(bc.t.Context(), kv.Endpoint{
+			Node: p.name, Addr: p.addr, Credentials: kv.Credentials{User: user, Password: password},
+		}, bucket)
 		require.NoError(bc.t, err)
 		defer node.Close()
 		nodes = append(nodes, node)
@@ -104,7 +109,8 @@ func ownCPU(t *testing.T) time.Duration {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
-// watchMemory follows the peak resident memory of a process, in KiB. The figure in its exit status would include that of its parent.
+// watchMemory follows the peak resident memory of a process, in KiB. The figure in its exit status
+// would include that of its parent.
 func watchMemory(pid int) (peak func() int) {
 	result := make(chan int)
 	go func() {
@@ -122,7 +128,8 @@ func watchMemory(pid int) (peak func() int) {
 	return func() int { return <-result }
 }
 
-// speedValues are JSON strings of hexadecimal digits, which compress to about half. There are too many for the compression to see one twice.
+// speedValues are JSON strings of hexadecimal digits, which compress to about half. There are too
+// many for the compression to see one twice.
 func speedValues() (values [][]byte) {
 	noise, rng := make([]byte, speedValue/2-1), rand.NewChaCha8([32]byte{})
 	for range 50_021 {
@@ -139,7 +146,9 @@ func plainSets(t *testing.T, client *kvclient.Client, documents int, values [][]
 		group.Go(func() error {
 			var open []mcbp.Packet
 			for i := first; i < min(first+speedBatch, documents); i++ {
-				open = append(open, mcbp.Packet{Opcode: mcbp.OpSet, Key: fmt.Append(nil, "k", i), Extras: make([]byte, 8), Value: values[i%len(values)]})
+				open = append(open, mcbp.Packet{
+					Opcode: mcbp.OpSet, Key: fmt.Append(nil, "k", i), Extras: make([]byte, 8), Value: values[i%len(values)],
+				})
 			}
 			for len(open) > 0 {
 				answers, err := client.Batch(t.Context(), open)
@@ -175,7 +184,9 @@ func discardStreams(t *testing.T, client *kvclient.Client, bucket string) (docum
 	for worker := range speedWorkers {
 		group.Go(func() error {
 			addr := m.Addrs()[worker%2]
-			conn, err := kv.OpenDCP(t.Context(), kv.Endpoint{Node: addr, Addr: addr, Credentials: kv.Credentials{User: user, Password: password}},
+			conn, err := kv.OpenDCP(t.Context(), kv.Endpoint{
+				Node: addr, Addr: addr, Credentials: kv.Credentials{User: user, Password: password},
+			},
 				kv.DCPOpen{Bucket: bucket, Name: fmt.Sprint("discard", worker), Role: kv.Producer})
 			if err != nil {
 				return err
@@ -190,7 +201,8 @@ func discardStreams(t *testing.T, client *kvclient.Client, bucket string) (docum
 				if turn++; turn%2 != worker/2 {
 					continue
 				}
-				_, err = conn.Write(mcbp.StreamRequest{VBucket: vb, End: mcbp.EndSeqnoForever, Flags: mcbp.StreamFlagToLatest}.Append(request))
+				_, err = conn.Write(
+					mcbp.StreamRequest{VBucket: vb, End: mcbp.EndSeqnoForever, Flags: mcbp.StreamFlagToLatest}.Append(request))
 				request = nil
 				for op := mcbp.OpNoop; err == nil && op != mcbp.OpDCPStreamEnd; {
 					var header mcbp.Frame

@@ -23,8 +23,9 @@ func TestTheSDKReadsTheSettingsOfBuckets(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, gocb.BucketSettings{
 		Name: "carts", RAMQuotaMB: 200, NumReplicas: 2, NumVBuckets: 16, ReplicaIndexDisabled: true,
-		BucketType: gocb.EphemeralBucketType, EvictionPolicy: gocb.EvictionPolicyTypeNoEviction, MinimumDurabilityLevel: gocb.DurabilityLevelMajority,
-		MaxTTL: time.Hour, MaxExpiry: time.Hour, CompressionMode: gocb.CompressionModePassive, //nolint:staticcheck // the SDK still fills in MaxTTL
+		BucketType: gocb.EphemeralBucketType, EvictionPolicy: gocb.EvictionPolicyTypeNoEviction,
+		MinimumDurabilityLevel: gocb.DurabilityLevelMajority,
+		MaxTTL:                 time.Hour, MaxExpiry: time.Hour, CompressionMode: gocb.CompressionModePassive, //nolint:staticcheck // the SDK still fills in MaxTTL
 	}, *carts)
 
 	_, err = manager.GetBucket("none", &gocb.GetBucketOptions{Timeout: testTimeout / 2})

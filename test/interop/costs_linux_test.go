@@ -29,21 +29,25 @@ import (
 )
 
 var (
-	etcd           = flag.String("etcd", "", "the program etcd; with it, BenchmarkCosts has three managers, and without it one that keeps its store in a file")
-	costsBefore    = flag.String("costs.before", "", "another shearpin, with which BenchmarkCosts takes turns")
-	costsKeep      = flag.String("costs.keep", "", "a folder for the logs and reports of each turn")
-	costsProfile   = flag.Bool("costs.profile", false, "also keep a CPU profile of managers, agents and engines there; needs perf")
-	costsVBuckets  = flag.Int("costs.vbuckets", 1024, "the vbuckets of each bucket, except in the rows data and slow")
-	costsNodes     = flag.Int("costs.nodes", 4, "the nodes in the rows watching, size, faults, kill, rebuild and restart; the other rows need 4")
+	etcd = flag.String("etcd", "",
+		"the program etcd; with it, BenchmarkCosts has three managers, and without it one that keeps its store in a file")
+	costsBefore   = flag.String("costs.before", "", "another shearpin, with which BenchmarkCosts takes turns")
+	costsKeep     = flag.String("costs.keep", "", "a folder for the logs and reports of each turn")
+	costsProfile  = flag.Bool("costs.profile", false, "also keep a CPU profile of managers, agents and engines there; needs perf")
+	costsVBuckets = flag.Int("costs.vbuckets", 1024, "the vbuckets of each bucket, except in the rows data and slow")
+	costsNodes    = flag.Int("costs.nodes", 4,
+		"the nodes in the rows watching, size, faults, kill, rebuild and restart; the other rows need 4")
 	costsMegabytes = flag.Int("costs.megabytes", 1000, "how much the row data moves; the engines need four times as much memory")
 )
 
-// BenchmarkCosts measures watching, rebalances and failovers on four nodes, in a cluster as `shearpin init --host` writes it. Each turn has a new cluster. The
-// figures are medians; -benchtime 3x makes three rounds. "own" is the CPU time of managers and agents. With -costs.before, each figure is also reported
-// for that program (before-…), and as a ratio to it (x-…).
+// BenchmarkCosts measures watching, rebalances and failovers on four nodes, in a cluster as
+// `shearpin init --host` writes it. Each turn has a new cluster. The figures are medians;
+// -benchtime 3x makes three rounds. "own" is the CPU time of managers and agents. With
+// -costs.before, each figure is also reported for that program (before-…), and as a ratio to it
+// (x-…).
 //
-// With GODEBUG=http2debug=2, the manager logs its writes to agents, and the rows empty and rebuild count them: a batch of commands is one request.
-// That distorts the other figures.
+// With GODEBUG=http2debug=2, the manager logs its writes to agents, and the rows empty and rebuild
+// count them: a batch of commands is one request. That distorts the other figures.
 func BenchmarkCosts(b *testing.B) {
 	for _, row := range []struct {
 		name string
@@ -150,7 +154,9 @@ func (t *turn) prepareSwap(vbuckets, documents, size int) {
 	system, err := strconv.Atoi(t.system)
 	require.NoError(t.t, err)
 	at := t.admin(0)
-	_, err = t.api.AddNode(t.t.Context(), rebalance.Node{Name: "n3", Addr: t.admin(3).Addr, SystemPort: system, Agent: hostAddress(3) + ":" + t.agent})
+	_, err = t.api.AddNode(t.t.Context(), rebalance.Node{
+		Name: "n3", Addr: t.admin(3).Addr, SystemPort: system, Agent: hostAddress(3) + ":" + t.agent,
+	})
 	require.NoError(t.t, err)
 	data := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{at.Addr}, Credentials: at.Credentials, TLS: at.TLS})
 	defer data.Close()
@@ -237,7 +243,8 @@ func (t *turn) agentRequests() int {
 	return strings.Count(t.read("manager.log"), "wrote DATA")
 }
 
-// engineRequests counts the requests for the first bucket that real engines have answered so far. Embedded nodes don't count them.
+// engineRequests counts the requests for the first bucket that real engines have answered so far.
+// Embedded nodes don't count them.
 func (t *turn) engineRequests(nodes ...int) (sum int) {
 	for _, node := range nodes {
 		requests, _ := t.engineTraffic(node, "orders")
@@ -246,7 +253,8 @@ func (t *turn) engineRequests(nodes ...int) (sum int) {
 	return sum
 }
 
-// engineTraffic returns how many requests for some buckets a real engine has answered so far, and how many bytes it has read and written for them.
+// engineTraffic returns how many requests for some buckets a real engine has answered so far, and
+// how many bytes it has read and written for them.
 func (t *turn) engineTraffic(node int, buckets ...string) (requests, bytes int) {
 	if *engine == "" {
 		return 0, 0
@@ -257,7 +265,9 @@ func (t *turn) engineTraffic(node int, buckets ...string) (requests, bytes int) 
 	for _, bucket := range buckets {
 		require.NoError(t.t, client.SelectBucket(t.t.Context(), bucket))
 		var byStatus map[string]int
-		require.NoError(t.t, client.Stats(t.t.Context(), "responses", func(_, value string) { assert.NoError(t.t, json.Unmarshal([]byte(value), &byStatus)) }))
+		require.NoError(t.t, client.Stats(t.t.Context(), "responses", func(_, value string) {
+			assert.NoError(t.t, json.Unmarshal([]byte(value), &byStatus))
+		}))
 		for _, count := range byStatus {
 			requests += count
 		}
@@ -280,14 +290,16 @@ func (t *turn) fullMoves() map[string]float64 {
 	return perUnit(report, used, "s/GB", float64(len(newCopies(report)))*megabytesEach/1000)
 }
 
-// movesUnderLoad has an unmodified SDK begin 200 reads and 200 writes per second. No request waits for another, so a slow one hides none.
+// movesUnderLoad has an unmodified SDK begin 200 reads and 200 writes per second. No request waits
+// for another, so a slow one hides none.
 func (t *turn) movesUnderLoad() map[string]float64 {
 	documents := 10 * *costsVBuckets
 	t.prepareSwap(*costsVBuckets, documents, 256)
 	sdk := t.connectSDK(t.user("add", "load", "--role", "bucket_full_access:*"))
 	defer func() { assert.NoError(t.t, sdk.Close(nil)) }()
 	bucket := sdk.Bucket("orders")
-	require.NoError(t.t, bucket.WaitUntilReady(killTimeout, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
+	require.NoError(t.t,
+		bucket.WaitUntilReady(killTimeout, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
 	var (
 		requests sync.WaitGroup
 		mu       sync.Mutex
@@ -325,15 +337,17 @@ func (t *turn) movesUnderLoad() map[string]float64 {
 	return costs
 }
 
-// failover kills an engine, and returns the times until all vbuckets take writes, and until all have their replica again. The failover and the
-// rebuild are each set to begin after a second.
+// failover kills an engine, and returns the times until all vbuckets take writes, and until all
+// have their replica again. The failover and the rebuild are each set to begin after a second.
 func (t *turn) failover(buckets int) map[string]float64 {
 	ctx, names := t.t.Context(), t.startBuckets(buckets)
 	for i, engine := range t.engines {
 		engine.addr = t.admin(i).Addr
 	}
 	last := len(t.engines) - 1
-	probe, maps := serviceProbe{processCluster: t.processCluster, victim: t.engines[last], connections: map[[2]string]*kv.Client{}}, map[string]vbmap.Map{}
+	probe, maps := serviceProbe{
+		processCluster: t.processCluster, victim: t.engines[last], connections: map[[2]string]*kv.Client{},
+	}, map[string]vbmap.Map{}
 	for _, name := range names {
 		var err error
 		maps[name], err = t.api.Map(ctx, name)

@@ -30,14 +30,16 @@ func TestAnApplicationLosesNothingInFailoversAndRebalances(t *testing.T) {
 	underApplication(t, max(*kills, len(faults)), func(c *crashCluster, round, node int) { faults[round%len(faults)](c, node) })
 }
 
-// crashCluster is a cluster of three machines from init, and an application with a login of its own.
+// crashCluster is a cluster of three machines from init, and an application with a
+// login of its own.
 type crashCluster struct {
 	*hosts
 	app *application
 }
 
 func startCrashing(t *testing.T) *crashCluster {
-	h := initHosts(newEmptyCluster(t), 3, 1, "vbuckets: 1024", fmt.Sprint("vbuckets: ", *appVBuckets), "replicas: 1", fmt.Sprint("replicas: ", *appReplicas))
+	h := initHosts(newEmptyCluster(t), 3, 1, "vbuckets: 1024", fmt.Sprint("vbuckets: ", *appVBuckets),
+		"replicas: 1", fmt.Sprint("replicas: ", *appReplicas))
 	h.start()
 	h.must("auto-failover", "off")
 	login := h.user("add", "shop", "--role", "data_reader:"+bucketName, "--role", "data_writer:"+bucketName)
@@ -60,7 +62,8 @@ func underApplication(t *testing.T, rounds int, fault func(c *crashCluster, roun
 	c.finish()
 }
 
-// finish stops the application, and reads every order, so that the history shows a write that was lost at the end.
+// finish stops the application, and reads every order, so that the history shows a write that was
+// lost at the end.
 func (c *crashCluster) finish() {
 	c.app.stop()
 	c.app.readAll()
@@ -71,8 +74,8 @@ func (c *crashCluster) ownLogin() kv.Credentials {
 	return kv.Credentials{User: user, Password: strings.TrimSpace(c.read("cluster/n0/password"))}
 }
 
-// lag stops a node's disk, and lets the application write. The returned function kills the engine. An embedded node can't be told to stop its
-// disk, so its files are put back as they were.
+// lag stops a node's disk, and lets the application write. The returned function kills the engine.
+// An embedded node can't be told to stop its disk, so its files are put back as they were.
 func (c *crashCluster) lag(node int) (kill func()) {
 	n := &exposedNode{process: c.engines[node], engine: c.local[node]}
 	defer c.app.more(max(100, *appVBuckets/2))
@@ -122,7 +125,8 @@ func (c *crashCluster) addBack(node int) {
 	c.must("rebalance")
 }
 
-// crashInRebalance kills a node while it takes over vbuckets from the next one. The moves wait for its disk.
+// crashInRebalance kills a node while it takes over vbuckets from the next one. The moves wait for
+// its disk.
 func (c *crashCluster) crashInRebalance(node int) {
 	kill := c.lag(node)
 	c.moveTo(c.engines[node].name + "," + c.engines[(node+2)%len(c.engines)].name)
@@ -134,8 +138,9 @@ func (c *crashCluster) crashInRebalance(node int) {
 	c.complete(firstThree)
 }
 
-// awaitRecovery waits until the cluster is healthy, except that nodes which are killed again and again rightly count as flapping. It fails
-// if a vbucket needs a decision, or if anything may be lost.
+// awaitRecovery waits until the cluster is healthy, except that nodes which are killed again and
+// again rightly count as flapping. It fails if a vbucket needs a decision, or if anything may be
+// lost.
 func (c *crashCluster) awaitRecovery() {
 	c.eventually("the cluster is healthy", func() error {
 		_, err := c.command("wait", "--healthy", "--timeout", "2s")

@@ -17,8 +17,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// durableClient uses the SDK like an application that cannot afford to lose a write. It cycles through the durability
-// levels. If a write is ambiguous, because its vbucket was handed over in the middle of it, it writes again.
+// durableClient uses the SDK like an application that cannot afford to lose a write. It cycles
+// through the durability levels. If a write is ambiguous, because its vbucket was handed over in
+// the middle of it, it writes again.
 type durableClient struct {
 	sdkClient
 	w                 *world
@@ -80,8 +81,8 @@ func TestTheSDKWritesDurablyThroughRebalances(t *testing.T) {
 	w.requireFollowed(consumer.tracker)
 }
 
-// Acknowledged writes survive the death of their node once the replicas have taken over, whether or not they were
-// committed there.
+// Acknowledged writes survive the death of their node once the replicas have taken over, whether or
+// not they were committed there.
 func TestDurableWritesOfTheSDKOutliveTheirNode(t *testing.T) {
 	w := newWorld(t, onDisk(t))
 	c := w.durableSDK()

@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// durableWork records the writes of the durable writers. A document whose last write has an unknown outcome is not
-// written again.
+// durableWork records the writes of the durable writers. A document whose last write has an unknown
+// outcome is not written again.
 type durableWork struct {
 	collection *gocb.Collection
 	levels     []gocb.DurabilityLevel
@@ -28,13 +28,15 @@ type durableWork struct {
 	acked, tried map[string]int
 }
 
-// levels are used in turn. Each promises that a write survives the loss of any one node, whether the node is failed
-// over or comes back without its last writes: then a replica that has them takes over.
+// levels are used in turn. Each promises that a write survives the loss of any one node, whether
+// the node is failed over or comes back without its last writes: then a replica that has them takes
+// over.
 var levels = []gocb.DurabilityLevel{
 	gocb.DurabilityLevelMajority, gocb.DurabilityLevelMajorityAndPersistOnMaster, gocb.DurabilityLevelPersistToMajority,
 }
 
-// startDurableWriters starts four clients that write through the SDK, with all levels unless some are given.
+// startDurableWriters starts four clients that write through the SDK, with all levels unless some
+// are given.
 func (pc *processCluster) startDurableWriters(with ...gocb.DurabilityLevel) *durableWork {
 	pc.t.Helper()
 	const late = 5 * time.Second
@@ -123,7 +125,8 @@ func (w *durableWork) end() int64 {
 	return w.acks.Load()
 }
 
-// requireDurable reads everything back: each value must be the last acknowledged one, or one that was tried later.
+// requireDurable reads everything back: each value must be the last acknowledged one, or one that
+// was tried later.
 func (pc *processCluster) requireDurable(w *durableWork) {
 	pc.t.Helper()
 	for key, tried := range w.tried {

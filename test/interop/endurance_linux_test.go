@@ -25,16 +25,21 @@ var endure = flag.Duration("endure", 0, "how long TestResourcesLevelOff runs, su
 
 const mebibyte = 1 << 20
 
-// margins say by how much the median of a run's last third may exceed that of its middle third: by a share of it, plus a fixed amount. A resource that grows linearly from zero exceeds it by two thirds. Sizes have wider margins, because they rise and fall with garbage collections and compactions.
+// margins say by how much the median of a run's last third may exceed that of its middle third: by
+// a share of it, plus a fixed amount. A resource that grows linearly from zero exceeds it by two
+// thirds. Sizes have wider margins, because they rise and fall with garbage collections and
+// compactions.
 var margins = map[string]struct{ share, fixed float64 }{
 	"heap-MiB": {0.15, 2}, "rss-MiB": {0.15, 4}, "goroutines": {0.05, 5}, "descriptors": {0.05, 3}, "files": {0.1, 2}, "MiB": {0.25, 1},
 }
 
-// Each round has a crash or a failover, a node that leaves and returns, and a backup. The manager and the agents are never restarted, which would
-// hide their leaks.
+// Each round has a crash or a failover, a node that leaves and returns, and a backup. The manager
+// and the agents are never restarted, which would hide their leaks.
 func TestResourcesLevelOff(t *testing.T) {
 	needs.That(t, *endure > 0, "-endure")
-	faults := []func(*crashCluster, int){(*crashCluster).crashAndRestart, (*crashCluster).crashAndFailOver, (*crashCluster).crashInRebalance, (*crashCluster).failOverAlive}
+	faults := []func(*crashCluster, int){
+		(*crashCluster).crashAndRestart, (*crashCluster).crashAndFailOver, (*crashCluster).crashInRebalance, (*crashCluster).failOverAlive,
+	}
 	c := startCrashing(t)
 	defer c.app.judge()
 	var usage figures
@@ -45,7 +50,8 @@ func TestResourcesLevelOff(t *testing.T) {
 		c.awaitRecovery()
 		c.complete(c.engines[node].name + "," + c.engines[(node+1)%len(c.engines)].name)
 		c.complete(firstThree)
-		c.run("backup", "create-cluster", "backups", "--config", "cluster/n0/cluster.yaml", "--keep", "2", fmt.Sprint("--full=", round%3 == 0))
+		c.run("backup", "create-cluster", "backups", "--config", "cluster/n0/cluster.yaml",
+			"--keep", "2", fmt.Sprint("--full=", round%3 == 0))
 		c.awaitRecovery()
 
 		now := c.usage()
@@ -69,7 +75,8 @@ func TestResourcesLevelOff(t *testing.T) {
 	}
 }
 
-// usage returns the current resource usage. The names are an owner, a slash, and a key of [margins]. Agents are added up, and so are engines.
+// usage returns the current resource usage. The names are an owner, a slash, and a key of
+// [margins]. Agents are added up, and so are engines.
 func (c *crashCluster) usage() map[string]float64 {
 	usage := map[string]float64{}
 	c.addMetrics(usage, "manager", hostAddress(0)+":"+c.control)
@@ -100,7 +107,8 @@ func (c *crashCluster) addMetrics(usage map[string]float64, owner, addr string) 
 		require.NoError(c.t, err, "%s at %s: %s", name, addr, response.Status)
 		return value
 	}
-	usage[owner+"/heap-MiB"] += metric("go_memstats_next_gc_bytes") / 2 / mebibyte // roughly the live heap after the last garbage collection
+	// roughly the live heap after the last garbage collection
+	usage[owner+"/heap-MiB"] += metric("go_memstats_next_gc_bytes") / 2 / mebibyte
 	usage[owner+"/rss-MiB"] += metric("process_resident_memory_bytes") / mebibyte
 	usage[owner+"/goroutines"] += metric("go_goroutines")
 	usage[owner+"/descriptors"] += metric("process_open_fds")

@@ -60,7 +60,8 @@ func TestClientsOutsideUseTheExternalAddresses(t *testing.T) {
 
 // publishedMap returns the map that a node gives to clients.
 func (w *world) publishedMap(t require.TestingT, node string) string {
-	client, err := kv.Connect(w.ctx, kv.Endpoint{Addr: w.nodes[node].Addr(), Credentials: kv.Credentials{User: user, Password: password}}, bucketName)
+	client, err := kv.Connect(w.ctx,
+		kv.Endpoint{Addr: w.nodes[node].Addr(), Credentials: kv.Credentials{User: user, Password: password}}, bucketName)
 	require.NoError(t, err)
 	defer client.Close()
 	text, err := client.ClusterConfig(w.ctx)

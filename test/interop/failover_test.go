@@ -12,8 +12,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// failover has a consumer follow vbuckets whose active is lost while it is ahead of the replica: the replica's history
-// continues from an earlier seqno, and the consumer has to roll back to it. The test makes the failover by hand.
+// failover has a consumer follow vbuckets whose active is lost while it is ahead of the replica:
+// the replica's history continues from an earlier seqno, and the consumer has to roll back to it.
+// The test makes the failover by hand.
 func (w *world) failover(k *tracker, c client) {
 	w.t.Helper()
 	written := map[string]string{}

@@ -49,8 +49,8 @@ func (p *process) endpoint() kv.Endpoint {
 	return kv.Endpoint{Node: p.name, Addr: p.addr, Credentials: kv.Credentials{User: user, Password: password}}
 }
 
-// Nodes that are killed and restarted at once, one by one and then all together, serve again without help, and the next
-// rebalance works.
+// Nodes that are killed and restarted at once, one by one and then all together, serve again
+// without help, and the next rebalance works.
 func TestNodesRestartAtOnce(t *testing.T) {
 	pc := newProcessCluster(t)
 	pc.idle()
@@ -117,8 +117,8 @@ func TestANodeHasOlderFiles(t *testing.T) {
 	pc.complete(allFour)
 }
 
-// Clients that have not learned of a failover keep writing to a node when it comes back. It accepts nothing that is lost
-// later, and can be added back as it is.
+// Clients that have not learned of a failover keep writing to a node when it comes back. It accepts
+// nothing that is lost later, and can be added back as it is.
 func TestAFailedOverNodeGetsClientsWithStaleMaps(t *testing.T) {
 	pc := newProcessCluster(t)
 	pc.idle()
@@ -153,7 +153,8 @@ func TestAFailedOverNodeGetsClientsWithStaleMaps(t *testing.T) {
 		})
 		assert.GreaterOrEqual(t, content, value, "%s: acknowledged and lost", key)
 	}
-	t.Logf("%d durable writes acknowledged, all there; with the old map %d plain writes refused, %d keys taken and kept", acked, refused, len(written))
+	t.Logf("%d durable writes acknowledged, all there; with the old map %d plain writes refused, %d keys taken and kept",
+		acked, refused, len(written))
 	assert.NotZero(t, refused)
 }
 
@@ -200,9 +201,10 @@ func (c *staleClient) end() (written map[string]int, refused int) {
 	return c.written, c.refused
 }
 
-// Of two replicas, one is complete. The other has begun to receive the vbucket again from the start: its seqno is
-// higher, but it does not have everything that the first one has. The failover must be forced, because the manager dies with the active and there
-// are no agents: nothing shows that the complete replica kept up until then.
+// Of two replicas, one is complete. The other has begun to receive the vbucket again from the
+// start: its seqno is higher, but it does not have everything that the first one has. The failover
+// must be forced, because the manager dies with the active and there are no agents: nothing shows
+// that the complete replica kept up until then.
 func TestAHalfReceivedCopyIsNotPromoted(t *testing.T) {
 	pc := newProcessCluster(t)
 	pc.idle()
@@ -234,7 +236,8 @@ func TestAHalfReceivedCopyIsNotPromoted(t *testing.T) {
 	pc.complete("n1,n2")
 }
 
-// receiveHalf leaves a node's replica inside its first snapshot, at a seqno that no other copy has reached.
+// receiveHalf leaves a node's replica inside its first snapshot, at a seqno that no
+// other copy has reached.
 func (pc *processCluster) receiveHalf(n *process, vb uint16) {
 	pc.t.Helper()
 	client, err := kv.Connect(pc.t.Context(), n.endpoint(), bucketName)
@@ -308,8 +311,8 @@ func (pc *processCluster) awaitArrival(client *kv.Client, vb uint16) {
 	})
 }
 
-// A live node is failed over while clients write to it, dies, and comes back. Its last commits had reached the others, so it can be
-// added back as it is.
+// A live node is failed over while clients write to it, dies, and comes back. Its last commits had
+// reached the others, so it can be added back as it is.
 func TestALiveNodeIsFailedOverAndAddedBack(t *testing.T) {
 	pc := newProcessCluster(t)
 	pc.idle()

@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// newFilesCluster returns two nodes whose next rebalance gives each a replica of the other's 32 actives, all at once.
+// newFilesCluster returns two nodes whose next rebalance gives each a replica of the other's 32
+// actives, all at once.
 func newFilesCluster(t *testing.T, agents bool, eviction rebalance.Eviction) *movingCluster {
 	mc := newMovingCluster(t, movingShape{
 		nodes: 2, agents: agents, vbuckets: 64, documents: 8000, size: 1024,

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// coreConsumer follows all vbuckets with gocbcore's DCP agent. The agent knows where a vbucket is and retries if it was
-// wrong, but does not reopen a stream that has ended: the test does.
+// coreConsumer follows all vbuckets with gocbcore's DCP agent. The agent knows where a vbucket is
+// and retries if it was wrong, but does not reopen a stream that has ended: the test does.
 type coreConsumer struct {
 	*tracker
 	w     *world

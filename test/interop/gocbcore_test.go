@@ -48,7 +48,8 @@ func (w *world) readyAgent(bucket string) *gocbcore.Agent {
 	return agent
 }
 
-// deadline returns the deadline of an operation: far longer than any move takes, so reaching it is a failure.
+// deadline returns the deadline of an operation: far longer than any move takes, so reaching it is
+// a failure.
 func (w *world) deadline() time.Time { return time.Now().Add(testTimeout / 2) }
 
 func (c *coreClient) set(key, value string) error {
@@ -102,7 +103,8 @@ func TestTheKVAgentOfGocbcoreWritesThroughRebalances(t *testing.T) {
 	w.requireWritten(w.coreAgent(), written)
 }
 
-// Before they choose a bucket, clients learn the list of nodes from the nodes, and follow its changes.
+// Before they choose a bucket, clients learn the list of nodes from the nodes, and
+// follow its changes.
 func TestAnAgentWithoutABucketFollowsTheListOfNodes(t *testing.T) {
 	w := newWorld(t)
 	agent := w.readyAgent("")

@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// gomemcached is a client for one node and knows nothing of maps. Its users have to follow them, as this test does with
-// the maps that the nodes send.
+// gomemcached is a client for one node and knows nothing of maps. Its users have to follow them, as
+// this test does with the maps that the nodes send.
 
 // memcachedMap says where the actives are.
 type memcachedMap struct {
@@ -140,8 +140,11 @@ func (m *memcachedClient) learn() error {
 	return learnMap(s.c, &m.book)
 }
 
-// onActive asks the active of a key's vbucket, and retries while the vbucket has moved or is about to.
-func (m *memcachedClient) onActive(key string, ask func(c *memcached.Client, vb uint16) (*gomemcached.MCResponse, error)) (*gomemcached.MCResponse, error) {
+// onActive asks the active of a key's vbucket, and retries while the vbucket has moved
+// or is about to.
+func (m *memcachedClient) onActive(
+	key string, ask func(c *memcached.Client, vb uint16) (*gomemcached.MCResponse, error),
+) (*gomemcached.MCResponse, error) {
 	vb := vbucketOf(key)
 	for m.w.ctx.Err() == nil {
 		s, err := m.conn(m.book.active(vb))
@@ -194,8 +197,8 @@ func (m *memcachedClient) get(key string) (value string, found bool, err error) 
 	return string(r.Body), true, nil
 }
 
-// uprConsumer follows all vbuckets with one UprFeed per node. If a node refuses a stream, the feed ends with all its
-// streams, which are then reopened wherever their vbuckets are.
+// uprConsumer follows all vbuckets with one UprFeed per node. If a node refuses a stream, the feed
+// ends with all its streams, which are then reopened wherever their vbuckets are.
 type uprConsumer struct {
 	*tracker
 	*memcachedClient
@@ -210,8 +213,8 @@ type uprConsumer struct {
 	all     sync.WaitGroup
 }
 
-// endedStream is a vbucket without a stream, and the address of the node that ended it because its copy is no longer
-// active.
+// endedStream is a vbucket without a stream, and the address of the node that ended it because its
+// copy is no longer active.
 type endedStream struct {
 	vb   uint16
 	from string

@@ -9,7 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// While a replica's link hangs, another node is failed over. The complete copies become active without waiting for the replica. Only requests for the actives on the replica's node have to wait, and they complete once the link is back.
+// While a replica's link hangs, another node is failed over. The complete copies become active
+// without waiting for the replica. Only requests for the actives on the replica's node have to
+// wait, and they complete once the link is back.
 func TestAFailoverDoesNotWaitForALinkThatHangs(t *testing.T) {
 	pc, nodes := newExposedCluster(t, 2)
 	work := pc.startVBucketWriters(gocb.DurabilityLevelMajority)
@@ -23,7 +25,8 @@ func TestAFailoverDoesNotWaitForALinkThatHangs(t *testing.T) {
 	t.Logf("failover took %v: %v", time.Since(began).Round(time.Millisecond), err)
 	promoted := 0
 	for vb, chain := range pc.chains() {
-		if before[vb].Active() == nodes[0].name && assert.Contains(t, []string{nodes[1].name, nodes[3].name}, chain.Active(), "vb %d has a complete copy", vb) {
+		if before[vb].Active() == nodes[0].name &&
+			assert.Contains(t, []string{nodes[1].name, nodes[3].name}, chain.Active(), "vb %d has a complete copy", vb) {
 			promoted++
 		}
 		if before[vb].Active() != nodes[2].name {

@@ -15,8 +15,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// Porcupine judges whether each key has behaved like a single variable, on which every request took effect at one moment between its call and
-// its return. So it finds stale reads as well as lost writes.
+// Porcupine judges whether each key has behaved like a single variable, on which every request took
+// effect at one moment between its call and its return. So it finds stale reads as well as lost
+// writes.
 
 type verb string
 
@@ -44,7 +45,8 @@ type result string
 const (
 	succeeded result = "ok"
 	notFound  result = "not found"
-	// exists is also the result of a wrong CAS. A touch changes the CAS, so that says nothing about the value.
+	// exists is also the result of a wrong CAS. A touch changes the CAS, so that says nothing about
+	// the value.
 	exists result = "exists"
 	// unknown means that the change may be made at any later time, or never.
 	unknown result = "unknown"
@@ -133,7 +135,9 @@ func (h *history) describe(key string) string {
 		return h.began.Add(time.Duration(at)).Format("15:04:05.000")
 	}
 	var lines strings.Builder
-	for _, o := range slices.SortedFunc(slices.Values(h.of[key]), func(a, b porcupine.Operation) int { return cmp.Compare(a.Call, b.Call) }) {
+	for _, o := range slices.SortedFunc(slices.Values(h.of[key]), func(a, b porcupine.Operation) int {
+		return cmp.Compare(a.Call, b.Call)
+	}) {
 		fmt.Fprintf(&lines, "%s to %s: %+v %+v\n", clock(o.Call), clock(o.Return), o.Input, o.Output)
 	}
 	return lines.String()
@@ -165,7 +169,9 @@ func TestTheModelOfADocument(t *testing.T) {
 	} {
 		var operations []porcupine.Operation
 		for i, s := range c.steps {
-			operations = append(operations, porcupine.Operation{Input: s.request, Output: s.response, Call: int64(2 * i), Return: int64(2*i + 1)})
+			operations = append(operations, porcupine.Operation{
+				Input: s.request, Output: s.response, Call: int64(2 * i), Return: int64(2*i + 1),
+			})
 			if s.result == unknown {
 				operations[i].Return = math.MaxInt64
 			}

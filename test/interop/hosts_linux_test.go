@@ -32,7 +32,8 @@ import (
 type hosts struct {
 	*processCluster
 	engines, agents, managers, etcd []*process
-	// port and system are the engines' ports, local their unencrypted addresses, and management the manager's port for SDKs.
+	// port and system are the engines' ports, local their unencrypted addresses, and management the
+	// manager's port for SDKs.
 	port, system, agent, management string
 	local                           []string
 	// control and monitoring are the ports on which managers and agents serve metrics.
@@ -50,11 +51,14 @@ func startHosts(t *testing.T) *hosts {
 	return h
 }
 
-// initHosts writes a cluster's files, and changes their ports and paths so that one machine can run it. edits are pairs of old and new text for
-// cluster.yaml. Several managers need -etcd.
+// initHosts writes a cluster's files, and changes their ports and paths so that one machine can run
+// it. edits are pairs of old and new text for cluster.yaml. Several managers need -etcd.
 func initHosts(pc *processCluster, nodes, managers int, edits ...string) *hosts {
 	t := pc.t
-	h := &hosts{processCluster: pc, port: freePort(t), system: freePort(t), agent: freePort(t), management: freePort(t), trusted: x509.NewCertPool()}
+	h := &hosts{
+		processCluster: pc, port: freePort(t), system: freePort(t),
+		agent: freePort(t), management: freePort(t), trusted: x509.NewCertPool(),
+	}
 	args := []string{"init", "--managers", strconv.Itoa(managers), "--bucket", "orders", "--daemon", cmp.Or(*engine, "embedded")}
 	for i := range nodes {
 		args = append(args, "--host", fmt.Sprint("n", i, "=", hostAddress(i)))
@@ -74,12 +78,15 @@ func initHosts(pc *processCluster, nodes, managers int, edits ...string) *hosts 
 			return dir + "/" + file
 		}
 		h.local = append(h.local, freeAddress(t))
-		system, systemLink := h.slowLink(hostAddress(i) + ":" + h.system) // clients use another port, and an agent reaches its own engine directly
+		// clients use another port, and an agent reaches its own engine directly
+		system, systemLink := h.slowLink(hostAddress(i) + ":" + h.system)
 		listen, agentLink := h.slowLink(hostAddress(i) + ":" + h.agent)
 		file := localise("agent.yaml", "/var/lib/shearpin-agent/", "", "/var/lib/shearpin-engine", "engine\n  local: "+h.local[i],
 			"0.0.0.0:11206", system, "0.0.0.0:11220", listen)
 		h.run("agent", "--check", "--config", file)
-		engine := h.process(&process{name: name, command: []string{h.path("shearpin"), "engine", "--config", file}, ready: dir + "/engine/passwords.json"})
+		engine := h.process(&process{
+			name: name, command: []string{h.path("shearpin"), "engine", "--config", file}, ready: dir + "/engine/passwords.json",
+		})
 		agent := h.shearpin("agent-"+name, "agent", "--config", file)
 		engine.env, engine.slowLink, agent.slowLink = h.slowDisk(), systemLink, agentLink
 		h.engines, h.agents = append(h.engines, engine), append(h.agents, agent)
@@ -290,7 +297,8 @@ func (h *hosts) roles(t *testing.T) {
 		},
 		"scope": func(login kv.Credentials) error {
 			bucket := h.sdk(login)
-			require.NoError(t, bucket.WaitUntilReady(killTimeout, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
+			require.NoError(t,
+				bucket.WaitUntilReady(killTimeout, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
 			err := bucket.CollectionsV2().CreateScope("scope", nil)
 			if err != nil && strings.Contains(err.Error(), "may not change collections") {
 				return mcbp.StatusNoAccess
@@ -311,7 +319,9 @@ func (h *hosts) roles(t *testing.T) {
 			}
 		}
 	}
-	conn, err := kv.OpenDCP(t.Context(), h.endpoint(0, h.user("add", "streamer", "--role", "data_dcp_reader:*")), kv.DCPOpen{Bucket: "orders", Name: "revoked", Role: kv.Producer})
+	conn, err := kv.OpenDCP(t.Context(), h.endpoint(0, h.user("add", "streamer", "--role", "data_dcp_reader:*")), kv.DCPOpen{
+		Bucket: "orders", Name: "revoked", Role: kv.Producer,
+	})
 	require.NoError(t, err)
 	defer kv.Abort(conn)
 	h.must("users", "remove", "streamer")
@@ -343,7 +353,9 @@ func (h *hosts) rotation(t *testing.T) {
 	check(old, mcbp.StatusAuthError)
 	check(next, nil)
 	check(kv.Credentials{User: "nobody", Password: next.Password}, mcbp.StatusAuthError)
-	for _, text := range []string{h.read("manager.log"), h.must("events"), h.read("cluster/n0/shearpin.db"), h.read("cluster/n1/engine/users.json")} {
+	for _, text := range []string{
+		h.read("manager.log"), h.must("events"), h.read("cluster/n0/shearpin.db"), h.read("cluster/n1/engine/users.json"),
+	} {
 		assert.Contains(t, text, "shop")
 		assert.NotContains(t, text, old.Password)
 		assert.NotContains(t, text, next.Password)
@@ -360,7 +372,8 @@ func (h *hosts) replacement(t *testing.T) {
 	everywhere := func(first, second, accepted, refused kv.Credentials) {
 		for i, agent := range h.agents {
 			dir := h.path(fmt.Sprint("cluster/n", i))
-			require.NoError(t, errors.Join(os.WriteFile(dir+"/password", []byte(first.Password), 0o600), os.WriteFile(dir+"/second", []byte(second.Password), 0o600)))
+			require.NoError(t, errors.Join(os.WriteFile(dir+"/password", []byte(first.Password), 0o600),
+				os.WriteFile(dir+"/second", []byte(second.Password), 0o600)))
 			h.edit(dir+"/agent.yaml", "  second_password_file: second\n", "", "daemon:\n", "daemon:\n  second_password_file: second\n")
 			agent.signal("HUP")
 			h.eventually("the engine has the passwords", func() error {

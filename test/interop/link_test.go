@@ -15,8 +15,9 @@ import (
 	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
-// link is the network in front of a node. It can hang: connections stay open, and new ones are accepted, but nothing passes any more. That
-// concerns managers only. Clients use another route, so they may go on writing to a node that its manager has lost.
+// link is the network in front of a node. It can hang: connections stay open, and new ones are
+// accepted, but nothing passes any more. That concerns managers only. Clients use another route, so
+// they may go on writing to a node that its manager has lost.
 type link struct {
 	t        testing.TB
 	addr, to string

@@ -42,7 +42,8 @@ func TestTheSDKLocksDocuments(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A write that preserves the expiry of a document leaves it as it is, so the document expires anyway.
+// A write that preserves the expiry of a document leaves it as it is, so the document
+// expires anyway.
 func TestTheSDKPreservesAnExpiry(t *testing.T) {
 	w := newWorld(t)
 	c := w.sdk().collection

@@ -14,8 +14,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// memd is the codec of the Go client. It knows the header, the key with its collection, and framing extras, and leaves
-// the extras to its callers. It trusts the lengths it reads and panics on malformed frames, so it gets none.
+// memd is the codec of the Go client. It knows the header, the key with its collection, and framing
+// extras, and leaves the extras to its callers. It trusts the lengths it reads and panics on
+// malformed frames, so it gets none.
 
 const (
 	seed    = 20260401
@@ -27,8 +28,8 @@ func random(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, uint64(len(t.Name()))))
 }
 
-// conn returns a memd connection to itself: it reads what it has written. Every feature that changes a frame is on,
-// except collections.
+// conn returns a memd connection to itself: it reads what it has written. Every feature that
+// changes a frame is on, except collections.
 func conn(stream *bytes.Buffer) *memd.Conn {
 	c := memd.NewConn(stream)
 	for _, f := range []memd.HelloFeature{
@@ -73,8 +74,8 @@ func packet(r *rand.Rand) (*mcbp.Packet, *memd.Packet) {
 	return ours, theirs
 }
 
-// framing adds random framing extras that both codecs support, at most one of each kind: of several, memd keeps only
-// the last, and we report all.
+// framing adds random framing extras that both codecs support, at most one of each kind: of
+// several, memd keeps only the last, and we report all.
 func framing(r *rand.Rand, ours *mcbp.Packet, theirs *memd.Packet) {
 	add := func(id uint16, data []byte) {
 		ours.FramingExtras = mcbp.FrameInfo{ID: id, Data: data}.Append(ours.FramingExtras)
@@ -84,7 +85,8 @@ func framing(r *rand.Rand, ours *mcbp.Packet, theirs *memd.Packet) {
 	if theirs.Magic == memd.CmdMagicRes {
 		ours.Magic = mcbp.MagicFramingResponse
 		theirs.ServerDurationFrame = &memd.ServerDurationFrame{ServerDuration: time.Duration(r.Int64N(int64(time.Minute)))}
-		add(mcbp.FrameInfoServerDuration, binary.BigEndian.AppendUint16(nil, memd.EncodeSrvDura16(theirs.ServerDurationFrame.ServerDuration)))
+		add(mcbp.FrameInfoServerDuration,
+			binary.BigEndian.AppendUint16(nil, memd.EncodeSrvDura16(theirs.ServerDurationFrame.ServerDuration)))
 		return
 	}
 	ours.Magic = mcbp.MagicFramingRequest
@@ -161,7 +163,8 @@ func requireBytes(t *testing.T, want, got []byte) {
 	require.True(t, bytes.Equal(want, got), "%x became %x", want, got)
 }
 
-// remaining returns a packet without the fields already compared. Empty data count as equal, nil or not.
+// remaining returns a packet without the fields already compared. Empty data count as
+// equal, nil or not.
 func remaining(p *memd.Packet) memd.Packet {
 	q := *p
 	q.Extras, q.Key, q.Value = nil, nil, nil
@@ -196,7 +199,8 @@ func TestBothCodecsEncodeTheSamePackets(t *testing.T) {
 	}
 }
 
-// Both codecs cut the same byte stream into the same frames, with both forms of header and requests of servers mixed.
+// Both codecs cut the same byte stream into the same frames, with both forms of header and requests
+// of servers mixed.
 func TestAStreamIsCutIntoTheSameFrames(t *testing.T) {
 	r := random(t)
 	var raw []byte
@@ -245,7 +249,8 @@ func TestReadAndWriteUnitsInResponses(t *testing.T) {
 	assert.Equal(t, []byte{5, 6}, read.UnsupportedFrames[0].Data)
 }
 
-// These ids do not fit into a nibble. memd reads them but truncates them when writing, so it only reads here.
+// These ids do not fit into a nibble. memd reads them but truncates them when writing, so it only
+// reads here.
 func TestLongFrameInfoIDs(t *testing.T) {
 	r := random(t)
 	for id := uint16(15); id <= 255; id++ { // memd counts the rest in a byte
@@ -271,8 +276,8 @@ func TestCollectionIDs(t *testing.T) {
 		require.Equal(t, id, got)
 		requireBytes(t, key, rest)
 	}
-	// Both codecs refuse the same input, except for encodings that are longer than necessary: memd accepts many
-	// encodings of a key, we accept one.
+	// Both codecs refuse the same input, except for encodings that are longer than necessary: memd
+	// accepts many encodings of a key, we accept one.
 	for range packets {
 		b := bytesOf(r, 7)
 		for i := range b { // many ends, many zeros
@@ -311,15 +316,15 @@ func TestKeysWithCollections(t *testing.T) {
 			requireBytes(t, name, read.Key)
 		}
 	}
-	// PREPARE, COMMIT and ABORT are only for replication, which memd does not support: it leaves their keys as they
-	// are.
+	// PREPARE, COMMIT and ABORT are only for replication, which memd does not support: it leaves
+	// their keys as they are.
 	for _, op := range []mcbp.Opcode{mcbp.OpDCPPrepare, mcbp.OpDCPCommit, mcbp.OpDCPAbort} {
 		assert.False(t, memd.IsCommandCollectionEncoded(memd.CmdCode(op)), "%v", op)
 	}
 }
 
-// Where the two differ on purpose, we are stricter: reserved values are neither sent nor accepted, and nothing is
-// truncated silently.
+// Where the two differ on purpose, we are stricter: reserved values are neither sent nor accepted,
+// and nothing is truncated silently.
 func TestKnownDifferencesBetweenTheCodecs(t *testing.T) {
 	written := func(p *memd.Packet) mcbp.Frame {
 		t.Helper()
@@ -359,7 +364,8 @@ func TestKnownDifferencesBetweenTheCodecs(t *testing.T) {
 	var layout *mcbp.LayoutError
 	require.ErrorAs(t, err, &layout)
 
-	// memd truncates a key length that needs more than one byte, so that the rest of the key becomes value.
+	// memd truncates a key length that needs more than one byte, so that the rest of the key
+	// becomes value.
 	long := bytes.Repeat([]byte{'k'}, 300)
 	f := written(&memd.Packet{Key: long, BarrierFrame: &memd.BarrierFrame{}})
 	assert.Equal(t, 300-256, f.KeyLen())

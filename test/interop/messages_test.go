@@ -14,7 +14,8 @@ import (
 
 type message interface{ Append(b []byte) []byte }
 
-// reader takes an opcode's extras apart like the Go client, with offsets written independently of ours.
+// reader takes an opcode's extras apart like the Go client, with offsets written
+// independently of ours.
 type reader struct {
 	t *testing.T
 	b []byte
@@ -32,8 +33,8 @@ func (r *reader) take(n int) []byte {
 	return head
 }
 
-// throughMemd decodes one of our messages with memd, checks that memd encodes it to the same bytes again, and returns
-// memd's packet.
+// throughMemd decodes one of our messages with memd, checks that memd encodes it to the same bytes
+// again, and returns memd's packet.
 func throughMemd(t *testing.T, m message) *memd.Packet {
 	t.Helper()
 	raw := m.Append(nil)
@@ -137,7 +138,8 @@ func TestMessages(t *testing.T) {
 
 		event := mcbp.SystemEvent{
 			VBucket: vb, Opaque: opaque, StreamID: sid, BySeqno: r.Uint64(), Event: mcbp.EventCollectionEnd,
-			Value: mcbp.PackedEvent{Manifest: r.Uint64(), Scope: r.Uint32(), Collection: r.Uint32()}.AppendPacked(nil, mcbp.EventCollectionEnd, 0),
+			Value: mcbp.PackedEvent{Manifest: r.Uint64(), Scope: r.Uint32(), Collection: r.Uint32()}.AppendPacked(nil,
+				mcbp.EventCollectionEnd, 0),
 		}
 		packed, _ := event.Packed()
 		p = throughMemd(t, &event)
@@ -226,7 +228,10 @@ func TestMessagesOfTheGoClient(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, mcbp.FailoverLogRequest{Opcode: mcbp.OpDCPGetFailoverLog, VBucket: vb, Opaque: ours}, log)
 
-		write(&memd.Packet{Command: memd.CmdHello, Opaque: opaque, Key: []byte("gocb"), Value: numbers(uint16(memd.FeatureXattr), uint16(memd.FeatureJSON))})
+		write(&memd.Packet{
+			Command: memd.CmdHello, Opaque: opaque, Key: []byte("gocb"),
+			Value: numbers(uint16(memd.FeatureXattr), uint16(memd.FeatureJSON)),
+		})
 		write(&memd.Packet{Command: memd.CmdSelectBucket, Opaque: opaque, Key: []byte("orders")})
 		write(&memd.Packet{Command: memd.CmdSASLAuth, Opaque: opaque, Key: []byte("PLAIN"), Value: []byte("\x00u\x00p")})
 		write(&memd.Packet{Command: memd.CmdGetErrorMap, Opaque: opaque, Value: numbers(uint16(2))})
@@ -329,7 +334,8 @@ func TestNumbers(t *testing.T) {
 		assert.EqualValues(t, theirs, ours)
 	}
 	for ours, theirs := range map[mcbp.Datatype]memd.DatatypeFlag{
-		mcbp.DatatypeJSON: memd.DatatypeFlagJSON, mcbp.DatatypeSnappy: memd.DatatypeFlagCompressed, mcbp.DatatypeXattr: memd.DatatypeFlagXattrs,
+		mcbp.DatatypeJSON: memd.DatatypeFlagJSON, mcbp.DatatypeSnappy: memd.DatatypeFlagCompressed,
+		mcbp.DatatypeXattr: memd.DatatypeFlagXattrs,
 	} {
 		assert.EqualValues(t, theirs, ours, "%v", ours)
 	}

@@ -28,8 +28,9 @@ import (
 
 var movesWrites = flag.Int("moves.writes", 500, "the writes per second in BenchmarkFiles, and as many reads")
 
-// BenchmarkFiles compares DCP and files in turns, on two nodes and while a client reads and writes. It also reports the client's slowest
-// requests, and the time for a plain copy of the same files with fsync. An active with too many documents in memory moves by DCP in both turns, so
+// BenchmarkFiles compares DCP and files in turns, on two nodes and while a client reads and writes.
+// It also reports the client's slowest requests, and the time for a plain copy of the same files
+// with fsync. An active with too many documents in memory moves by DCP in both turns, so
 // share-as-files says how many copies really were files.
 func BenchmarkFiles(b *testing.B) {
 	for _, test := range []struct {
@@ -103,7 +104,8 @@ func (f *figures) report(b *testing.B) {
 	}
 }
 
-// movingShape is a cluster with one bucket. bucket and limits have further keys for its configuration.
+// movingShape is a cluster with one bucket. bucket and limits have further keys for its
+// configuration.
 type movingShape struct {
 	nodes                     int
 	agents                    bool
@@ -111,7 +113,8 @@ type movingShape struct {
 	bucket, limits            string
 }
 
-// movingCluster has nodes, agents and a manager as processes, so that their CPU time can be distinguished.
+// movingCluster has nodes, agents and a manager as processes, so that their CPU time can be
+// distinguished.
 type movingCluster struct {
 	*processCluster
 	movingShape
@@ -132,14 +135,16 @@ func newMovingCluster(t testing.TB, shape movingShape) *movingCluster {
 		node.start()
 		if shape.agents {
 			agent = "unix:" + mc.path(name+".sock")
-			mc.launch("agent", "agent-"+name, fmt.Sprintf("{node: %s, engine: %q, listen: %q, state: %[1]s.state, %[4]s}", name, addr, agent, login))
+			mc.launch("agent", "agent-"+name,
+				fmt.Sprintf("{node: %s, engine: %q, listen: %q, state: %[1]s.state, %[4]s}", name, addr, agent, login))
 			agent = fmt.Sprintf(", agent: %q", agent)
 		}
 		mc.nodes, seeds = append(mc.nodes, node), append(seeds, addr)
 		nodes = append(nodes, fmt.Sprintf("{name: %s, addr: %q, disk: 20GiB%s}", name, addr, agent))
 	}
-	mc.manager = mc.launch("serve", "manager", fmt.Sprintf("{store: store.db, control: {socket: c.sock}, %s, limits: {%s}, nodes: [%s], buckets: [{name: %s, vbuckets: %d, %s}]}",
-		login, shape.limits, strings.Join(nodes, ", "), bucketName, shape.vbuckets, shape.bucket))
+	mc.manager = mc.launch("serve", "manager",
+		fmt.Sprintf("{store: store.db, control: {socket: c.sock}, %s, limits: {%s}, nodes: [%s], buckets: [{name: %s, vbuckets: %d, %s}]}",
+			login, shape.limits, strings.Join(nodes, ", "), bucketName, shape.vbuckets, shape.bucket))
 	mc.eventually("the bucket is there", func() error {
 		_, err := mc.command("buckets", "map", bucketName)
 		return err
@@ -211,7 +216,9 @@ func (pc *processCluster) writeDocuments(data *kvclient.Client, documents, size 
 		for i := first; i < min(first+1000, documents); i++ {
 			value := make([]byte, size)
 			_, _ = random.Read(value) // it never fails
-			batch = append(batch, mcbp.Packet{Opcode: mcbp.OpSet, Extras: make([]byte, 8), Key: fmt.Append(nil, "document-", i), Value: value})
+			batch = append(batch, mcbp.Packet{
+				Opcode: mcbp.OpSet, Extras: make([]byte, 8), Key: fmt.Append(nil, "document-", i), Value: value,
+			})
 		}
 		answers, err := data.Batch(pc.t.Context(), batch)
 		require.NoError(pc.t, err)
@@ -223,7 +230,8 @@ func (pc *processCluster) writeDocuments(data *kvclient.Client, documents, size 
 
 func (mc *movingCluster) settle() { mc.awaitQuiet(mc.nodes) }
 
-// awaitQuiet waits until the engines have finished their work in the background, such as flushing and compacting.
+// awaitQuiet waits until the engines have finished their work in the background, such as flushing
+// and compacting.
 func (pc *processCluster) awaitQuiet(engines []*process) {
 	pc.eventually("the engines are idle", func() error {
 		before := cpu(pc.t, engines)
@@ -257,8 +265,8 @@ func (mc *movingCluster) measure(run func() *rebalance.Report) map[string]float6
 	}
 }
 
-// work writes and reads documents until stop is called. That checks that all acknowledged writes are there, and returns the times of the
-// slowest requests in milliseconds.
+// work writes and reads documents until stop is called. That checks that all acknowledged writes
+// are there, and returns the times of the slowest requests in milliseconds.
 func (mc *movingCluster) work(perSecond int) (stop func() (read, write float64)) {
 	const clients = 4
 	ctx, cancel := context.WithCancel(mc.t.Context())
@@ -272,7 +280,8 @@ func (mc *movingCluster) work(perSecond int) (stop func() (read, write float64))
 			defer ticks.Stop()
 			for ; ctx.Err() == nil; <-ticks.C {
 				key, began := fmt.Sprint(run, "-", c, "-", len(written[c])), time.Now()
-				if _, err := mc.data.Set(mc.t.Context(), key, kv.Item{Value: []byte(key)}); err == nil { // a failed write gives no guarantee
+				// a failed write gives no guarantee
+				if _, err := mc.data.Set(mc.t.Context(), key, kv.Item{Value: []byte(key)}); err == nil {
 					written[c] = append(written[c], key)
 				}
 				writes[c], began = max(writes[c], time.Since(began)), time.Now()
@@ -305,7 +314,8 @@ func (mc *movingCluster) files(node *process, matches func(path string) bool) (p
 	return paths
 }
 
-// plainCopy copies an engine's files one after the other, and returns the seconds per GB of documents.
+// plainCopy copies an engine's files one after the other, and returns the seconds per GB of
+// documents.
 func (mc *movingCluster) plainCopy(node *process) float64 {
 	mc.settle()
 	began := time.Now()

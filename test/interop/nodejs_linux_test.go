@@ -36,8 +36,8 @@ var installNodeSDK = sync.OnceValues(func() (string, error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 3*killTimeout)
 	defer cancel()
-	// The SDK's binary is a package of its own, so no installation script is needed.
-	// The lock file pins all versions, but lacks the binary for Windows, which `npm ci` would demand.
+	// The SDK's binary is a package of its own, so no installation script is needed. The lock file
+	// pins all versions, but lacks the binary for Windows, which `npm ci` would demand.
 	install := exec.CommandContext(ctx, "npm", "install", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-update-notifier")
 	install.Dir = dir
 	if output, err := install.CombinedOutput(); err != nil {
@@ -74,7 +74,8 @@ func (a *nodeApplications) startOne(bucket string, keys int) {
 	defer cancel()
 	app := exec.CommandContext(ctx, "node", "start.js")
 	app.Dir, app.Env = a.folder, append(os.Environ(),
-		"SEEDS=couchbases://"+strings.Join(seeds, ","), "CA="+a.path("cluster/n0/ca.pem"), "LOGIN="+a.shop.User, "PASSWORD="+a.shop.Password,
+		"SEEDS=couchbases://"+strings.Join(seeds, ","), "CA="+
+			a.path("cluster/n0/ca.pem"), "LOGIN="+a.shop.User, "PASSWORD="+a.shop.Password,
 		"BUCKET="+bucket, "KEYS="+strings.Join(spreadKeys(), " "), fmt.Sprint("NEEDED=", keys))
 	output, err := app.CombinedOutput()
 	number := a.starts.Add(1)

@@ -12,8 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// operator follows the manager's advice literally, and has no other knowledge of the cluster. When a command is refused, the next one is
-// tried. Only when none is left does the operator repair a node, starting with the one that has been down longest and so has missed most. Commands that discard data come last.
+// operator follows the manager's advice literally, and has no other knowledge of the cluster. When
+// a command is refused, the next one is tried. Only when none is left does the operator repair a
+// node, starting with the one that has been down longest and so has missed most. Commands that
+// discard data come last.
 type operator struct {
 	cluster *processCluster
 	nodes   []*exposedNode
@@ -21,7 +23,8 @@ type operator struct {
 	left []faultedNode
 	// tried are commands that would do nothing more, because nothing has changed since.
 	tried map[string]bool
-	// reported are the commands that the last refusal suggested, and refused is the command that they should unblock.
+	// reported are the commands that the last refusal suggested, and refused is the command that
+	// they should unblock.
 	reported []string
 	refused  string
 	// warned holds the manager's warnings about changes that vbuckets may lack.
@@ -30,7 +33,8 @@ type operator struct {
 	did []string
 }
 
-// warning says that changes which were acknowledged since some time may be missing, or only the last ones if since is zero.
+// warning says that changes which were acknowledged since some time may be missing, or only the
+// last ones if since is zero.
 type warning struct{ given, since time.Time }
 
 // patientOperator is how many steps are tried.
@@ -70,8 +74,8 @@ func (o *operator) followAdvice() {
 	require.Fail(t, "following the advice leads nowhere", "%s", strings.Join(o.did, "\n"))
 }
 
-// toStart returns a node that the manager wants to be started. If there are several, they are started one by one, and it is the one that has
-// missed most.
+// toStart returns a node that the manager wants to be started. If there are several, they are
+// started one by one, and it is the one that has missed most.
 func (o *operator) toStart(status clusterStatus) string {
 	for _, advice := range status.Advice {
 		nodes, why, _ := strings.Cut(advice.Text, ":")
@@ -89,7 +93,8 @@ func (o *operator) toStart(status clusterStatus) string {
 
 // givesUp reports whether a command accepts a loss.
 func givesUp(command string) bool {
-	return strings.Contains(command, "--allow-unsafe") || strings.Contains(command, "--discard-") || strings.Contains(command, "nodes remove") ||
+	return strings.Contains(command, "--allow-unsafe") ||
+		strings.Contains(command, "--discard-") || strings.Contains(command, "nodes remove") ||
 		strings.Contains(command, "--without") || strings.Contains(command, " promote ")
 }
 
@@ -177,7 +182,8 @@ type clusterStatus struct {
 	} `json:"buckets"`
 }
 
-// awaitSettled waits until the manager knows which nodes are in trouble, and its janitor has looked at the bucket since.
+// awaitSettled waits until the manager knows which nodes are in trouble, and its janitor has looked
+// at the bucket since.
 func (o *operator) awaitSettled() (status clusterStatus) {
 	t := o.cluster.t
 	t.Helper()
@@ -224,7 +230,8 @@ func (o *operator) awaitSettled() (status clusterStatus) {
 	return status
 }
 
-// advice returns the commands that status names, and if it names none, those that explain has for a vbucket of each kind of problem.
+// advice returns the commands that status names, and if it names none, those that explain has for a
+// vbucket of each kind of problem.
 func (o *operator) advice(status clusterStatus) []string {
 	t := o.cluster.t
 	t.Helper()
@@ -282,8 +289,8 @@ func (o *operator) problemVBuckets(status clusterStatus) (vbs []int) {
 
 var commandText = regexp.MustCompile(`shearpin ([a-z][a-z-]*)((?: [^\s;:()]+)*)`)
 
-// commandsIn finds commands that can be typed as they stand. The text continues after a command, so it ends with the last word that can
-// belong to it.
+// commandsIn finds commands that can be typed as they stand. The text continues after a command, so
+// it ends with the last word that can belong to it.
 func (o *operator) commandsIn(text string) (commands []string) {
 	for _, found := range commandText.FindAllStringSubmatch(text, -1) {
 		command := "shearpin " + found[1]
@@ -321,7 +328,8 @@ func (o *operator) argument(word string) bool {
 	return true
 }
 
-// warningText is a sentence such as: 12 vbuckets (0-9, 12, 15) may lack changes made since 2026-12-21 03:12:05.
+// warningText is a sentence such as: 12 vbuckets (0-9, 12, 15) may lack changes made since
+// 2026-12-21 03:12:05.
 var warningText = regexp.MustCompile(`(?:\d+ vbuckets \(([^)]*)\)|vb (\d+)) ` +
 	`(?:may lack changes made since (?:(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)|an unknown time)|lost all documents)`)
 

@@ -27,9 +27,10 @@ var outages = []outage{
 	{"full", rebalance.NodeFull, (*process).fill, func(n *process) { n.setQuota(1 << 30) }},
 }
 
-// BenchmarkOutages measures how soon a manager describes any problem with a node (s-reported), how soon a rebalance that needs the node ends and
-// names it (s-named), and how soon the node serves all of its vbuckets once it is back (s-serving). The figures are medians: -benchtime 9x
-// makes nine rounds.
+// BenchmarkOutages measures how soon a manager describes any problem with a node (s-reported), how
+// soon a rebalance that needs the node ends and names it (s-named), and how soon the node serves
+// all of its vbuckets once it is back (s-serving). The figures are medians: -benchtime 9x makes
+// nine rounds.
 func BenchmarkOutages(b *testing.B) {
 	for _, o := range outages {
 		b.Run(o.name, func(b *testing.B) {
@@ -50,7 +51,8 @@ func BenchmarkOutages(b *testing.B) {
 	}
 }
 
-// outageCluster has three nodes as processes, and a manager in this one. The last node gets the fault.
+// outageCluster has three nodes as processes, and a manager in this one. The last node
+// gets the fault.
 type outageCluster struct {
 	*processCluster
 	cluster *rebalance.Cluster
@@ -106,7 +108,8 @@ func connect(ctx context.Context, name, addr string) (*kv.Client, error) {
 	return kv.Connect(ctx, kv.Endpoint{Node: name, Addr: addr, Credentials: kv.Credentials{User: user, Password: password}}, bucketName)
 }
 
-// fill leaves no memory for more. A real engine can eject documents, so it gets less than it needs without them.
+// fill leaves no memory for more. A real engine can eject documents, so it gets less than it needs
+// without them.
 func (p *process) fill() {
 	if *engine != "" {
 		p.setQuota(1 << 20)
@@ -150,7 +153,8 @@ func (c *outageCluster) timeToReport(o outage) time.Duration {
 	}
 }
 
-// timeToAbort returns how long a rebalance continues after the node has stopped doing its work. All vbuckets of the first node are to move.
+// timeToAbort returns how long a rebalance continues after the node has stopped doing its work. All
+// vbuckets of the first node are to move.
 func (c *outageCluster) timeToAbort(o outage) time.Duration {
 	run, err := c.cluster.Rebalance(c.t.Context(), rebalance.Request{Keep: []string{"n1", "n2"}, Force: true})
 	require.NoError(c.t, err)
@@ -171,8 +175,8 @@ func (c *outageCluster) timeToAbort(o outage) time.Duration {
 	return took
 }
 
-// heal ends the outage and returns how long it takes from then on until clients can write to every vbucket that the node has. Then it
-// restores the rest.
+// heal ends the outage and returns how long it takes from then on until clients can write to every
+// vbucket that the node has. Then it restores the rest.
 func (c *outageCluster) heal(o outage) time.Duration {
 	o.end(c.victim)
 	began := time.Now()

@@ -31,13 +31,15 @@ var (
 	killsSeed = flag.Uint64("kills-seed", 1, "decides when, and whom")
 	freeze    = flag.Duration("freeze", 2*time.Second, "how long a node is frozen")
 	engine    = flag.String("engine", "", "the daemon of a real engine (memcached) to use for the nodes, in place of shearpin kvnode")
-	built     = flag.String("shearpin", "", "a shearpin to test, in place of building this one; with an older one, see what a test finds there")
+	built     = flag.String("shearpin", "",
+		"a shearpin to test, in place of building this one; with an older one, see what a test finds there")
 )
 
 // killTimeout is the timeout for anything that a test with processes waits for.
 const killTimeout = 2 * time.Minute
 
-// processCluster is a cluster of processes: four nodes with disks, which all hold the bucket, and a manager.
+// processCluster is a cluster of processes: four nodes with disks, which all hold the
+// bucket, and a manager.
 type processCluster struct {
 	t       testing.TB
 	dir     string
@@ -48,13 +50,14 @@ type processCluster struct {
 	slow    atomic.Pointer[slowness]
 }
 
-// process is a program that can be killed and restarted. It runs under a shell that kills it when lifeline is closed,
-// which also happens if the test itself is killed, so nothing is left running.
+// process is a program that can be killed and restarted. It runs under a shell that kills it when
+// lifeline is closed, which also happens if the test itself is killed, so nothing is left running.
 type process struct {
 	cluster *processCluster
 	name    string
 	addr    string // of a node
-	// command is the program and its arguments. It can be used when the file ready exists and is not empty.
+	// command is the program and its arguments. It can be used when the file ready exists and is
+	// not empty.
 	command  []string
 	ready    string
 	dir      string
@@ -64,11 +67,13 @@ type process struct {
 	lifeline io.WriteCloser
 	// receipts has a byte for each signal that the shell has sent.
 	receipts io.Reader
-	// slowLink is in front of its port, if links are slow. It refuses connections while the process is down.
+	// slowLink is in front of its port, if links are slow. It refuses connections while
+	// the process is down.
 	slowLink *link
 }
 
-// untilEOF runs a program until standard input ends. The program gets only the signals whose names are written there.
+// untilEOF runs a program until standard input ends. The program gets only the signals whose names
+// are written there.
 const untilEOF = `trap '' HUP INT TERM; "$@" >&2 & while read -r signal; do kill -"$signal" $!; echo; done; kill -9 $!; wait $!`
 
 func newProcessCluster(t *testing.T) *processCluster {
@@ -131,7 +136,8 @@ func (pc *processCluster) build() {
 	require.NoError(pc.t, os.Symlink(path, pc.path("shearpin")))
 }
 
-// manage starts a manager of all nodes, and waits until it has the bucket. Without a user, the nodes have no accounts.
+// manage starts a manager of all nodes, and waits until it has the bucket. Without a user, the
+// nodes have no accounts.
 func (pc *processCluster) manage(user, more string) {
 	pc.t.Helper()
 	var config strings.Builder
@@ -191,7 +197,9 @@ func (pc *processCluster) embeddedNode(name, addr string) *process {
 func (pc *processCluster) shearpin(name string, args ...string) *process {
 	pc.t.Helper()
 	ready := pc.path(name + ".ready")
-	return pc.process(&process{name: name, command: slices.Concat([]string{pc.path("shearpin")}, args, []string{"--ready", ready}), ready: ready})
+	return pc.process(&process{
+		name: name, command: slices.Concat([]string{pc.path("shearpin")}, args, []string{"--ready", ready}), ready: ready,
+	})
 }
 
 func (pc *processCluster) process(p *process) *process {
@@ -359,8 +367,8 @@ const (
 	firstThree = "n0,n1,n2"
 )
 
-// runWithKills moves vbuckets back and forth, kills a process meanwhile, and checks that the cluster is intact
-// afterwards.
+// runWithKills moves vbuckets back and forth, kills a process meanwhile, and checks that the
+// cluster is intact afterwards.
 func (pc *processCluster) runWithKills(t *testing.T, kill func(round int)) {
 	t.Helper()
 	pc.complete(firstThree)
@@ -384,7 +392,8 @@ func (pc *processCluster) runWithKills(t *testing.T, kill func(round int)) {
 	assert.NotZero(t, acked)
 }
 
-// A manager that is killed at any moment recovers the true state when it restarts, and can continue.
+// A manager that is killed at any moment recovers the true state when it restarts, and can
+// continue.
 func TestAManagerIsKilled(t *testing.T) {
 	pc := newProcessCluster(t)
 	pc.idle()
@@ -397,7 +406,8 @@ func TestAManagerIsKilled(t *testing.T) {
 	t.Logf("reports: %.300s", out)
 }
 
-// A node that is killed at any moment and comes back keeps every durable write, and the cluster is repaired.
+// A node that is killed at any moment and comes back keeps every durable write, and the cluster is
+// repaired.
 func TestANodeIsKilled(t *testing.T) {
 	pc := newProcessCluster(t)
 	pc.idle()
@@ -411,8 +421,8 @@ func TestANodeIsKilled(t *testing.T) {
 	})
 }
 
-// The bucket moves from two nodes to four and to three, a node dies, is failed over, comes back and is added again, and
-// another is suspended for a while during a rebalance.
+// The bucket moves from two nodes to four and to three, a node dies, is failed over, comes back and
+// is added again, and another is suspended for a while during a rebalance.
 func TestNodesComeAndGo(t *testing.T) {
 	pc := newProcessCluster(t)
 	pc.idle()

@@ -19,8 +19,8 @@ import (
 )
 
 // One node is lost and comes back in several ways, with a large and an empty bucket. The large one
-// takes about 12 s to rebuild at any -disk.rate, such as 500000. test/failovers has the same stories
-// on embedded nodes.
+// takes about 12 s to rebuild at any -disk.rate, such as 500000. test/failovers has the same
+// stories on embedded nodes.
 func TestReplicasComeBackWithTheLeastWork(t *testing.T) {
 	needs.That(t, *engine != "" && *diskRate > 0, "-engine and -disk.rate")
 	const vbuckets, size = 32, 16_000

@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Engines scan what is on disk, so that a scan may miss what was just written. It finds everything if it is given the mutations that it must include.
+// Engines scan what is on disk, so that a scan may miss what was just written. It finds everything
+// if it is given the mutations that it must include.
 func TestAScanFindsWhatItHasToInclude(t *testing.T) {
 	pc := newProcessCluster(t)
 	pc.idle()
@@ -26,7 +27,8 @@ func TestAScanFindsWhatItHasToInclude(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { _ = cluster.Close(nil) }()
 	bucket := cluster.Bucket(bucketName)
-	require.NoError(t, bucket.WaitUntilReady(testTimeout/2, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
+	require.NoError(t,
+		bucket.WaitUntilReady(testTimeout/2, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
 	documents := bucket.DefaultCollection()
 
 	const count = 200

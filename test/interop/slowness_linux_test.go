@@ -20,8 +20,8 @@ import (
 // unlimited is a rate that slows nothing down, but that can be lowered later.
 const unlimited = math.MaxInt64
 
-// restart returns how long a crashed engine needs until all its actives take writes, without a delay and over links of 50 ms. The difference gives the
-// number of round trips in a row.
+// restart returns how long a crashed engine needs until all its actives take writes, without a
+// delay and over links of 50 ms. The difference gives the number of round trips in a row.
 func (t *turn) restart() map[string]float64 {
 	const delay = 50 * time.Millisecond
 	t.setSlowness(slowness{linkRate: unlimited})
@@ -40,7 +40,8 @@ func (t *turn) restart() map[string]float64 {
 	return map[string]float64{"0ms-s": near, "50ms-s": far, "round-trips": (far - near) / delay.Seconds()}
 }
 
-// crashAndWrite returns the seconds from an engine's restart until each of its actives has taken a write. Clients have no delay.
+// crashAndWrite returns the seconds from an engine's restart until each of its actives has taken a
+// write. Clients have no delay.
 func (t *turn) crashAndWrite(node int) float64 {
 	ctx, victim := t.t.Context(), t.engines[node]
 	m, err := t.api.Map(ctx, "orders")
@@ -55,14 +56,18 @@ func (t *turn) crashAndWrite(node int) float64 {
 	t.eventually("the engine has the bucket", func() error { return client.SelectBucket(ctx, "orders") })
 	for vb, chain := range m {
 		if chain.Active() == victim.name {
-			t.eventually("the engine takes writes", func() error { _, err := client.Set(ctx, uint16(vb), "probe", nil, 0, 0, 0); return err })
+			t.eventually("the engine takes writes", func() error {
+				_, err := client.Set(ctx, uint16(vb), "probe", nil, 0, 0, 0)
+				return err
+			})
 		}
 	}
 	return time.Since(began).Seconds()
 }
 
-// share returns the percentage of the busiest disk or link that a swap rebalance uses, and then a rebuild. slow has a rate for either disks or
-// links. Only the documents' values count, not what protocols and file formats add.
+// share returns the percentage of the busiest disk or link that a swap rebalance uses, and then a
+// rebuild. slow has a rate for either disks or links. Only the documents' values count, not what
+// protocols and file formats add.
 func (t *turn) share(slow slowness) map[string]float64 {
 	const vbuckets, documentsEach, size = 64, 64, 16_000
 	loading := slowness{linkRate: unlimited}
@@ -89,7 +94,8 @@ func (t *turn) share(slow slowness) map[string]float64 {
 		}
 		require.NotEmpty(t.t, bytes, "the %s has built no copy", name)
 		costs[name+"-s"] = float64(report.Took)
-		costs[name+"-%"] = 100 * slices.Max(slices.Collect(maps.Values(bytes))) / float64(cmp.Or(slow.diskRate, slow.linkRate)) / float64(report.Took)
+		costs[name+"-%"] = 100 * slices.Max(slices.Collect(maps.Values(bytes))) /
+			float64(cmp.Or(slow.diskRate, slow.linkRate)) / float64(report.Took)
 	}
 	report, _ := t.swap()
 	add("rebalance", report)

@@ -21,7 +21,8 @@ import (
 )
 
 var (
-	diskRate  = flag.Int64("disk.rate", 0, "the bytes per second that each node's disk writes; nodes that are processes need -engine and a C compiler")
+	diskRate = flag.Int64("disk.rate", 0,
+		"the bytes per second that each node's disk writes; nodes that are processes need -engine and a C compiler")
 	linkRate  = flag.Int64("link.rate", 0, "the bytes per second that pass through each node's ports, in each direction")
 	linkDelay = flag.Duration("link.delay", 0, "the round trip from a manager or an agent to another machine")
 	linkLoss  = flag.Float64("link.loss", 0, "the share of packets that are lost there, such as 0.005")
@@ -39,7 +40,8 @@ func (pc *processCluster) slowness() slowness {
 	return *cmp.Or(pc.slow.Load(), &slowness{*diskRate, *linkRate, *linkDelay, *linkLoss})
 }
 
-// setSlowness takes effect at once. But only disks and links that were slow when their node was created can be slowed down.
+// setSlowness takes effect at once. But only disks and links that were slow when their node was
+// created can be slowed down.
 func (pc *processCluster) setSlowness(slow slowness) {
 	pc.slow.Store(&slow)
 	require.NoError(pc.t, os.WriteFile(pc.path("disk-rate.new"), fmt.Append(nil, slow.diskRate), 0o600))
@@ -67,7 +69,8 @@ func (pc *processCluster) slowDisk() []string {
 	return []string{"LD_PRELOAD=" + library, "SLOW_DISK_RATE=" + pc.path("disk-rate")}
 }
 
-// slowLink returns where a process must listen to be reached at addr. If links are slow, that is behind a link, which is also returned.
+// slowLink returns where a process must listen to be reached at addr. If links are slow, that is
+// behind a link, which is also returned.
 func (pc *processCluster) slowLink(addr string) (listen string, l *link) {
 	if slow := pc.slowness(); slow.linkRate == 0 && slow.delay == 0 && slow.loss == 0 {
 		return addr, nil
@@ -110,8 +113,8 @@ func (w *wire) send(bytes int) time.Time {
 	return sent.Add(slow.delay / 2)
 }
 
-// before returns a writer whose data reaches a connection over the wire. Unlike with [link.setLatency], a write doesn't wait for the one before it
-// to arrive.
+// before returns a writer whose data reaches a connection over the wire. Unlike with
+// [link.setLatency], a write doesn't wait for the one before it to arrive.
 func (w *wire) before(conn net.Conn) io.WriteCloser {
 	c := &delayedConn{wire: w, inFlight: make(chan delayedWrite, 1024)}
 	c.delivering.Go(func() {

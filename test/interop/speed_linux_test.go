@@ -26,8 +26,9 @@ const (
 	speedTime    = time.Second
 )
 
-// BenchmarkNodeBesideEngine measures the embedded node, as a process with a disk. If -engine names a real engine, gocb
-// uses them in turns. It then reports the node's throughput and CPU per operation relative to the engine: 2 means twice as many operations, or twice the CPU.
+// BenchmarkNodeBesideEngine measures the embedded node, as a process with a disk. If -engine names
+// a real engine, gocb uses them in turns. It then reports the node's throughput and CPU per
+// operation relative to the engine: 2 means twice as many operations, or twice the CPU.
 func BenchmarkNodeBesideEngine(b *testing.B) {
 	pc := &processCluster{t: b, dir: b.TempDir()}
 	pc.build()
@@ -110,7 +111,8 @@ func (pc *processCluster) contestant(name string, begin func(name, addr string) 
 	require.NoError(pc.t, err)
 	pc.t.Cleanup(func() { _ = client.Close(nil) })
 	bucket := client.Bucket(bucketName)
-	require.NoError(pc.t, bucket.WaitUntilReady(testTimeout, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
+	require.NoError(pc.t,
+		bucket.WaitUntilReady(testTimeout, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
 	return &contestant{node, bucket.DefaultCollection()}
 }
 

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A node without a manager is all that an application needs. When a manager takes it over and moves its vbuckets, the
-// application continues with the same connection.
+// A node without a manager is all that an application needs. When a manager takes it over and moves
+// its vbuckets, the application continues with the same connection.
 func TestTheSDKUsesANodeWithoutAManager(t *testing.T) {
 	for name, account := range map[string]struct{ user, password string }{
 		"with an account": {user, password},
@@ -37,7 +37,9 @@ func TestTheSDKUsesANodeWithoutAManager(t *testing.T) {
 			}
 			cluster, err := gocb.Connect("couchbase://"+pc.nodes[0].addr, gocb.ClusterOptions{
 				Username: account.user, Password: account.password,
-				TimeoutsConfig:     gocb.TimeoutsConfig{KVTimeout: killTimeout / 2, KVDurableTimeout: killTimeout / 2, ConnectTimeout: killTimeout / 2},
+				TimeoutsConfig: gocb.TimeoutsConfig{
+					KVTimeout: killTimeout / 2, KVDurableTimeout: killTimeout / 2, ConnectTimeout: killTimeout / 2,
+				},
 				AppTelemetryConfig: gocb.AppTelemetryConfig{Disabled: true},
 			})
 			require.NoError(t, err)

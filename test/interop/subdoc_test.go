@@ -14,12 +14,16 @@ import (
 func TestTheSDKRunsSubdocLookups(t *testing.T) {
 	c := newWorld(t).sdk()
 	require.NoError(t, c.set("k", `{"a":{"b":[1,"x",null]},"c":true}`))
-	_, err := c.collection.MutateIn("k", []gocb.MutateInSpec{gocb.UpsertSpec("owner.name", "n", &gocb.UpsertSpecOptions{CreatePath: true, IsXattr: true})}, nil)
+	_, err := c.collection.MutateIn("k", []gocb.MutateInSpec{
+		gocb.UpsertSpec("owner.name", "n", &gocb.UpsertSpecOptions{CreatePath: true, IsXattr: true}),
+	}, nil)
 	require.NoError(t, err)
 	r, err := c.collection.LookupIn("k", []gocb.LookupInSpec{
 		gocb.GetSpec("owner", &gocb.GetSpecOptions{IsXattr: true}), gocb.ExistsSpec("owner.age", &gocb.ExistsSpecOptions{IsXattr: true}),
-		gocb.CountSpec("owner", &gocb.CountSpecOptions{IsXattr: true}), gocb.GetSpec("$document.revid", &gocb.GetSpecOptions{IsXattr: true}),
-		gocb.GetSpec("a.b[-1]", nil), gocb.GetSpec("a.x", nil), gocb.GetSpec("c.d", nil), gocb.ExistsSpec("a.b[1]", nil), gocb.ExistsSpec("x", nil),
+		gocb.CountSpec("owner", &gocb.CountSpecOptions{IsXattr: true}),
+		gocb.GetSpec("$document.revid", &gocb.GetSpecOptions{IsXattr: true}),
+		gocb.GetSpec("a.b[-1]", nil), gocb.GetSpec("a.x", nil), gocb.GetSpec("c.d", nil),
+		gocb.ExistsSpec("a.b[1]", nil), gocb.ExistsSpec("x", nil),
 		gocb.CountSpec("a.b", nil), gocb.CountSpec("", nil), gocb.GetSpec("", nil), gocb.GetSpec("a..b", nil),
 	}, nil)
 	require.NoError(t, err)
@@ -73,7 +77,9 @@ func TestTheSDKRunsSubdocMutations(t *testing.T) {
 		{gocb.IncrementSpec("l", 5, nil), gocb.ErrPathMismatch},
 	} {
 		require.NoError(t, c.set("k", doc))
-		_, err := c.collection.MutateIn("k", []gocb.MutateInSpec{gocb.UpsertSpec("seen", true, &gocb.UpsertSpecOptions{IsXattr: true}), one.spec}, nil)
+		_, err := c.collection.MutateIn("k", []gocb.MutateInSpec{
+			gocb.UpsertSpec("seen", true, &gocb.UpsertSpecOptions{IsXattr: true}), one.spec,
+		}, nil)
 		want, changed := one.want.(string)
 		if !changed {
 			assert.ErrorIs(t, err, one.want.(error))
@@ -134,7 +140,8 @@ func TestTheSDKRunsSubdocLookupsOnReplicas(t *testing.T) {
 	assert.Equal(t, map[bool]int{false: 1, true: 1}, replicas)
 }
 
-// Transactions keep uncommitted changes in extended attributes, also of documents that do not exist yet.
+// Transactions keep uncommitted changes in extended attributes, also of documents that
+// do not exist yet.
 func TestTheSDKRunsTransactions(t *testing.T) {
 	w := newWorld(t)
 	c := w.sdk()

@@ -9,8 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// tracker is the state that a DCP consumer has to keep, whichever client it uses: for each vbucket its failover log,
-// its position, and every version seen. It records all protocol violations of the producer.
+// tracker is the state that a DCP consumer has to keep, whichever client it uses: for each vbucket
+// its failover log, its position, and every version seen. It records all protocol violations of the
+// producer.
 type tracker struct {
 	mu    sync.Mutex
 	vbs   [vbuckets]trackedVBucket
@@ -24,8 +25,8 @@ type trackedVBucket struct {
 	high               uint64
 	snapStart, snapEnd uint64
 	seen               []seenVersion
-	// whole are the seqnos up to which the data was complete. Within a snapshot, the older versions that it leaves out
-	// count as missing until it is complete.
+	// whole are the seqnos up to which the data was complete. Within a snapshot, the older versions
+	// that it leaves out count as missing until it is complete.
 	whole []uint64
 	// streams counts the streams that were opened, rollbacks those that began with one.
 	streams, rollbacks int
@@ -72,7 +73,8 @@ func (k *tracker) handleOpened(vb uint16, log []entry) {
 	v.log = log
 }
 
-// rollback goes back to the last point at or below seqno at which everything was there, and forgets what came later.
+// rollback goes back to the last point at or below seqno at which everything was there, and forgets
+// what came later.
 func (k *tracker) rollback(vb uint16, seqno uint64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -120,7 +122,8 @@ func (k *tracker) document(vb uint16, key string, seen version) {
 	k.notify()
 }
 
-// handleAdvanced handles a seqno without a document: a durable write that is undecided or was aborted.
+// handleAdvanced handles a seqno without a document: a durable write that is undecided
+// or was aborted.
 func (k *tracker) handleAdvanced(vb uint16, seqno uint64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -159,8 +162,8 @@ func (v *trackedVBucket) newest() versions {
 	return all
 }
 
-// differing returns the first vbucket for which the tracker differs from the actives, or -1. A consumer that has to roll
-// back has too much until it has done so.
+// differing returns the first vbucket for which the tracker differs from the actives, or -1. A
+// consumer that has to roll back has too much until it has done so.
 func (k *tracker) differing(truth []versions) int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -180,8 +183,8 @@ func (k *tracker) notify() {
 	}
 }
 
-// requireSeen waits until the consumer has seen everything that the nodes have, compares, and returns how many streams
-// and rollbacks that took.
+// requireSeen waits until the consumer has seen everything that the nodes have, compares, and
+// returns how many streams and rollbacks that took.
 func (w *world) requireSeen(k *tracker) (streams, rollbacks int) {
 	w.t.Helper()
 	truth := w.activeVersions()
@@ -207,7 +210,8 @@ func (w *world) requireSeen(k *tracker) (streams, rollbacks int) {
 	return streams, rollbacks
 }
 
-// requireFollowed is requireSeen for a consumer that had to follow moved vbuckets, and never had to roll back.
+// requireFollowed is requireSeen for a consumer that had to follow moved vbuckets, and never had to
+// roll back.
 func (w *world) requireFollowed(k *tracker) {
 	w.t.Helper()
 	streams, rollbacks := w.requireSeen(k)
@@ -215,7 +219,8 @@ func (w *world) requireFollowed(k *tracker) {
 	require.Zero(w.t, rollbacks, "moving takes nobody back")
 }
 
-// requireLate is requireSeen for a consumer that starts when nothing changes any more: each vbucket takes one stream.
+// requireLate is requireSeen for a consumer that starts when nothing changes any more: each vbucket
+// takes one stream.
 func (w *world) requireLate(k *tracker) {
 	w.t.Helper()
 	streams, _ := w.requireSeen(k)

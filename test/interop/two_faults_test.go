@@ -66,7 +66,8 @@ func newExposedCluster(t *testing.T, replicas int) (*processCluster, []*exposedN
 		name, n := fmt.Sprintf("n%d", i), &exposedNode{engine: freeAddress(t)}
 		if *engine == "" {
 			n.admin = freeAddress(t)
-			n.process = pc.shearpin(name, "kvnode", "--listen", n.engine, "--name", name, "--data", pc.path(name), "--user", user, "--on-demand", "--admin", n.admin)
+			n.process = pc.shearpin(name, "kvnode", "--listen", n.engine, "--name", name,
+				"--data", pc.path(name), "--user", user, "--on-demand", "--admin", n.admin)
 		} else {
 			n.process = pc.node(name, n.engine)
 		}
@@ -75,7 +76,8 @@ func newExposedCluster(t *testing.T, replicas int) (*processCluster, []*exposedN
 		n.start()
 		pc.nodes, nodes = append(pc.nodes, n.process), append(nodes, n)
 	}
-	pc.manage(user, fmt.Sprintf("limits: {frozen: 2s}\nbuckets: [{name: %s, vbuckets: %d, replicas: %d}]\n", bucketName, vbuckets, replicas))
+	pc.manage(user,
+		fmt.Sprintf("limits: {frozen: 2s}\nbuckets: [{name: %s, vbuckets: %d, replicas: %d}]\n", bucketName, vbuckets, replicas))
 	pc.idle()
 	return pc, nodes
 }
@@ -249,7 +251,8 @@ func (pc *processCluster) requireOneActive(nodes []*exposedNode) {
 	})
 }
 
-// unreportedLosses returns the vbuckets that lost writes without a warning before clients were admitted again.
+// unreportedLosses returns the vbuckets that lost writes without a warning before clients were
+// admitted again.
 func (o *outcome) unreportedLosses() (vbs []uint16) {
 	for vb, lost := range o.lost {
 		if !slices.ContainsFunc(o.operator.warned[vb], func(w warning) bool {
@@ -262,7 +265,8 @@ func (o *outcome) unreportedLosses() (vbs []uint16) {
 	return vbs
 }
 
-// justBefore is how long before a fault the last writes begin. A manager looks at nodes every now and then.
+// justBefore is how long before a fault the last writes begin. A manager looks at nodes every now
+// and then.
 const justBefore = 5 * time.Second
 
 // covers reports whether a warning is about writes that were lost.
@@ -288,15 +292,16 @@ func (o *outcome) String() string {
 		o.acked, writes, len(o.lost), len(o.unreportedLosses()), unnamed, len(o.unserved), o.unserved, strings.Join(o.operator.did, "; "))
 }
 
-// require fails the test for writes that were lost without a warning, and for vbuckets that advice has left without an active.
+// require fails the test for writes that were lost without a warning, and for vbuckets that advice
+// has left without an active.
 func (o *outcome) require(t *testing.T) {
 	t.Helper()
 	assert.Empty(t, o.unreportedLosses(), "acknowledged durable writes are lost, and nobody was told before")
 	assert.Empty(t, o.unserved, "status advises nothing more, but clients can't use these vbuckets")
 }
 
-// Two faults in a row on two copies of a vbucket, and then only what status advises: no acknowledged durable write is lost without having
-// been named before.
+// Two faults in a row on two copies of a vbucket, and then only what status advises: no
+// acknowledged durable write is lost without having been named before.
 func TestTwoFaultsInARow(t *testing.T) {
 	for _, replicas := range []int{1, 2} {
 		for _, first := range troubles {
@@ -319,7 +324,8 @@ func TestTwoFaultsInARow(t *testing.T) {
 	}
 }
 
-// One of two copies is frozen, and the other is killed and comes back with less data. Then only the frozen one has everything.
+// One of two copies is frozen, and the other is killed and comes back with less data. Then only the
+// frozen one has everything.
 func TestTheOnlyReachableCopyHasLostWrites(t *testing.T) {
 	restarted := trouble{"restart", killed.prepare, func(n *exposedNode) { n.die(); n.live() }, nil}
 	pc, nodes := newExposedCluster(t, 1)

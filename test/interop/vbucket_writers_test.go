@@ -12,8 +12,9 @@ import (
 	"github.com/couchbase/gocb/v2"
 )
 
-// vbucketWriters write durably to every vbucket at once, and remember when each write was acknowledged. A write that waits for a node can hold up
-// what follows on its connection, so only vbuckets with the same chain share a client.
+// vbucketWriters write durably to every vbucket at once, and remember when each write was
+// acknowledged. A write that waits for a node can hold up what follows on its connection, so only
+// vbuckets with the same chain share a client.
 type vbucketWriters struct {
 	collections [vbuckets]*gocb.Collection
 	level       gocb.DurabilityLevel
@@ -24,10 +25,12 @@ type vbucketWriters struct {
 	documents [vbuckets][]*writtenDoc
 }
 
-// writtenDoc is a document whose value was 1, 2, 3 and so on. After a write whose outcome is unknown, the next document takes over.
+// writtenDoc is a document whose value was 1, 2, 3 and so on. After a write whose outcome is
+// unknown, the next document takes over.
 type writtenDoc struct {
 	key string
-	// cas is that of the last acknowledged value. Documents are never overwritten, because that would hide a loss.
+	// cas is that of the last acknowledged value. Documents are never overwritten, because that
+	// would hide a loss.
 	cas gocb.Cas
 	// acked are the times at which its values were acknowledged.
 	acked []time.Time
@@ -44,7 +47,9 @@ func (pc *processCluster) startVBucketWriters(level gocb.DurabilityLevel) *vbuck
 	for vb, chain := range pc.chains() {
 		name := strings.Join(chain, " ")
 		if clients[name] == nil {
-			clients[name] = pc.connect(gocb.TimeoutsConfig{KVTimeout: soon, KVDurableTimeout: soon, ConnectTimeout: testTimeout}).DefaultCollection()
+			clients[name] = pc.connect(gocb.TimeoutsConfig{
+				KVTimeout: soon, KVDurableTimeout: soon, ConnectTimeout: testTimeout,
+			}).DefaultCollection()
 		}
 		w.collections[vb] = clients[name]
 	}
@@ -87,7 +92,8 @@ func (w *vbucketWriters) writeNext(vb uint16, document *writtenDoc) (err error) 
 	if len(document.acked) == 0 {
 		result, err = w.collections[vb].Insert(document.key, 1, &gocb.InsertOptions{DurabilityLevel: w.level})
 	} else {
-		result, err = w.collections[vb].Replace(document.key, len(document.acked)+1, &gocb.ReplaceOptions{DurabilityLevel: w.level, Cas: document.cas})
+		result, err = w.collections[vb].Replace(document.key, len(document.acked)+1,
+			&gocb.ReplaceOptions{DurabilityLevel: w.level, Cas: document.cas})
 	}
 	if err == nil {
 		document.cas = result.Cas()
@@ -127,7 +133,8 @@ type lostWrites struct {
 	count int
 	// first and last are when the first and the last of them were acknowledged.
 	first, last time.Time
-	// next is when the first write after them was acknowledged, zero if there was none: then clients had been admitted.
+	// next is when the first write after them was acknowledged, zero if there was none: then
+	// clients had been admitted.
 	next time.Time
 }
 

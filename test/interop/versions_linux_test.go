@@ -31,7 +31,8 @@ type mixedHosts struct {
 func startMixedHosts(t *testing.T, members, spare string) *mixedHosts {
 	needs.That(t, members != "" && spare != "", "-engine and -engine.older")
 	h := &mixedHosts{hosts: initHosts(newEmptyCluster(t), 4, 1,
-		"vbuckets: 1024", "vbuckets: 12\n    eviction: full_eviction\n    copy: files", // only 8.0 can copy files, so plans depend on versions
+		// only 8.0 can copy files, so plans depend on versions
+		"vbuckets: 1024", "vbuckets: 12\n    eviction: full_eviction\n    copy: files",
 		"replicas: 1", "replicas: 2", "auto_failover:", "# auto_failover:", `- {name: "n3"`, "#",
 	)}
 	for node, program := range []string{members, members, members, spare} {
@@ -53,7 +54,8 @@ func (h *mixedHosts) install(node int, program string) {
 	require.NoError(h.t, os.Symlink(root, h.installation(node)))
 }
 
-// underLoad runs a step while clients write durably, and then reads back every document of this and all earlier steps.
+// underLoad runs a step while clients write durably, and then reads back every document of this and
+// all earlier steps.
 func (h *mixedHosts) underLoad(name string, step func()) {
 	h.t.Log(name)
 	work := h.writeDurably(h.bucket)
@@ -93,7 +95,8 @@ func (h *mixedHosts) failOver(node int) (addBack func()) {
 	}
 }
 
-// replaceEngine follows the manual's steps for an upgrade by hand, up to the start of the other version on the same files.
+// replaceEngine follows the manual's steps for an upgrade by hand, up to the start of the other
+// version on the same files.
 func (h *mixedHosts) replaceEngine(node int, program string) {
 	p := h.engines[node]
 	h.must("wait", "--settled")
@@ -140,7 +143,8 @@ func TestEnginesOfTwoVersionsAreMixedAndUpgraded(t *testing.T) {
 	h.must("verify", "orders", "--values")
 }
 
-// 7.6 can't read the files of 8.0, so the manual's way back is to replace the node with an empty one.
+// 7.6 can't read the files of 8.0, so the manual's way back is to replace the node with
+// an empty one.
 func TestADowngradeNeedsAnEmptyDisk(t *testing.T) {
 	h := startMixedHosts(t, *engine, *olderEngine)
 	h.underLoad("the older engine starts on the newer one's files", func() {

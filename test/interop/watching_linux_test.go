@@ -25,10 +25,12 @@ import (
 
 var (
 	costsBuckets = flag.Int("costs.buckets", 10, "the buckets in the rows watching, size and faults")
-	costsWindow  = flag.Duration("costs.window", time.Minute, "how long the rows watching and size measure each figure; some checks only run once a minute")
+	costsWindow  = flag.Duration("costs.window", time.Minute,
+		"how long the rows watching and size measure each figure; some checks only run once a minute")
 )
 
-// startBuckets starts a healthy cluster without automatic failover, and returns the names of its buckets.
+// startBuckets starts a healthy cluster without automatic failover, and returns the
+// names of its buckets.
 func (t *turn) startBuckets(count int) []string {
 	names := []string{"orders"}
 	t.startCluster(*costsVBuckets, "auto_failover:", "#")
@@ -40,8 +42,9 @@ func (t *turn) startBuckets(count int) []string {
 	return names
 }
 
-// watching returns the percentage of a core that each kind of process uses: without clients, with 100 writes per second to one bucket, and with
-// managers and agents frozen. "watching" is all CPU time beyond that of the unwatched engines.
+// watching returns the percentage of a core that each kind of process uses: without clients, with
+// 100 writes per second to one bucket, and with managers and agents frozen. "watching" is all CPU
+// time beyond that of the unwatched engines.
 func (t *turn) watching() map[string]float64 {
 	buckets := t.startBuckets(*costsBuckets)
 	t.must("auto-failover", "on")
@@ -87,8 +90,9 @@ func (t *turn) watching() map[string]float64 {
 	return costs
 }
 
-// size returns what one manager and one agent need in an idle cluster, how long its status takes, and how long an automatic failover takes beyond its
-// timeout. The last figure can be negative, because the timeout begins with the node's last answer, up to a second before the kill.
+// size returns what one manager and one agent need in an idle cluster, how long its status takes,
+// and how long an automatic failover takes beyond its timeout. The last figure can be negative,
+// because the timeout begins with the node's last answer, up to a second before the kill.
 func (t *turn) size() map[string]float64 {
 	const after = 15 * time.Second
 	t.startBuckets(*costsBuckets)
@@ -97,7 +101,8 @@ func (t *turn) size() map[string]float64 {
 	used := t.cpuOf("idle", t.engines, func() { realtime.Observe(*costsWindow) })
 	percent, nodes := 100/costsWindow.Seconds(), float64(len(t.engines))
 	costs := map[string]float64{
-		"manager-%": percent * used["managers"], "agent-%": percent * (used["own"] - used["managers"]) / nodes, "engine-%": percent * used["engines"] / nodes,
+		"manager-%": percent * used["managers"], "agent-%": percent * (used["own"] - used["managers"]) / nodes,
+		"engine-%":    percent * used["engines"] / nodes,
 		"manager-MiB": t.mebibytes(t.manager), "agent-MiB": t.mebibytes(t.agents[0]),
 	}
 
@@ -129,9 +134,10 @@ func (t *turn) mebibytes(p *process) float64 {
 	return kibibytes / 1024
 }
 
-// faults returns how long it takes until the status of an idle cluster shows a link that hangs, a link with a round trip of 3 s, a dead engine, a client's
-// first reads, and with -engine a failed disk read or write. The link carries the replications from the last node. All figures but that for the dead engine
-// are the mean of several tries, because they depend on when the polls are due.
+// faults returns how long it takes until the status of an idle cluster shows a link that hangs, a
+// link with a round trip of 3 s, a dead engine, a client's first reads, and with -engine a failed
+// disk read or write. The link carries the replications from the last node. All figures but that
+// for the dead engine are the mean of several tries, because they depend on when the polls are due.
 func (t *turn) faults() map[string]float64 {
 	const times = 4
 	last := *costsNodes - 1
@@ -152,7 +158,8 @@ func (t *turn) faults() map[string]float64 {
 			}
 			return err
 		})
-		realtime.Jitter(8*time.Second + rand.N(2*time.Second)) // so that the buckets count as idle, and the fault comes anywhere between two polls
+		// so that the buckets count as idle, and the fault comes anywhere between two polls
+		realtime.Jitter(8*time.Second + rand.N(2*time.Second))
 		began := time.Now()
 		fault()
 		ticks := time.NewTicker(100 * time.Millisecond)
@@ -193,7 +200,8 @@ func (t *turn) faults() map[string]float64 {
 		l.setLatency(0)
 		if *engine != "" {
 			hide, restore := func() { t.renameData("orders", "hidden") }, func() { t.renameData("hidden", "orders") }
-			costs["failed-read-s"] += shows(func() { hide(); t.readFromDisk(data, "document"); restore() }, hasProblem(rebalance.NodeDiskFailing)) / times
+			costs["failed-read-s"] += shows(func() { hide(); t.readFromDisk(data, "document"); restore() },
+				hasProblem(rebalance.NodeDiskFailing)) / times
 			costs["failed-write-s"] += shows(func() { hide(); write() }, hasProblem(rebalance.NodeFull)) / times
 			restore()
 		}
@@ -208,7 +216,8 @@ func hasProblem(problem rebalance.NodeProblem) func(control.Status) bool {
 	}
 }
 
-// renameData renames a bucket's directory on every node. Couchstore opens a file for each operation, so its reads and writes then fail.
+// renameData renames a bucket's directory on every node. Couchstore opens a file for each
+// operation, so its reads and writes then fail.
 func (t *turn) renameData(from, to string) {
 	for _, p := range t.engines {
 		dir := t.path("cluster/" + p.name + "/engine/data")
@@ -216,7 +225,8 @@ func (t *turn) renameData(from, to string) {
 	}
 }
 
-// readFromDisk makes an engine read a document from disk. The engine doesn't count that as a client's request, so the bucket stays idle.
+// readFromDisk makes an engine read a document from disk. The engine doesn't count that as a
+// client's request, so the bucket stays idle.
 func (t *turn) readFromDisk(data *kvclient.Client, key string) {
 	require.NoError(t.t, data.Do(t.t.Context(), key, func(ctx context.Context, c *kv.Client, vb uint16) error {
 		return c.Stats(ctx, fmt.Sprint("vkey ", key, " ", vb), func(string, string) {})

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// client is the part of a third-party client that a test's writers and readers use. An error ends the test: the client
-// itself has already retried whatever it could.
+// client is the part of a third-party client that a test's writers and readers use. An error ends
+// the test: the client itself has already retried whatever it could.
 type client interface {
 	set(key, value string) error
 	remove(key string) error
@@ -22,8 +22,8 @@ const (
 	writers = 4
 	// keysOfWriter is the number of keys that a writer cycles through; no other writer uses them.
 	keysOfWriter = 150
-	// enough is the number of operations per writer before the rebalance, and after it; enoughDurable is that of
-	// durable ones, which take longer.
+	// enough is the number of operations per writer before the rebalance, and after it;
+	// enoughDurable is that of durable ones, which take longer.
 	enough        = 2 * keysOfWriter
 	enoughDurable = 40
 )
@@ -43,7 +43,8 @@ type work struct {
 	failed  error
 }
 
-// writeThroughRebalances has clients write before, during and after rebalances, and returns what they wrote.
+// writeThroughRebalances has clients write before, during and after rebalances, and returns what
+// they wrote.
 func (w *world) writeThroughRebalances(c client) map[string]string {
 	w.t.Helper()
 	return w.writeThrough(c, enough)

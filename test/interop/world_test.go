@@ -119,8 +119,8 @@ type version struct {
 // versions are the newest versions of all keys in one vbucket.
 type versions map[string]version
 
-// activeVersions returns the newest version of every key on the actives, by vbucket. It is read over DCP, with our own
-// codec.
+// activeVersions returns the newest version of every key on the actives, by vbucket. It is read
+// over DCP, with our own codec.
 func (w *world) activeVersions() []versions {
 	w.t.Helper()
 	chains := w.chains

@@ -1,6 +1,7 @@
-// Package long tells tests whether the build tag "long" is set. Without it, an expensive suite runs only a case or two, so that "go test ./..." stays quick.
-// .ci/run and .ci/soak set the tag. A test that takes more than a third of a second calls [Only]. A file whose tests are all expensive has the tag as its build
-// constraint.
+// Package long tells tests whether the build tag "long" is set. Without it, an expensive suite runs
+// only a case or two, so that "go test ./..." stays quick. .ci/run and .ci/soak set the tag. A test
+// that takes more than a third of a second calls [Only]. A file whose tests are all expensive has
+// the tag as its build constraint.
 package long
 
 import (
@@ -18,7 +19,8 @@ func Choose[T any](quick, full T) T {
 	return quick
 }
 
-// Runs reports whether the case with this name should run: all cases do if the tag is set, and otherwise only the quick ones.
+// Runs reports whether the case with this name should run: all cases do if the tag is set, and
+// otherwise only the quick ones.
 func Runs(name string, quick ...string) bool { return Enabled || slices.Contains(quick, name) }
 
 // Only skips an expensive test unless the tag is set.

@@ -76,7 +76,8 @@ func TestTheManagerShowsTheTreesOfItsAgents(t *testing.T) {
 	})
 }
 
-// incarnations returns the incarnation of each replication, which changes when the replication is restarted.
+// incarnations returns the incarnation of each replication, which changes when the replication is
+// restarted.
 func incarnations(ctx context.Context, t *testing.T, c *rebalance.Cluster) map[string]string {
 	found := map[string]string{}
 	for _, r := range c.Replications(ctx) {
@@ -114,8 +115,8 @@ func TestReplicationContinuesWithoutAManager(t *testing.T) {
 	assert.Equal(t, before, incarnations(w.Ctx, t, next))
 }
 
-// Nodes get agents one by one, get others, and lose them, while a client writes. No write is lost, and no two agents replicate
-// into the same node.
+// Nodes get agents one by one, get others, and lose them, while a client writes. No write is lost,
+// and no two agents replicate into the same node.
 func TestNodesMoveToAgentsAndBack(t *testing.T) {
 	long.Only(t)
 	a := clustertest.Agents{}
@@ -191,7 +192,8 @@ func TestAManagerStopsWhenItsAgentsFollowAnother(t *testing.T) {
 	w.RequireDocuments(written)
 }
 
-// The store is replaced with an old copy. Agents refuse its manager until an operator sets Supersede.
+// The store is replaced with an old copy. Agents refuse its manager until an operator sets
+// Supersede.
 func TestAManagerOnAnOldCopyOfTheStoreOnlyLeadsWithSupersede(t *testing.T) {
 	long.Only(t)
 	a := clustertest.Agents{}
@@ -252,7 +254,8 @@ func TestANodesAddressAndAgentMustLeadToTheSameEngine(t *testing.T) {
 	require.NoError(t, w.Cluster.AddNode(w.Ctx, n2))
 }
 
-// The next manager's configuration has no agents. It replicates by itself, and releases the agents that still run.
+// The next manager's configuration has no agents. It replicates by itself, and releases the agents
+// that still run.
 func TestAManagerTakesAllNodesBackFromTheirAgents(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a := clustertest.Agents{}

@@ -62,7 +62,8 @@ func TestReconfigureAppliesWhatItCanAndListsWhatNeedsARestart(t *testing.T) {
 	assert.Len(t, w.Cluster.Nodes(), 3)
 }
 
-// With etcd a manager has no nodes in its configuration. When it goes back to a file, the old list must not undo commands.
+// With etcd a manager has no nodes in its configuration. When it goes back to a file, the old list
+// must not undo commands.
 func TestAConfigurationWithoutNodesDoesNotBringRemovedNodesBack(t *testing.T) {
 	t.Parallel()
 	kept := store.NewMemory()

@@ -112,8 +112,11 @@ func TestLoginsWorkWhileANodeIsFrozen(t *testing.T) {
 
 func TestANodeOfAnotherClusterIsNotUsedToCheckLogins(t *testing.T) {
 	w := clustertest.New(t, 1, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 4})
-	other := &clustertest.World{T: t, Ctx: w.Ctx, Cluster: clustertest.Open(t, rebalance.Config{Nodes: []rebalance.Node{w.Node("n0")}, Credentials: clustertest.Admin})}
-	require.ErrorAs(t, other.Cluster.CreateBucket(w.Ctx, rebalance.BucketConfig{Name: "sessions", VBuckets: 4}), new(*rebalance.NodeTakenError))
+	other := &clustertest.World{T: t, Ctx: w.Ctx, Cluster: clustertest.Open(t, rebalance.Config{
+		Nodes: []rebalance.Node{w.Node("n0")}, Credentials: clustertest.Admin,
+	})}
+	require.ErrorAs(t, other.Cluster.CreateBucket(w.Ctx, rebalance.BucketConfig{Name: "sessions", VBuckets: 4}),
+		new(*rebalance.NodeTakenError))
 	assert.Equal(t, http.StatusOK, statusOf(w, "/whoami", clustertest.Admin.Password))
 	assert.NotEqual(t, http.StatusOK, statusOf(other, "/whoami", clustertest.Admin.Password))
 }
@@ -144,7 +147,8 @@ func TestTheManagementPortStreamsChangesOfTheMap(t *testing.T) {
 	}
 }
 
-// Clients ignore a map whose revision they know. So the manager's address in the map must stay valid, or be published with a new revision.
+// Clients ignore a map whose revision they know. So the manager's address in the map must stay
+// valid, or be published with a new revision.
 func TestClientsFindARestartedManager(t *testing.T) {
 	kept := store.NewMemory()
 	w := clustertest.New(t, 1, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 4}, func(c *rebalance.Config) { c.Store = kept })
@@ -164,7 +168,8 @@ func TestClientsFindARestartedManager(t *testing.T) {
 	require.NoError(t, err)
 	changes, err := buckets.Watch(w.Ctx, "orders")
 	require.NoError(t, err)
-	for doc, err := buckets.Get(w.Ctx, "orders"); doc.Clients.Management != again.ManagementAddr(); doc, err = buckets.Get(w.Ctx, "orders") {
+	for doc, err := buckets.Get(w.Ctx,
+		"orders"); doc.Clients.Management != again.ManagementAddr(); doc, err = buckets.Get(w.Ctx, "orders") {
 		require.NoError(t, err)
 		<-changes
 	}

@@ -23,7 +23,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// outdatedStore is three nodes with a rebalanced bucket, and a copy of the store from before the rebalance.
+// outdatedStore is three nodes with a rebalanced bucket, and a copy of the store from before the
+// rebalance.
 type outdatedStore struct {
 	t     *testing.T
 	named []func(name string) rebalance.Node
@@ -40,7 +41,9 @@ func (a *outdatedStore) nodes() (nodes []rebalance.Node) {
 }
 
 func newOutdatedStore(t *testing.T) *outdatedStore {
-	a := &outdatedStore{t: t, named: []func(string) rebalance.Node{clustertest.StartEngine(t), clustertest.StartEngine(t), clustertest.StartEngine(t)}}
+	a := &outdatedStore{
+		t: t, named: []func(string) rebalance.Node{clustertest.StartEngine(t), clustertest.StartEngine(t), clustertest.StartEngine(t)},
+	}
 	cluster, err := rebalance.Open(t.Context(), rebalance.Config{Name: "shop", Nodes: a.nodes()[:2]})
 	require.NoError(t, err)
 	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}))
@@ -143,7 +146,8 @@ func TestABucketIsAdoptedAfterTheStoreWasLost(t *testing.T) {
 	a.requireAdoption(cluster)
 }
 
-// republish replaces a node's map with one that is older by some revisions and has another first chain.
+// republish replaces a node's map with one that is older by some revisions and has
+// another first chain.
 func republish(t *testing.T, node rebalance.Node, older float64) {
 	t.Helper()
 	client, err := kv.Connect(t.Context(), kv.Endpoint{Node: node.Name, Addr: node.Addr}, "orders")
@@ -175,12 +179,13 @@ func TestAdoptionWaitsForTheNodeWithTheNewestMap(t *testing.T) {
 	republish(t, a.nodes()[1], 1)
 	down := new(atomic.Bool)
 	down.Store(true)
-	cluster := clustertest.Open(t, rebalance.Config{Store: a.store(true), Nodes: a.nodes(), Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-		if down.Load() && addr == a.nodes()[2].Addr {
-			return nil, errors.New("no route to host")
-		}
-		return (&net.Dialer{}).DialContext(ctx, network, addr)
-	}})
+	cluster := clustertest.Open(t,
+		rebalance.Config{Store: a.store(true), Nodes: a.nodes(), Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if down.Load() && addr == a.nodes()[2].Addr {
+				return nil, errors.New("no route to host")
+			}
+			return (&net.Dialer{}).DialContext(ctx, network, addr)
+		}})
 	report, err := cluster.Janitor(t.Context())
 	require.NoError(t, err)
 	var older *rebalance.StoreOlderError

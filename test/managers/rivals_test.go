@@ -20,7 +20,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// rivals returns two managers. The second runs on a copy of the first one's store: a copy of the file, or a restored backup.
+// rivals returns two managers. The second runs on a copy of the first one's store: a copy of the
+// file, or a restored backup.
 func rivals(t *testing.T, file bool, replicas int) (first, second *rebalance.Cluster) {
 	t.Helper()
 	open := func(path string) store.Store {
@@ -51,13 +52,15 @@ func rivals(t *testing.T, file bool, replicas int) (first, second *rebalance.Clu
 	return first, clustertest.Open(t, config)
 }
 
-// hasGivenWay reports whether a manager has stopped its workers, and says that another one has taken over.
+// hasGivenWay reports whether a manager has stopped its workers, and says that another one has
+// taken over.
 func hasGivenWay(t *testing.T, manager *rebalance.Cluster) bool {
 	t.Helper()
 	status, err := manager.Status(t.Context())
 	require.NoError(t, err)
 	tree, err := manager.Tree(t.Context())
-	return err == nil && !slices.Contains(ids(tree), "orders on n0") && strings.Contains(status.Buckets[0].Hold, "another manager has taken over")
+	return err == nil && !slices.Contains(ids(tree), "orders on n0") &&
+		strings.Contains(status.Buckets[0].Hold, "another manager has taken over")
 }
 
 // Either manager may win the connections, and either may be the first with a newer map.
@@ -68,7 +71,8 @@ func TestOneOfTwoManagersOnCopiesOfAStoreGivesWay(t *testing.T) {
 	})
 }
 
-// A restore starts a new generation of maps. Without replicas, the first manager has no connection to lose, so only the map reveals its rival.
+// A restore starts a new generation of maps. Without replicas, the first manager has no connection
+// to lose, so only the map reveals its rival.
 func TestAManagerGivesWayToOneOnARestoredBackup(t *testing.T) {
 	t.Parallel()
 	for name, replicas := range map[string]int{"with a replica": 1, "without replicas": 0} {

@@ -25,7 +25,8 @@ func TestARestartedEngineServesNoClientsUntilItHasTheUsers(t *testing.T) {
 	long.Only(t)
 	ctx := t.Context()
 	node, err := kvnode.Start(kvnode.Options{
-		Name: "n0", User: clustertest.Admin.User, Password: clustertest.Admin.Password, Dir: t.TempDir(), DiskNoSync: true, BucketsOnDemand: true,
+		Name: "n0", User: clustertest.Admin.User, Password: clustertest.Admin.Password,
+		Dir: t.TempDir(), DiskNoSync: true, BucketsOnDemand: true,
 	})
 	require.NoError(t, err)
 	defer node.Close()
@@ -43,7 +44,9 @@ func TestARestartedEngineServesNoClientsUntilItHasTheUsers(t *testing.T) {
 	defer agent.Close(ctx)
 	maps := store.NewMemory()
 	defer maps.Close()
-	c, err := rebalance.Open(ctx, rebalance.Config{Nodes: []rebalance.Node{{Name: "n0", Addr: node.Addr(), Agent: agent.Addr()}}, Credentials: clustertest.Admin, Store: maps})
+	c, err := rebalance.Open(ctx, rebalance.Config{
+		Nodes: []rebalance.Node{{Name: "n0", Addr: node.Addr(), Agent: agent.Addr()}}, Credentials: clustertest.Admin, Store: maps,
+	})
 	require.NoError(t, err)
 	defer c.Close(ctx)
 	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 1}))
@@ -96,7 +99,9 @@ func TestTheAgentsUserCannotBeAdded(t *testing.T) {
 	defer agent.Close(ctx)
 	maps := store.NewMemory()
 	defer maps.Close()
-	c, err := rebalance.Open(ctx, rebalance.Config{Nodes: []rebalance.Node{{Name: "n0", Addr: node.Addr(), Agent: agent.Addr()}}, Store: maps})
+	c, err := rebalance.Open(ctx, rebalance.Config{
+		Nodes: []rebalance.Node{{Name: "n0", Addr: node.Addr(), Agent: agent.Addr()}}, Store: maps,
+	})
 	require.NoError(t, err)
 	defer c.Close(ctx)
 	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 1}))

@@ -1,5 +1,5 @@
-// Package memnet is an in-memory network for tests. It works in the virtual time of testing/synctest, and its connections can be slow, stall
-// and break.
+// Package memnet is an in-memory network for tests. It works in the virtual time of
+// testing/synctest, and its connections can be slow, stall and break.
 package memnet
 
 import (
@@ -20,17 +20,20 @@ const window = 256 << 10
 // Observer is the name of a dialer whose connections have no latency.
 const Observer = "observer"
 
-// Network connects dialers with listeners, by address. A dialer has a name, so that a fault can affect only its connections.
+// Network connects dialers with listeners, by address. A dialer has a name, so that a fault can
+// affect only its connections.
 type Network struct {
 	mu        sync.Mutex
 	latency   time.Duration // from 0 to this, random for each write
 	rng       *rand.Rand
 	listeners map[string]*listener
 	conns     map[*conn]struct{}
-	// closed are the addresses that a dialer cannot reach, by dialer; stalled those with a stalled connection.
+	// closed are the addresses that a dialer cannot reach, by dialer; stalled those with a stalled
+	// connection.
 	closed  map[[2]string]bool
 	stalled map[[2]string]bool
-	// slow are the routes on which the dialer receives slowly, and slowOut those on which it sends slowly.
+	// slow are the routes on which the dialer receives slowly, and slowOut those on
+	// which it sends slowly.
 	slow, slowOut map[[2]string]bool
 }
 
@@ -58,7 +61,8 @@ func (n *Network) Listen(addr string) net.Listener {
 }
 
 // Forward hands the connections of a real socket to the listener with the same address, and returns
-// the error of the socket's Accept. No fault affects these connections. They are closed if nothing listens, or if done is closed before they are accepted.
+// the error of the socket's Accept. No fault affects these connections. They are closed if nothing
+// listens, or if done is closed before they are accepted.
 func (n *Network) Forward(socket net.Listener, done <-chan struct{}) error {
 	for {
 		c, err := socket.Accept()
@@ -137,7 +141,8 @@ func (n *Network) Reset(who, addr string) {
 	}
 }
 
-// Forbid resets the connections from who to addr, and refuses new ones until it is called with forbidden set to false.
+// Forbid resets the connections from who to addr, and refuses new ones until it is called with
+// forbidden set to false.
 func (n *Network) Forbid(who, addr string, forbidden bool) {
 	n.mu.Lock()
 	n.closed[[2]string{who, addr}] = forbidden
@@ -157,8 +162,9 @@ func (n *Network) Stall(who, addr string, stalled bool) {
 	}
 }
 
-// Slow halves the speed at which who receives from addr, until it is called with slow set to false. Data keeps arriving, but falls further and
-// further behind: what is sent after 10 s arrives after 20 s.
+// Slow halves the speed at which who receives from addr, until it is called with slow set to false.
+// Data keeps arriving, but falls further and further behind: what is sent after 10 s arrives after
+// 20 s.
 func (n *Network) Slow(who, addr string, slow bool) {
 	n.mu.Lock()
 	n.slow[[2]string{who, addr}] = slow
@@ -178,8 +184,8 @@ func (n *Network) SlowSending(who, addr string, slow bool) {
 	}
 }
 
-// Lose holds up the data of the open connections from who to addr forever, like a firewall that has dropped their state. New connections
-// work.
+// Lose holds up the data of the open connections from who to addr forever, like a firewall that has
+// dropped their state. New connections work.
 func (n *Network) Lose(who, addr string) {
 	for _, c := range n.between(who, addr) {
 		c.stall(true)

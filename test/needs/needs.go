@@ -1,5 +1,5 @@
-// Package needs skips a test that can't run here, and says what is missing. That is the only reason to skip a test, so the linter forbids Skip
-// elsewhere.
+// Package needs skips a test that can't run here, and says what is missing. That is the only reason
+// to skip a test, so the linter forbids Skip elsewhere.
 package needs
 
 import (

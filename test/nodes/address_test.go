@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// A node that was shut down comes back at another address, with its files. The manager, replications and clients all switch to that address.
+// A node that was shut down comes back at another address, with its files. The manager,
+// replications and clients all switch to that address.
 func TestANodeMovesToAnotherAddress(t *testing.T) {
 	long.Only(t)
 	folders := map[string]string{}
@@ -45,17 +46,22 @@ func TestANodeMovesToAnotherAddress(t *testing.T) {
 
 	script := fault.NewScript(1)
 	moved, err := kvnode.Start(kvnode.Options{
-		Name: "n1", User: clustertest.Admin.User, Password: clustertest.Admin.Password, Dir: folders["n1"], DiskNoSync: true, BucketsOnDemand: true, Faults: script,
+		Name: "n1", User: clustertest.Admin.User, Password: clustertest.Admin.Password,
+		Dir: folders["n1"], DiskNoSync: true, BucketsOnDemand: true, Faults: script,
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = moved.Close() })
 	w.Nodes["n1"] = moved
 	w.ForgetClient("n1")
-	_, err = script.Add(fault.Rule{Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpCreateBucket}}, Times: 1, Do: fault.Close{How: fault.RST}})
+	_, err = script.Add(fault.Rule{Match: fault.Match{
+		Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpCreateBucket},
+	}, Times: 1, Do: fault.Close{How: fault.RST}})
 	require.NoError(t, err)
-	_, err = script.Add(fault.Rule{Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpCreateBucket}, Where: func(f mcbp.Frame) bool {
-		return !strings.Contains(string(f.Value()), "collection_manifest=") // an 8.0 engine would serve without the collections
-	}}, Do: fault.Answer{Status: mcbp.StatusInvalid}})
+	_, err = script.Add(fault.Rule{
+		Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpCreateBucket}, Where: func(f mcbp.Frame) bool {
+			return !strings.Contains(string(f.Value()), "collection_manifest=") // an 8.0 engine would serve without the collections
+		}}, Do: fault.Answer{Status: mcbp.StatusInvalid},
+	})
 	require.NoError(t, err)
 	var failed *rebalance.NodeError
 	require.ErrorAs(t, w.Cluster.EditNode(w.Ctx, "n1", rebalance.NodeEdit{Addr: moved.Addr()}), &failed, "another attempt may do better")

@@ -16,16 +16,21 @@ import (
 func TestAnEnginesLogIsReadThroughItsAgent(t *testing.T) {
 	ctx, folder := t.Context(), t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(folder, "log"), 0o700))
-	require.NoError(t, os.WriteFile(filepath.Join(folder, "log", "memcached.log.000000.txt"), []byte("2025-01-02T03:04:05 slow: <ud>key</ud>\n"), 0o600))
+	require.NoError(t,
+		os.WriteFile(filepath.Join(folder, "log", "memcached.log.000000.txt"), []byte("2025-01-02T03:04:05 slow: <ud>key</ud>\n"), 0o600))
 	node, err := kvnode.Start(kvnode.Options{Name: "n0"})
 	require.NoError(t, err)
 	defer node.Close()
-	agent, err := rebalance.OpenAgent(ctx, rebalance.AgentConfig{Node: "n0", Engine: node.Addr(), Listen: "127.0.0.1:0", EngineFolder: folder})
+	agent, err := rebalance.OpenAgent(ctx, rebalance.AgentConfig{
+		Node: "n0", Engine: node.Addr(), Listen: "127.0.0.1:0", EngineFolder: folder,
+	})
 	require.NoError(t, err)
 	defer agent.Close(ctx)
 	maps := store.NewMemory()
 	defer maps.Close()
-	c, err := rebalance.Open(ctx, rebalance.Config{Nodes: []rebalance.Node{{Name: "n0", Addr: node.Addr(), Agent: agent.Addr()}}, Store: maps})
+	c, err := rebalance.Open(ctx, rebalance.Config{
+		Nodes: []rebalance.Node{{Name: "n0", Addr: node.Addr(), Agent: agent.Addr()}}, Store: maps,
+	})
 	require.NoError(t, err)
 	defer c.Close(ctx)
 	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 1}))

@@ -68,7 +68,8 @@ func TestAnEngineOfAnotherClusterIsRefusedWithThatClustersName(t *testing.T) {
 	require.NoError(t, first.AddNode(t.Context(), other("n2")))
 }
 
-// A store from before engines had identities may list one engine under two names. The janitor would make each vbucket active and replica in turn.
+// A store from before engines had identities may list one engine under two names. The janitor would
+// make each vbucket active and replica in turn.
 func TestAnEngineWithTwoNamesIsLeftAloneUntilOneIsRemoved(t *testing.T) {
 	one := clustertest.StartEngine(t)
 	other, err := kvnode.Start(kvnode.Options{Name: "other"})
@@ -76,7 +77,9 @@ func TestAnEngineWithTwoNamesIsLeftAloneUntilOneIsRemoved(t *testing.T) {
 	t.Cleanup(func() { assert.NoError(t, other.Close()) })
 	kept := store.NewMemory()
 	t.Cleanup(func() { assert.NoError(t, kept.Close()) })
-	before, err := rebalance.Open(t.Context(), rebalance.Config{Store: kept, Nodes: []rebalance.Node{one("n1"), {Name: "n2", Addr: other.Addr()}}})
+	before, err := rebalance.Open(t.Context(), rebalance.Config{
+		Store: kept, Nodes: []rebalance.Node{one("n1"), {Name: "n2", Addr: other.Addr()}},
+	})
 	require.NoError(t, err)
 	bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}
 	require.NoError(t, before.CreateBucket(t.Context(), bucket))

@@ -25,16 +25,21 @@ func TestAgentsReportTheResourcesOfTheirMachine(t *testing.T) {
 		node, err := kvnode.Start(kvnode.Options{Name: name})
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, node.Close()) })
-		agent, err := rebalance.OpenAgent(ctx, rebalance.AgentConfig{Node: name, Engine: node.Addr(), Listen: "127.0.0.1:0", EngineFolder: t.TempDir()})
+		agent, err := rebalance.OpenAgent(ctx, rebalance.AgentConfig{
+			Node: name, Engine: node.Addr(), Listen: "127.0.0.1:0", EngineFolder: t.TempDir(),
+		})
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, agent.Close(context.Background())) })
 		nodes = append(nodes, rebalance.Node{Name: name, Addr: node.Addr(), Agent: agent.Addr()})
 	}
-	c, err := rebalance.Open(ctx, rebalance.Config{Store: store.NewMemory(), Nodes: nodes[:1], Management: rebalance.Management{Disabled: true}})
+	c, err := rebalance.Open(ctx, rebalance.Config{
+		Store: store.NewMemory(), Nodes: nodes[:1], Management: rebalance.Management{Disabled: true},
+	})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close(context.Background())) })
 	await := func(holds func(rebalance.Status) bool) (status rebalance.Status) {
-		require.Eventually(t, func() bool { status, err = c.Status(ctx); return err == nil && holds(status) }, time.Minute, 10*time.Millisecond)
+		require.Eventually(t, func() bool { status, err = c.Status(ctx); return err == nil && holds(status) },
+			time.Minute, 10*time.Millisecond)
 		return status
 	}
 	require.NoError(t, c.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 4}))

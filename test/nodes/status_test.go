@@ -97,7 +97,8 @@ func TestStatusSaysWhatARebalanceWouldMove(t *testing.T) {
 	assert.Zero(t, toMove())
 }
 
-// requireVBucketCounts requires that the status and the metrics have these counts of vbuckets, and no other problems.
+// requireVBucketCounts requires that the status and the metrics have these counts of vbuckets, and
+// no other problems.
 func requireVBucketCounts(w *clustertest.World, registry *prometheus.Registry, want map[string]int) {
 	w.T.Helper()
 	families, err := registry.Gather()
@@ -114,7 +115,9 @@ func requireVBucketCounts(w *clustertest.World, registry *prometheus.Registry, w
 	status, err := w.Cluster.Status(w.Ctx)
 	require.NoError(w.T, err)
 	summary := status.Buckets[0].Map
-	require.Equal(w.T, []int{want["not_durable"], want["too_few_replicas"], want["out_of_sync"]}, []int{summary.NotDurable, summary.Short, summary.OutOfSync})
+	require.Equal(w.T, []int{want["not_durable"], want["too_few_replicas"], want["out_of_sync"]}, []int{
+		summary.NotDurable, summary.Short, summary.OutOfSync,
+	})
 }
 
 // Each of four nodes has four actives and four replicas.
@@ -143,7 +146,8 @@ func TestALostMachineIsReportedUntilItsReplicasAreRebuilt(t *testing.T) {
 	})
 }
 
-// The janitor's interval is an hour here. Once it has seen the link hang, it keeps polling until the replicas are in sync.
+// The janitor's interval is an hour here. Once it has seen the link hang, it keeps polling until
+// the replicas are in sync.
 func TestAHangingLinkIsReportedUntilItsReplicasHaveCaughtUp(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
@@ -164,13 +168,15 @@ func TestAHangingLinkIsReportedUntilItsReplicasHaveCaughtUp(t *testing.T) {
 	})
 }
 
-// The replica on n1 forgets three durable writes, and gets them again in a backfill. It is then in sync, but confirms nothing yet.
+// The replica on n1 forgets three durable writes, and gets them again in a backfill. It is then in
+// sync, but confirms nothing yet.
 func TestAClusterIsNotHealthyWhileDurableWritesWaitForABackfillToReachTheDisk(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a, registry := clustertest.Agents{}, prometheus.NewRegistry()
 		backfilling := func(o *kvnode.Options) { clustertest.LikeRealEngines(t)(o); o.CheckpointItems = 2 }
-		w := clustertest.NewWith(t, 2, 2, clustertest.Orders, backfilling, a.OnMembers(t), func(c *rebalance.Config) { c.Metrics = registry })
+		w := clustertest.NewWith(t, 2, 2, clustertest.Orders, backfilling,
+			a.OnMembers(t), func(c *rebalance.Config) { c.Metrics = registry })
 		w.RequireDocuments(w.Write(16, ""))
 		vb := uint16(slices.IndexFunc(w.Map(), func(c vbmap.Chain) bool { return c.Active() == "n0" }))
 		write := func(key string) error {
@@ -208,13 +214,15 @@ func TestAClusterIsNotHealthyWhileDurableWritesWaitForABackfillToReachTheDisk(t 
 	})
 }
 
-// After the restart of n0, n1 can't connect to it. Later runs of the janitor would have to wait for this one.
+// After the restart of n0, n1 can't connect to it. Later runs of the janitor would have to wait for
+// this one.
 func TestTheJanitorReportsAHangingLinkWithoutWaitingForIt(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a, registry := clustertest.Agents{}, prometheus.NewRegistry()
 		bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}
-		w := clustertest.NewWith(t, 3, 3, bucket, clustertest.LikeRealEngines(t), a.OnMembers(t), func(c *rebalance.Config) { c.Metrics = registry })
+		w := clustertest.NewWith(t, 3, 3, bucket, clustertest.LikeRealEngines(t),
+			a.OnMembers(t), func(c *rebalance.Config) { c.Metrics = registry })
 		written := w.Write(100, "")
 		w.RequireDocuments(written)
 		events := w.Cluster.Events().Subscribe(1000)

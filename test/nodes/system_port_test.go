@@ -46,7 +46,8 @@ func secondPort(t *testing.T, addr string) int {
 
 func portNumber(addr string) int { return int(netip.MustParseAddrPort(addr).Port()) }
 
-// withAndWithoutAgents runs a test for both ways to reach nodes. agent returns the address of a node's new agent, or "".
+// withAndWithoutAgents runs a test for both ways to reach nodes. agent returns the address of a
+// node's new agent, or "".
 func withAndWithoutAgents(t *testing.T, test func(t *testing.T, option clustertest.Option, agent func(rebalance.Node) string)) {
 	t.Run("without agents", func(t *testing.T) { test(t, func(*rebalance.Config) {}, func(rebalance.Node) string { return "" }) })
 	t.Run("with agents", func(t *testing.T) {

@@ -20,7 +20,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// newFaultyWorld starts three members and a fourth node. Their replications suffer one fault once the returned plan is armed.
+// newFaultyWorld starts three members and a fourth node. Their replications suffer one fault once
+// the returned plan is armed.
 func newFaultyWorld(t *testing.T, kind fault.Kind, options ...clustertest.Option) (*clustertest.World, *fault.Plan) {
 	t.Helper()
 	faults := fault.New(fault.Options{Kind: kind, VB: fault.AnyVBucket, Log: clustertest.Log()})
@@ -32,7 +33,8 @@ func TestRebalanceFailsAtOnceWithTheTrueCauseAndTheNextOneCompletes(t *testing.T
 		kind fault.Kind
 		// restarts says whether a connection crashes.
 		restarts bool
-		// named says whether the fault identifies a vbucket. A closed socket or a made-up opaque does not.
+		// named says whether the fault identifies a vbucket. A closed socket or a made-up opaque
+		// does not.
 		named bool
 		cause string
 	}{
@@ -120,8 +122,8 @@ func TestALateStreamEndOfAnEarlierStreamDisturbsNothing(t *testing.T) {
 	w.RequireClean()
 }
 
-// A link that crashes too often is stopped by its supervisor, and started again after a delay. The rebalance still reports the crash as its cause,
-// and the next rebalance can run.
+// A link that crashes too often is stopped by its supervisor, and started again after a delay. The
+// rebalance still reports the crash as its cause, and the next rebalance can run.
 func TestTheCauseIsReportedEvenIfALinkExceedsItsRestartLimit(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {

@@ -83,7 +83,8 @@ func TestExistingCopiesNeedNoAdditionalRoom(t *testing.T) {
 	w.RequireDocuments(written)
 }
 
-// Near its quota, an engine refuses new streams. In each case, one step of the moves from n0 to n2 is refused.
+// Near its quota, an engine refuses new streams. In each case, one step of the moves from n0 to n2
+// is refused.
 func TestAMoveWaitsUntilItsProducerHasMemoryForAStream(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {

@@ -59,7 +59,8 @@ func started(events *actors.Subscription[rebalance.Event]) (count int) {
 	}
 }
 
-// Every other move is aborted as soon as it has begun. The others complete, and a node that was to leave stays as long as it holds a copy.
+// Every other move is aborted as soon as it has begun. The others complete, and a node that was to
+// leave stays as long as it holds a copy.
 func TestAbortedMovesLoseNoDocuments(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := clustertest.New(t, 4, 4, clustertest.Orders)
@@ -113,8 +114,8 @@ func TestAbortedMovesLoseNoDocuments(t *testing.T) {
 	})
 }
 
-// With a limit far below the size of a vbucket, one vbucket moves and the others wait. The counted bytes exceed the size of the copied documents,
-// because frames have headers.
+// With a limit far below the size of a vbucket, one vbucket moves and the others wait. The counted
+// bytes exceed the size of the copied documents, because frames have headers.
 func TestAThrottleHoldsMovesBackUntilItIsLifted(t *testing.T) {
 	w := clustertest.New(t, 4, 3, clustertest.Orders, func(c *rebalance.Config) { c.Throttle.BytesPerSecond = 16 })
 	written := w.Write(400, strings.Repeat("long ", 1000))

@@ -25,7 +25,8 @@ func requireBlamed(t *testing.T, report *rebalance.Report, problems ...rebalance
 	assert.Contains(t, report.Message, "node n1 is ")
 }
 
-// A frozen node keeps its connections open and says nothing. Every wait for it would last for minutes.
+// A frozen node keeps its connections open and says nothing. Every wait for it would
+// last for minutes.
 func TestARebalanceFailsIfANodeFreezes(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
@@ -71,7 +72,8 @@ func TestARebalanceFailsIfANodeFreezes(t *testing.T) {
 func TestRebalanceNamesADeadNode(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
-		w := clustertest.NewWith(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 256, Replicas: 1}, func(o *kvnode.Options) { o.Dir = t.TempDir() })
+		w := clustertest.NewWith(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 256, Replicas: 1},
+			func(o *kvnode.Options) { o.Dir = t.TempDir() })
 		run, err := w.Cluster.Rebalance(w.Ctx, rebalance.Request{Keep: []string{"n0"}})
 		require.NoError(t, err)
 		for range run.Progress() {
@@ -103,7 +105,8 @@ func TestRebalanceNamesAFullNode(t *testing.T) {
 	})
 }
 
-// An engine's memory fills up while its disk writes a large batch, and no seqno is persisted before the end of that batch.
+// An engine's memory fills up while its disk writes a large batch, and no seqno is persisted before
+// the end of that batch.
 func TestARebalanceWaitsForAFullNodeThatHasDataToPersist(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
@@ -131,7 +134,8 @@ func TestARebalanceWaitsForAFullNodeThatHasDataToPersist(t *testing.T) {
 	}
 }
 
-// The janitor names the node that it waits for, and repairs the vbuckets that don't depend on that node.
+// The janitor names the node that it waits for, and repairs the vbuckets that don't
+// depend on that node.
 func TestADeadNodeFailsTheRebalanceButOtherVBucketsAreServed(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {

@@ -102,7 +102,8 @@ func TestProgressNeverFallsAndEndsWithTheRun(t *testing.T) {
 	require.NoError(t, run.Stop(w.Ctx), "it has ended already")
 }
 
-// A rebalance is stopped after different numbers of moves. It ends in time, the janitor repairs the bucket, and the next rebalance completes.
+// A rebalance is stopped after different numbers of moves. It ends in time, the janitor repairs the
+// bucket, and the next rebalance completes.
 func TestARebalanceThatIsStoppedAtAnyPointCanBeRepeated(t *testing.T) {
 	long.Only(t)
 	t.Parallel()

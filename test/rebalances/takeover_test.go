@@ -17,9 +17,9 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// A connection breaks at one of a takeover's messages, under writes. Every vbucket is served again, by one node, and no
-// write that was acknowledged is lost: so none was acknowledged by two. It runs in virtual time, because on a busy machine the
-// nodes would count as frozen.
+// A connection breaks at one of a takeover's messages, under writes. Every vbucket is served again,
+// by one node, and no write that was acknowledged is lost: so none was acknowledged by two. It runs
+// in virtual time, because on a busy machine the nodes would count as frozen.
 func TestHistory_18_ATakeoverThatBreaksAtAnyMessageLosesNoWrite(t *testing.T) {
 	long.Only(t)
 	t.Parallel()

@@ -39,7 +39,8 @@ func newSystem() *actor.ActorSystem {
 	return system
 }
 
-// watch prints the notifications about a process. It uses nothing of Shearpin but the ID of the actor that knows exit reasons.
+// watch prints the notifications about a process. It uses nothing of Shearpin but the ID of the
+// actor that knows exit reasons.
 func watch(replicator *actor.PID) {
 	done := make(chan struct{})
 	newSystem().Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {

@@ -37,7 +37,8 @@ type cluster struct {
 	faults  *fault.Script
 }
 
-// failingStore can refuse all writes. The manager still gives a restarted engine its bucket then, but can't repair it.
+// failingStore can refuse all writes. The manager still gives a restarted engine its bucket then,
+// but can't repair it.
 type failingStore struct {
 	store.Store
 	fails atomic.Bool
@@ -66,10 +67,15 @@ func inClusterOf(t *testing.T, bucket rebalance.BucketConfig, latency time.Durat
 func withoutBucket(t *testing.T, nodes int, latency time.Duration, test func(t *testing.T, c *cluster)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		c := &cluster{t: t, network: memnet.New(1, latency), engines: map[string]*kvnode.Node{}, dirs: map[string]string{}, faults: fault.NewScript(1)}
+		c := &cluster{
+			t: t, network: memnet.New(1, latency), engines: map[string]*kvnode.Node{},
+			dirs: map[string]string{}, faults: fault.NewScript(1),
+		}
 		t.Cleanup(func() { actortest.Elapse(time.Minute) }) // closed connections may still have data in transit
 		c.bed = testbed.New(t, c.network)
-		c.config = rebalance.Config{Dial: c.network.Dialer("manager"), DivergedFolder: t.TempDir(), Management: rebalance.Management{Disabled: true}}
+		c.config = rebalance.Config{
+			Dial: c.network.Dialer("manager"), DivergedFolder: t.TempDir(), Management: rebalance.Management{Disabled: true},
+		}
 		for i := range nodes {
 			name := fmt.Sprint("n", i)
 			c.dirs[name], c.config.Nodes = t.TempDir(), append(c.config.Nodes, rebalance.Node{Name: name, Addr: name + ":11210"})
@@ -124,7 +130,8 @@ func (c *cluster) chain() vbmap.Chain {
 	return chains[0]
 }
 
-// each calls f for the keys with a prefix and the numbers from 0 to count-1, over a connection to the active.
+// each calls f for the keys with a prefix and the numbers from 0 to count-1, over a connection to
+// the active.
 func (c *cluster) each(prefix string, count int, f func(active *kv.Client, key string) error) {
 	c.t.Helper()
 	name := c.chain().Active()

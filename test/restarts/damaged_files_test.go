@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// damageOne starts a cluster, and restarts the node that has the active copy of a key after it has damaged its document on disk.
+// damageOne starts a cluster, and restarts the node that has the active copy of a key after it has
+// damaged its document on disk.
 func damageOne(t *testing.T, replicas int) (w *clustertest.World, written map[string]string, key string) {
 	t.Helper()
 	dirs := map[string]string{}
@@ -46,7 +47,8 @@ func TestADamagedCopyIsReplacedByAnother(t *testing.T) {
 	w.RequireDocuments(written)
 }
 
-// Without another copy, the vbucket is reported and left alone. An empty one would look as if nothing had been there.
+// Without another copy, the vbucket is reported and left alone. An empty one would look as if
+// nothing had been there.
 func TestADamagedCopyWithoutReplicasIsReported(t *testing.T) {
 	w, written, key := damageOne(t, 0)
 	vb := w.VB(key)

@@ -1,3 +1,4 @@
-// Package restarts checks that restarted engines serve again by themselves, and what a cluster keeps when they restart at the worst moment.
-// It runs embedded nodes through the public API, mostly in virtual time, and has only tests.
+// Package restarts checks that restarted engines serve again by themselves, and what a cluster
+// keeps when they restart at the worst moment. It runs embedded nodes through the public API,
+// mostly in virtual time, and has only tests.
 package restarts

@@ -32,7 +32,8 @@ func (c *cluster) createByHand(name, kind string) {
 	})
 }
 
-// requireKind requires that all engines have the bucket with a kind, and a policy for when it is full.
+// requireKind requires that all engines have the bucket with a kind, and a policy for
+// when it is full.
 func (c *cluster) requireKind(kind, policy string) {
 	c.t.Helper()
 	for name := range c.engines {
@@ -153,7 +154,8 @@ func TestARestartedEphemeralReplicaCannotReplaceItsActive(t *testing.T) {
 	})
 }
 
-// Engines never report such a copy as persisted, which must not date its gap back to the first write.
+// Engines never report such a copy as persisted, which must not date its gap back to
+// the first write.
 func TestAnEphemeralReplicaOnlyLacksWhatItHasMissed(t *testing.T) {
 	long.Only(t)
 	inEphemeralCluster(t, 2, func(t *testing.T, c *cluster) {
@@ -204,7 +206,8 @@ func TestANodeWithAnEphemeralBucketMayMove(t *testing.T) {
 	})
 }
 
-// reopenAsRelease06 reopens the manager with the settings that release 0.6 stored for a bucket which it had found on the engines.
+// reopenAsRelease06 reopens the manager with the settings that release 0.6 stored for a bucket
+// which it had found on the engines.
 func (c *cluster) reopenAsRelease06(meanwhile func()) {
 	require.NoError(c.t, c.manager.Close(c.t.Context()))
 	const settings = `{"Name":"b","VBuckets":1,"Replicas":1,"QuotaBytes":268435456,"Directory":"data"}`

@@ -42,7 +42,8 @@ func (c *cluster) requireDocuments(prefix string, count int) {
 	})
 }
 
-// crashBehind kills the active after five durable writes that aren't on its disk, and returns its name.
+// crashBehind kills the active after five durable writes that aren't on its disk, and
+// returns its name.
 func (c *cluster) crashBehind() string {
 	active := c.chain().Active()
 	c.write("old", 20)
@@ -92,7 +93,8 @@ func TestAVBucketIsHeldUntilTheChangesOfItsCrashedActiveCanBeSaved(t *testing.T)
 	})
 }
 
-// The files are from a clean stop, so the deletes take the active past its replica on the same branch.
+// The files are from a clean stop, so the deletes take the active past its replica on
+// the same branch.
 func TestDeletesOnOlderFilesLoseNoWrite(t *testing.T) {
 	long.Only(t)
 	inCluster(t, 1, func(_ *testing.T, c *cluster) {

@@ -25,7 +25,9 @@ func TestTheRoundTripsAfterACrashDoNotGrowWithTheVBuckets(t *testing.T) {
 				require.NoError(t, err)
 				clients := map[string]*kv.Client{}
 				for name := range c.engines {
-					clients[name], err = kv.Connect(t.Context(), kv.Endpoint{Node: name, Addr: name + ":11210", Dial: c.network.Dialer("client")}, "b")
+					clients[name], err = kv.Connect(t.Context(), kv.Endpoint{
+						Node: name, Addr: name + ":11210", Dial: c.network.Dialer("client"),
+					}, "b")
 					require.NoError(t, err)
 					defer clients[name].Close()
 				}
@@ -43,7 +45,8 @@ func TestTheRoundTripsAfterACrashDoNotGrowWithTheVBuckets(t *testing.T) {
 				c.kill(name)
 				c.start(name)
 				started := time.Now()
-				require.Eventually(t, func() bool { return c.engines[name].Statistics("b")["ep_degraded_mode"] == "false" }, 5*time.Minute, latency)
+				require.Eventually(t, func() bool { return c.engines[name].Statistics("b")["ep_degraded_mode"] == "false" },
+					5*time.Minute, latency)
 				trips := int(time.Since(started) / latency)
 				t.Log(trips, "round trips")
 				assert.LessOrEqual(t, trips, 100)

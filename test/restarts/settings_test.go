@@ -43,7 +43,8 @@ func withSettings(t *testing.T, s rebalance.BucketSettings, test func(t *testing
 	t.Helper()
 	long.Only(t)
 	withoutBucket(t, 2, time.Millisecond, func(t *testing.T, c *cluster) {
-		require.NoError(t, c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1, Replicas: 1, BucketSettings: s}))
+		require.NoError(t,
+			c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1, Replicas: 1, BucketSettings: s}))
 		c.settle()
 		test(t, c)
 	})
@@ -95,7 +96,9 @@ func TestSettingsOnWhichEnginesDisagreeAreLeftToTheOperator(t *testing.T) {
 			"Restart those engines one at a time", c.problems())
 		c.restart("n1")
 		c.requireHealthy()
-		_, err := c.manager.EditBucket(t.Context(), "b", rebalance.BucketEdit{BucketSettings: rebalance.BucketSettings{ConflictResolution: "seqno"}})
+		_, err := c.manager.EditBucket(t.Context(), "b", rebalance.BucketEdit{
+			BucketSettings: rebalance.BucketSettings{ConflictResolution: "seqno"},
+		})
 		require.ErrorIs(t, err, rebalance.ErrInvalidSetting)
 	})
 }

@@ -20,8 +20,9 @@ import (
 
 const writeInterval = 100 * time.Millisecond
 
-// crashInsideSnapshots stalls the replicas' disks, makes five durable writes and then plain ones for a while, and kills the active. Each mutation
-// arrives just before the next snapshot marker, so the replicas keep up, but are inside a snapshot at nearly every poll and at the end.
+// crashInsideSnapshots stalls the replicas' disks, makes five durable writes and then plain ones
+// for a while, and kills the active. Each mutation arrives just before the next snapshot marker, so
+// the replicas keep up, but are inside a snapshot at nearly every poll and at the end.
 func (c *cluster) crashInsideSnapshots(after time.Duration) (active string, written int) {
 	active = c.chain().Active()
 	c.write("old", 5)
@@ -79,8 +80,8 @@ func TestReplicasInsideASnapshotAllowAFailoverAlthoughTheirDisksLag(t *testing.T
 	}
 }
 
-// The promoted copy was judged by what it had in memory. If it crashes before that is on its disk, the other replica has the durable writes, or their
-// loss is reported.
+// The promoted copy was judged by what it had in memory. If it crashes before that is on its disk,
+// the other replica has the durable writes, or their loss is reported.
 func TestACrashOfThePromotedCopyBeforeItPersistsLosesNothingInSilence(t *testing.T) {
 	long.Only(t)
 	for _, replicas := range []int{1, 2} {

@@ -16,7 +16,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// slowToLoad returns a world whose node n1 takes over two minutes to load its bucket after a restart, and the documents.
+// slowToLoad returns a world whose node n1 takes over two minutes to load its bucket after a
+// restart, and the documents.
 func slowToLoad(t *testing.T, onDemand bool, options ...clustertest.Option) (*clustertest.World, map[string]string) {
 	w := clustertest.NewWith(t, 2, 2, clustertest.Orders, func(o *kvnode.Options) {
 		o.Dir, o.DiskNoSync, o.BucketsOnDemand = t.TempDir(), true, onDemand
@@ -43,7 +44,8 @@ func requireLoading(w *clustertest.World) {
 	status, err := w.Cluster.Status(w.Ctx)
 	require.NoError(w.T, err)
 	assert.Equal(w.T, rebalance.NodeWarmingUp, status.Nodes[1].Problem)
-	assert.Regexp(w.T, `^it is loading from disk: "orders" \(loading data, [1-9]\d* of 160 keys, [1-9]\d* values\)$`, status.Nodes[1].Reason)
+	assert.Regexp(w.T,
+		`^it is loading from disk: "orders" \(loading data, [1-9]\d* of 160 keys, [1-9]\d* values\)$`, status.Nodes[1].Reason)
 }
 
 func TestARebalanceWaitsWhileAWarmUpMakesProgress(t *testing.T) {

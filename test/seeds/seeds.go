@@ -1,5 +1,6 @@
-// Package seeds gives all random tests their seed. It is fixed, so that "go test" tries the same cases each time, unless the environment
-// variable SHEARPIN_SEED overrides it. Importing the package also seeds the property tests of pgregory.net/rapid.
+// Package seeds gives all random tests their seed. It is fixed, so that "go test" tries the same
+// cases each time, unless the environment variable SHEARPIN_SEED overrides it. Importing the
+// package also seeds the property tests of pgregory.net/rapid.
 package seeds
 
 import (
@@ -19,7 +20,8 @@ func init() { //nolint:gochecknoinits // rapid has no other way to set a default
 	}
 }
 
-// First returns the seed for random tests. A test that needs several seeds uses First(), First()+1, and so on.
+// First returns the seed for random tests. A test that needs several seeds uses First(), First()+1,
+// and so on.
 func First() uint64 {
 	text := cmp.Or(os.Getenv("SHEARPIN_SEED"), "1")
 	seed, err := strconv.ParseUint(text, 10, 64)

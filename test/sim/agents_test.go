@@ -111,7 +111,8 @@ func (w *world) restarts() int {
 	return int(restarts)
 }
 
-// The agents have no manager for a long time. Replication continues anyway, and broken streams are restored.
+// The agents have no manager for a long time. Replication continues anyway, and broken streams are
+// restored.
 func TestReplicationGoesOnWithoutAManager(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1, true)

@@ -111,7 +111,8 @@ func (w *world) happen() (moves bool) {
 	return false
 }
 
-// failRead makes a node refuse one request for statistics, seqnos or a failover log in the next seconds, unless the observer sends it.
+// failRead makes a node refuse one request for statistics, seqnos or a failover log in the next
+// seconds, unless the observer sends it.
 func (w *world) failRead(rng *rand.Rand) {
 	n, opcode := w.nodes[rng.IntN(len(w.nodes))], []mcbp.Opcode{mcbp.OpStat, mcbp.OpGetAllVBSeqnos, mcbp.OpGetFailoverLog}[rng.IntN(3)]
 	w.log.Info("sim: a read fails", "node", n.name, "opcode", opcode)
@@ -248,7 +249,8 @@ func (w *world) begin(keep []string) {
 	})
 }
 
-// over reports whether the manager has been ended, or the test has failed: errors no longer matter then.
+// over reports whether the manager has been ended, or the test has failed: errors no
+// longer matter then.
 func (w *world) over(buried chan struct{}) bool {
 	select {
 	case <-buried:
@@ -377,7 +379,8 @@ func (w *world) equal(vb uint16, active, replica string) {
 func (w *world) digest(name string, vb uint16) map[string]string {
 	w.t.Helper()
 	found := map[string]string{}
-	err := w.nodeByName(name).watch.Stats(w.t.Context(), fmt.Sprintf("vbucket-digest %d", vb), func(key, value string) { found[key] = value })
+	err := w.nodeByName(name).watch.Stats(w.t.Context(),
+		fmt.Sprintf("vbucket-digest %d", vb), func(key, value string) { found[key] = value })
 	require.NoError(w.t, err)
 	require.Len(w.t, found, 4)
 	return found

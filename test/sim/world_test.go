@@ -59,7 +59,8 @@ type world struct {
 	// givesUp means that nodes are failed over.
 	givesUp bool
 
-	// generation numbers the managers, cluster is the current one, buried is closed when it has to end.
+	// generation numbers the managers, cluster is the current one, buried is closed
+	// when it has to end.
 	generation int
 	cluster    *rebalance.Cluster
 	buried     chan struct{}
@@ -86,7 +87,8 @@ type simNode struct {
 	metrics   *prometheus.Registry
 	watch     *kv.Client
 	paused    bool
-	// givenUp: it is, or will be, failed over. No map leads to its copies, regardless of their states.
+	// givenUp: it is, or will be, failed over. No map leads to its copies, regardless
+	// of their states.
 	givenUp bool
 	// states are those of its copies at the last check.
 	states map[uint16]mcbp.VBucketState
@@ -119,11 +121,15 @@ func (l *lines) count(what string) int {
 }
 
 func newWorld(t *testing.T, seed uint64, agents bool) *world {
-	w := &world{t: t, rng: rand.New(rand.NewPCG(seed, 0)), output: &lines{}, store: store.NewMemory(), agents: agents, state: t.TempDir(), rest: 10 * time.Millisecond}
+	w := &world{
+		t: t, rng: rand.New(rand.NewPCG(seed, 0)), output: &lines{}, store: store.NewMemory(),
+		agents: agents, state: t.TempDir(), rest: 10 * time.Millisecond,
+	}
 	w.log = slog.New(slog.NewTextHandler(w.output, nil))
 	began := time.Now()
 	t.Cleanup(func() {
-		t.Logf("%v: %d nodes, %d managers, %d rebalances (%d complete, %d failed, %d stopped), %d failovers", time.Since(began), len(w.nodes),
+		t.Logf("%v: %d nodes, %d managers, %d rebalances (%d complete, %d failed, %d stopped), %d failovers",
+			time.Since(began), len(w.nodes),
 			w.generation, w.output.count("rebalance_started"), w.output.count("rebalance_complete"), w.output.count("rebalance_failed"),
 			w.output.count("rebalance_stopped"), w.output.count("sim: failover ended"))
 		if t.Failed() {

@@ -18,9 +18,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// ledger holds the expected state of a writer's documents, by key. If nodes are failed over, a write only counts as
-// acknowledged once the replicas have it. After a write with an unknown outcome, the document is not written again,
-// because that write could still arrive after the next.
+// ledger holds the expected state of a writer's documents, by key. If nodes are failed over, a
+// write only counts as acknowledged once the replicas have it. After a write with an unknown
+// outcome, the document is not written again, because that write could still arrive after the next.
 type ledger struct {
 	name         string
 	acked, tried map[string]int
@@ -64,7 +64,8 @@ func (w *writer) write(ctx context.Context) {
 	}
 }
 
-// useSession writes, touches, reads or deletes a document that soon expires. Its value isn't checked, but its replicas must end up equal.
+// useSession writes, touches, reads or deletes a document that soon expires. Its value isn't
+// checked, but its replicas must end up equal.
 func (w *writer) useSession(ctx context.Context, vb uint16, round int) {
 	if w.chains == nil || w.clients[w.chains[vb].Active()] == nil {
 		return
@@ -88,7 +89,8 @@ func elapse(ctx context.Context, d time.Duration) {
 	<-ctx.Done()
 }
 
-// writeOne writes a document's next value to the node that the map names, and reports whether it was acknowledged.
+// writeOne writes a document's next value to the node that the map names, and reports whether it
+// was acknowledged.
 func (w *writer) writeOne(ctx context.Context, key string, vb uint16) bool {
 	limited, cancel := context.WithTimeout(ctx, writerTimeout)
 	defer cancel()

@@ -23,7 +23,8 @@ import (
 
 var screenshots = flag.String("screenshots", "", "a folder for pictures of the page")
 
-// tab is a page in a Chromium of its own. The test fails if a script throws, or the browser refuses something for the page's policy.
+// tab is a page in a Chromium of its own. The test fails if a script throws, or the browser refuses
+// something for the page's policy.
 type tab struct {
 	*testing.T
 	ctx context.Context
@@ -100,7 +101,8 @@ func (p *tab) holds(expression string) {
 func (p *tab) shows(selector string, texts ...string) {
 	p.Helper()
 	require.EventuallyWithT(p, func(c *assert.CollectT) {
-		text, err := evaluate[string](p, fmt.Sprintf(`(e => e?.checkVisibility() ? e.innerText : "(hidden)")(document.querySelector(%q))`, selector))
+		text, err := evaluate[string](p,
+			fmt.Sprintf(`(e => e?.checkVisibility() ? e.innerText : "(hidden)")(document.querySelector(%q))`, selector))
 		assert.NoError(c, err)
 		for _, want := range texts {
 			assert.Contains(c, text, want)
@@ -144,7 +146,8 @@ const faintest = `(() => {
 	return Math.min(...texts.map((e) => light(getComputedStyle(e).color) / light(behind(e))).map((ratio) => Math.max(ratio, 1 / ratio)));
 })()`
 
-// readable checks the page at desktop and phone sizes, in light and dark, and saves pictures if they are wanted.
+// readable checks the page at desktop and phone sizes, in light and dark, and saves pictures if
+// they are wanted.
 func (p *tab) readable(name string) {
 	p.Helper()
 	for _, width := range []int64{360, 1280} {
@@ -171,5 +174,6 @@ func (p *tab) picture(name string) {
 // painted is an expression that is true if the heat map has a colour of the style sheet in a row.
 func painted(row int, colour string) string {
 	return fmt.Sprintf(`(c => [...c.getContext("2d").getImageData(0, %d, c.width, 1).data].map((b) => b.toString(16).padStart(2, "0"))
-		.join("").match(/.{8}/g).includes(getComputedStyle(c).getPropertyValue("--%s").slice(1) + "ff"))(document.querySelector("canvas"))`, row, colour)
+		.join("").match(/.{8}/g).includes(getComputedStyle(c).getPropertyValue("--%s").slice(1) + "ff"))(document.querySelector("canvas"))`,
+		row, colour)
 }

@@ -51,7 +51,8 @@ func TestMain(m *testing.M) {
 	os.Exit(status)
 }
 
-// testManager is a manager in a process of its own, with the bucket orders on three nodes. A fourth one is not a member yet.
+// testManager is a manager in a process of its own, with the bucket orders on three nodes. A fourth
+// one is not a member yet.
 type testManager struct {
 	*testing.T
 	dir   string
@@ -71,7 +72,10 @@ type testManager struct {
 
 func newTestManager(t *testing.T, name string) *testManager {
 	t.Helper()
-	m := &testManager{T: t, dir: t.TempDir(), plan: fault.New(fault.Options{Kind: fault.EarlyStreamEnd, VB: fault.AnyVBucket}), addr: "127.0.0.1:0", members: 3, buckets: 1}
+	m := &testManager{
+		T: t, dir: t.TempDir(), plan: fault.New(fault.Options{Kind: fault.EarlyStreamEnd, VB: fault.AnyVBucket}),
+		addr: "127.0.0.1:0", members: 3, buckets: 1,
+	}
 	m.faults = fault.NewScript(1)
 	for i := range 4 {
 		m.startNode(fmt.Sprintf("n%d", i))
@@ -132,7 +136,9 @@ func (m *testManager) start(name string) {
 	text, err := json.Marshal(object{ // JSON is YAML too
 		"name": name, "nodes": nodes, "store": "store.db",
 		"buckets": buckets,
-		"control": object{"listen": m.addr, "token_file": "admin.token", "tokens": []object{{"name": "oncall", "role": "read", "file": "reader.token"}}},
+		"control": object{
+			"listen": m.addr, "token_file": "admin.token", "tokens": []object{{"name": "oncall", "role": "read", "file": "reader.token"}},
+		},
 	})
 	require.NoError(m, err)
 	m.write("cluster.yaml", string(text))
@@ -161,7 +167,8 @@ func kill(process *exec.Cmd) {
 	_ = process.Wait()
 }
 
-// grow starts a rebalance to all four nodes. With a throttle, in bytes per second, it has about 1 MB to move.
+// grow starts a rebalance to all four nodes. With a throttle, in bytes per second, it has about 1
+// MB to move.
 func (m *testManager) grow(throttle int64, reason string) (id string) {
 	m.throttle(throttle)
 	started, err := m.api.WithReason(reason).Rebalance(m.Context(), client.RebalanceRequest{Add: []cluster.Node{m.node(3)}})

@@ -24,7 +24,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// validatingClient returns a client whose requests and answers must be as openapi.json says. By the end of the test each operation must have succeeded.
+// validatingClient returns a client whose requests and answers must be as openapi.json says. By the
+// end of the test each operation must have succeeded.
 func (m *testManager) validatingClient() *client.Client {
 	loader := openapi3.NewLoader()
 	doc, err := loader.LoadFromFile("../../rebalance/client/openapi.json")
@@ -49,7 +50,8 @@ func (m *testManager) validatingClient() *client.Client {
 			AuthenticationFunc: openapi3filter.NoopAuthenticationFunc, IncludeResponseStatus: true,
 		}}
 		assert.NoError(m, openapi3filter.ValidateRequest(r.Context(), request), r.URL)
-		// Generated clients name no type if the operation has no body, and may name a charset if it has one.
+		// Generated clients name no type if the operation has no body, and may name a
+		// charset if it has one.
 		if r.Header.Set("Content-Type", "application/json; charset=utf-8"); route.Operation.RequestBody == nil {
 			r.Header.Del("Content-Type")
 		}
@@ -80,7 +82,8 @@ func (m *testManager) validatingClient() *client.Client {
 	return api.WithReason("a test")
 }
 
-// refusedOnly are operations that would need a conflict, or a move at the right moment. They answer with their request, which is checked.
+// refusedOnly are operations that would need a conflict, or a move at the right moment. They answer
+// with their request, which is checked.
 var refusedOnly = map[string]bool{"promote": true, "promoteKept": true, "abortMove": true}
 
 func (m *testManager) checkAnswer(request *openapi3filter.RequestValidationInput, answer *httptest.ResponseRecorder) {

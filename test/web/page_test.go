@@ -121,7 +121,8 @@ func TestThePageExplainsACrash(t *testing.T) {
 	m.plan.Arm()
 	require.Equal(t, cluster.Failed, m.finish(m.grow(0, "")).Outcome)
 	p := open(t, "http://"+m.addr+"/#token="+readerToken) // only now, as an operator would
-	p.shows("#findings", "the last rebalance did not finish: failed", "because consumer connection crashed", "unexpected_stream_end", "shearpin rebalance")
+	p.shows("#findings", "the last rebalance did not finish: failed",
+		"because consumer connection crashed", "unexpected_stream_end", "shearpin rebalance")
 	p.shows("#crashes", "replication of orders", "unexpected_stream_end", "DCP_STREAM_END", "open → crashed")
 	p.shows("#timeline", "ended at step")
 	p.readable("crash")
@@ -227,7 +228,8 @@ func TestThePageShowsNamesAsText(t *testing.T) {
 	p.readable("names")
 }
 
-// The operator is signed in, and visits another site in the same tab. That one even knows the token.
+// The operator is signed in, and visits another site in the same tab. That one even
+// knows the token.
 func TestThePageOfAnotherSiteChangesNothing(t *testing.T) {
 	m := newTestManager(t, "shop")
 	m.grow(slowly, "")
@@ -235,13 +237,16 @@ func TestThePageOfAnotherSiteChangesNothing(t *testing.T) {
 	p.shows("#pause", "Pause")
 	pause := "http://" + m.addr + "/api/v1/rebalances/current/pause"
 	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		fmt.Fprintf(w, `<!doctype html><form method="post" enctype="text/plain" action=%q><button>Win</button></form><iframe src="http://%s"></iframe>`, pause, m.addr)
+		fmt.Fprintf(w,
+			`<!doctype html><form method="post" enctype="text/plain" action=%q><button>Win</button></form><iframe src="http://%s"></iframe>`,
+			pause, m.addr)
 	}))
 	defer other.Close()
 	p.do(chromedp.Navigate(other.URL))
 	require.Eventually(t, p.unframed.Load, testTimeout, often, "the page may be shown in a frame")
 
-	withToken := fmt.Sprintf(`{method: "POST", headers: {"Content-Type": "application/json", Authorization: "Bearer " + unescape(encodeURI(%q))}}`, adminToken)
+	withToken := fmt.Sprintf(
+		`{method: "POST", headers: {"Content-Type": "application/json", Authorization: "Bearer " + unescape(encodeURI(%q))}}`, adminToken)
 	for _, options := range []string{withToken, `{method: "POST", mode: "no-cors", credentials: "include"}`} {
 		assert.False(t, value[bool](p, fmt.Sprintf(`fetch(%q, %s).then((answer) => answer.ok, () => false)`, pause, options)), options)
 	}
@@ -251,7 +256,8 @@ func TestThePageOfAnotherSiteChangesNothing(t *testing.T) {
 	// After DNS rebinding, another site's requests to this machine count as same-origin.
 	_, _ = chromedp.RunResponse(p.ctx, chromedp.Navigate("http://"+strings.Replace(m.addr, "127.0.0.1", "rebound.test", 1)))
 	p.shows("body", "is not this machine")
-	assert.Equal(t, http.StatusForbidden, value[int](p, fmt.Sprintf(`fetch("/api/v1/rebalances/current/pause", %s).then((answer) => answer.status)`, withToken)))
+	assert.Equal(t, http.StatusForbidden,
+		value[int](p, fmt.Sprintf(`fetch("/api/v1/rebalances/current/pause", %s).then((answer) => answer.status)`, withToken)))
 	assert.Equal(t, cluster.Rebalancing, m.status().State)
 }
 
@@ -277,7 +283,8 @@ func TestThePageReportsAnAutomaticFailover(t *testing.T) {
 	demo, until := startDemo(t, "kill-node")
 	p := open(t, until(`http://\S+`))
 	until("The cluster stays")
-	p.shows("#incident-list", "Failed over: n3", "n3 went down", "No acknowledged durable write was lost", "all vbuckets have their replicas again",
+	p.shows("#incident-list", "Failed over: n3", "n3 went down",
+		"No acknowledged durable write was lost", "all vbuckets have their replicas again",
 		"the manager added n3 back", "has restored the placement")
 	p.holds(`!document.querySelector("#incident-list").textContent.includes("Left to do")`)
 	p.shows("#marks", "n3 is down", "n3 failed over", "rebalance complete")
@@ -302,9 +309,12 @@ func TestThePageOfTheDemo(t *testing.T) {
 	require.NoError(t, demo.Wait())
 }
 
-// With more nodes than the window has room for, the map scrolls, and its rows must stay beside their labels.
+// With more nodes than the window has room for, the map scrolls, and its rows must stay beside
+// their labels.
 func TestThePageOfALargeClusterBlamesTheRightNode(t *testing.T) {
-	m := &testManager{T: t, dir: t.TempDir(), addr: "127.0.0.1:0", plan: fault.New(fault.Options{Kind: fault.EarlyStreamEnd}), members: 40, buckets: 20}
+	m := &testManager{
+		T: t, dir: t.TempDir(), addr: "127.0.0.1:0", plan: fault.New(fault.Options{Kind: fault.EarlyStreamEnd}), members: 40, buckets: 20,
+	}
 	for i := range m.members {
 		m.startNode(fmt.Sprintf("kv%d", i))
 	}
@@ -326,6 +336,7 @@ func TestThePageOfALargeClusterBlamesTheRightNode(t *testing.T) {
 		}
 	}
 	p.holds(painted(0, "broken"))
-	assert.True(t, value[bool](p, `document.querySelector("#heat-cells canvas").clientHeight === document.querySelector("#heat-nodes").scrollHeight`))
+	assert.True(t,
+		value[bool](p, `document.querySelector("#heat-cells canvas").clientHeight === document.querySelector("#heat-nodes").scrollHeight`))
 	p.picture("large-dead-node")
 }

@@ -22,8 +22,8 @@ type Action interface {
 	fmt.Stringer
 	// check reports whether the action makes sense for the frames of a match.
 	check(m Match) error
-	// handleReceived applies the action to a frame that the node has read, sent to one that it is about to write. An error
-	// ends the connection.
+	// handleReceived applies the action to a frame that the node has read, sent to one that it is
+	// about to write. An error ends the connection.
 	handleReceived(t *tap, f *Fault, of *observedFrame) error
 	handleSent(t *tap, f *Fault, of *observedFrame) error
 }
@@ -75,7 +75,8 @@ func atMost(field string, n, most int) error {
 	return nil
 }
 
-// Drop discards a frame. The node never sees a dropped incoming frame, and believes that it has sent a dropped outgoing frame.
+// Drop discards a frame. The node never sees a dropped incoming frame, and believes that it has
+// sent a dropped outgoing frame.
 type Drop struct{}
 
 func (Drop) String() string { return "drop" }
@@ -111,11 +112,12 @@ func (d Duplicate) handleSent(t *tap, _ *Fault, of *observedFrame) error {
 	return nil
 }
 
-// Hold blocks a frame, and everything behind it in the same direction, until a frame that matches Until passes on any connection of any of the
-// script's nodes.
+// Hold blocks a frame, and everything behind it in the same direction, until a frame that matches
+// Until passes on any connection of any of the script's nodes.
 //
-// Each frame that matches Until releases one held frame: the nth held frame waits for the nth match, counted from when the rule was added. If that
-// match has already happened, the frame is not blocked at all.
+// Each frame that matches Until releases one held frame: the nth held frame waits for the nth
+// match, counted from when the rule was added. If that match has already happened, the frame is not
+// blocked at all.
 type Hold struct {
 	Until Match
 	// AtMost is the timeout for the wait, after which the frame is released anyway. 0 means 30 s.
@@ -165,8 +167,8 @@ func (f *Fault) hold(turn int, atMost time.Duration, done <-chan struct{}) {
 	}
 }
 
-// StopReading makes the node stop reading from a connection until the rule is removed. The matching frame is not handled until then either. The node
-// still sends.
+// StopReading makes the node stop reading from a connection until the rule is removed. The matching
+// frame is not handled until then either. The node still sends.
 type StopReading struct{}
 
 func (StopReading) String() string { return "stop reading" }
@@ -190,9 +192,10 @@ func requireDirection(m Match, way Direction) error {
 	return nil
 }
 
-// Pause pauses the whole node, as [kvnode.Node.Pause] does. The pause begins before the node handles an incoming frame, or after it has sent an
-// outgoing one. The pause ends when For has elapsed (unless For is 0), when the node is resumed explicitly, or when the rule is removed. A node that
-// is already paused is not affected.
+// Pause pauses the whole node, as [kvnode.Node.Pause] does. The pause begins before the node
+// handles an incoming frame, or after it has sent an outgoing one. The pause ends when For has
+// elapsed (unless For is 0), when the node is resumed explicitly, or when the rule is removed. A
+// node that is already paused is not affected.
 type Pause struct {
 	For time.Duration
 }
@@ -238,8 +241,9 @@ func (p Pause) handleSent(t *tap, f *Fault, of *observedFrame) error {
 	return err
 }
 
-// Answer makes the node refuse a request with Status instead of handling it. If the rule matches one of the node's answers instead, that answer is
-// replaced: the node has handled the request, but reports a failure.
+// Answer makes the node refuse a request with Status instead of handling it. If the rule matches
+// one of the node's answers instead, that answer is replaced: the node has handled the request, but
+// reports a failure.
 type Answer struct {
 	Status mcbp.Status
 }
@@ -450,8 +454,9 @@ func withOpaque(f mcbp.Frame, o mcbp.Opaque) mcbp.Frame {
 	return f
 }
 
-// StaleOpaque replaces a frame's opaque with an outdated one. A stream message gets the opaque of the vbucket's previous stream. Any other frame gets
-// the opaque of the previous frame with the same opcode. The rule does not fire until it has seen such an earlier opaque.
+// StaleOpaque replaces a frame's opaque with an outdated one. A stream message gets the opaque of
+// the vbucket's previous stream. Any other frame gets the opaque of the previous frame with the
+// same opcode. The rule does not fire until it has seen such an earlier opaque.
 type StaleOpaque struct{}
 
 func (StaleOpaque) String() string { return "stale opaque" }
@@ -479,8 +484,8 @@ const (
 	FIN How = iota
 	// RST resets the connection: the peer reads an error, and may lose data that was sent before.
 	RST
-	// Half closes only the node's sending side: the peer reads EOF but may keep writing, and the node keeps reading. Anything that the node sends
-	// afterwards is lost.
+	// Half closes only the node's sending side: the peer reads EOF but may keep writing, and the
+	// node keeps reading. Anything that the node sends afterwards is lost.
 	Half
 )
 
@@ -489,8 +494,8 @@ var howNames = [...]string{FIN: "FIN", RST: "RST", Half: "half"}
 // String returns "FIN", "RST" or "half", for printing rules and recorded faults.
 func (h How) String() string { return nameOf(howNames[:], h) }
 
-// Close closes a connection instead of handling or sending the frame. A half-closed connection still handles what it
-// receives.
+// Close closes a connection instead of handling or sending the frame. A half-closed connection
+// still handles what it receives.
 type Close struct {
 	How How
 }
@@ -527,8 +532,8 @@ func (c Close) handleReceived(t *tap, _ *Fault, of *observedFrame) error {
 
 func (c Close) handleSent(t *tap, _ *Fault, _ *observedFrame) error { return c.close(t) }
 
-// Cut resets every matching connection at once, and every new one as soon as it matches, until the rule is removed. The
-// rule's Match must not have conditions on frames.
+// Cut resets every matching connection at once, and every new one as soon as it matches, until the
+// rule is removed. The rule's Match must not have conditions on frames.
 type Cut struct{}
 
 func (Cut) String() string { return "cut" }
@@ -565,12 +570,14 @@ func (of *observedFrame) connection() Strike {
 	}
 }
 
-// EndStream makes a producer end the stream of the matching frame's vbucket. The STREAM_END comes right after the frame, unless Before is set, and is
-// the last message of the stream. The vbucket's state does not change. If there is no stream, nothing happens, but the rule still counts as having
-// fired.
+// EndStream makes a producer end the stream of the matching frame's vbucket. The STREAM_END comes
+// right after the frame, unless Before is set, and is the last message of the stream. The vbucket's
+// state does not change. If there is no stream, nothing happens, but the rule still counts as
+// having fired.
 type EndStream struct {
 	Reason mcbp.EndReason
-	// Before sends the STREAM_END before the frame. If the frame belongs to the stream, the frame is then not sent at all.
+	// Before sends the STREAM_END before the frame. If the frame belongs to the stream, the frame
+	// is then not sent at all.
 	Before bool
 }
 
@@ -627,8 +634,9 @@ func (a EndStream) handleSent(t *tap, _ *Fault, of *observedFrame) error {
 	return t.pass(of)
 }
 
-// RefuseRollback makes a consumer refuse to roll back: when the producer answers a STREAM_REQ with a rollback, the consumer acts as if the producer
-// had rejected the request, and fails the ADD_STREAM with Status.
+// RefuseRollback makes a consumer refuse to roll back: when the producer answers a STREAM_REQ with
+// a rollback, the consumer acts as if the producer had rejected the request, and fails the
+// ADD_STREAM with Status.
 type RefuseRollback struct {
 	// Status is the status of the ADD_STREAM; 0 means an internal error.
 	Status mcbp.Status
@@ -654,9 +662,10 @@ func (a RefuseRollback) handleReceived(t *tap, _ *Fault, of *observedFrame) erro
 
 func (RefuseRollback) handleSent(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
-// Seqnos makes a node report wrong seqnos. It adds By to the seqnos in answers to GET_ALL_VB_SEQNOS, STAT and GET_FAILOVER_LOG, and in the failover
-// logs that answer a STREAM_REQ. Results below 0 become 0. If an answer covers many vbuckets, only the vbuckets that the rule matches are changed. An
-// answer that covers none of those vbuckets does not match.
+// Seqnos makes a node report wrong seqnos. It adds By to the seqnos in answers to
+// GET_ALL_VB_SEQNOS, STAT and GET_FAILOVER_LOG, and in the failover logs that answer a STREAM_REQ.
+// Results below 0 become 0. If an answer covers many vbuckets, only the vbuckets that the rule
+// matches are changed. An answer that covers none of those vbuckets does not match.
 type Seqnos struct {
 	By int64
 }
@@ -783,8 +792,8 @@ func (SlowDisk) handleReceived(t *tap, _ *Fault, of *observedFrame) error { retu
 
 func (SlowDisk) handleSent(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
-// FullDisk makes a node's writes to disk fail for lack of space until the rule is removed. The unwritten data stays in
-// memory. The rule's Match may only name nodes and buckets.
+// FullDisk makes a node's writes to disk fail for lack of space until the rule is removed. The
+// unwritten data stays in memory. The rule's Match may only name nodes and buckets.
 type FullDisk struct{}
 
 func (FullDisk) String() string { return "a disk that is full" }

@@ -2,8 +2,8 @@
 //
 // # Scripts
 //
-// Most tests want a [Script]: rules that say what happens to which frames of which connections, and how often. Give it
-// to every node, and change it while they run:
+// Most tests want a [Script]: rules that say what happens to which frames of which connections, and
+// how often. Give it to every node, and change it while they run:
 //
 //	script := fault.NewScript(1)
 //	n0, err := kvnode.Start(kvnode.Options{Name: "n0", Faults: script})
@@ -17,8 +17,9 @@
 //	…
 //	err = ends.Wait(ctx, 1) // it has happened
 //
-// Tests need no sleeps: [Fault.Wait] returns when the fault has happened, [Script.Strikes] lists what happened where,
-// in order, and [Fault.Remove] releases anything that a rule is blocking. The same seed gives the same random choices.
+// Tests need no sleeps: [Fault.Wait] returns when the fault has happened, [Script.Strikes] lists
+// what happened where, in order, and [Fault.Remove] releases anything that a rule is blocking. The
+// same seed gives the same random choices.
 //
 // The actions:
 //
@@ -29,13 +30,14 @@
 //	on a replication    EndStream before or after any frame, RefuseRollback
 //	on a whole node     Pause, SlowDisk, FullDisk, Seqnos that are wrong
 //
-// Rules see the frames on the wire, of ordinary and DCP connections alike. A rule costs one table lookup per frame, and
-// only on the connections that it matches. Once it has reached its Times limit, it costs nothing.
+// Rules see the frames on the wire, of ordinary and DCP connections alike. A rule costs one table
+// lookup per frame, and only on the connections that it matches. Once it has reached its Times
+// limit, it costs nothing.
 //
 // # Plans
 //
-// A [Plan] is one of eight ways in which real engines get out of step while a replication is being set up. Most of them
-// need both ends:
+// A [Plan] is one of eight ways in which real engines get out of step while a replication is being
+// set up. Most of them need both ends:
 //
 //	plan := fault.New(fault.Options{Kind: fault.EarlyStreamEnd, VB: fault.AnyVBucket})
 //	n0, err := kvnode.Start(kvnode.Options{Name: "n0", Hooks: plan.For("n0")})
@@ -45,5 +47,6 @@
 //	<-plan.Happened()
 //	record, _ := plan.Record()
 //
-// A plan fires once, on the first matching stream after Arm. A node can have both a plan and a script.
+// A plan fires once, on the first matching stream after Arm. A node can have both a
+// plan and a script.
 package fault

@@ -20,7 +20,8 @@ type Options struct {
 	Kind Kind
 	// VB is the vbucket to inject the fault into, or [AnyVBucket].
 	VB int
-	// Log gets one line, fault_injected, just before the faulty frame is sent. By default, nothing is logged.
+	// Log gets one line, fault_injected, just before the faulty frame is sent. By default, nothing
+	// is logged.
 	Log *slog.Logger
 }
 
@@ -32,11 +33,11 @@ type Record struct {
 	Producer, Consumer string
 	// Connection is the name of both DCP connections.
 	Connection string
-	// At is the time just before the fault took effect: before the node sent the faulty frame, ignored the ADD_STREAM, or closed the socket. It
-	// includes a monotonic clock reading.
+	// At is the time just before the fault took effect: before the node sent the faulty frame,
+	// ignored the ADD_STREAM, or closed the socket. It includes a monotonic clock reading.
 	At time.Time
-	// AddOpaque is the opaque of the ADD_STREAM. StreamOpaque is the opaque of the stream, and is valid only if
-	// Requested is true. For [StaleStreamEnd], it is the opaque of the closed stream.
+	// AddOpaque is the opaque of the ADD_STREAM. StreamOpaque is the opaque of the stream, and is
+	// valid only if Requested is true. For [StaleStreamEnd], it is the opaque of the closed stream.
 	AddOpaque    mcbp.Opaque
 	StreamOpaque mcbp.Opaque
 	Requested    bool
@@ -44,7 +45,8 @@ type Record struct {
 	MadeUp mcbp.Opaque
 }
 
-// Plan injects one fault into a cluster, once. All nodes of the cluster share the same Plan. Safe for concurrent use.
+// Plan injects one fault into a cluster, once. All nodes of the cluster share the same Plan. Safe
+// for concurrent use.
 type Plan struct {
 	opts     Options
 	log      *slog.Logger
@@ -170,8 +172,8 @@ func (p *Plan) note(o mcbp.Opaque) {
 // firstMadeUp is where the search for an unused opaque starts, far from the start of a counter.
 const firstMadeUp = 0x7e7e
 
-// makeUp returns an unused opaque of the managers' form. If they have used all of them, it returns one of another form.
-// The caller holds mu.
+// makeUp returns an unused opaque of the managers' form. If they have used all of them, it returns
+// one of another form. The caller holds mu.
 func (p *Plan) makeUp() mcbp.Opaque {
 	for i := range len(p.issued) * 64 {
 		n := (firstMadeUp + i) & 0xffff
@@ -186,11 +188,12 @@ func (p *Plan) makeUp() mcbp.Opaque {
 type Kind uint8
 
 const (
-	// EarlyStreamEnd makes the producer accept the STREAM_REQ and end the stream at once, with the reason "state changed" although the state has not
-	// changed. The consumer never answers the ADD_STREAM.
+	// EarlyStreamEnd makes the producer accept the STREAM_REQ and end the stream at once, with the
+	// reason "state changed" although the state has not changed. The consumer never answers the
+	// ADD_STREAM.
 	EarlyStreamEnd Kind = iota + 1
-	// LateAnswer is EarlyStreamEnd, except that the consumer answers the ADD_STREAM with success after the STREAM_END
-	// has arrived.
+	// LateAnswer is EarlyStreamEnd, except that the consumer answers the ADD_STREAM with success
+	// after the STREAM_END has arrived.
 	LateAnswer
 	// NoAddResponse makes the consumer ignore the ADD_STREAM.
 	NoAddResponse
@@ -202,8 +205,8 @@ const (
 	DropProducer
 	// AddError makes the consumer refuse the ADD_STREAM with "not my vbucket".
 	AddError
-	// StaleStreamEnd delays the STREAM_END of a closed stream until a takeover of the same vbucket has been requested on the same connection. Real
-	// engines do this, and it is not an error.
+	// StaleStreamEnd delays the STREAM_END of a closed stream until a takeover of the same vbucket
+	// has been requested on the same connection. Real engines do this, and it is not an error.
 	StaleStreamEnd
 )
 
@@ -294,8 +297,8 @@ func (i *interceptor) Sending(c kvnode.Connection, vb uint16, f mcbp.Frame) kvno
 	return kvnode.Action{}
 }
 
-// handleOpened records which node has which end. A connection that is opened again has lost its streams, so the fault needs
-// another target.
+// handleOpened records which node has which end. A connection that is opened again has lost its
+// streams, so the fault needs another target.
 func (i *interceptor) handleOpened(l link, role kvnode.Role) {
 	p := i.plan
 	if p.nodes[l] == nil {
@@ -386,7 +389,8 @@ func (i *interceptor) endingStream(s stream, opaque mcbp.Opaque) kvnode.Action {
 	return kvnode.Action{}
 }
 
-// handleCloseAnswer records, at the producer, that a stream was closed; its end is held back from now on.
+// handleCloseAnswer records, at the producer, that a stream was closed; its end is held
+// back from now on.
 func (i *interceptor) handleCloseAnswer(s stream, status mcbp.Status) {
 	p := i.plan
 	if p.opts.Kind == StaleStreamEnd && p.armed && !p.fired && status == mcbp.StatusSuccess && p.strikes(s.vb) {
@@ -394,8 +398,8 @@ func (i *interceptor) handleCloseAnswer(s stream, status mcbp.Status) {
 	}
 }
 
-// answeringAdd holds, drops or fakes the answer to the target's ADD_STREAM. If the set-up failed for another reason,
-// the fault waits for the next one.
+// answeringAdd holds, drops or fakes the answer to the target's ADD_STREAM. If the set-up failed
+// for another reason, the fault waits for the next one.
 func (i *interceptor) answeringAdd(s stream, f mcbp.Frame) kvnode.Action {
 	p := i.plan
 	t := p.target
@@ -436,9 +440,10 @@ func (i *interceptor) handleStreamEnded(s stream, opaque mcbp.Opaque) kvnode.Act
 	return kvnode.Action{Send: []mcbp.Frame{t.answer}}
 }
 
-// staleEnds holds back the STREAM_ENDs of closed streams, and releases each when the vbucket's next stream is requested
-// on the same connection. A producer sends the end some time after the answer to the close. So that it does not matter
-// whether it has been sent yet, the released end is a new frame, and the producer's own is dropped.
+// staleEnds holds back the STREAM_ENDs of closed streams, and releases each when the vbucket's next
+// stream is requested on the same connection. A producer sends the end some time after the answer
+// to the close. So that it does not matter whether it has been sent yet, the released end is a new
+// frame, and the producer's own is dropped.
 type staleEnds struct {
 	// opaques are those of the latest requested streams.
 	opaques map[stream]mcbp.Opaque
@@ -470,7 +475,8 @@ func (e *staleEnds) keeps(s stream) bool {
 	return ok
 }
 
-// handleRequest records the next stream, and releases the end of the previous one if it was held back.
+// handleRequest records the next stream, and releases the end of the previous one if it
+// was held back.
 func (e *staleEnds) handleRequest(s stream, opaque mcbp.Opaque) (end mcbp.StreamEnd, kept bool) {
 	old, kept := e.kept[s]
 	delete(e.kept, s)

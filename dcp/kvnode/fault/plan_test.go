@@ -53,7 +53,8 @@ func TestAForgedOpaqueIsUnused(t *testing.T) {
 func TestThePlanChoosesItsVBucket(t *testing.T) {
 	c := kvnode.Connection{Bucket: "b", Name: "l", Role: kvnode.RoleConsumer}
 	add := func(p *Plan, vb uint16, flags uint32) kvnode.Action {
-		return p.For("n1").Received(c, vb, mcbp.AddStream{VBucket: vb, Flags: flags, Opaque: mcbp.Opaque{0xff, 0, byte(vb), 0xff}}.Append(nil))
+		return p.For("n1").Received(c, vb,
+			mcbp.AddStream{VBucket: vb, Flags: flags, Opaque: mcbp.Opaque{0xff, 0, byte(vb), 0xff}}.Append(nil))
 	}
 	p := New(Options{Kind: NoAddResponse, VB: 5})
 	assert.Zero(t, add(p, 5, 0), "not armed")

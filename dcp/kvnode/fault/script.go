@@ -18,8 +18,9 @@ import (
 // maxStrikes is how many records a script keeps; older ones are forgotten.
 const maxStrikes = 4096
 
-// Script is a set of rules for any number of nodes; pass it to each node as [kvnode.Options.Faults]. Rules can be added and removed at any time. A
-// Script is safe for concurrent use, but a [Match.Where] function must not call its methods.
+// Script is a set of rules for any number of nodes; pass it to each node as
+// [kvnode.Options.Faults]. Rules can be added and removed at any time. A Script is safe for
+// concurrent use, but a [Match.Where] function must not call its methods.
 type Script struct {
 	seed uint64
 	// rules has the faults that may still strike, in the order of Add.
@@ -40,7 +41,8 @@ var (
 	_ kvnode.DiskErrors = (*Script)(nil)
 )
 
-// NewScript makes a script without rules. The seed determines which frames trigger the rules that have a Probability.
+// NewScript makes a script without rules. The seed determines which frames trigger the rules that
+// have a Probability.
 func NewScript(seed uint64) *Script {
 	s := &Script{seed: seed, taps: map[*tap]struct{}{}}
 	s.rules.Store(&ruleset{})
@@ -57,8 +59,8 @@ type Fault struct {
 	// removed is closed by Remove.
 	removed chan struct{}
 
-	// The script's mu guards the fields below. struck is how often the fault has struck, passed how many frames have
-	// matched a Hold's Until. changed is closed and replaced when either grows.
+	// The script's mu guards the fields below. struck is how often the fault has struck, passed how
+	// many frames have matched a Hold's Until. changed is closed and replaced when either grows.
 	random  *rand.Rand
 	seen    int
 	struck  int
@@ -69,8 +71,9 @@ type Fault struct {
 	undo map[string]func()
 }
 
-// Add adds a rule. If a frame matches several rules, they are tried in the order in which they were added. Only one rule fires: the first that is due
-// according to its After, Times and Probability fields. The rules after it do not count the frame as a match. The error is a *[RuleError].
+// Add adds a rule. If a frame matches several rules, they are tried in the order in which they were
+// added. Only one rule fires: the first that is due according to its After, Times and Probability
+// fields. The rules after it do not count the frame as a match. The error is a *[RuleError].
 func (s *Script) Add(r Rule) (*Fault, error) {
 	if err := r.check(); err != nil {
 		return nil, err
@@ -107,8 +110,9 @@ func effectiveMatch(r Rule) Match {
 	return m
 }
 
-// Remove removes the rule, so that it no longer fires. Everything that the rule was blocking continues, and nodes that it paused resume, unless they
-// were resumed already. The rule's other effects are not undone. A second Remove does nothing.
+// Remove removes the rule, so that it no longer fires. Everything that the rule was blocking
+// continues, and nodes that it paused resume, unless they were resumed already. The rule's other
+// effects are not undone. A second Remove does nothing.
 func (f *Fault) Remove() {
 	s := f.script
 	s.mu.Lock()
@@ -131,8 +135,8 @@ func (f *Fault) Count() int {
 	return f.struck
 }
 
-// Wait waits until the fault has fired the given number of times. It fails if the rule is removed first, or with an error that wraps the context's
-// error if ctx ends.
+// Wait waits until the fault has fired the given number of times. It fails if the rule is removed
+// first, or with an error that wraps the context's error if ctx ends.
 func (f *Fault) Wait(ctx context.Context, times int) error {
 	for {
 		f.script.mu.Lock()
@@ -192,7 +196,8 @@ func (s *Script) retire(f *Fault) {
 	s.rules.Store(&ruleset{kept})
 }
 
-// retireIfExhausted retires a fault that cannot strike again, so that it costs nothing any more. The caller holds mu.
+// retireIfExhausted retires a fault that cannot strike again, so that it costs nothing any more.
+// The caller holds mu.
 func (s *Script) retireIfExhausted(f *Fault) {
 	_, watches := f.rule.Do.(Hold)
 	if f.rule.Times > 0 && f.struck >= f.rule.Times && (!watches || f.passed >= f.struck) {
@@ -210,8 +215,8 @@ func (s *Script) recordStrike(r Strike) {
 	s.strikes = append(s.strikes, r)
 }
 
-// Strikes lists the injected faults, in order. If there were too many, the oldest are dropped, and the first Seq is
-// greater than 1.
+// Strikes lists the injected faults, in order. If there were too many, the oldest are dropped, and
+// the first Seq is greater than 1.
 func (s *Script) Strikes() []Strike {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -233,8 +238,8 @@ func (s *Script) Accepted(session *kvnode.Session) kvnode.Tap {
 	return t
 }
 
-// strike decides whether a matching frame gets the fault, and records it if so. It returns how many times the fault has now fired, or 0 if the frame
-// passes.
+// strike decides whether a matching frame gets the fault, and records it if so. It returns how many
+// times the fault has now fired, or 0 if the frame passes.
 func (f *Fault) strike(r Strike) int {
 	s := f.script
 	s.mu.Lock()
@@ -274,7 +279,8 @@ func (f *Fault) wait(d time.Duration, done <-chan struct{}) {
 	}
 }
 
-// Rule says what to do, to which frames, and how often. Only Do is required. Do not modify its slices after adding it.
+// Rule says what to do, to which frames, and how often. Only Do is required. Do not modify its
+// slices after adding it.
 type Rule struct {
 	// Name identifies the rule in records.
 	Name string
@@ -284,14 +290,15 @@ type Rule struct {
 	After int
 	// Times is the maximum number of times that the rule fires; 0 means no limit.
 	Times int
-	// Probability is the chance that a matching frame triggers the rule; 0 means always. The choices depend on the
-	// script's seed: the n-th matching frame of the n-th rule is treated the same in every run.
+	// Probability is the chance that a matching frame triggers the rule; 0 means always. The
+	// choices depend on the script's seed: the n-th matching frame of the n-th rule is treated the
+	// same in every run.
 	Probability float64
 	Do          Action
 }
 
-// Match selects frames and connections. An unset field matches everything; an empty slice that is not nil matches
-// nothing.
+// Match selects frames and connections. An unset field matches everything; an empty slice that is
+// not nil matches nothing.
 //
 // Strings must match the whole name; * stands for any characters.
 type Match struct {
@@ -299,8 +306,9 @@ type Match struct {
 	Node string
 	// Bucket is the bucket that the connection has selected.
 	Bucket string
-	// Connection is the connection's name. For a DCP connection, that is the name in its OPEN, which both ends of a replication share. For other
-	// connections, it is the client's name from HELLO.
+	// Connection is the connection's name. For a DCP connection, that is the name in its OPEN,
+	// which both ends of a replication share. For other connections, it is the client's name from
+	// HELLO.
 	Connection string
 	// Peer is the address of the other end, such as "127.0.0.1:40123".
 	Peer string
@@ -309,12 +317,14 @@ type Match struct {
 	Direction Direction
 	Frames    Frames
 	Opcodes   []mcbp.Opcode
-	// VBuckets matches frames that refer to one of these vbuckets. An answer refers to the vbucket of its request. Frames
-	// without a vbucket, such as HELLO, do not match, and neither do answers to requests sent before the rule was added.
+	// VBuckets matches frames that refer to one of these vbuckets. An answer refers to the vbucket
+	// of its request. Frames without a vbucket, such as HELLO, do not match, and neither do answers
+	// to requests sent before the rule was added.
 	VBuckets []uint16
 	// Statuses matches answers with one of these statuses; requests do not match.
 	Statuses []mcbp.Status
-	// Where, if set, is an additional condition, which is checked last. It must not block or keep the frame, and must be safe for concurrent use.
+	// Where, if set, is an additional condition, which is checked last. It must not block or keep
+	// the frame, and must be safe for concurrent use.
 	Where func(f mcbp.Frame) bool
 }
 
@@ -431,7 +441,8 @@ func (m *Match) fitsConnection(c *identity) bool {
 		matchesPattern(m.Connection, c.name) && matchesPattern(m.Peer, c.peer)
 }
 
-// fitsKind checks the properties that a table is indexed by: direction, opcode, and whether it is an answer.
+// fitsKind checks the properties that a table is indexed by: direction, opcode, and whether it is
+// an answer.
 func (m *Match) fitsKind(way Direction, op mcbp.Opcode, answer bool) bool {
 	switch {
 	case m.Direction != Either && m.Direction != way,
@@ -442,8 +453,8 @@ func (m *Match) fitsKind(way Direction, op mcbp.Opcode, answer bool) bool {
 	return m.Opcodes == nil || slices.Contains(m.Opcodes, op)
 }
 
-// fitsFrame checks everything except the connection. With anyVB, an answer about many vbuckets matches whatever they
-// are.
+// fitsFrame checks everything except the connection. With anyVB, an answer about many vbuckets
+// matches whatever they are.
 func (m *Match) fitsFrame(of *observedFrame, anyVB bool) bool {
 	f := of.frame
 	if !m.fitsKind(of.way, f.Opcode(), f.IsResponse()) {
@@ -490,12 +501,13 @@ type Strike struct {
 	Name   string
 	Action Action
 
-	// Node, Bucket, Connection and Peer identify the node and the connection on which the fault was injected.
+	// Node, Bucket, Connection and Peer identify the node and the connection on which the fault was
+	// injected.
 	Node, Bucket, Connection, Peer string
 	Role                           Role
 
-	// Direction is the direction of the affected frame, or Either if the fault affected a whole connection. If the fault affected the disk, Disk is
-	// set to the kind of access.
+	// Direction is the direction of the affected frame, or Either if the fault affected a whole
+	// connection. If the fault affected the disk, Disk is set to the kind of access.
 	Direction Direction
 	Opcode    mcbp.Opcode
 	Answer    bool

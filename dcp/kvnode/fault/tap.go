@@ -34,7 +34,8 @@ func (t *tap) table() *table {
 	return cached
 }
 
-// maxName is the length of the longest valid name. Nodes refuse longer ones, which would only fill the records.
+// maxName is the length of the longest valid name. Nodes refuse longer ones, which would only fill
+// the records.
 const maxName = mcbp.MaxAgentNameLen
 
 // identify records the peer's identity from a request.
@@ -165,8 +166,8 @@ func (t *tap) passAs(of *observedFrame, f mcbp.Frame) error {
 	return err
 }
 
-// isWithheld reports whether a frame must not be sent, because its request is muted or its stream was ended. A producer
-// does not count it as sent.
+// isWithheld reports whether a frame must not be sent, because its request is muted or its stream
+// was ended. A producer does not count it as sent.
 func (t *tap) isWithheld(f mcbp.Frame) bool {
 	if f.IsResponse() {
 		return t.memory.isMuted(f)
@@ -189,7 +190,8 @@ type table struct {
 	of     *ruleset
 	who    *identity
 	faults []*Fault
-	// wants says, by direction and opcode, which frames to look at. idle means that there are none in a direction.
+	// wants says, by direction and opcode, which frames to look at. idle means that there are none
+	// in a direction.
 	wants [2][256]bool
 	idle  [2]bool
 	// stale means that opaques have to be remembered.
@@ -222,8 +224,8 @@ func newTable(of *ruleset, who *identity) *table {
 	return t
 }
 
-// want marks the frames that a match may select, and the requests that must be seen to know which vbucket their answers
-// are about.
+// want marks the frames that a match may select, and the requests that must be seen to know which
+// vbucket their answers are about.
 func (t *table) want(m *Match) {
 	for op := range 256 {
 		op := mcbp.Opcode(op)
@@ -313,7 +315,8 @@ func (t *table) notifyPassed(of *observedFrame) {
 	}
 }
 
-// expectsAnswer reports whether requests of this kind normally have answers; the others need not be remembered.
+// expectsAnswer reports whether requests of this kind normally have answers; the others need not be
+// remembered.
 func expectsAnswer(op mcbp.Opcode) bool {
 	switch op {
 	case mcbp.OpDCPMutation, mcbp.OpDCPDeletion, mcbp.OpDCPExpiration, mcbp.OpDCPStreamEnd,
@@ -340,8 +343,8 @@ func aboutVBucket(f mcbp.Frame) bool {
 	return true
 }
 
-// Limits on the history that is kept for one connection. When a limit is exceeded, the oldest entries or all of them are
-// dropped, and rules may miss a frame.
+// Limits on the history that is kept for one connection. When a limit is exceeded, the oldest
+// entries or all of them are dropped, and rules may miss a frame.
 const (
 	maxRequests = 4096
 	maxOpaques  = 4096
@@ -355,7 +358,8 @@ type frameHistory struct {
 	filters atomic.Bool
 
 	mu sync.Mutex
-	// requests has the vbuckets of unanswered requests. When it is half full, it replaces the map older, whose entries are dropped. No request is in both.
+	// requests has the vbuckets of unanswered requests. When it is half full, it replaces the map
+	// older, whose entries are dropped. No request is in both.
 	requests, older map[request]int
 	kinds           map[opaqueKind]opaques
 	mutes           map[request]struct{}
@@ -369,8 +373,8 @@ type request struct {
 	opaque mcbp.Opaque
 }
 
-// opaqueKind is a set of frames that share a history of opaques: the messages of all streams of a vbucket, together
-// with its STREAM_REQs; or all frames of an opcode.
+// opaqueKind is a set of frames that share a history of opaques: the messages of all streams of a
+// vbucket, together with its STREAM_REQs; or all frames of an opcode.
 type opaqueKind struct {
 	way    Direction
 	op     mcbp.Opcode

@@ -26,7 +26,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// faultyCluster is a cluster whose operator follows the product's advice. Nodes and manager run in this process, commands in a shell.
+// faultyCluster is a cluster whose operator follows the product's advice. Nodes and manager run in
+// this process, commands in a shell.
 type faultyCluster struct {
 	faults *fault.Script
 	t      *testing.T
@@ -42,13 +43,17 @@ type faultyCluster struct {
 // slow is the polling interval for commands that take a while themselves.
 const slow = 100 * time.Millisecond
 
-// quiet configures a manager whose janitor runs once at the start, and then only after an event or on request.
+// quiet configures a manager whose janitor runs once at the start, and then only after an event or
+// on request.
 const quiet = "store: s.db\ncontrol: {socket: c.sock}\njanitor_interval: 1h\n"
 
-// newFaultyCluster starts n0, n1, …, and a manager that knows the first of them and has a bucket with documents.
+// newFaultyCluster starts n0, n1, …, and a manager that knows the first of them and has a bucket
+// with documents.
 func newFaultyCluster(t *testing.T, nodes, known, replicas int) *faultyCluster {
 	t.Helper()
-	c := &faultyCluster{t: t, dir: shortDir(t), rest: quiet + fmt.Sprintf("buckets: [{name: orders, vbuckets: 8, replicas: %d}]\n", replicas)}
+	c := &faultyCluster{
+		t: t, dir: shortDir(t), rest: quiet + fmt.Sprintf("buckets: [{name: orders, vbuckets: 8, replicas: %d}]\n", replicas),
+	}
 	c.faults = fault.NewScript(1)
 	for i := range nodes {
 		c.nodes = append(c.nodes, c.startNode(i, ""))
@@ -78,7 +83,9 @@ func (c *faultyCluster) startNode(i int, addr string) *kvnode.Node {
 	var node *kvnode.Node
 	var err error
 	require.Eventually(c.t, func() bool { // a command that another test is starting holds a closed listener open until its exec
-		node, err = kvnode.Start(kvnode.Options{Name: name, Addr: addr, Dir: filepath.Join(c.dir, name), DiskNoSync: true, BucketsOnDemand: true, Faults: c.faults})
+		node, err = kvnode.Start(kvnode.Options{
+			Name: name, Addr: addr, Dir: filepath.Join(c.dir, name), DiskNoSync: true, BucketsOnDemand: true, Faults: c.faults,
+		})
 		return !errors.Is(err, syscall.EADDRINUSE)
 	}, within, slow, "%s stays in use", addr)
 	require.NoError(c.t, err)
@@ -175,7 +182,8 @@ func (c *faultyCluster) require(line string) {
 	require.NoError(c.t, err, printed)
 }
 
-// follow runs the commands that a text advises. The text must have the command as it is; known has each placeholder, followed by its value.
+// follow runs the commands that a text advises. The text must have the command as it is; known has
+// each placeholder, followed by its value.
 func (c *faultyCluster) follow(text string, way advice.Advice, known ...string) {
 	c.t.Helper()
 	require.NotEmpty(c.t, way.Command)

@@ -24,7 +24,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// Each story causes a problem, follows the advice as printed, and requires that no data is lost without a warning.
+// Each story causes a problem, follows the advice as printed, and requires that no data is lost
+// without a warning.
 var stories = map[string]func(t *testing.T){
 	"a node is down": func(t *testing.T) {
 		c := newFaultyCluster(t, 4, 3, 1)
@@ -179,7 +180,9 @@ var stories = map[string]func(t *testing.T){
 	},
 	"a replica stays behind": func(t *testing.T) {
 		c := newFaultyCluster(t, 2, 2, 1)
-		deaf, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n1", Role: fault.Consumer, Direction: fault.Received}, Do: fault.StopReading{}})
+		deaf, err := c.faults.Add(fault.Rule{
+			Match: fault.Match{Node: "n1", Role: fault.Consumer, Direction: fault.Received}, Do: fault.StopReading{},
+		})
 		require.NoError(t, err)
 		c.reads(c.awaitOutput("shearpin status", "don't catch up"), advice.Lagging("n1", "n0"))
 		deaf.Remove()
@@ -230,7 +233,8 @@ var stories = map[string]func(t *testing.T){
 		c.require("shearpin rebalance")
 		c.healthy()
 		c.require("shearpin buckets edit orders --replicas 2")
-		c.follow(c.awaitOutput("shearpin explain orders 0", "no node left"), advice.TooFewNodes(nil), "NAME=HOST:PORT", "n2="+c.nodes[2].Addr())
+		c.follow(c.awaitOutput("shearpin explain orders 0", "no node left"),
+			advice.TooFewNodes(nil), "NAME=HOST:PORT", "n2="+c.nodes[2].Addr())
 		c.require("shearpin rebalance")
 		c.healthy()
 		c.requireDocuments()
@@ -612,7 +616,8 @@ func TestAllAdviceIsTested(t *testing.T) {
 	ast.Inspect(parse("advice_test.go"), note)
 	ast.Inspect(parse("recoveries_test.go"), note)
 	for _, d := range parse(filepath.Join("..", "..", "internal", "advice", "advice.go")).Decls {
-		if f, ok := d.(*ast.FuncDecl); ok && f.Recv == nil && f.Name.IsExported() && !slices.Contains([]string{"And", "Once", "Word"}, f.Name.Name) {
+		if f, ok := d.(*ast.FuncDecl); ok && f.Recv == nil && f.Name.IsExported() &&
+			!slices.Contains([]string{"And", "Once", "Word"}, f.Name.Name) {
 			assert.True(t, followed[f.Name.Name], "advice.%s needs a story", f.Name.Name)
 		}
 	}

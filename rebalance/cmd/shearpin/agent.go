@@ -45,7 +45,8 @@ type agentStartup struct {
 	Monitoring string `json:"monitoring,omitempty"`
 }
 
-// run replicates until the first signal. A second one, or a shutdown that takes too long, ends the process regardless.
+// run replicates until the first signal. A second one, or a shutdown that takes too long, ends the
+// process regardless.
 func (c *agentCommand) run(s streams) int {
 	if c.Check {
 		_, warnings, err := config.CheckAgent(c.Config)
@@ -68,7 +69,8 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 		return err
 	}
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), config.ExpiryMetric(file.Expiries))
+	registry.MustRegister(collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), config.ExpiryMetric(file.Expiries))
 	options.Metrics = registry
 	path, private := transport.Socket(file.Listen)
 	if private {
@@ -113,8 +115,8 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 	return errors.Join(err, closeWithin(shutdownTimeout, "agent", agent.Close, s))
 }
 
-// reload reads the configuration again and applies what can change while the agent runs. An invalid file changes nothing. first is the
-// configuration that the agent was started with.
+// reload reads the configuration again and applies what can change while the agent runs. An invalid
+// file changes nothing. first is the configuration that the agent was started with.
 func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, keeper *daemon.Keeper, log *slog.Logger, level *slog.LevelVar) {
 	log = log.With("part", "agent", "file", c.Config)
 	refuse := func(err error) {
@@ -148,7 +150,8 @@ func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, keepe
 	log.Info("configuration_reloaded", "restart", restart)
 }
 
-// keepDaemon keeps the agent's engine up to date, and lets the agent change its users. The keeper is nil if the file has no daemon section.
+// keepDaemon keeps the agent's engine up to date, and lets the agent change its users. The keeper
+// is nil if the file has no daemon section.
 func keepDaemon(file *config.Agent, agent *rebalance.AgentConfig) (keeper *daemon.Keeper, stop func(), err error) {
 	if file.Daemon == nil {
 		return nil, func() {}, nil
@@ -168,8 +171,11 @@ func keepDaemon(file *config.Agent, agent *rebalance.AgentConfig) (keeper *daemo
 	}, nil
 }
 
-// monitor serves /healthz and /metrics at the address for monitoring, if there is one, until end is called.
-func monitor(file *config.Agent, agent *rebalance.Agent, registry *prometheus.Registry, log *slog.Logger) (addr string, end func(), err error) {
+// monitor serves /healthz and /metrics at the address for monitoring, if there is one,
+// until end is called.
+func monitor(
+	file *config.Agent, agent *rebalance.Agent, registry *prometheus.Registry, log *slog.Logger,
+) (addr string, end func(), err error) {
 	c := file.Monitoring
 	if c.Listen == "" {
 		return "", func() {}, nil
@@ -183,7 +189,8 @@ func monitor(file *config.Agent, agent *rebalance.Agent, registry *prometheus.Re
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", requireToken(token, promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
-		// An agent without a manager counts as healthy. Restarting it wouldn't help, and would interrupt replication into its node.
+		// An agent without a manager counts as healthy. Restarting it wouldn't help, and would
+		// interrupt replication into its node.
 		web.Answer(w, http.StatusOK, struct {
 			Status string `json:"status"`
 			rebalance.AgentStatus

@@ -22,7 +22,8 @@ import (
 
 var replicated = flag.Int("agents.documents", 200, "how many documents of 16 KiB are replicated to count the bytes on the network")
 
-// networkProxy is a proxy that stands for the network between two machines. Processes on the same machine bypass it.
+// networkProxy is a proxy that stands for the network between two machines. Processes on the same
+// machine bypass it.
 type networkProxy struct {
 	net.Listener
 	to    string

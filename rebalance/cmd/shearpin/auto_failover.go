@@ -66,7 +66,8 @@ func (c *autoFailoverResetCommand) run(s streams) int {
 
 func (f *autoFailoverFlags) set(mode string, s streams) int {
 	wanted := config.AutoFailover{
-		Mode: mode, After: f.After, RebuildAfter: f.RebuildAfter, KeepDurable: f.KeepDurable, StopRebalance: f.StopRebalance, DiskPeriod: f.DiskPeriod,
+		Mode: mode, After: f.After, RebuildAfter: f.RebuildAfter, KeepDurable: f.KeepDurable,
+		StopRebalance: f.StopRebalance, DiskPeriod: f.DiskPeriod,
 		AddBackAfter: f.AddBackAfter,
 	}
 	if f.MaxNodes != nil {

@@ -21,7 +21,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
-// Commands for backups of documents. Like get and set, they need no manager. Backups of the manager's store are in store.go.
+// Commands for backups of documents. Like get and set, they need no manager. Backups of the
+// manager's store are in store.go.
 type (
 	backupCommand struct {
 		Create  backupCreateCommand  `cmd:"" help:"Add a backup of a bucket's documents to a folder. All but the first are incremental."`
@@ -96,7 +97,8 @@ type transferFlags struct {
 	JSON    bool          `name:"json" help:"Print the result as JSON on standard output."`
 }
 
-// minRate is the lowest rate limit. Below it, a node could disconnect a reader that is pausing after a large document.
+// minRate is the lowest rate limit. Below it, a node could disconnect a reader that is pausing
+// after a large document.
 const minRate = 256 << 10
 
 func (f *transferFlags) check(bucket string) error {
@@ -106,7 +108,8 @@ func (f *transferFlags) check(bucket string) error {
 	return f.accessFlags.check(bucket, f.Timeout)
 }
 
-// firstMapTimeout is how long the nodes may take to send the bucket's map. A mistyped address shouldn't take the whole timeout.
+// firstMapTimeout is how long the nodes may take to send the bucket's map. A mistyped address
+// shouldn't take the whole timeout.
 const firstMapTimeout = 30 * time.Second
 
 // transfer runs work on a bucket, and returns the exit status. The first signal cancels it.
@@ -133,8 +136,8 @@ func progressOn(s streams) backup.Progress {
 	return func(text string, total int) backup.Task { return screen.Begin(text, total) }
 }
 
-// conclude prints what a command has done and why it has failed, and returns the exit status. With JSON, both are in one object. The result
-// only counts if the work has begun.
+// conclude prints what a command has done and why it has failed, and returns the exit status. With
+// JSON, both are in one object. The result only counts if the work has begun.
 func conclude[T any](s streams, asJSON bool, name string, result T, begun bool, show func(*console.Console, T), err error) int {
 	answer := map[string]any{}
 	if begun {
@@ -267,7 +270,8 @@ func warnOn(s streams) func(text string) {
 
 func (f *sourceFlags) source(s streams) (backup.Source, error) {
 	from := backup.Source{
-		Folder: f.Folder, Collections: f.Collection, Keys: map[string]bool{}, Prefixes: f.Prefix, SkipDamaged: f.SkipDamaged, Warn: warnOn(s),
+		Folder: f.Folder, Collections: f.Collection, Keys: map[string]bool{},
+		Prefixes: f.Prefix, SkipDamaged: f.SkipDamaged, Warn: warnOn(s),
 	}
 	if hasInvalidUTF8(s.args) {
 		return from, errors.New("arguments must be UTF-8; pass binary keys with --keys-file")
@@ -292,7 +296,8 @@ func (f *sourceFlags) source(s streams) (backup.Source, error) {
 	return from, nil
 }
 
-// readKeys reads a file with a key on each line. Text may have a byte order mark and CRLF; in a file with binary keys, every byte but LF counts.
+// readKeys reads a file with a key on each line. Text may have a byte order mark and CRLF; in a
+// file with binary keys, every byte but LF counts.
 func readKeys(path string) ([]string, error) {
 	content, err := os.ReadFile(path)
 	text := string(content)

@@ -60,8 +60,8 @@ func TestSettingsOfABucketThatIsTakenOverSurviveARestart(t *testing.T) {
 	rc.requireParameters("orders", theirs)
 }
 
-// settingCases has a row for each tracked setting: its engine key, and its values at the creation and
-// after an edit, each in our spelling and in the engines'.
+// settingCases has a row for each tracked setting: its engine key, and its values at the creation
+// and after an edit, each in our spelling and in the engines'.
 var settingCases = map[rebalance.BucketKind][]struct{ flag, key, first, firstThere, second, secondThere string }{
 	rebalance.Persistent: {
 		{"eviction", "item_eviction_policy", "full_eviction", "full_eviction", "", ""},

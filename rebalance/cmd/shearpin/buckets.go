@@ -267,7 +267,8 @@ func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketSt
 		b.Map.Lost += b.Map.Nodes[node].Active
 	}
 	screen.Buckets(rebalance.Status{Buckets: []rebalance.BucketStatus{b}})
-	screen.Step("the settings for compaction and copying come from the store, and so do the others if all engines had restarted; check them")
+	screen.Step("the settings for compaction and copying come from the store, " +
+		"and so do the others if all engines had restarted; check them")
 }
 
 // standalone adopts the bucket into the store of --config.
@@ -286,7 +287,8 @@ func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), client.Longest)
 	defer cancel()
-	// The map may name nodes that the store doesn't know yet. So the configured nodes are used here, even with etcd.
+	// The map may name nodes that the store doesn't know yet. So the configured nodes are used
+	// here, even with etcd.
 	cluster, closeAll, err := serve.Open(ctx, file, log, func(c *rebalance.Config) { c.Supersede, c.Nodes = true, configured.Nodes })
 	if err != nil {
 		return err

@@ -35,7 +35,8 @@ const (
 	cacheQuota = 16 << 20
 )
 
-// inCacheDrill starts a cluster with the bucket cache, which has one replica unless it has one node.
+// inCacheDrill starts a cluster with the bucket cache, which has one replica unless it
+// has one node.
 func inCacheDrill(t *testing.T, nodes int) *recoveryCluster {
 	t.Helper()
 	long.Only(t)
@@ -159,7 +160,8 @@ func (rc *recoveryCluster) startAgents() {
 
 // writeCounts are the outcomes of writes, none of which was repeated.
 type writeCounts struct {
-	// refused were answered with a temporary failure or "no memory". unserved have reached no active.
+	// refused were answered with a temporary failure or "no memory". unserved have
+	// reached no active.
 	accepted, refused, unserved int
 }
 

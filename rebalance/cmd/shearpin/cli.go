@@ -94,7 +94,8 @@ type commandLine struct {
 
 	Version kong.VersionFlag `help:"Print the version, commit and commit date, and exit."`
 
-	// chosen is the selected command, as far as the line could be parsed, and name is its full name, such as "nodes add". Both may be empty.
+	// chosen is the selected command, as far as the line could be parsed, and name is its full
+	// name, such as "nodes add". Both may be empty.
 	chosen command
 	name   string
 }
@@ -151,7 +152,8 @@ func run(args []string, s streams) int {
 	return cmd.chosen.run(s)
 }
 
-// asFlags turns the commands "version" and "help COMMAND", which many programs have, into the equivalent flags.
+// asFlags turns the commands "version" and "help COMMAND", which many programs have, into the
+// equivalent flags.
 func asFlags(args []string) []string {
 	switch {
 	case len(args) == 1 && args[0] == "version":
@@ -162,7 +164,8 @@ func asFlags(args []string) []string {
 	return args
 }
 
-// parse fills cmd. done means that a flag such as --help has already been handled; status is then the exit status.
+// parse fills cmd. done means that a flag such as --help has already been handled; status is then
+// the exit status.
 func parse(cmd *commandLine, args []string, s streams) (status int, done bool, err error) {
 	if parseOneCommand(cmd, args) {
 		return 0, false, nil
@@ -181,8 +184,9 @@ func parse(cmd *commandLine, args []string, s streams) (status int, done bool, e
 	return status, done, err
 }
 
-// parseOneCommand parses a line with only the grammar of its own command, because building the whole grammar takes as long as most commands do. Errors and
-// requests for help are left to the whole grammar.
+// parseOneCommand parses a line with only the grammar of its own command, because building the
+// whole grammar takes as long as most commands do. Errors and requests for help are left to the
+// whole grammar.
 func parseOneCommand(cmd *commandLine, args []string) bool {
 	if len(args) == 0 || args[0] != strings.ToLower(args[0]) {
 		return false
@@ -226,7 +230,8 @@ func (c *commandLine) choose(parsed *kong.Context) {
 	}
 }
 
-// withFlagHints improves the error for an unknown short flag: it suggests the flags that the letter may stand for.
+// withFlagHints improves the error for an unknown short flag: it suggests the flags that the letter
+// may stand for.
 func withFlagHints(err error, parsed *kong.Context) error {
 	letter, found := strings.CutPrefix(err.Error(), "unknown flag -")
 	if !found || strings.HasPrefix(letter, "-") || letter == "" {
@@ -293,14 +298,17 @@ func grammar(cmd any, s streams, exit func(code int), more ...kong.Option) (*kon
 var longHelp = kong.Vars{
 	"eviction": "value_only (the default) keeps all keys in memory; full_eviction can evict keys as well as values. " +
 		"If ephemeral: fail_new_data (the default) or auto_delete. Cannot be changed later.",
-	"discard_diverged": "Let the next rebalance delete this node's diverged copies, which hold writes that were not replicated before the failover. " +
+	"discard_diverged": "Let the next rebalance delete this node's diverged copies, " +
+		"which hold writes that were not replicated before the failover. " +
 		"It saves those writes first. Without this flag, such a rebalance is refused.",
-	"edited_nodes": "The node's name. To change several addresses, give NAME=HOST:PORT for each node and no flags; after a comma, add the address of its agent. " +
+	"edited_nodes": "The node's name. To change several addresses, " +
+		"give NAME=HOST:PORT for each node and no flags; after a comma, add the address of its agent. " +
 		"The addresses change together, so nodes can swap them.",
 	"addresses": "The other addresses of a machine, for its certificates. etcd needs those that the machine sends from.",
 }
 
-// help lists the top-level commands by task, one on each line. The help of a command has its subcommands and flags.
+// help lists the top-level commands by task, one on each line. The help of a command has its
+// subcommands and flags.
 func help(options kong.HelpOptions, ctx *kong.Context) error {
 	if ctx.Selected() == nil {
 		options.Compact, options.NoExpandSubcommands = true, true
@@ -350,7 +358,8 @@ func finish(err error, s streams) int {
 // errInterrupted means that a signal ended the run.
 var errInterrupted = errors.New("interrupted")
 
-// interruptible returns a context that is cancelled by the next signal. Call done when the command has finished.
+// interruptible returns a context that is cancelled by the next signal. Call done when the command
+// has finished.
 func interruptible(s streams) (ctx context.Context, done func()) {
 	ctx, interrupt := context.WithCancelCause(context.Background())
 	go func() {
@@ -363,8 +372,8 @@ func interruptible(s streams) (ctx context.Context, done func()) {
 	return ctx, func() { interrupt(nil) }
 }
 
-// shutdownTimeout is how long cleaning up may take after a signal. Then the program exits regardless, so that it never hangs. It also bounds single
-// requests that no signal cancels.
+// shutdownTimeout is how long cleaning up may take after a signal. Then the program exits
+// regardless, so that it never hangs. It also bounds single requests that no signal cancels.
 const shutdownTimeout = 20 * time.Second
 
 // printJSON writes v as one line.

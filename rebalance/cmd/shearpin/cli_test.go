@@ -34,8 +34,8 @@ const processors = "GOMAXPROCS"
 type leakChecked struct{ tests testscript.TestingM }
 
 func (l leakChecked) Run() int {
-	// Far more processes run here than there are processors, and waking threads for each costs more than it saves. While .ci/run looks
-	// for races, they run as they do elsewhere.
+	// Far more processes run here than there are processors, and waking threads for each costs more
+	// than it saves. While .ci/run looks for races, they run as they do elsewhere.
 	if os.Getenv(processors) == "" && os.Getenv("GORACE") == "" {
 		_ = os.Setenv(processors, "1") // for child processes
 	}
@@ -115,7 +115,10 @@ func TestOneCommandsGrammarParsesLikeTheWholeGrammar(t *testing.T) {
 		assert.Equal(t, whole.name, alone.name)
 		assert.Equal(t, whole.chosen, alone.chosen, line)
 	}
-	for _, line := range []string{"", "version", "chosen", "--version", "status --help", "status --frob", "Abort-Move orders 7", "abort--move orders 7", "abortmove orders 7"} {
+	for _, line := range []string{
+		"", "version", "chosen", "--version", "status --help", "status --frob",
+		"Abort-Move orders 7", "abort--move orders 7", "abortmove orders 7",
+	} {
 		var cmd commandLine
 		assert.False(t, parseOneCommand(&cmd, strings.Fields(line)), line)
 		assert.Equal(t, commandLine{}, cmd, line)
@@ -166,17 +169,25 @@ func TestBadCommandLines(t *testing.T) {
 func TestNoCommand(t *testing.T) {
 	var out, errs bytes.Buffer
 	assert.Equal(t, exitUsage, run(nil, streams{out: &out, err: &errs}))
-	assert.Equal(t, "shearpin: expected one of \"demo\", \"init\", \"certificates\", \"serve\", \"agent\", ...\nTry: shearpin --help\n", errs.String())
+	assert.Equal(t,
+		"shearpin: expected one of \"demo\", \"init\", \"certificates\", \"serve\", \"agent\", ...\nTry: shearpin --help\n", errs.String())
 	assert.Empty(t, out.String())
 }
 
-// An error offers the help of the command on the line, even if names of other commands occur elsewhere in it.
+// An error offers the help of the command on the line, even if names of other commands occur
+// elsewhere in it.
 func TestTheRightHelpIsOffered(t *testing.T) {
 	long.Only(t)
 	for want, lines := range map[string][][]string{
-		"--help":        {{"--frob"}, {"frob"}, {"--frob", "kvnode"}},
-		"demo --help":   {{"demo", "--frob"}, {"demo", "kvnode"}, {"demo", "--trace", "kvnode", "--nodes", "0"}},
-		"kvnode --help": {{"kvnode", "--frob"}, {"kvnode", "demo"}, {"kvnode", "--name", "demo", "--bucket", "x"}, {"kvnode", "--seed", "x"}, {"kvnode", "--json"}},
+		"--help":      {{"--frob"}, {"frob"}, {"--frob", "kvnode"}},
+		"demo --help": {{"demo", "--frob"}, {"demo", "kvnode"}, {"demo", "--trace", "kvnode", "--nodes", "0"}},
+		"kvnode --help": {
+			{"kvnode", "--frob"},
+			{"kvnode", "demo"},
+			{"kvnode", "--name", "demo", "--bucket", "x"},
+			{"kvnode", "--seed", "x"},
+			{"kvnode", "--json"},
+		},
 	} {
 		for _, args := range lines {
 			var out, errs bytes.Buffer

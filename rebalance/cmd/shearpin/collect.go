@@ -19,7 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 )
 
-// collectCommand makes the archive for a bug report. If the manager doesn't answer, it asks the nodes itself and reads the store.
+// collectCommand makes the archive for a bug report. If the manager doesn't answer, it asks the
+// nodes itself and reads the store.
 type collectCommand struct {
 	managerFlags
 
@@ -56,7 +57,8 @@ func (c *collectCommand) run(s streams) int {
 	for _, m := range missing {
 		screen.Step("missing: " + m.String())
 	}
-	screen.Step(fmt.Sprintf("wrote %s; it contains node names, node addresses and bucket names, but no passwords, tokens or documents", c.File))
+	screen.Step(fmt.Sprintf("wrote %s; it contains node names, node addresses and bucket names, but no passwords, tokens or documents",
+		c.File))
 	return exitComplete
 }
 
@@ -139,7 +141,8 @@ func fromLeader(api *client.Client) []collect.Part {
 	}
 }
 
-// managerPart returns a part with the manager's raw response, because the manager may be newer than this command.
+// managerPart returns a part with the manager's raw response, because the manager may be newer than
+// this command.
 func managerPart(api *client.Client, name, path string) collect.Part {
 	return collect.Part{Name: "manager/" + name, Write: func(ctx context.Context, w io.Writer) error { return api.Copy(ctx, path, w) }}
 }

@@ -51,7 +51,8 @@ func collected(t *testing.T, args ...string) (files map[string]string, output st
 	return files, out.String()
 }
 
-// A bug report is shared with outsiders. It must have no secret, even one that was typed in the wrong place.
+// A bug report is shared with outsiders. It must have no secret, even one that was typed in the
+// wrong place.
 func TestABugReportHasNoSecrets(t *testing.T) {
 	const (
 		password, wrongPassword = `node-pä"ss<word>`, "misplaced-password"
@@ -126,9 +127,12 @@ control:
 	poll(files)
 	poll(map[string]string{"output": output})
 	assert.Equal(t, []string{
-		"command/configuration.yaml", "command/version.txt", "manager/configuration.yaml", "manager/engine-logs.txt", "manager/events.jsonl", "manager/goroutines.txt",
-		"manager/log.jsonl", "manager/maps.jsonl", "manager/metrics.txt", "manager/node-stats.jsonl", "manager/nodes.json", "manager/replications.txt",
-		"manager/reports.json", "manager/retry.json", "manager/status.json", "manager/throttle.json", "manager/tree.json", "manager/version.txt", "summary.txt",
+		"command/configuration.yaml", "command/version.txt", "manager/configuration.yaml",
+		"manager/engine-logs.txt", "manager/events.jsonl", "manager/goroutines.txt",
+		"manager/log.jsonl", "manager/maps.jsonl", "manager/metrics.txt",
+		"manager/node-stats.jsonl", "manager/nodes.json", "manager/replications.txt",
+		"manager/reports.json", "manager/retry.json", "manager/status.json",
+		"manager/throttle.json", "manager/tree.json", "manager/version.txt", "summary.txt",
 	}, slices.Sorted(maps.Keys(files)))
 	assert.Contains(t, files["manager/configuration.yaml"], "password: (hidden)")
 	assert.Contains(t, files["manager/configuration.yaml"], "janitor_interval: 1h0m0s")
@@ -150,7 +154,8 @@ control:
 	poll(files)
 	assert.Contains(t, output, "missing: manager: no manager answers at ")
 	assert.Contains(t, output, "missing: node-stats.jsonl: node n1: ")
-	assert.Equal(t, []string{"command/configuration.yaml", "command/version.txt", "node-stats.jsonl", "store.jsonl", "summary.txt"}, slices.Sorted(maps.Keys(files)))
+	assert.Equal(t, []string{"command/configuration.yaml", "command/version.txt", "node-stats.jsonl", "store.jsonl", "summary.txt"},
+		slices.Sorted(maps.Keys(files)))
 	assert.Contains(t, files["node-stats.jsonl"], `"node":"n0","bucket":"orders","group":"vbucket-details","stats":{`)
 	assert.Contains(t, files["store.jsonl"], `"key":"cluster"`)
 

@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
 
-// The completion scripts contain no list of commands. On each Tab they call this program, which knows the grammar, and can ask the manager for the names
-// of nodes and buckets.
+// The completion scripts contain no list of commands. On each Tab they call this program, which
+// knows the grammar, and can ask the manager for the names of nodes and buckets.
 
 //go:embed shells
 var shells embed.FS
@@ -38,8 +38,8 @@ func (c *completionCommand) run(s streams) int {
 }
 
 const (
-	// completeName is the command that the scripts call, with the words up to the cursor. Each line of its answer has a word, a tab
-	// and a description.
+	// completeName is the command that the scripts call, with the words up to the cursor. Each line
+	// of its answer has a word, a tab and a description.
 	completeName = "__complete"
 	// anyFile is the whole answer if the shell should offer files.
 	anyFile = ":files"
@@ -80,7 +80,8 @@ func complete(words []string, s streams) int {
 // partialLine is a command line that is being typed.
 type partialLine struct {
 	command *kong.Node
-	// arguments counts the command's positional arguments so far. open is a flag that still needs its value.
+	// arguments counts the command's positional arguments so far. open is a flag that still needs
+	// its value.
 	arguments int
 	open      *kong.Flag
 	values    map[string]string
@@ -125,7 +126,8 @@ func (l *partialLine) flag(word string) *kong.Flag {
 	return nil
 }
 
-// next returns the completions for a partial word. files means that the shell should offer file names.
+// next returns the completions for a partial word. files means that the shell should
+// offer file names.
 func (l *partialLine) next(word string) (all []suggestion, files bool) {
 	name, value, joined := strings.Cut(word, "=")
 	positional := l.command.Positional
@@ -181,7 +183,8 @@ func (l *partialLine) valuesOf(v *kong.Value, prefix, begun string) (all []sugge
 	return all, false
 }
 
-// names asks the manager for the names of its nodes or buckets. Errors are ignored, because printing them would garble the command line.
+// names asks the manager for the names of its nodes or buckets. Errors are ignored, because
+// printing them would garble the command line.
 func (l *partialLine) names(kind string) (names []string) {
 	flags := managerFlags{Config: l.values["config"], Control: l.value("control"), Token: l.value("token-file"), CA: l.value("ca")}
 	api, err := flags.client()

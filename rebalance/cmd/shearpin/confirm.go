@@ -10,14 +10,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 )
 
-// confirmation is the flag of commands that delete data. Without the flag, a command prompts on a terminal, and fails in a script.
+// confirmation is the flag of commands that delete data. Without the flag, a command prompts on a
+// terminal, and fails in a script.
 type confirmation struct {
 	Yes bool `help:"Do it without asking."`
 }
 
 var errNotConfirmed = errors.New("not confirmed; nothing has changed")
 
-// ask sends a request. If the manager requires confirmation, the user has to type the name of the affected object, and the request is sent again.
+// ask sends a request. If the manager requires confirmation, the user has to type the name of the
+// affected object, and the request is sent again.
 func (c *confirmation) ask(ctx context.Context, name string, json bool, s streams, send func(confirmed bool) error) error {
 	err := send(c.Yes)
 	var problem *client.Problem

@@ -83,8 +83,8 @@ func (c *demoCommand) show(traced io.WriteCloser, s streams) int {
 	return exitComplete
 }
 
-// watch runs d and returns its result. The first signal asks d to stop cleanly. On a second one, or if d does not end
-// in time, it returns without waiting, with done false.
+// watch runs d and returns its result. The first signal asks d to stop cleanly. On a second one, or
+// if d does not end in time, it returns without waiting, with done false.
 func (c *demoCommand) watch(d *demo.Demo, screen *console.Console, s streams) (result *demo.Result, done bool) {
 	ctx, interrupt := context.WithCancelCause(context.Background())
 	defer interrupt(nil)
@@ -125,7 +125,8 @@ func (c *demoCommand) hold(d *demo.Demo, human io.Writer, s streams) {
 	case c.Hold:
 		printJSON(human, held)
 	default:
-		fmt.Fprintf(human, "\nThe cluster stays until you interrupt this. Commands find it with --control %s, and its page is at\n%s\n", held.Control, held.Page)
+		fmt.Fprintf(human, "\nThe cluster stays until you interrupt this. Commands find it with --control %s, and its page is at\n%s\n",
+			held.Control, held.Page)
 	}
 	<-s.signals
 	if err := closeWithin(shutdownTimeout, "demo", d.Close, s); err != nil {

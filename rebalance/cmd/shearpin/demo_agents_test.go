@@ -42,7 +42,8 @@ func TestTheDemoHealsItself(t *testing.T) {
 
 var number = regexp.MustCompile(`=[0-9a-f]+|\d+`)
 
-// The cause of a failed rebalance arrives whole, whether the replication that crashed runs in the manager or in an agent.
+// The cause of a failed rebalance arrives whole, whether the replication that crashed runs in the
+// manager or in an agent.
 func TestTheDemoHasTheSameResultWithAgents(t *testing.T) {
 	kinds := []fault.Kind{fault.EarlyStreamEnd}
 	if *agentsFull {
@@ -65,9 +66,10 @@ func TestTheDemoHasTheSameResultWithAgents(t *testing.T) {
 	}
 }
 
-// A manager is killed at some moment of a rebalance, or frozen and woken up again. The next one finishes the rebalance, and no replication
-// is restarted. If an agent is killed instead, the rebalance fails with that cause. At full size, that happens nine times each, and the test prints its
-// figures.
+// A manager is killed at some moment of a rebalance, or frozen and woken up again. The next one
+// finishes the rebalance, and no replication is restarted. If an agent is killed instead, the
+// rebalance fails with that cause. At full size, that happens nine times each, and the test prints
+// its figures.
 func TestAProcessWithAgentsIsLostInARebalance(t *testing.T) {
 	faults, runs, size := []string{demo.KillAgent, demo.KillManager}, 1, []string{"--vbuckets", "128", "--docs", "500"}
 	if *agentsFull {

@@ -39,8 +39,8 @@ import (
 
 var realEngine = flag.String("engine", "", "run the tests of recoveries on real engines: the path of their daemon, memcached")
 
-// recoveryCluster is a cluster whose operator practises recoveries. The manager and the commands run in this process, and so do the nodes unless they are
-// real engines.
+// recoveryCluster is a cluster whose operator practises recoveries. The manager and the commands
+// run in this process, and so do the nodes unless they are real engines.
 type recoveryCluster struct {
 	t *testing.T
 	// dir has cluster.yaml and the store. backups is the folder of create-cluster.
@@ -110,7 +110,9 @@ func (rc *recoveryCluster) startNode(n *drillNode) {
 		var node *kvnode.Node
 		var err error
 		require.Eventually(rc.t, func() bool { // a command that another test is starting holds a closed listener open until its exec
-			node, err = kvnode.Start(kvnode.Options{Name: n.name, Addr: n.addr, Dir: filepath.Join(rc.dir, n.name), DiskNoSync: true, BucketsOnDemand: true})
+			node, err = kvnode.Start(kvnode.Options{
+				Name: n.name, Addr: n.addr, Dir: filepath.Join(rc.dir, n.name), DiskNoSync: true, BucketsOnDemand: true,
+			})
 			return !errors.Is(err, syscall.EADDRINUSE)
 		}, within, time.Millisecond)
 		require.NoError(rc.t, err)
@@ -196,11 +198,13 @@ func (rc *recoveryCluster) restartAll() {
 	rc.startManager()
 	rc.healthy()
 	for name, before := range collections { // the newest are not in the store yet, but must be back before the manager's regular check
-		require.Eventually(rc.t, func() bool { return maps.Equal(before, rc.collections(name)) }, publish.AnnounceInterval/2, slow, "%s had %v", name, before)
+		require.Eventually(rc.t, func() bool { return maps.Equal(before, rc.collections(name)) },
+			publish.AnnounceInterval/2, slow, "%s had %v", name, before)
 	}
 }
 
-// loseNodes destroys machines, and continues without them until the vbuckets that only they had are recreated.
+// loseNodes destroys machines, and continues without them until the vbuckets that only they had are
+// recreated.
 func (rc *recoveryCluster) loseNodes(lost ...*drillNode) {
 	rc.stopNodes(lost...)
 	rc.nodes = slices.DeleteFunc(slices.Clone(rc.nodes), func(n *drillNode) bool { return slices.Contains(lost, n) })
@@ -226,7 +230,8 @@ func (rc *recoveryCluster) restoreStore(backup string) {
 	rc.run("store restore %s", backup)
 }
 
-// transcript is the output of a command. Once the output contains the field when, it calls the field then.
+// transcript is the output of a command. Once the output contains the field when, it calls the
+// field then.
 type transcript struct {
 	log
 
@@ -435,7 +440,8 @@ func (rc *recoveryCluster) send(bucket string, places []place, request func(plac
 			requests := make([]mcbp.Packet, len(some))
 			for i, p := range some {
 				requests[i] = request(p)
-				requests[i].VBucket, requests[i].Key = m.VBucketOf(p.key), append(mcbp.AppendCollectionID(nil, uint32(ids[p.collection])), p.key...)
+				requests[i].VBucket, requests[i].Key = m.VBucketOf(p.key),
+					append(mcbp.AppendCollectionID(nil, uint32(ids[p.collection])), p.key...)
 			}
 			got, err = routes.Send(rc.t.Context(), m, 0, requests)
 			require.NoError(c, err)
@@ -488,5 +494,6 @@ func (rc *recoveryCluster) read(bucket string, places []place) map[place]version
 func (rc *recoveryCluster) requireDocuments(bucket string, want map[place]version) {
 	rc.t.Helper()
 	found := rc.read(bucket, sortedPlaces(want))
-	require.True(rc.t, maps.Equal(want, found), "%s has %d of %d documents, or their values or expiries differ", bucket, len(found), len(want))
+	require.True(rc.t, maps.Equal(want, found), "%s has %d of %d documents, or their values or expiries differ",
+		bucket, len(found), len(want))
 }

@@ -16,7 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
 )
 
-// engineCommand replaces this process with the daemon of a real KV engine, or runs the embedded node in its place.
+// engineCommand replaces this process with the daemon of a real KV engine, or runs the embedded
+// node in its place.
 type engineCommand struct {
 	Config string `default:"agent.yaml" placeholder:"FILE" help:"The agent's configuration (${default}). Its daemon section describes the engine."`
 	Wait   bool   `help:"Start nothing, but wait up to a minute until the running engine uses the configured certificate and passwords."`
@@ -49,7 +50,8 @@ func (c *engineCommand) run(s streams) int {
 		return exitComplete
 	}
 	if file.Daemon != nil {
-		_ = daemon.NoteError(file.Resolve(file.Daemon.Folder), err.Error()) // best effort: the note is only for status, and the folder may not exist
+		// best effort: the note is only for status, and the folder may not exist
+		_ = daemon.NoteError(file.Resolve(file.Daemon.Folder), err.Error())
 	}
 	return fail(err, status, s)
 }
@@ -92,7 +94,8 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 	if err != nil {
 		return exitFailed, err
 	}
-	// The daemon would never learn of a signal that this process has caught, and systemd would wait for it until the stop timeout.
+	// The daemon would never learn of a signal that this process has caught, and systemd would wait
+	// for it until the stop timeout.
 	if signal.Stop(s.signals); len(s.signals) > 0 {
 		return exitComplete, nil
 	}

@@ -112,7 +112,8 @@ func (c *etcdJoinCommand) run(s streams) int {
 		if c.Check {
 			encryption, _, err := o.Secrets()
 			if err == nil && !hasData && quorum.HasRun(ctx, encryption, own.Peers(), own.URL) {
-				return fmt.Errorf("etcd has run on this machine, but its data is gone. %s\n%s", advice.MachineLost(own.Name), advice.MajorityLost(own.Name, "NAME"))
+				return fmt.Errorf("etcd has run on this machine, but its data is gone. %s\n%s",
+					advice.MachineLost(own.Name), advice.MajorityLost(own.Name, "NAME"))
 			}
 			return err
 		}

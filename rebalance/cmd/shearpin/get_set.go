@@ -23,7 +23,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
-// Commands that read or write one document. They go to the nodes as any client does, so they need no manager.
+// Commands that read or write one document. They go to the nodes as any client does, so they need
+// no manager.
 type (
 	getCommand struct{ documentFlags }
 	setCommand struct {
@@ -95,7 +96,8 @@ func (f *accessFlags) options(ctx context.Context, bucket string, timeout time.D
 	return o, err
 }
 
-// membersTimeout is the timeout for asking the manager for its nodes. It is short, because the configured nodes are nearly always enough.
+// membersTimeout is the timeout for asking the manager for its nodes. It is short, because the
+// configured nodes are nearly always enough.
 const membersTimeout = time.Second
 
 // manager returns the flags that find the same configuration, and its manager.
@@ -120,7 +122,8 @@ func (f *accessFlags) configuredOptions(ctx context.Context) (o kvclient.Options
 	if len(f.Node) > 0 {
 		return o, nil
 	}
-	// The nodes may have changed since the file was written. A running manager knows the current ones.
+	// The nodes may have changed since the file was written. A running manager knows
+	// the current ones.
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
 	defer cancel()
 	if api, err := f.manager().connect(); err == nil {
@@ -140,7 +143,8 @@ func (f *accessFlags) configuredOptions(ctx context.Context) (o kvclient.Options
 	return o, nil
 }
 
-// documentJSON is what get and set print as JSON. The CAS is a string, because many parsers would round it.
+// documentJSON is what get and set print as JSON. The CAS is a string, because many parsers would
+// round it.
 type documentJSON struct {
 	Key   string `json:"key"`
 	VB    uint16 `json:"vb"`
@@ -152,20 +156,23 @@ type documentJSON struct {
 	Bytes []byte  `json:"value_base64,omitempty"`
 }
 
-// findBucket fails if the nodes deny having the bucket. The client would wait until somebody creates it, but on a command line
-// a mistyped name is more likely.
+// findBucket fails if the nodes deny having the bucket. The client would wait until somebody
+// creates it, but on a command line a mistyped name is more likely.
 func findBucket(ctx context.Context, bucket *kvclient.Client, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	_, err := bucket.Map(ctx)
-	if failed, ok := errors.AsType[*kv.ConnectError](err); ok && failed.Step == kv.StepSelectBucket && errors.Is(failed, mcbp.StatusKeyNotFound) {
+	if failed, ok := errors.AsType[*kv.ConnectError](err); ok &&
+		failed.Step == kv.StepSelectBucket && errors.Is(failed, mcbp.StatusKeyNotFound) {
 		return fmt.Errorf("none of the reachable nodes has the bucket %q", name)
 	}
 	return nil
 }
 
 // request sends one request to the document's active node, and returns the exit status.
-func (f *documentFlags) request(s streams, send func(context.Context, *kvclient.Client) (kv.Item, error), show func(documentJSON, []byte) error) int {
+func (f *documentFlags) request(
+	s streams, send func(context.Context, *kvclient.Client) (kv.Item, error), show func(documentJSON, []byte) error,
+) int {
 	if hasInvalidUTF8(s.args) {
 		return fail(errors.New("arguments must be UTF-8; pass binary values on standard input"), exitUsage, s)
 	}
@@ -237,7 +244,8 @@ func (c *setCommand) run(s streams) int {
 	})
 }
 
-// value is the argument, or all of standard input. An empty input is more likely a command that failed than an empty document.
+// value is the argument, or all of standard input. An empty input is more likely a command that
+// failed than an empty document.
 func (c *setCommand) value(ctx context.Context, s streams) ([]byte, error) {
 	if c.Value != nil {
 		return []byte(*c.Value), nil

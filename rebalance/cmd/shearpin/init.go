@@ -112,7 +112,8 @@ func (c *initCommand) text() ([]byte, error) {
 	if err := c.checkBucket(nodes); err != nil {
 		return nil, err
 	}
-	form, err := template.New("").Funcs(template.FuncMap{"quote": strconv.Quote}).Parse(initTemplate) // Go's string escapes are valid in YAML
+	// Go's string escapes are valid in YAML
+	form, err := template.New("").Funcs(template.FuncMap{"quote": strconv.Quote}).Parse(initTemplate)
 	if err != nil {
 		return nil, err
 	}

@@ -47,7 +47,8 @@ func (c *initCommand) validateHosts() error {
 	case !c.wholeCluster():
 		return nil
 	case len(c.Node)+len(c.Agent) > 0 || c.System || c.Config != defaultConfig:
-		return errors.New("--node, --agent, --system and --config are for a single file, and cannot be combined with the flags for a whole cluster")
+		return errors.New("--node, --agent, --system and --config are for a single file, " +
+			"and cannot be combined with the flags for a whole cluster")
 	case c.Renew && len(c.Retire) > 0:
 		return errors.New("--retire cannot be combined with --renew")
 	}
@@ -88,14 +89,16 @@ func (c *initCommand) readOrNew() (*layout.Cluster, error) {
 func (c *initCommand) replaces() bool { return c.ReplaceCA != "" || c.ReplaceSecrets }
 
 func (c *initCommand) validateReplacement() error {
-	others := len(c.Node)+len(c.Agent) > 0 || c.System || c.Config != defaultConfig || c.Bucket != defaultBucket || c.wholeCluster() || c.Daemon != ""
+	others := len(c.Node)+len(c.Agent) > 0 || c.System || c.Config != defaultConfig ||
+		c.Bucket != defaultBucket || c.wholeCluster() || c.Daemon != ""
 	switch err := checkWithout(c.ReplaceCA, c.Without); {
 	case c.ReplaceCA != "" && c.ReplaceCA != stepTrust && c.ReplaceCA != stepSwitch && c.ReplaceCA != stepDrop:
 		return badFlag("--replace-ca", c.ReplaceCA, "must be trust, switch or drop")
 	case err != nil:
 		return err
 	case others, c.bucketFlags != (bucketFlags{}), c.ReplaceCA != "" && c.ReplaceSecrets:
-		return errors.New("--replace-ca and --replace-secrets cannot be combined with each other, or with other flags than --folder and --ssh-user")
+		return errors.New("--replace-ca and --replace-secrets cannot be combined with each other, " +
+			"or with other flags than --folder and --ssh-user")
 	}
 	flags := c.script()
 	return flags.validate()

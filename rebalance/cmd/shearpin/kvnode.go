@@ -90,7 +90,8 @@ func (c *kvnodeCommand) validate() error {
 			return errors.New("--role needs --user and --bucket")
 		}
 		var err error
-		if c.limited, err = (users.List{}).Add(cluster.NewUser{Name: c.User, Roles: c.Role, Password: os.Getenv(passwordVariable)}); err != nil {
+		if c.limited, err = (users.List{}).Add(
+			cluster.NewUser{Name: c.User, Roles: c.Role, Password: os.Getenv(passwordVariable)}); err != nil {
 			return fmt.Errorf("--role: %w", err)
 		}
 	}
@@ -127,7 +128,8 @@ type nodeStartup struct {
 	Management string `json:"management,omitempty"`
 }
 
-// run serves until the first signal. A second one, or a shutdown that takes too long, ends the process regardless.
+// run serves until the first signal. A second one, or a shutdown that takes too long, ends the
+// process regardless.
 func (c *kvnodeCommand) run(s streams) int {
 	collectGarbageOften()
 	script := fault.NewScript(c.Seed)
@@ -175,7 +177,8 @@ func (c *kvnodeCommand) start(script *fault.Script, s streams) (*kvnode.Node, er
 		}
 	}
 	options := kvnode.Options{
-		Name: c.Name, Addr: c.Listen, TLS: secured, Dir: c.Data, User: c.User, Password: os.Getenv(passwordVariable), Faults: script, Hooks: interceptor,
+		Name: c.Name, Addr: c.Listen, TLS: secured, Dir: c.Data, User: c.User,
+		Password: os.Getenv(passwordVariable), Faults: script, Hooks: interceptor,
 		Version: kvnode.Version80, BucketsOnDemand: c.OnDemand,
 		Log: slog.New(slog.NewTextHandler(s.err, nil)),
 	}
@@ -199,7 +202,8 @@ func (c *kvnodeCommand) start(script *fault.Script, s streams) (*kvnode.Node, er
 	return node, err
 }
 
-// serveClients lets clients use the buckets without a manager. It returns nil if there are no buckets.
+// serveClients lets clients use the buckets without a manager. It returns nil if there
+// are no buckets.
 func (c *kvnodeCommand) serveClients(node *kvnode.Node, s streams) (*standalone.Server, error) {
 	if len(c.buckets) == 0 {
 		return nil, nil
@@ -236,7 +240,8 @@ func (c *kvnodeCommand) serveClients(node *kvnode.Node, s streams) (*standalone.
 
 // accepts checks an HTTP login as the node would. Without --user, every login is accepted.
 func (c *kvnodeCommand) accepts(user, password string) bool {
-	known := subtle.ConstantTimeCompare([]byte(user), []byte(c.User)) & subtle.ConstantTimeCompare([]byte(password), []byte(os.Getenv(passwordVariable)))
+	known := subtle.ConstantTimeCompare([]byte(user),
+		[]byte(c.User)) & subtle.ConstantTimeCompare([]byte(password), []byte(os.Getenv(passwordVariable)))
 	return c.User == "" || known == 1
 }
 
@@ -248,7 +253,8 @@ func (c *kvnodeCommand) createBuckets(clients *standalone.Server, s streams) (in
 	go func() {
 		managed, err := clients.Serve(ctx)
 		for _, name := range managed {
-			fmt.Fprintf(s.err, "shearpin: bucket %q belongs to a cluster manager, which has to let clients in. To serve one without a manager, use another --data.\n", name)
+			fmt.Fprintf(s.err, "shearpin: bucket %q belongs to a cluster manager, "+
+				"which has to let clients in. To serve one without a manager, use another --data.\n", name)
 		}
 		done <- err
 	}()
@@ -265,7 +271,9 @@ func (c *kvnodeCommand) createBuckets(clients *standalone.Server, s streams) (in
 }
 
 // serveFaults starts the HTTP API for faults; the returned function stops it.
-func (c *kvnodeCommand) serveFaults(script *fault.Script, node *kvnode.Node, clients *standalone.Server, s streams) (addr string, end func(), err error) {
+func (c *kvnodeCommand) serveFaults(
+	script *fault.Script, node *kvnode.Node, clients *standalone.Server, s streams,
+) (addr string, end func(), err error) {
 	restart := node.Restart
 	if clients != nil {
 		restart = func() error {
@@ -285,8 +293,9 @@ func (c *kvnodeCommand) serveFaults(script *fault.Script, node *kvnode.Node, cli
 	return addr, end, err
 }
 
-// collectGarbageOften makes the garbage collector start when the heap has grown by a quarter; by default, it may double. That is nearly free, because the
-// embedded node's documents need little scanning. GOGC overrides this setting.
+// collectGarbageOften makes the garbage collector start when the heap has grown by a quarter; by
+// default, it may double. That is nearly free, because the embedded node's documents need little
+// scanning. GOGC overrides this setting.
 func collectGarbageOften() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(25)

@@ -47,8 +47,8 @@ func connectDurably(t *testing.T, node *processes.Node) *kv.Client {
 	return c
 }
 
-// killedWriter writes its own keys, and knows for each the values that it may have: the newest one that was
-// acknowledged as persisted, and all later attempts. A missing document is an empty value.
+// killedWriter writes its own keys, and knows for each the values that it may have: the newest one
+// that was acknowledged as persisted, and all later attempts. A missing document is an empty value.
 type killedWriter struct {
 	name   int
 	rng    *rand.Rand
@@ -150,8 +150,9 @@ func (w *killedWriter) compare(t *testing.T, c *kv.Client) {
 	}
 }
 
-// A node that is killed at random moments, also while it starts, comes back with every write that it acknowledged as
-// persisted: durable ones, those before a SEQNO_PERSISTENCE, and those that OBSERVE_SEQNO called persisted.
+// A node that is killed at random moments, also while it starts, comes back with every write that
+// it acknowledged as persisted: durable ones, those before a SEQNO_PERSISTENCE, and those that
+// OBSERVE_SEQNO called persisted.
 func TestAKilledNodeHasWhatItPersisted(t *testing.T) {
 	long.Only(t)
 	seed := seeds.First()
@@ -160,7 +161,9 @@ func TestAKilledNodeHasWhatItPersisted(t *testing.T) {
 	for i := range killedWriters {
 		writers = append(writers, &killedWriter{name: i, rng: rand.New(rand.NewPCG(seed, uint64(i+1))), values: map[string][]string{}})
 	}
-	deployment := newProcesses(t, processes.Options{Engine: []string{"--data", "data", "--bucket", fmt.Sprintf("orders:%d", killedVBuckets)}})
+	deployment := newProcesses(t, processes.Options{
+		Engine: []string{"--data", "data", "--bucket", fmt.Sprintf("orders:%d", killedVBuckets)},
+	})
 	node, err := deployment.StartNode(t.Context(), "n0")
 	require.NoError(t, err)
 	for round := range *nodeKills + 1 {

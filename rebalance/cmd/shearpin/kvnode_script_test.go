@@ -35,7 +35,8 @@ func takes(least, most int, command func(ts *testscript.TestScript, neg bool, ar
 //
 //	reach FILE
 //
-// It waits for FILE. The commands http and document then use the addresses in it, if it is a node's.
+// It waits for FILE. The commands http and document then use the addresses in it, if it
+// is a node's.
 func reach(ts *testscript.TestScript, _ bool, args []string) {
 	if up := upAt(ts, args[0]); up.Node != "" {
 		ts.Setenv("NODE_ADDR", up.Addr)
@@ -48,7 +49,8 @@ func reach(ts *testscript.TestScript, _ bool, args []string) {
 //
 //	[!] http METHOD PATH [FILE]
 //
-// It sends FILE to the node's server and prints the answer. The status must be a success, or an error with !.
+// It sends FILE to the node's server and prints the answer. The status must be a success, or an
+// error with !.
 func askHTTP(ts *testscript.TestScript, neg bool, args []string) {
 	body := ""
 	if len(args) == 3 {
@@ -109,7 +111,8 @@ func askManagement(ts *testscript.TestScript, neg bool, args []string) {
 	askHTTP(ts, neg, []string{http.MethodGet, args[0]})
 }
 
-// When a node is being stopped, the first signal has already come; the next one does not wait for anything.
+// When a node is being stopped, the first signal has already come; the next one does not wait for
+// anything.
 func TestTheSecondSignalDoesNotWaitForTheNodeToClose(t *testing.T) {
 	node, err := kvnode.Start(kvnode.Options{Name: "n0"})
 	require.NoError(t, err)

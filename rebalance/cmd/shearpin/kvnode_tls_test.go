@@ -25,7 +25,9 @@ func TestANodeUsesTLSAsItsFlagsSay(t *testing.T) {
 		"and of its clients":       {flags: []string{"--tls-ca", certificate}, fails: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			rc := start("node_started", append([]string{"kvnode", "--listen", "127.0.0.1:0", "--bucket", "orders:4", "--tls-cert", certificate, "--tls-key", key}, c.flags...)...)
+			rc := start("node_started", append([]string{
+				"kvnode", "--listen", "127.0.0.1:0", "--bucket", "orders:4", "--tls-cert", certificate, "--tls-key", key,
+			}, c.flags...)...)
 			rc.reached(t)
 			var up nodeStartup
 			require.Eventually(t, func() bool { return json.Unmarshal([]byte(rc.out.String()), &up) == nil }, within, time.Millisecond)
@@ -54,11 +56,16 @@ func TestUnusableTLSFilesAreRefused(t *testing.T) {
 		`: needs --tls-cert`:                           {exitUsage, []string{"--tls-ca", certificate}},
 		`--tls-key --tls-ca: looks like a flag`:        {exitUsage, []string{"--tls-cert", certificate, "--tls-key", "--tls-ca"}},
 		`--tls-cert, --tls-key: open nowhere: no such`: {exitFailed, []string{"--tls-cert", "nowhere", "--tls-key", key}},
-		`--tls-ca: open nowhere: no such file`:         {exitFailed, []string{"--tls-cert", certificate, "--tls-key", key, "--tls-ca", "nowhere"}},
-		`: contains no certificate`:                    {exitFailed, []string{"--tls-cert", certificate, "--tls-key", key, "--tls-ca", key}},
+		`--tls-ca: open nowhere: no such file`: {
+			exitFailed, []string{"--tls-cert", certificate, "--tls-key", key, "--tls-ca", "nowhere"},
+		},
+		`: contains no certificate`: {
+			exitFailed, []string{"--tls-cert", certificate, "--tls-key", key, "--tls-ca", key},
+		},
 	} {
 		var out, errs bytes.Buffer
-		assert.Equal(t, c.status, run(append([]string{"kvnode", "--listen", "127.0.0.1:0"}, c.flags...), streams{out: &out, err: &errs}), want)
+		assert.Equal(t, c.status,
+			run(append([]string{"kvnode", "--listen", "127.0.0.1:0"}, c.flags...), streams{out: &out, err: &errs}), want)
 		assert.Contains(t, errs.String(), want)
 		assert.Empty(t, out.String())
 	}

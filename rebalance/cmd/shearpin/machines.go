@@ -9,7 +9,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 )
 
-// machinesCommand works on the machines of a cluster that init has made. Each subcommand makes a [deploy.Plan], shows it, asks, and runs it.
+// machinesCommand works on the machines of a cluster that init has made. Each subcommand makes a
+// [deploy.Plan], shows it, asks, and runs it.
 type machinesCommand struct {
 	Add           machinesAddCommand     `cmd:"" help:"Add machines, and move vbuckets to them."`
 	Replace       machinesReplaceCommand `cmd:"" help:"Replace a machine, dead or alive."`
@@ -58,7 +59,8 @@ func awaitYes(s streams) error {
 	return awaitTyped(ctx, "yes", s)
 }
 
-// prepare takes a snapshot of the folder, and then calls write. [folderFlags.withLock] restores the snapshot, unless the plan changes a machine or is printed.
+// prepare takes a snapshot of the folder, and then calls write. [folderFlags.withLock] restores the
+// snapshot, unless the plan changes a machine or is printed.
 func (f *planFlags) prepare(write func() error) error {
 	if err := folder.TakeSnapshot(f.Folder); err != nil {
 		return err

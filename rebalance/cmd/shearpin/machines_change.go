@@ -121,7 +121,8 @@ func (c *hostChange) apply(cluster *layout.Cluster, s streams) int {
 	if end, short, err := authority.CutShort(c.Folder); err != nil {
 		return fail(err, exitFailed, s)
 	} else if short {
-		fmt.Fprintf(s.err, "warning: the cluster's CA expires on %s, and no certificate is valid beyond that day. See the runbook \"Replace the CAs\".\n",
+		fmt.Fprintf(s.err,
+			"warning: the cluster's CA expires on %s, and no certificate is valid beyond that day. See the runbook \"Replace the CAs\".\n",
 			end.Format(time.DateOnly))
 	}
 	warnOfAutoFailover(cluster, s)
@@ -132,7 +133,8 @@ func (c *hostChange) apply(cluster *layout.Cluster, s streams) int {
 	fmt.Fprintf(s.err, "The files are in %s. Keep that folder safe: it gives control of the cluster.\n", c.Folder)
 	fmt.Fprintf(s.err, "Prometheus's configuration is %s.\n", prometheus.Path(c.Folder))
 	if len(unmonitored) > 0 {
-		fmt.Fprintf(s.err, "These files don't let Prometheus in yet; docs/monitoring.md says what to add: %s\n", strings.Join(unmonitored, ", "))
+		fmt.Fprintf(s.err, "These files don't let Prometheus in yet; docs/monitoring.md says what to add: %s\n",
+			strings.Join(unmonitored, ", "))
 	}
 	return c.execute(plan, s)
 }
@@ -149,7 +151,8 @@ func (c *hostChange) startPlan(cluster *layout.Cluster, added, running []layout.
 	return deploy.For(cluster, c.Folder).StartPlan(added, nil)
 }
 
-// warnOfAutoFailover warns of the limits of automatic failover on these machines, because init turns it on.
+// warnOfAutoFailover warns of the limits of automatic failover on these machines, because init
+// turns it on.
 func warnOfAutoFailover(c *layout.Cluster, s streams) {
 	shape := settings.Shape{Nodes: len(c.Hosts), Shared: c.Managers > 1}
 	if !shape.Shared {
@@ -160,7 +163,8 @@ func warnOfAutoFailover(c *layout.Cluster, s streams) {
 	}
 }
 
-// certify decides which certificates are issued, and refuses to issue any that the machines couldn't use. changes means that machines are replaced.
+// certify decides which certificates are issued, and refuses to issue any that the machines
+// couldn't use. changes means that machines are replaced.
 func (c *hostChange) certify(cluster *layout.Cluster, changes bool) error {
 	renew, err := cluster.SetAddresses(c.addresses)
 	if err != nil {

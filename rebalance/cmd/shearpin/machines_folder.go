@@ -47,8 +47,9 @@ func (f *folderFlags) cluster() (*layout.Cluster, error) {
 
 var errPlanRunning = errors.New("another command is working on these machines: run this again when it has ended")
 
-// withLock runs work while no other command can change the folder or run a plan from it. The folder of a new cluster need not exist yet. If work changes the
-// folder but no machine, the folder is put back.
+// withLock runs work while no other command can change the folder or run a plan from it. The folder
+// of a new cluster need not exist yet. If work changes the folder but no machine, the folder is put
+// back.
 func (f *folderFlags) withLock(s streams, work func() int) int {
 	dir, err := os.Open(f.Folder)
 	if err != nil {
@@ -174,7 +175,8 @@ func (c *machinesCancelCommand) run(s streams) int {
 		if err != nil {
 			return fail(err, exitUsage, s)
 		}
-		return fail(errors.Join(errors.New("there is nothing to cancel, or machines have already been changed"), cluster.CheckFinished()), exitFailed, s)
+		return fail(errors.Join(errors.New("there is nothing to cancel, or machines have already been changed"), cluster.CheckFinished()),
+			exitFailed, s)
 	})
 }
 

@@ -66,7 +66,9 @@ func (c *keyChange) replace(s streams) int {
 	next := "give " + layout.Access(c.Folder, "ca.pem") + " to all clients and Prometheus"
 	switch c.step {
 	case stepTrust:
-		plan, prepare = deploy.For(cluster, c.Folder).TrustPlan(out, hosts, authority.Expired(cluster, c.Folder)), func(dir string) error { return folder.Trust(cluster, dir) }
+		plan, prepare = deploy.For(cluster, c.Folder).TrustPlan(out, hosts, authority.Expired(cluster, c.Folder)), func(dir string) error {
+			return folder.Trust(cluster, dir)
+		}
 		next += ", and only then run machines replace-ca switch."
 	case stepSwitch:
 		plan, next = deploy.For(cluster, c.Folder).SwitchPlan(out, hosts, nil), "go on with machines replace-ca drop."

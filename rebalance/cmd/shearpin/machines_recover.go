@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 )
 
-// machinesRecoverCommand is machines replace for a cluster whose etcd has lost its quorum permanently.
+// machinesRecoverCommand is machines replace for a cluster whose etcd has lost its quorum
+// permanently.
 type machinesRecoverCommand struct {
 	newMachineFlags
 
@@ -26,7 +27,8 @@ func (c *machinesRecoverCommand) validate() error {
 	return c.planFlags.validate()
 }
 
-// declare returns the cluster without the lost machines, and whether this begins a recovery. The folder doesn't change yet.
+// declare returns the cluster without the lost machines, and whether this begins a recovery. The
+// folder doesn't change yet.
 func (c *machinesRecoverCommand) declare() (cluster *layout.Cluster, begins bool, err error) {
 	change := hostChange{planFlags: c.planFlags}
 	if err := change.parse("machine", c.New, c.Addresses); err != nil {

@@ -111,7 +111,8 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 	return finish(errors.Join(folder.WriteAccess(f.Folder), folder.RememberUser(f.Folder, f.SSHUser)), s)
 }
 
-// rollingPlan checks the work against the running cluster, and returns its plan with notes on what clients will notice.
+// rollingPlan checks the work against the running cluster, and returns its plan with notes on what
+// clients will notice.
 func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, status client.Status) (*deploy.Plan, error) {
 	if work.Abandon {
 		return deploy.For(cluster, dir).AbandonPlan(work), nil
@@ -129,7 +130,8 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 	slices.Sort(hosts)
 	slices.Sort(members)
 	if !slices.Equal(hosts, members) {
-		return nil, fmt.Errorf("the folder has the machines %q, but the cluster has the nodes %q: finish adding or retiring machines first", hosts, members)
+		return nil, fmt.Errorf("the folder has the machines %q, but the cluster has the nodes %q: "+
+			"finish adding or retiring machines first", hosts, members)
 	}
 	work.Leader = leadingHost(cluster.Hosts, status.Managers)
 	plan := deploy.For(cluster, dir).RollingPlan(work)
@@ -141,9 +143,11 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 		case work.Package != "":
 			note("%s: clients keep working. Durable writes are delayed for a few seconds as each agent restarts.", b.Name)
 		case b.Kind == rebalance.Ephemeral && b.Replicas == 0:
-			return nil, fmt.Errorf("%s is ephemeral and has no replicas, so a restart would empty it: add a replica, or delete the bucket", b.Name)
+			return nil, fmt.Errorf("%s is ephemeral and has no replicas, so a restart would empty it: add a replica, or delete the bucket",
+				b.Name)
 		case work.InPlace && b.Kind == rebalance.Ephemeral:
-			note("%s is ephemeral, so a restart empties a node's copies. Its replicas take over afterwards, and may lack the last plain writes.", b.Name)
+			note("%s is ephemeral, so a restart empties a node's copies. "+
+				"Its replicas take over afterwards, and may lack the last plain writes.", b.Name)
 		case work.InPlace:
 			note("%s: while a node restarts, clients can't use its vbuckets, and durable writes that need its replicas fail.", b.Name)
 		case b.Replicas == 0:
@@ -167,7 +171,8 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 	return plan, nil
 }
 
-// leadingHost returns the name of the leader's host, or "" if the leader doesn't know its own address, as behind NAT.
+// leadingHost returns the name of the leader's host, or "" if the leader doesn't know its own
+// address, as behind NAT.
 func leadingHost(hosts []layout.Host, managers *client.Managers) string {
 	if managers == nil {
 		return hosts[0].Name
@@ -182,22 +187,28 @@ func leadingHost(hosts []layout.Host, managers *client.Managers) string {
 
 func (c *handOverCommand) run(s streams) int {
 	var out bool
-	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: true, also: func(status client.Status) (missing []string) {
-		out, missing = handedOver(status, c.Node)
-		return missing
-	}}
+	wait := waitCommand{
+		managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: true, also: func(status client.Status) (missing []string) {
+			out, missing = handedOver(status, c.Node)
+			return missing
+		},
+	}
 	if _, exit := wait.await(s); exit != exitComplete || out {
 		return exit
 	}
 	return (&failoverCommand{managerFlags: c.managerFlags, Nodes: []string{c.Node}, Graceful: true}).run(s)
 }
 
-// handedOver reports whether an earlier attempt has taken the node out of the map. missing lists the reasons why its machine can't be taken down now.
+// handedOver reports whether an earlier attempt has taken the node out of the map. missing lists
+// the reasons why its machine can't be taken down now.
 func handedOver(status client.Status, node string) (out bool, missing []string) {
-	out = slices.Equal(failedOver(status.Members), []string{node}) && !slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
-		return b.Map.Lost > 0 || b.Map.Nodes[node] != rebalance.CopyCount{}
-	})
-	if !out { // a handover that was interrupted leaves the cluster unbalanced, and only the rebalance after the machine's restart repairs that
+	out = slices.Equal(failedOver(status.Members), []string{node}) &&
+		!slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
+			return b.Map.Lost > 0 || b.Map.Nodes[node] != rebalance.CopyCount{}
+		})
+		// a handover that was interrupted leaves the cluster unbalanced, and only the rebalance
+		// after the machine's restart repairs that
+	if !out {
 		status.Buckets = slices.Clone(status.Buckets)
 		for i := range status.Buckets {
 			status.Buckets[i].Map.Moving = 0

@@ -17,7 +17,9 @@ import (
 // settledCluster has three machines, and n1 leads.
 func settledCluster() (*layout.Cluster, client.Status) {
 	cluster := layout.New(3, "embedded", "orders")
-	status := client.Status{Managers: &client.Managers{Leader: client.Manager{URL: "https://n1.test:8092"}, Etcd: make([]client.EtcdMember, 3)}}
+	status := client.Status{
+		Managers: &client.Managers{Leader: client.Manager{URL: "https://n1.test:8092"}, Etcd: make([]client.EtcdMember, 3)},
+	}
 	status.State, status.Buckets = rebalance.Idle, []rebalance.BucketStatus{{Name: "orders", Replicas: 1, Checked: time.Unix(1, 0)}}
 	for _, name := range []string{"n0", "n1", "n2"} {
 		cluster.Hosts = append(cluster.Hosts, layout.Host{Name: name, Address: name + ".test"})
@@ -71,7 +73,9 @@ func TestARollingPlanSaysWhatClientsWillNotice(t *testing.T) {
 		}
 		return plan.String()
 	}
-	for replicas, want := range []string{"accept the downtime with --in-place", "durable writes to a node's vbuckets pause", "including durable ones"} {
+	for replicas, want := range []string{
+		"accept the downtime with --in-place", "durable writes to a node's vbuckets pause", "including durable ones",
+	} {
 		status.Buckets[0].Replicas = replicas
 		assert.Contains(t, shown(deploy.Rolling{}), want)
 		assert.Contains(t, shown(deploy.Rolling{InPlace: true}), "clients can't use its vbuckets")

@@ -43,7 +43,8 @@ type managerFlags struct {
 	typed []string
 }
 
-// setTyped records which flags were on the command line. --config overrides environment variables, but conflicts with explicit flags.
+// setTyped records which flags were on the command line. --config overrides environment variables,
+// but conflicts with explicit flags.
 func (f *managerFlags) setTyped(flags []string) { f.typed = flags }
 
 func (f *managerFlags) validate() error {
@@ -67,7 +68,8 @@ func (f *managerFlags) validate() error {
 	case !strings.Contains(f.Control, "://"):
 		if host, port, err := net.SplitHostPort(f.Control); err == nil && !strings.Contains(host, "/") {
 			if _, err := strconv.ParseUint(port, 10, 16); err == nil {
-				return badFlag("--control", f.Control, "write http:// or https:// in front of an address; for a socket, write ./ in front of the path")
+				return badFlag("--control", f.Control,
+					"write http:// or https:// in front of an address; for a socket, write ./ in front of the path")
 			}
 		}
 		if why := loopback.SocketProblem(f.Control); why != "" {
@@ -101,8 +103,8 @@ func (f *managerFlags) connect() (*client.Client, error) {
 	return connectConfigured(c)
 }
 
-// inFolder returns a manager's configuration from the folder that init wrote. That folder is either named by --config, or found in a working directory
-// that has no configuration file.
+// inFolder returns a manager's configuration from the folder that init wrote. That folder is either
+// named by --config, or found in a working directory that has no configuration file.
 func (f *managerFlags) inFolder() string {
 	folder := cmp.Or(f.Config, defaultFolder)
 	found, _ := fs.Glob(os.DirFS(folder), "*/"+defaultConfig) // the pattern is valid
@@ -112,7 +114,8 @@ func (f *managerFlags) inFolder() string {
 	return filepath.Join(folder, found[0])
 }
 
-// connectRemote connects to the managers of a configuration that is meant for another machine, so its socket is of no use.
+// connectRemote connects to the managers of a configuration that is meant for another machine, so
+// its socket is of no use.
 func connectRemote(c *config.Config, path string) (*client.Client, error) {
 	if len(c.Managers) == 0 {
 		host, _, hostErr := net.SplitHostPort(c.Management.Advertise)
@@ -266,7 +269,9 @@ func call[T any](f *managerFlags, s streams, request func(*client.Client, contex
 }
 
 // query is like [call], but also returns the answer.
-func query[T any](f *managerFlags, s streams, request func(*client.Client, context.Context) (T, error), show func(*console.Console, T)) (answer T, status int) {
+func query[T any](
+	f *managerFlags, s streams, request func(*client.Client, context.Context) (T, error), show func(*console.Console, T),
+) (answer T, status int) {
 	status = f.ask(s, func(ctx context.Context, api *client.Client) (err error) {
 		if answer, err = request(api, ctx); err == nil {
 			printAnswer(f, s, answer, show)

@@ -20,7 +20,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
-// The manager on this machine is down, and another one leads. It has the same certificate and the same token.
+// The manager on this machine is down, and another one leads. It has the same certificate and the
+// same token.
 func TestCommandsFindTheLeaderElsewhere(t *testing.T) {
 	dir := t.TempDir()
 	certificate, key, _ := webtest.Certify(t, dir)

@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
-// Commands encrypt if the manager does: with the authorities of --ca, or with the certificate in its configuration.
+// Commands encrypt if the manager does: with the authorities of --ca, or with the certificate in
+// its configuration.
 func TestCommandsVerifyTheManager(t *testing.T) {
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, `{"id": %q}`, r.Header.Get("Authorization"))
@@ -31,16 +32,21 @@ func TestCommandsVerifyTheManager(t *testing.T) {
 	require.NoError(t, os.WriteFile(token, []byte("0123456789abcdef"), 0o600))
 	addr := strings.TrimPrefix(server.URL, "https://")
 	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil,
-		"nodes: [{name: n0, addr: \"127.0.0.1:1\"}]\nstore: s\ncontrol: {listen: %q, token_file: token, tls: {certificate: %q, key: k}}\n", addr, certificate), 0o600))
+		"nodes: [{name: n0, addr: \"127.0.0.1:1\"}]\nstore: s\ncontrol: {listen: %q, token_file: token, tls: {certificate: %q, key: k}}\n",
+		addr, certificate), 0o600))
 	for name, c := range map[string]struct {
 		args    []string
 		status  int
 		message string
 	}{
-		"configuration":          {[]string{"--config", file}, exitComplete, `"id":"Bearer 0123456789abcdef"`},
-		"authority":              {[]string{"--control", server.URL + "/", "--token-file", token, "--ca", certificate}, exitComplete, `"id":"Bearer 0123456789abcdef"`},
-		"authorities of others":  {[]string{"--control", server.URL, "--token-file", token}, exitUnreachable, "is not trusted: x509: "},
-		"no file of authorities": {[]string{"--control", server.URL, "--token-file", token, "--ca", "nowhere"}, exitUsage, "--ca: TLS file"},
+		"configuration": {[]string{"--config", file}, exitComplete, `"id":"Bearer 0123456789abcdef"`},
+		"authority": {[]string{
+			"--control", server.URL + "/", "--token-file", token, "--ca", certificate,
+		}, exitComplete, `"id":"Bearer 0123456789abcdef"`},
+		"authorities of others": {[]string{"--control", server.URL, "--token-file", token}, exitUnreachable, "is not trusted: x509: "},
+		"no file of authorities": {
+			[]string{"--control", server.URL, "--token-file", token, "--ca", "nowhere"}, exitUsage, "--ca: TLS file",
+		},
 	} {
 		var out, errs bytes.Buffer
 		assert.Equal(t, c.status, run(append([]string{"tree", "--json"}, c.args...), streams{out: &out, err: &errs}), name+errs.String())

@@ -63,7 +63,8 @@ func (c *nodesAddCommand) run(s streams) int {
 		}
 		printAnswer(&c.managerFlags, s, member, func(screen *console.Console, member rebalance.Member) {
 			if member.Membership == rebalance.FailedOver {
-				screen.Step(fmt.Sprintf("%s is already a member, but was failed over; %s brings it back", c.node.Name, advice.FailedOver(c.node.Name).Command))
+				screen.Step(fmt.Sprintf("%s is already a member, but was failed over; %s brings it back",
+					c.node.Name, advice.FailedOver(c.node.Name).Command))
 				return
 			}
 			screen.Step(fmt.Sprintf("added %s; %s moves vbuckets to it", c.node.Name, advice.Added().Command))
@@ -75,7 +76,8 @@ func (c *nodesAddCommand) run(s streams) int {
 	})
 }
 
-// firstContactTimeout is how long a command waits for the manager's first attempt to reach a new node.
+// firstContactTimeout is how long a command waits for the manager's first attempt to
+// reach a new node.
 const firstContactTimeout = 3 * time.Second
 
 // whyDown returns why the new node is down, or "" if it is up or the manager doesn't know in time.
@@ -135,7 +137,9 @@ type nodesEditCommand struct {
 }
 
 func (c *nodesEditCommand) edit() rebalance.NodeEdit {
-	return rebalance.NodeEdit{Addr: c.Addr, Group: c.Group, Weight: c.Weight, Agent: c.Agent, External: c.External, SystemPort: c.SystemPort}
+	return rebalance.NodeEdit{
+		Addr: c.Addr, Group: c.Group, Weight: c.Weight, Agent: c.Agent, External: c.External, SystemPort: c.SystemPort,
+	}
 }
 
 func (c *nodesEditCommand) validate() error {
@@ -144,7 +148,8 @@ func (c *nodesEditCommand) validate() error {
 	}
 	if c.edit() != (rebalance.NodeEdit{}) {
 		if len(c.Names) > 1 {
-			return errors.New("--addr, --external, --system-port, --group, --weight and --agent apply to a single node; use NAME=HOST:PORT to change the addresses of several")
+			return errors.New("--addr, --external, --system-port, --group, " +
+				"--weight and --agent apply to a single node; use NAME=HOST:PORT to change the addresses of several")
 		}
 		return c.managerFlags.validate()
 	}
@@ -166,7 +171,8 @@ func (c *nodesEditCommand) validate() error {
 
 func (c *nodesEditCommand) run(s streams) int {
 	changed := func(screen *console.Console, member rebalance.Member) {
-		screen.Step(fmt.Sprintf("changed %s: address %s, group %q, weight %d", member.Name, member.Addr, member.Group, max(member.Weight, 1)))
+		screen.Step(fmt.Sprintf("changed %s: address %s, group %q, weight %d",
+			member.Name, member.Addr, member.Group, max(member.Weight, 1)))
 	}
 	if c.moved != nil {
 		return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) ([]rebalance.Member, error) {

@@ -26,10 +26,12 @@ func (c *nodesRetireCommand) validate() error {
 	return cmp.Or(checkPositive("--timeout", c.Timeout), c.managerFlags.validate())
 }
 
-// minDowntime is how long a node must have been down to be failed over, so that a node that is only restarting is rebalanced out instead.
+// minDowntime is how long a node must have been down to be failed over, so that a node that is only
+// restarting is rebalanced out instead.
 const minDowntime = 10 * time.Second
 
-// retirement is the next step in retiring nodes. At most one field is set, and none when the nodes are gone.
+// retirement is the next step in retiring nodes. At most one field is set, and none when the nodes
+// are gone.
 type retirement struct {
 	waitFor, failOver, remove, empty []string
 }
@@ -51,7 +53,9 @@ func nextRetirement(status rebalance.Status, names []string, now time.Time) reti
 		}
 	}
 	holdsCopies := func(node string) bool { // after a failover that was refused for some vbuckets
-		return slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Map.Nodes[node] != rebalance.CopyCount{} })
+		return slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
+			return b.Map.Nodes[node] != rebalance.CopyCount{}
+		})
 	}
 	switch {
 	case len(unclear) > 0:
@@ -72,7 +76,8 @@ func nextRetirement(status rebalance.Status, names []string, now time.Time) reti
 	return retirement{empty: up}
 }
 
-var errLostVBuckets = errors.New("some vbuckets are lost, and a node that was failed over may have their data: add it back, or remove it yourself to accept the loss")
+var errLostVBuckets = errors.New("some vbuckets are lost, " +
+	"and a node that was failed over may have their data: add it back, or remove it yourself to accept the loss")
 
 // warnOfUnknownNames only warns, because an interrupted script repeats the command.
 func (c *nodesRetireCommand) warnOfUnknownNames(members []rebalance.Member, s streams) {
@@ -83,14 +88,16 @@ func (c *nodesRetireCommand) warnOfUnknownNames(members []rebalance.Member, s st
 	}
 }
 
-// check also waits while the failover would be refused, because a node may be about to return, or an automatic failover may be running.
+// check also waits while the failover would be refused, because a node may be about to return, or
+// an automatic failover may be running.
 func (c *nodesRetireCommand) check(s streams) int {
 	api, err := c.client()
 	if err != nil {
 		return reportError(err, exitUsage, c.JSON, s)
 	}
 	defer api.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout+time.Second) // so that the wait ends first, and reports the last refusal
+	// so that the wait ends first, and reports the last refusal
+	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout+time.Second)
 	defer cancel()
 	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: !c.JSON, also: func(status client.Status) []string {
 		next := nextRetirement(status.Status, c.Names, time.Now().Add(minDowntime)) // only the real failover has to wait for a restart
@@ -107,7 +114,8 @@ func (c *nodesRetireCommand) check(s streams) int {
 	}}
 	_, exit := wait.await(s)
 	if exit == exitComplete {
-		printAnswer(&c.managerFlags, s, map[string][]string{"can_retire": c.Names}, fixedText[map[string][]string]("%s can be taken out", advice.And(c.Names)))
+		printAnswer(&c.managerFlags, s, map[string][]string{"can_retire": c.Names},
+			fixedText[map[string][]string]("%s can be taken out", advice.And(c.Names)))
 	}
 	return exit
 }
@@ -145,7 +153,8 @@ func (c *nodesRetireCommand) run(s streams) int {
 				failedOn, exit = next.empty, exitComplete
 			}
 		case next.remove == nil:
-			printAnswer(&c.managerFlags, s, map[string][]string{"retired": c.Names}, fixedText[map[string][]string]("retired %s", advice.And(c.Names)))
+			printAnswer(&c.managerFlags, s, map[string][]string{"retired": c.Names},
+				fixedText[map[string][]string]("retired %s", advice.And(c.Names)))
 			return exitComplete
 		case hasLostVBuckets(status):
 			exit = c.status(errLostVBuckets, s)

@@ -9,7 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A node that has just frozen still shows as up, so the command begins with a rebalance, which fails.
+// A node that has just frozen still shows as up, so the command begins with a
+// rebalance, which fails.
 func TestRetiringANodeThatHasJustFrozen(t *testing.T) {
 	t.Parallel()
 	c := newFaultyCluster(t, 3, 3, 1)

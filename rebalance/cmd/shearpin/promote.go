@@ -22,7 +22,8 @@ type promoteCommand struct {
 func (c *promoteCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Promotion, error) {
 		return api.Promote(ctx, c.Bucket, client.Promotion{VB: c.VB, Node: c.Node})
-	}, fixedText[client.Promotion]("vb %d of %s is active on %s; %s builds its replicas", c.VB, c.Bucket, c.Node, advice.TooFewReplicas().Command))
+	}, fixedText[client.Promotion]("vb %d of %s is active on %s; %s builds its replicas",
+		c.VB, c.Bucket, c.Node, advice.TooFewReplicas().Command))
 }
 
 // promoteKeptCommand makes diverged copies active.
@@ -44,6 +45,7 @@ func (c *promoteKeptCommand) run(s streams) int {
 		return copies, err
 	}, func(screen *console.Console, copies rebalance.Divergence) {
 		screen.Step(fmt.Sprintf("before: %s", copies))
-		screen.Step(fmt.Sprintf("these vbuckets of %s are now active on %s; %s builds their replicas", c.Bucket, c.Node, advice.TooFewReplicas().Command))
+		screen.Step(fmt.Sprintf("these vbuckets of %s are now active on %s; %s builds their replicas",
+			c.Bucket, c.Node, advice.TooFewReplicas().Command))
 	})
 }

@@ -80,7 +80,8 @@ func (c *rebalanceCommand) validate() error {
 	return nil
 }
 
-// maxPlan bounds a plan file, in bytes. A plan for 64 buckets of 65 536 vbuckets with long node names fits.
+// maxPlan bounds a plan file, in bytes. A plan for 64 buckets of 65 536 vbuckets with long node
+// names fits.
 const maxPlan = 1 << 30
 
 // parseNode parses NAME=ADDR[,GROUP], the value of a flag.
@@ -193,8 +194,8 @@ func (f *managerFlags) show(handle rebalanceHandle, s streams) int {
 	return exitFailed
 }
 
-// stopTimeout is how long stopping may take. The manager's own timeout is shorter, so that its answer, which says why,
-// arrives first.
+// stopTimeout is how long stopping may take. The manager's own timeout is shorter, so that its
+// answer, which says why, arrives first.
 const stopTimeout = 2 * client.Longest
 
 // watch shows progress and returns the report.

@@ -21,8 +21,10 @@ import (
 // probeTimeout is the timeout for asking a running manager which cluster it manages.
 const probeTimeout = 5 * time.Second
 
-// checkNoManager fails if the configuration's manager is running, because working without it or creating another store would result in two managers.
-// Being able to open the store proves nothing, because the file may have been moved. That can't happen with etcd, where the manager may also be a standby.
+// checkNoManager fails if the configuration's manager is running, because working without it or
+// creating another store would result in two managers. Being able to open the store proves nothing,
+// because the file may have been moved. That can't happen with etcd, where the manager may also be
+// a standby.
 func checkNoManager(file *config.Config) error {
 	if file.Etcd != nil {
 		return nil

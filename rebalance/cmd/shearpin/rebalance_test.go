@@ -16,7 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 )
 
-// scriptedRebalance is a rebalance with the given updates; with waits, it then continues until stop is called.
+// scriptedRebalance is a rebalance with the given updates; with waits, it then continues until stop
+// is called.
 func scriptedRebalance(waits bool, stop error, updates ...client.Update) (handle rebalanceHandle, stops *int) {
 	stops = new(int)
 	stopped := make(chan struct{})

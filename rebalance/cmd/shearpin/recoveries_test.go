@@ -71,7 +71,8 @@ func TestRecoveryFromBeforeALossThatFindsNothingNamesAnEarlierBackup(t *testing.
 	rc.loseNodes(rc.nodes[1])
 	commands := advised(rc.run("status"), "backup restore FOLDER orders ")
 	require.Len(t, commands, 1)
-	assert.Regexp(t, `warning: backup 2 has no.*, but backup 1 has`, rc.run("%s", strings.Replace(commands[0], "FOLDER", rc.folder("orders"), 1)))
+	assert.Regexp(t, `warning: backup 2 has no.*, but backup 1 has`,
+		rc.run("%s", strings.Replace(commands[0], "FOLDER", rc.folder("orders"), 1)))
 }
 
 func merged(a, b map[place]version) map[place]version {
@@ -157,7 +158,8 @@ func TestRecoveryIsAdvisedIfTheEnginesUseAnotherDirectory(t *testing.T) {
 	rc.inStore(func(s store.Store) {
 		value, revision, err := s.Get(t.Context(), "bucket-config/orders")
 		require.NoError(t, err)
-		_, err = s.CompareAndSet(t.Context(), "bucket-config/orders", []byte(strings.Replace(string(value), "actual", "stale", 1)), revision)
+		_, err = s.CompareAndSet(t.Context(),
+			"bucket-config/orders", []byte(strings.Replace(string(value), "actual", "stale", 1)), revision)
 		require.NoError(t, err)
 	})
 	rc.startManager()
@@ -271,7 +273,8 @@ func TestRecoveryOfAClusterHasADryRun(t *testing.T) {
 	before := rc.buckets()["stock"].UUID
 	printed := rc.run("backup restore-cluster %s --dry-run", rc.backups)
 	for _, text := range []string{
-		"would create collections: _default.carts\nwould restore 20 documents", "would restore 7 documents", `"orders" gets 0 replicas instead of 1`,
+		"would create collections: _default.carts\nwould restore 20 documents",
+		"would restore 7 documents", `"orders" gets 0 replicas instead of 1`,
 		"would restore the users and settings",
 	} {
 		assert.Contains(t, printed, text)
@@ -344,7 +347,8 @@ func TestRecoveryFindsNoRecordsOfDeletedBuckets(t *testing.T) {
 	rc.stopManager()
 	rc.inStore(func(s store.Store) {
 		requireOnlyStock(s)
-		for _, key := range []string{"balanced/older", "diverged/older", "gaps/older", "gaps/older/unreadable"} { // as release 0.6 leaves them
+		// as release 0.6 leaves them
+		for _, key := range []string{"balanced/older", "diverged/older", "gaps/older", "gaps/older/unreadable"} {
 			_, err := s.CompareAndSet(t.Context(), key, []byte("{}"), 0)
 			require.NoError(t, err)
 		}

@@ -21,8 +21,9 @@ import (
 
 var histories = flag.Int("histories", 4, "how many random histories TestRecoveryFromRandomHistories tries")
 
-// A history is everyday work with backups at random points, and two disasters. After each, the operator follows the product's advice, and
-// everything restarts. The cluster must then equal a model, which only allows for the differences that a command has announced.
+// A history is everyday work with backups at random points, and two disasters. After each, the
+// operator follows the product's advice, and everything restarts. The cluster must then equal a
+// model, which only allows for the differences that a command has announced.
 func TestRecoveryFromRandomHistories(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
@@ -85,7 +86,8 @@ func oneOf[T any](h *history, choices ...T) T { return choices[h.rng.IntN(len(ch
 func (h *history) work() {
 	steps := []func(string){h.backUp}
 	for range 8 {
-		steps = append(steps, oneOf(h, h.change, h.change, h.changeCollection, h.changeCollection, h.edit, h.flush, h.recreate, h.move, h.backUp, h.backUpStore))
+		steps = append(steps, oneOf(h, h.change, h.change, h.changeCollection,
+			h.changeCollection, h.edit, h.flush, h.recreate, h.move, h.backUp, h.backUpStore))
 	}
 	h.rng.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
 	for _, step := range steps {
@@ -98,7 +100,8 @@ func (h *history) createBucket(name string) {
 		vbuckets: oneOf(h, 4, 8), replicas: h.rng.IntN(min(2, len(h.nodes))), quota: oneOf[int64](h, 100, 200, 300) << 20,
 		eviction: oneOf(h, rebalance.ValueEviction, rebalance.FullEviction),
 	}
-	h.run("buckets create %s --vbuckets %d --replicas %d --quota %dMiB --eviction %s", name, s.vbuckets, s.replicas, s.quota>>20, s.eviction)
+	h.run("buckets create %s --vbuckets %d --replicas %d --quota %dMiB --eviction %s",
+		name, s.vbuckets, s.replicas, s.quota>>20, s.eviction)
 	h.now[name] = &modelBucket{s, h.buckets()[name].UUID, map[string]int64{defaultCollection: 0}, map[place]version{}}
 	h.change(name)
 }
@@ -196,7 +199,8 @@ func (h *history) backUpStore(string) {
 	h.run("store backup %s", h.storeBackup)
 }
 
-// loseVBuckets destroys all machines but one. Clients and the nightly backup go on before the operator restores anything.
+// loseVBuckets destroys all machines but one. Clients and the nightly backup go on before the
+// operator restores anything.
 func (h *history) loseVBuckets() {
 	if len(h.nodes) == 1 {
 		h.loseStore()
@@ -206,7 +210,8 @@ func (h *history) loseVBuckets() {
 		if h.now[name].replicas == 0 {
 			continue
 		}
-		require.Eventually(h.t, func() bool { _, exit := h.enter(new(transcript), "verify %s", name); return exit == exitComplete }, within, slow)
+		require.Eventually(h.t,
+			func() bool { _, exit := h.enter(new(transcript), "verify %s", name); return exit == exitComplete }, within, slow)
 	}
 	survivor := h.rng.IntN(len(h.nodes))
 	h.loseNodes(slices.Delete(slices.Clone(h.nodes), survivor, survivor+1)...)
@@ -214,7 +219,9 @@ func (h *history) loseVBuckets() {
 	for name, status := range h.buckets() {
 		emptied[name] = func(p place) bool {
 			vb := vbmap.VBucketOf(p.key, status.VBuckets)
-			return slices.ContainsFunc(status.Losses, func(l rebalance.PossibleLoss) bool { return l.Emptied && slices.Contains(l.VBuckets, vb) })
+			return slices.ContainsFunc(status.Losses, func(l rebalance.PossibleLoss) bool {
+				return l.Emptied && slices.Contains(l.VBuckets, vb)
+			})
 		}
 		maps.DeleteFunc(h.now[name].documents, func(p place, _ version) bool { return emptied[name](p) })
 	}

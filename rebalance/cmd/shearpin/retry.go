@@ -21,7 +21,8 @@ func (c *retryShowCommand) run(s streams) int {
 	return call(&c.managerFlags, s, (*client.Client).PendingRetry, func(screen *console.Console, p *rebalance.PendingRetry) {
 		switch p.State {
 		case rebalance.RetryPending:
-			screen.Step(fmt.Sprintf("rebalance %s will be retried in %.0f s; %d attempts left", p.RebalanceID, float64(p.RetryAfter), p.AttemptsRemaining))
+			screen.Step(fmt.Sprintf("rebalance %s will be retried in %.0f s; %d attempts left",
+				p.RebalanceID, float64(p.RetryAfter), p.AttemptsRemaining))
 		case rebalance.RetryInProgress:
 			screen.Step(fmt.Sprintf("rebalance %s is being retried; %d attempts left", p.RebalanceID, p.AttemptsRemaining))
 		default:

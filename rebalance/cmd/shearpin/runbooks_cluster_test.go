@@ -26,14 +26,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// runbookCluster is a cluster with one manager and a store file, as in docs/by-hand.md. Only the machines are simulated: each service is a
-// process on this one, and the page's addresses are never contacted.
+// runbookCluster is a cluster with one manager and a store file, as in docs/by-hand.md. Only the
+// machines are simulated: each service is a process on this one, and the page's addresses are never
+// contacted.
 type runbookCluster struct {
 	t        *testing.T
 	dir      string // with cluster.yaml
 	machines []*machine
 	manager  service
-	// vars are the variables that the page has set. own are the operator's values, which take precedence.
+	// vars are the variables that the page has set. own are the operator's values, which take
+	// precedence.
 	vars, own []string
 
 	documents documents
@@ -56,7 +58,8 @@ type machine struct {
 	hasAgent  bool
 }
 
-// newRunbookCluster makes a cluster of six machines in three racks. The first four are a cluster whose bucket is full of documents.
+// newRunbookCluster makes a cluster of six machines in three racks. The first four are a cluster
+// whose bucket is full of documents.
 func newRunbookCluster(t *testing.T, engine string) *runbookCluster {
 	t.Helper()
 	rc := &runbookCluster{t: t, dir: t.TempDir()}
@@ -144,7 +147,8 @@ func (rc *runbookCluster) write() {
 	}
 }
 
-// requireDocuments requires that no acknowledged write is lost, and that each document has its replica.
+// requireDocuments requires that no acknowledged write is lost, and that each document
+// has its replica.
 func (rc *runbookCluster) requireDocuments() {
 	rc.t.Helper()
 	if !rc.idle {
@@ -248,7 +252,8 @@ func (rc *runbookCluster) startNode(m *machine) {
 	rc.t.Helper()
 	ready := filepath.Join(m.dir, "ready")
 	require.NoError(rc.t, os.RemoveAll(ready))
-	m.kv.start(rc.t, m.dir, filepath.Join(m.dir, "log"), "kvnode", "--name", m.name, "--listen", m.addr, "--data", "data", "--engine", m.engine,
+	m.kv.start(rc.t, m.dir, filepath.Join(m.dir, "log"), "kvnode", "--name", m.name,
+		"--listen", m.addr, "--data", "data", "--engine", m.engine,
 		"--on-demand", "--admin", "127.0.0.1:0", "--ready", ready)
 }
 
@@ -278,7 +283,8 @@ func (rc *runbookCluster) fault(m *machine, method, path, rule string) {
 
 var assignment = regexp.MustCompile(`^\w+=\S*( \w+=\S*)*$`)
 
-// enter enters a line of the page, and requires that the command succeeds and prints what the comment says.
+// enter enters a line of the page, and requires that the command succeeds and prints what the
+// comment says.
 func (rc *runbookCluster) enter(line string) {
 	rc.t.Helper()
 	command, comment, _ := strings.Cut(line, " # ")

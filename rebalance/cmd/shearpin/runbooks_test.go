@@ -19,9 +19,11 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// needHosts are the runbooks that use shearpin machines, packages or etcd. Only test/hosts enters those.
+// needHosts are the runbooks that use shearpin machines, packages or etcd. Only
+// test/hosts enters those.
 var needHosts = []string{
-	"Replace a node that is down", "Replace a node that works", "Replace a manager's machine", "Retire a machine", "Move to a larger disk", "A lost store",
+	"Replace a node that is down", "Replace a node that works", "Replace a manager's machine",
+	"Retire a machine", "Move to a larger disk", "A lost store",
 	"Rolling restart", "Upgrade engines", "Upgrade Shearpin", "Add a server group", "Grow to three managers", "The only manager is lost",
 	"Two machines are lost", "Restore the emptied vbuckets", "All machines are lost",
 	"Trust both CAs", "Switch to the new CAs", "Drop the old CAs", "The private folder is lost", "The private folder has leaked",
@@ -30,13 +32,15 @@ var needHosts = []string{
 // nodeIsDown is the runbook that begins while clients can't write.
 const nodeIsDown = "Replace a node by hand"
 
-// deletedByMistake is the runbook during which clients must not write, or they would bring the documents back themselves.
+// deletedByMistake is the runbook during which clients must not write, or they would bring the
+// documents back themselves.
 const deletedByMistake = "Documents deleted by mistake"
 
 // powerFailure begins while clients can't write, and may lose their last writes.
 const powerFailure = "A power failure"
 
-// lostStoreFile is followed twice: as it stands, and as withoutBackup, with the change that its notes give.
+// lostStoreFile is followed twice: as it stands, and as withoutBackup, with the change that its
+// notes give.
 const (
 	lostStoreFile = "A lost store file"
 	withoutBackup = lostStoreFile + ", without a backup"
@@ -83,7 +87,8 @@ var troubles = map[string]func(rc *runbookCluster){
 	},
 	"A rebalance that failed": func(rc *runbookCluster) {
 		rc.startNode(rc.machines[4])
-		rc.fault(rc.machines[4], http.MethodPost, "/faults", `{"match": {"direction": "received", "opcodes": ["DCP_ADD_STREAM"]}, "do": {"action": "drop"}}`)
+		rc.fault(rc.machines[4], http.MethodPost, "/faults",
+			`{"match": {"direction": "received", "opcodes": ["DCP_ADD_STREAM"]}, "do": {"action": "drop"}}`)
 		var started struct{ ID string }
 		rc.require("shearpin rebalance --detach --json --add n4="+rc.machines[4].addr+",rack-a > id", "")
 		text, err := os.ReadFile(filepath.Join(rc.dir, "id"))
@@ -132,7 +137,9 @@ func fillDisk(rc *runbookCluster) {
 	rc.fault(full, http.MethodPost, "/faults", `{"do": {"action": "full-disk"}}`)
 	rc.write()
 	rc.awaitStatus(func(status rebalance.Status) bool {
-		return slices.ContainsFunc(status.Nodes, func(n rebalance.NodeStatus) bool { return n.Node == full.name && n.Problem == rebalance.NodeFull })
+		return slices.ContainsFunc(status.Nodes, func(n rebalance.NodeStatus) bool {
+			return n.Node == full.name && n.Problem == rebalance.NodeFull
+		})
 	})
 }
 
@@ -175,7 +182,8 @@ func readRunbooks(t *testing.T) []runbook {
 	return append(books, runbook{title: withoutBackup, lines: slices.DeleteFunc(slices.Clone(books[at].lines), restores)})
 }
 
-// Each runbook's commands, as they are on the page, solve its problem while clients write. No document is lost.
+// Each runbook's commands, as they are on the page, solve its problem while clients write. No
+// document is lost.
 func TestRunbooks(t *testing.T) {
 	long.Only(t)
 	t.Parallel()

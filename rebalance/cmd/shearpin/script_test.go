@@ -21,8 +21,8 @@ var fields = []string{
 //
 //	result STATUS [OUTCOME...]
 //
-// Standard output of the last command must be one JSON object with all fields of a result, this status, and rebalances
-// with these outcomes.
+// Standard output of the last command must be one JSON object with all fields of a result, this
+// status, and rebalances with these outcomes.
 func checkResult(ts *testscript.TestScript, _ bool, args []string) {
 	line := ts.ReadFile("stdout")
 	var present map[string]json.RawMessage
@@ -55,8 +55,8 @@ func checkResult(ts *testscript.TestScript, _ bool, args []string) {
 //
 //	trace FILE [PART/EVENT...]
 //
-// Every line of FILE must be a JSON object with t_ns, level and event, and must include these events of these parts, in
-// the order of their time stamps.
+// Every line of FILE must be a JSON object with t_ns, level and event, and must include these
+// events of these parts, in the order of their time stamps.
 func checkTrace(ts *testscript.TestScript, _ bool, args []string) {
 	type event struct {
 		T     *int64 `json:"t_ns"`

@@ -33,7 +33,8 @@ type managerStartup struct {
 	Addr   string `json:"addr,omitempty"`
 }
 
-// run runs the manager until the first signal. A second one, or a shutdown that takes too long, ends the process regardless.
+// run runs the manager until the first signal. A second one, or a shutdown that takes too long,
+// ends the process regardless.
 func (c *serveCommand) run(s streams) int {
 	if c.Check {
 		_, warnings, err := config.Check(c.Config)
@@ -46,8 +47,11 @@ func (c *serveCommand) run(s streams) int {
 	return runService(file, file.Log, s, func(log *slog.Logger, level *slog.LevelVar) error { return c.serve(file, log, level, s) })
 }
 
-// runService checks the files that a loaded configuration refers to, and then runs a manager or an agent.
-func runService(file interface{ CheckFiles() (config.Errors, error) }, logging config.Log, s streams, run func(*slog.Logger, *slog.LevelVar) error) int {
+// runService checks the files that a loaded configuration refers to, and then runs a
+// manager or an agent.
+func runService(
+	file interface{ CheckFiles() (config.Errors, error) }, logging config.Log, s streams, run func(*slog.Logger, *slog.LevelVar) error,
+) int {
 	warnings, err := file.CheckFiles()
 	if err == nil {
 		level := new(slog.LevelVar)

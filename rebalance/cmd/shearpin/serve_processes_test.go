@@ -38,7 +38,8 @@ func TestASecondManagerProcessSucceedsTheFirst(t *testing.T) {
 		api := manager.Client()
 		t.Cleanup(api.Close)
 		if name == "m0" {
-			require.NoError(t, api.Do(t.Context(), http.MethodPost, client.Prefix+"/buckets", client.Bucket{Name: "orders", VBuckets: 4, Replicas: new(int)}, nil))
+			require.NoError(t, api.Do(t.Context(), http.MethodPost, client.Prefix+"/buckets",
+				client.Bucket{Name: "orders", VBuckets: 4, Replicas: new(int)}, nil))
 		}
 		var buckets []rebalance.BucketStatus
 		require.NoError(t, api.Do(t.Context(), http.MethodGet, client.Prefix+"/buckets", nil, &buckets))

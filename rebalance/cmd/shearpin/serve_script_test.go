@@ -32,7 +32,8 @@ func await(ts *testscript.TestScript, what string, matches func() bool) {
 //
 //	configure FILE REST NODE...
 //
-// It waits for the addresses in each NODE.json, and writes a configuration with these nodes and the content of REST.
+// It waits for the addresses in each NODE.json, and writes a configuration with these nodes and the
+// content of REST.
 func configure(ts *testscript.TestScript, _ bool, args []string) {
 	var b strings.Builder
 	b.WriteString("nodes:\n")
@@ -80,7 +81,8 @@ func managed(ts *testscript.TestScript, _ bool, args []string) {
 //
 //	state SOCKET STATE [MOVES]
 //
-// It waits until the manager on SOCKET is in that state, and its rebalance has planned at least the given number of moves.
+// It waits until the manager on SOCKET is in that state, and its rebalance has planned at least the
+// given number of moves.
 func awaitState(ts *testscript.TestScript, _ bool, args []string) {
 	moves := 0
 	if len(args) == 3 {

@@ -31,7 +31,8 @@ func scriptedManager(t *testing.T, answer http.HandlerFunc) []string {
 func TestAddBackWaitsAgainWhileTheNodeLoads(t *testing.T) {
 	for name, test := range map[string]struct {
 		flags []string
-		// reasons are those of the node's warm-up after each request that fails. The next one succeeds.
+		// reasons are those of the node's warm-up after each request that fails. The next one
+		// succeeds.
 		reasons        []string
 		requests, exit int
 	}{
@@ -39,7 +40,9 @@ func TestAddBackWaitsAgainWhileTheNodeLoads(t *testing.T) {
 		"it hangs":               {reasons: []string{"1 key", "1 key"}, requests: 2, exit: exitFailed},
 		"it is not loading":      {reasons: []string{""}, requests: 1, exit: exitFailed},
 		"the user set a timeout": {flags: []string{"--timeout=1m"}, reasons: []string{"1 key"}, requests: 1, exit: exitFailed},
-		"a rolling restart":      {flags: []string{"--timeout=1m", "--while-loading"}, reasons: []string{"1 key"}, requests: 2, exit: exitComplete},
+		"a rolling restart": {
+			flags: []string{"--timeout=1m", "--while-loading"}, reasons: []string{"1 key"}, requests: 2, exit: exitComplete,
+		},
 	} {
 		var requests atomic.Int32
 		flags := scriptedManager(t, func(w http.ResponseWriter, r *http.Request) {
@@ -51,7 +54,9 @@ func TestAddBackWaitsAgainWhileTheNodeLoads(t *testing.T) {
 				}
 				web.Answer(w, http.StatusOK, client.Status{Status: rebalance.Status{Nodes: []rebalance.NodeStatus{node}}})
 			case int(requests.Add(1)) <= len(test.reasons):
-				web.Answer(w, http.StatusGatewayTimeout, client.Refusal{Error: &client.Problem{Code: client.CodeNodeNotReady, Text: "not ready"}})
+				web.Answer(w, http.StatusGatewayTimeout, client.Refusal{
+					Error: &client.Problem{Code: client.CodeNodeNotReady, Text: "not ready"},
+				})
 			default:
 				web.Answer(w, http.StatusOK, client.AddedBack{})
 			}
@@ -75,7 +80,9 @@ func TestVerifyContinuesWhileItComparesMoreReplicas(t *testing.T) {
 				if i == 0 && vb != unreadable {
 					report.EqualReplicas, report.DocumentsRead = 1, 10
 				} else {
-					report.Differences = append(report.Differences, rebalance.ReplicaDifference{VB: uint16(vb[0] - '0'), Kind: rebalance.NotCompared})
+					report.Differences = append(report.Differences, rebalance.ReplicaDifference{
+						VB: uint16(vb[0] - '0'), Kind: rebalance.NotCompared,
+					})
 				}
 			}
 			web.Answer(w, http.StatusOK, report)
@@ -84,6 +91,8 @@ func TestVerifyContinuesWhileItComparesMoreReplicas(t *testing.T) {
 		assert.Equal(t, equal == 3, command.wait(t) == exitComplete, command.err.String())
 		var report rebalance.VerifyReport
 		require.NoError(t, json.Unmarshal([]byte(command.out.String()), &report))
-		assert.Equal(t, []int{3, equal, 10 * equal, 3 - equal}, []int{report.Replicas, report.EqualReplicas, report.DocumentsRead, len(report.Differences)})
+		assert.Equal(t, []int{3, equal, 10 * equal, 3 - equal}, []int{
+			report.Replicas, report.EqualReplicas, report.DocumentsRead, len(report.Differences),
+		})
 	}
 }

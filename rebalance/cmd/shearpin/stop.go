@@ -12,7 +12,8 @@ type stopCommand struct{ managerFlags }
 
 func (c *stopCommand) run(s streams) int {
 	return c.ask(s, func(ctx context.Context, api *client.Client) error {
-		if auto, err := api.AutoFailover(ctx); err == nil && auto.Rebuild != nil && !auto.Rebuild.Running { // otherwise Stop says what is wrong
+		// otherwise Stop says what is wrong
+		if auto, err := api.AutoFailover(ctx); err == nil && auto.Rebuild != nil && !auto.Rebuild.Running {
 			if auto, err = api.CancelRebuild(ctx); err != nil {
 				return err
 			}

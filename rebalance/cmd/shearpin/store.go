@@ -50,7 +50,8 @@ func (c *storeBackupCommand) run(s streams) int {
 	}, fixedText[map[string]any]("wrote %s", c.File))
 }
 
-// checkReplaceable returns an error if path exists and is not an older backup. Above all, this protects the store itself, which the manager has open.
+// checkReplaceable returns an error if path exists and is not an older backup. Above all, this
+// protects the store itself, which the manager has open.
 func checkReplaceable(path string) error {
 	info, err := os.Stat(path)
 	switch {
@@ -122,7 +123,8 @@ func restoreEtcd(backup *os.File, file *config.Config, log *slog.Logger) error {
 	return nil
 }
 
-// restore creates a store at path and refuses to overwrite one. Leftovers of an interrupted restore are removed.
+// restore creates a store at path and refuses to overwrite one. Leftovers of an interrupted restore
+// are removed.
 func restore(backup *os.File, path string) error {
 	if _, err := os.Stat(path); err == nil {
 		return fmt.Errorf("%s exists; move it away first", path)

@@ -21,7 +21,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// storeRecoverCommand is the part of machines recover that runs in /etc/shearpin on the surviving manager's machine.
+// storeRecoverCommand is the part of machines recover that runs in /etc/shearpin on the surviving
+// manager's machine.
 type storeRecoverCommand struct {
 	Check     bool     `help:"Change nothing, but show what would be lost. Fail if a lost node answers."`
 	Backup    string   `placeholder:"FILE" help:"Take the old store from this backup."`
@@ -78,12 +79,14 @@ func (c *storeRecoverCommand) recover(ctx context.Context, s streams) error {
 		return fmt.Errorf("opening the new store, which no manager may be using: %w", err)
 	}
 	if entries, err := options.Store.List(ctx, ""); err == nil && len(entries) > 0 { // the recovery reports any error
-		fmt.Fprintln(s.out, "An earlier attempt has written to the new store. If it copied the old store completely, that copy is used instead.")
+		fmt.Fprintln(s.out,
+			"An earlier attempt has written to the new store. If it copied the old store completely, that copy is used instead.")
 	}
 	return errors.Join(recovery.Run(ctx, options, old, c.Survivors), options.Store.Close())
 }
 
-// oldStore returns the best copy of the store that this machine has, which may be an empty one. nightly is the pattern of the nightly backups.
+// oldStore returns the best copy of the store that this machine has, which may be an empty one.
+// nightly is the pattern of the nightly backups.
 func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix, nightly string, s streams) (store.Store, error) {
 	path := c.Backup
 	if path == "" {
@@ -120,7 +123,8 @@ func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix, nightly stri
 func (c *storeRecoverCommand) forecast(ctx context.Context, options rebalance.Config, old store.Store, s streams) error {
 	lost := slices.DeleteFunc(slices.Clone(options.Nodes), func(n rebalance.Node) bool { return slices.Contains(c.Survivors, n.Name) })
 	if alive := recovery.Answering(ctx, resolve.System, lost, nil); len(alive) > 0 {
-		return fmt.Errorf("%s is not lost: its engine answers at %s. Start its other services to keep its data, or else turn it off", alive[0].Name, alive[0].Addr)
+		return fmt.Errorf("%s is not lost: its engine answers at %s. Start its other services to keep its data, or else turn it off",
+			alive[0].Name, alive[0].Addr)
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()

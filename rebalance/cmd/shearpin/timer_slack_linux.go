@@ -5,11 +5,13 @@ import (
 	"time"
 )
 
-// timerSlack is how late the kernel may end a sleep. Data on a socket still wakes the process at once.
+// timerSlack is how late the kernel may end a sleep. Data on a socket still wakes the
+// process at once.
 const timerSlack = time.Millisecond
 
-// setTimerSlack saves a manager or agent a tenth or more of its CPU time. They work in short bursts, and during each one Go's monitor thread polls every 20 µs.
-// It fails in a program that was built with cgo.
+// setTimerSlack saves a manager or agent a tenth or more of its CPU time. They work in short
+// bursts, and during each one Go's monitor thread polls every 20 µs. It fails in a program that was
+// built with cgo.
 func setTimerSlack() error {
 	if _, _, errno := syscall.AllThreadsSyscall(syscall.SYS_PRCTL, syscall.PR_SET_TIMERSLACK, uintptr(timerSlack), 0); errno != 0 {
 		return errno

@@ -55,7 +55,8 @@ type passwordFlags struct {
 	From string `name:"password-file" placeholder:"FILE" help:"The file with the password. Default: a random password, which is printed once."`
 }
 
-// changedUsers is the answer to a change. Generated is the password if the command has generated one.
+// changedUsers is the answer to a change. Generated is the password if the command has
+// generated one.
 type changedUsers struct {
 	cluster.Users
 
@@ -69,7 +70,8 @@ func (f *userFlags) validate() error {
 	return f.managerFlags.validate()
 }
 
-// change sends a change. It fails if a node does not have it yet, because a script may be about to rely on it.
+// change sends a change. It fails if a node does not have it yet, because a script may be about to
+// rely on it.
 func (f *userFlags) change(s streams, generated string, send func(context.Context, *client.Client) (cluster.Users, error)) int {
 	changed, status := query(&f.managerFlags, s, func(api *client.Client, ctx context.Context) (changedUsers, error) {
 		users, err := send(ctx, api)
@@ -87,7 +89,9 @@ func (f *userFlags) change(s streams, generated string, send func(context.Contex
 }
 
 // withPassword sends a change that needs a new password.
-func (f *userFlags) withPassword(p passwordFlags, s streams, send func(context.Context, *client.Client, string) (cluster.Users, error)) int {
+func (f *userFlags) withPassword(
+	p passwordFlags, s streams, send func(context.Context, *client.Client, string) (cluster.Users, error),
+) int {
 	password := rand.Text()
 	generated := password
 	if p.From != "" {

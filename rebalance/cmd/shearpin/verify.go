@@ -68,7 +68,8 @@ func (c *verifyCommand) run(s streams) int {
 // verifyAtOnce limits the vbuckets of a follow-up request, because they have to fit into its URL.
 const verifyAtOnce = 1024
 
-// verify continues a comparison for which the manager has run out of time, as long as each request compares more replicas.
+// verify continues a comparison for which the manager has run out of time, as long as each request
+// compares more replicas.
 func (c *verifyCommand) verify(ctx context.Context, api *client.Client) (*rebalance.VerifyReport, error) {
 	report, err := api.Verify(ctx, c.Bucket, c.request)
 	if err != nil || report.Ended.Sub(report.Started) < client.Longest/2 {
@@ -84,7 +85,9 @@ func (c *verifyCommand) verify(ctx context.Context, api *client.Client) (*rebala
 		if err != nil {
 			return nil, err
 		}
-		report.Differences = slices.DeleteFunc(report.Differences, func(d rebalance.ReplicaDifference) bool { return slices.Contains(request.VBuckets, d.VB) })
+		report.Differences = slices.DeleteFunc(report.Differences, func(d rebalance.ReplicaDifference) bool {
+			return slices.Contains(request.VBuckets, d.VB)
+		})
 		report.Differences = append(report.Differences, more.Differences...)
 		slices.SortStableFunc(report.Differences, func(a, b rebalance.ReplicaDifference) int { return cmp.Compare(a.VB, b.VB) })
 		report.EqualReplicas, report.Equal = max(0, report.Replicas-len(report.Differences)), len(report.Differences) == 0

@@ -11,7 +11,9 @@ import (
 
 func TestTheVersionShowsCommitAndDate(t *testing.T) {
 	noted := []debug.BuildSetting{
-		{Key: "vcs.revision", Value: "0123456789abcdef0123"}, {Key: "vcs.time", Value: "2026-03-04T05:06:07Z"}, {Key: "vcs.modified", Value: "true"},
+		{Key: "vcs.revision", Value: "0123456789abcdef0123"},
+		{Key: "vcs.time", Value: "2026-03-04T05:06:07Z"},
+		{Key: "vcs.modified", Value: "true"},
 	}
 	for want, info := range map[string]*debug.BuildInfo{
 		", commit 0123456789ab of 2026-03-04, with changes": {Main: debug.Module{Version: "v1.2.0+dirty"}, Settings: noted},

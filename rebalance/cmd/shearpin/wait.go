@@ -61,7 +61,8 @@ func (c *waitCommand) run(s streams) int {
 	return exit
 }
 
-// await polls until all conditions are met, and only prints failures. It also waits for a manager that doesn't answer, which may still be starting.
+// await polls until all conditions are met, and only prints failures. It also waits for a manager
+// that doesn't answer, which may still be starting.
 func (c *waitCommand) await(s streams) (status client.Status, exit int) {
 	api, err := c.client()
 	if err != nil {
@@ -110,8 +111,11 @@ func (c *waitCommand) await(s streams) (status client.Status, exit int) {
 	return status, exitFailed
 }
 
-// poll queries the manager once, and returns the unmet conditions. elapsed is how long the command has been waiting.
-func (c *waitCommand) poll(ctx context.Context, api *client.Client, elapsed time.Duration) (status client.Status, missing []string, err error) {
+// poll queries the manager once, and returns the unmet conditions. elapsed is how long the command
+// has been waiting.
+func (c *waitCommand) poll(
+	ctx context.Context, api *client.Client, elapsed time.Duration,
+) (status client.Status, missing []string, err error) {
 	if c.Healthy || c.Settled {
 		var unready *client.Problem
 		_, err := api.Ready(ctx)
@@ -127,7 +131,8 @@ func (c *waitCommand) poll(ctx context.Context, api *client.Client, elapsed time
 	if c.Healthy {
 		missing = append(missing, unhealthy(status.Status)...)
 		for _, f := range trouble.Managers(status.Managers) {
-			// A rolling upgrade waits for health while a manager is away, so warnings only count until etcd has been checked.
+			// A rolling upgrade waits for health while a manager is away, so warnings only count
+			// until etcd has been checked.
 			if f.Level == trouble.Critical || len(status.Managers.Etcd) == 0 {
 				missing = append(missing, f.Text)
 			}
@@ -144,7 +149,8 @@ func (c *waitCommand) poll(ctx context.Context, api *client.Client, elapsed time
 	}
 	if c.Managers {
 		missing = append(missing, trouble.Texts(trouble.ManagerFailures(status.Managers))...)
-		if len(missing) == 0 && status.Managers != nil && status.Managers.Age > elapsed { // a manager may have been stopped since the last check
+		// a manager may have been stopped since the last check
+		if len(missing) == 0 && status.Managers != nil && status.Managers.Age > elapsed {
 			missing = append(missing, "the managers have not been checked since this command began")
 		}
 	}
@@ -157,11 +163,13 @@ func (c *waitCommand) poll(ctx context.Context, api *client.Client, elapsed time
 	return status, append(missing, unservedBuckets(status, c.Buckets)...), nil
 }
 
-// The library judges the cluster itself. The functions below add what only the command knows about: the other managers, and the buckets of the configuration.
+// The library judges the cluster itself. The functions below add what only the command knows about:
+// the other managers, and the buckets of the configuration.
 
 // whyUnsettled says why no machine should be taken away.
 func whyUnsettled(status client.Status) []string {
-	return slices.Concat(reasons(status.Status, rebalance.Settled), missingBuckets(status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
+	return slices.Concat(reasons(status.Status, rebalance.Settled),
+		missingBuckets(status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
 }
 
 func unbalanced(status client.Status) []string {
@@ -232,7 +240,8 @@ func (c *waitCommand) describeMet(status client.Status) string {
 			met = append(met, condition.text)
 		}
 	}
-	return fmt.Sprintf("%s: %s, %s", strings.Join(met, ", "), trouble.Count(len(status.Members), "node"), trouble.Count(len(status.Buckets), "bucket"))
+	return fmt.Sprintf("%s: %s, %s",
+		strings.Join(met, ", "), trouble.Count(len(status.Members), "node"), trouble.Count(len(status.Buckets), "bucket"))
 }
 
 // show prints the result.

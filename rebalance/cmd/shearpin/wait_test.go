@@ -40,10 +40,14 @@ func TestWaitNamesEachUnmetCondition(t *testing.T) {
 		},
 		"a dead node with actives": {
 			func(s *rebalance.Status) {
-				s.Nodes[1] = rebalance.NodeStatus{Node: "n1", State: rebalance.NodeDown, Problem: rebalance.NodeRefused, Reason: "nothing listens"}
+				s.Nodes[1] = rebalance.NodeStatus{
+					Node: "n1", State: rebalance.NodeDown, Problem: rebalance.NodeRefused, Reason: "nothing listens",
+				}
 				s.Buckets[0].Map.Nodes = map[string]rebalance.CopyCount{"n0": {Active: 3}, "n1": {Active: 4, Replica: 3}}
 			},
-			map[string][]string{healthy: {"n1 is down: nothing listens", "orders: 4 vbuckets have no active"}, serving: {"orders: 4 vbuckets have no active"}},
+			map[string][]string{healthy: {
+				"n1 is down: nothing listens", "orders: 4 vbuckets have no active",
+			}, serving: {"orders: 4 vbuckets have no active"}},
 		},
 		"a node that was failed over": {
 			func(s *rebalance.Status) {
@@ -113,7 +117,8 @@ func TestWaitNamesEachUnmetCondition(t *testing.T) {
 	}
 }
 
-// The manager reports a check from before the command, then a new one in which a standby is missing, and then one in which it is back.
+// The manager reports a check from before the command, then a new one in which a standby is
+// missing, and then one in which it is back.
 func TestWaitingForManagersIgnoresAnEarlierCheck(t *testing.T) {
 	long.Only(t)
 	var asked atomic.Int32
@@ -147,7 +152,9 @@ func TestWaitNamesTheNodesThatAreFailedOver(t *testing.T) {
 	manager := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		web.Answer(w, http.StatusOK, client.Status{Status: rebalance.Status{
 			State: rebalance.Idle, Nodes: []rebalance.NodeStatus{{Node: "n0", State: rebalance.NodeUp}},
-			Members: []rebalance.Member{{Node: rebalance.Node{Name: "n0"}, Membership: rebalance.Active}, {Node: rebalance.Node{Name: "n1"}, Membership: rebalance.FailedOver}},
+			Members: []rebalance.Member{{Node: rebalance.Node{Name: "n0"}, Membership: rebalance.Active}, {
+				Node: rebalance.Node{Name: "n1"}, Membership: rebalance.FailedOver,
+			}},
 		}})
 	}))
 	defer manager.Close()

@@ -28,7 +28,8 @@ func writeJSON(flag, path string, v any) error {
 	return writeWhole(flag, path, append(line, '\n'), 0o644)
 }
 
-// createNew creates a file that must not exist yet, with exactly this mode. On failure it removes the file, because a partial one would block the next attempt.
+// createNew creates a file that must not exist yet, with exactly this mode. On failure it removes
+// the file, because a partial one would block the next attempt.
 func createNew(path string, text []byte, mode fs.FileMode) error {
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, mode)
 	if err != nil {

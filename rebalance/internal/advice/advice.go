@@ -1,5 +1,6 @@
-// Package advice has every command that the product recommends, with one function for each situation. The command must work in that
-// situation, and lose nothing that the advice does not name.
+// Package advice has every command that the product recommends, with one function for each
+// situation. The command must work in that situation, and lose nothing that the advice does not
+// name.
 package advice
 
 import (
@@ -14,7 +15,8 @@ import (
 type Advice struct {
 	// Text describes the action, without a full stop.
 	Text string
-	// Command is ready to be pasted into a shell. Words in capitals are placeholders that only the reader can fill in.
+	// Command is ready to be pasted into a shell. Words in capitals are placeholders that only the
+	// reader can fill in.
 	Command string
 }
 
@@ -33,7 +35,8 @@ func NodesDown(nodes []string) Advice {
 	return Advice{"Start " + And(nodes) + " again. If that takes too long, fail over to the replicas", failover(nodes)}
 }
 
-// NeededNodesDown is for nodes that may have the only copy of some data, which a failover would lose.
+// NeededNodesDown is for nodes that may have the only copy of some data, which a
+// failover would lose.
 func NeededNodesDown(nodes []string, losses string) Advice {
 	return Advice{Text: fmt.Sprintf("Start %s: %s", And(nodes), losses)}
 }
@@ -53,11 +56,14 @@ func Silent(nodes []string) Advice {
 
 // Lagging is for replicas that stay behind their actives, although both nodes are up.
 func Lagging(replica, active string) Advice {
-	return Advice{Text: fmt.Sprintf("If the replicas on %s don't catch up with %s, check the network between these nodes and to the manager, "+
-		"and the memory and disk of %[1]s", replica, active)}
+	return Advice{
+		Text: fmt.Sprintf("If the replicas on %s don't catch up with %s, check the network between these nodes and to the manager, "+
+			"and the memory and disk of %[1]s", replica, active),
+	}
 }
 
-// StalledTakeover is for a move that waits in its takeover, although both nodes are up. Stopping the rebalance wouldn't end the takeover.
+// StalledTakeover is for a move that waits in its takeover, although both nodes are up. Stopping
+// the rebalance wouldn't end the takeover.
 func StalledTakeover(from, to string) Advice {
 	return Advice{Text: fmt.Sprintf("A takeover from %s to %s has stalled: check the network between these nodes and to the manager. "+
 		"If the takeover times out, the rebalance fails and the janitor repairs the vbucket", from, to)}
@@ -74,7 +80,10 @@ func failover(nodes []string) string { return command("failover", nodes...) }
 
 // NodesDownWatched is [NodesDown] while automatic failover is on, and hasn't refused.
 func NodesDownWatched(nodes []string) Advice {
-	return Advice{"Start " + And(nodes) + " again, or wait for automatic failover. If you can't wait, fail over by hand, and then rebalance by hand too", failover(nodes)}
+	return Advice{
+		"Start " + And(nodes) +
+			" again, or wait for automatic failover. If you can't wait, fail over by hand, and then rebalance by hand too", failover(nodes),
+	}
 }
 
 // Refused is for nodes that were not failed over automatically, because data might be lost.
@@ -87,12 +96,16 @@ func NoFailoversLeft() Advice {
 	return Advice{"Allow more automatic failovers", command("auto-failover reset")}
 }
 
-// Healed is for a cluster whose nodes have been failed over automatically. nodes are those that have not been added back or removed since.
+// Healed is for a cluster whose nodes have been failed over automatically. nodes are those that
+// have not been added back or removed since.
 func Healed(nodes []string) Advice {
 	if len(nodes) == 0 {
 		return Advice{"Run a rebalance, which also resets the automatic failover count", command("rebalance")}
 	}
-	return Advice{"Repair " + And(nodes) + " and add it back, or remove it. Then rebalance, which also resets the automatic failover count", command("rebalance")}
+	return Advice{
+		"Repair " + And(nodes) + " and add it back, or remove it. Then rebalance, which also resets the automatic failover count",
+		command("rebalance"),
+	}
 }
 
 // Awaited is for nodes that will be added back automatically once they are healthy.
@@ -118,7 +131,8 @@ func Incomplete(bucket string, vb uint16, node string) Advice {
 	}
 }
 
-// Diverged is for a node with copies that no chain needs, but that have data which the actives lack.
+// Diverged is for a node with copies that no chain needs, but that have data which the
+// actives lack.
 func Diverged(node string) Advice {
 	return Advice{"Let the next rebalance delete the diverged copy", command("add-back", node, "--discard-diverged")}
 }
@@ -128,14 +142,21 @@ func Saved(folder string) Advice {
 	return Advice{"To see them, run this on that machine", command("backup show", folder)}
 }
 
-// DivergedHasMore is the alternative to [Diverged] if some of these copies have more changes of their own than their actives.
+// DivergedHasMore is the alternative to [Diverged] if some of these copies have more changes of
+// their own than their actives.
 func DivergedHasMore(bucket, node string) Advice {
-	return Advice{"Promote the copies on " + node + " that have more changes than their actives; this asks for confirmation", command("promote-kept", bucket, node)}
+	return Advice{
+		"Promote the copies on " + node + " that have more changes than their actives; this asks for confirmation",
+		command("promote-kept", bucket, node),
+	}
 }
 
 // DivergedVBucket is the alternative to [Diverged] for one vbucket.
 func DivergedVBucket(bucket string, vb uint16, node string) Advice {
-	return Advice{"Make this copy active; clients lose the changes that only the current active has", command("promote-kept", bucket, node, "--vbuckets", fmt.Sprint(vb))}
+	return Advice{
+		"Make this copy active; clients lose the changes that only the current active has",
+		command("promote-kept", bucket, node, "--vbuckets", fmt.Sprint(vb)),
+	}
 }
 
 // Lost is for a vbucket without any data: a node that was failed over may have it.
@@ -145,12 +166,17 @@ func Lost(failedOver string) Advice {
 
 // GiveUp is the alternative to [Lost].
 func GiveUp(failedOver string) Advice {
-	return Advice{"Or accept the loss: remove the failed-over nodes, and the next rebalance recreates the lost vbuckets empty", command("nodes remove", failedOver)}
+	return Advice{
+		"Or accept the loss: remove the failed-over nodes, and the next rebalance recreates the lost vbuckets empty",
+		command("nodes remove", failedOver),
+	}
 }
 
 // LostReturned is for vbuckets without any data, when nodes have been added back that may have it.
 func LostReturned() Advice {
-	return Advice{"Recover the lost vbuckets from the nodes that were added back; any that are not found are recreated empty", command("rebalance")}
+	return Advice{
+		"Recover the lost vbuckets from the nodes that were added back; any that are not found are recreated empty", command("rebalance"),
+	}
 }
 
 // LostForGood is for a vbucket whose data cannot be on any node.
@@ -164,7 +190,8 @@ func Emptied(bucket string, ranges []string) Advice {
 	}
 }
 
-// Restoring is for an unfinished restore of the cluster with a UUID. folder is empty if it is not known.
+// Restoring is for an unfinished restore of the cluster with a UUID. folder is empty if
+// it is not known.
 func Restoring(folder, uuid string) Advice {
 	return Advice{
 		"Unless it is still running, repeat it on the machine that has the backups",
@@ -182,7 +209,10 @@ func QuotaForRestore(bucket string, bytes int64) Advice {
 
 // OtherDirectory is for engines that have a bucket in another directory than the store says.
 func OtherDirectory(bucket string) Advice {
-	return Advice{"Restart no engine. Take the directory that most nodes use, and replace any node that still differs", command("buckets adopt", bucket)}
+	return Advice{
+		"Restart no engine. Take the directory that most nodes use, and replace any node that still differs",
+		command("buckets adopt", bucket),
+	}
 }
 
 // Wrong is for problems that the janitor repairs.
@@ -201,8 +231,8 @@ func WrongInMaintenance() []Advice {
 // TooFewReplicas is for a replica that no rebalance has built yet.
 func TooFewReplicas() Advice { return Advice{"Build the missing replicas", command("rebalance")} }
 
-// RebuildFirst comes before [TooFewReplicas] if durable writes fail, and a new node may take the place
-// of a lost one. That node's disk would have to write all missing replicas alone.
+// RebuildFirst comes before [TooFewReplicas] if durable writes fail, and a new node may take the
+// place of a lost one. That node's disk would have to write all missing replicas alone.
 func RebuildFirst() Advice {
 	return Advice{
 		"To get durable writes back sooner, rebuild the replicas on the surviving nodes before a new node gets data",
@@ -236,7 +266,8 @@ func Paused() Advice { return Advice{"Resume the rebalance", command("resume")} 
 // Unfinished is for a rebalance that ended early.
 func Unfinished() Advice { return Advice{"Continue the rebalance", command("rebalance")} }
 
-// Leaving is for nodes that a rebalance has failed to take out. keep is nil if they were to be removed, and buckets is empty for all buckets.
+// Leaving is for nodes that a rebalance has failed to take out. keep is nil if they were to be
+// removed, and buckets is empty for all buckets.
 func Leaving(nodes, keep, buckets []string) Advice {
 	args := []string{"--remove", strings.Join(nodes, ",")}
 	if keep != nil {
@@ -260,13 +291,15 @@ func StoreOlder(bucket string) Advice {
 	return Advice{"Recover the newest map from the nodes", command("buckets adopt", bucket)}
 }
 
-// StoreUnconfirmed is for a bucket whose newest map may be on nodes that do not answer and cannot be started.
+// StoreUnconfirmed is for a bucket whose newest map may be on nodes that do not answer and cannot
+// be started.
 func StoreUnconfirmed(bucket string, nodes []string) Advice {
-	return Advice{"Or continue without those nodes, if they are gone for good", command("buckets adopt", bucket, "--without", strings.Join(nodes, ","))}
+	return Advice{"Or continue without those nodes, if they are gone for good", command("buckets adopt",
+		bucket, "--without", strings.Join(nodes, ","))}
 }
 
-// Exchanged is for nodes whose KV engines have swapped addresses. addrs maps names to addresses, which may be empty. Buckets need not
-// be adopted then.
+// Exchanged is for nodes whose KV engines have swapped addresses. addrs maps names to addresses,
+// which may be empty. Buckets need not be adopted then.
 func Exchanged(addrs map[string]string) Advice {
 	line := command("nodes edit")
 	for _, name := range slices.Sorted(maps.Keys(addrs)) {
@@ -279,7 +312,8 @@ func Exchanged(addrs map[string]string) Advice {
 	return Advice{"Enter the current addresses of the nodes", line}
 }
 
-// NodeTaken is for a node that belongs to another cluster, or to this one before its store was lost.
+// NodeTaken is for a node that belongs to another cluster, or to this one before its
+// store was lost.
 func NodeTaken() Advice {
 	return Advice{"If this manager has lost its store, recover the maps from the nodes", command("buckets adopt") + " BUCKET"}
 }
@@ -291,7 +325,10 @@ func BucketTaken(bucket string) Advice {
 
 // Replaced is for a manager that has stopped because the agents follow another one.
 func Replaced() Advice {
-	return Advice{"If no other manager is running, this store is out of date. Recover the maps from the nodes", command("buckets adopt") + " BUCKET --standalone"}
+	return Advice{
+		"If no other manager is running, this store is out of date. Recover the maps from the nodes",
+		command("buckets adopt") + " BUCKET --standalone",
+	}
 }
 
 // Members.
@@ -301,7 +338,8 @@ func UnknownAddr(addr string) Advice {
 	return Advice{"Add the node to the configuration, or run", command("nodes add") + " NAME=" + Word(addr)}
 }
 
-// NotMember is for a node that is only in the configuration. group, agent and external may be empty, and systemPort 0.
+// NotMember is for a node that is only in the configuration. group, agent and external may be
+// empty, and systemPort 0.
 func NotMember(name, addr, group, agent, external string, systemPort int) Advice {
 	if group != "" {
 		addr += "," + group
@@ -319,10 +357,13 @@ func NotMember(name, addr, group, agent, external string, systemPort int) Advice
 	return Advice{"Remove the node from the configuration, or add it to the cluster", line}
 }
 
-// SettingDiffers is for a setting of a node or bucket that differs from the configuration. kind is "nodes" or "buckets".
+// SettingDiffers is for a setting of a node or bucket that differs from the configuration. kind is
+// "nodes" or "buckets".
 func SettingDiffers(kind, name, key, configured string) Advice {
 	flag := "--" + strings.ReplaceAll(key, "_", "-")
-	return Advice{"Edit the configuration to match the cluster, or apply the configured value", command(kind+" edit", name, flag, configured)}
+	return Advice{
+		"Edit the configuration to match the cluster, or apply the configured value", command(kind+" edit", name, flag, configured),
+	}
 }
 
 // ChooseSetting is for a setting of a bucket that can't be learned from the engines.
@@ -345,15 +386,20 @@ func BadDisk(node string) Advice {
 	return Advice{Text: "Free up space on the disk of " + node + ", or repair or replace the disk. Don't add the node back before that"}
 }
 
-// PartlyFailedOver is for a node that still has vbuckets, because its failover was refused for them.
+// PartlyFailedOver is for a node that still has vbuckets, because its failover was
+// refused for them.
 func PartlyFailedOver(node string) Advice {
-	return Advice{"The failover of " + node + " is incomplete. Repeat it, and then rebalance, because durable writes may fail until then", failover([]string{node})}
+	return Advice{
+		"The failover of " + node + " is incomplete. Repeat it, and then rebalance, because durable writes may fail until then",
+		failover([]string{node}),
+	}
 }
 
 // Added is for a node that has just become a member.
 func Added() Advice { return Advice{"Move vbuckets to it", command("rebalance")} }
 
-// TwoNames is for a KV engine that is a member under several names. spare is one that is not needed.
+// TwoNames is for a KV engine that is a member under several names. spare is one that
+// is not needed.
 func TwoNames(spare string) Advice {
 	return Advice{"Remove one of the names", command("nodes remove", spare)}
 }
@@ -365,15 +411,22 @@ func EtcdFull() Advice {
 
 // EtcdUnlisted is for members of etcd that are not among a manager's endpoints.
 func EtcdUnlisted() Advice {
-	return Advice{"Unless a machine is being replaced, list the others, or remove them in /etc/shearpin on a manager's machine", command("etcd remove") + " URL"}
+	return Advice{
+		"Unless a machine is being replaced, list the others, or remove them in /etc/shearpin on a manager's machine",
+		command("etcd remove") + " URL",
+	}
 }
 
 // ScriptNotRun is for a folder that was prepared for a script, which has not changed a machine yet.
 func ScriptNotRun(folder string) Advice {
-	return Advice{"The folder was prepared for a script that has not changed a machine yet. To undo that", command("machines cancel --folder", folder)}
+	return Advice{
+		"The folder was prepared for a script that has not changed a machine yet. To undo that",
+		command("machines cancel --folder", folder),
+	}
 }
 
-// MachineLost is for a machine whose manager or member of etcd is gone. node is its name, empty if that isn't known.
+// MachineLost is for a machine whose manager or member of etcd is gone. node is its name, empty if
+// that isn't known.
 func MachineLost(node string) Advice {
 	machine, name := "the missing manager's machine", "NAME"
 	if node != "" {
@@ -385,7 +438,8 @@ func MachineLost(node string) Advice {
 	}
 }
 
-// MajorityLost is for an etcd without a quorum. names are the machines that are gone, or placeholders.
+// MajorityLost is for an etcd without a quorum. names are the machines that are gone, or
+// placeholders.
 func MajorityLost(names ...string) Advice {
 	return Advice{
 		"If two of the three managers' machines are lost for good, recover from the third; this shows the loss, and asks first",
@@ -427,7 +481,8 @@ func And(nodes []string) string {
 	return strings.Join(nodes[:len(nodes)-1], ", ") + " and " + nodes[len(nodes)-1]
 }
 
-// Once merges texts that differ only in the node's name into one line, which lists the other nodes at its end.
+// Once merges texts that differ only in the node's name into one line, which lists the other nodes
+// at its end.
 func Once(nodes, texts []string) (lines []string) {
 	var output []string
 	at, others := map[string]int{}, map[string][]string{}

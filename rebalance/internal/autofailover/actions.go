@@ -26,7 +26,8 @@ type attempt struct {
 	// basis is the snapshot that led to the attempt, and seen describes how each node went down.
 	basis facts
 	seen  []cluster.IncidentStep
-	// dryRunFirst means that a dry run comes first, so that no running operation is stopped for a failover that would be refused.
+	// dryRunFirst means that a dry run comes first, so that no running operation is stopped for a
+	// failover that would be refused.
 	dryRunFirst bool
 	// decided is called just before the failover begins.
 	decided func(plan)
@@ -37,11 +38,13 @@ func (a *attempt) request(p plan) cluster.FailoverRequest {
 	for _, step := range a.seen {
 		why = append(why, step.Text)
 	}
-	return cluster.FailoverRequest{Nodes: p.nodes, Who: automaticOrigin, Reason: strings.Join(why, "; "), RiskDurable: !*a.basis.Settings.KeepDurable}
+	return cluster.FailoverRequest{
+		Nodes: p.nodes, Who: automaticOrigin, Reason: strings.Join(why, "; "), RiskDurable: !*a.basis.Settings.KeepDurable,
+	}
 }
 
-// try runs an attempt, and returns its plan, or why it was refused or failed. If the mode is "watch",
-// it only does a dry run.
+// try runs an attempt, and returns its plan, or why it was refused or failed. If the mode is
+// "watch", it only does a dry run.
 func (s *Service) try(ctx context.Context, a *attempt) (plan, error) {
 	if acts := a.basis.Settings.Mode == cluster.AutoFailoverOn; !acts || a.dryRunFirst {
 		refused, err := s.check(ctx, a, a.basis.plan(a.nodes, nil), true)
@@ -70,7 +73,8 @@ func (s *Service) check(ctx context.Context, a *attempt, p plan, forecast bool) 
 	return refused, err
 }
 
-// withSeqnos adds the last known seqnos of one affected vbucket to a refusal that is due to stale copies.
+// withSeqnos adds the last known seqnos of one affected vbucket to a refusal that is
+// due to stale copies.
 func (s *Service) withSeqnos(ctx context.Context, a *attempt, refusal error) error {
 	var unsafe *cluster.UnsafeFailover
 	if !errors.As(refusal, &unsafe) || cluster.RefusalOf(refusal) != cluster.RefusedStaleCopy {
@@ -127,7 +131,8 @@ func (s *Service) confirm(ctx context.Context, a *attempt) (*facts, error) {
 	return f, f.confirms(a)
 }
 
-// confirms checks an attempt against f, a later snapshot. It first copies the fields that only the process can fill in from a.basis.
+// confirms checks an attempt against f, a later snapshot. It first copies the fields that only the
+// process can fill in from a.basis.
 func (f *facts) confirms(a *attempt) error {
 	f.Unfinished = a.basis.Unfinished
 	for i, n := range f.Nodes {
@@ -141,7 +146,8 @@ func (f *facts) confirms(a *attempt) error {
 	return f.refusal(a.nodes)
 }
 
-// rebuild starts the next part of a rebuild, or ends the rebuild if no more replicas can be built. It skips the copies and buckets that have failed.
+// rebuild starts the next part of a rebuild, or ends the rebuild if no more replicas can be built.
+// It skips the copies and buckets that have failed.
 func (s *Service) rebuild(ctx context.Context, f *facts, failed failures) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()

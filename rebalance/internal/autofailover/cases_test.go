@@ -27,7 +27,9 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// The files in testdata have a cluster, a script of what happens to it, and all decisions with their times. The pure parts are real. The nodes' answers to a check come from the script; test/sim/faults has the same with engines.
+// The files in testdata have a cluster, a script of what happens to it, and all decisions with
+// their times. The pure parts are real. The nodes' answers to a check come from the script;
+// test/sim/faults has the same with engines.
 func TestCases(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		if filepath.Base(path) != "cases" {
@@ -64,21 +66,25 @@ type fakeCluster struct {
 	facts
 	members []cluster.Node
 	machine machine
-	// pending are problems that the manager has not noticed yet, and flapping has the nodes that come and go, with their period.
+	// pending are problems that the manager has not noticed yet, and flapping has the nodes that
+	// come and go, with their period.
 	pending  map[string]health.Node
 	flapping map[string]int
-	// asleep means that no manager runs. answer is the nodes' answer to a check, and meanwhile a script line that runs just before the final check.
+	// asleep means that no manager runs. answer is the nodes' answer to a check, and meanwhile a
+	// script line that runs just before the final check.
 	asleep            bool
 	answer, meanwhile string
 	// rebuilds is how each rebuild ends.
 	rebuilds cluster.Outcome
-	// Every rebalance of the bucket named broken fails, and the one named tight has no room for a rebuild.
+	// Every rebalance of the bucket named broken fails, and the one named tight has no
+	// room for a rebuild.
 	broken, tight string
 	// blocked are the copies that nodes refuse to build.
 	blocked  []planner.Copy
 	schedule schedule
-	// saving is how long the saving of diverged changes takes, and unsaved that it fails. moving is how long the rebalance after it takes, and
-	// moves how it ends. until is when the current one of the two is over.
+	// saving is how long the saving of diverged changes takes, and unsaved that it fails. moving is
+	// how long the rebalance after it takes, and moves how it ends. until is when the current one
+	// of the two is over.
 	returns        returnMachine
 	saving, moving time.Duration
 	unsaved        bool
@@ -101,8 +107,10 @@ func play(t *testing.T, d *datadriven.TestData, mode cluster.AutoFailoverMode) [
 	fc := &fakeCluster{t: t, pending: map[string]health.Node{}, flapping: map[string]int{}, rebuilds: cluster.Complete}
 	fc.facts = facts{At: origin, State: cluster.Idle, HalfIsEnough: !d.HasArg("file"), Frozen: 5 * time.Second}
 	fc.Settings = settings.MergeAutoFailover(cluster.AutoFailoverSettings{
-		Mode: mode, After: cluster.Seconds(number("after", 30)), MaxNodes: number("max", 1), RebuildAfter: cluster.Seconds(number("rebuild", -1)),
-		KeepDurable: new(!d.HasArg("risk-durable")), StopRebalance: new(!d.HasArg("keep-rebalance")), DiskPeriod: cluster.Seconds(number("disk", -1)),
+		Mode: mode, After: cluster.Seconds(number("after", 30)),
+		MaxNodes: number("max", 1), RebuildAfter: cluster.Seconds(number("rebuild", -1)),
+		KeepDurable: new(!d.HasArg("risk-durable")), StopRebalance: new(!d.HasArg("keep-rebalance")),
+		DiskPeriod:   cluster.Seconds(number("disk", -1)),
 		AddBackAfter: cluster.Seconds(number("add-back", -1)),
 	}, fc.Settings)
 	fc.saving, fc.moving = time.Duration(number("saving", 0))*time.Second, time.Duration(number("moving", 5))*time.Second
@@ -157,7 +165,8 @@ func (fc *fakeCluster) create(name string, replicas int, on []cluster.Node) {
 // generated keeps the maps, which take longer to generate than a case takes to run.
 var generated = map[string]vbmap.Map{}
 
-// happen carries out a line of the script: a word about the cluster, or nodes and their new condition.
+// happen carries out a line of the script: a word about the cluster, or nodes and their new
+// condition.
 func (fc *fakeCluster) happen(words []string) {
 	what := words[len(words)-1]
 	switch words[0] {
@@ -185,7 +194,8 @@ func (fc *fakeCluster) happen(words []string) {
 		fc.failOver(words[1:], func(string) []string { return words[1:] })
 	case "rebalanced":
 		fc.Rebuild = nil
-		rebalanceEnded(&fc.Healing, &cluster.Report{Outcome: cluster.Outcome(what), Ended: fc.At}, len(fc.names(node.up)) == len(fc.Nodes), false)
+		rebalanceEnded(&fc.Healing, &cluster.Report{Outcome: cluster.Outcome(what), Ended: fc.At},
+			len(fc.names(node.up)) == len(fc.Nodes), false)
 		fc.sayf("the count is %d", fc.Count)
 	case "blocked": // a node, and vbuckets of the bucket a
 		fc.blocked = slices.DeleteFunc(fc.blocked, func(c planner.Copy) bool { return c.Node == words[1] })
@@ -254,7 +264,8 @@ func (fc *fakeCluster) set(name, what string) {
 	case what == "agent-dead":
 		node.Problem = cluster.NodeNoAgent
 	case what == "full", what == "disk-fails", what == "disk-hangs":
-		node.Problem, node.Full, node.DiskFails, node.DiskWaits = cluster.NodeFull, "writes fail", what == "disk-fails", map[string]time.Duration{"disk-hangs": 1}[what]
+		node.Problem, node.Full, node.DiskFails, node.DiskWaits = cluster.NodeFull,
+			"writes fail", what == "disk-fails", map[string]time.Duration{"disk-hangs": 1}[what]
 		node.Reason = node.Full
 	case what == "machine-dead", what == "unconfirmed":
 		node.State, node.Problem = cluster.NodeDown, cluster.NodeNoAgent
@@ -379,7 +390,8 @@ func (fc *fakeCluster) endReturn(outcome cluster.Outcome, err error) {
 		}
 	}
 	fc.State, fc.Returning = cluster.Idle, false
-	returnEnded(&fc.Healing, &fc.returns.basis, report, fc.returns.handleRebalanceEnd(report), fc.returns.left, len(fc.returns.buckets) == len(fc.Buckets))
+	returnEnded(&fc.Healing, &fc.returns.basis, report, fc.returns.handleRebalanceEnd(report),
+		fc.returns.left, len(fc.returns.buckets) == len(fc.Buckets))
 	fc.sayf("rebalance: %s; the count is %d", report.Outcome, fc.Count)
 }
 
@@ -415,14 +427,18 @@ func (fc *fakeCluster) try(a *attempt) {
 // check fakes the answers of the nodes.
 func (fc *fakeCluster) check(nodes []string) error {
 	loss := func(since time.Time, inSync bool) error {
-		return &cluster.UnsafeFailover{Nodes: nodes, Incomplete: map[string][]cluster.PossibleLoss{"a": {{Since: since, InSync: inSync, VBuckets: []uint16{7}}}}}
+		return &cluster.UnsafeFailover{
+			Nodes: nodes, Incomplete: map[string][]cluster.PossibleLoss{"a": {{Since: since, InSync: inSync, VBuckets: []uint16{7}}}},
+		}
 	}
 	for _, chain := range fc.Buckets[0].Map {
 		if copies := chain.Members(); *fc.Settings.KeepDurable && len(lists.Exclude(copies, nodes...)) < len(copies)-len(chain)/2 {
 			return loss(origin, true)
 		}
 	}
-	return map[string]error{"half-built": loss(cluster.Unwatched, false), "stale": loss(origin, false), "conflict": &cluster.Conflict{}}[fc.answer]
+	return map[string]error{
+		"half-built": loss(cluster.Unwatched, false), "stale": loss(origin, false), "conflict": &cluster.Conflict{},
+	}[fc.answer]
 }
 
 func (fc *fakeCluster) failOver(nodes []string, leaving func(bucket string) []string) {
@@ -481,7 +497,9 @@ func (fc *fakeCluster) rebuild() {
 		for _, c := range fc.blocked {
 			if c.Bucket == doc.Name && filled[c.VB].Contains(c.Node) && !doc.Map[c.VB].Contains(c.Node) {
 				report.Outcome = cluster.Failed
-				report.Err = &cluster.RebalanceError{Bucket: c.Bucket, Err: &cluster.MoveError{VB: c.VB, From: filled[c.VB].Active(), To: c.Node, Err: errors.New("blocked")}}
+				report.Err = &cluster.RebalanceError{Bucket: c.Bucket, Err: &cluster.MoveError{
+					VB: c.VB, From: filled[c.VB].Active(), To: c.Node, Err: errors.New("blocked"),
+				}}
 				break
 			}
 		}

@@ -7,8 +7,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 )
 
-// dates translates the stored times of pending work, in Unix nanoseconds, to this manager's monotonic clock. The clock that wrote them may have
-// been fast, so nothing counts as later than the moment at which this manager first saw it.
+// dates translates the stored times of pending work, in Unix nanoseconds, to this manager's
+// monotonic clock. The clock that wrote them may have been fast, so nothing counts as later than
+// the moment at which this manager first saw it.
 type dates map[int64]time.Time
 
 // next returns the dates for the pending work in h. It doesn't change d.

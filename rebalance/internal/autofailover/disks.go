@@ -7,7 +7,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// failingShare is the fraction of DiskPeriod for which a disk must have been failing to count as bad.
+// failingShare is the fraction of DiskPeriod for which a disk must have been failing to
+// count as bad.
 const failingShare = 0.6
 
 // disks has the times during which each node's disk has failed, within the last period.

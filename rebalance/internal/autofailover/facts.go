@@ -18,11 +18,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// gatherFacts takes a snapshot of the cluster without querying any node. It leaves Witnesses and BadDisk unset.
+// gatherFacts takes a snapshot of the cluster without querying any node. It leaves Witnesses and
+// BadDisk unset.
 func (s *Service) gatherFacts(ctx context.Context, now time.Time) (*facts, error) {
 	doc, view := s.Members.Latest(), s.Snapshot()
 	f := &facts{
-		At: now, Settings: s.current(), Healing: doc.Healing, Maintenance: s.Maintenance.On(), HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
+		At: now, Settings: s.current(), Healing: doc.Healing,
+		Maintenance: s.Maintenance.On(), HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
 		State: view.State, Rebuilding: rebuilding(view),
 		Returning: view.Running != nil && (view.Running.Origin.Who == addBackOrigin || view.Running.Origin.Who == failbackOrigin),
 		Retrying:  view.Retry != nil, Dates: s.datesOf(&doc.Healing, now), Saved: doc.Saved,
@@ -30,7 +32,10 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time) (*facts, error
 	var automatic []string
 	for _, m := range doc.Members {
 		peer, _ := s.Agents.Peer(m.Name)
-		n := node{Node: s.Health.Node(m.Name), Heard: s.Health.LastHeard(m.Name), HasAgent: m.Agent != "", Connected: peer.State == remote.Connected}
+		n := node{
+			Node: s.Health.Node(m.Name), Heard: s.Health.LastHeard(m.Name),
+			HasAgent: m.Agent != "", Connected: peer.State == remote.Connected,
+		}
 		if m.Membership == cluster.Active {
 			f.Nodes = append(f.Nodes, n)
 			continue
@@ -46,7 +51,8 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time) (*facts, error
 		}
 	}
 	healthy := !slices.ContainsFunc(f.Nodes, func(n node) bool { return n.Problem != "" || !n.Connected || n.DiskFails || n.DiskWaits > 0 })
-	if f.Settings.Mode == cluster.AutoFailoverOff || healthy && len(automatic) == 0 && f.Rebuild == nil && len(f.Returns)+len(f.Failbacks) == 0 {
+	if f.Settings.Mode == cluster.AutoFailoverOff ||
+		healthy && len(automatic) == 0 && f.Rebuild == nil && len(f.Returns)+len(f.Failbacks) == 0 {
 		return f, nil
 	}
 	var err error
@@ -131,7 +137,8 @@ func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.Vi
 	return nil
 }
 
-// replicaWitnesses returns the nodes that replicate from the named node and whose agents are connected. They would notice if its engine were alive.
+// replicaWitnesses returns the nodes that replicate from the named node and whose agents are
+// connected. They would notice if its engine were alive.
 func (f *facts) replicaWitnesses(name string) (replicaWitnesses []string) {
 	connected := f.names(func(n node) bool { return n.Connected })
 	for _, doc := range f.Buckets {
@@ -150,11 +157,14 @@ const (
 	probeTimeout = 3 * time.Second
 )
 
-// probe asks agents to contact a node's engine, and returns those that could not reach it. It returns nil if any of them could.
+// probe asks agents to contact a node's engine, and returns those that could not reach it. It
+// returns nil if any of them could.
 func (s *Service) probe(ctx context.Context, name string, agents []string) []string {
 	for some := range slices.Chunk(agents, probers) {
 		gone, failed := engineconn.Each(some, func(agent string) (bool, error) {
-			return workercmd.WithTimeout(ctx, probeTimeout, func(ctx context.Context) (bool, error) { return s.Agents.Probe(ctx, agent, name) })
+			return workercmd.WithTimeout(ctx, probeTimeout, func(ctx context.Context) (bool, error) {
+				return s.Agents.Probe(ctx, agent, name)
+			})
 		})
 		switch {
 		case len(gone) == 0:

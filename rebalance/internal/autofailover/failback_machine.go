@@ -30,7 +30,8 @@ type failbackMachine struct {
 	failed   string
 }
 
-// observe processes the next snapshot. It returns the nodes that have gone down again while waiting.
+// observe processes the next snapshot. It returns the nodes that have gone down again
+// while waiting.
 func (m *failbackMachine) observe(f *facts) (crashed []string) {
 	before := m.healthySince
 	m.healthySince = map[string]time.Time{}
@@ -57,7 +58,8 @@ func (f *facts) obsoleteFailbacks() []catalog.Failback {
 	})
 }
 
-// start returns the rebalance to start now, or nil. Call it after observe, if no failback is obsolete.
+// start returns the rebalance to start now, or nil. Call it after observe, if no failback is
+// obsolete.
 func (m *failbackMachine) start(f *facts) *rebalancer.Order {
 	if len(f.Failbacks) == 0 || m.running != nil || f.At.Before(m.retry) || f.rebuildObstacle() != nil {
 		return nil
@@ -88,8 +90,8 @@ func (m *failbackMachine) isDue(f *facts, p catalog.Failback) bool {
 	return err == nil
 }
 
-// handleEnd handles the report of the rebalance, and returns the failbacks that are over: those that
-// it has completed, or that an operator has stopped.
+// handleEnd handles the report of the rebalance, and returns the failbacks that are over: those
+// that it has completed, or that an operator has stopped.
 func (m *failbackMachine) handleEnd(r *cluster.Report) (over []catalog.Failback) {
 	over, m.running = m.running, nil
 	switch {

@@ -31,7 +31,8 @@ func describeOutage(n node) string {
 		if len(n.Witnesses) == 0 {
 			return fmt.Sprintf("the agent of %s stopped answering", n.Name)
 		}
-		return fmt.Sprintf("%s and its agent stopped answering. %s can't reach its engine either", n.Name, advice.And(n.Witnesses[:min(len(n.Witnesses), 3)]))
+		return fmt.Sprintf("%s and its agent stopped answering. %s can't reach its engine either",
+			n.Name, advice.And(n.Witnesses[:min(len(n.Witnesses), 3)]))
 	}
 	return fmt.Sprintf("%s went down. Its agent reports: %s", n.Name, n.Reason)
 }
@@ -49,7 +50,8 @@ func (m *machine) outageSteps(nodes []string) (steps []cluster.IncidentStep) {
 	return steps
 }
 
-// incidentOf adds the steps in seen to the open refusal for any of the nodes, or else to a new incident. It returns the incident's index.
+// incidentOf adds the steps in seen to the open refusal for any of the nodes, or else to a new
+// incident. It returns the incident's index.
 func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep) int {
 	i := len(h.Incidents) - 1
 	if i < 0 || h.Incidents[i].ToDo == "" || len(lists.Intersect(h.Incidents[i].Nodes, nodes)) == 0 {
@@ -66,13 +68,15 @@ func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep)
 	return i
 }
 
-// recordRefusal records a refusal, unless it repeats the last one, which another manager may have recorded. If seen is empty, the refusal is for an
-// unfinished failover, whose incident already gives the reason.
+// recordRefusal records a refusal, unless it repeats the last one, which another manager may have
+// recorded. If seen is empty, the refusal is for an unfinished failover, whose incident already
+// gives the reason.
 func recordRefusal(h *catalog.Healing, d *cluster.AutoFailoverDecision, seen []cluster.IncidentStep) {
 	if len(seen) == 0 {
 		return
 	}
-	if last := len(h.Incidents) - 1; last >= 0 && h.Incidents[last].ToDo != "" && h.Incidents[last].Refused == d.Refused && slices.Equal(h.Incidents[last].Nodes, d.Nodes) {
+	if last := len(h.Incidents) - 1; last >= 0 && h.Incidents[last].ToDo != "" &&
+		h.Incidents[last].Refused == d.Refused && slices.Equal(h.Incidents[last].Nodes, d.Nodes) {
 		return
 	}
 	i := incidentOf(h, d.Nodes, seen)
@@ -156,7 +160,8 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 			continue // the node has to return before its removal can be finished
 		}
 		h.EndReturn(name)
-		h.AddStep(i, f.At, fmt.Sprintf("%s will not be added back automatically, because rebalance %s was taking it out", name, h.Leaving.Rebalance))
+		h.AddStep(i, f.At,
+			fmt.Sprintf("%s will not be added back automatically, because rebalance %s was taking it out", name, h.Leaving.Rebalance))
 	}
 }
 
@@ -176,7 +181,8 @@ func outcome(r *cluster.FailoverReport) string {
 	}
 	sentences = append(sentences, losses...)
 	if promoted > 0 {
-		sentences = append(sentences, fmt.Sprintf("Non-durable writes that %s accepted in the last 5 s before the outage, or during it, may be missing", advice.And(r.Nodes)))
+		sentences = append(sentences, fmt.Sprintf(
+			"Non-durable writes that %s accepted in the last 5 s before the outage, or during it, may be missing", advice.And(r.Nodes)))
 	}
 	if notDurable > 0 {
 		sentences = append(sentences, "Until there are replicas again, "+count(notDurable, "vbucket")+" cannot accept durable writes")
@@ -209,7 +215,8 @@ func (f *facts) rebuildResult() string {
 	return "all vbuckets have their replicas again"
 }
 
-// incidents returns the recorded incidents, newest first, with what is left to do about each failover.
+// incidents returns the recorded incidents, newest first, with what is left to do about each
+// failover.
 func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster.Incident {
 	var failedOver, awaited []string
 	leaving := doc.Healing.Leaving.Emptying() // the status says how to finish that, whereas a plain rebalance would undo it
@@ -224,7 +231,8 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 	}
 	all, counted := []cluster.Incident{}, doc.Healing.Count > 0 && len(returns)+len(leaving) == 0
 	for _, incident := range slices.Backward(doc.Healing.Incidents) {
-		if incident.ToDo != "" && len(lists.Intersect(incident.Nodes, failedOver)) > 0 { // buckets are waiting, so a rebalance would be refused
+		// buckets are waiting, so a rebalance would be refused
+		if incident.ToDo != "" && len(lists.Intersect(incident.Nodes, failedOver)) > 0 {
 			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
 		}
 		if incident.Refused == "" {

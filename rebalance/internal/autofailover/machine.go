@@ -14,37 +14,46 @@ import (
 )
 
 const (
-	// pollInterval is the usual interval between snapshots. A gap longer than suspendGap suggests that the manager was suspended.
+	// pollInterval is the usual interval between snapshots. A gap longer than suspendGap suggests
+	// that the manager was suspended.
 	pollInterval = time.Second
 	suspendGap   = 3 * time.Second
-	// firstWait is the initial interval between snapshots while a decision waits for nodes to answer. It doubles, up to pollInterval.
+	// firstWait is the initial interval between snapshots while a decision waits for nodes to
+	// answer. It doubles, up to pollInterval.
 	firstWait = 10 * time.Millisecond
-	// steady is how long the set of down nodes must be stable, so that nodes that fail together are handled together.
+	// steady is how long the set of down nodes must be stable, so that nodes that fail together are
+	// handled together.
 	steady = 5 * time.Second
-	// maxCheckInterval is the longest interval between checks of the same nodes. The interval starts at pollInterval, and doubles.
+	// maxCheckInterval is the longest interval between checks of the same nodes. The interval
+	// starts at pollInterval, and doubles.
 	maxCheckInterval = 10 * time.Second
-	// restartTime is the minimum downtime before the failover of an engine that is warming up or shutting down, and so likely to be back soon. It only
-	// applies with automatic add-back, where the After setting is usually short.
+	// restartTime is the minimum downtime before the failover of an engine that is warming up or
+	// shutting down, and so likely to be back soon. It only applies with automatic add-back, where
+	// the After setting is usually short.
 	restartTime = 2 * time.Minute
 )
 
-// machine decides which nodes have been down for long enough, and when to check whether they can be failed over.
+// machine decides which nodes have been down for long enough, and when to check whether they can be
+// failed over.
 type machine struct {
 	last facts
 	// began is when the downtime timers were last reset.
 	began time.Time
 	// since is when each suspect node last worked.
 	since map[string]time.Time
-	// down are the active members that are confirmed down and hold copies, and changed is when that set last changed.
+	// down are the active members that are confirmed down and hold copies, and changed is when that
+	// set last changed.
 	down    []string
 	changed time.Time
 	// returned is the last time that a node came back after its failover had become due.
 	returned time.Time
-	// cutOff means that a failover was refused for lack of a majority. The timers are reset when the majority is back.
+	// cutOff means that a failover was refused for lack of a majority. The timers are reset when
+	// the majority is back.
 	cutOff bool
 	disks  disks
 
-	// checking means that a check is running. checked are the nodes of the last check, next is when to repeat it, and pause is the next backoff.
+	// checking means that a check is running. checked are the nodes of the last check, next is when
+	// to repeat it, and pause is the next backoff.
 	checking bool
 	checked  []string
 	next     time.Time
@@ -53,8 +62,9 @@ type machine struct {
 	decision *cluster.AutoFailoverDecision
 }
 
-// observe processes the next snapshot, and marks bad disks in it. It returns the nodes whose failover must be checked now, or nil. Pass the result of
-// the check to [machine.handleCheckResult].
+// observe processes the next snapshot, and marks bad disks in it. It returns the nodes whose
+// failover must be checked now, or nil. Pass the result of the check to
+// [machine.handleCheckResult].
 func (m *machine) observe(f *facts) (check []string) {
 	if m.mustReset(f) {
 		*m = machine{began: f.At, checking: m.checking}
@@ -101,7 +111,8 @@ func (m *machine) observe(f *facts) (check []string) {
 	return nodes
 }
 
-// mustReset reports whether the downtime timers must be reset. A failover doesn't reset them: other nodes that are down have been down all along.
+// mustReset reports whether the downtime timers must be reset. A failover doesn't reset them: other
+// nodes that are down have been down all along.
 func (m *machine) mustReset(f *facts) bool {
 	all := func(node) bool { return true }
 	joined := len(lists.Exclude(f.names(all), m.last.names(all)...)) > 0
@@ -128,7 +139,8 @@ func (m *machine) follow(f *facts) {
 	}
 	down := lists.Exclude(f.names(node.isDown), f.FailedOver...)
 	if len(down) > 0 {
-		// Nothing is gained by failing over a node without copies, unless it is being added back: it may have joined a bucket, and would block the rebuild.
+		// Nothing is gained by failing over a node without copies, unless it is being added back:
+		// it may have joined a bucket, and would block the rebuild.
 		down = lists.Union(catalog.InChains(f.Buckets, down), lists.Intersect(down, f.addedBackNodes()))
 	}
 	for _, name := range lists.Exclude(m.down, down...) {
@@ -155,7 +167,8 @@ func (m *machine) isOverdue(name string) bool { return !m.last.At.Before(m.deadl
 
 func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
 
-// dueAt returns when to decide about the nodes that are down. It waits for nodes that went down later, but by at most one more After period.
+// dueAt returns when to decide about the nodes that are down. It waits for nodes that went down
+// later, but by at most one more After period.
 func (m *machine) dueAt() time.Time {
 	after := m.last.Settings.After.Duration()
 	var first time.Time
@@ -172,8 +185,9 @@ func (m *machine) dueAt() time.Time {
 	return all
 }
 
-// awaitedNodes returns the nodes with copies that may have gone down too, and so delay a decision that is due. A killed engine is noticed at once, but a
-// silent one only after a timeout, and witnesses may then have to confirm it.
+// awaitedNodes returns the nodes with copies that may have gone down too, and so delay a decision
+// that is due. A killed engine is noticed at once, but a silent one only after a timeout, and
+// witnesses may then have to confirm it.
 func (m *machine) awaitedNodes() []string {
 	f, due := &m.last, m.dueAt()
 	if len(m.down) == 0 || f.At.Before(due) || f.At.Sub(due) > 2*f.Frozen {
@@ -219,7 +233,8 @@ func (m *machine) wait() time.Duration {
 	return pollInterval
 }
 
-// handleCheckResult records the result of a check, including the failover if the mode is "on". It ignores a check that began before a timer reset.
+// handleCheckResult records the result of a check, including the failover if the mode is "on". It
+// ignores a check that began before a timer reset.
 func (m *machine) handleCheckResult(nodes []string, p plan, err error, now time.Time) {
 	m.checking = false
 	if slices.Equal(nodes, m.checked) {
@@ -231,13 +246,15 @@ func (m *machine) handleCheckResult(nodes []string, p plan, err error, now time.
 	}
 }
 
-// decide records a decision. A repeated decision is left unchanged, so that it is announced only once.
+// decide records a decision. A repeated decision is left unchanged, so that it is
+// announced only once.
 func (m *machine) decide(p plan, err error) {
 	if waiting, found := errors.AsType[waitingBuckets](err); found {
 		p.waiting = waiting
 	}
 	next := cluster.AutoFailoverDecision{Nodes: p.nodes, Refused: kindOf(err), Waiting: p.waiting.names(), At: m.last.At}
-	if d := m.decision; d != nil && d.Refused == next.Refused && slices.Equal(d.Nodes, next.Nodes) && slices.Equal(d.Waiting, next.Waiting) {
+	if d := m.decision; d != nil && d.Refused == next.Refused &&
+		slices.Equal(d.Nodes, next.Nodes) && slices.Equal(d.Waiting, next.Waiting) {
 		return
 	}
 	if err != nil {

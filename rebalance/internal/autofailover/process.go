@@ -251,7 +251,8 @@ func (p *process) announce(c *actors.Context) {
 	}
 }
 
-// setObstacle sets the reason why the rebuild is waiting, and logs it if it has changed. nil clears it.
+// setObstacle sets the reason why the rebuild is waiting, and logs it if it has
+// changed. nil clears it.
 func (p *process) setObstacle(err error) {
 	if err == nil {
 		p.obstacle.Store(nil)
@@ -260,7 +261,8 @@ func (p *process) setObstacle(err error) {
 	}
 }
 
-// handleEvent updates the incidents and pending work when a failover ends, or a rebalance starts or ends.
+// handleEvent updates the incidents and pending work when a failover ends, or a
+// rebalance starts or ends.
 func (p *process) handleEvent(c *actors.Context, event cluster.Event) {
 	switch e := event.(type) {
 	case cluster.FailoverEnded:
@@ -311,7 +313,8 @@ func (p *process) handleEvent(c *actors.Context, event cluster.Event) {
 			p.record(c, func(h *catalog.Healing) { returnEnded(h, &basis, &e.Report, nodes, left, allBuckets) })
 			return
 		}
-		allHealthy := allBuckets && !slices.ContainsFunc(p.Members.Active(), func(n cluster.Node) bool { return p.Health.Node(n.Name).State != cluster.NodeUp })
+		allHealthy := allBuckets &&
+			!slices.ContainsFunc(p.Members.Active(), func(n cluster.Node) bool { return p.Health.Node(n.Name).State != cluster.NodeUp })
 		continues := p.schedule.handleRebalanceEnd(&e.Report, len(docs))
 		p.record(c, func(h *catalog.Healing) { rebalanceEnded(h, &e.Report, allHealthy, continues) })
 	}

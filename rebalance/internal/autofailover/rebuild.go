@@ -17,8 +17,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A failed rebuild is retried until it succeeds, because durable writes may depend on it. The backoff starts at firstRetry, and
-// doubles retryDoublings times.
+// A failed rebuild is retried until it succeeds, because durable writes may depend on it. The
+// backoff starts at firstRetry, and doubles retryDoublings times.
 const (
 	firstRetry     = 30 * time.Second
 	retryDoublings = 4
@@ -41,7 +41,8 @@ func (f *facts) rebuildDue() bool {
 	return !at.IsZero() && !f.At.Before(at) && !f.Rebuilding
 }
 
-// unhealthyNodes returns the nodes that some buckets need, and that are not up or whose agents don't answer.
+// unhealthyNodes returns the nodes that some buckets need, and that are not up or whose agents
+// don't answer.
 func (f *facts) unhealthyNodes(docs ...store.BucketDoc) []string {
 	return f.names(func(n node) bool {
 		return (!n.up() || !n.Connected) && slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Name) })
@@ -64,7 +65,8 @@ func (f *facts) bucketObstacle(doc store.BucketDoc) error {
 	return nil
 }
 
-// unobstructed returns the buckets without an obstacle. If all have one, it returns the first obstacle.
+// unobstructed returns the buckets without an obstacle. If all have one, it returns the first
+// obstacle.
 func unobstructed(docs []store.BucketDoc, obstacle func(store.BucketDoc) error) ([]store.BucketDoc, error) {
 	free := slices.DeleteFunc(slices.Clone(docs), func(doc store.BucketDoc) bool { return obstacle(doc) != nil })
 	if len(free) == 0 && len(docs) > 0 {
@@ -166,7 +168,8 @@ func withRoom(docs []store.BucketDoc, order rebalancer.Order, checkRoom roomChec
 	return order, err
 }
 
-// failedBucket returns the bucket in which work has failed, or "" if other buckets would fare no better.
+// failedBucket returns the bucket in which work has failed, or "" if other buckets
+// would fare no better.
 func failedBucket(err error) string {
 	if short, ok := errors.AsType[*cluster.NoRoomError](err); ok {
 		return short.Short[0].Bucket
@@ -192,7 +195,8 @@ func hasYielded(r *cluster.Report) bool {
 		errors.Is(r.Err, orchestrator.ErrYielded) || ok && slices.Contains(r.Nodes.Failed, restarted.Node)
 }
 
-// failedCopies returns the new copies that a rebuild has failed to build, unless a whole node is to blame.
+// failedCopies returns the new copies that a rebuild has failed to build, unless a
+// whole node is to blame.
 func failedCopies(err error) (copies []planner.Copy) {
 	if diverged, ok := errors.AsType[*cluster.DivergedCopies](err); ok {
 		for _, c := range diverged.Copies {
@@ -237,8 +241,9 @@ func restoreRebuild(h *catalog.Healing, r *cluster.Report, replaced *catalog.Pen
 	}
 }
 
-// rebalanceEnded updates the state after any rebalance. allHealthy means that it has covered all buckets, and that all active members are up.
-// continues is the result of [schedule.handleRebalanceEnd].
+// rebalanceEnded updates the state after any rebalance. allHealthy means that it has covered all
+// buckets, and that all active members are up. continues is the result of
+// [schedule.handleRebalanceEnd].
 func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allHealthy, continues bool) {
 	switch {
 	case r.Who != automaticOrigin:
@@ -253,7 +258,8 @@ func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allHealthy, continues
 	case r.Outcome != cluster.Failed:
 		h.EndRebuild(r.Ended, "the rebuild was stopped, so the replicas are left to the next rebalance")
 	case continues:
-		h.AddFailoverStep(r.Ended, fmt.Sprintf("a replica could not be built, so the rebuild goes on with other nodes and vbuckets: %v", r.Err))
+		h.AddFailoverStep(r.Ended,
+			fmt.Sprintf("a replica could not be built, so the rebuild goes on with other nodes and vbuckets: %v", r.Err))
 	default:
 		retryLater(h, r.Ended, r.Err)
 	}

@@ -18,16 +18,18 @@ import (
 const (
 	// longestDelay bounds the doubling of add_back_after.
 	longestDelay = 24 * time.Hour
-	// rebuildYields is how long a rebuild that is due waits for a node that is about to be added back. That node only has to catch up,
-	// whereas a rebuild copies whole vbuckets.
+	// rebuildYields is how long a rebuild that is due waits for a node that is about to be added
+	// back. That node only has to catch up, whereas a rebuild copies whole vbuckets.
 	rebuildYields = time.Minute
 )
 
-// returnMachine decides when to add back nodes that were failed over automatically. Its timers restart with each new manager.
+// returnMachine decides when to add back nodes that were failed over automatically. Its timers
+// restart with each new manager.
 type returnMachine struct {
 	seen  time.Time
 	nodes map[string]*pendingReturn
-	// running are the nodes of the attempt or rebalance that is in progress, if any. preparing means that the attempt has no result yet.
+	// running are the nodes of the attempt or rebalance that is in progress, if any. preparing
+	// means that the attempt has no result yet.
 	running   []string
 	preparing bool
 	// basis is the stored state at the start of that attempt, and unhealthy the nodes that were
@@ -43,9 +45,11 @@ type returnMachine struct {
 
 // pendingReturn is a node whose return is pending.
 type pendingReturn struct {
-	// failedOver is the time of the failover, and identifies it. healthySince is zero while the node is unhealthy.
+	// failedOver is the time of the failover, and identifies it. healthySince is zero while the
+	// node is unhealthy.
 	failedOver, healthySince time.Time
-	// failures counts the failed attempts, cause is the last error, and retry is the earliest time for the next attempt.
+	// failures counts the failed attempts, cause is the last error, and retry is the earliest time
+	// for the next attempt.
 	failures int
 	cause    error
 	retry    time.Time
@@ -53,8 +57,8 @@ type pendingReturn struct {
 	postponed []string
 }
 
-// isHealthy reports whether a node is fit to take data: it is neither down, full nor flapping. A lack
-// of memory only concerns its bucket.
+// isHealthy reports whether a node is fit to take data: it is neither down, full nor flapping. A
+// lack of memory only concerns its bucket.
 func (n node) isHealthy() bool {
 	return n.up() && n.Connected && (n.Problem == "" || n.Problem == cluster.NodeFull && n.FullBuckets != "")
 }
@@ -64,7 +68,8 @@ func addsBack(s cluster.AutoFailoverSettings) bool {
 	return s.Mode == cluster.AutoFailoverOn && s.AddBackAfter > 0
 }
 
-// delayOf returns how long a node must be healthy before it is added back. The delay doubles with each earlier failover or crash.
+// delayOf returns how long a node must be healthy before it is added back. The delay doubles with
+// each earlier failover or crash.
 func delayOf(s cluster.AutoFailoverSettings, earlier int) time.Duration {
 	delay := s.AddBackAfter.Duration()
 	for range earlier {
@@ -110,7 +115,8 @@ func (m *returnMachine) observe(f *facts) {
 	}
 }
 
-// start returns the node to add back now, or "". Call it after observe, unless a failover or rebuild is starting, and pass the attempt's result to tried.
+// start returns the node to add back now, or "". Call it after observe, unless a failover or
+// rebuild is starting, and pass the attempt's result to tried.
 func (m *returnMachine) start(f *facts) string {
 	if m.running != nil || m.preparing {
 		return ""
@@ -119,7 +125,8 @@ func (m *returnMachine) start(f *facts) string {
 		if next.At.IsZero() || f.At.Before(next.At) || f.returnObstacle(f.Returns[i]) != nil {
 			continue
 		}
-		// Include the other nodes that have been added back, or the rebalance would be refused because of their diverged copies.
+		// Include the other nodes that have been added back, or the rebalance would be refused
+		// because of their diverged copies.
 		others := lists.Intersect(f.addedBackNodes(), f.names(node.isHealthy))
 		m.running, m.preparing, m.basis = lists.Union([]string{next.Node}, others), true, f.Healing
 		m.unhealthy = f.unhealthyNodes(f.Buckets...)
@@ -130,8 +137,8 @@ func (m *returnMachine) start(f *facts) string {
 	return ""
 }
 
-// chooseBuckets chooses the buckets of an attempt. Those that have waited for the node come last: they
-// only need a rebalance if replicas were promoted when it restarted.
+// chooseBuckets chooses the buckets of an attempt. Those that have waited for the node come last:
+// they only need a rebalance if replicas were promoted when it restarted.
 func (m *returnMachine) chooseBuckets(f *facts) {
 	p, r := f.Return(m.running[0]), m.nodes[m.running[0]]
 	free := slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool { return f.rejoinObstacle(p, doc) != nil })
@@ -160,15 +167,18 @@ func namesOf(docs []store.BucketDoc) (names []string) {
 	return names
 }
 
-// shouldAbandon reports whether to cancel the running attempt, which blocks failovers and the janitor while it saves diverged changes.
+// shouldAbandon reports whether to cancel the running attempt, which blocks failovers and the
+// janitor while it saves diverged changes.
 func (m *returnMachine) shouldAbandon(f *facts) bool {
 	return m.preparing && (f.Maintenance || len(lists.Exclude(f.unhealthyNodes(f.Buckets...), m.unhealthy...)) > 0)
 }
 
-// errPreempted ends an attempt without counting it as a failure: something more urgent has come up, or an operator has intervened.
+// errPreempted ends an attempt without counting it as a failure: something more urgent has come up,
+// or an operator has intervened.
 var errPreempted = errors.New("the add-back was preempted")
 
-// handleAttempt records the result of an attempt. After a success, the rebalance has started, and may even have ended.
+// handleAttempt records the result of an attempt. After a success, the rebalance has started, and
+// may even have ended.
 func (m *returnMachine) handleAttempt(err error, now time.Time) {
 	switch m.preparing = false; {
 	case errors.Is(err, errPreempted):
@@ -178,7 +188,8 @@ func (m *returnMachine) handleAttempt(err error, now time.Time) {
 	}
 }
 
-// handleRebalanceEnd records the end of the add-back rebalance, and returns the nodes that it was for.
+// handleRebalanceEnd records the end of the add-back rebalance, and returns the nodes
+// that it was for.
 func (m *returnMachine) handleRebalanceEnd(r *cluster.Report) (nodes []string) {
 	nodes = m.running
 	if r.Outcome == cluster.Failed && !hasYielded(r) {
@@ -188,8 +199,8 @@ func (m *returnMachine) handleRebalanceEnd(r *cluster.Report) (nodes []string) {
 	return nodes
 }
 
-// handleFailure schedules a retry for the nodes of the attempt, with the same backoff as a rebuild. If one
-// bucket is to blame, the others go on at once.
+// handleFailure schedules a retry for the nodes of the attempt, with the same backoff as a rebuild.
+// If one bucket is to blame, the others go on at once.
 func (m *returnMachine) handleFailure(err error, now time.Time) {
 	bucket := failedBucket(err)
 	for _, name := range m.running {
@@ -232,7 +243,8 @@ func (f *facts) member(name string) node {
 	return node{}
 }
 
-// addedBackNodes returns the nodes that were added back automatically, but not rebalanced in yet. They still count towards max_nodes.
+// addedBackNodes returns the nodes that were added back automatically, but not rebalanced in yet.
+// They still count towards max_nodes.
 func (f *facts) addedBackNodes() []string {
 	return lists.Exclude(f.names(func(n node) bool { return f.Expects(n.Name) }), f.FailedOver...)
 }
@@ -253,15 +265,17 @@ func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 	case slices.Contains(f.Conflicts, doc.Name):
 		return fmt.Errorf("vbuckets of %q are in conflict", doc.Name)
 	case hasOldCopies && slices.ContainsFunc(f.Losses[doc.Name], mayHave):
-		return fmt.Errorf("durable writes to %q may have been lost, and the node may have some that would not be saved with its diverged changes", doc.Name)
+		return fmt.Errorf("durable writes to %q may have been lost, "+
+			"and the node may have some that would not be saved with its diverged changes", doc.Name)
 	case slices.Contains(f.incompleteFailovers(doc), p.Node):
 		return fmt.Errorf("the failover of %s is not complete", p.Node)
 	}
 	return nil
 }
 
-// mayHaveWrites reports whether a node's old copies may have the writes of a loss. Once the node has
-// been added back, changes made after its failover are ignored: its old copies can't have those.
+// mayHaveWrites reports whether a node's old copies may have the writes of a loss. Once the node
+// has been added back, changes made after its failover are ignored: its old copies can't have
+// those.
 func (f *facts) mayHaveWrites(p catalog.PendingReturn, loss cluster.PossibleLoss) bool {
 	return p.Precedes(loss.Found) && (slices.Contains(f.FailedOver, p.Node) || !loss.Since.After(f.Dates.of(p.Since)))
 }

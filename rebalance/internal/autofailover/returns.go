@@ -29,7 +29,8 @@ type bucketError struct {
 
 func (e *bucketError) Unwrap() error { return e.error }
 
-// bringBack saves the diverged changes of nodes[0], adds it back, and starts the rebalance for all of the nodes. It runs outside the mailbox.
+// bringBack saves the diverged changes of nodes[0], adds it back, and starts the rebalance for all
+// of the nodes. It runs outside the mailbox.
 func (s *Service) bringBack(ctx context.Context, basis *facts, nodes, buckets []string, healthySince time.Time) (err error) {
 	defer func() {
 		if err != nil && ctx.Err() != nil || errors.Is(err, cluster.ErrRebalanceRunning) || errors.Is(err, cluster.ErrFailoverRunning) ||
@@ -50,7 +51,8 @@ func (s *Service) bringBack(ctx context.Context, basis *facts, nodes, buckets []
 		return err
 	}
 	if isOut {
-		// The orchestrator doesn't cancel the operation when ctx ends. Do that here and wait for it, so that attempts never overlap.
+		// The orchestrator doesn't cancel the operation when ctx ends. Do that here and wait for
+		// it, so that attempts never overlap.
 		err := s.Orchestrator.Exclusively(context.WithoutCancel(ctx), func(running context.Context) error {
 			running, cancel := context.WithCancel(running)
 			defer cancel()
@@ -72,12 +74,14 @@ func (s *Service) bringBack(ctx context.Context, basis *facts, nodes, buckets []
 	if _, err := s.stillReturning(ctx, nodes, planned); err != nil {
 		return err
 	}
-	return s.Orchestrator.Start(context.WithoutCancel(ctx), s.Orchestrator.NewRun(), order) // the caller must learn whether the rebalance has started
+	// the caller must learn whether the rebalance has started
+	return s.Orchestrator.Start(context.WithoutCancel(ctx), s.Orchestrator.NewRun(), order)
 }
 
 // stopRebuild stops a running rebuild for a node that has loaded its buckets, if the node still has
 // at least half of its part of the missing data. Otherwise the survivors' disks together are faster
-// than its own. The node has one chance, so that failing returns can't keep interrupting the rebuild.
+// than its own. The node has one chance, so that failing returns can't keep interrupting the
+// rebuild.
 func (s *Service) stopRebuild(ctx context.Context, name string, loaded []store.BucketDoc) error {
 	f, err := s.gatherFacts(ctx, time.Now())
 	if err != nil || !f.Rebuilding {
@@ -102,7 +106,8 @@ func (s *Service) stopRebuild(ctx context.Context, name string, loaded []store.B
 	return s.Orchestrator.Yield(ctx)
 }
 
-// stillReturning takes a snapshot, and checks the rules again. The orchestrator checks for itself whether it is busy.
+// stillReturning takes a snapshot, and checks the rules again. The orchestrator checks for itself
+// whether it is busy.
 func (s *Service) stillReturning(ctx context.Context, nodes []string, planned rebalancer.Order) (*facts, error) {
 	f, err := s.gatherFacts(ctx, time.Now())
 	if err != nil {
@@ -157,7 +162,8 @@ func (f *facts) bucketsFor(name string, order rebalancer.Order) []store.BucketDo
 	})
 }
 
-// recordAddBack records a node's return in the incident of its failover. began is when the manager started to save the node's diverged changes.
+// recordAddBack records a node's return in the incident of its failover. began is when the manager
+// started to save the node's diverged changes.
 func recordAddBack(doc *catalog.ClusterDocument, name string, healthySince, began, now time.Time) {
 	h := &doc.Healing
 	h.AddReturnStep(name, healthySince, name+" came back")
@@ -166,19 +172,22 @@ func recordAddBack(doc *catalog.ClusterDocument, name string, healthySince, bega
 			h.AddReturnStep(name, saved.At, saved.String())
 		}
 	}
-	h.AddReturnStep(name, now, fmt.Sprintf("the manager added %s back, after it had been healthy for %v", name, began.Sub(healthySince).Round(time.Second)))
+	h.AddReturnStep(name, now, fmt.Sprintf("the manager added %s back, after it had been healthy for %v",
+		name, began.Sub(healthySince).Round(time.Second)))
 	h.SortReturn(name, healthySince, now)
 }
 
 // recordFailedReturn records why an attempt has failed.
 func recordFailedReturn(h *catalog.Healing, nodes []string, at time.Time, cause error) {
 	for _, name := range nodes {
-		h.AddReturnStep(name, at, fmt.Sprintf("the return of %s has failed, and will be tried again: %s", name, strings.TrimPrefix(cause.Error(), "rebalance: ")))
+		h.AddReturnStep(name, at, fmt.Sprintf("the return of %s has failed, and will be tried again: %s",
+			name, strings.TrimPrefix(cause.Error(), "rebalance: ")))
 	}
 }
 
-// returnEnded updates h after the add-back rebalance for nodes. basis is h as it was before the rebalance. allBuckets means that the rebalance
-// covered every bucket. left has the buckets that each node has yet to rejoin.
+// returnEnded updates h after the add-back rebalance for nodes. basis is h as it was before the
+// rebalance. allBuckets means that the rebalance covered every bucket. left has the buckets that
+// each node has yet to rejoin.
 func returnEnded(h, basis *catalog.Healing, r *cluster.Report, nodes []string, left map[string][]string, allBuckets bool) {
 	// A failover may have been recorded since the rebalance ended.
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(name string) bool {
@@ -198,7 +207,8 @@ func returnEnded(h, basis *catalog.Healing, r *cluster.Report, nodes []string, l
 			p.Without = lists.Exclude(lists.Union(p.Without, []string{b.Name}), left[name]...)
 		}
 		h.SetReturn(p)
-		h.AddReturnStep(name, r.Ended, fmt.Sprintf("rebalance %s has restored the placement, except in %s", r.ID, advice.Buckets(left[name])))
+		h.AddReturnStep(name, r.Ended,
+			fmt.Sprintf("rebalance %s has restored the placement, except in %s", r.ID, advice.Buckets(left[name])))
 	}
 	nodes = lists.Exclude(nodes, partly...)
 	for _, name := range nodes {
@@ -209,7 +219,8 @@ func returnEnded(h, basis *catalog.Healing, r *cluster.Report, nodes []string, l
 		h.Count = min(h.Count, len(h.Returns))
 		text = fmt.Sprintf("rebalance %s has restored the placement. The count is now %d", r.ID, h.Count)
 	}
-	if h.Rebuild != nil && basis.Rebuild != nil && h.Rebuild.Since.Equal(basis.Rebuild.Since) && (allBuckets || r.Outcome != cluster.Complete) {
+	if h.Rebuild != nil && basis.Rebuild != nil && h.Rebuild.Since.Equal(basis.Rebuild.Since) &&
+		(allBuckets || r.Outcome != cluster.Complete) {
 		h.Rebuild = nil
 	}
 	for _, name := range nodes {
@@ -217,7 +228,8 @@ func returnEnded(h, basis *catalog.Healing, r *cluster.Report, nodes []string, l
 	}
 }
 
-// expectReturns records a pending return for each failed-over node, and adds the nodes to h.Count unless they are counted already.
+// expectReturns records a pending return for each failed-over node, and adds the nodes to h.Count
+// unless they are counted already.
 func expectReturns(h *catalog.Healing, nodes []string, p plan, f *facts) {
 	h.Count += len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
 	for _, name := range nodes {

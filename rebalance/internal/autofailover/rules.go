@@ -31,11 +31,13 @@ type facts struct {
 	Buckets []store.BucketDoc
 	// Ephemeral names the ephemeral buckets. It is only set while an engine has exited.
 	Ephemeral []string
-	// Conflicts are the buckets with vbuckets that an operator has to decide on, and Losses say when each bucket may have lost durable
-	// writes. Both are left out unless a return or failback is pending or a failover begins.
+	// Conflicts are the buckets with vbuckets that an operator has to decide on, and Losses say
+	// when each bucket may have lost durable writes. Both are left out unless a return or failback
+	// is pending or a failover begins.
 	Conflicts []string
 	Losses    map[string][]cluster.PossibleLoss
-	// OutOfSync are the buckets with a replica that is not proved to be in sync. It is set with Conflicts.
+	// OutOfSync are the buckets with a replica that is not proved to be in sync. It is set with
+	// Conflicts.
 	OutOfSync []string
 	catalog.Healing
 	Dates dates
@@ -44,12 +46,13 @@ type facts struct {
 	Maintenance bool
 	// Held is why a bucket is held, or nil.
 	Held error
-	// State is the orchestrator's state. Rebuilding means that the running rebalance is a rebuild, and Returning that it is a failback or
-	// follows an automatic add-back.
-	// Retrying means that a failed rebalance is waiting to be retried.
+	// State is the orchestrator's state. Rebuilding means that the running rebalance is a rebuild,
+	// and Returning that it is a failback or follows an automatic add-back. Retrying means that a
+	// failed rebalance is waiting to be retried.
 	State                           cluster.State
 	Rebuilding, Returning, Retrying bool
-	// HalfIsEnough means that half of the nodes count as a majority, because etcd elects the leader and so breaks the tie.
+	// HalfIsEnough means that half of the nodes count as a majority, because etcd elects the leader
+	// and so breaks the tie.
 	HalfIsEnough bool
 	// Frozen is how long a node must be silent before it counts as down.
 	Frozen time.Duration
@@ -62,7 +65,8 @@ type node struct {
 	Heard time.Time
 	// HasAgent means that it has an agent, and Connected that the agent answers.
 	HasAgent, Connected bool
-	// Witnesses are the other nodes whose agents confirm that its engine is silent, if its own agent doesn't answer.
+	// Witnesses are the other nodes whose agents confirm that its engine is silent, if its own
+	// agent doesn't answer.
 	Witnesses []string
 	// BadDisk means that its disk has failed for long enough to count.
 	BadDisk bool
@@ -70,12 +74,14 @@ type node struct {
 	Loading bool
 }
 
-// isSuspect reports whether a node has a problem that a failover would solve. Wrong credentials don't count: they affect many nodes at once.
+// isSuspect reports whether a node has a problem that a failover would solve. Wrong credentials
+// don't count: they affect many nodes at once.
 func (n node) isSuspect() bool {
 	return n.hasBadDisk() || n.Gone() || n.Starting() || n.State == cluster.NodeDown && n.Problem == cluster.NodeWarmupOOM
 }
 
-// isDown reports whether a suspect node is confirmed down. If its agent is silent, that takes a witness: the fault may be in the manager's network.
+// isDown reports whether a suspect node is confirmed down. If its agent is silent, that takes a
+// witness: the fault may be in the manager's network.
 func (n node) isDown() bool {
 	return n.isSuspect() && (n.Problem != cluster.NodeNoAgent || len(n.Witnesses) > 0)
 }
@@ -95,8 +101,8 @@ func (f *facts) names(which func(node) bool) (names []string) {
 	return lists.Union(names)
 }
 
-// suspects returns the suspect nodes that count against the majority. A failed-over node doesn't, or
-// one waiting bucket could prevent the next failover of all others.
+// suspects returns the suspect nodes that count against the majority. A failed-over node doesn't,
+// or one waiting bucket could prevent the next failover of all others.
 func (f *facts) suspects() []string { return lists.Exclude(f.names(node.isSuspect), f.FailedOver...) }
 
 // hasMajority reports whether enough nodes are up. Otherwise it may be the manager that is cut off.
@@ -136,9 +142,11 @@ func (f *facts) refusal(nodes []string) error {
 	case slices.ContainsFunc(f.Nodes, func(n node) bool { return !n.HasAgent }):
 		return refuse(cluster.RefusedOther, "%v", settings.ErrNoWitness)
 	case !f.hasMajority():
-		return refuse(cluster.RefusedNoMajority, "%d nodes are down and %d are up, so the manager may be cut off", len(f.suspects()), len(f.names(node.up)))
+		return refuse(cluster.RefusedNoMajority, "%d nodes are down and %d are up, so the manager may be cut off",
+			len(f.suspects()), len(f.names(node.up)))
 	case added > 0 && f.Count > 0 && f.Count+added > f.Settings.MaxNodes:
-		return refuse(cluster.RefusedMaxNodes, "the count of automatic failovers is %d, and %d more would exceed the limit of %d", f.Count, added, f.Settings.MaxNodes)
+		return refuse(cluster.RefusedMaxNodes, "the count of automatic failovers is %d, and %d more would exceed the limit of %d",
+			f.Count, added, f.Settings.MaxNodes)
 	case added > f.Settings.MaxNodes:
 		return refuse(cluster.RefusedMaxNodes, "%d nodes are down, and at most %d may be failed over", added, f.Settings.MaxNodes)
 	}

@@ -8,15 +8,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// schedule decides when background work starts: probes of engines, and attempts to rebuild the replicas.
+// schedule decides when background work starts: probes of engines, and attempts to rebuild the
+// replicas.
 type schedule struct {
-	// probes has an entry for each node whose agent is silent, unless at least two replicating nodes can serve as witnesses.
+	// probes has an entry for each node whose agent is silent, unless at least two replicating
+	// nodes can serve as witnesses.
 	probes map[string]*probe
-	// nextRebuild is when a rebuild may be tried again. starting means that an attempt is in progress.
+	// nextRebuild is when a rebuild may be tried again. starting means that an attempt is in
+	// progress.
 	nextRebuild time.Time
 	starting    bool
-	// failed lists the copies that the rebuild has failed to build since its last backoff, and cause is the latest error. Neither is stored: a new
-	// manager just tries again.
+	// failed lists the copies that the rebuild has failed to build since its last backoff, and
+	// cause is the latest error. Neither is stored: a new manager just tries again.
 	failed failures
 	cause  error
 }
@@ -34,8 +37,8 @@ type probeOrder struct {
 	agents []string
 }
 
-// findWitnesses sets the witnesses of nodes whose agents are silent, and returns the probes to start. Probes begin before such a node counts as
-// down, because they take time.
+// findWitnesses sets the witnesses of nodes whose agents are silent, and returns the probes to
+// start. Probes begin before such a node counts as down, because they take time.
 func (s *schedule) findWitnesses(f *facts) (start []probeOrder) {
 	probes := map[string]*probe{}
 	for i, n := range f.Nodes {
@@ -50,14 +53,17 @@ func (s *schedule) findWitnesses(f *facts) (start []probeOrder) {
 		probes[n.Name], f.Nodes[i].Witnesses = probe, probe.witnesses
 		if !probe.running {
 			probe.running = true
-			start = append(start, probeOrder{probe, n.Name, f.names(func(other node) bool { return other.Connected && other.Name != n.Name })})
+			start = append(start, probeOrder{
+				probe, n.Name, f.names(func(other node) bool { return other.Connected && other.Name != n.Name }),
+			})
 		}
 	}
 	s.probes = probes
 	return start
 }
 
-// recordWitnesses records the agents that could not reach the engine, and reports whether they differ from last time.
+// recordWitnesses records the agents that could not reach the engine, and reports whether they
+// differ from last time.
 func (p *probe) recordWitnesses(witnesses []string) (changed bool) {
 	changed = !slices.Equal(p.witnesses, witnesses)
 	*p = probe{witnesses: witnesses}
@@ -74,7 +80,8 @@ const (
 	startRebuild
 )
 
-// nextStep decides what to do about the rebuild. checking means that a failover is being checked, which takes priority.
+// nextStep decides what to do about the rebuild. checking means that a failover is being checked,
+// which takes priority.
 func (s *schedule) nextStep(f *facts, checking bool) rebuildStep {
 	switch {
 	case f.Rebuild == nil:
@@ -98,11 +105,13 @@ func (s *schedule) handleRebuildAttempt(err error, now time.Time) {
 	}
 }
 
-// maxFailed is how many copies may fail before the rebuild skips whole buckets. That many failures suggest a common cause.
+// maxFailed is how many copies may fail before the rebuild skips whole buckets. That many failures
+// suggest a common cause.
 const maxFailed = 16
 
-// handleRebalanceEnd handles the end of any rebalance in a cluster with that many buckets. It reports whether this
-// was a failed rebuild that should continue at once, skipping the failed copy or bucket.
+// handleRebalanceEnd handles the end of any rebalance in a cluster with that many buckets. It
+// reports whether this was a failed rebuild that should continue at once, skipping the failed copy
+// or bucket.
 func (s *schedule) handleRebalanceEnd(r *cluster.Report, buckets int) (continues bool) {
 	if r.Who != automaticOrigin || r.Outcome != cluster.Failed || hasYielded(r) {
 		return false
@@ -121,7 +130,8 @@ func (s *schedule) handleRebalanceEnd(r *cluster.Report, buckets int) (continues
 	return true
 }
 
-// handleExhausted handles [errOnlyFailedLeft]. It returns the last error, and clears the failed copies so that they are retried after the backoff.
+// handleExhausted handles [errOnlyFailedLeft]. It returns the last error, and clears the failed
+// copies so that they are retried after the backoff.
 func (s *schedule) handleExhausted() (cause error) {
 	s.starting, s.failed = false, failures{}
 	return s.cause

@@ -51,12 +51,14 @@ type Parts struct {
 	Janitor      *janitor.Janitor
 }
 
-// Service handles the commands for automatic failover. Its methods may be called from any goroutine.
+// Service handles the commands for automatic failover. Its methods may be called from any
+// goroutine.
 type Service struct {
 	Parts
 	// changing is held while the settings change.
 	changing sync.Mutex
-	// The process publishes its latest decision, the rebuild's obstacle and the status of pending returns here.
+	// The process publishes its latest decision, the rebuild's obstacle and the status of pending
+	// returns here.
 	decision atomic.Pointer[cluster.AutoFailoverDecision]
 	obstacle atomic.Pointer[string]
 	statuses atomic.Pointer[[]cluster.Return]
@@ -76,7 +78,8 @@ func (s *Service) Load(ctx context.Context) error {
 	return s.Configured(ctx)
 }
 
-// Configured must be called when the configuration may have changed. If it has, the settings from a command no longer apply.
+// Configured must be called when the configuration may have changed. If it has, the settings from a
+// command no longer apply.
 func (s *Service) Configured(ctx context.Context) error {
 	s.changing.Lock()
 	defer s.changing.Unlock()
@@ -101,7 +104,8 @@ func (s *Service) current() cluster.AutoFailoverSettings {
 	return settings.MergeAutoFailover(autoFailoverSettings, autoFailoverSettings)
 }
 
-// prepare updates the store for new settings. Mode "on" locks out releases without automatic failover; other modes cancel a pending rebuild.
+// prepare updates the store for new settings. Mode "on" locks out releases without automatic
+// failover; other modes cancel a pending rebuild.
 func (s *Service) prepare(ctx context.Context, next cluster.AutoFailoverSettings) error {
 	if next.Mode == cluster.AutoFailoverOn {
 		return s.Buckets.RequireAutoFailover(ctx)
@@ -185,7 +189,8 @@ func (s *Service) Returns() (all []cluster.Return) {
 	return all
 }
 
-// Warning returns [cluster.AutoFailover].Warning. Failed-over nodes count as members, because they may come back.
+// Warning returns [cluster.AutoFailover].Warning. Failed-over nodes count as members, because they
+// may come back.
 func (s *Service) Warning() string {
 	members := s.Members.All()
 	shape := settings.Shape{

@@ -63,11 +63,13 @@ func TestARestoreChangesExistingDocumentsOnlyOnRequest(t *testing.T) {
 			require.NoError(w, err)
 		}
 
-		assert.Equal(w, backup.Restored{Backup: 1, Restored: 15, Skipped: backup.Skipped{Exists: 10, Deleted: 5, Expired: 1}}, w.restore(backup.Source{}, "copy", backup.Policy{}))
+		assert.Equal(w, backup.Restored{Backup: 1, Restored: 15, Skipped: backup.Skipped{Exists: 10, Deleted: 5, Expired: 1}},
+			w.restore(backup.Source{}, "copy", backup.Policy{}))
 		assert.Equal(w, "newer", w.contents("copy")["k0"])
 
 		some := backup.Source{Keys: map[string]bool{"k10": true, "k20": true}, Prefixes: []string{"k11"}}
-		assert.Equal(w, backup.Restored{Backup: 1, Restored: 2, Skipped: backup.Skipped{Exists: 1, Unselected: 28}}, w.restore(some, "orders", backup.Policy{}))
+		assert.Equal(w, backup.Restored{Backup: 1, Restored: 2, Skipped: backup.Skipped{Exists: 1, Unselected: 28}},
+			w.restore(some, "orders", backup.Policy{}))
 		w.model["k10"], w.model["k11"] = old["k10"], old["k11"]
 		assert.Equal(w, w.model, w.contents("orders"))
 
@@ -79,7 +81,8 @@ func TestARestoreChangesExistingDocumentsOnlyOnRequest(t *testing.T) {
 	})
 }
 
-// testdata/format1 was written from an engine 8.0.1, and format1.jsonl is what show printed for it then. Never change either of them.
+// testdata/format1 was written from an engine 8.0.1, and format1.jsonl is what show printed for it
+// then. Never change either of them.
 func TestTheFirstFormatCanBeRead(t *testing.T) {
 	want, err := os.ReadFile("testdata/format1.jsonl")
 	require.NoError(t, err)
@@ -100,7 +103,8 @@ func TestTheFirstFormatCanBeRead(t *testing.T) {
 			}
 			return some
 		}
-		assert.ElementsMatch(w, visible(show(w.T, backup.Source{Folder: "testdata/format1"})), visible(show(w.T, backup.Source{Folder: w.folder})))
+		assert.ElementsMatch(w, visible(show(w.T, backup.Source{Folder: "testdata/format1"})),
+			visible(show(w.T, backup.Source{Folder: w.folder})))
 	})
 }
 
@@ -114,14 +118,17 @@ func TestAFolderOfTheLastReleaseIsRestored(t *testing.T) {
 	})
 }
 
-// limitedLater is a folder whose collection carts got a maxTTL after its three documents, which never expire, had been written.
+// limitedLater is a folder whose collection carts got a maxTTL after its three documents, which
+// never expire, had been written.
 const limitedLater = "../../cmd/shearpin/internal/clusterbackup/testdata/0.6/buckets/orders"
 
 func TestEnginesThatCannotChangeAMaxTTLKeepTheDocuments(t *testing.T) {
 	t.Parallel()
 	inWorldOf(t, kvnode.Version72, func(w *world) {
 		w.folder = limitedLater
-		assert.Equal(w, []string{"_default.carts is left without its maxTTL of 3600 seconds, because these engines can't change the maxTTL of a collection"},
+		assert.Equal(w, []string{
+			"_default.carts is left without its maxTTL of 3600 seconds, because these engines can't change the maxTTL of a collection",
+		},
 			w.restore(backup.Source{}, "orders", backup.Policy{}).Warnings)
 		w.folder = w.TempDir()
 		w.create(backup.Schedule{})
@@ -138,7 +145,8 @@ func TestARepeatedRestoreNamesTheMaxTTLThatTheFirstHasNotSet(t *testing.T) {
 		w.folder = limitedLater
 		ctx, cancel := context.WithCancel(w.Context())
 		defer cancel()
-		_, err := backup.Restore(ctx, backup.Source{Folder: w.folder}, w.access("orders"), backup.Policy{}, onStep(func(int) { cancel() }).of("restoring vbuckets"))
+		_, err := backup.Restore(ctx, backup.Source{Folder: w.folder}, w.access("orders"),
+			backup.Policy{}, onStep(func(int) { cancel() }).of("restoring vbuckets"))
 		require.ErrorIs(w, err, context.Canceled)
 		assert.Equal(w, []string{"_default.carts has no maxTTL, but the backup has one of 3600 seconds"},
 			w.restore(backup.Source{}, "orders", backup.Policy{}).Warnings)

@@ -18,9 +18,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// This file has the code that backups and restores share: the connection to a bucket, retries, the rate limit and progress.
+// This file has the code that backups and restores share: the connection to a bucket, retries, the
+// rate limit and progress.
 
-// workers is how many vbuckets are handled at a time. There are few, because each open stream holds memory on its engine.
+// workers is how many vbuckets are handled at a time. There are few, because each open stream holds
+// memory on its engine.
 const workers = 4
 
 // Access says how to reach a bucket, and how much load to put on it.
@@ -91,8 +93,9 @@ func (b *bucket) throttle(ctx context.Context, bytes int) error {
 	return context.Cause(ctx)
 }
 
-// retry calls try with the newest map until it succeeds or fails permanently. work is the total amount of work, and try returns how much is left. Any
-// progress restarts the timeout, which also applies to try's context.
+// retry calls try with the newest map until it succeeds or fails permanently. work is the total
+// amount of work, and try returns how much is left. Any progress restarts the timeout, which also
+// applies to try's context.
 func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, *route.Map) (left int, err error)) error {
 	var backoff timing.Backoff
 	var last error
@@ -127,14 +130,17 @@ func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, 
 	}
 }
 
-// isForbidden reports whether the user lacks a privilege. A node that refuses the whole bucket, after
-// another has sent its map, is more likely waiting for its admission.
+// isForbidden reports whether the user lacks a privilege. A node that refuses the whole bucket,
+// after another has sent its map, is more likely waiting for its admission.
 func isForbidden(err error) bool {
 	return errors.Is(err, mcbp.StatusNoAccess) && !route.IsBucketRefused(err)
 }
 
-// inParallel does a job for each item, and stops at the first error. Each worker calls begin once, to get a job with buffers of its own.
-func inParallel[T any](ctx context.Context, progress Progress, text string, items []T, begin func() (job func(context.Context, T) error)) error {
+// inParallel does a job for each item, and stops at the first error. Each worker calls begin once,
+// to get a job with buffers of its own.
+func inParallel[T any](
+	ctx context.Context, progress Progress, text string, items []T, begin func() (job func(context.Context, T) error),
+) error {
 	var mu sync.Mutex
 	var taken atomic.Int64
 	done, report := 0, func(int) {}

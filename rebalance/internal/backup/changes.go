@@ -29,7 +29,9 @@ const (
 // changeWriter writes one file at a time.
 type changeWriter struct{ encoder *zstd.Encoder }
 
-// save writes the changes of a stream that was requested at start, and returns once they are on disk. If there are none, or after an error, there is no file. throttle is called with the size of each change.
+// save writes the changes of a stream that was requested at start, and returns once they are on
+// disk. If there are none, or after an error, there is no file. throttle is called with the size of
+// each change.
 func (w *changeWriter) save(
 	path string, start position, frames iter.Seq2[mcbp.Frame, error], throttle func(bytes int) error,
 ) (end position, saved file, err error) {
@@ -86,7 +88,8 @@ func (w *changeWriter) reset(out io.Writer) (err error) {
 		w.encoder.Reset(out)
 		return nil
 	}
-	w.encoder, err = zstd.NewWriter(out, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(window))
+	w.encoder, err = zstd.NewWriter(out, zstd.WithEncoderLevel(zstd.SpeedFastest),
+		zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(window))
 	return err
 }
 
@@ -141,8 +144,8 @@ type changeReader struct {
 	frame   mcbp.Frame
 }
 
-// finalVersions yields the last change of each key in a vbucket's files. A change is only valid until the next iteration. All files are verified before
-// the first change is yielded.
+// finalVersions yields the last change of each key in a vbucket's files. A change is only valid
+// until the next iteration. All files are verified before the first change is yielded.
 func (r *changeReader) finalVersions(files []locatedFile, yield func(change) error) error {
 	count := 0
 	for _, f := range files {

@@ -25,8 +25,10 @@ func actives(m *route.Map) (addrs []string) {
 	return addrs
 }
 
-// manifest returns the newest manifest that an active node has. err is set if any of them doesn't answer. The manifest is empty if no node answers, or if
-// two nodes use the same id for different collections, which can happen briefly after concurrent changes. After such a conflict, all nodes must answer.
+// manifest returns the newest manifest that an active node has. err is set if any of them doesn't
+// answer. The manifest is empty if no node answers, or if two nodes use the same id for different
+// collections, which can happen briefly after concurrent changes. After such a conflict, all nodes
+// must answer.
 func (b *bucket) manifest(ctx context.Context, m *route.Map) (newest kv.Manifest, err error) {
 	seen := map[uint32]string{}
 	for _, addr := range actives(m) {
@@ -73,14 +75,16 @@ type destination struct {
 	// refused is why the collection can't be created, and leftOut counts its documents.
 	refused error
 	leftOut atomic.Int64
-	// limit is the collection's maxTTL, and shortened counts the documents that exceed it. postponed is the maxTTL that it gets at the end.
+	// limit is the collection's maxTTL, and shortened counts the documents that exceed it.
+	// postponed is the maxTTL that it gets at the end.
 	limit, postponed int64
 	shortened        atomic.Int64
 	// hasOwnLimit means that the bucket's maximum TTL doesn't apply, even if limit is 0.
 	hasOwnLimit bool
 }
 
-// prepareCollections makes the collections ready for the documents, and returns those that it has created.
+// prepareCollections makes the collections ready for the documents, and returns those
+// that it has created.
 func (r *restoration) prepareCollections(ctx context.Context) (created []string, err error) {
 	var exceeded map[uint32]int64
 	if r.maxTTL == 0 { // otherwise a collection without its limit would get the bucket's, which may be lower
@@ -102,10 +106,12 @@ func (r *restoration) prepareCollections(ctx context.Context) (created []string,
 	return created, r.postponeLimits(ctx, exceeded, created)
 }
 
-// mapCollections finds the selected collections in the bucket by name, and creates those that are missing as in the saved manifest.
+// mapCollections finds the selected collections in the bucket by name, and creates those that are
+// missing as in the saved manifest.
 //
-// Each new manifest adds one scope or collection. So it has the same uid as a change that is made through the manager at the same time, and
-// nodes refuse whichever comes second. With a higher uid, it would undo that change.
+// Each new manifest adds one scope or collection. So it has the same uid as a change that is made
+// through the manager at the same time, and nodes refuse whichever comes second. With a higher uid,
+// it would undo that change.
 func (r *restoration) mapCollections(ctx context.Context, saved []byte) (created []string, err error) {
 	r.collections = map[uint32]*destination{}
 	for old, name := range r.source.selected {
@@ -154,7 +160,8 @@ func (r *restoration) mapCollections(ctx context.Context, saved []byte) (created
 	return created, nil
 }
 
-// setManifest stops at the first node that fails. If others have the manifest by then, the manager passes it on.
+// setManifest stops at the first node that fails. If others have the manifest by then, the manager
+// passes it on.
 func (r *restoration) setManifest(ctx context.Context, m *route.Map, text []byte) error {
 	for _, addr := range actives(m) {
 		err := r.bucket.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
@@ -167,7 +174,8 @@ func (r *restoration) setManifest(ctx context.Context, m *route.Map, text []byte
 	return nil
 }
 
-// match sets the ids of the destinations from the bucket's manifest. It returns the collections of the backup that are still to be created.
+// match sets the ids of the destinations from the bucket's manifest. It returns the collections of
+// the backup that are still to be created.
 func (r *restoration) match(manifest []byte) (missing []uint32, err error) {
 	names, err := mgmt.CollectionNames(manifest)
 	if err != nil {
@@ -195,12 +203,14 @@ func (r *restoration) match(manifest []byte) (missing []uint32, err error) {
 	return missing, nil
 }
 
-// reportLeftOut names the collections that could not be created. That is an error unless they are empty.
+// reportLeftOut names the collections that could not be created. That is an error
+// unless they are empty.
 func (r *restoration) reportLeftOut() (err error) {
 	for _, old := range slices.Sorted(maps.Keys(r.collections)) {
 		to, name := r.collections[old], r.source.selected[old]
 		if n := to.leftOut.Load(); n > 0 {
-			err = errors.Join(err, fmt.Errorf("%d documents of %s were left out, because %s can't be created: %w", n, name, to.name, to.refused))
+			err = errors.Join(err,
+				fmt.Errorf("%d documents of %s were left out, because %s can't be created: %w", n, name, to.name, to.refused))
 		} else if to.refused != nil {
 			r.source.warnf("left out the collection %s, which has nothing to restore and can't be created: %v", name, to.refused)
 		}

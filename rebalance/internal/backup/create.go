@@ -18,18 +18,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 )
 
-// saveInterval is how often a running backup saves its index. A killed backup loses at most this much work, plus its open streams.
+// saveInterval is how often a running backup saves its index. A killed backup loses at most this
+// much work, plus its open streams.
 const saveInterval = time.Second
 
-// Schedule says when backups are full, and how long they are kept. By default only the first is full, and all are kept.
+// Schedule says when backups are full, and how long they are kept. By default only the first is
+// full, and all are kept.
 type Schedule struct {
 	Full bool
 	// FullAfter makes a backup full if the last full one is at least this old.
 	FullAfter time.Duration
-	// Keep is the number of intact full backups to keep, with their increments. Older ones of the same bucket are deleted afterwards.
+	// Keep is the number of intact full backups to keep, with their increments. Older ones of the
+	// same bucket are deleted afterwards.
 	Keep int
-	// Emptied returns the vbuckets of the bucket with a UUID that have lost all documents, until that is acknowledged. The backups with those
-	// documents are kept too. If known is false, any vbucket that was recreated may be one of them. A nil function means that there are none.
+	// Emptied returns the vbuckets of the bucket with a UUID that have lost all documents, until
+	// that is acknowledged. The backups with those documents are kept too. If known is false, any
+	// vbucket that was recreated may be one of them. A nil function means that there are none.
 	Emptied func(ctx context.Context, uuid string) (vbs []uint16, known bool)
 }
 
@@ -42,16 +46,19 @@ type Created struct {
 	Damage string `json:"damage,omitempty"`
 	// Deleted has the numbers of the old backups that were deleted.
 	Deleted []int `json:"deleted,omitempty"`
-	// Foreign lists the backups that [Schedule].Keep never deletes: they belong to another bucket with the same name, or their index is damaged.
+	// Foreign lists the backups that [Schedule].Keep never deletes: they belong to another bucket
+	// with the same name, or their index is damaged.
 	Foreign []int `json:"foreign,omitempty"`
-	// Spared lists the old backups that were not deleted, because they have documents that the bucket has lost. LossUnknown means that no
-	// manager could say so: the bucket may just have been flushed.
+	// Spared lists the old backups that were not deleted, because they have documents that the
+	// bucket has lost. LossUnknown means that no manager could say so: the bucket may just have
+	// been flushed.
 	Spared      []int `json:"spared,omitempty"`
 	LossUnknown bool  `json:"loss_unknown,omitempty"`
 }
 
-// Create adds a backup to a folder. It has every write that was acknowledged before the call, unless the cluster has lost it since. Create
-// checks all files that a restore of the new backup needs.
+// Create adds a backup to a folder. It has every write that was acknowledged before the call,
+// unless the cluster has lost it since. Create checks all files that a restore of the new backup
+// needs.
 func Create(ctx context.Context, from Access, folder string, when Schedule, progress Progress) (made Created, err error) {
 	started := time.Now().UTC()
 	b, err := connect(ctx, from)
@@ -84,7 +91,9 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 	}
 	entries, err := scan(folder)
 	var old []entry
-	old, made.Foreign = obsoleteBackups(entries, c.index.UUID, when.Keep, func(e entry) bool { return e.number == c.number || verify(ctx, chain{e}, progress) == nil })
+	old, made.Foreign = obsoleteBackups(entries, c.index.UUID, when.Keep, func(e entry) bool {
+		return e.number == c.number || verify(ctx, chain{e}, progress) == nil
+	})
 	if len(old) > 0 {
 		var histories map[uint16][]mcbp.FailoverEntry
 		if histories, err = b.histories(ctx, c.suspects); err != nil {
@@ -112,12 +121,14 @@ type creation struct {
 	mu sync.Mutex
 	entry
 	saved time.Time
-	// suspects are the vbuckets that may have lost all documents: all of them if lossUnknown is set.
+	// suspects are the vbuckets that may have lost all documents: all of them if
+	// lossUnknown is set.
 	suspects    []uint16
 	lossUnknown bool
 }
 
-// askForLosses records which vbuckets are emptied. If that isn't known, the index keeps the list of the previous backup.
+// askForLosses records which vbuckets are emptied. If that isn't known, the index keeps the list of
+// the previous backup.
 func (c *creation) askForLosses(ctx context.Context, when Schedule) {
 	var vbs []uint16
 	known := true
@@ -234,7 +245,8 @@ func (c *creation) streamAll(ctx context.Context, progress Progress) error {
 	})
 }
 
-// stream brings one vbucket up to date. A stream that is cut off is discarded, and requested again from whichever node is active by then.
+// stream brings one vbucket up to date. A stream that is cut off is discarded, and requested again
+// from whichever node is active by then.
 func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb uint16) error {
 	c.mu.Lock()
 	v := c.index.VBuckets[vb]
@@ -283,8 +295,9 @@ func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb 
 	return err
 }
 
-// finish adds the manifest, and completes the backup. The manifest must know every collection that a stream has mentioned, or their documents
-// would count as dropped; an engine that has just been restarted has an empty one.
+// finish adds the manifest, and completes the backup. The manifest must know every collection that
+// a stream has mentioned, or their documents would count as dropped; an engine that has just been
+// restarted has an empty one.
 func (c *creation) finish(ctx context.Context) error {
 	x, needed := *c.index, uint64(0)
 	for _, v := range x.VBuckets {
@@ -323,13 +336,16 @@ type producer struct {
 	unwatch func() bool
 }
 
-// connect opens a connection. The context connecting limits the attempt, and ctx the lifetime of the connection.
+// connect opens a connection. The context connecting limits the attempt, and ctx the lifetime of
+// the connection.
 func (p *producer) connect(ctx, connecting context.Context, b *bucket, addr string) error {
 	if p.conn != nil && p.addr == addr {
 		return nil
 	}
 	p.close()
-	conn, err := kv.OpenDCP(connecting, b.routes.Endpoint(addr), kv.DCPOpen{Bucket: b.name, Name: "shearpin:backup:" + rand.Text(), Role: kv.Producer})
+	conn, err := kv.OpenDCP(connecting, b.routes.Endpoint(addr), kv.DCPOpen{
+		Bucket: b.name, Name: "shearpin:backup:" + rand.Text(), Role: kv.Producer,
+	})
 	if err == nil {
 		*p = producer{addr: addr, conn: conn, reader: vbstream.NewReader(conn), unwatch: context.AfterFunc(ctx, func() { kv.Abort(conn) })}
 		p.reader.Timeout = b.timeout

@@ -82,7 +82,8 @@ func TestWritesThatTheClusterHasLostDoNotComeBack(t *testing.T) {
 	})
 }
 
-// The seed still serves its old map and its old actives, and nothing tells the backup that they are out of date.
+// The seed still serves its old map and its old actives, and nothing tells the backup that they are
+// out of date.
 func TestANodeThatDoesNotKnowOfItsFailoverIsNotRead(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.network.Forbid("manager", addrOf("n0"), true)

@@ -27,12 +27,14 @@ func TestTheNextBackupIsPlannedFromItsBase(t *testing.T) {
 		planInputs
 		want string
 	}{
-		"the first":                       {planInputs{bucket: same}, "full"},
-		"a later one":                     {planInputs{bucket: same, base: base}, "after b"},
-		"full on request":                 {planInputs{bucket: same, base: base, full: true}, "full"},
-		"the full one is recent":          {planInputs{bucket: same, base: base, fullAfter: 6 * time.Hour}, "after b"},
-		"the full one is old":             {planInputs{bucket: same, base: base, fullAfter: 5 * time.Hour}, "full"},
-		"the full one is in the future":   {planInputs{bucket: same, base: chain{{index: backup("a", "", -time.Hour)}}, fullAfter: 5 * time.Hour}, "full"},
+		"the first":              {planInputs{bucket: same}, "full"},
+		"a later one":            {planInputs{bucket: same, base: base}, "after b"},
+		"full on request":        {planInputs{bucket: same, base: base, full: true}, "full"},
+		"the full one is recent": {planInputs{bucket: same, base: base, fullAfter: 6 * time.Hour}, "after b"},
+		"the full one is old":    {planInputs{bucket: same, base: base, fullAfter: 5 * time.Hour}, "full"},
+		"the full one is in the future": {
+			planInputs{bucket: same, base: chain{{index: backup("a", "", -time.Hour)}}, fullAfter: 5 * time.Hour}, "full",
+		},
 		"another bucket of the same name": {planInputs{bucket: identity{"v", 1}, base: base, unfinished: backup("c", "", 0)}, "full"},
 		"another number of vbuckets":      {planInputs{bucket: identity{"u", 2}, base: base}, "full"},
 		"an interrupted increment":        {planInputs{bucket: same, base: base, unfinished: backup("c", "b", 0)}, "continue c"},
@@ -80,8 +82,8 @@ func TestALargeVBucketNeedsTwoPassesToFindFinalVersions(t *testing.T) {
 }
 
 func TestWhichBackupsHaveTheDocumentsOfAnEmptiedVBucket(t *testing.T) {
-	// A backup is the UUID of the vbucket's history, followed by ! if its loss was unacknowledged, and ? if it is of another bucket. The
-	// vbucket's failover log has 8 and 9.
+	// A backup is the UUID of the vbucket's history, followed by ! if its loss was unacknowledged,
+	// and ? if it is of another bucket. The vbucket's failover log has 8 and 9.
 	for backups, want := range map[string][]int{
 		"1 2":         {1},
 		"1 2 8! 9!":   {1},
@@ -127,7 +129,8 @@ func TestFinalVersionsAreTheSameInAnyNumberOfParts(t *testing.T) {
 	})
 }
 
-// Another client writes the key between any two requests. No request may be one that would replace its document.
+// Another client writes the key between any two requests. No request may be one that would replace
+// its document.
 func TestAWriteNeverReplacesADocumentThatAppearsMeanwhile(t *testing.T) {
 	w := &write{change: change{key: []byte("\x00k"), rev: 3, cas: 100}, step: opAddWithMeta}
 	answer := func(status mcbp.Status, deleted uint32, cas uint64) outcome {

@@ -21,8 +21,9 @@ import (
 // DivergedConnection begins the name of the DCP connection of [SaveDiverged].
 const DivergedConnection = "shearpin:diverged:"
 
-// SaveDiverged writes the changes that only a node's copies have to a new folder under parent, and returns once they are on disk. The folder
-// has one backup. An empty parent means that there is nowhere to save them.
+// SaveDiverged writes the changes that only a node's copies have to a new folder under parent, and
+// returns once they are on disk. The folder has one backup. An empty parent means that there is
+// nowhere to save them.
 func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what workercmd.Save) (saved workercmd.Saved, err error) {
 	if parent == "" || len(what.Tails) == 0 {
 		return workercmd.Saved{Nowhere: parent == ""}, nil
@@ -46,7 +47,8 @@ func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what wor
 	return saved, nil
 }
 
-// manifestOfTails returns the newest manifest that one of the copies follows. The node's manifest of the bucket may lack their collections.
+// manifestOfTails returns the newest manifest that one of the copies follows. The node's manifest
+// of the bucket may lack their collections.
 func manifestOfTails(ctx context.Context, node kv.Endpoint, what workercmd.Save) (newest []byte, err error) {
 	client, err := kv.Connect(ctx, node, what.Bucket)
 	if err != nil {
@@ -55,7 +57,9 @@ func manifestOfTails(ctx context.Context, node kv.Endpoint, what workercmd.Save)
 	defer func() { err = cmp.Or(err, client.Close()) }()
 	var highest uint64
 	for _, tail := range what.Tails {
-		text, uid, err := mgmt.ManifestOfCopy(tail.VB, func(group string, each func(key, value string)) error { return client.Stats(ctx, group, each) })
+		text, uid, err := mgmt.ManifestOfCopy(tail.VB, func(group string, each func(key, value string)) error {
+			return client.Stats(ctx, group, each)
+		})
 		if err != nil {
 			return nil, fmt.Errorf("vbucket %d: %w", tail.VB, err)
 		}
@@ -103,7 +107,8 @@ func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what
 	return complete(dir, x)
 }
 
-// tail streams the diverged changes of a copy. It doesn't fall back to a full read if the engine has purged deletions in the meantime.
+// tail streams the diverged changes of a copy. It doesn't fall back to a full read if the engine
+// has purged deletions in the meantime.
 func (p *producer) tail(t workercmd.Tail) func(yield func(mcbp.Frame, error) bool) {
 	request := mcbp.StreamRequest{
 		VBucket: t.VB, Flags: mcbp.StreamFlagIgnorePurged, VBUUID: t.UUID, Start: t.From, SnapStart: t.From, SnapEnd: t.From, End: t.To,

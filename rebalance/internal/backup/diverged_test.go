@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// manifestWith returns a manifest with one more collection in the default scope, as the manager would number it.
+// manifestWith returns a manifest with one more collection in the default scope, as the manager
+// would number it.
 func manifestWith(uid int, name string) []byte {
 	const form = `{"uid":"%x","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"},{"name":%q,"uid":"%x"}]}]}`
 	return fmt.Appendf(nil, form, uid, name, uid+7)
@@ -28,7 +29,8 @@ func collectionsOf(all []backup.Document) map[string]string {
 	return byKey
 }
 
-// Like an engine 8.0, the node forgets the bucket's manifest in a restart. Only its copies still know their collections.
+// Like an engine 8.0, the node forgets the bucket's manifest in a restart. Only its copies still
+// know their collections.
 func TestDivergedChangesKeepTheirCollectionsAfterARestart(t *testing.T) {
 	ctx := t.Context()
 	node, err := kvnode.Start(kvnode.Options{Name: "n1", Dir: t.TempDir(), DiskNoSync: true, BucketsOnDemand: true})
@@ -61,7 +63,10 @@ func TestDivergedChangesKeepTheirCollectionsAfterARestart(t *testing.T) {
 	require.NotContains(t, string(forgotten), "items")
 
 	tail := workercmd.Tail{VB: 1, UUID: log[0].UUID, From: 1, To: 3} // the first seqno created the collection
-	saved, err := backup.SaveDiverged(ctx, at, t.TempDir(), workercmd.Save{Bucket: "orders", UUID: "u", VBuckets: 2, Tails: []workercmd.Tail{tail}})
+	saved, err := backup.SaveDiverged(ctx, at, t.TempDir(), workercmd.Save{
+		Bucket: "orders", UUID: "u", VBuckets: 2, Tails: []workercmd.Tail{tail},
+	})
 	require.NoError(t, err)
-	assert.Equal(t, map[string]string{"plain": "_default._default", "item": "_default.items"}, collectionsOf(show(t, backup.Source{Folder: saved.Folder})))
+	assert.Equal(t, map[string]string{"plain": "_default._default", "item": "_default.items"},
+		collectionsOf(show(t, backup.Source{Folder: saved.Folder})))
 }

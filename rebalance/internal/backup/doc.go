@@ -1,4 +1,5 @@
-// Package backup copies the documents of a bucket to a folder over DCP, and back into a bucket. It talks only to nodes, never to a manager.
+// Package backup copies the documents of a bucket to a folder over DCP, and back into a bucket. It
+// talks only to nodes, never to a manager.
 //
 // A folder holds the backups of one bucket, numbered from 1:
 //
@@ -9,8 +10,9 @@
 //
 // All paths are made of numbers, so nothing in a file can lead outside the folder.
 //
-// A file has the changes of one vbucket after some seqno, up to the end of a snapshot. A full backup begins at seqno 0, and an incremental one
-// where its parent ended. The diverged changes of one node's copies fit the same format: a backup without a parent, whose files begin where the
+// A file has the changes of one vbucket after some seqno, up to the end of a snapshot. A full
+// backup begins at seqno 0, and an incremental one where its parent ended. The diverged changes of
+// one node's copies fit the same format: a backup without a parent, whose files begin where the
 // histories part.
 //
 // The files named *_decision.go decide what to read and write; the others do the I/O.

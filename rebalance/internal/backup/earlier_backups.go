@@ -17,7 +17,8 @@ import (
 
 func rangesOf(vbs []uint16) string { return strings.Join(lists.Ranges(vbs), ",") }
 
-// openBeforeLoss is like [Source.open], but takes each of some vbuckets from the last backup before it was recreated empty.
+// openBeforeLoss is like [Source.open], but takes each of some vbuckets from the last backup before
+// it was recreated empty.
 func (from Source) openBeforeLoss(ctx context.Context, b *bucket, vbs []uint16, progress Progress) (*source, error) {
 	s := &source{Source: from}
 	entries, err := scanSome(from.Folder)
@@ -62,20 +63,22 @@ func (from Source) openBeforeLoss(ctx context.Context, b *bucket, vbs []uint16, 
 		return nil, s.lacking
 	}
 	if len(used) > 1 {
-		s.warnf("the vbuckets were lost more than once, so the backups %s are combined", strings.Trim(fmt.Sprint(slices.Sorted(maps.Keys(used))), "[]"))
+		s.warnf("the vbuckets were lost more than once, so the backups %s are combined",
+			strings.Trim(fmt.Sprint(slices.Sorted(maps.Keys(used))), "[]"))
 	}
 	return s, s.check(ctx, all, progress)
 }
 
-// suggestEarlier warns if an earlier backup has documents where this one has none. wanted is a filter in addition to the [Source]'s, and
-// foundAny says whether any change has passed both.
+// suggestEarlier warns if an earlier backup has documents where this one has none. wanted is a
+// filter in addition to the [Source]'s, and foundAny says whether any change has passed both.
 func (s *source) suggestEarlier(ctx context.Context, wanted func(change) bool, foundAny bool) {
 	if s.index.Node != "" {
 		return
 	}
 	if lost := s.index.Emptied; len(lost) > 0 && s.chain != nil {
 		if before := beforeLoss(s.entries, s.index.identity(), lost[0], nil); len(before) > 1 {
-			s.warnf("backup %d was made after the vbuckets %s had lost all documents; unless those had been restored by then, also restore --backup %d --vbuckets %[2]s",
+			s.warnf("backup %d was made after the vbuckets %s had lost all documents; "+
+				"unless those had been restored by then, also restore --backup %d --vbuckets %[2]s",
 				s.number, rangesOf(lost), s.entries[before[0]].number)
 		}
 	}
@@ -94,7 +97,8 @@ func (s *source) suggestEarlier(ctx context.Context, wanted func(change) bool, f
 
 var errFound = errors.New("found")
 
-// search returns the newest earlier backup that has a wanted document in one of some vbuckets, or 0. It passes over damaged backups.
+// search returns the newest earlier backup that has a wanted document in one of some vbuckets,
+// or 0. It passes over damaged backups.
 func (s *source) search(ctx context.Context, within func(x *index, vb int) bool, wanted func(change) bool) (number, vb int) {
 	var reader changeReader
 	type reading struct{ path, manifest string }

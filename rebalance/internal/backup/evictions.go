@@ -19,11 +19,13 @@ type cacheUsage struct {
 	// evictions has the count of each engine that has evicted documents, by address.
 	evictions map[string]uint64
 	documents uint64
-	// isEvicting means that an engine is above its high watermark, so that it will evict within seconds.
+	// isEvicting means that an engine is above its high watermark, so that it will
+	// evict within seconds.
 	isEvicting bool
 }
 
-// readCache asks the actives of some vbuckets. It returns nil once one says that the bucket is no cache.
+// readCache asks the actives of some vbuckets. It returns nil once one says that the
+// bucket is no cache.
 func (b *bucket) readCache(ctx context.Context, wants func(vb uint16) bool) (usage *cacheUsage, err error) {
 	err = b.retry(ctx, 1, func(ctx context.Context, m *route.Map) (_ int, failed error) {
 		usage = &cacheUsage{evictions: map[string]uint64{}}

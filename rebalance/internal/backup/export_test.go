@@ -20,7 +20,8 @@ func SetUUID(dir, uuid string) error {
 	return complete(dir, x)
 }
 
-// Reconnect opens a restore's connection to the node of vbucket 0, calls between, and then opens another one with the same map.
+// Reconnect opens a restore's connection to the node of vbucket 0, calls between, and then opens
+// another one with the same map.
 func Reconnect(ctx context.Context, a Access, between func(addr string)) error {
 	b, err := connect(ctx, a)
 	if err != nil {

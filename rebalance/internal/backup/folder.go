@@ -26,7 +26,8 @@ const (
 	lockName       = "lock"
 	indexName      = "index.json"
 	unfinishedName = "unfinished.json"
-	// oldScratchName is an index that an earlier release was writing, and trashName a backup that is being deleted.
+	// oldScratchName is an index that an earlier release was writing, and trashName a backup that
+	// is being deleted.
 	oldScratchName = "index.new"
 	trashName      = "deleting"
 
@@ -43,7 +44,8 @@ type envelope struct {
 
 var errNewerFormat = errors.New("a newer release is needed to read it")
 
-// scan reads the indexes of a folder, in the order of their numbers. It ignores everything whose name is not that of a backup.
+// scan reads the indexes of a folder, in the order of their numbers. It ignores everything whose
+// name is not that of a backup.
 func scan(folder string) (entries []entry, err error) {
 	listed, err := os.ReadDir(folder)
 	if err != nil {
@@ -62,7 +64,8 @@ func scan(folder string) (entries []entry, err error) {
 
 // load reads the index of a backup. It returns nil if the backup was interrupted before it had one.
 func load(dir string) (*index, error) {
-	// A running backup may rename the unfinished index at any moment, so that is read first. A copy of the folder may have both.
+	// A running backup may rename the unfinished index at any moment, so that is read first. A copy
+	// of the folder may have both.
 	unfinished, unreadable := readIndex(filepath.Join(dir, unfinishedName))
 	path := filepath.Join(dir, indexName)
 	x, err := readIndex(path)
@@ -128,7 +131,8 @@ func ReadSealed(path string, value any) error {
 	return nil
 }
 
-// saveUnfinished replaces the index of an unfinished backup. Afterwards the names of all files in dir are on disk too.
+// saveUnfinished replaces the index of an unfinished backup. Afterwards the names of all files in
+// dir are on disk too.
 func saveUnfinished(dir string, x *index) error {
 	text, err := Seal(x)
 	if err != nil {
@@ -165,7 +169,8 @@ func isScratch(name string) bool {
 	return name == oldScratchName || atomicfile.IsScratch(name, unfinishedName)
 }
 
-// createFile creates a file that only the owner can read. It replaces a leftover of an interrupted backup, and doesn't follow symbolic links.
+// createFile creates a file that only the owner can read. It replaces a leftover of an interrupted
+// backup, and doesn't follow symbolic links.
 func createFile(path string) (*os.File, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -182,8 +187,9 @@ func discard(dir string) error {
 	return os.RemoveAll(trash)
 }
 
-// acquire creates a folder if necessary, and locks it for writing until release is called. It refuses a folder with other files, because
-// backups delete directories that are named like their own.
+// acquire creates a folder if necessary, and locks it for writing until release is called. It
+// refuses a folder with other files, because backups delete directories that are named like their
+// own.
 func acquire(folder string) (release func(), err error) {
 	if err := atomicfile.MkdirAll(folder, 0o700); err != nil {
 		return nil, err

@@ -23,11 +23,12 @@ type index struct {
 	// Started is when the run that finished the backup began. Finished is zero until then.
 	Started  time.Time `json:"started"`
 	Finished time.Time `json:"finished,omitzero"`
-	// Manifest names the collections that existed at the end. The documents of all others count as dropped.
+	// Manifest names the collections that existed at the end. The documents of all
+	// others count as dropped.
 	Manifest json.RawMessage `json:"manifest,omitempty"`
 	VBuckets []vbucket       `json:"vbuckets"`
-	// Emptied lists, in order, the vbuckets that had lost all documents, and whose loss had not been acknowledged at the end.
-	// Backups from before 0.7 lack it.
+	// Emptied lists, in order, the vbuckets that had lost all documents, and whose loss had not
+	// been acknowledged at the end. Backups from before 0.7 lack it.
 	Emptied []uint16 `json:"emptied,omitempty"`
 }
 
@@ -41,7 +42,8 @@ type vbucket struct {
 
 // position is the end of a snapshot, from which the next stream can continue.
 type position struct {
-	// UUID is the newest entry of the failover log. Older entries aren't kept, since every rollback leads to seqno 0.
+	// UUID is the newest entry of the failover log. Older entries aren't kept, since every rollback
+	// leads to seqno 0.
 	UUID  uint64 `json:"uuid,string"`
 	Seqno uint64 `json:"seqno"`
 	// Manifest is the highest manifest UID that a change of collections has mentioned.
@@ -65,7 +67,8 @@ type identity struct {
 
 func (x *index) identity() identity { return identity{x.UUID, len(x.VBuckets)} }
 
-// request asks for everything that the active has acknowledged since the position. The node ends the stream at the end of a snapshot.
+// request asks for everything that the active has acknowledged since the position. The node ends
+// the stream at the end of a snapshot.
 func (p position) request(vb uint16) mcbp.StreamRequest {
 	return mcbp.StreamRequest{
 		VBucket: vb, Flags: mcbp.StreamFlagToLatest | mcbp.StreamFlagActiveOnly, End: mcbp.EndSeqnoForever,
@@ -73,7 +76,8 @@ func (p position) request(vb uint16) mcbp.StreamRequest {
 	}
 }
 
-// advance moves the position past a frame of a stream, and reports whether the frame is a change of a document.
+// advance moves the position past a frame of a stream, and reports whether the frame is a change of
+// a document.
 func (p *position) advance(f mcbp.Frame) (isChange bool, err error) {
 	switch f.Opcode() {
 	case mcbp.OpDCPStreamReq:
@@ -110,15 +114,17 @@ func (v vbucket) withFile(end position, f file) vbucket {
 	return v
 }
 
-// fromScratch returns the entry of a vbucket that must be read in full. Every rollback requires that: either the earlier files have changes that the
-// cluster has lost, or they have documents whose deletions were purged, and would come back in a restore.
+// fromScratch returns the entry of a vbucket that must be read in full. Every rollback requires
+// that: either the earlier files have changes that the cluster has lost, or they have documents
+// whose deletions were purged, and would come back in a restore.
 func fromScratch() vbucket { return vbucket{Full: true} }
 
 // entry is a numbered directory of a folder.
 type entry struct {
 	number int
 	dir    string
-	// index is nil if it can't be read (see err), or if the backup was interrupted before it wrote one.
+	// index is nil if it can't be read (see err), or if the backup was interrupted
+	// before it wrote one.
 	index *index
 	err   error
 }
@@ -199,15 +205,17 @@ type planInputs struct {
 	fullAfter  time.Duration
 }
 
-// plan returns the index that the next backup begins with. If it has an ID, it is the unfinished backup. That one keeps its files, but every
-// vbucket is streamed again from where it got to, so that the backup has all writes up to now.
+// plan returns the index that the next backup begins with. If it has an ID, it is the unfinished
+// backup. That one keeps its files, but every vbucket is streamed again from where it got to, so
+// that the backup has all writes up to now.
 func (pi planInputs) plan() index {
 	incremental := pi.base != nil && !pi.full && pi.base.newest().index.identity() == pi.bucket
 	if incremental && pi.fullAfter > 0 {
 		age := pi.now.Sub(pi.base[0].index.Started)
 		incremental = age >= 0 && age < pi.fullAfter // a date in the future says nothing about the age
 	}
-	if u := pi.unfinished; u != nil && u.identity() == pi.bucket && (u.Parent == "" || incremental && u.Parent == pi.base.newest().index.ID) {
+	if u := pi.unfinished; u != nil && u.identity() == pi.bucket &&
+		(u.Parent == "" || incremental && u.Parent == pi.base.newest().index.ID) {
 		return *u
 	}
 	x := index{UUID: pi.bucket.uuid, VBuckets: slices.Repeat([]vbucket{fromScratch()}, pi.bucket.vbuckets)}
@@ -221,8 +229,10 @@ func (pi planInputs) plan() index {
 	return x
 }
 
-// obsoleteBackups returns the backups of a bucket that are older than keep intact full ones. The newest comes first, so that an interrupted deletion leaves no
-// increment without its base. foreign are the backups that are not known to be of that bucket, and must stay. intact is only called if its result matters.
+// obsoleteBackups returns the backups of a bucket that are older than keep intact full ones. The
+// newest comes first, so that an interrupted deletion leaves no increment without its base. foreign
+// are the backups that are not known to be of that bucket, and must stay. intact is only called if
+// its result matters.
 func obsoleteBackups(entries []entry, uuid string, keep int, intact func(entry) bool) (old []entry, foreign []int) {
 	var fulls []int // positions in own, the newest first
 	var own []entry

@@ -13,9 +13,11 @@ import (
 // Summary describes a backup.
 type Summary struct {
 	Number int `json:"backup"`
-	// State is complete, unfinished or damaged. A backup is damaged if any file that it needs is, even one of an earlier backup.
+	// State is complete, unfinished or damaged. A backup is damaged if any file that it needs is,
+	// even one of an earlier backup.
 	State string `json:"state"`
-	// Kind is full, incremental or diverged. Kind and the following fields are empty if the index can't be read.
+	// Kind is full, incremental or diverged. Kind and the following fields are empty if the index
+	// can't be read.
 	Kind   string `json:"kind,omitempty"`
 	Bucket string `json:"bucket,omitempty"`
 	// UUID distinguishes the bucket from others of the same name.
@@ -24,7 +26,8 @@ type Summary struct {
 	Node     string    `json:"node,omitempty"`
 	Started  time.Time `json:"started,omitzero"`
 	Finished time.Time `json:"finished,omitzero"`
-	// Changes counts versions and deletions in the backup's own files, and Bytes is the size of those files.
+	// Changes counts versions and deletions in the backup's own files, and Bytes is the size of
+	// those files.
 	Changes int   `json:"changes"`
 	Bytes   int64 `json:"bytes"`
 	// RolledBack is how many vbuckets an incremental backup had to read in full.
@@ -73,7 +76,8 @@ func verify(ctx context.Context, c chain, progress Progress) error {
 	return inParallel(ctx, progress, "checking files", c.allFiles(), func() func(context.Context, locatedFile) error { return job })
 }
 
-// List describes the backups in a folder, the oldest first. It notices files that are missing or have the wrong size, but doesn't read them.
+// List describes the backups in a folder, the oldest first. It notices files that are missing or
+// have the wrong size, but doesn't read them.
 func List(ctx context.Context, folder string) ([]Summary, error) {
 	return list(ctx, folder, checkSize, nil)
 }

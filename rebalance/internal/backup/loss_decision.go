@@ -6,12 +6,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A vbucket that has lost all copies is recreated empty, with a failover log that shares no entry with the old one. Backups continue meanwhile, so
-// the newest may have none of the lost documents. The failover log tells the two kinds of backups apart without any clock.
+// A vbucket that has lost all copies is recreated empty, with a failover log that shares no entry
+// with the old one. Backups continue meanwhile, so the newest may have none of the lost documents.
+// The failover log tells the two kinds of backups apart without any clock.
 
-// beforeLoss returns the positions of the backups that have the documents that a vbucket has lost, the oldest first. history is the vbucket's
-// failover log. Usually that is one backup: the newest with another history. But if that was made after an earlier loss that nobody had dealt
-// with, the one before is needed too.
+// beforeLoss returns the positions of the backups that have the documents that a vbucket has lost,
+// the oldest first. history is the vbucket's failover log. Usually that is one backup: the newest
+// with another history. But if that was made after an earlier loss that nobody had dealt with, the
+// one before is needed too.
 func beforeLoss(entries []entry, bucket identity, vb uint16, history []mcbp.FailoverEntry) (needed []int) {
 	for at, e := range slices.Backward(entries) {
 		if !e.complete() || e.index.identity() != bucket {
@@ -32,8 +34,8 @@ func (x *index) isEmptied(vb uint16) bool {
 	return found
 }
 
-// spareLost removes from old the backups with documents that the bucket has lost, and the backups that those build on. It returns the rest, and the numbers of
-// the spared ones.
+// spareLost removes from old the backups with documents that the bucket has lost, and the backups
+// that those build on. It returns the rest, and the numbers of the spared ones.
 func spareLost(entries, old []entry, bucket identity, histories map[uint16][]mcbp.FailoverEntry) (rest []entry, spared []int) {
 	needed := map[int]bool{}
 	for vb, history := range histories {

@@ -50,18 +50,20 @@ type Restored struct {
 type Skipped struct {
 	Exists  int64 `json:"exists"`
 	Expired int64 `json:"expired"`
-	// Deleted and Dropped mean that the document or its collection was gone by the time of the backup.
+	// Deleted and Dropped mean that the document or its collection was gone by the time
+	// of the backup.
 	Deleted    int64 `json:"deleted"`
 	Dropped    int64 `json:"dropped"`
 	Unselected int64 `json:"not_selected"`
-	// TooBig counts documents that exceed the bucket's size limit, and LeftOut those in collections that can't be created. Both make the restore fail at
-	// the end.
+	// TooBig counts documents that exceed the bucket's size limit, and LeftOut those in collections
+	// that can't be created. Both make the restore fail at the end.
 	TooBig  int64 `json:"too_big"`
 	LeftOut int64 `json:"left_out,omitempty"`
 }
 
-// Restore writes the final version of each document as of a backup into a bucket. It succeeds only once all copies in the map have these
-// documents on disk. It can be repeated after an error; the counts then say how far it got.
+// Restore writes the final version of each document as of a backup into a bucket. It succeeds only
+// once all copies in the map have these documents on disk. It can be repeated after an error; the
+// counts then say how far it got.
 func Restore(ctx context.Context, from Source, to Access, policy Policy, progress Progress) (done Restored, err error) {
 	b, err := connect(ctx, to)
 	if err != nil {
@@ -136,7 +138,8 @@ type tally [outcomes]atomic.Int64
 func (t *tally) result(s *source, dryRun bool) Restored {
 	count := func(o outcome) int64 { return t[o].Load() }
 	return Restored{
-		Backup: s.number, Restored: count(restored), Removed: count(removed), Tombstones: count(tombstone), DryRun: dryRun, Warnings: s.warnings,
+		Backup: s.number, Restored: count(restored), Removed: count(removed),
+		Tombstones: count(tombstone), DryRun: dryRun, Warnings: s.warnings,
 		Skipped: Skipped{
 			Exists: count(exists), Expired: count(expired), Deleted: count(deleted), Dropped: count(dropped), Unselected: count(unselected),
 			TooBig: count(tooBig), LeftOut: count(leftOut),
@@ -159,13 +162,14 @@ type restoration struct {
 	source *source
 	bucket *bucket
 	policy Policy
-	// vbuckets is the policy's list as a set, and collections has an entry for each selected id of the backup.
+	// vbuckets is the policy's list as a set, and collections has an entry for each selected id of
+	// the backup.
 	vbuckets    map[uint16]bool
 	collections map[uint32]*destination
 	counts      tally
 	tooBig      atomic.Pointer[[]byte]
-	// diskless, lww and maxTTL, in seconds, are the bucket's settings. shortened counts the documents
-	// that exceed maxTTL.
+	// diskless, lww and maxTTL, in seconds, are the bucket's settings. shortened counts the
+	// documents that exceed maxTTL.
 	diskless, lww bool
 	maxTTL        int64
 	shortened     atomic.Int64
@@ -197,7 +201,8 @@ func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes w
 			return context.Cause(ctx)
 		}
 		w := &write{change: c, step: step, vb: vb, lww: r.lww}
-		w.key, w.value = append(mcbp.AppendCollectionID(make([]byte, 0, 5+len(c.key)), r.collections[c.collection].id), c.key...), bytes.Clone(c.value)
+		w.key, w.value = append(mcbp.AppendCollectionID(make([]byte, 0, 5+len(c.key)), r.collections[c.collection].id),
+			c.key...), bytes.Clone(c.value)
 		batch, size = append(batch, w), size+len(w.key)+len(w.value)
 		if len(batch) < batchWrites && size < batchBytes {
 			return nil
@@ -216,7 +221,8 @@ func (r *restoration) vbucketOf(c change) uint16 {
 
 func (r *restoration) wants(vb uint16) bool { return len(r.vbuckets) == 0 || r.vbuckets[vb] }
 
-// firstStep is like [Policy.firstStep], but also handles changes that are not selected, or whose collection the bucket lacks.
+// firstStep is like [Policy.firstStep], but also handles changes that are not selected, or whose
+// collection the bucket lacks.
 func (r *restoration) firstStep(c change, vb uint16, now time.Time) (mcbp.Opcode, outcome) {
 	step, skipped := r.policy.firstStep(c, now)
 	if !r.wants(vb) {
@@ -235,7 +241,8 @@ func (r *restoration) firstStep(c change, vb uint16, now time.Time) (mcbp.Opcode
 	return step, undecided
 }
 
-// send takes writes through their steps until each has an outcome. A request without an answer is sent again.
+// send takes writes through their steps until each has an outcome. A request without an answer is
+// sent again.
 func (r *restoration) send(ctx context.Context, nodes writeConnections, open []*write) error {
 	return r.bucket.retry(ctx, len(open), func(limited context.Context, m *route.Map) (int, error) {
 		if err := r.openReceipts(limited, m, open); err != nil {
@@ -337,7 +344,8 @@ func (r *restoration) confirm(ctx context.Context, progress Progress) error {
 	return nil
 }
 
-// observe asks all copies of some vbuckets once. It returns the vbuckets that have a copy which isn't ready, and one of the reasons.
+// observe asks all copies of some vbuckets once. It returns the vbuckets that have a copy which
+// isn't ready, and one of the reasons.
 func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt) (_ []*receipt, reason error) {
 	behind := map[*receipt]bool{}
 	for position := range maxChain {

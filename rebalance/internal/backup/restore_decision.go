@@ -25,11 +25,15 @@ func parseChange(f mcbp.Frame) (c change, err error) {
 	if f.Opcode() == mcbp.OpDCPMutation {
 		var m mcbp.Mutation
 		m, err = mcbp.ParseMutation(f)
-		c = change{value: m.Value, datatype: m.Datatype, seqno: m.BySeqno, rev: m.RevSeqno, cas: m.CAS, flags: m.Flags, expiry: m.Expiration}
+		c = change{
+			value: m.Value, datatype: m.Datatype, seqno: m.BySeqno, rev: m.RevSeqno, cas: m.CAS, flags: m.Flags, expiry: m.Expiration,
+		}
 	} else {
 		var m mcbp.Deletion
 		m, err = mcbp.ParseDeletion(f)
-		c = change{value: m.Value, datatype: m.Datatype, seqno: m.BySeqno, rev: m.RevSeqno, cas: m.CAS, deleted: true, deleteTime: m.DeleteTime}
+		c = change{
+			value: m.Value, datatype: m.Datatype, seqno: m.BySeqno, rev: m.RevSeqno, cas: m.CAS, deleted: true, deleteTime: m.DeleteTime,
+		}
 	}
 	if err == nil {
 		c.collection, c.key, err = mcbp.SplitCollection(f.Key())
@@ -75,12 +79,14 @@ type Policy struct {
 	PlannedMaxTTL *time.Duration
 	// VBuckets limits the restore to these vbuckets of the bucket, unless it is empty.
 	VBuckets []uint16
-	// BeforeLoss takes each of the VBuckets from the last backup before it was recreated empty, instead of the backup that the [Source] names.
+	// BeforeLoss takes each of the VBuckets from the last backup before it was recreated empty,
+	// instead of the backup that the [Source] names.
 	BeforeLoss bool
-	// Into is the target collection; by default, the one with the same name. If it is set, the [Source] must select exactly one collection.
+	// Into is the target collection; by default, the one with the same name. If it is set, the
+	// [Source] must select exactly one collection.
 	Into string
-	// WholeManifest restores the backup's entire manifest, including empty and system scopes, if the bucket has never had collections.
-	// Existing collections without a maxTTL get the backup's.
+	// WholeManifest restores the backup's entire manifest, including empty and system scopes, if
+	// the bucket has never had collections. Existing collections without a maxTTL get the backup's.
 	WholeManifest bool
 }
 
@@ -103,10 +109,12 @@ func (p Policy) firstStep(c change, now time.Time) (mcbp.Opcode, outcome) {
 	return opAddWithMeta, undecided
 }
 
-// hasAttributes distinguishes a tombstone with content from a plain deletion. SDKs stage the inserts of a transaction in such tombstones.
+// hasAttributes distinguishes a tombstone with content from a plain deletion. SDKs stage the
+// inserts of a transaction in such tombstones.
 func (c change) hasAttributes() bool { return c.datatype&mcbp.DatatypeXattr != 0 && len(c.value) > 0 }
 
-// outcomeOf returns the outcome of restoring a change. present says whether the bucket has a document with its key.
+// outcomeOf returns the outcome of restoring a change. present says whether the bucket has a
+// document with its key.
 func (p Policy) outcomeOf(c change, present bool) outcome {
 	switch {
 	case !c.deleted && present && !p.Overwrite:
@@ -121,11 +129,15 @@ func (p Policy) outcomeOf(c change, present bool) outcome {
 	return deleted
 }
 
-// write is a change that is being written to a bucket. Its key begins with the id of the target collection.
+// write is a change that is being written to a bucket. Its key begins with the id of the target
+// collection.
 //
-// To write a key only if it doesn't exist, ADD_WITH_META is sent with conflict resolution. Without that, an engine with full eviction would not
-// look on its disk, and overwrite an evicted document. But with it, a deletion wins because it has more revisions. So after a refusal, GET_META reads the existing version, and a deletion or an expired document is replaced on the condition that its CAS is still the same.
-// A tombstone takes the same steps with DEL_WITH_META, at first with metadata that lose against any version.
+// To write a key only if it doesn't exist, ADD_WITH_META is sent with conflict resolution. Without
+// that, an engine with full eviction would not look on its disk, and overwrite an evicted document.
+// But with it, a deletion wins because it has more revisions. So after a refusal, GET_META reads
+// the existing version, and a deletion or an expired document is replaced on the condition that its
+// CAS is still the same. A tombstone takes the same steps with DEL_WITH_META, at first with
+// metadata that lose against any version.
 type write struct {
 	change
 
@@ -133,7 +145,8 @@ type write struct {
 	lww  bool
 	vb   uint16
 	step mcbp.Opcode
-	// replaces is the CAS of the version to replace, or 0. present means that this version is a document.
+	// replaces is the CAS of the version to replace, or 0. present means that this version is a
+	// document.
 	replaces uint64
 	present  bool
 	// unanswered is the last write that may or may not have been executed, or 0.
@@ -154,8 +167,9 @@ const (
 	newCASWithoutResolution = 0x0c
 	// forceAccept is the option that lww buckets need unless they choose the CAS. Others refuse it.
 	forceAccept = 0x02
-	// casOffset makes the CAS differ from the old one where the engine can't be asked for a new one, so that clients that still hold the old one
-	// fail. It adds half the range of the CAS's logical counter, which is about 33 µs.
+	// casOffset makes the CAS differ from the old one where the engine can't be asked for a new
+	// one, so that clients that still hold the old one fail. It adds half the range of the CAS's
+	// logical counter, which is about 33 µs.
 	casOffset = 1 << 15
 )
 
@@ -168,7 +182,8 @@ func (w *write) request() mcbp.Packet {
 	if w.deleted && w.replaces == 0 {
 		rev, cas = 1, casOffset
 	}
-	// A tombstone has no expiry, so the engine uses the current time as its deletion time, and doesn't purge it at once.
+	// A tombstone has no expiry, so the engine uses the current time as its deletion time, and
+	// doesn't purge it at once.
 	x := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(make([]byte, 0, 28), w.flags), w.expiry)
 	x = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(x, rev), cas)
 	if w.step == opSetWithMeta || w.replaces != 0 {
@@ -180,7 +195,8 @@ func (w *write) request() mcbp.Packet {
 	return p
 }
 
-// handleAnswer handles the answer to the write's request. If the outcome is still undecided, another request is needed, and the error says why.
+// handleAnswer handles the answer to the write's request. If the outcome is still undecided,
+// another request is needed, and the error says why.
 func (w *write) handleAnswer(f mcbp.Frame, p Policy) (outcome, error) {
 	status := f.Status()
 	switch {
@@ -239,8 +255,9 @@ type permanentError struct{ error }
 
 func (p permanentError) Unwrap() error { return p.error }
 
-// receipt tracks whether all copies of a vbucket have stored the documents that a restore wrote or found there. Existing documents count too, because an
-// earlier restore may have written them just before it was killed.
+// receipt tracks whether all copies of a vbucket have stored the documents that a restore wrote or
+// found there. Existing documents count too, because an earlier restore may have written them just
+// before it was killed.
 type receipt struct {
 	vb uint16
 	// uuid is the vbucket's UUID before the first write.
@@ -250,14 +267,15 @@ type receipt struct {
 	known bool
 }
 
-var errFailedOver = errors.New("was failed over, flushed or restarted during the restore, and may have lost restored documents; repeat the restore")
+var errFailedOver = errors.New("was failed over, flushed or restarted during the restore, " +
+	"and may have lost restored documents; repeat the restore")
 
 func (r *receipt) request() mcbp.Packet {
 	return mcbp.Packet{Opcode: mcbp.OpObserveSeqno, VBucket: r.vb, Value: binary.BigEndian.AppendUint64(nil, r.uuid)}
 }
 
-// handleObservation handles a copy's answer; the active's must come first. It returns nil if that copy has everything on its disk, or in memory if the bucket has
-// no disk.
+// handleObservation handles a copy's answer; the active's must come first. It returns nil if that
+// copy has everything on its disk, or in memory if the bucket has no disk.
 func (r *receipt) handleObservation(f mcbp.Frame, active, diskless bool) error {
 	const uuidAt, persistedAt, highAt, length = 3, 11, 19, 27
 	v, status := f.Value(), f.Status()

@@ -195,16 +195,18 @@ func TestNothingIsRestoredWhileNodesDisagreeAboutACollection(t *testing.T) {
 
 func TestARestoreFailsIfItsCollectionIsDroppedMeanwhile(t *testing.T) {
 	inWorld(t, func(w *world) {
-		_, err := backup.Restore(w.Context(), backup.Source{Folder: "testdata/format1"}, w.access("orders"), backup.Policy{}, onStep(func(int) {
-			for _, node := range w.nodes {
-				assert.NoError(w, node.SetManifest("orders", manifestWith(9, "theirs")))
-			}
-		}).of("confirming writes"))
+		_, err := backup.Restore(w.Context(), backup.Source{Folder: "testdata/format1"},
+			w.access("orders"), backup.Policy{}, onStep(func(int) {
+				for _, node := range w.nodes {
+					assert.NoError(w, node.SetManifest("orders", manifestWith(9, "theirs")))
+				}
+			}).of("confirming writes"))
 		require.ErrorContains(w, err, "shop.items was dropped during the restore")
 	})
 }
 
-// The old connections seem to be open, so nothing has shown yet that the keys now belong to other vbuckets.
+// The old connections seem to be open, so nothing has shown yet that the keys now belong to other
+// vbuckets.
 func TestARestoreDoesNotReconnectToAnotherBucketOfTheSameName(t *testing.T) {
 	inWorld(t, func(w *world) {
 		recreated := false

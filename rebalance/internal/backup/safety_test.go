@@ -24,7 +24,8 @@ import (
 // interrupt leaves an unfinished backup.
 func (w *world) interrupt() {
 	ctx, interrupt := context.WithCancel(w.Context())
-	_, err := backup.Create(ctx, w.access("orders"), w.folder, backup.Schedule{}, onStep(func(int) { interrupt() }).of("backing up vbuckets"))
+	_, err := backup.Create(ctx, w.access("orders"), w.folder, backup.Schedule{},
+		onStep(func(int) { interrupt() }).of("backing up vbuckets"))
 	require.ErrorIs(w, err, context.Canceled)
 }
 
@@ -73,7 +74,9 @@ func (w *world) stageInsert(key string) {
 	require.NoError(w, w.clients["orders"].Do(w.Context(), key, func(ctx context.Context, node *kv.Client, vb uint16) error {
 		_, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Value: mcbp.AppendFeatures(nil, []mcbp.Feature{mcbp.FeatureXattr})})
 		require.NoError(w, err)
-		answer, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpSubdocMultiMutation, VBucket: vb, Extras: []byte{addAsDeleted}, Key: []byte(key), Value: spec})
+		answer, err := node.Do(ctx, &mcbp.Packet{
+			Opcode: mcbp.OpSubdocMultiMutation, VBucket: vb, Extras: []byte{addAsDeleted}, Key: []byte(key), Value: spec,
+		})
 		require.NoError(w, err)
 		require.Contains(w, []mcbp.Status{mcbp.StatusSuccess, mcbp.StatusSubdocSuccessDeleted}, answer.Status())
 		return nil
@@ -193,7 +196,8 @@ func TestShowEscapesControlCharacters(t *testing.T) {
 	})
 }
 
-// testdata/unnamed was saved by release 0.5 from a node that had lost its manifest. Never change it.
+// testdata/unnamed was saved by release 0.5 from a node that had lost its manifest.
+// Never change it.
 func TestDocumentsOfUnknownCollectionsAreNotSkipped(t *testing.T) {
 	from := backup.Source{Folder: "testdata/unnamed"}
 	assert.Equal(t, map[string]string{"plain": "_default._default", "item": "_unknown.8"}, collectionsOf(show(t, from)))
@@ -217,14 +221,17 @@ func TestTheBucketOfDivergedChangesNamesTheirUnknownCollections(t *testing.T) {
 
 		_, err = backup.Restore(w.Context(), backup.Source{Folder: w.folder}, w.access("copy"), backup.Policy{}, nil)
 		require.ErrorContains(w, err, "left out", "the same id means another collection in another bucket")
-		assert.EqualValues(w, 1, w.restore(backup.Source{Collections: []string{"_unknown.8"}}, "copy", backup.Policy{Into: "shop.items"}).Restored)
+		assert.EqualValues(w, 1,
+			w.restore(backup.Source{Collections: []string{"_unknown.8"}}, "copy", backup.Policy{Into: "shop.items"}).Restored)
 	})
 }
 
 func TestADryRunCountsLikeTheRestoreAndChangesNothing(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
-	for _, policy := range []backup.Policy{{}, {Overwrite: true}, {Delete: true}, {Into: "shop.review", Delete: true}, {VBuckets: []uint16{1, 4}}} {
+	for _, policy := range []backup.Policy{
+		{}, {Overwrite: true}, {Delete: true}, {Into: "shop.review", Delete: true}, {VBuckets: []uint16{1, 4}},
+	} {
 		t.Run(fmt.Sprint(policy), func(t *testing.T) {
 			inWorld(t, func(w *world) {
 				w.put(0, 40, 16)
@@ -268,7 +275,8 @@ func TestASeedOfAnotherClusterIsNeitherSavedNorOverwritten(t *testing.T) {
 		require.NoError(w, err)
 		defer func() { require.NoError(w, node.Close()) }()
 		other, err := rebalance.Open(w.Context(), rebalance.Config{
-			Nodes: []rebalance.Node{{Name: "stranger", Addr: addrOf("stranger")}}, Dial: w.network.Dialer("other"), Management: rebalance.Management{Disabled: true},
+			Nodes: []rebalance.Node{{Name: "stranger", Addr: addrOf("stranger")}},
+			Dial:  w.network.Dialer("other"), Management: rebalance.Management{Disabled: true},
 		})
 		require.NoError(w, err)
 		defer func() { require.NoError(w, other.Close(w.Context())) }()

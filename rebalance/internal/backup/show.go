@@ -19,8 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Document is a line that [Show] prints. Keys, values and attributes that aren't UTF-8 are in the fields that end in _base64. The CAS is a
-// string, because many parsers would round it.
+// Document is a line that [Show] prints. Keys, values and attributes that aren't UTF-8 are in the
+// fields that end in _base64. The CAS is a string, because many parsers would round it.
 type Document struct {
 	Collection string    `json:"collection"`
 	Key        string    `json:"key,omitempty"`
@@ -91,7 +91,9 @@ func documentOf(c change) (d Document, err error) {
 		}
 		return t
 	}
-	d = Document{Seqno: c.seqno, Rev: c.rev, CAS: c.cas, Flags: c.flags, Expires: unix(c.expiry), Deleted: c.deleted, DeletedAt: unix(c.deleteTime)}
+	d = Document{
+		Seqno: c.seqno, Rev: c.rev, CAS: c.cas, Flags: c.flags, Expires: unix(c.expiry), Deleted: c.deleted, DeletedAt: unix(c.deleteTime),
+	}
 	if utf8.Valid(c.key) {
 		d.Key = string(c.key)
 	} else {
@@ -121,8 +123,8 @@ func documentOf(c change) (d Document, err error) {
 	return d, nil
 }
 
-// takeXattrs returns the body of a value that begins with extended attributes. Their section and each of them begin with a length, and a NUL
-// ends each name and each value.
+// takeXattrs returns the body of a value that begins with extended attributes. Their section and
+// each of them begin with a length, and a NUL ends each name and each value.
 func (d *Document) takeXattrs(value []byte) (body []byte, err error) {
 	cut := func(b []byte) (part, rest []byte, ok bool) {
 		if len(b) < 4 || uint64(binary.BigEndian.Uint32(b)) > uint64(len(b)-4) {

@@ -21,11 +21,12 @@ type Source struct {
 	Backup int
 	// Collections are names such as shop.orders; none means all.
 	Collections []string
-	// A document must have one of the Keys or begin with one of the Prefixes, unless both are empty. If the backup lacks one of the
-	// Keys, the others are used, and the result is an error.
+	// A document must have one of the Keys or begin with one of the Prefixes, unless both are
+	// empty. If the backup lacks one of the Keys, the others are used, and the result is an error.
 	Keys     map[string]bool
 	Prefixes []string
-	// SkipDamaged leaves out the vbuckets that have a damaged file, instead of refusing to begin. The result is still an error.
+	// SkipDamaged leaves out the vbuckets that have a damaged file, instead of refusing to begin.
+	// The result is still an error.
 	SkipDamaged bool
 	// Warn gets each warning as soon as it is known. It may be nil.
 	Warn func(text string)
@@ -35,17 +36,20 @@ type Source struct {
 type source struct {
 	Source
 	entry
-	// entries are the folder's backups up to this one, and chain those that it builds on. chain is nil if vbuckets come from different backups.
+	// entries are the folder's backups up to this one, and chain those that it builds on. chain is
+	// nil if vbuckets come from different backups.
 	entries []entry
 	chain   chain
 	// lacking names the vbuckets that no backup has.
 	lacking error
-	// vbuckets lists the vbuckets that have files, all of them intact. damage names the damaged files of the other vbuckets.
+	// vbuckets lists the vbuckets that have files, all of them intact. damage names the damaged
+	// files of the other vbuckets.
 	vbuckets []sourceVBucket
 	damage   error
 	// empty has the vbuckets that have no files.
 	empty map[int]bool
-	// names has the collections that existed at the end of the backup, and selected those to use, by id. All others were dropped.
+	// names has the collections that existed at the end of the backup, and selected those to use,
+	// by id. All others were dropped.
 	names, selected map[uint32]string
 	// limits has the maxTTL of the collections that had one.
 	limits map[uint32]int64
@@ -143,11 +147,12 @@ func (s *source) warnf(format string, args ...any) {
 	}
 }
 
-// unknownScope begins the name of a collection that the backup's manifest lacks. The hexadecimal id follows.
+// unknownScope begins the name of a collection that the backup's manifest lacks. The
+// hexadecimal id follows.
 const unknownScope = "_unknown."
 
-// nameUnknown names the collections of diverged changes that the manifest lacks. They need not have been dropped: older releases saved the
-// manifest of an engine that had forgotten its collections.
+// nameUnknown names the collections of diverged changes that the manifest lacks. They need not have
+// been dropped: older releases saved the manifest of an engine that had forgotten its collections.
 func (s *source) nameUnknown(ctx context.Context) error {
 	if s.index.Node == "" {
 		return nil
@@ -206,7 +211,8 @@ func (s *source) skipReason(c change) outcome {
 	return undecided
 }
 
-// missingKeys returns an error for requested keys that the backup lacks. Call it after reading everything.
+// missingKeys returns an error for requested keys that the backup lacks. Call it after reading
+// everything.
 func (s *source) missingKeys() error {
 	var missing []string
 	for key := range s.Keys {

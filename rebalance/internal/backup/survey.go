@@ -16,7 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
 
-// Buckets lists the buckets of all seeds that answer, with repetitions. It fails if none does, or if they belong to different clusters.
+// Buckets lists the buckets of all seeds that answer, with repetitions. It fails if none does, or
+// if they belong to different clusters.
 func Buckets(ctx context.Context, a Access) (names []string, err error) {
 	routes := route.New(*a.Nodes)
 	defer routes.Close()
@@ -134,6 +135,8 @@ func Measure(ctx context.Context, from Source, maxTTL time.Duration, progress Pr
 		s.warnf("%d documents expire earlier than in the backup, because of their collection's maxTTL", n)
 	}
 	done := counts.result(s, true)
-	done.Collections = slices.DeleteFunc(slices.Sorted(maps.Values(s.selected)), func(name string) bool { return name == "_default._default" })
+	done.Collections = slices.DeleteFunc(slices.Sorted(maps.Values(s.selected)), func(name string) bool {
+		return name == "_default._default"
+	})
 	return Contents{done, keys.Load(), values.Load()}, nil
 }

@@ -25,8 +25,8 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// world is a cluster of three embedded nodes in virtual time, with the buckets orders and copy. The tests in test/interop have processes, an
-// SDK and real engines.
+// world is a cluster of three embedded nodes in virtual time, with the buckets orders and copy. The
+// tests in test/interop have processes, an SDK and real engines.
 type world struct {
 	*testing.T
 	network *memnet.Network
@@ -51,13 +51,16 @@ func inWorldOf(t *testing.T, version kvnode.Version, test func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { actortest.Elapse(time.Second) }) // a closed connection may still have data in transit
 		w := &world{
-			T: t, network: memnet.New(seeds.First(), time.Millisecond), nodes: map[string]*kvnode.Node{}, clients: map[string]*kvclient.Client{},
+			T: t, network: memnet.New(seeds.First(), time.Millisecond),
+			nodes: map[string]*kvnode.Node{}, clients: map[string]*kvclient.Client{},
 			folder: filepath.Join(t.TempDir(), "backups", "orders"), rng: seeds.Rand(), model: map[string]string{},
 			faults: fault.NewScript(1),
 		}
 		config := rebalance.Config{Dial: w.network.Dialer("manager"), Management: rebalance.Management{Disabled: true}}
 		for _, name := range []string{"n0", "n1", "n2"} {
-			node, err := kvnode.Start(kvnode.Options{Name: name, Version: version, Listener: w.network.Listen(addrOf(name)), Faults: w.faults})
+			node, err := kvnode.Start(kvnode.Options{
+				Name: name, Version: version, Listener: w.network.Listen(addrOf(name)), Faults: w.faults,
+			})
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, node.Close()) })
 			w.nodes[name], config.Nodes = node, append(config.Nodes, rebalance.Node{Name: name, Addr: addrOf(name)})
@@ -81,7 +84,9 @@ func (w *world) createBucket(name string, vbuckets int) {
 }
 
 func (w *world) access(bucket string) backup.Access {
-	return backup.Access{Nodes: &route.Options{Bucket: bucket, Seeds: []string{addrOf("n0")}, Dial: w.network.Dialer("backup")}, Timeout: time.Minute}
+	return backup.Access{
+		Nodes: &route.Options{Bucket: bucket, Seeds: []string{addrOf("n0")}, Dial: w.network.Dialer("backup")}, Timeout: time.Minute,
+	}
 }
 
 func keyOf(i int) string { return fmt.Sprint("k", i) }

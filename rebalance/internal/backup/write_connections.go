@@ -13,8 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// writeConnections are one worker's connections for writes, by address. The connections of package route are unsuitable: they are closed if any request takes
-// more than a few seconds, and a batch may take minutes on a slow network.
+// writeConnections are one worker's connections for writes, by address. The connections of package
+// route are unsuitable: they are closed if any request takes more than a few seconds, and a batch
+// may take minutes on a slow network.
 type writeConnections map[string]*kv.Client
 
 func (c writeConnections) close() {
@@ -23,7 +24,8 @@ func (c writeConnections) close() {
 	}
 }
 
-// send sends requests of one command to their actives. An answer is nil if the request may or may not have been executed; err says why.
+// send sends requests of one command to their actives. An answer is nil if the request may or may
+// not have been executed; err says why.
 func (c writeConnections) send(ctx context.Context, b *bucket, m *route.Map, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	return m.Scatter(0, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
 		if err := c.connect(ctx, b, m, addr); err != nil {
@@ -47,13 +49,16 @@ func (c writeConnections) connect(ctx context.Context, b *bucket, m *route.Map, 
 	if err != nil {
 		return err
 	}
-	// Attempt fails if the node can't grant the features, or if its own connection leads to another bucket than m. Deleting a bucket closes
-	// its connections, so an answer on that one proves that the new connection leads to the same bucket.
+	// Attempt fails if the node can't grant the features, or if its own connection leads to another
+	// bucket than m. Deleting a bucket closes its connections, so an answer on that one proves that
+	// the new connection leads to the same bucket.
 	err = b.routes.Attempt(ctx, m, addr, func(ctx context.Context, checked *kv.Client) error {
 		if _, err := checked.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpNoop}); err != nil {
 			return err
 		}
-		answer, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("shearpin:restore"), Value: mcbp.AppendFeatures(nil, features)})
+		answer, err := node.Do(ctx, &mcbp.Packet{
+			Opcode: mcbp.OpHello, Key: []byte("shearpin:restore"), Value: mcbp.AppendFeatures(nil, features),
+		})
 		if err == nil && answer.Status() != mcbp.StatusSuccess {
 			return answer.Status()
 		}
@@ -65,10 +70,12 @@ func (c writeConnections) connect(ctx context.Context, b *bucket, m *route.Map, 
 	return err
 }
 
-// stallLimit is how long a connection may stall. It leaves half of the timeout for a retry on a new connection.
+// stallLimit is how long a connection may stall. It leaves half of the timeout for a retry on a new
+// connection.
 func (b *bucket) stallLimit() time.Duration { return b.timeout / 2 }
 
-// awaitAnswers waits for answers as long as the connection transfers anything. It gives up early on a silent node that has been failed over.
+// awaitAnswers waits for answers as long as the connection transfers anything. It gives up early on
+// a silent node that has been failed over.
 func (b *bucket) awaitAnswers(ctx context.Context, addr string, node *kv.Client, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watcher sync.WaitGroup

@@ -9,8 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// After a restart, an engine's copies are back in the states that they have on disk: one may lack writes, and an outdated one may be active again.
-// So a command must only reach the incarnation of the bucket that its sender has checked. A repair names that incarnation in its commands. Moves
+// After a restart, an engine's copies are back in the states that they have on disk: one may lack
+// writes, and an outdated one may be active again. So a command must only reach the incarnation of
+// the bucket that its sender has checked. A repair names that incarnation in its commands. Moves
 // only use loads that admit clients, because it takes a repair to admit them.
 
 // connector returns the connection for one command, which doesn't reconnect.
@@ -37,8 +38,9 @@ func (w *worker) moveConnector(ctx context.Context) (engineconn.KV, error) {
 	return node, err
 }
 
-// firstReading replaces the incarnation ID if the manager or the engine has none. It remembers the connection of the epoch's first reading, by the
-// channel that is closed when it breaks. It is safe for concurrent use.
+// firstReading replaces the incarnation ID if the manager or the engine has none. It remembers the
+// connection of the epoch's first reading, by the channel that is closed when it breaks. It is safe
+// for concurrent use.
 type firstReading struct {
 	lost atomic.Pointer[<-chan struct{}]
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// A node that was failed over while it hung still has active copies. They must be demoted as soon as it responds, before clients write much to them. So
-// its agent keeps trying.
+// A node that was failed over while it hung still has active copies. They must be demoted as soon
+// as it responds, before clients write much to them. So its agent keeps trying.
 
 // Demotion is the progress of [Pool.Demote].
 type Demotion struct {
@@ -26,16 +26,18 @@ type Demotion struct {
 }
 
 const (
-	// demoteWait is how long [Pool.Demote] waits for the node by default. It is shorter than the managers' timeout for the agent.
+	// demoteWait is how long [Pool.Demote] waits for the node by default. It is shorter than the
+	// managers' timeout for the agent.
 	demoteWait = 1500 * time.Millisecond
 	// demoteTimeout is the timeout of one attempt, demoteInterval the time between two.
 	demoteTimeout  = 10 * time.Second
 	demoteInterval = 200 * time.Millisecond
 )
 
-// Demote sets a node's copies to dead after other nodes have taken over. First it stops the bucket's tree and all streams into the node's
-// engine, because a takeover still in progress could make a copy active again. If the node does not answer within wait, Demote keeps trying in
-// the background until it is called again, the tree is started, or the manager is gone.
+// Demote sets a node's copies to dead after other nodes have taken over. First it stops the
+// bucket's tree and all streams into the node's engine, because a takeover still in progress could
+// make a copy active again. If the node does not answer within wait, Demote keeps trying in the
+// background until it is called again, the tree is started, or the manager is gone.
 func (p *Pool) Demote(ctx context.Context, bucket, node string, vbs []uint16, wait time.Duration) (Demotion, error) {
 	ended := p.endDemotion(ctx, bucket, node)
 	_, err := p.Stop(ctx, bucket, node)
@@ -47,7 +49,8 @@ func (p *Pool) Demote(ctx context.Context, bucket, node string, vbs []uint16, wa
 		return Demotion{}, err
 	}
 	d := &demotion{pool: p, bucket: bucket, node: node, vbs: vbs, replications: replications, done: make(chan struct{}), callerErr: ctx.Err}
-	spec := supervisor.Worker(demotionName(bucket, node), func() actors.Process { return d }, actors.WithName(demotionName(bucket, node)), actors.WithKind("demotion"))
+	spec := supervisor.Worker(demotionName(bucket, node), func() actors.Process { return d },
+		actors.WithName(demotionName(bucket, node)), actors.WithKind("demotion"))
 	spec.Restart = supervisor.Temporary
 	p.mu.Lock()
 	p.demotions[demotionName(bucket, node)] = true // registered before it starts, so that endDemotion finds it

@@ -20,7 +20,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// sleeper is the engine of a node that does nothing until it is awake. Replications into it may still be open.
+// sleeper is the engine of a node that does nothing until it is awake. Replications into it may
+// still be open.
 type sleeper struct {
 	engineconn.KV
 	Replications
@@ -107,7 +108,8 @@ func (s *starting) Init(*actors.Context) error {
 	return errAsleep
 }
 
-// A manager may be replaced while its request waits for others. Its successor may have added the node back when the node wakes up.
+// A manager may be replaced while its request waits for others. Its successor may have added the
+// node back when the node wakes up.
 func TestADemotionEndsWhenItsManagerIsGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, busy := &sleeper{states: map[uint16]mcbp.VBucketState{1: mcbp.VBucketActive}}, make(chan struct{})

@@ -9,11 +9,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// An engine reports the copies of an ephemeral bucket as if their disk had stalled at seqno 0. The worker counts all that such a copy has as persisted,
-// as the engine's own SEQNO_PERSISTENCE does. A restart never takes only the newest changes: it takes the whole copy, and a missing copy counts as
-// having lost everything.
+// An engine reports the copies of an ephemeral bucket as if their disk had stalled at seqno 0. The
+// worker counts all that such a copy has as persisted, as the engine's own SEQNO_PERSISTENCE does.
+// A restart never takes only the newest changes: it takes the whole copy, and a missing copy counts
+// as having lost everything.
 
-// bucketKind says whether the bucket on a connection is ephemeral. A restart of the engine ends the connection.
+// bucketKind says whether the bucket on a connection is ephemeral. A restart of the engine ends the
+// connection.
 type bucketKind struct {
 	client    *kv.Client
 	ephemeral bool
@@ -22,7 +24,8 @@ type bucketKind struct {
 // ephemeralCopies corrects the readings of an ephemeral bucket. It is safe for concurrent use.
 type ephemeralCopies struct{ known atomic.Pointer[bucketKind] }
 
-// correct changes a reading in place if the bucket is ephemeral. client is the reading's connection, and may be nil.
+// correct changes a reading in place if the bucket is ephemeral. client is the reading's
+// connection, and may be nil.
 func (e *ephemeralCopies) correct(ctx context.Context, client *kv.Client, copies map[uint16]kv.VBucketInfo) error {
 	if client == nil || !nothingPersisted(copies) {
 		return nil
@@ -73,7 +76,8 @@ func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error
 	return err
 }
 
-// nothingPersisted reports whether there are changes, and none is on disk. Other buckets needn't be asked for their kind.
+// nothingPersisted reports whether there are changes, and none is on disk. Other buckets needn't be
+// asked for their kind.
 func nothingPersisted(copies map[uint16]kv.VBucketInfo) (changed bool) {
 	for _, info := range copies {
 		if info.PersistedSeqno > 0 {

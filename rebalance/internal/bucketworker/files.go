@@ -18,12 +18,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// downloads copies vbuckets as files. The rules that protect an engine are enforced here, by asking the engine itself, so they also hold for
-// downloads that an earlier manager has left running.
+// downloads copies vbuckets as files. The rules that protect an engine are enforced here, by asking
+// the engine itself, so they also hold for downloads that an earlier manager has left running.
 type downloads struct {
-	// conn is not the worker's main connection: if these commands hang, the move must be able to continue with DCP.
+	// conn is not the worker's main connection: if these commands hang, the move must be able to
+	// continue with DCP.
 	conn engineconn.KV
-	// starting is a lock that is held from counting the running downloads until one more has been started.
+	// starting is a lock that is held from counting the running downloads until one
+	// more has been started.
 	starting chan struct{}
 	// ended wakes the holder of that lock.
 	ended chan struct{}
@@ -42,7 +44,8 @@ const stallTimeout = 10 * time.Second
 
 var errStalled = errors.New("other downloads to the node make no progress; if that lasts, only a restart of the engine ends them")
 
-// recordQueued records the engine's count for a download that has to wait, and returns an error if waiting is pointless.
+// recordQueued records the engine's count for a download that has to wait, and returns an error if
+// waiting is pointless.
 func (d *downloads) recordQueued(received uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -52,7 +55,8 @@ func (d *downloads) recordQueued(received uint64) error {
 	return nil
 }
 
-// Most downloads take milliseconds. The interval between two polls grows with the wait, from shortestPoll to longestPoll.
+// Most downloads take milliseconds. The interval between two polls grows with the wait, from
+// shortestPoll to longestPoll.
 const (
 	shortestPoll = 8 * time.Millisecond
 	longestPoll  = 100 * time.Millisecond
@@ -61,8 +65,11 @@ const (
 // longPoll is how long a command waits for a download before it answers anyway.
 func (w *worker) longPoll() time.Duration { return min(time.Second, w.Limits.Query/2) }
 
-// withClient calls f with the client of a connection, whichever load the engine has, unless fence has ended by the time it is connected.
-func (w *worker) withClient(ctx, fence context.Context, conn engineconn.KV, c workercmd.Command, f func(context.Context, *kv.Client) error) error {
+// withClient calls f with the client of a connection, whichever load the engine has, unless fence
+// has ended by the time it is connected.
+func (w *worker) withClient(
+	ctx, fence context.Context, conn engineconn.KV, c workercmd.Command, f func(context.Context, *kv.Client) error,
+) error {
 	anyIncarnation := func(ctx context.Context) (engineconn.KV, error) { return engineconn.PinIncarnation(ctx, conn, "") }
 	return sendFenced(ctx, fence, anyIncarnation, w.Limit(c), func(ctx context.Context, node engineconn.KV) error {
 		engine, err := node.Client(ctx)
@@ -77,14 +84,16 @@ func (w *worker) withClient(ctx, fence context.Context, conn engineconn.KV, c wo
 func (w *worker) onFiles(ctx, fence context.Context, c workercmd.Command, f func(context.Context, *kv.Client) error) error {
 	err := w.withClient(ctx, fence, w.nodes.files.conn, c, f)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("%w; if the engine serves documents, its AuxIO threads may be deadlocked, and only a restart of the engine helps", err)
+		return fmt.Errorf("%w; if the engine serves documents, "+
+			"its AuxIO threads may be deadlocked, and only a restart of the engine helps", err)
 	}
 	return err
 }
 
 var errStillDownloading = errors.New("an earlier download of the vbucket is still running")
 
-// release never releases a running download: it would go on unseen, and a second one would write into the same file.
+// release never releases a running download: it would go on unseen, and a second one would write
+// into the same file.
 func release(ctx context.Context, engine *kv.Client, vb uint16) error {
 	switch status, err := engine.SnapshotStatus(ctx, vb); {
 	case err != nil || status == kv.SnapshotNone:
@@ -120,7 +129,8 @@ func checkFile(stats map[string]uint64, maxBytes uint64) error {
 	case stats["db_file_size"] > maxBytes:
 		return fmt.Errorf("the file has grown to more than %d MiB", maxBytes>>20)
 	case stats["last_persisted_snap_end"] > stats["high_seqno"]:
-		// A replica was promoted in the middle of a snapshot, and has not been written to since. A copy of its file would have to roll back.
+		// A replica was promoted in the middle of a snapshot, and has not been written to since. A
+		// copy of its file would have to roll back.
 		return errors.New("the file ends in the middle of a DCP snapshot")
 	}
 	return nil
@@ -215,7 +225,8 @@ func (w *worker) readDownload(ctx context.Context, vb uint16) (answer workercmd.
 	return answer, err
 }
 
-// receivedBytes returns the engine's count of downloaded bytes. It is too expensive for polling, because the engine sends all of its statistics.
+// receivedBytes returns the engine's count of downloaded bytes. It is too expensive for polling,
+// because the engine sends all of its statistics.
 func receivedBytes(ctx context.Context, engine *kv.Client) (bytes uint64, err error) {
 	err = engine.Stats(ctx, "", func(key, value string) {
 		if key == "ep_snapshot_read_bytes" {
@@ -228,8 +239,8 @@ func receivedBytes(ctx context.Context, engine *kv.Client) (bytes uint64, err er
 // loadGrace is how long a load may continue after its epoch or its worker has ended.
 const loadGrace = 5 * time.Second
 
-// loadFiles has a connection of its own, which outlives the worker. If that connection closes during the load, engine 8.0 refuses to change
-// the vbucket's state until it is restarted.
+// loadFiles has a connection of its own, which outlives the worker. If that connection closes
+// during the load, engine 8.0 refuses to change the vbucket's state until it is restarted.
 func (w *worker) loadFiles(ctx, fence context.Context, r workercmd.LoadFiles) error {
 	conn, err := w.Dial(w.node, w.bucket)
 	if err != nil {

@@ -13,10 +13,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// Reading the copies of a bucket costs its engine more than a dozen statistics for each vbucket, and managers ask every two seconds. Listing their
-// seqnos costs ten bytes each. So while a bucket is idle, the worker lists the seqnos, and repeats its last reading if they still match.
+// Reading the copies of a bucket costs its engine more than a dozen statistics for each vbucket,
+// and managers ask every two seconds. Listing their seqnos costs ten bytes each. So while a bucket
+// is idle, the worker lists the seqnos, and repeats its last reading if they still match.
 //
-// That answer is as fresh as a new reading, because everything else that changes a copy is ruled out:
+// That answer is as fresh as a new reading, because everything else that changes a copy
+// is ruled out:
 //
 //	what changes                 cause                       how the worker knows
 //	seqnos, state                a write, a demotion         the list differs
@@ -28,14 +30,16 @@ import (
 // A topology that another program sets is found by a full reading every [rereadInterval].
 
 const (
-	// idleAfter is how long a bucket's readings must have been the same. A busy bucket thus never pays for the extra lists.
+	// idleAfter is how long a bucket's readings must have been the same. A busy bucket thus never
+	// pays for the extra lists.
 	idleAfter      = time.Second
 	rereadInterval = time.Minute
 	// sharedFor is how long health checks may rely on a poll. They are due just after it.
 	sharedFor = time.Second
 )
 
-// reading is an engine's report of its copies, and the worker's state at that time. It is never changed.
+// reading is an engine's report of its copies, and the worker's state at that time. It
+// is never changed.
 type reading struct {
 	asked  time.Time
 	client *kv.Client
@@ -49,9 +53,11 @@ type reading struct {
 
 type commandCount struct{ begun, ended uint64 }
 
-// follows reports whether there has been no command, new connection or new stream since an earlier reading.
+// follows reports whether there has been no command, new connection or new stream since
+// an earlier reading.
 func (r reading) follows(earlier reading) bool {
-	return r.client == earlier.client && r.commands == earlier.commands && r.commands.begun == r.commands.ended && sameStreams(r.links, earlier.links)
+	return r.client == earlier.client && r.commands == earlier.commands &&
+		r.commands.begun == r.commands.ended && sameStreams(r.links, earlier.links)
 }
 
 func sameStreams(a, b []dcp.ReplicationStatus) bool {
@@ -82,7 +88,8 @@ func seqnosOf(copies map[uint16]kv.VBucketInfo) (s seqnos) {
 	return s
 }
 
-// idleDetector decides whether a bucket is idle on a node. It is safe for concurrent use, and the zero value has seen nothing yet.
+// idleDetector decides whether a bucket is idle on a node. It is safe for concurrent use, and the
+// zero value has seen nothing yet.
 type idleDetector struct {
 	mu       sync.Mutex
 	commands commandCount
@@ -93,7 +100,8 @@ type idleDetector struct {
 	confirmed time.Time
 }
 
-// noteCommand must be called before anything that may change a copy. Call the returned function afterwards.
+// noteCommand must be called before anything that may change a copy. Call the returned function
+// afterwards.
 func (d *idleDetector) noteCommand() (ended func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -105,7 +113,8 @@ func (d *idleDetector) noteCommand() (ended func()) {
 	}
 }
 
-// begin starts a reading. If the bucket has been idle, it also returns the last one, which may be repeated once the engine has confirmed it.
+// begin starts a reading. If the bucket has been idle, it also returns the last one, which may be
+// repeated once the engine has confirmed it.
 func (d *idleDetector) begin(now time.Time, client *kv.Client) (next reading, idle *reading) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -115,7 +124,8 @@ func (d *idleDetector) begin(now time.Time, client *kv.Client) (next reading, id
 	return reading{asked: now, client: client, commands: d.commands}, idle
 }
 
-// isIdle reports whether the readings have been the same for long enough, and no command has begun since. The caller must hold d.mu.
+// isIdle reports whether the readings have been the same for long enough, and no command has begun
+// since. The caller must hold d.mu.
 func (d *idleDetector) isIdle() bool {
 	return d.commands == d.last.commands && d.last.asked.Sub(d.since) >= idleAfter
 }
@@ -139,7 +149,8 @@ func (d *idleDetector) idleSince(now time.Time) time.Time {
 	return d.since
 }
 
-// record stores a complete reading, and returns its copies. If the bucket is idle, they are the same map as before.
+// record stores a complete reading, and returns its copies. If the bucket is idle, they are the
+// same map as before.
 func (d *idleDetector) record(now time.Time, r reading) map[uint16]kv.VBucketInfo {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -94,7 +94,8 @@ func (w *watchedNode) write(collection byte) {
 	require.Equal(w.t, mcbp.StatusSuccess, answer.Status())
 }
 
-// poll asks the worker every two seconds, and compares its answers with the engine's. It returns how many needed a full reading.
+// poll asks the worker every two seconds, and compares its answers with the engine's. It returns
+// how many needed a full reading.
 func (w *watchedNode) poll(times int, story ...string) (readings int) {
 	before := *w.main.readings
 	for range times {

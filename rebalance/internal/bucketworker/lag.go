@@ -13,17 +13,19 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// Once an active is lost, nothing shows how far its replicas were behind, and the manager that polled it may be lost too. So a worker in an
-// agent polls the seqnos of the nodes that it replicates from, and reports how recently each replica had all of its active's changes.
+// Once an active is lost, nothing shows how far its replicas were behind, and the manager that
+// polled it may be lost too. So a worker in an agent polls the seqnos of the nodes that it
+// replicates from, and reports how recently each replica had all of its active's changes.
 
 // lagInterval is the time between two polls, and their timeout.
 const lagInterval = 2 * time.Second
 
-// lagOffset is the time from a manager's poll to the worker's poll of its producers. If a producer doesn't answer, the lag then exceeds [minLag]
-// by the manager's next poll.
+// lagOffset is the time from a manager's poll to the worker's poll of its producers. If a producer
+// doesn't answer, the lag then exceeds [minLag] by the manager's next poll.
 const lagOffset = 750 * time.Millisecond
 
-// minLag is the smallest lag that is reported, so that answers stay the same while replicas keep up.
+// minLag is the smallest lag that is reported, so that answers stay the same while
+// replicas keep up.
 const minLag = lagInterval + time.Second
 
 // position says that an active had no changes beyond seqno at some time.
@@ -32,8 +34,8 @@ type position struct {
 	seqno uint64
 }
 
-// positions has the last two positions of each vbucket's active, the newer one first. They outlast the stream, because a failover ends that
-// before it compares the copies.
+// positions has the last two positions of each vbucket's active, the newer one first. They outlast
+// the stream, because a failover ends that before it compares the copies.
 type positions struct {
 	mu sync.Mutex
 	of map[uint16][2]position
@@ -60,7 +62,8 @@ func (p *positions) lag(now time.Time, vb uint16, complete uint64) time.Duration
 	return 0
 }
 
-// pollProducers runs until ctx ends. It ignores errors: a failed poll proves nothing, and the replication reports why a node can't be reached.
+// pollProducers runs until ctx ends. It ignores errors: a failed poll proves nothing, and the
+// replication reports why a node can't be reached.
 func (w *worker) pollProducers(ctx context.Context) {
 	producers := map[string]*producer{}
 	defer w.connectProducers(producers, nil)
@@ -94,7 +97,8 @@ func (w *worker) pollOnce(ctx context.Context, producers map[string]*producer) {
 	})
 }
 
-// connectProducers updates the map, so that it has exactly the producers of these streams, at their current addresses.
+// connectProducers updates the map, so that it has exactly the producers of these streams, at their
+// current addresses.
 func (w *worker) connectProducers(producers map[string]*producer, streams map[uint16]string) {
 	wanted := map[string]string{} // addresses
 	for _, node := range streams {
@@ -137,7 +141,8 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		return asked, nil, err
 	}
 	defer func() {
-		// The connection may hang permanently. But a new one has no backlog, and would hide a slow link before the manager has seen the lag.
+		// The connection may hang permanently. But a new one has no backlog, and would hide a slow
+		// link before the manager has seen the lag.
 		timedOut := err != nil && ctx.Err() != nil
 		if timedOut && p.timedOut {
 			p.Reset()
@@ -145,7 +150,8 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		p.timedOut = timedOut
 	}()
 	if client != p.ready {
-		// Until a restarted engine admits clients, the manager still needs the positions from before the restart.
+		// Until a restarted engine admits clients, the manager still needs the positions from
+		// before the restart.
 		if admits, err := p.Admits(ctx); err != nil || !admits {
 			return asked, nil, err
 		}

@@ -5,8 +5,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// machine decides which commands of a worker may run, and when. A command runs only in the prepared epoch. Commands for the
-// same vbucket run in order, others at the same time. The machine has no goroutine, clock or socket.
+// machine decides which commands of a worker may run, and when. A command runs only in the prepared
+// epoch. Commands for the same vbucket run in order, others at the same time. The machine has no
+// goroutine, clock or socket.
 type machine struct {
 	// prepared is the current epoch, 0 if only reads are allowed.
 	prepared uint64
@@ -15,7 +16,8 @@ type machine struct {
 	// settled means that the replications have accepted that epoch.
 	settled bool
 	waiting []int // callers waiting for the epoch that is being prepared
-	// suspended means that the manager that prepared the epoch is gone. Another one must prepare it again.
+	// suspended means that the manager that prepared the epoch is gone. Another one
+	// must prepare it again.
 	suspended bool
 	// replaced means that this manager will not come back.
 	replaced bool
@@ -38,7 +40,8 @@ type (
 		ID  int
 		Err error
 	}
-	// settleReplications makes the replications accept an epoch and no lower one. The result is reported to machine.handleReplicationsSettled.
+	// settleReplications makes the replications accept an epoch and no lower one. The result is
+	// reported to machine.handleReplicationsSettled.
 	settleReplications struct{ Epoch uint64 }
 	// armGrace calls machine.graceOver for this epoch after [Limits.Grace].
 	armGrace struct{ Epoch uint64 }
@@ -106,7 +109,8 @@ func (m *machine) replace() { m.suspended, m.replaced = true, true }
 // resume lets the manager that prepared the epoch continue.
 func (m *machine) resume() { m.suspended = m.replaced }
 
-// prepare accepts a request to switch to an epoch. It is answered once nothing of a lower epoch is running.
+// prepare accepts a request to switch to an epoch. It is answered once nothing of a
+// lower epoch is running.
 func (m *machine) prepare(id int, epoch uint64) []effect {
 	switch {
 	case epoch == 0 || epoch < m.newestEpoch():
@@ -139,7 +143,8 @@ func (m *machine) handleReplicationsSettled(epoch uint64, err error) []effect {
 		m.settled = true
 		return m.finishPreparing()
 	}
-	// Nothing may change until the next preparation, because the replications may still be working on lower epochs.
+	// Nothing may change until the next preparation, because the replications may still be working
+	// on lower epochs.
 	m.prepared, m.preparing = 0, 0
 	return m.answerWaiting(err)
 }

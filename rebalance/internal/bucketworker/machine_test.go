@@ -106,9 +106,10 @@ func TestWorkerServesOnlyReadsWhenItsReplicationsCannotBeSettled(t *testing.T) {
 	assert.Equal(t, []effect{stale(3, 6, 0)}, m.submit(3, changeOf(6, 7)))
 }
 
-// TestWorkerFencing runs random histories and checks on each that no command of another epoch than the prepared one starts,
-// that no two commands on one vbucket overlap, that they start in order of arrival, that nothing of a lower epoch
-// runs once an epoch is prepared, and that every request is answered exactly once.
+// TestWorkerFencing runs random histories and checks on each that no command of another epoch than
+// the prepared one starts, that no two commands on one vbucket overlap, that they start in order of
+// arrival, that nothing of a lower epoch runs once an epoch is prepared, and that every request is
+// answered exactly once.
 func TestWorkerFencing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := &workerHistory{t: t, machine: &machine{}, open: map[int]bool{}, running: map[int]workercmd.Change{}}

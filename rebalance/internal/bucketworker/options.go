@@ -18,9 +18,11 @@ type Options struct {
 	System    *actors.System
 	Dial      engineconn.Dial
 	Replicate Replicate
-	// Endpoint returns how to connect to a node, for engines that download files from it, and to notice that it has moved.
+	// Endpoint returns how to connect to a node, for engines that download files from it, and to
+	// notice that it has moved.
 	Endpoint func(node string) (kv.Endpoint, bool)
-	// PollsProducers makes workers measure the lag of their replicas. It is for agents, whose workers outlive a manager.
+	// PollsProducers makes workers measure the lag of their replicas. It is for agents, whose
+	// workers outlive a manager.
 	PollsProducers bool
 	// Settings are the defaults for trees that are started without their own.
 	Settings
@@ -38,7 +40,8 @@ type Settings struct {
 	Limits      workercmd.Limits
 }
 
-// Replicate returns the supervision tree of a bucket's streams into a node, and a handle to control them.
+// Replicate returns the supervision tree of a bucket's streams into a node, and a
+// handle to control them.
 type Replicate func(bucket, node string, s Settings) (supervisor.ChildSpec, Replications, error)
 
 // Replications is a worker's interface to the streams into its node. A *dcp.Manager implements it.

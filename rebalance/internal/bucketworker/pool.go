@@ -1,5 +1,5 @@
-// Package bucketworker changes KV nodes: in one epoch at a time, and in order on each vbucket. To change something, send the worker a command of
-// package workercmd.
+// Package bucketworker changes KV nodes: in one epoch at a time, and in order on each vbucket. To
+// change something, send the worker a command of package workercmd.
 package bucketworker
 
 import (
@@ -16,17 +16,19 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Pool has a supervision tree for each bucket on each of its nodes: the replications into the node, and the worker that
-// commands them. Its methods may be called from any goroutine.
+// Pool has a supervision tree for each bucket on each of its nodes: the replications into the node,
+// and the worker that commands them. Its methods may be called from any goroutine.
 type Pool struct {
 	Options
 
 	mu sync.Mutex
-	// trees has the replications of all workers. Traffic is counted here rather than in a process, because the throttle needs current numbers.
+	// trees has the replications of all workers. Traffic is counted here rather than in a process,
+	// because the throttle needs current numbers.
 	trees map[bucketOnNode]Replications
 	// demotions are the names of the processes that [Pool.Demote] has started. Some may have ended.
 	demotions map[string]bool
-	// stopping has a channel for each tree that is being stopped. It is closed when the last Stop has finished.
+	// stopping has a channel for each tree that is being stopped. It is closed when the last Stop
+	// has finished.
 	stopping map[bucketOnNode]chan struct{}
 	// endedTraffic counts the bytes of replications that have ended.
 	endedTraffic uint64
@@ -39,7 +41,9 @@ var _ workercmd.Workers = (*Pool)(nil)
 
 // New returns a pool without trees.
 func New(o Options) *Pool {
-	return &Pool{Options: o, trees: map[bucketOnNode]Replications{}, demotions: map[string]bool{}, stopping: map[bucketOnNode]chan struct{}{}}
+	return &Pool{
+		Options: o, trees: map[bucketOnNode]Replications{}, demotions: map[string]bool{}, stopping: map[bucketOnNode]chan struct{}{},
+	}
 }
 
 // poolName is the name of the supervisor of all trees.
@@ -53,16 +57,19 @@ func (p *Pool) Child() supervisor.ChildSpec {
 // treeName names a tree, in the log too.
 func treeName(bucket, node string) string { return bucket + " on " + node }
 
-// workerName is the registered name of a worker. Released programs know workers as "agent" in the tree, in logs and in events.
+// workerName is the registered name of a worker. Released programs know workers as "agent" in the
+// tree, in logs and in events.
 func workerName(bucket, node string) string { return "agent/" + bucket + "/" + node }
 
-// Worker returns the process that answers commands with a [workercmd.Answer]. Commands that change the same vbucket run in the order they arrived.
+// Worker returns the process that answers commands with a [workercmd.Answer]. Commands that change
+// the same vbucket run in the order they arrived.
 func (p *Pool) Worker(bucket, node string) *actors.PID {
 	return p.System.Whereis(workerName(bucket, node))
 }
 
-// IdleSince returns since when the copies of a bucket on a node have been unchanged and on disk, without asking the engine. The time is zero unless a
-// poll has confirmed that within the last second, over a connection that is still open.
+// IdleSince returns since when the copies of a bucket on a node have been unchanged and on disk,
+// without asking the engine. The time is zero unless a poll has confirmed that within the last
+// second, over a connection that is still open.
 func (p *Pool) IdleSince(ctx context.Context, bucket, node string) time.Time {
 	since, _ := actors.Call[time.Time](ctx, p.Worker(bucket, node), idleSince{}) // without a worker, nothing is known
 	return since
@@ -74,8 +81,9 @@ func (p *Pool) Start(ctx context.Context, bucket, node string) error {
 	return err
 }
 
-// StartWith is Start with its own settings, and reports whether the tree was already running. A running tree keeps its settings. If a
-// worker from before a supervisor restart is still shutting down, StartWith waits for it.
+// StartWith is Start with its own settings, and reports whether the tree was already running. A
+// running tree keeps its settings. If a worker from before a supervisor restart is still shutting
+// down, StartWith waits for it.
 func (p *Pool) StartWith(ctx context.Context, bucket, node string, s Settings) (running bool, err error) {
 	if err := p.awaitStop(ctx, bucket, node); err != nil {
 		return false, err
@@ -95,7 +103,8 @@ func (p *Pool) StartWith(ctx context.Context, bucket, node string, s Settings) (
 		}
 		if errors.Is(err, supervisor.ErrAlreadyPresent) {
 			// A Stop was interrupted between terminating and deleting it.
-			if err := supervisor.DeleteChild(ctx, p.System.Whereis(poolName), spec.ID); err != nil && !errors.Is(err, supervisor.ErrNotFound) {
+			if err := supervisor.DeleteChild(ctx, p.System.Whereis(poolName), spec.ID); err != nil &&
+				!errors.Is(err, supervisor.ErrNotFound) {
 				return false, err
 			}
 			continue
@@ -112,7 +121,8 @@ func (p *Pool) StartWith(ctx context.Context, bucket, node string, s Settings) (
 	}
 }
 
-// tree describes the tree of a bucket on a node. New replications have no prepared epoch, so the worker restarts with them.
+// tree describes the tree of a bucket on a node. New replications have no prepared epoch, so the
+// worker restarts with them.
 func (p *Pool) tree(bucket, node string, s Settings) (supervisor.ChildSpec, error) {
 	child, handle, err := p.Replicate(bucket, node, s)
 	if err != nil {
@@ -136,8 +146,10 @@ func (p *Pool) tree(bucket, node string, s Settings) (supervisor.ChildSpec, erro
 // stopTimeout is far more than a tree needs to close its connections.
 const stopTimeout = 10 * time.Second
 
-// Stop ends a tree if it exists, and returns the seqnos that the node has confirmed. It closes the connections without sending the node anything. If ctx
-// ends first, Stop fails and the tree is stopped in the background, because a tree that is sealed but keeps running could never replicate again.
+// Stop ends a tree if it exists, and returns the seqnos that the node has confirmed. It closes the
+// connections without sending the node anything. If ctx ends first, Stop fails and the tree is
+// stopped in the background, because a tree that is sealed but keeps running could never replicate
+// again.
 func (p *Pool) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	var confirmed workercmd.Confirmed
 	var err error
@@ -168,7 +180,8 @@ func (p *Pool) Stop(ctx context.Context, bucket, node string) (workercmd.Confirm
 	}
 }
 
-// awaitStop waits until no Stop of a tree is in progress. Otherwise a start could find the old tree running, or the Stop could end the new one.
+// awaitStop waits until no Stop of a tree is in progress. Otherwise a start could find the old tree
+// running, or the Stop could end the new one.
 func (p *Pool) awaitStop(ctx context.Context, bucket, node string) error {
 	p.mu.Lock()
 	done := p.stopping[bucketOnNode{bucket, node}]
@@ -208,7 +221,8 @@ func (p *Pool) register(bucket, node string, r Replications) {
 	p.trees[at] = r
 }
 
-// unregister removes the replications of a worker. Their connections may take a moment to close, but confirm nothing any more.
+// unregister removes the replications of a worker. Their connections may take a moment to close,
+// but confirm nothing any more.
 func (p *Pool) unregister(bucket, node string) (confirmed workercmd.Confirmed) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -257,13 +271,15 @@ func (p *Pool) Silent(node string, reason error) {
 	p.each(func(_ bucketOnNode, r Replications) { r.Silent(node, reason) })
 }
 
-// Returned says that a node can be reached again. Replications waiting to reconnect to it try at once.
+// Returned says that a node can be reached again. Replications waiting to reconnect to
+// it try at once.
 func (p *Pool) Returned(node string) {
 	p.each(func(_ bucketOnNode, r Replications) { r.Returned(node) })
 }
 
-// Expect sets which replications a bucket should have, for the metrics. A replication that was never requested, because its node has been
-// away since the manager started, then counts as down. Without chains none are expected.
+// Expect sets which replications a bucket should have, for the metrics. A replication that was
+// never requested, because its node has been away since the manager started, then counts as down.
+// Without chains none are expected.
 func (p *Pool) Expect(bucket string, chains vbmap.Map) {
 	producers := Producers(chains)
 	p.each(func(at bucketOnNode, r Replications) {
@@ -295,7 +311,8 @@ func (p *Pool) ExpectFrom(bucket, node string, producers []string) {
 	}
 }
 
-// Suspend says that the manager is gone. Requests not yet sent to a KV node fail with [dcp.ErrSuspended]. Lost streams are still restored.
+// Suspend says that the manager is gone. Requests not yet sent to a KV node fail with
+// [dcp.ErrSuspended]. Lost streams are still restored.
 func (p *Pool) Suspend() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -10,8 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// process is a worker. Nothing else changes the vbucket states and inbound streams of its bucket on its node. Its [machine] decides what may run when. The
-// work runs outside the mailbox loop, so the worker always responds. After a restart it only answers reads until it is prepared.
+// process is a worker. Nothing else changes the vbucket states and inbound streams of its bucket on
+// its node. Its [machine] decides what may run when. The work runs outside the mailbox loop, so the
+// worker always responds. After a restart it only answers reads until it is prepared.
 type process struct {
 	actors.Base
 	worker
@@ -19,7 +20,8 @@ type process struct {
 	machine machine
 	lastID  int
 	callers map[int]actors.From
-	// fence ends when a higher epoch begins or the manager is gone. Requests that have not been sent to a node by then are dropped.
+	// fence ends when a higher epoch begins or the manager is gone. Requests that have not been
+	// sent to a node by then are dropped.
 	fence    context.Context
 	endFence context.CancelCauseFunc
 }
@@ -55,7 +57,8 @@ func newProcess(o Options, bucket, node string, r Replications) *process {
 	}}
 }
 
-// Init opens the worker's own connections. They close with it, which ends any request that it still had in flight.
+// Init opens the worker's own connections. They close with it, which ends any request that it still
+// had in flight.
 func (p *process) Init(c *actors.Context) error {
 	connections := make([]engineconn.KV, 2+persistenceConnections)
 	for i := range connections {
@@ -164,7 +167,8 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 			p.log.Debug("agent_preparing", "epoch", e.Epoch)
 			c.Go(func(ctx context.Context) any {
 				defer p.idle.noteCommand()() // so that repairs and failovers always begin with a full reading
-				// Callers from older epochs have gone or will ask again. A persistence wait that the node never answers would block all others.
+				// Callers from older epochs have gone or will ask again. A persistence wait that
+				// the node never answers would block all others.
 				p.nodes.persistence.reset()
 				return replicationsSettled{e.Epoch, p.replications.Prepare(ctx, e.Epoch)}
 			})

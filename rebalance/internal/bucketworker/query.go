@@ -46,8 +46,9 @@ func (w *worker) query(ctx context.Context, items bool) (any, error) {
 	return answer, err
 }
 
-// lastAnswer makes an answer share its unchanged maps with the one before. The agent and the manager can then skip a repeated answer: see
-// [workercmd.Copies.Repeats]. It is safe for concurrent use.
+// lastAnswer makes an answer share its unchanged maps with the one before. The agent and the
+// manager can then skip a repeated answer: see [workercmd.Copies.Repeats]. It is safe for
+// concurrent use.
 type lastAnswer struct {
 	mu     sync.Mutex
 	infos  map[uint16]kv.VBucketInfo
@@ -86,7 +87,8 @@ func copiesOf(infos map[uint16]kv.VBucketInfo, lag lagFunc) map[uint16]workercmd
 	for vb, info := range infos {
 		vbCopy := workercmd.Copy{
 			State: info.State, Topology: info.Topology, HighSeqno: info.HighSeqno, Complete: info.CompleteSeqno,
-			HighPrepared: info.HighPreparedSeqno, Completed: info.HighCompletedSeqno, Visible: info.VisibleSeqno, Persisted: info.PersistedSeqno,
+			HighPrepared: info.HighPreparedSeqno, Completed: info.HighCompletedSeqno,
+			Visible: info.VisibleSeqno, Persisted: info.PersistedSeqno,
 			UUID: info.UUID, Items: info.NumItems,
 		}
 		if vbCopy.State == mcbp.VBucketReplica {
@@ -97,8 +99,11 @@ func copiesOf(infos map[uint16]kv.VBucketInfo, lag lagFunc) map[uint16]workercmd
 	return copies
 }
 
-// readCopies returns the engine's copies, which the caller must not change, and the state of the replications just afterwards.
-func (w *worker) readCopies(ctx context.Context, node engineconn.KV, items bool) (copies map[uint16]kv.VBucketInfo, status dcp.Status, err error) {
+// readCopies returns the engine's copies, which the caller must not change, and the state of the
+// replications just afterwards.
+func (w *worker) readCopies(
+	ctx context.Context, node engineconn.KV, items bool,
+) (copies map[uint16]kv.VBucketInfo, status dcp.Status, err error) {
 	if items {
 		if copies, err = node.VBuckets(ctx); err == nil {
 			status, err = w.replications.Status(ctx)
@@ -128,7 +133,9 @@ func (w *worker) readCopies(ctx context.Context, node engineconn.KV, items bool)
 }
 
 // readStates makes a full reading, and corrects it as ephemeral.go and snapshots.go say.
-func (w *worker) readStates(ctx context.Context, node engineconn.KV, client *kv.Client) (copies map[uint16]kv.VBucketInfo, status dcp.Status, err error) {
+func (w *worker) readStates(
+	ctx context.Context, node engineconn.KV, client *kv.Client,
+) (copies map[uint16]kv.VBucketInfo, status dcp.Status, err error) {
 	if status, err = w.replications.Status(ctx); err != nil {
 		return nil, status, err
 	}
@@ -146,8 +153,8 @@ func (w *worker) readStates(ctx context.Context, node engineconn.KV, client *kv.
 	return copies, status, nil
 }
 
-// confirms reports whether the engine's copies still have the states and seqnos of a reading. If the engine can't list them, the full reading
-// that follows reports any error.
+// confirms reports whether the engine's copies still have the states and seqnos of a reading. If
+// the engine can't list them, the full reading that follows reports any error.
 func (w *worker) confirms(ctx context.Context, client *kv.Client, r *reading) bool {
 	listed, err := w.seqnos.list(ctx, client, mcbp.VBucketActive, mcbp.VBucketReplica)
 	return err == nil && slices.Equal(listed[0], r.seqnos.active) && slices.Equal(listed[1], r.seqnos.replica)

@@ -36,8 +36,8 @@ func (w *worker) read(ctx context.Context, r workercmd.Command) (any, error) {
 		estimate, err := w.nodes.main.TakeoverEstimate(ctx, r.VB, connection)
 		return workercmd.Backfill{Status: estimate.Status, Items: estimate.Items}, err
 	case workercmd.AwaitPersisted:
-		// No deadline, because engines decide how long to wait and the move watches the progress. The wait ends with the
-		// connection or the worker.
+		// No deadline, because engines decide how long to wait and the move watches the progress.
+		// The wait ends with the connection or the worker.
 		err := w.nodes.persistence.wait(ctx, r.VB, r.Seqno)
 		if errors.Is(err, mcbp.StatusTemporaryFailure) {
 			return workercmd.Persisted{Again: true}, nil
@@ -127,7 +127,8 @@ func digestOfCopy(ctx context.Context, node engineconn.KV, vb uint16) (workercmd
 	return workercmd.Digest{High: high, UUID: uuid, Digest: stats["digest"], Inside: end > high}, nil
 }
 
-// replicationOf returns the producer of one copy, or why it has none. conn is the connection that carries the vbucket.
+// replicationOf returns the producer of one copy, or why it has none. conn is the connection that
+// carries the vbucket.
 func replicationOf(status dcp.Status, vb uint16, conn int) workercmd.Replication {
 	r := workercmd.Replication{Wanted: status.Desired[vb]}
 	for _, link := range status.Links {

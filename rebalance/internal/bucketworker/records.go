@@ -14,13 +14,14 @@ import (
 type Record struct {
 	Bucket, Node string
 	Status       dcp.Status
-	// Flights has the flight recorder of each of Status.Links. They are empty unless they were asked for.
+	// Flights has the flight recorder of each of Status.Links. They are empty unless they were
+	// asked for.
 	Flights [][]dcp.FlightEvent
 	Err     error
 }
 
-// Records returns a record for each bucket on each of its nodes, sorted. All are queried in parallel, so hanging ones cost no more than one
-// query timeout, if there is one.
+// Records returns a record for each bucket on each of its nodes, sorted. All are queried in
+// parallel, so hanging ones cost no more than one query timeout, if there is one.
 func (p *Pool) Records(ctx context.Context, flights bool) []Record {
 	var records []Record
 	var handles []Replications
@@ -41,8 +42,8 @@ func (p *Pool) Records(ctx context.Context, flights bool) []Record {
 	return records
 }
 
-// Orphaned returns, by bucket, the vbuckets that have lost their stream and need their owner to restore it. Workers that do not answer
-// before ctx ends are left out.
+// Orphaned returns, by bucket, the vbuckets that have lost their stream and need their owner to
+// restore it. Workers that do not answer before ctx ends are left out.
 func (p *Pool) Orphaned(ctx context.Context) map[string][]uint16 {
 	orphaned := map[string][]uint16{}
 	for _, record := range p.Records(ctx, false) {

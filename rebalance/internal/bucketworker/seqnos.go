@@ -10,14 +10,16 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// seqnoLister sends GET_ALL_VB_SEQNOS, the cheapest query for all copies of a bucket. It is safe for concurrent use.
+// seqnoLister sends GET_ALL_VB_SEQNOS, the cheapest query for all copies of a bucket. It is safe
+// for concurrent use.
 type seqnoLister struct {
-	// negotiated is the client on which collections have been enabled. Without them, an engine only reports the default collection.
+	// negotiated is the client on which collections have been enabled. Without them, an engine only
+	// reports the default collection.
 	negotiated atomic.Pointer[kv.Client]
 }
 
-// seqnos has the high seqnos of a bucket's active copies and replicas on one node, sorted by vbucket. For a replica, engines report the end of
-// the snapshot that it is receiving.
+// seqnos has the high seqnos of a bucket's active copies and replicas on one node, sorted by
+// vbucket. For a replica, engines report the end of the snapshot that it is receiving.
 type seqnos struct{ active, replica []mcbp.VBSeqno }
 
 // list returns the seqnos of the copies in each of some states, in one round trip.
@@ -48,7 +50,8 @@ func (l *seqnoLister) list(ctx context.Context, client *kv.Client, states ...mcb
 	return lists, nil
 }
 
-// enableCollections also asks for JSON again: a HELLO replaces all features of a connection, and topologies are sent as JSON.
+// enableCollections also asks for JSON again: a HELLO replaces all features of a connection, and
+// topologies are sent as JSON.
 func enableCollections(ctx context.Context, client *kv.Client) error {
 	want := mcbp.AppendFeatures(nil, []mcbp.Feature{mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureCollections})
 	answer, err := client.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("shearpin"), Value: want})

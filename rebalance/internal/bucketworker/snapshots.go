@@ -10,16 +10,20 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A replica is only complete at the end of a snapshot, and its engine doesn't say where the last whole snapshot in memory ended. So by one reading, a
-// replica inside a snapshot is only as complete as its disk, which may be many seconds behind. The previous reading proves more, if it was made on the
-// same connection, and so of the same incarnation, and no command since may have deleted the copy or rolled it back:
+// A replica is only complete at the end of a snapshot, and its engine doesn't say where the last
+// whole snapshot in memory ended. So by one reading, a replica inside a snapshot is only as
+// complete as its disk, which may be many seconds behind. The previous reading proves more, if it
+// was made on the same connection, and so of the same incarnation, and no command since may have
+// deleted the copy or rolled it back:
 //
 //  1. The replica is still complete where it was then.
-//  2. It is complete at the end of the snapshot that it was receiving then, if it has reached that seqno on the same stream. A new stream replaces
-//     the rest of a snapshot by a longer one, which leaves out overwritten changes. And until its first marker arrives, the engine still reports the
-//     old end. So an end only counts if its marker arrived while the current stream was live.
+//  2. It is complete at the end of the snapshot that it was receiving then, if it has reached that
+//     seqno on the same stream. A new stream replaces the rest of a snapshot by a longer one, which
+//     leaves out overwritten changes. And until its first marker arrives, the engine still reports
+//     the old end. So an end only counts if its marker arrived while the current stream was live.
 //
-// Both rely on the changes that the engine has applied. Frames that the relay has forwarded may still be in a socket's buffer.
+// Both rely on the changes that the engine has applied. Frames that the relay has forwarded may
+// still be in a socket's buffer.
 //
 // Each vbucket has its own proof, because a rebalance keeps deleting other copies and opening their
 // streams. An ephemeral replica has no disk to fall back on: without the proof it counts as empty.
@@ -27,8 +31,8 @@ import (
 // snapshotReading is a reading of some copies, with the state of their streams.
 type snapshotReading struct {
 	client *kv.Client
-	// resets and requests are the counts of ended resets and of each vbucket's stream requests, from
-	// before the engine was asked.
+	// resets and requests are the counts of ended resets and of each vbucket's stream requests,
+	// from before the engine was asked.
 	resets   uint64
 	requests map[uint16]uint64
 	// live are the vbuckets that had a live stream then, and no pending request for another one.
@@ -48,7 +52,8 @@ type copyResets struct {
 	failed bool
 }
 
-// snapshotTracker raises the complete seqnos of replicas to what successive readings prove. It is safe for concurrent use.
+// snapshotTracker raises the complete seqnos of replicas to what successive readings prove. It is
+// safe for concurrent use.
 type snapshotTracker struct {
 	mu     sync.Mutex
 	ended  uint64
@@ -100,7 +105,8 @@ func (t *snapshotTracker) reset(vbs ...uint16) (ended func(error)) {
 	}
 }
 
-// begin starts a reading. It must be called before the engine is asked, with a fresh status of the replications.
+// begin starts a reading. It must be called before the engine is asked, with a fresh status of the
+// replications.
 func (t *snapshotTracker) begin(client *kv.Client, status dcp.Status) *snapshotReading {
 	r := &snapshotReading{client: client, requests: status.VBucketRequests, live: map[uint16]bool{}, marked: map[uint16]bool{}}
 	for _, link := range status.Links {
@@ -114,7 +120,8 @@ func (t *snapshotTracker) begin(client *kv.Client, status dcp.Status) *snapshotR
 	return r
 }
 
-// finish corrects the engine's answer in place, and keeps it for the next reading. status must be from after the answer.
+// finish corrects the engine's answer in place, and keeps it for the next reading. status must be
+// from after the answer.
 func (t *snapshotTracker) finish(r *snapshotReading, copies map[uint16]kv.VBucketInfo, status dcp.Status) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -148,7 +155,8 @@ func (t *snapshotTracker) finishBuilt(r *snapshotReading, vb uint16, info kv.VBu
 	t.built[vb] = &snapshotReading{client: r.client, resets: r.resets, copies: map[uint16]kv.VBucketInfo{vb: info}}
 }
 
-// hasOnlyGrown reports whether a copy still has all that it had at an earlier reading, which may be nil.
+// hasOnlyGrown reports whether a copy still has all that it had at an earlier reading,
+// which may be nil.
 func (t *snapshotTracker) hasOnlyGrown(vb uint16, earlier, later *snapshotReading) bool {
 	if earlier == nil || later.client == nil || earlier.client != later.client {
 		return false

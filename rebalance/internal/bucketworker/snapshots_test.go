@@ -21,7 +21,8 @@ type replicaReader struct {
 	meanwhile func()
 }
 
-// read returns the complete seqno of a replica whose disk is complete at 2. end is 0 outside a snapshot.
+// read returns the complete seqno of a replica whose disk is complete at 2. end is 0 outside a
+// snapshot.
 func (r *replicaReader) read(high, end uint64) uint64 {
 	reading, info := r.begin(r.client, r.status), kv.VBucketInfo{UUID: r.uuid, HighSeqno: high, SnapshotEnd: end, CompleteSeqno: high}
 	if end > 0 {
@@ -47,7 +48,8 @@ func newReplicaReader() *replicaReader {
 	return &replicaReader{client: new(kv.Client), uuid: 1, status: status}
 }
 
-// The replica was complete at 10, and then inside a snapshot up to 15. Now it is at 17, inside the next one.
+// The replica was complete at 10, and then inside a snapshot up to 15. Now it is at 17, inside the
+// next one.
 func TestWhatEarlierReadingsProveAboutAReplicaInsideASnapshot(t *testing.T) {
 	for name, test := range map[string]struct {
 		between  func(r *replicaReader)

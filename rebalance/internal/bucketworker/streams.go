@@ -16,9 +16,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// openStreams is the janitor's second phase. Vbuckets whose streams crash connections are in quarantine: their streams are requested, but
-// not waited for. A vbucket that would be rolled back is requested at once, because the refusal makes the janitor compare the copies again.
-// Rollbacks are never deferred, since the comparison could be out of date by then.
+// openStreams is the janitor's second phase. Vbuckets whose streams crash connections are in
+// quarantine: their streams are requested, but not waited for. A vbucket that would be rolled back
+// is requested at once, because the refusal makes the janitor compare the copies again. Rollbacks
+// are never deferred, since the comparison could be out of date by then.
 func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error {
 	if !r.Resume {
 		return w.replications.RollBack(ctx, r.Epoch, r.Owner, r.Streams)
@@ -59,8 +60,9 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 	return w.replications.ResumeLater(ctx, r.Epoch, quarantined)
 }
 
-// resume opens streams, within the command's ConnectTimeout. Streams that have a connection by then are still waited for: if they were left
-// to the background, the next epoch would reset a connection that is only slow.
+// resume opens streams, within the command's ConnectTimeout. Streams that have a connection by then
+// are still waited for: if they were left to the background, the next epoch would reset a
+// connection that is only slow.
 func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams map[uint16]string) error {
 	if r.ConnectTimeout == 0 {
 		return w.replications.Resume(ctx, r.Epoch, r.Owner, streams)
@@ -79,7 +81,8 @@ func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams ma
 		return err
 	}
 
-	// The results of the other streams were lost with the call, and the janitor needs to know which of them would roll back.
+	// The results of the other streams were lost with the call, and the janitor needs to know which
+	// of them would roll back.
 	failed, others := <-unconnected, maps.Clone(streams)
 	maps.DeleteFunc(others, func(vb uint16, _ string) bool { return failed[vb] != nil })
 	var more *dcp.ApplyError
@@ -105,7 +108,8 @@ func (w *worker) unconnectedErrors(ctx context.Context, streams map[uint16]strin
 		for vb, producer := range streams {
 			if producer == link.Producer {
 				failed[vb] = &dcp.ReplicationError{
-					Producer: producer, Consumer: w.node, Conn: link.Conn, Err: &dcp.NotConnectedError{Err: cmp.Or(link.LastError, dcp.ErrDeadline)},
+					Producer: producer, Consumer: w.node, Conn: link.Conn,
+					Err: &dcp.NotConnectedError{Err: cmp.Or(link.LastError, dcp.ErrDeadline)},
 				}
 			}
 		}
@@ -119,8 +123,9 @@ const (
 	closeAttempts = 3
 )
 
-// endStreams closes the connections first, because closing a stream needs both nodes and a failed-over producer may not respond. Streams
-// that a live producer has restored meanwhile are closed properly.
+// endStreams closes the connections first, because closing a stream needs both nodes and a
+// failed-over producer may not respond. Streams that a live producer has restored meanwhile are
+// closed properly.
 func (w *worker) endStreams(ctx, fence context.Context, r workercmd.EndStreams) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, w.Limit(r))
 	defer cancel()
@@ -155,7 +160,8 @@ func (w *worker) tryEndStreams(ctx context.Context, r workercmd.EndStreams) erro
 	return w.replications.Retain(ctx, r.Epoch, r.Owner, retain)
 }
 
-// breakLinks closes the connections of replications. When it returns, the producers get no more acknowledgements over them.
+// breakLinks closes the connections of replications. When it returns, the producers get no more
+// acknowledgements over them.
 func (w *worker) breakLinks(ctx context.Context, links []dcp.ReplicationStatus) error {
 	var group errgroup.Group
 	for _, l := range links {
@@ -169,11 +175,13 @@ func (w *worker) breakLinks(ctx context.Context, links []dcp.ReplicationStatus) 
 	return group.Wait()
 }
 
-// confirmTimeout is how long the consumer's engine gets to confirm that it has ended the streams of a closed connection.
+// confirmTimeout is how long the consumer's engine gets to confirm that it has ended the streams of
+// a closed connection.
 const confirmTimeout = time.Second
 
-// breakLink doesn't insist on that confirmation, because it needs a new DCP connection, and those may hang while the engine answers everything
-// else. Without it, the engine may still apply frames that it has received. But it can't acknowledge them, so no durable write depends on them.
+// breakLink doesn't insist on that confirmation, because it needs a new DCP connection, and those
+// may hang while the engine answers everything else. Without it, the engine may still apply frames
+// that it has received. But it can't acknowledge them, so no durable write depends on them.
 func (w *worker) breakLink(ctx context.Context, l dcp.ReplicationStatus) error {
 	for {
 		waiting, cancel := context.WithTimeout(ctx, confirmTimeout)

@@ -13,8 +13,9 @@ import (
 // persistenceConnections is the number of connections for persistence waits.
 const persistenceConnections = 4
 
-// persistenceWaits queues the waits for a node to persist writes. Such a wait blocks its connection for up to 30 s, and the node speeds up
-// persistence only for the first vbucket. So each connection has one wait at a time.
+// persistenceWaits queues the waits for a node to persist writes. Such a wait blocks its connection
+// for up to 30 s, and the node speeds up persistence only for the first vbucket. So each connection
+// has one wait at a time.
 type persistenceWaits struct {
 	all  []engineconn.KV
 	free chan engineconn.KV
@@ -31,8 +32,9 @@ func newPersistenceWaits(connections []engineconn.KV) *persistenceWaits {
 	return w
 }
 
-// wait returns when the node has persisted the vbucket up to seqno, or has given up waiting. A caller that lost the answer asks again:
-// equal waits are sent to the node once and share its answer. ctx is the worker's.
+// wait returns when the node has persisted the vbucket up to seqno, or has given up waiting. A
+// caller that lost the answer asks again: equal waits are sent to the node once and share its
+// answer. ctx is the worker's.
 func (w *persistenceWaits) wait(ctx context.Context, vb uint16, seqno uint64) error {
 	_, err, _ := w.same.Do(fmt.Sprint(w.resets.Load(), vb, seqno), func() (any, error) { return nil, w.ask(ctx, vb, seqno) })
 	return err

@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// waitingKV is a node that answers a wait for its disk when the test lets it, and nothing else meanwhile.
+// waitingKV is a node that answers a wait for its disk when the test lets it, and nothing else
+// meanwhile.
 type waitingKV struct {
 	engineconn.KV
 	asked  []uint16

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// worker executes commands on the node. It runs outside the mailbox loop and does not touch the process's state.
+// worker executes commands on the node. It runs outside the mailbox loop and does not touch the
+// process's state.
 type worker struct {
 	Options
 	bucket, node string
@@ -30,15 +31,16 @@ type worker struct {
 	first        firstReading
 }
 
-// nodeConnections are a worker's connections to its node. Persistence waits have their own, because nodes answer in order.
+// nodeConnections are a worker's connections to its node. Persistence waits have their own, because
+// nodes answer in order.
 type nodeConnections struct {
 	main        engineconn.KV
 	persistence *persistenceWaits
 	files       *downloads
 }
 
-// run executes a command. When fence ends, the next part of the command does not start. Requests already sent to the node are not
-// cancelled, because it may still act on them.
+// run executes a command. When fence ends, the next part of the command does not start. Requests
+// already sent to the node are not cancelled, because it may still act on them.
 func (w *worker) run(ctx, fence context.Context, command workercmd.Change) (answer any, err error) {
 	if fence.Err() != nil {
 		return nil, context.Cause(fence)
@@ -104,7 +106,8 @@ func until(ctx, other context.Context) (both context.Context, cancel func()) {
 	}
 }
 
-// sendFenced calls f, which sends the node a request. If fence ends before the node is connected, nothing is sent.
+// sendFenced calls f, which sends the node a request. If fence ends before the node is connected,
+// nothing is sent.
 func sendFenced(ctx, fence context.Context, connect connector, timeout time.Duration, f func(context.Context, engineconn.KV) error) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -161,7 +164,9 @@ func (w *worker) applyStates(ctx, fence context.Context, r workercmd.ApplyStates
 		return err
 	}
 	node := w.repairConnector(r.Token)
-	err := enginecmd.EachVBucket(fence, r.States, func(s workercmd.CopyState) (uint16, error) { return s.VB, w.setState(ctx, fence, node, s) })
+	err := enginecmd.EachVBucket(fence, r.States, func(s workercmd.CopyState) (uint16, error) {
+		return s.VB, w.setState(ctx, fence, node, s)
+	})
 	if err != nil {
 		return err
 	}

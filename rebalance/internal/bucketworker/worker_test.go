@@ -57,8 +57,8 @@ func TestLiveReplicationsChangeNoAnswer(t *testing.T) {
 	assert.Equal(t, 3*time.Minute, after["n2"])
 }
 
-// Quarantined vbuckets (2 and 3) are not waited for. But if the last answer was a refused rollback (3), the janitor has
-// to learn of it.
+// Quarantined vbuckets (2 and 3) are not waited for. But if the last answer was a refused rollback
+// (3), the janitor has to learn of it.
 func TestStreamsThatAreResumedRollNothingBack(t *testing.T) {
 	streams := map[uint16]string{1: "n1", 2: "n1", 3: "n1"}
 	for _, test := range []struct {
@@ -82,7 +82,8 @@ func TestStreamsThatAreResumedRollNothingBack(t *testing.T) {
 	}
 }
 
-// fencedNode ends the fence when it is asked for a state, and must not get any change afterwards. Everything else would panic.
+// fencedNode ends the fence when it is asked for a state, and must not get any change afterwards.
+// Everything else would panic.
 type fencedNode struct {
 	engineconn.KV
 	end     context.CancelCauseFunc
@@ -134,7 +135,8 @@ func TestNoRequestIsSentAfterTheFenceHasEnded(t *testing.T) {
 	}
 }
 
-// The creation of a bucket waits for its streams, at most for ten minutes in all. Only a rollback may take that long by itself.
+// The creation of a bucket waits for its streams, at most for ten minutes in all. Only a rollback
+// may take that long by itself.
 func TestStreamsWithoutARollbackHaveAShorterTimeout(t *testing.T) {
 	assert.Equal(t, time.Minute, Options{}.Limit(workercmd.OpenStreams{Resume: true}))
 	assert.Greater(t, Options{}.Limit(workercmd.OpenStreams{}), 10*time.Minute)

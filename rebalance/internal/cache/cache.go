@@ -1,17 +1,17 @@
-// Package cache keeps caches working when they are full. A cache is an ephemeral bucket that deletes
-// documents to make room. Engines can't free two kinds of its memory by themselves.
+// Package cache keeps caches working when they are full. A cache is an ephemeral bucket that
+// deletes documents to make room. Engines can't free two kinds of its memory by themselves.
 //
 // # Tombstones
 //
 // Each evicted document leaves a tombstone. The more of the quota they take, the sooner they are
-// purged, unless the user has set their age. A replica or a backup that has missed a purged tombstone
-// starts again from zero.
+// purged, unless the user has set their age. A replica or a backup that has missed a purged
+// tombstone starts again from zero.
 //
 // At the shortest age, a tombstone lasts up to 4 s, and takes about 200 bytes with a key of 100. So
 // 200 new keys a second fill 16 % of one MiB.
 //
-// Only the age is changed. An engine runs its purger whenever a write exceeds the high watermark, but
-// after a change of the purger's interval it can't do that until the old interval has passed.
+// Only the age is changed. An engine runs its purger whenever a write exceeds the high watermark,
+// but after a change of the purger's interval it can't do that until the old interval has passed.
 //
 // # Replicas
 //
@@ -20,9 +20,9 @@
 // actives then get lower watermarks until the replicas fit.
 //
 // A full engine pauses its replications, so that the deletions never arrive. Its quota is therefore
-// raised by a quarter, and set back a moment later. The engine applies the lower watermarks at once,
-// but keeps the higher limit until its usage is below them, which needs no manager. A node whose
-// replicas exceed even that limit stays full until an operator raises the quota.
+// raised by a quarter, and set back a moment later. The engine applies the lower watermarks at
+// once, but keeps the higher limit until its usage is below them, which needs no manager. A node
+// whose replicas exceed even that limit stays full until an operator raises the quota.
 package cache
 
 import (

@@ -26,12 +26,15 @@ const (
 )
 
 const (
-	// lengthenAfter is how long tombstones must stay few before their age rises by one step. A short
-	// age must outlast the purge that it causes, so that the cache keeps working without a manager.
+	// lengthenAfter is how long tombstones must stay few before their age rises by one step. A
+	// short age must outlast the purge that it causes, so that the cache keeps working without a
+	// manager.
 	lengthenAfter = 10 * time.Minute
-	// crowdedAfter spans two health checks, because replicas shrink a little later than their actives.
+	// crowdedAfter spans two health checks, because replicas shrink a little later than
+	// their actives.
 	crowdedAfter = 3 * time.Second
-	// reactionTime is enough for an engine, which checks its watermarks every 5 s, and a health check.
+	// reactionTime is enough for an engine, which checks its watermarks every 5 s, and
+	// a health check.
 	reactionTime = 8 * time.Second
 	// raiseAfter is the time without a crowded replica after which watermarks rise by one step.
 	raiseAfter = 30 * time.Second

@@ -1,4 +1,5 @@
-// Package capacity decides whether nodes have the memory and disk for the copies that they will get.
+// Package capacity decides whether nodes have the memory and disk for the copies that
+// they will get.
 package capacity
 
 import (
@@ -37,12 +38,14 @@ type Node struct {
 // Size is the size of a copy.
 type Size struct {
 	Items, MemoryBytes, DiskBytes uint64
-	// FileBytes includes space that a compaction would free. NonResident counts the documents that are only on disk.
+	// FileBytes includes space that a compaction would free. NonResident counts the documents that
+	// are only on disk.
 	FileBytes, NonResident uint64
 }
 
-// Judge compares the space that the nodes will need after all moves with their capacity. Nodes that need no more than now are
-// left out, even if they are full: the rebalance doesn't make them worse. The result is sorted.
+// Judge compares the space that the nodes will need after all moves with their capacity. Nodes that
+// need no more than now are left out, even if they are full: the rebalance doesn't make them worse.
+// The result is sorted.
 //
 // Nodes are reported as short only if that is certain. Space that they can free counts as free.
 func Judge(buckets []Bucket) []cluster.NodeRoom {
@@ -71,7 +74,8 @@ func Judge(buckets []Bucket) []cluster.NodeRoom {
 		}
 	}
 	slices.SortFunc(all, func(a, b cluster.NodeRoom) int {
-		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(b.Resource, a.Resource), cmp.Compare(a.Bucket, b.Bucket), cmp.Compare(a.Left, b.Left))
+		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(b.Resource, a.Resource),
+			cmp.Compare(a.Bucket, b.Bucket), cmp.Compare(a.Left, b.Left))
 	})
 	return all
 }
@@ -87,7 +91,8 @@ func copies(m vbmap.Map) map[string][]uint16 {
 	return byNode
 }
 
-// growth is how much more space a node's future copies need than its current ones. It can be negative.
+// growth is how much more space a node's future copies need than its current ones. It can be
+// negative.
 type growth struct {
 	items, memory, disk int64
 	// known is false if the size of any copy is unknown.
@@ -126,7 +131,8 @@ func (b *Bucket) size(vb uint16) (s Size, known bool) {
 	return s, known
 }
 
-// memory checks the room in a bucket's quota. grows is false if the node won't need more memory than it does now.
+// memory checks the room in a bucket's quota. grows is false if the node won't need more memory
+// than it does now.
 func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, grows bool) {
 	r = cluster.NodeRoom{Node: node, Resource: cluster.MemoryResource, Bucket: b.Name, Verdict: cluster.RoomEnough}
 	m := has.Usage.Memory
@@ -146,7 +152,8 @@ func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, gr
 	case needs > 0 && m.Full > 0 && uint64(needs) > r.Left:
 		r.Verdict = cluster.RoomShort
 	case g.memory > 0 && has.MachineMemory > 0 && min(m.Used+uint64(g.memory), m.Full) > has.MachineMemory:
-		// The engine only ejects data near its quota, so it would run out of memory and be killed first.
+		// The engine only ejects data near its quota, so it would run out of memory and
+		// be killed first.
 		r.Verdict, needs, r.Left = cluster.RoomShort, g.memory, has.MachineMemory-min(m.Used, has.MachineMemory)
 	case !g.known || m.Full == 0:
 		r.Verdict = cluster.RoomUnknown
@@ -245,12 +252,14 @@ func QuotaWarning(m health.Memory, quota uint64) string {
 	return ""
 }
 
-// keysShare is the percentage of a quota that keys may take. Engines need the rest for hash tables, checkpoints and values.
+// keysShare is the percentage of a quota that keys may take. Engines need the rest for hash tables,
+// checkpoints and values.
 const keysShare = 50
 
-// QuotaForReplicas returns 0 if that many nodes have the memory for all replicas of a bucket, or else
-// a quota in whole MiB that leaves a fifth to spare. Unlike [Judge], it needs neither a plan nor a
-// query, because it assumes that all copies have the same size. Diverged copies take room too.
+// QuotaForReplicas returns 0 if that many nodes have the memory for all replicas of a bucket, or
+// else a quota in whole MiB that leaves a fifth to spare. Unlike [Judge], it needs neither a plan
+// nor a query, because it assumes that all copies have the same size. Diverged copies take room
+// too.
 func QuotaForReplicas(b cluster.BucketStatus, nodes int, memoryOn func(node string) health.Memory) int64 {
 	diverged, mostDiverged := map[string]int{}, 0
 	for _, c := range b.KeptChanges {

@@ -16,7 +16,8 @@ import (
 
 const size = 100
 
-// has returns a node with copies of size bytes, a quota, and free disk space, which is nil if the node doesn't report it.
+// has returns a node with copies of size bytes, a quota, and free disk space, which is nil if the
+// node doesn't report it.
 func has(quota uint64, free *uint64, ejects health.Ejection, vbs ...uint16) Node {
 	n := Node{Copies: map[uint16]Size{}}
 	for _, vb := range vbs {
@@ -67,20 +68,32 @@ func TestJudge(t *testing.T) {
 		want   []cluster.NodeRoom
 	}{
 		"each node by itself": {moving(has(200, bytes(100), nothing, 2), has(199, bytes(99), nothing, 3)), []cluster.NodeRoom{
-			memory("b", cluster.RoomEnough, 100, 100), disk("b", cluster.RoomEnough, 100, 100), memory("c", cluster.RoomShort, 100, 99), disk("c", cluster.RoomShort, 100, 99),
+			memory("b", cluster.RoomEnough, 100, 100), disk("b", cluster.RoomEnough, 100, 100),
+			memory("c", cluster.RoomShort, 100, 99), disk("c", cluster.RoomShort, 100, 99),
 		}},
 		"no engine tells its free disk space": {moving(has(200, nil, nothing, 2), has(200, nil, nothing, 3)), []cluster.NodeRoom{
-			memory("b", cluster.RoomEnough, 100, 100), disk("b", cluster.RoomUnknown, 100, 0), memory("c", cluster.RoomEnough, 100, 100), disk("c", cluster.RoomUnknown, 100, 0),
+			memory("b", cluster.RoomEnough, 100, 100), disk("b", cluster.RoomUnknown, 100, 0),
+			memory("c", cluster.RoomEnough, 100, 100), disk("c", cluster.RoomUnknown, 100, 0),
 		}},
-		"values that can be ejected need no room": {moving(has(40, bytes(900), values, 2), has(39, bytes(900), values, 3)), []cluster.NodeRoom{
-			memory("b", cluster.RoomEjects, 100, 0), disk("b", cluster.RoomEnough, 100, 900), memory("c", cluster.RoomShort, 20, 19), disk("c", cluster.RoomEnough, 100, 900),
-		}},
+		"values that can be ejected need no room": {
+			moving(has(40, bytes(900), values, 2), has(39, bytes(900), values, 3)), []cluster.NodeRoom{
+				memory("b", cluster.RoomEjects, 100, 0), disk("b", cluster.RoomEnough, 100, 900),
+				memory("c", cluster.RoomShort, 20, 19), disk("c", cluster.RoomEnough, 100, 900),
+			},
+		},
 		"nor do documents": {moving(has(1, bytes(900), documents, 2), has(1000, bytes(900), documents, 3)), []cluster.NodeRoom{
-			memory("b", cluster.RoomEjects, 100, 0), disk("b", cluster.RoomEnough, 100, 900), memory("c", cluster.RoomEnough, 0, 1000), disk("c", cluster.RoomEnough, 100, 900),
+			memory("b", cluster.RoomEjects, 100, 0), disk("b", cluster.RoomEnough, 100, 900),
+			memory("c", cluster.RoomEnough, 0, 1000), disk("c", cluster.RoomEnough, 100, 900),
 		}},
-		"copies from an earlier time are there already":      {moving(has(200, bytes(0), nothing, 0, 2), has(100, bytes(0), nothing, 1, 3)), []cluster.NodeRoom{}},
-		"copies that go make room":                           {moving(has(300, bytes(0), nothing, 2, 8, 9), has(200, bytes(0), nothing, 3, 9)), []cluster.NodeRoom{}},
-		"a node that doesn't have the bucket gets its quota": {joining(), []cluster.NodeRoom{memory("b", cluster.RoomShort, 200, 150), disk("b", cluster.RoomUnknown, 200, 0)}},
+		"copies from an earlier time are there already": {
+			moving(has(200, bytes(0), nothing, 0, 2), has(100, bytes(0), nothing, 1, 3)), []cluster.NodeRoom{},
+		},
+		"copies that go make room": {
+			moving(has(300, bytes(0), nothing, 2, 8, 9), has(200, bytes(0), nothing, 3, 9)), []cluster.NodeRoom{},
+		},
+		"a node that doesn't have the bucket gets its quota": {
+			joining(), []cluster.NodeRoom{memory("b", cluster.RoomShort, 200, 150), disk("b", cluster.RoomUnknown, 200, 0)},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			assert.ElementsMatch(t, test.want, Judge([]Bucket{test.bucket}))
@@ -102,7 +115,8 @@ func TestBucketsShareTheDisk(t *testing.T) {
 	}
 }
 
-// That includes the verdicts for the nodes that get its copies. A shortage that is certain is still reported.
+// That includes the verdicts for the nodes that get its copies. A shortage that is certain is still
+// reported.
 func TestANodeThatDoesNotAnswerMakesVerdictsUnknown(t *testing.T) {
 	b := moving(has(200, bytes(100), health.EjectsNothing, 2), has(200, bytes(100), health.EjectsNothing, 3))
 	delete(b.Nodes, "a")

@@ -8,7 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// CommandedAutoFailover has the settings that an operator has set by a command. They apply as long as the configured settings equal Instead.
+// CommandedAutoFailover has the settings that an operator has set by a command. They apply as long
+// as the configured settings equal Instead.
 type CommandedAutoFailover struct {
 	cluster.AutoFailoverSettings
 
@@ -20,13 +21,15 @@ func KeepAutoFailover(s store.Store) *Cached[CommandedAutoFailover] {
 	return Keep[CommandedAutoFailover](s, "auto_failover")
 }
 
-// Healing is the state of automatic failover. It is in the cluster document, so that a failover is counted in the write that records it.
+// Healing is the state of automatic failover. It is in the cluster document, so that a failover is
+// counted in the write that records it.
 type Healing struct {
 	// Count is how many nodes were failed over since the last reset.
 	Count int `json:"count,omitempty"`
 	// Rebuild is nil unless replicas are still to be rebuilt.
 	Rebuild *PendingRebuild `json:"rebuild,omitempty"`
-	// Returns are the nodes that may be added back automatically, and Past the failovers of the last day.
+	// Returns are the nodes that may be added back automatically, and Past the failovers of the
+	// last day.
 	Returns []PendingReturn `json:"returns,omitempty"`
 	Past    []pastFailover  `json:"past,omitempty"`
 	Leaving Leaving         `json:"leaving,omitzero"`
@@ -40,7 +43,8 @@ type Healing struct {
 
 // PendingRebuild says when replicas are due to be rebuilt.
 type PendingRebuild struct {
-	// Since is the time of the failover, or of the last failed rebuild. Failures counts the failed rebuilds.
+	// Since is the time of the failover, or of the last failed rebuild. Failures counts the failed
+	// rebuilds.
 	Since    time.Time `json:"since"`
 	Failures int       `json:"failures,omitempty"`
 }
@@ -54,8 +58,8 @@ const (
 // ByTime orders steps by time. Only use it for steps that were recorded by the same manager.
 func ByTime(a, b cluster.IncidentStep) int { return a.At.Compare(b.At) }
 
-// AddStep appends a step to an incident, regardless of its time, because another clock may have dated the earlier steps.
-// It changes no slice in place, because documents share them.
+// AddStep appends a step to an incident, regardless of its time, because another clock may have
+// dated the earlier steps. It changes no slice in place, because documents share them.
 func (h *Healing) AddStep(incident int, at time.Time, text string) {
 	h.Incidents = slices.Clone(h.Incidents)
 	steps := append(slices.Clone(h.Incidents[incident].Steps), cluster.IncidentStep{At: at.UTC().Round(0), Text: text})

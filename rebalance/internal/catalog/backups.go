@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// restoreRetention limits how long a restore can be repeated. After that, the cluster's documents were probably written by applications.
+// restoreRetention limits how long a restore can be repeated. After that, the cluster's documents
+// were probably written by applications.
 const restoreRetention = 7 * 24 * time.Hour
 
 // UnfinishedRestore returns the mark of an unfinished restore, unless it has expired.
@@ -21,7 +22,8 @@ func (d *ClusterDocument) UnfinishedRestore(now time.Time) (mark cluster.Restori
 	return mark
 }
 
-// RecordBackup records an attempt to back up the bucket with a UUID, and forgets the buckets that are not among docs.
+// RecordBackup records an attempt to back up the bucket with a UUID, and forgets the buckets that
+// are not among docs.
 func (ms *Members) RecordBackup(ctx context.Context, docs []store.BucketDoc, uuid string, attempt cluster.BackupAttempt) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		status, now := cluster.BackupStatus{Completed: doc.Backups[uuid].Completed, Error: attempt.Error}, time.Now().UTC()

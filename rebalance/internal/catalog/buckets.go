@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Buckets gives access to the buckets' documents. It publishes chain changes as events, and has new maps sent to the nodes.
+// Buckets gives access to the buckets' documents. It publishes chain changes as events, and has new
+// maps sent to the nodes.
 type Buckets struct {
 	*store.Buckets
 	Events    *actors.Bus[cluster.Event]
@@ -99,10 +100,12 @@ func Needs(doc store.BucketDoc, node string) bool {
 	return slices.Contains(doc.Servers, node) || slices.Contains(doc.Map.Nodes(), node) || slices.Contains(doc.Target.Nodes(), node)
 }
 
-// RecordLimit is the timeout for each access to the store, so that a store that hangs can't block an operation from ending.
+// RecordLimit is the timeout for each access to the store, so that a store that hangs can't block
+// an operation from ending.
 const RecordLimit = 5 * time.Second
 
-// InMaps returns the subset of nodes that appear in a map. That includes a failed-over node that could not be replaced for all vbuckets.
+// InMaps returns the subset of nodes that appear in a map. That includes a failed-over node that
+// could not be replaced for all vbuckets.
 func InMaps(docs []store.BucketDoc, nodes []string) []string {
 	var all []string
 	for _, doc := range docs {
@@ -111,8 +114,8 @@ func InMaps(docs []store.BucketDoc, nodes []string) []string {
 	return lists.Intersect(nodes, all)
 }
 
-// InChains returns the subset of nodes that appear in a map or a fast-forward map. The janitor waits for these nodes: one that was joining may have taken
-// a vbucket over.
+// InChains returns the subset of nodes that appear in a map or a fast-forward map. The janitor
+// waits for these nodes: one that was joining may have taken a vbucket over.
 func InChains(docs []store.BucketDoc, nodes []string) []string {
 	var all []string
 	for _, doc := range docs {

@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// ReadJSON decodes the document under key, and returns its revision. It fails with store.ErrNotFound if there is none, and with a
-// *[store.CorruptError] if it can't be decoded.
+// ReadJSON decodes the document under key, and returns its revision. It fails with
+// store.ErrNotFound if there is none, and with a *[store.CorruptError] if it can't be decoded.
 func ReadJSON(ctx context.Context, s store.Store, key string, into any) (revision uint64, err error) {
 	value, revision, err := s.Get(ctx, key)
 	if err != nil {
@@ -25,7 +25,8 @@ func ReadJSON(ctx context.Context, s store.Store, key string, into any) (revisio
 	return revision, nil
 }
 
-// WriteJSON stores a document, and returns its new revision. It fails with store.ErrConflict unless key still has the given revision.
+// WriteJSON stores a document, and returns its new revision. It fails with store.ErrConflict unless
+// key still has the given revision.
 func WriteJSON(ctx context.Context, s store.Store, key string, doc any, revision uint64) (uint64, error) {
 	value, err := json.Marshal(doc)
 	if err != nil {
@@ -34,7 +35,8 @@ func WriteJSON(ctx context.Context, s store.Store, key string, doc any, revision
 	return s.CompareAndSet(ctx, key, value, revision)
 }
 
-// ReplaceJSON is like [WriteJSON] for whatever revision key has now. It only conflicts with a concurrent write.
+// ReplaceJSON is like [WriteJSON] for whatever revision key has now. It only conflicts with a
+// concurrent write.
 func ReplaceJSON(ctx context.Context, s store.Store, key string, doc any) error {
 	_, revision, err := s.Get(ctx, key)
 	if err = IgnoreNotFound(err); err == nil {
@@ -51,7 +53,8 @@ func IgnoreNotFound(err error) error {
 	return err
 }
 
-// Cached is a small document in the store, with a copy in memory. Its methods may be called from any goroutine.
+// Cached is a small document in the store, with a copy in memory. Its methods may be called from
+// any goroutine.
 type Cached[T any] struct {
 	store store.Store
 	key   string
@@ -88,7 +91,8 @@ func (c *Cached[T]) Save(ctx context.Context, next T) error {
 	}
 }
 
-// MaintenanceWindow keeps the maintenance window. An expired window is erased, so that a manager with a slower clock doesn't reopen it.
+// MaintenanceWindow keeps the maintenance window. An expired window is erased, so that a manager
+// with a slower clock doesn't reopen it.
 type MaintenanceWindow struct {
 	kept   *Cached[cluster.Maintenance]
 	saving sync.Mutex
@@ -99,7 +103,8 @@ func KeepMaintenance(s store.Store) *MaintenanceWindow {
 	return &MaintenanceWindow{kept: Keep[cluster.Maintenance](s, "maintenance")}
 }
 
-// Load reads the window. If it starts in the future, it was written by a faster clock, and is shifted to start now.
+// Load reads the window. If it starts in the future, it was written by a faster clock, and is
+// shifted to start now.
 func (m *MaintenanceWindow) Load(ctx context.Context) error {
 	err := m.kept.Load(ctx)
 	if last, now := m.kept.Last(), time.Now().UTC(); last != nil && last.Since.After(now) {

@@ -13,8 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// The cluster document describes the cluster as a whole: the members, and a failover that is not complete. It is one document, so that no member is failed
-// over without a record that lets the next manager continue.
+// The cluster document describes the cluster as a whole: the members, and a failover that is not
+// complete. It is one document, so that no member is failed over without a record that lets the
+// next manager continue.
 
 const (
 	ClusterKey    = "cluster"
@@ -35,7 +36,8 @@ type ClusterDocument struct {
 	Configured []cluster.Node `json:"configured,omitempty"`
 	// Moved lists the members whose new addresses have not been published to clients yet.
 	Moved []string `json:"moved,omitempty"`
-	// Discarded are buckets whose diverged copies on a member have been deleted, while the permission still applies to other buckets.
+	// Discarded are buckets whose diverged copies on a member have been deleted, while the
+	// permission still applies to other buckets.
 	Discarded []discarded `json:"discarded,omitempty"`
 	// FormerAgents have not been notified yet that their node no longer uses them.
 	FormerAgents []FormerAgent `json:"former_agents,omitempty"`
@@ -47,7 +49,8 @@ type ClusterDocument struct {
 	Healing  Healing         `json:"healing,omitzero"`
 	// Saved says where diverged changes were saved recently, newest first.
 	Saved []cluster.SavedChanges `json:"saved,omitempty"`
-	// Backups are keyed by bucket UUID, because the backups of a deleted bucket don't cover a new one with its name.
+	// Backups are keyed by bucket UUID, because the backups of a deleted bucket don't cover a new
+	// one with its name.
 	Backups map[string]cluster.BackupStatus `json:"backups,omitempty"`
 	// Restoring marks an unfinished restore, which began at RestoreBegan.
 	Restoring    cluster.Restoring `json:"restoring,omitzero"`
@@ -69,9 +72,10 @@ func (d *ClusterDocument) SetNode(i int, node cluster.Node) {
 	d.Members[i].Node = node
 }
 
-// Diff returns the nodes of a configuration that are not members, and those that differ from the member. Whichever changed last
-// wins: if the configuration has the same entry as last time, a command has changed the member since, and that change is kept. With
-// keepRemoved, so is the removal of a node.
+// Diff returns the nodes of a configuration that are not members, and those that differ from the
+// member. Whichever changed last wins: if the configuration has the same entry as last time, a
+// command has changed the member since, and that change is kept. With keepRemoved, so is the
+// removal of a node.
 func (d *ClusterDocument) Diff(configured []cluster.Node, keepRemoved bool) (missing, changed []cluster.Node) {
 	for _, node := range configured {
 		i, asBefore := d.index(node.Name), slices.Contains(d.Configured, node)
@@ -109,7 +113,8 @@ func (d *ClusterDocument) clone() *ClusterDocument {
 	return &copied
 }
 
-// Read returns the document and its revision. Without one it returns an empty document and revision 0.
+// Read returns the document and its revision. Without one it returns an empty document and
+// revision 0.
 func (ms *Members) Read(ctx context.Context) (doc *ClusterDocument, revision uint64, err error) {
 	doc = &ClusterDocument{Schema: clusterSchema}
 	if revision, err = ReadJSON(ctx, ms.store, ClusterKey, doc); err != nil {
@@ -121,8 +126,8 @@ func (ms *Members) Read(ctx context.Context) (doc *ClusterDocument, revision uin
 	return doc, revision, nil
 }
 
-// Change edits the document. If it is changed concurrently, edit is called again with the newer one. If edit fails, nothing changes.
-// The directory is updated to match.
+// Change edits the document. If it is changed concurrently, edit is called again with the newer
+// one. If edit fails, nothing changes. The directory is updated to match.
 func (ms *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) error) error {
 	for {
 		doc, revision, err := ms.Read(ctx)
@@ -147,14 +152,16 @@ func (ms *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) e
 	}
 }
 
-// StoredThrottle is a throttle from a command. It applies as long as the configured throttle equals Instead.
+// StoredThrottle is a throttle from a command. It applies as long as the configured
+// throttle equals Instead.
 type StoredThrottle struct {
 	cluster.Throttle
 
 	Instead cluster.Throttle `json:"instead"`
 }
 
-// The cluster document records the location of saved changes for a limited time. The files stay until somebody deletes them.
+// The cluster document records the location of saved changes for a limited time. The files stay
+// until somebody deletes them.
 const (
 	savedRetention = 7 * 24 * time.Hour
 	maxSaved       = 100

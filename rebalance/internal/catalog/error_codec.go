@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Errors convert the errors that the store keeps. The errors of the janitor have no codec; their text and causes are kept.
+// Errors convert the errors that the store keeps. The errors of the janitor have no codec; their
+// text and causes are kept.
 var Errors = errdata.Codecs{
 	Known:   slices.Concat(ownCodecs(), errdata.Common()), // sentinels come first, because they are compared by identity
 	Unknown: func(text string, causes []error) error { return &cluster.RemoteError{Text: text, Causes: causes} },
@@ -21,7 +22,9 @@ var Errors = errdata.Codecs{
 
 // PeerErrors convert the errors that managers and agents send each other.
 var PeerErrors = errdata.Codecs{
-	Known:   slices.Concat(Errors.Known, wire.Refusals(), engine.Errors(), []errdata.Codec{errdata.Plain[*bucketworker.ActiveCopy]("agent_active_copy")}),
+	Known: slices.Concat(Errors.Known, wire.Refusals(), engine.Errors(), []errdata.Codec{
+		errdata.Plain[*bucketworker.ActiveCopy]("agent_active_copy"),
+	}),
 	Unknown: Errors.Unknown,
 }
 

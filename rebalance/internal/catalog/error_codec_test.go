@@ -33,7 +33,9 @@ func restored(t *testing.T, err error) error {
 
 func TestCausesOfReportsAreStored(t *testing.T) {
 	stream := mcbp.Opaque{1, 0, 0, 0}
-	ended := &dcp.UnexpectedStreamEnd{VB: 17, AddOpaque: mcbp.Opaque{0xff, 0, 0x11, 0xff}, StreamOpaque: stream, Reason: mcbp.EndStateChanged}
+	ended := &dcp.UnexpectedStreamEnd{
+		VB: 17, AddOpaque: mcbp.Opaque{0xff, 0, 0x11, 0xff}, StreamOpaque: stream, Reason: mcbp.EndStateChanged,
+	}
 	for _, err := range []error{
 		nil,
 		context.Canceled, context.DeadlineExceeded, io.EOF, actors.Killed, actors.NoProcess, dcp.ErrSuperseded, dcp.ErrSocketClosed,
@@ -132,8 +134,11 @@ func TestEveryWrappedErrorHasAMessage(t *testing.T) {
 func TestErrorsOfReportsSurviveEncoding(t *testing.T) {
 	node := &cluster.NodeError{Node: "n1", Err: io.EOF}
 	for _, err := range []error{
-		cluster.ErrStopped, cluster.ErrInterrupted, cluster.ErrRebalanceRunning, cluster.ErrClosed, cluster.ErrUnknownNode, cluster.ErrMapChanged,
-		&cluster.RebalanceError{Bucket: "orders", Err: &cluster.MoveError{VB: 3, From: "n0", To: "n1", Step: cluster.StepTakeover, Err: node}},
+		cluster.ErrStopped, cluster.ErrInterrupted, cluster.ErrRebalanceRunning,
+		cluster.ErrClosed, cluster.ErrUnknownNode, cluster.ErrMapChanged,
+		&cluster.RebalanceError{
+			Bucket: "orders", Err: &cluster.MoveError{VB: 3, From: "n0", To: "n1", Step: cluster.StepTakeover, Err: node},
+		},
 		&cluster.NodesError{Doing: "query", Failed: []*cluster.NodeError{node, {Node: "n2", Err: context.DeadlineExceeded}}},
 		&cluster.StreamLost{Producer: "n0", Consumer: "n1", Err: dcp.ErrShut},
 		&cluster.StepTimeout{VB: 9, Step: cluster.StepPersist, WaitedFor: "n1: persistence", Limit: time.Minute},

@@ -8,7 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// The limits for former agents, and likewise for former engines. Addresses that stay silent permanently would otherwise pile up.
+// The limits for former agents, and likewise for former engines. Addresses that stay silent
+// permanently would otherwise pile up.
 const maxFormersPerNode, maxFormers = 4, 256
 
 // FormerAgent is an agent that may not have been notified yet that its node no longer uses it.
@@ -17,14 +18,16 @@ type FormerAgent struct {
 	Agent string `json:"agent"`
 }
 
-// FormerEngine is an address that a node has left. Its old engine may still run there, behind a partition.
+// FormerEngine is an address that a node has left. Its old engine may still run there, behind a
+// partition.
 type FormerEngine struct {
 	Node       string `json:"node"`
 	Addr       string `json:"addr"`
 	SystemPort int    `json:"system_port,omitempty"`
 }
 
-// OldStreams are the streams of a bucket that may still come from the former engines of Producers. Consumers have not ended these streams yet.
+// OldStreams are the streams of a bucket that may still come from the former engines of Producers.
+// Consumers have not ended these streams yet.
 type OldStreams struct {
 	Producers []string `json:"producers"`
 	Consumers []string `json:"consumers"`
@@ -42,7 +45,8 @@ func (d *ClusterDocument) SetAgent(node, was, current string) {
 	d.FormerAgents = others
 }
 
-// AbandonEngine records that a node has moved away from an address, and may have another engine now. buckets are all buckets of the cluster.
+// AbandonEngine records that a node has moved away from an address, and may have another engine
+// now. buckets are all buckets of the cluster.
 func (d *ClusterDocument) AbandonEngine(was cluster.Node, buckets []store.BucketDoc) {
 	former := FormerEngine{was.Name, was.Addr, was.SystemPort}
 	others := slices.DeleteFunc(slices.Clone(d.FormerEngines), func(f FormerEngine) bool { return f == former })

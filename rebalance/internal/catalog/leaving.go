@@ -7,12 +7,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// Leaving records the nodes that an operator's rebalance is taking out, so that the manager doesn't fill them again by itself. It outlives a
-// failure of that rebalance. It ends when the rebalance completes, or when an operator stops it or starts another one.
+// Leaving records the nodes that an operator's rebalance is taking out, so that the manager doesn't
+// fill them again by itself. It outlives a failure of that rebalance. It ends when the rebalance
+// completes, or when an operator stops it or starts another one.
 type Leaving struct {
 	Rebalance string   `json:"rebalance_id"`
 	Nodes     []string `json:"nodes"`
-	// Keep and Buckets are as in the request. Keep is empty for a graceful failover, whose nodes keep their copies.
+	// Keep and Buckets are as in the request. Keep is empty for a graceful failover, whose nodes
+	// keep their copies.
 	Keep    []string `json:"keep,omitempty"`
 	Buckets []string `json:"buckets,omitempty"`
 	// Remove means that the nodes also leave the cluster.
@@ -27,7 +29,8 @@ func (l Leaving) Emptying() []string {
 	return l.Nodes
 }
 
-// From returns the nodes that a bucket with these servers should drop. None may be dropped until all nodes that should take their data are servers.
+// From returns the nodes that a bucket with these servers should drop. None may be dropped until
+// all nodes that should take their data are servers.
 func (l Leaving) From(bucket string, servers []string) []string {
 	if len(l.Buckets) > 0 && !slices.Contains(l.Buckets, bucket) || len(lists.Exclude(l.Keep, servers...)) > 0 {
 		return nil

@@ -22,10 +22,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Members is the directory of the cluster's nodes: each node's membership, and how to reach it. It is kept in step with the cluster
-// document and may be used from any goroutine.
+// Members is the directory of the cluster's nodes: each node's membership, and how to reach it. It
+// is kept in step with the cluster document and may be used from any goroutine.
 type Members struct {
-	// access returns the endpoint of a node. It is a function so that printing this struct does not show the password in it.
+	// access returns the endpoint of a node. It is a function so that printing this struct does not
+	// show the password in it.
 	access atomic.Pointer[func(cluster.Node) kv.Endpoint]
 	store  store.Store
 	log    *slog.Logger
@@ -34,7 +35,8 @@ type Members struct {
 
 	mu   sync.RWMutex
 	list []cluster.Member
-	// tried has nodes that must be reachable before a change is stored: prospective members, and members with new settings under a temporary name.
+	// tried has nodes that must be reachable before a change is stored: prospective members, and
+	// members with new settings under a temporary name.
 	tried map[string]triedNode
 	// latest is the latest document seen, and revision its revision.
 	latest   *ClusterDocument
@@ -92,7 +94,8 @@ func (ms *Members) checkEndpoint(node cluster.Node) error {
 	return nil
 }
 
-// Latest returns the cluster document as of this manager's last [Members.Change]. It must not be modified.
+// Latest returns the cluster document as of this manager's last [Members.Change]. It must not be
+// modified.
 func (ms *Members) Latest() *ClusterDocument {
 	ms.mu.RLock()
 	defer ms.mu.RUnlock()
@@ -151,7 +154,8 @@ func (ms *Members) FailedOver() []cluster.Node {
 	return ms.nodes(func(m cluster.Member) bool { return m.Membership == cluster.FailedOver })
 }
 
-// ByMembership returns the active and the failed-over nodes at one moment. With two calls, a node could be among both, or neither.
+// ByMembership returns the active and the failed-over nodes at one moment. With two calls, a node
+// could be among both, or neither.
 func (ms *Members) ByMembership() (active, failedOver []cluster.Node) {
 	ms.mu.RLock()
 	defer ms.mu.RUnlock()
@@ -225,8 +229,8 @@ func (ms *Members) Directory() wire.Directory {
 	return d
 }
 
-// TargetNodes returns the nodes that should hold data: those named, or all active ones if names is empty. It fails if one is
-// unknown, and with a *[NotActiveError] if one was failed over.
+// TargetNodes returns the nodes that should hold data: those named, or all active ones if names is
+// empty. It fails if one is unknown, and with a *[NotActiveError] if one was failed over.
 func (ms *Members) TargetNodes(names []string) ([]cluster.Node, error) {
 	if len(names) == 0 {
 		return ms.Active(), nil
@@ -239,7 +243,8 @@ func (ms *Members) TargetNodes(names []string) ([]cluster.Node, error) {
 	return ms.Named(names)
 }
 
-// Try makes a node reachable until done is called. If the node has a temporary name, own is its real one.
+// Try makes a node reachable until done is called. If the node has a temporary name, own is its
+// real one.
 func (ms *Members) Try(node cluster.Node, own string) (done func()) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
@@ -272,7 +277,8 @@ func (ms *Members) Endpoint(name string) (kv.Endpoint, bool) {
 	return ms.EndpointOf(node), true
 }
 
-// EndpointSource returns a function that returns a node's current endpoint, or its original one once the node has left the cluster.
+// EndpointSource returns a function that returns a node's current endpoint, or its original one
+// once the node has left the cluster.
 func (ms *Members) EndpointSource(name string) (func() kv.Endpoint, bool) {
 	first, ok := ms.Endpoint(name)
 	return func() kv.Endpoint {
@@ -283,8 +289,8 @@ func (ms *Members) EndpointSource(name string) (func() kv.Endpoint, bool) {
 	}, ok
 }
 
-// RecordFailover marks the nodes as failed over, and records the failover so that it can be resumed. also is nil, or makes another change
-// in the same write.
+// RecordFailover marks the nodes as failed over, and records the failover so that it can be
+// resumed. also is nil, or makes another change in the same write.
 func (ms *Members) RecordFailover(ctx context.Context, request cluster.FailoverRequest, also func(*Healing)) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		if also != nil {
@@ -328,7 +334,8 @@ func (ms *Members) MayDiscard(nodes []string) bool {
 	return slices.ContainsFunc(nodes, func(name string) bool { m, _ := ms.Member(name); return m.DiscardDiverged })
 }
 
-// EndDiscard withdraws the permission to delete diverged copies, for the buckets that a rebalance has completed. others lists the remaining buckets.
+// EndDiscard withdraws the permission to delete diverged copies, for the buckets that a rebalance
+// has completed. others lists the remaining buckets.
 func (ms *Members) EndDiscard(ctx context.Context, nodes, buckets, others []string) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		for i, m := range doc.Members {
@@ -340,7 +347,9 @@ func (ms *Members) EndDiscard(ctx context.Context, nodes, buckets, others []stri
 					doc.Discarded = append(slices.Clone(doc.Discarded), at)
 				}
 			}
-			if !slices.ContainsFunc(others, func(bucket string) bool { return !slices.Contains(doc.Discarded, discarded{bucket, m.Name}) }) {
+			if !slices.ContainsFunc(others, func(bucket string) bool {
+				return !slices.Contains(doc.Discarded, discarded{bucket, m.Name})
+			}) {
 				doc.Discard(i, false)
 			}
 		}
@@ -348,7 +357,8 @@ func (ms *Members) EndDiscard(ctx context.Context, nodes, buckets, others []stri
 	})
 }
 
-// WithdrawDiscard withdraws the permission for all buckets, because the copies have changed since it was given.
+// WithdrawDiscard withdraws the permission for all buckets, because the copies have changed since
+// it was given.
 func (ms *Members) WithdrawDiscard(ctx context.Context, nodes []string) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		for i, m := range doc.Members {
@@ -377,7 +387,8 @@ func (ms *Members) Discarding(ctx context.Context, bucket string) (nodes []strin
 	return nodes, err
 }
 
-// Load merges the members of the store and of the configuration. Failed-over members stay failed over.
+// Load merges the members of the store and of the configuration. Failed-over members
+// stay failed over.
 func (ms *Members) Load(ctx context.Context, buckets *store.Buckets) error {
 	docs, err := buckets.List(ctx)
 	if err != nil {
@@ -427,8 +438,8 @@ func (ms *Members) Load(ctx context.Context, buckets *store.Buckets) error {
 	return err
 }
 
-// AnnounceMoves gives the maps new revisions if nodes have new addresses, because clients ignore a map with a revision that they
-// already have.
+// AnnounceMoves gives the maps new revisions if nodes have new addresses, because clients ignore a
+// map with a revision that they already have.
 func (ms *Members) AnnounceMoves(ctx context.Context, buckets *store.Buckets) error {
 	doc, _, err := ms.Read(ctx)
 	if err != nil || len(doc.Moved) == 0 {
@@ -455,8 +466,8 @@ func (ms *Members) AnnounceMoves(ctx context.Context, buckets *store.Buckets) er
 // ErrNoNodes means that the cluster has no nodes.
 var ErrNoNodes = errors.New("rebalance: Config.Nodes is empty, and the store knows no nodes")
 
-// CheckNewName refuses names with blanks or invisible characters. Names are part of connection names, and engines split requests about
-// connections at blanks. Older stores may have such nodes.
+// CheckNewName refuses names with blanks or invisible characters. Names are part of connection
+// names, and engines split requests about connections at blanks. Older stores may have such nodes.
 func CheckNewName(name string) error {
 	switch {
 	case strings.ContainsFunc(name, unicode.IsSpace):

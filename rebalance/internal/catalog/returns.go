@@ -12,8 +12,9 @@ import (
 // AutomaticFailover is the origin of automatic failovers and rebuilds.
 const AutomaticFailover = "automatic failover"
 
-// PendingReturn is a node that was failed over automatically, and that no operator's command has touched since. If the node is an active member, it has
-// been added back automatically, and its rebalance is still to be completed.
+// PendingReturn is a node that was failed over automatically, and that no operator's command has
+// touched since. If the node is an active member, it has been added back automatically, and its
+// rebalance is still to be completed.
 type PendingReturn struct {
 	Node string `json:"node"`
 	// Since is the time of the failover, and identifies it.
@@ -26,13 +27,16 @@ type PendingReturn struct {
 	Without []string `json:"without,omitempty"`
 	// Emptied lists the ephemeral buckets whose copies on the node were proved gone.
 	Emptied []string `json:"emptied,omitempty"`
-	// AwaitsRebuild means that the node may not stop the rebuild: it has done so once, or lacks the data.
+	// AwaitsRebuild means that the node may not stop the rebuild: it has done so once,
+	// or lacks the data.
 	AwaitsRebuild bool `json:"awaits_rebuild,omitempty"`
-	// Known has the times of the losses and saved changes that were on record before the failover. They only serve as identifiers.
+	// Known has the times of the losses and saved changes that were on record before the failover.
+	// They only serve as identifiers.
 	Known []time.Time `json:"known,omitempty"`
 }
 
-// Precedes reports whether the failover came before the loss or the saved changes dated at. Times aren't compared by order, because clocks may differ.
+// Precedes reports whether the failover came before the loss or the saved changes dated at. Times
+// aren't compared by order, because clocks may differ.
 func (p PendingReturn) Precedes(at time.Time) bool { return !slices.ContainsFunc(p.Known, at.Equal) }
 
 // pastFailover is an automatic failover or a crash of a node.
@@ -84,15 +88,16 @@ func (h *Healing) Return(node string) PendingReturn {
 	return PendingReturn{}
 }
 
-// EndReturn ends a node's pending return, if there is one. From then on, only an operator brings the node back.
+// EndReturn ends a node's pending return, if there is one. From then on, only an operator brings
+// the node back.
 func (h *Healing) EndReturn(node string) {
 	if h.Expects(node) {
 		h.Returns = slices.DeleteFunc(slices.Clone(h.Returns), func(r PendingReturn) bool { return r.Node == node })
 	}
 }
 
-// CancelReturn ends a node's pending return after an operator's command, unless one of the buckets is
-// waiting for the node. The return is the only record of that.
+// CancelReturn ends a node's pending return after an operator's command, unless one of the buckets
+// is waiting for the node. The return is the only record of that.
 func (d *ClusterDocument) CancelReturn(node string, buckets ...store.BucketDoc) {
 	waits := func(doc store.BucketDoc) bool { return d.Healing.AwaitedBy(doc, []string{node}) != nil }
 	if i := d.index(node); i < 0 || d.Members[i].Membership == cluster.Active || !slices.ContainsFunc(buckets, waits) {
@@ -100,15 +105,16 @@ func (d *ClusterDocument) CancelReturn(node string, buckets ...store.BucketDoc) 
 	}
 }
 
-// AddReturnStep adds a step to the last incident in which a node was failed over, unless that is its last step already.
+// AddReturnStep adds a step to the last incident in which a node was failed over, unless that is
+// its last step already.
 func (h *Healing) AddReturnStep(node string, at time.Time, text string) {
 	if i, steps := h.lastFailover(node); steps != nil && steps[len(steps)-1].Text != text {
 		h.AddStep(i, at, text)
 	}
 }
 
-// SortReturn sorts the incident's steps since a node came back, because some are only recorded when it is added back. No step is moved before the
-// failover.
+// SortReturn sorts the incident's steps since a node came back, because some are only recorded when
+// it is added back. No step is moved before the failover.
 func (h *Healing) SortReturn(node string, back, now time.Time) {
 	i, steps := h.lastFailover(node)
 	for last, step := range slices.Backward(steps) {

@@ -18,9 +18,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A store may apply a write although the call fails, for example because its context ends during the
-// commit. The manager's parts take an error to mean that nothing was written, and this file makes
-// that true:
+// A store may apply a write although the call fails, for example because its context ends during
+// the commit. The manager's parts take an error to mean that nothing was written, and this file
+// makes that true:
 //
 //   - Reads don't see a write unless it has succeeded. They never wait for one.
 //   - A write with an unknown outcome is settled before any other is sent. The old value is written
@@ -32,8 +32,8 @@ import (
 //
 // A manager that dies in between leaves either value, as it does if it dies during the write.
 
-// SettlingStore is a store whose failed writes have no effect. Its watches may still report them, so
-// read the key after each change.
+// SettlingStore is a store whose failed writes have no effect. Its watches may still report them,
+// so read the key after each change.
 type SettlingStore interface {
 	store.Store
 	// Settle settles all writes with an unknown outcome.
@@ -110,8 +110,8 @@ func (a attempt) hasWritten(e store.Entry) bool {
 
 func isSameValue(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }
 
-// isRefusal reports whether a failed write needs no settling. After a FileError, the stores in a file
-// and in etcd have either written nothing, or accept no more writes.
+// isRefusal reports whether a failed write needs no settling. After a FileError, the stores in a
+// file and in etcd have either written nothing, or accept no more writes.
 func isRefusal(err error) bool {
 	return isMismatch(err) || errors.Is(err, store.ErrTooLarge) || errors.Is(err, store.ErrClosed) || errors.As(err, new(*store.FileError))
 }

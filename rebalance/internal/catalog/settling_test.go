@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// faultyStore lets a test decide whether and when each write is applied, and which result its caller gets.
+// faultyStore lets a test decide whether and when each write is applied, and which result its
+// caller gets.
 type faultyStore struct {
 	store.Store
 	fault func(value []byte, apply func() error) error
@@ -61,7 +62,8 @@ func TestTheSettlingStoreMeetsTheStoreContract(t *testing.T) {
 	storetest.Run(t, func(*testing.T) store.Store { return Settling(store.NewMemory()) })
 }
 
-// Any write may be refused, lose its answer, or arrive just before the next one, also while settling.
+// Any write may be refused, lose its answer, or arrive just before the next one, also while
+// settling.
 func TestOnlyWritesThatSucceedHaveAnEffect(t *testing.T) {
 	ctx, random := t.Context(), rand.New(rand.NewPCG(seeds.First(), 0))
 	raw, s := newFaultyStore()

@@ -1,5 +1,5 @@
-// Package compaction makes KV nodes compact their vbucket files, except while a vbucket moves. Engines append every change, and most never
-// compact on their own.
+// Package compaction makes KV nodes compact their vbucket files, except while a vbucket moves.
+// Engines append every change, and most never compact on their own.
 package compaction
 
 import (
@@ -24,9 +24,11 @@ import (
 const (
 	// Interval is the time between two checks of the files.
 	Interval = time.Minute
-	// compactTimeout is how long a compaction may go without progress. It may have to wait for those of other buckets.
+	// compactTimeout is how long a compaction may go without progress. It may have to wait for
+	// those of other buckets.
 	compactTimeout = 30 * time.Minute
-	// listTimeout is how long a node may take to list its files. Its progress can't be distinguished from the reads of clients, so it needs a fixed timeout.
+	// listTimeout is how long a node may take to list its files. Its progress can't be
+	// distinguished from the reads of clients, so it needs a fixed timeout.
 	listTimeout = 10 * time.Minute
 )
 
@@ -36,12 +38,15 @@ type Options struct {
 	Send    enginecmd.Send
 	// Limit is how long a node may go without reading from its disk while it lists its files.
 	Limit time.Duration
-	// Default returns the current defaults for all buckets: whether compaction is disabled here, the percentage of a file that must be
-	// unused before it is compacted, and how many files a node compacts at once.
+	// Default returns the current defaults for all buckets: whether compaction is disabled here,
+	// the percentage of a file that must be unused before it is compacted, and how many files a
+	// node compacts at once.
 	Default func() (disabled bool, threshold, perNode int)
-	// Settings returns a bucket's own settings: whether compaction is disabled, and the threshold, 0 for the default.
+	// Settings returns a bucket's own settings: whether compaction is disabled, and the threshold,
+	// 0 for the default.
 	Settings func(ctx context.Context, bucket string) (disabled bool, threshold int)
-	// TombstoneAge returns how long a bucket keeps tombstones. Copies that were offline for longer are rebuilt.
+	// TombstoneAge returns how long a bucket keeps tombstones. Copies that were offline for longer
+	// are rebuilt.
 	TombstoneAge func(ctx context.Context, bucket string) (time.Duration, error)
 	// FreeDisk returns the free space for the files of a bucket on a node, or nil if it is unknown.
 	FreeDisk func(node, bucket string) *uint64
@@ -53,7 +58,8 @@ type Options struct {
 // Result is the result for a bucket on a node.
 type Result struct {
 	Bucket, Node string
-	// Files is the number of compacted files, Before and After their total size in bytes. Failed is the number of files that could not be compacted.
+	// Files is the number of compacted files, Before and After their total size in bytes. Failed is
+	// the number of files that could not be compacted.
 	Files, Failed int
 	Before, After uint64
 }
@@ -71,7 +77,8 @@ const processName = "compactor"
 
 // Child describes the process.
 func (c *Compactor) Child() supervisor.ChildSpec {
-	return supervisor.Worker(processName, func() actors.Process { return newProcess(c) }, actors.WithName(processName), actors.WithKind(processName))
+	return supervisor.Worker(processName, func() actors.Process { return newProcess(c) },
+		actors.WithName(processName), actors.WithKind(processName))
 }
 
 // process carries out the decisions of its [machine].
@@ -204,7 +211,8 @@ func (p *process) report(sum *outcome) {
 	p.Compacted(sum.Result)
 }
 
-// findFiles asks all servers of all buckets for their files. Those that don't answer are asked again next time.
+// findFiles asks all servers of all buckets for their files. Those that don't answer are asked
+// again next time.
 func (p *process) findFiles(ctx context.Context, before purges) filesListed {
 	docs, err := p.Buckets.List(ctx)
 	if err != nil {
@@ -261,7 +269,9 @@ func (p *process) compact(ctx context.Context, f compactFile, purges purges) end
 		return e
 	}
 	e.err = stall.Limit{After: compactTimeout}.Run(ctx, p.counters(f.bucketOnNode, "ep_io_compaction_"), func(ctx context.Context) error {
-		result, err := enginecmd.Ask(ctx, p.Send, 0, f.Node, f.Bucket, enginecmd.Compact{VB: f.VB, Purge: purges.before(doc, age, time.Now())})
+		result, err := enginecmd.Ask(ctx, p.Send, 0, f.Node, f.Bucket, enginecmd.Compact{
+			VB: f.VB, Purge: purges.before(doc, age, time.Now()),
+		})
 		e.before, e.after = result.Before, result.After
 		return err
 	})
@@ -282,8 +292,9 @@ type vbucket struct {
 	vb     uint16
 }
 
-// Hold keeps compactions of a vbucket from starting until ctx ends. They would compete with its move for the disk, and rewrite a file that may be
-// about to be deleted. A compaction that has already started continues: engines allow that.
+// Hold keeps compactions of a vbucket from starting until ctx ends. They would compete with its
+// move for the disk, and rewrite a file that may be about to be deleted. A compaction that has
+// already started continues: engines allow that.
 func (c *Compactor) Hold(ctx context.Context, bucket string, vb uint16) {
 	at := vbucket{bucket, vb}
 	c.holds.add(at, 1)

@@ -16,7 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// slowEngine takes some time for every command but statistics. Its disk works for a while, and then hangs.
+// slowEngine takes some time for every command but statistics. Its disk works for a
+// while, and then hangs.
 type slowEngine struct {
 	takes, works time.Duration
 	err          error
@@ -28,7 +29,9 @@ type slowEngine struct {
 func (e *slowEngine) send(ctx context.Context, _, _ string, o enginecmd.Order) error {
 	if stats, ok := o.Answer.(*[]enginecmd.Stat); ok {
 		bytes := min(time.Since(e.began), e.works).String()
-		*stats = []enginecmd.Stat{{"ep_io_compaction_write_bytes", bytes}, {"ep_io_total_read_bytes", bytes}, {"uptime", time.Now().String()}}
+		*stats = []enginecmd.Stat{
+			{"ep_io_compaction_write_bytes", bytes}, {"ep_io_total_read_bytes", bytes}, {"uptime", time.Now().String()},
+		}
 		return nil
 	}
 	if c, ok := o.Command.(enginecmd.Compact); ok {

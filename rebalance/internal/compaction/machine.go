@@ -7,7 +7,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// machine decides which files are compacted, and when: those with the most unused space first, and a few at a time per node.
+// machine decides which files are compacted, and when: those with the most unused space first, and
+// a few at a time per node.
 type machine struct {
 	// threshold is the percentage of a file that must be unused, perNode the limit per node.
 	threshold, perNode int
@@ -41,7 +42,8 @@ const minFileSize = 128 << 10
 type effect interface{ isEffect() }
 
 type (
-	// compactFile makes a node compact a file. The result is reported to machine.handleCompactionEnd.
+	// compactFile makes a node compact a file. The result is reported to
+	// machine.handleCompactionEnd.
 	compactFile struct {
 		bucketOnNode
 		VB uint16
@@ -65,13 +67,15 @@ func isFragmented(f kv.FileSize, threshold int) bool {
 	return f.File >= minFileSize && f.Data < f.File && (f.File-f.Data)*100 >= f.File*uint64(threshold)
 }
 
-// roomFor is the disk space that the compaction of a file needs: its live data is copied, and clients keep writing meanwhile.
+// roomFor is the disk space that the compaction of a file needs: its live data is copied, and
+// clients keep writing meanwhile.
 func roomFor(f kv.FileSize) uint64 { return 2 * f.Data }
 
 // isIdle reports whether a place has no wave.
 func (m *machine) isIdle(at bucketOnNode) bool { return m.waves[at] == nil }
 
-// handleFilesListed starts a wave for the files of an idle place. threshold is the bucket's own, or 0.
+// handleFilesListed starts a wave for the files of an idle place. threshold is the
+// bucket's own, or 0.
 func (m *machine) handleFilesListed(at bucketOnNode, files map[uint16]kv.FileSize, threshold int) []effect {
 	if !m.isIdle(at) {
 		return nil

@@ -25,7 +25,9 @@ func compactionOf(bucket, node string, vbs ...uint16) (effects []effect) {
 func TestFragmentedFilesAreCompactedAFewAtATimeTheWorstFirst(t *testing.T) {
 	m := newMachine(30, 2)
 	at := bucketOnNode{"orders", "n0"}
-	files := map[uint16]kv.FileSize{0: file(29), 1: file(30), 2: file(90), 3: file(50), 4: {File: 1000, Data: 1}, 5: {File: 5 * mib, Data: 6 * mib}}
+	files := map[uint16]kv.FileSize{
+		0: file(29), 1: file(30), 2: file(90), 3: file(50), 4: {File: 1000, Data: 1}, 5: {File: 5 * mib, Data: 6 * mib},
+	}
 	assert.Equal(t, compactionOf("orders", "n0", 2, 3), m.handleFilesListed(at, files, 0))
 	assert.Empty(t, m.handleFilesListed(at, files, 0), "a wave is running")
 	assert.Empty(t, m.handleFilesListed(bucketOnNode{"users", "n0"}, files, 0), "the limit is per node")
@@ -44,7 +46,8 @@ func TestFragmentedFilesAreCompactedAFewAtATimeTheWorstFirst(t *testing.T) {
 	assert.True(t, m.isIdle(at))
 }
 
-// A node that refuses is not asked about a thousand files in a row, and one file that cannot be compacted doesn't block the others.
+// A node that refuses is not asked about a thousand files in a row, and one file that cannot be
+// compacted doesn't block the others.
 func TestAFailedCompactionIsRetriedInALaterWave(t *testing.T) {
 	m := newMachine(30, 1)
 	at := bucketOnNode{"orders", "n0"}

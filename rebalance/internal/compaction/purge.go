@@ -8,17 +8,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// longestRebalance is how long a target holds the purge back. An interrupted rebalance may leave it for ever.
+// longestRebalance is how long a target holds the purge back. An interrupted rebalance may leave it
+// for ever.
 const longestRebalance = 3 * 24 * time.Hour
 
-// purgeNothing is a time before all tombstones. It can't be 0, for which an engine uses its own default.
+// purgeNothing is a time before all tombstones. It can't be 0, for which an engine uses
+// its own default.
 var purgeNothing = time.Unix(1, 0)
 
-// A stream that resumes below a purged tombstone rolls back to zero, and a copy that is being built resumes among the oldest changes. So nothing is
-// purged during a rebalance, and after a rebalance or failover the purge doesn't advance for as long as tombstones last.
+// A stream that resumes below a purged tombstone rolls back to zero, and a copy that is being built
+// resumes among the oldest changes. So nothing is purged during a rebalance, and after a rebalance
+// or failover the purge doesn't advance for as long as tombstones last.
 
-// purges has the last change of each bucket's map, by name. A manager doesn't know what happened before its start, so that counts as a change. The
-// map is never modified, so that goroutines can share it.
+// purges has the last change of each bucket's map, by name. A manager doesn't know what happened
+// before its start, so that counts as a change. The map is never modified, so that goroutines can
+// share it.
 type purges map[string]mapChange
 
 type mapChange struct {
@@ -32,7 +36,8 @@ func (p purges) after(docs []store.BucketDoc, now time.Time) purges {
 	next := purges{}
 	for _, doc := range docs {
 		last, known := p[doc.Name]
-		if rebalancing := doc.Target != nil; !known || rebalancing != last.rebalancing || !slices.EqualFunc(last.to, doc.Map, vbmap.Chain.Equal) {
+		if rebalancing := doc.Target != nil; !known || rebalancing != last.rebalancing ||
+			!slices.EqualFunc(last.to, doc.Map, vbmap.Chain.Equal) {
 			last = mapChange{doc.Map, rebalancing, now}
 		}
 		next[doc.Name] = last
@@ -40,7 +45,8 @@ func (p purges) after(docs []store.BucketDoc, now time.Time) purges {
 	return next
 }
 
-// before returns the time before which a bucket's tombstones may be purged. age is how long they last.
+// before returns the time before which a bucket's tombstones may be purged. age is how
+// long they last.
 func (p purges) before(doc store.BucketDoc, age time.Duration, now time.Time) time.Time {
 	changed := p.after([]store.BucketDoc{doc}, now)[doc.Name].at
 	switch {

@@ -11,12 +11,14 @@ import (
 const (
 	// Interval is the time between two checks.
 	Interval = 200 * time.Millisecond
-	// settledFor is long enough to rule out stale status: a killed standby is still listed for 5 s, and the copies must have been polled twice.
+	// settledFor is long enough to rule out stale status: a killed standby is still listed for 5 s,
+	// and the copies must have been polled twice.
 	settledFor = 6 * time.Second
 )
 
-// Await calls check until it finds nothing unmet, and if settled is set, until it has found nothing for 6 s. An error from check ends the wait. If ctx
-// ends first, the error is a *[cluster.UnmetError].
+// Await calls check until it finds nothing unmet, and if settled is set, until it has found nothing
+// for 6 s. An error from check ends the wait. If ctx ends first, the error is a
+// *[cluster.UnmetError].
 func Await(ctx context.Context, settled bool, check func(context.Context) ([]cluster.Unmet, error)) error {
 	ticker := time.NewTicker(Interval)
 	defer ticker.Stop()
@@ -29,7 +31,9 @@ func Await(ctx context.Context, settled bool, check func(context.Context) ([]clu
 		case len(unmet) > 0:
 			last, troubled = unmet, time.Now()
 		case settled && time.Since(troubled) < settledFor:
-			last = []cluster.Unmet{{Condition: cluster.Settled, Reason: fmt.Sprintf("the cluster has been stable for less than %v", settledFor)}}
+			last = []cluster.Unmet{
+				{Condition: cluster.Settled, Reason: fmt.Sprintf("the cluster has been stable for less than %v", settledFor)},
+			}
 		default:
 			return nil
 		}

@@ -1,4 +1,5 @@
-// Package conditions decides from a cluster's status whether it is healthy, balanced or settled, and waits for that. The library and the command share it.
+// Package conditions decides from a cluster's status whether it is healthy, balanced or settled,
+// and waits for that. The library and the command share it.
 package conditions
 
 import (
@@ -42,7 +43,8 @@ func ofBucket(c cluster.Condition, bucket string, vbuckets int, format string, a
 	return cluster.Unmet{Condition: c, Bucket: bucket, VBuckets: vbuckets, Reason: bucket + fmt.Sprintf(format, args...)}
 }
 
-// unsettled lists the reasons that only concern Settled. Health and balance ignore nodes that are out of the map.
+// unsettled lists the reasons that only concern Settled. Health and balance ignore nodes that are
+// out of the map.
 func unsettled(s cluster.Status) (unmet []cluster.Unmet) {
 	for _, m := range s.Members {
 		if m.Membership != cluster.Active {
@@ -135,7 +137,8 @@ func unhealthyNode(s cluster.Status, name string) []cluster.Unmet {
 	return []cluster.Unmet{ofNode(name, "%s: its agent is not connected: %s", name, n.Agent.Reason)}
 }
 
-// unhealthyCopies describes any problem with a bucket, apart from missing actives. nodes is the number of active members.
+// unhealthyCopies describes any problem with a bucket, apart from missing actives. nodes is the
+// number of active members.
 func unhealthyCopies(b cluster.BucketStatus, nodes int) (unmet []cluster.Unmet) {
 	add := func(vbuckets int, format string, args ...any) {
 		unmet = append(unmet, ofBucket(cluster.Healthy, b.Name, vbuckets, format, args...))
@@ -145,7 +148,8 @@ func unhealthyCopies(b cluster.BucketStatus, nodes int) (unmet []cluster.Unmet) 
 	case b.Replicas < nodes:
 		add(n, ": %d vbuckets have too few replicas", n)
 	default: // neither waiting nor another rebalance would help
-		add(n, ": %d vbuckets have too few replicas: %s need %s, and there are %d", n, count(b.Replicas, "replica"), count(b.Replicas+1, "active node"), nodes)
+		add(n, ": %d vbuckets have too few replicas: %s need %s, and there are %d",
+			n, count(b.Replicas, "replica"), count(b.Replicas+1, "active node"), nodes)
 	}
 	if n := b.Map.NotDurable; n > 0 {
 		add(n, ": %s cannot accept %s, because too few copies are up", count(n, "vbucket"), DurableWrites(b))
@@ -188,7 +192,8 @@ func Unserving(s cluster.Status, b cluster.BucketStatus) []cluster.Unmet {
 	return nil
 }
 
-// Unreachable counts the vbuckets of a bucket whose active is on a node that does not run, or is dead.
+// Unreachable counts the vbuckets of a bucket whose active is on a node that does not
+// run, or is dead.
 func Unreachable(s cluster.Status, b cluster.BucketStatus) (vbuckets int) {
 	for _, n := range s.Nodes {
 		if n.Gone() {

@@ -1,8 +1,10 @@
-// Package diverged saves the changes that only one copy of a vbucket has, before that copy is deleted.
+// Package diverged saves the changes that only one copy of a vbucket has, before that
+// copy is deleted.
 //
-// A dead copy can't be streamed, so it is made a replica while it is read, and stays one if the save is interrupted. But a replica
-// is assumed to hold only changes from an active, so it could be deleted unsaved, or be promoted. To prevent that, the copy is
-// first marked in the store, and a marked copy counts as dead.
+// A dead copy can't be streamed, so it is made a replica while it is read, and stays one if the
+// save is interrupted. But a replica is assumed to hold only changes from an active, so it could be
+// deleted unsaved, or be promoted. To prevent that, the copy is first marked in the store, and a
+// marked copy counts as dead.
 package diverged
 
 import (
@@ -20,14 +22,16 @@ import (
 type Saver interface {
 	Marks(ctx context.Context, bucket string) ([]Mark, error)
 	KeepMarks(ctx context.Context, bucket string, marks []Mark) error
-	// Save returns once the changes are on disk. If saving isn't set up, it returns [ErrCannotSave], even when called without tails.
+	// Save returns once the changes are on disk. If saving isn't set up, it returns
+	// [ErrCannotSave], even when called without tails.
 	Save(ctx context.Context, node string, what workercmd.Save) error
 }
 
 // ErrCannotSave means that a node's changes can't be saved until its setup changes.
 var ErrCannotSave = errors.New("saving is not set up")
 
-// Mark is a diverged copy whose changes are being saved, or have been. It only applies while the copy's high seqno is High.
+// Mark is a diverged copy whose changes are being saved, or have been. It only applies while the
+// copy's high seqno is High.
 type Mark struct {
 	Node string `json:"node"`
 	workercmd.Tail
@@ -35,7 +39,8 @@ type Mark struct {
 	Saved bool   `json:"saved,omitempty"`
 }
 
-// CountAsDead sets the state of marked copies to dead in answers. If the marks can't be read, it does so for every replica outside its chain.
+// CountAsDead sets the state of marked copies to dead in answers. If the marks can't be read, it
+// does so for every replica outside its chain.
 func CountAsDead(ctx context.Context, s Saver, doc store.BucketDoc, answers map[string]workercmd.Copies) (err error) {
 	var marks []Mark
 	read := false
@@ -50,7 +55,8 @@ func CountAsDead(ctx context.Context, s Saver, doc store.BucketDoc, answers map[
 				marks, err = s.Marks(ctx, doc.Name)
 				read = true
 			}
-			if err != nil || slices.ContainsFunc(marks, func(m Mark) bool { return m.VB == vb && m.Node == node && m.High == vbCopy.HighSeqno }) {
+			if err != nil ||
+				slices.ContainsFunc(marks, func(m Mark) bool { return m.VB == vb && m.Node == node && m.High == vbCopy.HighSeqno }) {
 				vbCopy.State = mcbp.VBucketDead
 				answer.Copies[vb] = vbCopy
 			}
@@ -67,7 +73,8 @@ type Node struct {
 	SetState func(ctx context.Context, tails []workercmd.Tail, state mcbp.VBucketState) error
 }
 
-// Save saves the tails that haven't been saved yet, and reports whether there were any. If it returns no error, all tails are on disk.
+// Save saves the tails that haven't been saved yet, and reports whether there were any. If it
+// returns no error, all tails are on disk.
 func Save(ctx context.Context, s Saver, doc store.BucketDoc, node Node, tails []workercmd.Tail) (saved bool, err error) {
 	all, err := s.Marks(ctx, doc.Name)
 	if err != nil {
@@ -89,7 +96,8 @@ func Save(ctx context.Context, s Saver, doc store.BucketDoc, node Node, tails []
 		for _, t := range tails {
 			own[t.VB] = Mark{Node: node.Name, Tail: t, High: node.Copies[t.VB].HighSeqno, Saved: saved}
 		}
-		return s.KeepMarks(ctx, doc.Name, append(except(all, node.Name), slices.SortedFunc(maps.Values(own), func(a, b Mark) int { return int(a.VB) - int(b.VB) })...))
+		return s.KeepMarks(ctx, doc.Name,
+			append(except(all, node.Name), slices.SortedFunc(maps.Values(own), func(a, b Mark) int { return int(a.VB) - int(b.VB) })...))
 	}
 	what := workercmd.Save{Bucket: doc.Name, UUID: doc.UUID, VBuckets: doc.VBuckets}
 	if err := s.Save(ctx, node.Name, what); err != nil { // a call without tails only checks that saving is set up

@@ -45,7 +45,8 @@ func (c Publish) Do(ctx context.Context, at Engine) (none None, err error) {
 	return none, to.SetClusterConfig(ctx, c.Bucket, c.Epoch, c.Revision, c.Config)
 }
 
-// OldMapError means that the engine already has a newer map. Engines themselves would accept the older one.
+// OldMapError means that the engine already has a newer map. Engines themselves would accept the
+// older one.
 type OldMapError struct {
 	Bucket string
 	// Epoch and Revision are the version of the map that was refused.
@@ -76,8 +77,8 @@ func (c Publish) compare(ctx context.Context, at Engine) error {
 	return nil
 }
 
-// versionOf returns the version of a map, 0 if it has none. It reads only the start, where the version is, because parsing the whole map
-// for each move would be slow.
+// versionOf returns the version of a map, 0 if it has none. It reads only the start, where the
+// version is, because parsing the whole map for each move would be slow.
 func versionOf(text []byte) (epoch, revision int64) {
 	missing := map[string]any{"revEpoch": &epoch, "rev": &revision}
 	fields := json.NewDecoder(bytes.NewReader(text))

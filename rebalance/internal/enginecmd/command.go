@@ -1,4 +1,5 @@
-// Package enginecmd defines the commands for a node's KV engine and executes them, either in the manager or in the node's agent.
+// Package enginecmd defines the commands for a node's KV engine and executes them, either in the
+// manager or in the node's agent.
 package enginecmd
 
 import (
@@ -12,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
-// Command is a request to an engine, as plain data that can be encoded as JSON. R is the type of its answer.
+// Command is a request to an engine, as plain data that can be encoded as JSON. R is the type of
+// its answer.
 type Command[R any] interface {
 	// Do executes the command on the engine.
 	Do(ctx context.Context, at Engine) (R, error)
@@ -23,8 +25,8 @@ type Engine struct {
 	engineconn.KV
 	// Server returns a connection without a selected bucket, to create and delete buckets.
 	Server func() (engineconn.KV, error)
-	// Publishing serialises changes to the maps that the engine gives clients, so that an older map never replaces a newer one. It is nil if only one
-	// manager can publish maps.
+	// Publishing serialises changes to the maps that the engine gives clients, so that an older map
+	// never replaces a newer one. It is nil if only one manager can publish maps.
 	Publishing *KeyedLock
 	// Meter is nil unless the command runs on the engine's machine.
 	Meter *hoststat.Meter
@@ -35,7 +37,8 @@ type Order struct {
 	// Name identifies the command to agents. Answer is a pointer that receives the answer.
 	Name            string
 	Command, Answer any
-	// Exclusive means that the command waits for the previous such command on the bucket, even if that one's caller has gone.
+	// Exclusive means that the command waits for the previous such command on the bucket, even if
+	// that one's caller has gone.
 	Exclusive bool
 	// Do executes the command in this process.
 	Do func(ctx context.Context, at Engine) error
@@ -44,7 +47,8 @@ type Order struct {
 // Send sends a command to a node's engine and waits for the answer. Errors keep their types.
 type Send func(ctx context.Context, node, bucket string, o Order) error
 
-// Ask runs a command on a node. A limit of 0 means no timeout. Ask does not queue behind other commands for the node.
+// Ask runs a command on a node. A limit of 0 means no timeout. Ask does not queue behind other
+// commands for the node.
 func Ask[R any](ctx context.Context, send Send, limit time.Duration, node, bucket string, c Command[R]) (answer R, err error) {
 	if limit > 0 {
 		var cancel context.CancelFunc
@@ -89,14 +93,15 @@ type effect int
 const (
 	reads effect = iota
 	changes
-	// replacesBucket is for commands that create, empty or delete a whole bucket. They run one at a time, because one may still be running after its
-	// sender has gone.
+	// replacesBucket is for commands that create, empty or delete a whole bucket. They run one at a
+	// time, because one may still be running after its sender has gone.
 	replacesBucket
 )
 
 func kind[C Command[R], R any](name string, e effect) Kind {
 	return Kind{
-		Name: "command/" + name, Changes: e != reads, Exclusive: e == replacesBucket, of: reflect.TypeFor[C](), answer: reflect.TypeFor[R](),
+		Name: "command/" + name, Changes: e != reads, Exclusive: e == replacesBucket,
+		of: reflect.TypeFor[C](), answer: reflect.TypeFor[R](),
 		Read: func(text json.RawMessage) (func(context.Context, Engine) (any, error), error) {
 			var c C
 			err := json.Unmarshal(text, &c)

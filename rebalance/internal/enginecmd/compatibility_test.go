@@ -11,7 +11,8 @@ import (
 func TestCommandsOfOlderReleasesCanBeDecoded(t *testing.T) {
 	var messages []wiretest.Message
 	for _, k := range Kinds {
-		messages = append(messages, wiretest.Of(k.Name, reflect.Zero(k.of).Interface()), wiretest.Of(k.Name+"/answer", reflect.Zero(k.answer).Interface()))
+		messages = append(messages, wiretest.Of(k.Name, reflect.Zero(k.of).Interface()),
+			wiretest.Of(k.Name+"/answer", reflect.Zero(k.answer).Interface()))
 	}
 	wiretest.Check(t, "../../testdata/protocol/1/commands.txt", messages)
 }

@@ -17,8 +17,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// Create creates the bucket unless it exists. It does not admit clients: the vbuckets have their states from disk, so some may be active
-// although another node has taken over. [CreateBucket] waits until the bucket can be used.
+// Create creates the bucket unless it exists. It does not admit clients: the vbuckets have their
+// states from disk, so some may be active although another node has taken over. [CreateBucket]
+// waits until the bucket can be used.
 type Create struct {
 	Bucket string `json:"bucket"`
 	Config string `json:"config"`
@@ -30,9 +31,11 @@ type Created struct {
 	Found bool `json:"found,omitempty"`
 	// Loading means that the bucket is still being read from disk.
 	Loading bool `json:"loading,omitempty"`
-	// State is set if the bucket cannot be used. It is the engine's name for the bucket's state, such as paused.
+	// State is set if the bucket cannot be used. It is the engine's name for the bucket's state,
+	// such as paused.
 	State string `json:"state,omitempty"`
-	// VBuckets is the maximum number of vbuckets of an existing bucket, 0 if the engine doesn't say. Map is its last published map.
+	// VBuckets is the maximum number of vbuckets of an existing bucket, 0 if the engine doesn't
+	// say. Map is its last published map.
 	VBuckets int    `json:"vbuckets,omitempty"`
 	Map      []byte `json:"map,omitempty"`
 }
@@ -40,11 +43,13 @@ type Created struct {
 const (
 	// createInterval is the time between two attempts to create or select a bucket.
 	createInterval = 50 * time.Millisecond
-	// createTimeout limits how long one command keeps trying, because the bucket may no longer be wanted.
+	// createTimeout limits how long one command keeps trying, because the bucket may no
+	// longer be wanted.
 	createTimeout = time.Second
 )
 
-// CreateBucket creates a bucket on a node unless it exists, and returns when it has been loaded from disk.
+// CreateBucket creates a bucket on a node unless it exists, and returns when it has been loaded
+// from disk.
 func CreateBucket(ctx context.Context, send Send, node string, c Create) (created Created, err error) {
 	var last error
 	for answered, found := false, false; ; {
@@ -101,7 +106,8 @@ func (c Create) Do(ctx context.Context, at Engine) (created Created, err error) 
 	return created, err
 }
 
-// whyNotStored returns the reason for a failed creation. Engines leave it out of their answer, and print it a moment later.
+// whyNotStored returns the reason for a failed creation. Engines leave it out of their answer, and
+// print it a moment later.
 func (c Create) whyNotStored(ctx context.Context, meter *hoststat.Meter, began time.Time) string {
 	ctx, cancel := context.WithTimeout(ctx, createTimeout)
 	defer cancel()
@@ -136,7 +142,8 @@ func (c *Created) read(ctx context.Context, at Engine) error {
 	return err
 }
 
-// retryTemporary retries f while it fails temporarily, because the bucket is being created, deleted or loaded.
+// retryTemporary retries f while it fails temporarily, because the bucket is being created, deleted
+// or loaded.
 func retryTemporary(ctx context.Context, until time.Time, f func() error) error {
 	for {
 		err := f()
@@ -151,8 +158,8 @@ type stateError struct{ state string }
 
 func (e *stateError) Error() string { return "the bucket is " + e.state }
 
-// checkUsable returns nil if a bucket has been loaded from disk. Nodes give the same answer for a bucket that does not exist, is
-// being created, or is paused.
+// checkUsable returns nil if a bucket has been loaded from disk. Nodes give the same answer for a
+// bucket that does not exist, is being created, or is paused.
 func checkUsable(ctx context.Context, server, bucket engineconn.KV, name string, until time.Time) error {
 	return retryTemporary(ctx, until, func() error {
 		err := engineconn.WarmedUp(ctx, bucket)
@@ -172,7 +179,8 @@ func checkUsable(ctx context.Context, server, bucket engineconn.KV, name string,
 	})
 }
 
-// DeleteEmpty deletes the bucket if it has neither copies nor a map. A bucket that was opened from existing files is kept.
+// DeleteEmpty deletes the bucket if it has neither copies nor a map. A bucket that was opened from
+// existing files is kept.
 type DeleteEmpty struct {
 	Bucket string `json:"bucket"`
 }
@@ -194,11 +202,12 @@ func (c DeleteEmpty) Do(ctx context.Context, at Engine) (none None, err error) {
 	return none, server.DeleteBucket(ctx, c.Bucket)
 }
 
-// Unload ends an incarnation that has refused admission, and keeps its files. It succeeds if that incarnation has
-// ended already.
+// Unload ends an incarnation that has refused admission, and keeps its files. It succeeds if that
+// incarnation has ended already.
 //
-// The deletion is forced, so that it counts as a crash. After a clean stop, the next incarnation would
-// continue the branches from before the last crash, because this one couldn't write its new ones.
+// The deletion is forced, so that it counts as a crash. After a clean stop, the next incarnation
+// would continue the branches from before the last crash, because this one couldn't write its new
+// ones.
 type Unload struct {
 	Bucket string `json:"bucket"`
 	Load   string `json:"load"`

@@ -76,10 +76,14 @@ func TestCreateBucket(t *testing.T) {
 		err     error
 		takes   time.Duration
 	}{
-		"a new one":                    {node: fakeNode{create: after(0, nil), warm: ready}},
-		"it exists":                    {node: fakeNode{create: after(9, mcbp.StatusKeyExists), warm: ready}, created: Created{Found: true, VBuckets: 1024, Map: []byte("map")}},
-		"the old one is being deleted": {node: fakeNode{create: after(3, mcbp.StatusTemporaryFailure), warm: ready}, takes: 3 * createInterval},
-		"the node refuses it":          {node: fakeNode{create: after(9, mcbp.StatusInvalid), warm: ready}, err: mcbp.StatusInvalid},
+		"a new one": {node: fakeNode{create: after(0, nil), warm: ready}},
+		"it exists": {node: fakeNode{
+			create: after(9, mcbp.StatusKeyExists), warm: ready,
+		}, created: Created{Found: true, VBuckets: 1024, Map: []byte("map")}},
+		"the old one is being deleted": {
+			node: fakeNode{create: after(3, mcbp.StatusTemporaryFailure), warm: ready}, takes: 3 * createInterval,
+		},
+		"the node refuses it": {node: fakeNode{create: after(9, mcbp.StatusInvalid), warm: ready}, err: mcbp.StatusInvalid},
 		"it is paused": {
 			node:    fakeNode{create: after(9, mcbp.StatusKeyExists), warm: without, state: kv.BucketPaused},
 			created: Created{Found: true, State: kv.BucketPaused},

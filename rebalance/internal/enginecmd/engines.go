@@ -77,7 +77,8 @@ func (e *Engines) Close() {
 	}
 }
 
-// LivenessConn is an otherwise idle connection that shows whether an engine is up: it breaks when the engine exits.
+// LivenessConn is an otherwise idle connection that shows whether an engine is up: it breaks when
+// the engine exits.
 type LivenessConn interface {
 	// Connected connects if necessary. lost is closed when the connection breaks.
 	Connected(ctx context.Context) (lost <-chan struct{}, err error)
@@ -90,8 +91,9 @@ func (e *Engines) DialLiveness(node, bucket string) (LivenessConn, error) {
 	return &livenessConn{KV: conn, engines: e, node: node}, err
 }
 
-// livenessConn makes later commands reconnect after its own connection breaks. The machine may have been replaced without closing its sockets.
-// Idle connections wouldn't notice that, and would keep cached answers of the old engine.
+// livenessConn makes later commands reconnect after its own connection breaks. The machine may have
+// been replaced without closing its sockets. Idle connections wouldn't notice that, and would keep
+// cached answers of the old engine.
 type livenessConn struct {
 	engineconn.KV
 	engines *Engines

@@ -71,7 +71,8 @@ func TestCommandsOnAWholeBucketRunOneAtATime(t *testing.T) {
 	})
 }
 
-// replacedEngine is a connection to an engine whose machine is replaced without closing its sockets.
+// replacedEngine is a connection to an engine whose machine is replaced without closing
+// its sockets.
 type replacedEngine struct {
 	engineconn.KV
 	lost *chan struct{}
@@ -83,7 +84,8 @@ func (replacedEngine) Admits(context.Context) (bool, error)                 { re
 func (replacedEngine) EnableTraffic(context.Context) error                  { return nil }
 func (replacedEngine) Close() error                                         { return nil }
 
-// Idle connections don't notice that a machine was replaced, and still have cached answers of the old engine.
+// Idle connections don't notice that a machine was replaced, and still have cached answers of the
+// old engine.
 func TestCommandsReconnectAfterAnEngineWasLost(t *testing.T) {
 	lost, dialled := make(chan struct{}), 0
 	engines := NewEngines(func(string, string) (engineconn.KV, error) {
@@ -119,7 +121,8 @@ func TestANodeThatIsBackIsAskedAtOnce(t *testing.T) {
 				return nil, syscall.ECONNREFUSED
 			}}
 		}
-		engines := NewEngines(func(_, bucket string) (engineconn.KV, error) { return engineconn.New(endpoint, bucket, nil), nil }, func(string) string { return "" })
+		engines := NewEngines(func(_, bucket string) (engineconn.KV, error) { return engineconn.New(endpoint, bucket, nil), nil },
+			func(string) string { return "" })
 		defer engines.Close()
 		demote := func() error {
 			_, err := Ask(t.Context(), engines.Send, time.Second, "n1", "orders", Demote{})

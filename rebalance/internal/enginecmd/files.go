@@ -11,12 +11,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// ReadFileSupport asks whether vbuckets can be copied as files from and to an engine. Bucket means that a bucket is selected.
+// ReadFileSupport asks whether vbuckets can be copied as files from and to an engine. Bucket means
+// that a bucket is selected.
 type ReadFileSupport struct {
 	Bucket bool `json:"bucket,omitempty"`
 }
 
-// FileSupport is the answer to [ReadFileSupport]: why the engine can't take part at all, and why it can't download. Empty means that it can.
+// FileSupport is the answer to [ReadFileSupport]: why the engine can't take part at all, and why it
+// can't download. Empty means that it can.
 type FileSupport struct {
 	NoFiles     string `json:"no_files,omitempty"`
 	NoDownloads string `json:"no_downloads,omitempty"`
@@ -72,7 +74,8 @@ func (CountDownloads) Do(ctx context.Context, at Engine) (int, error) {
 	return n, unlessNotOffered(err)
 }
 
-// ReleaseSnapshots deletes the bucket's file snapshots, except for running downloads. It is answered with their number.
+// ReleaseSnapshots deletes the bucket's file snapshots, except for running downloads. It is
+// answered with their number.
 type ReleaseSnapshots struct{}
 
 // Do implements [Command].

@@ -18,7 +18,8 @@ import (
 	"github.com/shearpin/shearpin/test/memnet"
 )
 
-// A node that was just added only has a bucket's map. With such a bucket selected, an engine refuses even VERSION.
+// A node that was just added only has a bucket's map. With such a bucket selected, an engine
+// refuses even VERSION.
 func TestAConfigOnlyBucketCountsAsMissing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network, faults := memnet.New(1, time.Millisecond), fault.NewScript(1)

@@ -14,8 +14,8 @@ var ErrBusy = errors.New("the agent has too many connections to its engine")
 // idleTime is how long a [HandleTable] keeps an unused entry.
 const idleTime = 30 * time.Second
 
-// HandleTable holds resources that a manager may use again in its next request. Unused ones are discarded after a while, since managers can
-// disappear without releasing them.
+// HandleTable holds resources that a manager may use again in its next request. Unused ones are
+// discarded after a while, since managers can disappear without releasing them.
 type HandleTable[T any] struct {
 	// Most is the maximum number of entries.
 	Limit   int
@@ -33,7 +33,8 @@ type tableEntry[T any] struct {
 	idle  *time.Timer
 }
 
-// Put stores a resource and returns its ID for [HandleTable.Use]. If that fails, the resource is discarded.
+// Put stores a resource and returns its ID for [HandleTable.Use]. If that fails, the resource is
+// discarded.
 func (ht *HandleTable[T]) Put(value T) (id uint64, err error) {
 	ht.mu.Lock()
 	switch {

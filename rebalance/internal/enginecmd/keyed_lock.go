@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// KeyedLock allows one attempt per bucket and node at a time. It outlives the process that uses it, because a crashed one may have left
-// an attempt running. The zero value is ready.
+// KeyedLock allows one attempt per bucket and node at a time. It outlives the process that uses it,
+// because a crashed one may have left an attempt running. The zero value is ready.
 type KeyedLock struct {
 	mu    sync.Mutex
 	locks map[lockKey]*keyLock

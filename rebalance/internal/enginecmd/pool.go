@@ -16,7 +16,8 @@ const (
 	maxIdle = 256
 )
 
-// Pool has the connections for commands to one engine. Each connection runs one command at a time, since some take minutes.
+// Pool has the connections for commands to one engine. Each connection runs one command at a time,
+// since some take minutes.
 type Pool struct {
 	dial func(bucket string) (engineconn.KV, error)
 	// keepFailed keeps failed connections, so that their backoff also applies to the next command.
@@ -37,7 +38,8 @@ type idleConn struct {
 	failed bool
 }
 
-// NewPool returns a pool without connections. With keepFailed, it waits before it retries an engine that has refused a connection.
+// NewPool returns a pool without connections. With keepFailed, it waits before it retries an engine
+// that has refused a connection.
 func NewPool(dial func(bucket string) (engineconn.KV, error), keepFailed bool) *Pool {
 	return &Pool{
 		dial: dial, keepFailed: keepFailed, slots: make(chan struct{}, maxBusy),
@@ -48,8 +50,8 @@ func NewPool(dial func(bucket string) (engineconn.KV, error), keepFailed bool) *
 // Close closes all idle connections. The others are closed when they are returned.
 func (p *Pool) Close() { p.idle.Close() }
 
-// Do executes a command for a bucket, on connections that no other command uses meanwhile. For each bucket, only one exclusive command
-// runs at a time.
+// Do executes a command for a bucket, on connections that no other command uses meanwhile. For each
+// bucket, only one exclusive command runs at a time.
 func (p *Pool) Do(ctx context.Context, bucket string, exclusive bool, do func(ctx context.Context, at Engine) error) (err error) {
 	if exclusive {
 		done, err := p.exclusive.Take(ctx, bucket, "")

@@ -37,7 +37,8 @@ func (c ReadStats) Do(ctx context.Context, at Engine) (all []Stat, err error) {
 	return all, err
 }
 
-// Counters returns a function that reads the wanted statistics of a group, as a text that changes when they do. It is for [stall.Limit.Run].
+// Counters returns a function that reads the wanted statistics of a group, as a text that changes
+// when they do. It is for [stall.Limit.Run].
 func Counters(send Send, node, bucket, group string, wanted func(name string) bool) func(context.Context) (string, error) {
 	return func(ctx context.Context) (string, error) {
 		all, err := Ask(ctx, send, countersLimit, node, bucket, ReadStats{Group: group})
@@ -48,8 +49,8 @@ func Counters(send Send, node, bucket, group string, wanted func(name string) bo
 // countersLimit keeps one lost answer from hiding all later progress.
 const countersLimit = 2 * stall.Interval
 
-// ReadCopies asks for all copies of the bucket, by vbucket. With Items, the engine also counts documents and bytes, for which it opens
-// every copy's file.
+// ReadCopies asks for all copies of the bucket, by vbucket. With Items, the engine also counts
+// documents and bytes, for which it opens every copy's file.
 type ReadCopies struct {
 	Items bool `json:"items,omitempty"`
 }
@@ -98,7 +99,8 @@ type ReadPosition struct {
 	VB uint16 `json:"vb"`
 }
 
-// Position is the answer to [ReadPosition]: its high seqno, and the highest seqno of a purged tombstone.
+// Position is the answer to [ReadPosition]: its high seqno, and the highest seqno of a purged
+// tombstone.
 type Position struct {
 	High   uint64 `json:"high"`
 	Purged uint64 `json:"purged,omitempty"`
@@ -137,7 +139,8 @@ type ReadGuest struct {
 	Bucket string `json:"bucket"`
 }
 
-// Guest is the answer to [ReadGuest]. State is as in BucketState of [engineconn.KV]. Map is the published map if the node has nothing else of the bucket.
+// Guest is the answer to [ReadGuest]. State is as in BucketState of [engineconn.KV]. Map is the
+// published map if the node has nothing else of the bucket.
 type Guest struct {
 	State string `json:"state,omitempty"`
 	Map   []byte `json:"map,omitempty"`
@@ -171,7 +174,8 @@ func (c ReadFeatures) Do(ctx context.Context, at Engine) ([]mcbp.Feature, error)
 	return at.Features(ctx, c.Want)
 }
 
-// ReadManifest asks for the bucket's collections manifest, and for the uid of the one that an active copy uses.
+// ReadManifest asks for the bucket's collections manifest, and for the uid of the one that an
+// active copy uses.
 type ReadManifest struct {
 	// Active is the vbucket of an active copy, nil if there is none.
 	Active *uint16 `json:"active,omitempty"`
@@ -219,7 +223,8 @@ func (Survey) Do(ctx context.Context, at Engine) (survey Surveyed, err error) {
 	return survey, err
 }
 
-// MeasureDisk asks for the file system that a bucket with this directory would use. The answer is zero unless an agent measures it.
+// MeasureDisk asks for the file system that a bucket with this directory would use. The answer is
+// zero unless an agent measures it.
 type MeasureDisk struct {
 	Directory string `json:"directory"`
 }
@@ -229,7 +234,8 @@ func (c MeasureDisk) Do(_ context.Context, at Engine) (hoststat.Space, error) {
 	return at.Meter.Disk(c.Directory), nil
 }
 
-// ReadAdmission asks whether clients are admitted. If they are not, it fails unless the bucket has been loaded from disk.
+// ReadAdmission asks whether clients are admitted. If they are not, it fails unless the bucket has
+// been loaded from disk.
 type ReadAdmission struct{}
 
 // Admission is the answer to [ReadAdmission].
@@ -237,7 +243,8 @@ type Admission struct {
 	Admits bool `json:"admits"`
 	// Load is the ID of the bucket's incarnation, if it has one.
 	Load string `json:"load,omitempty"`
-	// DurableReplicas is the maximum number of replicas with which the engine accepts durable writes, 0 if it doesn't say.
+	// DurableReplicas is the maximum number of replicas with which the engine accepts durable
+	// writes, 0 if it doesn't say.
 	DurableReplicas int `json:"durable_replicas,omitempty"`
 }
 
@@ -260,7 +267,8 @@ func (ReadAdmission) Do(ctx context.Context, at Engine) (admission Admission, er
 	return admission, unlessNotOffered(err)
 }
 
-// unlessNotOffered ignores that an engine lacks a statistic. Any other error must not be mistaken for a figure of 0.
+// unlessNotOffered ignores that an engine lacks a statistic. Any other error must not be mistaken
+// for a figure of 0.
 func unlessNotOffered(err error) error {
 	if engineconn.NotOffered(err) {
 		return nil
@@ -268,7 +276,8 @@ func unlessNotOffered(err error) error {
 	return err
 }
 
-// Reach asks whether the engine accepts a new connection. If so it is not down, even if the last connection broke.
+// Reach asks whether the engine accepts a new connection. If so it is not down, even if the last
+// connection broke.
 type Reach struct{}
 
 // Do implements [Command].

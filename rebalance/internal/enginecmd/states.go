@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// Demote sets the listed copies to dead if they are active. The answer lists the copies that were active.
+// Demote sets the listed copies to dead if they are active. The answer lists the copies
+// that were active.
 type Demote struct {
 	VBuckets []uint16 `json:"vbuckets"`
 }
@@ -39,7 +40,8 @@ func (c Demote) Do(ctx context.Context, at Engine) (active []uint16, err error) 
 // ParallelVBuckets is how many vbuckets are changed at once.
 const ParallelVBuckets = 32
 
-// EachVBucket calls f for every item, up to [ParallelVBuckets] at a time, until fence ends. It returns failures as a *dcp.ApplyError.
+// EachVBucket calls f for every item, up to [ParallelVBuckets] at a time, until fence ends. It
+// returns failures as a *dcp.ApplyError.
 func EachVBucket[T any](fence context.Context, items []T, f func(T) (uint16, error)) error {
 	var (
 		group  errgroup.Group
@@ -69,10 +71,12 @@ func EachVBucket[T any](fence context.Context, items []T, f func(T) (uint16, err
 	return nil
 }
 
-// Shut disables traffic: the engine refuses writes, though not reads, deletes and touches. It has no effect on an engine that already does, as after a restart.
+// Shut disables traffic: the engine refuses writes, though not reads, deletes and touches. It has
+// no effect on an engine that already does, as after a restart.
 type Shut struct{}
 
-// HasShut is the answer to [Shut]: whether clients were admitted before, and the incarnation and its copies if so.
+// HasShut is the answer to [Shut]: whether clients were admitted before, and the incarnation and
+// its copies if so.
 type HasShut struct {
 	Load     string                    `json:"load,omitempty"`
 	Admitted bool                      `json:"admitted,omitempty"`
@@ -100,7 +104,8 @@ type Admit struct {
 	Own []uint16 `json:"own"`
 	// Load is the ID of the incarnation that had admitted clients before.
 	Load string `json:"load,omitempty"`
-	// UUIDs are the expected UUIDs of some of these vbuckets. They reveal a crash if the agent or the engine has no incarnation ID.
+	// UUIDs are the expected UUIDs of some of these vbuckets. They reveal a crash if the agent or
+	// the engine has no incarnation ID.
 	UUIDs map[uint16]uint64 `json:"uuids,omitempty"`
 }
 
@@ -129,11 +134,13 @@ func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
 	return none, at.EnableTraffic(ctx)
 }
 
-// Erase deletes the documents of a bucket that was flushed or deleted. The bucket must be loaded. Clients are not let in afterwards.
+// Erase deletes the documents of a bucket that was flushed or deleted. The bucket must be loaded.
+// Clients are not let in afterwards.
 type Erase struct {
 	Bucket string `json:"bucket"`
-	// Delete means that the bucket is also removed from this engine, Deleted that it was deleted from the cluster. After a flush the copies
-	// are created again, and those in Actives can be active.
+	// Delete means that the bucket is also removed from this engine, Deleted that it was deleted
+	// from the cluster. After a flush the copies are created again, and those in Actives can be
+	// active.
 	Delete  bool     `json:"delete,omitempty"`
 	Deleted bool     `json:"deleted,omitempty"`
 	Actives []uint16 `json:"actives,omitempty"`
@@ -162,7 +169,8 @@ func (c Erase) Do(ctx context.Context, at Engine) (result Erased, err error) {
 	return result, err
 }
 
-// empty deletes all copies. Copies of a flushed bucket are created again in the same state, without documents.
+// empty deletes all copies. Copies of a flushed bucket are created again in the same state, without
+// documents.
 func (c Erase) empty(ctx context.Context, at Engine) (result Erased, err error) {
 	if at.KV, result.Load, err = at.Pin(ctx); err != nil {
 		return result, err
@@ -181,7 +189,8 @@ func (c Erase) empty(ctx context.Context, at Engine) (result Erased, err error) 
 	if err != nil {
 		return result, err
 	}
-	if _, err := (ReleaseSnapshots{}).Do(ctx, at); err != nil && !errors.Is(err, mcbp.StatusNoAccess) { // without the privilege, no snapshots can have been made
+	// without the privilege, no snapshots can have been made
+	if _, err := (ReleaseSnapshots{}).Do(ctx, at); err != nil && !errors.Is(err, mcbp.StatusNoAccess) {
 		return result, err
 	}
 	result.Copies = len(copies)

@@ -11,7 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Connections keeps track of open connections, so that those to a node that is back can retry at once.
+// Connections keeps track of open connections, so that those to a node that is back can
+// retry at once.
 type Connections struct {
 	// AfterAdmission is called when a connection has enabled a bucket's traffic. It may be nil.
 	AfterAdmission func(ctx context.Context, bucket string)
@@ -23,7 +24,8 @@ type Connections struct {
 	open map[*kv.Session]string
 }
 
-// Dial returns a [Dial] for the nodes that find returns. endpoint is called for each new connection.
+// Dial returns a [Dial] for the nodes that find returns. endpoint is called for each new
+// connection.
 func (c *Connections) Dial(find func(node string) (endpoint func() kv.Endpoint, ok bool), log *slog.Logger) Dial {
 	return func(node, bucket string) (KV, error) {
 		endpoint, ok := find(node)
@@ -54,7 +56,8 @@ func (c *Connections) forget(s *kv.Session) {
 	delete(c.open, s)
 }
 
-// Returned says that a node can be reached again, or has its buckets again. Connections that are waiting to retry do so now.
+// Returned says that a node can be reached again, or has its buckets again. Connections that are
+// waiting to retry do so now.
 func (c *Connections) Returned(node string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -7,8 +7,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// DownloadLimit returns how many files an engine may download at the same time. One AuxIO thread must stay free to serve other engines,
-// or two engines that download from each other hang until one is restarted.
+// DownloadLimit returns how many files an engine may download at the same time. One AuxIO thread
+// must stay free to serve other engines, or two engines that download from each other hang until
+// one is restarted.
 func DownloadLimit(ctx context.Context, engine *kv.Client) (int, error) {
 	threads := 0
 	err := engine.Stats(ctx, "threads", func(key, value string) {

@@ -38,7 +38,8 @@ func (f Failed) Unwrap() []error {
 	return errs
 }
 
-// Each calls f for all nodes in parallel and waits. Each node is in one of the two results. failed is nil if there are no failures.
+// Each calls f for all nodes in parallel and waits. Each node is in one of the two results. failed
+// is nil if there are no failures.
 func Each[T any](nodes []string, f func(node string) (T, error)) (values map[string]T, failed Failed) {
 	var (
 		all sync.WaitGroup
@@ -64,7 +65,8 @@ func Each[T any](nodes []string, f func(node string) (T, error)) (values map[str
 	return values, failed
 }
 
-// OnNodes calls f for all nodes in parallel and waits for all results. Failures are in a *[cluster.NodesError].
+// OnNodes calls f for all nodes in parallel and waits for all results. Failures are in a
+// *[cluster.NodesError].
 func OnNodes[T any](nodes []string, activity string, f func(node string) (T, error)) (map[string]T, error) {
 	values, failed := Each(nodes, f)
 	return values, NodesError(activity, failed)

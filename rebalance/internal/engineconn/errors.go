@@ -12,7 +12,8 @@ import (
 // ErrLoading means that a bucket cannot be used yet.
 var ErrLoading = fmt.Errorf("the bucket is still being read from disk: %w", mcbp.StatusTemporaryFailure)
 
-// ErrWarmupOOM means that a bucket could not load all its keys, so clients must stay out; see [kv.Warmup].OutOfMemory.
+// ErrWarmupOOM means that a bucket could not load all its keys, so clients must stay out; see
+// [kv.Warmup].OutOfMemory.
 var ErrWarmupOOM = errors.New("the bucket's keys did not fit in its memory quota when it was loaded from disk")
 
 // WarmedUp returns nil if a bucket has been loaded from disk, and a temporary failure otherwise.
@@ -37,5 +38,6 @@ func NotOffered(err error) bool {
 		errors.Is(err, mcbp.StatusUnknownCommand) || errors.Is(err, mcbp.StatusNotSupported)
 }
 
-// ErrWrongAnswer means that an answer has an unexpected type: a bug in this program, or in the data that it has stored.
+// ErrWrongAnswer means that an answer has an unexpected type: a bug in this program, or in the data
+// that it has stored.
 var ErrWrongAnswer = errors.New("the response has an unexpected type")

@@ -11,10 +11,13 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// An engine loads a bucket from its files at each start, and may have lost changes by then. So every incarnation gets an ID, which the engine keeps
-// as the bucket's "uuid" setting. All connections to a bucket close when it is unloaded, so the ID only has to be read once per connection.
+// An engine loads a bucket from its files at each start, and may have lost changes by then. So
+// every incarnation gets an ID, which the engine keeps as the bucket's "uuid" setting. All
+// connections to a bucket close when it is unloaded, so the ID only has to be read once per
+// connection.
 
-// incarnationPrefix distinguishes our IDs from a uuid that another manager has set, and may reuse after a restart.
+// incarnationPrefix distinguishes our IDs from a uuid that another manager has set, and may reuse
+// after a restart.
 const incarnationPrefix = "load-"
 
 // NewIncarnationID returns the parameter for CREATE_BUCKET that gives the incarnation a fresh ID.
@@ -48,7 +51,8 @@ func (s sessionKV) Pin(ctx context.Context) (_ KV, incarnation string, err error
 	return s, incarnation, nil
 }
 
-// PinIncarnation is [KV].Pin for a command that relies on an incarnation. It fails with [ErrRestarted] if the engine has another one. An empty ID matches any incarnation.
+// PinIncarnation is [KV].Pin for a command that relies on an incarnation. It fails with
+// [ErrRestarted] if the engine has another one. An empty ID matches any incarnation.
 func PinIncarnation(ctx context.Context, bucket KV, wanted string) (KV, error) {
 	pinned, incarnation, err := bucket.Pin(ctx)
 	if err == nil && wanted != "" && incarnation != wanted {
@@ -57,8 +61,9 @@ func PinIncarnation(ctx context.Context, bucket KV, wanted string) (KV, error) {
 	return pinned, err
 }
 
-// LoadedSeqnos returns the seqno that each active copy had in its file: the start of its first checkpoint. The seqno is 0 if so much has changed since
-// that this checkpoint is gone. It returns nil if the engine doesn't list its checkpoints. copies is an earlier reading.
+// LoadedSeqnos returns the seqno that each active copy had in its file: the start of its first
+// checkpoint. The seqno is 0 if so much has changed since that this checkpoint is gone. It returns
+// nil if the engine doesn't list its checkpoints. copies is an earlier reading.
 func LoadedSeqnos(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo) (loaded map[uint16]uint64, err error) {
 	err = bucket.Stats(ctx, "checkpoint", func(key, value string) {
 		number, name, _ := strings.Cut(strings.TrimPrefix(key, "vb_"), ":")
@@ -84,9 +89,10 @@ func LoadedSeqnos(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketIn
 	return loaded, err
 }
 
-// correctInsideSnapshots is for copies that were promoted inside a snapshot, and have taken no write
-// since. Their first checkpoint starts where that snapshot does, which would look like a loss. An
-// active's first write to disk ends the snapshot, so until then its file is as it was loaded.
+// correctInsideSnapshots is for copies that were promoted inside a snapshot, and have taken no
+// write since. Their first checkpoint starts where that snapshot does, which would look like a
+// loss. An active's first write to disk ends the snapshot, so until then its file is as it was
+// loaded.
 func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
 	suspects := map[string]uint16{}
 	for vb, seqno := range loaded {

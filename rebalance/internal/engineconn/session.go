@@ -1,5 +1,5 @@
-// Package engineconn connects to KV nodes. It reconnects when a connection breaks, and recognises the various errors of nodes that don't have
-// a bucket, or have not loaded it yet.
+// Package engineconn connects to KV nodes. It reconnects when a connection breaks, and recognises
+// the various errors of nodes that don't have a bucket, or have not loaded it yet.
 package engineconn
 
 import (
@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// KV is a connection to one KV node, for one bucket. Its methods may be called from any goroutine. If the connection
-// breaks, its calls fail, and the next one reconnects.
+// KV is a connection to one KV node, for one bucket. Its methods may be called from any goroutine.
+// If the connection breaks, its calls fail, and the next one reconnects.
 type KV interface {
 	SetVBucket(ctx context.Context, vb uint16, state mcbp.VBucketState, topology [][]string) error
 	VBucketState(ctx context.Context, vb uint16) (mcbp.VBucketState, error)
@@ -31,7 +31,8 @@ type KV interface {
 	// DeleteBucket and SetQuota are as in [kv.Client].
 	DeleteBucket(ctx context.Context, name string) error
 	SetQuota(ctx context.Context, bytes int64) error
-	// BucketState returns the state of any bucket: a kv.Bucket constant, [MapOnly], or "" if the node does not have it.
+	// BucketState returns the state of any bucket: a kv.Bucket constant, [MapOnly], or "" if the
+	// node does not have it.
 	BucketState(ctx context.Context, name string) (string, error)
 	// Warm reports whether the bucket has been loaded far enough to serve clients.
 	Warm(ctx context.Context) (bool, error)
@@ -53,8 +54,9 @@ type KV interface {
 	// Manifest and SetManifest read and set the bucket's collections manifest.
 	Manifest(ctx context.Context) (kv.Manifest, error)
 	SetManifest(ctx context.Context, m kv.Manifest) error
-	// Pin returns a view of the current connection whose calls fail instead of reconnecting, and the ID of the bucket's incarnation behind it. The ID is
-	// empty if the incarnation has none. The view needs no closing.
+	// Pin returns a view of the current connection whose calls fail instead of reconnecting, and
+	// the ID of the bucket's incarnation behind it. The ID is empty if the incarnation has none.
+	// The view needs no closing.
 	Pin(ctx context.Context) (pinned KV, incarnation string, err error)
 	// Client returns the current connection.
 	Client(ctx context.Context) (*kv.Client, error)
@@ -79,13 +81,15 @@ type sessionKV struct {
 	bucket string
 }
 
-// admission records that a node admits clients. It is valid until the connection breaks or clients are refused again.
+// admission records that a node admits clients. It is valid until the connection breaks or clients
+// are refused again.
 type admission struct {
 	client *kv.Client
 	shut   int64
 }
 
-// New returns a connection to an endpoint, for one bucket or none. It connects on first use, and calls endpoint for each attempt.
+// New returns a connection to an endpoint, for one bucket or none. It connects on first use, and
+// calls endpoint for each attempt.
 func New(endpoint func() kv.Endpoint, bucket string, log *slog.Logger) KV {
 	return new(Connections).dial("", endpoint, bucket, log)
 }

@@ -1,4 +1,5 @@
-// Package erase deletes the documents of flushed and deleted buckets from the nodes, and continues after any failure or restart.
+// Package erase deletes the documents of flushed and deleted buckets from the nodes, and continues
+// after any failure or restart.
 package erase
 
 import (
@@ -24,7 +25,8 @@ type Options struct {
 	Locks *enginecmd.KeyedLock
 	// Allowed returns an error if nothing may be deleted on a node now.
 	Allowed func(ctx context.Context, bucket, node string) error
-	// EndReplications ends the replications into a node. They would fill its emptied copies again, from nodes that still have the old documents.
+	// EndReplications ends the replications into a node. They would fill its emptied copies again,
+	// from nodes that still have the old documents.
 	EndReplications func(ctx context.Context, bucket, node string) error
 	// Emptied is called when a flush has emptied the copies of a node that refuses clients.
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
@@ -33,8 +35,8 @@ type Options struct {
 	Log    *slog.Logger
 }
 
-// Eraser executes the erasures in [store.Buckets.Erasures]. Until a node has erased its copies, they must not be used. Its methods may be
-// called from any goroutine.
+// Eraser executes the erasures in [store.Buckets.Erasures]. Until a node has erased its copies,
+// they must not be used. Its methods may be called from any goroutine.
 type Eraser struct {
 	Options
 	// writing is held while the list in the store is changed, mu for the copy in memory.
@@ -75,7 +77,8 @@ func (e *Eraser) Begin(ctx context.Context, erasure store.Erasure) error {
 	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return withErasure(left, erasure) })
 }
 
-// Flushed must be called before a flush is reported as done. It stores which of the nodes that have missed the flush may be serving clients.
+// Flushed must be called before a flush is reported as done. It stores which of the nodes that have
+// missed the flush may be serving clients.
 func (e *Eraser) Flushed(ctx context.Context, bucket string, mayServe []string) error {
 	missed := func(x store.Erasure) bool { return x.Bucket == bucket && !x.Deleted }
 	if !slices.ContainsFunc(e.Left(), missed) {
@@ -101,8 +104,8 @@ func (e *Eraser) Forget(ctx context.Context, bucket string) error {
 	})
 }
 
-// withErasure adds an erasure. A deletion replaces earlier flushes of the bucket. Nodes that already have an outstanding erasure for this name
-// don't need another one.
+// withErasure adds an erasure. A deletion replaces earlier flushes of the bucket. Nodes that
+// already have an outstanding erasure for this name don't need another one.
 func withErasure(left []store.Erasure, added store.Erasure) []store.Erasure {
 	if added.Deleted {
 		left = slices.DeleteFunc(left, func(other store.Erasure) bool {
@@ -132,7 +135,8 @@ func (e *Eraser) change(ctx context.Context, edit func([]store.Erasure) []store.
 	return err
 }
 
-// Error means that a node's copies of a bucket must not be used, because it still has flushed or deleted documents.
+// Error means that a node's copies of a bucket must not be used, because it still has flushed or
+// deleted documents.
 type Error struct {
 	Deleted bool
 	Err     error
@@ -170,7 +174,8 @@ func (e *Eraser) next(bucket, node string) *store.Erasure {
 	return new(e.left[i])
 }
 
-// On runs a node's outstanding erasures of a bucket. If it fails with an *[Error], the next call continues.
+// On runs a node's outstanding erasures of a bucket. If it fails with an *[Error], the next call
+// continues.
 func (e *Eraser) On(ctx context.Context, bucket, node string) error {
 	if e.next(bucket, node) == nil {
 		return nil
@@ -196,7 +201,8 @@ func (e *Eraser) OnLocked(ctx context.Context, bucket, node string) error {
 	}
 }
 
-// attemptTimeout is the timeout of one attempt on one node. The next one continues where it stopped.
+// attemptTimeout is the timeout of one attempt on one node. The next one continues
+// where it stopped.
 const attemptTimeout = 10 * time.Second
 
 // Try runs the outstanding erasures of all nodes that answer.
@@ -258,7 +264,8 @@ func (e *Eraser) complete(ctx context.Context, erasure store.Erasure, node strin
 }
 
 func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) (result enginecmd.Erased, err error) {
-	// A restarted engine has no buckets, but still has their files. It must open the bucket to delete them.
+	// A restarted engine has no buckets, but still has their files. It must open the bucket to
+	// delete them.
 	opened, err := enginecmd.CreateBucket(ctx, e.Send, node, enginecmd.Create{Bucket: erasure.Bucket, Config: erasure.Config})
 	if err != nil {
 		return result, err
@@ -272,19 +279,23 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 	if err := e.EndReplications(ctx, erasure.Bucket, node); err != nil {
 		return result, err
 	}
-	// If the bucket was only opened to erase it, it is deleted again, and recreated when it is needed.
+	// If the bucket was only opened to erase it, it is deleted again, and recreated
+	// when it is needed.
 	order := enginecmd.Erase{Bucket: erasure.Bucket, Delete: erasure.Deleted || !opened.Found, Deleted: erasure.Deleted}
 	if !erasure.Deleted {
 		doc, err := e.Buckets.Get(ctx, erasure.Bucket)
 		if err != nil {
 			return result, err
 		}
-		loss := cluster.PossibleLoss{Since: erasure.Flushed, Reason: "the active was out of reach during the flush, and was only erased later"}
+		loss := cluster.PossibleLoss{
+			Since: erasure.Flushed, Reason: "the active was out of reach during the flush, and was only erased later",
+		}
 		for vb, chain := range doc.Map {
 			if chain.Active() == node {
 				order.Actives = append(order.Actives, uint16(vb))
 			}
-			if chain.Contains(node) && slices.Contains(erasure.Serving, chain.Active()) { // a replica too, because the active may never return
+			// a replica too, because the active may never return
+			if chain.Contains(node) && slices.Contains(erasure.Serving, chain.Active()) {
 				loss.VBuckets = append(loss.VBuckets, uint16(vb))
 			}
 		}

@@ -23,7 +23,8 @@ func (f *Failovers) Check(ctx context.Context, request cluster.FailoverRequest) 
 	return f.admit(ctx, request, true)
 }
 
-// admit is [Failovers.assess] for callers that need no report. The nodes aren't queried if their answers can't change the verdict.
+// admit is [Failovers.assess] for callers that need no report. The nodes aren't queried if their
+// answers can't change the verdict.
 func (f *Failovers) admit(ctx context.Context, request cluster.FailoverRequest, forecast bool) error {
 	if !request.AllowUnsafe {
 		_, err := f.assess(ctx, request, forecast)
@@ -36,8 +37,9 @@ func (f *Failovers) admit(ctx context.Context, request cluster.FailoverRequest, 
 	return known.verdict()
 }
 
-// assess gathers the facts, and returns either a refusal or the report that a failover would produce now. Unless forecast is set, it records the
-// state of the copies for the failover that follows.
+// assess gathers the facts, and returns either a refusal or the report that a failover would
+// produce now. Unless forecast is set, it records the state of the copies for the failover that
+// follows.
 func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest, forecast bool) (*cluster.FailoverReport, error) {
 	known, err := f.knownFacts(ctx, request)
 	if err != nil {
@@ -116,8 +118,8 @@ func (f *Failovers) dryRuns(ctx context.Context, known *facts, scope Scope, fore
 	}), ctx.Err()
 }
 
-// storedFacts returns the facts that the store has. An operator's request covers all buckets of its own
-// nodes, but not the buckets that wait for other nodes.
+// storedFacts returns the facts that the store has. An operator's request covers all buckets of its
+// own nodes, but not the buckets that wait for other nodes.
 func (f *Failovers) storedFacts(request cluster.FailoverRequest, docs []store.BucketDoc) *facts {
 	known := &facts{
 		request: request, docs: docs, active: settings.NamesOf(f.Members.Active()), failedOver: settings.NamesOf(f.Members.FailedOver()),
@@ -156,7 +158,8 @@ func (f *Failovers) knownFacts(ctx context.Context, request cluster.FailoverRequ
 	return known, nil //nolint:nilerr // a held bucket is a fact for the verdict
 }
 
-// KnownLosses returns what a failover of nodes would lose, or nil. It uses the last poll of the copies, and queries no node.
+// KnownLosses returns what a failover of nodes would lose, or nil. It uses the last poll of the
+// copies, and queries no node.
 func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nodes []string) (_ *cluster.UnsafeFailover, err error) {
 	known := f.storedFacts(cluster.FailoverRequest{Nodes: nodes}, docs)
 	for _, doc := range docs {
@@ -169,7 +172,8 @@ func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nod
 
 func (f *Failovers) up(node string) bool { return f.Health.Node(node).State != cluster.NodeDown }
 
-// servingNodes returns those of nodes that may keep serving clients after a failover, because their agents can't be reached.
+// servingNodes returns those of nodes that may keep serving clients after a failover, because their
+// agents can't be reached.
 func (f *Failovers) servingNodes(ctx context.Context, nodes []string) (serving []string, err error) {
 	err = f.poll(ctx, func() (sure bool) {
 		serving, sure = nil, true
@@ -185,7 +189,8 @@ func (f *Failovers) servingNodes(ctx context.Context, nodes []string) (serving [
 
 const pollInterval = 100 * time.Millisecond
 
-// poll calls sure until it returns true, for at most twice the time after which a silent node counts as down. It only fails if ctx ends.
+// poll calls sure until it returns true, for at most twice the time after which a silent node
+// counts as down. It only fails if ctx ends.
 func (f *Failovers) poll(ctx context.Context, sure func() bool) error {
 	for deadline := time.Now().Add(2 * f.Limits.Frozen); !sure() && !time.Now().After(deadline); {
 		if !timing.Sleep(ctx, pollInterval) {

@@ -12,7 +12,9 @@ import (
 
 // A failover is urgent: it is only refused if clients could write before it, but not afterwards.
 func TestAFailoverToFullNodesIsRefusedIfItWouldStopWrites(t *testing.T) {
-	docs := []store.BucketDoc{{Name: "orders", Map: vbmap.Map{{"works", "full"}, {"works", "full", "free"}, {"dead", "full"}, {"full", "works"}}}}
+	docs := []store.BucketDoc{
+		{Name: "orders", Map: vbmap.Map{{"works", "full"}, {"works", "full", "free"}, {"dead", "full"}, {"full", "works"}}},
+	}
 	status := func(node string) cluster.NodeStatus {
 		switch node {
 		case "dead":

@@ -1,5 +1,6 @@
-// Package failover decides whether nodes may be failed over, and fails them over, bucket by bucket. Package repair chooses the new active of
-// each vbucket, and the orchestrator ensures that nothing else runs meanwhile.
+// Package failover decides whether nodes may be failed over, and fails them over, bucket by bucket.
+// Package repair chooses the new active of each vbucket, and the orchestrator ensures that nothing
+// else runs meanwhile.
 package failover
 
 import (
@@ -69,8 +70,9 @@ func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest) (*
 	return f.Execute(ctx, request, f.storedFacts(request, docs).scope(), nil)
 }
 
-// Execute carries out a failover that has been checked. The failover is recorded in the store before
-// anything changes, so that it can be resumed. edit, if not nil, is applied in the same write.
+// Execute carries out a failover that has been checked. The failover is recorded in the store
+// before anything changes, so that it can be resumed. edit, if not nil, is applied in the same
+// write.
 func (f *Failovers) Execute(
 	ctx context.Context, request cluster.FailoverRequest, scope Scope, edit func(*catalog.Healing),
 ) (*cluster.FailoverReport, error) {
@@ -79,14 +81,17 @@ func (f *Failovers) Execute(
 		return nil, err
 	}
 	report := &cluster.FailoverReport{
-		ID: nodes.RandomHex(8), Nodes: request.Nodes, AllowUnsafe: request.AllowUnsafe, Who: request.Who, Reason: request.Reason, Started: time.Now(),
+		ID: nodes.RandomHex(8), Nodes: request.Nodes, AllowUnsafe: request.AllowUnsafe,
+		Who: request.Who, Reason: request.Reason, Started: time.Now(),
 	}
 	log := f.Log.With("part", "failover", "failover_id", report.ID)
 	log.Info("failover_started", "nodes", request.Nodes, "allow_unsafe", request.AllowUnsafe)
 	if err := f.Members.RecordFailover(ctx, request, edit); err != nil {
 		return nil, err
 	}
-	f.Events.Publish(cluster.FailoverStarted{ID: report.ID, Nodes: request.Nodes, At: report.Started, Who: request.Who, Reason: request.Reason})
+	f.Events.Publish(cluster.FailoverStarted{
+		ID: report.ID, Nodes: request.Nodes, At: report.Started, Who: request.Who, Reason: request.Reason,
+	})
 	report.Buckets = eachBucket(scope.among(docs), func(doc store.BucketDoc) repair.FailoverResult {
 		return f.Repairer.Failover(ctx, doc.Name, scope[doc.Name].Nodes, scope[doc.Name].risk(request))
 	})
@@ -113,7 +118,8 @@ func (f *Failovers) Execute(
 	return report, nil
 }
 
-// DryRun returns the report that a failover would have now, and changes nothing. It fails if [Failovers.Check] refuses the failover.
+// DryRun returns the report that a failover would have now, and changes nothing. It fails if
+// [Failovers.Check] refuses the failover.
 func (f *Failovers) DryRun(ctx context.Context, request cluster.FailoverRequest) (*cluster.FailoverReport, error) {
 	return f.assess(ctx, request, true)
 }
@@ -138,7 +144,8 @@ func eachBucket(docs []store.BucketDoc, do func(doc store.BucketDoc) repair.Fail
 
 func bucketReport(bucket string, r repair.FailoverResult) cluster.BucketFailover {
 	report := cluster.BucketFailover{
-		Name: bucket, Epoch: r.Epoch, Promoted: r.Promoted, Shortened: r.Shortened, Lost: r.Lost, Overruled: r.Overruled, HalfBuilt: r.HalfBuilt,
+		Name: bucket, Epoch: r.Epoch, Promoted: r.Promoted, Shortened: r.Shortened,
+		Lost: r.Lost, Overruled: r.Overruled, HalfBuilt: r.HalfBuilt,
 		NotDurable: r.NotDurable, Losses: r.Losses, Refused: r.HeldErrors(bucket), Errs: r.Problems,
 	}
 	for vb, err := range report.Refused {

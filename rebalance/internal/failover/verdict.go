@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// facts are the inputs to the decision whether a failover may start. Manual failovers, dry runs and automatic failovers all use
-// them, and so get the same verdict.
+// facts are the inputs to the decision whether a failover may start. Manual failovers, dry runs and
+// automatic failovers all use them, and so get the same verdict.
 type facts struct {
 	request cluster.FailoverRequest
 	docs    []store.BucketDoc
@@ -26,12 +26,13 @@ type facts struct {
 	held error
 	// losses has the changes that the surviving copies may lack, by bucket.
 	losses map[string][]cluster.PossibleLoss
-	// serving are the nodes of the request that may go on serving clients, because they can't be told to stop.
+	// serving are the nodes of the request that may go on serving clients, because they can't be
+	// told to stop.
 	serving []string
 }
 
-// leavingNodes returns the nodes that the failover removes from a bucket. These include the nodes of
-// incomplete earlier failovers, which this one completes.
+// leavingNodes returns the nodes that the failover removes from a bucket. These include the nodes
+// of incomplete earlier failovers, which this one completes.
 func (f *facts) leavingNodes(bucket string) []string {
 	return lists.Exclude(lists.Union(f.request.Nodes, f.failedOver), f.spared[bucket]...)
 }
@@ -62,7 +63,8 @@ func (f *facts) verdictOn(doc store.BucketDoc, part Part, dryRun *cluster.Bucket
 	return cmp.Or(one.verdict(), dryRun.Problem())
 }
 
-// verdict returns why the failover must not start, or nil. Adding losses or serving nodes never turns a refusal into nil.
+// verdict returns why the failover must not start, or nil. Adding losses or serving nodes never
+// turns a refusal into nil.
 func (f *facts) verdict() error {
 	if !f.request.Force {
 		if err := checkSuccessors(f.docs, f.request.Nodes, func(node string) cluster.NodeStatus { return f.statuses[node] }); err != nil {
@@ -108,7 +110,8 @@ func (f *facts) unacceptedLosses() *cluster.UnsafeFailover {
 	return unsafe
 }
 
-// checkSuccessors returns a *[cluster.FullNodesError] if a failover would make vbuckets read-only that can be written to now.
+// checkSuccessors returns a *[cluster.FullNodesError] if a failover would make vbuckets read-only
+// that can be written to now.
 func checkSuccessors(docs []store.BucketDoc, leaving []string, status func(node string) cluster.NodeStatus) error {
 	refused := &cluster.FullNodesError{}
 	full := map[string]cluster.NodeStatus{}

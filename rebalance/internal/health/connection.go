@@ -26,8 +26,8 @@ type Endpoint func(node string) (endpoint kv.Endpoint, ok bool)
 // errGone means that a node is no longer a member, or has another address.
 var errGone = errors.New("the node is gone")
 
-// Connector returns an [Options].Connect for KV nodes. If a node accepts connections but does not answer, it keeps waiting, so that the
-// node counts as up as soon as it responds. idle may be nil.
+// Connector returns an [Options].Connect for KV nodes. If a node accepts connections but does not
+// answer, it keeps waiting, so that the node counts as up as soon as it responds. idle may be nil.
 func Connector(find Endpoint, frozen time.Duration, idle IdleSince) func(ctx context.Context, node string) (Connection, error) {
 	return func(ctx context.Context, node string) (Connection, error) {
 		endpoint, ok := find(node)
@@ -39,7 +39,8 @@ func Connector(find Endpoint, frozen time.Duration, idle IdleSince) func(ctx con
 			dial = new(net.Dialer).DialContext
 		}
 		endpoint.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
-			// This must time out first, so that an unreachable address is not taken for a frozen node.
+			// This must time out first, so that an unreachable address is not taken for
+			// a frozen node.
 			ctx, cancel := context.WithTimeout(ctx, frozen*4/5)
 			defer cancel()
 			return dial(ctx, network, addr)
@@ -65,14 +66,15 @@ type connection struct {
 	node    string
 	idle    IdleSince
 
-	// Only one goroutine at a time checks the buckets, and uses these. loaded has the idle buckets that the node was seen to serve, and since when
-	// each has been idle.
+	// Only one goroutine at a time checks the buckets, and uses these. loaded has the idle buckets
+	// that the node was seen to serve, and since when each has been idle.
 	usage  usageReader
 	loaded map[string]time.Time
 
 	mu     sync.Mutex
 	closed bool
-	// buckets is a second connection, for requests about one bucket after another, which may take a while.
+	// buckets is a second connection, for requests about one bucket after another,
+	// which may take a while.
 	buckets *kv.Client
 }
 
@@ -109,7 +111,8 @@ func (c *connection) Version(ctx context.Context) (string, error) {
 	return printableText(answer.Value()), nil
 }
 
-// bucket returns the second connection with a bucket selected. Only one goroutine may use it at a time.
+// bucket returns the second connection with a bucket selected. Only one goroutine may
+// use it at a time.
 func (c *connection) bucket(ctx context.Context, name string) (*kv.Client, error) {
 	c.mu.Lock()
 	client := c.buckets
@@ -146,11 +149,13 @@ func (c *connection) Unready(ctx context.Context, buckets []string) (map[string]
 		switch {
 		case err == nil && warmup.OutOfMemory:
 			return nil, &Trouble{Problem: cluster.NodeWarmupOOM, Reason: fmt.Sprintf(
-				"the keys of bucket %q did not fit its quota, so clients would be told that documents don't exist: raise the quota, then restart the engine", name)}
+				"the keys of bucket %q did not fit its quota, so clients would be told that documents don't exist: "+
+					"raise the quota, then restart the engine", name)}
 		case err == nil && !warmup.Complete:
 			loading[name] = true
 		case errors.Is(err, mcbp.StatusKeyNotFound), errors.Is(err, mcbp.StatusConfigOnly):
-			// Nodes return the same error for a bucket that does not exist and for one that they have just begun to load.
+			// Nodes return the same error for a bucket that does not exist and for one that they
+			// have just begun to load.
 			details, err := client.BucketDetails(ctx, name)
 			loading[name] = err == nil && details.Type != "ClusterConfigOnly"
 		case err != nil:
@@ -248,21 +253,30 @@ func Diagnose(err error) Trouble {
 	at, cause := refused.Addr, refused.Err
 	switch {
 	case errors.Is(cause, syscall.ECONNREFUSED):
-		return Trouble{Problem: cluster.NodeRefused, Reason: fmt.Sprintf("nothing listens on %s: the engine is not running, or has another port", at)}
+		return Trouble{
+			Problem: cluster.NodeRefused, Reason: fmt.Sprintf("nothing listens on %s: the engine is not running, or has another port", at),
+		}
 	case errors.As(cause, &name):
 		return Trouble{Problem: cluster.NodeUnreachable, Reason: fmt.Sprintf("the address %s is unknown: %v", at, name)}
 	case refused.Step == kv.StepDial && timeout:
-		return Trouble{Problem: cluster.NodeUnreachable, Reason: fmt.Sprintf("no answer from %s: the machine is down, or a firewall is in the way", at)}
+		return Trouble{
+			Problem: cluster.NodeUnreachable,
+			Reason:  fmt.Sprintf("no answer from %s: the machine is down, or a firewall is in the way", at),
+		}
 	case refused.Step == kv.StepDial:
 		return Trouble{Problem: cluster.NodeUnreachable, Reason: fmt.Sprintf("%s cannot be reached: %v", at, cause)}
 	case timeout:
 		return Trouble{Problem: cluster.NodeFrozen} // the state machine adds the time
 	case errors.As(cause, &malformed) && greeting(malformed) != "":
-		return Trouble{Problem: cluster.NodeForeign, Reason: fmt.Sprintf("the service on %s is not a KV engine: it says %q", at, greeting(malformed))}
+		return Trouble{
+			Problem: cluster.NodeForeign, Reason: fmt.Sprintf("the service on %s is not a KV engine: it says %q", at, greeting(malformed)),
+		}
 	case errors.As(cause, &malformed), errors.As(cause, &protocol):
 		return Trouble{Problem: cluster.NodeForeign, Reason: fmt.Sprintf("the service on %s is not a KV engine: %v", at, cause)}
 	case refused.Step != kv.StepTLS && kv.MayReturn(err) && !errors.As(cause, new(mcbp.Status)):
-		return Trouble{Problem: cluster.NodeRefused, Reason: fmt.Sprintf("%s closes connections: the engine is starting or shutting down", at)}
+		return Trouble{
+			Problem: cluster.NodeRefused, Reason: fmt.Sprintf("%s closes connections: the engine is starting or shutting down", at),
+		}
 	case refused.Step == kv.StepTLS:
 		return Trouble{Problem: cluster.NodeTLS, Reason: fmt.Sprintf("no TLS with %s: %v", at, cause)}
 	case errors.As(cause, &login) && errors.Is(cause, mcbp.StatusAuthError):
@@ -273,7 +287,8 @@ func Diagnose(err error) Trouble {
 	return Trouble{Problem: cluster.NodeOther, Reason: fmt.Sprintf("%s: %v", at, err)}
 }
 
-// greeting returns the text that a program other than a KV engine has sent, empty if it is not text.
+// greeting returns the text that a program other than a KV engine has sent, empty if it
+// is not text.
 func greeting(e *mcbp.MalformedError) string {
 	text, _, _ := strings.Cut(string(e.Header[:]), "\r")
 	if text = strings.TrimRight(text, "\x00\n"); len(text) < 4 || printableText([]byte(text)) != text {

@@ -8,11 +8,12 @@ import (
 
 // Ephemeral is the part of [Memory] that only ephemeral buckets have. Since 0.8.
 type Ephemeral struct {
-	// Tombstones is an estimate of their memory, and TombstoneAge is how long the engine keeps them.
+	// Tombstones is an estimate of their memory, and TombstoneAge is how long the
+	// engine keeps them.
 	Tombstones   uint64
 	TombstoneAge time.Duration
-	// Above HighWatermark, a cache evicts documents down to LowWatermark. Both are percentages of the
-	// quota, and 0 unless the bucket is a cache.
+	// Above HighWatermark, a cache evicts documents down to LowWatermark. Both are percentages of
+	// the quota, and 0 unless the bucket is a cache.
 	LowWatermark, HighWatermark int
 	// Unevictable is the usage that a cache would have after an eviction. Engines only evict from
 	// active copies, and only until those fit into their share of the low watermark.
@@ -22,7 +23,8 @@ type Ephemeral struct {
 // IsCache reports whether the bucket deletes documents to make room.
 func (m Memory) IsCache() bool { return m.Ephemeral.HighWatermark > 0 }
 
-// IsFullOfTombstones reports whether the bucket is nearly full, and at least half of it is tombstones.
+// IsFullOfTombstones reports whether the bucket is nearly full, and at least half of it is
+// tombstones.
 func (m Memory) IsFullOfTombstones() bool {
 	return m.Used > m.Quota/10*7 && m.Ephemeral.Tombstones >= m.Used/2
 }

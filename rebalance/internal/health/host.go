@@ -11,12 +11,14 @@ import (
 
 // This file interprets the measurements that agents report about their hosts.
 
-// Machine is the latest report of a node's agent about its machine. It is zero if there is no agent, or if the agent is too old.
+// Machine is the latest report of a node's agent about its machine. It is zero if there is no
+// agent, or if the agent is too old.
 type Machine struct {
 	Reported bool
 	// Memory is the memory available to the engine, and Disk the file system of its folder.
 	Memory, Disk hoststat.Space
-	// ClockOffset is a lower bound on how far the machine's clock is ahead of the manager's. It is negative if the clock is behind.
+	// ClockOffset is a lower bound on how far the machine's clock is ahead of the manager's. It is
+	// negative if the clock is behind.
 	ClockOffset time.Duration
 	// Problem, Lookups and Unwritable are as in [hoststat.Report].
 	Problem, Lookups, Unwritable string
@@ -30,13 +32,14 @@ type reading struct {
 	asked, answered time.Time
 }
 
-// clockOffset returns the smallest offset that explains the reading, so that a slow answer is never taken for a wrong clock.
+// clockOffset returns the smallest offset that explains the reading, so that a slow answer is never
+// taken for a wrong clock.
 func (r reading) clockOffset() time.Duration {
 	return max(r.Time.Sub(r.answered), 0) + min(r.Time.Sub(r.asked), 0)
 }
 
-// DiskSpace returns the file system of the node's buckets that has the least room, or that of the engine's folder if the node has no
-// buckets. Its Size is 0 if only the free space is known.
+// DiskSpace returns the file system of the node's buckets that has the least room, or that of the
+// engine's folder if the node has no buckets. Its Size is 0 if only the free space is known.
 func (n Node) DiskSpace() (space hoststat.Space, known bool) {
 	if n.DiskFreeKnown {
 		return hoststat.Space{Size: n.DiskSize, Free: n.DiskFree}, true
@@ -52,7 +55,8 @@ const (
 	clockWarning       = time.Second
 )
 
-// Warnings returns warnings about low resources and other problems on the machine of a node that is up.
+// Warnings returns warnings about low resources and other problems on the machine of a
+// node that is up.
 func (n Node) Warnings() (all []cluster.NodeWarning) {
 	if n.State != cluster.NodeUp {
 		return nil
@@ -72,7 +76,8 @@ func (n Node) Warnings() (all []cluster.NodeWarning) {
 	}
 	for i, pool := range []cluster.ConnectionPool{n.Connections.User, n.Connections.System} {
 		if pool.Limit > 0 && 100*pool.Open >= connectionsWarning*pool.Limit {
-			warn(cluster.WarningConnections, "its engine has %d of at most %d %s connections", pool.Open, pool.Limit, []string{"user", "system"}[i])
+			warn(cluster.WarningConnections, "its engine has %d of at most %d %s connections",
+				pool.Open, pool.Limit, []string{"user", "system"}[i])
 		}
 	}
 	if n.Machine.Problem != "" {
@@ -97,13 +102,15 @@ func percentUsed(s hoststat.Space) uint64 {
 	return 100 * (s.Size - min(s.Free, s.Size)) / max(s.Size, 1)
 }
 
-// OversizedQuotas says why the sum of a node's quotas doesn't fit its machine, or returns "". memory is 0 if it is unknown. Quotas may take
-// 80 % of the memory, or all but 1 GiB if that is more.
+// OversizedQuotas says why the sum of a node's quotas doesn't fit its machine, or returns "".
+// memory is 0 if it is unknown. Quotas may take 80 % of the memory, or all but 1 GiB if that is
+// more.
 func OversizedQuotas(quotas, memory uint64) string {
 	limit := max(memory/5*4, memory-min(memory, 1<<30))
 	if memory == 0 || quotas <= limit {
 		return ""
 	}
-	return fmt.Sprintf("its quotas add up to %s, but its machine has %s of memory, of which buckets should get at most %s; the engine may be killed when they fill up",
+	return fmt.Sprintf("its quotas add up to %s, but its machine has %s of memory, "+
+		"of which buckets should get at most %s; the engine may be killed when they fill up",
 		printable.Size(quotas), printable.Size(memory), printable.Size(limit))
 }

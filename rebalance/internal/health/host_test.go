@@ -22,22 +22,29 @@ func TestWarnings(t *testing.T) {
 		kind   cluster.WarningKind
 		text   string
 	}{
-		"nothing is known":       {func(n *Node) { n.MemoryQuota, n.DiskFreeKnown = 230*gib, true }, "", ""},
-		"a disk at 89 %":         {func(n *Node) { n.DiskFreeKnown, n.DiskSize, n.DiskFree = true, 100*gib, 11*gib }, "", ""},
-		"a disk at 90 %":         {func(n *Node) { n.DiskFreeKnown, n.DiskSize, n.DiskFree = true, 100*gib, 10*gib }, cluster.WarningDisk, "90% full, with 10.0 GiB left"},
+		"nothing is known": {func(n *Node) { n.MemoryQuota, n.DiskFreeKnown = 230*gib, true }, "", ""},
+		"a disk at 89 %":   {func(n *Node) { n.DiskFreeKnown, n.DiskSize, n.DiskFree = true, 100*gib, 11*gib }, "", ""},
+		"a disk at 90 %": {func(n *Node) {
+			n.DiskFreeKnown, n.DiskSize, n.DiskFree = true, 100*gib, 10*gib
+		}, cluster.WarningDisk, "90% full, with 10.0 GiB left"},
 		"a node without buckets": {func(n *Node) { n.Machine.Disk = hoststat.Space{Size: gib} }, cluster.WarningDisk, "100% full"},
 		"a node that is down":    {func(n *Node) { n.Machine.Disk, n.State = hoststat.Space{Size: gib}, cluster.NodeDown }, "", ""},
 		"memory at 84 %":         {memory(100*gib, 16*gib, 0), "", ""},
 		"memory at 85 %":         {memory(100*gib, 15*gib, 0), cluster.WarningMemory, "85% of its memory"},
 		"quotas leave 1 GiB":     {memory(23*gib, 20*gib, 22*gib), "", ""},
 		"quotas leave less": {
-			memory(23*gib, 20*gib, 230*gib), cluster.WarningQuota, "230.0 GiB, but its machine has 23.0 GiB of memory, of which buckets should get at most 22.0 GiB",
+			memory(23*gib, 20*gib, 230*gib), cluster.WarningQuota,
+			"230.0 GiB, but its machine has 23.0 GiB of memory, of which buckets should get at most 22.0 GiB",
 		},
-		"80 % of a small machine":  {memory(1000, 1000, 800), "", ""},
-		"more of a small machine":  {memory(1000, 1000, 801), cluster.WarningQuota, "at most 800 bytes"},
-		"89 % of the connections":  {func(n *Node) { n.Connections.User = cluster.ConnectionPool{Open: 89, Limit: 100} }, "", ""},
-		"user connections":         {func(n *Node) { n.Connections.User = cluster.ConnectionPool{Open: 90, Limit: 100} }, cluster.WarningConnections, "90 of at most 100 user"},
-		"system connections":       {func(n *Node) { n.Connections.System = cluster.ConnectionPool{Open: 9, Limit: 10} }, cluster.WarningConnections, "9 of at most 10 system"},
+		"80 % of a small machine": {memory(1000, 1000, 800), "", ""},
+		"more of a small machine": {memory(1000, 1000, 801), cluster.WarningQuota, "at most 800 bytes"},
+		"89 % of the connections": {func(n *Node) { n.Connections.User = cluster.ConnectionPool{Open: 89, Limit: 100} }, "", ""},
+		"user connections": {func(n *Node) {
+			n.Connections.User = cluster.ConnectionPool{Open: 90, Limit: 100}
+		}, cluster.WarningConnections, "90 of at most 100 user"},
+		"system connections": {func(n *Node) {
+			n.Connections.System = cluster.ConnectionPool{Open: 9, Limit: 10}
+		}, cluster.WarningConnections, "9 of at most 10 system"},
 		"a clock that is just off": {func(n *Node) { n.Machine.ClockOffset = time.Second }, "", ""},
 		"a clock that is ahead":    {func(n *Node) { n.Machine.ClockOffset = 1500 * time.Millisecond }, cluster.WarningClock, "1.5s ahead"},
 		"a clock that is behind":   {func(n *Node) { n.Machine.ClockOffset = -time.Minute }, cluster.WarningClock, "is 1m0s behind"},
@@ -107,7 +114,9 @@ func TestBothPoolsOfConnectionsAreRead(t *testing.T) {
 		"curr_connections": "30", "system_connections": "12", "max_user_connections": "60000", "max_system_connections": "5000",
 	}))
 	require.NoError(t, err)
-	want := cluster.NodeConnections{User: cluster.ConnectionPool{Open: 18, Limit: 60000}, System: cluster.ConnectionPool{Open: 12, Limit: 5000}}
+	want := cluster.NodeConnections{
+		User: cluster.ConnectionPool{Open: 18, Limit: 60000}, System: cluster.ConnectionPool{Open: 12, Limit: 5000},
+	}
 	assert.Equal(t, want, total(map[string]Usage{"a": u, "b": u}).Connections)
 }
 

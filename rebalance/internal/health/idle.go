@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// An engine visits every vbucket to report a bucket's usage, and sends about a thousand statistics. So a check reads the busy buckets and one
-// idle bucket, in turn. It repeats the last usage of the other idle buckets, unless there is a sign of a change:
+// An engine visits every vbucket to report a bucket's usage, and sends about a thousand statistics.
+// So a check reads the busy buckets and one idle bucket, in turn. It repeats the last usage of the
+// other idle buckets, unless there is a sign of a change:
 //
 //	what changes                        how the check knows
 //	failed reads or writes              it asks for these two counters
@@ -17,10 +18,12 @@ import (
 //	operations, refused writes          the engine has counted more requests than the buckets that were read
 //	a hanging disk, open connections    every bucket's statistics have these for the whole engine
 //
-// The remaining statistics, such as the quota or the size of the files after a compaction, follow at the bucket's next reading. Embedded nodes don't
-// count requests, so none of their buckets is ever idle.
+// The remaining statistics, such as the quota or the size of the files after a compaction, follow
+// at the bucket's next reading. Embedded nodes don't count requests, so none of their buckets is
+// ever idle.
 
-// IdleSince returns since when the copies of a bucket on a node have been unchanged and on disk, or zero if no recent poll has shown that.
+// IdleSince returns since when the copies of a bucket on a node have been unchanged and on disk, or
+// zero if no recent poll has shown that.
 type IdleSince func(ctx context.Context, bucket, node string) time.Time
 
 // bucketReader reads the buckets of one engine.
@@ -31,12 +34,14 @@ type bucketReader interface {
 	idleSince(ctx context.Context, bucket string) time.Time
 }
 
-// usageReader reads the usage of an engine's buckets. It is only valid until the engine restarts. The zero value has read nothing yet.
+// usageReader reads the usage of an engine's buckets. It is only valid until the engine restarts.
+// The zero value has read nothing yet.
 type usageReader struct {
 	last map[string]usageReading
 	// count is the number of readings so far.
 	count uint64
-	// others is the number of requests that the engine has counted beyond those in last: for deleted buckets, for example.
+	// others is the number of requests that the engine has counted beyond those in last: for
+	// deleted buckets, for example.
 	others uint64
 }
 
@@ -45,7 +50,8 @@ type usageReading struct {
 	Usage
 	number   uint64
 	failures [2]string
-	// requests counts the reads and writes of clients in the bucket, and allRequests those in all buckets.
+	// requests counts the reads and writes of clients in the bucket, and allRequests
+	// those in all buckets.
 	requests, allRequests uint64
 	// idle means that nothing has happened since the reading before, and that nothing is wrong.
 	idle bool
@@ -82,8 +88,8 @@ func (u *usageReader) read(ctx context.Context, engine bucketReader, buckets []s
 	return all, nil
 }
 
-// due returns the buckets that must be read, and the other idle ones. The busy buckets come last, so that as few requests as possible arrive
-// between their readings and the engine's total.
+// due returns the buckets that must be read, and the other idle ones. The busy buckets come last,
+// so that as few requests as possible arrive between their readings and the engine's total.
 func (u *usageReader) due(buckets []string) (due, idle []string) {
 	for _, name := range buckets {
 		if u.last[name].idle {
@@ -104,13 +110,15 @@ func (u *usageReader) requests() (sum uint64) {
 	return sum
 }
 
-// update reads a bucket, unless it has had no requests, and its copies and its counters of failures are unchanged.
+// update reads a bucket, unless it has had no requests, and its copies and its counters of failures
+// are unchanged.
 func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket string, unrequested bool) error {
 	was, known := u.last[bucket]
 	reading := usageReading{since: engine.idleSince(ctx, bucket)}
 	if unrequested && reading.since.Equal(was.since) {
-		// Backups and other DCP clients also read from disk, but the engine doesn't count their requests.
-		if stats, err := engine.failures(ctx, bucket); err == nil && stats.failures() == was.failures { // otherwise the reading reports any error
+		// Backups and other DCP clients also read from disk, but the engine doesn't count their
+		// requests. otherwise the reading reports any error
+		if stats, err := engine.failures(ctx, bucket); err == nil && stats.failures() == was.failures {
 			return nil
 		}
 	}
@@ -130,8 +138,10 @@ func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket st
 	return nil
 }
 
-// idleSince reports whether a bucket has neither changed nor failed since an earlier reading, and is well within its memory.
+// idleSince reports whether a bucket has neither changed nor failed since an earlier reading, and
+// is well within its memory.
 func (r usageReading) idleSince(was usageReading) bool {
 	return r.requests == was.requests && r.since.Equal(was.since) && r.Memory.Refused == was.Memory.Refused &&
-		r.failures == was.failures && r.Disk.Used == was.Disk.Used && r.Disk.PendingRead+r.Disk.PendingWrite == 0 && r.Memory.Used <= r.Memory.Full/10*9
+		r.failures == was.failures && r.Disk.Used == was.Disk.Used &&
+		r.Disk.PendingRead+r.Disk.PendingWrite == 0 && r.Memory.Used <= r.Memory.Full/10*9
 }

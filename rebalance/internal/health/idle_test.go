@@ -27,9 +27,13 @@ type countingEngine struct {
 }
 
 func newCountingEngine(t *testing.T) *countingEngine {
-	e := &countingEngine{t: t, names: []string{"a", "b", "c", "d", "e"}, buckets: map[string]map[string]uint64{}, changed: map[string]time.Time{}}
+	e := &countingEngine{
+		t: t, names: []string{"a", "b", "c", "d", "e"}, buckets: map[string]map[string]uint64{}, changed: map[string]time.Time{},
+	}
 	for _, name := range e.names {
-		e.buckets[name] = map[string]uint64{"cmd_lookup": 0, "cmd_mutation": 0, "ep_data_read_failed": 0, "ep_data_write_failed": 0, "ep_max_size": 1000}
+		e.buckets[name] = map[string]uint64{
+			"cmd_lookup": 0, "cmd_mutation": 0, "ep_data_read_failed": 0, "ep_data_write_failed": 0, "ep_max_size": 1000,
+		}
 		e.changed[name] = time.Unix(1, 0)
 	}
 	e.requests = 77 // for a bucket that has been deleted
@@ -49,7 +53,10 @@ func (e *countingEngine) stats(_ context.Context, bucket string) (statistics, er
 
 func (e *countingEngine) failures(_ context.Context, bucket string) (statistics, error) {
 	current := e.buckets[bucket]
-	return statistics{"ep_data_read_failed": fmt.Sprint(current["ep_data_read_failed"]), "ep_data_write_failed": fmt.Sprint(current["ep_data_write_failed"])}, nil
+	return statistics{
+		"ep_data_read_failed":  fmt.Sprint(current["ep_data_read_failed"]),
+		"ep_data_write_failed": fmt.Sprint(current["ep_data_write_failed"]),
+	}, nil
 }
 
 func (e *countingEngine) idleSince(_ context.Context, bucket string) time.Time {
@@ -64,7 +71,8 @@ func (e *countingEngine) request(bucket string, counters ...string) {
 	}
 }
 
-// check requires that the usage of each bucket is what a reading would show, and returns the buckets that were read.
+// check requires that the usage of each bucket is what a reading would show, and returns the
+// buckets that were read.
 func (e *countingEngine) check() []string {
 	e.readings = nil
 	all, err := e.reader.read(e.t.Context(), e, e.names)

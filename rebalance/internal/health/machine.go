@@ -17,26 +17,31 @@ import (
 const (
 	// maxInterval is the longest time between two checks of a node that answers.
 	maxInterval = time.Second
-	// minBackoff is the time between two attempts to connect. It doubles up to maxBackoff, unless the connection is refused. If the node refuses the login,
-	// it doubles up to maxLoginBackoff, because the password must be changed first, and each attempt is expensive for the node.
+	// minBackoff is the time between two attempts to connect. It doubles up to maxBackoff, unless
+	// the connection is refused. If the node refuses the login, it doubles up to maxLoginBackoff,
+	// because the password must be changed first, and each attempt is expensive for the node.
 	minBackoff      = 250 * time.Millisecond
 	maxBackoff      = time.Second
 	maxLoginBackoff = 10 * time.Second
-	// maxConnecting is how many attempts to connect start at once. A login keeps a core busy for some milliseconds.
+	// maxConnecting is how many attempts to connect start at once. A login keeps a core busy for
+	// some milliseconds.
 	maxConnecting = 32
-	// bucketInterval is the time between two checks of a node's buckets. maxBucketChecks limits how many start at once in large clusters.
+	// bucketInterval is the time between two checks of a node's buckets. maxBucketChecks limits how
+	// many start at once in large clusters.
 	bucketInterval  = 2 * time.Second
 	maxBucketChecks = 16
-	// bucketDelay puts these checks just after the polls of the copies, which have the same interval and show which buckets are idle.
+	// bucketDelay puts these checks just after the polls of the copies, which have the same
+	// interval and show which buckets are idle.
 	bucketDelay = 100 * time.Millisecond
-	// loadTime is how long a bucket may be missing before the node counts as down. New buckets take a moment to load.
+	// loadTime is how long a bucket may be missing before the node counts as down. New buckets take
+	// a moment to load.
 	loadTime = 3 * time.Second
 	// minFreeDisk is the free space, in bytes, below which a disk can't take a bucket.
 	minFreeDisk = 1 << 20
 )
 
-// machine decides which nodes are up. Its inputs are answers, failures, and when nodes last sent anything. It also decides which node is
-// checked when.
+// machine decides which nodes are up. Its inputs are answers, failures, and when nodes last sent
+// anything. It also decides which node is checked when.
 type machine struct {
 	// frozen is how long a node may send nothing during a check before it counts as frozen.
 	frozen time.Duration
@@ -57,14 +62,16 @@ type node struct {
 	// connected means that there is a connection for health checks. since is when it was opened.
 	connected bool
 	since     time.Time
-	// asking means that a check, or an attempt to connect, is in progress. asked is the start of the first one since the last answer.
+	// asking means that a check, or an attempt to connect, is in progress. asked is the start of
+	// the first one since the last answer.
 	asking bool
 	asked  time.Time
 	// heard is when the node last sent a byte on any connection.
 	heard time.Time
 	// next is when the node is checked again.
 	next time.Time
-	// failure is why the last attempt to connect failed, and failures counts the consecutive failures.
+	// failure is why the last attempt to connect failed, and failures counts the consecutive
+	// failures.
 	failure  Trouble
 	failures int
 	buckets  bucketCheck
@@ -104,7 +111,8 @@ type effect interface{ effect() }
 type (
 	// ask checks a node.
 	ask struct{ Name string }
-	// inspect checks a node's buckets. Usage also asks for their memory and disk usage, which is more expensive for the node.
+	// inspect checks a node's buckets. Usage also asks for their memory and disk usage, which is
+	// more expensive for the node.
 	inspect struct {
 		Name  string
 		Usage bool
@@ -124,7 +132,8 @@ func newMachine(frozen time.Duration) *machine {
 	return &machine{frozen: frozen, interval: min(maxInterval, frozen/5), nodes: map[string]*node{}}
 }
 
-// tick updates the state of all nodes and returns the checks that are due. names are all current nodes.
+// tick updates the state of all nodes and returns the checks that are due. names are
+// all current nodes.
 func (m *machine) tick(names []string, now time.Time) (effects []effect) {
 	m.discountSuspension(now)
 	m.follow(names, now)
@@ -161,7 +170,8 @@ func (m *machine) ask(now time.Time) (effects []effect) {
 	return effects
 }
 
-// checkNow returns immediate checks for the named nodes, if they are connected and not already being checked.
+// checkNow returns immediate checks for the named nodes, if they are connected and not already
+// being checked.
 func (m *machine) checkNow(names []string, now time.Time) []effect {
 	for _, name := range names {
 		if n := m.nodes[name]; n != nil && n.connected {
@@ -171,7 +181,8 @@ func (m *machine) checkNow(names []string, now time.Time) []effect {
 	return m.ask(now)
 }
 
-// inspect returns the nodes whose buckets to check now. Buckets that are being loaded are always checked in time.
+// inspect returns the nodes whose buckets to check now. Buckets that are being loaded are always
+// checked in time.
 func (m *machine) inspect(now time.Time) (effects []effect) {
 	begun := 0
 	for _, name := range m.order {
@@ -189,8 +200,9 @@ func (m *machine) inspect(now time.Time) (effects []effect) {
 	return effects
 }
 
-// discountSuspension discounts time in which the manager itself was suspended, because it could not receive anything then. Call it before handling any other input,
-// because requests that have timed out meanwhile may fail before the next tick.
+// discountSuspension discounts time in which the manager itself was suspended, because it could not
+// receive anything then. Call it before handling any other input, because requests that have timed
+// out meanwhile may fail before the next tick.
 func (m *machine) discountSuspension(now time.Time) {
 	if gap := now.Sub(m.running); !m.running.IsZero() && gap > m.frozen/2 {
 		for _, n := range m.nodes {
@@ -216,13 +228,14 @@ func (m *machine) follow(names []string, now time.Time) {
 	m.nodes, m.order = known, names
 }
 
-// needsLastHeard reports whether the nodes' last-heard times are needed now, because a node may be about to change its state. Collecting them is slow with many
-// replications.
+// needsLastHeard reports whether the nodes' last-heard times are needed now, because a node may be
+// about to change its state. Collecting them is slow with many replications.
 func (m *machine) needsLastHeard(now time.Time) bool {
 	m.discountSuspension(now)
 	again := now.Sub(m.collected) >= m.interval
 	for _, n := range m.nodes {
-		if !n.asked.IsZero() && (n.State == cluster.NodeDown && again || n.State != cluster.NodeDown && now.Sub(m.silentSince(n)) >= m.frozen-tickTime) {
+		if !n.asked.IsZero() &&
+			(n.State == cluster.NodeDown && again || n.State != cluster.NodeDown && now.Sub(m.silentSince(n)) >= m.frozen-tickTime) {
 			m.collected = now
 			return true
 		}
@@ -262,7 +275,8 @@ func (m *machine) handleAnswer(name string, now time.Time) []effect {
 	return m.updateState(n, now)
 }
 
-// handleDisconnect handles the end of a connection. Only the next attempt to connect shows the cause. It starts at once, unless the connection was very short.
+// handleDisconnect handles the end of a connection. Only the next attempt to connect shows the
+// cause. It starts at once, unless the connection was very short.
 func (m *machine) handleDisconnect(name string, now time.Time) {
 	n := m.nodes[name]
 	if n == nil || !n.connected {
@@ -297,8 +311,8 @@ func (m *machine) handleConnectFailure(name string, f Trouble, now time.Time) []
 	return m.updateState(n, now)
 }
 
-// handleInspection handles the result of a check of the buckets. found has the buckets that the node does not serve, and whether it is loading
-// them. usage is nil if it was not requested.
+// handleInspection handles the result of a check of the buckets. found has the buckets that the
+// node does not serve, and whether it is loading them. usage is nil if it was not requested.
 func (m *machine) handleInspection(name string, found map[string]bool, usage map[string]Usage, err error, now time.Time) []effect {
 	m.discountSuspension(now)
 	n := m.nodes[name]
@@ -389,7 +403,8 @@ func (m *machine) updateState(n *node, now time.Time) []effect {
 	return []effect{changed{Change{before, n.Node}}}
 }
 
-// silentSince returns when a node's silence began: when it last sent something or, if that was long before the current check, when the check began.
+// silentSince returns when a node's silence began: when it last sent something or, if that was long
+// before the current check, when the check began.
 func (m *machine) silentSince(n *node) time.Time {
 	if n.heard.After(n.asked.Add(-2 * m.interval)) {
 		return n.heard
@@ -397,7 +412,8 @@ func (m *machine) silentSince(n *node) time.Time {
 	return n.asked
 }
 
-// untilTick returns the time until the next tick. It is shorter if a node may count as frozen before that.
+// untilTick returns the time until the next tick. It is shorter if a node may count as frozen
+// before that.
 func (m *machine) untilTick(now time.Time) time.Duration {
 	if len(m.nodes) == 0 {
 		return maxInterval
@@ -427,16 +443,21 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 		refused := n.failure.Problem != "" && !n.failure.isSilent()
 		switch {
 		case now.Sub(last) < m.frozen && now.Sub(n.asked) >= m.frozen && n.failure.Problem == cluster.NodeNoAgent:
-			return Node{State: cluster.NodeUp, Problem: cluster.NodeNoAgent, Reason: n.failure.Reason + ". Other nodes still receive traffic from its engine", Since: now}
+			return Node{State: cluster.NodeUp, Problem: cluster.NodeNoAgent, Reason: n.failure.Reason +
+				". Other nodes still receive traffic from its engine", Since: now}
 		case now.Sub(last) < m.frozen && now.Sub(n.asked) >= m.frozen && !refused:
-			return Node{State: cluster.NodeUp, Problem: cluster.NodeSlow, Reason: "it has not answered since " + formatTime(n.asked) + ", but still sends data", Since: now}
+			return Node{State: cluster.NodeUp, Problem: cluster.NodeSlow, Reason: "it has not answered since " +
+				formatTime(n.asked) + ", but still sends data", Since: now}
 		case now.Sub(last) < m.frozen: // it may still answer in time
 		case n.failure.Problem == cluster.NodeUnreachable:
 			return down(n.failure, last)
 		case n.failure.Problem == cluster.NodeNoAgent:
-			return down(Trouble{Problem: cluster.NodeNoAgent, Reason: n.failure.Reason + ", and no other node receives traffic from its engine"}, last)
+			return down(Trouble{
+				Problem: cluster.NodeNoAgent, Reason: n.failure.Reason + ", and no other node receives traffic from its engine",
+			}, last)
 		default:
-			return down(Trouble{Problem: cluster.NodeFrozen, Reason: "it has sent nothing since " + formatTime(last) + " on any connection: its process or machine is frozen"}, last)
+			return down(Trouble{Problem: cluster.NodeFrozen, Reason: "it has sent nothing since " +
+				formatTime(last) + " on any connection: its process or machine is frozen"}, last)
 		}
 	}
 	if n.failure.Problem != "" && !n.failure.isSilent() {
@@ -457,7 +478,8 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	if reason := strings.Trim(cmp.Or(n.Refuses, n.Full)+"; "+n.Machine.Unwritable, "; "); reason != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: reason, Since: now}
 	}
-	if disk := n.Machine.Disk; len(n.buckets.signs) == 0 && disk.Size > 0 && disk.Free < minFreeDisk { // without a bucket, no write can fail
+	// without a bucket, no write can fail
+	if disk := n.Machine.Disk; len(n.buckets.signs) == 0 && disk.Size > 0 && disk.Free < minFreeDisk {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: "its disk is full", Since: now}
 	}
 	if n.Unreadable != "" {
@@ -487,7 +509,8 @@ func (c bucketCheck) trouble(now time.Time) Trouble {
 	case loading != nil:
 		return Trouble{Problem: cluster.NodeWarmingUp, Reason: "it is loading from disk: " + strings.Join(loading, ", ")}
 	case missing != nil:
-		return Trouble{Problem: cluster.NodeNoBucket, Reason: "it has no bucket " + strings.Join(missing, ", ") + " at the moment: the manager creates it again"}
+		return Trouble{Problem: cluster.NodeNoBucket, Reason: "it has no bucket " +
+			strings.Join(missing, ", ") + " at the moment: the manager creates it again"}
 	}
 	return Trouble{}
 }

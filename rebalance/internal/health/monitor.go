@@ -21,7 +21,8 @@ type Connection interface {
 	// Noop returns when the node has answered.
 	Noop(ctx context.Context) error
 	Version(ctx context.Context) (string, error)
-	// Unready returns the buckets that the node does not serve, and whether it is loading them. If one can't be loaded, the error is a *[Trouble].
+	// Unready returns the buckets that the node does not serve, and whether it is loading them. If
+	// one can't be loaded, the error is a *[Trouble].
 	Unready(ctx context.Context, buckets []string) (loading map[string]bool, err error)
 	// Usage returns the buckets' memory and disk usage.
 	Usage(ctx context.Context, buckets []string) (map[string]Usage, error)
@@ -38,15 +39,17 @@ type Options struct {
 	Nodes func() []string
 	// Buckets returns the buckets that a node should have.
 	Buckets func(node string) []string
-	// Former returns the buckets that a node may still have although it was failed over. Only their statistics show whether its disk works. Former may
-	// be nil.
+	// Former returns the buckets that a node may still have although it was failed over. Only their
+	// statistics show whether its disk works. Former may be nil.
 	Former func(node string) []string
-	// Connect connects to a node. The address may have changed since the last call. If it is nil, no node is checked.
+	// Connect connects to a node. The address may have changed since the last call. If it is nil,
+	// no node is checked.
 	Connect func(ctx context.Context, node string) (Connection, error)
-	// Lookups describes any problem with the lookups of a node's name, if anything. It must not block, and may be nil.
+	// Lookups describes any problem with the lookups of a node's name, if anything. It must not
+	// block, and may be nil.
 	Lookups func(ctx context.Context, node string) string
-	// Heard returns when nodes last sent something over connections that do not go through [Monitor.Listen]. It must not
-	// block.
+	// Heard returns when nodes last sent something over connections that do not go through
+	// [Monitor.Listen]. It must not block.
 	Heard func() map[string]time.Time
 	// Frozen is how long a node may send nothing during a check before it counts as frozen.
 	Frozen time.Duration
@@ -57,7 +60,8 @@ type Options struct {
 	Log     *slog.Logger
 }
 
-// Monitor continuously checks the health of all nodes. Its methods never wait for a node, and may be called from any goroutine.
+// Monitor continuously checks the health of all nodes. Its methods never wait for a node, and may
+// be called from any goroutine.
 type Monitor struct {
 	Options
 
@@ -73,10 +77,14 @@ type Monitor struct {
 
 // New returns a monitor. All nodes are unknown until its [Monitor.Child] runs.
 func New(o Options) *Monitor {
-	return &Monitor{Options: o, known: map[string]Node{}, usage: map[string]map[string]Usage{}, heard: map[string]time.Time{}, requests: map[string]requestScope{}}
+	return &Monitor{
+		Options: o, known: map[string]Node{}, usage: map[string]map[string]Usage{},
+		heard: map[string]time.Time{}, requests: map[string]requestScope{},
+	}
 }
 
-// Node returns the state of a node. It is [cluster.NodeUnknown] if the node has not answered yet, or is not a member.
+// Node returns the state of a node. It is [cluster.NodeUnknown] if the node has not answered yet,
+// or is not a member.
 func (m *Monitor) Node(name string) Node {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -86,13 +94,15 @@ func (m *Monitor) Node(name string) Node {
 	return Node{Name: name, State: cluster.NodeUnknown}
 }
 
-// Pending reports whether the first check of a node is still in progress. A monitor without Connect makes no checks.
+// Pending reports whether the first check of a node is still in progress. A monitor without Connect
+// makes no checks.
 func (m *Monitor) Pending(name string) bool {
 	node := m.Node(name)
 	return m.Connect != nil && node.State == cluster.NodeUnknown && node.Problem == ""
 }
 
-// Documents returns how many documents the active copies of a bucket on a node have. It is nil if the node is not up, or has not reported the number.
+// Documents returns how many documents the active copies of a bucket on a node have. It is nil if
+// the node is not up, or has not reported the number.
 func (m *Monitor) Documents(node, bucket string) *uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -116,7 +126,8 @@ func (m *Monitor) FreeDisk(node, bucket string) *uint64 {
 	return m.usage[node][bucket].Disk.Free
 }
 
-// LastHeard returns when a node last sent something, if it is up, or went from up to [Node.Gone]. Otherwise it returns zero.
+// LastHeard returns when a node last sent something, if it is up, or went from up to [Node.Gone].
+// Otherwise it returns zero.
 func (m *Monitor) LastHeard(name string) time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -126,12 +137,14 @@ func (m *Monitor) LastHeard(name string) time.Time {
 	return m.heard[name]
 }
 
-// Interrupted returns when a node last sent something before its last outage or reconnection, or zero. If its engine was restarted, it served
-// clients until about then.
+// Interrupted returns when a node last sent something before its last outage or reconnection, or
+// zero. If its engine was restarted, it served clients until about then.
 func (m *Monitor) Interrupted(name string) time.Time { return m.Node(name).interrupted }
 
 // Listen wraps a dialer to record when the node sends something.
-func (m *Monitor) Listen(node string, dial func(ctx context.Context, network, addr string) (net.Conn, error)) func(ctx context.Context, network, addr string) (net.Conn, error) {
+func (m *Monitor) Listen(
+	node string, dial func(ctx context.Context, network, addr string) (net.Conn, error),
+) func(ctx context.Context, network, addr string) (net.Conn, error) {
 	if dial == nil {
 		dial = new(net.Dialer).DialContext
 	}
@@ -175,7 +188,9 @@ func CheckNow(system *actors.System, nodes []string) {
 // Child describes the process that checks the nodes.
 func (m *Monitor) Child() supervisor.ChildSpec {
 	return supervisor.Worker(processName, func() actors.Process {
-		return &process{Monitor: m, machine: newMachine(m.Frozen), connections: map[string]Connection{}, log: m.Log.With("part", processName)}
+		return &process{
+			Monitor: m, machine: newMachine(m.Frozen), connections: map[string]Connection{}, log: m.Log.With("part", processName),
+		}
 	}, actors.WithName(processName), actors.WithKind(processName))
 }
 
@@ -368,7 +383,8 @@ func (p *process) ask(c *actors.Context, name string) {
 	})
 }
 
-// inspectLimit is the timeout for checking the buckets of a node. Until the first check on a connection, the node's state does not change.
+// inspectLimit is the timeout for checking the buckets of a node. Until the first check on a
+// connection, the node's state does not change.
 const inspectLimit = 3 * time.Second
 
 func (p *process) inspect(c *actors.Context, e inspect) {
@@ -393,8 +409,8 @@ func (p *process) inspect(c *actors.Context, e inspect) {
 	})
 }
 
-// formerUsage returns the usage of those buckets that a failed-over node still has. Its memory never counts as full, because only the
-// rebalance that brings the node back frees any.
+// formerUsage returns the usage of those buckets that a failed-over node still has. Its memory
+// never counts as full, because only the rebalance that brings the node back frees any.
 func formerUsage(ctx context.Context, connection Connection, buckets []string) (map[string]Usage, error) {
 	unready, err := connection.Unready(ctx, buckets)
 	if err != nil {
@@ -448,8 +464,8 @@ type requestScope struct {
 	end context.CancelCauseFunc
 }
 
-// While returns a context for a request to a node. It ends, with the error from [Options].Silent, as soon as the node counts as silent,
-// which may be immediately.
+// While returns a context for a request to a node. It ends, with the error from [Options].Silent,
+// as soon as the node counts as silent, which may be immediately.
 func (m *Monitor) While(ctx context.Context, node string) (context.Context, context.CancelFunc) {
 	answering := m.requestsTo(node)
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -478,7 +494,8 @@ func (m *Monitor) requestsTo(node string) requestScope {
 	return p
 }
 
-// noteSilence ends the requests to a node that has become silent. Requests after its return get a new context. m.mu must be held.
+// noteSilence ends the requests to a node that has become silent. Requests after its return get a
+// new context. m.mu must be held.
 func (m *Monitor) noteSilence(n Node) {
 	p, waited := m.requests[n.Name]
 	switch {

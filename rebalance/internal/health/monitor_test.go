@@ -218,7 +218,8 @@ func TestFailuresOfRealConnectionsAreDiagnosed(t *testing.T) {
 		Buckets: func(string) []string { return []string{"b"} },
 		Connect: Connector(func(name string) (kv.Endpoint, bool) { e, ok := endpoints[name]; return e, ok }, frozen, nil),
 	})
-	// On a busy machine even a node that is fine takes a second to answer, and counts as frozen until then.
+	// On a busy machine even a node that is fine takes a second to answer, and counts as frozen
+	// until then.
 	want := map[string]cluster.NodeProblem{
 		"fine": "", "password": cluster.NodeLogin, "gone": cluster.NodeRefused,
 		"silent": cluster.NodeFrozen, "ssh": cluster.NodeForeign, "unknown": cluster.NodeUnreachable,

@@ -13,23 +13,28 @@ import (
 type Node struct {
 	Name  string
 	State cluster.NodeState
-	// Since is when State began. For a node that stopped responding, it is when it last sent something.
+	// Since is when State began. For a node that stopped responding, it is when it last sent
+	// something.
 	Since time.Time
 	// LastHeard is when the node last sent something, if it is [Node.Gone] and was up before.
 	LastHeard time.Time
 	// interrupted is when the node last sent something before its last outage or reconnection.
 	interrupted time.Time
-	// Problem is why the node is down, or a problem of a node that is up. Reason describes it in a sentence.
+	// Problem is why the node is down, or a problem of a node that is up. Reason describes it in a
+	// sentence.
 	Problem cluster.NodeProblem
 	Reason  string
-	// Stopping means that the node is down, and that its outage began with an orderly shutdown of its engine.
+	// Stopping means that the node is down, and that its outage began with an orderly shutdown of
+	// its engine.
 	Stopping bool
-	// Exited means that the node is down, and that its agent has proof that the engine's process has ended.
+	// Exited means that the node is down, and that its agent has proof that the engine's process
+	// has ended.
 	Exited bool
-	// FullBuckets names the buckets that lack memory, separated by blanks, if that is the only problem
-	// of a node that is full. It is a string so that nodes can be compared.
+	// FullBuckets names the buckets that lack memory, separated by blanks, if that is the only
+	// problem of a node that is full. It is a string so that nodes can be compared.
 	FullBuckets string
-	// DiskWasFull means that writes to the node's disk failed when it last had a bucket, and that no agent has measured the disk since.
+	// DiskWasFull means that writes to the node's disk failed when it last had a bucket, and that
+	// no agent has measured the disk since.
 	DiskWasFull bool
 	// Refuses says why a bucket can't admit clients until it is loaded again, or is empty.
 	Refuses string
@@ -49,13 +54,14 @@ type Facts struct {
 // Change is published when a node's State or Problem changes.
 type Change struct{ Before, After Node }
 
-// Silent reports whether a node can't be expected to answer, although connections to it may still be open. Requests to nodes that are down for other
-// reasons fail immediately.
+// Silent reports whether a node can't be expected to answer, although connections to it may still
+// be open. Requests to nodes that are down for other reasons fail immediately.
 func (n Node) Silent() bool {
 	return n.State == cluster.NodeDown && Trouble{Problem: n.Problem}.isSilent()
 }
 
-// Gone reports whether the node serves no connections at all. Nodes that are down for other reasons may still serve existing connections.
+// Gone reports whether the node serves no connections at all. Nodes that are down for other reasons
+// may still serve existing connections.
 func (n Node) Gone() bool {
 	return n.Silent() || n.State == cluster.NodeDown && n.Problem == cluster.NodeRefused
 }
@@ -65,8 +71,8 @@ func (n Node) Starting() bool {
 	return n.State == cluster.NodeDown && (n.Problem == cluster.NodeWarmingUp || n.Problem == cluster.NodeNoBucket)
 }
 
-// IsFullFor reports whether the node takes no more data for a bucket. Each bucket has its own memory
-// quota, but all share the disk.
+// IsFullFor reports whether the node takes no more data for a bucket. Each bucket has its own
+// memory quota, but all share the disk.
 func (n Node) IsFullFor(bucket string) bool {
 	return n.Problem == cluster.NodeFull && (n.FullBuckets == "" || slices.Contains(strings.Fields(n.FullBuckets), bucket))
 }

@@ -6,8 +6,9 @@ import (
 	"slices"
 )
 
-// ReplicationLog returns a logger for package dcp, which doesn't know the health of nodes. If a replication gives up because its producer or consumer is
-// gone, that is logged at info level. Otherwise the node's failure would be hard to find among hundreds of warnings.
+// ReplicationLog returns a logger for package dcp, which doesn't know the health of nodes. If a
+// replication gives up because its producer or consumer is gone, that is logged at info level.
+// Otherwise the node's failure would be hard to find among hundreds of warnings.
 func ReplicationLog(log *slog.Logger, gone func(node string) bool) *slog.Logger {
 	return slog.New(replicationLog{Handler: log.Handler(), gone: gone})
 }

@@ -12,7 +12,8 @@ import (
 
 func TestAReplicationThatGivesUpOnADeadNodeLogsNoWarning(t *testing.T) {
 	var text strings.Builder
-	log := health.ReplicationLog(slog.New(slog.NewTextHandler(&text, &slog.HandlerOptions{Level: slog.LevelWarn})), func(node string) bool { return node == "dead" })
+	log := health.ReplicationLog(slog.New(slog.NewTextHandler(&text, &slog.HandlerOptions{Level: slog.LevelWarn})),
+		func(node string) bool { return node == "dead" })
 	log.With("consumer", "n0").Warn("link_gave_up", "producer", "dead")
 	log.With("consumer", "dead").Warn("link_gave_up", "producer", "n0")
 	assert.Empty(t, text.String())

@@ -20,9 +20,11 @@ type Resources struct {
 	DiskUsed, DiskFree, DiskSize uint64
 	// DiskFreeKnown means that DiskFree is known.
 	DiskFreeKnown bool
-	// Full says why the node takes no more data, and Unreadable why it can't read its disk. They are empty if all is well.
+	// Full says why the node takes no more data, and Unreadable why it can't read its disk. They
+	// are empty if all is well.
 	Full, Unreadable string
-	// DiskFails means that reads or writes have failed since the previous check. DiskWaits is the age of the oldest unfinished disk operation.
+	// DiskFails means that reads or writes have failed since the previous check. DiskWaits is the
+	// age of the oldest unfinished disk operation.
 	DiskFails bool
 	DiskWaits time.Duration
 	// OpsPerSecond counts the clients' requests between the last two checks.
@@ -45,7 +47,8 @@ func total(buckets map[string]Usage) (r Resources) {
 	return r
 }
 
-// Usage is the memory and disk of one bucket on one node, in bytes. Values that the node doesn't report are 0, or nil where 0 is a valid value.
+// Usage is the memory and disk of one bucket on one node, in bytes. Values that the node doesn't
+// report are 0, or nil where 0 is a valid value.
 type Usage struct {
 	Memory Memory
 	Disk   Disk
@@ -53,28 +56,33 @@ type Usage struct {
 	Active *uint64 `json:",omitempty"`
 	// Operations counts the clients' reads, writes and deletions since the bucket was loaded.
 	Operations uint64 `json:",omitempty"`
-	// Connections are those of the whole engine, which only reports them with a bucket's statistics.
+	// Connections are those of the whole engine, which only reports them with a bucket's
+	// statistics.
 	Connections cluster.NodeConnections `json:",omitzero"`
 }
 
 // Memory is a bucket's memory usage on a node.
 type Memory struct {
 	Used, Quota uint64
-	// Full is the usage at which the node stops accepting data from replications. 0 means that it never does.
+	// Full is the usage at which the node stops accepting data from replications. 0 means that it
+	// never does.
 	Full uint64
-	// Documents is the memory of documents, replicas included, that can't be ejected. Items is the number of documents.
+	// Documents is the memory of documents, replicas included, that can't be ejected. Items is the
+	// number of documents.
 	Documents, Items uint64
 	// Ejects is the kind of data that the node ejects from memory to make room.
 	Ejects Ejection
-	// Accepted grows with each change to an active copy. Refused counts the requests that failed for lack of memory, including reads from disk
-	// and changes from replications.
+	// Accepted grows with each change to an active copy. Refused counts the requests that failed
+	// for lack of memory, including reads from disk and changes from replications.
 	Accepted, Refused uint64 `json:",omitempty"`
-	// Attempted counts the clients' writes, whether they succeeded or not. Agents of release 0.6 don't report it.
+	// Attempted counts the clients' writes, whether they succeeded or not. Agents of release 0.6
+	// don't report it.
 	Attempted *uint64   `json:",omitempty"`
 	Ephemeral Ephemeral `json:",omitzero"`
 }
 
-// Ejection is the kind of data that a node can eject from memory, because it is on disk or because the bucket is a cache.
+// Ejection is the kind of data that a node can eject from memory, because it is on disk or because
+// the bucket is a cache.
 type Ejection int
 
 // The kinds of data that nodes eject.
@@ -88,16 +96,18 @@ const (
 
 // Disk is the usage of a bucket's files on a node, and of their file system.
 type Disk struct {
-	// Used is the size of the files, Data the size of the live data in them. Reusable is the space that new data can use without growing
-	// the files, or after a compaction.
+	// Used is the size of the files, Data the size of the live data in them. Reusable is the space
+	// that new data can use without growing the files, or after a compaction.
 	Used, Data, Reusable uint64
-	// Free is the free space of the file system. Embedded nodes report it, and [Disk.Measure] adds it for others.
+	// Free is the free space of the file system. Embedded nodes report it, and [Disk.Measure] adds
+	// it for others.
 	Free *uint64
 	// Size and Device are as in [hoststat.Space].
 	Size, Device uint64 `json:",omitempty"`
 	// directory has the bucket's files.
 	directory string
-	// Failures counts the failed writes since the bucket was loaded. It grows every second while the disk is full.
+	// Failures counts the failed writes since the bucket was loaded. It grows every second while
+	// the disk is full.
 	Failures uint64
 	// FailedReads counts the failed reads.
 	FailedReads uint64 `json:",omitempty"`
@@ -140,7 +150,8 @@ func readStats(ctx context.Context, bucket Stats) (statistics, error) {
 	}
 	if _, engine := stats["ep_db_file_size"]; !engine {
 		for _, group := range []string{"diskinfo", "disk-failures"} {
-			if err := bucket.Stats(ctx, group, stats.record); err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) { // the bucket has no files
+			// the bucket has no files
+			if err := bucket.Stats(ctx, group, stats.record); err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) {
 				return nil, err
 			}
 		}
@@ -185,7 +196,9 @@ func (s statistics) usage() (u Usage, err error) {
 		}
 	}
 	m.Ephemeral = s.ephemeral(m, number)
-	u = Usage{Memory: m, Disk: Disk{Used: number("ep_db_file_size"), Data: number("ep_db_data_size"), Error: s["disk_error"], directory: s["ep_dbname"]}}
+	u = Usage{Memory: m, Disk: Disk{
+		Used: number("ep_db_file_size"), Data: number("ep_db_data_size"), Error: s["disk_error"], directory: s["ep_dbname"],
+	}}
 	if limit := number("max_user_connections"); limit > 0 {
 		all, system := number("curr_connections"), number("system_connections")
 		u.Connections.User = cluster.ConnectionPool{Open: all - min(all, system), Limit: limit}
@@ -201,7 +214,8 @@ func (s statistics) usage() (u Usage, err error) {
 		u.Memory.Attempted = new(number("cmd_mutation"))
 	}
 	u.Memory.Refused = number("ep_tmp_oom_errors") + number("ep_oom_errors")
-	// A compaction can fail on a disk that still takes writes, because it needs room for a whole file.
+	// A compaction can fail on a disk that still takes writes, because it needs room
+	// for a whole file.
 	failed := number("ep_data_write_failed")
 	u.Disk.Failures, u.Disk.FailedReads = failed-min(failed, number("ep_compaction_failed")), number("ep_data_read_failed")
 	u.Disk.PendingWrite = time.Duration(number("ep_pending_disk_write_max_time")) * time.Microsecond
@@ -220,7 +234,8 @@ func (s statistics) failures() [2]string {
 	return [2]string{s["ep_data_read_failed"], s["ep_data_write_failed"]}
 }
 
-// requests returns how many reads and writes of clients the engine has counted for the bucket, and for all buckets. ok is false if it doesn't say.
+// requests returns how many reads and writes of clients the engine has counted for the bucket, and
+// for all buckets. ok is false if it doesn't say.
 func (s statistics) requests() (bucket, all uint64, ok bool) {
 	reads, noReads := strconv.ParseUint(s["cmd_lookup"], 10, 64)
 	writes, noWrites := strconv.ParseUint(s["cmd_mutation"], 10, 64)

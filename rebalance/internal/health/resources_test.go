@@ -30,8 +30,10 @@ func (n bucketStats) Stats(_ context.Context, group string, each func(key, value
 // engine has an engine's statistics for 20,000 documents of 1,000 bytes.
 func engine(more map[string]string) bucketStats {
 	output := map[string]string{
-		"mem_used": "23225088", "ep_max_size": "104857600", "ep_kv_size": "21640976", "ep_value_size": "20320976", "curr_items_tot": "20000",
-		"ep_db_file_size": "37822884", "ep_db_data_size": "21358856", "ep_mutation_mem_ratio": "0.93", "ep_bucket_type": "persistent", "ep_data_write_failed": "7",
+		"mem_used": "23225088", "ep_max_size": "104857600", "ep_kv_size": "21640976",
+		"ep_value_size": "20320976", "curr_items_tot": "20000",
+		"ep_db_file_size": "37822884", "ep_db_data_size": "21358856", "ep_mutation_mem_ratio": "0.93",
+		"ep_bucket_type": "persistent", "ep_data_write_failed": "7",
 	}
 	maps.Copy(output, more)
 	return bucketStats{"": output}
@@ -52,11 +54,21 @@ func TestReadUsage(t *testing.T) {
 			Disk:   Disk{Used: 37822884, Data: 21358856, Reusable: 16464028, Failures: 7},
 		}},
 		"a cache": {
-			bucketStats{"": {"mem_used": "300", "ep_max_size": "1000", "ep_kv_size": "200", "ep_bucket_type": "ephemeral", "ep_ephemeral_full_policy": "auto_delete"}},
+			bucketStats{
+				"": {
+					"mem_used": "300", "ep_max_size": "1000", "ep_kv_size": "200",
+					"ep_bucket_type": "ephemeral", "ep_ephemeral_full_policy": "auto_delete",
+				},
+			},
 			Usage{Memory: Memory{Used: 300, Quota: 1000, Full: 1000, Ejects: EjectsDocuments}},
 		},
 		"in memory only": {
-			bucketStats{"": {"mem_used": "300", "ep_max_size": "1000", "ep_kv_size": "200", "ep_bucket_type": "ephemeral", "ep_ephemeral_full_policy": "fail_new_data"}},
+			bucketStats{
+				"": {
+					"mem_used": "300", "ep_max_size": "1000", "ep_kv_size": "200",
+					"ep_bucket_type": "ephemeral", "ep_ephemeral_full_policy": "fail_new_data",
+				},
+			},
 			Usage{Memory: Memory{Used: 300, Quota: 1000, Full: 1000, Documents: 200}},
 		},
 		"an embedded node": {
@@ -64,7 +76,9 @@ func TestReadUsage(t *testing.T) {
 				"":         {"mem_used": "300", "ep_max_size": "1000", "ep_kv_size": "300", "ep_bucket_type": "persistent"},
 				"diskinfo": {"ep_db_file_size": "700", "ep_db_data_size": "300", "disk_free": "5000", "disk_reusable": "450"},
 			},
-			Usage{Memory: Memory{Used: 300, Quota: 1000, Full: 1000, Documents: 300}, Disk: Disk{Used: 700, Data: 300, Reusable: 450, Free: &free}},
+			Usage{Memory: Memory{
+				Used: 300, Quota: 1000, Full: 1000, Documents: 300,
+			}, Disk: Disk{Used: 700, Data: 300, Reusable: 450, Free: &free}},
 		},
 		"one that tells nothing": {bucketStats{"": {}}, Usage{}},
 	} {
@@ -103,7 +117,8 @@ func TestTotal(t *testing.T) {
 	free := uint64(7000)
 	a := Usage{Memory: Memory{Used: 300, Quota: 1000, Full: 900}, Disk: Disk{Used: 10, Free: &free}}
 	b := Usage{Memory: Memory{Used: 950, Quota: 1000, Full: 900}, Disk: Disk{Used: 20, Free: &free}}
-	assert.Equal(t, Resources{MemoryUsed: 1250, MemoryQuota: 2000, DiskUsed: 30, DiskFree: 7000, DiskFreeKnown: true}, total(map[string]Usage{"a": a, "b": b}))
+	assert.Equal(t, Resources{MemoryUsed: 1250, MemoryQuota: 2000, DiskUsed: 30, DiskFree: 7000, DiskFreeKnown: true},
+		total(map[string]Usage{"a": a, "b": b}))
 	a.Disk.Error, b.Disk.Error = "disk is full", "disk is full"
 	_, full, _ := readSigns(nil, map[string]Usage{"a": a, "b": b}, time.Now())
 	assert.Equal(t, `bucket "b" has used up its memory; its disk accepts no writes: disk is full`, full)

@@ -9,13 +9,15 @@ import (
 	"time"
 )
 
-// A node can answer every health check and still be of no use to clients. Engines only show that in counters, so these are compared from one
-// check to the next.
+// A node can answer every health check and still be of no use to clients. Engines only show that in
+// counters, so these are compared from one check to the next.
 
 const (
-	// failureWindow is how long a failed read or write counts as a problem. Engines retry writes constantly.
+	// failureWindow is how long a failed read or write counts as a problem. Engines retry writes
+	// constantly.
 	failureWindow = 10 * time.Second
-	// diskHangTimeout is how long a disk operation may take before it counts as hanging. A hanging disk reports no errors.
+	// diskHangTimeout is how long a disk operation may take before it counts as hanging. A hanging
+	// disk reports no errors.
 	diskHangTimeout = 10 * time.Second
 )
 
@@ -23,9 +25,11 @@ const (
 type failureCounters struct {
 	Usage
 	writeFailed, readFailed, refusedAll time.Time
-	// staysAbove means that the bucket has been above its memory limit at the last two checks, and has accepted no write in between.
+	// staysAbove means that the bucket has been above its memory limit at the last two checks, and
+	// has accepted no write in between.
 	staysAbove bool
-	// checked is the time of the last check, and rate the operations per second since the one before.
+	// checked is the time of the last check, and rate the operations per second since
+	// the one before.
 	checked time.Time
 	rate    float64
 }
@@ -56,7 +60,8 @@ func (c failureCounters) after(u Usage, now time.Time) failureCounters {
 
 func (m Memory) aboveLimit() bool { return m.Full > 0 && m.Used > m.Full }
 
-// isOutOfMemory reports whether the bucket has no memory for writes. One that ejects documents often exceeds its limit for a moment, even under reads alone.
+// isOutOfMemory reports whether the bucket has no memory for writes. One that ejects documents
+// often exceeds its limit for a moment, even under reads alone.
 func (c failureCounters) isOutOfMemory() bool {
 	return c.staysAbove || c.Memory.aboveLimit() && (c.Memory.Ejects == EjectsNothing || c.Memory.Documents > c.Memory.Full)
 }
@@ -90,8 +95,11 @@ func outOfMemory(all map[string]failureCounters) string {
 	return strings.Join(buckets, " ")
 }
 
-// readSigns evaluates the usage of all buckets. It returns their updated signs, why the node takes no more data, and why it can't read its disk.
-func readSigns(before map[string]failureCounters, usage map[string]Usage, now time.Time) (all map[string]failureCounters, full, unreadable string) {
+// readSigns evaluates the usage of all buckets. It returns their updated signs, why the node takes
+// no more data, and why it can't read its disk.
+func readSigns(
+	before map[string]failureCounters, usage map[string]Usage, now time.Time,
+) (all map[string]failureCounters, full, unreadable string) {
 	all = map[string]failureCounters{}
 	var reasons []string
 	for _, bucket := range slices.Sorted(maps.Keys(usage)) {
@@ -128,7 +136,8 @@ func writesFail(all map[string]failureCounters, now time.Time) bool {
 	return false
 }
 
-// activity returns whether a disk has failed at the last check, and the operations per second in all buckets.
+// activity returns whether a disk has failed at the last check, and the operations per second in
+// all buckets.
 func activity(all map[string]failureCounters) (diskFails bool, opsPerSecond uint64) {
 	var rate float64
 	for _, c := range all {
@@ -138,7 +147,8 @@ func activity(all map[string]failureCounters) (diskFails bool, opsPerSecond uint
 	return diskFails, uint64(math.Round(rate))
 }
 
-// A node is flapping after its third outage within flapWindow. It is trusted again after twice the longest interval between those outages.
+// A node is flapping after its third outage within flapWindow. It is trusted again after twice the
+// longest interval between those outages.
 const (
 	flapWindow  = 10 * time.Minute
 	minFlapping = 30 * time.Second // the minimum time for which a node counts as flapping
@@ -149,8 +159,8 @@ type outages [3]time.Time
 
 func (o *outages) add(at time.Time) { *o = outages{o[1], o[2], at} }
 
-// dropCurrent drops the current outage, which began at since, because the engine was stopped on purpose. It takes another crash for the node to
-// be flapping again.
+// dropCurrent drops the current outage, which began at since, because the engine was stopped on
+// purpose. It takes another crash for the node to be flapping again.
 func (o *outages) dropCurrent(since time.Time) {
 	if !o[2].Before(since) {
 		*o = outages{{}, o[0], o[1]}
@@ -166,5 +176,6 @@ func (o *outages) whyFlapping(now time.Time) string {
 	if !now.Before(until) {
 		return ""
 	}
-	return fmt.Sprintf("it has gone down three times since %s, and counts as stable again if it stays up until %s", formatTime(o[0]), formatTime(until))
+	return fmt.Sprintf("it has gone down three times since %s, and counts as stable again if it stays up until %s",
+		formatTime(o[0]), formatTime(until))
 }

@@ -18,11 +18,13 @@ func TestFailureCountersRevealAnUnhealthyNode(t *testing.T) {
 		problem cluster.NodeProblem
 		reason  string
 	}{
-		"writes fail":             {func(c *harness) { c.disk.Failures++ }, cluster.NodeFull, "writes to its disk fail"},
-		"a write hangs":           {func(c *harness) { c.disk.PendingWrite += tickTime }, cluster.NodeFull, "a write to its disk hangs"},
-		"writes are slow":         {func(c *harness) { c.disk.PendingWrite = time.Second }, "", ""},
-		"reads fail":              {func(c *harness) { c.disk.FailedReads++ }, cluster.NodeDiskFailing, "reads from its disk fail"},
-		"a read hangs":            {func(c *harness) { c.disk.PendingRead += tickTime }, cluster.NodeDiskFailing, "a read from its disk hangs"},
+		"writes fail":     {func(c *harness) { c.disk.Failures++ }, cluster.NodeFull, "writes to its disk fail"},
+		"a write hangs":   {func(c *harness) { c.disk.PendingWrite += tickTime }, cluster.NodeFull, "a write to its disk hangs"},
+		"writes are slow": {func(c *harness) { c.disk.PendingWrite = time.Second }, "", ""},
+		"reads fail":      {func(c *harness) { c.disk.FailedReads++ }, cluster.NodeDiskFailing, "reads from its disk fail"},
+		"a read hangs": {
+			func(c *harness) { c.disk.PendingRead += tickTime }, cluster.NodeDiskFailing, "a read from its disk hangs",
+		},
 		"all writes are refused":  {func(c *harness) { c.memory.Refused++ }, cluster.NodeFull, "refuses all writes"},
 		"some writes are refused": {func(c *harness) { c.memory.Refused++; c.memory.Accepted++ }, "", ""},
 	} {
@@ -47,10 +49,12 @@ func TestFailureCountersRevealAnUnhealthyNode(t *testing.T) {
 	}
 }
 
-// Engines count a refused read from disk, or a refused change from a replication, like a refused write.
+// Engines count a refused read from disk, or a refused change from a replication, like
+// a refused write.
 func TestFullMeansThatWritesAreRefused(t *testing.T) {
 	for name, test := range map[string]struct {
-		// grow lists the statistics that grow from one check to the next, and used is the memory at each check.
+		// grow lists the statistics that grow from one check to the next, and used is the memory at
+		// each check.
 		grow []string
 		used [2]string
 		full string

@@ -16,8 +16,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// adviceForNodesDown returns what to do about nodes that are down, and that buckets depend on. A node that may have the only copy of some data has to be
-// started, because a failover would lose that data. unpolled are the nodes that are up, but don't answer in time.
+// adviceForNodesDown returns what to do about nodes that are down, and that buckets depend on. A
+// node that may have the only copy of some data has to be started, because a failover would lose
+// that data. unpolled are the nodes that are up, but don't answer in time.
 func adviceForNodesDown(
 	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, unpolled []string,
 	losses func(nodes []string) (*cluster.UnsafeFailover, error),
@@ -54,15 +55,19 @@ func adviceForNodesDown(
 			ways = append(ways, startOrFailOver(docs, statuses, others, unpolled))
 		}
 	}
-	if slices.ContainsFunc(members, func(m cluster.Member) bool { return m.Membership == cluster.Active && !slices.Contains(down, m.Name) }) {
+	if slices.ContainsFunc(members, func(m cluster.Member) bool {
+		return m.Membership == cluster.Active && !slices.Contains(down, m.Name)
+	}) {
 		ways = append(ways, cluster.Remedy(advice.NeededNodesLost(down)))
 	}
 	return ways, unsafe, nil
 }
 
-// adviceForSwappedAgents returns the command that corrects the addresses of nodes whose agents answer at those of other members. Such nodes count as
-// down, but starting them wouldn't help.
-func adviceForSwappedAgents(members []cluster.Member, statuses []cluster.NodeStatus, answers func(other, node string) bool) []cluster.Remedy {
+// adviceForSwappedAgents returns the command that corrects the addresses of nodes whose agents
+// answer at those of other members. Such nodes count as down, but starting them wouldn't help.
+func adviceForSwappedAgents(
+	members []cluster.Member, statuses []cluster.NodeStatus, answers func(other, node string) bool,
+) []cluster.Remedy {
 	addrs := map[string]string{}
 	for _, at := range members {
 		if !slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool {
@@ -82,11 +87,14 @@ func adviceForSwappedAgents(members []cluster.Member, statuses []cluster.NodeSta
 	return remedies(advice.Exchanged(addrs))
 }
 
-// allowForFailover adapts the advice for nodes that are down to a failover that is running, or that the manager may start.
+// allowForFailover adapts the advice for nodes that are down to a failover that is running, or that
+// the manager may start.
 func allowForFailover(status *cluster.Status, docs []store.BucketDoc) {
 	var down []string
 	for _, n := range status.Nodes {
-		active := slices.ContainsFunc(status.Members, func(m cluster.Member) bool { return m.Name == n.Node && m.Membership == cluster.Active })
+		active := slices.ContainsFunc(status.Members, func(m cluster.Member) bool {
+			return m.Name == n.Node && m.Membership == cluster.Active
+		})
 		if active && n.Gone() && slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Node) }) {
 			down = append(down, n.Node)
 		}
@@ -95,13 +103,15 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc) {
 	switch {
 	case status.State == cluster.FailingOver: // commands would be refused
 		status.Advice = slices.DeleteFunc(status.Advice, func(r cluster.Remedy) bool { return r.Command != "" })
-	case i >= 0 && auto != nil && auto.Mode == cluster.AutoFailoverOn && auto.Decision == nil && auto.Count+len(down) <= auto.MaxNodes && status.Maintenance == nil:
+	case i >= 0 && auto != nil && auto.Mode == cluster.AutoFailoverOn && auto.Decision == nil &&
+		auto.Count+len(down) <= auto.MaxNodes && status.Maintenance == nil:
 		status.Advice[i] = cluster.Remedy(advice.NodesDownWatched(down))
 	}
 }
 
-// startOrFailOver doesn't advise failing over a node that may still serve clients, if its successors don't answer in time. The failover could stop
-// halfway, and take working vbuckets offline.
+// startOrFailOver doesn't advise failing over a node that may still serve clients, if its
+// successors don't answer in time. The failover could stop halfway, and take working vbuckets
+// offline.
 func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down, unpolled []string) cluster.Remedy {
 	var mayServe, slow []string
 	for _, n := range statuses {
@@ -117,16 +127,18 @@ func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down
 		}
 	}
 	if len(slow) > 0 {
-		return cluster.Remedy(advice.NeededNodesDown(down, "a failover may not complete until the manager's connection to "+advice.And(slow)+" works again"))
+		return cluster.Remedy(advice.NeededNodesDown(down,
+			"a failover may not complete until the manager's connection to "+advice.And(slow)+" works again"))
 	}
 	return cluster.Remedy(advice.NodesDown(down))
 }
 
-// takeoverStall is how long a takeover may go without progress before the status gives advice. Clients may be unable to use the
-// vbucket meanwhile, so Limits.Stuck would be far too long.
+// takeoverStall is how long a takeover may go without progress before the status gives advice.
+// Clients may be unable to use the vbucket meanwhile, so Limits.Stuck would be far too long.
 const takeoverStall = 5 * time.Second
 
-// adviceForStalledTakeover names the nodes of the first move that is stalled in its takeover, if there is one.
+// adviceForStalledTakeover names the nodes of the first move that is stalled in its takeover, if
+// there is one.
 func adviceForStalledTakeover(moves []cluster.MoveStatus, now time.Time) []cluster.Remedy {
 	for _, m := range moves {
 		if m.Step == cluster.StepTakeover && now.Sub(m.Advanced) >= takeoverStall {
@@ -136,7 +148,8 @@ func adviceForStalledTakeover(moves []cluster.MoveStatus, now time.Time) []clust
 	return nil
 }
 
-// lacksAgent reports whether a node's agent is disconnected or its name unresolved, which explains a missed poll better than a slow link does.
+// lacksAgent reports whether a node's agent is disconnected or its name unresolved, which explains
+// a missed poll better than a slow link does.
 func lacksAgent(statuses []cluster.NodeStatus, node string) bool {
 	return slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool {
 		return n.Node == node && (n.Problem == cluster.NodeUnresolved || n.Agent != nil && n.Agent.State != cluster.AgentConnected)
@@ -161,8 +174,9 @@ func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []strin
 	return lists.Intersect(e.Nodes, nodes)
 }
 
-// adviceForMissingCopies returns how to bring back failed-over nodes and missing replicas, when all nodes named in maps are up. held means that some
-// vbuckets need an operator's decision before a rebalance. safe reports whether a node can be failed over.
+// adviceForMissingCopies returns how to bring back failed-over nodes and missing replicas, when all
+// nodes named in maps are up. held means that some vbuckets need an operator's decision before a
+// rebalance. safe reports whether a node can be failed over.
 func adviceForMissingCopies(
 	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, held bool, safe func(node string) bool,
 ) (ways []cluster.Remedy) {
@@ -224,15 +238,18 @@ func adviceForMissingCopies(
 	return ways
 }
 
-// plans describes the work that the manager or an operator has already decided on. Advice must not cancel it.
+// plans describes the work that the manager or an operator has already decided on. Advice must not
+// cancel it.
 type plans struct {
-	// awaited are the nodes that the manager will add back, and unhealthy those of them that need a repair first.
+	// awaited are the nodes that the manager will add back, and unhealthy those of them that need a
+	// repair first.
 	awaited, unhealthy []string
 	// imminent means that the manager is about to start a rebalance.
 	imminent bool
 	// halfBack means that a node was added back, but needs an operator for its other buckets.
 	halfBack bool
-	// finish is the advice that completes the removal of the nodes in leaving. Both are nil while the cluster may need these nodes.
+	// finish is the advice that completes the removal of the nodes in leaving. Both are nil while
+	// the cluster may need these nodes.
 	leaving []string
 	finish  []cluster.Remedy
 }
@@ -272,7 +289,8 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	return p
 }
 
-// isRebuildStuck reports whether the rebuild has failed while copies are diverged. No retry deletes those.
+// isRebuildStuck reports whether the rebuild has failed while copies are diverged. No
+// retry deletes those.
 func (in *Inspector) isRebuildStuck(docs []store.BucketDoc) bool {
 	pending, repairs := in.Members.Latest().Healing.Rebuild, in.Snapshot().Repairs
 	return pending != nil && pending.Failures > 0 &&
@@ -291,7 +309,8 @@ func (p plans) remaining() []cluster.Remedy {
 func (p plans) reconcile(ways []cluster.Remedy) (kept []cluster.Remedy) {
 	for _, way := range ways {
 		addsBack := func(node string) bool { return way.Command == advice.FailedOver(node).Command }
-		rebalances := way.Command == advice.Unfinished().Command || slices.Contains(p.finish, way) || slices.ContainsFunc(p.leaving, addsBack)
+		rebalances := way.Command == advice.Unfinished().Command ||
+			slices.Contains(p.finish, way) || slices.ContainsFunc(p.leaving, addsBack)
 		switch {
 		case !p.imminent && slices.ContainsFunc(p.unhealthy, addsBack):
 			way = cluster.Remedy(advice.Awaited(p.unhealthy))

@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Otherwise the failover would be refused, or lose documents that starting the node would bring back.
+// Otherwise the failover would be refused, or lose documents that starting the node
+// would bring back.
 func TestAFailoverIsOnlyAdvisedIfAnotherNodeHasACopy(t *testing.T) {
 	docs := []store.BucketDoc{
 		{Name: "orders", Map: vbmap.Map{{"n0", "n1"}, {"n1", "n2"}, {"n2", "n3"}, {"n3", "n0"}}},
@@ -28,9 +29,13 @@ func TestAFailoverIsOnlyAdvisedIfAnotherNodeHasACopy(t *testing.T) {
 		{map[string]cluster.NodeProblem{"n5": cluster.NodeRefused}, nil},
 		{
 			map[string]cluster.NodeProblem{"n1": cluster.NodeFrozen, "n3": cluster.NodeRefused},
-			[]cluster.Remedy{{Text: "Start n1 and n3 again. If that takes too long, fail over to the replicas", Command: "shearpin failover n1 n3"}},
+			[]cluster.Remedy{
+				{Text: "Start n1 and n3 again. If that takes too long, fail over to the replicas", Command: "shearpin failover n1 n3"},
+			},
 		},
-		{map[string]cluster.NodeProblem{"n4": cluster.NodeRefused}, []cluster.Remedy{{Text: `Start n4: no other node has a copy of vb 0 of "carts"`}}},
+		{map[string]cluster.NodeProblem{"n4": cluster.NodeRefused}, []cluster.Remedy{
+			{Text: `Start n4: no other node has a copy of vb 0 of "carts"`},
+		}},
 		{
 			map[string]cluster.NodeProblem{"n0": cluster.NodeRefused, "n2": cluster.NodeUnreachable, "n4": cluster.NodeRefused},
 			[]cluster.Remedy{
@@ -39,7 +44,9 @@ func TestAFailoverIsOnlyAdvisedIfAnotherNodeHasACopy(t *testing.T) {
 			},
 		},
 		{
-			map[string]cluster.NodeProblem{"n0": cluster.NodeRefused, "n1": cluster.NodeRefused, "n2": cluster.NodeRefused, "n3": cluster.NodeRefused},
+			map[string]cluster.NodeProblem{
+				"n0": cluster.NodeRefused, "n1": cluster.NodeRefused, "n2": cluster.NodeRefused, "n3": cluster.NodeRefused,
+			},
 			[]cluster.Remedy{{Text: `Start n0, n1, n2 and n3: no other node has a copy of 4 vbuckets (0-3) of "orders"`}},
 		},
 		{ // n3 could go
@@ -72,9 +79,11 @@ func TestAFailoverIsOnlyAdvisedIfAnotherNodeHasACopy(t *testing.T) {
 func TestNoFailoverIsAdvisedFromANodeThatMayServeToASlowOne(t *testing.T) {
 	docs := []store.BucketDoc{{Name: "orders", Map: vbmap.Map{{"n0", "n1"}, {"n2", "n0"}}}}
 	advised := func(problem cluster.NodeProblem, unpolled string) cluster.Remedy {
-		return startOrFailOver(docs, []cluster.NodeStatus{{Node: "n0", State: cluster.NodeDown, Problem: problem}}, []string{"n0"}, []string{unpolled})
+		return startOrFailOver(docs, []cluster.NodeStatus{{Node: "n0", State: cluster.NodeDown, Problem: problem}},
+			[]string{"n0"}, []string{unpolled})
 	}
-	assert.Equal(t, cluster.Remedy{Text: "Start n0: a failover may not complete until the manager's connection to n1 works again"}, advised(cluster.NodeFrozen, "n1"))
+	assert.Equal(t, cluster.Remedy{Text: "Start n0: a failover may not complete until the manager's connection to n1 works again"},
+		advised(cluster.NodeFrozen, "n1"))
 	assert.Equal(t, "shearpin failover n0", advised(cluster.NodeFrozen, "n2").Command, "n2 takes nothing over")
 	assert.Equal(t, "shearpin failover n0", advised(cluster.NodeRefused, "n1").Command, "n0 serves nothing")
 }
@@ -99,9 +108,13 @@ func TestTheStatusAdvisesTheNextStepAfterAFailover(t *testing.T) {
 		"there is none but the one that went": {short, []string{"n0"}, cluster.NodeDown, false, "shearpin add-back n9"},
 		"a rebalance would be refused":        {lost, []string{"n0", "n1"}, "", true, ""},
 		"the node was added back":             {lost, []string{"n0", "n1", "n2"}, "", true, "shearpin rebalance"},
-		"its failover is incomplete":          {vbmap.Map{{"n9", "n0"}}, []string{"n0", "n1"}, cluster.NodeUp, false, "shearpin add-back n9shearpin failover n9"},
-		"it may be up":                        {vbmap.Map{{"n9", "n0"}}, []string{"n0", "n1"}, cluster.NodeUnknown, false, ""},
-		"the node may have what is lost":      {lost, []string{"n0", "n1"}, cluster.NodeDown, true, "shearpin add-back n9shearpin nodes remove n9"},
+		"its failover is incomplete": {
+			vbmap.Map{{"n9", "n0"}}, []string{"n0", "n1"}, cluster.NodeUp, false, "shearpin add-back n9shearpin failover n9",
+		},
+		"it may be up": {vbmap.Map{{"n9", "n0"}}, []string{"n0", "n1"}, cluster.NodeUnknown, false, ""},
+		"the node may have what is lost": {
+			lost, []string{"n0", "n1"}, cluster.NodeDown, true, "shearpin add-back n9shearpin nodes remove n9",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var members []cluster.Member
@@ -129,7 +142,9 @@ func TestNoRepeatedFailoverIsAdvisedWhileASurvivorRestarts(t *testing.T) {
 	members := []cluster.Member{
 		{Node: cluster.Node{Name: "n0"}, Membership: cluster.Active}, {Node: cluster.Node{Name: "n9"}, Membership: cluster.FailedOver},
 	}
-	statuses := []cluster.NodeStatus{{Node: "n0", State: cluster.NodeDown, Problem: cluster.NodeNoBucket}, {Node: "n9", State: cluster.NodeUp}}
+	statuses := []cluster.NodeStatus{
+		{Node: "n0", State: cluster.NodeDown, Problem: cluster.NodeNoBucket}, {Node: "n9", State: cluster.NodeUp},
+	}
 	docs := []store.BucketDoc{{Name: "orders", Replicas: 1, Map: vbmap.Map{{"n9", "n0"}}, Servers: []string{"n0", "n9"}}}
 	ways := adviceForMissingCopies(docs, members, statuses, false, func(string) bool { return true })
 	require.Len(t, ways, 1)
@@ -146,7 +161,9 @@ func TestAddBackIsNotAdvisedForANodeWithAFullDisk(t *testing.T) {
 		ways := adviceForMissingCopies([]store.BucketDoc{{Replicas: 1, Map: vbmap.Map{{"n0", ""}}}}, members, statuses, false, nil)
 		require.Len(t, ways, 2)
 		assert.Equal(t, want, ways[0].Command)
-		assert.Equal(t, cluster.Remedy{Text: "Free up space on the disk of n9, or repair or replace the disk. Don't add the node back before that"}, ways[1])
+		assert.Equal(t, cluster.Remedy{
+			Text: "Free up space on the disk of n9, or repair or replace the disk. Don't add the node back before that",
+		}, ways[1])
 	}
 }
 

@@ -46,7 +46,8 @@ var (
 // collectTimeout bounds a scrape. It may have to read from the store.
 const collectTimeout = 5 * time.Second
 
-// collectBuckets fails the scrape if the store can't be read, because missing series would resolve alerts.
+// collectBuckets fails the scrape if the store can't be read, because missing series
+// would resolve alerts.
 func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), collectTimeout)
 	defer cancel()
@@ -73,7 +74,8 @@ func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
 			awaitingDisk += n
 		}
 		for problem, n := range map[string]int{
-			"no_active": condition.noActive, "not_durable": condition.NotDurable, "too_few_replicas": summarise(doc).Short, "out_of_sync": condition.OutOfSync,
+			"no_active": condition.noActive, "not_durable": condition.NotDurable,
+			"too_few_replicas": summarise(doc).Short, "out_of_sync": condition.OutOfSync,
 			"awaiting_disk": awaitingDisk, "possible_loss": len(lost),
 		} {
 			gauge(out, vbucketsDesc, n, doc.Name, problem)

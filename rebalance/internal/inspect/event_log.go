@@ -16,7 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// eventLog keeps the last events of a cluster in a ring, so that its memory is bounded even if nobody reads it.
+// eventLog keeps the last events of a cluster in a ring, so that its memory is bounded even if
+// nobody reads it.
 type eventLog struct {
 	mu   sync.Mutex
 	size int
@@ -46,7 +47,8 @@ func (l *eventLog) add(e cluster.LoggedEvent) {
 	}
 }
 
-// Since returns the retained events after number seq, oldest first. appended is closed when there are more.
+// Since returns the retained events after number seq, oldest first. appended is closed when there
+// are more.
 func (l *eventLog) Since(seq uint64) (events []cluster.LoggedEvent, appended <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -63,7 +65,8 @@ func (l *eventLog) Since(seq uint64) (events []cluster.LoggedEvent, appended <-c
 	return events, l.appended
 }
 
-// Follow yields the events after number seq, and new ones as they happen, until ctx or the process of the cluster ends.
+// Follow yields the events after number seq, and new ones as they happen, until ctx or the process
+// of the cluster ends.
 func (l *eventLog) Follow(ctx context.Context, root *actors.PID, seq uint64) iter.Seq[cluster.LoggedEvent] {
 	return func(yield func(cluster.LoggedEvent) bool) {
 		for {
@@ -91,10 +94,11 @@ func (l *eventLog) Follow(ctx context.Context, root *actors.PID, seq uint64) ite
 	}
 }
 
-// The functions below turn events into log entries. They use ns_server's event types where one fits.
+// The functions below turn events into log entries. They use ns_server's event types
+// where one fits.
 
-// logEntries returns the log entries for an event of the cluster, or none if it is not logged. Lists of nodes are copied, because the
-// originals may still change.
+// logEntries returns the log entries for an event of the cluster, or none if it is not logged.
+// Lists of nodes are copied, because the originals may still change.
 func logEntries(event cluster.Event) []cluster.LoggedEvent {
 	one := func(e cluster.LoggedEvent) []cluster.LoggedEvent { return []cluster.LoggedEvent{e} }
 	switch e := event.(type) {
@@ -111,7 +115,9 @@ func logEntries(event cluster.Event) []cluster.LoggedEvent {
 			Count: e.Report.Moves,
 		})
 	case cluster.RebalanceStuck:
-		return one(cluster.LoggedEvent{Type: "rebalanceStuck", At: e.At, Run: e.ID, Bucket: e.Stuck.Bucket, Reason: e.Stuck.String(), Count: len(e.Stuck.Moves)})
+		return one(cluster.LoggedEvent{
+			Type: "rebalanceStuck", At: e.At, Run: e.ID, Bucket: e.Stuck.Bucket, Reason: e.Stuck.String(), Count: len(e.Stuck.Moves),
+		})
 	case cluster.RebalanceUnstuck:
 		return one(cluster.LoggedEvent{Type: "rebalanceUnstuck", At: e.At, Run: e.ID, Bucket: e.Bucket})
 	case cluster.BucketRebalanceStarted:
@@ -124,9 +130,13 @@ func logEntries(event cluster.Event) []cluster.LoggedEvent {
 			Reason: fmt.Sprintf("%d bytes became %d, %d files failed", e.Before, e.After, e.Failed),
 		})
 	case cluster.NodeChanged:
-		return one(cluster.LoggedEvent{Type: "nodeStateChanged", At: e.At, Node: e.After.Node, State: string(e.After.State), Reason: e.After.Reason})
+		return one(cluster.LoggedEvent{
+			Type: "nodeStateChanged", At: e.At, Node: e.After.Node, State: string(e.After.State), Reason: e.After.Reason,
+		})
 	case cluster.AgentChanged:
-		return one(cluster.LoggedEvent{Type: "agentStateChanged", At: e.At, Node: e.Node, State: string(e.Agent.State), Reason: e.Agent.Reason})
+		return one(cluster.LoggedEvent{
+			Type: "agentStateChanged", At: e.At, Node: e.Node, State: string(e.Agent.State), Reason: e.Agent.Reason,
+		})
 	case cluster.BucketCreated:
 		return one(cluster.LoggedEvent{Type: "createBucket", At: e.At, Bucket: e.Bucket})
 	case cluster.BucketFlushed:
@@ -140,7 +150,9 @@ func logEntries(event cluster.Event) []cluster.LoggedEvent {
 	case cluster.TargetReset:
 		return one(cluster.LoggedEvent{Type: "resetFastForwardMap", At: e.At, Bucket: e.Bucket})
 	case cluster.ChainChanged:
-		return one(cluster.LoggedEvent{Type: "updateMap", At: e.At, Bucket: e.Bucket, HasVB: true, VB: e.VB, Before: e.Before, After: e.After})
+		return one(cluster.LoggedEvent{
+			Type: "updateMap", At: e.At, Bucket: e.Bucket, HasVB: true, VB: e.VB, Before: e.Before, After: e.After,
+		})
 	case cluster.VBucketStateSet:
 		return one(cluster.LoggedEvent{
 			Type: "vbucketStateChange", At: e.At, Bucket: e.Bucket, Node: e.Node, HasVB: true, VB: e.VB, State: e.State.String(),
@@ -150,13 +162,19 @@ func logEntries(event cluster.Event) []cluster.LoggedEvent {
 		return loggedJanitor(e.Report)
 	case cluster.MaintenanceStarted:
 		m := e.Maintenance
-		return one(cluster.LoggedEvent{Type: "maintenanceStarted", At: m.Since, Who: m.Who, Reason: m.Reason, What: "until " + m.Until.UTC().Format(time.RFC3339)})
+		return one(cluster.LoggedEvent{
+			Type: "maintenanceStarted", At: m.Since, Who: m.Who, Reason: m.Reason, What: "until " + m.Until.UTC().Format(time.RFC3339),
+		})
 	case cluster.MaintenanceEnded:
 		return one(cluster.LoggedEvent{Type: "maintenanceEnded", At: e.At})
 	case cluster.AutoFailoverDecision:
-		return one(cluster.LoggedEvent{Type: "autoFailoverDecided", At: e.At, Nodes: slices.Clone(e.Nodes), State: string(e.Refused), Reason: e.Reason})
+		return one(cluster.LoggedEvent{
+			Type: "autoFailoverDecided", At: e.At, Nodes: slices.Clone(e.Nodes), State: string(e.Refused), Reason: e.Reason,
+		})
 	case cluster.Audit:
-		return one(cluster.LoggedEvent{Type: "audit", At: e.At, Who: e.Who, From: e.From, What: e.What, Reason: e.Reason, Cause: cluster.Causes(e.Err)})
+		return one(cluster.LoggedEvent{
+			Type: "audit", At: e.At, Who: e.Who, From: e.From, What: e.What, Reason: e.Reason, Cause: cluster.Causes(e.Err),
+		})
 	case cluster.FailoverStarted:
 		return one(cluster.LoggedEvent{Type: "failoverStarted", At: e.At, Nodes: slices.Clone(e.Nodes), Who: e.Who, Reason: e.Reason})
 	case cluster.FailoverEnded:
@@ -227,7 +245,9 @@ func loggedFailover(r cluster.FailoverReport) (entries []cluster.LoggedEvent) {
 			Reason: fmt.Sprintf("%d promoted, %d lost, %d refused", len(b.Promoted), len(b.Lost), len(b.Refused)),
 		})
 	}
-	return append(entries, cluster.LoggedEvent{Type: "failover", At: r.Ended, Nodes: slices.Clone(r.Nodes), Who: r.Who, Reason: r.Reason, Cause: r.Cause})
+	return append(entries, cluster.LoggedEvent{
+		Type: "failover", At: r.Ended, Nodes: slices.Clone(r.Nodes), Who: r.Who, Reason: r.Reason, Cause: r.Cause,
+	})
 }
 
 // crashedRole returns the role of the crashed connection that reason refers to, or "".

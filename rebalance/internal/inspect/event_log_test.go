@@ -102,7 +102,8 @@ func TestEveryEventIsLogged(t *testing.T) {
 		require.NotEmpty(t, entries, "%T", event)
 		assert.NotEmpty(t, entries[0].Type, "%T", event)
 	}
-	assert.Empty(t, logEntries(cluster.JanitorEnded{Report: cluster.JanitorReport{Reason: janitor.ReasonPeriodic}}), "it comes every few seconds")
+	assert.Empty(t, logEntries(cluster.JanitorEnded{Report: cluster.JanitorReport{Reason: janitor.ReasonPeriodic}}),
+		"it comes every few seconds")
 	assert.Empty(t, logEntries(cluster.JanitorStarted{}), "its end tells more")
 	for _, event := range everyReplicationEvent() {
 		require.Len(t, loggedReplication(event), 1, "%T", event)
@@ -162,7 +163,8 @@ func TestTheDocumentedEventTypes(t *testing.T) {
 	assert.Equal(t, written, documented)
 }
 
-// For any order of writes and reads, the log has the last events, without a gap, and no more than it has room for.
+// For any order of writes and reads, the log has the last events, without a gap, and no more than
+// it has room for.
 func TestTheEventLogIsARing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		size := rapid.IntRange(1, 9).Draw(t, "size")

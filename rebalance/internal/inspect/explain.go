@@ -22,7 +22,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// explainTimeout is how long a node may take to describe one copy. It is short, because a user is waiting.
+// explainTimeout is how long a node may take to describe one copy. It is short, because
+// a user is waiting.
 const explainTimeout = 3 * time.Second
 
 // Explain implements Cluster.Explain.
@@ -76,14 +77,16 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 	return explanation, nil
 }
 
-// ask asks a node for its copy, and the node's agent for the stream. It uses a separate connection to the node, so that it does
-// not have to wait for anything else.
+// ask asks a node for its copy, and the node's agent for the stream. It uses a separate connection
+// to the node, so that it does not have to wait for anything else.
 func (in *Inspector) ask(ctx context.Context, bucket, node string, vb uint16) (cluster.ExplainedCopy, error) {
 	explainedCopy := cluster.ExplainedCopy{Node: node}
 	output, err := enginecmd.Ask(ctx, in.Engines, explainTimeout, node, bucket, enginecmd.ReadCopy{VB: vb})
 	explainedCopy.State, explainedCopy.Seqno, explainedCopy.Persisted = output.State.String(), output.High, output.Persisted
 	for _, entry := range output.History {
-		explainedCopy.History = append(explainedCopy.History, cluster.HistoryBranch{UUID: fmt.Sprintf("%x", entry.UUID), Seqno: entry.Seqno})
+		explainedCopy.History = append(explainedCopy.History, cluster.HistoryBranch{
+			UUID: fmt.Sprintf("%x", entry.UUID), Seqno: entry.Seqno,
+		})
 	}
 	if engineconn.WithoutBucket(err) {
 		return explainedCopy, errNoBucketThere
@@ -92,7 +95,9 @@ func (in *Inspector) ask(ctx context.Context, bucket, node string, vb uint16) (c
 		return explainedCopy, err
 	}
 	if stream, err := in.Workers.Replication(ctx, explainTimeout, bucket, node, vb); err == nil && stream.Producer+stream.Wanted != "" {
-		explainedCopy.Stream = &cluster.ExplainedStream{From: stream.Wanted, Live: stream.Producer != "", Problem: stream.Problem, RetryAt: stream.RetryAt}
+		explainedCopy.Stream = &cluster.ExplainedStream{
+			From: stream.Wanted, Live: stream.Producer != "", Problem: stream.Problem, RetryAt: stream.RetryAt,
+		}
 		if explainedCopy.Stream.Live {
 			explainedCopy.Stream.From = stream.Producer
 		}
@@ -127,7 +132,8 @@ func roleIn(chain vbmap.Chain, node string) string {
 	return roleReplica
 }
 
-// vbucketFacts is everything known about one vbucket. The findings are derived from that, without asking any node.
+// vbucketFacts is everything known about one vbucket. The findings are derived from that, without
+// asking any node.
 type vbucketFacts struct {
 	doc store.BucketDoc
 	vb  uint16
@@ -144,7 +150,8 @@ type vbucketFacts struct {
 	maintenance bool
 }
 
-// targetOf returns the chain that a rebalance wants for a vbucket, or nil if the map has it already.
+// targetOf returns the chain that a rebalance wants for a vbucket, or nil if the map
+// has it already.
 func targetOf(doc store.BucketDoc, vb uint16) vbmap.Chain {
 	if int(vb) >= len(doc.Target) || doc.Target[vb].Equal(doc.Map[vb]) {
 		return nil
@@ -174,7 +181,9 @@ func (f *vbucketFacts) explain() *cluster.Explanation {
 			}
 		}
 	}
-	for _, find := range []func(*cluster.Explanation) []cluster.Finding{f.explainHeld, f.explainSilent, f.explainStates, f.explainStreams, f.explainDiverged, f.explainMissingReplicas, f.explainMoves} {
+	for _, find := range []func(*cluster.Explanation) []cluster.Finding{
+		f.explainHeld, f.explainSilent, f.explainStates, f.explainStreams, f.explainDiverged, f.explainMissingReplicas, f.explainMoves,
+	} {
 		e.Findings = append(e.Findings, find(e)...)
 	}
 	dropRepeated(e)
@@ -229,7 +238,10 @@ func (f *vbucketFacts) explainHeld(e *cluster.Explanation) (found []cluster.Find
 	case why != nil && !wasRecreated(f.doc, e.VB, why):
 		found = append(found, cluster.Finding{Code: cluster.FoundHeld, Text: sentence(why.Error()), Remedies: f.releaseAdvice(why)})
 	case e.Chain.Active() == vbmap.Undefined:
-		found = append(found, cluster.Finding{Code: cluster.FoundLost, Text: "The map has no active for it: clients can neither read nor write it.", Remedies: f.recoveryAdvice()})
+		found = append(found, cluster.Finding{
+			Code: cluster.FoundLost, Text: "The map has no active for it: clients can neither read nor write it.",
+			Remedies: f.recoveryAdvice(),
+		})
 	}
 	return found
 }
@@ -269,7 +281,8 @@ func (f *vbucketFacts) releaseAdvice(why error) []cluster.Remedy {
 	return f.recoveryAdvice()
 }
 
-// chooseAmong returns the advice if only nodes outside the chain have data. The copy with the most data comes first.
+// chooseAmong returns the advice if only nodes outside the chain have data. The copy with the most
+// data comes first.
 func (f *vbucketFacts) chooseAmong(nodes []string) (ways []cluster.Remedy) {
 	if len(f.doc.Map[f.vb].Members()) > 0 {
 		ways = []cluster.Remedy{{Text: "Start the nodes of its chain with the files that they had"}}
@@ -318,7 +331,9 @@ func (f *vbucketFacts) explainSilent(e *cluster.Explanation) (found []cluster.Fi
 		if !slices.Contains(silent, c.Node) {
 			continue
 		}
-		finding := cluster.Finding{Code: cluster.FoundSilent, Text: fmt.Sprintf("%s did not report on its copy: %s.", c.Node, strings.TrimSuffix(c.Error, "."))}
+		finding := cluster.Finding{
+			Code: cluster.FoundSilent, Text: fmt.Sprintf("%s did not report on its copy: %s.", c.Node, strings.TrimSuffix(c.Error, ".")),
+		}
 		switch {
 		case c.Role != roleActive:
 		case others:
@@ -332,7 +347,8 @@ func (f *vbucketFacts) explainSilent(e *cluster.Explanation) (found []cluster.Fi
 	return found
 }
 
-// explainStates finds copies that are not in the state that the map wants. During a move that is normal.
+// explainStates finds copies that are not in the state that the map wants. During a
+// move that is normal.
 func (f *vbucketFacts) explainStates(e *cluster.Explanation) (found []cluster.Finding) {
 	if e.Move != nil {
 		return nil
@@ -353,13 +369,16 @@ func (f *vbucketFacts) explainStates(e *cluster.Explanation) (found []cluster.Fi
 	return found
 }
 
-// repairAdvice returns how to get the janitor to repair the vbucket. It returns nothing if the janitor holds the vbucket, because another run wouldn't help.
+// repairAdvice returns how to get the janitor to repair the vbucket. It returns nothing if the
+// janitor holds the vbucket, because another run wouldn't help.
 func (f *vbucketFacts) repairAdvice() []cluster.Remedy {
 	if f.hold != nil || f.manager.Repairs[f.doc.Name].Bucket.Held[f.vb] != nil {
 		return nil
 	}
 	if f.manager.State != cluster.Idle {
-		return []cluster.Remedy{{Text: fmt.Sprintf("The janitor will repair this automatically once the manager is idle (now: %s)", f.manager.State)}}
+		return []cluster.Remedy{
+			{Text: fmt.Sprintf("The janitor will repair this automatically once the manager is idle (now: %s)", f.manager.State)},
+		}
 	}
 	if f.maintenance {
 		return remedies(advice.WrongInMaintenance()...)
@@ -393,7 +412,8 @@ func (f *vbucketFacts) explainDiverged(e *cluster.Explanation) (found []cluster.
 			slices.Reverse(ways)
 		}
 		found = append(found, cluster.Finding{Code: cluster.FoundDiverged, Remedies: ways, Text: fmt.Sprintf(
-			"%s has a copy that no chain needs, with up to %d changes that the active lacks. The active has up to %d changes that this copy lacks. "+
+			"%s has a copy that no chain needs, with up to %d changes that the active lacks. "+
+				"The active has up to %d changes that this copy lacks. "+
 				"The copy is kept, and no rebalance overwrites it.",
 			c.Node, c.Changes, c.Missing,
 		)})
@@ -429,9 +449,13 @@ func (f *vbucketFacts) explainMoves(e *cluster.Explanation) []cluster.Finding {
 		return []cluster.Finding{f.explainUnmoved(e)}
 	}
 	next := remedies(advice.NotBalanced()...)
-	finding := cluster.Finding{Code: cluster.FoundInPlace, Text: "The vbucket is where it should be: no rebalance is running, and none has left its move unfinished."}
+	finding := cluster.Finding{
+		Code: cluster.FoundInPlace,
+		Text: "The vbucket is where it should be: no rebalance is running, and none has left its move unfinished.",
+	}
 	if done := f.manager.Reports; len(done) > 0 && done[0].Outcome != cluster.Complete && done[0].Outcome != cluster.Partial {
-		finding.Text = fmt.Sprintf("The vbucket is where the map says. But rebalance %s ended as %s, and the next one may move it.", done[0].ID, done[0].Outcome)
+		finding.Text = fmt.Sprintf("The vbucket is where the map says. But rebalance %s ended as %s, and the next one may move it.",
+			done[0].ID, done[0].Outcome)
 		finding.Remedies = next
 	}
 	if joined := lists.Exclude(f.active, f.doc.Servers...); len(joined) > 0 {
@@ -444,13 +468,16 @@ func (f *vbucketFacts) explainMoves(e *cluster.Explanation) []cluster.Finding {
 func (f *vbucketFacts) moving(e *cluster.Explanation) cluster.Finding {
 	m := e.Move
 	step := cmp.Or(string(m.Step), "before the first")
-	finding := cluster.Finding{Code: cluster.FoundMoving, Text: fmt.Sprintf("It is being moved to %v, and is at the step %s", e.Target, step)}
+	finding := cluster.Finding{
+		Code: cluster.FoundMoving, Text: fmt.Sprintf("It is being moved to %v, and is at the step %s", e.Target, step),
+	}
 	if m.WaitingFor != "" {
 		finding.Text += ", waiting for " + m.WaitingFor
 	}
 	finding.Text += "."
 	switch m.Step {
-	case "", cluster.StepFiles, cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist, cluster.StepTopology, cluster.StepBarrier, cluster.StepVerify:
+	case "", cluster.StepFiles, cluster.StepReplica, cluster.StepStream, cluster.StepBackfill,
+		cluster.StepPersist, cluster.StepTopology, cluster.StepBarrier, cluster.StepVerify:
 		finding.Remedies = remedies(advice.Moving(e.Bucket, e.VB))
 	}
 	return finding
@@ -462,7 +489,8 @@ func (f *vbucketFacts) explainWaiting(e *cluster.Explanation, p cluster.Progress
 	case p.Bucket != e.Bucket && e.Target == nil:
 		text := "The running rebalance has not started on its first bucket yet."
 		if p.Bucket != "" {
-			text = fmt.Sprintf("The running rebalance is busy with the bucket %s, number %d of %d, and is not moving this vbucket now.", p.Bucket, p.BucketNumber, p.Buckets)
+			text = fmt.Sprintf("The running rebalance is busy with the bucket %s, number %d of %d, and is not moving this vbucket now.",
+				p.Bucket, p.BucketNumber, p.Buckets)
 		}
 		return cluster.Finding{Code: cluster.FoundInPlace, Text: text}
 	case e.Target == nil:
@@ -493,7 +521,8 @@ func (f *vbucketFacts) explainWaiting(e *cluster.Explanation, p cluster.Progress
 // explainUnmoved explains why a rebalance has left the vbucket behind.
 func (f *vbucketFacts) explainUnmoved(e *cluster.Explanation) cluster.Finding {
 	finding := cluster.Finding{
-		Code: cluster.FoundUnmoved, Text: fmt.Sprintf("An earlier rebalance planned to move it to %v", e.Target), Remedies: remedies(advice.Unfinished()),
+		Code: cluster.FoundUnmoved, Text: fmt.Sprintf("An earlier rebalance planned to move it to %v", e.Target),
+		Remedies: remedies(advice.Unfinished()),
 	}
 	if len(f.manager.Reports) > 0 {
 		last := &f.manager.Reports[0]

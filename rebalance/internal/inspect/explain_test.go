@@ -69,17 +69,23 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 				f.copies[1] = cluster.ExplainedCopy{Node: "n 1", Error: "refused"}
 				f.heldFor(&cluster.WaitingForNodes{VB: 1, Nodes: []string{"n 1"}})
 			},
-			found: map[cluster.FindingCode][]string{cluster.FoundHeld: {"shearpin failover 'n 1'"}, cluster.FoundSilent: nil, cluster.FoundInPlace: nil},
+			found: map[cluster.FindingCode][]string{
+				cluster.FoundHeld: {"shearpin failover 'n 1'"}, cluster.FoundSilent: nil, cluster.FoundInPlace: nil,
+			},
 		},
 		"a conflict": {
 			setup: func(f *vbucketFacts) {
 				f.heldFor(&cluster.Conflict{Bucket: "my orders", VB: 1, Copies: []cluster.ConflictingCopy{{Node: "n0"}, {Node: "n 1"}}})
 			},
-			found: map[cluster.FindingCode][]string{cluster.FoundHeld: {"shearpin promote 'my orders' 1 n0", "shearpin promote 'my orders' 1 'n 1'"}, cluster.FoundInPlace: nil},
+			found: map[cluster.FindingCode][]string{
+				cluster.FoundHeld: {"shearpin promote 'my orders' 1 n0", "shearpin promote 'my orders' 1 'n 1'"}, cluster.FoundInPlace: nil,
+			},
 		},
 		"the store is old": {
 			setup: func(f *vbucketFacts) { f.hold = &cluster.StoreOlderError{Bucket: "my orders"} },
-			found: map[cluster.FindingCode][]string{cluster.FoundBucketHeld: {"shearpin buckets adopt 'my orders'"}, cluster.FoundInPlace: nil},
+			found: map[cluster.FindingCode][]string{
+				cluster.FoundBucketHeld: {"shearpin buckets adopt 'my orders'"}, cluster.FoundInPlace: nil,
+			},
 		},
 		"lost in a failover": {
 			setup: func(f *vbucketFacts) {
@@ -87,7 +93,9 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 				f.active, f.failedOver = []string{"n0"}, []string{"n 1"}
 				f.heldFor(&cluster.NoData{VB: 1})
 			},
-			found: map[cluster.FindingCode][]string{cluster.FoundHeld: {"shearpin add-back 'n 1'", "shearpin nodes remove 'n 1'"}, cluster.FoundInPlace: nil}, lost: true,
+			found: map[cluster.FindingCode][]string{
+				cluster.FoundHeld: {"shearpin add-back 'n 1'", "shearpin nodes remove 'n 1'"}, cluster.FoundInPlace: nil,
+			}, lost: true,
 		},
 		"a copy is not what it should be": {
 			setup: func(f *vbucketFacts) { f.copies[0].State = "dead" },
@@ -95,7 +103,9 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 		},
 		"nothing happens by itself": {
 			setup: func(f *vbucketFacts) { f.copies[0].State, f.maintenance = "dead", true },
-			found: map[cluster.FindingCode][]string{cluster.FoundState: {"shearpin maintenance off", "shearpin janitor"}, cluster.FoundInPlace: nil}, lost: true,
+			found: map[cluster.FindingCode][]string{
+				cluster.FoundState: {"shearpin maintenance off", "shearpin janitor"}, cluster.FoundInPlace: nil,
+			}, lost: true,
 		},
 		"a replica gets nothing": {
 			setup: func(f *vbucketFacts) {
@@ -131,7 +141,9 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 		},
 		"past the point of no return": {
 			setup: func(f *vbucketFacts) {
-				f.running(cluster.Progress{Bucket: "my orders", InFlight: []cluster.MoveStatus{{Bucket: "my orders", VB: 1, Step: cluster.StepTakeover}}})
+				f.running(cluster.Progress{
+					Bucket: "my orders", InFlight: []cluster.MoveStatus{{Bucket: "my orders", VB: 1, Step: cluster.StepTakeover}},
+				})
 			},
 			found: map[cluster.FindingCode][]string{cluster.FoundMoving: nil},
 		},

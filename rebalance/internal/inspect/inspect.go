@@ -1,4 +1,5 @@
-// Package inspect shows the state of a cluster: status, explanations, metrics and the event log. It has read-only access.
+// Package inspect shows the state of a cluster: status, explanations, metrics and the event log. It
+// has read-only access.
 package inspect
 
 import (
@@ -104,8 +105,9 @@ func New(p Parts, events int) *Inspector {
 	return in
 }
 
-// observer keeps the event log and the metrics subscribed as long as it runs. It gets no messages: events are recorded right when
-// they are published, so none is lost and nothing waits. It is not supervised and cannot make anything fail.
+// observer keeps the event log and the metrics subscribed as long as it runs. It gets no messages:
+// events are recorded right when they are published, so none is lost and nothing waits. It is not
+// supervised and cannot make anything fail.
 type observer struct{ actors.Base }
 
 // Observe starts to record the cluster's events.

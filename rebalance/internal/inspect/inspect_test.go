@@ -57,7 +57,8 @@ func TestMetricsOfTheJanitor(t *testing.T) {
 	}}})
 	found := inspecttest.MetricValues(t, m)
 	for reason, n := range map[cluster.HoldKind]float64{
-		cluster.HeldConflict: 2, cluster.HeldUnknown: 1, cluster.HeldWaiting: 2, cluster.HeldOrphaned: 1, cluster.HeldLost: 1, cluster.HeldOther: 1,
+		cluster.HeldConflict: 2, cluster.HeldUnknown: 1, cluster.HeldWaiting: 2,
+		cluster.HeldOrphaned: 1, cluster.HeldLost: 1, cluster.HeldOther: 1,
 	} {
 		assert.InDelta(t, n, found["janitor_held_vbuckets orders,"+string(reason)], 0, reason)
 	}
@@ -69,7 +70,9 @@ func TestMetricsOfTheJanitor(t *testing.T) {
 
 	before := inspecttest.MetricValues(t, m)
 	m.event(cluster.JanitorEnded{Report: cluster.JanitorReport{}})
-	m.event(cluster.JanitorEnded{Report: cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{Chains: 1, States: 2, Deletions: 3, Streams: 4}}}})
+	m.event(cluster.JanitorEnded{
+		Report: cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{Chains: 1, States: 2, Deletions: 3, Streams: 4}}},
+	})
 	m.event(cluster.JanitorEnded{Report: cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{Errs: []error{io.EOF}}}}})
 	m.event(cluster.FailoverEnded{})
 	m.event(cluster.FailoverEnded{Report: cluster.FailoverReport{Err: io.EOF}})

@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
 )
 
-// Events are counted when they are published; the state is read from the snapshot when the metrics are scraped. Labels are bucket
-// names or fixed words, never vbuckets.
+// Events are counted when they are published; the state is read from the snapshot when the metrics
+// are scraped. Labels are bucket names or fixed words, never vbuckets.
 
 // gaugeDescs describes all gauges. [newDesc] fills it while the package is initialised.
 var gaugeDescs []*prometheus.Desc
@@ -51,7 +51,8 @@ var (
 	itemsDesc = newDesc("shearpin_rebalance_items",
 		"Documents that the current rebalance has to copy, as far as they have been counted: left, done.", "state")
 	heldDesc = newDesc("shearpin_janitor_held_vbuckets",
-		"VBuckets that the janitor left unchanged in its last run, by reason: conflict, unknown, waiting, stray, lost, other.", "bucket", "reason")
+		"VBuckets that the janitor left unchanged in its last run, by reason: conflict, unknown, waiting, stray, lost, other.",
+		"bucket", "reason")
 	divergedDesc = newDesc("shearpin_janitor_kept_vbuckets",
 		"VBuckets with a diverged copy: one outside the chain that has data which the active lacks.", "bucket")
 	maintenanceDesc = newDesc("shearpin_maintenance",
@@ -62,7 +63,9 @@ var (
 		"Whether the last attempt to back up a bucket failed.", "bucket")
 )
 
-var holdKinds = []cluster.HoldKind{cluster.HeldConflict, cluster.HeldUnknown, cluster.HeldWaiting, cluster.HeldOrphaned, cluster.HeldLost, cluster.HeldOther}
+var holdKinds = []cluster.HoldKind{
+	cluster.HeldConflict, cluster.HeldUnknown, cluster.HeldWaiting, cluster.HeldOrphaned, cluster.HeldLost, cluster.HeldOther,
+}
 
 // meter collects the metrics of a cluster. Its methods may be called from any goroutine.
 type meter struct {
@@ -85,21 +88,27 @@ func newMeter(gauges func(out chan<- prometheus.Metric)) *meter {
 			cluster.Complete, cluster.Partial, cluster.Stopped, cluster.Failed, cluster.Interrupted),
 		moves: newCounters("shearpin_rebalance_moves_total", "Moves that have ended", "outcome",
 			cluster.MoveDone, cluster.MoveFailed, cluster.MoveStopped, cluster.MoveAborted),
-		runs:      newCounters("shearpin_janitor_runs_total", "Runs of the janitor", "outcome", "clean", "repaired", "problem"),
-		fixes:     newCounters("shearpin_janitor_fixes_total", "Changes made by the janitor", "kind", "chain", "state", "deletion", "stream"),
+		runs: newCounters("shearpin_janitor_runs_total", "Runs of the janitor", "outcome", "clean", "repaired", "problem"),
+		fixes: newCounters("shearpin_janitor_fixes_total",
+			"Changes made by the janitor", "kind", "chain", "state", "deletion", "stream"),
 		failovers: newCounters("shearpin_failover_total", "Failovers that have ended", "outcome", "complete", "incomplete"),
 		compacted: newCounters("shearpin_compaction_files_total", "Compactions of vbucket files", "outcome", "done", "failed"),
-		reclaimed: prometheus.NewCounter(prometheus.CounterOpts{Name: "shearpin_compaction_reclaimed_bytes_total", Help: "Bytes freed by compaction."}),
+		reclaimed: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "shearpin_compaction_reclaimed_bytes_total", Help: "Bytes freed by compaction.",
+		}),
 	}
 }
 
-// newCounters returns a counter for each value of a label. All of them exist from the start, so that rates begin at zero.
+// newCounters returns a counter for each value of a label. All of them exist from the start, so
+// that rates begin at zero.
 func newCounters[S ~string](name, help, label string, values ...S) *prometheus.CounterVec {
 	words := make([]string, len(values))
 	for i, value := range values {
 		words[i] = string(value)
 	}
-	counters := prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help + ", by " + label + ": " + strings.Join(words, ", ") + "."}, []string{label})
+	counters := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: name, Help: help + ", by " + label + ": " + strings.Join(words, ", ") + ".",
+	}, []string{label})
 	for _, word := range words {
 		counters.WithLabelValues(word)
 	}
@@ -214,7 +223,8 @@ func collectBackup(out chan<- prometheus.Metric, bucket string, status cluster.B
 	gauge(out, backupFailedDesc, oneIf(status.Error != ""), bucket)
 }
 
-// Descriptions of the nodes' metrics. The series of a node stay until it is removed, so that no alert resolves itself.
+// Descriptions of the nodes' metrics. The series of a node stay until it is removed, so that no
+// alert resolves itself.
 var (
 	nodeUpDesc = newDesc("shearpin_node_up",
 		"Whether the node is up. It is missing until the manager knows.", "node")

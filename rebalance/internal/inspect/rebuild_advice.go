@@ -14,7 +14,8 @@ import (
 )
 
 // offerRebuild puts a rebuild before the advice to rebalance, if the survivors can restore durable
-// writes, and a replacement has been added or may be. A node that returns with its copies is faster.
+// writes, and a replacement has been added or may be. A node that returns with its copies is
+// faster.
 func (in *Inspector) offerRebuild(ctx context.Context, docs []store.BucketDoc, ways []cluster.Remedy) []cluster.Remedy {
 	i := slices.Index(ways, cluster.Remedy(advice.TooFewReplicas()))
 	if i < 0 || in.AutoFailover.Status().Rebuild != nil {

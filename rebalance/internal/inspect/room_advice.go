@@ -34,5 +34,6 @@ func (in *Inspector) adviceForRoom(status cluster.Status) (ways []cluster.Remedy
 	if len(crowded) == 0 || len(down) == 0 {
 		return ways
 	}
-	return append(remedies(advice.NeededNodesDown(down, "the other nodes have no room for all replicas of "+advice.Buckets(crowded))), ways...)
+	return append(remedies(advice.NeededNodesDown(down, "the other nodes have no room for all replicas of "+advice.Buckets(crowded))),
+		ways...)
 }

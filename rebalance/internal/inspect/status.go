@@ -55,7 +55,9 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	for _, left := range in.Erasures() {
 		nodes := slices.DeleteFunc(left.Nodes, func(name string) bool { _, member := in.Members.Get(name); return !member })
 		if len(nodes) > 0 { // a removed node's documents are erased if it is ever added again
-			erasing := cluster.Erasing{Bucket: left.Bucket, Deleted: left.Deleted, Nodes: nodes, Serving: lists.Intersect(left.Serving, nodes)}
+			erasing := cluster.Erasing{
+				Bucket: left.Bucket, Deleted: left.Deleted, Nodes: nodes, Serving: lists.Intersect(left.Serving, nodes),
+			}
 			status.Erasing = append(status.Erasing, erasing)
 		}
 	}
@@ -90,15 +92,19 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	for _, doc := range docs {
 		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil
 		for _, why := range now.Repairs[doc.Name].Bucket.Held {
-			// The nodes that the janitor waited for are up or failed over by now, and the map shows lost vbuckets.
+			// The nodes that the janitor waited for are up or failed over by now, and the map shows
+			// lost vbuckets.
 			kind := cluster.KindOfHold(why)
 			held = held || kind != cluster.HeldWaiting && kind != cluster.HeldLost
 		}
 	}
 	plans := in.plans(ctx, docs, status.Returns)
 	if status.Advice == nil && settled {
-		// A node that the manager will add back doesn't count as available, so that its absence gets the same advice as if it were down.
-		available := slices.DeleteFunc(slices.Clone(status.Nodes), func(n cluster.NodeStatus) bool { return slices.Contains(plans.awaited, n.Node) && !badDisk(n) })
+		// A node that the manager will add back doesn't count as available, so that its absence
+		// gets the same advice as if it were down.
+		available := slices.DeleteFunc(slices.Clone(status.Nodes), func(n cluster.NodeStatus) bool {
+			return slices.Contains(plans.awaited, n.Node) && !badDisk(n)
+		})
 		status.Advice = adviceForMissingCopies(docs, status.Members, available, held, func(node string) bool {
 			unsafe, err := losses([]string{node})
 			awaits := func(b store.BucketDoc) bool { return doc.Healing.AwaitedBy(b, []string{node}) != nil }
@@ -134,7 +140,8 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		if hold := in.Guard.Problem(nodes.Change, doc.Name, ""); hold != nil {
 			bucket.Hold = hold.Error()
 		}
-		bucket.Losses, bucket.Map.OutOfSync, bucket.Map.NotDurable, bucket.Map.Dead = condition.Losses, condition.OutOfSync, condition.NotDurable, condition.Dead
+		bucket.Losses, bucket.Map.OutOfSync, bucket.Map.NotDurable, bucket.Map.Dead = condition.Losses,
+			condition.OutOfSync, condition.NotDurable, condition.Dead
 		bucket.Map.AwaitingDisk = condition.AwaitingDisk
 		for _, stream := range condition.Lagging {
 			if len(status.Advice) == 0 && !lacksAgent(status.Nodes, stream.Producer) {
@@ -148,7 +155,8 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	return status, nil
 }
 
-// documents adds up the nodes' last reported document counts. It returns nil if any count is missing.
+// documents adds up the nodes' last reported document counts. It returns nil if any
+// count is missing.
 func (in *Inspector) documents(b cluster.BucketStatus) *uint64 {
 	var sum uint64
 	for node, copies := range b.Map.Nodes {
@@ -164,7 +172,8 @@ func (in *Inspector) documents(b cluster.BucketStatus) *uint64 {
 	return &sum
 }
 
-// toMove counts the vbuckets of a bucket that still have to move, in the running rebalance if there is one.
+// toMove counts the vbuckets of a bucket that still have to move, in the running
+// rebalance if there is one.
 func (in *Inspector) toMove(ctx context.Context, doc store.BucketDoc, now orchestrator.View) (n int, planning bool) {
 	if now.State == cluster.FailingOver { // the map is about to change, and planning would take CPU time from the failover
 		return 0, true
@@ -198,7 +207,8 @@ func bucketStatus(doc store.BucketDoc, last orchestrator.Repair) cluster.BucketS
 	return s
 }
 
-// wasRecreated reports whether a hold is out of date, because a rebalance has created the lost vbucket again.
+// wasRecreated reports whether a hold is out of date, because a rebalance has created the lost
+// vbucket again.
 func wasRecreated(doc store.BucketDoc, vb uint16, held error) bool {
 	var lost *cluster.NoData
 	return errors.As(held, &lost) && int(vb) < len(doc.Map) && doc.Map[vb].Active() != vbmap.Undefined

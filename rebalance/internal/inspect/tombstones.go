@@ -9,7 +9,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// tombstoneProblems says on which servers the tombstones of a bucket leave little room for documents.
+// tombstoneProblems says on which servers the tombstones of a bucket leave little room for
+// documents.
 func (in *Inspector) tombstoneProblems(doc store.BucketDoc) []string {
 	full := slices.DeleteFunc(slices.Clone(doc.Servers), func(node string) bool {
 		return in.Health.Node(node).State != cluster.NodeUp || !in.Health.Memory(node, doc.Name).IsFullOfTombstones()

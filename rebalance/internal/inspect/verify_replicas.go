@@ -25,17 +25,20 @@ const (
 	catchUpStall = 5 * time.Second
 	// catchUpTimeout is how long a replica may be behind while it makes progress.
 	catchUpTimeout = time.Minute
-	// minPollInterval and maxPollInterval are the shortest and the longest interval between two polls of all copies.
+	// minPollInterval and maxPollInterval are the shortest and the longest interval between two
+	// polls of all copies.
 	minPollInterval, maxPollInterval = 50 * time.Millisecond, time.Second
 	// documentsAtOnce is how many vbuckets have their documents compared at the same time.
 	documentsAtOnce = 2
-	// documentRounds is how many times the documents of a vbucket are compared before differences count as real.
+	// documentRounds is how many times the documents of a vbucket are compared before differences
+	// count as real.
 	documentRounds = 3
 	// namedDocuments is how many keys a difference names.
 	namedDocuments = 3
 )
 
-// VerifyReplicas implements Cluster.VerifyReplicas: it compares the replicas of a bucket with their actives.
+// VerifyReplicas implements Cluster.VerifyReplicas: it compares the replicas of a
+// bucket with their actives.
 func (in *Inspector) VerifyReplicas(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error) {
 	doc, err := in.Buckets.Get(ctx, bucket)
 	if err != nil {
@@ -79,8 +82,8 @@ func (in *Inspector) VerifyReplicas(ctx context.Context, bucket string, request 
 	return report, nil
 }
 
-// awaitCatchUp polls all copies until each replica has reached the seqno that its active had at the first poll, or clearly won't. It also returns the chains
-// that were compared, nil for the others.
+// awaitCatchUp polls all copies until each replica has reached the seqno that its active had at the
+// first poll, or clearly won't. It also returns the chains that were compared, nil for the others.
 func (in *Inspector) awaitCatchUp(ctx context.Context, bucket string, vbs []uint16) ([]verify.Verdict, vbmap.Map, error) {
 	progress, pause, began := verify.NewProgress(catchUpStall), minPollInterval, time.Now()
 	for {
@@ -160,8 +163,11 @@ type copiesOfBucket struct {
 	values bool
 }
 
-// verifyDocuments compares the documents of replicas that have caught up with their actives, and returns the replicas that are equal.
-func (in *Inspector) verifyDocuments(ctx context.Context, of copiesOfBucket, replicas []verify.Verdict, report *cluster.VerifyReport) (equal []verify.Verdict) {
+// verifyDocuments compares the documents of replicas that have caught up with their actives, and
+// returns the replicas that are equal.
+func (in *Inspector) verifyDocuments(
+	ctx context.Context, of copiesOfBucket, replicas []verify.Verdict, report *cluster.VerifyReport,
+) (equal []verify.Verdict) {
 	var mu sync.Mutex
 	var group errgroup.Group
 	group.SetLimit(documentsAtOnce)
@@ -177,7 +183,8 @@ func (in *Inspector) verifyDocuments(ctx context.Context, of copiesOfBucket, rep
 				d.Kind, d.Text, d.Consequence = cluster.NotCompared, "its documents were not compared: "+err.Error(), mayBeEqual
 			case len(found) > 0:
 				d.Kind, d.Text = cluster.DiffersDocuments, describeDocuments(found)
-				d.Consequence = fmt.Sprintf("if it becomes active, clients will read different data. To rebuild it, rebalance %s out of the cluster and in again", r.Node)
+				d.Consequence = fmt.Sprintf("if it becomes active, clients will read different data. "+
+					"To rebuild it, rebalance %s out of the cluster and in again", r.Node)
 			default:
 				equal = append(equal, r)
 				return nil
@@ -190,8 +197,11 @@ func (in *Inspector) verifyDocuments(ctx context.Context, of copiesOfBucket, rep
 	return equal
 }
 
-// compareCopies compares two copies, several times if they differ, and returns the differences that remain.
-func (in *Inspector) compareCopies(ctx context.Context, of copiesOfBucket, r verify.Replica) (found []verify.Difference, read int, err error) {
+// compareCopies compares two copies, several times if they differ, and returns the
+// differences that remain.
+func (in *Inspector) compareCopies(
+	ctx context.Context, of copiesOfBucket, r verify.Replica,
+) (found []verify.Difference, read int, err error) {
 	for round := range documentRounds {
 		active, closeActive, err := in.openCopy(ctx, of, r.Active, r.VB)
 		if err != nil {
@@ -226,7 +236,9 @@ func (in *Inspector) compareCopies(ctx context.Context, of copiesOfBucket, r ver
 }
 
 // openCopy opens a stream of a copy's documents, up to its current high seqno.
-func (in *Inspector) openCopy(ctx context.Context, of copiesOfBucket, node string, vb uint16) (docs verify.Documents, done func(), err error) {
+func (in *Inspector) openCopy(
+	ctx context.Context, of copiesOfBucket, node string, vb uint16,
+) (docs verify.Documents, done func(), err error) {
 	now, err := enginecmd.Ask(ctx, in.Engines, explainTimeout, node, of.bucket, enginecmd.ReadPosition{VB: vb})
 	if err != nil {
 		return docs, nil, err

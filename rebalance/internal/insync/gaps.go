@@ -10,29 +10,36 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A copy is in sync if it has every acknowledged change, except those of the last [maxLag]. A copy's own state doesn't show this,
-// and if all remaining copies have missed a change, neither does comparing them. So a gap is recorded while some copy still has
-// everything. Each poll finds at most one event for each copy:
+// A copy is in sync if it has every acknowledged change, except those of the last [maxLag]. A
+// copy's own state doesn't show this, and if all remaining copies have missed a change, neither
+// does comparing them. So a gap is recorded while some copy still has everything. Each poll finds
+// at most one event for each copy:
 //
 //	state \ event   fell behind   lost data   caught up
 //	in sync         behind        forgot      in sync
 //	behind          behind        forgot      in sync
 //	forgot          forgot        forgot      in sync
 //
-// A copy that is only suspected of having lost data leaves "forgot" once it is cleared: see unchanged.go.
+// A copy that is only suspected of having lost data leaves "forgot" once it is cleared: see
+// unchanged.go.
 //
-// Between polls, a copy that joins a chain or may be rolled back goes to "forgot". A copy that a move has built goes to "in sync", and so does one
-// that is made active: what it lacks is recorded as a loss.
+// Between polls, a copy that joins a chain or may be rolled back goes to "forgot". A copy that a
+// move has built goes to "in sync", and so does one that is made active: what it lacks is recorded
+// as a loss.
 
 // Gap says that a copy may lack acknowledged changes.
 type Gap struct {
-	// Since is when the first of these changes may have been made. It is zero if no manager was watching then.
+	// Since is when the first of these changes may have been made. It is zero if no manager was
+	// watching then.
 	Since time.Time
-	// Forgot means that the copy may even lack durable writes that it has confirmed: its engine was killed or given older files, or it is new.
+	// Forgot means that the copy may even lack durable writes that it has confirmed: its engine was
+	// killed or given older files, or it is new.
 	Forgot bool
-	// Undecided means that Forgot only holds until the other copies have answered: see unchanged.go.
+	// Undecided means that Forgot only holds until the other copies have answered: see
+	// unchanged.go.
 	Undecided bool
-	// Excluded means that the replica is not a voter. A failover needn't wait for it, and may lose changes that only it has.
+	// Excluded means that the replica is not a voter. A failover needn't wait for it, and may lose
+	// changes that only it has.
 	Excluded bool
 }
 
@@ -86,10 +93,12 @@ type Poll struct {
 	Answers map[string]workercmd.Copies
 	// Successors has the vbuckets that have a [SoleSuccessor].
 	Successors map[uint16]string
-	// Heard are the nodes that haven't answered, but may serve clients because other nodes get traffic from their engines.
+	// Heard are the nodes that haven't answered, but may serve clients because other nodes get
+	// traffic from their engines.
 	Heard []string
-	// Newest has, for each node from [Tracker.Suspects] that could be queried, the time of the newest change in its files. The time is zero if the
-	// files are not the ones that the node last used.
+	// Newest has, for each node from [Tracker.Suspects] that could be queried, the time of the
+	// newest change in its files. The time is zero if the files are not the ones that the node last
+	// used.
 	Newest map[string]time.Time
 }
 
@@ -126,7 +135,8 @@ func (p *poll) isStreaming(c member) bool {
 	return p.serves(c.VB, c.active) && p.follows(c.VB, c.Node, c.active)
 }
 
-// storeInterval is how often the time of the last poll is stored, so that the next manager knows until when the copies were watched.
+// storeInterval is how often the time of the last poll is stored, so that the next manager knows
+// until when the copies were watched.
 const storeInterval = time.Minute
 
 // Observe evaluates a poll that was made while nothing else changed the bucket.
@@ -196,8 +206,8 @@ func (t *Tracker) judge(p *poll) disks {
 	return disks
 }
 
-// track starts tracking once clients may have written to the bucket: a copy has documents, all actives serve clients, or a crash may have left no
-// trace of their writes. It returns t.tracking.
+// track starts tracking once clients may have written to the bucket: a copy has documents, all
+// actives serve clients, or a crash may have left no trace of their writes. It returns t.tracking.
 func (t *Tracker) track(p *poll) bool {
 	if t.tracking && !t.recordLost {
 		return true
@@ -264,18 +274,21 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	return gap, behind
 }
 
-// hasCaughtUp reports whether a replica has reached its active's seqno from this poll or the previous one. Under load, it may always trail this poll.
-// A replica on a restarted node only counts once the node admits clients, because an agent of release 0.6 restores its stream earlier.
+// hasCaughtUp reports whether a replica has reached its active's seqno from this poll or the
+// previous one. Under load, it may always trail this poll. A replica on a restarted node only
+// counts once the node admits clients, because an agent of release 0.6 restores its stream earlier.
 func (t *Tracker) hasCaughtUp(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]
 	return p.Answers[c.Node].Admits && (has >= p.copy(c.VB, c.active).HighSeqno || hasGoal && has >= goal)
 }
 
-// Unsettled reports whether further polls may close a gap, or complete a proof or an inherited write.
+// Unsettled reports whether further polls may close a gap, or complete a proof or an
+// inherited write.
 func (t *Tracker) Unsettled() bool { return len(t.gaps)+len(t.departed)+len(t.inherited) > 0 }
 
-// CatchingUp counts the replicas that answer and are not in sync, although their active serves clients.
+// CatchingUp counts the replicas that answer and are not in sync, although their active
+// serves clients.
 func (t *Tracker) CatchingUp() (count int) {
 	for key := range t.goals {
 		if t.node(key.Node).unanswered.IsZero() {

@@ -39,11 +39,12 @@ import (
 //	wait 60                         nobody polls for some minutes
 //	damage                          it cannot read that
 //
-// A copy is a state and the high seqno, and any of these: "from B", its live stream; "disk 90", how far it has been written to the disk, if
-// not all of it; "refusing", its node lets no clients in; "uuid 2"; "counts A B", its topology;
-// "heard A 30", the minutes since its node last heard A; "silent A 9s", the
-// same more exactly; "lag 3s", its agent knows that it has all that its active had 3 s ago;
-// "newest now", its node says that its newest change was made just now, although the seqno is older.
+// A copy is a state and the high seqno, and any of these: "from B", its live stream; "disk 90", how
+// far it has been written to the disk, if not all of it; "refusing", its node lets no clients in;
+// "uuid 2"; "counts A B", its topology; "heard A 30", the minutes since its node last heard A;
+// "silent A 9s", the same more exactly; "lag 3s", its agent knows that it has all that its active
+// had 3 s ago; "newest now", its node says that its newest change was made just now, although the
+// seqno is older.
 func TestGaps(t *testing.T) {
 	var (
 		g     *Tracker

@@ -9,18 +9,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A stream that is up proves nothing: its link may hang, or be too slow. And once an active is lost, nothing shows how much its replicas have
-// missed. So a replica only stays in sync with proof that it kept up until the active's last sign of life. The proof is a snapshot of the
-// active's seqnos, taken by this manager or by the replica's agent, that the replica has reached. A replica has reached a seqno if it is complete
-// there, in memory: bucketworker/snapshots.go says how that is known while it receives a DCP snapshot.
+// A stream that is up proves nothing: its link may hang, or be too slow. And once an active is
+// lost, nothing shows how much its replicas have missed. So a replica only stays in sync with proof
+// that it kept up until the active's last sign of life. The proof is a snapshot of the active's
+// seqnos, taken by this manager or by the replica's agent, that the replica has reached. A replica
+// has reached a seqno if it is complete there, in memory: bucketworker/snapshots.go says how that
+// is known while it receives a DCP snapshot.
 
 const (
 	// WatchInterval is how often [Tracker.Watch] must get a poll.
 	WatchInterval = 2 * time.Second
-	// maxLag is how far a replica may be behind an active that serves clients. It is more than the time between two NOOPs on a working link.
+	// maxLag is how far a replica may be behind an active that serves clients. It is more than the
+	// time between two NOOPs on a working link.
 	maxLag = 3 * time.Second
-	// maxProofAge is the maximum age of the proof when an active is lost. It allows for one snapshot that the replica had not reached yet. The time of
-	// the loss is only known to the second, so a failover may lose the plain writes of the last 5 s.
+	// maxProofAge is the maximum age of the proof when an active is lost. It allows for one
+	// snapshot that the replica had not reached yet. The time of the loss is only known to the
+	// second, so a failover may lose the plain writes of the last 5 s.
 	maxProofAge = 2 * WatchInterval
 	// snapshotSpacing bounds the number of snapshots when polls follow each other closely.
 	snapshotSpacing = 500 * time.Millisecond
@@ -48,7 +52,8 @@ func (t *Tracker) latest(name string) snapshot {
 	return snapshot{}
 }
 
-// takeSnapshots adds a snapshot for each node that serves clients. It keeps those within [maxProofAge], and one older one.
+// takeSnapshots adds a snapshot for each node that serves clients. It keeps those within
+// [maxProofAge], and one older one.
 func (t *Tracker) takeSnapshots(p *poll) {
 	for name, answer := range p.Answers {
 		if !answer.Admits || p.At.Before(t.latest(name).at) {
@@ -78,7 +83,8 @@ func (t *Tracker) LastHeard(name string, at time.Time) {
 	}
 }
 
-// MayServe records that a silent node, which is not known to be down, may be serving clients now. It does nothing if an earlier time is known.
+// MayServe records that a silent node, which is not known to be down, may be serving clients now.
+// It does nothing if an earlier time is known.
 func (t *Tracker) MayServe(name string, now time.Time) {
 	if n := t.node(name); n.serving.IsZero() && !n.goneAtHandover {
 		t.LastHeard(name, now)
@@ -92,7 +98,8 @@ func (t *Tracker) noteSignsOfLife(p *poll) {
 			t.node(name).serving = later(t.node(name).serving, p.At)
 		}
 		for producer := range answer.Heard {
-			restarted := p.hasAnswered(producer) && !p.Answers[producer].Admits // a restarted producer talks to its replicas before it serves clients
+			// a restarted producer talks to its replicas before it serves clients
+			restarted := p.hasAnswered(producer) && !p.Answers[producer].Admits
 			if at := (link{producer, name}); t.heard[at].IsZero() || producer != name && streamsFrom(answer, producer) && !restarted {
 				t.heard[at] = later(t.heard[at], p.At.Add(-silence(answer, producer)))
 			}
@@ -118,19 +125,22 @@ func (t *Tracker) noteSilence(p *poll) (changed bool) {
 	return !maps.Equal(before, t.silent)
 }
 
-// silence returns how long a node has heard nothing from a producer. Agents of earlier releases only report minutes, rounded up.
+// silence returns how long a node has heard nothing from a producer. Agents of earlier releases
+// only report minutes, rounded up.
 func silence(answer workercmd.Copies, producer string) time.Duration {
 	return max(answer.Silent[producer], answer.Heard[producer]-time.Minute)
 }
 
-// isLagging reports whether a replica can't be trusted to have all but the latest changes of its active.
+// isLagging reports whether a replica can't be trusted to have all but the latest
+// changes of its active.
 func (t *Tracker) isLagging(p *poll, c member) bool {
 	active, replica := p.copy(c.VB, c.active), p.copy(c.VB, c.Node)
 	if p.Answers[c.active].Admits {
 		overdue := func(s snapshot) bool {
 			return p.At.Sub(s.at) > maxLag && s.copies[c.VB].UUID == active.UUID && s.aheadOf(c.VB, replica)
 		}
-		return p.isStreaming(c) && (silence(p.Answers[c.Node], c.active) > maxLag || slices.ContainsFunc(t.node(c.active).snapshots, overdue))
+		return p.isStreaming(c) &&
+			(silence(p.Answers[c.Node], c.active) > maxLag || slices.ContainsFunc(t.node(c.active).snapshots, overdue))
 	}
 	// The active is silent, or has been restarted.
 	lastState := active.State
@@ -149,7 +159,8 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 	return !judged && lost.Sub(t.provedUntil(p, c)) > maxProofAge
 }
 
-// provedUntil returns the latest time up to which a replica is known to have every change of its active.
+// provedUntil returns the latest time up to which a replica is known to have every
+// change of its active.
 func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 	latest := snapshot{p.At, p.Answers[c.Node].Copies}
 	if latest.copies == nil {
@@ -170,11 +181,13 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 	return until
 }
 
-// lostAt returns when a replica's active stopped serving clients. If this manager has never seen it serve, the time must come from a third node's
-// agent, because the link to the replica may have hung earlier. Without such a witness, lostAt assumes now.
+// lostAt returns when a replica's active stopped serving clients. If this manager has never seen it
+// serve, the time must come from a third node's agent, because the link to the replica may have
+// hung earlier. Without such a witness, lostAt assumes now.
 //
-// judged means that the stored gaps are complete: the previous manager saw the active go down while the replica was answering, and
-// nobody has heard from the active since. They are also complete if the active has refused admission.
+// judged means that the stored gaps are complete: the previous manager saw the active go down while
+// the replica was answering, and nobody has heard from the active since. They are also complete if
+// the active has refused admission.
 func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
 	if serving := t.node(c.active).serving; !serving.IsZero() {
 		return earlier(serving, now), false

@@ -15,10 +15,12 @@ import (
 
 // This file works out what a failover would lose, and keeps the history of possible losses.
 
-// Lacks returns which acknowledged changes may be missing from all survivors of a chain, or nil. The loss lists no vbuckets.
+// Lacks returns which acknowledged changes may be missing from all survivors of a chain, or nil.
+// The loss lists no vbuckets.
 //
-// Nothing is missing if a survivor is in sync, and the other voters are not a majority. If they are, they may merely be cut off, and may have
-// acknowledged writes since the survivors were last known to be complete.
+// Nothing is missing if a survivor is in sync, and the other voters are not a majority. If they
+// are, they may merely be cut off, and may have acknowledged writes since the survivors were last
+// known to be complete.
 func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	others, departed := t.otherVoters(vb, chain, survivors)
 	loss := &cluster.PossibleLoss{}
@@ -56,15 +58,17 @@ func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) 
 }
 
 // ReplicasSuffice reports whether no copy outside a chain can make up for a loss of its active.
-// Either the replicas lack nothing, or they are merely behind, and the active has fed no other copy.
+// Either the replicas lack nothing, or they are merely behind, and the active has fed no other
+// copy.
 func (t *Tracker) ReplicasSuffice(vb uint16, chain vbmap.Chain) bool {
 	others, departed := t.otherVoters(vb, chain, chain.Replicas())
 	onlyBehind := len(departed) == 0 && Durable(chain) && !Majority(others, len(chain))
 	return onlyBehind || t.Lacks(vb, chain, chain.Replicas()) == nil
 }
 
-// WithoutNodes returns what may be lost if some nodes are failed over although other copies are left. It skips vbuckets with a voter on another
-// node that is down, because that copy may have everything.
+// WithoutNodes returns what may be lost if some nodes are failed over although other copies are
+// left. It skips vbuckets with a voter on another node that is down, because that copy may have
+// everything.
 func (t *Tracker) WithoutNodes(nodes []string, chains vbmap.Map, up func(node string) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range chains {
 		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
@@ -98,9 +102,12 @@ func mergeLosses(a, b *cluster.PossibleLoss) *cluster.PossibleLoss {
 	return &cluster.PossibleLoss{Since: earlier(a.Since, b.Since)}
 }
 
-// Decided must be called before a decision that changes a vbucket's chain from before to after is carried out. answers are the copies that were
-// compared. The new chain's active then counts as in sync. If it may lack acknowledged changes, the loss is recorded and returned.
-func (t *Tracker) Decided(now time.Time, vb uint16, before, after vbmap.Chain, answers map[string]workercmd.Copies) (loss *cluster.PossibleLoss) {
+// Decided must be called before a decision that changes a vbucket's chain from before to after is
+// carried out. answers are the copies that were compared. The new chain's active then counts as in
+// sync. If it may lack acknowledged changes, the loss is recorded and returned.
+func (t *Tracker) Decided(
+	now time.Time, vb uint16, before, after vbmap.Chain, answers map[string]workercmd.Copies,
+) (loss *cluster.PossibleLoss) {
 	active := Key{vb, after.Active()}
 	if t.Compared(active); !t.tracking {
 		t.Rechained(vb, before, after)
@@ -129,16 +136,19 @@ func (t *Tracker) Decided(now time.Time, vb uint16, before, after vbmap.Chain, a
 	return loss
 }
 
-// A copy that becomes active inherits durable writes whose commit it never got. They may have been acknowledged, and are committed again once
-// a majority has them. If the topology loses its majority before that, engine 8.0.1 may abort them instead of its clients' pending writes.
+// A copy that becomes active inherits durable writes whose commit it never got. They may have been
+// acknowledged, and are committed again once a majority has them. If the topology loses its
+// majority before that, engine 8.0.1 may abort them instead of its clients' pending writes.
 
-// inheritance says that an active may have uncommitted writes up to Seqno, which may have been acknowledged after Since.
+// inheritance says that an active may have uncommitted writes up to Seqno, which may have been
+// acknowledged after Since.
 type inheritance struct {
 	Seqno uint64    `json:"seqno"`
 	Since time.Time `json:"since,omitzero"`
 }
 
-// Endangered returns the inherited writes that may be lost if only some members of a chain are left, or nil.
+// Endangered returns the inherited writes that may be lost if only some members of a chain are
+// left, or nil.
 func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	inheritance, inherits := t.inherited[vb]
 	if !inherits || !slices.Contains(survivors, chain.Active()) || !Durable(chain) || Majority(len(survivors), len(chain)) {
@@ -177,8 +187,8 @@ func (t *Tracker) forgetRecommitted(p *poll, vb uint16, chain vbmap.Chain) {
 	}
 }
 
-// SoleSuccessor returns the node that an unfinished rebalance is to make the only copy of a vbucket, in place of another active. It is
-// [vbmap.Undefined] if there is none.
+// SoleSuccessor returns the node that an unfinished rebalance is to make the only copy of a
+// vbucket, in place of another active. It is [vbmap.Undefined] if there is none.
 func SoleSuccessor(doc store.BucketDoc, vb uint16) string {
 	if doc.Target == nil || len(doc.Target[vb]) != 1 || doc.Target[vb].Active() == doc.Map[vb].Active() {
 		return vbmap.Undefined
@@ -186,8 +196,9 @@ func SoleSuccessor(doc store.BucketDoc, vb uint16) string {
 	return doc.Target[vb].Active()
 }
 
-// TakenOver returns what may be lost if a [SoleSuccessor] is failed over. A move makes the successor active before the map says so, and it then
-// acknowledges writes without a replica. Nothing is lost if the old active still serves clients.
+// TakenOver returns what may be lost if a [SoleSuccessor] is failed over. A move makes the
+// successor active before the map says so, and it then acknowledges writes without a replica.
+// Nothing is lost if the old active still serves clients.
 func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range doc.Map {
 		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
@@ -200,11 +211,13 @@ func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (loss
 	return losses
 }
 
-// AddLoss adds vb to the entry of losses that matches like, appending an entry if there is none. Vbuckets must be added in order.
+// AddLoss adds vb to the entry of losses that matches like, appending an entry if there is none.
+// Vbuckets must be added in order.
 func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16) []cluster.PossibleLoss {
 	like.Since = like.Since.UTC()
 	i := slices.IndexFunc(losses, func(l cluster.PossibleLoss) bool {
-		return l.Since.Equal(like.Since) && l.Found.Equal(like.Found) && l.InSync == like.InSync && l.Reason == like.Reason && l.Emptied == like.Emptied
+		return l.Since.Equal(like.Since) && l.Found.Equal(like.Found) &&
+			l.InSync == like.InSync && l.Reason == like.Reason && l.Emptied == like.Emptied
 	})
 	if i < 0 {
 		like.VBuckets = nil
@@ -214,14 +227,15 @@ func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16
 	return losses
 }
 
-// These constants bound the history. Losses of emptied vbuckets are dropped last and never expire, because their backups are kept until the
-// loss is acknowledged.
+// These constants bound the history. Losses of emptied vbuckets are dropped last and never expire,
+// because their backups are kept until the loss is acknowledged.
 const (
 	maxLosses     = 16
 	lossRetention = 7 * 24 * time.Hour
 )
 
-// Lose adds a vbucket's loss to the history, replacing the vbucket's earlier losses that the new one covers.
+// Lose adds a vbucket's loss to the history, replacing the vbucket's earlier losses that the new
+// one covers.
 func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 	for i, before := range t.losses {
 		if !loss.Since.After(before.Since) && (loss.Emptied || !before.Emptied) {
@@ -235,7 +249,8 @@ func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 	}
 }
 
-// Recreating must be called before a rebalance gives new, empty copies to the vbuckets that have no chain.
+// Recreating must be called before a rebalance gives new, empty copies to the vbuckets
+// that have no chain.
 func (t *Tracker) Recreating(now time.Time, chains, target vbmap.Map) {
 	for vb, chain := range chains {
 		if t.tracking && len(chain.Members()) == 0 && target[vb].Active() != vbmap.Undefined {
@@ -244,8 +259,9 @@ func (t *Tracker) Recreating(now time.Time, chains, target vbmap.Map) {
 	}
 }
 
-// Distrust is for facts that may be out of date, because the nodes that had the majority of the store are lost. No replica counts as in sync or
-// excluded any more. Even a surviving active may lack changes: the lost nodes may have failed it over without its knowledge.
+// Distrust is for facts that may be out of date, because the nodes that had the majority of the
+// store are lost. No replica counts as in sync or excluded any more. Even a surviving active may
+// lack changes: the lost nodes may have failed it over without its knowledge.
 func (t *Tracker) Distrust(now time.Time, doc store.BucketDoc) {
 	fresh := New()
 	fresh.losses, fresh.inherited, fresh.traces = t.losses, t.inherited, t.traces
@@ -254,7 +270,9 @@ func (t *Tracker) Distrust(now time.Time, doc store.BucketDoc) {
 		for _, node := range chain.Replicas() {
 			t.MayRollBack(Key{uint16(vb), node})
 		}
-		t.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Reason: "the lost machines may have carried on without the survivors"}, uint16(vb))
+		t.Lose(cluster.PossibleLoss{
+			Since: cluster.Unwatched, Found: now, Reason: "the lost machines may have carried on without the survivors",
+		}, uint16(vb))
 	}
 }
 

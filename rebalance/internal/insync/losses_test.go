@@ -36,19 +36,23 @@ func TestWhenAJoiningNodeMayHaveWritesThatNoOtherNodeHas(t *testing.T) {
 	}
 }
 
-// b is promoted before its backfill is on disk, so it has confirmed nothing. But it may have a write that c has confirmed, without the commit.
+// b is promoted before its backfill is on disk, so it has confirmed nothing. But it may have a
+// write that c has confirmed, without the commit.
 func TestAReplicaThatWaitsForItsDiskInheritsWritesToo(t *testing.T) {
 	before, after := vbmap.Chain{"a", "b", "c"}, vbmap.Chain{"b", "c", vbmap.Undefined}
 	for completed, inherits := range map[uint64]bool{0: false, 7: true} {
 		tracker := New()
 		tracker.tracking = true
 		b := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 9, Complete: 9, Completed: completed}
-		tracker.Decided(time.Time{}, 0, before, after, map[string]workercmd.Copies{"b": {Admits: true, Copies: map[uint16]workercmd.Copy{0: b}}})
+		tracker.Decided(time.Time{}, 0, before, after, map[string]workercmd.Copies{
+			"b": {Admits: true, Copies: map[uint16]workercmd.Copy{0: b}},
+		})
 		assert.Equal(t, inherits, tracker.Endangered(0, after, []string{"b"}) != nil, completed)
 	}
 }
 
-// The failover of c has shortened the chain, but a may still have its first topology, and the two may have acknowledged writes since.
+// The failover of c has shortened the chain, but a may still have its first topology, and the two
+// may have acknowledged writes since.
 func TestAVoterThatLeavesBeforeTheFirstDocumentStillCounts(t *testing.T) {
 	before, after := vbmap.Chain{"a", "b", "c"}, vbmap.Chain{"a", "b", vbmap.Undefined}
 	tracker := New()

@@ -20,7 +20,8 @@ type record struct {
 	Schema int       `json:"schema"`
 	UUID   string    `json:"uuid"`
 	Noted  time.Time `json:"noted"`
-	// Older releases read and write only Epoch. They drop VotersEpoch and Departed when they write the record.
+	// Older releases read and write only Epoch. They drop VotersEpoch and Departed when they write
+	// the record.
 	Epoch       uint64 `json:"epoch,omitempty"`
 	VotersEpoch uint64 `json:"voters_epoch,omitempty"`
 
@@ -53,10 +54,12 @@ type group struct {
 	VBuckets [][2]uint16 `json:"vbuckets"`
 }
 
-// untracked marks the UUID in the record of a bucket that isn't tracked yet. Other releases then ignore the record, instead of missing its copies.
+// untracked marks the UUID in the record of a bucket that isn't tracked yet. Other releases then
+// ignore the record, instead of missing its copies.
 const untracked = "/untracked"
 
-// TakeRecord returns the record to store for a bucket, or nil if nothing has changed. If storing it fails, call [Tracker.NotStored].
+// TakeRecord returns the record to store for a bucket, or nil if nothing has changed. If storing it
+// fails, call [Tracker.NotStored].
 func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 	if !t.dirty || !t.tracking && len(t.incarnations) == 0 {
 		return nil, nil
@@ -88,8 +91,9 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 	return json.Marshal(r)
 }
 
-// NotStored records that the last record may be missing from the store, so that the next call of [Tracker.TakeRecord] returns one. The tracker stays
-// valid: it is in the same state as if the write had succeeded, and the step that needed it had failed.
+// NotStored records that the last record may be missing from the store, so that the next call of
+// [Tracker.TakeRecord] returns one. The tracker stays valid: it is in the same state as if the
+// write had succeeded, and the step that needed it had failed.
 func (t *Tracker) NotStored() { t.dirty = true }
 
 func grouped(gaps map[Key]Gap) (groups []group) {
@@ -98,11 +102,15 @@ func grouped(gaps map[Key]Gap) (groups []group) {
 		Gap
 	}
 	index := map[groupKey]int{}
-	for _, key := range slices.SortedFunc(maps.Keys(gaps), func(a, b Key) int { return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.VB, b.VB)) }) {
+	for _, key := range slices.SortedFunc(maps.Keys(gaps), func(a, b Key) int {
+		return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.VB, b.VB))
+	}) {
 		like := groupKey{key.Node, gaps[key]}
 		if _, known := index[like]; !known {
 			index[like] = len(groups)
-			groups = append(groups, group{Node: key.Node, Since: like.Since, Forgot: like.Forgot, Undecided: like.Undecided, Excluded: like.Excluded})
+			groups = append(groups, group{
+				Node: key.Node, Since: like.Since, Forgot: like.Forgot, Undecided: like.Undecided, Excluded: like.Excluded,
+			})
 		}
 		g := &groups[index[like]]
 		if n := len(g.VBuckets); n > 0 && g.VBuckets[n-1][1]+1 == key.VB {
@@ -126,8 +134,9 @@ func ungrouped(groups []group) map[Key]Gap {
 	return gaps
 }
 
-// Load returns the tracker for a bucket's stored record. value is nil if there is no record. If the record is unreadable, Load returns both an
-// error and a tracker that assumes that any copy may lack anything.
+// Load returns the tracker for a bucket's stored record. value is nil if there is no record. If the
+// record is unreadable, Load returns both an error and a tracker that assumes that any copy may
+// lack anything.
 func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 	t := New()
 	if value == nil {
@@ -146,14 +155,16 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 	if r.UUID != doc.UUID && r.UUID != doc.UUID+untracked {
 		return t, nil // it belongs to an earlier bucket of this name
 	}
-	t.tracking, t.epoch, t.noted, t.handover, t.gaps, t.losses = r.UUID == doc.UUID, r.VotersEpoch, r.Noted, r.Noted, ungrouped(r.Gaps), r.Losses
+	t.tracking, t.epoch, t.noted, t.handover, t.gaps, t.losses = r.UUID == doc.UUID,
+		r.VotersEpoch, r.Noted, r.Noted, ungrouped(r.Gaps), r.Losses
 	for key := range ungrouped(r.Departed) {
 		t.departed[key.VB] = append(t.departed[key.VB], key.Node)
 		slices.Sort(t.departed[key.VB])
 	}
 	maps.Copy(t.inherited, r.Inherited)
 	for name, record := range r.Nodes {
-		t.traces[name], t.savedUntil[name], t.silent[name], t.node(name).goneAtHandover = record.branchSummary, record.Until, record.Silent, record.Silent
+		t.traces[name], t.savedUntil[name], t.silent[name], t.node(name).
+			goneAtHandover = record.branchSummary, record.Until, record.Silent, record.Silent
 		if record.Load == nil {
 			continue
 		}
@@ -167,7 +178,8 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 	return t, nil
 }
 
-// SetClock moves the times of a loaded record to the monotonic clock of now. A time in the future is from a faster clock, and becomes unknown.
+// SetClock moves the times of a loaded record to the monotonic clock of now. A time in the future
+// is from a faster clock, and becomes unknown.
 func (t *Tracker) SetClock(now time.Time) {
 	local := func(stored time.Time) time.Time {
 		if stored.IsZero() || stored.After(now) {

@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Managers wrote these records in epoch 7, half a minute after n0 was killed. Don't adapt them to a change: clusters have such records.
+// Managers wrote these records in epoch 7, half a minute after n0 was killed. Don't adapt them to a
+// change: clusters have such records.
 func TestAnExclusionByAnOlderReleaseProvesNothing(t *testing.T) {
 	full, short := vbmap.Chain{"n2", "n1", "n0"}, vbmap.Chain{"n2", "n1", vbmap.Undefined}
 	for name, c := range map[string]struct {

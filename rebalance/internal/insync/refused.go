@@ -1,10 +1,11 @@
 package insync
 
-// An engine that can't write to its disk during a warm-up refuses admission for that whole incarnation,
-// even once there is room. Such an incarnation has acknowledged no write and has had no stream. So its
-// replicas miss nothing however long it runs, and ending it loses nothing.
+// An engine that can't write to its disk during a warm-up refuses admission for that whole
+// incarnation, even once there is room. Such an incarnation has acknowledged no write and has had
+// no stream. So its replicas miss nothing however long it runs, and ending it loses nothing.
 
-// AdmissionRefused takes back [Tracker.Admitting], because the node's incarnation can never be admitted.
+// AdmissionRefused takes back [Tracker.Admitting], because the node's incarnation can never be
+// admitted.
 func (t *Tracker) AdmissionRefused(name string) {
 	id := t.incarnations[name].ID
 	t.incarnations[name], t.dirty = incarnation{ID: id, Refused: id}, true
@@ -16,8 +17,8 @@ func (t *Tracker) HasRefused(name string) bool {
 	return last.Refused != "" && last.Refused == last.ID
 }
 
-// RefusedIncarnations returns the ID of the last incarnation that has refused admission, for each node that
-// hasn't been admitted since.
+// RefusedIncarnations returns the ID of the last incarnation that has refused admission, for each
+// node that hasn't been admitted since.
 func (t *Tracker) RefusedIncarnations() map[string]string {
 	ids := map[string]string{}
 	for name, last := range t.incarnations {
@@ -28,7 +29,8 @@ func (t *Tracker) RefusedIncarnations() map[string]string {
 	return ids
 }
 
-// ForgetRefusal is for a node that has been admitted, or has left the bucket and ended its incarnation.
+// ForgetRefusal is for a node that has been admitted, or has left the bucket and ended its
+// incarnation.
 func (t *Tracker) ForgetRefusal(name string) {
 	if last := t.incarnations[name]; last.Refused != "" {
 		last.Refused = ""
@@ -36,7 +38,8 @@ func (t *Tracker) ForgetRefusal(name string) {
 	}
 }
 
-// isShutSinceRefusal reports whether a node has provably let no client in since it refused admission.
+// isShutSinceRefusal reports whether a node has provably let no client in since it refused
+// admission.
 func (t *Tracker) isShutSinceRefusal(name string) bool {
 	return t.incarnations[name].Refused != "" && t.wasNeverAdmitted(name)
 }

@@ -9,8 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// An engine that is restarted has only what is in its files. The ID of its incarnation shows the restart. This file decides whether the stop before it is
-// proved to have been clean, and otherwise since when changes may be missing.
+// An engine that is restarted has only what is in its files. The ID of its incarnation shows the
+// restart. This file decides whether the stop before it is proved to have been clean, and otherwise
+// since when changes may be missing.
 
 // incarnation describes one lifetime of the bucket in a node's engine.
 type incarnation struct {
@@ -18,31 +19,38 @@ type incarnation struct {
 	ID string `json:"id,omitempty"`
 	// Admitted means that the incarnation may have admitted clients.
 	Admitted bool `json:"admitted,omitempty"`
-	// Emptied means that a flush has emptied the node's copies while it refused clients, so that its next incarnation has nothing to forget.
+	// Emptied means that a flush has emptied the node's copies while it refused clients, so that
+	// its next incarnation has nothing to forget.
 	Emptied bool `json:"emptied,omitempty"`
-	// Refused is the ID of the last incarnation that has refused admission, until another one is admitted.
+	// Refused is the ID of the last incarnation that has refused admission, until another one is
+	// admitted.
 	Refused string `json:"refused,omitempty"`
 }
 
-// branchSummary sums up a node's copies. After a crash, an engine begins a new branch in each active, so unchanged branches prove a clean stop. The sums
-// of seqnos prove nothing: they can only reveal that the engine was then given older files.
+// branchSummary sums up a node's copies. After a crash, an engine begins a new branch in each
+// active, so unchanged branches prove a clean stop. The sums of seqnos prove nothing: they can only
+// reveal that the engine was then given older files.
 type branchSummary struct {
-	// Branches is the sum of the actives' branch UUIDs, Seqnos the sum of all high seqnos, and OnDisk that of all persisted seqnos.
+	// Branches is the sum of the actives' branch UUIDs, Seqnos the sum of all high seqnos, and
+	// OnDisk that of all persisted seqnos.
 	Branches uint64 `json:"branches"`
 	Seqnos   uint64 `json:"seqnos"`
 	OnDisk   uint64 `json:"on_disk,omitempty"`
-	// Written is the sum of the actives' high seqnos, and Saved the sum of those on disk. Started is Written at the engine's last start.
+	// Written is the sum of the actives' high seqnos, and Saved the sum of those on disk. Started
+	// is Written at the engine's last start.
 	Written uint64 `json:"written,omitempty"`
 	Saved   uint64 `json:"saved,omitempty"`
 	Started uint64 `json:"started,omitempty"`
 	Sample  Branch `json:"sample,omitzero"`
 	// Branched is how much Branches has changed since the engine's last start.
 	Branched uint64 `json:"branched,omitempty"`
-	// Addr is the node's address. At another one, the files may be a copy, and the old engine may have run on since it was made.
+	// Addr is the node's address. At another one, the files may be a copy, and the old engine may
+	// have run on since it was made.
 	Addr string `json:"addr,omitempty"`
 }
 
-// Branch is an entry in the failover log of a copy. If a restarted node lacks it, the node was given other files, regardless of their seqnos.
+// Branch is an entry in the failover log of a copy. If a restarted node lacks it, the node was
+// given other files, regardless of their seqnos.
 type Branch struct {
 	VB   uint16 `json:"vb"`
 	UUID uint64 `json:"uuid"`
@@ -66,7 +74,8 @@ func (s branchSummary) next(answer workercmd.Copies) branchSummary {
 	return now
 }
 
-// asLoaded returns the answer of a node without the changes that its actives have made before admitting clients.
+// asLoaded returns the answer of a node without the changes that its actives have made before
+// admitting clients.
 func asLoaded(answer workercmd.Copies) workercmd.Copies {
 	if len(answer.Loaded) > 0 {
 		answer.Copies = maps.Clone(answer.Copies)
@@ -100,21 +109,24 @@ const (
 	none restart = iota
 	// clean means a restart after a clean stop.
 	clean
-	// unchanged means that the stop was clean, and that the engine has the same data and branches as at its previous start. Either nobody has written to it since,
-	// or its files were restored from a copy made at that time.
+	// unchanged means that the stop was clean, and that the engine has the same data and branches
+	// as at its previous start. Either nobody has written to it since, or its files were restored
+	// from a copy made at that time.
 	unchanged
-	// unproved means that the node has no active, so that a clean stop looks like a crash. It has no
-	// less data than before.
+	// unproved means that the node has no active, so that a clean stop looks like a crash. It has
+	// no less data than before.
 	unproved
 	// killed means that a clean stop isn't proved, or that the engine was given older files.
 	killed
-	// stillRefusing is the fallback for an incarnation without an ID that has refused clients since the last poll. It may have been killed again. But its actives
-	// have acknowledged nothing meanwhile, so only its replicas may have forgotten something.
+	// stillRefusing is the fallback for an incarnation without an ID that has refused clients since
+	// the last poll. It may have been killed again. But its actives have acknowledged nothing
+	// meanwhile, so only its replicas may have forgotten something.
 	stillRefusing
 )
 
-// isSameIncarnation reports whether an answer is from the incarnation that was judged last. If one of them has no ID, the only evidence is whether the node admits
-// clients: if it does, some manager has judged the incarnation.
+// isSameIncarnation reports whether an answer is from the incarnation that was judged last. If one
+// of them has no ID, the only evidence is whether the node admits clients: if it does, some manager
+// has judged the incarnation.
 func (t *Tracker) isSameIncarnation(name string, answer workercmd.Copies) bool {
 	if was := t.incarnations[name].ID; was != "" && answer.Load != "" {
 		return was == answer.Load
@@ -128,7 +140,8 @@ func (t *Tracker) wasNeverAdmitted(name string) bool {
 	return known && !inc.Admitted
 }
 
-// detectRestart finds out whether and how a node's engine was restarted, and records its incarnation and trace.
+// detectRestart finds out whether and how a node's engine was restarted, and records its
+// incarnation and trace.
 func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found restart) {
 	was, before := t.traces[name], t.incarnations[name]
 	summary, loaded := was.next(answer), traceOf(asLoaded(answer))
@@ -166,7 +179,8 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 	return found
 }
 
-// mayBeCrash reports whether an incarnation that may have served clients has ended without proof of a clean stop.
+// mayBeCrash reports whether an incarnation that may have served clients has ended without proof of
+// a clean stop.
 func (r restart) mayBeCrash() bool { return r == killed || r == unproved }
 
 // setTrace has a trace stored if the next manager would misjudge a restart by the previous one.
@@ -179,8 +193,8 @@ func (t *Tracker) setTrace(name string, now branchSummary) {
 	t.traces[name] = now
 }
 
-// refreshTraces follows the admitted incarnations between the janitor's runs. Otherwise a clean stop during
-// or just after a rebalance would look like a crash.
+// refreshTraces follows the admitted incarnations between the janitor's runs. Otherwise a clean
+// stop during or just after a rebalance would look like a crash.
 func (t *Tracker) refreshTraces(p *poll) {
 	for name, answer := range p.Answers {
 		if answer.Admits && answer.Load != "" && answer.Load == t.incarnations[name].ID && !p.At.Before(t.latest(name).at) {
@@ -200,7 +214,8 @@ func (t *Tracker) Emptied(name string) {
 	t.incarnations[name], t.dirty = incarnation{Emptied: true}, true
 }
 
-// successorForgot reports whether a vbucket's [SoleSuccessor] may have acknowledged writes and forgotten them. No copy in the chain has those.
+// successorForgot reports whether a vbucket's [SoleSuccessor] may have acknowledged writes and
+// forgotten them. No copy in the chain has those.
 func (p *poll) successorForgot(c member) bool {
 	return p.restarts[p.Successors[c.VB]].mayBeCrash() && !p.serves(c.VB, c.active)
 }
@@ -222,8 +237,9 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	return false
 }
 
-// Suspects returns the restarted nodes that may have been given older files, for [Poll].Newest. Ask the nodes in aged for the time of their newest
-// change, and those in branches whether their failover log contains the given branch.
+// Suspects returns the restarted nodes that may have been given older files, for [Poll].Newest. Ask
+// the nodes in aged for the time of their newest change, and those in branches whether their
+// failover log contains the given branch.
 func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, branches map[string]Branch) {
 	branches = map[string]Branch{}
 	for name, answer := range answers {
@@ -245,8 +261,9 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 // diskLag is how far a disk usually lags behind.
 const diskLag = 10 * time.Second
 
-// backdate moves a node's in-sync time back to newest, the time of the newest change in its files. After a restart, engine 8.0 may report its start
-// time instead, so older files that claim a recent change are treated as being of unknown age.
+// backdate moves a node's in-sync time back to newest, the time of the newest change in its files.
+// After a restart, engine 8.0 may report its start time instead, so older files that claim a recent
+// change are treated as being of unknown age.
 func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copies) {
 	if newest.After(t.node(name).persisting.began) && t.hasOlderFiles(name, answer) {
 		newest = time.Time{}
@@ -258,7 +275,8 @@ func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copie
 	}
 }
 
-// inSyncUntil returns the time up to which a node's copies have every acknowledged change, even after a crash. One time serves for all vbuckets.
+// inSyncUntil returns the time up to which a node's copies have every acknowledged change, even
+// after a crash. One time serves for all vbuckets.
 func (t *Tracker) inSyncUntil(name string) time.Time {
 	if until, known := t.savedUntil[name]; known {
 		return until
@@ -266,7 +284,8 @@ func (t *Tracker) inSyncUntil(name string) time.Time {
 	return t.noted
 }
 
-// persistGoal has the seqnos that a node must persist to have every change on disk that was acknowledged before began.
+// persistGoal has the seqnos that a node must persist to have every change on disk that was
+// acknowledged before began.
 type persistGoal struct {
 	began  time.Time
 	seqnos map[uint16]uint64
@@ -276,7 +295,8 @@ type persistGoal struct {
 type disks map[string]*disk
 
 type disk struct {
-	// unsaved are the seqnos for the next [persistGoal]. late means that the last one has not been reached.
+	// unsaved are the seqnos for the next [persistGoal]. late means that the last one
+	// has not been reached.
 	unsaved map[uint16]uint64
 	late    bool
 	// reopens has the start times of gaps that have just been closed, but only in memory.
@@ -286,7 +306,8 @@ type disk struct {
 // noteUnsaved adds a copy that is in sync to disks, if it would lose something in a crash.
 func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	vbCopy := p.copy(c.VB, c.Node)
-	saved, wanted := min(vbCopy.Complete, vbCopy.Persisted), vbCopy.HighSeqno // the disk may be inside a snapshot, so a loss may be dated one snapshot late
+	// the disk may be inside a snapshot, so a loss may be dated one snapshot late
+	saved, wanted := min(vbCopy.Complete, vbCopy.Persisted), vbCopy.HighSeqno
 	if p.isStreaming(c) {
 		wanted = p.copy(c.VB, c.active).HighSeqno
 	}
@@ -307,7 +328,8 @@ func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	}
 }
 
-// advanceSavedUntil advances the time up to which the nodes that serve clients have everything on disk.
+// advanceSavedUntil advances the time up to which the nodes that serve clients have
+// everything on disk.
 func (t *Tracker) advanceSavedUntil(p *poll, disks disks) {
 	for name, answer := range p.Answers {
 		if !answer.Admits {
@@ -319,7 +341,8 @@ func (t *Tracker) advanceSavedUntil(p *poll, disks disks) {
 		case d == nil:
 			t.savedUntil[name], n.persisting = p.At, persistGoal{began: p.At}
 		case len(d.reopens) > 0:
-			t.savedUntil[name], n.persisting = earlier(t.inSyncUntil(name), slices.MinFunc(d.reopens, time.Time.Compare)), persistGoal{p.At, d.unsaved}
+			t.savedUntil[name], n.persisting = earlier(t.inSyncUntil(name),
+				slices.MinFunc(d.reopens, time.Time.Compare)), persistGoal{p.At, d.unsaved}
 		case !d.late:
 			t.savedUntil[name], n.persisting = later(t.inSyncUntil(name), n.persisting.began), persistGoal{p.At, d.unsaved}
 		}

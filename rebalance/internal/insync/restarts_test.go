@@ -20,13 +20,17 @@ var twoNodes = vbmap.Map{{"A", "B"}, {"B", "A"}}
 
 // serving returns the answer of a healthy node of twoNodes.
 func serving(active uint16, incarnationID string) workercmd.Copies {
-	return workercmd.Copies{Admits: true, Load: incarnationID, Streams: map[uint16]string{1 - active: twoNodes[1-active].Active()}, Copies: map[uint16]workercmd.Copy{
-		active:     {State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
-		1 - active: {State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
-	}}
+	return workercmd.Copies{
+		Admits: true, Load: incarnationID, Streams: map[uint16]string{1 - active: twoNodes[1-active].Active()},
+		Copies: map[uint16]workercmd.Copy{
+			active:     {State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
+			1 - active: {State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
+		},
+	}
 }
 
-// loadedAgain returns the answer of that node after a restart. In a crash its active gets another UUID.
+// loadedAgain returns the answer of that node after a restart. In a crash its active
+// gets another UUID.
 func loadedAgain(active uint16, incarnationID string, uuid, seqno uint64) workercmd.Copies {
 	answer := serving(active, incarnationID)
 	answer.Admits, answer.Streams = false, nil

@@ -16,7 +16,8 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// mostlyIdleBucket is a bucket of one vbucket that is mostly idle. Its answers share their maps until something changes.
+// mostlyIdleBucket is a bucket of one vbucket that is mostly idle. Its answers share their maps
+// until something changes.
 type mostlyIdleBucket struct {
 	rng     *rand.Rand
 	chain   vbmap.Chain
@@ -25,11 +26,15 @@ type mostlyIdleBucket struct {
 
 func (b *mostlyIdleBucket) heal() {
 	b.chain = vbmap.Chain{"A", "B"}
-	vbCopy := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, Persisted: 9, HighPrepared: 5, Completed: 5, UUID: 1, Topology: [][]string{b.chain}}
+	vbCopy := workercmd.Copy{
+		State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, Persisted: 9,
+		HighPrepared: 5, Completed: 5, UUID: 1, Topology: [][]string{b.chain},
+	}
 	b.answers = map[string]workercmd.Copies{"A": {Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}}}
 	vbCopy.State, vbCopy.Topology = mcbp.VBucketReplica, nil
 	b.answers["B"] = workercmd.Copies{
-		Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}, Streams: map[uint16]string{0: "A"}, Heard: map[string]time.Duration{"A": time.Minute},
+		Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy},
+		Streams: map[uint16]string{0: "A"}, Heard: map[string]time.Duration{"A": time.Minute},
 	}
 }
 
@@ -76,7 +81,8 @@ func (b *mostlyIdleBucket) cloneAnswers() map[string]workercmd.Copies {
 	return answers
 }
 
-// The explorations of package repair give the tracker new maps in each poll. This test carries their results over to idle buckets.
+// The explorations of package repair give the tracker new maps in each poll. This test carries
+// their results over to idle buckets.
 func TestSkippingASteadyPollChangesNothing(t *testing.T) {
 	b, skipped := &mostlyIdleBucket{rng: seeds.Rand()}, map[bool]int{}
 	for range long.Choose(100, 1000) {
@@ -95,7 +101,8 @@ func TestSkippingASteadyPollChangesNothing(t *testing.T) {
 				b.heal()
 			}
 			in := Poll{At: now, Map: vbmap.Map{b.chain}, Answers: maps.Clone(b.answers)}
-			if last := map[bool]*Poll{true: skipping.watched.uneventful, false: skipping.observed}[watches]; skipping.isSteady(&poll{Poll: in}, last) {
+			if last := map[bool]*Poll{true: skipping.watched.uneventful, false: skipping.observed}[watches]; skipping.isSteady(
+				&poll{Poll: in}, last) {
 				skipped[watches]++
 			}
 			for _, tracker := range []*Tracker{skipping, judging} {

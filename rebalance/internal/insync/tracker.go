@@ -9,11 +9,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Tracker is all that a manager knows about the copies of one bucket. It is not safe for concurrent use.
+// Tracker is all that a manager knows about the copies of one bucket. It is not safe
+// for concurrent use.
 type Tracker struct {
 	facts
 	evidence
-	// dirty means that the facts have changed in a way that must be stored before the manager acts on them.
+	// dirty means that the facts have changed in a way that must be stored before the
+	// manager acts on them.
 	dirty bool
 }
 
@@ -25,7 +27,8 @@ type Key struct {
 
 // facts are stored, and hold for the next manager too.
 type facts struct {
-	// tracking means that clients may have written to the bucket. Until then a missing copy has lost nothing.
+	// tracking means that clients may have written to the bucket. Until then a missing copy has
+	// lost nothing.
 	tracking bool
 	// epoch is the last one that was claimed by a manager that keeps these facts.
 	epoch uint64
@@ -36,13 +39,15 @@ type facts struct {
 	gaps map[Key]Gap
 	// unadmitted has the seqnos that restarted actives had in their files: see unadmitted.go.
 	unadmitted map[Key]uint64
-	// departed has the voters outside each chain, or [unknownVoters]. The slices are never changed in place.
+	// departed has the voters outside each chain, or [unknownVoters]. The slices are never changed
+	// in place.
 	departed  map[uint16][]string
 	inherited map[uint16]inheritance
 	// losses may be missing from all copies. The oldest comes first.
 	losses []cluster.PossibleLoss
 
-	// incarnations has each node's incarnation as of the last poll, and traces a summary of its copies.
+	// incarnations has each node's incarnation as of the last poll, and traces a
+	// summary of its copies.
 	incarnations map[string]incarnation
 	traces       map[string]branchSummary
 	// savedUntil is the time up to which each node's copies have every acknowledged change on disk.
@@ -51,7 +56,8 @@ type facts struct {
 	silent map[string]bool
 }
 
-// evidence holds this manager's own observations. It would be out of date for the next one, which starts over.
+// evidence holds this manager's own observations. It would be out of date for the next one, which
+// starts over.
 type evidence struct {
 	nodes map[string]*node
 	// heard is when the consumer of each link last heard from its producer.
@@ -62,7 +68,8 @@ type evidence struct {
 
 	// handover is when the previous manager last stored the facts.
 	handover time.Time
-	// recordLost means that the stored facts were unreadable, and that there has been no poll since.
+	// recordLost means that the stored facts were unreadable, and that there has been
+	// no poll since.
 	recordLost bool
 	watched    watched
 	// observed is the last poll in which [Tracker.Observe] found nothing to do: see steady.go.
@@ -77,16 +84,19 @@ type node struct {
 	stoppedCleanly bool
 	// refused is the last time at which it was found to refuse clients, outside of a poll.
 	refused time.Time
-	// unanswered is when it stopped answering, and serving the last time at which it is known to have admitted clients. Either may be zero.
+	// unanswered is when it stopped answering, and serving the last time at which it is known to
+	// have admitted clients. Either may be zero.
 	unanswered, serving time.Time
 	// goneAtHandover means that the previous manager saw it go down.
 	goneAtHandover bool
 	// storedUntil is its entry in savedUntil as the previous manager left it.
 	storedUntil time.Time
-	// snapshots has its copies at the last polls, oldest first. The slice is never changed in place.
+	// snapshots has its copies at the last polls, oldest first. The slice is never
+	// changed in place.
 	snapshots  []snapshot
 	persisting persistGoal
-	// confirmed has the seqnos that its agent has reported since the node last answered. They are kept because an agent reports them only once.
+	// confirmed has the seqnos that its agent has reported since the node last answered. They are
+	// kept because an agent reports them only once.
 	confirmed workercmd.Confirmed
 }
 
@@ -95,7 +105,8 @@ func New() *Tracker {
 	return &Tracker{
 		facts: facts{
 			gaps: map[Key]Gap{}, unadmitted: map[Key]uint64{}, departed: map[uint16][]string{}, inherited: map[uint16]inheritance{},
-			incarnations: map[string]incarnation{}, traces: map[string]branchSummary{}, savedUntil: map[string]time.Time{}, silent: map[string]bool{},
+			incarnations: map[string]incarnation{}, traces: map[string]branchSummary{},
+			savedUntil: map[string]time.Time{}, silent: map[string]bool{},
 		},
 		evidence: evidence{nodes: map[string]*node{}, heard: map[link]time.Time{}, goals: map[Key]uint64{}, proofs: map[uint16]proof{}},
 	}
@@ -105,7 +116,8 @@ func New() *Tracker {
 func (t *Tracker) Clone() *Tracker {
 	c := *t
 	c.gaps, c.departed, c.inherited, c.losses = maps.Clone(t.gaps), maps.Clone(t.departed), maps.Clone(t.inherited), cloneLosses(t.losses)
-	c.incarnations, c.traces, c.savedUntil, c.silent = maps.Clone(t.incarnations), maps.Clone(t.traces), maps.Clone(t.savedUntil), maps.Clone(t.silent)
+	c.incarnations, c.traces, c.savedUntil, c.silent = maps.Clone(t.incarnations),
+		maps.Clone(t.traces), maps.Clone(t.savedUntil), maps.Clone(t.silent)
 	c.unadmitted = maps.Clone(t.unadmitted)
 	c.nodes, c.heard, c.goals, c.proofs = maps.Clone(t.nodes), maps.Clone(t.heard), maps.Clone(t.goals), maps.Clone(t.proofs)
 	for name, n := range t.nodes {

@@ -7,9 +7,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A restarted engine changes its actives before it admits clients: it serves deletes and touches, and lets documents expire. These changes may build
-// on a state that is out of date, and they hide how much the copy had in its file. So the tracker remembers that seqno until a repair has
-// compared the copy with the others. Until then the copy is called unadmitted, even if it has been made dead and its node admits clients.
+// A restarted engine changes its actives before it admits clients: it serves deletes and touches,
+// and lets documents expire. These changes may build on a state that is out of date, and they hide
+// how much the copy had in its file. So the tracker remembers that seqno until a repair has
+// compared the copy with the others. Until then the copy is called unadmitted, even if it has been
+// made dead and its node admits clients.
 
 // Unadmitted returns the seqno that an unadmitted copy had in its file.
 func (t *Tracker) Unadmitted(key Key) (loaded uint64, ok bool) {
@@ -24,7 +26,8 @@ func (t *Tracker) Compared(key Key) {
 	delete(t.unadmitted, key)
 }
 
-// noteUnadmitted records the actives of a node whose incarnation is new, and has provably never admitted clients.
+// noteUnadmitted records the actives of a node whose incarnation is new, and has provably never
+// admitted clients.
 func (t *Tracker) noteUnadmitted(p *poll, name string) {
 	for vb, vbCopy := range asLoaded(p.Answers[name]).Copies {
 		earlier, again := t.unadmitted[Key{vb, name}]
@@ -34,8 +37,8 @@ func (t *Tracker) noteUnadmitted(p *poll, name string) {
 	}
 }
 
-// pruneUnadmitted forgets the copies that are gone, and those that are in use: an operator may have promoted one, and an agent of release 0.6 restores
-// streams without waiting for an admission.
+// pruneUnadmitted forgets the copies that are gone, and those that are in use: an operator may have
+// promoted one, and an agent of release 0.6 restores streams without waiting for an admission.
 func (t *Tracker) pruneUnadmitted(p *poll) {
 	for key := range t.unadmitted {
 		chain := p.Map[key.VB]
@@ -49,7 +52,8 @@ func (t *Tracker) pruneUnadmitted(p *poll) {
 	}
 }
 
-// isOvertaken reports whether another copy has more of an unadmitted copy's branch than that had in its file, which must then be an older one.
+// isOvertaken reports whether another copy has more of an unadmitted copy's branch than that had in
+// its file, which must then be an older one.
 func (t *Tracker) isOvertaken(p *poll, key Key, chain vbmap.Chain) bool {
 	loaded, ok := t.unadmitted[key]
 	return ok && slices.ContainsFunc(chain, func(other string) bool {

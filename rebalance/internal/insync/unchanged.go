@@ -8,9 +8,9 @@ import (
 )
 
 // After a clean stop, an engine may have the same data as at its previous start. Usually nobody has
-// written to it. But its files may also have been put back, and then the other copies have the later
-// writes. Machines don't boot together, so the verdict waits for those copies. Meanwhile the copy
-// counts as having forgotten, so that going on without them is reported as a possible loss.
+// written to it. But its files may also have been put back, and then the other copies have the
+// later writes. Machines don't boot together, so the verdict waits for those copies. Meanwhile the
+// copy counts as having forgotten, so that going on without them is reported as a possible loss.
 //
 // The other copies may be missing, or unable to prove their own clean stop. So a repair avoids the
 // doubt where it can: it gives one active a new branch, which the files of that start lack.
@@ -62,7 +62,8 @@ func (t *Tracker) judgeRestart(p *poll, key Key, chain vbmap.Chain) verdict {
 	return result
 }
 
-// isDamaged reports whether a copy may have lost changes since the last poll, regardless of other copies.
+// isDamaged reports whether a copy may have lost changes since the last poll,
+// regardless of other copies.
 func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	now := p.copy(key.VB, key.Node)
 	switch restart := p.restarts[key.Node]; {

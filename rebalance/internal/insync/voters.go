@@ -19,7 +19,8 @@ func Majority(copies, slots int) bool { return copies > slots/2 }
 
 // Durable reports whether a topology allows durable writes.
 func Durable(topology ...[]string) bool {
-	return len(topology) > 0 && !slices.ContainsFunc(topology, func(chain []string) bool { return !Majority(len(vbmap.Chain(chain).Members()), len(chain)) })
+	return len(topology) > 0 &&
+		!slices.ContainsFunc(topology, func(chain []string) bool { return !Majority(len(vbmap.Chain(chain).Members()), len(chain)) })
 }
 
 // Names reports whether a topology has a node in one of its chains.
@@ -38,7 +39,8 @@ func Topology(chain vbmap.Chain, excluded func(node string) bool) vbmap.Chain {
 	return topology
 }
 
-// unknownVoters stands for the copies that an older release may have removed from a chain. It is not a valid node name, and [lists.Exclude] drops it.
+// unknownVoters stands for the copies that an older release may have removed from a chain. It is
+// not a valid node name, and [lists.Exclude] drops it.
 const unknownVoters = ""
 
 // voters counts the voters of a vbucket. departed are those outside its chain.
@@ -56,14 +58,18 @@ func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []st
 	return count, departed
 }
 
-// vacatedSlots counts the slots of a chain that the topology may still give to another copy. These are the empty ones, and those of new replicas that
-// haven't caught up: every release sets the topology before it opens their streams.
+// vacatedSlots counts the slots of a chain that the topology may still give to another copy. These
+// are the empty ones, and those of new replicas that haven't caught up: every release sets the
+// topology before it opens their streams.
 func (t *Tracker) vacatedSlots(vb uint16, chain vbmap.Chain) int {
-	return len(lists.Keep(chain[min(1, len(chain)):], func(node string) bool { return node == vbmap.Undefined || t.gaps[Key{vb, node}].Forgot }))
+	return len(lists.Keep(chain[min(1, len(chain)):], func(node string) bool {
+		return node == vbmap.Undefined || t.gaps[Key{vb, node}].Forgot
+	}))
 }
 
-// CheckEpoch must be called with the bucket's document before anything else. If an older release has claimed the bucket since the facts were stored, it
-// may have set any topology and shortened any chain.
+// CheckEpoch must be called with the bucket's document before anything else. If an older release
+// has claimed the bucket since the facts were stored, it may have set any topology and shortened
+// any chain.
 func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 	if doc.Epoch <= t.epoch {
 		return
@@ -77,8 +83,9 @@ func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 	}
 }
 
-// BeforeClaim must be called before this manager claims the bucket, so that [Tracker.CheckEpoch] doesn't attribute the epoch to an older release.
-// The epoch only has to be stored if a chain has a vacated slot, an excluded replica or an undecided gap.
+// BeforeClaim must be called before this manager claims the bucket, so that [Tracker.CheckEpoch]
+// doesn't attribute the epoch to an older release. The epoch only has to be stored if a chain has a
+// vacated slot, an excluded replica or an undecided gap.
 func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	t.epoch = max(t.epoch, epoch)
 	for vb, chain := range chains {
@@ -89,7 +96,8 @@ func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	}
 }
 
-// BeforeMoves is [Tracker.BeforeClaim] for a rebalance, whose moves name all members of a chain in their topologies.
+// BeforeMoves is [Tracker.BeforeClaim] for a rebalance, whose moves name all members of a chain in
+// their topologies.
 func (t *Tracker) BeforeMoves(epoch uint64) {
 	t.epoch, t.dirty = max(t.epoch, epoch), true
 	t.reinstateAll()
@@ -117,8 +125,9 @@ func (t *Tracker) Reinstate(vb uint16, topology [][]string) {
 	}
 }
 
-// Rechained must be called before the map gets a new chain, except after a move. Copies that leave stay voters, and those that join may be incomplete.
-// Departures count even before tracking has begun, because some actives may already serve clients.
+// Rechained must be called before the map gets a new chain, except after a move. Copies that leave
+// stay voters, and those that join may be incomplete. Departures count even before tracking has
+// begun, because some actives may already serve clients.
 func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 	if before.Equal(after) {
 		return
@@ -139,7 +148,8 @@ func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 	}
 }
 
-// Moved records that a move has put a chain into the map. All its copies are up to date, and no others are needed.
+// Moved records that a move has put a chain into the map. All its copies are up to date, and no
+// others are needed.
 func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
 	for _, node := range chain {
 		t.closeGap(Key{vb, node})
@@ -151,12 +161,15 @@ func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
 	delete(t.proofs, vb)
 }
 
-// proof tracks the progress in proving that a vbucket's departed voters, and at most one silent replica, are out of its topology.
+// proof tracks the progress in proving that a vbucket's departed voters, and at most one silent
+// replica, are out of its topology.
 type proof struct {
-	// excludes is the replica being excluded, if any. sent is when the active accepted a topology without it.
+	// excludes is the replica being excluded, if any. sent is when the active accepted a topology
+	// without it.
 	excludes string
 	sent     time.Time
-	// active is the node that has reported a topology without these copies, or "" if none has yet. seqno was its high seqno then.
+	// active is the node that has reported a topology without these copies, or "" if none has yet.
+	// seqno was its high seqno then.
 	active string
 	seqno  uint64
 }
@@ -182,7 +195,8 @@ func (t *Tracker) prove(p *poll, vb uint16, chain vbmap.Chain) {
 		proof.active, proof.seqno = chain.Active(), active.HighSeqno
 	}
 	reached := func(node string) bool {
-		return node == proof.excludes || t.gaps[Key{vb, node}].Excluded || p.follows(vb, node, proof.active) && p.copy(vb, node).Complete >= proof.seqno
+		return node == proof.excludes || t.gaps[Key{vb, node}].Excluded ||
+			p.follows(vb, node, proof.active) && p.copy(vb, node).Complete >= proof.seqno
 	}
 	if !all(chain.Replicas(), reached) {
 		t.proofs[vb] = proof
@@ -201,7 +215,8 @@ func (t *Tracker) exclude(key Key) {
 	t.setGap(key, gap)
 }
 
-// Proving reports whether another poll is likely to complete a proof, because only replicas that are streaming have yet to catch up.
+// Proving reports whether another poll is likely to complete a proof, because only replicas that
+// are streaming have yet to catch up.
 func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies) bool {
 	for vb, proof := range t.proofs {
 		if proof.active != "" && all(chains[vb].Replicas(), func(node string) bool {
@@ -213,17 +228,22 @@ func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies)
 	return false
 }
 
-// excludeAfter is how long a replica must be silent before it is excluded. Until then a failover needs it, because it may go on confirming writes.
+// excludeAfter is how long a replica must be silent before it is excluded. Until then a failover
+// needs it, because it may go on confirming writes.
 const excludeAfter = 10 * time.Second
 
-// NextTopology returns the topology for an active that serves clients while one of its replicas is silent, and the replica that it newly
-// leaves out, if any. ok is false if nothing has to be sent.
-func (t *Tracker) NextTopology(now time.Time, vb uint16, chain vbmap.Chain, answers map[string]workercmd.Copies) (topology vbmap.Chain, excludes string, ok bool) {
+// NextTopology returns the topology for an active that serves clients while one of its replicas is
+// silent, and the replica that it newly leaves out, if any. ok is false if nothing has to be sent.
+func (t *Tracker) NextTopology(
+	now time.Time, vb uint16, chain vbmap.Chain, answers map[string]workercmd.Copies,
+) (topology vbmap.Chain, excludes string, ok bool) {
 	follows := func(node string) bool { return answers[node].Streams[vb] == chain.Active() }
-	// Only exclude a replica if all others keep up. Otherwise the proof would never complete, and durable writes would wait for the slow one.
+	// Only exclude a replica if all others keep up. Otherwise the proof would never complete, and
+	// durable writes would wait for the slow one.
 	keepsUp := func(node string) bool { return follows(node) && t.inSync(Key{vb, node}) }
 	topology = Topology(chain, func(node string) bool {
-		return t.gaps[Key{vb, node}].Excluded || node == t.proofs[vb].excludes && !follows(node) && all(chain.Without(node).Replicas(), keepsUp)
+		return t.gaps[Key{vb, node}].Excluded ||
+			node == t.proofs[vb].excludes && !follows(node) && all(chain.Without(node).Replicas(), keepsUp)
 	})
 	for _, node := range topology.Replicas() {
 		since, without := t.node(node).unanswered, Topology(topology, func(other string) bool { return other == node })
@@ -235,20 +255,23 @@ func (t *Tracker) NextTopology(now time.Time, vb uint16, chain vbmap.Chain, answ
 	return topology, "", t.tracking && Durable(topology) && !slices.EqualFunc(current, [][]string{topology}, slices.Equal)
 }
 
-// Excluding records that an active has accepted a topology without a replica. The next polls complete the proof.
+// Excluding records that an active has accepted a topology without a replica. The next polls
+// complete the proof.
 func (t *Tracker) Excluding(replica Key, now time.Time) {
 	t.proofs[replica.VB] = proof{excludes: replica.Node, sent: now}
 }
 
-// staysExcluded reports whether a replica is still out of the topology. One that streams from its active again is about to be reinstated.
+// staysExcluded reports whether a replica is still out of the topology. One that streams from its
+// active again is about to be reinstated.
 func (p *poll) staysExcluded(c member) bool {
 	active := p.copy(c.VB, c.active)
 	return !p.isStreaming(c) && (active.State != mcbp.VBucketActive || !Names(active.Topology, c.Node))
 }
 
-// Dismiss excludes silent replicas during the failover of the nodes in lost, whose topologies can no longer be changed. confirmed
-// comes from the replicas' agents, which have ended their streams and report how much each replica has confirmed. The replicas are
-// only excluded if an in-sync copy has all of that.
+// Dismiss excludes silent replicas during the failover of the nodes in lost, whose topologies can
+// no longer be changed. confirmed comes from the replicas' agents, which have ended their streams
+// and report how much each replica has confirmed. The replicas are only excluded if an in-sync copy
+// has all of that.
 func (t *Tracker) Dismiss(chains vbmap.Map, lost []string, answers map[string]workercmd.Copies, confirmed map[string]workercmd.Confirmed) {
 	for name, seqnos := range confirmed {
 		most := workercmd.Confirmed{}

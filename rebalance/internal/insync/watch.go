@@ -11,8 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The janitor doesn't run during a rebalance or a maintenance window, and a run may wait a long time for a silent node. But proof that a replica
-// keeps up expires within seconds. So the copies are also polled at a fixed interval, whatever else is running. The status uses these polls too.
+// The janitor doesn't run during a rebalance or a maintenance window, and a run may wait a long
+// time for a silent node. But proof that a replica keeps up expires within seconds. So the copies
+// are also polled at a fixed interval, whatever else is running. The status uses these polls too.
 
 // watched is the result of the last of these polls. Its maps are never changed in place.
 type watched struct {
@@ -23,7 +24,8 @@ type watched struct {
 	streamless map[Key]bool
 	// actives are the copies that the map named as active.
 	actives map[Key]watchedActive
-	// uneventful is the last poll if judging it has changed nothing, and otherwise nil: see steady.go.
+	// uneventful is the last poll if judging it has changed nothing, and otherwise nil: see
+	// steady.go.
 	uneventful *Poll
 }
 
@@ -31,17 +33,21 @@ type watchedActive struct {
 	// state is "missing" if the node refuses clients. refusedAt is then the time of the poll.
 	state     mcbp.VBucketState
 	refusedAt time.Time
-	// prepared is the copy's prepared seqno when it was first seen active. Only a higher seqno is sure to belong to a durable write.
+	// prepared is the copy's prepared seqno when it was first seen active. Only a higher seqno is
+	// sure to belong to a durable write.
 	prepared uint64
-	// stuck means that a durable write has waited for longer than [maxLag]. Replicas may have it anyway, if their confirmations are slow.
+	// stuck means that a durable write has waited for longer than [maxLag]. Replicas may have it
+	// anyway, if their confirmations are slow.
 	stuck bool
-	// unheard is a node whose link hangs, in the chain that a move has added to the topology. It is empty if there is none.
+	// unheard is a node whose link hangs, in the chain that a move has added to the topology. It is
+	// empty if there is none.
 	unheard string
 }
 
-// Watch evaluates a poll that may have overlapped with other operations. It only judges the replicas of actives that serve clients, and leaves
-// restarts and proofs to [Tracker.Observe]. latest is the map after the poll. stale means that the facts have changed during the poll, so that the
-// answers only count as signs of life.
+// Watch evaluates a poll that may have overlapped with other operations. It only judges the
+// replicas of actives that serve clients, and leaves restarts and proofs to [Tracker.Observe].
+// latest is the map after the poll. stale means that the facts have changed during the poll, so
+// that the answers only count as signs of life.
 func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	p := &poll{Poll: in}
 	t.watched.at, t.watched.missed = p.At, lists.Keep(asked, func(node string) bool { return !p.hasAnswered(node) })
@@ -72,7 +78,8 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 			if !p.isStreaming(c) {
 				streamless[c.Key] = true
 			}
-			// A stream may be missing for a moment: a move replaces it, or its active has died just after answering.
+			// A stream may be missing for a moment: a move replaces it, or its active has died just
+			// after answering.
 			if p.isStreaming(c) || t.watched.streamless[c.Key] {
 				t.watchReplica(p, c)
 			}
@@ -91,7 +98,8 @@ func (t *Tracker) watchActive(p *poll, key Key) watchedActive {
 		return watchedActive{state: vbCopy.State, prepared: vbCopy.HighPrepared}
 	}
 	was.stuck = vbCopy.Completed > 0 && slices.ContainsFunc(t.node(key.Node).snapshots, func(s snapshot) bool {
-		return p.At.Sub(s.at) > maxLag && s.copies[key.VB].UUID == vbCopy.UUID && s.copies[key.VB].HighPrepared > max(was.prepared, vbCopy.Completed)
+		return p.At.Sub(s.at) > maxLag && s.copies[key.VB].UUID == vbCopy.UUID &&
+			s.copies[key.VB].HighPrepared > max(was.prepared, vbCopy.Completed)
 	})
 	was.unheard = ""
 	if len(vbCopy.Topology) > 1 {
@@ -116,7 +124,8 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 	case gap.Excluded && !Names(active.Topology, c.Node): // the janitor has to put it back into the topology first
 	case keepsUp && t.hasCaughtUp(p, c) && t.inSync(Key{c.VB, c.active}):
 		t.closeGap(c.Key)
-		if vbCopy, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); vbCopy.Persisted < vbCopy.Complete { // a crash would reopen the gap
+		// a crash would reopen the gap
+		if vbCopy, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); vbCopy.Persisted < vbCopy.Complete {
 			t.savedUntil[c.Node], t.node(c.Node).persisting = until, persistGoal{began: until}
 		}
 		return
@@ -124,12 +133,14 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 	t.goals[c.Key] = active.HighSeqno
 }
 
-// MissedPoll reports whether a node has answered neither the last poll of [Tracker.Watch] nor a later one.
+// MissedPoll reports whether a node has answered neither the last poll of [Tracker.Watch] nor a
+// later one.
 func (t *Tracker) MissedPoll(node string) bool {
 	return slices.Contains(t.watched.missed, node) && !t.latest(node).at.After(t.watched.at)
 }
 
-// Refused records that a node was found to refuse clients at a time, so that the status needn't wait for the next poll.
+// Refused records that a node was found to refuse clients at a time, so that the status needn't
+// wait for the next poll.
 func (t *Tracker) Refused(node string, at time.Time) { t.node(node).refused = at }
 
 // refuses reports whether a node has refused clients since it was last seen to admit them.
@@ -140,7 +151,8 @@ func (t *Tracker) Served(key Key) bool {
 	return t.latest(key.Node).copies[key.VB].State == mcbp.VBucketActive
 }
 
-// Seqnos returns the high seqnos of a chain's copies when each last served. It leaves out those that this manager has never seen.
+// Seqnos returns the high seqnos of a chain's copies when each last served. It leaves out those
+// that this manager has never seen.
 func (t *Tracker) Seqnos(vb uint16, chain vbmap.Chain) map[string]uint64 {
 	seqnos := map[string]uint64{}
 	for _, node := range chain.Members() {
@@ -155,16 +167,19 @@ func (t *Tracker) Seqnos(vb uint16, chain vbmap.Chain) map[string]uint64 {
 type Safety struct {
 	// Losses may be missing from all copies, oldest first.
 	Losses []cluster.PossibleLoss
-	// OutOfSync counts the vbuckets with a replica that is not in sync, or lacks fresh proof that it keeps up. Lag counts the changes that
-	// replicas had yet to receive.
+	// OutOfSync counts the vbuckets with a replica that is not in sync, or lacks fresh proof that
+	// it keeps up. Lag counts the changes that replicas had yet to receive.
 	OutOfSync int
 	Lag       uint64
-	// Dead counts the vbuckets whose active node is up, but refuses clients or doesn't have the copy in active state. NotDurable counts the other
-	// vbuckets whose active node is up, but that can't take durable writes.
+	// Dead counts the vbuckets whose active node is up, but refuses clients or doesn't have the
+	// copy in active state. NotDurable counts the other vbuckets whose active node is up, but that
+	// can't take durable writes.
 	Dead, NotDurable int
-	// AwaitingDisk counts the vbuckets that have a majority, but whose durable writes wait for a replica's disk, by the replica's node.
+	// AwaitingDisk counts the vbuckets that have a majority, but whose durable writes wait for a
+	// replica's disk, by the replica's node.
 	AwaitingDisk map[string]int
-	// Lagging has, for each producer, the first stream whose replica has been behind for [longLag] or whose link seems slow.
+	// Lagging has, for each producer, the first stream whose replica has been behind for [longLag]
+	// or whose link seems slow.
 	Lagging []vbmap.Stream
 	// Unpolled are the nodes that are up, but have missed the last poll.
 	Unpolled []string
@@ -186,7 +201,8 @@ func (s *Safety) addAwaitingDisk(node string) {
 // longLag is how long a replica must be behind before its link is suspected.
 const longLag = 20 * time.Second
 
-// Safety summarises the last polls. It ignores replicas that are down, and vbuckets whose active is down.
+// Safety summarises the last polls. It ignores replicas that are down, and vbuckets
+// whose active is down.
 func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) bool) Safety {
 	s := Safety{Losses: t.reportableLosses(now, chains), Unpolled: lists.Keep(lists.Keep(t.watched.missed, up), t.MissedPoll)}
 	unproved := func(node string) bool { return t.MissedPoll(node) || t.refuses(node) }
@@ -204,7 +220,8 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 			s.Dead++
 		case !Durable(Topology(chain, absent)):
 			s.NotDurable++
-		case len(waiting) > 0 && !Durable(Topology(chain, func(node string) bool { return absent(node) || slices.Contains(waiting, node) })):
+		case len(waiting) > 0 &&
+			!Durable(Topology(chain, func(node string) bool { return absent(node) || slices.Contains(waiting, node) })):
 			s.addAwaitingDisk(waiting[0])
 		default:
 			stuck = t.watched.actives[Key{vb, active}].stuck
@@ -251,8 +268,9 @@ func (t *Tracker) isActiveDown(key Key) bool {
 	}
 }
 
-// awaitsDisk reports whether a replica has received a durable write that its active had already decided at an earlier poll, but has neither confirmed
-// nor persisted it. The replica then confirms no later write either. That is usual after a backfill, until the backfill is on disk.
+// awaitsDisk reports whether a replica has received a durable write that its active had already
+// decided at an earlier poll, but has neither confirmed nor persisted it. The replica then confirms
+// no later write either. That is usual after a backfill, until the backfill is on disk.
 func (t *Tracker) awaitsDisk(c member) bool {
 	latest := t.latest(c.Node)
 	vbCopy := latest.copies[c.VB]
@@ -262,8 +280,9 @@ func (t *Tracker) awaitsDisk(c member) bool {
 	})
 }
 
-// slowLink reports whether a replica's agent measures a lag above [maxLag]. The agent polls the active over the same route as the stream, so this
-// works even without writes. It is false if either copy has just changed state, because the agent may not have polled the new active yet.
+// slowLink reports whether a replica's agent measures a lag above [maxLag]. The agent polls the
+// active over the same route as the stream, so this works even without writes. It is false if
+// either copy has just changed state, because the agent may not have polled the new active yet.
 func (t *Tracker) slowLink(c member) bool {
 	steady := func(node string, state mcbp.VBucketState) bool {
 		return !slices.ContainsFunc(t.node(node).snapshots, func(s snapshot) bool { return s.copies[c.VB].State != state })

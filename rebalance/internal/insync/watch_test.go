@@ -11,7 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A has decided a durable write with seqno 5. Each replica is given as its complete, confirmed and persisted seqnos.
+// A has decided a durable write with seqno 5. Each replica is given as its complete, confirmed and
+// persisted seqnos.
 func TestWhenDurableWritesWaitForTheDiskOfAReplica(t *testing.T) {
 	for name, c := range map[string]struct {
 		replicas [][3]uint64
@@ -27,11 +28,19 @@ func TestWhenDurableWritesWaitForTheDiskOfAReplica(t *testing.T) {
 		"both replicas wait":               {[][3]uint64{{9, 0, 0}, {9, 0, 0}}, 2, map[string]int{"B": 1}},
 	} {
 		chain := vbmap.Chain{"A", "B", "C"}[:1+len(c.replicas)]
-		active := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, HighPrepared: 5, Completed: 5, Topology: [][]string{chain}}
-		in := Poll{At: time.Unix(1e9, 0), Map: vbmap.Map{chain}, Answers: map[string]workercmd.Copies{"A": {Admits: true, Copies: map[uint16]workercmd.Copy{0: active}}}}
+		active := workercmd.Copy{
+			State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, HighPrepared: 5, Completed: 5, Topology: [][]string{chain},
+		}
+		in := Poll{At: time.Unix(1e9, 0), Map: vbmap.Map{chain}, Answers: map[string]workercmd.Copies{
+			"A": {Admits: true, Copies: map[uint16]workercmd.Copy{0: active}},
+		}}
 		for i, has := range c.replicas {
-			replica := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: has[0], Complete: has[0], HighPrepared: has[1], Persisted: has[2]}
-			in.Answers[chain[1+i]] = workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: replica}, Streams: map[uint16]string{0: "A"}}
+			replica := workercmd.Copy{
+				State: mcbp.VBucketReplica, HighSeqno: has[0], Complete: has[0], HighPrepared: has[1], Persisted: has[2],
+			}
+			in.Answers[chain[1+i]] = workercmd.Copies{
+				Admits: true, Copies: map[uint16]workercmd.Copy{0: replica}, Streams: map[uint16]string{0: "A"},
+			}
 		}
 		tracker := New()
 		for range c.polls {
@@ -49,15 +58,23 @@ func TestAHangingLinkToANewCopyIsReported(t *testing.T) {
 		silence  time.Duration
 		want     Safety
 	}{
-		"the link works":            {[][]string{{"A", "B"}, {"C", "A"}}, 0, Safety{}},
-		"it hangs":                  {[][]string{{"A", "B"}, {"C", "A"}}, 2 * maxLag, Safety{OutOfSync: 1, Lagging: []vbmap.Stream{{Producer: "A", Consumer: "C"}}}},
+		"the link works": {[][]string{{"A", "B"}, {"C", "A"}}, 0, Safety{}},
+		"it hangs": {
+			[][]string{{"A", "B"}, {"C", "A"}}, 2 * maxLag, Safety{OutOfSync: 1, Lagging: []vbmap.Stream{{Producer: "A", Consumer: "C"}}},
+		},
 		"the copy doesn't vote yet": {[][]string{{"A", "B"}}, 2 * maxLag, Safety{}},
 	} {
-		replica := workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: {State: mcbp.VBucketReplica, HighSeqno: 1, Complete: 1}}, Streams: map[uint16]string{0: "A"}}
+		replica := workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{
+			0: {State: mcbp.VBucketReplica, HighSeqno: 1, Complete: 1},
+		}, Streams: map[uint16]string{0: "A"}}
 		built := replica
 		built.Silent = map[string]time.Duration{"A": c.silence}
-		active := workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: {State: mcbp.VBucketActive, HighSeqno: 1, Complete: 1, Topology: c.topology}}}
-		tracker, in := New(), Poll{At: time.Unix(1e9, 0), Map: vbmap.Map{{"A", "B"}}, Answers: map[string]workercmd.Copies{"A": active, "B": replica, "C": built}}
+		active := workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{
+			0: {State: mcbp.VBucketActive, HighSeqno: 1, Complete: 1, Topology: c.topology},
+		}}
+		tracker, in := New(), Poll{
+			At: time.Unix(1e9, 0), Map: vbmap.Map{{"A", "B"}}, Answers: map[string]workercmd.Copies{"A": active, "B": replica, "C": built},
+		}
 		for range 2 {
 			in.At = in.At.Add(WatchInterval)
 			tracker.Watch(in, []string{"A", "B", "C"}, in.Map, false)

@@ -1,36 +1,46 @@
-// Package janitor repairs a cluster: it makes copies and streams match the maps again, adds nodes to
-// buckets, and takes over the members' standalone buckets. Package repair decides which copy of a vbucket becomes active.
+// Package janitor repairs a cluster: it makes copies and streams match the maps again, adds nodes
+// to buckets, and takes over the members' standalone buckets. Package repair decides which copy of
+// a vbucket becomes active.
 //
-// The janitor runs every 5 s, after a lost connection, and after a rebalance that failed or was stopped. A periodic run checks all buckets at
-// once. Repairs start one after the other, but wait at most a second for the previous one, so that a hung link doesn't keep clients out of other
-// buckets. A replication that hasn't connected within 3 s, or 13 s if the run was requested by a command, is reported, and keeps trying in
-// the background.
+// The janitor runs every 5 s, after a lost connection, and after a rebalance that failed or was
+// stopped. A periodic run checks all buckets at once. Repairs start one after the other, but wait
+// at most a second for the previous one, so that a hung link doesn't keep clients out of other
+// buckets. A replication that hasn't connected within 3 s, or 13 s if the run was requested by a
+// command, is reported, and keeps trying in the background.
 //
 // # Rules
 //
-// If the map and the nodes disagree about which copy is active, the map changes, because a takeover can't be undone. Copies are compared by
-// their failover logs and seqnos, and only complete snapshots count. The new chain depends on where the active copy is:
+// If the map and the nodes disagree about which copy is active, the map changes, because a takeover
+// can't be undone. Copies are compared by their failover logs and seqnos, and only complete
+// snapshots count. The new chain depends on where the active copy is:
 //
 //   - On the first node of its chain: unchanged.
 //   - On the first node of the fast-forward chain: that chain, if its replicas exist.
 //   - On another node of the chain: that node, and the nodes after it.
 //   - On a node outside both chains: only that node.
-//   - On several nodes: the copy that has all writes of the others stays active. Without one, the vbucket has a conflict and is not changed.
-//   - Nowhere: the first node of the chain becomes active, unless another copy has more data. If no node has any data, the vbucket is lost.
+//   - On several nodes: the copy that has all writes of the others stays active. Without one, the
+//     vbucket has a conflict and is not changed.
+//   - Nowhere: the first node of the chain becomes active, unless another copy has more data. If no
+//     node has any data, the vbucket is lost.
 //
-// If an active comes back with less data than its replicas, the copy with the most data becomes active. If the old active has also changed
-// before its admission, those changes are saved and its copy is built from scratch. Chains keep their length: a missing copy
-// leaves an empty slot, which the next rebalance fills.
+// If an active comes back with less data than its replicas, the copy with the most data becomes
+// active. If the old active has also changed before its admission, those changes are saved and its
+// copy is built from scratch. Chains keep their length: a missing copy leaves an empty slot, which
+// the next rebalance fills.
 //
-// A vbucket is only repaired once every node of both its chains has answered, or all nodes if none of those has the active copy. Failed-over
-// nodes don't count, and replicas that have everything replace a restarted active without the others.
+// A vbucket is only repaired once every node of both its chains has answered, or all nodes if none
+// of those has the active copy. Failed-over nodes don't count, and replicas that have everything
+// replace a restarted active without the others.
 //
-// The map is written first. Then unwanted streams are closed, states are set, surplus copies whose data is on the active
-// are deleted, and streams are opened. So even an interrupted repair never makes a second active or deletes the last copy of a write.
+// The map is written first. Then unwanted streams are closed, states are set, surplus copies whose
+// data is on the active are deleted, and streams are opened. So even an interrupted repair never
+// makes a second active or deletes the last copy of a write.
 //
 // # Nodes that return
 //
-// A restarted engine has no bucket until the manager creates it. Its vbuckets then come back in their saved states, and some may be active
-// although another node has taken over. So clients are only admitted once the data is loaded and the states match the map. A copy about which
-// the janitor can't decide is set to dead, and keeps its data. A failed-over node gets no bucket until it is about to be added back.
+// A restarted engine has no bucket until the manager creates it. Its vbuckets then come back in
+// their saved states, and some may be active although another node has taken over. So clients are
+// only admitted once the data is loaded and the states match the map. A copy about which the
+// janitor can't decide is set to dead, and keeps its data. A failed-over node gets no bucket until
+// it is about to be added back.
 package janitor

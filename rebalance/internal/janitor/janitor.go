@@ -34,7 +34,8 @@ type Parts struct {
 	Store   store.Store
 	// DivergedFolder is as in [cluster.Config].
 	DivergedFolder string
-	// TotalSave means that the user has set Limits.Apply, which is then the timeout for a whole save of diverged changes.
+	// TotalSave means that the user has set Limits.Apply, which is then the timeout for a whole
+	// save of diverged changes.
 	TotalSave bool
 
 	Staleness *nodes.Staleness
@@ -112,10 +113,12 @@ const (
 	ReasonReturned = "node returned"
 	ReasonPeriodic = "periodic"
 	ReasonFailover = "failover"
-	// ReasonResume is for a manager that starts during a maintenance window. The run only resumes replication.
+	// ReasonResume is for a manager that starts during a maintenance window. The run only resumes
+	// replication.
 	ReasonResume = "maintenance"
-	// ReasonOutdated is for a node that returns during a maintenance window or a rebalance, and may still serve vbuckets that were failed over or deleted
-	// while it was away. The run only stops it from serving them.
+	// ReasonOutdated is for a node that returns during a maintenance window or a rebalance, and may
+	// still serve vbuckets that were failed over or deleted while it was away. The run only stops
+	// it from serving them.
 	ReasonOutdated = "outdated copies"
 )
 
@@ -127,22 +130,25 @@ type Request struct {
 	Reason string
 	// Buckets are the buckets to check; nil means all.
 	Buckets []string
-	// Discard are nodes whose diverged copies may be deleted if no chain needs them. MustSave is as in [repair.Options].
+	// Discard are nodes whose diverged copies may be deleted if no chain needs them. MustSave is as
+	// in [repair.Options].
 	Discard  []string
 	MustSave bool
-	// Unattended means that nobody is waiting for the report, so streams over a hung link can be left to connect in the background.
+	// Unattended means that nobody is waiting for the report, so streams over a hung link can be
+	// left to connect in the background.
 	Unattended bool
 }
 
-// How long a run waits for a replication to connect. The run blocks all other repairs meanwhile. A command waits longer, because a restored
-// link may only be retried after 10 s. A rebalance waits as long as its moves would.
+// How long a run waits for a replication to connect. The run blocks all other repairs meanwhile. A
+// command waits longer, because a restored link may only be retried after 10 s. A rebalance waits
+// as long as its moves would.
 const (
 	connectTimeout        = 3 * time.Second
 	commandConnectTimeout = connectTimeout + 10*time.Second
 )
 
-// Interrupt asks the janitor to stop. It is answered when the current run has ended. Runs that have not started are
-// refused.
+// Interrupt asks the janitor to stop. It is answered when the current run has ended. Runs that have
+// not started are refused.
 type Interrupt struct{}
 
 // errInterrupted refuses janitor runs because something more urgent has to be done.
@@ -246,7 +252,8 @@ func (p *process) next(c *actors.Context) {
 // run does the work of one run. It stops waiting for silent failed-over nodes when waiting ends.
 func (p *process) run(ctx, waiting context.Context, request Request) (reports []cluster.JanitorBucketReport) {
 	p.Retirer.DismissAgents(ctx)
-	// An agent backs off before it tries a stopped engine again, which would delay each bucket's rebuild.
+	// An agent backs off before it tries a stopped engine again, which would delay each
+	// bucket's rebuild.
 	isStopped := func(node string) bool { return p.Health.Node(node).Problem == cluster.NodeRefused }
 	p.Engines.IdentifyAll(ctx, lists.Keep(settings.NamesOf(p.Members.FailedOver()), isStopped)...)
 	if docs, err := p.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
@@ -257,7 +264,8 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 	demoting.Go(func() {
 		p.Eraser.Try(ctx)
 		p.Demoter.DemoteFailedOver(ctx, false)
-		// The request may still reach a silent node's agent, but a rebalance must not wait for the timeout in each bucket.
+		// The request may still reach a silent node's agent, but a rebalance must not wait for the
+		// timeout in each bucket.
 		if request.Buckets == nil && waiting.Err() == nil {
 			p.Demoter.DemoteFailedOver(waiting, true)
 		}
@@ -284,10 +292,13 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 
 func (p *process) repair(ctx context.Context, request Request, bucket string, awaitTurn func()) cluster.JanitorBucketReport {
 	// A periodic run must not write to the store each time.
-	options := repair.Options{OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave, AwaitTurn: awaitTurn}
+	options := repair.Options{
+		OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave, AwaitTurn: awaitTurn,
+	}
 	if request.Reason == ReasonFailover && request.Unattended { // the rebuild is waiting, but only a full run reports lost vbuckets
 		doc, err := p.Buckets.Get(ctx, bucket)
-		options.OnlyIfNeeded = err == nil && !slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
+		options.OnlyIfNeeded = err == nil &&
+			!slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
 	}
 	if !options.OnlyIfNeeded { // there is no check to share, and the repair should begin with the latest document
 		awaitTurn()
@@ -328,8 +339,8 @@ func (p *process) resume(ctx context.Context, _ Request, bucket string, awaitTur
 // Name is the name of the process.
 const Name = "janitor"
 
-// handleRival reacts to errors that show that another manager is replicating the bucket. It has the nodes' maps checked again, and stops this manager's
-// workers if the other manager has a newer map.
+// handleRival reacts to errors that show that another manager is replicating the bucket. It has the
+// nodes' maps checked again, and stops this manager's workers if the other manager has a newer map.
 func (p *process) handleRival(ctx context.Context, doc store.BucketDoc, errs []error) {
 	for _, err := range errs {
 		var another *cluster.AnotherManagerError
@@ -399,8 +410,8 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 	return j.Workers.Start(ctx, bucket, servers)
 }
 
-// shareManifest sends the collections manifest to servers. It only fails if a joining node doesn't get it, because that node's own
-// manifest would count once it has joined.
+// shareManifest sends the collections manifest to servers. It only fails if a joining node doesn't
+// get it, because that node's own manifest would count once it has joined.
 func (j *Janitor) shareManifest(ctx context.Context, bucket string, servers, joining []string) error {
 	err := j.Publisher.ShareManifest(ctx, bucket, servers)
 	if err == nil {

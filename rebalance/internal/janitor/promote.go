@@ -64,7 +64,8 @@ func (j *Janitor) PromoteKept(ctx context.Context, bucket string, request cluste
 	absent := slices.DeleteFunc(slices.Sorted(slices.Values(request.VBuckets)), func(vb uint16) bool { return slices.Contains(vbs, vb) })
 	switch {
 	case len(vbs) == 0 || len(absent) > 0:
-		return nil, cmp.Or(errors.Join(report.Errs...), error(&cluster.NoKeptCopyError{Bucket: bucket, Node: request.Node, VBuckets: absent}))
+		return nil, cmp.Or(errors.Join(report.Errs...),
+			error(&cluster.NoKeptCopyError{Bucket: bucket, Node: request.Node, VBuckets: absent}))
 	case !request.Confirm:
 		return nil, &cluster.PromotionNotConfirmedError{Bucket: bucket, Copies: chosen}
 	}
@@ -96,7 +97,8 @@ func (j *Janitor) promote(ctx context.Context, bucket, node string, vbs ...uint1
 		return err
 	}
 	token := workercmd.Token{Epoch: epoch, Owner: "promotion"}
-	// Withdraw any consent to discard the other copies: it was given before this promotion changed what they would lose.
+	// Withdraw any consent to discard the other copies: it was given before this promotion changed
+	// what they would lose.
 	if err := j.Members.WithdrawDiscard(ctx, lists.Exclude(doc.Servers, node)); err != nil {
 		return err
 	}
@@ -151,10 +153,15 @@ func (j *Janitor) repairNow(ctx context.Context, bucket string) (cluster.Janitor
 	return cluster.JanitorBucketReport{}, err
 }
 
-// activateOnly makes one copy the active. It makes the others dead first, so that there are never more actives than before.
-func (j *Janitor) activateOnly(ctx context.Context, doc store.BucketDoc, answers map[string]workercmd.Copies, vb uint16, node string, token workercmd.Token) error {
+// activateOnly makes one copy the active. It makes the others dead first, so that there are never
+// more actives than before.
+func (j *Janitor) activateOnly(
+	ctx context.Context, doc store.BucketDoc, answers map[string]workercmd.Copies, vb uint16, node string, token workercmd.Token,
+) error {
 	set := func(on string, state mcbp.VBucketState, topology [][]string) error {
-		_, err := j.Workers.Ask(ctx, j.Limits.Apply, doc.Name, on, workercmd.SetState{Token: token, VB: vb, State: state, Topology: topology})
+		_, err := j.Workers.Ask(ctx, j.Limits.Apply, doc.Name, on, workercmd.SetState{
+			Token: token, VB: vb, State: state, Topology: topology,
+		})
 		if err != nil {
 			return &cluster.NodeError{Node: on, Err: err}
 		}

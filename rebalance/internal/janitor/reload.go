@@ -18,8 +18,8 @@ import (
 // on a node that was failed over, its return does.
 
 const (
-	// reloadInterval is the time between two attempts. The engine doesn't repeat its failed writes, so
-	// only an attempt shows whether the disk works again.
+	// reloadInterval is the time between two attempts. The engine doesn't repeat its failed writes,
+	// so only an attempt shows whether the disk works again.
 	reloadInterval = 30 * time.Second
 	// roomPerVBucket is about how many bytes a warm-up appends to each file.
 	roomPerVBucket = 8 << 10
@@ -49,7 +49,8 @@ func (p *process) reloadRefused(ctx context.Context) {
 	}
 }
 
-// tryUnload ends an incarnation unless its disk is known to be full, and reports whether it has tried.
+// tryUnload ends an incarnation unless its disk is known to be full, and reports
+// whether it has tried.
 func (p *process) tryUnload(ctx context.Context, incarnation repair.RefusedIncarnation) bool {
 	node, free := p.Health.Node(incarnation.Node), p.Health.FreeDisk(incarnation.Node, incarnation.Bucket)
 	if p.Maintenance.On() || node.State != cluster.NodeUp || node.DiskFails {

@@ -31,7 +31,8 @@ func (w repairWorkers) Start(ctx context.Context, bucket, node string) error {
 	return w.parts.Workers.StartOn(ctx, bucket, node)
 }
 
-// stopTimeout is how long a node's agent may take to end the replications of a bucket. A running agent needs a few milliseconds.
+// stopTimeout is how long a node's agent may take to end the replications of a bucket. A running
+// agent needs a few milliseconds.
 const stopTimeout = 2 * time.Second
 
 func (w repairWorkers) Stop(ctx context.Context, bucket, node string) error {
@@ -57,7 +58,8 @@ func (w repairWorkers) Renew(ctx context.Context, bucket, node string) (workercm
 func (w repairWorkers) Heard(node string) bool { return !w.parts.Health.Node(node).Gone() }
 
 func (w repairWorkers) LastHeard(node string) time.Time {
-	if w.parts.Health.Node(node).Problem == cluster.NodeSlow { // it doesn't answer, but other nodes get traffic from it, so it may still take writes
+	// it doesn't answer, but other nodes get traffic from it, so it may still take writes
+	if w.parts.Health.Node(node).Problem == cluster.NodeSlow {
 		return time.Now()
 	}
 	return w.parts.Health.LastHeard(node)
@@ -94,7 +96,8 @@ func (w repairWorkers) Admit(ctx context.Context, bucket, node string, block wor
 }
 
 func (w repairWorkers) Newest(ctx context.Context, bucket, node string) (newest time.Time, err error) {
-	copies, err := enginecmd.Ask(ctx, w.parts.Guard.SendFor(nodes.Look), w.parts.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
+	copies, err := enginecmd.Ask(ctx, w.parts.Guard.SendFor(nodes.Look),
+		w.parts.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 	for _, info := range copies {
 		if info.State == mcbp.VBucketActive && info.Newest.After(newest) { // replicas may have caught up already
 			newest = info.Newest

@@ -13,16 +13,19 @@ import (
 // janitorReport converts the result of a repair to its public form.
 func janitorReport(bucket string, r repair.Result) cluster.JanitorBucketReport {
 	return cluster.JanitorBucketReport{
-		Name: bucket, Epoch: r.Epoch, Chains: r.Chains, States: r.States, Deletions: r.Deletions, Streams: r.Streams, CatchingUp: r.CatchingUp,
+		Name: bucket, Epoch: r.Epoch, Chains: r.Chains, States: r.States,
+		Deletions: r.Deletions, Streams: r.Streams, CatchingUp: r.CatchingUp,
 		Held: r.HeldErrors(bucket), Kept: r.Kept, Discarded: r.Discarded, Losses: r.Losses, Errs: withRival(r.Problems),
 		KeptChanges: r.KeptChanges, DiscardedChanges: r.DiscardedChanges,
 	}
 }
 
-// KV engines can't distinguish two managers whose stores are copies of each other, so each manager's connections replace the other's. Only a newer
-// map on the nodes shows which manager is the current one.
+// KV engines can't distinguish two managers whose stores are copies of each other, so each
+// manager's connections replace the other's. Only a newer map on the nodes shows which manager is
+// the current one.
 
-// withRival replaces all errors caused by another manager with one *[cluster.AnotherManagerError], which comes first.
+// withRival replaces all errors caused by another manager with one *[cluster.AnotherManagerError],
+// which comes first.
 func withRival(errs []error) []error {
 	var rival cluster.AnotherManagerError
 	caused := func(err error) bool {

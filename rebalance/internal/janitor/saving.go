@@ -19,7 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// saver implements [diverged.Saver]. Changes are saved by the node's agent on its machine, or by the manager if the node has no agent.
+// saver implements [diverged.Saver]. Changes are saved by the node's agent on its machine, or by
+// the manager if the node has no agent.
 type saver struct{ parts *Parts }
 
 // marks is the store's record diverged/BUCKET, which was added in 0.5.
@@ -67,9 +68,11 @@ func (s saver) Save(ctx context.Context, node string, request workercmd.Save) er
 	case err != nil || saved.Folder == "":
 		return err
 	}
-	p.Log.With("part", "janitor", "bucket", request.Bucket).Warn("diverged_changes_saved", "node", node, "changes", saved.Changes, "folder", saved.Folder)
+	p.Log.With("part", "janitor", "bucket", request.Bucket).Warn("diverged_changes_saved", "node", node,
+		"changes", saved.Changes, "folder", saved.Folder)
 	return p.Members.RecordSaved(ctx, cluster.SavedChanges{
-		Bucket: request.Bucket, Node: node, Changes: saved.Changes, Machine: saved.Machine, Folder: saved.Folder, At: time.Now().UTC().Round(0),
+		Bucket: request.Bucket, Node: node, Changes: saved.Changes,
+		Machine: saved.Machine, Folder: saved.Folder, At: time.Now().UTC().Round(0),
 	})
 }
 
@@ -87,7 +90,8 @@ func (j *Janitor) Load(ctx context.Context, node string, docs []store.BucketDoc)
 	return nil
 }
 
-// SaveDiverged saves the changes of a bucket that only a failed-over node has. The node must have loaded the bucket, and nothing else may run.
+// SaveDiverged saves the changes of a bucket that only a failed-over node has. The node must have
+// loaded the bucket, and nothing else may run.
 func (j *Janitor) SaveDiverged(ctx context.Context, doc store.BucketDoc, node string) error {
 	if err := j.Demoter.Demote(ctx, doc.Name, node, nodes.LostBy(doc, node)); err != nil {
 		return &cluster.NodeError{Node: node, Err: err}

@@ -12,8 +12,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// ReleaseSnapshots deletes the file snapshots that moves have left behind. No vbucket of the bucket may be moving.
-// A failure only wastes disk space until the next run, and is no reason to refuse a rebalance.
+// ReleaseSnapshots deletes the file snapshots that moves have left behind. No vbucket of the bucket
+// may be moving. A failure only wastes disk space until the next run, and is no reason to refuse a
+// rebalance.
 func (j *Janitor) ReleaseSnapshots(ctx context.Context, doc store.BucketDoc) {
 	// The bucket's Copy setting isn't checked, because it may have changed since the moves.
 	if config, err := j.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.FullEviction {
@@ -21,7 +22,8 @@ func (j *Janitor) ReleaseSnapshots(ctx context.Context, doc store.BucketDoc) {
 	}
 	holders := slices.Clone(doc.Servers)
 	for _, node := range j.Members.All() { // a node that was failed over for its full disk needs the space most
-		if nodeHealth := j.Health.Node(node.Name); nodeHealth.State == cluster.NodeUp && nodeHealth.Problem != cluster.NodeSlow && nodeHealth.Problem != cluster.NodeNoAgent {
+		if nodeHealth := j.Health.Node(node.Name); nodeHealth.State == cluster.NodeUp &&
+			nodeHealth.Problem != cluster.NodeSlow && nodeHealth.Problem != cluster.NodeNoAgent {
 			holders = lists.Union(holders, []string{node.Name})
 		}
 	}

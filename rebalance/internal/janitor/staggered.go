@@ -10,14 +10,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// headStart is how long the repair of one bucket may delay the next. A repair can wait half a minute for a link that hangs, and a restarted engine
-// refuses the clients of each bucket until that bucket has been repaired.
+// headStart is how long the repair of one bucket may delay the next. A repair can wait half a
+// minute for a link that hangs, and a restarted engine refuses the clients of each bucket until
+// that bucket has been repaired.
 const headStart = time.Second
 
-// repairStaggered repairs one bucket after the other, but lets slow repairs overlap. It calls repair for all buckets at once, so that their checks share
-// the messages to each node. repair must call awaitTurn before it takes an epoch. Panics are passed on to the caller, so that they crash the
-// janitor and not the program.
-func repairStaggered(buckets []string, repair func(bucket string, awaitTurn func()) cluster.JanitorBucketReport) []cluster.JanitorBucketReport {
+// repairStaggered repairs one bucket after the other, but lets slow repairs overlap. It calls
+// repair for all buckets at once, so that their checks share the messages to each node. repair must
+// call awaitTurn before it takes an epoch. Panics are passed on to the caller, so that they crash
+// the janitor and not the program.
+func repairStaggered(
+	buckets []string, repair func(bucket string, awaitTurn func()) cluster.JanitorBucketReport,
+) []cluster.JanitorBucketReport {
 	reports, panics := make([]cluster.JanitorBucketReport, len(buckets)), make([]error, len(buckets))
 	turns, ended := make([]chan struct{}, len(buckets)), make([]chan struct{}, len(buckets))
 	var repairs sync.WaitGroup

@@ -14,15 +14,18 @@ func TestOnlySlowRepairsOverlap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		takes := map[string]time.Duration{"quick": time.Millisecond, "slow": time.Minute}
-		reports := repairStaggered([]string{"quick", "slow", "sound", "last"}, func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
-			if bucket != "sound" {
-				awaitTurn()
-			}
-			report := cluster.JanitorBucketReport{Name: bucket + " after " + time.Since(began).String()}
-			<-time.After(takes[bucket])
-			return report
-		})
-		assert.Equal(t, []cluster.JanitorBucketReport{{Name: "quick after 0s"}, {Name: "slow after 1ms"}, {Name: "sound after 0s"}, {Name: "last after 1.001s"}}, reports)
+		reports := repairStaggered([]string{"quick", "slow", "sound", "last"},
+			func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
+				if bucket != "sound" {
+					awaitTurn()
+				}
+				report := cluster.JanitorBucketReport{Name: bucket + " after " + time.Since(began).String()}
+				<-time.After(takes[bucket])
+				return report
+			})
+		assert.Equal(t, []cluster.JanitorBucketReport{
+			{Name: "quick after 0s"}, {Name: "slow after 1ms"}, {Name: "sound after 0s"}, {Name: "last after 1.001s"},
+		}, reports)
 	})
 }
 

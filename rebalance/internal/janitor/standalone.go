@@ -20,8 +20,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A node that was started without a manager serves standalone buckets: all vbuckets are active there, and the node generates the map for clients
-// itself. A cluster takes over such a bucket with its documents, and the next rebalance builds the replicas. An empty bucket is ignored. Documents
+// A node that was started without a manager serves standalone buckets: all vbuckets are active
+// there, and the node generates the map for clients itself. A cluster takes over such a bucket with
+// its documents, and the next rebalance builds the replicas. An empty bucket is ignored. Documents
 // on several nodes are never merged.
 
 // bucketExists is the error for creating a bucket under a name that is taken.
@@ -68,7 +69,8 @@ func (b *standaloneBuckets) takeAll(ctx context.Context) {
 	}
 }
 
-// checkOutsiders returns a *[cluster.SeparateBucketsError] if a bucket has documents on members that are not among its servers.
+// checkOutsiders returns a *[cluster.SeparateBucketsError] if a bucket has documents on members
+// that are not among its servers.
 func (b *standaloneBuckets) checkOutsiders(ctx context.Context, bucket string) error {
 	doc, err := b.Buckets.Get(ctx, bucket)
 	if err != nil {
@@ -96,8 +98,9 @@ func (b *standaloneBuckets) Contested() (members []cluster.ContestedMember) {
 	return members
 }
 
-// take takes over a member's standalone bucket if it has documents. With anySize, any number of vbuckets is accepted, and a later request to create
-// the bucket can still choose the other settings. The caller holds mu.
+// take takes over a member's standalone bucket if it has documents. With anySize, any number of
+// vbuckets is accepted, and a later request to create the bucket can still choose the other
+// settings. The caller holds mu.
 func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfig, anySize bool) (taken bool, err error) {
 	if _, err := b.Buckets.Get(ctx, config.Name); !errors.Is(err, store.ErrNotFound) {
 		return false, err
@@ -119,7 +122,9 @@ func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 		config.VBuckets = size
 	}
 	if size != config.VBuckets {
-		return false, &cluster.NodeError{Node: node, Err: &cluster.BucketSizeError{Bucket: config.Name, Has: size, Needed: config.VBuckets, Documents: true}}
+		return false, &cluster.NodeError{
+			Node: node, Err: &cluster.BucketSizeError{Bucket: config.Name, Has: size, Needed: config.VBuckets, Documents: true},
+		}
 	}
 	if config, err = settings.CheckBucket(config); err != nil {
 		return false, err
@@ -134,7 +139,8 @@ func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 	}
 	doc, err := b.Buckets.Create(ctx, store.BucketDoc{
 		Name: config.Name, UUID: published.UUID, VBuckets: size, Replicas: config.Replicas, Servers: []string{node},
-		// No empty slots for the missing replicas: they would count towards the majority, and block durable writes.
+		// No empty slots for the missing replicas: they would count towards the majority, and block
+		// durable writes.
 		Map:     slices.Repeat(vbmap.Map{{node}}, size).Clone(),
 		Clients: b.Publisher.Clients(ctx, config.Name, nil, []string{node}),
 	})
@@ -143,14 +149,16 @@ func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 	}
 	b.Log.With("part", "janitor", "bucket", doc.Name).Info("bucket_taken_over", "node", node, "vbuckets", size)
 	b.Buckets.Events.Publish(cluster.BucketCreated{Bucket: doc.Name, At: time.Now()})
-	// Publish the map before any vbucket moves away: a node that has a manager's map no longer admits clients by itself after a restart.
+	// Publish the map before any vbucket moves away: a node that has a manager's map no longer
+	// admits clients by itself after a restart.
 	b.Buckets.TryPublish(ctx, doc.Name, b.Log.With("part", "janitor", "bucket", doc.Name))
 	return true, b.Workers.Start(ctx, doc.Name, doc.Servers)
 }
 
 // checkTakeOver refuses settings that a standalone bucket can't get, or only with consent.
 func checkTakeOver(config cluster.BucketConfig) error {
-	if config.Kind == cluster.Ephemeral || config.Backend != "" || settings.WithoutDefaults(config.BucketSettings).ConflictResolution != "" {
+	if config.Kind == cluster.Ephemeral || config.Backend != "" ||
+		settings.WithoutDefaults(config.BucketSettings).ConflictResolution != "" {
 		return fmt.Errorf("%w: a node has documents in bucket %q, whose conflict resolution, kind and back end cannot be changed",
 			cluster.ErrInvalidSetting, config.Name)
 	}
@@ -161,7 +169,8 @@ func checkTakeOver(config cluster.BucketConfig) error {
 	return nil
 }
 
-// find returns the published map of each member on which the bucket is standalone and has documents.
+// find returns the published map of each member on which the bucket is standalone and has
+// documents.
 func (b *standaloneBuckets) find(ctx context.Context, bucket string, members []cluster.Node) (map[string]*publish.Published, error) {
 	var ask []string
 	for _, node := range members {
@@ -185,7 +194,8 @@ func (b *standaloneBuckets) find(ctx context.Context, bucket string, members []c
 	return found, err
 }
 
-// Check refuses a node with documents in a standalone bucket, if the cluster or another member has a bucket of that name too.
+// Check refuses a node with documents in a standalone bucket, if the cluster or another member has
+// a bucket of that name too.
 func (b *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error {
 	for _, bucket := range b.Engines.StandaloneBuckets(node.Name) {
 		found, err := b.find(ctx, bucket, []cluster.Node{node})
@@ -203,8 +213,8 @@ func (b *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error 
 	return nil
 }
 
-// TakeOrConfigure handles a request to create a bucket that already exists, either as a standalone bucket on a node, or in the cluster, perhaps
-// because the janitor has just taken it over.
+// TakeOrConfigure handles a request to create a bucket that already exists, either as a standalone
+// bucket on a node, or in the cluster, perhaps because the janitor has just taken it over.
 func (b *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.BucketConfig) (taken bool, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -218,7 +228,8 @@ func (b *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.
 	}
 }
 
-// configure applies the settings of a create request to a bucket that was taken over. For any other bucket, it reports that the name is in use.
+// configure applies the settings of a create request to a bucket that was taken over. For any other
+// bucket, it reports that the name is in use.
 func (b *standaloneBuckets) configure(ctx context.Context, config cluster.BucketConfig) error {
 	taken, err := b.Creator.TakenOver(ctx, config.Name)
 	if err != nil || !taken {

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Besides its runs, the janitor's process polls all copies at a fixed interval, even when nothing may be repaired.
+// Besides its runs, the janitor's process polls all copies at a fixed interval, even when nothing
+// may be repaired.
 
 type (
 	watchDue struct{}
@@ -32,7 +33,8 @@ func (p *process) Init(c *actors.Context) error {
 	return nil
 }
 
-// handlePollMessage handles the messages that drive the polls, and reports whether msg was one of them.
+// handlePollMessage handles the messages that drive the polls, and reports whether msg
+// was one of them.
 func (p *process) handlePollMessage(c *actors.Context, msg any) bool {
 	now := c.Clock().Now()
 	switch m := msg.(type) {
@@ -51,7 +53,8 @@ func (p *process) handlePollMessage(c *actors.Context, msg any) bool {
 	return true
 }
 
-// watch polls all buckets at once, so that a silent node costs only one timeout. It skips held buckets, whose maps may be wrong.
+// watch polls all buckets at once, so that a silent node costs only one timeout. It skips held
+// buckets, whose maps may be wrong.
 func (j *Janitor) watch(ctx context.Context) error {
 	docs, err := j.Buckets.List(ctx)
 	if err != nil {

@@ -13,8 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// bucketInfo is a bucket as clients expect it. Every field without omitempty must be present and not null: if one is missing, the C++ SDK,
-// on which those for Node.js, Python, PHP and Ruby are built, aborts the application.
+// bucketInfo is a bucket as clients expect it. Every field without omitempty must be present and
+// not null: if one is missing, the C++ SDK, on which those for Node.js, Python, PHP and Ruby are
+// built, aborts the application.
 type bucketInfo struct {
 	Name     string `json:"name"`
 	UUID     string `json:"uuid"`
@@ -82,7 +83,8 @@ func (s *Server) bucket(ctx context.Context, name string) ([]byte, error) {
 		return nil, err
 	}
 	info := bucketInfo{
-		Name: name, UUID: config.UUID, VBuckets: len(config.VBuckets.Map), Replicas: config.VBuckets.Replicas, Capabilities: config.Capabilities,
+		Name: name, UUID: config.UUID, VBuckets: len(config.VBuckets.Map),
+		Replicas: config.VBuckets.Replicas, Capabilities: config.Capabilities,
 	}
 	for _, engine := range engines {
 		info.Nodes = append(info.Nodes, engine.info())
@@ -108,7 +110,8 @@ func (e Engine) info() nodeInfo {
 	return nodeInfo{Hostname: e.Addr, Status: status, Version: e.Stats["version"], Services: []string{"kv"}}
 }
 
-// readSettings takes the settings from an engine's statistics. Embedded nodes report no eviction policy, because they evict nothing.
+// readSettings takes the settings from an engine's statistics. Embedded nodes report no eviction
+// policy, because they evict nothing.
 func (b *bucketInfo) readSettings(stats map[string]string) {
 	eviction := stats["ep_ephemeral_full_policy"]
 	if b.Type = clientValues[stats["ep_bucket_type"]]; b.Type == persistent {
@@ -139,7 +142,8 @@ func (s *Server) buckets(ctx context.Context, w http.ResponseWriter, r *http.Req
 			}
 		}
 		asking.Wait()
-		// Any other error fails the request: a list without the bucket would say that it doesn't exist.
+		// Any other error fails the request: a list without the bucket would say that
+		// it doesn't exist.
 		errs = slices.DeleteFunc(errs, func(err error) bool { return errors.Is(err, ErrNoAccess) || errors.Is(err, store.ErrNotFound) })
 		if err := errors.Join(errs...); err != nil {
 			return nil, err

@@ -46,12 +46,16 @@ func TestABucketHasAllThatSDKsRequire(t *testing.T) {
 			"conflictResolutionType":"seqno"` + alone,
 		},
 		{
-			[]mgmt.Engine{engine("a:1", "bucket_type=ephemeral backend=couchdb degraded_mode=false ephemeral_full_policy=auto_delete item_eviction_policy=value_only")},
+			[]mgmt.Engine{
+				engine("a:1", "bucket_type=ephemeral backend=couchdb degraded_mode=false "+
+					"ephemeral_full_policy=auto_delete item_eviction_policy=value_only"),
+			},
 			`"bucketType":"ephemeral","quota":{"ram":0,"rawRAM":0},"evictionPolicy":"nruEviction","conflictResolutionType":"seqno"` + alone,
 		},
 	} {
 		k.engines = c.engines
-		want := `{"name":"orders","uuid":"5f","numVBuckets":2,"replicaNumber":1,"bucketCapabilities":["dcp"],"controllers":{},` + c.want + "}"
+		want := `{"name":"orders","uuid":"5f","numVBuckets":2,"replicaNumber":1,"bucketCapabilities":["dcp"],"controllers":{},` +
+			c.want + "}"
 		_, text := request(t.Context(), "reader", "secret", http.MethodGet, "/pools/default/buckets/orders", "")
 		assert.JSONEq(t, want, text)
 		for _, list := range []string{"/pools/default/buckets", "/pools/default/buckets/"} {

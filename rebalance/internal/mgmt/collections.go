@@ -10,16 +10,19 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Collections is a [Source] that also manages scopes and collections. With a plain [Source], clients can use collections but not change them here.
+// Collections is a [Source] that also manages scopes and collections. With a plain [Source],
+// clients can use collections but not change them here.
 type Collections interface {
-	// Manifest returns the newest manifest of a bucket. If there is no bucket, the error wraps store.ErrNotFound.
+	// Manifest returns the newest manifest of a bucket. If there is no bucket, the error wraps
+	// store.ErrNotFound.
 	Manifest(ctx context.Context, bucket string) ([]byte, error)
-	// SetManifest changes the manifest on all nodes. Setting the same one again sends it to nodes that lack it. It fails with
-	// [ErrManifestChanged] if there is a different one with this uid or a higher one, and with [ErrIncomplete] if the change is stored but
-	// not all nodes have it yet. If a node refuses it, the error is a *[RefusedError], and the collections stay as they were.
+	// SetManifest changes the manifest on all nodes. Setting the same one again sends it to nodes
+	// that lack it. It fails with [ErrManifestChanged] if there is a different one with this uid or
+	// a higher one, and with [ErrIncomplete] if the change is stored but not all nodes have it yet.
+	// If a node refuses it, the error is a *[RefusedError], and the collections stay as they were.
 	SetManifest(ctx context.Context, bucket string, manifest []byte) error
-	// MayChange checks that the user, who may read the bucket, may also change its collections. It fails with
-	// [ErrNoAccess], or another error if no node could check.
+	// MayChange checks that the user, who may read the bucket, may also change its collections. It
+	// fails with [ErrNoAccess], or another error if no node could check.
 	MayChange(ctx context.Context, user, password, bucket string) error
 }
 
@@ -142,7 +145,8 @@ func (s *Server) change(
 	}{uid})
 }
 
-// edit makes one change at a time, and repeats it if another manager has changed the manifest meanwhile.
+// edit makes one change at a time, and repeats it if another manager has changed the manifest
+// meanwhile.
 func (s *Server) edit(ctx context.Context, bucket string, change func(m *manifest, id string) error) (uid string, err error) {
 	select {
 	case s.editing <- struct{}{}:
@@ -204,7 +208,8 @@ func (s *Server) explain(w http.ResponseWriter, r *http.Request, err error) {
 	}
 	switch {
 	case errors.As(err, &wrong):
-		// No line feed may follow: the Java SDK matches the whole body against patterns for a single line.
+		// No line feed may follow: the Java SDK matches the whole body against patterns for a
+		// single line.
 		text, _ := json.Marshal(map[string]map[string]string{"errors": {wrong.field: wrong.text}}) //nolint:errchkjson // it is text
 		setJSON(w)
 		w.WriteHeader(wrong.status)

@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// keeper has the bucket "orders" and the users "admin" and "reader". Nobody may read "salaries", and "gone" has just been deleted.
+// keeper has the bucket "orders" and the users "admin" and "reader". Nobody may read "salaries",
+// and "gone" has just been deleted.
 type keeper struct {
 	manifest string
 	engines  []mgmt.Engine
@@ -72,8 +73,11 @@ func (k *keeper) MayChange(_ context.Context, user, _, _ string) error {
 	return nil
 }
 
-// serve starts a server until the end of the test, and returns how to send it a request. The status is 0 if ctx ends before the answer.
-func serve(t *testing.T, source mgmt.Source) func(ctx context.Context, user, password, method, path, form string) (status int, text string) {
+// serve starts a server until the end of the test, and returns how to send it a request. The status
+// is 0 if ctx ends before the answer.
+func serve(
+	t *testing.T, source mgmt.Source,
+) func(ctx context.Context, user, password, method, path, form string) (status int, text string) {
 	t.Helper()
 	listener, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -120,7 +124,10 @@ func TestCollectionsAreManaged(t *testing.T) {
 		{"POST", "/shop/collections", "name=half%25off", 200, `{"uid":"2"}`},
 		{"POST", "/_default/collections", "name=short&maxTTL=60&history=false", 200, `{"uid":"3"}`},
 		{"POST", "", "name=shop", 400, `{"errors":{"_":"Scope with name \"shop\" already exists"}}`},
-		{"POST", "/shop/collections", "name=half%25off", 400, `{"errors":{"_":"Collection with name \"half%off\" in scope \"shop\" already exists"}}`},
+		{
+			"POST", "/shop/collections", "name=half%25off",
+			400, `{"errors":{"_":"Collection with name \"half%off\" in scope \"shop\" already exists"}}`,
+		},
 		{"POST", "/mall/collections", "name=x", 404, `{"errors":{"_":"Scope with name \"mall\" is not found"}}`},
 		{"POST", "", "name=_x", 400, `{"errors":{"name":"First character must not be _ or %"}}`},
 		{"POST", "", "name=a/b", 400, `{"errors":{"name":"Can only contain characters A-Z, a-z, 0-9 and the following symbols _ - %"}}`},
@@ -130,9 +137,15 @@ func TestCollectionsAreManaged(t *testing.T) {
 		{"POST", "/shop/collections", "name=x&colour=red", 400, `{"errors":{"colour":"Unsupported key"}}`},
 		{"POST", "/shop/other", "name=x", 404, "404 page not found"},
 		{"PATCH", "/_default/collections/short", "maxTTL=90", 200, `{"uid":"4"}`},
-		{"PATCH", "/_default/collections/none", "maxTTL=90", 404, `{"errors":{"_":"Collection with name \"none\" in scope \"_default\" is not found"}}`},
+		{
+			"PATCH", "/_default/collections/none", "maxTTL=90", 404,
+			`{"errors":{"_":"Collection with name \"none\" in scope \"_default\" is not found"}}`,
+		},
 		{"DELETE", "/shop/collections/half%25off", "", 200, `{"uid":"5"}`},
-		{"DELETE", "/shop/collections/half%25off", "", 404, `{"errors":{"_":"Collection with name \"half%off\" in scope \"shop\" is not found"}}`},
+		{
+			"DELETE", "/shop/collections/half%25off",
+			"", 404, `{"errors":{"_":"Collection with name \"half%off\" in scope \"shop\" is not found"}}`,
+		},
 		{"DELETE", "/_default", "", 400, `{"errors":{"_":"Deleting _default scope is not allowed"}}`},
 		{"DELETE", "/_default/collections/_default", "", 200, `{"uid":"6"}`},
 		{"DELETE", "/shop", "", 200, `{"uid":"7"}`},
@@ -142,7 +155,10 @@ func TestCollectionsAreManaged(t *testing.T) {
 		{"POST", "/@ensureManifest/9", "", 200, "{}"},
 		{"POST", "/@ensureManifest/a", "", 504, mgmt.ErrIncomplete.Error()},
 		{"POST", "/@ensureManifest/x", "", 400, "the manifest's uid must be a hexadecimal number"},
-		{"GET", "", "", 200, `{"scopes":[{"collections":[{"maxTTL":90,"name":"short","uid":"a"},{"maxTTL":-1,"name":"later","uid":"f"}],"name":"_default","uid":"0"}],"uid":"9"}`},
+		{
+			"GET", "", "", 200,
+			`{"scopes":[{"collections":[{"maxTTL":90,"name":"short","uid":"a"},{"maxTTL":-1,"name":"later","uid":"f"}],"name":"_default","uid":"0"}],"uid":"9"}`,
+		},
 	} {
 		status, text := ask("admin", c.method, scopes+c.path, c.form)
 		assert.Equal(t, c.status, status, "%s %s %s", c.method, c.path, c.form)

@@ -16,7 +16,8 @@ import (
 const (
 	// maxChecks is the maximum number of logins being checked with the nodes at a time.
 	maxChecks = 8
-	// maxUnverified is the maximum number of requests whose login isn't known yet. The remaining slots are reserved for users that have logged in.
+	// maxUnverified is the maximum number of requests whose login isn't known yet. The remaining
+	// slots are reserved for users that have logged in.
 	maxUnverified = maxRequests / 2
 	// refusalDelay is how long a wrong password occupies one of these slots, to slow down guessing.
 	refusalDelay = time.Second
@@ -25,14 +26,16 @@ const (
 	maxLogins     = 1024
 )
 
-// logins caches recent logins, so that not every request has to be checked with a node. It does not keep passwords.
+// logins caches recent logins, so that not every request has to be checked with a node. It does not
+// keep passwords.
 type logins struct {
 	source Source
 	checks chan struct{}
 	// unverified has an entry for each request that waits for the check of its login.
 	unverified chan struct{}
 	salt       [16]byte
-	// generation is part of each key, so that a check that began before the users changed is not remembered after that.
+	// generation is part of each key, so that a check that began before the users changed is not
+	// remembered after that.
 	generation atomic.Uint64
 
 	mu   sync.Mutex

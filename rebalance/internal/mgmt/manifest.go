@@ -10,7 +10,8 @@ import (
 	"strings"
 )
 
-// manifest lists the scopes and collections of a bucket, in the format that nodes and clients use. Numbers are hexadecimal text.
+// manifest lists the scopes and collections of a bucket, in the format that nodes and clients use.
+// Numbers are hexadecimal text.
 type manifest struct {
 	Scopes []scope `json:"scopes"`
 	UID    string  `json:"uid"`
@@ -35,12 +36,14 @@ const (
 	defaultName = "_default"
 	// firstFreeID is the smallest id of a scope or collection that is not reserved.
 	firstFreeID = 8
-	// maxCollections limits both the scopes and the collections of a bucket, because every vbucket stores all of them.
+	// maxCollections limits both the scopes and the collections of a bucket, because every vbucket
+	// stores all of them.
 	maxCollections = 1200
 	maxNameLen     = 251
 )
 
-// problem is an error that clients recognise by its text. field is the form's invalid field, or "_".
+// problem is an error that clients recognise by its text. field is the form's invalid
+// field, or "_".
 type problem struct {
 	status      int
 	field, text string
@@ -55,8 +58,8 @@ func parseManifest(text []byte) (m manifest, uid uint64, err error) {
 	return m, uid, err
 }
 
-// forClients converts a manifest for clients. For nodes, a maxTTL of 0 means that documents never expire. For clients that is -1, and 0
-// means the bucket's setting.
+// forClients converts a manifest for clients. For nodes, a maxTTL of 0 means that documents never
+// expire. For clients that is -1, and 0 means the bucket's setting.
 func forClients(text []byte) ([]byte, error) {
 	m, _, err := parseManifest(text)
 	if err != nil {
@@ -72,8 +75,9 @@ func forClients(text []byte) ([]byte, error) {
 	return json.Marshal(m)
 }
 
-// advance gives the manifest a new uid and returns the ID for a new scope or collection. IDs are never reused: they grow with the uid, and
-// start above all existing ones, which another manager may have chosen.
+// advance gives the manifest a new uid and returns the ID for a new scope or collection. IDs are
+// never reused: they grow with the uid, and start above all existing ones, which another manager
+// may have chosen.
 func (m *manifest) advance(uid uint64) (id string) {
 	highest := uint64(firstFreeID - 1)
 	note := func(id string) {
@@ -138,7 +142,9 @@ func (m *manifest) createScope(id, name string) error {
 		return &problem{http.StatusBadRequest, "_", fmt.Sprintf("Scope with name %q already exists", name)}
 	}
 	if len(m.Scopes) >= maxCollections {
-		return &problem{http.StatusBadRequest, "_", fmt.Sprintf("Maximum number of scopes (%d) for this bucket has been reached", maxCollections)}
+		return &problem{
+			http.StatusBadRequest, "_", fmt.Sprintf("Maximum number of scopes (%d) for this bucket has been reached", maxCollections),
+		}
 	}
 	m.Scopes = append(m.Scopes, scope{Collections: []collection{}, Name: name, UID: id})
 	return nil
@@ -175,7 +181,9 @@ func (m *manifest) createCollection(id, inside string, c collection) error {
 	case inside != defaultName && inside[0] == '_':
 		return &problem{http.StatusBadRequest, "_", fmt.Sprintf("Creating collections in the system's scope %q is not allowed", inside)}
 	case count >= maxCollections:
-		return &problem{http.StatusBadRequest, "_", fmt.Sprintf("Maximum number of collections (%d) for this bucket has been reached", maxCollections)}
+		return &problem{
+			http.StatusBadRequest, "_", fmt.Sprintf("Maximum number of collections (%d) for this bucket has been reached", maxCollections),
+		}
 	}
 	c.UID = id
 	s.Collections = append(s.Collections, c)
@@ -191,8 +199,8 @@ func (m *manifest) dropCollection(inside, name string) error {
 	return nil
 }
 
-// settings reads a collection's settings from a form: the maximum TTL of its documents in seconds. 0 means that they never expire, nil
-// means the bucket's setting.
+// settings reads a collection's settings from a form: the maximum TTL of its documents in seconds.
+// 0 means that they never expire, nil means the bucket's setting.
 func settings(form map[string][]string) (ttl *int64, err error) {
 	for name, values := range form {
 		switch value := values[0]; name {
@@ -236,8 +244,9 @@ func CollectionNames(text []byte) (map[uint32]string, error) {
 	return names, nil
 }
 
-// CopyCollection adds a collection with the name in as to the manifest to, and returns the result. It copies the maximum TTL from the collection called
-// name in the manifest from, if that exists. If the scope is missing, CopyCollection only adds the scope.
+// CopyCollection adds a collection with the name in as to the manifest to, and returns the result.
+// It copies the maximum TTL from the collection called name in the manifest from, if that exists.
+// If the scope is missing, CopyCollection only adds the scope.
 func CopyCollection(to, from []byte, name, as string) ([]byte, error) {
 	source, _, err := parseManifest(from)
 	if err != nil {
@@ -264,8 +273,8 @@ func CopyCollection(to, from []byte, name, as string) ([]byte, error) {
 	return json.Marshal(m)
 }
 
-// MaxTTLs returns the maximum TTLs of the collections that have one, in seconds, by id. With 0, not even
-// the limit of the bucket applies.
+// MaxTTLs returns the maximum TTLs of the collections that have one, in seconds, by id. With 0, not
+// even the limit of the bucket applies.
 func MaxTTLs(text []byte) (map[uint32]int64, error) {
 	m, _, err := parseManifest(text)
 	limits := map[uint32]int64{}
@@ -277,8 +286,8 @@ func MaxTTLs(text []byte) (map[uint32]int64, error) {
 	return limits, err
 }
 
-// WithMaxTTLs changes the maximum TTLs of collections by id; 0 removes one. With advance, the result is the manifest's next version. If nothing
-// changes, the result is the same text.
+// WithMaxTTLs changes the maximum TTLs of collections by id; 0 removes one. With advance, the
+// result is the manifest's next version. If nothing changes, the result is the same text.
 func WithMaxTTLs(text []byte, limits map[uint32]int64, advance bool) ([]byte, error) {
 	m, uid, err := parseManifest(text)
 	changed := false

@@ -11,8 +11,9 @@ import (
 	"strings"
 )
 
-// ManifestOfCopy rebuilds the manifest that one copy of a vbucket follows, from the node's statistics. A copy keeps its collections on disk,
-// whereas the node's manifest of the bucket may be older, newer, or lost in a restart.
+// ManifestOfCopy rebuilds the manifest that one copy of a vbucket follows, from the node's
+// statistics. A copy keeps its collections on disk, whereas the node's manifest of the bucket may
+// be older, newer, or lost in a restart.
 func ManifestOfCopy(vb uint16, stats func(group string, each func(key, value string)) error) (text []byte, uid uint64, err error) {
 	prefix := fmt.Sprintf("vb_%d:", vb)
 	scopes, collections, scopeOf := map[string]*scope{}, map[string]*collection{}, map[string]string{}

@@ -1,5 +1,5 @@
-// Package mgmt is the HTTP API for client libraries: it checks their login, sends the settings and the vbucket map of a bucket, and lets
-// them manage its scopes and collections.
+// Package mgmt is the HTTP API for client libraries: it checks their login, sends the settings and
+// the vbucket map of a bucket, and lets them manage its scopes and collections.
 package mgmt
 
 import (
@@ -23,12 +23,13 @@ import (
 )
 
 const (
-	// maxConns limits connections, because the manager needs file descriptors for the nodes. maxRequests limits concurrent short requests,
-	// maxStreams streams.
+	// maxConns limits connections, because the manager needs file descriptors for the nodes.
+	// maxRequests limits concurrent short requests, maxStreams streams.
 	maxConns    = 1024
 	maxRequests = 64
 	maxStreams  = 512
-	// answerLimit is the timeout for preparing an answer, writeLimit that for sending it, or each map of a stream.
+	// answerLimit is the timeout for preparing an answer, writeLimit that for sending it, or each
+	// map of a stream.
 	answerLimit = 10 * time.Second
 	writeLimit  = 30 * time.Second
 	// streamLimit is how long a stream lasts. Clients then reconnect, and have to log in again.
@@ -59,7 +60,8 @@ type Server struct {
 // AnyHost can be passed instead of this machine's name, to accept requests addressed to any name.
 const AnyHost = "*"
 
-// Start serves clients on a listener until Close, with TLS unless encrypt is nil. host is this machine's name for clients.
+// Start serves clients on a listener until Close, with TLS unless encrypt is nil. host is this
+// machine's name for clients.
 func Start(listener net.Listener, encrypt *tls.Config, host string, source Source, log *slog.Logger) *Server {
 	s := &Server{
 		source: source, log: log, host: host, feeds: map[string]*feed{},
@@ -145,8 +147,9 @@ func (s *Server) handler() http.Handler {
 	})
 }
 
-// isLocalHost reports whether a request is addressed to this machine. It prevents DNS rebinding: a web page can point its own domain name at
-// this machine, but the browser then sends that name as the host.
+// isLocalHost reports whether a request is addressed to this machine. It prevents DNS rebinding: a
+// web page can point its own domain name at this machine, but the browser then sends that name as
+// the host.
 func (s *Server) isLocalHost(host string) bool {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name
@@ -205,7 +208,8 @@ func acquireSlot(w http.ResponseWriter, room chan struct{}) (leave func(), enter
 	}
 }
 
-// withAdmission returns a handler that checks the login, and applies the limits on requests and time.
+// withAdmission returns a handler that checks the login, and applies the limits on
+// requests and time.
 func (s *Server) withAdmission(answer func(ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		leave, entered := acquireSlot(w, s.requests)
@@ -243,21 +247,24 @@ func (s *Server) answer(ctx context.Context, w http.ResponseWriter, bucket strin
 	}
 }
 
-// feed has the configuration of one bucket for all streams that follow it, so that each change is read only once.
+// feed has the configuration of one bucket for all streams that follow it, so that each change is
+// read only once.
 type feed struct {
 	followers int
 	end       context.CancelFunc
-	// text is the newest configuration; nil before the first. fresh is closed when there is a newer one, or when the
-	// feed ends.
+	// text is the newest configuration; nil before the first. fresh is closed when there is a newer
+	// one, or when the feed ends.
 	text  []byte
 	fresh chan struct{}
 	ended bool
 }
 
-// feedInterval is the minimum time between two maps: moves cause many, and only the last one matters.
+// feedInterval is the minimum time between two maps: moves cause many, and only the
+// last one matters.
 const feedInterval = 250 * time.Millisecond
 
-// stream sends the configuration of a bucket now and after each change, each followed by four line feeds.
+// stream sends the configuration of a bucket now and after each change, each followed
+// by four line feeds.
 func (s *Server) stream(w http.ResponseWriter, r *http.Request) {
 	leave, entered := acquireSlot(w, s.streams)
 	if !entered {

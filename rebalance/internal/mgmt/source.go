@@ -9,8 +9,8 @@ import (
 
 // Source provides the answers. Its methods must be safe for concurrent use.
 type Source interface {
-	// ClientMap returns the configuration for clients of a bucket or, for an empty name, the list of nodes. If there is none, the error
-	// wraps store.ErrNotFound.
+	// ClientMap returns the configuration for clients of a bucket or, for an empty name, the list
+	// of nodes. If there is none, the error wraps store.ErrNotFound.
 	ClientMap(ctx context.Context, bucket string) ([]byte, error)
 	// Watch delivers a change whenever the bucket may have changed, until ctx ends.
 	Watch(ctx context.Context, bucket string) (<-chan store.Change, error)
@@ -18,15 +18,16 @@ type Source interface {
 	Buckets(ctx context.Context) ([]string, error)
 	// Engines returns the nodes of a bucket or, for an empty name, all nodes.
 	Engines(ctx context.Context, bucket string) ([]Engine, error)
-	// Login checks that the user may read the bucket or, for an empty name, that the user exists. It fails with [ErrUnknownUser],
-	// [ErrNoAccess], or another error if no node could check.
+	// Login checks that the user may read the bucket or, for an empty name, that the user exists.
+	// It fails with [ErrUnknownUser], [ErrNoAccess], or another error if no node could check.
 	Login(ctx context.Context, user, password, bucket string) error
 }
 
 // Engine is a node and what it reports.
 type Engine struct {
 	Addr string
-	// Stats are the statistics of the engine and the bucket, nil if the node doesn't answer. Without a bucket they have at least the version.
+	// Stats are the statistics of the engine and the bucket, nil if the node doesn't answer.
+	// Without a bucket they have at least the version.
 	Stats map[string]string
 }
 
@@ -37,5 +38,6 @@ var (
 	ErrNoAccess = errors.New("no such bucket")
 )
 
-// noBucket is the answer for [ErrNoAccess]. The Go SDK recognises a missing bucket by the first words.
+// noBucket is the answer for [ErrNoAccess]. The Go SDK recognises a missing bucket by
+// the first words.
 const noBucket = "resource not found: no such bucket"

@@ -11,10 +11,12 @@ import (
 
 // Connectors request the engines' version before they open a stream, and fail if they don't get it.
 
-// errSilent means that no engine has answered. Clients must ask again, because a guess could be wrong.
+// errSilent means that no engine has answered. Clients must ask again, because a guess
+// could be wrong.
 var errSilent = errors.New("no node answers")
 
-// version returns the version of the oldest engine, since clients use the same features on all nodes.
+// version returns the version of the oldest engine, since clients use the same features
+// on all nodes.
 func (s *Server) version(ctx context.Context, _ string) ([]byte, error) {
 	engines, err := s.source.Engines(ctx, "")
 	if err != nil {

@@ -36,7 +36,8 @@ type (
 	}
 	// Downloading reports that a target of the "files" step has received more bytes.
 	Downloading struct{}
-	// Copied reports the end of the "files" step for a node: the size of the files that it has loaded, or why it will use DCP.
+	// Copied reports the end of the "files" step for a node: the size of the files that it has
+	// loaded, or why it will use DCP.
 	Copied struct {
 		Node    string
 		Bytes   uint64
@@ -49,7 +50,8 @@ type (
 		Timer Timer
 		After time.Duration
 	}
-	// Finished is the last effect. Failure is nil if the vbucket has moved; copies that could not be deleted don't count as a failure.
+	// Finished is the last effect. Failure is nil if the vbucket has moved; copies that could not
+	// be deleted don't count as a failure.
 	Finished struct {
 		Failure   *Failure
 		Leftovers []Failure
@@ -119,7 +121,8 @@ type Failure struct {
 	Why  Reason
 	// Node is the node with the copy concerned, or empty for the store.
 	Node string
-	// Detail is what the step waited for, how a copy differs, or what a producer said about a backfill.
+	// Detail is what the step waited for, how a copy differs, or what a producer said about a
+	// backfill.
 	Detail string
 	// After is how long there was no progress.
 	After time.Duration

@@ -14,11 +14,12 @@ import (
 //  2. Each target downloads a fresh one, loads it as a replica, and releases it.
 //  3. The source releases the snapshot when all targets are done, because they share it.
 //
-// Nothing in this step fails the move. The later steps are the same for all copies: they create those that are missing, and stream whatever
-// the copies lack. The janitor releases any snapshots that are left.
+// Nothing in this step fails the move. The later steps are the same for all copies: they create
+// those that are missing, and stream whatever the copies lack. The janitor releases any snapshots
+// that are left.
 
-// MaxFileBytes is the size of the largest file that is copied. The source can't persist a vbucket while it hashes its file, and a download of
-// more than 2 GiB never ends.
+// MaxFileBytes is the size of the largest file that is copied. The source can't persist a vbucket
+// while it hashes its file, and a download of more than 2 GiB never ends.
 const MaxFileBytes = 512 << 20
 
 // download is the progress of one target.
@@ -89,7 +90,8 @@ func (m *Machine) targetAnswered(r request, value any, err error) []Effect {
 		d.bytes = answer.Bytes
 		return []Effect{m.watchdog(), m.ask(r.node, workercmd.LoadFiles{Token: m.token, VB: m.plan.VB})}
 	}
-	return done(fmt.Sprintf("%s: the download has failed: %s", r.node, cmp.Or(answer.Reason, fmt.Sprintf("its status is %q", answer.Status))))
+	return done(fmt.Sprintf("%s: the download has failed: %s",
+		r.node, cmp.Or(answer.Reason, fmt.Sprintf("its status is %q", answer.Status))))
 }
 
 func (m *Machine) release(node string) Effect {

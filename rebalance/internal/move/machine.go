@@ -1,5 +1,5 @@
-// Package move decides by which steps a vbucket moves without losing a write, and which moves run together. It does no I/O:
-// events go in, and effects come out.
+// Package move decides by which steps a vbucket moves without losing a write, and which moves run
+// together. It does no I/O: events go in, and effects come out.
 package move
 
 import (
@@ -15,14 +15,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// stepsOf lists the steps of a move. If the active doesn't move, it gets its topology after the commit. A new active gets it before: as soon as clients
-// find it in the map, its durable writes must wait for the right nodes.
+// stepsOf lists the steps of a move. If the active doesn't move, it gets its topology after the
+// commit. A new active gets it before: as soon as clients find it in the map, its durable writes
+// must wait for the right nodes.
 func stepsOf(p Plan, v Verify) []cluster.Step {
 	if p.Creates() {
 		return []cluster.Step{cluster.StepActivate, cluster.StepCommit, cluster.StepState, cluster.StepOpen}
 	}
 	steps := []cluster.Step{cluster.StepFiles, cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist}
-	// An old chain without a majority, as after a failover, acknowledges no durable write. So the new copies have persisted all of them by now.
+	// An old chain without a majority, as after a failover, acknowledges no durable write. So the
+	// new copies have persisted all of them by now.
 	if p.hasOldMajority() || p.MovesActive() {
 		steps = append(steps, cluster.StepTopology, cluster.StepBarrier)
 	}
@@ -30,7 +32,8 @@ func stepsOf(p Plan, v Verify) []cluster.Step {
 		steps = append(steps, cluster.StepVerify)
 	}
 	if p.MovesActive() {
-		return append(steps, cluster.StepTakeover, cluster.StepActivate, cluster.StepCommit, cluster.StepClose, cluster.StepState, cluster.StepOpen, cluster.StepDelete)
+		return append(steps, cluster.StepTakeover, cluster.StepActivate, cluster.StepCommit,
+			cluster.StepClose, cluster.StepState, cluster.StepOpen, cluster.StepDelete)
 	}
 	return append(steps, cluster.StepCommit, cluster.StepActivate, cluster.StepClose, cluster.StepOpen, cluster.StepDelete)
 }
@@ -98,7 +101,8 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 			return each(vbmap.Chain{p.From}, replica)
 		}
 	case cluster.StepOpen:
-		// No owner: from now on the replication manager reopens these streams if they are lost. Open streams stay as they are.
+		// No owner: from now on the replication manager reopens these streams if they are lost.
+		// Open streams stay as they are.
 		return each(p.Follow, workercmd.SetStream{Token: workercmd.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
 	case cluster.StepDelete:
 		return each(p.Drop, workercmd.DeleteCopy{Token: m.token, VB: vb})
@@ -116,8 +120,8 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 	return all
 }
 
-// ahead has, for each step, the later steps that a node can begin as soon as it has done its own part, without waiting for the
-// other nodes.
+// ahead has, for each step, the later steps that a node can begin as soon as it has done its own
+// part, without waiting for the other nodes.
 var ahead = map[cluster.Step][]cluster.Step{
 	cluster.StepReplica:  {cluster.StepStream},
 	cluster.StepBackfill: {cluster.StepPersist},
@@ -139,7 +143,8 @@ func (m *Machine) next(node string) workercmd.Command {
 	return nil
 }
 
-// Machine moves one vbucket. It undoes nothing when it fails: the janitor repairs what it leaves behind.
+// Machine moves one vbucket. It undoes nothing when it fails: the janitor repairs what
+// it leaves behind.
 type Machine struct {
 	plan   Plan
 	token  workercmd.Token
@@ -156,14 +161,16 @@ type Machine struct {
 	downloads map[string]*download
 	// lost has the streams that ended before the answer to their setup arrived, by consumer.
 	lost map[string]error
-	// reopen are the consumers whose stream ended before the step that opens it: they may have opened it early.
+	// reopen are the consumers whose stream ended before the step that opens it: they may have
+	// opened it early.
 	reopen map[string]bool
 	// leftovers are copies that could not be deleted.
 	leftovers []Failure
 
 	// stopping means that the move was asked to stop during its switch.
 	stopping bool
-	// aborted means that the steps now undo the move. abortedAt is the step at which it was aborted.
+	// aborted means that the steps now undo the move. abortedAt is the step at which it
+	// was aborted.
 	aborted   bool
 	abortedAt cluster.Step
 }
@@ -253,7 +260,8 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 	case m.step() == cluster.StepDelete:
 		m.leave(Failure{Why: Refused, Node: r.node, Err: err})
 	case errors.Is(err, context.DeadlineExceeded):
-		// The query may be behind a command that waits for a slow disk. The health checks notice a dead node, and the watchdog a hang.
+		// The query may be behind a command that waits for a slow disk. The health checks notice a
+		// dead node, and the watchdog a hang.
 		if query, ok := r.command.(workercmd.ReadBackfill); ok {
 			return []Effect{m.timer(Poll, query.Consumer, lastPoll)}
 		}
@@ -304,7 +312,8 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 	case workercmd.AwaitPersisted:
 		var answer workercmd.Persisted
 		if answer, understood = value.(workercmd.Persisted); understood && answer.Again {
-			// This is not progress: otherwise the step would wait forever for a copy that receives nothing. Probes show whether its disk makes progress.
+			// This is not progress: otherwise the step would wait forever for a copy that receives
+			// nothing. Probes show whether its disk makes progress.
 			more, progressed = append(more, m.ask(r.node, c)), false
 		}
 	case workercmd.ReadDigest:
@@ -319,7 +328,8 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 	return more, progressed, failure
 }
 
-// handleDigest handles the digest of a copy. Each round begins with the active, and the last answer ends it.
+// handleDigest handles the digest of a copy. Each round begins with the active, and the
+// last answer ends it.
 func (m *Machine) handleDigest(node string, d workercmd.Digest) (more []Effect, failure *Failure) {
 	if node == m.plan.From {
 		m.comparison.begin(d)
@@ -337,8 +347,8 @@ func (m *Machine) handleDigest(node string, d workercmd.Digest) (more []Effect, 
 	return more, nil
 }
 
-// suspended is how late a watchdog may fire. If it is later, this process was suspended, and answers from the nodes may still be
-// in its mailbox.
+// suspended is how late a watchdog may fire. If it is later, this process was suspended, and
+// answers from the nodes may still be in its mailbox.
 const suspended = 5 * time.Second
 
 // Fired handles a timer that has run out. late is how late it fired.
@@ -371,8 +381,8 @@ func (m *Machine) probe() []Effect {
 	return effects
 }
 
-// handleStall fails the move because a step makes no progress. The move continues if DCP can replace files, or if only copies
-// are left to delete; it reports those as leftovers.
+// handleStall fails the move because a step makes no progress. The move continues if DCP can
+// replace files, or if only copies are left to delete; it reports those as leftovers.
 func (m *Machine) handleStall() []Effect {
 	after := m.limits.of(m.step())
 	if m.step() == cluster.StepFiles {
@@ -397,8 +407,8 @@ func (m *Machine) leave(f Failure) {
 	m.leftovers = append(m.leftovers, f)
 }
 
-// StreamEnded handles the unexpected end of a stream of this vbucket. It is fatal while copies are being built. From the takeover
-// on, it is ignored, because the commands themselves fail.
+// StreamEnded handles the unexpected end of a stream of this vbucket. It is fatal while copies are
+// being built. From the takeover on, it is ignored, because the commands themselves fail.
 func (m *Machine) StreamEnded(producer, consumer string, cause error) []Effect {
 	if m.over || producer != m.plan.From || !m.plan.Build.Contains(consumer) {
 		return nil
@@ -419,8 +429,8 @@ func (m *Machine) StreamEnded(producer, consumer string, cause error) []Effect {
 	return m.fail(Failure{Why: StreamLost, Node: consumer, Err: cause})
 }
 
-// Stop ends the move. If its switch has begun, the move completes instead, which does not take long, unless a producer
-// refuses a stream.
+// Stop ends the move. If its switch has begun, the move completes instead, which does not take
+// long, unless a producer refuses a stream.
 func (m *Machine) Stop() []Effect {
 	if m.over || m.isSwitching() && !m.waits.isPostponed() {
 		m.stopping = true
@@ -429,9 +439,9 @@ func (m *Machine) Stop() []Effect {
 	return m.fail(Failure{Why: Stopped})
 }
 
-// Abort reverts the move, or returns false if it is too late. The other moves continue, and no janitor runs in between, so the move
-// itself restores everything that clients and replications would notice. An aborted move ends with a [Failure]. Abort may be
-// called again.
+// Abort reverts the move, or returns false if it is too late. The other moves continue, and no
+// janitor runs in between, so the move itself restores everything that clients and replications
+// would notice. An aborted move ends with a [Failure]. Abort may be called again.
 func (m *Machine) Abort() ([]Effect, bool) {
 	if m.aborted {
 		return nil, true
@@ -474,6 +484,6 @@ func (m *Machine) timer(kind TimerKind, node string, after time.Duration) Effect
 // WaitsFor says which nodes the step waits for, and for what.
 func (m *Machine) WaitsFor() string { return m.waits.String() }
 
-// Missing returns how many documents the new copies still need, as last reported by their producer. Copies without a usable
-// report are left out.
+// Missing returns how many documents the new copies still need, as last reported by their producer.
+// Copies without a usable report are left out.
 func (m *Machine) Missing() map[string]uint64 { return m.waits.missing() }

@@ -283,8 +283,8 @@ func TestStalledPersistenceIsNotProgress(t *testing.T) {
 	}
 }
 
-// After an abort, streams to replicas that stay have no owner: the replication manager looks after them again. Those that are
-// closed still belong to the rebalance, so that nobody opens them.
+// After an abort, streams to replicas that stay have no owner: the replication manager looks after
+// them again. Those that are closed still belong to the rebalance, so that nobody opens them.
 func TestAnAbortedMoveHandsItsStreamsBack(t *testing.T) {
 	m := newMachine(t, vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n3", "n1"})
 	runUntil(m, m.Begin(), cluster.StepPersist)
@@ -304,7 +304,9 @@ func TestAnAbortedMoveHandsItsStreamsBack(t *testing.T) {
 
 // A command that is pipelined to a node is the next one that the node is asked for.
 func TestAPipelinedCommandIsTheNextOneRequested(t *testing.T) {
-	for _, chains := range [][2]vbmap.Chain{{{"n0", "n1"}, {"n3", "n1"}}, {{"n0", "n1"}, {"n1", "n0"}}, {{"n0", "n1"}, {"n0", "n2"}}, {{"n0", "n1"}, {"n2", "n0"}}} {
+	for _, chains := range [][2]vbmap.Chain{
+		{{"n0", "n1"}, {"n3", "n1"}}, {{"n0", "n1"}, {"n1", "n0"}}, {{"n0", "n1"}, {"n0", "n2"}}, {{"n0", "n1"}, {"n2", "n0"}},
+	} {
 		m, reported := newMachine(t, chains[0], chains[1]), map[string]workercmd.Command{}
 		ahead := 0
 		for effects := m.Begin(); len(effects) > 0; {
@@ -327,7 +329,8 @@ func TestAPipelinedCommandIsTheNextOneRequested(t *testing.T) {
 	}
 }
 
-// A node may open its stream while others still become replicas. One that has ended by then is opened again.
+// A node may open its stream while others still become replicas. One that has ended by then is
+// opened again.
 func TestAPipelinedStreamThatEndedIsRequestedAgain(t *testing.T) {
 	m := newMachine(t, vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n3", "n2"})
 	effects := m.Begin()

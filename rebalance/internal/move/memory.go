@@ -9,10 +9,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// While a bucket uses more than 96 % of its quota, an engine refuses new streams to all users but @ns_server: with "temporary failure" up to the
-// quota, and with "no memory" above it. That usually passes, so a move repeats the request until the step's watchdog fires.
+// While a bucket uses more than 96 % of its quota, an engine refuses new streams to all users but
+// @ns_server: with "temporary failure" up to the quota, and with "no memory" above it. That usually
+// passes, so a move repeats the request until the step's watchdog fires.
 
-// refusal is a producer's last refusal of a stream. The request stays open under its ID until it is repeated.
+// refusal is a producer's last refusal of a stream. The request stays open under its ID until it is
+// repeated.
 type refusal struct {
 	id       int
 	producer string
@@ -26,8 +28,9 @@ const (
 	lastRepeat  = 2 * time.Second
 )
 
-// shortOfMemory returns the producer that has refused a command's stream for now, or "" for any other result. The consumer passes the refusal on
-// in its answer to ADD_STREAM. A takeover that fails at any later message has begun, and must not be repeated.
+// shortOfMemory returns the producer that has refused a command's stream for now, or "" for any
+// other result. The consumer passes the refusal on in its answer to ADD_STREAM. A takeover that
+// fails at any later message has begun, and must not be repeated.
 func shortOfMemory(command workercmd.Command, err error) string {
 	var refused *dcp.StreamStatusError
 	if !errors.As(err, &refused) || refused.Op != mcbp.OpDCPAddStream ||
@@ -45,7 +48,8 @@ func shortOfMemory(command workercmd.Command, err error) string {
 	return ""
 }
 
-// postpone schedules the next attempt of a refused request. That is not progress, so the watchdog keeps running.
+// postpone schedules the next attempt of a refused request. That is not progress, so the watchdog
+// keeps running.
 func (m *Machine) postpone(id int, consumer, producer string, err error) []Effect {
 	if m.stopping {
 		return m.fail(Failure{Why: Stopped})

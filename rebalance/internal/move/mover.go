@@ -9,15 +9,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/schedule"
 )
 
-// Mover decides which moves of a bucket run together. The first failure ends them all, and is reported as the cause. Mover does
-// not wait for the moves in progress to end, because the next epoch does.
+// Mover decides which moves of a bucket run together. The first failure ends them all, and is
+// reported as the cause. Mover does not wait for the moves in progress to end, because the next
+// epoch does.
 type Mover struct {
 	schedule *schedule.Schedule
 	limits   schedule.Limits
 	plans    map[uint16]Plan
 	inFlight map[uint16]Plan
-	// mostAfterBackfill limits the moves that are in flight without a running backfill. If the store stops answering, all of them reach the point where
-	// only the new active serves the vbucket, while clients still have the old map.
+	// mostAfterBackfill limits the moves that are in flight without a running backfill. If the
+	// store stops answering, all of them reach the point where only the new active serves the
+	// vbucket, while clients still have the old map.
 	mostAfterBackfill int
 
 	paused bool
@@ -30,8 +32,8 @@ type Mover struct {
 	// aborting has the callers that wait for the end of a move, by vbucket.
 	aborting map[uint16][]int
 
-	// bytes delays backfills while there is too much traffic. backfills are the moves with a running backfill. checking means
-	// that a [CheckLater] is pending.
+	// bytes delays backfills while there is too much traffic. backfills are the moves with a
+	// running backfill. checking means that a [CheckLater] is pending.
 	bytes     byteLimit
 	backfills map[uint16]bool
 	checking  bool
@@ -67,7 +69,8 @@ func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 type MoverEffect interface{ isMoverEffect() }
 
 type (
-	// Start starts a move. Its result is reported to [Mover.Done], [Mover.Aborted] or [Mover.Failed].
+	// Start starts a move. Its result is reported to [Mover.Done], [Mover.Aborted] or
+	// [Mover.Failed].
 	Start struct{ Plan Plan }
 	// StartSet starts moves as a [Set]. Each reports its result like a single move.
 	StartSet struct{ Plans []Plan }
@@ -202,8 +205,8 @@ func (m *Mover) choose() (starts []schedule.Move) {
 	}
 }
 
-// chooseSmall returns the moves that start beyond the default limit on backfills, because the vbuckets are nearly empty. A limit that the user
-// has set always holds.
+// chooseSmall returns the moves that start beyond the default limit on backfills, because the
+// vbuckets are nearly empty. A limit that the user has set always holds.
 func (m *Mover) chooseSmall() []schedule.Move {
 	room := m.mostSmall - len(m.backfills)
 	if !m.sizes.small || m.limits.BackfillsPerNode > 0 || room <= 0 {
@@ -286,7 +289,8 @@ func (m *Mover) unschedule(vb uint16) {
 	}
 }
 
-// Failed handles the failure of a move. If the moves are already being stopped, the first reason stays the cause.
+// Failed handles the failure of a move. If the moves are already being stopped, the first reason
+// stays the cause.
 func (m *Mover) Failed(vb uint16, err error) []MoverEffect {
 	if !m.remove(vb) {
 		return nil
@@ -313,7 +317,8 @@ func (m *Mover) Fail(err error) []MoverEffect {
 	return m.end(nil, err)
 }
 
-// Stop stops all moves, except those whose switch has begun: these complete first. The cause comes back in [Over].
+// Stop stops all moves, except those whose switch has begun: these complete first. The cause comes
+// back in [Over].
 func (m *Mover) Stop(cause error) []MoverEffect {
 	if m.over || m.stopping != nil {
 		return nil
@@ -335,7 +340,8 @@ func (m *Mover) Pause(paused bool) []MoverEffect {
 	return m.next()
 }
 
-// Abort removes a move from the plan, or asks it to abort if it is in progress: only the move knows whether its switch has begun.
+// Abort removes a move from the plan, or asks it to abort if it is in progress: only the move knows
+// whether its switch has begun.
 func (m *Mover) Abort(caller int, vb uint16) []MoverEffect {
 	_, planned := m.plans[vb]
 	_, inFlight := m.inFlight[vb]
@@ -375,8 +381,9 @@ func (m *Mover) InFlight(vb uint16) (p Plan, ok bool) {
 // AbortedMoves returns the vbuckets whose moves were aborted, in the order in which that happened.
 func (m *Mover) AbortedMoves() []uint16 { return slices.Clone(m.aborted) }
 
-// Blame returns the move that a replication crash is attributed to: one of the named vbuckets, or any that depends on the
-// replication if none is named. The crash ends the moves even if there is no such move.
+// Blame returns the move that a replication crash is attributed to: one of the named vbuckets, or
+// any that depends on the replication if none is named. The crash ends the moves even if there is
+// no such move.
 func (m *Mover) Blame(producer, consumer string, named []uint16) (p Plan, ok bool) {
 	if len(named) == 0 {
 		named = slices.Sorted(maps.Keys(m.inFlight))
@@ -389,14 +396,16 @@ func (m *Mover) Blame(producer, consumer string, named []uint16) (p Plan, ok boo
 	return Plan{}, false
 }
 
-// Throttle replaces the limits for moves that have not started; [Mover.Next] applies them. 0 bytes per second means no limit.
+// Throttle replaces the limits for moves that have not started; [Mover.Next] applies them. 0 bytes
+// per second means no limit.
 func (m *Mover) Throttle(limits schedule.Limits, bytesPerSecond int64, now time.Time) {
 	m.limits = limits
 	m.schedule.SetLimits(limits)
 	m.bytes.set(bytesPerSecond, now)
 }
 
-// Carried records the replication traffic of the moves so far, in bytes. Call it before any other method.
+// Carried records the replication traffic of the moves so far, in bytes. Call it before
+// any other method.
 func (m *Mover) Carried(bytes uint64, now time.Time) {
 	if m.now = now; m.began.IsZero() {
 		m.began = now
@@ -413,8 +422,8 @@ func (m *Mover) Check() []MoverEffect {
 	return m.next()
 }
 
-// Traffic returns the vbuckets whose streams carry data for moves, by the node that receives it. It includes moves that have not started,
-// whose streams don't exist yet.
+// Traffic returns the vbuckets whose streams carry data for moves, by the node that receives it. It
+// includes moves that have not started, whose streams don't exist yet.
 func (m *Mover) Traffic() map[string][]uint16 {
 	traffic := map[string][]uint16{}
 	for vb, plan := range m.plans {

@@ -13,7 +13,8 @@ import (
 	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
-// Every request to abort a move gets exactly one correct answer, and the mover only ends when every move is either done or aborted.
+// Every request to abort a move gets exactly one correct answer, and the mover only ends when every
+// move is either done or aborted.
 func TestEveryMoveIsDoneOrAborted(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newMoverModel(t)

@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Every kind of move counts, on every node that it loads, and only once; in the end nothing is counted any more.
+// Every kind of move counts, on every node that it loads, and only once; in the end nothing is
+// counted any more.
 func TestHistory_16_EveryMoveCountsOnceAgainstTheLimits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := []string{"a", "b", "c", "d", "e"}

@@ -17,7 +17,8 @@ var (
 	errCrashed = errors.New("crashed")
 )
 
-// moverModel drives a mover's machine through all possible events of moves, and checks its invariants.
+// moverModel drives a mover's machine through all possible events of moves, and checks its
+// invariants.
 type moverModel struct {
 	t        *rapid.T
 	m        *Mover

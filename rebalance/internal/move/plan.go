@@ -12,7 +12,8 @@ type Plan struct {
 	Old, New vbmap.Chain
 	// From is the old active, empty if no node has a copy; To is the new active.
 	From, To string
-	// Build are the nodes that need all data before the switch: the new chain without the old active.
+	// Build are the nodes that need all data before the switch: the new chain without
+	// the old active.
 	Build vbmap.Chain
 	// Fed are the nodes whose stream from the old active ends with the switch.
 	Fed vbmap.Chain
@@ -20,7 +21,8 @@ type Plan struct {
 	Follow vbmap.Chain
 	// Drop are the nodes that lose their copy.
 	Drop vbmap.Chain
-	// Files are the new copies that start from the old active's file. If the bucket asks for files, NoFiles says why each of the others doesn't.
+	// Files are the new copies that start from the old active's file. If the bucket asks for files,
+	// NoFiles says why each of the others doesn't.
 	Files   []string
 	NoFiles map[string]string
 
@@ -29,8 +31,8 @@ type Plan struct {
 	small bool
 }
 
-// NewPlan returns false if there would be no active, or if there are copies but none is active: nothing may become active
-// while another node has the data.
+// NewPlan returns false if there would be no active, or if there are copies but none is active:
+// nothing may become active while another node has the data.
 func NewPlan(vb uint16, old, new vbmap.Chain) (p Plan, ok bool) {
 	p = Plan{VB: vb, Old: old, New: new, From: old.Active(), To: new.Active()}
 	if p.To == "" || (p.From == "" && len(old.Members()) > 0) {
@@ -60,7 +62,8 @@ func (p Plan) hasOldMajority() bool { return len(p.Old.Members()) > len(p.Old)/2
 // NewCopies are the nodes that have no copy yet.
 func (p Plan) NewCopies() []string { return exclude(p.Build, p.Old...) }
 
-// Destination is the node that the move is named after: the new active, or else the first new replica.
+// Destination is the node that the move is named after: the new active, or else the
+// first new replica.
 func (p Plan) Destination() string {
 	if p.MovesActive() {
 		return p.To
@@ -74,7 +77,8 @@ func (p Plan) Destination() string {
 	return p.To
 }
 
-// Uses reports whether the move depends on the replication between two nodes, before or after its switch.
+// Uses reports whether the move depends on the replication between two nodes, before or
+// after its switch.
 func (p Plan) Uses(producer, consumer string) bool {
 	if producer == p.From && (p.Build.Contains(consumer) || p.Fed.Contains(consumer)) {
 		return true

@@ -9,9 +9,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A copy may stand still for a long time although nothing is wrong. An engine runs at most 64 backfills for a connection and queues the rest,
-// and a disk persists one vbucket after another. After an add-back, hundreds of replicas may be ahead of a move. So their progress counts as the
-// move's, but only up to the seqnos that the producer had when the move began to wait: otherwise the writes of clients would hide a hang for ever.
+// A copy may stand still for a long time although nothing is wrong. An engine runs at most 64
+// backfills for a connection and queues the rest, and a disk persists one vbucket after another.
+// After an add-back, hundreds of replicas may be ahead of a move. So their progress counts as the
+// move's, but only up to the seqnos that the producer had when the move began to wait: otherwise
+// the writes of clients would hide a hang for ever.
 
 // queue is the data from the move's producer that one consumer had yet to persist.
 type queue struct {
@@ -39,7 +41,8 @@ func (q *queue) hasAdvanced(consumer map[uint16]workercmd.Copy) bool {
 	return q.watch.Advanced(done)
 }
 
-// WantsCopies returns the nodes whose copies would show whether the step is queued behind other vbuckets. They go to [Machine.CopiesRead].
+// WantsCopies returns the nodes whose copies would show whether the step is queued behind other
+// vbuckets. They go to [Machine.CopiesRead].
 func (m *Machine) WantsCopies() []string {
 	switch step := m.step(); {
 	case m.over, step != cluster.StepBackfill && step != cluster.StepPersist && step != cluster.StepBarrier:

@@ -26,8 +26,8 @@ import (
 //	Commit                       one Commit for all that are ready
 //
 // So the safety argument of a single move holds, given two rules. A read is only answered from a
-// Query that was sent after it. And all readings and states of a node concern one incarnation, which
-// admits clients.
+// Query that was sent after it. And all readings and states of a node concern one incarnation,
+// which admits clients.
 //
 // ApplyStates closes the streams that it doesn't list, so nothing else may move in the bucket
 // while a set runs.
@@ -295,7 +295,8 @@ func (s *Set) Answered(id int, value any, err error) []Effect {
 			}
 		}
 		b.calls = slices.DeleteFunc(b.calls, func(c call) bool { return partial.ByVB[c.move.plan.VB] != nil })
-		// The other streams are open. ApplyStates, however, may have failed before it set any state.
+		// The other streams are open. ApplyStates, however, may have failed before it
+		// set any state.
 		if _, isOpen := b.command.(workercmd.OpenStreams); isOpen {
 			err = nil
 		}
@@ -312,7 +313,8 @@ func (s *Set) handleReading(b batch, value any, err error) {
 	reading, ok := value.(workercmd.Copies)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		// The query may be behind a command that waits for a slow disk. The watchdogs notice a hang.
+		// The query may be behind a command that waits for a slow disk. The watchdogs
+		// notice a hang.
 		s.pollLater(b.node, b.calls)
 		return
 	case err != nil:
@@ -352,7 +354,8 @@ func (s *Set) settle(c call, name string, reading workercmd.Copies) bool {
 	case !isWait:
 		s.answer(c, workercmd.Seqnos{High: found.HighSeqno, Persisted: found.Persisted}, nil)
 	case reading.Streams[plan.VB] != plan.From:
-		// Usually an event with the cause ends the move first. An agent that has restarted sends none.
+		// Usually an event with the cause ends the move first. An agent that has
+		// restarted sends none.
 		if n.streamless[plan.VB] += n.interval; n.streamless[plan.VB] < s.limits.Missing {
 			return false
 		}

@@ -89,7 +89,9 @@ func answerSet(t *testing.T, d *datadriven.TestData, s *Set, id int) []Effect {
 		return s.Answered(id, nil, nil)
 	}
 	first := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 5, Complete: 5, Persisted: 5}
-	reading := workercmd.Copies{Admits: !d.HasArg("unadmitted"), Load: "L", Streams: map[uint16]string{9: "n2"}, Wanted: map[uint16]string{9: "n2"}}
+	reading := workercmd.Copies{
+		Admits: !d.HasArg("unadmitted"), Load: "L", Streams: map[uint16]string{9: "n2"}, Wanted: map[uint16]string{9: "n2"},
+	}
 	if s.sent[id].node == "n1" && id > 1 {
 		first.State, reading.Streams[0], reading.Streams[1] = mcbp.VBucketReplica, "n0", "n0"
 	}

@@ -1,20 +1,23 @@
 package move
 
-// The limit on backfills protects disks and networks from large vbuckets. A nearly empty vbucket costs them nothing: its move consists of round
-// trips, a commit and a published map, and concurrent moves share all of these.
+// The limit on backfills protects disks and networks from large vbuckets. A nearly empty vbucket
+// costs them nothing: its move consists of round trips, a commit and a published map, and
+// concurrent moves share all of these.
 const (
-	// smallVBucket is the mean traffic per backfill, in bytes, below which vbuckets count as nearly empty.
+	// smallVBucket is the mean traffic per backfill, in bytes, below which vbuckets
+	// count as nearly empty.
 	smallVBucket = 256 << 10
 	// smallBackfills is how many backfills of such vbuckets may run at a time.
 	smallBackfills = 32
-	// smallBesideTakeovers replaces smallBackfills if actives move. Clients wait for each takeover, and concurrent moves make it slower.
+	// smallBesideTakeovers replaces smallBackfills if actives move. Clients wait for each takeover,
+	// and concurrent moves make it slower.
 	smallBesideTakeovers = 8
 	// sampleSize is the number of backfills over which the mean is taken.
 	sampleSize = 32
 )
 
-// sizeSample estimates from the latest backfills whether a bucket's vbuckets are nearly empty. Keys are hashed, so all vbuckets have about the same size,
-// but they may grow during a rebalance.
+// sizeSample estimates from the latest backfills whether a bucket's vbuckets are nearly empty. Keys
+// are hashed, so all vbuckets have about the same size, but they may grow during a rebalance.
 type sizeSample struct {
 	small bool
 	// backfills counts the backfills that have ended since the traffic counter was at carried.

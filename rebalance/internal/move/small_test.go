@@ -16,7 +16,8 @@ func TestOnlyNearlyEmptyVBucketsExceedTheDefaultLimit(t *testing.T) {
 	for name, c := range map[string]struct {
 		limits schedule.Limits
 		to     vbmap.Chain
-		// sizes has the size of the vbuckets in each run of a hundred moves, and want the number of backfills after that run.
+		// sizes has the size of the vbuckets in each run of a hundred moves, and want the number of
+		// backfills after that run.
 		sizes []uint64
 		want  []int
 	}{

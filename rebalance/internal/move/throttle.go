@@ -4,12 +4,14 @@ import (
 	"time"
 )
 
-// byteLimit is a token bucket that may go into debt, because the size of a vbucket is not known beforehand and a move in progress
-// is not slowed down. It reserves the bytes that the running backfills are still expected to transfer. Backfills run one at a time until
-// the first has ended, because only then is there an estimate.
+// byteLimit is a token bucket that may go into debt, because the size of a vbucket is not known
+// beforehand and a move in progress is not slowed down. It reserves the bytes that the running
+// backfills are still expected to transfer. Backfills run one at a time until the first has ended,
+// because only then is there an estimate.
 type byteLimit struct {
 	rate int64 // in bytes per second, 0 if there is no limit
-	// credit is how much may be transferred now: at most one second's worth, and negative if too much was transferred.
+	// credit is how much may be transferred now: at most one second's worth, and negative if too
+	// much was transferred.
 	credit   float64
 	reserved float64
 	at       time.Time

@@ -18,8 +18,8 @@ const (
 	VerifyData
 )
 
-// comparison compares the new copies with the active. Writes continue meanwhile, so digests only count if both were taken at the
-// same seqno. If that never happens, it compares seqnos.
+// comparison compares the new copies with the active. Writes continue meanwhile, so digests only
+// count if both were taken at the same seqno. If that never happens, it compares seqnos.
 type comparison struct {
 	// data means that digests are wanted.
 	data   bool
@@ -45,8 +45,8 @@ func (c *comparison) begin(active workercmd.Digest) {
 	c.active, c.again = active, false
 }
 
-// differs returns how a copy differs from the active, or "" if no difference is found. If that can't be decided yet, it asks for
-// another round.
+// differs returns how a copy differs from the active, or "" if no difference is found. If that
+// can't be decided yet, it asks for another round.
 func (c *comparison) differs(replica workercmd.Digest) (how string) {
 	if c.active.UUID != replica.UUID {
 		return fmt.Sprintf("its history has UUID %x, not %x", replica.UUID, c.active.UUID)

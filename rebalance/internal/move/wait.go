@@ -18,10 +18,12 @@ type waits struct {
 	// open are the requests without an answer, by ID.
 	open      map[int]request
 	backfills []*backfill
-	// probes are the nodes that were asked about their progress, by ID; seqnos has their last answers.
+	// probes are the nodes that were asked about their progress, by ID; seqnos has
+	// their last answers.
 	probes map[int]string
 	seqnos map[string]stall.Watch[workercmd.Seqnos]
-	// produced are the producer's copies when the step began to stand still. queues are keyed by consumer.
+	// produced are the producer's copies when the step began to stand still. queues are keyed by
+	// consumer.
 	produced map[uint16]workercmd.Copy
 	queues   map[string]*queue
 	// refusals are keyed by consumer.
@@ -43,7 +45,8 @@ func (r request) String() string {
 
 func newWaits(s cluster.Step) waits {
 	return waits{
-		step: s, open: map[int]request{}, probes: map[int]string{}, seqnos: map[string]stall.Watch[workercmd.Seqnos]{}, refusals: map[string]refusal{},
+		step: s, open: map[int]request{}, probes: map[int]string{},
+		seqnos: map[string]stall.Watch[workercmd.Seqnos]{}, refusals: map[string]refusal{},
 	}
 }
 
@@ -168,8 +171,8 @@ func (b *backfill) hasCount() bool {
 	return b.last.Status == "backfilling" || b.last.Status == "in-memory"
 }
 
-// observe handles an answer, and reports whether it differs from the previous one. Items is also 0 while the producer has not counted yet, which must not
-// be mistaken for the end.
+// observe handles an answer, and reports whether it differs from the previous one. Items is also 0
+// while the producer has not counted yet, which must not be mistaken for the end.
 func (b *backfill) observe(answer workercmd.Backfill, l Limits) (progressed bool, failure *Failure) {
 	progressed = !b.asked || answer != b.last
 	b.asked, b.last = true, answer

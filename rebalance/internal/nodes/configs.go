@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Configs stores the settings of buckets, which are needed to create a bucket on a new or restarted node.
+// Configs stores the settings of buckets, which are needed to create a bucket on a new
+// or restarted node.
 type Configs struct {
 	store    store.Store
 	buckets  *store.Buckets
@@ -25,11 +26,13 @@ func configKey(bucket string) string { return "bucket-config/" + bucket }
 // StoredConfig is a bucket's settings as they are stored.
 type StoredConfig struct {
 	cluster.BucketConfig
-	// TakenOver means that the bucket was taken over from a node that served it without a manager, and still has that node's settings.
+	// TakenOver means that the bucket was taken over from a node that served it without a manager,
+	// and still has that node's settings.
 	TakenOver bool `json:",omitempty"`
 	// Compaction is nil if the bucket uses the cluster's settings.
 	Compaction *cluster.BucketCompaction `json:",omitempty"`
-	// Deleted is the UUID of the last bucket with this name if there is none now. The other fields are empty then.
+	// Deleted is the UUID of the last bucket with this name if there is none now. The other fields
+	// are empty then.
 	Deleted string `json:",omitempty"`
 }
 
@@ -52,7 +55,8 @@ func (c *Configs) Config(ctx context.Context, bucket string) (cluster.BucketConf
 	return stored.BucketConfig, err
 }
 
-// TakenOver reports whether the bucket was taken over from a standalone node, and still has that node's settings.
+// TakenOver reports whether the bucket was taken over from a standalone node, and still has that
+// node's settings.
 func (c *Configs) TakenOver(ctx context.Context, bucket string) (bool, error) {
 	stored, err := c.Stored(ctx, bucket)
 	return stored.TakenOver, catalog.IgnoreNotFound(err)
@@ -74,8 +78,9 @@ func (c *Configs) markDeleted(ctx context.Context, bucket, uuid string) error {
 	return catalog.IgnoreNotFound(c.Change(ctx, bucket, func(config *StoredConfig) { *config = StoredConfig{Deleted: uuid} }))
 }
 
-// NewDirectory returns the directory for the files of a new bucket. Engines leave some files of deleted buckets behind, such as the list
-// of collections, and a new bucket with the same name must not pick them up.
+// NewDirectory returns the directory for the files of a new bucket. Engines leave some files of
+// deleted buckets behind, such as the list of collections, and a new bucket with the same name must
+// not pick them up.
 func (c *Configs) NewDirectory(ctx context.Context, config cluster.BucketConfig) (string, error) {
 	last, err := c.Stored(ctx, config.Name)
 	if last.Deleted != "" {
@@ -99,7 +104,8 @@ func (c *Configs) TombstoneAge(ctx context.Context, bucket string) (time.Duratio
 	return settings.TombstoneAge(config), err
 }
 
-// Change edits the stored settings. If they were changed concurrently, edit is called again with the new ones.
+// Change edits the stored settings. If they were changed concurrently, edit is called again with
+// the new ones.
 func (c *Configs) Change(ctx context.Context, bucket string, edit func(*StoredConfig)) error {
 	for {
 		var config StoredConfig
@@ -119,7 +125,8 @@ func (c *Configs) Change(ctx context.Context, bucket string, edit func(*StoredCo
 	}
 }
 
-// requireFormat keeps older releases from opening the store if they would ignore one of the settings.
+// requireFormat keeps older releases from opening the store if they would ignore one of the
+// settings.
 func (c *Configs) requireFormat(ctx context.Context, before, config cluster.BucketConfig) error {
 	switch {
 	case settings.Unusual(before.BucketSettings) != "": // the store has the latest format already

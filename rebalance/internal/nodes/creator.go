@@ -21,8 +21,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A restarted engine has no buckets until they are created again. The vbuckets then have their states from disk, so some may be active
-// although another node has taken over. So creating a bucket does not admit clients. The janitor does that once it has checked the states.
+// A restarted engine has no buckets until they are created again. The vbuckets then have their
+// states from disk, so some may be active although another node has taken over. So creating a
+// bucket does not admit clients. The janitor does that once it has checked the states.
 
 // Creator creates buckets on nodes, with the settings in Configs.
 type Creator struct {
@@ -43,14 +44,15 @@ type Creator struct {
 	deleted func(bucket string)
 }
 
-// CreateOnAll creates a bucket on several nodes at once. It waits for nodes that are still loading the bucket, unless another node fails.
+// CreateOnAll creates a bucket on several nodes at once. It waits for nodes that are still loading
+// the bucket, unless another node fails.
 func (c *Creator) CreateOnAll(ctx context.Context, nodes []string, config cluster.BucketConfig) error {
 	_, err := c.TryOnAll(ctx, nodes, config)
 	return err
 }
 
-// UndoCreate cleans up after a failed creation: it deletes the bucket from the nodes in made, so that the next attempt does not find it. A
-// bucket that is in the store is kept.
+// UndoCreate cleans up after a failed creation: it deletes the bucket from the nodes in made, so
+// that the next attempt does not find it. A bucket that is in the store is kept.
 func (c *Creator) UndoCreate(ctx context.Context, made []string, bucket string) {
 	if _, err := c.buckets.Get(ctx, bucket); !errors.Is(err, store.ErrNotFound) {
 		return
@@ -61,7 +63,8 @@ func (c *Creator) UndoCreate(ctx context.Context, made []string, bucket string) 
 	c.logLeftover(bucket, err)
 }
 
-// logLeftover logs a failure to delete an empty bucket. The bucket does no harm, so the caller continues.
+// logLeftover logs a failure to delete an empty bucket. The bucket does no harm, so the caller
+// continues.
 func (c *Creator) logLeftover(bucket string, err error) {
 	if err != nil {
 		c.log.With("part", "nodes").Warn("empty_bucket_left", "bucket", bucket, "err", err)
@@ -74,7 +77,8 @@ func (c *Creator) deleteEmpty(ctx context.Context, bucket, node string) error {
 	})
 }
 
-// TryOnAll is like [Creator.CreateOnAll], but also returns the nodes that did not have the bucket before.
+// TryOnAll is like [Creator.CreateOnAll], but also returns the nodes that did not have
+// the bucket before.
 func (c *Creator) TryOnAll(ctx context.Context, nodes []string, config cluster.BucketConfig) (made []string, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -104,8 +108,9 @@ func stillLoading(e *cluster.NodeError) bool {
 	return errors.Is(e, mcbp.StatusTemporaryFailure) || errors.Is(e, context.Canceled)
 }
 
-// createOn creates a bucket on a node unless it exists, and returns when it has been loaded from disk. Documents that were flushed or
-// deleted with their bucket while the node was away are erased first.
+// createOn creates a bucket on a node unless it exists, and returns when it has been loaded from
+// disk. Documents that were flushed or deleted with their bucket while the node was away are erased
+// first.
 func (c *Creator) createOn(ctx context.Context, node string, config cluster.BucketConfig) (made bool, err error) {
 	err = c.withLock(ctx, config.Name, node, func(ctx context.Context) (err error) {
 		made, err = c.create(ctx, node, config)
@@ -114,7 +119,8 @@ func (c *Creator) createOn(ctx context.Context, node string, config cluster.Buck
 	return made, err
 }
 
-// withLock calls f once no other attempt to create, change or delete the bucket on the node is running. The wait and f may each take as long as a warm-up.
+// withLock calls f once no other attempt to create, change or delete the bucket on the node is
+// running. The wait and f may each take as long as a warm-up.
 func (c *Creator) withLock(ctx context.Context, bucket, node string, f func(ctx context.Context) error) error {
 	return c.warmups.Await(ctx, node, []string{bucket}, func(ctx context.Context) error {
 		done, err := c.bucketLocks.Take(ctx, bucket, node)
@@ -126,8 +132,8 @@ func (c *Creator) withLock(ctx context.Context, bucket, node string, f func(ctx 
 	})
 }
 
-// create reports whether the bucket is new on the node. After an error, the bucket may or may not exist. The caller must hold the bucket's lock for the
-// node.
+// create reports whether the bucket is new on the node. After an error, the bucket may or may not
+// exist. The caller must hold the bucket's lock for the node.
 func (c *Creator) create(ctx context.Context, node string, config cluster.BucketConfig) (made bool, err error) {
 	if err := c.checkOwner(ctx, node, config.Name); err != nil {
 		return false, err
@@ -144,14 +150,16 @@ func (c *Creator) create(ctx context.Context, node string, config cluster.Bucket
 	return false, c.checkPublisher(ctx, publish.Parse(created.Map, config.Name), node, config.Name)
 }
 
-// CreateAgain is [Creator.LoadAgain] for callers that retry later. It doesn't wait for the end of a long warm-up.
+// CreateAgain is [Creator.LoadAgain] for callers that retry later. It doesn't wait for the end of a
+// long warm-up.
 func (c *Creator) CreateAgain(ctx context.Context, bucket, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, c.limits.Ready)
 	defer cancel()
 	return c.LoadAgain(ctx, bucket, node)
 }
 
-// LoadAgain recreates a bucket on a node that has lost it, and returns when the copies have been loaded from the node's disk.
+// LoadAgain recreates a bucket on a node that has lost it, and returns when the copies have been
+// loaded from the node's disk.
 func (c *Creator) LoadAgain(ctx context.Context, bucket, node string) error {
 	return c.withLock(ctx, bucket, node, func(ctx context.Context) error {
 		config, err := c.Config(ctx, bucket) // read under the lock, because the bucket may have been deleted while we waited
@@ -163,12 +171,14 @@ func (c *Creator) LoadAgain(ctx context.Context, bucket, node string) error {
 	})
 }
 
-// oneWarmUpTaskPerShard comes before the other parameters for CREATE_BUCKET. By default, an 8.0 engine with fewer reader threads than
-// shards loads several shards in one task, and stops that task at the first shard without vbuckets. The documents of the skipped shards are
-// on disk, but clients are told that they don't exist.
+// oneWarmUpTaskPerShard comes before the other parameters for CREATE_BUCKET. By default, an 8.0
+// engine with fewer reader threads than shards loads several shards in one task, and stops that
+// task at the first shard without vbuckets. The documents of the skipped shards are on disk, but
+// clients are told that they don't exist.
 const oneWarmUpTaskPerShard = "warmup_backfill_task_shard_ratio=1.0;"
 
-// Open creates a bucket on a node with its collections and a complete warm-up, so that it is fit to serve clients.
+// Open creates a bucket on a node with its collections and a complete warm-up, so that it is fit to
+// serve clients.
 func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, config cluster.BucketConfig) (enginecmd.Created, error) {
 	collections, err := c.collections(ctx, config.Name)
 	if err != nil {
@@ -184,8 +194,8 @@ func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 	return created, err
 }
 
-// collections returns the parameter for CREATE_BUCKET that lists the bucket's collections. Engines from 8.0 on don't store the list on
-// disk, and older ones ignore ours.
+// collections returns the parameter for CREATE_BUCKET that lists the bucket's collections. Engines
+// from 8.0 on don't store the list on disk, and older ones ignore ours.
 func (c *Creator) collections(ctx context.Context, bucket string) (string, error) {
 	doc, err := c.buckets.Get(ctx, bucket)
 	if err != nil || len(doc.Collections) == 0 {
@@ -194,12 +204,14 @@ func (c *Creator) collections(ctx context.Context, bucket string) (string, error
 	return "collection_manifest=" + base64.RawURLEncoding.EncodeToString(doc.Collections) + ";", nil
 }
 
-// EngineConfig returns the parameters for CREATE_BUCKET. Clients are admitted later, once the vbuckets exist.
+// EngineConfig returns the parameters for CREATE_BUCKET. Clients are admitted later, once the
+// vbuckets exist.
 func EngineConfig(b cluster.BucketConfig) string {
 	directory := kv.EscapeConfig(b.Directory + "/" + b.Name)
-	// By default, engines refuse durable writes with three replicas, and that can't be changed later. Engines from 7.6 on also send ten
-	// NOOPs a second over every replication, which would be half of the manager's load on an idle cluster. Values that may contain a user's
-	// semicolon come last, because 8.0 engines end the value there.
+	// By default, engines refuse durable writes with three replicas, and that can't be changed
+	// later. Engines from 7.6 on also send ten NOOPs a second over every replication, which would
+	// be half of the manager's load on an idle cluster. Values that may contain a user's semicolon
+	// come last, because 8.0 engines end the value there.
 	return settings.EngineParameters(b) + purgeInterval(b) + "data_traffic_enabled=false;failpartialwarmup=false;" +
 		"sync_writes_max_allowed_replicas=3;dcp_noop_tx_interval=1;ht_locks=47;max_num_workers=3;" +
 		fmt.Sprintf("couch_bucket=%s;dbname=%s;alog_path=%s/access.log", kv.EscapeConfig(b.Name), directory, directory)
@@ -215,8 +227,8 @@ func purgeInterval(b cluster.BucketConfig) string {
 	return fmt.Sprintf("ephemeral_metadata_purge_interval=%d;", min(max(b.QuotaBytes/quotaPerSecond, 2), 60))
 }
 
-// SetQuota sets the bucket's memory quota on a node. It reads the quota while it holds the bucket's lock for the node, so that an older quota never
-// overwrites a newer one.
+// SetQuota sets the bucket's memory quota on a node. It reads the quota while it holds the bucket's
+// lock for the node, so that an older quota never overwrites a newer one.
 func (c *Creator) SetQuota(ctx context.Context, bucket, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, c.limits.Query)
 	defer cancel()
@@ -267,8 +279,9 @@ func (c *Creator) checkOwner(ctx context.Context, node, bucket string) error {
 	return taken
 }
 
-// checkPublisher refuses an existing bucket whose map has another UUID: one published by a manager that gives engines no identity, or by
-// the node itself. A bucket left by our own earlier attempt has no map.
+// checkPublisher refuses an existing bucket whose map has another UUID: one published by a manager
+// that gives engines no identity, or by the node itself. A bucket left by our own earlier attempt
+// has no map.
 func (c *Creator) checkPublisher(ctx context.Context, published publish.Published, node, bucket string) error {
 	uuid := published.UUID
 	if uuid == "" {

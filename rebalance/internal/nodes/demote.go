@@ -23,10 +23,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A failed-over node may still be running with active copies. It is in no current map, but clients with an old map would still use it. So
-// its copies are set to dead, once before another copy becomes active and later whenever the node answers. Then clients are admitted, so that
-// NOT_MY_VBUCKET makes them fetch the new map; after a temporary failure they would only retry. Nothing else is changed: the node keeps its
-// data, and a bucket lost in a restart is not created again.
+// A failed-over node may still be running with active copies. It is in no current map, but clients
+// with an old map would still use it. So its copies are set to dead, once before another copy
+// becomes active and later whenever the node answers. Then clients are admitted, so that
+// NOT_MY_VBUCKET makes them fetch the new map; after a temporary failure they would only retry.
+// Nothing else is changed: the node keeps its data, and a bucket lost in a restart is not created
+// again.
 
 // Demoter sets copies to the dead state after other nodes have taken over their vbuckets.
 type Demoter struct {
@@ -39,7 +41,8 @@ type Demoter struct {
 	log     *slog.Logger
 }
 
-// demoteTimeout is the timeout for a failed-over node. It can be short, since a failover does not depend on the answer.
+// demoteTimeout is the timeout for a failed-over node. It can be short, since a failover does not
+// depend on the answer.
 const demoteTimeout = 2 * time.Second
 
 // Demote sets a node's active copies to dead if they are among the lost vbuckets.
@@ -47,7 +50,8 @@ func (d *Demoter) Demote(ctx context.Context, bucket, node string, lost func(vb 
 	return d.DemoteWithin(ctx, demoteTimeout, bucket, node, lost)
 }
 
-// DemoteWithin is [Demoter.Demote] with another timeout, for callers that fail unless the node answers.
+// DemoteWithin is [Demoter.Demote] with another timeout, for callers that fail unless
+// the node answers.
 func (d *Demoter) DemoteWithin(ctx context.Context, timeout time.Duration, bucket, node string, lost func(vb uint16) bool) error {
 	if err := d.guard.Pass(ctx, demote, bucket, ""); err != nil {
 		return err // an outdated map could demote a copy that serves clients
@@ -56,7 +60,8 @@ func (d *Demoter) DemoteWithin(ctx context.Context, timeout time.Duration, bucke
 	if err != nil {
 		return err
 	}
-	// A remote agent would also end the replications into the node, which a partly failed-over node still needs.
+	// A remote agent would also end the replications into the node, which a partly failed-over node
+	// still needs.
 	if _, remote := d.members.AgentOf(node); remote && !slices.Contains(doc.Map.Nodes(), node) {
 		return d.demoteByAgent(ctx, timeout, doc, node, lost)
 	}
@@ -81,13 +86,17 @@ func lostOf(doc store.BucketDoc, lost func(vb uint16) bool) (vbs []uint16) {
 // errDemoting means that the agent keeps trying.
 var errDemoting = errors.New("the node's engine is not answering yet")
 
-// MayBeWarmingUp reports whether a demotion may have failed only because the engine is still loading a bucket.
+// MayBeWarmingUp reports whether a demotion may have failed only because the engine is still
+// loading a bucket.
 func MayBeWarmingUp(err error) bool {
 	return errors.Is(err, mcbp.StatusTemporaryFailure) || errors.Is(err, errDemoting)
 }
 
-// demoteByAgent lets the node's remote agent demote the copies. The agent keeps trying if the engine hangs.
-func (d *Demoter) demoteByAgent(ctx context.Context, timeout time.Duration, doc store.BucketDoc, node string, lost func(vb uint16) bool) error {
+// demoteByAgent lets the node's remote agent demote the copies. The agent keeps trying if the
+// engine hangs.
+func (d *Demoter) demoteByAgent(
+	ctx context.Context, timeout time.Duration, doc store.BucketDoc, node string, lost func(vb uint16) bool,
+) error {
 	if err := d.guard.Pass(ctx, demoteBeside, doc.Name, node); err != nil {
 		return err
 	}
@@ -105,9 +114,9 @@ func (d *Demoter) demoteByAgent(ctx context.Context, timeout time.Duration, doc 
 // quiesceInterval is the time between two checks of a quiesced node's copies.
 const quiesceInterval = 10 * time.Millisecond
 
-// Quiesce stops writes on a node that is about to be failed over, and polls its copies until enough returns true or the time is up. A node
-// that lets no clients in, because it was restarted, is left as it is. The result is for [Demoter.Admit], and nil unless writes
-// were stopped.
+// Quiesce stops writes on a node that is about to be failed over, and polls its copies until enough
+// returns true or the time is up. A node that lets no clients in, because it was restarted, is left
+// as it is. The result is for [Demoter.Admit], and nil unless writes were stopped.
 func (d *Demoter) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
 ) (*workercmd.Block, error) {
@@ -135,7 +144,8 @@ func (d *Demoter) Quiesce(
 	}
 }
 
-// Admit admits clients again after Quiesce, unless they could write to copies that have been replaced, or the engine has restarted.
+// Admit admits clients again after Quiesce, unless they could write to copies that have been
+// replaced, or the engine has restarted.
 func (d *Demoter) Admit(ctx context.Context, bucket, node string, block workercmd.Block) error {
 	doc, err := d.buckets.Get(ctx, bucket)
 	if err != nil {
@@ -155,7 +165,8 @@ func LostBy(doc store.BucketDoc, node string) func(vb uint16) bool {
 	return func(vb uint16) bool { return int(vb) >= len(doc.Map) || !doc.Map[vb].Contains(node) }
 }
 
-// DemoteBeforeAddBack demotes a failed-over member before it is added back, because the janitor only demotes failed-over members.
+// DemoteBeforeAddBack demotes a failed-over member before it is added back, because the janitor
+// only demotes failed-over members.
 func (d *Demoter) DemoteBeforeAddBack(ctx context.Context, name string, docs []store.BucketDoc) error {
 	if !slices.Contains(settings.NamesOf(d.members.FailedOver()), name) {
 		return nil
@@ -169,8 +180,9 @@ func (d *Demoter) DemoteBeforeAddBack(ctx context.Context, name string, docs []s
 	return nil
 }
 
-// DemoteFailedOver demotes the failed-over members in all buckets: the unresponsive ones if silent is set, otherwise the rest. It skips engines that don't
-// run, because they let no clients in when they start.
+// DemoteFailedOver demotes the failed-over members in all buckets: the unresponsive ones if silent
+// is set, otherwise the rest. It skips engines that don't run, because they let no clients in when
+// they start.
 func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	nodes := slices.DeleteFunc(settings.NamesOf(d.members.FailedOver()), func(node string) bool {
 		nodeHealth := d.health.Node(node)

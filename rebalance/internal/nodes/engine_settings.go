@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// This file learns a bucket's settings from the engines, and corrects them there, as package settings decides.
+// This file learns a bucket's settings from the engines, and corrects them there, as package
+// settings decides.
 
 // ReportsOf returns the statistics of the engines, except those with another kind of bucket.
 func ReportsOf(running map[string]Running, config cluster.BucketConfig) settings.Reports {
@@ -51,8 +52,9 @@ func (c *Creator) KeepSettings(ctx context.Context, nodes []string, asked cluste
 			continue
 		}
 		if used, err := c.Used(ctx, node, config.Name); err != nil || used {
-			return asked, cmp.Or(err, fmt.Errorf("%w: %s has documents in bucket %q, with max_ttl %s: create it with that value, and then edit it",
-				cluster.ErrInvalidSetting, node, config.Name, theirs.MaxTTL))
+			return asked, cmp.Or(err,
+				fmt.Errorf("%w: %s has documents in bucket %q, with max_ttl %s: create it with that value, and then edit it",
+					cluster.ErrInvalidSetting, node, config.Name, theirs.MaxTTL))
 		}
 	}
 	return config, nil
@@ -103,8 +105,9 @@ func (c *Creator) CheckChoice(before, after cluster.BucketConfig, servers []stri
 	return settings.CheckChoice(before, after, ReportsOf(c.reported.on(after.Name, servers), after))
 }
 
-// Correct gives a node the stored settings, except for the quota. edited has those that have just been
-// changed. Like [Creator.SetQuota], it reads the store while it holds the bucket's lock for the node.
+// Correct gives a node the stored settings, except for the quota. edited has those that have just
+// been changed. Like [Creator.SetQuota], it reads the store while it holds the bucket's lock for
+// the node.
 func (c *Creator) Correct(ctx context.Context, bucket, node string, edited cluster.BucketSettings) error {
 	ctx, cancel := context.WithTimeout(ctx, c.limits.Query)
 	defer cancel()
@@ -153,7 +156,8 @@ func (c *Creator) correctIfNeeded(ctx context.Context, at bucketOn, engine Runni
 }
 
 // Join creates a bucket on nodes that are about to get copies. A node that has kept the bucket may
-// have missed edits, and is corrected first: an old maximum TTL would apply to all that it receives.
+// have missed edits, and is corrected first: an old maximum TTL would apply to all that it
+// receives.
 func (c *Creator) Join(ctx context.Context, nodes []string, config cluster.BucketConfig) error {
 	made, err := c.TryOnAll(ctx, nodes, config)
 	if err != nil {

@@ -24,8 +24,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Several addresses can lead to one KV engine, and several managers can use it. To notice that, each engine is given an identity. It is stored with
-// the list of nodes that the engine gives to clients without a bucket. It is lost when the engine restarts, which then gets a new one.
+// Several addresses can lead to one KV engine, and several managers can use it. To notice that,
+// each engine is given an identity. It is stored with the list of nodes that the engine gives to
+// clients without a bucket. It is lost when the engine restarts, which then gets a new one.
 
 // identityKey is the store's key for the cluster's identity.
 const identityKey = "identity"
@@ -33,8 +34,9 @@ const identityKey = "identity"
 // knownIdentity is a cluster's identity as it is stored.
 type knownIdentity struct {
 	cluster.ClusterIdentity
-	// Former are the UUIDs of clusters whose engines were taken over by an adoption, and FormerNodes the members at that time. A member
-	// that did not answer then still has its old UUID. On any other node, such a UUID means that the old cluster is still in use.
+	// Former are the UUIDs of clusters whose engines were taken over by an adoption, and
+	// FormerNodes the members at that time. A member that did not answer then still has its old
+	// UUID. On any other node, such a UUID means that the old cluster is still in use.
 	Former      []string `json:"former,omitempty"`
 	FormerNodes []string `json:"former_nodes,omitempty"`
 }
@@ -42,8 +44,8 @@ type knownIdentity struct {
 // IdentifyTimeout is the timeout for asking an engine which cluster it belongs to.
 const IdentifyTimeout = 5 * time.Second
 
-// Engines tracks which KV engine is behind each member's name, and which cluster it belongs to. Its methods may be called from any
-// goroutine.
+// Engines tracks which KV engine is behind each member's name, and which cluster it belongs to. Its
+// methods may be called from any goroutine.
 type Engines struct {
 	members   *catalog.Members
 	store     store.Store
@@ -59,7 +61,8 @@ type Engines struct {
 
 	mu   sync.Mutex
 	seen map[string]SeenEngine
-	// leaving has, by node, the cluster that its remote agent may leave to join ours. It is kept until the adoption is complete.
+	// leaving has, by node, the cluster that its remote agent may leave to join ours. It is kept
+	// until the adoption is complete.
 	leaving map[string]string
 }
 
@@ -81,9 +84,9 @@ func (e *Engines) Forget(name string) {
 	e.hangUp(name)
 }
 
-// Readdress calls save, which changes the addresses of nodes, and then forgets their old engines. No
-// list is edited meanwhile: an identity that was read at an old address would be written at the new
-// one, and two engines would share it.
+// Readdress calls save, which changes the addresses of nodes, and then forgets their old engines.
+// No list is edited meanwhile: an identity that was read at an old address would be written at the
+// new one, and two engines would share it.
 func (e *Engines) Readdress(ctx context.Context, nodes []string, save func() error) error {
 	for _, node := range slices.Compact(slices.Sorted(slices.Values(nodes))) {
 		unlock, err := e.listLocks.Take(ctx, publish.NodeList, node)
@@ -109,7 +112,8 @@ func (e *Engines) LastSeen(node cluster.Node) (SeenEngine, bool) {
 	return seen, ok && seen.addr == node.Addr
 }
 
-// verify identifies an engine that may have restarted, and returns an error if it is not exclusively ours.
+// verify identifies an engine that may have restarted, and returns an error if it is not
+// exclusively ours.
 func (e *Engines) verify(ctx context.Context, name string) error {
 	node, err := e.members.Require(name)
 	if err != nil {
@@ -134,8 +138,9 @@ func (e *Engines) identifyEach(ctx context.Context, nodes []cluster.Node) []clus
 	return slices.DeleteFunc(slices.Clone(nodes), func(node cluster.Node) bool { return !given[node.Name] })
 }
 
-// Identify asks one engine for its identity, and records the answer for [Engines.problem]. given means that the engine had none, and has got one. It
-// returns an error if the engine did not answer.
+// Identify asks one engine for its identity, and records the answer for [Engines.problem]. given
+// means that the engine had none, and has got one. It returns an error if the engine did not
+// answer.
 func (e *Engines) Identify(ctx context.Context, node cluster.Node) (given bool, err error) {
 	return e.identify(ctx, node, false)
 }
@@ -149,7 +154,8 @@ func (e *Engines) identify(ctx context.Context, node cluster.Node, claim bool) (
 		}
 		if seen.Taken == nil && !list.Refused {
 			mine := e.Identity.Load()
-			isNew, err := list.Introduce(ctx, publish.Identity{ClusterUUID: mine.UUID, ClusterName: mine.Name, Engine: NewUUID()}, e.nodeList)
+			isNew, err := list.Introduce(ctx,
+				publish.Identity{ClusterUUID: mine.UUID, ClusterName: mine.Name, Engine: NewUUID()}, e.nodeList)
 			if err != nil {
 				return err
 			}
@@ -163,7 +169,8 @@ func (e *Engines) identify(ctx context.Context, node cluster.Node, claim bool) (
 	return given, err
 }
 
-// editList reads an engine's list of nodes, which has its identity, and calls edit while it holds the lock for that list.
+// editList reads an engine's list of nodes, which has its identity, and calls edit while it holds
+// the lock for that list.
 func (e *Engines) editList(ctx context.Context, node string, edit func(context.Context, *publish.List) error) error {
 	ctx, cancel := context.WithTimeout(ctx, IdentifyTimeout)
 	defer cancel()
@@ -189,8 +196,8 @@ func (e *Engines) checkNotForeign(node string, identity publish.Identity) *clust
 	return &cluster.NodeTakenError{Node: node, Cluster: identity.ClusterName, UUID: identity.ClusterUUID}
 }
 
-// problem returns why a member's engine is not exclusively ours: a *[cluster.NodeTakenError], a *[cluster.TwoNamesError], or
-// errNotIdentified if it has not answered yet.
+// problem returns why a member's engine is not exclusively ours: a *[cluster.NodeTakenError], a
+// *[cluster.TwoNamesError], or errNotIdentified if it has not answered yet.
 func (e *Engines) problem(name string) error {
 	node, err := e.members.Require(name)
 	if err != nil {
@@ -209,7 +216,8 @@ func (e *Engines) problem(name string) error {
 	return nil
 }
 
-// StandaloneBuckets lists the buckets that these nodes have served without a manager since they started, sorted.
+// StandaloneBuckets lists the buckets that these nodes have served without a manager since they
+// started, sorted.
 func (e *Engines) StandaloneBuckets(nodes ...string) (buckets []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -235,8 +243,8 @@ func (e *Engines) NamesOf(engine string) (names []string) {
 	return names
 }
 
-// Release removes our identity from the engine of a node that is being removed, so that another cluster can use it. If the
-// engine does not answer, it keeps the identity until it restarts.
+// Release removes our identity from the engine of a node that is being removed, so that another
+// cluster can use it. If the engine does not answer, it keeps the identity until it restarts.
 func (e *Engines) Release(ctx context.Context, node cluster.Node) {
 	err := e.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
 		if list.Engine != "" && e.checkNotForeign(node.Name, list.Identity) == nil {
@@ -271,8 +279,9 @@ func (e *Engines) Load(ctx context.Context) error {
 	}
 }
 
-// Claim takes over the members' engines under a new cluster UUID. Any other manager that uses them, even one with a copy of our store, then
-// sees that they no longer belong to it and leaves them alone.
+// Claim takes over the members' engines under a new cluster UUID. Any other manager that uses them,
+// even one with a copy of our store, then sees that they no longer belong to it and leaves them
+// alone.
 func (e *Engines) Claim(ctx context.Context, except []string) error {
 	_, revision, err := e.store.Get(ctx, identityKey)
 	if err != nil {
@@ -308,7 +317,8 @@ func (e *Engines) Claim(ctx context.Context, except []string) error {
 // takeOverInterval is the time between two checks whether an agent has joined our cluster.
 const takeOverInterval = 100 * time.Millisecond
 
-// TakeOverAgents moves the members' remote agents from other clusters to ours. Until then they refuse our requests, so we can't see what their nodes have.
+// TakeOverAgents moves the members' remote agents from other clusters to ours. Until then they
+// refuse our requests, so we can't see what their nodes have.
 func (e *Engines) TakeOverAgents(ctx context.Context, nodes []string) {
 	var all sync.WaitGroup
 	for _, name := range nodes {
@@ -331,7 +341,8 @@ func (e *Engines) takeOverAgent(ctx context.Context, name string) {
 	}
 }
 
-// Former returns the clusters that a node was taken over from. Its agent may still belong to one of them.
+// Former returns the clusters that a node was taken over from. Its agent may still
+// belong to one of them.
 func (e *Engines) Former(node string) (clusters []string) {
 	if mine := e.Identity.Load(); slices.Contains(mine.FormerNodes, node) {
 		clusters = slices.Clone(mine.Former)
@@ -344,8 +355,8 @@ func (e *Engines) Former(node string) (clusters []string) {
 	return clusters
 }
 
-// CheckNew refuses a new node if its engine is already a member, or belongs to another cluster. If the engine does not answer, this is
-// checked later. also is a further check for nodes that pass.
+// CheckNew refuses a new node if its engine is already a member, or belongs to another cluster. If
+// the engine does not answer, this is checked later. also is a further check for nodes that pass.
 func (e *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx context.Context, node cluster.Node) error) error {
 	members := slices.Concat(e.members.ByMembership())
 	for _, known := range members {
@@ -364,7 +375,8 @@ func (e *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 	seen, _ := e.LastSeen(node)
 	var err error
 	if seen.Taken != nil {
-		// A manager that has lost its store needs all nodes of the old cluster to adopt a bucket. Until then they are left alone.
+		// A manager that has lost its store needs all nodes of the old cluster to adopt a bucket.
+		// Until then they are left alone.
 		if slices.ContainsFunc(members, func(known cluster.Node) bool {
 			engine, ok := e.LastSeen(known)
 			return ok && engine.Taken != nil && engine.Taken.UUID == seen.Taken.UUID
@@ -402,9 +414,11 @@ func NewUUID() string { return RandomHex(16) }
 // ErrForeignStore means that a store has nothing in common with a configuration.
 var ErrForeignStore = errors.New("the store belongs to another cluster")
 
-// CheckOwner refuses a store that shares neither its name nor any node with a configuration. It changes nothing.
+// CheckOwner refuses a store that shares neither its name nor any node with a configuration. It
+// changes nothing.
 //
-// Many clusters have a node "n0", so if the configuration and the store have different cluster names, only addresses count.
+// Many clusters have a node "n0", so if the configuration and the store have different cluster
+// names, only addresses count.
 func CheckOwner(ctx context.Context, s store.Store, name string, configured []cluster.Node) error {
 	var known knownIdentity
 	var doc catalog.ClusterDocument
@@ -429,7 +443,8 @@ func CheckOwner(ctx context.Context, s store.Store, name string, configured []cl
 			return nil
 		}
 	}
-	return fmt.Errorf("%w: that cluster is named %q and has nodes such as %s (%s), but the configuration has neither this name nor these nodes. "+
+	return fmt.Errorf("%w: that cluster is named %q and has nodes such as %s (%s), "+
+		"but the configuration has neither this name nor these nodes. "+
 		"Check the store's path or etcd prefix; if this is the right store, set `name: %[2]q` in the configuration",
 		ErrForeignStore, known.Name, stored[len(stored)-1].Name, stored[len(stored)-1].Addr)
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A flush or deletion of a bucket takes effect once it is in the store. From then on, every node that may have copies
-// deletes them before they are used for anything else.
+// A flush or deletion of a bucket takes effect once it is in the store. From then on, every node
+// that may have copies deletes them before they are used for anything else.
 
 // DropBucket removes a deleted bucket from the store, if it is still there.
 func (c *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
@@ -37,11 +37,12 @@ func (c *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 	return nil
 }
 
-// bucketRecords are the prefixes of keys that continue with a bucket's name, and are deleted with that bucket. Its settings are not among them:
-// see [Configs.NewDirectory].
+// bucketRecords are the prefixes of keys that continue with a bucket's name, and are deleted with
+// that bucket. Its settings are not among them: see [Configs.NewDirectory].
 var bucketRecords = []string{"balanced/", "diverged/", "gaps/"}
 
-// Sweep deletes the records of buckets that no longer exist. A failure is only logged, because the next deletion or start tries again.
+// Sweep deletes the records of buckets that no longer exist. A failure is only logged, because the
+// next deletion or start tries again.
 func (c *Creator) Sweep(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
@@ -63,7 +64,8 @@ func (c *Creator) sweep(ctx context.Context) error {
 		return err
 	}
 	for _, record := range records {
-		if bucket := strings.Split(record.Key, "/")[1]; slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.Name == bucket }) {
+		if bucket := strings.Split(record.Key, "/")[1]; slices.ContainsFunc(docs,
+			func(doc store.BucketDoc) bool { return doc.Name == bucket }) {
 			continue
 		}
 		if err := c.store.Delete(ctx, record.Key, record.Revision); err != nil && !errors.Is(err, store.ErrConflict) {
@@ -73,8 +75,8 @@ func (c *Creator) sweep(ctx context.Context) error {
 	return c.members.ForgetBackups(ctx, docs)
 }
 
-// ResumeErasures loads the erasures that an earlier manager has not completed, and removes the buckets that it was deleting from the store.
-// The janitor erases the copies on the nodes.
+// ResumeErasures loads the erasures that an earlier manager has not completed, and removes the
+// buckets that it was deleting from the store. The janitor erases the copies on the nodes.
 func (n *Nodes) ResumeErasures(ctx context.Context) error {
 	if err := n.Eraser.Load(ctx); err != nil {
 		return err

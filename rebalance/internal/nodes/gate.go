@@ -6,11 +6,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Some nodes must be left alone: they are down, their KV engine belongs to another cluster, they have a newer map than the store, they
-// still have flushed documents, or they have served another bucket of the same name. Whether that matters depends on the purpose. It is
-// decided here, and only here.
+// Some nodes must be left alone: they are down, their KV engine belongs to another cluster, they
+// have a newer map than the store, they still have flushed documents, or they have served another
+// bucket of the same name. Whether that matters depends on the purpose. It is decided here, and
+// only here.
 
-// Purpose is a reason to use a node, or all nodes of a bucket, with the checks that it needs first. testdata/gate has all results.
+// Purpose is a reason to use a node, or all nodes of a bucket, with the checks that it needs first.
+// testdata/gate has all results.
 type Purpose struct {
 	// up means that the node must not be down.
 	up     bool
@@ -19,7 +21,8 @@ type Purpose struct {
 	twoNames bool
 	store    storeRule
 	left     leftRule
-	// stranger means that the node must not have served another bucket with the same name while it was away.
+	// stranger means that the node must not have served another bucket with the same name while it
+	// was away.
 	stranger bool
 }
 
@@ -30,7 +33,8 @@ var (
 	Survey = Purpose{engine: unlessForeign, up: true}
 	// Adopt reads the state of nodes that may still belong to another cluster.
 	Adopt = Purpose{}
-	// Publish is for the publisher, which checks each map and list itself: see [Guard.ForPublisher].
+	// Publish is for the publisher, which checks each map and list itself: see
+	// [Guard.ForPublisher].
 	Publish = Purpose{}
 	// Compact has an engine compact its files, or delete those that it no longer needs.
 	Compact = Purpose{engine: unlessForeign}
@@ -46,7 +50,8 @@ var (
 	Erase = Purpose{engine: ifOurs, store: unlessNewer}
 	// demote sets copies to the dead state after other nodes have taken over their vbuckets.
 	demote = Purpose{engine: ifOurs, store: ifConfirmed}
-	// demoteBeside is like demote, but goes through the node's agent, which keeps trying while the engine does not answer.
+	// demoteBeside is like demote, but goes through the node's agent, which keeps trying while the
+	// engine does not answer.
 	demoteBeside = Purpose{engine: unlessForeign, store: ifConfirmed}
 	// quiesce stops the writes on a node that is about to be failed over.
 	quiesce = Purpose{engine: ifOurs}
@@ -60,7 +65,8 @@ var (
 
 	startAgent = Purpose{engine: unlessForeign}
 	beginEpoch = Purpose{engine: ifOurs, left: erasedFirst}
-	// changeCopies is for the bucket worker's other commands. Everything else was checked when the epoch began.
+	// changeCopies is for the bucket worker's other commands. Everything else was checked when the
+	// epoch began.
 	changeCopies    = Purpose{left: unlessLeft}
 	endReplications = Purpose{}
 	publishMap      = Purpose{engine: unlessForeign, twoNames: true, store: ifConfirmed, stranger: true}
@@ -74,7 +80,8 @@ const (
 	anyEngine engineRule = iota
 	// unlessForeign refuses engines that are known not to be exclusively ours.
 	unlessForeign
-	// ifOurs requires that the engine belongs to this cluster. An engine that has not been identified yet is asked.
+	// ifOurs requires that the engine belongs to this cluster. An engine that has not been
+	// identified yet is asked.
 	ifOurs
 	// ifStillOurs always asks the engine again, because it may have restarted.
 	ifStillOurs
@@ -98,7 +105,8 @@ const (
 	unlessLeft
 	// erasedFirst erases such copies first.
 	erasedFirst
-	// erasedUnderLock is like erasedFirst, for callers that already hold the bucket's lock for the node.
+	// erasedUnderLock is like erasedFirst, for callers that already hold the bucket's
+	// lock for the node.
 	erasedUnderLock
 )
 
@@ -106,8 +114,9 @@ const (
 type nodeFacts struct {
 	// down is why the node can't be expected to answer.
 	down error
-	// engine is why the KV engine is not exclusively ours, store why the store can't be trusted, left the outstanding erasure, and
-	// stranger which other bucket with the same name the node has served.
+	// engine is why the KV engine is not exclusively ours, store why the store can't be trusted,
+	// left the outstanding erasure, and stranger which other bucket with the same name the node has
+	// served.
 	engine, store, left, stranger fact
 }
 
@@ -132,7 +141,8 @@ const (
 	lookForStranger
 )
 
-// gate returns nil if a node may be used, or why it must be left alone. If that can't be decided yet, next is what to do first.
+// gate returns nil if a node may be used, or why it must be left alone. If that can't be decided
+// yet, next is what to do first.
 func gate(p Purpose, facts nodeFacts) (next step, err error) {
 	if p.up && facts.down != nil {
 		return decided, facts.down
@@ -167,7 +177,8 @@ func gate(p Purpose, facts nodeFacts) (next step, err error) {
 	return decided, facts.stranger.err
 }
 
-// isForeign reports whether an engine is known to belong to another cluster, or also to another member unless twoNames allows that.
+// isForeign reports whether an engine is known to belong to another cluster, or also to another
+// member unless twoNames allows that.
 func isForeign(err error, twoNames bool) bool {
 	var taken *cluster.NodeTakenError
 	var names *cluster.TwoNamesError

@@ -19,7 +19,8 @@ import (
 var purposes = map[string]Purpose{
 	"look": Look, "survey": Survey, "adopt": Adopt, "publish": Publish, "compact": Compact, "await": await, "change": Change,
 	"create": create, "erase": Erase, "demote": demote, "demote-beside": demoteBeside,
-	"quiesce": quiesce, "take-over": TakeOver, "leave": Leave, "start-agent": startAgent, "begin-epoch": beginEpoch, "command": changeCopies,
+	"quiesce": quiesce, "take-over": TakeOver, "leave": Leave,
+	"start-agent": startAgent, "begin-epoch": beginEpoch, "command": changeCopies,
 	"end-replications": endReplications, "publish-map": publishMap, "publish-else": publishElse, "restore-quota": restoreQuota,
 }
 
@@ -57,12 +58,17 @@ var questions = []question{
 		{"restored, and not confirmed by all", fact{&cluster.StoreUnconfirmedError{}, true}},
 		{"wrong about the nodes' addresses", fact{&cluster.ExchangedNodesError{}, true}},
 	}},
-	{"to be erased", []answer{{"nothing", fact{}}, {"something", fact{err: &erase.Error{}}}, {"something (just tried)", fact{&erase.Error{}, true}}}},
-	{"stranger's bucket", []answer{{"none", fact{asked: true}}, {"not looked for yet", fact{}}, {"there", fact{&cluster.SeparateBucketsError{}, true}}}},
+	{"to be erased", []answer{
+		{"nothing", fact{}}, {"something", fact{err: &erase.Error{}}}, {"something (just tried)", fact{&erase.Error{}, true}},
+	}},
+	{"stranger's bucket", []answer{
+		{"none", fact{asked: true}}, {"not looked for yet", fact{}}, {"there", fact{&cluster.SeparateBucketsError{}, true}},
+	}},
 }
 
-// TestGate has a table in testdata/gate for each purpose, with the decision for every combination of facts about the node. Facts that make no
-// difference are left out. -rewrite regenerates the tables.
+// TestGate has a table in testdata/gate for each purpose, with the decision for every combination
+// of facts about the node. Facts that make no difference are left out. -rewrite regenerates the
+// tables.
 func TestGate(t *testing.T) {
 	var tried []string
 	datadriven.RunTest(t, "testdata/gate", func(t *testing.T, d *datadriven.TestData) string {
@@ -76,7 +82,8 @@ func TestGate(t *testing.T) {
 	assert.Len(t, purposes, strings.Count(string(source), "= Purpose{"), "a purpose is missing here")
 }
 
-// table describes the decisions for a purpose after the first answers. Its lines begin with a line break.
+// table describes the decisions for a purpose after the first answers. Its lines begin
+// with a line break.
 func table(p Purpose, known []answer) string {
 	if len(known) == len(questions) {
 		return ": " + outcome(p, known)
@@ -102,12 +109,15 @@ func table(p Purpose, known []answer) string {
 }
 
 func outcome(p Purpose, current []answer) string {
-	next, err := gate(p, nodeFacts{down: current[0].err, engine: current[1].fact, store: current[2].fact, left: current[3].fact, stranger: current[4].fact})
+	next, err := gate(p, nodeFacts{
+		down: current[0].err, engine: current[1].fact, store: current[2].fact, left: current[3].fact, stranger: current[4].fact,
+	})
 	if err != nil {
 		i := slices.IndexFunc(current, func(a answer) bool { return a.err == err }) //nolint:errorlint // the very same
 		return "leave it alone, because of: " + questions[i].name
 	}
 	return map[step]string{
-		decided: "go on", askEngine: "ask the engine", askNodes: "ask the nodes for their maps", eraseFirst: "erase it", lookForStranger: "look for it",
+		decided: "go on", askEngine: "ask the engine", askNodes: "ask the nodes for their maps",
+		eraseFirst: "erase it", lookForStranger: "look for it",
 	}[next]
 }

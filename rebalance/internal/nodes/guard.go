@@ -11,7 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Guard decides whether a node may be used. All code that sends something to a node asks it first. Its methods may be called from any goroutine.
+// Guard decides whether a node may be used. All code that sends something to a node asks it first.
+// Its methods may be called from any goroutine.
 type Guard struct {
 	health    *health.Monitor
 	engines   *Engines
@@ -21,8 +22,8 @@ type Guard struct {
 	limits    *cluster.Limits
 }
 
-// Pass returns an error if a node must not be used for a purpose. It queries the nodes for any facts that it lacks. If node is empty, it checks all nodes of the
-// bucket.
+// Pass returns an error if a node must not be used for a purpose. It queries the nodes for any
+// facts that it lacks. If node is empty, it checks all nodes of the bucket.
 //
 // It does not wait for nodes that stop responding: see [health.Monitor.While].
 func (g *Guard) Pass(ctx context.Context, p Purpose, bucket, node string) error {
@@ -50,7 +51,8 @@ func (g *Guard) Problem(p Purpose, bucket, node string) error {
 	return err
 }
 
-// SendFor returns a function that sends commands, except to nodes that must not be used for the purpose.
+// SendFor returns a function that sends commands, except to nodes that must not be used
+// for the purpose.
 func (g *Guard) SendFor(p Purpose) enginecmd.Send {
 	return func(ctx context.Context, node, bucket string, o enginecmd.Order) error {
 		if err := g.Problem(p, bucket, node); err != nil {

@@ -14,13 +14,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// An engine doesn't remember a bucket's kind or storage back end: the manager passes both at each start. So if another program has created the bucket, both
-// are read from the engines and stored, before one of them restarts.
+// An engine doesn't remember a bucket's kind or storage back end: the manager passes both at each
+// start. So if another program has created the bucket, both are read from the engines and stored,
+// before one of them restarts.
 
 // couchstore is the engines' name for the default back end.
 const couchstore = "couchdb"
 
-// storage is a bucket's kind and back end. The kind is empty if it is unknown, and the back end if it is Couchstore or if there is none.
+// storage is a bucket's kind and back end. The kind is empty if it is unknown, and the back end if
+// it is Couchstore or if there is none.
 type storage struct {
 	kind    cluster.BucketKind
 	backend string
@@ -30,7 +32,8 @@ func storageOf(b cluster.BucketConfig) storage {
 	return storage{cmp.Or(b.Kind, cluster.Persistent), b.Backend}
 }
 
-// isDefault reports whether this is what a bucket gets if its settings name no kind and no back end.
+// isDefault reports whether this is what a bucket gets if its settings name no kind and
+// no back end.
 func (s storage) isDefault() bool { return s.kind != cluster.Ephemeral && s.backend == "" }
 
 func (s storage) String() string {
@@ -63,8 +66,9 @@ func byStorage(running map[string]Running) (groups []storageGroup) {
 	return groups
 }
 
-// WithKindOf returns settings with the kind and back end that engines report. If that changes them, they also get the engines' eviction policy,
-// and lose the rules for documents, which depend on the kind. It fails if the engines disagree.
+// WithKindOf returns settings with the kind and back end that engines report. If that changes them,
+// they also get the engines' eviction policy, and lose the rules for documents, which depend on the
+// kind. It fails if the engines disagree.
 func WithKindOf(running map[string]Running, config cluster.BucketConfig) (cluster.BucketConfig, error) {
 	groups := byStorage(running)
 	if len(groups) > 1 {
@@ -78,7 +82,8 @@ func WithKindOf(running map[string]Running, config cluster.BucketConfig) (cluste
 	return config, nil
 }
 
-// keepSettings completes the settings for a new bucket with those of the engines that have it already.
+// keepSettings completes the settings for a new bucket with those of the engines that
+// have it already.
 func keepSettings(running map[string]Running, asked cluster.BucketConfig) (cluster.BucketConfig, error) {
 	config, err := WithKindOf(running, asked)
 	groups := byStorage(running)
@@ -95,7 +100,8 @@ func keepSettings(running map[string]Running, asked cluster.BucketConfig) (clust
 	return settings.TakeOver(config, ReportsOf(running, config))
 }
 
-// CheckAgents refuses an ephemeral bucket while an agent is so old that it would mistake the copies for persistent ones on a stalled disk.
+// CheckAgents refuses an ephemeral bucket while an agent is so old that it would mistake the copies
+// for persistent ones on a stalled disk.
 func (c *Creator) CheckAgents(config cluster.BucketConfig) error {
 	if config.Kind != cluster.Ephemeral {
 		return nil
@@ -106,11 +112,13 @@ func (c *Creator) CheckAgents(config cluster.BucketConfig) error {
 	if len(older) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: bucket %q can't be ephemeral until Shearpin is upgraded on %s", cluster.ErrInvalidSetting, config.Name, strings.Join(older, ", "))
+	return fmt.Errorf("%w: bucket %q can't be ephemeral until Shearpin is upgraded on %s",
+		cluster.ErrInvalidSetting, config.Name, strings.Join(older, ", "))
 }
 
-// learnKind completes the settings of a bucket that an older release has taken from the engines. It needs the same report from all servers:
-// servers that have restarted since have a persistent bucket, and would lose their files.
+// learnKind completes the settings of a bucket that an older release has taken from the engines. It
+// needs the same report from all servers: servers that have restarted since have a persistent
+// bucket, and would lose their files.
 func learnKind(running map[string]Running, servers int, stored cluster.BucketConfig) cluster.BucketConfig {
 	groups := byStorage(running)
 	if stored.Kind != "" || len(groups) != 1 || len(groups[0].nodes) < servers || groups[0].storage.isDefault() {

@@ -34,16 +34,23 @@ func TestANewBucketKeepsTheStorageOfItsEngines(t *testing.T) {
 		asked      cluster.BucketConfig
 		given, err string
 	}{
-		"Couchstore":       {n0: usual, n1: usual, given: "backend=couchdb;.*bucket_type=persistent;item_eviction_policy=value_only;"},
-		"Magma":            {n0: magma, n1: magma, given: "backend=magma;.*bucket_type=persistent;item_eviction_policy=full_eviction;"},
-		"ephemeral":        {n0: ephemeral, n1: diskless, given: "backend=couchdb;.*bucket_type=ephemeral;ephemeral_full_policy=auto_delete;"},
-		"embedded nodes":   {n0: diskless, n1: diskless, given: "bucket_type=persistent;"},
-		"asked for a kind": {n0: ephemeral, n1: ephemeral, asked: cluster.BucketConfig{Kind: cluster.Ephemeral}, given: "ephemeral_full_policy=auto_delete;"},
-		"two back ends":    {n0: usual, n1: magma, err: "it is persistent on n0, but persistent with magma on n1"},
-		"another kind":     {n0: ephemeral, n1: ephemeral, asked: cluster.BucketConfig{Kind: cluster.Persistent}, err: "is already ephemeral on n0, n1"},
+		"Couchstore": {n0: usual, n1: usual, given: "backend=couchdb;.*bucket_type=persistent;item_eviction_policy=value_only;"},
+		"Magma":      {n0: magma, n1: magma, given: "backend=magma;.*bucket_type=persistent;item_eviction_policy=full_eviction;"},
+		"ephemeral": {
+			n0: ephemeral, n1: diskless, given: "backend=couchdb;.*bucket_type=ephemeral;ephemeral_full_policy=auto_delete;",
+		},
+		"embedded nodes": {n0: diskless, n1: diskless, given: "bucket_type=persistent;"},
+		"asked for a kind": {
+			n0: ephemeral, n1: ephemeral, asked: cluster.BucketConfig{Kind: cluster.Ephemeral}, given: "ephemeral_full_policy=auto_delete;",
+		},
+		"two back ends": {n0: usual, n1: magma, err: "it is persistent on n0, but persistent with magma on n1"},
+		"another kind": {
+			n0: ephemeral, n1: ephemeral, asked: cluster.BucketConfig{Kind: cluster.Persistent}, err: "is already ephemeral on n0, n1",
+		},
 		"another back end": {n0: usual, n1: usual, asked: cluster.BucketConfig{Backend: "magma"}, err: "is already persistent on n0, n1"},
 		"another kind's eviction": {
-			n0: ephemeral, n1: ephemeral, asked: cluster.BucketConfig{Eviction: cluster.FullEviction}, err: "must be fail_new_data or auto_delete",
+			n0: ephemeral, n1: ephemeral, asked: cluster.BucketConfig{Eviction: cluster.FullEviction},
+			err: "must be fail_new_data or auto_delete",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -14,11 +14,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Leadership is the term in which this manager leads the cluster. Remote agents refuse commands from earlier terms, so a manager that froze
-// and was replaced does no harm when it resumes. Without remote agents, terms have no effect and none is taken.
+// Leadership is the term in which this manager leads the cluster. Remote agents refuse commands
+// from earlier terms, so a manager that froze and was replaced does no harm when it resumes.
+// Without remote agents, terms have no effect and none is taken.
 type Leadership struct {
 	Buckets *store.Buckets
-	// Manager is a new ID for each start, because managers on two copies of a store have the same term.
+	// Manager is a new ID for each start, because managers on two copies of a store
+	// have the same term.
 	Manager string
 	// Volatile means that the store is lost when the manager exits.
 	Volatile bool
@@ -32,12 +34,14 @@ type Leadership struct {
 	// root is the process to stop when another manager takes over, and replaced is its exit reason.
 	root     *actors.PID
 	replaced *cluster.ReplacedError
-	// PendingWrites tracks the goroutine that stores the reason, so that the store stays open until it has ended.
+	// PendingWrites tracks the goroutine that stores the reason, so that the store stays open until
+	// it has ended.
 	PendingWrites sync.WaitGroup
 	Log           *slog.Logger
 }
 
-// errVolatileStore refuses remote agents without a persistent store, because no later manager could command them.
+// errVolatileStore refuses remote agents without a persistent store, because no later manager could
+// command them.
 var errVolatileStore = errors.New("rebalance: nodes with agents need a Config.Store")
 
 // Take takes the next term unless this manager already has one.
@@ -101,7 +105,8 @@ func (l *Leadership) Lost(to *cluster.ReplacedError) {
 	}
 }
 
-// storeReplaced records that this manager was replaced. Otherwise it would lead again after a restart, with a later term but an old store.
+// storeReplaced records that this manager was replaced. Otherwise it would lead again after a
+// restart, with a later term but an old store.
 func (l *Leadership) storeReplaced(term wire.Term, to *cluster.ReplacedError) {
 	ctx, cancel := context.WithTimeout(context.Background(), catalog.RecordLimit)
 	defer cancel()

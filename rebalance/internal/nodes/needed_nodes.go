@@ -22,8 +22,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// When a node dies, a rebalance first sees a closed connection. That does not show which end failed, or why. When a node freezes, it sees
-// nothing at all. So it also uses the results of the health checks.
+// When a node dies, a rebalance first sees a closed connection. That does not show which end
+// failed, or why. When a node freezes, it sees nothing at all. So it also uses the results of the
+// health checks.
 
 // NeededNodes checks the nodes that a rebalance needs.
 type NeededNodes struct {
@@ -34,7 +35,8 @@ type NeededNodes struct {
 	Names []string
 	// changed delivers changes of node state to [NeededNodes.Explain].
 	changed *actors.Bus[cluster.NodeChanged]
-	// DownTimeout is how long a node may be down before the first move, since it may be restarting. See also [NeededNodes.FullTimeout].
+	// DownTimeout is how long a node may be down before the first move, since it may be restarting.
+	// See also [NeededNodes.FullTimeout].
 	DownTimeout time.Duration
 }
 
@@ -43,7 +45,8 @@ func (n *Nodes) Needed(changed *actors.Bus[cluster.NodeChanged]) NeededNodes {
 	return NeededNodes{health: n.Health, send: n.send, limits: n.Limits, changed: changed, DownTimeout: n.Limits.Frozen}
 }
 
-// DownError returns the error for work that needs a node that is down. err is its cause, if there is one.
+// DownError returns the error for work that needs a node that is down. err is its
+// cause, if there is one.
 func DownError(status cluster.NodeStatus, err error) error {
 	return &cluster.NodeDownError{Node: status.Node, Problem: status.Problem, Reason: status.Reason, Err: err}
 }
@@ -60,8 +63,8 @@ const (
 	Hopeless
 )
 
-// Judge decides what to do about a node, and returns the error if the rebalance has to end. If the node only refuses new connections, moves
-// go on over the existing ones.
+// Judge decides what to do about a node, and returns the error if the rebalance has to end. If the
+// node only refuses new connections, moves go on over the existing ones.
 func (n *NeededNodes) Judge(name string, moving bool) (Verdict, error) {
 	node := n.health.Node(name)
 	err := DownError(NodeStatus(node), nil)
@@ -74,11 +77,12 @@ func (n *NeededNodes) Judge(name string, moving bool) (Verdict, error) {
 	return MayReturn, err
 }
 
-// explainTimeout is how long a rebalance that has lost a connection waits to find out which node is down.
+// explainTimeout is how long a rebalance that has lost a connection waits to find out
+// which node is down.
 const explainTimeout = 3 * time.Second
 
-// Explain annotates an error with the node that is down, if that is the cause. If the cause is not known yet, Explain returns a function, wait, that returns the
-// annotated error within 3 s.
+// Explain annotates an error with the node that is down, if that is the cause. If the cause is not
+// known yet, Explain returns a function, wait, that returns the annotated error within 3 s.
 func (n *NeededNodes) Explain(err error) (wait func(ctx context.Context) error, explained error) {
 	changes := n.changed.Subscribe(1)
 	explained, final := n.explain(err)
@@ -112,7 +116,8 @@ func (n *NeededNodes) Explain(err error) (wait func(ctx context.Context) error, 
 	}, err
 }
 
-// explain annotates an error with the node that is down, if that is the cause. final is false if the health checks may still reveal the cause.
+// explain annotates an error with the node that is down, if that is the cause. final is false if
+// the health checks may still reveal the cause.
 func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolint:revive // the error is the result
 	var known *cluster.NodeDownError
 	if errors.As(err, &known) {
@@ -134,7 +139,8 @@ func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolin
 	return err, final
 }
 
-// areAlive reports whether all nodes in an error accept a new connection. If so none of them is down, even if the last connection broke.
+// areAlive reports whether all nodes in an error accept a new connection. If so none of them is
+// down, even if the last connection broke.
 func (n *NeededNodes) areAlive(ctx context.Context, err error) bool {
 	for _, name := range nodesIn(err) {
 		if enginecmd.Exec(ctx, n.send, explainTimeout, name, "", enginecmd.Reach{}) != nil {
@@ -162,9 +168,10 @@ func (n *NeededNodes) Full(name string) bool {
 	return n.health.Node(name).Problem == cluster.NodeFull
 }
 
-// FullTimeout returns how long a full node may persist nothing. It gets longer if it has unpersisted data and its disk reports no errors: then it is only
-// slowing its producers down, and engines report seqnos after each batch, which may be half of the quota. The timeout is still shorter than that of
-// the moves, whose error would not name the cause.
+// FullTimeout returns how long a full node may persist nothing. It gets longer if it has
+// unpersisted data and its disk reports no errors: then it is only slowing its producers down, and
+// engines report seqnos after each batch, which may be half of the quota. The timeout is still
+// shorter than that of the moves, whose error would not name the cause.
 func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
 	if node, limits := n.health.Node(name), n.limits.Move; full.unpersisted && !node.DiskFails {
 		return max(n.DownTimeout, min(limits.Backfill, limits.Persistence)/2)
@@ -174,14 +181,16 @@ func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
 
 // FullNode tracks whether a full node still makes progress.
 type FullNode struct {
-	// persisted is the sum of its persisted seqnos, and unpersisted means that it has more in memory.
+	// persisted is the sum of its persisted seqnos, and unpersisted means that it has
+	// more in memory.
 	persisted   uint64
 	unpersisted bool
 	watch       stall.Watch[string]
 }
 
-// StuckFor takes the vbuckets that the node is receiving, and its copies, nil if it has not answered. It returns how long no move has ended and nothing
-// has been persisted. Data that is not on disk does not count as progress: it uses memory that the node can't free.
+// StuckFor takes the vbuckets that the node is receiving, and its copies, nil if it has not
+// answered. It returns how long no move has ended and nothing has been persisted. Data that is not
+// on disk does not count as progress: it uses memory that the node can't free.
 func (f *FullNode) StuckFor(receiving []uint16, copies map[uint16]workercmd.Copy, now time.Time) time.Duration {
 	if copies != nil {
 		f.persisted, f.unpersisted = 0, false

@@ -42,7 +42,8 @@ func TestNodesInListsTheNodesOfAllWrappedErrors(t *testing.T) {
 	refused := &kv.ConnectError{Node: "n3", Err: errors.New("refused")}
 	several := engineconn.NodesError("query", map[string]error{"n2": refused, "n1": errors.New("no")})
 	assert.ElementsMatch(t, []string{"n1", "n2", "n3"}, nodesIn(&cluster.JanitorError{Bucket: "orders", Errs: []error{several}}))
-	assert.ElementsMatch(t, []string{"n1", "n2"}, nodesIn(&cluster.MoveError{Err: &dcp.ReplicationError{Producer: "n1", Consumer: "n2", Err: dcp.ErrSocketClosed}}))
+	assert.ElementsMatch(t, []string{"n1", "n2"},
+		nodesIn(&cluster.MoveError{Err: &dcp.ReplicationError{Producer: "n1", Consumer: "n2", Err: dcp.ErrSocketClosed}}))
 	assert.Empty(t, nodesIn(cluster.ErrStopped))
 }
 
@@ -50,9 +51,11 @@ func TestNodesInListsTheNodesOfAllWrappedErrors(t *testing.T) {
 func TestAnUnansweredNodeIsExplained(t *testing.T) {
 	late := context.DeadlineExceeded
 	for want, status := range map[string]cluster.NodeStatus{
-		"node n1 is down: nothing listens":                                {Node: "n1", State: cluster.NodeDown, Reason: "nothing listens"},
-		"the agent of node n1 does not answer: context deadline exceeded": {Node: "n1", State: cluster.NodeUp, Problem: cluster.NodeNoAgent},
-		"context deadline exceeded":                                       {Node: "n1", State: cluster.NodeUp},
+		"node n1 is down: nothing listens": {Node: "n1", State: cluster.NodeDown, Reason: "nothing listens"},
+		"the agent of node n1 does not answer: context deadline exceeded": {
+			Node: "n1", State: cluster.NodeUp, Problem: cluster.NodeNoAgent,
+		},
+		"context deadline exceeded": {Node: "n1", State: cluster.NodeUp},
 	} {
 		err := timeoutCause(status, late)
 		require.EqualError(t, err, want)

@@ -34,7 +34,8 @@ func AgentStatus(p remote.Peer) cluster.NodeAgent {
 func NodeStatus(n health.Node) cluster.NodeStatus {
 	status := cluster.NodeStatus{
 		Node: n.Name, State: n.State, Since: n.Since, Problem: n.Problem, Reason: n.Reason, Version: n.Version,
-		Memory: cluster.NodeMemory{Used: n.MemoryUsed, Quota: n.MemoryQuota}, Disk: cluster.NodeDisk{Used: n.DiskUsed}, Connections: n.Connections,
+		Memory: cluster.NodeMemory{Used: n.MemoryUsed, Quota: n.MemoryQuota},
+		Disk:   cluster.NodeDisk{Used: n.DiskUsed}, Connections: n.Connections,
 	}
 	if n.State == cluster.NodeUp {
 		status.OpsPerSecond = n.OpsPerSecond
@@ -43,7 +44,9 @@ func NodeStatus(n health.Node) cluster.NodeStatus {
 		status.Disk.Free, status.Disk.Size = &disk.Free, disk.Size
 	}
 	if m := n.Machine; m.Reported {
-		status.Machine = &cluster.NodeMachine{MemoryBytes: m.Memory.Size, AvailableBytes: m.Memory.Free, ClockOffset: cluster.Seconds(m.ClockOffset.Seconds())}
+		status.Machine = &cluster.NodeMachine{
+			MemoryBytes: m.Memory.Size, AvailableBytes: m.Memory.Free, ClockOffset: cluster.Seconds(m.ClockOffset.Seconds()),
+		}
 	}
 	return status
 }
@@ -55,10 +58,12 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 	for i, node := range nodes {
 		nodeHealth := n.Health.Node(node.Name)
 		if nodeHealth.DiskWasFull && nodeHealth.State == cluster.NodeUp && nodeHealth.Problem != cluster.NodeFull {
-			// Only a bucket could show that the disk has room again, so the warning ends when the node is added back.
+			// Only a bucket could show that the disk has room again, so the warning ends when the
+			// node is added back.
 			if member, _ := n.Members.Member(node.Name); member.Membership == cluster.FailedOver {
-				nodeHealth.Problem, nodeHealth.Reason = cluster.NodeFull, "its disk was full before its engine restarted, and no agent has measured it since; "+
-					"add the node back once there is room"
+				nodeHealth.Problem, nodeHealth.Reason = cluster.NodeFull,
+					"its disk was full before its engine restarted, and no agent has measured it since; "+
+						"add the node back once there is room"
 			}
 		}
 		if loading := n.Warmups.Of(node.Name); loading != "" && (nodeHealth.Problem == "" || nodeHealth.Problem == cluster.NodeWarmingUp) {
@@ -142,7 +147,8 @@ func (n *Nodes) notReady(ctx context.Context, name string) error {
 	return nil
 }
 
-// copiesOf returns a node's copies according to the map: by vbucket, the producer of a replica, or "" for an active.
+// copiesOf returns a node's copies according to the map: by vbucket, the producer of a replica, or
+// "" for an active.
 func copiesOf(doc store.BucketDoc, node string) map[uint16]string {
 	wanted := map[uint16]string{}
 	for vb, chain := range doc.Map {
@@ -156,11 +162,13 @@ func copiesOf(doc store.BucketDoc, node string) map[uint16]string {
 	return wanted
 }
 
-// countReady counts the copies in service: actives that clients can use, and replicas with a stream from their active.
+// countReady counts the copies in service: actives that clients can use, and replicas with a stream
+// from their active.
 func countReady(wanted map[uint16]string, copies workercmd.Copies) (ready int) {
 	for vb, producer := range wanted {
 		state := copies.Copies[vb].State
-		if producer == "" && state == mcbp.VBucketActive && copies.Admits || producer != "" && state == mcbp.VBucketReplica && copies.Streams[vb] == producer {
+		if producer == "" && state == mcbp.VBucketActive && copies.Admits ||
+			producer != "" && state == mcbp.VBucketReplica && copies.Streams[vb] == producer {
 			ready++
 		}
 	}
@@ -174,7 +182,9 @@ func (n *Nodes) Replications(ctx context.Context, flights bool) (records []clust
 			records = append(records, cluster.ReplicationRecord{Bucket: tree.Bucket, Consumer: tree.Node, Err: tree.Err})
 		}
 		for i, link := range tree.Status.Links {
-			records = append(records, cluster.ReplicationRecord{Bucket: tree.Bucket, Consumer: tree.Node, Status: link, Flight: tree.Flights[i]})
+			records = append(records, cluster.ReplicationRecord{
+				Bucket: tree.Bucket, Consumer: tree.Node, Status: link, Flight: tree.Flights[i],
+			})
 		}
 	}
 	return records

@@ -1,6 +1,8 @@
-// Package nodes decides whether a KV node may be used, and manages the engines, buckets and agents of all nodes.
+// Package nodes decides whether a KV node may be used, and manages the engines, buckets and agents
+// of all nodes.
 //
-// [New] assembles these parts. Each has fields for only what it uses, and other packages are likewise given single parts.
+// [New] assembles these parts. Each has fields for only what it uses, and other packages are
+// likewise given single parts.
 //
 //	Guard            refuses nodes that must not be read or changed; gate.go has its decision
 //	Engines          knows which engine is behind each name, and which cluster it belongs to
@@ -15,8 +17,8 @@
 //	Reported         has the settings that the watcher has read from the engines
 //	DurableReplicas  has their limits for durable writes
 //
-// The parts reach nodes through [Router] and [Commands], which choose between a node's agent and a direct connection. Agents obey the manager with the
-// latest [Leadership].
+// The parts reach nodes through [Router] and [Commands], which choose between a node's agent and a
+// direct connection. Agents obey the manager with the latest [Leadership].
 package nodes
 
 import (
@@ -53,7 +55,8 @@ type Options struct {
 	HangUp func(node string)
 	// BeforeClients must succeed before clients are admitted on a node.
 	BeforeClients func(ctx context.Context, node string) error
-	// Refused is called when a node was found to refuse the clients of a bucket. asked is when the query began.
+	// Refused is called when a node was found to refuse the clients of a bucket. asked is when the
+	// query began.
 	Refused func(bucket, node string, asked time.Time)
 	// Emptied and Losing are as in [erase.Options].
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
@@ -88,8 +91,10 @@ type Nodes struct {
 
 // New assembles the parts. send sends commands to the engines.
 //
-// There are two cycles, because the guard gathers the facts that it lacks, and that work has to pass the guard too. Staleness may have to create a
-// bucket, so that the engine loads its copies; and the eraser ends replications through Workers. So the guard is allocated first and filled in last.
+// There are two cycles, because the guard gathers the facts that it lacks, and that work has to
+// pass the guard too. Staleness may have to create a bucket, so that the engine loads its copies;
+// and the eraser ends replications through Workers. So the guard is allocated first and filled in
+// last.
 func New(o Options, send enginecmd.Send) *Nodes {
 	n := &Nodes{Options: o, Guard: new(Guard), Reported: Reported{known: map[bucketOn]*report{}}, send: send}
 	bucketLocks := new(enginecmd.KeyedLock)
@@ -110,17 +115,20 @@ func New(o Options, send enginecmd.Send) *Nodes {
 		limits: o.Limits, log: o.Log,
 	}
 	n.Eraser = erase.New(erase.Options{
-		Buckets: o.Buckets, Send: send, Locks: bucketLocks, EndReplications: n.Workers.renewRemote, Emptied: o.Emptied, Losing: o.Losing, Log: o.Log,
+		Buckets: o.Buckets, Send: send, Locks: bucketLocks, EndReplications: n.Workers.renewRemote,
+		Emptied: o.Emptied, Losing: o.Losing, Log: o.Log,
 		Allowed: func(ctx context.Context, bucket, node string) error { return n.Guard.Pass(ctx, Erase, bucket, node) },
 	})
 	n.Staleness = &Staleness{
-		members: o.Members, buckets: o.Buckets, guard: n.Guard, creator: n.Creator, eraser: n.Eraser, send: send, limits: o.Limits, log: o.Log,
+		members: o.Members, buckets: o.Buckets, guard: n.Guard, creator: n.Creator,
+		eraser: n.Eraser, send: send, limits: o.Limits, log: o.Log,
 		known: map[string]*bucketStaleness{},
 	}
 	n.Creator.deleted = n.Staleness.forget
 	n.Demoter = &Demoter{members: o.Members, buckets: o.Buckets, router: o.Router, health: o.Health, guard: n.Guard, send: send, log: o.Log}
 	n.Retirer = &Retirer{
-		members: o.Members, buckets: o.Buckets, router: o.Router, leadership: o.Leadership, guard: n.Guard, engines: n.Engines, hangUp: o.HangUp,
+		members: o.Members, buckets: o.Buckets, router: o.Router,
+		leadership: o.Leadership, guard: n.Guard, engines: n.Engines, hangUp: o.HangUp,
 		send: send, limits: o.Limits, log: o.Log, round: make(chan struct{}, 1), tried: map[catalog.FormerAgent]bool{},
 	}
 	*n.Guard = Guard{health: o.Health, engines: n.Engines, staleness: n.Staleness, eraser: n.Eraser, send: send, limits: o.Limits}

@@ -21,8 +21,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A remote agent keeps replicating into its node even without a manager. So it must be notified when the node no longer uses it: two agents
-// that replicate into one node would keep breaking each other's connections.
+// A remote agent keeps replicating into its node even without a manager. So it must be notified
+// when the node no longer uses it: two agents that replicate into one node would keep breaking each
+// other's connections.
 
 // Retirer dismisses the agents, and demotes the engines, that nodes no longer use.
 type Retirer struct {
@@ -41,7 +42,8 @@ type Retirer struct {
 	round chan struct{}
 
 	mu sync.Mutex
-	// tried has the agents that have not answered this manager. They are only retried in the background, because their machines may be permanently gone.
+	// tried has the agents that have not answered this manager. They are only retried in the
+	// background, because their machines may be permanently gone.
 	tried map[catalog.FormerAgent]bool
 }
 
@@ -60,7 +62,8 @@ func (r *Retirer) DismissAgents(ctx context.Context) {
 	r.try(ctx, untried, nil)
 }
 
-// MarkTried records that a former agent has just failed to answer, so that DismissAgents doesn't wait for it again.
+// MarkTried records that a former agent has just failed to answer, so that DismissAgents doesn't
+// wait for it again.
 func (r *Retirer) MarkTried(agent catalog.FormerAgent) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -104,7 +107,8 @@ func (r *Retirer) try(ctx context.Context, agents []catalog.FormerAgent, engines
 	attempts.Wait()
 	if slices.Contains(dismissed, nil) || slices.Contains(demoted, nil) {
 		err := r.members.Change(ctx, func(doc *catalog.ClusterDocument) error {
-			doc.FormerAgents, doc.FormerEngines = unfinished(doc.FormerAgents, agents, dismissed), unfinished(doc.FormerEngines, engines, demoted)
+			doc.FormerAgents, doc.FormerEngines = unfinished(doc.FormerAgents,
+				agents, dismissed), unfinished(doc.FormerEngines, engines, demoted)
 			return nil
 		})
 		if err != nil && ctx.Err() == nil {
@@ -131,7 +135,8 @@ func unfinished[T comparable](list, tried []T, errs []error) []T {
 	})
 }
 
-// dismiss makes an agent demote the engine that its node has left behind, if any, and stop replicating. It returns nil once the agent is no longer needed.
+// dismiss makes an agent demote the engine that its node has left behind, if any, and stop
+// replicating. It returns nil once the agent is no longer needed.
 func (r *Retirer) dismiss(ctx context.Context, former catalog.FormerAgent) error {
 	if runs, err := r.listens(ctx, former.Agent); !runs {
 		return err
@@ -156,7 +161,8 @@ func (r *Retirer) dismiss(ctx context.Context, former catalog.FormerAgent) error
 	return errors.Join(notDemoted, err)
 }
 
-// listens reports whether a process accepts connections at an address. It returns an error if the address is silent, which proves nothing.
+// listens reports whether a process accepts connections at an address. It returns an error if the
+// address is silent, which proves nothing.
 func (r *Retirer) listens(ctx context.Context, addr string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, DismissTimeout)
 	defer cancel()
@@ -171,10 +177,12 @@ func (r *Retirer) listens(ctx context.Context, addr string) (bool, error) {
 	return true, nil
 }
 
-// When a node moves, its old address is often silent. That doesn't prove that the old engine has stopped, so two things limit the harm that it can
-// do. Its replicas stop confirming its writes before the new engine gets clients. And if it is ever reached, its copies are set to dead.
+// When a node moves, its old address is often silent. That doesn't prove that the old engine has
+// stopped, so two things limit the harm that it can do. Its replicas stop confirming its writes
+// before the new engine gets clients. And if it is ever reached, its copies are set to dead.
 
-// demoteAt demotes a former engine over a connection from the manager. It returns nil once no engine at that address needs to be demoted.
+// demoteAt demotes a former engine over a connection from the manager. It returns nil once no
+// engine at that address needs to be demoted.
 func (r *Retirer) demoteAt(ctx context.Context, former catalog.FormerEngine) error {
 	if slices.ContainsFunc(r.members.All(), func(n cluster.Node) bool { return n.Addr == former.Addr }) {
 		return nil
@@ -195,8 +203,9 @@ func (r *Retirer) demoteAt(ctx context.Context, former catalog.FormerEngine) err
 	return err
 }
 
-// demote sets all active copies to dead if the engine that is reached under the name trial is a former engine: one that this cluster has used, and
-// that no member has now. For any other engine it does nothing, and returns nil.
+// demote sets all active copies to dead if the engine that is reached under the name trial is a
+// former engine: one that this cluster has used, and that no member has now. For any other engine
+// it does nothing, and returns nil.
 func (r *Retirer) demote(ctx context.Context, trial, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, r.limits.Query)
 	defer cancel()
@@ -217,7 +226,8 @@ func (r *Retirer) demote(ctx context.Context, trial, node string) error {
 		all := enginecmd.Demote{VBuckets: lostOf(doc, func(uint16) bool { return true })}
 		active, failed := enginecmd.Ask(ctx, r.send, 0, trial, doc.Name, all)
 		if len(active) > 0 {
-			r.log.With("part", "janitor", "bucket", doc.Name).Warn("former_engine_demoted", "node", node, "vbuckets", len(active), "err", failed)
+			r.log.With("part", "janitor", "bucket", doc.Name).Warn("former_engine_demoted", "node", node,
+				"vbuckets", len(active), "err", failed)
 		}
 		if !engineconn.WithoutBucket(failed) {
 			err = errors.Join(err, failed)

@@ -29,8 +29,9 @@ type workerHost interface {
 	Buckets(node string) []string
 }
 
-// Router routes calls to the bucket workers of all nodes. A node's workers run in its agent if it has one, and otherwise in this process. A node can switch
-// between the two once its workers have been stopped.
+// Router routes calls to the bucket workers of all nodes. A node's workers run in its agent if it
+// has one, and otherwise in this process. A node can switch between the two once its workers have
+// been stopped.
 type Router struct {
 	Local   *bucketworker.Pool
 	Remote  *remote.Agents
@@ -50,7 +51,8 @@ func (r *Router) Children() []supervisor.ChildSpec {
 	return []supervisor.ChildSpec{r.Local.Child(), r.Remote.Child()}
 }
 
-// AgentUnreachable reports whether a node has an agent that does not answer. It checks with a request that changes nothing.
+// AgentUnreachable reports whether a node has an agent that does not answer. It checks with a
+// request that changes nothing.
 func (r *Router) AgentUnreachable(ctx context.Context, node string) bool {
 	if peer, hasAgent := r.Remote.Peer(node); !hasAgent || peer.State != remote.Connected {
 		return hasAgent
@@ -103,7 +105,8 @@ func (r *Router) Returned(node string) {
 	r.Remote.Returned(node)
 }
 
-// Expect sets which replications a bucket should have, for the metrics. Without chains none are expected.
+// Expect sets which replications a bucket should have, for the metrics. Without chains none are
+// expected.
 func (r *Router) Expect(bucket string, chains vbmap.Map) {
 	r.Local.Expect(bucket, chains)
 	r.Remote.Expect(bucket, chains)
@@ -142,8 +145,8 @@ func (r *Router) Listen(frozen time.Duration) func(ctx context.Context, node str
 	}
 }
 
-// Access returns access to a node's engine for everything except commands; ok is false if there is no such node. certificate allows
-// authentication by this manager's client certificate.
+// Access returns access to a node's engine for everything except commands; ok is false if there is
+// no such node. certificate allows authentication by this manager's client certificate.
 func (r *Router) Access(node string, certificate bool) (a engine.Access, ok bool) {
 	if _, remote := r.Members.AgentOf(node); remote {
 		return engine.Through(r.Remote.Call, node), true
@@ -152,7 +155,8 @@ func (r *Router) Access(node string, certificate bool) (a engine.Access, ok bool
 	return engine.Direct(endpoint, certificate), ok
 }
 
-// PublicAgentError turns errors from a remote agent, or from the connection to it, into public ones.
+// PublicAgentError turns errors from a remote agent, or from the connection to it, into
+// public ones.
 func PublicAgentError(node string, err error) error {
 	var (
 		old         *wire.OldTerm
@@ -210,13 +214,15 @@ func PublicAgentError(node string, err error) error {
 	return err
 }
 
-// Commands sends commands to the engines of all nodes: through the node's remote agent if it has one, otherwise directly.
+// Commands sends commands to the engines of all nodes: through the node's remote agent if it has
+// one, otherwise directly.
 type Commands struct {
 	Members *catalog.Members
 	// Call sends a request to a remote agent.
 	Call     engine.Caller
 	Directly *enginecmd.Engines
-	// While returns the context of a command, which ends when the node cannot be expected to answer.
+	// While returns the context of a command, which ends when the node cannot be
+	// expected to answer.
 	While func(ctx context.Context, node string) (context.Context, context.CancelFunc)
 }
 
@@ -230,7 +236,8 @@ func (c *Commands) Send(ctx context.Context, node, bucket string, o enginecmd.Or
 	return c.Directly.Send(ctx, node, bucket, o)
 }
 
-// DialLiveness returns a connection that shows whether a node's engine is up. It connects on first use.
+// DialLiveness returns a connection that shows whether a node's engine is up. It
+// connects on first use.
 func (c *Commands) DialLiveness(node, bucket string) (enginecmd.LivenessConn, error) {
 	if _, remote := c.Members.AgentOf(node); remote {
 		return engine.NewLivenessConn(func(ctx context.Context, node, request, bucket string, args, answer any) error {

@@ -33,9 +33,11 @@ func byName(all []enginecmd.Stat, err error) (map[string]string, error) {
 	return stats, err
 }
 
-// Running has the settings with which a bucket runs on an engine. Those that the engine doesn't report are zero.
+// Running has the settings with which a bucket runs on an engine. Those that the engine doesn't
+// report are zero.
 type Running struct {
-	// Path is the directory with the bucket's files: the configured directory, followed by the bucket's name.
+	// Path is the directory with the bucket's files: the configured directory, followed by the
+	// bucket's name.
 	Path     string
 	Quota    int64
 	Eviction cluster.Eviction
@@ -49,9 +51,11 @@ func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, 
 	running.stats = stats
 	running.Path, running.Eviction = stats["ep_dbname"], cluster.Eviction(stats["ep_item_eviction_policy"])
 	running.Quota, _ = strconv.ParseInt(stats["ep_max_size"], 10, 64)
-	kind, backend, fullPolicy := cluster.BucketKind(stats["ep_bucket_type"]), stats["ep_backend"], cluster.Eviction(stats["ep_ephemeral_full_policy"])
+	kind, backend, fullPolicy := cluster.BucketKind(stats["ep_bucket_type"]),
+		stats["ep_backend"], cluster.Eviction(stats["ep_ephemeral_full_policy"])
 	switch {
-	case kind == cluster.Ephemeral && fullPolicy != "": // an embedded node without a disk calls every bucket ephemeral, but reports no such policy
+	case kind == cluster.Ephemeral && fullPolicy != "":
+		// an embedded node without a disk calls every bucket ephemeral, but reports no such policy
 		running.storage, running.Eviction = storage{kind: kind}, fullPolicy
 	case kind == cluster.Persistent && backend == couchstore:
 		running.storage = storage{kind: kind}
@@ -64,8 +68,9 @@ func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, 
 	return running, err
 }
 
-// Reported tracks the settings with which connected engines run their buckets. A restarted engine gets the stored settings instead, and finds none
-// of its documents if they name another directory or back end.
+// Reported tracks the settings with which connected engines run their buckets. A restarted engine
+// gets the stored settings instead, and finds none of its documents if they name another directory
+// or back end.
 type Reported struct {
 	mu    sync.Mutex
 	known map[bucketOn]*report
@@ -118,12 +123,14 @@ func (r *Reported) failures(bucket string, nodes []string) map[string]error {
 	return failures
 }
 
-// Differences describes the servers on which a bucket differs from its stored settings, with advice.
+// Differences describes the servers on which a bucket differs from its stored settings,
+// with advice.
 func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (problems []string) {
 	running := r.on(config.Name, servers)
 	stored, byPath := config.Directory+"/"+config.Name, map[string][]string{}
 	for _, node := range servers {
-		if current := running[node]; current.Path != "" && current.storage.kind != cluster.Ephemeral && path.Clean(current.Path) != path.Clean(stored) {
+		if current := running[node]; current.Path != "" && current.storage.kind != cluster.Ephemeral &&
+			path.Clean(current.Path) != path.Clean(stored) {
 			byPath[current.Path] = append(byPath[current.Path], node)
 		}
 	}
@@ -133,21 +140,25 @@ func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (p
 	}
 	for _, group := range byStorage(running) {
 		if group.storage != storageOf(config) {
-			problems = append(problems, fmt.Sprintf("it is %v, but a restarted engine would make it %v, as the store says, and start empty. "+
-				"Replace such nodes before their engines restart", group, storageOf(config)))
+			problems = append(problems,
+				fmt.Sprintf("it is %v, but a restarted engine would make it %v, as the store says, and start empty. "+
+					"Replace such nodes before their engines restart", group, storageOf(config)))
 		}
 	}
 	return append(problems, settings.Differences(config, servers, ReportsOf(running, config), r.failures(config.Name, servers))...)
 }
 
-// DurableReplicas tracks the maximum number of replicas with which KV engines accept durable writes. It is fixed when the bucket is created
-// on the engine: we set it to three, but older managers left it at two.
+// DurableReplicas tracks the maximum number of replicas with which KV engines accept durable
+// writes. It is fixed when the bucket is created on the engine: we set it to three, but older
+// managers left it at two.
 type DurableReplicas struct {
-	// limits has the maximum for each bucketOn, if it is below the number of replicas that a bucket can have.
+	// limits has the maximum for each bucketOn, if it is below the number of replicas that a bucket
+	// can have.
 	limits sync.Map
 }
 
-// note records the maximum of a KV engine, which may have changed in a restart. 0 means that the engine doesn't say, and counts as no limit.
+// note records the maximum of a KV engine, which may have changed in a restart. 0 means that the
+// engine doesn't say, and counts as no limit.
 func (d *DurableReplicas) note(at bucketOn, most int) {
 	if most > 0 && most < settings.MaxReplicas {
 		d.limits.Store(at, most)

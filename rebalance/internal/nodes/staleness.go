@@ -24,11 +24,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A manager may be started with an outdated copy of its store. With the old map it would create second active copies, and clients would not
-// notice, because they have a newer map. So before it changes a bucket, it asks the nodes for their last published map. Engines lose it in
-// a restart. If no node has a map, the active copies show where the vbuckets are.
+// A manager may be started with an outdated copy of its store. With the old map it would create
+// second active copies, and clients would not notice, because they have a newer map. So before it
+// changes a bucket, it asks the nodes for their last published map. Engines lose it in a restart.
+// If no node has a map, the active copies show where the vbuckets are.
 
-// Staleness finds out whether the nodes have something newer than the store. Its methods may be called from any goroutine.
+// Staleness finds out whether the nodes have something newer than the store. Its methods may be
+// called from any goroutine.
 type Staleness struct {
 	members *catalog.Members
 	buckets *store.Buckets
@@ -45,15 +47,18 @@ type Staleness struct {
 	mu    sync.Mutex
 	known map[string]*bucketStaleness
 
-	// ours has a bucketOn for each node that was checked for another bucket with the same name, and has stayed connected since.
+	// ours has a bucketOn for each node that was checked for another bucket with the same name, and
+	// has stayed connected since.
 	ours sync.Map
-	// opened has a bucketOn for each bucket that was created only to inspect its copies, if that inspection was interrupted.
+	// opened has a bucketOn for each bucket that was created only to inspect its copies, if that
+	// inspection was interrupted.
 	opened sync.Map
 }
 
 // bucketStaleness summarises the nodes' answers about one bucket.
 type bucketStaleness struct {
-	// answered has the nodes that have reported nothing newer than the store. compared means that one of them has a map, or that the copies match the store.
+	// answered has the nodes that have reported nothing newer than the store. compared means that
+	// one of them has a map, or that the copies match the store.
 	answered map[string]bool
 	compared bool
 	hold     error
@@ -77,7 +82,8 @@ func (s *Staleness) CopiesOn(ctx context.Context, node, bucket string) (map[uint
 	return enginecmd.Ask(ctx, s.send, s.limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 }
 
-// fact returns why a bucket must not be changed, as far as is known. Before a node gets our map, it must have reported its own.
+// fact returns why a bucket must not be changed, as far as is known. Before a node gets our map, it
+// must have reported its own.
 func (s *Staleness) fact(bucket, node string, getsMap bool) fact {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -93,14 +99,16 @@ func (s *Staleness) ask(ctx context.Context, bucket string) error {
 	return s.fact(bucket, "", false).err
 }
 
-// ErrNotCompared holds a bucket until the janitor has compared the copies, because no node has a map. If an outdated map were published
-// before that, it would count as the newest.
-var ErrNotCompared = errors.New("the bucket's nodes have no map, and the manager has not yet checked its stored map against the nodes' active vbuckets")
+// ErrNotCompared holds a bucket until the janitor has compared the copies, because no node has a
+// map. If an outdated map were published before that, it would count as the newest.
+var ErrNotCompared = errors.New("the bucket's nodes have no map, " +
+	"and the manager has not yet checked its stored map against the nodes' active vbuckets")
 
 // ErrNobodyAnswered holds a bucket until one of its nodes has reported which map it has.
 var ErrNobodyAnswered = errors.New("none of the bucket's nodes has answered yet, and they may have a newer map")
 
-// Check asks the nodes that have not answered yet which map they have, and returns why the bucket must not be changed.
+// Check asks the nodes that have not answered yet which map they have, and returns why the bucket
+// must not be changed.
 func (s *Staleness) Check(ctx context.Context, bucket string) error {
 	staleness, before := s.snapshot(bucket)
 	var ask []string
@@ -109,7 +117,9 @@ func (s *Staleness) Check(ctx context.Context, bucket string) error {
 			ask = append(ask, node)
 		}
 	}
-	answers, _ := engineconn.OnNodes(ask, "asking for the map", func(node string) (publish.Published, error) { return s.PublishedOn(ctx, node, bucket) })
+	answers, _ := engineconn.OnNodes(ask, "asking for the map", func(node string) (publish.Published, error) {
+		return s.PublishedOn(ctx, node, bucket)
+	})
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -133,8 +143,9 @@ func (s *Staleness) Check(ctx context.Context, bucket string) error {
 	return hold
 }
 
-// snapshot returns a copy of what is known about a bucket, without the last verdict. If that verdict was that a node has newer state, it is returned in
-// before, and that node must be asked again.
+// snapshot returns a copy of what is known about a bucket, without the last verdict. If that
+// verdict was that a node has newer state, it is returned in before, and that node must be asked
+// again.
 func (s *Staleness) snapshot(bucket string) (staleness *bucketStaleness, before *cluster.StoreOlderError) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -197,8 +208,8 @@ func (s *bucketStaleness) problem() error {
 	}
 }
 
-// Compare searches for active copies on nodes where neither the map nor the last target has the vbucket, if no node has a map. It runs once,
-// before the janitor's first decision.
+// Compare searches for active copies on nodes where neither the map nor the last target has the
+// vbucket, if no node has a map. It runs once, before the janitor's first decision.
 //
 // It checks for engines with swapped addresses every time, because any restart can swap them.
 func (s *Staleness) Compare(ctx context.Context, doc store.BucketDoc, answers map[string]workercmd.Copies) error {
@@ -242,9 +253,10 @@ func (s *Staleness) Compare(ctx context.Context, doc store.BucketDoc, answers ma
 	return staleness.hold
 }
 
-// activeElsewhere returns the high seqnos of active copies on members that are not servers of the bucket, by node: they may have become
-// servers after the store was copied. An engine only shows the files of buckets that it has, so this creates the bucket there, and deletes
-// it again if there are no copies.
+// activeElsewhere returns the high seqnos of active copies on members that are not servers of the
+// bucket, by node: they may have become servers after the store was copied. An engine only shows
+// the files of buckets that it has, so this creates the bucket there, and deletes it again if there
+// are no copies.
 func (s *Staleness) activeElsewhere(ctx context.Context, doc store.BucketDoc) (map[string]map[uint16]uint64, error) {
 	config, err := s.creator.Config(ctx, doc.Name)
 	if err != nil {
@@ -267,11 +279,14 @@ func (s *Staleness) activeElsewhere(ctx context.Context, doc store.BucketDoc) (m
 	return active, nil
 }
 
-// copiesLeftOn returns the copies of a bucket that are left on a node that is not one of its servers. It has to open the bucket to see them, and deletes
-// it again if there are none. If that is interrupted, the next call deletes it.
+// copiesLeftOn returns the copies of a bucket that are left on a node that is not one of its
+// servers. It has to open the bucket to see them, and deletes it again if there are none. If that
+// is interrupted, the next call deletes it.
 func (s *Staleness) copiesLeftOn(ctx context.Context, node string, config cluster.BucketConfig) (map[uint16]kv.VBucketInfo, error) {
 	at := bucketOn{config.Name, node}
-	made, err := workercmd.WithTimeout(ctx, s.limits.Ready, func(ctx context.Context) (bool, error) { return s.creator.createOn(ctx, node, config) })
+	made, err := workercmd.WithTimeout(ctx, s.limits.Ready, func(ctx context.Context) (bool, error) {
+		return s.creator.createOn(ctx, node, config)
+	})
 	_, opened := s.opened.Load(at)
 	made = made || opened
 	defer func() {
@@ -291,14 +306,18 @@ func (s *Staleness) copiesLeftOn(ctx context.Context, node string, config cluste
 	return copies, err
 }
 
-// RefuseStrangers returns a *[cluster.SeparateBucketsError] if a restarted node has served a stranger: a new bucket with the same name. This
-// happens when a node without a disk is restarted without a manager: its new copies are active, and clients with an old map write to them
-// at once. These copies must not overwrite the replicas of the original bucket. If the new bucket has no documents, it is adopted.
+// RefuseStrangers returns a *[cluster.SeparateBucketsError] if a restarted node has served a
+// stranger: a new bucket with the same name. This happens when a node without a disk is restarted
+// without a manager: its new copies are active, and clients with an old map write to them at once.
+// These copies must not overwrite the replicas of the original bucket. If the new bucket has no
+// documents, it is adopted.
 func (s *Staleness) RefuseStrangers(ctx context.Context, doc store.BucketDoc, nodes ...string) error {
 	if len(doc.Servers) < 2 {
 		return nil // there are no replicas to protect
 	}
-	answers, _ := engineconn.OnNodes(nodes, "asking for the map", func(node string) (publish.Published, error) { return s.PublishedOn(ctx, node, doc.Name) })
+	answers, _ := engineconn.OnNodes(nodes, "asking for the map", func(node string) (publish.Published, error) {
+		return s.PublishedOn(ctx, node, doc.Name)
+	})
 	for _, node := range slices.Sorted(maps.Keys(answers)) {
 		if m := answers[node]; !m.Standalone || m.UUID == doc.UUID {
 			continue
@@ -310,7 +329,8 @@ func (s *Staleness) RefuseStrangers(ctx context.Context, doc store.BucketDoc, no
 	return nil
 }
 
-// refuseStranger is like RefuseStrangers, for a node that is about to get a map. It only repeats the check if the node was disconnected.
+// refuseStranger is like RefuseStrangers, for a node that is about to get a map. It only repeats
+// the check if the node was disconnected.
 func (s *Staleness) refuseStranger(ctx context.Context, at bucketOn) error {
 	if _, known := s.ours.LoadOrStore(at, true); known { // stored before asking, so that losing the connection in the meantime resets it
 		return nil
@@ -339,7 +359,8 @@ func (s *Staleness) forget(bucket string) {
 	}
 }
 
-// Invalidate makes the next check ask all nodes again, because another manager may have changed the map.
+// Invalidate makes the next check ask all nodes again, because another manager may have
+// changed the map.
 func (s *Staleness) Invalidate(bucket string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -348,8 +369,9 @@ func (s *Staleness) Invalidate(bucket string) {
 	}
 }
 
-// CheckForRival reads one server's map, and calls [Staleness.Invalidate] if it is newer than the store's. For a manager that keeps all its connections,
-// that is the only sign of a rival. Clusters with agents need no such check, because agents only obey one manager.
+// CheckForRival reads one server's map, and calls [Staleness.Invalidate] if it is newer than the
+// store's. For a manager that keeps all its connections, that is the only sign of a rival. Clusters
+// with agents need no such check, because agents only obey one manager.
 func (s *Staleness) CheckForRival(ctx context.Context, doc store.BucketDoc) error {
 	if len(doc.Servers) == 0 || len(s.members.WithAgents()) > 0 {
 		return nil
@@ -365,5 +387,6 @@ func (s *Staleness) CheckForRival(ctx context.Context, doc store.BucketDoc) erro
 	return err
 }
 
-// handleDisconnect records that the connection to a node was lost: another engine may come back at its address.
+// handleDisconnect records that the connection to a node was lost: another engine may come back at
+// its address.
 func (s *Staleness) handleDisconnect(at bucketOn) { s.ours.Delete(at) }

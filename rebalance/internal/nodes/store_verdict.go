@@ -19,13 +19,15 @@ import (
 type storedMap struct {
 	bucket, uuid string
 	version      store.Version
-	// restored means that the store was restored from a backup, and nobody has confirmed the map since. version is the map's version before the restore.
+	// restored means that the store was restored from a backup, and nobody has confirmed the map
+	// since. version is the map's version before the restore.
 	restored bool
 	// generation is the store's generation, which no other manager shares.
 	generation uint64
 }
 
-// judge evaluates the maps that the nodes have reported. before is the previous verdict, if a node had newer state.
+// judge evaluates the maps that the nodes have reported. before is the previous verdict, if a node
+// had newer state.
 func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[string]publish.Published, before *cluster.StoreOlderError) {
 	var newest *cluster.StoreOlderError
 	for _, node := range slices.Sorted(maps.Keys(answers)) {
@@ -33,7 +35,9 @@ func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[st
 		ours := stored.restored && m.Epoch == stored.generation
 		if m.Name != "" && !ours && (m.UUID != stored.uuid || m.Version().Newer(stored.version)) {
 			if newest == nil || m.Version().Newer(newest.Published) {
-				newest = &cluster.StoreOlderError{Bucket: stored.bucket, Node: node, Published: m.Version(), Stored: stored.version, Rival: s.rival}
+				newest = &cluster.StoreOlderError{
+					Bucket: stored.bucket, Node: node, Published: m.Version(), Stored: stored.version, Rival: s.rival,
+				}
 			}
 			continue
 		}
@@ -53,8 +57,8 @@ func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[st
 	}
 }
 
-// checkSwappedAddresses returns an error if engines have swapped addresses. For each active vbucket an engine stores the chain, which begins with the
-// engine's own name.
+// checkSwappedAddresses returns an error if engines have swapped addresses. For each active vbucket
+// an engine stores the chain, which begins with the engine's own name.
 func checkSwappedAddresses(doc store.BucketDoc, nodes []cluster.Node, answers map[string]workercmd.Copies) error {
 	found := map[string]string{} // maps an engine's own name to the member whose address now leads to it
 	for _, node := range nodes {
@@ -93,8 +97,9 @@ func checkSwappedAddresses(doc store.BucketDoc, nodes []cluster.Node, answers ma
 	return e
 }
 
-// strayActive returns an error if a vbucket is active on a node outside both its current and its target chain, instead of where it should be. active has
-// the high seqnos of each node's active copies.
+// strayActive returns an error if a vbucket is active on a node outside both its current and its
+// target chain, instead of where it should be. active has the high seqnos of each node's active
+// copies.
 func strayActive(doc store.BucketDoc, active map[string]map[uint16]uint64) error {
 	for i, chain := range doc.Map {
 		vb := uint16(i)

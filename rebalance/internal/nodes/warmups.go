@@ -17,8 +17,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Warmups waits for nodes that load buckets from disk, and tracks their progress. The health checks can't do that: they only query the buckets that
-// a node should serve, and a node that returns loads its buckets before it serves any.
+// Warmups waits for nodes that load buckets from disk, and tracks their progress. The health checks
+// can't do that: they only query the buckets that a node should serve, and a node that returns
+// loads its buckets before it serves any.
 type Warmups struct {
 	// Total means that the user has set Limits.Ready, which then limits the whole warm-up.
 	Total bool
@@ -39,7 +40,8 @@ type warmup struct {
 // warmupShown is how long a reading is shown if no other follows.
 const warmupShown = 3 * stall.Interval
 
-// Await calls work, which waits for a node to load some buckets. It cancels work when the node has made no progress for Limits.Ready.
+// Await calls work, which waits for a node to load some buckets. It cancels work when the node has
+// made no progress for Limits.Ready.
 func (w *Warmups) Await(ctx context.Context, node string, buckets []string, work func(context.Context) error) error {
 	err := stall.Limit{After: w.limits.Ready, Total: w.Total}.Run(ctx, func(ctx context.Context) (all string, err error) {
 		for _, bucket := range buckets {
@@ -96,7 +98,8 @@ func (w *Warmups) forget(at bucketOn) {
 	delete(w.last, at)
 }
 
-// Of describes the buckets that a node is loading, and its progress. It returns "" if no warm-up is known.
+// Of describes the buckets that a node is loading, and its progress. It returns "" if
+// no warm-up is known.
 func (w *Warmups) Of(node string) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -21,8 +21,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A restarted KV engine has no buckets, and does not admit clients when they are created again. To keep the outage short, a connection to
-// each bucket on each of its nodes is watched, and a lost bucket is recreated at once.
+// A restarted KV engine has no buckets, and does not admit clients when they are created again. To
+// keep the outage short, a connection to each bucket on each of its nodes is watched, and a lost
+// bucket is recreated at once.
 
 // WatcherName is the name of the process.
 const WatcherName = "watcher"
@@ -40,15 +41,19 @@ type (
 func (c *Creator) PushSettings(bucket, node string) { c.toWatcher(editMissed{bucket, node}) }
 
 // Watcher returns the process that watches the nodes.
-func (n *Nodes) Watcher(p *publish.Publisher, m *catalog.MaintenanceWindow, back func(node string), returned *actors.Bus[NodeReturned]) actors.Process {
+func (n *Nodes) Watcher(
+	p *publish.Publisher, m *catalog.MaintenanceWindow, back func(node string), returned *actors.Bus[NodeReturned],
+) actors.Process {
 	return &watcher{
-		buckets: n.Buckets, guard: n.Guard, staleness: n.Staleness, creator: n.Creator, warmups: n.Warmups, retirer: n.Retirer, durable: &n.Durable,
+		buckets: n.Buckets, guard: n.Guard, staleness: n.Staleness, creator: n.Creator,
+		warmups: n.Warmups, retirer: n.Retirer, durable: &n.Durable,
 		reported: &n.Reported, dial: n.DialLiveness, refused: n.Refused, send: n.send, limits: n.Limits, log: n.Log,
 		publisher: p, maintenance: m, back: back, returned: returned, watches: map[bucketOn]*nodeWatch{},
 	}
 }
 
-// watcher has a goroutine for each bucket on each of its nodes. After a crash, the next run of the janitor starts them again.
+// watcher has a goroutine for each bucket on each of its nodes. After a crash, the next run of the
+// janitor starts them again.
 type watcher struct {
 	actors.Base
 	buckets   *store.Buckets
@@ -204,7 +209,8 @@ func (w *nodeWatch) run(ctx context.Context) {
 		}
 		w.warmups.forget(w.bucketOn)
 		w.durable.note(w.bucketOn, admission.DurableReplicas)
-		restarted := !admission.Admits && !w.admitted.Load() && (lostBucket || last != nil && (admission.Load != last.Load || admission.Load == ""))
+		restarted := !admission.Admits && !w.admitted.Load() &&
+			(lostBucket || last != nil && (admission.Load != last.Load || admission.Load == ""))
 		last = &admission
 		if away || restarted {
 			w.log.Info("node_returned", "restarted", restarted)
@@ -229,8 +235,9 @@ func (w *nodeWatch) run(ctx context.Context) {
 	}
 }
 
-// admissionInterval is the time between two checks whether a node admits clients. The janitor reports
-// its admissions at once, but an answer may get lost, and flushes and failovers admit clients too.
+// admissionInterval is the time between two checks whether a node admits clients. The janitor
+// reports its admissions at once, but an answer may get lost, and flushes and failovers admit
+// clients too.
 const admissionInterval = 2 * time.Second
 
 // awaitAdmission tells the publisher when the node admits clients.
@@ -310,7 +317,8 @@ func (w *nodeWatch) whileConnected(ctx context.Context, lost <-chan struct{}) {
 	}
 }
 
-// setQuota keeps the node's quota while the store is known to be outdated, because an adoption reads the quota from the node.
+// setQuota keeps the node's quota while the store is known to be outdated, because an adoption
+// reads the quota from the node.
 func (w *nodeWatch) setQuota(ctx context.Context) error {
 	if err := w.guard.Pass(ctx, restoreQuota, w.bucket, w.node); err != nil {
 		return err
@@ -318,8 +326,8 @@ func (w *nodeWatch) setQuota(ctx context.Context) error {
 	return w.creator.SetQuota(ctx, w.bucket, w.node)
 }
 
-// compareSettings records the settings with which the node runs the bucket. It stores those that the
-// store lacks, and corrects the others.
+// compareSettings records the settings with which the node runs the bucket. It stores those that
+// the store lacks, and corrects the others.
 func (w *nodeWatch) compareSettings(ctx context.Context) (learnErr, correctErr error) {
 	engine, err := RunningOn(ctx, w.send, w.limits.Query, w.node, w.bucket)
 	if err != nil {
@@ -354,7 +362,7 @@ func (w *nodeWatch) createAgain(ctx context.Context) error {
 // NodeReturned reports to the orchestrator that a node can be reached again.
 type NodeReturned struct {
 	Node string
-	// Restarted means that its KV engine was restarted and the janitor has not handled that yet. It lets no clients in, and may have lost
-	// data that was not on disk.
+	// Restarted means that its KV engine was restarted and the janitor has not handled that yet. It
+	// lets no clients in, and may have lost data that was not on disk.
 	Restarted bool
 }

@@ -31,7 +31,9 @@ func TestFailuresToStoreAKindAndToSetAQuotaAreLoggedSeparately(t *testing.T) {
 			memory := store.NewMemory()
 			buckets, err := store.NewBuckets(t.Context(), memory)
 			require.NoError(t, err)
-			_, err = buckets.Create(t.Context(), store.BucketDoc{Name: "orders", UUID: "u", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}}})
+			_, err = buckets.Create(t.Context(), store.BucketDoc{
+				Name: "orders", UUID: "u", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}},
+			})
 			require.NoError(t, err)
 			send := func(_ context.Context, _, _ string, o enginecmd.Order) error {
 				if _, sets := o.Command.(enginecmd.SetQuota); sets {

@@ -25,9 +25,9 @@ type Watchdog struct {
 const (
 	// idleTimeout is how long a leader may do nothing before it steps down.
 	idleTimeout = 10 * time.Second
-	// firstContactTimeout replaces idleTimeout for a leader that has never reached an agent, and knows
-	// of no fault of its own. The agents may all be down, and then leadership should not keep passing
-	// from one manager to the next.
+	// firstContactTimeout replaces idleTimeout for a leader that has never reached an agent, and
+	// knows of no fault of its own. The agents may all be down, and then leadership should not keep
+	// passing from one manager to the next.
 	firstContactTimeout = time.Minute
 	// StepDownTimeout is how long a manager may take to stop once another should lead.
 	StepDownTimeout = time.Second

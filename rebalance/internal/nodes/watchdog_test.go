@@ -25,12 +25,14 @@ func TestALeaderThatHangsOrReachesNoAgentStepsDown(t *testing.T) {
 		standby bool
 		unfit   error
 	}{
-		"all is well":                 {time.Hour, connected(0, time.Hour), nil, 2 * time.Minute, true, nil},
-		"it has never reached any":    {time.Hour, connected(0, 0), nil, 2 * time.Minute, false, nil},
-		"unfit, without a standby":    {time.Hour, connected(0, 0), nil, 2 * time.Minute, false, assert.AnError},
-		"unfit, with a standby":       {time.Hour, connected(0, 0), errNeverReached, idleTimeout, true, assert.AnError},
-		"a standby may do better":     {time.Hour, connected(0, 0), errNeverReached, firstContactTimeout, true, nil},
-		"it is away for a while":      {time.Hour, func(now time.Duration) bool { return now%(9*time.Second) == 0 }, nil, 2 * time.Minute, true, nil},
+		"all is well":              {time.Hour, connected(0, time.Hour), nil, 2 * time.Minute, true, nil},
+		"it has never reached any": {time.Hour, connected(0, 0), nil, 2 * time.Minute, false, nil},
+		"unfit, without a standby": {time.Hour, connected(0, 0), nil, 2 * time.Minute, false, assert.AnError},
+		"unfit, with a standby":    {time.Hour, connected(0, 0), errNeverReached, idleTimeout, true, assert.AnError},
+		"a standby may do better":  {time.Hour, connected(0, 0), errNeverReached, firstContactTimeout, true, nil},
+		"it is away for a while": {
+			time.Hour, func(now time.Duration) bool { return now%(9*time.Second) == 0 }, nil, 2 * time.Minute, true, nil,
+		},
 		"the network is gone":         {time.Hour, connected(5*time.Second, 20*time.Second), errCutOff, 29 * time.Second, true, nil},
 		"cut off, without a standby":  {time.Hour, connected(0, 20*time.Second), nil, 2 * time.Minute, false, nil},
 		"the orchestrator hangs":      {20 * time.Second, connected(0, time.Hour), errStuck, 30 * time.Second, false, nil},

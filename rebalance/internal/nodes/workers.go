@@ -21,7 +21,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Workers sends commands to the workers of all buckets. It refuses members whose KV engine is not ours.
+// Workers sends commands to the workers of all buckets. It refuses members whose KV
+// engine is not ours.
 type Workers struct {
 	members       *catalog.Members
 	router        *Router
@@ -44,7 +45,8 @@ func (w *Workers) Start(ctx context.Context, bucket string, servers []string) er
 	return engineconn.NodesError("starting", failed)
 }
 
-// StartOn starts the worker of a bucket on a node unless it is already running or the guard refuses the node.
+// StartOn starts the worker of a bucket on a node unless it is already running or the guard refuses
+// the node.
 func (w *Workers) StartOn(ctx context.Context, bucket, node string) error {
 	if w.guard.Problem(startAgent, bucket, node) != nil {
 		return nil //nolint:nilerr // a command to the worker fails with the guard's reason
@@ -59,7 +61,8 @@ func (w *Workers) StartOn(ctx context.Context, bucket, node string) error {
 	return nil
 }
 
-// Stop ends the worker of a bucket on a node, if it runs. It closes the connections without sending the node anything.
+// Stop ends the worker of a bucket on a node, if it runs. It closes the connections without sending
+// the node anything.
 func (w *Workers) Stop(ctx context.Context, bucket, node string) error {
 	if err := w.StopOn(ctx, bucket, node); err != nil {
 		return &cluster.NodeError{Node: node, Err: err}
@@ -67,17 +70,22 @@ func (w *Workers) Stop(ctx context.Context, bucket, node string) error {
 	return nil
 }
 
-// StopOn is like Stop, but doesn't name the node in its error. It also ends all replications of the bucket into the node.
+// StopOn is like Stop, but doesn't name the node in its error. It also ends all replications of the
+// bucket into the node.
 func (w *Workers) StopOn(ctx context.Context, bucket, node string) error {
 	w.toWatcher(forgetNode{bucket, node})
 	_, err := w.router.Stop(ctx, bucket, node)
 	return err
 }
 
-// Renew ends all replications of a bucket into a node, and replaces the bucket's worker if one was started there. It returns the seqnos that the node had confirmed. The timeout is for ending the replications: the new worker is started even if that fails.
+// Renew ends all replications of a bucket into a node, and replaces the bucket's worker if one was
+// started there. It returns the seqnos that the node had confirmed. The timeout is for ending the
+// replications: the new worker is started even if that fails.
 func (w *Workers) Renew(ctx context.Context, timeout time.Duration, bucket, node string) (workercmd.Confirmed, error) {
 	started := slices.Contains(w.router.Buckets(node), bucket)
-	confirmed, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) (workercmd.Confirmed, error) { return w.router.Stop(ctx, bucket, node) })
+	confirmed, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) (workercmd.Confirmed, error) {
+		return w.router.Stop(ctx, bucket, node)
+	})
 	if started {
 		err = errors.Join(err, w.StartOn(ctx, bucket, node))
 	}
@@ -112,12 +120,13 @@ func (w *Workers) Drop(ctx context.Context, bucket, node string) error {
 	return w.Stop(ctx, bucket, node)
 }
 
-// answerMargin is how much longer the caller's timeout is than the worker's. If a node does not respond, the worker's error says more than the
-// caller's timeout, so it must come first.
+// answerMargin is how much longer the caller's timeout is than the worker's. If a node does not
+// respond, the worker's error says more than the caller's timeout, so it must come first.
 const answerMargin = 2 * time.Second
 
-// Ask sends a command to a worker and waits for the answer. The worker's own timeout applies if it is longer. The wait ends early if the
-// node is down. The worker itself still waits for changes that it has requested from the node. Do not call Ask from a process.
+// Ask sends a command to a worker and waits for the answer. The worker's own timeout applies if it
+// is longer. The wait ends early if the node is down. The worker itself still waits for changes
+// that it has requested from the node. Do not call Ask from a process.
 func (w *Workers) Ask(ctx context.Context, timeout time.Duration, bucket, node string, r workercmd.Command) (any, error) {
 	if err := w.guard.Pass(ctx, purposeOf(r), bucket, node); err != nil {
 		return nil, err
@@ -192,7 +201,8 @@ func (w *Workers) Query(ctx context.Context, bucket string, nodes []string) (map
 	return w.queryAll(ctx, bucket, nodes, workercmd.Query{})
 }
 
-// Replication returns the state of the stream into a copy. It is empty if the bucket has no worker on the node.
+// Replication returns the state of the stream into a copy. It is empty if the bucket has no worker
+// on the node.
 func (w *Workers) Replication(ctx context.Context, timeout time.Duration, bucket, node string, vb uint16) (workercmd.Replication, error) {
 	if w.router.Worker(bucket, node) == nil {
 		return workercmd.Replication{}, nil
@@ -202,7 +212,8 @@ func (w *Workers) Replication(ctx context.Context, timeout time.Duration, bucket
 	return stream, err
 }
 
-// QueryWithItems is Query, but also counts the documents of each copy, which is expensive for the nodes.
+// QueryWithItems is Query, but also counts the documents of each copy, which is
+// expensive for the nodes.
 func (w *Workers) QueryWithItems(ctx context.Context, bucket string, nodes []string) (map[string]workercmd.Copies, error) {
 	return w.queryAll(ctx, bucket, nodes, workercmd.Query{Items: true})
 }
@@ -218,8 +229,9 @@ func (w *Workers) queryAll(ctx context.Context, bucket string, nodes []string, q
 	})
 }
 
-// FurthestBehind returns, for each vbucket, the lowest seqnos among its new copies. A copy that does not exist yet counts as 0. Vbuckets
-// are left out if a node did not answer, because that says nothing about its copy.
+// FurthestBehind returns, for each vbucket, the lowest seqnos among its new copies. A copy that
+// does not exist yet counts as 0. Vbuckets are left out if a node did not answer, because that says
+// nothing about its copy.
 func (w *Workers) FurthestBehind(ctx context.Context, bucket string, wanted map[string][]uint16) map[uint16]workercmd.Seqnos {
 	answers, _ := w.Query(ctx, bucket, slices.Sorted(maps.Keys(wanted)))
 	least, unknown := map[uint16]workercmd.Seqnos{}, map[uint16]bool{}
@@ -243,8 +255,9 @@ func (w *Workers) FurthestBehind(ctx context.Context, bucket string, wanted map[
 	return least
 }
 
-// endOldStreams makes a worker that has just accepted an epoch end its streams from former engines, unless it has done so. Until then the worker
-// doesn't count as prepared, and the janitor lets no clients use the vbuckets that it has copies of.
+// endOldStreams makes a worker that has just accepted an epoch end its streams from former engines,
+// unless it has done so. Until then the worker doesn't count as prepared, and the janitor lets no
+// clients use the vbuckets that it has copies of.
 func (w *Workers) endOldStreams(ctx context.Context, bucket, node string, epoch uint64) error {
 	before := w.members.Latest()
 	old := before.OldStreams[bucket]
@@ -256,7 +269,8 @@ func (w *Workers) endOldStreams(ctx context.Context, bucket, node string, epoch 
 			return err
 		}
 	}
-	if _, err := w.Ask(ctx, 0, bucket, node, workercmd.EndStreams{Token: workercmd.Token{Epoch: epoch}, Producers: old.Producers}); err != nil {
+	if _, err := w.Ask(ctx, 0, bucket, node,
+		workercmd.EndStreams{Token: workercmd.Token{Epoch: epoch}, Producers: old.Producers}); err != nil {
 		return err
 	}
 	return w.members.Change(ctx, func(doc *catalog.ClusterDocument) error {

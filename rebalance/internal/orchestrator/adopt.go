@@ -26,7 +26,8 @@ type adoption struct {
 	*Control
 	bucket  string
 	without []string
-	// disaster means that the nodes in without may have run the cluster since the store was written.
+	// disaster means that the nodes in without may have run the cluster since the store
+	// was written.
 	disaster bool
 	// newest is the newest map on any node, and from is that node.
 	newest publish.Published
@@ -77,7 +78,8 @@ func (a *adoption) run(ctx context.Context) error {
 	}
 	a.Staleness.Trust(a.bucket, settings.NamesOf(a.Members.All())...)
 	a.Snapshot.forgetJanitor(a.bucket)
-	if err := a.Publisher.ShareManifest(ctx, a.bucket, lists.Exclude(doc.Servers, a.without...)); err != nil { // a running manager tries again
+	// a running manager tries again
+	if err := a.Publisher.ShareManifest(ctx, a.bucket, lists.Exclude(doc.Servers, a.without...)); err != nil {
 		a.log.Warn("collections_not_shared", "bucket", a.bucket, "err", err)
 	}
 	a.log.Warn("bucket_adopted", "bucket", a.bucket, "node", a.from, "generation", a.newest.Epoch, "revision", a.newest.Revision)
@@ -121,8 +123,9 @@ func (a *adoption) document(ctx context.Context) (doc store.BucketDoc, err error
 	return a.newest.Document(func(addr string) (string, error) { return a.memberAt(ctx, addr) })
 }
 
-// fromCopies corrects the store's own map from the active copies. It is used when all engines have restarted and lost their maps.
-// An engine still has the chain of each vbucket that it is active for.
+// fromCopies corrects the store's own map from the active copies. It is used when all engines have
+// restarted and lost their maps. An engine still has the chain of each vbucket that it is active
+// for.
 func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err error) {
 	doc, err = a.Buckets.Get(ctx, a.bucket)
 	if errors.Is(err, store.ErrNotFound) {
@@ -159,7 +162,8 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 		info := answers[node][uint16(vb)]
 		if info.State != mcbp.VBucketActive {
 			holders := lists.Keep(members, func(node string) bool { return answers[node][uint16(vb)].HighSeqno > 0 })
-			if a.disaster && len(holders) > 0 && len(lists.Intersect(holders, chain)) == 0 { // a failover only promotes members of the chain
+			// a failover only promotes members of the chain
+			if a.disaster && len(holders) > 0 && len(lists.Intersect(holders, chain)) == 0 {
 				chain[len(chain)-1] = holders[0]
 			}
 			continue
@@ -179,8 +183,9 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 	return doc, nil
 }
 
-// configure stores the settings that the bucket has on the nodes with its map. The stored settings may predate an edit, or belong to an
-// earlier bucket with this name, whose directory a restarted engine would open. Settings that only the manager uses stay as they are.
+// configure stores the settings that the bucket has on the nodes with its map. The stored settings
+// may predate an edit, or belong to an earlier bucket with this name, whose directory a restarted
+// engine would open. Settings that only the manager uses stay as they are.
 func (a *adoption) configure(ctx context.Context) error {
 	stored, err := a.Creator.Stored(ctx, a.bucket)
 	known := err == nil

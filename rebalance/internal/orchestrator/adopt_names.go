@@ -20,7 +20,8 @@ import (
 func (a *adoption) memberAt(ctx context.Context, addr string) (string, error) {
 	names := settings.NamesOf(slices.DeleteFunc(a.Members.All(), func(n cluster.Node) bool { return n.Addr != addr }))
 	if len(names) == 0 {
-		return "", fmt.Errorf("the map of %q names %s, which is not a member: add it to the configuration or, if a manager is running, run %s",
+		return "", fmt.Errorf("the map of %q names %s, which is not a member: "+
+			"add it to the configuration or, if a manager is running, run %s",
 			a.bucket, addr, advice.UnknownAddr(addr).Command)
 	}
 	answering := lists.Exclude(names, a.without...)
@@ -40,13 +41,15 @@ func (a *adoption) memberAt(ctx context.Context, addr string) (string, error) {
 		return answering[0], nil
 	}
 	if unknown := lists.Exclude(inUse, settings.NamesOf(a.Members.All())...); len(unknown) > 0 {
-		return "", fmt.Errorf("the copies of %q at %s no longer belong to %s: add %s to the configuration, and adopt the bucket with --standalone",
+		return "", fmt.Errorf("the copies of %q at %s no longer belong to %s: "+
+			"add %s to the configuration, and adopt the bucket with --standalone",
 			a.bucket, addr, names[0], strings.Join(unknown, ", "))
 	}
 	return names[0], nil
 }
 
-// namesInTopologies returns the sorted names in the topologies on the nodes that have the bucket's map.
+// namesInTopologies returns the sorted names in the topologies on the nodes that have
+// the bucket's map.
 func (a *adoption) namesInTopologies(ctx context.Context) (names []string, err error) {
 	answers, err := engineconn.OnNodes(a.holders, "asking for copies", func(node string) (map[uint16]kv.VBucketInfo, error) {
 		copies, err := a.Staleness.CopiesOn(ctx, node, a.bucket)

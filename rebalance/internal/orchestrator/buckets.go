@@ -25,8 +25,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// createBucket creates a bucket. The bucket exists once its document is stored: from then on the janitor completes what is
-// missing. If the call fails before that, a second call repeats the steps.
+// createBucket creates a bucket. The bucket exists once its document is stored: from then on the
+// janitor completes what is missing. If the call fails before that, a second call repeats the
+// steps.
 func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig) error {
 	if err := c.checkIdle(ctx); err != nil {
 		return err
@@ -55,7 +56,8 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 	return c.Buckets.PublishAndWait(ctx, config.Name)
 }
 
-// createEverywhere creates a bucket on all active members. If that fails, it is deleted from them again.
+// createEverywhere creates a bucket on all active members. If that fails, it is deleted
+// from them again.
 func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketConfig) (err error) {
 	if config.VBuckets > settings.MaxVBuckets {
 		return settings.WrongBucketSize(config)
@@ -113,7 +115,8 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 		return err
 	}
 	doc, err := c.Buckets.Create(ctx, store.BucketDoc{
-		Collections: collections, Name: config.Name, UUID: nodes.NewUUID(), VBuckets: config.VBuckets, Replicas: config.Replicas, Servers: names, Map: first,
+		Collections: collections, Name: config.Name, UUID: nodes.NewUUID(),
+		VBuckets: config.VBuckets, Replicas: config.Replicas, Servers: names, Map: first,
 		Clients: c.Publisher.Clients(ctx, config.Name, nil, names),
 	})
 	if err != nil {
@@ -208,8 +211,8 @@ func (c *Control) checkEdit(ctx context.Context, doc store.BucketDoc, edit clust
 		"it expires within %s; %w", doc.Name, after.MaxTTL, cluster.ErrExpiryNotConfirmed)
 }
 
-// sendEdit changes a bucket on its servers. It returns those that have not answered, and the reasons
-// of those that have refused. The watcher keeps trying on both.
+// sendEdit changes a bucket on its servers. It returns those that have not answered, and the
+// reasons of those that have refused. The watcher keeps trying on both.
 func (c *Control) sendEdit(ctx context.Context, doc store.BucketDoc, edit cluster.BucketEdit) (waiting, refusals []string) {
 	_, err := engineconn.OnNodes(doc.Servers, "changing the settings", func(node string) (none struct{}, err error) {
 		if edit.QuotaBytes != nil {
@@ -240,7 +243,8 @@ func (c *Control) sendEdit(ctx context.Context, doc store.BucketDoc, edit cluste
 	return waiting, refusals
 }
 
-// quotaWarnings says on which nodes a quota is too low for the data. It leaves out nodes that don't answer.
+// quotaWarnings says on which nodes a quota is too low for the data. It leaves out
+// nodes that don't answer.
 func (c *Control) quotaWarnings(ctx context.Context, doc store.BucketDoc, quota uint64) (warnings []string) {
 	answers, _ := engineconn.Each(doc.Servers, func(node string) (enginecmd.Surveyed, error) {
 		return enginecmd.Ask(ctx, c.Guard.SendFor(nodes.Look), c.Limits.Query, node, doc.Name, enginecmd.Survey{})
@@ -253,7 +257,8 @@ func (c *Control) quotaWarnings(ctx context.Context, doc store.BucketDoc, quota 
 	return warnings
 }
 
-// oversizedQuotas says on which servers of a bucket the quotas of all buckets don't fit the machine.
+// oversizedQuotas says on which servers of a bucket the quotas of all buckets don't fit
+// the machine.
 func (c *Control) oversizedQuotas(ctx context.Context, doc store.BucketDoc) (warnings []string, err error) {
 	memory := map[string]uint64{}
 	for _, n := range c.NodeStatuses() {
@@ -286,18 +291,20 @@ func (c *Control) oversizedQuotas(ctx context.Context, doc store.BucketDoc) (war
 	return warnings, nil
 }
 
-// Some bucket settings are allowed although clients or KV engines don't fully support them. Users get a warning when they choose
-// such a setting, and the status repeats it for as long as it applies.
+// Some bucket settings are allowed although clients or KV engines don't fully support them. Users
+// get a warning when they choose such a setting, and the status repeats it for as long as it
+// applies.
 
 // hashedVBuckets is how many vbuckets clients can tell apart: their hash of a key has 15 bits.
 const hashedVBuckets = 1 << 15
 
-// limitsOf returns a bucket's limitations, in one sentence each. strict are the nodes whose KV engines refuse durable writes with
-// that many replicas.
+// limitsOf returns a bucket's limitations, in one sentence each. strict are the nodes whose KV
+// engines refuse durable writes with that many replicas.
 func limitsOf(vbuckets, replicas int, strict []string) (limits []string) {
 	if bits.OnesCount(uint(vbuckets)) != 1 {
 		limits = append(limits, fmt.Sprintf(
-			"JVM clients (Java, Kotlin, Scala) and other clients won't find each other's documents: the number of vbuckets, %d, is not a power of two", vbuckets))
+			"JVM clients (Java, Kotlin, Scala) and other clients won't find each other's documents: "+
+				"the number of vbuckets, %d, is not a power of two", vbuckets))
 	}
 	if vbuckets > hashedVBuckets {
 		limits = append(limits, fmt.Sprintf("only the first %d of %d vbuckets get documents", hashedVBuckets, vbuckets))
@@ -326,7 +333,8 @@ func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, er
 	return slices.Concat(limits, settings.DurabilityLimits(config.BucketSettings, doc.Replicas), oversized), err
 }
 
-// LimitsOf is like [Control.BucketLimits], but takes the bucket's document. It omits the kind and warnings about quotas, which the status has elsewhere.
+// LimitsOf is like [Control.BucketLimits], but takes the bucket's document. It omits the kind and
+// warnings about quotas, which the status has elsewhere.
 func (c *Control) LimitsOf(doc store.BucketDoc) []string {
 	return limitsOf(doc.VBuckets, doc.Replicas, c.Durable.Refusing(doc))
 }
@@ -346,8 +354,8 @@ type erasure struct {
 	doc     store.BucketDoc
 }
 
-// Erase deletes the documents of a bucket and, if deletes is set, the bucket itself. Without confirmation, it only returns an error that describes what
-// would be lost.
+// Erase deletes the documents of a bucket and, if deletes is set, the bucket itself. Without
+// confirmation, it only returns an error that describes what would be lost.
 func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed bool) (change cluster.BucketChange, err error) {
 	e := &erasure{Control: c, bucket: bucket, deletes: deletes}
 	if e.doc, err = e.Buckets.Get(ctx, e.bucket); err != nil {
@@ -375,7 +383,8 @@ func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed b
 	return change, nil
 }
 
-// countDocuments returns the number of documents, and how many vbuckets were not counted because no node answered for them.
+// countDocuments returns the number of documents, and how many vbuckets were not counted because no
+// node answered for them.
 func (c *Control) countDocuments(ctx context.Context, doc store.BucketDoc) (documents uint64, uncounted int) {
 	answers, _ := c.Workers.QueryWithItems(ctx, doc.Name, doc.Servers)
 	for vb, chain := range doc.Map {
@@ -448,7 +457,8 @@ func (e *erasure) erase(ctx context.Context) error {
 	return errors.Join(e.Eraser.Flushed(ctx, e.bucket, e.mayServe()), e.Workers.Start(ctx, e.bucket, e.doc.Servers))
 }
 
-// mayServe returns the nodes with actives, except those whose engines don't run: they erase their copies before they admit clients again.
+// mayServe returns the nodes with actives, except those whose engines don't run: they erase their
+// copies before they admit clients again.
 func (e *erasure) mayServe() (names []string) {
 	for _, n := range e.NodeStatuses() {
 		if n.Problem != cluster.NodeRefused && slices.ContainsFunc(e.doc.Map, func(c vbmap.Chain) bool { return c.Active() == n.Node }) {

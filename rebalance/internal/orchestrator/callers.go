@@ -6,7 +6,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// callers keeps what the orchestrator's machine only knows by ID: the callers that wait for an answer, and the operations that have not started.
+// callers keeps what the orchestrator's machine only knows by ID: the callers that wait for an
+// answer, and the operations that have not started.
 type callers struct {
 	last       int
 	waiting    map[int]actors.From
@@ -14,7 +15,8 @@ type callers struct {
 }
 
 type (
-	// operationCall asks for a failover or a change of members, during which nothing else may happen.
+	// operationCall asks for a failover or a change of members, during which nothing
+	// else may happen.
 	operationCall struct {
 		// failing are the nodes to fail over. It is empty for a change of members.
 		failing []string

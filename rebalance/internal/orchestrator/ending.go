@@ -11,10 +11,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A rebalance ends in up to four steps: ended receives the report; nodes are failed over or removed, if the request says so; finish saves
-// the report; and announceEnd announces it. Only then can anything else start.
+// A rebalance ends in up to four steps: ended receives the report; nodes are failed over or
+// removed, if the request says so; finish saves the report; and announceEnd announces it. Only then
+// can anything else start.
 
-// endStep is the message that continues with the next of these steps, after work outside the mailbox.
+// endStep is the message that continues with the next of these steps, after work
+// outside the mailbox.
 type endStep struct {
 	step   func(c *actors.Context, report cluster.Report)
 	report cluster.Report
@@ -41,8 +43,8 @@ func (o *orchestrator) handleRebalanceEnd(c *actors.Context, report cluster.Repo
 	}
 }
 
-// beginFailover starts the failover at the end of a graceful failover's rebalance, unless that was stopped in the meantime. The end of the
-// failover is an operationEnded, and leads to finish.
+// beginFailover starts the failover at the end of a graceful failover's rebalance, unless that was
+// stopped in the meantime. The end of the failover is an operationEnded, and leads to finish.
 func (o *orchestrator) beginFailover(c *actors.Context, report cluster.Report) {
 	id := o.callers.newID()
 	effects, ok := o.machine.failoverAfter(id, report.ID)
@@ -57,22 +59,26 @@ func (o *orchestrator) beginFailover(c *actors.Context, report cluster.Report) {
 	o.perform(c, effects)
 }
 
-// removeTimeout is the timeout for removing a node, which includes removing the cluster's identity from its engine.
+// removeTimeout is the timeout for removing a node, which includes removing the cluster's identity
+// from its engine.
 const removeTimeout = 20 * time.Second
 
 // removeNodes removes as many of the nodes as it can.
 func (o *orchestrator) removeNodes(ctx context.Context, nodes []string) {
 	for _, name := range nodes {
-		_, err := workercmd.WithTimeout(ctx, removeTimeout, func(ctx context.Context) (struct{}, error) { return struct{}{}, o.removeNode(ctx, name) })
+		_, err := workercmd.WithTimeout(ctx, removeTimeout, func(ctx context.Context) (struct{}, error) {
+			return struct{}{}, o.removeNode(ctx, name)
+		})
 		if err != nil && !errors.Is(err, cluster.ErrUnknownNode) {
 			o.log.Warn("node_not_removed", "node", name, "err", err)
 		}
 	}
 }
 
-// finish saves the report. Success is announced only after that. Otherwise, if the manager crashed in between, a rebalance that was
-// announced as complete would then be reported as interrupted. The same goes for a stop, if the next manager would continue the
-// rebalance. Everything else is announced at once.
+// finish saves the report. Success is announced only after that. Otherwise, if the manager crashed
+// in between, a rebalance that was announced as complete would then be reported as interrupted. The
+// same goes for a stop, if the next manager would continue the rebalance. Everything else is
+// announced at once.
 func (o *orchestrator) finish(c *actors.Context, report cluster.Report) {
 	report.RetryOf = o.run.retryOf
 	if report.Outcome == cluster.Stopped && o.run.stopped != nil {
@@ -89,8 +95,9 @@ func (o *orchestrator) finish(c *actors.Context, report cluster.Report) {
 	o.records.save(report, func() { self.Send(endStep{o.announceEnd, report}) })
 }
 
-// announceEnd announces the report before anything else starts: in the snapshot, as an event, on the rebalance's handle and in
-// the log. The report can be read before the state is idle, and callers of Wait find it in the event log and the metrics.
+// announceEnd announces the report before anything else starts: in the snapshot, as an event, on
+// the rebalance's handle and in the log. The report can be read before the state is idle, and
+// callers of Wait find it in the event log and the metrics.
 func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	if o.run == nil || o.run.id != report.ID {
 		return

@@ -22,14 +22,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Before a node is added or gets another address, the manager checks that the right KV engine answers there. This file asks the engines and
-// agents; [addressFacts.decide] judges their answers.
+// Before a node is added or gets another address, the manager checks that the right KV engine
+// answers there. This file asks the engines and agents; [addressFacts.decide] judges their answers.
 
 // errNoLogin refuses to remove a node's agent if only the agent could log in.
-var errNoLogin = errors.New("without an agent, the manager has to log in to the node itself, but no user and password are configured (Config.Credentials)")
+var errNoLogin = errors.New("without an agent, the manager has to log in to the node itself, " +
+	"but no user and password are configured (Config.Credentials)")
 
-// checkAddressChanges checks all changes in parallel, because each may have to wait for a timeout at its old address.
-// It returns a result for each change.
+// checkAddressChanges checks all changes in parallel, because each may have to wait for a timeout
+// at its old address. It returns a result for each change.
 func (c *Control) checkAddressChanges(ctx context.Context, changes addressChanges) []error {
 	var checks sync.WaitGroup
 	errs, planned := make([]error, len(changes)), slices.Clone(changes)
@@ -49,7 +50,8 @@ func (c *Control) checkAddressChanges(ctx context.Context, changes addressChange
 	return errs
 }
 
-// checkAddressChange returns an error if another node's engine is at the new address. It records its findings in change.
+// checkAddressChange returns an error if another node's engine is at the new address. It records
+// its findings in change.
 func (c *Control) checkAddressChange(ctx context.Context, change *addressChange, changes addressChanges) error {
 	from, to, trial := change.from, change.to, change.trial()
 	for _, other := range c.Members.All() {
@@ -115,9 +117,10 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 // probeTimeout is short, because nothing usually answers at a node's old address.
 const probeTimeout = time.Second
 
-// checkPorts checks that a node's other ports lead to the engine that has answered. The manager reaches an engine through its agent or its system port,
-// but clients use its address, and the other nodes its system port. why describes a port that leads to another engine, or is "". silent has the
-// errors of the addresses that did not answer.
+// checkPorts checks that a node's other ports lead to the engine that has answered. The manager
+// reaches an engine through its agent or its system port, but clients use its address, and the
+// other nodes its system port. why describes a port that leads to another engine, or is "". silent
+// has the errors of the addresses that did not answer.
 func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string, silent map[string]error) {
 	var addrs []string
 	if node.Agent != "" || node.SystemAddr() != node.Addr {
@@ -157,7 +160,8 @@ func (c *Control) RefuseLiveEngine(ctx context.Context, member cluster.Node, add
 	return errors.Join(&cluster.AnotherEngineError{Node: member.Name, Addr: addr, Why: "the node still answers at " + member.Addr}, err)
 }
 
-// engineAt returns the identity of the engine at an address, if it has one. It asks through the node's agent if there is one.
+// engineAt returns the identity of the engine at an address, if it has one. It asks through the
+// node's agent if there is one.
 func (c *Control) engineAt(ctx context.Context, timeout time.Duration, node cluster.Node, addr string) (publish.Identity, error) {
 	text, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) ([]byte, error) {
 		if node.Agent != "" {
@@ -172,8 +176,9 @@ func (c *Control) engineAt(ctx context.Context, timeout time.Duration, node clus
 	return present, err
 }
 
-// checkAdded checks a new node that has answered. It accepts a node that can't be reached at its address: it may be started later. But if only the system
-// port is silent, the node would count as up although nothing can replicate from it.
+// checkAdded checks a new node that has answered. It accepts a node that can't be reached at its
+// address: it may be started later. But if only the system port is silent, the node would count as
+// up although nothing can replicate from it.
 func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
 	if err := c.Janitor.Standalone.Check(ctx, node); err != nil {
 		return err
@@ -188,8 +193,9 @@ func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
 	return nil
 }
 
-// lacksCopies returns why the copies on the engine named at are not those of the member name, or "". It waits for a restarted engine's warm-up.
-// If the engine could also belong to one of others, it is assigned to the member whose states in the map fit its copies best.
+// lacksCopies returns why the copies on the engine named at are not those of the member name, or
+// "". It waits for a restarted engine's warm-up. If the engine could also belong to one of others,
+// it is assigned to the member whose states in the map fit its copies best.
 func (c *Control) lacksCopies(ctx context.Context, name, at string, others []string) (why string, err error) {
 	docs, err := c.Buckets.List(ctx)
 	if err != nil {
@@ -236,8 +242,8 @@ func (c *Control) lacksCopies(ctx context.Context, name, at string, others []str
 	return "", nil
 }
 
-// copiesAt asks an engine for its copies of a bucket. If the engine does not have the bucket, the bucket is created to load its files,
-// and deleted again if it is empty.
+// copiesAt asks an engine for its copies of a bucket. If the engine does not have the bucket, the
+// bucket is created to load its files, and deleted again if it is empty.
 func (c *Control) copiesAt(ctx context.Context, doc store.BucketDoc, at string) (copies map[uint16]kv.VBucketInfo, err error) {
 	config, err := c.Creator.Config(ctx, doc.Name)
 	if err != nil {

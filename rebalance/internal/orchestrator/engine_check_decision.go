@@ -8,25 +8,29 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// addressFacts decide whether the engine at a node's new address, system port or agent is the node's own. An engine's ID is lost when it restarts,
-// so a different ID alone proves nothing.
+// addressFacts decide whether the engine at a node's new address, system port or agent is the
+// node's own. An engine's ID is lost when it restarts, so a different ID alone proves nothing.
 type addressFacts struct {
 	from, to cluster.Node
-	// oldID is the last known ID of the node's engine, and newID that of the engine that was found. Either is empty if it is unknown.
+	// oldID is the last known ID of the node's engine, and newID that of the engine that was found.
+	// Either is empty if it is unknown.
 	oldID, newID string
 	// oldAnswers means that the node's engine still answers on the old route.
 	oldAnswers bool
-	// exchanged means that the node takes the address of another node, or gives up its own to one, in the same edit.
+	// exchanged means that the node takes the address of another node, or gives up its own to one,
+	// in the same edit.
 	exchanged bool
 	// usedAsMember means that the engine that was found has served as a member since it started.
 	usedAsMember bool
-	// taken is set if that engine belongs to another cluster, and sameAsMember if it is that of a member whose address stays.
+	// taken is set if that engine belongs to another cluster, and sameAsMember if it is that of a
+	// member whose address stays.
 	taken        *cluster.NodeTakenError
 	sameAsMember error
 	// mismatch and unreachable are the results of [Control.checkPorts].
 	mismatch    string
 	unreachable map[string]error
-	// probed means that the new agent has been asked what runs at the old address, and oldRuns that it has found the old engine there.
+	// probed means that the new agent has been asked what runs at the old address, and oldRuns that
+	// it has found the old engine there.
 	probed, oldRuns bool
 }
 
@@ -38,9 +42,11 @@ const (
 	refuseAddress addressVerdict = iota
 	// sameEngine accepts the address: the engine there has the node's ID.
 	sameEngine
-	// probeOldAddress asks for probed and oldRuns, and then for another decision. It takes time, so it is left out if it can't matter.
+	// probeOldAddress asks for probed and oldRuns, and then for another decision. It takes time, so
+	// it is left out if it can't matter.
 	probeOldAddress
-	// compareCopies means that the engine may be the node's own after a restart. Only its copies can show that.
+	// compareCopies means that the engine may be the node's own after a restart. Only its copies
+	// can show that.
 	compareCopies
 )
 
@@ -62,7 +68,8 @@ func (f *addressFacts) decide() (addressVerdict, error) {
 		return sameEngine, nil
 	case moved && (f.oldAnswers || f.oldRuns):
 		return another("the node still answers at " + f.from.Addr)
-	case moved && !f.probed && !f.exchanged && f.from.Agent != "" && f.oldID != "": // perhaps only the old agent is down, or cut off from the manager
+	case moved && !f.probed && !f.exchanged && f.from.Agent != "" && f.oldID != "":
+		// perhaps only the old agent is down, or cut off from the manager
 		return probeOldAddress, nil
 	case f.oldAnswers && f.oldID != "" && f.to.Agent == "" && f.to.SystemPort != f.from.SystemPort:
 		return another("a different KV engine answers at " + f.to.SystemAddr())
@@ -74,8 +81,8 @@ func (f *addressFacts) decide() (addressVerdict, error) {
 	return compareCopies, nil
 }
 
-// newPortError returns why an address or system port that the edit changes can't be reached. One that stays may be unreachable, for example because
-// applications have used up its connections.
+// newPortError returns why an address or system port that the edit changes can't be reached. One
+// that stays may be unreachable, for example because applications have used up its connections.
 func (f *addressFacts) newPortError() error {
 	var addr, system error
 	if f.to.Addr != f.from.Addr {
@@ -87,8 +94,8 @@ func (f *addressFacts) newPortError() error {
 	return cmp.Or(addr, system)
 }
 
-// unreachableError returns why a node can't be reached at an address. The error names the node, not the temporary name under which the
-// address was tried.
+// unreachableError returns why a node can't be reached at an address. The error names the node, not
+// the temporary name under which the address was tried.
 func unreachableError(node string, err error) error {
 	if found, ok := errors.AsType[*kv.ConnectError](err); ok {
 		renamed := *found

@@ -30,18 +30,36 @@ func TestANewAddressIsRefusedIfItCannotBeTheNodesEngine(t *testing.T) {
 		verdict addressVerdict
 		err     string
 	}{
-		{"the new address is unreachable", facts{from: oldAgent, to: movedAgent, oldID: "x", newID: "x", unreachable: down("b:1")}, refuseAddress, "node n1: EOF"},
-		{"the new system port is unreachable", facts{from: oldAgent, to: portAgent, unreachable: down("a:2")}, refuseAddress, "node n1: EOF"},
-		{"an unchanged address is unreachable", facts{from: old, to: port, oldID: "x", newID: "x", unreachable: down("a:1")}, sameEngine, ""},
-		{"an unchanged system port is unreachable", facts{from: port, to: portAgent, oldID: "x", newID: "x", unreachable: down("a:2")}, sameEngine, ""},
-		{"the system port is dropped", facts{from: portAgent, to: newAgent, oldID: "x", newID: "x", unreachable: down("a:1")}, sameEngine, ""},
-		{"the ports lead to two engines", facts{from: old, to: moved, oldID: "x", newID: "x", mismatch: "why"}, refuseAddress, "b:1 is not n1: why"},
+		{"the new address is unreachable", facts{
+			from: oldAgent, to: movedAgent, oldID: "x", newID: "x", unreachable: down("b:1"),
+		}, refuseAddress, "node n1: EOF"},
+		{"the new system port is unreachable", facts{
+			from: oldAgent, to: portAgent, unreachable: down("a:2"),
+		}, refuseAddress, "node n1: EOF"},
+		{"an unchanged address is unreachable", facts{
+			from: old, to: port, oldID: "x", newID: "x", unreachable: down("a:1"),
+		}, sameEngine, ""},
+		{"an unchanged system port is unreachable", facts{
+			from: port, to: portAgent, oldID: "x", newID: "x", unreachable: down("a:2"),
+		}, sameEngine, ""},
+		{"the system port is dropped", facts{
+			from: portAgent, to: newAgent, oldID: "x", newID: "x", unreachable: down("a:1"),
+		}, sameEngine, ""},
+		{"the ports lead to two engines", facts{
+			from: old, to: moved, oldID: "x", newID: "x", mismatch: "why",
+		}, refuseAddress, "b:1 is not n1: why"},
 		{"another cluster has the engine", facts{from: old, to: moved, oldID: "x", newID: "x", taken: taken}, refuseAddress, taken.Error()},
-		{"another member has the engine", facts{from: old, to: moved, oldID: "x", newID: "x", sameAsMember: member}, refuseAddress, member.Error()},
+		{"another member has the engine", facts{
+			from: old, to: moved, oldID: "x", newID: "x", sameAsMember: member,
+		}, refuseAddress, member.Error()},
 		{"the engine answers at both addresses", facts{from: old, to: moved, oldID: "x", newID: "x", oldAnswers: true}, sameEngine, ""},
-		{"the old engine still answers", facts{from: old, to: moved, oldID: "x", newID: "y", oldAnswers: true}, refuseAddress, stillAnswers},
+		{"the old engine still answers", facts{
+			from: old, to: moved, oldID: "x", newID: "y", oldAnswers: true,
+		}, refuseAddress, stillAnswers},
 		{"the old agent is silent", facts{from: oldAgent, to: movedAgent, oldID: "x", newID: "y"}, probeOldAddress, ""},
-		{"the probe finds the old engine", facts{from: oldAgent, to: movedAgent, oldID: "x", newID: "y", probed: true, oldRuns: true}, refuseAddress, stillAnswers},
+		{"the probe finds the old engine", facts{
+			from: oldAgent, to: movedAgent, oldID: "x", newID: "y", probed: true, oldRuns: true,
+		}, refuseAddress, stillAnswers},
 		{"the probe finds nothing", facts{from: oldAgent, to: movedAgent, oldID: "x", newID: "y", probed: true}, compareCopies, ""},
 		{"no ID is known to probe for", facts{from: oldAgent, to: movedAgent, newID: "y"}, compareCopies, ""},
 		{
@@ -63,7 +81,9 @@ func TestANewAddressIsRefusedIfItCannotBeTheNodesEngine(t *testing.T) {
 		{"the engine has restarted", facts{from: old, to: moved, oldID: "x", newID: "y"}, compareCopies, ""},
 		{"the engines keep no IDs", facts{from: oldAgent, to: newAgent, oldAnswers: true}, compareCopies, ""},
 		{"equal IDs don't count in an exchange", facts{from: old, to: moved, oldID: "x", newID: "x", exchanged: true}, compareCopies, ""},
-		{"nor do different ones", facts{from: oldAgent, to: movedAgent, oldID: "x", newID: "y", usedAsMember: true, exchanged: true}, compareCopies, ""},
+		{"nor do different ones", facts{
+			from: oldAgent, to: movedAgent, oldID: "x", newID: "y", usedAsMember: true, exchanged: true,
+		}, compareCopies, ""},
 	} {
 		verdict, err := c.facts.decide()
 		assert.Equal(t, c.verdict, verdict, c.name)

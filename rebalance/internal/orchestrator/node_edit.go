@@ -70,17 +70,21 @@ func (c *Control) Republish(ctx context.Context) error {
 // addressChange is a change of a node's address, system port or agent.
 type addressChange struct {
 	from, to cluster.Node
-	// sameEngine and sameAgent mean that the old processes answer at the new addresses. gaveID means that the engine there had no ID, and was given one.
+	// sameEngine and sameAgent mean that the old processes answer at the new addresses. gaveID
+	// means that the engine there had no ID, and was given one.
 	sameEngine, sameAgent, gaveID bool
-	// isFollowed means that the change comes from a list of all wanted nodes, and isVacated that this
-	// list has another node at the old address. isDisplaced means that the new address leads nowhere.
+	// isFollowed means that the change comes from a list of all wanted nodes, and isVacated that
+	// this list has another node at the old address. isDisplaced means that the new address leads
+	// nowhere.
 	isFollowed, isVacated, isDisplaced bool
 }
 
-// leavesEngine reports whether the node may leave a running engine behind. The caller vouches that it has stopped, together with its agent.
+// leavesEngine reports whether the node may leave a running engine behind. The caller vouches that
+// it has stopped, together with its agent.
 func (ac addressChange) leavesEngine() bool { return ac.from.Addr != ac.to.Addr && !ac.sameEngine }
 
-// trial returns the node at its new addresses under a temporary name, because its own name still resolves to the old ones.
+// trial returns the node at its new addresses under a temporary name, because its own name still
+// resolves to the old ones.
 func (ac addressChange) trial() cluster.Node {
 	ac.to.Name += "@" + cmp.Or(ac.to.Agent, ac.to.SystemAddr())
 	return ac.to
@@ -226,8 +230,10 @@ func (c *Control) withdrawIDs(ctx context.Context, changes addressChanges) {
 	}
 }
 
-// stopReplications stops the replications into a node whose address is about to change, because two agents would keep closing each other's replications. If the
-// old agent doesn't answer and the node gets another engine, it waits until that agent's session has expired and its queued commands are dropped.
+// stopReplications stops the replications into a node whose address is about to change, because two
+// agents would keep closing each other's replications. If the old agent doesn't answer and the node
+// gets another engine, it waits until that agent's session has expired and its queued commands are
+// dropped.
 func (c *Control) stopReplications(ctx context.Context, ac addressChange, buckets []string) error {
 	name := ac.from.Name
 	var err error
@@ -237,7 +243,8 @@ func (c *Control) stopReplications(ctx context.Context, ac addressChange, bucket
 			continue
 		}
 		peer, _ := c.Router.Remote.Peer(name)
-		if peer.State != remote.Connected && ac.to.Agent != "" && (ac.leavesEngine() || ac.sameAgent) { // the workers carry on with the new address
+		// the workers carry on with the new address
+		if peer.State != remote.Connected && ac.to.Agent != "" && (ac.leavesEngine() || ac.sameAgent) {
 			err = errAgentSilent
 			break
 		}

@@ -79,7 +79,8 @@ func (c *Control) RemoveNode(ctx context.Context, name string) error {
 // warmUpInterval is the time between two attempts to add back a node that is loading its buckets.
 const warmUpInterval = 500 * time.Millisecond
 
-// AddBack implements Cluster.AddBack. Other operations can run while it waits for the node's warm-up.
+// AddBack implements Cluster.AddBack. Other operations can run while it waits for the
+// node's warm-up.
 func (c *Control) AddBack(ctx context.Context, name string, edit func(*cluster.Member)) error {
 	buckets, err := c.Buckets.Choose(ctx, nil)
 	if err != nil {
@@ -92,7 +93,8 @@ func (c *Control) AddBack(ctx context.Context, name string, edit func(*cluster.M
 				work := func(ctx context.Context) (any, error) { return nil, c.addBack(ctx, name, edit) }
 				err = c.call(ctx, urgentCall{operationCall{work: work}})
 			}
-			// An engine that has just answered is not gone, even if the health check hasn't seen it yet.
+			// An engine that has just answered is not gone, even if the health check
+			// hasn't seen it yet.
 			gone := !errors.Is(err, mcbp.StatusTemporaryFailure) &&
 				slices.ContainsFunc(c.NodeStatuses(), func(n cluster.NodeStatus) bool { return n.Node == name && n.Gone() })
 			if !nodes.MayBeWarmingUp(err) || gone {
@@ -138,7 +140,8 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 		return err
 	}
 	c.log.Info("node_added_back", "node", name)
-	// If its failover was refused for some vbuckets of a bucket, the node is still one of the bucket's servers.
+	// If its failover was refused for some vbuckets of a bucket, the node is still one of the
+	// bucket's servers.
 	for _, doc := range docs {
 		if slices.Contains(doc.Servers, name) {
 			err = errors.Join(err, c.Workers.Start(ctx, doc.Name, []string{name}))
@@ -256,7 +259,8 @@ func (c *Control) removeNode(ctx context.Context, name string) error {
 	return err
 }
 
-// dropDuplicateName removes a node's name from all buckets if its KV engine is also a member under another name.
+// dropDuplicateName removes a node's name from all buckets if its KV engine is also a member under
+// another name.
 func (c *Control) dropDuplicateName(ctx context.Context, name string) error {
 	var names *cluster.TwoNamesError
 	if !errors.As(c.Guard.Problem(nodes.Look, "", name), &names) {

@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// orchestrator handles all requests to the cluster. It starts rebalances, failovers and janitor runs as its [orchestratorMachine] decides, and announces
-// the results.
+// orchestrator handles all requests to the cluster. It starts rebalances, failovers and janitor
+// runs as its [orchestratorMachine] decides, and announces the results.
 type orchestrator struct {
 	actors.Base
 	*Control
@@ -33,25 +33,30 @@ type orchestrator struct {
 	// crashPending means that a run of the janitor is scheduled because a replication has crashed.
 	crashPending bool
 
-	// retryAt is when the pending retry starts. heldRetry is a retry that became due during a maintenance window.
+	// retryAt is when the pending retry starts. heldRetry is a retry that became due during a
+	// maintenance window.
 	retry     *retryMachine
 	retryAt   time.Time
 	heldRetry *retryDue
-	// inherited is the ID of the rebalance that the previous manager left unfinished, until it has ended or was abandoned.
+	// inherited is the ID of the rebalance that the previous manager left unfinished, until it has
+	// ended or was abandoned.
 	inherited string
 
-	// window is the open maintenance window, if any, and maintenanceTimer identifies the current timer for its end.
+	// window is the open maintenance window, if any, and maintenanceTimer identifies the current
+	// timer for its end.
 	window           *cluster.Maintenance
 	maintenanceTimer int
 }
 
-// crashDelay is how long the janitor's run after a crash is delayed, so that one run covers all the crashes caused by a dead node.
+// crashDelay is how long the janitor's run after a crash is delayed, so that one run covers all the
+// crashes caused by a dead node.
 const crashDelay = 500 * time.Millisecond
 
 // Name is the name of the process.
 const Name = "orchestrator"
 
-// The messages of the orchestrator. It also takes an [operationCall], a [controlCall], and a [janitor.Request], which runs when nothing else does.
+// The messages of the orchestrator. It also takes an [operationCall], a [controlCall], and a
+// [janitor.Request], which runs when nothing else does.
 type (
 	startCall struct {
 		run   *Run
@@ -65,7 +70,8 @@ type (
 	// orYielding ignores a rebalance that would yield.
 	idleCall    struct{ orYielding bool }
 	stopOverdue struct{ run string }
-	// commandRecorded means that a command to a rebalance was recorded for the next manager, or that this failed with err.
+	// commandRecorded means that a command to a rebalance was recorded for the next manager, or
+	// that this failed with err.
 	commandRecorded struct {
 		from actors.From
 		call controlCall
@@ -79,7 +85,8 @@ type (
 	settingsChanged    struct{}
 	// replicationsCrashed is sent crashDelay after a crash.
 	replicationsCrashed struct{}
-	// maintenanceChanged means that a maintenance window was opened, changed or closed. maintenanceDue means that it may have expired.
+	// maintenanceChanged means that a maintenance window was opened, changed or closed.
+	// maintenanceDue means that it may have expired.
 	maintenanceChanged struct{}
 	maintenanceDue     struct{ timer int }
 )
@@ -176,7 +183,8 @@ func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) 
 	return nil
 }
 
-// start starts a rebalance, which cancels a pending retry. It returns false if another operation is running.
+// start starts a rebalance, which cancels a pending retry. It returns false if another
+// operation is running.
 func (o *orchestrator) start(c *actors.Context, caller int, run *runningRebalance) bool {
 	effects, accepted := o.machine.start(caller, run.id)
 	if accepted {
@@ -192,7 +200,8 @@ func (o *orchestrator) start(c *actors.Context, caller int, run *runningRebalanc
 	return accepted
 }
 
-// recordControl handles a command to a rebalance. If the next manager would continue the rebalance, a stop, pause or resume is first recorded for it.
+// recordControl handles a command to a rebalance. If the next manager would continue the rebalance,
+// a stop, pause or resume is first recorded for it.
 func (o *orchestrator) recordControl(c *actors.Context, from actors.From, m controlCall) {
 	var record func(*unfinishedRebalance)
 	switch command := m.command.(type) {
@@ -218,7 +227,8 @@ func (o *orchestrator) control(c *actors.Context, from actors.From, m controlCal
 	}
 }
 
-// handleThrottleChanged passes a new throttle on to the running rebalance, and records it for the next manager.
+// handleThrottleChanged passes a new throttle on to the running rebalance, and records it for the
+// next manager.
 func (o *orchestrator) handleThrottleChanged(c *actors.Context, from actors.From) {
 	throttle := o.Throttle.Load()
 	o.log.Info("throttle_changed", "moves_per_node", throttle.MovesPerNode, "bytes_per_second", throttle.BytesPerSecond)
@@ -256,7 +266,8 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 	case endStep:
 		m.step(c, m.report)
 	case commandRecorded:
-		if m.err != nil && !errors.Is(m.err, store.ErrNotFound) && !errors.Is(m.err, store.ErrConflict) { // otherwise the rebalance has ended
+		// otherwise the rebalance has ended
+		if m.err != nil && !errors.Is(m.err, store.ErrNotFound) && !errors.Is(m.err, store.ErrConflict) {
 			o.log.Warn("order_not_recorded", "rebalance_id", m.call.run, "err", m.err)
 		}
 		o.control(c, m.from, m.call)
@@ -314,7 +325,8 @@ func (o *orchestrator) failedOverIsUp() bool {
 	})
 }
 
-// handleReplicationChanged runs the janitor after a crash, and when a stream waits for copies to be compared.
+// handleReplicationChanged runs the janitor after a crash, and when a stream waits for copies to be
+// compared.
 func (o *orchestrator) handleReplicationChanged(c *actors.Context, event dcp.Event) {
 	switch event.(type) {
 	case dcp.ReplicationCrashed, dcp.ReplicationGaveUp, dcp.StreamHeld:
@@ -325,7 +337,8 @@ func (o *orchestrator) handleReplicationChanged(c *actors.Context, event dcp.Eve
 	}
 }
 
-// maintenanceInterval is how often to check whether a maintenance window has ended, because the host may have been suspended meanwhile.
+// maintenanceInterval is how often to check whether a maintenance window has ended, because the
+// host may have been suspended meanwhile.
 const maintenanceInterval = time.Minute
 
 // updateMaintenance handles the opening, change or end of a maintenance window.
@@ -419,7 +432,9 @@ func (o *orchestrator) startRebalance(c *actors.Context) {
 	run := o.run
 	o.Snapshot.addRun(run.Run)
 	o.log.Info("rebalance_started", "rebalance_id", run.id, "keep", run.order.Keep)
-	o.Events.Publish(cluster.RebalanceStarted{ID: run.id, RetryOf: run.retryOf, At: run.started, Who: run.order.Who, Reason: run.order.Reason})
+	o.Events.Publish(cluster.RebalanceStarted{
+		ID: run.id, RetryOf: run.retryOf, At: run.started, Who: run.order.Who, Reason: run.order.Reason,
+	})
 	pid, err := c.StartLink(rebalancer.New(o.Rebalances, run.id, run.order, c.Self(), run.state), actors.WithKind("rebalancer"))
 	if err != nil {
 		o.handleRebalancerDied(c, err)
@@ -432,7 +447,8 @@ func (o *orchestrator) handleRebalancerDied(c *actors.Context, reason error) {
 	o.handleRebalanceEnd(c, o.run.crashReport(reason, o.machine.state == cluster.Stopping, c.Clock().Now()))
 }
 
-// handleAnswer handles answers from the janitor and the rebalancer. A request's tag is the effect that caused it; cancelJanitor needs no action.
+// handleAnswer handles answers from the janitor and the rebalancer. A request's tag is the effect
+// that caused it; cancelJanitor needs no action.
 func (o *orchestrator) handleAnswer(c *actors.Context, r actors.Response) {
 	switch e := r.Tag.(type) {
 	case controlRebalance:
@@ -448,7 +464,8 @@ func (o *orchestrator) handleAnswer(c *actors.Context, r actors.Response) {
 	}
 }
 
-// Terminate stops the rebalancer. The processes are linked, but a normal exit doesn't propagate over a link.
+// Terminate stops the rebalancer. The processes are linked, but a normal exit doesn't propagate
+// over a link.
 func (o *orchestrator) Terminate(c *actors.Context, _ error) {
 	if o.run != nil && o.run.pid != nil {
 		c.Exit(o.run.pid, actors.Shutdown)
@@ -466,8 +483,8 @@ func (o *orchestrator) handleOperationEnded(c *actors.Context, m operationEnded)
 	o.perform(c, o.machine.handleOperationEnded(m.operation.ID))
 }
 
-// reportInterrupted announces the report of a rebalance that the previous orchestrator left unfinished. It has to run before the janitor, which
-// removes that rebalance's target map.
+// reportInterrupted announces the report of a rebalance that the previous orchestrator left
+// unfinished. It has to run before the janitor, which removes that rebalance's target map.
 func (o *orchestrator) reportInterrupted(c *actors.Context) (report cluster.Report, next *unfinishedRebalance, found bool, err error) {
 	report, next, found, err = o.records.interruptedReport(c.Ctx(), c.Clock().Now())
 	if err != nil {

@@ -10,8 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// orchestratorMachine decides what the cluster does next: one rebalance, failover or change of members at a time, and the
-// janitor's repairs only in between. It has no goroutine, clock or logger.
+// orchestratorMachine decides what the cluster does next: one rebalance, failover or change of
+// members at a time, and the janitor's repairs only in between. It has no goroutine, clock or
+// logger.
 type orchestratorMachine struct {
 	state cluster.State
 	// run is the current rebalance.
@@ -20,17 +21,22 @@ type orchestratorMachine struct {
 	janitorRunning bool
 	// thisRunFor and nextRunFor are the callers that wait for the janitor's current and next run.
 	thisRunFor, nextRunFor []int
-	// rerun is why the janitor has to run once more, or empty. rerunOf are the buckets for that run; nil means all.
+	// rerun is why the janitor has to run once more, or empty. rerunOf are the buckets for that
+	// run; nil means all.
 	rerun   string
 	rerunOf []string
-	// outdated means that a run for [janitor.ReasonOutdated] is queued. It is the only kind of run that doesn't wait for a rebalance to end.
+	// outdated means that a run for [janitor.ReasonOutdated] is queued. It is the only kind of run
+	// that doesn't wait for a rebalance to end.
 	outdated bool
-	// retries is how many more failed janitor runs are repeated before the usual interval, because a restarted engine may still refuse clients.
+	// retries is how many more failed janitor runs are repeated before the usual interval, because
+	// a restarted engine may still refuse clients.
 	retries int
-	// inMaintenance means that a maintenance window is open, so the janitor does not run automatically.
+	// inMaintenance means that a maintenance window is open, so the janitor does not run
+	// automatically.
 	inMaintenance bool
 
-	// operation is the current failover or change of members. begun means that the janitor has stopped for it, and it has started.
+	// operation is the current failover or change of members. begun means that the janitor has
+	// stopped for it, and it has started.
 	operation operation
 	begun     bool
 	// waiting is the failover that starts next. Its ID is 0 if there is none.
@@ -41,13 +47,16 @@ type orchestratorMachine struct {
 type orchestratorEffect interface{ isOrchestratorEffect() }
 
 type (
-	// startRebalance starts the rebalance. Its end is reported to orchestratorMachine.handleRebalanceEnd.
+	// startRebalance starts the rebalance. Its end is reported to
+	// orchestratorMachine.handleRebalanceEnd.
 	startRebalance struct{}
-	// stopRebalance stops the rebalance, and calls orchestratorMachine.stopOverdue if that takes too long.
+	// stopRebalance stops the rebalance, and calls orchestratorMachine.stopOverdue if that takes
+	// too long.
 	stopRebalance struct{ Run string }
 	// killRebalance kills the rebalancer's process.
 	killRebalance struct{}
-	// runJanitor starts a janitor run. Its end is reported to orchestratorMachine.handleJanitorDone.
+	// runJanitor starts a janitor run. Its end is reported to
+	// orchestratorMachine.handleJanitorDone.
 	runJanitor struct {
 		Reason string
 		// Buckets limits the run to these buckets; nil means all.
@@ -55,9 +64,11 @@ type (
 	}
 	// rescheduleJanitor replaces the time of the next periodic run.
 	rescheduleJanitor struct{ After time.Duration }
-	// cancelJanitor cancels the current run so that the next one can start. Its end is still reported to orchestratorMachine.handleJanitorDone.
+	// cancelJanitor cancels the current run so that the next one can start. Its end is still
+	// reported to orchestratorMachine.handleJanitorDone.
 	cancelJanitor struct{}
-	// answerCaller answers a caller. If the caller asked for the janitor, the answer is its last report.
+	// answerCaller answers a caller. If the caller asked for the janitor, the answer is
+	// its last report.
 	answerCaller struct {
 		ID  int
 		Err error
@@ -91,7 +102,8 @@ func isAutomatic(reason string) bool {
 	return reason == janitor.ReasonPeriodic || reason == reasonCrashed || reason == reasonStart || reason == janitor.ReasonReturned
 }
 
-// setMaintenance handles the beginning and the end of a maintenance window. At the end the janitor runs, to catch up on everything it has missed.
+// setMaintenance handles the beginning and the end of a maintenance window. At the end the janitor
+// runs, to catch up on everything it has missed.
 func (m *orchestratorMachine) setMaintenance(on bool) []orchestratorEffect {
 	m.inMaintenance = on
 	if !on {
@@ -105,8 +117,8 @@ func (m *orchestratorMachine) setMaintenance(on bool) []orchestratorEffect {
 
 func newOrchestratorMachine() *orchestratorMachine { return &orchestratorMachine{state: cluster.Idle} }
 
-// start handles a request for a rebalance, and reports whether it is accepted. It is accepted even while the janitor runs: the
-// rebalance then waits for the janitor.
+// start handles a request for a rebalance, and reports whether it is accepted. It is accepted even
+// while the janitor runs: the rebalance then waits for the janitor.
 func (m *orchestratorMachine) start(caller int, run string) (effects []orchestratorEffect, accepted bool) {
 	if m.state != cluster.Idle {
 		return []orchestratorEffect{answerCaller{ID: caller, Err: m.whyBusy()}}, false
@@ -174,8 +186,9 @@ func (m *orchestratorMachine) whyBusy() error {
 	return cluster.ErrRebalanceRunning
 }
 
-// wantJanitor asks for a janitor run. caller is 0 if no caller waits. buckets are the only ones to check; none means all. If the
-// janitor is running, it runs once more afterwards, because buckets that it has already checked may have changed.
+// wantJanitor asks for a janitor run. caller is 0 if no caller waits. buckets are the only ones to
+// check; none means all. If the janitor is running, it runs once more afterwards, because buckets
+// that it has already checked may have changed.
 func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...string) []orchestratorEffect {
 	if caller == 0 && m.inMaintenance && isAutomatic(reason) {
 		return nil
@@ -189,7 +202,8 @@ func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...
 	}
 	if m.state != cluster.Idle {
 		if caller == 0 {
-			if reason == janitor.ReasonReturned || reason == reasonMaintenance || reason == janitor.ReasonOutdated { // no later run is guaranteed to cover these
+			// no later run is guaranteed to cover these
+			if reason == janitor.ReasonReturned || reason == reasonMaintenance || reason == janitor.ReasonOutdated {
 				m.runOnceMore(reason, nil)
 			}
 			return nil
@@ -218,8 +232,8 @@ func (m *orchestratorMachine) runOnceMore(reason string, buckets []string) {
 	m.rerun, m.rerunOf = reason, buckets
 }
 
-// handleNodeReturn handles the return of a node. If its KV engine was restarted, clients are waiting, so a current janitor run is
-// cancelled. Its callers get the report of the next one.
+// handleNodeReturn handles the return of a node. If its KV engine was restarted, clients are
+// waiting, so a current janitor run is cancelled. Its callers get the report of the next one.
 func (m *orchestratorMachine) handleNodeReturn(restarted bool) []orchestratorEffect {
 	if restarted {
 		m.retries = restartRetries
@@ -232,14 +246,16 @@ func (m *orchestratorMachine) handleNodeReturn(restarted bool) []orchestratorEff
 	return effects
 }
 
-// catchUpInterval is the longest time between two runs of the janitor while replicas catch up. The cluster is not healthy until they are
-// known to have done so.
+// catchUpInterval is the longest time between two runs of the janitor while replicas catch up. The
+// cluster is not healthy until they are known to have done so.
 const catchUpInterval = 2 * time.Second
 
-// restartRetries limits the early runs after a restart, because the janitor may be failing for a lasting reason.
+// restartRetries limits the early runs after a restart, because the janitor may be failing for a
+// lasting reason.
 const restartRetries = 3
 
-// handleJanitorReported handles the report of a janitor run. interval is the usual time between two runs.
+// handleJanitorReported handles the report of a janitor run. interval is the usual time
+// between two runs.
 func (m *orchestratorMachine) handleJanitorReported(report cluster.JanitorReport, interval time.Duration) []orchestratorEffect {
 	soon := slices.ContainsFunc(report.Buckets, func(b cluster.JanitorBucketReport) bool { return b.CatchingUp > 0 })
 	switch {
@@ -280,8 +296,9 @@ func (m *orchestratorMachine) next() []orchestratorEffect {
 	return []orchestratorEffect{run}
 }
 
-// A failover has priority: it stops a rebalance and interrupts the janitor, which may be waiting for the very nodes that are being failed over. A change
-// of members only happens when nothing else does.
+// A failover has priority: it stops a rebalance and interrupts the janitor, which may be waiting
+// for the very nodes that are being failed over. A change of members only happens when nothing else
+// does.
 
 // operation is a failover or a change of members, with the ID of its caller.
 type operation struct {
@@ -292,10 +309,11 @@ type operation struct {
 }
 
 type (
-	// interruptJanitor stops the janitor if it runs. In any case orchestratorMachine.handleJanitorInterrupted is called next.
+	// interruptJanitor stops the janitor if it runs. In any case
+	// orchestratorMachine.handleJanitorInterrupted is called next.
 	interruptJanitor struct{}
-	// startOperation starts a failover or a change of members, and answers its caller at the end. The end is reported to
-	// orchestratorMachine.handleOperationEnded.
+	// startOperation starts a failover or a change of members, and answers its caller at the end.
+	// The end is reported to orchestratorMachine.handleOperationEnded.
 	startOperation struct{ Operation operation }
 )
 
@@ -319,8 +337,8 @@ func (m *orchestratorMachine) failover(caller int) []orchestratorEffect {
 	return []orchestratorEffect{stopRebalance{m.run}}
 }
 
-// failoverAfter handles the end of a graceful failover's rebalance, and starts the failover of its nodes. It returns false if the
-// rebalance was stopped meanwhile.
+// failoverAfter handles the end of a graceful failover's rebalance, and starts the failover of its
+// nodes. It returns false if the rebalance was stopped meanwhile.
 func (m *orchestratorMachine) failoverAfter(caller int, run string) ([]orchestratorEffect, bool) {
 	if !m.isMoving() || m.run != run {
 		return nil, false
@@ -328,7 +346,8 @@ func (m *orchestratorMachine) failoverAfter(caller int, run string) ([]orchestra
 	return m.begin(operation{ID: caller, State: cluster.FailingOver, Run: run}), true
 }
 
-// change handles a request for a change of members, which stands for any work that must run exclusively, such as a flush or an adoption.
+// change handles a request for a change of members, which stands for any work that must run
+// exclusively, such as a flush or an adoption.
 func (m *orchestratorMachine) change(caller int) []orchestratorEffect {
 	if m.state != cluster.Idle {
 		return []orchestratorEffect{answerCaller{ID: caller, Err: m.whyBusy()}}
@@ -336,7 +355,8 @@ func (m *orchestratorMachine) change(caller int) []orchestratorEffect {
 	return m.begin(operation{ID: caller, State: cluster.ChangingMembers})
 }
 
-// begin makes o the current operation, and stops the janitor for it. The janitor's callers wait for its next run.
+// begin makes o the current operation, and stops the janitor for it. The janitor's callers wait for
+// its next run.
 func (m *orchestratorMachine) begin(o operation) []orchestratorEffect {
 	m.state, m.operation = o.State, o
 	if m.janitorRunning {
@@ -377,8 +397,9 @@ func (m *orchestratorMachine) handleOperationEnded(id int) []orchestratorEffect 
 	return m.next()
 }
 
-// A running rebalance can be paused and resumed, and single moves can be aborted. The commands are passed on to the rebalancer,
-// which runs the moves. A paused rebalance still counts as running: no other can start, and the janitor repairs nothing.
+// A running rebalance can be paused and resumed, and single moves can be aborted. The commands are
+// passed on to the rebalancer, which runs the moves. A paused rebalance still counts as running: no
+// other can start, and the janitor repairs nothing.
 
 // controlRebalance passes a command to the rebalance and the answer to the caller.
 type controlRebalance struct {

@@ -74,7 +74,8 @@ func TestTheJanitorRunsSoonerWhileReplicasCatchUp(t *testing.T) {
 	assert.Empty(t, m.handleJanitorReported(cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{}}}, time.Minute))
 }
 
-// The run for a new bucket skips the others. Otherwise creating a hundred buckets would take five thousand checks.
+// The run for a new bucket skips the others. Otherwise creating a hundred buckets would take five
+// thousand checks.
 func TestTheJanitorChecksOnlyTheBucketsThatAReasonConcerns(t *testing.T) {
 	m := newOrchestratorMachine()
 	assert.Equal(t, []orchestratorEffect{runJanitor{reasonCreated, []string{"a"}}}, m.wantJanitor(1, reasonCreated, "a"))
@@ -116,7 +117,8 @@ func TestEveryCallerIsAnsweredOnce(t *testing.T) {
 		end := func() {
 			run := running
 			running = ""
-			perform(m.handleRebalanceEnd(run, rapid.SampledFrom([]cluster.Outcome{cluster.Complete, cluster.Stopped, cluster.Failed}).Draw(t, "outcome")))
+			perform(m.handleRebalanceEnd(run,
+				rapid.SampledFrom([]cluster.Outcome{cluster.Complete, cluster.Stopped, cluster.Failed}).Draw(t, "outcome")))
 		}
 		cleaned := func() {
 			cleaning = false
@@ -173,8 +175,8 @@ func TestAFailoverStopsAPausedRebalance(t *testing.T) {
 	assert.True(t, begun, "all moves of a graceful failover were under way when it was paused")
 }
 
-// orchestratorStates has the steps that lead to each state of the machine. The rebalance is r1. The callers
-// in these steps have the IDs 1 to 9, and the caller of the event under test has 50.
+// orchestratorStates has the steps that lead to each state of the machine. The rebalance is r1. The
+// callers in these steps have the IDs 1 to 9, and the caller of the event under test has 50.
 var orchestratorStates = map[string]func(m *orchestratorMachine){
 	"idle":                      func(*orchestratorMachine) {},
 	"janitor runs":              func(m *orchestratorMachine) { m.wantJanitor(1, janitor.ReasonDemand) },
@@ -287,7 +289,8 @@ func TestAMaintenanceWindowSuspendsAutomaticJanitorRuns(t *testing.T) {
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonDemand}}, m.wantJanitor(1, janitor.ReasonDemand))
 	m.handleJanitorDone(nil)
 	m.start(2, "r1")
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonFailed}}, m.handleRebalanceEnd("r1", cluster.Failed), "it cleans up what a command has left")
+	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonFailed}},
+		m.handleRebalanceEnd("r1", cluster.Failed), "it cleans up what a command has left")
 	m.handleJanitorDone(nil)
 	m.start(3, "r2")
 	assert.Empty(t, m.setMaintenance(false), "the rebalance comes first")

@@ -23,8 +23,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The store keeps the last reports, and a record while a rebalance runs. If an orchestrator finds such a record when it starts,
-// that rebalance is no longer running, and the record becomes a report.
+// The store keeps the last reports, and a record while a rebalance runs. If an orchestrator finds
+// such a record when it starts, that rebalance is no longer running, and the record becomes a
+// report.
 
 const (
 	reportPrefix = "reports/"
@@ -44,7 +45,8 @@ type storedReport struct {
 type runningRecord struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`
-	// Unfinished has the state that the next manager needs to continue the rebalance, if that is possible.
+	// Unfinished has the state that the next manager needs to continue the rebalance, if that is
+	// possible.
 	Unfinished *unfinishedRebalance `json:"unfinished,omitempty"`
 }
 
@@ -53,14 +55,15 @@ func reportKey(r cluster.Report) string {
 	return fmt.Sprintf("%s%020d-%s", reportPrefix, r.Started.UnixNano(), r.ID)
 }
 
-// records are the reports and the running rebalance in the store. Reports are saved in the background, so that no process waits
-// for a disk, and saving continues if a process ends.
+// records are the reports and the running rebalance in the store. Reports are saved in the
+// background, so that no process waits for a disk, and saving continues if a process ends.
 type records struct {
 	*Parts
 	saving sync.WaitGroup
 }
 
-// save stores a report, deletes the record of the running rebalance, and finally calls the function then. Wait for r.saving before closing the store.
+// save stores a report, deletes the record of the running rebalance, and finally calls the function
+// then. Wait for r.saving before closing the store.
 func (r *records) save(report cluster.Report, then func()) {
 	r.saving.Go(func() {
 		defer then()
@@ -84,8 +87,8 @@ func (r *records) saveEnd(ctx context.Context, report cluster.Report) error {
 	return r.clearRunning(ctx, report.ID)
 }
 
-// saveReport leaves out the individual moves if there are too many for the store. Without a report, the next manager would assume that the rebalance was
-// interrupted.
+// saveReport leaves out the individual moves if there are too many for the store. Without a report,
+// the next manager would assume that the rebalance was interrupted.
 func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 	put := func(report cluster.Report) error {
 		value, err := json.Marshal(storedReport{Schema: recordSchema, Report: report, Err: catalog.Errors.Encode(report.Err)})
@@ -113,7 +116,8 @@ func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 	return nil
 }
 
-// storedReports lists the reports in the order in which they were written. Their times may be from different clocks.
+// storedReports lists the reports in the order in which they were written. Their times may be from
+// different clocks.
 func (r *records) storedReports(ctx context.Context) ([]store.Entry, error) {
 	entries, err := r.Store.List(ctx, reportPrefix)
 	slices.SortStableFunc(entries, func(a, b store.Entry) int { return cmp.Compare(a.Revision, b.Revision) })
@@ -133,8 +137,8 @@ func (r *records) put(ctx context.Context, key string, value []byte) error {
 	}
 }
 
-// reports returns the last reports, newest first: this process's own, then those in the store. Unreadable ones are skipped,
-// since nothing depends on them.
+// reports returns the last reports, newest first: this process's own, then those in the store.
+// Unreadable ones are skipped, since nothing depends on them.
 func (r *records) reports(ctx context.Context) ([]cluster.Report, error) {
 	reports := r.Snapshot.View().Reports
 	entries, err := r.storedReports(ctx)
@@ -166,7 +170,8 @@ func (r *records) saveRunning(ctx context.Context, report cluster.Report, next *
 	return r.put(ctx, runningKey, value)
 }
 
-// Begin records that a rebalance runs. If the next manager would continue it, it also records the state needed for that.
+// Begin records that a rebalance runs. If the next manager would continue it, it also records the
+// state needed for that.
 func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cluster.Report) (err error) {
 	if request.Automatic() { // the next manager restarts automatic rebalances from the cluster document
 		return r.saveRunning(ctx, report, nil)
@@ -174,7 +179,9 @@ func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cl
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
 	next := newUnfinished(request, report)
-	leaving := catalog.Leaving{Rebalance: report.ID, Nodes: request.Remove, Keep: next.Keep, Buckets: next.Buckets, Remove: len(request.Remove) > 0}
+	leaving := catalog.Leaving{
+		Rebalance: report.ID, Nodes: request.Remove, Keep: next.Keep, Buckets: next.Buckets, Remove: len(request.Remove) > 0,
+	}
 	if !leaving.Remove {
 		leaving.Nodes = lists.Exclude(report.Nodes.Eject, report.Nodes.Failed...)
 	}
@@ -193,13 +200,14 @@ func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cl
 	return r.saveRunning(ctx, report, next)
 }
 
-// Update updates the report in the record of the running rebalance. If the record is gone, the rebalance has ended. The record is written for each bucket,
-// so it must stay small.
+// Update updates the report in the record of the running rebalance. If the record is gone, the
+// rebalance has ended. The record is written for each bucket, so it must stay small.
 func (r *records) Update(ctx context.Context, report cluster.Report) error {
 	return r.editRunning(ctx, report.ID, func(record *runningRecord) { record.Report = progress.WithoutMoves(report) })
 }
 
-// recordCommand records the effect of a command to the rebalance, so that the next manager follows it too.
+// recordCommand records the effect of a command to the rebalance, so that the next
+// manager follows it too.
 func (r *records) recordCommand(ctx context.Context, id string, set func(*unfinishedRebalance)) error {
 	return r.editRunning(ctx, id, func(record *runningRecord) {
 		if record.Unfinished != nil {
@@ -280,10 +288,13 @@ func (r *records) clearRunning(ctx context.Context, id string) error {
 	}
 }
 
-// interruptedReport turns the record of a rebalance that the last orchestrator left behind into a report. This has to happen first:
-// after the janitor's run, the maps no longer show how far the rebalance got. next is what to continue, or nil if the rebalance
-// should not be continued. found is false if there is nothing new to report.
-func (r *records) interruptedReport(ctx context.Context, now time.Time) (report cluster.Report, next *unfinishedRebalance, found bool, err error) {
+// interruptedReport turns the record of a rebalance that the last orchestrator left behind into a
+// report. This has to happen first: after the janitor's run, the maps no longer show how far the
+// rebalance got. next is what to continue, or nil if the rebalance should not be continued. found
+// is false if there is nothing new to report.
+func (r *records) interruptedReport(
+	ctx context.Context, now time.Time,
+) (report cluster.Report, next *unfinishedRebalance, found bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
 	record, recorded, err := r.running(ctx)
@@ -297,7 +308,9 @@ func (r *records) interruptedReport(ctx context.Context, now time.Time) (report 
 	ended := func(id string) int { return slices.IndexFunc(known, func(r cluster.Report) bool { return r.ID == id }) }
 	if i := ended(record.Report.ID); recorded && i >= 0 {
 		if known[i].Outcome == cluster.Interrupted && record.Unfinished != nil && !record.Unfinished.Stopping && r.Resumes() {
-			return known[i], record.Unfinished, false, nil // an earlier manager wrote the report, but was lost before it could continue the rebalance
+			// an earlier manager wrote the report, but was lost before it could continue the
+			// rebalance
+			return known[i], record.Unfinished, false, nil
 		}
 		// The rebalance ended properly, and only the record was left.
 		if err := r.clearRunning(ctx, record.Report.ID); err != nil {
@@ -344,8 +357,8 @@ func (r *records) interruptedReport(ctx context.Context, now time.Time) (report 
 	return report, next, true, r.saveReport(ctx, report)
 }
 
-// chainsLeft returns the map that a rebalance was moving a bucket to, and how many chains still differ from it. target is nil if
-// the bucket was complete.
+// chainsLeft returns the map that a rebalance was moving a bucket to, and how many chains still
+// differ from it. target is nil if the bucket was complete.
 func (r *records) chainsLeft(ctx context.Context, bucket string) (target vbmap.Map, left int, err error) {
 	doc, err := r.Buckets.Get(ctx, bucket)
 	if errors.Is(err, store.ErrNotFound) {
@@ -357,19 +370,19 @@ func (r *records) chainsLeft(ctx context.Context, bucket string) (target vbmap.M
 	return doc.Target, len(vbmap.Diff(doc.Map, doc.Target)), nil
 }
 
-// If every node has an agent, replication survives the loss of the manager, and so does a rebalance: the next manager restarts it from the
-// record of the running rebalance.
+// If every node has an agent, replication survives the loss of the manager, and so does a
+// rebalance: the next manager restarts it from the record of the running rebalance.
 
 // unfinishedRebalance has the state that the next manager needs to restart a rebalance.
 type unfinishedRebalance struct {
-	// Keep, Buckets, Graceful and Remove are as in [rebalancer.Order]. Keep names the nodes, because others may have been added
-	// since.
+	// Keep, Buckets, Graceful and Remove are as in [rebalancer.Order]. Keep names the nodes,
+	// because others may have been added since.
 	Keep     []string `json:"keep,omitempty"`
 	Buckets  []string `json:"buckets,omitempty"`
 	Graceful []string `json:"graceful,omitempty"`
 	Remove   []string `json:"remove,omitempty"`
-	// RebuildOnly is as in the request, and Leaving as in [planner.Avoid]. A manager before 0.8 ignores
-	// these fields and rebalances over Keep, which are the same nodes.
+	// RebuildOnly is as in the request, and Leaving as in [planner.Avoid]. A manager before 0.8
+	// ignores these fields and rebalances over Keep, which are the same nodes.
 	RebuildOnly bool     `json:"rebuild_only,omitempty"`
 	Leaving     []string `json:"leaving,omitempty"`
 	// Targets are the maps to move to, by bucket, if they have been decided.
@@ -388,14 +401,15 @@ type unfinishedRebalance struct {
 	Check retryCheck `json:"check"`
 }
 
-// maxFruitless is how many managers may be lost in a row without any progress before the rebalance itself is assumed to be the
-// cause.
+// maxFruitless is how many managers may be lost in a row without any progress before the rebalance
+// itself is assumed to be the cause.
 const maxFruitless = 3
 
 // newUnfinished describes a rebalance that has just begun.
 func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinishedRebalance {
 	u := &unfinishedRebalance{
-		Keep: request.Keep, Buckets: request.Buckets, Graceful: request.Graceful, Remove: request.Remove, Targets: maps.Clone(request.Targets),
+		Keep: request.Keep, Buckets: request.Buckets, Graceful: request.Graceful,
+		Remove: request.Remove, Targets: maps.Clone(request.Targets),
 		First: request.First, Fruitless: request.Fruitless, Paused: request.Paused,
 		RebuildOnly: request.RebuildOnly, Leaving: request.Avoid.Leaving,
 	}
@@ -434,7 +448,8 @@ func (u *unfinishedRebalance) setTarget(bucket string, target vbmap.Map) {
 	u.Targets[bucket] = target
 }
 
-// shouldRestart updates Fruitless, and reports whether to restart the rebalance. report says how far it got before it was interrupted.
+// shouldRestart updates Fruitless, and reports whether to restart the rebalance. report says how
+// far it got before it was interrupted.
 func (u *unfinishedRebalance) shouldRestart(report cluster.Report) bool {
 	u.Fruitless++
 	if report.Moves > 0 {

@@ -27,7 +27,8 @@ func recordsIn(t *testing.T) *records {
 	}}
 }
 
-// If an orchestrator dies just as a rebalance begins, the store may still have the record of the previous one.
+// If an orchestrator dies just as a rebalance begins, the store may still have the record of the
+// previous one.
 func TestAStaleRecordDoesNotHideAnInterruptedRebalance(t *testing.T) {
 	r := recordsIn(t)
 	before := cluster.Report{ID: "r1", Outcome: cluster.Complete, Started: time.Now()}
@@ -98,7 +99,9 @@ func (s smallStore) CompareAndSet(ctx context.Context, key string, value []byte,
 func TestAReportThatIsTooLargeIsKeptWithoutItsMoves(t *testing.T) {
 	r := recordsIn(t)
 	r.Store = smallStore{r.Store}
-	report := cluster.Report{ID: "r1", Buckets: []cluster.BucketReport{{Name: "b", Omitted: 1, VBuckets: make([]cluster.VBucketReport, 20)}}}
+	report := cluster.Report{
+		ID: "r1", Buckets: []cluster.BucketReport{{Name: "b", Omitted: 1, VBuckets: make([]cluster.VBucketReport, 20)}},
+	}
 	require.NoError(t, r.saveEnd(t.Context(), report))
 	kept, err := r.reports(t.Context())
 	require.NoError(t, err)
@@ -107,12 +110,15 @@ func TestAReportThatIsTooLargeIsKeptWithoutItsMoves(t *testing.T) {
 	assert.Len(t, report.Buckets[0].VBuckets, 20, "the caller's report is unchanged")
 }
 
-// The record is rewritten for each bucket. If it grew with the moves, it would outgrow etcd's limit, and stop following the rebalance.
+// The record is rewritten for each bucket. If it grew with the moves, it would outgrow etcd's
+// limit, and stop following the rebalance.
 func TestTheRecordOfARunningRebalanceListsNoMoves(t *testing.T) {
 	r := recordsIn(t)
 	r.Store = smallStore{r.Store}
 	require.NoError(t, r.saveRunning(t.Context(), cluster.Report{ID: "r1"}, nil))
-	require.NoError(t, r.Update(t.Context(), cluster.Report{ID: "r1", Buckets: []cluster.BucketReport{{Name: "b", VBuckets: make([]cluster.VBucketReport, 20)}}}))
+	require.NoError(t, r.Update(t.Context(), cluster.Report{
+		ID: "r1", Buckets: []cluster.BucketReport{{Name: "b", VBuckets: make([]cluster.VBucketReport, 20)}},
+	}))
 	record, _, err := r.running(t.Context())
 	require.NoError(t, err)
 	assert.Equal(t, 20, record.Report.Buckets[0].Omitted)

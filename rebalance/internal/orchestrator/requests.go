@@ -1,6 +1,6 @@
-// Package orchestrator handles all requests that change a cluster, and decides what may happen at the same time: one rebalance,
-// failover or change of members, and repairs in between. It keeps records of rebalances, so that the next manager can report or
-// continue them.
+// Package orchestrator handles all requests that change a cluster, and decides what may happen at
+// the same time: one rebalance, failover or change of members, and repairs in between. It keeps
+// records of rebalances, so that the next manager can report or continue them.
 package orchestrator
 
 import (
@@ -88,7 +88,9 @@ func New(parts *Parts) *Control {
 
 // Process returns a new orchestrator process, which serialises the requests.
 func (c *Control) Process() actors.Process {
-	return &orchestrator{Control: c, machine: newOrchestratorMachine(), callers: newCallers(), retry: newRetryMachine(c.Settings.Load().Retry)}
+	return &orchestrator{
+		Control: c, machine: newOrchestratorMachine(), callers: newCallers(), retry: newRetryMachine(c.Settings.Load().Retry),
+	}
 }
 
 // orchestrator returns the process. It has a new PID after a restart.
@@ -103,7 +105,8 @@ func (c *Control) call(ctx context.Context, msg any) error {
 	return err
 }
 
-// Exclusively makes a change while no other operation runs. It fails if one is running. The change continues if ctx ends.
+// Exclusively makes a change while no other operation runs. It fails if one is running. The change
+// continues if ctx ends.
 func (c *Control) Exclusively(ctx context.Context, change func(ctx context.Context) error) error {
 	return c.call(ctx, operationCall{work: func(ctx context.Context) (any, error) { return nil, change(ctx) }})
 }
@@ -156,7 +159,8 @@ func (c *Control) CheckAndStart(ctx context.Context, order rebalancer.Order) (*R
 	return c.run(ctx, order)
 }
 
-// checkRequest refuses a request that contradicts itself, and fills in Keep if the request only says which nodes to remove.
+// checkRequest refuses a request that contradicts itself, and fills in Keep if the request only
+// says which nodes to remove.
 func (c *Control) checkRequest(request cluster.Request) (cluster.Request, error) {
 	if err := planner.CheckRequest(request); err != nil || len(request.Remove) == 0 || len(request.Keep) > 0 {
 		return request, err
@@ -183,7 +187,8 @@ func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error)
 		return nil, err
 	}
 	if c.Resumes() {
-		// Once this call has returned, the next manager must be able to continue the rebalance. If the wait fails, it has started anyway.
+		// Once this call has returned, the next manager must be able to continue the rebalance. If
+		// the wait fails, it has started anyway.
 		_, _ = run.await(ctx, true)
 	}
 	return run, nil
@@ -281,7 +286,8 @@ func (c *Control) ResumeThrottle(ctx context.Context) error {
 // CurrentRun implements Cluster.CurrentRun.
 func (c *Control) CurrentRun() *Run { return c.Snapshot.currentRun() }
 
-// Run implements Cluster.Run. For an interrupted or forgotten rebalance, it returns the latest one that continues it, if any.
+// Run implements Cluster.Run. For an interrupted or forgotten rebalance, it returns the latest one
+// that continues it, if any.
 func (c *Control) Run(id string) *Run {
 	var again *Run
 	for _, run := range c.Snapshot.handles() {

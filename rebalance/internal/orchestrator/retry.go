@@ -40,7 +40,8 @@ func (o *orchestrator) resume(c *actors.Context, report cluster.Report, u *unfin
 	}))
 }
 
-// forgetInherited deletes the record of the previous manager's rebalance, unless a later one has replaced it.
+// forgetInherited deletes the record of the previous manager's rebalance, unless a later one has
+// replaced it.
 func (o *orchestrator) forgetInherited() {
 	if o.inherited != "" {
 		o.records.forget(o.inherited)

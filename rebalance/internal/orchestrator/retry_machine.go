@@ -7,8 +7,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 )
 
-// retryMachine decides whether and when a failed rebalance is retried: after a delay, and only if the cluster has not
-// changed since. Only one can be pending. The machine has no goroutine, clock or logger.
+// retryMachine decides whether and when a failed rebalance is retried: after a delay, and only if
+// the cluster has not changed since. Only one can be pending. The machine has no goroutine, clock
+// or logger.
 type retryMachine struct {
 	config cluster.RetryConfig
 	state  cluster.RetryState
@@ -17,7 +18,8 @@ type retryMachine struct {
 	run    string
 	// timer identifies the current timer, so that outdated ones are ignored.
 	timer int
-	// checking says whether the state of the cluster is being read: to record it after the failure, or to compare it before the retry.
+	// checking says whether the state of the cluster is being read: to record it after the failure,
+	// or to compare it before the retry.
 	checking retryChecking
 }
 
@@ -35,8 +37,9 @@ type retryOperation struct {
 
 // retryCheck is what must not change between a failure and the retry, as text.
 type retryCheck struct {
-	// Failed are the failed-over members, Groups the server groups of the nodes that stay, Buckets the names, UUIDs and
-	// replica counts of all buckets. Members are all members, and only count for a graceful failover.
+	// Failed are the failed-over members, Groups the server groups of the nodes that stay, Buckets
+	// the names, UUIDs and replica counts of all buckets. Members are all members, and only count
+	// for a graceful failover.
 	Failed  string `json:"failed,omitempty"`
 	Groups  string `json:"groups,omitempty"`
 	Buckets string `json:"buckets,omitempty"`
@@ -62,7 +65,8 @@ type (
 		After time.Duration
 		Timer int
 	}
-	// startRetry starts the rebalance again. The process calls retryMachine.recordRetry, and then started or refused.
+	// startRetry starts the rebalance again. The process calls retryMachine.recordRetry, and then
+	// started or refused.
 	startRetry struct{ Operation retryOperation }
 	// retryGivenUp reports that there will be no further retry.
 	retryGivenUp struct {
@@ -90,7 +94,9 @@ func newRetryMachine(config cluster.RetryConfig) *retryMachine {
 }
 
 // handleRebalanceEnd handles the end of a rebalance.
-func (m *retryMachine) handleRebalanceEnd(run string, outcome cluster.Outcome, request rebalancer.Order, kind cluster.RebalanceType) []retryEffect {
+func (m *retryMachine) handleRebalanceEnd(
+	run string, outcome cluster.Outcome, request rebalancer.Order, kind cluster.RebalanceType,
+) []retryEffect {
 	mine := m.state == cluster.RetryInProgress && run == m.run
 	if outcome != cluster.Failed || request.Plan != nil || !m.config.Enabled {
 		if mine {
@@ -110,8 +116,8 @@ func (m *retryMachine) handleRebalanceEnd(run string, outcome cluster.Outcome, r
 	return m.schedule()
 }
 
-// handleInterrupted handles a rebalance that the last manager left behind. It restarts at once, even if failed rebalances
-// are not retried. This does not count as an attempt.
+// handleInterrupted handles a rebalance that the last manager left behind. It restarts at once,
+// even if failed rebalances are not retried. This does not count as an attempt.
 func (m *retryMachine) handleInterrupted(o retryOperation) []retryEffect {
 	m.wanted, m.state = o, cluster.RetryPending
 	m.wanted.Interrupted = true
@@ -171,7 +177,8 @@ func (m *retryMachine) handleStarted(run string) []retryEffect {
 	return m.cancel()
 }
 
-// configure takes a new configuration. If that turns retries off, a pending one is dropped; otherwise it keeps its time.
+// configure takes a new configuration. If that turns retries off, a pending one is dropped;
+// otherwise it keeps its time.
 func (m *retryMachine) configure(config cluster.RetryConfig) []retryEffect {
 	m.config = config
 	if config.Enabled || m.wanted.Interrupted {
@@ -199,7 +206,8 @@ func (m *retryMachine) forget() {
 	m.state, m.run, m.wanted, m.checking = cluster.RetryNotPending, "", retryOperation{}, notChecking
 }
 
-// pending returns the pending retry, nil if there is none. The orchestrator fills in when it is due.
+// pending returns the pending retry, nil if there is none. The orchestrator fills in
+// when it is due.
 func (m *retryMachine) pending() *cluster.PendingRetry {
 	if m.state == cluster.RetryNotPending {
 		return nil

@@ -92,7 +92,8 @@ func TestRetryTransitions(t *testing.T) {
 				return fmt.Sprintf("pause %d of %v", e.Timer, e.After)
 			case startRetry:
 				op := e.Operation
-				return fmt.Sprintf("start %s again: attempt %d, %s, %v, %s", op.First, op.Attempts, op.Type, op.Request.Keep, op.Check.Buckets)
+				return fmt.Sprintf("start %s again: attempt %d, %s, %v, %s",
+					op.First, op.Attempts, op.Type, op.Request.Keep, op.Check.Buckets)
 			case retryGivenUp:
 				return fmt.Sprintf("no retry of %s: %s", e.First, e.Why)
 			}

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 )
 
-// Run is the handle on one rebalance. Its methods may be called from any goroutine, and also after the rebalance has ended.
+// Run is the handle on one rebalance. Its methods may be called from any goroutine, and also after
+// the rebalance has ended.
 type Run struct {
 	id           string
 	orchestrator *actors.PID
@@ -35,8 +36,8 @@ func (r *Run) Started() time.Time { return r.started }
 // ID identifies the rebalance in its report and in every line of its log.
 func (r *Run) ID() string { return r.id }
 
-// Progress yields the progress each time it changes, until the rebalance ends. A slow consumer skips outdated values, but
-// always gets the last one.
+// Progress yields the progress each time it changes, until the rebalance ends. A slow consumer
+// skips outdated values, but always gets the last one.
 func (r *Run) Progress() iter.Seq[cluster.Progress] {
 	return func(yield func(cluster.Progress) bool) {
 		for seen := 0; ; {
@@ -59,13 +60,14 @@ func (r *Run) Progress() iter.Seq[cluster.Progress] {
 	}
 }
 
-// Wait returns the report once the rebalance has ended, no matter how. It fails only if ctx ends, or with the
-// orchestrator's exit reason if that died.
+// Wait returns the report once the rebalance has ended, no matter how. It fails only if ctx ends,
+// or with the orchestrator's exit reason if that died.
 func (r *Run) Wait(ctx context.Context) (*cluster.Report, error) {
 	return r.await(ctx, false)
 }
 
-// await is like [Run.Wait]. If orRecorded is set, it also returns, perhaps with a nil report, once the rebalance is recorded in the store.
+// await is like [Run.Wait]. If orRecorded is set, it also returns, perhaps with a nil report, once
+// the rebalance is recorded in the store.
 func (r *Run) await(ctx context.Context, orRecorded bool) (*cluster.Report, error) {
 	for {
 		view := r.state.View()
@@ -85,8 +87,8 @@ func (r *Run) await(ctx context.Context, orRecorded bool) (*cluster.Report, erro
 	}
 }
 
-// Stop stops the rebalance and waits until it has ended. Moves whose switch has begun complete first. It is not an error if the rebalance had already
-// ended; the report says how.
+// Stop stops the rebalance and waits until it has ended. Moves whose switch has begun complete
+// first. It is not an error if the rebalance had already ended; the report says how.
 func (r *Run) Stop(ctx context.Context) error {
 	if r.state.View().Report != nil {
 		return nil
@@ -98,7 +100,8 @@ func (r *Run) Stop(ctx context.Context) error {
 	return err
 }
 
-// Steer sends the rebalance a command. It fails with [cluster.ErrNotRunning] if the rebalance has ended.
+// Steer sends the rebalance a command. It fails with [cluster.ErrNotRunning] if the
+// rebalance has ended.
 func (r *Run) Steer(ctx context.Context, command rebalancer.Command) error {
 	if r.state.View().Report != nil {
 		return cluster.ErrNotRunning
@@ -107,13 +110,15 @@ func (r *Run) Steer(ctx context.Context, command rebalancer.Command) error {
 	return r.parts.ClosedError(err)
 }
 
-// controlCall asks the orchestrator to pass on a command to the rebalance, or to stop it if command is nil.
+// controlCall asks the orchestrator to pass on a command to the rebalance, or to stop
+// it if command is nil.
 type controlCall struct {
 	run     string
 	command rebalancer.Command
 }
 
-// controlResult returns the result of a command. The rebalancer may have exited before the command arrived.
+// controlResult returns the result of a command. The rebalancer may have exited before
+// the command arrived.
 func controlResult(r actors.Response) error {
 	if errors.Is(r.Err, actors.NoProcess) || errors.Is(r.Err, actors.Normal) {
 		return fmt.Errorf("%w: %w", cluster.ErrNotRunning, r.Err)
@@ -130,7 +135,8 @@ type runningRebalance struct {
 	over bool
 	// stopped is why it was stopped, if not by [Run.Stop].
 	stopped error
-	// report is the report of a graceful failover's rebalance, kept while its nodes are being failed over.
+	// report is the report of a graceful failover's rebalance, kept while its nodes are being
+	// failed over.
 	report cluster.Report
 }
 

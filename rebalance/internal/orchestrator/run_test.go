@@ -22,7 +22,9 @@ func runOf(t *testing.T) (*Run, *actors.PID) {
 	t.Cleanup(func() { require.NoError(t, system.Close(context.Background())) })
 	orchestrator, err := system.Start(t.Context(), &idleProcess{})
 	require.NoError(t, err)
-	return &Run{id: "r1", orchestrator: orchestrator, state: rebalancer.NewRunState(), parts: &Parts{ClosedError: func(err error) error { return err }}}, orchestrator
+	return &Run{id: "r1", orchestrator: orchestrator, state: rebalancer.NewRunState(), parts: &Parts{
+		ClosedError: func(err error) error { return err },
+	}}, orchestrator
 }
 
 type idleProcess struct{ actors.Base }

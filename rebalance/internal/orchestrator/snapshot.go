@@ -8,14 +8,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Snapshot is the orchestrator's published state: what it is doing, the handles of rebalances, and the last reports. Reading it never waits
-// for a process or a node, and it survives restarts of the processes.
+// Snapshot is the orchestrator's published state: what it is doing, the handles of rebalances, and
+// the last reports. Reading it never waits for a process or a node, and it survives restarts of the
+// processes.
 type Snapshot struct {
 	mu    sync.Mutex
 	state cluster.State
 	// current is the running rebalance.
 	current *Run
-	// runs are the most recent rebalances, including the current one, and reports the most recent reports. Both are newest first.
+	// runs are the most recent rebalances, including the current one, and reports the most recent
+	// reports. Both are newest first.
 	runs    []*Run
 	reports []cluster.Report
 	// retry is the pending retry.
@@ -59,7 +61,8 @@ func (s *Snapshot) addRun(run *Run) {
 	s.runs = s.runs[:min(len(s.runs), maxReports+1)]
 }
 
-// addReport adds a report. From then on it can be read, even if the store hangs. At the same instant the rebalance counts as over.
+// addReport adds a report. From then on it can be read, even if the store hangs. At the same
+// instant the rebalance counts as over.
 func (s *Snapshot) addReport(report cluster.Report) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,14 +74,16 @@ func (s *Snapshot) addReport(report cluster.Report) {
 	s.reports = s.reports[:min(len(s.reports), maxReports)]
 }
 
-// reset records that a new orchestrator has started: no rebalance is running, and no retry is pending.
+// reset records that a new orchestrator has started: no rebalance is running, and no
+// retry is pending.
 func (s *Snapshot) reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.current, s.retry = nil, nil
 }
 
-// JanitorEnded records the result of a janitor run. Buckets that were not part of it stay as they are.
+// JanitorEnded records the result of a janitor run. Buckets that were not part of it
+// stay as they are.
 func (s *Snapshot) JanitorEnded(report cluster.JanitorReport) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

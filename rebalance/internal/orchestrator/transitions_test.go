@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// transitions describes a machine M with effects E: the steps that lead to each of its states, and all its events.
+// transitions describes a machine M with effects E: the steps that lead to each of its states, and
+// all its events.
 type transitions[M, E any] struct {
 	begin  func() M
 	states map[string]func(m M)
@@ -24,8 +25,8 @@ type transition[M, E any] struct {
 	do   func(m M) []E
 }
 
-// check compares the machine's behaviour with a file. The file has a case for each state, with a line for each event that has an effect or
-// changes the state.
+// check compares the machine's behaviour with a file. The file has a case for each state, with a
+// line for each event that has an effect or changes the state.
 func (all transitions[M, E]) check(t *testing.T, file string) {
 	covered := map[string]bool{}
 	datadriven.RunTest(t, file, func(t *testing.T, d *datadriven.TestData) string {

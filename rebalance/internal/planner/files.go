@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// ChooseFiles sets Files and NoFiles in the moves of a bucket that asks for files. If a fact can't be determined, the copy uses DCP.
+// ChooseFiles sets Files and NoFiles in the moves of a bucket that asks for files. If a fact can't
+// be determined, the copy uses DCP.
 func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.Plan) {
 	config, err := p.Creator.Config(ctx, bucket)
 	if err == nil && config.Copy != cluster.CopyFiles {
@@ -50,8 +51,9 @@ func (p *Planner) othersWithFiles(ctx context.Context, bucket string) ([]string,
 	}), err
 }
 
-// fileSupport asks a node whether it can copy a bucket's files. Buckets share an engine's threads, but a bucket worker only counts the downloads of its
-// own bucket, so the node must not be downloading for any other bucket.
+// fileSupport asks a node whether it can copy a bucket's files. Buckets share an engine's threads,
+// but a bucket worker only counts the downloads of its own bucket, so the node must not be
+// downloading for any other bucket.
 func (p *Planner) fileSupport(ctx context.Context, node, bucket string, others []string) enginecmd.FileSupport {
 	support, err := enginecmd.Ask(ctx, p.Send, surveyTimeout, node, bucket, enginecmd.ReadFileSupport{Bucket: true})
 	if engineconn.WithoutBucket(err) {
@@ -106,7 +108,8 @@ func (f fileFacts) choose(plans []move.Plan) {
 	}
 }
 
-// obstacle returns why a new copy must use DCP, or "". incoming is the size of all files that its node could get.
+// obstacle returns why a new copy must use DCP, or "". incoming is the size of all files that its
+// node could get.
 func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string {
 	active, sized := f.has[plan.From].Copies[plan.VB]
 	target, answered := f.has[node]
@@ -127,7 +130,8 @@ func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string
 	case hasCopy:
 		return node + " still has an earlier copy of the vbucket"
 	case target.Usage.Disk.Free == nil: // a disk that fills up during a download crashes the engine
-		return "the free disk space of " + node + " is unknown: give it an agent with a daemon section, or set nodes[].disk in the configuration"
+		return "the free disk space of " + node +
+			" is unknown: give it an agent with a daemon section, or set nodes[].disk in the configuration"
 	case *target.Usage.Disk.Free/2 < incoming:
 		return "the new copies would take more than half of the free disk space of " + node
 	case active.Items == 0:

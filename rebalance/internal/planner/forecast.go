@@ -13,8 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Forecaster predicts how many vbuckets a rebalance would move. Making the map takes a moment, or seconds for very large buckets, so a
-// separate process does it. Document counts are not used: they affect which node gets which vbucket, but not how many move.
+// Forecaster predicts how many vbuckets a rebalance would move. Making the map takes a moment, or
+// seconds for very large buckets, so a separate process does it. Document counts are not used: they
+// affect which node gets which vbucket, but not how many move.
 type Forecaster struct {
 	system *actors.System
 
@@ -39,8 +40,8 @@ func NewForecaster(system *actors.System) *Forecaster {
 	return &Forecaster{system: system, forecasts: map[string]*forecast{}}
 }
 
-// Moves returns how many vbuckets of a bucket have to move to be spread over the nodes. known is false if that is not known
-// before ctx ends.
+// Moves returns how many vbuckets of a bucket have to move to be spread over the nodes. known is
+// false if that is not known before ctx ends.
 func (fc *Forecaster) Moves(ctx context.Context, doc store.BucketDoc, nodes []cluster.Node) (n int, known bool) {
 	f := fc.forecast(doc, nodes)
 	select {

@@ -18,7 +18,8 @@ import (
 // Version is the only supported value of [cluster.Plan].Version.
 const Version = 1
 
-// digestOf identifies the state that a plan is based on. It ignores epochs, which the janitor also writes into the document.
+// digestOf identifies the state that a plan is based on. It ignores epochs, which the janitor also
+// writes into the document.
 func digestOf(doc store.BucketDoc) string {
 	hash := sha256.New()
 	fmt.Fprintf(hash, "%d vbuckets, %d replicas\n", doc.VBuckets, doc.Replicas)
@@ -72,24 +73,28 @@ func CheckRequest(r cluster.Request) error {
 	return nil
 }
 
-// CheckBucket returns an error if the servers or the map of one of a plan's buckets have changed since the plan was made.
+// CheckBucket returns an error if the servers or the map of one of a plan's buckets have changed
+// since the plan was made.
 func CheckBucket(plan *cluster.Plan, doc store.BucketDoc) error {
 	p := bucketPlan(plan, doc.Name)
 	before, now := slices.Sorted(slices.Values(p.Servers)), slices.Sorted(slices.Values(doc.Servers))
 	if !slices.Equal(before, now) {
-		return &cluster.PlanChangedError{Bucket: p.Name, What: fmt.Sprintf("its servers are %s, were %s", strings.Join(now, ", "), strings.Join(before, ", "))}
+		return &cluster.PlanChangedError{
+			Bucket: p.Name, What: fmt.Sprintf("its servers are %s, were %s", strings.Join(now, ", "), strings.Join(before, ", ")),
+		}
 	}
 	return checkSameMap(p, doc, NodeNames(plan))
 }
 
-// PlannedTarget returns the target map of one of a plan's buckets. It fails if the bucket's map has changed, but accepts new servers.
+// PlannedTarget returns the target map of one of a plan's buckets. It fails if the bucket's map has
+// changed, but accepts new servers.
 func PlannedTarget(plan *cluster.Plan, doc store.BucketDoc) (vbmap.Map, error) {
 	p := bucketPlan(plan, doc.Name)
 	return p.Target, checkSameMap(p, doc, NodeNames(plan))
 }
 
-// checkSameMap returns an error unless the bucket is unchanged since the plan was made, and the plan leads from its map to a map on
-// these nodes.
+// checkSameMap returns an error unless the bucket is unchanged since the plan was made, and the
+// plan leads from its map to a map on these nodes.
 func checkSameMap(p *cluster.BucketPlan, doc store.BucketDoc, nodes []string) error {
 	changed := func(format string, args ...any) error {
 		return &cluster.PlanChangedError{Bucket: p.Name, What: fmt.Sprintf(format, args...)}
@@ -155,7 +160,9 @@ func OfBucket(doc store.BucketDoc, target vbmap.Map, moves []move.Plan, items ma
 	}
 	total, known := uint64(0), true
 	for _, move := range moves {
-		planned := cluster.PlannedMove{VB: move.VB, Kind: kindOf(move), Old: move.Old.Clone(), New: move.New.Clone(), Files: move.Files, NoFiles: move.NoFiles}
+		planned := cluster.PlannedMove{
+			VB: move.VB, Kind: kindOf(move), Old: move.Old.Clone(), New: move.New.Clone(), Files: move.Files, NoFiles: move.NoFiles,
+		}
 		built := uint64(len(move.NewCopies()))
 		if count, ok := items[move.VB]; ok {
 			planned.Items = &count

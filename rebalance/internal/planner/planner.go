@@ -23,8 +23,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Past maps are worth keeping: a failed-over node that comes back finds its old copies, and a rebalance that was stopped
-// continues towards the same map. Without them everything works, with more moves.
+// Past maps are worth keeping: a failed-over node that comes back finds its old copies, and a
+// rebalance that was stopped continues towards the same map. Without them everything works, with
+// more moves.
 
 // Planner decides which map a bucket should have.
 type Planner struct {
@@ -77,7 +78,8 @@ func Places(nodes []cluster.Node) []vbmap.Node {
 	return named
 }
 
-// sizesOf returns the document counts as an estimate of the vbuckets' sizes, or nil if some are unknown.
+// sizesOf returns the document counts as an estimate of the vbuckets' sizes, or nil if
+// some are unknown.
 func sizesOf(doc store.BucketDoc, items map[uint16]uint64) []int64 {
 	sizes := make([]int64, doc.VBuckets)
 	for vb := range sizes {
@@ -159,8 +161,8 @@ func (p *Planner) draft(ctx context.Context, request cluster.Request) (draft, er
 // roomTimeout is how long the check for room may delay the start of a rebalance.
 const roomTimeout = 5 * time.Second
 
-// CheckRoom returns a *[cluster.NoRoomError] if nodes certainly lack memory or disk for a rebalance. All other problems are left for the
-// rebalance itself to report.
+// CheckRoom returns a *[cluster.NoRoomError] if nodes certainly lack memory or disk for a
+// rebalance. All other problems are left for the rebalance itself to report.
 func (p *Planner) CheckRoom(ctx context.Context, request cluster.Request) error {
 	if request.Force {
 		return nil
@@ -190,8 +192,8 @@ func (p *Planner) CheckRoom(ctx context.Context, request cluster.Request) error 
 	return shortage(capacity.Judge(judged))
 }
 
-// Target returns the map for a bucket on these nodes. If all document counts are known, each node gets about as many
-// documents.
+// Target returns the map for a bucket on these nodes. If all document counts are known, each node
+// gets about as many documents.
 func (p *Planner) Target(ctx context.Context, doc store.BucketDoc, kept []cluster.Node, items map[uint16]uint64) (vbmap.Map, error) {
 	return vbmap.Generate(vbmap.Params{
 		VBuckets: doc.VBuckets, Replicas: doc.Replicas, Nodes: Places(kept), Seed: p.Seed,
@@ -220,7 +222,8 @@ func itemsOf(doc store.BucketDoc, counted func(node string, vb uint16) (uint64, 
 	return items
 }
 
-// Check returns why a plan cannot be executed now, as a *[cluster.PlanChangedError] if something has changed.
+// Check returns why a plan cannot be executed now, as a *[cluster.PlanChangedError] if something
+// has changed.
 func (p *Planner) Check(ctx context.Context, plan *cluster.Plan) error {
 	if _, err := p.NodesOf(plan); err != nil {
 		return err
@@ -259,17 +262,21 @@ func (p *Planner) NodesOf(plan *cluster.Plan) ([]cluster.Node, error) {
 		case member.Membership != cluster.Active:
 			return nil, &cluster.PlanChangedError{What: fmt.Sprintf("node %q is %s", node.Name, member.Membership)}
 		case node.Group != planned.Group:
-			return nil, &cluster.PlanChangedError{What: fmt.Sprintf("node %q is in group %q, was in %q", node.Name, node.Group, planned.Group)}
+			return nil, &cluster.PlanChangedError{
+				What: fmt.Sprintf("node %q is in group %q, was in %q", node.Name, node.Group, planned.Group),
+			}
 		case node.Weight != planned.Weight:
-			return nil, &cluster.PlanChangedError{What: fmt.Sprintf("node %q has weight %d, had %d", node.Name, node.Weight, planned.Weight)}
+			return nil, &cluster.PlanChangedError{
+				What: fmt.Sprintf("node %q has weight %d, had %d", node.Name, node.Weight, planned.Weight),
+			}
 		}
 		nodes[i] = node
 	}
 	return nodes, nil
 }
 
-// GracefulTarget returns the map for a graceful failover: the same copies, with the nodes last. It fails if a node would
-// have to stay active.
+// GracefulTarget returns the map for a graceful failover: the same copies, with the nodes last. It
+// fails if a node would have to stay active.
 func GracefulTarget(doc store.BucketDoc, nodes []string) (vbmap.Map, error) {
 	target := vbmap.GracefulFailover(doc.Map, nodes...)
 	unsafe := &cluster.UnsafeFailover{Nodes: nodes, Lost: map[string][]uint16{}}

@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// KV engines don't report their free disk space, so the configuration may give the size of the disk.
+// KV engines don't report their free disk space, so the configuration may give the size
+// of the disk.
 func TestFreeDiskIsTheLowerOfMeasuredAndConfigured(t *testing.T) {
 	s := &Planner{Health: health.New(health.Options{}), Settings: new(atomic.Pointer[settings.Live])}
 	s.Settings.Store(settings.Of((&cluster.Config{DiskSpace: map[string]int64{"n0": 1000}})))

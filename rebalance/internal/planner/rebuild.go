@@ -45,9 +45,11 @@ func (a Avoid) has(c Copy) bool {
 	return slices.Contains(a.Nodes[c.Bucket], c.Node) || slices.Contains(a.Copies, c)
 }
 
-// Fill returns a map with as many empty replica slots filled as the nodes allow. Nothing else changes, and only the bucket's servers get copies.
-// Each slot goes to a server group that the chain lacks, if possible, and within that group to the node with the fewest copies for its weight.
-// Ties go to the node that is in most of the later short chains, because it can't take their slots.
+// Fill returns a map with as many empty replica slots filled as the nodes allow. Nothing else
+// changes, and only the bucket's servers get copies. Each slot goes to a server group that the
+// chain lacks, if possible, and within that group to the node with the fewest copies for its
+// weight. Ties go to the node that is in most of the later short chains, because it can't take
+// their slots.
 func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoid) vbmap.Map {
 	copies, inShort, groups := map[string]int{}, map[string]int{}, map[string]string{}
 	for _, chain := range doc.Map {
@@ -86,7 +88,8 @@ func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoi
 				free = staying
 			}
 			best := slices.MinFunc(free, func(a, b cluster.Node) int {
-				return cmp.Or(cmp.Compare(crowd(a), crowd(b)), cmp.Compare(copies[a.Name]*max(1, b.Weight), copies[b.Name]*max(1, a.Weight)),
+				return cmp.Or(cmp.Compare(crowd(a), crowd(b)),
+					cmp.Compare(copies[a.Name]*max(1, b.Weight), copies[b.Name]*max(1, a.Weight)),
 					cmp.Compare(inShort[b.Name], inShort[a.Name]))
 			})
 			chain[place] = best.Name
@@ -96,8 +99,8 @@ func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoi
 	return filled
 }
 
-// NextRebuild returns which chains to fill next, and in which buckets. Chains that are too short for durable writes come first. It returns [NoRebuild] if
-// no slot can be filled.
+// NextRebuild returns which chains to fill next, and in which buckets. Chains that are too short
+// for durable writes come first. It returns [NoRebuild] if no slot can be filled.
 func NextRebuild(docs []store.BucketDoc, members []cluster.Node, avoid Avoid) (which Rebuild, buckets []string) {
 	for _, which := range []Rebuild{RebuildDurable, RebuildAll} {
 		for _, doc := range docs {
@@ -112,7 +115,8 @@ func NextRebuild(docs []store.BucketDoc, members []cluster.Node, avoid Avoid) (w
 	return NoRebuild, nil
 }
 
-// CheckRebuildRoom returns a *[cluster.NoRoomError] if nodes certainly lack memory or disk for a rebuild.
+// CheckRebuildRoom returns a *[cluster.NoRoomError] if nodes certainly lack memory or
+// disk for a rebuild.
 func (p *Planner) CheckRebuildRoom(ctx context.Context, docs []store.BucketDoc, which Rebuild, avoid Avoid) error {
 	var judged []capacity.Bucket
 	for _, doc := range docs {

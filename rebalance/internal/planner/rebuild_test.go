@@ -52,7 +52,8 @@ func TestFillOnlyAddsReplicas(t *testing.T) {
 func TestFillBeginsWithChainsThatTakeNoDurableWrites(t *testing.T) {
 	members := []cluster.Node{{Name: "a"}, {Name: "b"}, {Name: "c", Weight: 9}, {Name: "d"}}
 	m := vbmap.Map{{"a", "", ""}, {"b", "c", ""}, {"", "", ""}, {"d", "c", "b"}}
-	assert.Equal(t, vbmap.Map{{"a", "c", "d"}, {"b", "c", ""}, {"", "", ""}, {"d", "c", "b"}}, Fill(store.BucketDoc{Map: m}, members, RebuildDurable, Avoid{}))
+	assert.Equal(t, vbmap.Map{{"a", "c", "d"}, {"b", "c", ""}, {"", "", ""}, {"d", "c", "b"}},
+		Fill(store.BucketDoc{Map: m}, members, RebuildDurable, Avoid{}))
 }
 
 func TestALeavingNodeOnlyGetsReplicasThatNoOtherCanTake(t *testing.T) {

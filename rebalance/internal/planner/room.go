@@ -23,8 +23,8 @@ func shortage(rooms []cluster.NodeRoom) error {
 	return &cluster.NoRoomError{Short: short}
 }
 
-// Evictions estimates how many documents a cache loses on the way to its target map. It returns 0 for
-// other buckets, and leaves out nodes that don't answer.
+// Evictions estimates how many documents a cache loses on the way to its target map. It returns 0
+// for other buckets, and leaves out nodes that don't answer.
 func (p *Planner) Evictions(ctx context.Context, doc store.BucketDoc) (documents uint64) {
 	if config, err := p.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.AutoDelete {
 		return 0
@@ -35,8 +35,8 @@ func (p *Planner) Evictions(ctx context.Context, doc store.BucketDoc) (documents
 	return documents
 }
 
-// survey asks nodes for their copies of a bucket, and for their free memory and disk space. The result omits nodes that don't answer, or that
-// belong to another cluster.
+// survey asks nodes for their copies of a bucket, and for their free memory and disk space. The
+// result omits nodes that don't answer, or that belong to another cluster.
 func (p *Planner) survey(ctx context.Context, bucket string, nodes []string) map[string]capacity.Node {
 	answers, _ := engineconn.Each(nodes, func(node string) (has capacity.Node, err error) {
 		survey, err := enginecmd.Ask(ctx, p.Send, surveyTimeout, node, bucket, enginecmd.Survey{})
@@ -50,7 +50,8 @@ func (p *Planner) survey(ctx context.Context, bucket string, nodes []string) map
 			has.Usage, has.Copies = survey.Usage, map[uint16]capacity.Size{}
 			for vb, info := range survey.Copies {
 				has.Copies[vb] = capacity.Size{
-					Items: info.NumItems, MemoryBytes: info.MemoryBytes, DiskBytes: info.DiskBytes, FileBytes: info.FileBytes, NonResident: info.NonResident,
+					Items: info.NumItems, MemoryBytes: info.MemoryBytes, DiskBytes: info.DiskBytes,
+					FileBytes: info.FileBytes, NonResident: info.NonResident,
 				}
 			}
 		}
@@ -60,7 +61,8 @@ func (p *Planner) survey(ctx context.Context, bucket string, nodes []string) map
 	return answers
 }
 
-// futureDisk measures the file system on which a node would create a bucket. It is zero if the node has no agent that measures its disks.
+// futureDisk measures the file system on which a node would create a bucket. It is zero if the node
+// has no agent that measures its disks.
 func (p *Planner) futureDisk(ctx context.Context, bucket, node string) health.Disk {
 	if p.Health.Node(node).Machine.Disk.Size == 0 {
 		return health.Disk{}
@@ -76,8 +78,9 @@ func (p *Planner) futureDisk(ctx context.Context, bucket, node string) health.Di
 	return health.Disk{Free: &space.Free, Size: space.Size, Device: space.Device}
 }
 
-// freeDisk returns a node's free disk space for a bucket: the lower of the measured and the configured figure, or nil if neither is known.
-// bucket is the disk usage that the node has just reported.
+// freeDisk returns a node's free disk space for a bucket: the lower of the measured and the
+// configured figure, or nil if neither is known. bucket is the disk usage that the node has just
+// reported.
 func (p *Planner) freeDisk(node string, bucket health.Disk) *uint64 {
 	nodeHealth, free := p.Health.Node(node), bucket.Free
 	if free == nil && nodeHealth.DiskFreeKnown { // fall back to the figure for another bucket

@@ -11,8 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Machine tracks the progress of a rebalance, how much longer it may take, whether it is stuck, and how each move ended. It is fed events with their
-// times, and decides nothing about the moves. It has no goroutine, clock or logger.
+// Machine tracks the progress of a rebalance, how much longer it may take, whether it is stuck, and
+// how each move ended. It is fed events with their times, and decides nothing about the moves. It
+// has no goroutine, clock or logger.
 type Machine struct {
 	// stuckAfter is how long a rebalance may go without progress before it counts as stuck.
 	stuckAfter time.Duration
@@ -20,7 +21,8 @@ type Machine struct {
 	paused, stopping bool
 	// buckets is the number of buckets, 0 until it is known.
 	buckets int
-	// number is the number of the current bucket, from 1. before has the totals of the earlier buckets.
+	// number is the number of the current bucket, from 1. before has the totals of the
+	// earlier buckets.
 	number int
 	bucketProgress
 	before progressTotals
@@ -58,7 +60,8 @@ type progressTotals struct {
 	items         itemCount
 }
 
-// New returns the machine of a rebalance that counts as stuck after going without progress for stuckAfter.
+// New returns the machine of a rebalance that counts as stuck after going without progress for
+// stuckAfter.
 func New(stuckAfter time.Duration, now time.Time) *Machine {
 	return &Machine{stuckAfter: stuckAfter, advanced: now}
 }
@@ -109,7 +112,8 @@ func (m *Machine) Counted(needs []CopyNeed) {
 	}
 }
 
-// Moved records how many moves are over. An aborted move counts as finished: nothing is left to do for it.
+// Moved records how many moves are over. An aborted move counts as finished: nothing is
+// left to do for it.
 func (m *Machine) Moved(p move.Progress, now time.Time) {
 	if p.Done > m.done {
 		m.worked = now
@@ -176,8 +180,8 @@ func (m *Machine) Copied(vb uint16, e move.Copied) {
 	}
 }
 
-// Seqnos records the lowest seqno among the new copies of each vbucket. Growth is progress. If it fell, the copy was started
-// again.
+// Seqnos records the lowest seqno among the new copies of each vbucket. Growth is progress. If it
+// fell, the copy was started again.
 func (m *Machine) Seqnos(found map[uint16]workercmd.Seqnos, now time.Time) {
 	for vb, seqnos := range found {
 		p := m.inFlight[vb]
@@ -214,7 +218,8 @@ func (m *Machine) Finishing(now time.Time) {
 // Carry records the traffic of the moves so far.
 func (m *Machine) Carry(bytes uint64) { m.carried = max(m.carried, bytes) }
 
-// Tick must be called regularly. It reports whether the rebalance has just got stuck, or is no longer stuck.
+// Tick must be called regularly. It reports whether the rebalance has just got stuck, or is no
+// longer stuck.
 func (m *Machine) Tick(now time.Time) (changed bool) {
 	if m.stage == cluster.StageMoving {
 		m.rate.add(m.sample(now))
@@ -240,7 +245,8 @@ func (m *Machine) work(p *moveProgress, now time.Time) {
 	}
 }
 
-// Summary returns the progress without the moves in progress. The state comes from the orchestrator.
+// Summary returns the progress without the moves in progress. The state comes from the
+// orchestrator.
 func (m *Machine) Summary(now time.Time) cluster.Progress {
 	all := m.totals()
 	m.highest = max(m.highest, m.fraction())
@@ -328,7 +334,8 @@ func (m *Machine) fraction() float64 {
 	return min((float64(m.number-1)+part)/float64(m.buckets), 1)
 }
 
-// workDone counts the bucket's moves that are over, plus the finished parts of the ones in progress.
+// workDone counts the bucket's moves that are over, plus the finished parts of the ones in
+// progress.
 func (m *Machine) workDone() float64 {
 	return min(float64(m.done+m.aborted)+max(m.parts, 0), float64(m.planned))
 }
@@ -349,8 +356,9 @@ func (m *Machine) estimate(now time.Time) (rate cluster.Rate, remaining time.Dur
 	return rate, remaining, known
 }
 
-// throttledEstimate estimates the bucket's remaining time at the throttle's byte rate, if the moves so far show how many bytes are left. Their measured rate is no
-// guide, because it may have been far above the limit.
+// throttledEstimate estimates the bucket's remaining time at the throttle's byte rate, if the moves
+// so far show how many bytes are left. Their measured rate is no guide, because it may have been
+// far above the limit.
 func (m *Machine) throttledEstimate() (remaining time.Duration, known bool) {
 	work := float64(m.before.done) + m.workDone()
 	if m.Throttle.BytesPerSecond == 0 || m.carried == 0 || work < 1 {

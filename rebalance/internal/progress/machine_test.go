@@ -43,7 +43,8 @@ func newHarness(stuckAfter time.Duration) *harness {
 	return &harness{New(stuckAfter, at), at}
 }
 
-// harnessOf returns the machine of a rebalance of one bucket with this many moves, none of which has begun.
+// harnessOf returns the machine of a rebalance of one bucket with this many moves, none of which
+// has begun.
 func harnessOf(moves int) *harness {
 	h := newHarness(time.Hour)
 	h.Listed(1, h.at)
@@ -140,8 +141,8 @@ func TestProgressIsPlausibleForAnyOrderOfEvents(t *testing.T) {
 	})
 }
 
-// run simulates a rebalance of equal moves that take length each, a few at a time. Every second, it calls a function with the progress and
-// the time that is really left.
+// run simulates a rebalance of equal moves that take length each, a few at a time. Every second, it
+// calls a function with the progress and the time that is really left.
 func (h *harness) run(moves, atATime int, length time.Duration, poll func(left time.Duration, p cluster.Progress)) {
 	h.Listed(1, h.at)
 	h.BucketBegan("orders", h.at)
@@ -177,7 +178,8 @@ func TestTheEstimateComesEarlyAndIsAccurate(t *testing.T) {
 			if first == 0 {
 				first = all - left
 			}
-			// Nothing is reported between the ends of two moves, so the error may be the length of one move per rate window.
+			// Nothing is reported between the ends of two moves, so the error may be the length of
+			// one move per rate window.
 			off := (p.Remaining - left).Abs()
 			assert.LessOrEqual(t, off, left*2/5+3*length, "%v are left, %v are estimated", left, p.Remaining)
 		})
@@ -186,7 +188,8 @@ func TestTheEstimateComesEarlyAndIsAccurate(t *testing.T) {
 	}
 }
 
-// There is no estimate at the start, while a bucket is not planned, while nothing advances, and during a pause.
+// There is no estimate at the start, while a bucket is not planned, while nothing advances, and
+// during a pause.
 func TestThereIsNoEstimateWithoutData(t *testing.T) {
 	unknown := func(h *harness) {
 		t.Helper()
@@ -420,7 +423,9 @@ func TestABucketsReportDescribesEachMove(t *testing.T) {
 		assert.Equal(t, uint16(i), v.VB)
 		outcomes = append(outcomes, v.Outcome)
 	}
-	assert.Equal(t, []cluster.MoveOutcome{cluster.MoveDone, cluster.MoveStopped, cluster.MoveFailed, cluster.MoveUnfinished, cluster.MoveUnfinished, cluster.MoveAborted}, outcomes)
+	assert.Equal(t, []cluster.MoveOutcome{
+		cluster.MoveDone, cluster.MoveStopped, cluster.MoveFailed, cluster.MoveUnfinished, cluster.MoveUnfinished, cluster.MoveAborted,
+	}, outcomes)
 	done := b.VBuckets[0]
 	assert.Equal(t, vbmap.Chain{"n0", "n1"}, done.Before)
 	assert.Equal(t, vbmap.Chain{"n1"}, done.After)
@@ -460,7 +465,8 @@ func TestAReportIsBounded(t *testing.T) {
 	}
 }
 
-// The moves that started before the throttle's limit was reached are much faster than the later ones.
+// The moves that started before the throttle's limit was reached are much faster than
+// the later ones.
 func TestAThrottledRebalanceTakesAsLongAsItsThrottleSays(t *testing.T) {
 	h := harnessOf(10)
 	h.Throttle = cluster.Throttle{BytesPerSecond: 100}

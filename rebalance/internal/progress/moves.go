@@ -13,7 +13,8 @@ import (
 // moveProgress is the progress of one move.
 type moveProgress struct {
 	plan move.Plan
-	// started and ended are zero until the move has started and ended. advanced is when it last made progress.
+	// started and ended are zero until the move has started and ended. advanced is when it last
+	// made progress.
 	started, advanced, ended time.Time
 	// err is why the move ended without being done.
 	err error
@@ -31,7 +32,8 @@ type moveProgress struct {
 type copyProgress struct {
 	node  string
 	items itemCount
-	// least is the lowest number of missing documents that the producer has reported. heard means that it has reported any.
+	// least is the lowest number of missing documents that the producer has reported. heard means
+	// that it has reported any.
 	least uint64
 	heard bool
 	// by, fileBytes and noFiles are as in [cluster.CopyReport].
@@ -111,8 +113,8 @@ func (p *moveProgress) copy(node string) *copyProgress {
 	return &p.copies[i]
 }
 
-// setTotal records how many documents a copy lacked when the bucket was planned. If the producer has reported more, the higher
-// number counts.
+// setTotal records how many documents a copy lacked when the bucket was planned. If the producer
+// has reported more, the higher number counts.
 func (p *moveProgress) setTotal(node string, items uint64) {
 	c := p.copy(node)
 	if c == nil {
@@ -128,8 +130,9 @@ func (p *moveProgress) setTotal(node string, items uint64) {
 	}
 }
 
-// setMissing records how many documents the producer still has to send. Writes can raise that number, but they don't lower the count of
-// documents done. It reports whether the number is lower than ever before.
+// setMissing records how many documents the producer still has to send. Writes can raise that
+// number, but they don't lower the count of documents done. It reports whether the number is lower
+// than ever before.
 func (p *moveProgress) setMissing(node string, left uint64) (advanced bool) {
 	c := p.copy(node)
 	if c == nil || p.isBackfilled() {
@@ -144,7 +147,8 @@ func (p *moveProgress) setMissing(node string, left uint64) (advanced bool) {
 	return advanced
 }
 
-// fraction returns how much of the move is done, from 0 to 1. Most of it is the backfill, if its documents are counted.
+// fraction returns how much of the move is done, from 0 to 1. Most of it is the backfill, if its
+// documents are counted.
 func (p *moveProgress) fraction() float64 {
 	const backfill = 0.8
 	if p.isBackfilled() {
@@ -190,7 +194,9 @@ func (p *moveProgress) report(cause error, now time.Time) cluster.VBucketReport 
 		v.Cause = cluster.Causes(cause)
 	}
 	for _, c := range p.copies {
-		v.Copies = append(v.Copies, cluster.CopyReport{Node: c.node, Items: c.items.amount(), By: c.by, Bytes: c.fileBytes, NoFiles: c.noFiles})
+		v.Copies = append(v.Copies, cluster.CopyReport{
+			Node: c.node, Items: c.items.amount(), By: c.by, Bytes: c.fileBytes, NoFiles: c.noFiles,
+		})
 	}
 	return v
 }
@@ -211,7 +217,8 @@ func (p *moveProgress) outcome(cause error) cluster.MoveOutcome {
 // itemCount counts the documents for new copies.
 type itemCount struct {
 	total, done uint64
-	// copies is the number of copies, counted the number of those whose documents have been counted.
+	// copies is the number of copies, counted the number of those whose documents have
+	// been counted.
 	copies, counted int
 }
 
@@ -240,8 +247,8 @@ type CopyNeed struct {
 	Items uint64
 }
 
-// CopyNeeds returns how many documents each new copy lacks, if both nodes answered. Documents in existing copies are assumed to
-// be in the active too.
+// CopyNeeds returns how many documents each new copy lacks, if both nodes answered. Documents in
+// existing copies are assumed to be in the active too.
 func CopyNeeds(plans []move.Plan, answers map[string]workercmd.Copies) []CopyNeed {
 	var needs []CopyNeed
 	for _, plan := range plans {

@@ -8,7 +8,8 @@ import (
 )
 
 const (
-	// rateWindow is the time span for rates and estimates, or the time of the last rateMoves moves if that is longer.
+	// rateWindow is the time span for rates and estimates, or the time of the last rateMoves moves
+	// if that is longer.
 	rateWindow = 2 * time.Minute
 	rateMoves  = 20
 	// minSpan is how long the moves must have run before there is a rate.
@@ -24,7 +25,8 @@ const (
 type progressSample struct {
 	at            time.Time
 	planned, done int
-	// work counts the moves that are over, including the parts done of those in progress. worked is when it last grew.
+	// work counts the moves that are over, including the parts done of those in progress. worked is
+	// when it last grew.
 	work   float64
 	worked time.Time
 	items  itemCount
@@ -32,11 +34,12 @@ type progressSample struct {
 	carried uint64
 }
 
-// rateSamples has samples of the last minutes, oldest first. They show how fast a bucket's moves are.
+// rateSamples has samples of the last minutes, oldest first. They show how fast a
+// bucket's moves are.
 type rateSamples []progressSample
 
-// add adds a sample, unless the last one is recent. It drops old samples that are no longer needed to cover rateWindow and
-// rateMoves.
+// add adds a sample, unless the last one is recent. It drops old samples that are no longer needed
+// to cover rateWindow and rateMoves.
 func (rs *rateSamples) add(latest progressSample) {
 	s := *rs
 	if len(s) > 0 && latest.at.Sub(s[len(s)-1].at) < sampleInterval {
@@ -51,8 +54,8 @@ func (rs *rateSamples) add(latest progressSample) {
 	*rs = append(s, latest)
 }
 
-// estimate returns the rate from the oldest sample until now, and how long the rest of the bucket takes at that rate: its
-// moves or its documents, whichever takes longer.
+// estimate returns the rate from the oldest sample until now, and how long the rest of the bucket
+// takes at that rate: its moves or its documents, whichever takes longer.
 func (rs rateSamples) estimate(now progressSample) (rate cluster.Rate, remaining time.Duration, known bool) {
 	if len(rs) == 0 || now.at.Sub(rs[0].at) < minSpan {
 		return cluster.Rate{}, 0, false

@@ -146,7 +146,8 @@ func outcomeMessage(r *cluster.Report) string {
 	case cluster.Stopped:
 		return fmt.Sprintf("Rebalance stopped on request: %s.", moves)
 	case cluster.Interrupted:
-		return fmt.Sprintf("Rebalance interrupted, because %v. At least %d of %d moves were done.", cluster.ErrInterrupted, r.Moves, r.MovesPlanned)
+		return fmt.Sprintf("Rebalance interrupted, because %v. At least %d of %d moves were done.",
+			cluster.ErrInterrupted, r.Moves, r.MovesPlanned)
 	}
 	return fmt.Sprintf("Rebalance failed after %s: %v.", moves, r.Err)
 }
@@ -164,7 +165,8 @@ func RebalanceType(added, removed int) cluster.RebalanceType {
 	return cluster.NormalRebalance
 }
 
-// DescribeNodes fills in which nodes take part: servers hold data now, keep should hold it afterwards.
+// DescribeNodes fills in which nodes take part: servers hold data now, keep should hold it
+// afterwards.
 func DescribeNodes(r *cluster.Report, servers, keep []string) {
 	active, kept := lists.Union(servers), lists.Union(keep)
 	slices.Sort(active)

@@ -16,20 +16,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// announcer keeps the capabilities, the collections and the manager's address up to date for clients, since nodes get upgraded and managers move.
+// announcer keeps the capabilities, the collections and the manager's address up to date for
+// clients, since nodes get upgraded and managers move.
 type announcer struct {
 	actors.Base
 	publisher *Publisher
 }
 
-// AnnounceInterval is the time between two checks. Nodes are also checked when they join a bucket or return, because they
-// may have another version or an empty disk.
+// AnnounceInterval is the time between two checks. Nodes are also checked when they join a bucket
+// or return, because they may have another version or an empty disk.
 const AnnounceInterval = 30 * time.Second
 
 type (
 	announceDue   struct{}
 	announceEnded struct{ due bool }
-	// announceSoon checks one bucket as soon as that is allowed, unless the regular check is due first.
+	// announceSoon checks one bucket as soon as that is allowed, unless the regular
+	// check is due first.
 	announceSoon struct {
 		bucket string
 		waited time.Duration
@@ -39,8 +41,9 @@ type (
 	listChanged struct{}
 )
 
-// refusedInterval is the time between two attempts to check a bucket whose node has returned. If all its engines have restarted, the bucket is
-// held until the janitor has compared the copies, and collections that the store lacks are missing until the check.
+// refusedInterval is the time between two attempts to check a bucket whose node has returned. If
+// all its engines have restarted, the bucket is held until the janitor has compared the copies, and
+// collections that the store lacks are missing until the check.
 const refusedInterval = 250 * time.Millisecond
 
 func (a *announcer) Init(c *actors.Context) error {
@@ -119,7 +122,8 @@ func (p *Publisher) announceOne(ctx context.Context, bucket string) (allowed boo
 	return true
 }
 
-// announce updates the capabilities and the manager's address for clients, and publishes the map if they have changed.
+// announce updates the capabilities and the manager's address for clients, and publishes the map if
+// they have changed.
 func (p *Publisher) announce(ctx context.Context, doc store.BucketDoc) error {
 	clients := p.Clients(ctx, doc.Name, doc.Clients.Capabilities, doc.Servers)
 	if slices.Equal(clients.Capabilities, doc.Clients.Capabilities) && managerOf(clients) == managerOf(doc.Clients) {
@@ -134,13 +138,14 @@ func (p *Publisher) announce(ctx context.Context, doc store.BucketDoc) error {
 	if err != nil {
 		return err
 	}
-	p.log(announcerName, "bucket", doc.Name).Info("clients_told", "capabilities", changed.Clients.Capabilities, "management", changed.Clients.Management)
+	p.log(announcerName, "bucket", doc.Name).Info("clients_told", "capabilities",
+		changed.Clients.Capabilities, "management", changed.Clients.Management)
 	p.Changed(doc.Name)
 	return nil
 }
 
-// Clients asks the servers of a bucket for their capabilities, and returns what clients should get besides the map. Servers that don't
-// answer are assumed to have the earlier capabilities.
+// Clients asks the servers of a bucket for their capabilities, and returns what clients should get
+// besides the map. Servers that don't answer are assumed to have the earlier capabilities.
 func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers []string) store.ClientInfo {
 	answers, failed := engineconn.Each(servers, func(node string) ([]string, error) {
 		agreed, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.ReadFeatures{Want: capabilityFeatures()})
@@ -152,9 +157,10 @@ func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers
 	return store.ClientInfo{Capabilities: commonCapabilities(earlier, servers, answers), Management: p.Management, External: p.External}
 }
 
-// sendToOtherMembers sends the map of a bucket, or the list of nodes, to active members that do not serve it, because clients may connect to any
-// node first. Very old engines refuse it. An outdated map does no harm on such a node, because the nodes with the data have the newer one.
-// An outdated list may name a node that refuses clients, so failed-over members get the list too.
+// sendToOtherMembers sends the map of a bucket, or the list of nodes, to active members that do not
+// serve it, because clients may connect to any node first. Very old engines refuse it. An outdated
+// map does no harm on such a node, because the nodes with the data have the newer one. An outdated
+// list may name a node that refuses clients, so failed-over members get the list too.
 func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 	ready, err := p.read(ctx, bucket)
 	if err != nil || ready.revision == 0 {
@@ -180,8 +186,9 @@ func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 	}
 }
 
-// sendToGuest updates a guest: a member that does not serve the bucket. It must not overlap with a regular delivery, which starts as soon as the node
-// becomes a server of the bucket, because nodes also accept an older map.
+// sendToGuest updates a guest: a member that does not serve the bucket. It must not overlap with a
+// regular delivery, which starts as soon as the node becomes a server of the bucket, because nodes
+// also accept an older map.
 func (p *Publisher) sendToGuest(ctx context.Context, at target) error {
 	done, err := p.Locks.Take(ctx, at.bucket, at.node)
 	if err != nil {

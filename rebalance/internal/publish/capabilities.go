@@ -6,12 +6,15 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Clients use exactly the capabilities that a bucket's map lists. So a map must list only those that all servers of the bucket support.
+// Clients use exactly the capabilities that a bucket's map lists. So a map must list only those
+// that all servers of the bucket support.
 
-// capabilities are the names that clients know, with the features that a node must support for each.
+// capabilities are the names that clients know, with the features that a node must
+// support for each.
 //
-// Range scans have no feature of their own, but were introduced together with lookups on replicas. querySystemCollection and
-// mobileSystemCollection are missing because they promise system collections that we don't create, couchapi because there are no views.
+// Range scans have no feature of their own, but were introduced together with lookups on replicas.
+// querySystemCollection and mobileSystemCollection are missing because they promise system
+// collections that we don't create, couchapi because there are no views.
 var capabilities = []struct {
 	name  string
 	needs []mcbp.Feature
@@ -30,7 +33,8 @@ var capabilities = []struct {
 	{"xattr", bodyFromXattr},
 	{"xdcrCheckpointing", bodyFromXattr},
 	{"subdoc.DocumentMacroSupport", []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureDocumentMacros}},
-	// Clients need this capability for transactions. Without the features for document bodies, transactions would report success and change nothing.
+	// Clients need this capability for transactions. Without the features for document bodies,
+	// transactions would report success and change nothing.
 	{"tombstonedUserXAttrs", append([]mcbp.Feature{mcbp.FeatureCreateAsDeleted}, bodyFromXattr...)},
 	{"rangeScan", []mcbp.Feature{mcbp.FeatureSubdocReplicaRead}},
 	{"subdoc.ReplicaRead", []mcbp.Feature{mcbp.FeatureSubdocReplicaRead}},
@@ -64,8 +68,9 @@ func capabilitiesOf(agreed []mcbp.Feature) (names []string) {
 	return names
 }
 
-// commonCapabilities returns the capabilities that all servers of a bucket support. Servers that don't answer are assumed to have the earlier capabilities.
-// If those are nil, no server has been asked before, and the result is nil until all have answered.
+// commonCapabilities returns the capabilities that all servers of a bucket support. Servers that
+// don't answer are assumed to have the earlier capabilities. If those are nil, no server has been
+// asked before, and the result is nil until all have answered.
 func commonCapabilities(earlier []string, servers []string, answers map[string][]string) []string {
 	var common []string
 	if len(answers) < len(servers) {

@@ -12,9 +12,10 @@ import (
 // The HELLO features that three engine versions and the embedded node accept.
 var (
 	agreedEmbedded = []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureAltRequest, mcbp.FeatureSyncReplication, mcbp.FeatureCollections}
-	agreed72       = append(slices.Clone(agreedEmbedded), mcbp.FeaturePreserveExpiry, mcbp.FeatureCreateAsDeleted, mcbp.FeatureDocumentMacros, mcbp.FeatureReplaceBody)
-	agreed76       = append(slices.Clone(agreed72), mcbp.FeatureSubdocReplicaRead, mcbp.FeatureBinaryXattr)
-	agreed80       = append(slices.Clone(agreed76), mcbp.FeatureAccessDeleted)
+	agreed72       = append(slices.Clone(agreedEmbedded), mcbp.FeaturePreserveExpiry,
+		mcbp.FeatureCreateAsDeleted, mcbp.FeatureDocumentMacros, mcbp.FeatureReplaceBody)
+	agreed76 = append(slices.Clone(agreed72), mcbp.FeatureSubdocReplicaRead, mcbp.FeatureBinaryXattr)
+	agreed80 = append(slices.Clone(agreed76), mcbp.FeatureAccessDeleted)
 )
 
 func TestTheMapHasTheCapabilitiesThatTheNodesHave(t *testing.T) {

@@ -20,9 +20,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The manifest of a bucket's collections is in the store, and the nodes get it from there. Engines lose their manifest in a restart, and those up
-// to 7.6 may have that of an earlier bucket on disk. If a client sets a newer manifest on a server of the bucket, it is copied to the store.
-// Manifests on nodes that are not servers yet are ignored.
+// The manifest of a bucket's collections is in the store, and the nodes get it from there. Engines
+// lose their manifest in a restart, and those up to 7.6 may have that of an earlier bucket on disk.
+// If a client sets a newer manifest on a server of the bucket, it is copied to the store. Manifests
+// on nodes that are not servers yet are ignored.
 
 // ManifestRefusedError means that a node refuses the manifest of a bucket's collections.
 type ManifestRefusedError struct {
@@ -43,7 +44,8 @@ var (
 	errAlreadyStored = errors.New("the store already has this manifest or a newer one")
 )
 
-// shareRounds is the maximum number of rounds. Another one is needed if a node has got a newer manifest, or one from another bucket was replaced.
+// shareRounds is the maximum number of rounds. Another one is needed if a node has got a newer
+// manifest, or one from another bucket was replaced.
 const shareRounds = 3
 
 // DefaultManifest returns a manifest with only the default collection.
@@ -66,7 +68,9 @@ func Renumbered(m kv.Manifest, uid uint64) (kv.Manifest, error) {
 }
 
 // manifests asks nodes for their manifests.
-func (p *Publisher) manifests(ctx context.Context, doc store.BucketDoc, nodes []string) (found map[string]enginecmd.Manifest, unread engineconn.Failed) {
+func (p *Publisher) manifests(
+	ctx context.Context, doc store.BucketDoc, nodes []string,
+) (found map[string]enginecmd.Manifest, unread engineconn.Failed) {
 	if end, limited := ctx.Deadline(); limited { // a node that hangs must leave time for the next steps
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, time.Until(end)/4)
@@ -102,7 +106,8 @@ func (p *Publisher) storedManifest(doc store.BucketDoc) (m kv.Manifest) {
 	return m
 }
 
-// Manifest returns the newest manifest of a bucket's collections. While the store has none, all servers must answer, since any of them may have it.
+// Manifest returns the newest manifest of a bucket's collections. While the store has none, all
+// servers must answer, since any of them may have it.
 func (p *Publisher) Manifest(ctx context.Context, doc store.BucketDoc) (kv.Manifest, error) {
 	found, unread := p.manifests(ctx, doc, doc.Servers)
 	newest, _ := newestOf(p.storedManifest(doc), found, doc.Servers)
@@ -112,8 +117,8 @@ func (p *Publisher) Manifest(ctx context.Context, doc store.BucketDoc) (kv.Manif
 	return newest, nil
 }
 
-// newestOf returns the newest manifest of the store and the servers. ahead is a server whose vbuckets refer to an even newer manifest,
-// which no node has any more; empty if there is none.
+// newestOf returns the newest manifest of the store and the servers. ahead is a server whose
+// vbuckets refer to an even newer manifest, which no node has any more; empty if there is none.
 func newestOf(newest kv.Manifest, found map[string]enginecmd.Manifest, servers []string) (_ kv.Manifest, ahead string) {
 	for _, node := range slices.Sorted(slices.Values(servers)) {
 		if m, answered := found[node]; answered && (m.UID > newest.UID || newest.Text == nil) {
@@ -129,8 +134,8 @@ func newestOf(newest kv.Manifest, found map[string]enginecmd.Manifest, servers [
 	return newest, ahead
 }
 
-// FirstManifest returns the manifest of a new bucket. If a node still has one from an earlier bucket, it replaces that on all nodes and
-// returns the new one, otherwise nil.
+// FirstManifest returns the manifest of a new bucket. If a node still has one from an earlier
+// bucket, it replaces that on all nodes and returns the new one, otherwise nil.
 func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes []string) ([]byte, error) {
 	found, unread := p.manifests(ctx, store.BucketDoc{Name: bucket}, nodes)
 	if unread != nil {
@@ -151,9 +156,10 @@ func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes []st
 	return first.Text, nil
 }
 
-// ShareManifest finds the newest manifest in the store and on the bucket's servers, stores it, and sends it to all nodes. Clients look up
-// collection IDs on any node, and a node only serves collections in its manifest, so a new node needs it before its first stream. If a node
-// refuses it, the error wraps a *[ManifestRefusedError].
+// ShareManifest finds the newest manifest in the store and on the bucket's servers, stores it, and
+// sends it to all nodes. Clients look up collection IDs on any node, and a node only serves
+// collections in its manifest, so a new node needs it before its first stream. If a node refuses
+// it, the error wraps a *[ManifestRefusedError].
 func (p *Publisher) ShareManifest(ctx context.Context, bucket string, nodes []string) error {
 	for round := 1; ; round++ {
 		again, err := p.shareManifest(ctx, bucket, nodes)
@@ -230,7 +236,8 @@ func (p *Publisher) storeManifest(ctx context.Context, doc store.BucketDoc, m kv
 	return m, nil
 }
 
-// setManifest sets a node's manifest. It returns a *[ManifestRefusedError] only if the node itself refuses it.
+// setManifest sets a node's manifest. It returns a *[ManifestRefusedError] only if the node itself
+// refuses it.
 func (p *Publisher) setManifest(ctx context.Context, bucket, node string, m kv.Manifest) error {
 	result, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.SetManifest{Manifest: m})
 	switch {
@@ -243,16 +250,19 @@ func (p *Publisher) setManifest(ctx context.Context, bucket, node string, m kv.M
 	return err
 }
 
-// maxForeignUID limits how far another bucket's manifest can raise our uid: collection IDs are derived from it, and have only 32 bits.
+// maxForeignUID limits how far another bucket's manifest can raise our uid: collection IDs are
+// derived from it, and have only 32 bits.
 const maxForeignUID = math.MaxUint32 / 2
 
-// replaceForeign replaces manifests that joining nodes still have from another bucket, or from an earlier time in this one. Nodes accept
-// only newer manifests, so ours gets a higher uid. The foreign manifest is cleared first, because it may use the same IDs for other collections.
+// replaceForeign replaces manifests that joining nodes still have from another bucket, or from an
+// earlier time in this one. Nodes accept only newer manifests, so ours gets a higher uid. The
+// foreign manifest is cleared first, because it may use the same IDs for other collections.
 func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, ours kv.Manifest, foreign map[string]kv.Manifest) error {
 	uid := ours.UID
 	for node, m := range foreign {
 		if m.UID > maxForeignUID {
-			err := fmt.Errorf("the node has another bucket's collections manifest, whose uid %x is too high for the manifest to be replaced", m.UID)
+			err := fmt.Errorf("the node has another bucket's collections manifest, "+
+				"whose uid %x is too high for the manifest to be replaced", m.UID)
 			return &ManifestRefusedError{Node: node, Err: err}
 		}
 		uid = max(uid, m.UID)
@@ -265,7 +275,8 @@ func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, our
 		copies, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, doc.Name, enginecmd.ReadCopies{})
 		for vb, info := range copies {
 			if info.State == mcbp.VBucketActive { // clearing the manifest would drop the node's documents
-				err := fmt.Errorf("the node has a different collections manifest, which cannot be replaced while vbucket %d is active there", vb)
+				err := fmt.Errorf("the node has a different collections manifest, "+
+					"which cannot be replaced while vbucket %d is active there", vb)
 				return struct{}{}, &ManifestRefusedError{Node: node, Err: err}
 			}
 		}
@@ -277,13 +288,15 @@ func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, our
 	if failed != nil {
 		return failed
 	}
-	p.log(announcerName, "bucket", doc.Name).Warn("foreign_collections_replaced", "uid", next.UID, "nodes", slices.Sorted(maps.Keys(foreign)))
+	p.log(announcerName, "bucket", doc.Name).Warn("foreign_collections_replaced", "uid", next.UID,
+		"nodes", slices.Sorted(maps.Keys(foreign)))
 	_, err = p.storeManifest(ctx, doc, next)
 	return err
 }
 
-// rebuildIfLost returns the manifest that a copy refers to. The copy may only have been ahead because the collections changed while the
-// nodes were being asked. In that case the store has the manifest, because it is written before the nodes are.
+// rebuildIfLost returns the manifest that a copy refers to. The copy may only have been ahead
+// because the collections changed while the nodes were being asked. In that case the store has the
+// manifest, because it is written before the nodes are.
 func (p *Publisher) rebuildIfLost(ctx context.Context, bucket, node string, vb uint16) (kv.Manifest, error) {
 	recalled, err := p.rebuildManifest(ctx, bucket, node, vb)
 	if err != nil {
@@ -313,8 +326,8 @@ func (p *Publisher) rebuildManifest(ctx context.Context, bucket, node string, vb
 	return kv.Manifest{UID: uid, Text: text}, err
 }
 
-// SameManifest reports whether two manifests are equivalent. The order of scopes and collections does not matter, and all manifests with
-// the uid 0 are equivalent.
+// SameManifest reports whether two manifests are equivalent. The order of scopes and collections
+// does not matter, and all manifests with the uid 0 are equivalent.
 func SameManifest(a, b kv.Manifest) bool {
 	contents := func(m kv.Manifest) map[string]any {
 		var parsed struct {

@@ -18,8 +18,8 @@ type noGuard struct{ Guard }
 
 func (noGuard) Node(string) error { return nil }
 
-// A client changes the collections after the node's manifest was read, but before its copy was. The copy then seems to refer to a
-// manifest that has been lost.
+// A client changes the collections after the node's manifest was read, but before its copy was. The
+// copy then seems to refer to a manifest that has been lost.
 func TestAConcurrentChangeIsNotMistakenForALostManifest(t *testing.T) {
 	before, after := DefaultManifest(1), DefaultManifest(2)
 	buckets, err := store.NewBuckets(t.Context(), store.NewMemory())

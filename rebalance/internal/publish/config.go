@@ -18,7 +18,8 @@ import (
 type bucketMap struct {
 	Bucket string
 	UUID   string
-	// Cluster is the cluster's UUID. With it, clients distinguish a recreated bucket from another cluster's bucket of the same name.
+	// Cluster is the cluster's UUID. With it, clients distinguish a recreated bucket from another
+	// cluster's bucket of the same name.
 	Cluster string
 	// Generation is the store's generation; 0 means the first.
 	Generation int64
@@ -35,7 +36,8 @@ type bucketMap struct {
 	Clients store.ClientInfo
 }
 
-// The management ports to list if the manager does not serve clients. Without one, clients reject the configuration.
+// The management ports to list if the manager does not serve clients. Without one, clients reject
+// the configuration.
 const (
 	managementPort    = 8091
 	managementPortTLS = 18091
@@ -85,7 +87,8 @@ type nodeListJSON struct {
 	NodesExt []configNodeExt `json:"nodesExt"`
 	// Stored is the newest revision among the buckets' documents. Revision may be ahead of it.
 	Stored int64 `json:"storeRev,omitempty"`
-	// Partial means that the listed nodes may refuse some buckets for now, whatever a user's roles are.
+	// Partial means that the listed nodes may refuse some buckets for now, whatever a
+	// user's roles are.
 	Partial bool `json:"partial,omitempty"`
 	// Standalone lists the buckets that the node served standalone when it started.
 	Standalone []string `json:"alone,omitempty"`
@@ -102,9 +105,9 @@ type vbucketTable struct {
 // firstGeneration is the generation of a store that was never restored from a copy.
 const firstGeneration = 1
 
-// encode returns the configuration. nodes, nodesExt and serverList list the same nodes in the same order, because clients
-// differ in which of them they index. It fails if the map names a node that is not a server, or an address is not
-// host:port.
+// encode returns the configuration. nodes, nodesExt and serverList list the same nodes in the same
+// order, because clients differ in which of them they index. It fails if the map names a node that
+// is not a server, or an address is not host:port.
 func (m bucketMap) encode() ([]byte, error) {
 	out, err := m.config()
 	if err != nil {
@@ -115,7 +118,8 @@ func (m bucketMap) encode() ([]byte, error) {
 
 func (m bucketMap) config() (configJSON, error) {
 	out := configJSON{
-		Revision: m.Revision, Epoch: max(m.Generation, firstGeneration), Name: m.Bucket, UUID: m.UUID, Cluster: m.Cluster, Locator: "vbucket",
+		Revision: m.Revision, Epoch: max(m.Generation, firstGeneration),
+		Name: m.Bucket, UUID: m.UUID, Cluster: m.Cluster, Locator: "vbucket",
 		Capabilities: m.Clients.Capabilities, VBuckets: vbucketTable{HashAlgorithm: "CRC", Replicas: m.Replicas},
 	}
 	if out.Capabilities == nil {
@@ -143,8 +147,9 @@ func (m bucketMap) config() (configJSON, error) {
 	return out, nil
 }
 
-// configNodesExt returns the list of nodes with their external addresses, if there are any. If any node has one, all get one, which defaults to
-// their own address: clients skip nodes that have none, and the indices in the map would then refer to the wrong nodes.
+// configNodesExt returns the list of nodes with their external addresses, if there are any. If any
+// node has one, all get one, which defaults to their own address: clients skip nodes that have
+// none, and the indices in the map would then refer to the wrong nodes.
 func configNodesExt(nodes []Node, tls bool, m manager) ([]configNodeExt, error) {
 	list, err := listNodes(nodes, tls, m.addr)
 	if err != nil || m.external == "" && !slices.ContainsFunc(nodes, func(n Node) bool { return n.External != "" }) {
@@ -164,11 +169,12 @@ func configNodesExt(nodes []Node, tls bool, m manager) ([]configNodeExt, error) 
 	return list, nil
 }
 
-// listNodes returns the list of nodes, followed by an entry for the manager, if it serves clients. The manager has no data, so it is
-// in no other list.
+// listNodes returns the list of nodes, followed by an entry for the manager, if it serves clients.
+// The manager has no data, so it is in no other list.
 //
-// The Java SDK identifies nodes by host and management port, and rejects lists where a node has none. If the manager answers for all nodes,
-// each node's data port is also listed as its management port, of the kind (plain or TLS) that clients of this cluster do not use.
+// The Java SDK identifies nodes by host and management port, and rejects lists where a node has
+// none. If the manager answers for all nodes, each node's data port is also listed as its
+// management port, of the kind (plain or TLS) that clients of this cluster do not use.
 func listNodes(nodes []Node, tls bool, management string) ([]configNodeExt, error) {
 	data, answering, naming := "kv", "mgmt", "mgmtSSL"
 	if tls {
@@ -270,7 +276,8 @@ func (p Published) Version() store.Version {
 	return store.Version{Generation: p.Epoch, Revision: p.Revision}
 }
 
-// Document converts the map to a document for the store. name returns the name of the node at an address.
+// Document converts the map to a document for the store. name returns the name of the
+// node at an address.
 func (p Published) Document(name func(addr string) (string, error)) (doc store.BucketDoc, err error) {
 	table := p.VBuckets
 	doc = store.BucketDoc{Name: p.Name, UUID: p.UUID, VBuckets: len(table.Map), Replicas: table.Replicas}
@@ -314,7 +321,8 @@ type Node struct {
 	Active bool
 }
 
-// NodeList takes the place of a bucket's name for the list of nodes, which clients without a bucket get.
+// NodeList takes the place of a bucket's name for the list of nodes, which clients
+// without a bucket get.
 const NodeList = ""
 
 // config is a configuration ready to be sent.

@@ -51,7 +51,8 @@ func TestClusterConfigOfNodesWithTLS(t *testing.T) {
 	assert.Equal(t, parsed.NodesExt, list.NodesExt)
 }
 
-// Clients outside skip entries without an external address, and the indices of the map would then name the wrong nodes.
+// Clients outside skip entries without an external address, and the indices of the map would then
+// name the wrong nodes.
 func TestAllEntriesGetAnExternalAddressIfOneHasIt(t *testing.T) {
 	m := someConfig()
 	m.Servers[1].External, m.Clients.Management = "gate:6000", "m:8091"
@@ -104,7 +105,9 @@ func TestTheListOfNodesIsWhatClientsNeed(t *testing.T) {
 	require.ErrorContains(t, err, "node n1: ")
 }
 
-// Clients ask every listed management port whether the cluster is ready, so only list ports that answer and have the protocol that clients use. Some clients also use the other port to distinguish nodes.
+// Clients ask every listed management port whether the cluster is ready, so only list ports that
+// answer and have the protocol that clients use. Some clients also use the other port to
+// distinguish nodes.
 func TestTheMapListsTheManagersAddress(t *testing.T) {
 	m := someConfig()
 	m.Clients = store.ClientInfo{Management: "manager.example:9100"}

@@ -11,12 +11,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 )
 
-// Identity says which cluster a KV engine belongs to. The engine keeps it with its list of nodes until it restarts. The two fields of the
-// cluster are also published by other cluster managers.
+// Identity says which cluster a KV engine belongs to. The engine keeps it with its list of nodes
+// until it restarts. The two fields of the cluster are also published by other cluster managers.
 type Identity struct {
 	ClusterUUID string `json:"clusterUUID,omitempty"`
 	ClusterName string `json:"clusterName,omitempty"`
-	// Engine identifies the engine itself. If it is the same at two addresses, they lead to the same engine.
+	// Engine identifies the engine itself. If it is the same at two addresses, they lead to the
+	// same engine.
 	Engine string `json:"engineUUID,omitempty"`
 }
 
@@ -30,7 +31,8 @@ type List struct {
 	Refused bool `json:"-"`
 }
 
-// ReadList returns the list on an engine, an empty one if it has none. A caller that goes on to change it must hold the node's lock in Locks.
+// ReadList returns the list on an engine, an empty one if it has none. A caller that goes on to
+// change it must hold the node's lock in Locks.
 func ReadList(ctx context.Context, send enginecmd.Send, node string) (list List, err error) {
 	list.node, list.send = node, send
 	published, err := enginecmd.Ask(ctx, send, 0, node, NodeList, enginecmd.ReadMap{})
@@ -56,9 +58,9 @@ func (l *List) IsPublished() bool {
 	return len(l.NodesExt) > 0 && (l.Epoch != firstGeneration || l.Revision != provisionalRevision)
 }
 
-// Introduce makes the engine part of a cluster. The engine keeps its own UUID, or gets the given one
-// if it has none. An identity needs a list, and an empty list crashes some SDKs, so an engine without
-// one gets the result of current.
+// Introduce makes the engine part of a cluster. The engine keeps its own UUID, or gets the given
+// one if it has none. An identity needs a list, and an empty list crashes some SDKs, so an engine
+// without one gets the result of current.
 func (l *List) Introduce(ctx context.Context, as Identity, current func(context.Context) ([]byte, error)) (given bool, err error) {
 	if l.Engine != "" && l.ClusterUUID == as.ClusterUUID && l.ClusterName == as.ClusterName && len(l.NodesExt) > 0 {
 		return false, nil

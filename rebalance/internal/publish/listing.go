@@ -12,9 +12,10 @@ import (
 // This file decides which nodes are in the list that clients get before they select a bucket.
 //
 // SDKs with the C++ core open a bucket on a random node of that list. They give up if the node
-// refuses the bucket, as a restarted one does until it is admitted. They crash if the node is missing
-// from the bucket's map, or if the list is empty. So the list has the nodes that serve the most
-// buckets, which normally means all buckets. Clients find the other nodes in the buckets' maps.
+// refuses the bucket, as a restarted one does until it is admitted. They crash if the node is
+// missing from the bucket's map, or if the list is empty. So the list has the nodes that serve the
+// most buckets, which normally means all buckets. Clients find the other nodes in the buckets'
+// maps.
 
 // listing is the state behind the list. It isn't stored, so the list also changes while the store
 // takes no writes.

@@ -10,10 +10,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// machine decides which configuration is sent to which node, and when, and when waiting callers are answered. It has no goroutine, clock or logger.
+// machine decides which configuration is sent to which node, and when, and when waiting callers are
+// answered. It has no goroutine, clock or logger.
 //
-// Nodes also accept a configuration that is older than their own, so there is only one attempt at a time per node. A cancelled attempt may
-// still arrive after the next one, so the next one is repeated later.
+// Nodes also accept a configuration that is older than their own, so there is only one attempt at a
+// time per node. A cancelled attempt may still arrive after the next one, so the next one is
+// repeated later.
 type machine struct {
 	// minBatchDelay is the minimum interval between two maps of a bucket.
 	minBatchDelay time.Duration
@@ -25,17 +27,19 @@ type machine struct {
 
 // publication is the state of one bucket.
 type publication struct {
-	// reading means that the map is being read from the store, again that another read must follow, and rereading that a retry is scheduled.
+	// reading means that the map is being read from the store, again that another read must follow,
+	// and rereading that a retry is scheduled.
 	reading, again, rereading bool
-	// batching means that the last map was sent a moment ago, so the next one is delayed unless a caller is waiting for it.
+	// batching means that the last map was sent a moment ago, so the next one is delayed unless a
+	// caller is waiting for it.
 	batching bool
 	// deferred means that a timer will publish changes that are not urgent.
 	deferred bool
 	// newest is the configuration that was read last.
 	newest     config
 	deliveries map[string]*delivery
-	// thisRead are the callers that wait for the current read. Those in nextRead must wait for the next one, because the current one may have started
-	// before their change.
+	// thisRead are the callers that wait for the current read. Those in nextRead must wait for the
+	// next one, because the current one may have started before their change.
 	nextRead, thisRead []*pendingAnswer
 	waiters            []*waiter
 }
@@ -48,12 +52,14 @@ type delivery struct {
 	latest  config
 	sent    int64
 	sending bool
-	// mayArriveLate means that a cancelled attempt, possibly by an earlier publisher, may still arrive. repeat means that latest must be
-	// sent again, because such an attempt may have overwritten it or the node has lost it.
+	// mayArriveLate means that a cancelled attempt, possibly by an earlier publisher, may still
+	// arrive. repeat means that latest must be sent again, because such an attempt may have
+	// overwritten it or the node has lost it.
 	mayArriveLate, repeat bool
 	// retryTimer and repeatTimer are the valid timers, 0 if there is none.
 	retryTimer, repeatTimer int
-	// leaving means that the node is no longer a server. It is still sent the configuration in latest, but no newer one.
+	// leaving means that the node is no longer a server. It is still sent the configuration in
+	// latest, but no newer one.
 	leaving bool
 }
 
@@ -77,8 +83,9 @@ const RetryPause = time.Second
 // AttemptLimit is the timeout of one attempt to send a node something.
 const AttemptLimit = 10 * time.Second
 
-// publishTimeout is the timeout for callers that wait for a map to be published: first for an attempt in progress, then for their own. The
-// extra time lets the answer arrive first, because it says more than a timeout.
+// publishTimeout is the timeout for callers that wait for a map to be published: first for an
+// attempt in progress, then for their own. The extra time lets the answer arrive first, because it
+// says more than a timeout.
 const publishTimeout = 2*AttemptLimit + 2*time.Second
 
 // effect is an action that a [machine] asks its process to carry out.
@@ -87,7 +94,8 @@ type effect interface{ isEffect() }
 type (
 	// readMap reads the configuration. The result is reported to machine.mapRead.
 	readMap struct{ Bucket string }
-	// arm makes the process handle a message after a time: a rereadDue, batchDue, deferredDue or deliveryDue.
+	// arm makes the process handle a message after a time: a rereadDue, batchDue, deferredDue or
+	// deliveryDue.
 	arm struct {
 		After time.Duration
 		Due   any
@@ -142,8 +150,8 @@ func (m *machine) handleMapChange(bucket string) []effect {
 	return m.takeEffects()
 }
 
-// handleAdmissionChanged updates the list of nodes, but never publishes the first one: until somebody asks
-// for that, the store may be an outdated copy.
+// handleAdmissionChanged updates the list of nodes, but never publishes the first one: until
+// somebody asks for that, the store may be an outdated copy.
 func (m *machine) handleAdmissionChanged() []effect {
 	if pub := m.publication(NodeList); pub.reading || pub.newest.revision > 0 {
 		m.read(NodeList)
@@ -154,7 +162,8 @@ func (m *machine) handleAdmissionChanged() []effect {
 // replicaDelay is how long a new replica may stay unknown to clients.
 const replicaDelay = 500 * time.Millisecond
 
-// handleReplicaAdded records a change that no client waits for. It goes out with the next map, or after replicaDelay.
+// handleReplicaAdded records a change that no client waits for. It goes out with the next map, or
+// after replicaDelay.
 func (m *machine) handleReplicaAdded(bucket string) []effect {
 	if pub := m.publication(bucket); !pub.deferred {
 		pub.deferred = true
@@ -236,16 +245,19 @@ func (m *machine) mapRead(bucket string, ready config, err error) []effect {
 }
 
 const (
-	// delayPerByte is how much each byte that is encoded or sent to a node adds to the delay before the next map. It is about ten times the CPU time that this
-	// takes, so publishing uses at most a tenth of a core.
+	// delayPerByte is how much each byte that is encoded or sent to a node adds to the delay before
+	// the next map. It is about ten times the CPU time that this takes, so publishing uses at most
+	// a tenth of a core.
 	delayPerByte = 20 * time.Nanosecond
-	// minBatchDelay is the delay for small maps, whose cost is mostly that of the request to an agent.
+	// minBatchDelay is the delay for small maps, whose cost is mostly that of the
+	// request to an agent.
 	minBatchDelay = 10 * time.Millisecond
 	// maxBatchDelay limits how long clients of a very large bucket may have an outdated map.
 	maxBatchDelay = time.Second
 )
 
-// startBatch delays the next map, so that several changes are published together. Otherwise a whole map would be sent for each move of a vbucket.
+// startBatch delays the next map, so that several changes are published together. Otherwise a whole
+// map would be sent for each move of a vbucket.
 func (m *machine) startBatch(bucket string, pub *publication, ready config) {
 	delay := time.Duration(len(ready.config)*(1+len(ready.servers))) * delayPerByte
 	delay = min(max(delay, m.minBatchDelay), maxBatchDelay)
@@ -296,9 +308,10 @@ func (m *machine) handleBucketDeleted(bucket string, pub *publication) {
 
 // distribute sends a newly read configuration to all servers.
 //
-// A former server keeps the last map that lists it, which also shows where the vbuckets are. If gocbcore got a map without the node itself
-// in a NOT_MY_VBUCKET answer, it would close that connection and never recover. The list of nodes is not sent in such answers, so a former
-// server still gets it one more time.
+// A former server keeps the last map that lists it, which also shows where the vbuckets are. If
+// gocbcore got a map without the node itself in a NOT_MY_VBUCKET answer, it would close that
+// connection and never recover. The list of nodes is not sent in such answers, so a former server
+// still gets it one more time.
 func (m *machine) distribute(bucket string, pub *publication, ready config) {
 	pub.newest = ready
 	for _, node := range ready.servers {
@@ -343,8 +356,8 @@ func (m *machine) handleConfigLost(bucket, node string) []effect {
 	return m.takeEffects()
 }
 
-// advance takes the next step for a node: it starts an attempt or ends the delivery. It does nothing during an attempt, or if the node is
-// up to date.
+// advance takes the next step for a node: it starts an attempt or ends the delivery. It does
+// nothing during an attempt, or if the node is up to date.
 func (m *machine) advance(pub *publication, at target, l *delivery) {
 	behind := l.sent < l.latest.revision
 	switch {

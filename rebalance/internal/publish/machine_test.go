@@ -168,7 +168,8 @@ func TestTheNodeListIsReadAgainIfItDisagreesWithABucket(t *testing.T) {
 	assert.NotContains(t, m.mapRead("orders", mapOf(2, "a", "b"), nil), readMap{NodeList}, "as it was read")
 }
 
-// For any order of changes, failures and crashes, every caller gets exactly one correct answer, and every server ends up with the newest map, even if abandoned attempts arrive late.
+// For any order of changes, failures and crashes, every caller gets exactly one correct answer, and
+// every server ends up with the newest map, even if abandoned attempts arrive late.
 func TestPublisherMachineInAnyOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := &publisherHistory{t: t, open: map[int]question{}, held: map[target]int64{}, taken: map[target]int64{}}
@@ -197,7 +198,8 @@ type publisherHistory struct {
 	machine *machine
 	now     time.Duration
 	store   config
-	// held is the configuration that each node has; taken is the newest one that the node has acknowledged to this publisher.
+	// held is the configuration that each node has; taken is the newest one that the node has
+	// acknowledged to this publisher.
 	held, taken map[target]int64
 
 	lastID int
@@ -208,7 +210,8 @@ type publisherHistory struct {
 	late   []arrival
 }
 
-// question is a caller's wait until the nodes have the map that was in the store when the caller asked, or a newer one.
+// question is a caller's wait until the nodes have the map that was in the store when the caller
+// asked, or a newer one.
 type question struct {
 	revision int64
 	// seen are the readings since then.

@@ -22,8 +22,9 @@ func (p *Publisher) Children() []supervisor.ChildSpec {
 	}
 }
 
-// process sends the maps of all buckets to their nodes, as its [machine] decides. Changes that arrive while a map is being sent are
-// published together. The list of nodes is handled like the map of a bucket without a name.
+// process sends the maps of all buckets to their nodes, as its [machine] decides. Changes that
+// arrive while a map is being sent are published together. The list of nodes is handled like the
+// map of a bucket without a name.
 type process struct {
 	actors.Base
 	publisher *Publisher
@@ -56,7 +57,8 @@ type (
 
 func newProcess(p *Publisher) *process {
 	return &process{
-		publisher: p, log: p.log(processName), machine: newMachine(minBatchDelay), callers: map[int]actors.From{}, attempts: map[target]context.CancelFunc{},
+		publisher: p, log: p.log(processName), machine: newMachine(minBatchDelay),
+		callers: map[int]actors.From{}, attempts: map[target]context.CancelFunc{},
 		dead: map[string]error{},
 	}
 }
@@ -176,7 +178,8 @@ func (p *process) answer(id int, err error) {
 
 func (p *process) stillDead(node string) bool { return p.dead[node] != nil && p.publisher.Gone(node) }
 
-// send starts an attempt. A dead node is only tried again if a caller is waiting, because the caller may know that it is back before the health checks do.
+// send starts an attempt. A dead node is only tried again if a caller is waiting, because the
+// caller may know that it is back before the health checks do.
 func (p *process) send(c *actors.Context, to target, ready config) {
 	if p.stillDead(to.node) && len(p.callers) == 0 {
 		p.perform(c, p.machine.handleMapSent(to, ready.revision, p.dead[to.node]))

@@ -37,7 +37,8 @@ func TestADeadNodeIsTriedAndLoggedOnce(t *testing.T) {
 		defer func() { require.NoError(t, system.Close(t.Context())) }()
 		p := New(Options{
 			Cluster: func() string { return "" },
-			System:  system, Buckets: buckets, Guard: permissive{}, Locks: new(enginecmd.KeyedLock), Log: slog.New(slog.NewTextHandler(&log, nil)),
+			System:  system, Buckets: buckets, Guard: permissive{},
+			Locks: new(enginecmd.KeyedLock), Log: slog.New(slog.NewTextHandler(&log, nil)),
 			Nodes:      func() []Node { return []Node{{Name: "n0", Addr: "n0:11210"}} },
 			Gone:       func(string) bool { return !back.Load() },
 			Generation: func() uint64 { return 0 },

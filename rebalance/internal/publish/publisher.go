@@ -1,5 +1,6 @@
-// Package publish sends KV nodes everything that they give to clients: the map of each bucket, the list of nodes, and the capabilities that
-// clients may use. Nodes also accept an older map, so the package makes sure that one never replaces a newer one permanently.
+// Package publish sends KV nodes everything that they give to clients: the map of each bucket, the
+// list of nodes, and the capabilities that clients may use. Nodes also accept an older map, so the
+// package makes sure that one never replaces a newer one permanently.
 package publish
 
 import (
@@ -34,12 +35,14 @@ type Options struct {
 	Limit time.Duration
 	// TLS means that nodes, and so clients, use TLS.
 	TLS bool
-	// Management is the host:port where the manager serves clients, empty if it does not. External is the same from another network.
+	// Management is the host:port where the manager serves clients, empty if it does not. External
+	// is the same from another network.
 	Management, External string
 	Log                  *slog.Logger
 }
 
-// Guard refuses nodes and buckets if they belong to another cluster or have a newer map than the store.
+// Guard refuses nodes and buckets if they belong to another cluster or have a newer map
+// than the store.
 type Guard interface {
 	// Node returns an error if a node must not be used, as far as is known.
 	Node(node string) error
@@ -51,7 +54,8 @@ type Guard interface {
 	Map(ctx context.Context, bucket, node string) error
 }
 
-// Publisher controls the processes that update the nodes. Its methods may be called from any goroutine.
+// Publisher controls the processes that update the nodes. Its methods may be called from any
+// goroutine.
 type Publisher struct {
 	Options
 	listing listing
@@ -87,12 +91,14 @@ func (p *Publisher) Changed(bucket string) {
 	p.System.Whereis(processName).Cast(changed{bucket})
 }
 
-// ReplicaAdded is [Publisher.Changed] for a map that has only gained a replica. Clients work without it, so it waits for a larger batch.
+// ReplicaAdded is [Publisher.Changed] for a map that has only gained a replica. Clients work
+// without it, so it waits for a larger batch.
 func (p *Publisher) ReplicaAdded(bucket string) {
 	p.System.Whereis(processName).Cast(replicaAdded{bucket})
 }
 
-// Returned reports that a node can be reached again. It may have lost its configurations, or have a new version.
+// Returned reports that a node can be reached again. It may have lost its configurations, or have a
+// new version.
 func (p *Publisher) Returned(bucket, node string) {
 	back := returned{bucket, node}
 	p.System.Whereis(processName).Cast(back)
@@ -104,8 +110,8 @@ func (p *Publisher) Moved(node string) {
 	p.System.Whereis(processName).Cast(moved{node})
 }
 
-// Publish publishes a bucket's map and waits until all nodes have it. Nodes that cannot be reached are listed in a
-// [engineconn.Failed] and get it later.
+// Publish publishes a bucket's map and waits until all nodes have it. Nodes that cannot be reached
+// are listed in a [engineconn.Failed] and get it later.
 func (p *Publisher) Publish(ctx context.Context, bucket string) error {
 	ctx, cancel := context.WithTimeout(ctx, publishTimeout)
 	defer cancel()
@@ -119,8 +125,8 @@ func (p *Publisher) Config(ctx context.Context, bucket string) ([]byte, error) {
 	return ready.config, err
 }
 
-// deliver sends a node the map of a bucket, or the list of nodes together with its engine's identity. It skips nodes of other clusters, and
-// never replaces a newer configuration.
+// deliver sends a node the map of a bucket, or the list of nodes together with its engine's
+// identity. It skips nodes of other clusters, and never replaces a newer configuration.
 func (p *Publisher) deliver(ctx context.Context, to target, guest bool, ready config) error {
 	generation := int64(p.Generation())
 	if to.bucket != NodeList {
@@ -157,7 +163,8 @@ func (p *Publisher) read(ctx context.Context, bucket string) (config, error) {
 	if err != nil {
 		return config{}, err
 	}
-	// The map lists all servers, also nodes that are leaving, and nodes without copies, which direct clients to the others.
+	// The map lists all servers, also nodes that are leaving, and nodes without copies, which
+	// direct clients to the others.
 	servers := make([]Node, len(doc.Servers))
 	known := p.Nodes()
 	for i, name := range doc.Servers {

@@ -11,7 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// StandaloneNode is a standalone node: it has no manager, and makes the cluster map for its clients itself.
+// StandaloneNode is a standalone node: it has no manager, and makes the cluster map for
+// its clients itself.
 type StandaloneNode struct {
 	Name string
 	// Port is for data, Management for HTTP. TLS means that both use TLS.
@@ -19,14 +20,17 @@ type StandaloneNode struct {
 	TLS              bool
 	// Features are the features that the node supports.
 	Features []mcbp.Feature
-	// Revision must grow with each start. The epoch is 0, so that every manager's configuration is newer.
+	// Revision must grow with each start. The epoch is 0, so that every manager's
+	// configuration is newer.
 	Revision int64
 }
 
-// thisHost is a placeholder that clients replace with the address at which they reached the node, so that any of its addresses works.
+// thisHost is a placeholder that clients replace with the address at which they reached the node,
+// so that any of its addresses works.
 const thisHost = "$HOST"
 
-// services returns the node's entry in the list of nodes. It has no hostname, which means the node that sent the list.
+// services returns the node's entry in the list of nodes. It has no hostname, which means the node
+// that sent the list.
 func (n StandaloneNode) services() []configNodeExt {
 	if n.TLS {
 		return []configNodeExt{{Services: map[string]int{"kvSSL": n.Port, "mgmtSSL": n.Management}}}
@@ -37,8 +41,10 @@ func (n StandaloneNode) services() []configNodeExt {
 // Bucket returns the map of a bucket with all vbuckets on this node.
 func (n StandaloneNode) Bucket(name, uuid string, vbuckets int) ([]byte, error) {
 	out, err := bucketMap{
-		Bucket: name, UUID: uuid, Revision: n.Revision, Servers: []Node{{Name: n.Name, Addr: net.JoinHostPort(thisHost, strconv.Itoa(n.Port))}},
-		Map: slices.Repeat(vbmap.Map{{n.Name}}, vbuckets), TLS: n.TLS, Clients: store.ClientInfo{Capabilities: capabilitiesOf(n.Features)},
+		Bucket: name, UUID: uuid, Revision: n.Revision,
+		Servers: []Node{{Name: n.Name, Addr: net.JoinHostPort(thisHost, strconv.Itoa(n.Port))}},
+		Map:     slices.Repeat(vbmap.Map{{n.Name}}, vbuckets), TLS: n.TLS,
+		Clients: store.ClientInfo{Capabilities: capabilitiesOf(n.Features)},
 	}.config()
 	if err != nil {
 		return nil, err
@@ -48,7 +54,8 @@ func (n StandaloneNode) Bucket(name, uuid string, vbuckets int) ([]byte, error) 
 	return json.Marshal(out)
 }
 
-// List returns the configuration for clients without a bucket. It also has the names of the buckets, for managers.
+// List returns the configuration for clients without a bucket. It also has the names of the
+// buckets, for managers.
 func (n StandaloneNode) List(buckets []string) ([]byte, error) {
 	return json.Marshal(nodeListJSON{Revision: n.Revision, NodesExt: n.services(), Standalone: buckets})
 }

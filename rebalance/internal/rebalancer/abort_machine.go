@@ -10,17 +10,20 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 )
 
-// abortMachine decides whether a node's failure or restart aborts a rebalance, and with which cause; [crashVerdict] does the same for a
-// crashed replication. A rebalance that is being stopped is left to finish, because the stop has a timeout anyway.
+// abortMachine decides whether a node's failure or restart aborts a rebalance, and with which
+// cause; [crashVerdict] does the same for a crashed replication. A rebalance that is being stopped
+// is left to finish, because the stop has a timeout anyway.
 type abortMachine struct {
-	// bucket is the bucket that is being prepared, moved or finished. moving means that its vbuckets are being moved.
+	// bucket is the bucket that is being prepared, moved or finished. moving means that its
+	// vbuckets are being moved.
 	bucket string
 	moving bool
 	// stopping means that the rebalance has been asked to stop.
 	stopping bool
 	// blaming means that the rebalance has failed, and is finding out which node is to blame.
 	blaming bool
-	// restarted is a node that was restarted since the last preparation began. restarts counts how often in a row that happened to this bucket.
+	// restarted is a node that was restarted since the last preparation began. restarts counts how
+	// often in a row that happened to this bucket.
 	restarted string
 	restarts  int
 }
@@ -48,13 +51,15 @@ const preparations = 3
 // nextBucket is called before a bucket is first prepared.
 func (m *abortMachine) nextBucket(name string) { m.bucket, m.restarts = name, 0 }
 
-// beginPreparation is called for each preparation. It reports whether a node has restarted since the last one, so that all buckets need repair.
+// beginPreparation is called for each preparation. It reports whether a node has restarted since
+// the last one, so that all buckets need repair.
 func (m *abortMachine) beginPreparation() (afterRestart bool) {
 	afterRestart, m.restarted = m.restarted != "", ""
 	return afterRestart
 }
 
-// handlePrepared handles the result of a preparation. If the rebalance carries on, the moves may begin.
+// handlePrepared handles the result of a preparation. If the rebalance carries on, the
+// moves may begin.
 func (m *abortMachine) handlePrepared(err error) verdict {
 	switch {
 	case m.restarted != "" && !m.stopping:
@@ -70,8 +75,9 @@ func (m *abortMachine) handlePrepared(err error) verdict {
 	return verdict{}
 }
 
-// handleNodeRestarted ends the moves, because the janitor has to compare the restarted node with its replicas before it may serve clients. Before the
-// first move, the preparation is simply repeated.
+// handleNodeRestarted ends the moves, because the janitor has to compare the restarted node with
+// its replicas before it may serve clients. Before the first move, the preparation is simply
+// repeated.
 func (m *abortMachine) handleNodeRestarted(node string) verdict {
 	switch cause := (&cluster.NodeRestartedError{Node: node}); {
 	case m.blaming:
@@ -83,8 +89,8 @@ func (m *abortMachine) handleNodeRestarted(node string) verdict {
 	return verdict{}
 }
 
-// handleNodeFailed handles the failure of a node that the rebalance needs, given its cause and whether the node may return. overdue means that the node has had
-// enough time to return.
+// handleNodeFailed handles the failure of a node that the rebalance needs, given its cause and
+// whether the node may return. overdue means that the node has had enough time to return.
 func (m *abortMachine) handleNodeFailed(current nodes.Verdict, why error, overdue bool) verdict {
 	switch {
 	case current == nodes.Fine, m.stopping, m.blaming:
@@ -108,9 +114,10 @@ func (m *abortMachine) outcome(err error) (cluster.Outcome, error) {
 	return cluster.Failed, &cluster.RebalanceError{Bucket: m.bucket, Err: err}
 }
 
-// crashVerdict decides whether the crash of any bucket's replication aborts the moves of bucket among servers. A crash on a node that was failed
-// over does no harm: its agent only reports it when the node is back. Crashes before and after the moves are ignored too, because the
-// connection is restarted.
+// crashVerdict decides whether the crash of any bucket's replication aborts the moves of bucket
+// among servers. A crash on a node that was failed over does no harm: its agent only reports it
+// when the node is back. Crashes before and after the moves are ignored too, because the connection
+// is restarted.
 func crashVerdict(moves *move.Mover, bucket string, servers []string, e dcp.ReplicationCrashed) verdict {
 	if moves.Stopping() || e.Bucket != bucket || !slices.Contains(servers, e.Consumer) {
 		return verdict{}
@@ -118,7 +125,8 @@ func crashVerdict(moves *move.Mover, bucket string, servers []string, e dcp.Repl
 	return verdict{abortMoves, crashCause(moves, e)}
 }
 
-// crashCause returns why the crash of a replication ends the rebalance: the failure of a move, if one is to blame.
+// crashCause returns why the crash of a replication ends the rebalance: the failure of a move, if
+// one is to blame.
 func crashCause(moves *move.Mover, e dcp.ReplicationCrashed) error {
 	cause := e.Reason
 	var replication *dcp.ReplicationError

@@ -33,13 +33,22 @@ func TestNodeFailuresAbortARebalanceDependingOnItsStage(t *testing.T) {
 	states := []abortMachine{{}, {moving: true}, {moving: true, stopping: true}, {blaming: true}}
 	for name, test := range map[string]struct {
 		event func(*abortMachine) verdict
-		// want is for a rebalance that is preparing, moving, stopping, and finding the node to blame.
+		// want is for a rebalance that is preparing, moving, stopping, and finding the
+		// node to blame.
 		want [4]action
 	}{
-		"a restart":                {func(m *abortMachine) verdict { return m.handleNodeRestarted("n1") }, [4]action{carryOn, abortMoves, abortMoves, reportNow}},
-		"a node that may return":   {func(m *abortMachine) verdict { return m.handleNodeFailed(nodes.MayReturn, io.EOF, false) }, [4]action{awaitNode, awaitNode}},
-		"a node that is overdue":   {func(m *abortMachine) verdict { return m.handleNodeFailed(nodes.MayReturn, io.EOF, true) }, [4]action{abortWork, abortMoves}},
-		"a node that won't return": {func(m *abortMachine) verdict { return m.handleNodeFailed(nodes.Hopeless, io.EOF, false) }, [4]action{abortWork, abortMoves}},
+		"a restart": {
+			func(m *abortMachine) verdict { return m.handleNodeRestarted("n1") }, [4]action{carryOn, abortMoves, abortMoves, reportNow},
+		},
+		"a node that may return": {
+			func(m *abortMachine) verdict { return m.handleNodeFailed(nodes.MayReturn, io.EOF, false) }, [4]action{awaitNode, awaitNode},
+		},
+		"a node that is overdue": {
+			func(m *abortMachine) verdict { return m.handleNodeFailed(nodes.MayReturn, io.EOF, true) }, [4]action{abortWork, abortMoves},
+		},
+		"a node that won't return": {
+			func(m *abortMachine) verdict { return m.handleNodeFailed(nodes.Hopeless, io.EOF, false) }, [4]action{abortWork, abortMoves},
+		},
 	} {
 		var got [4]action
 		for i, m := range states {

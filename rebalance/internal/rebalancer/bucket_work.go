@@ -21,17 +21,19 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// bucketWork is the work of a rebalance on one bucket, before and after its moves. It runs outside the rebalancer's mailbox, and
-// stops waiting when its context ends.
+// bucketWork is the work of a rebalance on one bucket, before and after its moves. It runs outside
+// the rebalancer's mailbox, and stops waiting when its context ends.
 type bucketWork struct {
 	*Parts
 	order Order
 	// name is the bucket's name, and run the ID of the rebalance.
 	name, run string
-	// repairAll makes the janitor check all buckets first, because a restarted node admits no clients before that.
+	// repairAll makes the janitor check all buckets first, because a restarted node admits no
+	// clients before that.
 	repairAll bool
 
-	// kept are the nodes that should hold the bucket. They are chosen when the work begins, so nodes that are added later are left out.
+	// kept are the nodes that should hold the bucket. They are chosen when the work begins, so
+	// nodes that are added later are left out.
 	kept  []cluster.Node
 	token workercmd.Token
 	// servers are the nodes that hold the bucket, or will.
@@ -49,7 +51,8 @@ type bucketWork struct {
 	evicts uint64
 }
 
-// balances reports whether the bucket gets a balanced map. Graceful failovers, rebuilds and failbacks don't compute one.
+// balances reports whether the bucket gets a balanced map. Graceful failovers, rebuilds and
+// failbacks don't compute one.
 func (w *bucketWork) balances() bool {
 	return len(w.order.Graceful) == 0 && w.order.Rebuild == planner.NoRebuild && w.order.Failbacks == nil
 }
@@ -70,7 +73,8 @@ func (w *bucketWork) resolve(ctx context.Context) (err error) {
 	return err
 }
 
-// prepare creates the bucket on new nodes, repairs it, decides its new map, and takes an epoch for the moves.
+// prepare creates the bucket on new nodes, repairs it, decides its new map, and takes an epoch for
+// the moves.
 func (w *bucketWork) prepare(ctx context.Context) error {
 	if err := w.resolve(ctx); err != nil {
 		return err
@@ -115,8 +119,10 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		w.evicts = w.Planner.Evictions(ctx, target)
 		return w.Janitor.Recreating(ctx, target)
 	}
-	// Nothing has moved. If the target stayed in the store, the janitor would mistake the diverged copies for parts of unfinished moves.
-	if _, err := w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch, func(d *store.BucketDoc) error { d.Target = w.former; return nil }); err != nil {
+	// Nothing has moved. If the target stayed in the store, the janitor would mistake the diverged
+	// copies for parts of unfinished moves.
+	if _, err := w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch,
+		func(d *store.BucketDoc) error { d.Target = w.former; return nil }); err != nil {
 		return errors.Join(refusal, err)
 	}
 	return refusal
@@ -192,8 +198,8 @@ func (w *bucketWork) checkPlan(ctx context.Context) error {
 	return planner.CheckBucket(w.order.Plan, doc)
 }
 
-// target returns the map to move to. A plan's map is used as it is, so after the repair the bucket must still have the map that
-// the plan starts from.
+// target returns the map to move to. A plan's map is used as it is, so after the repair the bucket
+// must still have the map that the plan starts from.
 func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc) (vbmap.Map, error) {
 	earlier, chosen := w.order.Targets[w.name]
 	rules := vbmap.Rules{VBuckets: doc.VBuckets, Copies: doc.Replicas + 1, Nodes: settings.NamesOf(w.kept), Complete: true}
@@ -214,7 +220,8 @@ func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc) (vbmap.Map
 	return w.Planner.Target(ctx, doc, w.kept, w.Planner.CountItems(ctx, doc))
 }
 
-// refuseDataLoss refuses a rebalance that would delete or rebuild copies with data that the active lacks.
+// refuseDataLoss refuses a rebalance that would delete or rebuild copies with data that
+// the active lacks.
 func (w *bucketWork) refuseDataLoss(report cluster.JanitorReport, leaving []string) error {
 	lost := &cluster.DivergedCopies{Bucket: w.name, ByVB: map[uint16][]string{}}
 	for _, b := range report.Buckets {
@@ -222,7 +229,9 @@ func (w *bucketWork) refuseDataLoss(report cluster.JanitorReport, leaving []stri
 			continue
 		}
 		for _, c := range b.KeptChanges {
-			rebuilt := slices.ContainsFunc(w.plans, func(plan move.Plan) bool { return plan.VB == c.VB && slices.Contains(plan.Build, c.Node) })
+			rebuilt := slices.ContainsFunc(w.plans, func(plan move.Plan) bool {
+				return plan.VB == c.VB && slices.Contains(plan.Build, c.Node)
+			})
 			if rebuilt || slices.Contains(leaving, c.Node) {
 				lost.ByVB[c.VB], lost.Copies = append(lost.ByVB[c.VB], c.Node), append(lost.Copies, c)
 			}
@@ -264,17 +273,20 @@ func (w *bucketWork) setTarget(ctx context.Context) (store.BucketDoc, error) {
 	})
 }
 
-// After the moves, a bucket has verifyTimeout to match its map. That is plenty: even streams that were just opened show at once.
+// After the moves, a bucket has verifyTimeout to match its map. That is plenty: even streams that
+// were just opened show at once.
 const (
 	verifyTimeout  = 5 * time.Second
 	verifyInterval = 50 * time.Millisecond
 )
 
-// LastMapPause separates the last map of a rebalance from the one before. Moves produce many maps at once. If gocbcore gets
-// two at the same time it may keep the older one until the next, so no other map may arrive together with the last one.
+// LastMapPause separates the last map of a rebalance from the one before. Moves produce many maps
+// at once. If gocbcore gets two at the same time it may keep the older one until the next, so no
+// other map may arrive together with the last one.
 const LastMapPause = 250 * time.Millisecond
 
-// finish releases the bucket, checks that copies and streams match the map, and removes nodes that hold nothing any more.
+// finish releases the bucket, checks that copies and streams match the map, and removes nodes that
+// hold nothing any more.
 func (w *bucketWork) finish(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
 	if err != nil {
@@ -315,7 +327,8 @@ func (w *bucketWork) dropAborted(aborted []uint16) {
 	w.plans = slices.DeleteFunc(slices.Clone(w.plans), func(p move.Plan) bool { return slices.Contains(w.aborted, p.VB) })
 }
 
-// remaining returns the nodes that should hold the bucket, and those that still have to because a move was aborted.
+// remaining returns the nodes that should hold the bucket, and those that still have to because a
+// move was aborted.
 func (w *bucketWork) remaining(doc store.BucketDoc) []string {
 	names := settings.NamesOf(w.kept)
 	for _, vb := range w.aborted {
@@ -328,8 +341,9 @@ func (w *bucketWork) publish(ctx context.Context) {
 	w.Buckets.TryPublish(ctx, w.name, w.Log.With("part", "rebalancer", "bucket", w.name))
 }
 
-// verify polls all servers until their copies and streams match the map. Copies that the moves should have deleted are deleted again.
-// Other copies on a leaving node must not be deleted, and count as a difference.
+// verify polls all servers until their copies and streams match the map. Copies that the moves
+// should have deleted are deleted again. Other copies on a leaving node must not be deleted, and
+// count as a difference.
 func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []string) error {
 	deadline := time.Now().Add(verifyTimeout)
 	for {
@@ -357,8 +371,9 @@ func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []
 	}
 }
 
-// checkRepaired returns nil if the bucket can be moved after the janitor's run. Lost vbuckets are no obstacle, since the rebalance recreates
-// them empty, unless a failed-over or returning node may still have their data.
+// checkRepaired returns nil if the bucket can be moved after the janitor's run. Lost vbuckets are
+// no obstacle, since the rebalance recreates them empty, unless a failed-over or returning node may
+// still have their data.
 func (w *bucketWork) checkRepaired(report cluster.JanitorReport) error {
 	lost := &cluster.LostVBuckets{Bucket: w.name, FailedOver: settings.NamesOf(w.Members.FailedOver())}
 	report.Buckets = slices.Clone(report.Buckets) // the original is shared
@@ -381,7 +396,8 @@ func (w *bucketWork) checkRepaired(report cluster.JanitorReport) error {
 	return nil
 }
 
-// recordPlan records how many moves the bucket needs, so that the next manager can tell how many were done.
+// recordPlan records how many moves the bucket needs, so that the next manager can tell how many
+// were done.
 func (w *bucketWork) recordPlan(ctx context.Context, report cluster.Report) {
 	report.Buckets = slices.Clone(report.Buckets)
 	b := &report.Buckets[len(report.Buckets)-1]

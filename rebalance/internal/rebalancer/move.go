@@ -18,8 +18,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// moveProcess moves one vbucket, as its machine decides. It is linked to the rebalancer. If it dies, the workers still finish the commands
-// that they have received.
+// moveProcess moves one vbucket, as its machine decides. It is linked to the rebalancer. If it
+// dies, the workers still finish the commands that they have received.
 type moveProcess struct {
 	actors.Base
 	*runningMove
@@ -48,7 +48,8 @@ type runningMove struct {
 	advanced time.Time
 }
 
-// timerSlot is the key of a timer. A new timer replaces the one with the same key, which may be from an earlier step.
+// timerSlot is the key of a timer. A new timer replaces the one with the same key, which may be
+// from an earlier step.
 type timerSlot struct {
 	kind move.TimerKind
 	node string
@@ -68,7 +69,8 @@ type timerDue struct {
 	at    time.Time
 }
 
-// requestBackstop is longer than any watchdog, so that the machine times out first, and can name the node that did not answer.
+// requestBackstop is longer than any watchdog, so that the machine times out first, and can name
+// the node that did not answer.
 const requestBackstop = time.Hour
 
 // waitReportInterval is how often a move reports what it waits for.
@@ -76,12 +78,14 @@ const waitReportInterval = time.Second
 
 // The messages between a rebalancer and its moves.
 type (
-	// toMove addresses an event for [runningMove.handleEvent], because a process may have many moves.
+	// toMove addresses an event for [runningMove.handleEvent], because a process may
+	// have many moves.
 	toMove struct {
 		vb    uint16
 		event any
 	}
-	// copiesWanted asks for a poll of the nodes' copies, because a move sees no progress. All moves of the bucket get the answers, as copiesRead.
+	// copiesWanted asks for a poll of the nodes' copies, because a move sees no progress. All moves
+	// of the bucket get the answers, as copiesRead.
 	copiesWanted struct{ nodes []string }
 	copiesRead   struct {
 		bucket, node string
@@ -265,7 +269,8 @@ func (env moveEnv) commit(c *actors.Context, e move.Commit) {
 		if err == nil {
 			publish(env.bucket)
 			if err := env.Janitor.Moved(ctx, env.bucket, changes...); err != nil { // not fatal: the map is authoritative
-				env.Log.Info("gaps_not_stored", "part", "move", "bucket", env.bucket, "vb", changes[0].VB, "epoch", env.token.Epoch, "err", err)
+				env.Log.Info("gaps_not_stored", "part", "move", "bucket", env.bucket,
+					"vb", changes[0].VB, "epoch", env.token.Epoch, "err", err)
 			}
 		}
 		return moveCommitted{e.ID, err}
@@ -342,7 +347,8 @@ func moveCause(p move.Plan, f move.Failure) error {
 		return &cluster.VerifyError{VB: p.VB, Active: p.From, Copied: f.Node, Why: f.Detail}
 	case move.NoMemory:
 		return &cluster.NodeError{Node: f.Node, Err: fmt.Errorf("still refuses streams after %v, probably for lack of memory: "+
-			"above 96 %% of a bucket's quota, an engine only gives streams to the user @ns_server; raise the quota, or log in as that user: %w", f.After, f.Err)}
+			"above 96 %% of a bucket's quota, an engine only gives streams to the user @ns_server; "+
+			"raise the quota, or log in as that user: %w", f.After, f.Err)}
 	case move.Stopped:
 		return cluster.ErrStopped
 	case move.Aborted:

@@ -18,10 +18,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Mover is the part of a rebalancer that moves the vbuckets of one bucket, as its machine decides. It runs in its owner's process, which must
-// trap exits, pass its messages to [Mover.Handle], and check Over after each call.
+// Mover is the part of a rebalancer that moves the vbuckets of one bucket, as its machine decides.
+// It runs in its owner's process, which must trap exits, pass its messages to [Mover.Handle], and
+// check Over after each call.
 type Mover struct {
-	// Over means that the moves have ended. Err is why, or nil if every move is done or aborted. Leftovers are the copies that could not be deleted.
+	// Over means that the moves have ended. Err is why, or nil if every move is done or aborted.
+	// Leftovers are the copies that could not be deleted.
 	Over      bool
 	Err       error
 	Leftovers []string
@@ -41,7 +43,8 @@ type Mover struct {
 	moves map[uint16]*actors.PID
 	vbs   map[*actors.PID][]uint16
 	set   *actors.PID
-	// counting are the vbuckets whose traffic is counted, by node; carriedBefore is the traffic counter at the start.
+	// counting are the vbuckets whose traffic is counted, by node; carriedBefore is the traffic
+	// counter at the start.
 	counting      map[string][]uint16
 	counted       time.Time
 	carriedBefore uint64
@@ -65,7 +68,8 @@ type (
 	replicationEvent struct{ event dcp.Event }
 )
 
-// NewMover returns the mover for the plans of a bucket, whose workers on servers have accepted the token's epoch.
+// NewMover returns the mover for the plans of a bucket, whose workers on servers have accepted the
+// token's epoch.
 func NewMover(tracker *Tracker, bucket string, servers []string, token workercmd.Token, plans []move.Plan) *Mover {
 	return &Mover{
 		Parts: tracker.Parts, tracker: tracker, bucket: bucket, servers: servers, token: token,
@@ -139,7 +143,8 @@ func (m *Mover) readCopies(c *actors.Context, nodes []string) {
 	}
 }
 
-// fail ends the moves for a reason that none of them reported. Moves that are being stopped continue.
+// fail ends the moves for a reason that none of them reported. Moves that are being stopped
+// continue.
 func (m *Mover) fail(c *actors.Context, err error) {
 	m.measure(c)
 	m.perform(c, m.machine.Fail(err))
@@ -158,7 +163,8 @@ func (m *Mover) pause(c *actors.Context, paused bool) {
 	m.perform(c, m.machine.Pause(paused))
 }
 
-// abort aborts one move. The caller is answered when the move has ended, or turns out to be too far along. The moves must not be over.
+// abort aborts one move. The caller is answered when the move has ended, or turns out to be too far
+// along. The moves must not be over.
 func (m *Mover) abort(c *actors.Context, from actors.From, vb uint16) {
 	m.lastID++
 	m.callers[m.lastID] = abortCaller{from, vb}
@@ -183,7 +189,8 @@ func (m *Mover) answerAbort(e move.AnswerAbort) {
 	}
 }
 
-// handleReplicationChanged handles an event of any bucket's replication. A crash may end the moves, and the end of a stream is passed on to its move.
+// handleReplicationChanged handles an event of any bucket's replication. A crash may end the moves,
+// and the end of a stream is passed on to its move.
 func (m *Mover) handleReplicationChanged(c *actors.Context, event dcp.Event) {
 	switch e := event.(type) {
 	case dcp.ReplicationCrashed:
@@ -198,7 +205,8 @@ func (m *Mover) handleReplicationChanged(c *actors.Context, event dcp.Event) {
 	}
 }
 
-// handleMoveDied handles the exit of a move or a set. A move that ended properly has reported its end before.
+// handleMoveDied handles the exit of a move or a set. A move that ended properly has reported its
+// end before.
 func (m *Mover) handleMoveDied(c *actors.Context, exit actors.Exit) (effects []move.MoverEffect) {
 	for _, vb := range m.vbs[exit.PID] {
 		delete(m.moves, vb)
@@ -211,8 +219,9 @@ func (m *Mover) handleMoveDied(c *actors.Context, exit actors.Exit) (effects []m
 	return effects
 }
 
-// handleMoveEnd handles the end of a move. MoveEnded is published before any consequence, such as the final report. The exception is a
-// failure that ends all moves: perform publishes that one, when they are over.
+// handleMoveEnd handles the end of a move. MoveEnded is published before any consequence, such as
+// the final report. The exception is a failure that ends all moves: perform publishes that one,
+// when they are over.
 func (m *Mover) handleMoveEnd(c *actors.Context, e moveEnded) []move.MoverEffect {
 	m.Leftovers = append(m.Leftovers, e.leftovers...)
 	aborted := errors.Is(e.err, cluster.ErrMoveAborted)
@@ -267,7 +276,8 @@ func (m *Mover) perform(c *actors.Context, effects []move.MoverEffect) {
 	}
 }
 
-// logEnd logs the end of the moves. It is called after a failure has been reported, so that the report does not wait for the log.
+// logEnd logs the end of the moves. It is called after a failure has been reported, so that the
+// report does not wait for the log.
 func (m *Mover) logEnd() {
 	m.logFailure(m.Err)
 	m.log.Info("mover_ended", "err", m.Err)
@@ -286,7 +296,8 @@ func (m *Mover) announce(c *actors.Context, vb uint16, err error) {
 
 func (m *Mover) env(c *actors.Context) moveEnv { return moveEnv{m.Parts, m.bucket, m.token, c.Self()} }
 
-// start starts the process of a move or a set. If that fails, it returns the effects of the failure.
+// start starts the process of a move or a set. If that fails, it returns the effects of
+// the failure.
 func (m *Mover) start(c *actors.Context, process actors.Process, plans ...move.Plan) []move.MoverEffect {
 	for _, plan := range plans {
 		m.Events.Publish(cluster.MoveStarted{Bucket: m.bucket, VB: plan.VB, Old: plan.Old, New: plan.New, At: c.Clock().Now()})

@@ -1,5 +1,5 @@
-// Package rebalancer carries out one rebalance, from its plan to its report: it takes one bucket after another, prepares it, moves its
-// vbuckets, and finishes it.
+// Package rebalancer carries out one rebalance, from its plan to its report: it takes one bucket
+// after another, prepares it, moves its vbuckets, and finishes it.
 package rebalancer
 
 import (
@@ -69,31 +69,37 @@ type Records interface {
 // Order is a request with options that only the manager itself sets.
 type Order struct {
 	cluster.Request
-	// Graceful makes the rebalance a graceful failover of these nodes: they become replicas only, and are failed over at the end.
+	// Graceful makes the rebalance a graceful failover of these nodes: they become replicas only,
+	// and are failed over at the end.
 	Graceful []string
-	// Rebuild restricts the rebalance to filling empty replica slots. Avoid says where it must not put replicas.
+	// Rebuild restricts the rebalance to filling empty replica slots. Avoid says where it must not
+	// put replicas.
 	Rebuild planner.Rebuild
 	Avoid   planner.Avoid
-	// Returning makes this the rebalance after an automatic add-back. It lists, by bucket, the nodes that get their vbuckets back; no other node
-	// joins. Their diverged copies are deleted once they are saved. Leaving lists the nodes to empty, because an operator had begun to do that.
+	// Returning makes this the rebalance after an automatic add-back. It lists, by bucket, the
+	// nodes that get their vbuckets back; no other node joins. Their diverged copies are deleted
+	// once they are saved. Leaving lists the nodes to empty, because an operator had begun to do
+	// that.
 	Returning, Leaving map[string][]string
-	// Reconciles makes this a step of a reconciliation. It recreates no lost vbucket, and is neither
-	// retried nor resumed, because other nodes may be wanted by then. Discard are the nodes whose
-	// diverged copies it deletes once they are saved.
+	// Reconciles makes this a step of a reconciliation. It recreates no lost vbucket, and is
+	// neither retried nor resumed, because other nodes may be wanted by then. Discard are the nodes
+	// whose diverged copies it deletes once they are saved.
 	Reconciles bool
 	Discard    []string
 	// Failbacks restricts the rebalance to making these replicas active again.
 	Failbacks []catalog.Failback
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
 	Targets map[string]vbmap.Map
-	// First, Fruitless and Paused are set if this continues another rebalance. First is the ID of the first one, and Fruitless
-	// counts how many managers in a row were lost without any progress.
+	// First, Fruitless and Paused are set if this continues another rebalance. First is the ID of
+	// the first one, and Fruitless counts how many managers in a row were lost without any
+	// progress.
 	First     string
 	Fruitless int
 	Paused    bool
 }
 
-// Automatic reports whether the manager has started the rebalance by itself. Such a rebalance must not apply changes that an operator has only prepared.
+// Automatic reports whether the manager has started the rebalance by itself. Such a rebalance must
+// not apply changes that an operator has only prepared.
 func (o *Order) Automatic() bool {
 	return o.Yields() || o.Returning != nil
 }
@@ -103,7 +109,8 @@ func (o *Order) Yields() bool {
 	return o.Rebuild != planner.NoRebuild && !o.RebuildOnly || o.Failbacks != nil
 }
 
-// Command is a command to a running rebalance. It is sent as a call, which is answered when the command has been carried out or refused.
+// Command is a command to a running rebalance. It is sent as a call, which is answered when the
+// command has been carried out or refused.
 type Command interface{ String() string }
 
 type (
@@ -140,7 +147,8 @@ type (
 	}
 )
 
-// New returns the process of a rebalance. It publishes its progress in state, and sends [Ended] to parent when it is over.
+// New returns the process of a rebalance. It publishes its progress in state, and sends [Ended] to
+// parent when it is over.
 func New(parts *Parts, id string, order Order, parent *actors.PID, state *RunState) actors.Process {
 	r := &rebalancer{Tracker: NewTracker(parts, id, state), order: order, parent: parent, needed: parts.Needed}
 	r.report.Who, r.report.Reason = order.Who, order.Reason

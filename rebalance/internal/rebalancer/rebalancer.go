@@ -15,8 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// rebalancer is the process of one rebalance. It takes one bucket after another: prepares it, moves its vbuckets, and
-// finishes it. It dies with the orchestrator.
+// rebalancer is the process of one rebalance. It takes one bucket after another: prepares it, moves
+// its vbuckets, and finishes it. It dies with the orchestrator.
 type rebalancer struct {
 	actors.Base
 	*Tracker
@@ -61,7 +61,8 @@ type (
 	discardEnded struct{ err error }
 	// nodeDue means that a node that was down has had time to return.
 	nodeDue struct{ node string }
-	// fullDue means that it is time to poll a full node. fullPolled has its copies, or nil if it has not answered.
+	// fullDue means that it is time to poll a full node. fullPolled has its copies, or nil if it
+	// has not answered.
 	fullDue    struct{ node string }
 	fullPolled struct {
 		node   string
@@ -238,7 +239,8 @@ func (r *rebalancer) apply(c *actors.Context, v verdict) error {
 	return nil
 }
 
-// handleNodeChanged checks whether the rebalance can continue with a node. overdue means that the node has had enough time to return.
+// handleNodeChanged checks whether the rebalance can continue with a node. overdue means that the
+// node has had enough time to return.
 func (r *rebalancer) handleNodeChanged(c *actors.Context, name string, overdue bool) error {
 	r.watchIfFull(c, name)
 	verdict, why := r.needed.Judge(name, r.inMoves)
@@ -249,7 +251,8 @@ func (r *rebalancer) handleNodeChanged(c *actors.Context, name string, overdue b
 	return r.apply(c, v)
 }
 
-// watchIfFull starts to watch a node if it is full. Moves away from the node may free space, so only the moves to it have to make progress.
+// watchIfFull starts to watch a node if it is full. Moves away from the node may free space, so
+// only the moves to it have to make progress.
 func (r *rebalancer) watchIfFull(c *actors.Context, name string) {
 	if r.inMoves && r.full[name] == nil && slices.Contains(r.needed.Names, name) && r.needed.Full(name) {
 		r.full[name] = &nodes.FullNode{}
@@ -282,7 +285,8 @@ func (r *rebalancer) handleFullNodePoll(c *actors.Context, m fullPolled) error {
 	return nil
 }
 
-// complete ends a rebalance that has finished all buckets. It first withdraws the permissions to delete diverged copies, which it has used up.
+// complete ends a rebalance that has finished all buckets. It first withdraws the permissions to
+// delete diverged copies, which it has used up.
 func (r *rebalancer) complete(c *actors.Context) error {
 	used := lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
 	if r.order.Automatic() || r.order.RebuildOnly || !r.Members.MayDiscard(used) {
@@ -352,7 +356,8 @@ func (r *rebalancer) handleMovesDone(c *actors.Context, err error) error {
 	return nil
 }
 
-// end ends the rebalance. It does not wait for work in progress, but may take a moment to find out which node is to blame.
+// end ends the rebalance. It does not wait for work in progress, but may take a moment to find out
+// which node is to blame.
 func (r *rebalancer) end(c *actors.Context, err error) error {
 	if err == nil || r.abort.stopping {
 		return r.conclude(c, err)
@@ -410,7 +415,8 @@ func (r *rebalancer) control(c *actors.Context, from actors.From, command Comman
 	}
 }
 
-// recordStart decides which buckets and nodes take part, and records that the rebalance runs. Nothing is changed before that.
+// recordStart decides which buckets and nodes take part, and records that the rebalance runs.
+// Nothing is changed before that.
 func (p *Parts) recordStart(ctx context.Context, report cluster.Report, order Order) ([]string, cluster.Report, error) {
 	names, err := p.Buckets.Choose(ctx, order.Buckets)
 	if order.Plan != nil {

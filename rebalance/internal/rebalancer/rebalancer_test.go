@@ -37,7 +37,10 @@ func TestACrashIsBlamedOnTheMoveThatUsedTheReplication(t *testing.T) {
 		want               []string
 	}{
 		{"n0", "n3", earlyEnd(1), []string{"move of vb 1 n0→n3", "replication n0→n3/0", "consumer connection crashed"}},
-		{"n0", "n3", &dcp.ReplicationError{Producer: "n0", Consumer: "n3", Err: earlyEnd(1)}, []string{"move of vb 1 n0→n3", "replication n0→n3/0"}},
+		{
+			"n0", "n3", &dcp.ReplicationError{Producer: "n0", Consumer: "n3", Err: earlyEnd(1)},
+			[]string{"move of vb 1 n0→n3", "replication n0→n3/0"},
+		},
 		{"n1", "n3", closed, []string{"move of vb 2 n1→n3", "replication n1→n3/0"}},
 		{"n2", "n1", earlyEnd(9), []string{"replication n2→n1/0", "consumer connection crashed"}},
 	} {
@@ -69,7 +72,8 @@ func TestThePublishedStateIsFinalOnceItHasAReport(t *testing.T) {
 	assert.Zero(t, view.Progress.Fraction)
 }
 
-// A rebalance ignores the holds of lost vbuckets, but other readers of the same report must still see them.
+// A rebalance ignores the holds of lost vbuckets, but other readers of the same report must still
+// see them.
 func TestARebalanceDoesNotModifyTheJanitorsReport(t *testing.T) {
 	lost := &cluster.NoData{VB: 3}
 	report := cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{Name: "orders", Held: map[uint16]error{3: lost}}}}

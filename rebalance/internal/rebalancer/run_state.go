@@ -9,7 +9,8 @@ import (
 
 // RunState is the published state of a rebalance. Readers never block the writer.
 type RunState struct {
-	// Keep are the nodes that should hold data afterwards, empty for all. It is set before the rebalance begins.
+	// Keep are the nodes that should hold data afterwards, empty for all. It is set before the
+	// rebalance begins.
 	Keep []string
 
 	mu   sync.Mutex
@@ -30,7 +31,9 @@ type RunView struct {
 
 // NewRunState returns the state of a rebalance that has not begun.
 func NewRunState() *RunState {
-	first := cluster.Progress{State: cluster.Rebalancing, Items: cluster.Amount{Known: cluster.Uncounted}, Bytes: cluster.Amount{Known: cluster.Uncounted}}
+	first := cluster.Progress{
+		State: cluster.Rebalancing, Items: cluster.Amount{Known: cluster.Uncounted}, Bytes: cluster.Amount{Known: cluster.Uncounted},
+	}
 	return &RunState{view: RunView{Version: 1, Progress: first, Changed: make(chan struct{})}}
 }
 
@@ -41,7 +44,8 @@ func (s *RunState) View() RunView {
 	return s.view
 }
 
-// Show publishes the progress. The fraction never falls, and p.State is ignored: see [RunState.ShowState].
+// Show publishes the progress. The fraction never falls, and p.State is ignored: see
+// [RunState.ShowState].
 func (s *RunState) Show(p cluster.Progress) {
 	p.Nodes = maps.Clone(p.Nodes)
 	s.change(func(v *RunView) {

@@ -32,12 +32,14 @@ const (
 	tickInterval = time.Second
 	// showInterval is the minimum interval between two updates of the published moves.
 	showInterval = 100 * time.Millisecond
-	// stuckChecks is how many times the nodes' seqnos are polled before a rebalance counts as stuck.
+	// stuckChecks is how many times the nodes' seqnos are polled before a rebalance
+	// counts as stuck.
 	stuckChecks = 3
 )
 
-// Tracker is the part of a rebalancer that keeps and publishes the progress and the report. Moves never wait for it, and it queries nodes in
-// the background. If their answers don't arrive, the progress is out of date, but the rebalance continues.
+// Tracker is the part of a rebalancer that keeps and publishes the progress and the report. Moves
+// never wait for it, and it queries nodes in the background. If their answers don't arrive, the
+// progress is out of date, but the rebalance continues.
 type Tracker struct {
 	*Parts
 	log    *slog.Logger
@@ -45,21 +47,25 @@ type Tracker struct {
 	report cluster.Report
 
 	machine *progress.Machine
-	// carriedBefore is the traffic of earlier moves. fileBytes is the data that engines have copied as files, which no replication sees.
+	// carriedBefore is the traffic of earlier moves. fileBytes is the data that engines have copied
+	// as files, which no replication sees.
 	carriedBefore, fileBytes uint64
 	// inMoves means that vbuckets are being moved.
 	inMoves bool
 	// shown is when the moves were last published; due means that an update is scheduled.
 	shown time.Time
 	due   bool
-	// asked is when the nodes were last asked for seqnos; asking means that they have not answered yet.
+	// asked is when the nodes were last asked for seqnos; asking means that they have
+	// not answered yet.
 	asked  time.Time
 	asking bool
 }
 
 // NewTracker returns the tracker of the rebalance with this ID. It publishes in state.
 func NewTracker(parts *Parts, id string, state *RunState) *Tracker {
-	return &Tracker{Parts: parts, log: parts.Log.With("part", "rebalancer", "rebalance_id", id), state: state, report: cluster.Report{ID: id}}
+	return &Tracker{
+		Parts: parts, log: parts.Log.With("part", "rebalancer", "rebalance_id", id), state: state, report: cluster.Report{ID: id},
+	}
 }
 
 // Begin records the start of the rebalance.
@@ -145,7 +151,8 @@ func (t *Tracker) show(c *actors.Context) {
 	t.state.Show(t.machine.View(now))
 }
 
-// tick checks whether the rebalance is stuck, and polls the seqnos of the new copies if that is due.
+// tick checks whether the rebalance is stuck, and polls the seqnos of the new copies if
+// that is due.
 func (t *Tracker) tick(c *actors.Context, now time.Time) {
 	c.SendAfter(tickInterval, progressTick{})
 	t.countTraffic()
@@ -211,7 +218,8 @@ func (t *Tracker) progress(c *actors.Context, m move.Progress) {
 	t.state.ShowTotals(t.machine.Summary(now))
 }
 
-// endBucket completes the report on a bucket. cause is why the rebalance ends with this bucket, or nil if it continues.
+// endBucket completes the report on a bucket. cause is why the rebalance ends with this bucket, or
+// nil if it continues.
 func (t *Tracker) endBucket(c *actors.Context, cause error) {
 	if len(t.report.Buckets) == 0 {
 		return

@@ -96,11 +96,13 @@ func (d *decision) isReplaced(m member) bool {
 		return false
 	}
 	// Without an agent, the engine that has taken the old address passes for the member. But if the
-	// new address belongs to a member with data, the caller may just have mixed up two working nodes.
+	// new address belongs to a member with data, the caller may just have mixed up two working
+	// nodes.
 	return m.isDead() || m.isInTheWay && conditions.BucketsOn(d.Status, d.memberAt(m.wanted.Addr)) == nil
 }
 
-// proposeAddBack also adds back an unwanted node that still has vbuckets, so that they can be moved.
+// proposeAddBack also adds back an unwanted node that still has vbuckets, so that they
+// can be moved.
 func (d *decision) proposeAddBack(m member) {
 	switch {
 	case m.hasNewAddress(), !m.isUp():
@@ -120,8 +122,8 @@ func (d *decision) mayDiscard(m member) bool {
 	return d.memory.rejoining[m.Name] && d.memory.missingWrites(d.Buckets, m.Name) == ""
 }
 
-// proposeRebalance waits for all wanted nodes, so that the cluster doesn't shrink while a replacement
-// is late. It reports whether the data is where it should be.
+// proposeRebalance waits for all wanted nodes, so that the cluster doesn't shrink while a
+// replacement is late. It reports whether the data is where it should be.
 func (d *decision) proposeRebalance() (isBalanced bool) {
 	isUsable := func(m member) bool { return m.isActive && m.isUp() }
 	if d.has(func(m member) bool { return m.isNeeded && !isUsable(m) }) || slices.ContainsFunc(d.Buckets, isBlocked) {
@@ -187,7 +189,8 @@ func (d *decision) reportDamage() {
 	}
 }
 
-// propose reports a step's last failure even while it is retried, so that the result doesn't flicker.
+// propose reports a step's last failure even while it is retried, so that the result
+// doesn't flicker.
 func (d *decision) propose(step Step) {
 	last := d.memory.failures[step.key()]
 	if d.step == nil && !d.Now.Before(last.retry) {
@@ -209,7 +212,8 @@ func (d *decision) propose(step Step) {
 func consentFor(kind Kind, err error) string {
 	isDiverged := errors.Is(err, diverged.ErrCannotSave) || errors.As(err, new(*cluster.DivergedCopies))
 	unsafe := []cluster.AutoFailoverRefusal{
-		cluster.RefusedNoCopy, cluster.RefusedDurableMajority, cluster.RefusedIncompleteCopy, cluster.RefusedStaleCopy, cluster.RefusedConflict,
+		cluster.RefusedNoCopy, cluster.RefusedDurableMajority,
+		cluster.RefusedIncompleteCopy, cluster.RefusedStaleCopy, cluster.RefusedConflict,
 	}
 	switch {
 	case kind == Failover && slices.Contains(unsafe, cluster.RefusalOf(err)):

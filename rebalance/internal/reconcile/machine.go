@@ -1,8 +1,9 @@
 // Package reconcile decides which step brings a cluster closer to its wanted nodes.
 //
-// The steps are the operations that an operator has, with all their checks, and never with an option
-// that accepts a loss. Nothing is stored: a new [Machine] can take over at any time. It then retries
-// failed steps at once, and may ask for consent where its predecessor knew that none was needed.
+// The steps are the operations that an operator has, with all their checks, and never with an
+// option that accepts a loss. Nothing is stored: a new [Machine] can take over at any time. It then
+// retries failed steps at once, and may ask for consent where its predecessor knew that none was
+// needed.
 package reconcile
 
 import (
@@ -38,7 +39,8 @@ type Step struct {
 	Nodes []string
 	// Leaving are the nodes that a rebalance empties and removes.
 	Leaving []string
-	// Save are the nodes whose diverged changes must be saved first. A rebalance then discards them.
+	// Save are the nodes whose diverged changes must be saved first. A rebalance then
+	// discards them.
 	Save []string
 }
 
@@ -53,12 +55,14 @@ func (s Step) key() string { return fmt.Sprint(s.Kind, s.Nodes, s.Leaving, s.Sav
 
 // Machine keeps the state that a status doesn't show. The zero value is ready to use.
 type Machine struct {
-	// situation sums up the nodes. When it changes, earlier failures say nothing about a new attempt.
+	// situation sums up the nodes. When it changes, earlier failures say nothing about
+	// a new attempt.
 	situation string
 	failures  map[string]failure
 	// refused says why nodes could not be given their wanted addresses.
 	refused map[string]error
-	// unrelated records for each reported loss whether a member is known not to have the missing writes.
+	// unrelated records for each reported loss whether a member is known not to have
+	// the missing writes.
 	unrelated map[lossOn]bool
 	// rejoining are the members that were outside a map, and may still have copies from before.
 	rejoining map[string]bool
@@ -76,8 +80,8 @@ type lossOn struct {
 	found        int64
 }
 
-// The pause after a failure doubles up to 32 s. A rebalance is expensive and leaves a report, so its
-// pause grows to about 8 min.
+// The pause after a failure doubles up to 32 s. A rebalance is expensive and leaves a report, so
+// its pause grows to about 8 min.
 const (
 	firstPause         = 2 * time.Second
 	doublings          = 4
@@ -97,7 +101,8 @@ func (m *Machine) Next(f Facts) (cluster.Reconciliation, *Step) {
 	return d.result, d.step
 }
 
-// Result returns the state of the reconciliation after the step that Next has chosen for these facts.
+// Result returns the state of the reconciliation after the step that Next has chosen
+// for these facts.
 func (m *Machine) Result(f Facts, taken Step) cluster.Reconciliation {
 	d := decision{Facts: f, memory: m, members: f.members(), step: &taken}
 	d.decide()
@@ -120,7 +125,8 @@ func (m *Machine) HandleResult(step Step, err error, now time.Time) {
 // HandleRefusals records which nodes a [Move] has left out, and why.
 func (m *Machine) HandleRefusals(refused map[string]error) { m.refused = refused }
 
-// hasFailed ignores an operator's stop and a lack of room, because a failover would help with neither.
+// hasFailed ignores an operator's stop and a lack of room, because a failover would
+// help with neither.
 func (m *Machine) hasFailed(kind Kind) bool {
 	for _, f := range m.failures {
 		if f.kind == kind && !errors.Is(f.err, cluster.ErrStopped) && !errors.As(f.err, new(*cluster.NoRoomError)) {

@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Agents commands the agents of remote nodes. Its methods may be called from any goroutine. Methods without a context do not block.
+// Agents commands the agents of remote nodes. Its methods may be called from any goroutine. Methods
+// without a context do not block.
 type Agents struct {
 	Options
 
@@ -25,7 +26,8 @@ type Agents struct {
 	peers map[string]*peer
 	// silent has the nodes that no longer answer, with the reason.
 	silent map[string]error
-	// opened is when this manager started. The previous one may have had sessions with the agents until then.
+	// opened is when this manager started. The previous one may have had sessions with the agents
+	// until then.
 	opened time.Time
 }
 
@@ -46,7 +48,8 @@ func (ag *Agents) Child() supervisor.ChildSpec {
 	return supervisor.Sub(supervisorName, supervisor.Spec{
 		Name: supervisorName, Intensity: 3, Log: ag.Log, Events: ag.SupervisorEvents,
 		Children: []supervisor.ChildSpec{
-			supervisor.Worker(directoryName, func() actors.Process { return &directory{agents: ag} }, actors.WithName(supervisorName+"/"+directoryName)),
+			supervisor.Worker(directoryName, func() actors.Process { return &directory{agents: ag} },
+				actors.WithName(supervisorName+"/"+directoryName)),
 		},
 	}, actors.WithName(supervisorName))
 }
@@ -78,7 +81,8 @@ func (ag *Agents) all() []*peer {
 	return slices.Collect(maps.Values(ag.peers))
 }
 
-// Start records that the node serves a bucket, and returns at once. The agent starts the bucket as soon as it can be reached.
+// Start records that the node serves a bucket, and returns at once. The agent starts the bucket as
+// soon as it can be reached.
 func (ag *Agents) Start(ctx context.Context, bucket, node string) error {
 	p := ag.peer(node)
 	if p == nil {
@@ -89,7 +93,8 @@ func (ag *Agents) Start(ctx context.Context, bucket, node string) error {
 	b.wanted, b.startRequested, b.err = true, true, nil
 	p.mu.Unlock()
 	_, err := supervisor.StartChild(ctx, ag.System.Whereis(supervisorName), supervisor.Worker(processName(bucket, node),
-		func() actors.Process { return &workerProxy{peer: p, bucket: bucket} }, actors.WithName(processName(bucket, node)), actors.WithKind("remote agent")))
+		func() actors.Process { return &workerProxy{peer: p, bucket: bucket} },
+		actors.WithName(processName(bucket, node)), actors.WithKind("remote agent")))
 	if err != nil { // even if ctx has ended: commands wait for the start that was recorded above
 		ag.Worker(bucket, node).Send(startDue{})
 	}
@@ -99,9 +104,10 @@ func (ag *Agents) Start(ctx context.Context, bucket, node string) error {
 	return err
 }
 
-// Stop records that the node no longer serves a bucket, and makes the agent end its replications. It returns the seqnos that the node has confirmed,
-// unless the agent's release is too old to say. If the agent cannot be reached, Stop fails, and the request is repeated once it can. The
-// error wraps ECONNREFUSED if no agent runs at the address, and so no replications either.
+// Stop records that the node no longer serves a bucket, and makes the agent end its replications.
+// It returns the seqnos that the node has confirmed, unless the agent's release is too old to say.
+// If the agent cannot be reached, Stop fails, and the request is repeated once it can. The error
+// wraps ECONNREFUSED if no agent runs at the address, and so no replications either.
 func (ag *Agents) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	p := ag.peer(node)
 	if p == nil {
@@ -131,7 +137,8 @@ func (ag *Agents) endChild(ctx context.Context, name string) error {
 	return nil
 }
 
-// Worker returns the process that forwards commands to the worker of a bucket, or nil if it was not started.
+// Worker returns the process that forwards commands to the worker of a bucket, or nil
+// if it was not started.
 func (ag *Agents) Worker(bucket, node string) *actors.PID {
 	return ag.System.Whereis(processName(bucket, node))
 }
@@ -139,8 +146,9 @@ func (ag *Agents) Worker(bucket, node string) *actors.PID {
 // Limit returns the timeout of a command, from the options.
 func (ag *Agents) Limit(c workercmd.Command) time.Duration { return ag.Options.Limit(c) }
 
-// Call sends any request to a node's agent. args and answer may be nil. Errors keep their types. If the answer gets lost, the request is
-// sent again with the same ID, so that the agent executes it only once.
+// Call sends any request to a node's agent. args and answer may be nil. Errors keep their types. If
+// the answer gets lost, the request is sent again with the same ID, so that the agent executes it
+// only once.
 func (ag *Agents) Call(ctx context.Context, node, request, bucket string, args, answer any) error {
 	p := ag.peer(node)
 	if p == nil {
@@ -153,8 +161,8 @@ func (ag *Agents) Call(ctx context.Context, node, request, bucket string, args, 
 	return p.publicError(err)
 }
 
-// Leave makes a node's agent end all replications and leave the cluster. No further requests are sent to it until it has been removed from
-// [Options].Peer.
+// Leave makes a node's agent end all replications and leave the cluster. No further requests are
+// sent to it until it has been removed from [Options].Peer.
 func (ag *Agents) Leave(ctx context.Context, node string) error {
 	p := ag.peer(node)
 	if p == nil {
@@ -189,11 +197,14 @@ func (ag *Agents) Answers(other, node string) bool {
 	var wrong *wire.WrongNode
 	var certificate *transport.IdentityError
 	err := p.snapshot().Err
-	return errors.As(err, &wrong) && wrong.Is == other || errors.As(err, &certificate) && slices.Contains(certificate.Is, transport.Agent(other))
+	return errors.As(err, &wrong) && wrong.Is == other ||
+		errors.As(err, &certificate) && slices.Contains(certificate.Is, transport.Agent(other))
 }
 
-// Release makes a node's agent drop requests that it has not started, even if it can't be reached: the session is no longer renewed, and ends. It
-// returns the time by which that has certainly happened. No new session is opened before then. Requests from the previous manager are covered too.
+// Release makes a node's agent drop requests that it has not started, even if it can't be reached:
+// the session is no longer renewed, and ends. It returns the time by which that has certainly
+// happened. No new session is opened before then. Requests from the previous manager are covered
+// too.
 func (ag *Agents) Release(node string) time.Time {
 	ag.mu.Lock()
 	p := ag.peers[node]
@@ -259,7 +270,8 @@ func (ag *Agents) CountNothing() {
 	}
 }
 
-// Carried returns the total traffic of moves in bytes, as last reported by the agents. It never decreases.
+// Carried returns the total traffic of moves in bytes, as last reported by the agents. It never
+// decreases.
 func (ag *Agents) Carried() (total uint64) {
 	for _, p := range ag.all() {
 		total += p.transferredBytes()
@@ -286,7 +298,8 @@ func (ag *Agents) announceNode(node string, silent error) {
 	}
 }
 
-// Expect sets which replications a bucket should have, for the metrics. Without chains none are expected.
+// Expect sets which replications a bucket should have, for the metrics. Without chains none are
+// expected.
 func (ag *Agents) Expect(bucket string, chains vbmap.Map) {
 	producers := bucketworker.Producers(chains)
 	for _, p := range ag.all() {

@@ -185,12 +185,15 @@ func TestTheNextCommandIsPipelined(t *testing.T) {
 		before := uint64(len(ids))
 		require.NoError(t, (<-w.ask("orders", "n1", topology)).Err)
 		assert.Equal(t, before+1, seqno(7), "the topology was set again since")
-		require.Error(t, (<-w.ask("orders", "n1", workercmd.Ahead{Command: workercmd.Takeover{Token: token, VB: 7}, Next: workercmd.ReadSeqno{VB: 7}})).Err)
+		require.Error(t, (<-w.ask("orders", "n1", workercmd.Ahead{
+			Command: workercmd.Takeover{Token: token, VB: 7}, Next: workercmd.ReadSeqno{VB: 7},
+		})).Err)
 		assert.Equal(t, before+2, seqno(7), "nothing comes after a failure")
 	})
 }
 
-// The agent drops pipelined commands when the session ends, so the next session must send them again.
+// The agent drops pipelined commands when the session ends, so the next session must
+// send them again.
 func TestADroppedPipelinedCommandIsSentAgainInTheNextSession(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1, asked := w.agents["n1"], 0
@@ -210,7 +213,8 @@ func TestADroppedPipelinedCommandIsSentAgainInTheNextSession(t *testing.T) {
 	})
 }
 
-// HTTP keeps no order: the agent may only see a change once the one before it on the same vbucket has been answered.
+// HTTP keeps no order: the agent may only see a change once the one before it on the same vbucket
+// has been answered.
 func TestChangesOfAVBucketKeepTheirOrder(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
@@ -324,7 +328,9 @@ func TestAnswersWaitForEarlierEvents(t *testing.T) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
 		synctest.Wait()
-		crash := dcp.ReplicationCrashed{Link: dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}, Reason: dcp.ErrSocketClosed}
+		crash := dcp.ReplicationCrashed{
+			Link: dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}, Reason: dcp.ErrSocketClosed,
+		}
 		n1.on("set_stream", func(wire.Request) (any, error) {
 			n1.publish(crash)
 			return nil, dcp.ErrSocketClosed
@@ -523,7 +529,8 @@ func TestANodeThatReturnsGetsNewIDs(t *testing.T) {
 	})
 }
 
-// A heartbeat that is held up on its way must not prolong the session: a failover counts on its end.
+// A heartbeat that is held up on its way must not prolong the session: a failover
+// counts on its end.
 func TestASessionEndsByTheTimeThatItsManagerExpects(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
@@ -556,7 +563,8 @@ func TestASessionEndsWithTheManagersLeaseOnTheStore(t *testing.T) {
 	})
 }
 
-// Orders may get lost while beats arrive. A manager that relies on the end of the session must not renew it.
+// Orders may get lost while beats arrive. A manager that relies on the end of the session must not
+// renew it.
 func TestAReleasedAgentGetsNoRequestsUntilItsSessionHasEnded(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
@@ -644,7 +652,8 @@ func TestARepeatedGapIsRetriedWithBackoff(t *testing.T) {
 	})
 }
 
-// A request that has just picked its session can reach the transport after the connection process has hung up.
+// A request that has just picked its session can reach the transport after the connection process
+// has hung up.
 func TestALateRequestOpensNoConnection(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))

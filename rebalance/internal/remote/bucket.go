@@ -14,15 +14,19 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// bucket is a bucket that a node serves, or that still has to be stopped there. The fields are guarded by peer.mu.
+// bucket is a bucket that a node serves, or that still has to be stopped there. The fields are
+// guarded by peer.mu.
 type bucket struct {
-	// wanted means that the bucket should run at the agent. startRequested means that [Agents.Start] was called since the last start. The agent may have stopped the
-	// bucket by itself, so commands wait for the new start.
+	// wanted means that the bucket should run at the agent. startRequested means that
+	// [Agents.Start] was called since the last start. The agent may have stopped the bucket by
+	// itself, so commands wait for the new start.
 	wanted, startRequested bool
-	// instance is the agent process in which the bucket runs, empty while it is being started. err is why it could not be started.
+	// instance is the agent process in which the bucket runs, empty while it is being started. err
+	// is why it could not be started.
 	instance string
 	err      error
-	// lock is a lock that is held while the bucket is being started or stopped, because HTTP requests may overtake each other.
+	// lock is a lock that is held while the bucket is being started or stopped, because HTTP
+	// requests may overtake each other.
 	lock chan struct{}
 }
 
@@ -36,7 +40,8 @@ func (p *peer) bucketOf(name string) *bucket {
 	return b
 }
 
-// reconcile makes the agent start or stop a bucket, according to its wanted field. After a stop, it returns the seqnos that the node has confirmed.
+// reconcile makes the agent start or stop a bucket, according to its wanted field. After a stop, it
+// returns the seqnos that the node has confirmed.
 func (p *peer) reconcile(ctx context.Context, name string) (workercmd.Confirmed, error) {
 	p.mu.Lock()
 	b := p.bucketOf(name)
@@ -108,7 +113,8 @@ func (p *peer) wantedBuckets() (names []string) {
 	return names
 }
 
-// canSend reports whether an update can be sent now. An update for a bucket has to wait until that bucket runs.
+// canSend reports whether an update can be sent now. An update for a bucket has to wait until that
+// bucket runs.
 func (p *peer) canSend(key updateKey) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -121,7 +127,8 @@ func (p *peer) canSend(key updateKey) bool {
 
 func (b *bucket) runsIn(s *session) bool { return b.err == nil && b.instance == s.Instance }
 
-// endUnserved makes the agent end buckets that its node no longer serves: they were removed while the agent could not be reached.
+// endUnserved makes the agent end buckets that its node no longer serves: they were removed while
+// the agent could not be reached.
 func (p *peer) endUnserved(ctx context.Context, s *session) {
 	for _, name := range s.Buckets {
 		p.mu.Lock()
@@ -139,7 +146,8 @@ func (p *peer) endUnserved(ctx context.Context, s *session) {
 // processName is the registered name of a [workerProxy].
 func processName(bucket, node string) string { return "remote/" + bucket + "/" + node }
 
-// workerProxy is the local proxy for the remote worker of a bucket. It forwards commands, and sends changes to the same vbucket one at a time.
+// workerProxy is the local proxy for the remote worker of a bucket. It forwards commands, and sends
+// changes to the same vbucket one at a time.
 type workerProxy struct {
 	actors.Base
 	*peer
@@ -148,14 +156,16 @@ type workerProxy struct {
 	queue   workercmd.Queue
 	lastID  int
 	pending map[int]pendingCall
-	// starting means that the bucket is being started. again means that another start was requested meanwhile.
+	// starting means that the bucket is being started. again means that another start was requested
+	// meanwhile.
 	starting, again bool
 	// pipelined has the commands that were pipelined with their predecessors, by vbucket.
 	pipelined sync.Map
 	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]
-	// steady means that the last query got the same answer as the one before, and that none has been sent since. Only then may a query use the
-	// exchange. Queries there can't be cancelled, so they must not pile up for a frozen engine.
+	// steady means that the last query got the same answer as the one before, and that none has
+	// been sent since. Only then may a query use the exchange. Queries there can't be cancelled, so
+	// they must not pile up for a frozen engine.
 	steady atomic.Bool
 }
 
@@ -166,7 +176,8 @@ type pendingCall struct {
 	instance string
 }
 
-// pipelinedCommand is a command that the agent may have started already, with its answer if there is one.
+// pipelinedCommand is a command that the agent may have started already, with its
+// answer if there is one.
 type pipelinedCommand struct {
 	command      workercmd.Command
 	id, instance string
@@ -254,7 +265,8 @@ func (p *workerProxy) answer(ctx context.Context, command workercmd.Command, ask
 	asked.from.Reply(workercmd.Answer{Value: value, Err: p.publicError(err)})
 }
 
-// takePipelined reuses the ID and answer if the command was already sent ahead. Any other command that was sent ahead for the vbucket is forgotten.
+// takePipelined reuses the ID and answer if the command was already sent ahead. Any other command
+// that was sent ahead for the vbucket is forgotten.
 func (p *workerProxy) takePipelined(command workercmd.Command, r *request) {
 	scope, vb := workercmd.ScopeOf(command)
 	if scope == workercmd.WholeBucket {
@@ -264,12 +276,14 @@ func (p *workerProxy) takePipelined(command workercmd.Command, r *request) {
 		return
 	}
 	found, _ := p.pipelined.LoadAndDelete(vb)
-	if pipelinedCommand, ok := found.(pipelinedCommand); ok && reflect.DeepEqual(pipelinedCommand.command, command) && pipelinedCommand.instance == r.instance {
+	if pipelinedCommand, ok := found.(pipelinedCommand); ok &&
+		reflect.DeepEqual(pipelinedCommand.command, command) && pipelinedCommand.instance == r.instance {
 		r.id, r.earlyAnswer = pipelinedCommand.id, pipelinedCommand.answer
 	}
 }
 
-// timeoutMargin is added to the agent's own timeout for a read. The caller waits even longer, so that it gets the specific error.
+// timeoutMargin is added to the agent's own timeout for a read. The caller waits even longer, so
+// that it gets the specific error.
 const timeoutMargin = time.Second
 
 func (p *workerProxy) command(ctx context.Context, command workercmd.Command, asked pendingCall) (any, error) {
@@ -316,7 +330,8 @@ func (p *workerProxy) command(ctx context.Context, command workercmd.Command, as
 	return wire.DecodeValue(command, value)
 }
 
-// decodeCopies decodes the answer to a query only once, because an idle bucket gives the same answer every time.
+// decodeCopies decodes the answer to a query only once, because an idle bucket gives the same
+// answer every time.
 func (p *workerProxy) decodeCopies(answer *knownAnswer) (_ any, err error) {
 	p.steady.Store(answer.decoded != nil)
 	if answer.decoded == nil {

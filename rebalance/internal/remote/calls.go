@@ -17,7 +17,8 @@ import (
 // ErrOldAgent means that an agent does not know a request.
 var ErrOldAgent = errors.New("the agent runs an older release and must be upgraded first")
 
-// callOptional sends a request that agents of earlier releases don't know. It does not wait for a connection.
+// callOptional sends a request that agents of earlier releases don't know. It does not wait for a
+// connection.
 func (ag *Agents) callOptional(ctx context.Context, node, request string, args, answer any) error {
 	p := ag.peer(node)
 	if p == nil {
@@ -42,7 +43,8 @@ func (ag *Agents) Lacks(node, feature string) bool {
 	return s != nil && !slices.Contains(s.Features, feature)
 }
 
-// Probe has the agent of witness connect to the engine of another node, and reports whether that engine is gone.
+// Probe has the agent of witness connect to the engine of another node, and reports whether that
+// engine is gone.
 func (ag *Agents) Probe(ctx context.Context, witness, node string) (gone bool, err error) {
 	var answer wire.Probed
 	err = ag.callOptional(ctx, witness, wire.ProbeRequest, wire.Probe{Node: node}, &answer)
@@ -62,7 +64,8 @@ func (ag *Agents) SetUsers(ctx context.Context, node string, users wire.Users) e
 	return err
 }
 
-// EngineLog returns the end of the log of a node's engine. It is not an error if the node's agent can't provide one.
+// EngineLog returns the end of the log of a node's engine. It is not an error if the node's agent
+// can't provide one.
 func (ag *Agents) EngineLog(ctx context.Context, node string, size int) (tail wire.LogTail, err error) {
 	err = ag.callOptional(ctx, node, wire.LogRequest, wire.Log{Bytes: size}, &tail)
 	if errors.Is(err, ErrNoAgent) || errors.Is(err, ErrOldAgent) {
@@ -77,7 +80,8 @@ func (ag *Agents) Save(ctx context.Context, node string, what workercmd.Save) (s
 	return saved, err
 }
 
-// treeLimit is short, because a user is waiting. It is twice the agent's timeout for its supervisors.
+// treeLimit is short, because a user is waiting. It is twice the agent's timeout for its
+// supervisors.
 const treeLimit = 2 * time.Second
 
 var (
@@ -85,7 +89,8 @@ var (
 	errNoTree    = errors.New("the agent runs an older release, which cannot report its supervision tree")
 )
 
-// Trees asks all agents for their supervision trees, sorted by node. If an agent does not answer, its tree only has an ID and Err.
+// Trees asks all agents for their supervision trees, sorted by node. If an agent does not answer,
+// its tree only has an ID and Err.
 func (ag *Agents) Trees(ctx context.Context) []supervisor.Node {
 	ctx, cancel := context.WithTimeout(ctx, treeLimit)
 	defer cancel()
@@ -105,7 +110,8 @@ func (ag *Agents) Trees(ctx context.Context) []supervisor.Node {
 	})
 }
 
-// forEach calls ask for all agents in parallel, and returns the results in the order of the nodes' names.
+// forEach calls ask for all agents in parallel, and returns the results in the order of
+// the nodes' names.
 func forEach[T any](ag *Agents, ask func(*peer) T) []T {
 	peers := ag.all()
 	slices.SortFunc(peers, func(a, b *peer) int { return cmp.Compare(a.node, b.node) })
@@ -118,7 +124,8 @@ func forEach[T any](ag *Agents, ask func(*peer) T) []T {
 	return results
 }
 
-// Records asks all agents about their replications. If one does not answer, its records have the error.
+// Records asks all agents about their replications. If one does not answer, its records
+// have the error.
 func (ag *Agents) Records(ctx context.Context, flights bool) []bucketworker.Record {
 	records := slices.Concat(forEach(ag, func(p *peer) []bucketworker.Record { return p.records(ctx, flights) })...)
 	slices.SortStableFunc(records, func(a, b bucketworker.Record) int { return cmp.Compare(a.Bucket, b.Bucket) })
@@ -138,7 +145,9 @@ func (p *peer) records(ctx context.Context, withFlights bool) (records []bucketw
 	}
 	for _, r := range answer {
 		status, flights, err := r.Decode(p.Errors)
-		records = append(records, bucketworker.Record{Bucket: r.Bucket, Node: p.node, Status: status, Flights: flights, Err: p.publicError(err)})
+		records = append(records, bucketworker.Record{
+			Bucket: r.Bucket, Node: p.node, Status: status, Flights: flights, Err: p.publicError(err),
+		})
 	}
 	return records
 }

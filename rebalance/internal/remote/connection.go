@@ -11,17 +11,20 @@ import (
 )
 
 const (
-	// lease is how long a session lasts without a heartbeat (heartbeat), at most. The agent ends it by its own clock.
+	// lease is how long a session lasts without a heartbeat (heartbeat), at most. The agent ends it
+	// by its own clock.
 	lease = 5 * time.Second
 	// heartbeatInterval is the time between two beats.
 	heartbeatInterval = time.Second
-	// heartbeatTimeout is the timeout of a heartbeat, helloTimeout of a hello, which may have to wait for a disk.
+	// heartbeatTimeout is the timeout of a heartbeat, helloTimeout of a hello, which may have to
+	// wait for a disk.
 	heartbeatTimeout, helloTimeout = 2 * time.Second, 5 * time.Second
 	// refusedInterval is the time between two attempts after the agent has refused this manager.
 	refusedInterval = 2 * time.Second
 )
 
-// connection is the process that maintains the session with an agent: it opens it, sends beats, and reads the agent's events.
+// connection is the process that maintains the session with an agent: it opens it, sends beats, and
+// reads the agent's events.
 type connection struct {
 	actors.Base
 	peer *peer
@@ -68,8 +71,8 @@ func (p *peer) run(ctx context.Context) {
 	}
 }
 
-// hello opens a session. If the agent has restarted, the replications that were lost in the restart are reported before any request is sent to the new
-// process.
+// hello opens a session. If the agent has restarted, the replications that were lost in the restart
+// are reported before any request is sent to the new process.
 func (p *peer) hello(ctx context.Context) (*session, error) {
 	addr, ok := p.Peer(p.node)
 	if !ok {
@@ -81,7 +84,9 @@ func (p *peer) hello(ctx context.Context) (*session, error) {
 	if duration <= 0 {
 		return nil, errStoreLost
 	}
-	hello := wire.Hello{Node: name, Protocols: wire.Protocols(), Features: wire.Features, LeaseMS: duration.Milliseconds(), Former: p.Former(p.node)}
+	hello := wire.Hello{
+		Node: name, Protocols: wire.Protocols(), Features: wire.Features, LeaseMS: duration.Milliseconds(), Former: p.Former(p.node),
+	}
 	s := &session{cluster: p.Cluster()}
 	s.life, s.end = context.WithCancel(context.WithoutCancel(ctx))
 	err := p.callControl(ctx, s, helloTimeout, wire.HelloRequest, hello, &s.Welcome)
@@ -161,13 +166,15 @@ func (p *peer) heartbeat(ctx context.Context, s *session, d time.Duration) error
 	return err
 }
 
-// errReleased means that no session is opened until the agent has dropped the requests that it has not started.
+// errReleased means that no session is opened until the agent has dropped the requests that it has
+// not started.
 var errReleased = errors.New("no new session can be opened until the agent has dropped its queued commands")
 
 // errStoreLost means that another manager may have the store by now.
 var errStoreLost = errors.New("the manager has lost access to its store")
 
-// maxLease returns how long a session may last from now. It must not outlast the manager's lease on the store.
+// maxLease returns how long a session may last from now. It must not outlast the manager's lease on
+// the store.
 func (p *peer) maxLease() time.Duration {
 	if p.Until == nil {
 		return lease
@@ -175,7 +182,8 @@ func (p *peer) maxLease() time.Duration {
 	return min(lease, time.Until(p.Until()))
 }
 
-// extendLease records how long the session may last at the agent. It returns false if the agent is being released.
+// extendLease records how long the session may last at the agent. It returns false if the agent is
+// being released.
 func (p *peer) extendLease(until time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -195,7 +203,8 @@ func (p *peer) untilReleased() time.Duration {
 // clockMargin is how far two machines' clocks may drift apart during a lease.
 const clockMargin = time.Second
 
-// agentClock estimates the time on the agent's clock. It is slightly behind, by the time that the answer took.
+// agentClock estimates the time on the agent's clock. It is slightly behind, by the time that the
+// answer took.
 type agentClock struct {
 	ms int64
 	at time.Time
@@ -212,7 +221,8 @@ func (c *agentClock) after(d time.Duration) int64 {
 	return c.ms + (time.Since(c.at) + d).Milliseconds()
 }
 
-// awaitNextHeartbeat waits until the next heartbeat is due: after d, or earlier if a request has failed.
+// awaitNextHeartbeat waits until the next heartbeat is due: after d, or earlier if a
+// request has failed.
 func (p *peer) awaitNextHeartbeat(ctx context.Context, s *session, d time.Duration) {
 	select {
 	case <-time.After(d):
@@ -260,7 +270,8 @@ func (p *peer) shutDown() {
 	p.disconnect(s)
 }
 
-// disconnect closes the connections once their requests have ended, and ends the session s unless it is nil.
+// disconnect closes the connections once their requests have ended, and ends the session s unless
+// it is nil.
 func (p *peer) disconnect(s *session) {
 	p.control.CloseIdleConnections()
 	p.orders.CloseIdleConnections()
@@ -275,9 +286,11 @@ type report struct {
 	at   time.Time
 	// instance is the agent process that has last reported.
 	instance string
-	// traffic is the total traffic of moves since the agent was first reached, over all of its processes.
+	// traffic is the total traffic of moves since the agent was first reached, over all of its
+	// processes.
 	traffic uint64
-	// counted is the part of the current process's traffic that is already in traffic, or from before the agent was first reached.
+	// counted is the part of the current process's traffic that is already in traffic, or from
+	// before the agent was first reached.
 	counted uint64
 }
 

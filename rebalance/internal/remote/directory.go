@@ -8,13 +8,15 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// directory is the process that starts a connection for each node's agent, and ends those of nodes that no longer have one.
+// directory is the process that starts a connection for each node's agent, and ends those of nodes
+// that no longer have one.
 type directory struct {
 	actors.Base
 	agents *Agents
 	// connected has the agents with a connection, by node.
 	connected map[string]*peer
-	// working means that connections are being started or ended. again means that the peers have changed meanwhile.
+	// working means that connections are being started or ended. again means that the peers have
+	// changed meanwhile.
 	working, again bool
 }
 

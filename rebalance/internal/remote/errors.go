@@ -12,7 +12,8 @@ import (
 // ErrNoAgent means that a node has no agent, or no longer has one.
 var ErrNoAgent = errors.New("the node has no agent")
 
-// UnreachableError means that a node's agent does not answer. It may still have executed the request.
+// UnreachableError means that a node's agent does not answer. It may still have
+// executed the request.
 type UnreachableError struct {
 	Node string
 	Err  error
@@ -27,22 +28,27 @@ func (e *UnreachableError) Error() string {
 
 func (e *UnreachableError) Unwrap() error { return e.Err }
 
-// LostEventsError means that events were lost, so the state of the replications into a node is unknown.
+// LostEventsError means that events were lost, so the state of the replications into a
+// node is unknown.
 type LostEventsError struct{ Node string }
 
 func (e *LostEventsError) Error() string {
 	return fmt.Sprintf("events from the agent of %s were lost", e.Node)
 }
 
-// isPermanentRefusal reports whether an agent will keep refusing this manager until something is reconfigured.
+// isPermanentRefusal reports whether an agent will keep refusing this manager until something is
+// reconfigured.
 func isPermanentRefusal(err error) bool {
-	return hasErrorType[*wire.WrongCluster](err) || hasErrorType[*wire.WrongNode](err) || hasErrorType[*wire.OldTerm](err) || hasErrorType[*wire.TermTaken](err) ||
-		hasErrorType[*wire.NoCommonProtocol](err) || hasErrorType[*transport.IdentityError](err) || hasErrorType[*transport.PlainError](err) || errors.Is(err, ErrNoAgent)
+	return hasErrorType[*wire.WrongCluster](err) || hasErrorType[*wire.WrongNode](err) ||
+		hasErrorType[*wire.OldTerm](err) || hasErrorType[*wire.TermTaken](err) ||
+		hasErrorType[*wire.NoCommonProtocol](err) || hasErrorType[*transport.IdentityError](err) ||
+		hasErrorType[*transport.PlainError](err) || errors.Is(err, ErrNoAgent)
 }
 
 func hasErrorType[E error](err error) bool { return errors.As(err, new(E)) }
 
-// sessionEnded reports whether an answer says that the session has ended. The request can be repeated in a new one.
+// sessionEnded reports whether an answer says that the session has ended. The request can be
+// repeated in a new one.
 func sessionEnded(err error) bool {
 	switch err.(type) { //nolint:errorlint // the request's own error may wrap one of these
 	case *wire.NoSession, *wire.AgentRestarted:
@@ -51,7 +57,8 @@ func sessionEnded(err error) bool {
 	return false
 }
 
-// interruptionError returns the error for a call whose context has ended. It prefers an unreachable agent to a mere timeout as the cause.
+// interruptionError returns the error for a call whose context has ended. It prefers an unreachable
+// agent to a mere timeout as the cause.
 func interruptionError(ctx context.Context, node string, why error) error {
 	cause := context.Cause(ctx)
 	if why != nil && errors.Is(cause, context.DeadlineExceeded) {

@@ -17,13 +17,14 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// eventStream delivers an agent's events in order, and holds back answers until the events before them have been delivered: a rebalance must see a
-// crash before the errors that it has caused.
+// eventStream delivers an agent's events in order, and holds back answers until the events before
+// them have been delivered: a rebalance must see a crash before the errors that it has caused.
 type eventStream struct {
 	peer *peer
 
 	mu sync.Mutex
-	// instance is the agent process that the events come from, last the number of the last delivered event.
+	// instance is the agent process that the events come from, last the number of the last
+	// delivered event.
 	instance string
 	last     uint64
 	waiting  []heldAnswer
@@ -206,7 +207,8 @@ func (es *eventStream) deliver(event any) {
 	}
 }
 
-// publish passes on an event of a replication. instance is the agent process that it comes from, or "" if the manager has inferred it.
+// publish passes on an event of a replication. instance is the agent process that it comes from, or
+// "" if the manager has inferred it.
 func (es *eventStream) publish(instance string, e dcp.Event) {
 	if es.peer.Announce != nil {
 		es.peer.Announce(instance, e)
@@ -231,8 +233,8 @@ func (es *eventStream) track(event dcp.Event) (instance string) {
 	return es.instance
 }
 
-// reportCrashes reports all replications into the node as crashed, because the agent has restarted or its events were lost. A rebalance that
-// fails needlessly is better than one that hangs.
+// reportCrashes reports all replications into the node as crashed, because the agent has restarted
+// or its events were lost. A rebalance that fails needlessly is better than one that hangs.
 func (es *eventStream) reportCrashes(reason error) {
 	reason = es.peer.publicError(reason)
 	es.mu.Lock()
@@ -243,7 +245,8 @@ func (es *eventStream) reportCrashes(reason error) {
 	for link := range up {
 		known[link.Bucket] = true
 	}
-	// There were no events for replications from before the first session, but the agent reports which producers have sent something.
+	// There were no events for replications from before the first session, but the agent reports
+	// which producers have sent something.
 	for _, bucket := range es.peer.wantedBuckets() {
 		if !known[bucket] {
 			es.peer.heardFrom(func(producer string, _ time.Time) {

@@ -12,14 +12,16 @@ import (
 )
 
 const (
-	// linger is how long an order waits for others to share its write. Waking the agent and its engine costs more than executing an order,
-	// and moves that were answered together send their next orders within this time.
+	// linger is how long an order waits for others to share its write. Waking the agent and its
+	// engine costs more than executing an order, and moves that were answered together send their
+	// next orders within this time.
 	linger = time.Millisecond
 	// maxQueued is the maximum number of orders in one write. Further callers wait.
 	maxQueued = 256
 )
 
-// exchange is the body of a [wire.ExchangeRequest]: it sends orders in batches, and passes each answer to its caller.
+// exchange is the body of a [wire.ExchangeRequest]: it sends orders in batches, and passes each
+// answer to its caller.
 type exchange struct {
 	// ended is closed when no more answers will arrive. Calling end also closes it.
 	ended <-chan struct{}

@@ -47,7 +47,8 @@ type fakeAgent struct {
 	network *memnet.Network
 	server  *http.Server
 	session string
-	// answers has the answers to requests that are not about the session itself, by name. Other requests get an empty answer.
+	// answers has the answers to requests that are not about the session itself, by name. Other
+	// requests get an empty answer.
 	answers map[string]func(r wire.Request) (any, error)
 	asked   []string
 	events  []wire.Event
@@ -297,7 +298,8 @@ type world struct {
 	uuid   atomic.Pointer[string]
 }
 
-// within runs a test in virtual time, with agents of the last release and of this one. All goroutines must have ended afterwards.
+// within runs a test in virtual time, with agents of the last release and of this one. All
+// goroutines must have ended afterwards.
 func within(t *testing.T, test func(t *testing.T, w *world)) {
 	t.Helper()
 	withFeatures(t, nil, test)

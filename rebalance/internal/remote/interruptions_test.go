@@ -57,7 +57,8 @@ func (e *engine) setStream(r wire.Request) (any, error) {
 	return nil, nil
 }
 
-// However often the connections break: every command is answered once, executed once, and in the order of its vbucket.
+// However often the connections break: every command is answered once, executed once, and in the
+// order of its vbucket.
 func TestBrokenConnectionsNeitherRepeatNorReorderCommands(t *testing.T) {
 	for seed := range uint64(5) {
 		within(t, func(t *testing.T, w *world) {
@@ -82,7 +83,8 @@ func TestBrokenConnectionsNeitherRepeatNorReorderCommands(t *testing.T) {
 				default:
 					vb := uint16(random.IntN(3))
 					asked[vb] = append(asked[vb], step)
-					answers = append(answers, w.ask("orders", "n1", workercmd.SetStream{Token: workercmd.Token{Epoch: uint64(step)}, VB: vb}))
+					answers = append(answers,
+						w.ask("orders", "n1", workercmd.SetStream{Token: workercmd.Token{Epoch: uint64(step)}, VB: vb}))
 				}
 			}
 			for _, answered := range answers {

@@ -1,7 +1,8 @@
 // Package remote commands agents that run in their own processes, next to their KV nodes.
 //
-// Requests survive a broken connection: they are repeated until there is an answer, and an agent executes each of them only once. Answers
-// are held back until all earlier events have been delivered, as if the agent ran in this process.
+// Requests survive a broken connection: they are repeated until there is an answer, and an agent
+// executes each of them only once. Answers are held back until all earlier events have been
+// delivered, as if the agent ran in this process.
 package remote
 
 import (
@@ -22,43 +23,52 @@ import (
 // Options configure [Agents]. The functions may be called from any goroutine.
 type Options struct {
 	System *actors.System
-	// Peer returns the address at which a node's agent listens, as host:port. It is called for each new connection.
+	// Peer returns the address at which a node's agent listens, as host:port. It is called for each
+	// new connection.
 	Peer func(node string) (addr string, ok bool)
-	// TLS returns the configuration for a new connection. Nil means HTTP/2 without TLS, on loopback only.
+	// TLS returns the configuration for a new connection. Nil means HTTP/2 without TLS,
+	// on loopback only.
 	TLS func() (*tls.Config, error)
-	// Name returns the name that the agent uses for its node. The client knows some nodes under a temporary name.
+	// Name returns the name that the agent uses for its node. The client knows some nodes under a
+	// temporary name.
 	Name func(node string) string
 	// Former returns the UUIDs of clusters that the node was taken over from; see [wire.Hello].
 	Former func(node string) []string
 	// Dial opens the TCP connections. Nil means a net.Dialer.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 
-	// Cluster returns the cluster's UUID and Term the manager's current term. Manager is a new ID for each start of the manager.
+	// Cluster returns the cluster's UUID and Term the manager's current term. Manager is a new ID
+	// for each start of the manager.
 	Cluster func() string
 	Term    func() wire.Term
 	Manager string
-	// Until returns the earliest time at which another manager may take over the store. If Until is nil, that never happens.
+	// Until returns the earliest time at which another manager may take over the store. If Until is
+	// nil, that never happens.
 	Until func() time.Time
 	// Directory has the addresses of all nodes' engines.
 	Directory func() wire.Directory
-	// Serves reports whether a node is a server of a bucket. Agents end buckets that their node no longer serves.
+	// Serves reports whether a node is a server of a bucket. Agents end buckets that their node no
+	// longer serves.
 	Serves func(ctx context.Context, bucket, node string) (bool, error)
 	// Start has the number of connections and the limits for every bucket's replications.
 	Start wire.Start
 	// Limit returns an agent's timeout for a command, 0 for none.
 	Limit  func(workercmd.Command) time.Duration
 	Errors *errdata.Codecs
-	// Public converts an agent's errors for the callers. It is applied to every error in answers, calls, events and peers, and
-	// returns nil for nil.
+	// Public converts an agent's errors for the callers. It is applied to every error in answers,
+	// calls, events and peers, and returns nil for nil.
 	Public func(node string, err error) error
 
-	// Events and SupervisorEvents receive the events of all agents. StateSet is called after a copy's state has changed.
+	// Events and SupervisorEvents receive the events of all agents. StateSet is called after a
+	// copy's state has changed.
 	Events           *actors.Bus[dcp.Event]
 	SupervisorEvents *actors.Bus[supervisor.Event]
-	// Announce gets each event before Events does, with the agent process that has sent it, if any. It may be nil.
+	// Announce gets each event before Events does, with the agent process that has sent it, if any.
+	// It may be nil.
 	Announce func(instance string, e dcp.Event)
 	StateSet func(bucket, node string, s workercmd.CopyState)
-	// Changed is called when an agent has connected, disconnected, restarted or refused this manager. It must not block.
+	// Changed is called when an agent has connected, disconnected, restarted or refused this
+	// manager. It must not block.
 	Changed func(Peer)
 	Log     *slog.Logger
 }
@@ -71,7 +81,8 @@ const (
 	Connecting PeerState = iota
 	// Connected means that the agent accepts commands.
 	Connected
-	// Refused means that the agent answers, but accepts no commands from this manager. Peer.Err says why.
+	// Refused means that the agent answers, but accepts no commands from this manager. Peer.Err
+	// says why.
 	Refused
 )
 

@@ -23,14 +23,17 @@ import (
 )
 
 const (
-	// retryTimeout is how long a request is repeated if its answer got lost, and how long it waits for an agent that can't be reached.
+	// retryTimeout is how long a request is repeated if its answer got lost, and how long it waits
+	// for an agent that can't be reached.
 	retryTimeout = 30 * time.Second
 	// minBackoff is the time between two attempts. It doubles up to maxBackoff.
 	minBackoff = 50 * time.Millisecond
 	maxBackoff = time.Second
-	// maxAnswer limits the size of an answer. 64 MB is several times the size of the states of 65 536 vbuckets.
+	// maxAnswer limits the size of an answer. 64 MB is several times the size of the states of 65
+	// 536 vbuckets.
 	maxAnswer = 64 << 20
-	// maxShortValue limits the size of an answer in an exchange, where beats and events may have to wait behind it. It is enough for 1,024 copies.
+	// maxShortValue limits the size of an answer in an exchange, where beats and events may have to
+	// wait behind it. It is enough for 1,024 copies.
 	maxShortValue = 64 << 10
 )
 
@@ -38,7 +41,8 @@ const (
 type peer struct {
 	*Options
 	node string
-	// control is the connection for the session and the events, and orders for everything else, so that a large answer does not delay a heartbeat.
+	// control is the connection for the session and the events, and orders for everything else, so
+	// that a large answer does not delay a heartbeat.
 	control, orders *http.Client
 	events          *eventStream
 	updates         updates
@@ -47,9 +51,11 @@ type peer struct {
 	// series makes request IDs unique even if the node is removed and added again.
 	series string
 	lastID atomic.Uint64
-	// left means that the agent was told to leave. It may belong to another cluster by now, so no new session is opened.
+	// left means that the agent was told to leave. It may belong to another cluster by now, so no
+	// new session is opened.
 	left atomic.Bool
-	// closed means that the [connection] has ended. Nobody would close a connection that a late request opens.
+	// closed means that the [connection] has ended. Nobody would close a connection that a late
+	// request opens.
 	closed atomic.Bool
 
 	mu sync.Mutex
@@ -59,7 +65,8 @@ type peer struct {
 	// reportedInstance is the agent process that was last reported to [Options].Changed.
 	reportedInstance string
 	session          *session // nil if there is none
-	// expires is the time by which the agent will certainly have ended the session. No session is opened or renewed before the time in released.
+	// expires is the time by which the agent will certainly have ended the session. No session is
+	// opened or renewed before the time in released.
 	expires, released time.Time
 	buckets           map[string]*bucket
 	report            report
@@ -93,7 +100,8 @@ func (p *peer) currentSession() *session {
 
 func newPeer(o *Options, node string) *peer {
 	p := &peer{
-		Options: o, node: node, recheck: make(chan struct{}, 1), series: rand.Text(), changed: make(chan struct{}), buckets: map[string]*bucket{},
+		Options: o, node: node, recheck: make(chan struct{}, 1), series: rand.Text(),
+		changed: make(chan struct{}), buckets: map[string]*bucket{},
 		info: Peer{Node: node, Since: time.Now()},
 	}
 	p.updates.due = make(chan struct{}, 1)
@@ -132,23 +140,28 @@ type request struct {
 	args         any
 	// startWithin is how long the request may wait at the agent before it starts; 0 means no limit.
 	startWithin time.Duration
-	// awaitTimeout is how long the request waits for an unreachable agent. 0 means retryTimeout, which is also the maximum.
+	// awaitTimeout is how long the request waits for an unreachable agent. 0 means retryTimeout,
+	// which is also the maximum.
 	awaitTimeout time.Duration
-	// instance is the agent process that the request is for. If empty, it is set to the first one reached.
+	// instance is the agent process that the request is for. If empty, it is set to the
+	// first one reached.
 	instance string
 	// needsBucket makes the request wait until the bucket runs at the agent.
 	needsBucket bool
-	// onlyStops means that the request only stops something, so it is unnecessary if no agent is running.
+	// onlyStops means that the request only stops something, so it is unnecessary if no
+	// agent is running.
 	onlyStops bool
 	// short means that the request and its answer are small enough for others to queue behind them.
 	short bool
-	// known is the last answer to the same request, nil if answers are not kept. It is replaced by the new answer.
+	// known is the last answer to the same request, nil if answers are not kept. It is replaced by
+	// the new answer.
 	known *knownAnswer
 	// steady means that the answer is expected to be the known one.
 	steady bool
 	// next is the command that the agent may start as soon as this one has succeeded.
 	next *wire.Next
-	// id is set if the request was already sent ahead. earlyAnswer is then its answer, if there is one.
+	// id is set if the request was already sent ahead. earlyAnswer is then its answer,
+	// if there is one.
 	id          string
 	earlyAnswer *wire.Answer
 }
@@ -161,7 +174,8 @@ type knownAnswer struct {
 	decoded any
 }
 
-// do repeats a request until there is an answer. The agent executes it once, however often it arrives.
+// do repeats a request until there is an answer. The agent executes it once, however
+// often it arrives.
 func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 	if r.id == "" {
 		r.id = p.nextID()
@@ -226,7 +240,8 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 	}
 }
 
-// await returns the session. If there is none it waits for one, though for a shorter time if the agent has been unreachable for a while.
+// await returns the session. If there is none it waits for one, though for a shorter time if the
+// agent has been unreachable for a while.
 func (p *peer) await(ctx context.Context, r *request) (*session, error) {
 	var limit <-chan time.Time
 	for {
@@ -260,7 +275,8 @@ func (p *peer) await(ctx context.Context, r *request) (*session, error) {
 	}
 }
 
-// ready returns the session if the request can be sent, or why not, if known. final means that waiting does not help. p.mu must be held.
+// ready returns the session if the request can be sent, or why not, if known. final means that
+// waiting does not help. p.mu must be held.
 func (p *peer) ready(r *request) (s *session, final bool, why error) {
 	switch s = p.session; {
 	case p.info.State == Refused:
@@ -337,8 +353,8 @@ func (p *peer) isOutdated(s *session, err error) bool {
 	return wrong && s.cluster != p.Cluster()
 }
 
-// outgoing is a [wire.Order], or a [wire.Request] if Name is empty. Its arguments are encoded in the same pass as the rest, because they are large if they
-// contain a map.
+// outgoing is a [wire.Order], or a [wire.Request] if Name is empty. Its arguments are encoded in
+// the same pass as the rest, because they are large if they contain a map.
 type outgoing struct {
 	Name string `json:"name,omitempty"`
 	wire.Request

@@ -11,7 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-// updates are settings and state that an agent must have. Only the newest update of each kind is sent, and all of them again in each session.
+// updates are settings and state that an agent must have. Only the newest update of each kind is
+// sent, and all of them again in each session.
 type updates struct {
 	// due signals that there may be updates to send.
 	due chan struct{}
@@ -21,7 +22,8 @@ type updates struct {
 	pending []updateKey
 }
 
-// updateKey identifies a kind of update: the request that carries it, and the bucket or node that it is about.
+// updateKey identifies a kind of update: the request that carries it, and the bucket or node that
+// it is about.
 type updateKey struct{ request, about string }
 
 func (u *updates) set(key updateKey, value any) {

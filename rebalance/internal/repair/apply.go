@@ -18,8 +18,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// phases carries out decisions in order: close streams everywhere, set states and delete copies, then open streams. A node that
-// fails in one phase is skipped in the next, and so is every vbucket that depends on it.
+// phases carries out decisions in order: close streams everywhere, set states and delete copies,
+// then open streams. A node that fails in one phase is skipped in the next, and so is every vbucket
+// that depends on it.
 type phases struct {
 	*poll
 	decisions []Decision
@@ -38,8 +39,8 @@ func (p *poll) phases(decisions []Decision) *phases {
 	return &phases{poll: p, decisions: decisions, retained: map[string]map[uint16]string{}, broken: engineconn.Failed{}}
 }
 
-// closeStreams runs first: an engine that has lost its copy is about to get an empty one, and a stream restored from the empty
-// copy would roll its consumer back to zero.
+// closeStreams runs first: an engine that has lost its copy is about to get an empty one, and a
+// stream restored from the empty copy would roll its consumer back to zero.
 func (p *phases) closeStreams(ctx context.Context) {
 	for _, node := range p.ready {
 		p.retained[node] = map[uint16]string{}
@@ -67,7 +68,8 @@ func (p *phases) retainsAll(node string) bool {
 	return answered
 }
 
-// retain keeps the wanted streams. If a vbucket is on hold, it keeps the streams that are up or being restored.
+// retain keeps the wanted streams. If a vbucket is on hold, it keeps the streams that are up or
+// being restored.
 func (p *phases) retain(d Decision) {
 	if d.Hold == nil {
 		for _, s := range d.Streams {
@@ -124,7 +126,8 @@ func (p *phases) setStates(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// newStatesFirst moves topology-only changes to the end. After a failover they are half of the work, and those copies already serve clients.
+// newStatesFirst moves topology-only changes to the end. After a failover they are half of the
+// work, and those copies already serve clients.
 func (p *phases) newStatesFirst(node string, states []workercmd.CopyState) {
 	rank := func(s workercmd.CopyState) int {
 		if s.State == p.answers[node].Copies[s.VB].State {
@@ -135,7 +138,9 @@ func (p *phases) newStatesFirst(node string, states []workercmd.CopyState) {
 	slices.SortStableFunc(states, func(a, b workercmd.CopyState) int { return rank(a) - rank(b) })
 }
 
-// rememberPromotions records how much data each new active had if some of it was not on disk. If a copy has less by now, its engine was restarted and only has its persisted data, so the engine's own failover log is right.
+// rememberPromotions records how much data each new active had if some of it was not on disk. If a
+// copy has less by now, its engine was restarted and only has its persisted data, so the engine's
+// own failover log is right.
 func (p *phases) rememberPromotions(ctx context.Context, node string, states []workercmd.CopyState) {
 	copies := p.answers[node].Copies
 	var promoted []uint16
@@ -152,11 +157,12 @@ func (p *phases) rememberPromotions(ctx context.Context, node string, states []w
 	}
 }
 
-// openStreams skips vbuckets that involve a broken node: its copy may still be active, and must not get a stream.
+// openStreams skips vbuckets that involve a broken node: its copy may still be active, and must not
+// get a stream.
 //
-// An active may have been killed since the copies were compared, and have come back with less data than its replicas. So the
-// first attempt rolls no copy back. openStreams reports whether a stream was refused for that reason: then the copies must be
-// compared again.
+// An active may have been killed since the copies were compared, and have come back with less data
+// than its replicas. So the first attempt rolls no copy back. openStreams reports whether a stream
+// was refused for that reason: then the copies must be compared again.
 func (p *phases) openStreams(ctx context.Context) (refused bool) {
 	wanted := map[string]*streams{}
 	for _, d := range p.decisions {
@@ -190,7 +196,9 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 	})) {
 		return false
 	}
-	done, _ := p.each(slices.Sorted(maps.Keys(wanted)), "opening streams", func(node string) error { return p.openOn(ctx, node, wanted[node]) })
+	done, _ := p.each(slices.Sorted(maps.Keys(wanted)), "opening streams", func(node string) error {
+		return p.openOn(ctx, node, wanted[node])
+	})
 	for node, into := range wanted {
 		if slices.Contains(done, node) {
 			p.result.Streams += into.opened - len(into.refused)
@@ -205,14 +213,16 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 	return refused
 }
 
-// mayConnect reports whether a node can have streams. Replications wait for a restarted node until it admits clients.
+// mayConnect reports whether a node can have streams. Replications wait for a restarted node until
+// it admits clients.
 func (p *phases) mayConnect(node string) bool {
 	answer, answered := p.answers[node]
 	return slices.Contains(p.ready, node) && (answer.Admits || slices.Contains(p.opened, node) || !answered)
 }
 
-// streamsOf returns the streams to open for a vbucket. If the vbucket is waiting for a silent replica, these are the streams of the other replicas
-// whose workers are new. Existing workers restore their streams by themselves.
+// streamsOf returns the streams to open for a vbucket. If the vbucket is waiting for a silent
+// replica, these are the streams of the other replicas whose workers are new. Existing workers
+// restore their streams by themselves.
 func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 	if !p.awaitsReplica(d) {
 		return d.Streams
@@ -228,8 +238,8 @@ func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 
 // streams are the streams that one node should have, as vbucket to producer.
 type streams struct {
-	// Streams in resume must not roll a copy back. Those in open may, if the producer has been up since before the copies were
-	// compared.
+	// Streams in resume must not roll a copy back. Those in open may, if the producer has been up
+	// since before the copies were compared.
 	resume, open map[uint16]string
 	// refused are the resumed streams that would have rolled a copy back.
 	refused []uint16
@@ -252,7 +262,8 @@ func (p *phases) openOn(ctx context.Context, node string, s *streams) error {
 	return errors.Join(errs...)
 }
 
-// rollbacks separates the streams that were refused because they would roll a copy back from other failures.
+// rollbacks separates the streams that were refused because they would roll a copy back from other
+// failures.
 func rollbacks(err error) (refused []uint16, rest error) {
 	var apply *dcp.ApplyError
 	if !errors.As(err, &apply) {
@@ -278,7 +289,8 @@ func (p *phases) involvesBroken(d Decision) bool {
 		slices.ContainsFunc(d.Actions, func(a Action) bool { return p.broken[a.Node] != nil })
 }
 
-// mayStream reports whether a broken node may still have a stream of the vbucket, or is part of the decision.
+// mayStream reports whether a broken node may still have a stream of the vbucket, or is part of the
+// decision.
 func (p *phases) mayStream(d Decision) bool {
 	for node := range p.broken {
 		_, up := p.answers[node].Streams[d.VB]
@@ -290,9 +302,10 @@ func (p *phases) mayStream(d Decision) bool {
 	return p.involvesBroken(d)
 }
 
-// admit lets clients back in on restarted servers, which refuse them at first. If a vbucket could not be decided or repaired, its
-// active copy there is made dead first: it may be outdated, and writes to it would be lost. Its data stays, and a later decision
-// makes that copy or another one active.
+// admit lets clients back in on restarted servers, which refuse them at first. If a vbucket could
+// not be decided or repaired, its active copy there is made dead first: it may be outdated, and
+// writes to it would be lost. Its data stays, and a later decision makes that copy or another one
+// active.
 func (p *phases) admit(ctx context.Context) {
 	refusing := map[string][]uint16{} // servers that refuse clients, with the copies to make dead
 	for node, answer := range p.answers {
@@ -321,7 +334,9 @@ func (p *phases) admit(ctx context.Context) {
 		return
 	}
 	p.admitted = true
-	p.opened, _ = p.each(slices.Sorted(maps.Keys(refusing)), "letting clients in", func(node string) error { return p.admitOn(ctx, node, refusing[node]) })
+	p.opened, _ = p.each(slices.Sorted(maps.Keys(refusing)), "letting clients in", func(node string) error {
+		return p.admitOn(ctx, node, refusing[node])
+	})
 }
 
 // admitOn makes the undecided copies on a node dead, and then admits clients there.

@@ -60,7 +60,9 @@ func (askWorkers) Dropped(string, error) (time.Time, bool) { return time.Time{},
 
 func (askWorkers) Newest(context.Context, string, string) (time.Time, error) { return time.Time{}, nil }
 
-func (askWorkers) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (*workercmd.Block, error) {
+func (askWorkers) Quiesce(
+	context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool,
+) (*workercmd.Block, error) {
 	return nil, errors.ErrUnsupported
 }
 
@@ -115,11 +117,14 @@ func TestANodeThatFreezesAfterItsPromotionIsAskedOnce(t *testing.T) {
 	r := begun(func(string, workercmd.Command) (any, error) { asked++; return nil, context.DeadlineExceeded })
 	was := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 90}
 	p := &poll{run: r, answers: map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{5: was, 6: was}}}}
-	p.phases(nil).rememberPromotions(t.Context(), "n1", []workercmd.CopyState{{VB: 5, State: mcbp.VBucketActive}, {VB: 6, State: mcbp.VBucketActive}})
+	p.phases(nil).rememberPromotions(t.Context(), "n1", []workercmd.CopyState{
+		{VB: 5, State: mcbp.VBucketActive}, {VB: 6, State: mcbp.VBucketActive},
+	})
 	assert.Equal(t, 1, asked)
 }
 
-// The copies are compared again because of one replica. Meanwhile the active may be killed, and the other replica must not roll back with it.
+// The copies are compared again because of one replica. Meanwhile the active may be killed, and the
+// other replica must not roll back with it.
 func TestOnlyTheReplicaThatWasRefusedMayRollBack(t *testing.T) {
 	chain := vbmap.Chain{"n1", "n2", "n3"}
 	var mu sync.Mutex
@@ -147,7 +152,8 @@ func TestOnlyTheReplicaThatWasRefusedMayRollBack(t *testing.T) {
 	assert.Equal(t, map[string][]bool{"n2": {true, false}, "n3": {true, true}}, resumed)
 }
 
-// The active was killed after the copies were compared for the second time, and was back before the stream was asked for.
+// The active was killed after the copies were compared for the second time, and was back before the
+// stream was asked for.
 func TestARollbackThatIsRefusedAgainIsComparedAgain(t *testing.T) {
 	asked := []bool{}
 	r := begun(func(node string, c workercmd.Command) (any, error) {
@@ -173,7 +179,8 @@ func TestARollbackThatIsRefusedAgainIsComparedAgain(t *testing.T) {
 	assert.Empty(t, r.result.Problems)
 }
 
-// One node cannot be repaired. Vbuckets that have nothing to do with it still get the rollback that they need.
+// One node cannot be repaired. Vbuckets that have nothing to do with it still get the rollback that
+// they need.
 func TestABrokenNodeDoesNotKeepOthersFromRollingBack(t *testing.T) {
 	chains := []vbmap.Chain{{"n1", "n2"}, {"n3", "n4"}}
 	r := begun(func(node string, c workercmd.Command) (any, error) {

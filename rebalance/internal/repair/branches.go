@@ -26,8 +26,9 @@ func (p *phases) beginBranches(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// mayBranch reports whether a vbucket needs no repair, and its active's node needs a branch. Engines
-// begin one at the last complete snapshot on disk, so any later change would roll replicas back.
+// mayBranch reports whether a vbucket needs no repair, and its active's node needs a branch.
+// Engines begin one at the last complete snapshot on disk, so any later change would roll replicas
+// back.
 func (p *phases) mayBranch(d Decision) bool {
 	node := d.Chain.Active()
 	answer := p.answers[node]

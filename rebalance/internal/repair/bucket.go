@@ -22,9 +22,11 @@ import (
 type Options struct {
 	// OnlyIfNeeded takes no epoch and writes nothing if there is nothing to repair.
 	OnlyIfNeeded bool
-	// AwaitTurn, if set, is called before the run takes an epoch. It may block, to stagger the repairs of several buckets.
+	// AwaitTurn, if set, is called before the run takes an epoch. It may block, to stagger the
+	// repairs of several buckets.
 	AwaitTurn func()
-	// Discard lists nodes whose copies may be deleted even if they have data that the active lacks. That data is saved first.
+	// Discard lists nodes whose copies may be deleted even if they have data that the active lacks.
+	// That data is saved first.
 	Discard []string
 	// MustSave keeps these copies even if saving is not set up for their node.
 	MustSave bool
@@ -34,8 +36,9 @@ type Options struct {
 	ConnectTimeout time.Duration
 }
 
-// maxRounds limits the rounds of a run. Two are normal when a second active has to be demoted, or a new one promoted, before the rest is repaired.
-// Saving, deleting and recreating a restarted active's copy take one more each.
+// maxRounds limits the rounds of a run. Two are normal when a second active has to be demoted, or a
+// new one promoted, before the rest is repaired. Saving, deleting and recreating a restarted
+// active's copy take one more each.
 const maxRounds = 7
 
 var errNotSettled = errors.New("the vbuckets are still changing after several rounds of repair")
@@ -81,8 +84,9 @@ func (r *run) repair(ctx context.Context) {
 	r.end(ctx)
 }
 
-// needsNoRepair reports whether there is nothing to repair. It records gaps only if all copies match the map: otherwise a node may have been given
-// another node's files, which only a full round detects.
+// needsNoRepair reports whether there is nothing to repair. It records gaps only if all copies
+// match the map: otherwise a node may have been given another node's files, which only a full round
+// detects.
 func (r *run) needsNoRepair(ctx context.Context) bool {
 	asked := r.now()
 	answers, failed := r.query(ctx, r.doc.Servers)
@@ -112,7 +116,8 @@ func (r *run) needsNoRepair(ctx context.Context) bool {
 	return true
 }
 
-// copiesMatch reports whether all nodes admit clients, and have exactly the copies and streams that a map asks for.
+// copiesMatch reports whether all nodes admit clients, and have exactly the copies and streams that
+// a map asks for.
 func copiesMatch(chains vbmap.Map, answers map[string]workercmd.Copies) bool {
 	for node, answer := range answers {
 		if !answer.Admits {
@@ -137,8 +142,8 @@ func topologiesMatch(chains vbmap.Map, answers map[string]workercmd.Copies) bool
 	return true
 }
 
-// createAgain creates the bucket on servers that answer but don't have it, because they came back with an empty disk. After that,
-// their copies are handled like any other missing copy.
+// createAgain creates the bucket on servers that answer but don't have it, because they came back
+// with an empty disk. After that, their copies are handled like any other missing copy.
 func (r *run) createAgain(ctx context.Context) {
 	_, failed := r.query(ctx, r.doc.Servers)
 	bucketless := lists.Keep(slices.Sorted(maps.Keys(failed)), func(node string) bool { return engineconn.WithoutBucket(failed[node]) })
@@ -149,7 +154,8 @@ func (r *run) createAgain(ctx context.Context) {
 	_, _ = r.each(bucketless, "creating the bucket again", func(node string) error { return r.Workers.Create(ctx, r.bucket, node) })
 }
 
-// round queries the nodes, decides and repairs once. It reports whether another round could do more.
+// round queries the nodes, decides and repairs once. It reports whether another round
+// could do more.
 func (r *run) round(ctx context.Context, first bool) (again bool) {
 	l := r.poll(ctx, r.ready)
 	if !r.check(r.Maps.Check(ctx, r.doc, l.answers)) || !r.check(r.observe(ctx, l.asked, l.answers)) {
@@ -214,15 +220,19 @@ func (p *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 	active := copies[d.Chain.Active()]
 	for _, node := range nodes {
 		shared := forkSeqno(active, copies[node])
-		all = append(all, cluster.DivergedCopy{VB: d.VB, Node: node, Changes: copies[node].completeSeqno() - shared, Missing: active.completeSeqno() - shared})
+		all = append(all, cluster.DivergedCopy{
+			VB: d.VB, Node: node, Changes: copies[node].completeSeqno() - shared, Missing: active.completeSeqno() - shared,
+		})
 	}
 	return all
 }
 
-// end releases the bucket. If nothing is left to repair, the target of the last rebalance and the marks of discarded copies no longer matter.
+// end releases the bucket. If nothing is left to repair, the target of the last rebalance and the
+// marks of discarded copies no longer matter.
 func (r *run) end(ctx context.Context) {
-	// Poll again after a change. Unless the tracker has seen the new actives, a clean shutdown of their engine would look like a crash. And once
-	// clients are admitted, a replica without a stream falls behind.
+	// Poll again after a change. Unless the tracker has seen the new actives, a clean shutdown of
+	// their engine would look like a crash. And once clients are admitted, a replica without a
+	// stream falls behind.
 	r.confirm(ctx, r.ready, r.Limits.Query, r.result.States > 0 || r.admitted)
 	r.release(ctx)
 	repaired := len(r.result.Problems) == 0 && len(r.result.Held) == 0
@@ -236,8 +246,9 @@ func (r *run) end(ctx context.Context) {
 	r.Maps.Changed(r.bucket)
 }
 
-// Resume opens missing streams, and repairs nothing else. It is for a manager that starts while repairs are not allowed. It skips vbuckets
-// that need more than streams, or have a copy on a node that refuses clients.
+// Resume opens missing streams, and repairs nothing else. It is for a manager that starts while
+// repairs are not allowed. It skips vbuckets that need more than streams, or have a copy on a node
+// that refuses clients.
 func (r *Repairer) Resume(ctx context.Context, bucket string) Result {
 	run := r.begin(bucket)
 	if run.open(ctx) && run.check(run.claim(ctx, "janitor")) {
@@ -261,7 +272,8 @@ func (p *poll) resume(ctx context.Context) {
 	}
 }
 
-// needsRepair reports whether a vbucket needs more than streams. Leftover copies don't matter, and neither does an excluded replica.
+// needsRepair reports whether a vbucket needs more than streams. Leftover copies don't matter, and
+// neither does an excluded replica.
 func (p *poll) needsRepair(d Decision) bool {
 	chain := p.doc.Map[d.VB]
 	matters := func(a Action) bool {
@@ -272,5 +284,6 @@ func (p *poll) needsRepair(d Decision) bool {
 		return a.State != mcbp.VBucketMissing || chain.Contains(a.Node)
 	}
 	refuses := func(node string) bool { return !p.answers[node].Admits }
-	return d.Hold != nil || !d.Chain.Equal(chain) || slices.ContainsFunc(d.Actions, matters) || slices.ContainsFunc(chain.Members(), refuses)
+	return d.Hold != nil || !d.Chain.Equal(chain) || slices.ContainsFunc(d.Actions, matters) ||
+		slices.ContainsFunc(chain.Members(), refuses)
 }

@@ -1,5 +1,6 @@
-// Package repair carries out janitor runs and failovers on one bucket. It polls the nodes, asks package insync which copies may lack what,
-// lets [Decide] or [DecideFailover] choose each vbucket's chain, and changes the store and the copies accordingly.
+// Package repair carries out janitor runs and failovers on one bucket. It polls the nodes, asks
+// package insync which copies may lack what, lets [Decide] or [DecideFailover] choose each
+// vbucket's chain, and changes the store and the copies accordingly.
 package repair
 
 import (
@@ -13,26 +14,30 @@ import (
 // Decision is what to do with one vbucket.
 type Decision struct {
 	VB uint16
-	// Hold is why the vbucket must not be changed, or nil. With a hold, Chain is the current chain, the fields below it are
-	// empty, and streams that are up stay up.
+	// Hold is why the vbucket must not be changed, or nil. With a hold, Chain is the current chain,
+	// the fields below it are empty, and streams that are up stay up.
 	Hold *Hold
-	// Chain must be stored in the map before any action is carried out. It is as long as the current chain.
+	// Chain must be stored in the map before any action is carried out. It is as long as the
+	// current chain.
 	Chain vbmap.Chain
-	// Actions are carried out before Streams are opened. There is at most one per node, and they are sorted by node. It is safe
-	// to run them in any order, concurrently, or only some of them. Streams that are not in Streams must be closed first.
+	// Actions are carried out before Streams are opened. There is at most one per node, and they
+	// are sorted by node. It is safe to run them in any order, concurrently, or only some of them.
+	// Streams that are not in Streams must be closed first.
 	Actions []Action
 	// Streams are the replica streams to open once all actions have succeeded.
 	Streams []vbmap.Stream
-	// Again means that there is more to do: carry this out, query the nodes again, and decide again.
+	// Again means that there is more to do: carry this out, query the nodes again, and
+	// decide again.
 	Again bool
 	// Kept lists nodes whose copies are not needed but have data that the active lacks.
 	Kept []string
-	// Discarded lists nodes whose copies are deleted although they have such data: the caller has allowed it, or the data is from before the
-	// node's admission.
+	// Discarded lists nodes whose copies are deleted although they have such data: the caller has
+	// allowed it, or the data is from before the node's admission.
 	Discarded []string
 }
 
-// demotes reports whether the decision only demotes an active, so that the next decision can compare copies that no longer change.
+// demotes reports whether the decision only demotes an active, so that the next decision can
+// compare copies that no longer change.
 func (d *Decision) demotes() bool {
 	return slices.ContainsFunc(d.Actions, func(a Action) bool { return a.State == mcbp.VBucketDead })
 }
@@ -40,19 +45,22 @@ func (d *Decision) demotes() bool {
 // Action changes the copy of one node.
 type Action struct {
 	Node string
-	// State is the copy's new state. [mcbp.VBucketMissing] deletes it; any other creates it if there is none.
+	// State is the copy's new state. [mcbp.VBucketMissing] deletes it; any other creates it if
+	// there is none.
 	State mcbp.VBucketState
 	// Topology is the chain that durable writes to a new active must wait for.
 	Topology [][]string
 }
 
-// Decide says how to bring the copies in line with the map. An active copy overrides the map, because a completed takeover must
-// not be undone; the map overrides everything else. If that could lose data, the vbucket is held.
+// Decide says how to bring the copies in line with the map. An active copy overrides the map,
+// because a completed takeover must not be undone; the map overrides everything else. If that could
+// lose data, the vbucket is held.
 //
-// If only some of the actions are carried out, there is still at most one active, unless there were several before. A copy with
-// data that the active lacks is deleted only if that data is plain writes that the active itself had and lost, or durable writes
-// that never succeeded, or if the copy may be discarded. Once everything has been carried out and Again is not set, deciding
-// again gives the same chain and no actions.
+// If only some of the actions are carried out, there is still at most one active, unless there were
+// several before. A copy with data that the active lacks is deleted only if that data is plain
+// writes that the active itself had and lost, or durable writes that never succeeded, or if the
+// copy may be discarded. Once everything has been carried out and Again is not set, deciding again
+// gives the same chain and no actions.
 func Decide(c Case) Decision {
 	v := newView(c)
 	decision, hold := v.decide(c.Unfenced)
@@ -118,9 +126,10 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	case hold != nil:
 		return Decision{}, hold
 	case best == vbmap.Undefined:
-		// No copy has the data of all others, so the map's active wins, and replicas lose plain writes that it lacks. But it must
-		// have the data of dead copies: they may have been active and acknowledged writes. It also must have the durable writes
-		// that replicas have confirmed, because they may have been acknowledged.
+		// No copy has the data of all others, so the map's active wins, and replicas lose plain
+		// writes that it lacks. But it must have the data of dead copies: they may have been active
+		// and acknowledged writes. It also must have the durable writes that replicas have
+		// confirmed, because they may have been acknowledged.
 		best = v.chain.Active()
 		if !slices.Contains(candidates, best) {
 			return Decision{}, v.conflict(candidates...)
@@ -135,8 +144,8 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	return v.apply(best, v.chainWithActive(best))
 }
 
-// pickMember picks one of candidates, or else a copy outside the chains that was fed by an active: if a move was building that
-// copy, it may have the last writes.
+// pickMember picks one of candidates, or else a copy outside the chains that was fed by an active:
+// if a move was building that copy, it may have the last writes.
 func (v *view) pickMember(candidates, holders []string) (string, *Hold) {
 	best, hold := v.pick(candidates, holders)
 	if hold != nil || best != vbmap.Undefined {
@@ -150,15 +159,16 @@ func (v *view) pickMember(candidates, holders []string) (string, *Hold) {
 	return v.pick(synced, lists.Keep(holders, func(node string) bool { return !v.isExcluded(node) }))
 }
 
-// decideOneActive keeps the active and finds the chain that fits it, unless the active has lost data that other copies have.
+// decideOneActive keeps the active and finds the chain that fits it, unless the active has lost
+// data that other copies have.
 func (v *view) decideOneActive(node string) (Decision, *Hold) {
 	better, hold := v.betterThan(node)
 	if hold != nil {
 		return Decision{}, hold
 	}
 	if better != vbmap.Undefined {
-		// Only demote the active for now, so that the next decision can compare copies that no longer change. The chain must name either
-		// the active or the better copy.
+		// Only demote the active for now, so that the next decision can compare copies that no
+		// longer change. The chain must name either the active or the better copy.
 		chain := v.chain
 		if !slices.Contains(v.members(), better) {
 			chain = v.chainFor(node)
@@ -172,9 +182,10 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 	return v.apply(node, chain)
 }
 
-// betterThan returns a copy that has everything the only active has, and more. There is one if the active's engine was killed or
-// given older files: it then comes back with less than its replicas have. If the active has been admitted and taken new writes
-// since, no copy is better, but durable writes that it lacks are a conflict.
+// betterThan returns a copy that has everything the only active has, and more. There is one if the
+// active's engine was killed or given older files: it then comes back with less than its replicas
+// have. If the active has been admitted and taken new writes since, no copy is better, but durable
+// writes that it lacks are a conflict.
 func (v *view) betterThan(active string) (string, *Hold) {
 	members := v.members()
 	if half := v.halfBuiltNodes(); !v.copies[active].hasData() && len(half) > 0 && len(v.withData(members)) == 0 {
@@ -185,8 +196,8 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	}
 	rivals := members
 	if v.copies[active].hasData() {
-		// A copy outside the chains may be one that a move was building. But if the active is empty, it could be any old
-		// leftover.
+		// A copy outside the chains may be one that a move was building. But if the active is
+		// empty, it could be any old leftover.
 		rivals = v.servers
 	}
 	var ahead, named []string
@@ -214,7 +225,8 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	return vbmap.Undefined, nil
 }
 
-// mustBeContained returns the copies that may hold acknowledged writes, and would be rolled back or dropped if node stays active with this chain.
+// mustBeContained returns the copies that may hold acknowledged writes, and would be rolled back or
+// dropped if node stays active with this chain.
 func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 	return lists.Keep(v.withData(v.members()), func(member string) bool {
 		switch {
@@ -231,10 +243,12 @@ func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 	})
 }
 
-// decideSeveralActive keeps the active that has the data of all others. The others are only demoted for now: the next query shows
-// what clients have written to them since. A failover is not undone for the writes of a node that was cut off.
+// decideSeveralActive keeps the active that has the data of all others. The others are only demoted
+// for now: the next query shows what clients have written to them since. A failover is not undone
+// for the writes of a node that was cut off.
 func (v *view) decideSeveralActive(actives []string) (Decision, *Hold) {
-	if outdated := lists.Exclude(lists.Intersect(actives, v.replaced), v.members()...); len(outdated) > 0 && actives[0] == v.chain.Active() {
+	if outdated := lists.Exclude(lists.Intersect(actives, v.replaced), v.members()...); len(outdated) > 0 &&
+		actives[0] == v.chain.Active() {
 		return Decision{Chain: v.chain, Again: true, Actions: []Action{{Node: outdated[0], State: mcbp.VBucketDead}}}, nil
 	}
 	kept, hold := v.pick(actives, actives)
@@ -279,8 +293,8 @@ func (v *view) chainFor(node string) vbmap.Chain {
 	}
 }
 
-// fastForwardReady reports whether the replicas in the fast-forward chain are in replica state already. The old active may still
-// be dead.
+// fastForwardReady reports whether the replicas in the fast-forward chain are in replica state
+// already. The old active may still be dead.
 func (v *view) fastForwardReady() bool {
 	return !slices.ContainsFunc(v.fastForward.Replicas(), func(node string) bool {
 		state := v.copies[node].State
@@ -288,8 +302,8 @@ func (v *view) fastForwardReady() bool {
 	})
 }
 
-// chainWithActive returns the chain with a new active. The other members keep a place if there are enough places; copies with data come
-// first.
+// chainWithActive returns the chain with a new active. The other members keep a place if there are
+// enough places; copies with data come first.
 func (v *view) chainWithActive(node string) vbmap.Chain {
 	switch {
 	case node == v.chain.Active():
@@ -301,8 +315,9 @@ func (v *view) chainWithActive(node string) vbmap.Chain {
 	return vbmap.Chain(lists.Union([]string{node}, v.withData(members), members)).Aligned(len(v.chain))
 }
 
-// apply works out what to do on each node. It deletes copies outside the chain only if the new active is in active state already:
-// until then it may still fail, and they would be all that is left.
+// apply works out what to do on each node. It deletes copies outside the chain only if the new
+// active is in active state already: until then it may still fail, and they would be all that is
+// left.
 func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 	decision := Decision{Chain: chain.Clone()}
 	confirmed := v.copies[active].State == mcbp.VBucketActive

@@ -21,9 +21,10 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// Decisions must be right in states that nobody has thought of. So all states of three nodes can be tried, and with fewer
-// histories those of four: every chain, every fast-forward chain, every state and a few histories for each copy, every set of silent
-// nodes. The decisions are carried out on a model of the nodes, completely and in part, and the tests check the invariants.
+// Decisions must be right in states that nobody has thought of. So all states of three nodes can be
+// tried, and with fewer histories those of four: every chain, every fast-forward chain, every state
+// and a few histories for each copy, every set of silent nodes. The decisions are carried out on a
+// model of the nodes, completely and in part, and the tests check the invariants.
 
 // modelCopy is a node's copy in the model. The model knows every single write.
 type modelCopy struct {
@@ -38,8 +39,8 @@ type writes uint64
 
 func (w writes) with(uuid, seqno uint64) writes { return w | 1<<(uuid*8+seqno) }
 
-// modelCopies returns every copy that a node may have at the beginning, the missing one first. Pending copies belong to
-// takeovers, and have no branch of their own.
+// modelCopies returns every copy that a node may have at the beginning, the missing one first.
+// Pending copies belong to takeovers, and have no branch of their own.
 func modelCopies() []modelCopy {
 	histories := []struct {
 		high uint64
@@ -64,8 +65,9 @@ func modelCopies() []modelCopy {
 	return copies
 }
 
-// damagedCopies are what a killed engine, an old disk and a broken stream leave behind: copies inside a snapshot, durable writes
-// that other copies have lost, and actives that went on without them. Some usual ones come after them.
+// damagedCopies are what a killed engine, an old disk and a broken stream leave behind: copies
+// inside a snapshot, durable writes that other copies have lost, and actives that went on without
+// them. Some usual ones come after them.
 func damagedCopies() []modelCopy {
 	log := first
 	killed := []kv.FailoverEntry{{UUID: 2, Seqno: 2}, {UUID: 1, Seqno: 0}}
@@ -109,7 +111,8 @@ func (w writes) upTo(seqno uint64) (kept writes) {
 	return kept
 }
 
-// counting returns the writes that the copy is certain to have. It may lack any write of an incomplete snapshot.
+// counting returns the writes that the copy is certain to have. It may lack any write of an
+// incomplete snapshot.
 func (c modelCopy) counting() writes { return c.writes.upTo(c.completeSeqno()) }
 
 // durable returns the writes that were acknowledged as durable, as far as the copy can know.
@@ -140,7 +143,8 @@ func chainsOf(nodes []string, length int) []vbmap.Chain {
 	return chains
 }
 
-// chainsInForce has every chain of up to three members. Names are symmetric, so one order covers all.
+// chainsInForce has every chain of up to three members. Names are symmetric, so one
+// order covers all.
 func chainsInForce() []vbmap.Chain {
 	return []vbmap.Chain{
 		{"A"},
@@ -158,8 +162,9 @@ func chainsInForce() []vbmap.Chain {
 // allStates makes the tests complete, which takes minutes.
 var allStates = flag.Bool("janitor.all", false, "try the janitor's decisions in every state of a vbucket's copies, not in a sample of them")
 
-// janitorCases returns the numbers of the cases to try: all, or a random sample. A failure prints its case. The stride is a prime
-// above the number of copies that a node may have, so that every copy comes up on every node.
+// janitorCases returns the numbers of the cases to try: all, or a random sample. A failure prints
+// its case. The stride is a prime above the number of copies that a node may have, so that every
+// copy comes up on every node.
 func janitorCases(number int) iter.Seq[int] {
 	stride := long.Choose(307, 47)
 	if *allStates {
@@ -179,8 +184,8 @@ func TestJanitorDecisionExhaustively(t *testing.T) {
 	checkDecisions(t, modelCopies(), modelCopies(), modelCopies())
 }
 
-// checkDecisions has the janitor decide on nodes with any of their candidates, for each chain and fast-forward chain. Nodes without
-// candidates have no copy.
+// checkDecisions has the janitor decide on nodes with any of their candidates, for each chain and
+// fast-forward chain. Nodes without candidates have no copy.
 func checkDecisions(t *testing.T, candidates ...[]modelCopy) {
 	t.Helper()
 	number := 1
@@ -210,14 +215,15 @@ func checkDecisions(t *testing.T, candidates ...[]modelCopy) {
 	}
 }
 
-// Whatever killed engines, old disks and broken streams have left behind: no decision loses a durable write, and there are never two
-// actives.
+// Whatever killed engines, old disks and broken streams have left behind: no decision loses a
+// durable write, and there are never two actives.
 func TestNoDecisionLosesDurableWrites(t *testing.T) {
 	t.Parallel()
 	checkDecisions(t, damagedCopies(), damagedCopies(), damagedCopies())
 }
 
-// The same holds if other copies have every write that the second node has confirmed. Its other data blocks no repair.
+// The same holds if other copies have every write that the second node has confirmed. Its other
+// data blocks no repair.
 func TestNoDecisionLosesDurableWritesForAnExcludedCopy(t *testing.T) {
 	t.Parallel()
 	second := damagedCopies()
@@ -227,13 +233,15 @@ func TestNoDecisionLosesDurableWritesForAnExcludedCopy(t *testing.T) {
 	checkDecisions(t, damagedCopies(), second, damagedCopies())
 }
 
-// After an interrupted move, the map and the states of the copies are from different times. For any of them, in the end exactly one
-// copy is active, no acknowledged write is lost, the chain is as long as before, and another run changes nothing.
+// After an interrupted move, the map and the states of the copies are from different times. For any
+// of them, in the end exactly one copy is active, no acknowledged write is lost, the chain is as
+// long as before, and another run changes nothing.
 func TestHistory_22_TheJanitorRepairsEveryInterruptedMove(t *testing.T) {
 	t.Parallel()
 	var candidates []modelCopy
 	for i, c := range modelCopies() {
-		// For each state except pending: an empty copy, one with the whole first branch, and one with its own branch.
+		// For each state except pending: an empty copy, one with the whole first branch, and one
+		// with its own branch.
 		if kept := [...]int{0, 1, 3, 4, 6, 8, 9, 13, 14, 16, 17}; slices.Contains(kept[:], i) {
 			candidates = append(candidates, c)
 		}
@@ -241,7 +249,8 @@ func TestHistory_22_TheJanitorRepairsEveryInterruptedMove(t *testing.T) {
 	checkDecisions(t, candidates, candidates, candidates, candidates)
 }
 
-// namesInOrder reports whether the members of fast that are not in chain are sorted by name. Other orders are equivalent.
+// namesInOrder reports whether the members of fast that are not in chain are sorted by name. Other
+// orders are equivalent.
 func namesInOrder(chain, fast vbmap.Chain) bool {
 	others := lists.Exclude(fast, chain...)
 	for i, node := range others {
@@ -267,7 +276,8 @@ func (m *janitorModel) String() string {
 	text := fmt.Sprintf("chain %v, fast-forward %v:", m.chain, m.fast)
 	for i, node := range modelNodes {
 		c := m.copies[i]
-		text += fmt.Sprintf(" %s %v %d of %d, durable %d, %v;", node, c.State, c.completeSeqno(), c.HighSeqno, c.HighPrepared, c.FailoverLog)
+		text += fmt.Sprintf(" %s %v %d of %d, durable %d, %v;",
+			node, c.State, c.completeSeqno(), c.HighSeqno, c.HighPrepared, c.FailoverLog)
 	}
 	return text
 }
@@ -284,7 +294,8 @@ func (m *janitorModel) on(node string) *modelCopy {
 
 // decide lets all nodes answer but the silent ones.
 func (m *janitorModel) decide(silent ...string) Decision {
-	c := Case{Chain: m.chain, FastForward: m.fast, Servers: modelNodes[:], Copies: make(map[string]Copy, len(modelNodes)), Gaps: map[string]insync.Gap{}}
+	c := Case{Chain: m.chain, FastForward: m.fast, Servers: modelNodes[:], Copies: make(map[string]Copy,
+		len(modelNodes)), Gaps: map[string]insync.Gap{}}
 	for i, node := range modelNodes {
 		if m.copies[i].excluded && m.chain.Contains(node) {
 			c.Gaps[node] = insync.Gap{Excluded: true}
@@ -326,13 +337,15 @@ func (m *janitorModel) check() error {
 		return err
 	}
 	again := after.decide()
-	if again.Hold != nil || again.Again || len(again.Actions) > 0 || !again.Chain.Equal(decision.Chain) || !slices.Equal(again.Streams, decision.Streams) {
+	if again.Hold != nil || again.Again || len(again.Actions) > 0 ||
+		!again.Chain.Equal(decision.Chain) || !slices.Equal(again.Streams, decision.Streams) {
 		return fmt.Errorf("not idempotent: %+v, then %+v", decision, again)
 	}
 	return nil
 }
 
-// checkWithoutLogs decides without failover logs. The result must be the same, or a hold that asks for them.
+// checkWithoutLogs decides without failover logs. The result must be the same, or a hold that asks
+// for them.
 func (m *janitorModel) checkWithoutLogs(want Decision) error {
 	bare := *m
 	for i := range bare.copies {
@@ -407,7 +420,8 @@ func (m *janitorModel) checkParts(d Decision) error {
 	return nil
 }
 
-// lostTails returns the plain writes that the active has sent to others and then lost, because its engine was killed.
+// lostTails returns the plain writes that the active has sent to others and then lost, because its
+// engine was killed.
 func (m *janitorModel) lostTails(active string) (tails writes) {
 	a := m.on(active)
 	if !a.hasData() {
@@ -573,7 +587,8 @@ func TestJanitorDecisionWithoutAFailedOverNode(t *testing.T) {
 					silent.Copies = maps.Clone(copies)
 					delete(silent.Copies, gone)
 					reduced := Case{
-						Chain: chain.Without(gone), FastForward: fast.Without(gone), Servers: lists.Exclude(nodes, gone), Copies: silent.Copies,
+						Chain: chain.Without(gone), FastForward: fast.Without(gone),
+						Servers: lists.Exclude(nodes, gone), Copies: silent.Copies,
 					}
 					want := Decide(reduced)
 					if want.Hold != nil {

@@ -10,20 +10,23 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// FailoverCase is all that is known about one vbucket when the nodes in FailedOver are failed over: the survivors' answers, taken
-// after their streams from those nodes had ended.
+// FailoverCase is all that is known about one vbucket when the nodes in FailedOver are failed over:
+// the survivors' answers, taken after their streams from those nodes had ended.
 type FailoverCase struct {
 	Case
 	// AllowUnsafe accepts data loss.
 	AllowUnsafe bool
 	// RiskDurable accepts the loss of durable writes, if a survivor is in sync.
 	RiskDurable bool
-	// Emptied means that the failed-over nodes' copies are proved gone, so that waiting saves nothing.
-	// The best survivor takes over, even if it lacks data. If there is none, the vbucket is recreated.
+	// Emptied means that the failed-over nodes' copies are proved gone, so that waiting saves
+	// nothing. The best survivor takes over, even if it lacks data. If there is none, the vbucket
+	// is recreated.
 	Emptied bool
-	// Fed maps each survivor that still replicates the vbucket from a failed-over node to that node.
+	// Fed maps each survivor that still replicates the vbucket from a failed-over node
+	// to that node.
 	Fed map[string]string
-	// Lacks describes the writes that the surviving copies may be missing, and Endangered those that the active may abort if it loses its majority. Both may be nil.
+	// Lacks describes the writes that the surviving copies may be missing, and Endangered those
+	// that the active may abort if it loses its majority. Both may be nil.
 	Lacks, Endangered *cluster.PossibleLoss
 }
 
@@ -34,15 +37,17 @@ type FailoverDecision struct {
 	Promoted bool
 	// Overruled means that no copy has the data of all others, and one was chosen anyway.
 	Overruled bool
-	// HalfBuilt means that the new active was still receiving its first snapshot, because no copy has more.
+	// HalfBuilt means that the new active was still receiving its first snapshot, because no copy
+	// has more.
 	HalfBuilt bool
 	// Lost means that no copy is left. The chain is empty.
 	Lost bool
 }
 
-// DecideFailover follows the rules of [Decide] and three more. Unless AllowUnsafe is set, it changes nothing if every survivor
-// may lack something, or if no survivor has the data of all others. And it never deletes a copy. A changed chain no longer names
-// the failed-over nodes, and keeps its length.
+// DecideFailover follows the rules of [Decide] and three more. Unless AllowUnsafe is set, it
+// changes nothing if every survivor may lack something, or if no survivor has the data of all
+// others. And it never deletes a copy. A changed chain no longer names the failed-over nodes, and
+// keeps its length.
 func DecideFailover(c FailoverCase) FailoverDecision {
 	decision, hold := decideFailover(c)
 	if hold != nil {
@@ -84,8 +89,8 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 		decision := Decide(c.Case)
 		return FailoverDecision{Decision: decision}, decision.Hold
 	}
-	// Only a move could have made a copy outside the chain active, or sent it the last writes, and a move leaves a fast-forward
-	// chain.
+	// Only a move could have made a copy outside the chain active, or sent it the last writes, and
+	// a move leaves a fast-forward chain.
 	if silent := v.silentNodes(v.servers); c.FastForward != nil && len(silent) > 0 {
 		return FailoverDecision{}, &Hold{Why: NoAnswer, Nodes: silent}
 	}
@@ -102,7 +107,8 @@ func (c FailoverCase) isServing() bool {
 	return !incomplete && c.Copies[active].State == mcbp.VBucketActive && !slices.Contains(c.FailedOver, active)
 }
 
-// replaceActive chooses the new active. All survivors that matter have answered, and none of them is active.
+// replaceActive chooses the new active. All survivors that matter have answered, and none of them
+// is active.
 func (v *view) replaceActive(unsafe, emptied bool) (FailoverDecision, *Hold) {
 	members := lists.Keep(v.members(), func(node string) bool { return v.copies[node].exists() })
 	holders := v.withData(v.servers)
@@ -134,7 +140,8 @@ func (v *view) replaceActive(unsafe, emptied bool) (FailoverDecision, *Hold) {
 }
 
 // recreate creates an empty active for a vbucket whose copies are all gone. The vbuckets are spread
-// over the servers, all of which must have answered, because any of them might have a leftover copy.
+// over the servers, all of which must have answered, because any of them might have a leftover
+// copy.
 func (v *view) recreate() (FailoverDecision, *Hold) {
 	if silent := v.silentNodes(v.servers); len(silent) > 0 {
 		return FailoverDecision{}, &Hold{Why: NoAnswer, Nodes: silent}
@@ -162,8 +169,9 @@ func (v *view) declareLost(unsafe bool, hold *Hold) (FailoverDecision, *Hold) {
 	return FailoverDecision{Decision: Decision{Chain: vbmap.Chain{}.Aligned(len(v.chain))}, Lost: true}, nil
 }
 
-// chooseDespiteConflict promotes the copy that has the most data. Copies with data that it lacks are left out of the chain, because they would be rolled
-// back as replicas. Outside the chain they keep their data.
+// chooseDespiteConflict promotes the copy that has the most data. Copies with data that it lacks
+// are left out of the chain, because they would be rolled back as replicas. Outside the chain they
+// keep their data.
 func (v *view) chooseDespiteConflict(candidates []string) (FailoverDecision, *Hold) {
 	best := v.mostAdvanced(candidates)
 	chain := vbmap.Chain{best}
@@ -176,16 +184,18 @@ func (v *view) chooseDespiteConflict(candidates []string) (FailoverDecision, *Ho
 	return FailoverDecision{Decision: decision, Overruled: true}, hold
 }
 
-// mostAdvanced returns the node with the most durable writes. Ties are broken by the complete seqno, then the high seqno, then the order of preference.
+// mostAdvanced returns the node with the most durable writes. Ties are broken by the complete
+// seqno, then the high seqno, then the order of preference.
 func (v *view) mostAdvanced(nodes []string) string {
 	return slices.MaxFunc(nodes, func(x, y string) int {
 		a, b := v.copies[x], v.copies[y]
-		return cmp.Or(cmp.Compare(a.HighPrepared, b.HighPrepared), cmp.Compare(a.completeSeqno(), b.completeSeqno()), cmp.Compare(a.HighSeqno, b.HighSeqno))
+		return cmp.Or(cmp.Compare(a.HighPrepared, b.HighPrepared),
+			cmp.Compare(a.completeSeqno(), b.completeSeqno()), cmp.Compare(a.HighSeqno, b.HighSeqno))
 	})
 }
 
-// ReadmitCase describes one vbucket when nodes join the bucket that may still have old copies, such as nodes that
-// were failed over and are added back.
+// ReadmitCase describes one vbucket when nodes join the bucket that may still have old copies, such
+// as nodes that were failed over and are added back.
 type ReadmitCase struct {
 	Chain vbmap.Chain
 	// Joining are the nodes that join, in order of preference.
@@ -194,8 +204,9 @@ type ReadmitCase struct {
 	Copies map[string]Copy
 }
 
-// Readmit gives free slots in the chain to copies whose data the active has: as replicas they continue where they left off. Call it before the next
-// [Decide], which deletes copies that no chain names. If the chain is empty, a copy that has the data of all others becomes its active.
+// Readmit gives free slots in the chain to copies whose data the active has: as replicas they
+// continue where they left off. Call it before the next [Decide], which deletes copies that no
+// chain names. If the chain is empty, a copy that has the data of all others becomes its active.
 func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 	v := &view{chain: c.Chain, servers: c.Joining, copies: c.Copies}
 	returning := v.withData(lists.Exclude(c.Joining, c.Chain...))
@@ -229,7 +240,8 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 }
 
 // canFollow reports whether an old copy whose data the active has may become its replica. It is
-// compared as that replica: only on a dead copy are uncommitted durable writes known to have failed.
+// compared as that replica: only on a dead copy are uncommitted durable writes known to have
+// failed.
 func canFollow(active, old Copy) bool {
 	old.State = mcbp.VBucketReplica
 	return !lacksDurable(active, old)

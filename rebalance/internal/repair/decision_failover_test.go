@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// Every state of two survivors is tried, for every chain that the node is in: nothing that a survivor has may be lost,
-// nobody may become a second active, and nothing is deleted.
+// Every state of two survivors is tried, for every chain that the node is in: nothing that a
+// survivor has may be lost, nobody may become a second active, and nothing is deleted.
 func TestFailoverDecisionExhaustively(t *testing.T) {
 	long.Only(t)
 	t.Parallel()

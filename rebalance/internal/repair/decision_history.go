@@ -14,30 +14,34 @@ type Copy struct {
 	Topology [][]string
 	// HighSeqno is the last seqno that has arrived; 0 is an empty copy.
 	HighSeqno uint64
-	// Unfinished means that the copy is in the middle of a snapshot. A snapshot omits versions that are replaced by newer ones in
-	// it, so the copy is only reliable up to Complete, the end of the last complete snapshot.
+	// Unfinished means that the copy is in the middle of a snapshot. A snapshot omits versions that
+	// are replaced by newer ones in it, so the copy is only reliable up to Complete, the end of the
+	// last complete snapshot.
 	Unfinished bool
 	Complete   uint64
-	// HighPrepared is the seqno of the last durable write that the copy has confirmed, or accepted if it is active. While a replica waits for its
-	// disk, it is an upper bound: see [workercmd.Copy.LastDurable].
+	// HighPrepared is the seqno of the last durable write that the copy has confirmed, or accepted
+	// if it is active. While a replica waits for its disk, it is an upper bound: see
+	// [workercmd.Copy.LastDurable].
 	HighPrepared uint64
 	// Visible is the seqno of the last change that clients can read, or 0 if unknown.
 	Visible uint64
 	// UUID identifies the newest branch of the copy's history.
 	UUID uint64
-	// FailoverLog is the whole history, newest branch first. It may be nil until a [Hold] asks for it. It is empty if it could
-	// not be read, and then proves nothing. When the log of an active copy is read, its seqnos are read again too, after all
-	// copies were queried.
+	// FailoverLog is the whole history, newest branch first. It may be nil until a [Hold] asks for
+	// it. It is empty if it could not be read, and then proves nothing. When the log of an active
+	// copy is read, its seqnos are read again too, after all copies were queried.
 	FailoverLog []kv.FailoverEntry
 	// Serves means that the copy is active, and that its node admits clients.
 	Serves bool
-	// Unadmitted means that the copy came back from a restart as an active, and hasn't been compared with the others since. It had Loaded in its
-	// file. Any later changes were made without admission.
+	// Unadmitted means that the copy came back from a restart as an active, and hasn't been
+	// compared with the others since. It had Loaded in its file. Any later changes were made
+	// without admission.
 	Unadmitted bool
 	Loaded     uint64
 }
 
-// sharable limits a seqno to the part of the copy's history that another copy can have. A node has no streams before it is admitted.
+// sharable limits a seqno to the part of the copy's history that another copy can have. A node has
+// no streams before it is admitted.
 func (c Copy) sharable(seqno uint64) uint64 {
 	if c.Unadmitted {
 		return min(seqno, c.Loaded)
@@ -61,17 +65,19 @@ func (c Copy) hasData() bool { return c.exists() && c.completeSeqno() > 0 }
 // isHalfBuilt reports whether the copy was still receiving its first snapshot.
 func (c Copy) isHalfBuilt() bool { return c.exists() && c.HighSeqno > 0 && c.completeSeqno() == 0 }
 
-// isReplicatedOnly reports whether everything in the copy came from an active: clients cannot have written to it.
+// isReplicatedOnly reports whether everything in the copy came from an active: clients cannot have
+// written to it.
 func (c Copy) isReplicatedOnly() bool {
 	return c.State == mcbp.VBucketReplica || c.State == mcbp.VBucketPending
 }
 
-// mayHaveAdvanced reports whether the copy may have got new changes since it was queried: clients keep writing to an active while the other copies are
-// queried.
+// mayHaveAdvanced reports whether the copy may have got new changes since it was queried: clients
+// keep writing to an active while the other copies are queried.
 func (c Copy) mayHaveAdvanced() bool { return c.State == mcbp.VBucketActive && c.FailoverLog == nil }
 
-// acknowledgedPart returns the copy without its newest branch if clients have seen nothing of that branch. A killed engine comes back
-// active, and commits or aborts durable writes before it can be demoted.
+// acknowledgedPart returns the copy without its newest branch if clients have seen nothing of that
+// branch. A killed engine comes back active, and commits or aborts durable writes before it can be
+// demoted.
 func (c Copy) acknowledgedPart() Copy {
 	if len(c.FailoverLog) < 2 {
 		return c
@@ -95,9 +101,9 @@ const (
 	unread
 )
 
-// contains reports whether whole has all of part's data that must be kept, so that part can be deleted. This is so if a stream from whole
-// to part would need no rollback, or if it would only roll back an empty branch, or a snapshot that part has not received
-// completely.
+// contains reports whether whole has all of part's data that must be kept, so that part can be
+// deleted. This is so if a stream from whole to part would need no rollback, or if it would only
+// roll back an empty branch, or a snapshot that part has not received completely.
 func contains(whole, part Copy) verdict {
 	part = part.acknowledgedPart()
 	if !part.hasData() {
@@ -120,13 +126,15 @@ func contains(whole, part Copy) verdict {
 	return no
 }
 
-// commonSeqno returns the seqno up to which whole shares part's newest non-empty branch, and whether whole has that branch at all.
+// commonSeqno returns the seqno up to which whole shares part's newest non-empty branch, and
+// whether whole has that branch at all.
 func commonSeqno(whole, part Copy) (seqno uint64, shared bool) {
 	part = part.acknowledgedPart()
 	if whole.UUID == part.UUID && whole.UUID != 0 {
 		return part.sharable(whole.sharable(whole.completeSeqno())), true
 	}
-	// The empty branches that follow the written one prove as much. After many crashes they are all that is left of a log.
+	// The empty branches that follow the written one prove as much. After many crashes they are all
+	// that is left of a log.
 	for _, entry := range part.FailoverLog {
 		if end, has := branchEnd(whole, entry.UUID); has {
 			seqno, shared = part.sharable(whole.sharable(end)), true
@@ -138,7 +146,8 @@ func commonSeqno(whole, part Copy) (seqno uint64, shared bool) {
 	return seqno, shared
 }
 
-// forkSeqno returns the seqno up to which two copies have the same history. Their failover logs must have been read.
+// forkSeqno returns the seqno up to which two copies have the same history. Their failover logs
+// must have been read.
 func forkSeqno(a, b Copy) uint64 {
 	if a.UUID == b.UUID && a.UUID != 0 {
 		return min(a.sharable(a.completeSeqno()), b.sharable(b.completeSeqno()))
@@ -152,7 +161,8 @@ func forkSeqno(a, b Copy) uint64 {
 	return 0
 }
 
-// branchEnd returns the last seqno that a copy has of a branch: where the next branch began, or the end of the copy's content.
+// branchEnd returns the last seqno that a copy has of a branch: where the next branch began, or the
+// end of the copy's content.
 func branchEnd(c Copy, uuid uint64) (seqno uint64, ok bool) {
 	i := slices.IndexFunc(c.FailoverLog, func(entry kv.FailoverEntry) bool { return entry.UUID == uuid })
 	switch {
@@ -165,8 +175,8 @@ func branchEnd(c Copy, uuid uint64) (seqno uint64, ok bool) {
 	}
 }
 
-// lacksDurable reports whether part has confirmed durable writes that whole does not have. The failover logs that matter must
-// have been read.
+// lacksDurable reports whether part has confirmed durable writes that whole does not have. The
+// failover logs that matter must have been read.
 func lacksDurable(whole, part Copy) bool {
 	if contains(whole, part) == yes {
 		return false
@@ -175,19 +185,21 @@ func lacksDurable(whole, part Copy) bool {
 	return part.HighPrepared > upper
 }
 
-// lostTail reports whether part is ahead of active only by plain writes that active once had and then lost, as happens when an
-// engine is killed. The failover logs that matter must have been read.
+// lostTail reports whether part is ahead of active only by plain writes that active once had and
+// then lost, as happens when an engine is killed. The failover logs that matter must have been
+// read.
 func lostTail(active, part Copy) bool {
 	upper, shared := commonSeqno(active, part)
 	return part.isReplicatedOnly() && shared && upper > 0 && part.HighPrepared <= upper
 }
 
-// isUncommitted reports whether part was an active, and is ahead of active only by durable writes that it did not commit, as
-// after a failover while clients write. No client was told that they succeeded. The failover logs that matter must have been
-// read.
+// isUncommitted reports whether part was an active, and is ahead of active only by durable writes
+// that it did not commit, as after a failover while clients write. No client was told that they
+// succeeded. The failover logs that matter must have been read.
 //
-// On other copies, uncommitted durable writes may have succeeded. A replica gets the commit later. An active that was killed may
-// have lost a commit that was only in memory; such a copy has a new branch that begins at the end of what it had.
+// On other copies, uncommitted durable writes may have succeeded. A replica gets the commit later.
+// An active that was killed may have lost a commit that was only in memory; such a copy has a new
+// branch that begins at the end of what it had.
 func isUncommitted(active, part Copy) bool {
 	upper, shared := commonSeqno(active, part)
 	killed := len(part.FailoverLog) == 0 || part.FailoverLog[0].Seqno >= part.completeSeqno()

@@ -12,7 +12,8 @@ type Hold struct {
 	Nodes []string
 	// Copies are the sides of a conflict.
 	Copies map[string]Copy
-	// Since is when the copies of an [Incomplete] vbucket began to lack something, or the Unix epoch if that is unknown.
+	// Since is when the copies of an [Incomplete] vbucket began to lack something, or the Unix
+	// epoch if that is unknown.
 	Since time.Time
 }
 
@@ -22,22 +23,26 @@ type Reason uint8
 const (
 	// NoAnswer means that one of Nodes may have the only active copy, or the only data.
 	NoAnswer Reason = iota
-	// UnfencedTakeover means that an abandoned takeover may make a copy on Nodes active at any moment.
+	// UnfencedTakeover means that an abandoned takeover may make a copy on Nodes active
+	// at any moment.
 	UnfencedTakeover
 	// HistoryNeeded means that the failover logs of Nodes must be read first.
 	HistoryNeeded
-	// Conflict means that no copy contains the data of all the others, so any choice would lose acknowledged writes.
+	// Conflict means that no copy contains the data of all the others, so any choice would lose
+	// acknowledged writes.
 	Conflict
 	// OrphanedData means that only Nodes have data, and no chain names them.
 	OrphanedData
-	// HalfBuilt means that the only copies left, on Nodes, were still receiving their first snapshot.
+	// HalfBuilt means that the only copies left, on Nodes, were still receiving their first
+	// snapshot.
 	HalfBuilt
 	// NoData means that the chain is empty and no server has data.
 	NoData
-	// StillFed means that the first of Nodes still replicates from the second, which is being failed over, so its data may
-	// change.
+	// StillFed means that the first of Nodes still replicates from the second, which is being
+	// failed over, so its data may change.
 	StillFed
-	// Incomplete means that only the copies on Nodes would be left, and each of them may lack acknowledged changes.
+	// Incomplete means that only the copies on Nodes would be left, and each of them may lack
+	// acknowledged changes.
 	Incomplete
 	// NotConcerned means that the chain names none of the nodes that are being failed over.
 	NotConcerned
@@ -45,7 +50,8 @@ const (
 
 func (r Reason) String() string {
 	return [...]string{
-		"no answer", "unfenced takeover", "history needed", "conflict", "orphaned data", "half-built", "no data", "still fed", "incomplete", "not concerned",
+		"no answer", "unfenced takeover", "history needed", "conflict", "orphaned data",
+		"half-built", "no data", "still fed", "incomplete", "not concerned",
 	}[r]
 }
 
@@ -56,5 +62,6 @@ func (h *Hold) String() string {
 	return h.Why.String() + ": " + strings.Join(h.Nodes, ", ")
 }
 
-// NeedsHistory reports whether the decision can be made once the failover logs of Nodes have been read.
+// NeedsHistory reports whether the decision can be made once the failover logs of Nodes
+// have been read.
 func (h *Hold) NeedsHistory() bool { return h != nil && h.Why == HistoryNeeded }

@@ -24,14 +24,22 @@ func TestReadmit(t *testing.T) {
 		copies map[string]Copy
 		want   vbmap.Chain
 	}{
-		"its history is the active's":       {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "X"}},
-		"it has what the active lacks":      {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": ahead}, vbmap.Chain{"B", ""}},
-		"no place is free":                  {vbmap.Chain{"B", "C"}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "C"}},
-		"one place for two":                 {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": behind, "Y": behind}, vbmap.Chain{"B", "X"}},
-		"two places for two":                {vbmap.Chain{"B", "", ""}, map[string]Copy{"B": serving, "X": behind, "Y": behind}, vbmap.Chain{"B", "X", "Y"}},
-		"there is nothing in it":            {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": empty}, vbmap.Chain{"B", "X"}},
-		"data goes before nothing":          {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": empty, "Y": behind}, vbmap.Chain{"B", "Y"}},
-		"it is in the chain":                {vbmap.Chain{"B", "X", ""}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "X", ""}},
+		"its history is the active's":  {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "X"}},
+		"it has what the active lacks": {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": ahead}, vbmap.Chain{"B", ""}},
+		"no place is free":             {vbmap.Chain{"B", "C"}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "C"}},
+		"one place for two": {
+			vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": behind, "Y": behind}, vbmap.Chain{"B", "X"},
+		},
+		"two places for two": {
+			vbmap.Chain{"B", "", ""}, map[string]Copy{"B": serving, "X": behind, "Y": behind}, vbmap.Chain{"B", "X", "Y"},
+		},
+		"there is nothing in it": {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": empty}, vbmap.Chain{"B", "X"}},
+		"data goes before nothing": {
+			vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": empty, "Y": behind}, vbmap.Chain{"B", "Y"},
+		},
+		"it is in the chain": {
+			vbmap.Chain{"B", "X", ""}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "X", ""},
+		},
 		"the active is not active":          {vbmap.Chain{"B", ""}, map[string]Copy{"B": behind, "X": behind}, vbmap.Chain{"B", ""}},
 		"the active does not answer":        {vbmap.Chain{"B", ""}, map[string]Copy{"X": behind}, vbmap.Chain{"B", ""}},
 		"the vbucket was lost":              {vbmap.Chain{"", ""}, map[string]Copy{"X": behind}, vbmap.Chain{"X", ""}},
@@ -56,7 +64,8 @@ func TestReadmit(t *testing.T) {
 	assert.Equal(t, &Hold{Why: HistoryNeeded, Nodes: []string{"X"}}, hold)
 }
 
-// n1 was restarted, and accepted one durable write that it never committed. On a replica, that write would look as if it had been acknowledged.
+// n1 was restarted, and accepted one durable write that it never committed. On a replica, that
+// write would look as if it had been acknowledged.
 func TestACopyIsNotReadmittedIntoAConflict(t *testing.T) {
 	history := []kv.FailoverEntry{{UUID: 3, Seqno: 20}, {UUID: 2, Seqno: 20}, {UUID: 1}}
 	for prepared, want := range map[uint64]vbmap.Chain{20: {"n0", "n1"}, 21: {"n0", ""}} {

@@ -20,14 +20,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// TestDecisions runs the cases in testdata: the state of a vbucket, and the expected decision. The commands:
+// TestDecisions runs the cases in testdata: the state of a vbucket, and the expected decision. The
+// commands:
 //
 //	janitor map=(A, B) [fast-forward=(C, B)] [failed-over=(C)] [replaced=(C)] [unfenced=(C)] [silent=(B)] [NODE=(COPY)]...
 //		[behind=(B)] [forgot=(C)] [excluded=(C)]    copies with a gap
 //	failover A map=(A, B) ... [still-fed=(B)] [emptied]    A is failed over
 //
-// The servers are A, B and C, and "-" is an undefined member. A node that is neither silent nor failed over has answered, and has no copy
-// unless one is given. A copy is a state and the high seqno, and any of these:
+// The servers are A, B and C, and "-" is an undefined member. A node that is neither silent nor
+// failed over has answered, and has no copy unless one is given. A copy is a state and the high
+// seqno, and any of these:
 //
 //	log 2@50 1@0            the failover log, newest branch first: vbucket UUID 2 began at seqno 50; otherwise it is 1@0
 //	uuid 2                  the log has not been read
@@ -100,7 +102,8 @@ func newCase(t *testing.T, d *datadriven.TestData) FailoverCase {
 func lacks(t *testing.T, c FailoverCase) *cluster.PossibleLoss {
 	var gaps []string
 	for node, gap := range c.Gaps {
-		gaps = append(gaps, fmt.Sprintf(`{"node":%q,"forgot":%v,"fenced":%v,"vbuckets":[[%d,%[4]d]]}`, node, gap.Forgot, gap.Excluded, c.VB))
+		gaps = append(gaps,
+			fmt.Sprintf(`{"node":%q,"forgot":%v,"fenced":%v,"vbuckets":[[%d,%[4]d]]}`, node, gap.Forgot, gap.Excluded, c.VB))
 	}
 	tracker, err := insync.Load(store.BucketDoc{UUID: "u"}, []byte(`{"uuid":"u","gaps":[`+strings.Join(gaps, ",")+`]}`))
 	require.NoError(t, err)

@@ -7,12 +7,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A restarted engine changes its actives before it is admitted: it serves deletes and touches, and lets documents expire. If a copy has come back
-// with less than its replicas have, these changes give it a history of its own, and neither side has the data of the other.
+// A restarted engine changes its actives before it is admitted: it serves deletes and touches, and
+// lets documents expire. If a copy has come back with less than its replicas have, these changes
+// give it a history of its own, and neither side has the data of the other.
 //
-// That is settled like a failover with an immediate return. The copy is made dead, its changes are saved, and the best of the others becomes the
-// active. Then the copy is deleted and built from scratch. A rollback wouldn't do: after a clean stop the engine begins no new branch, so no stream would
-// notice the difference.
+// That is settled like a failover with an immediate return. The copy is made dead, its changes are
+// saved, and the best of the others becomes the active. Then the copy is deleted and built from
+// scratch. A rollback wouldn't do: after a clean stop the engine begins no new branch, so no stream
+// would notice the difference.
 
 // decideUnadmitted reports whether a node's copy has diverged in that way, and then decides.
 func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool) {
@@ -44,7 +46,8 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 	case slices.Contains(v.unsaved, node):
 		return Decision{}, v.conflict(heir, node), true
 	case !slices.Contains(v.replaceable, node) && (!other.Serves || heirBehind) && !hasFileOf(other, own):
-		// The others may lack durable writes that the copy has. On one branch, the usual rules would let a stream mix the two histories.
+		// The others may lack durable writes that the copy has. On one branch, the usual rules
+		// would let a stream mix the two histories.
 		return Decision{}, v.conflict(heir, node), own.UUID == other.UUID
 	case own.State == mcbp.VBucketActive:
 		return Decision{Chain: v.chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil, true

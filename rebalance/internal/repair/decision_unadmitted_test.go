@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The copy on a had 90 changes in its file, and has 95 now. The one on b has a history of its own from 90 on.
+// The copy on a had 90 changes in its file, and has 95 now. The one on b has a history of its own
+// from 90 on.
 func TestAnUnadmittedCopyOnlyGivesWayToOneThatHasAllDurableWrites(t *testing.T) {
 	log := []kv.FailoverEntry{{UUID: 2, Seqno: 90}, {UUID: 1}}
 	own := Copy{State: mcbp.VBucketDead, HighSeqno: 95, HighPrepared: 95, UUID: 2, FailoverLog: log, Unadmitted: true, Loaded: 90}

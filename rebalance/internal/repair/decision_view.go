@@ -19,30 +19,33 @@ type Case struct {
 	FastForward vbmap.Chain
 	// Servers are all nodes that have the bucket.
 	Servers []string
-	// FailedOver are nodes that count as gone: nothing waits for them, and they are removed from chains and servers.
+	// FailedOver are nodes that count as gone: nothing waits for them, and they are removed from
+	// chains and servers.
 	FailedOver []string
 	// Discard are nodes whose copies may be deleted even if they have data that others lack.
 	Discard []string
-	// Replaced are nodes that were failed over earlier. They may still be servers, but don't get back
-	// a vbucket that another node has taken over.
+	// Replaced are nodes that were failed over earlier. They may still be servers, but don't get
+	// back a vbucket that another node has taken over.
 	Replaced []string
 	// Reserved are nodes whose copies stay outside the chain for a move, unless they have diverged.
 	Reserved []string
-	// Unfenced are the nodes on which an abandoned takeover of this vbucket could not be fenced: their copies may still become
-	// active on their own.
+	// Unfenced are the nodes on which an abandoned takeover of this vbucket could not be fenced:
+	// their copies may still become active on their own.
 	Unfenced []string
-	// Unneeded are nodes that need not answer, because other copies are known to have all their data.
+	// Unneeded are nodes that need not answer, because other copies are known to have
+	// all their data.
 	Unneeded []string
 	// Gaps are the gaps of the copies in the chain, by node.
 	Gaps map[string]insync.Gap
-	// Replaceable are the nodes with an unadmitted copy whose failover would lose nothing. Unsaved are nodes whose changes can't be saved now.
+	// Replaceable are the nodes with an unadmitted copy whose failover would lose nothing. Unsaved
+	// are nodes whose changes can't be saved now.
 	Replaceable, Unsaved []string
 	// Copies has an entry for every server that answered, even if it has no copy.
 	Copies map[string]Copy
 }
 
-// view is a case prepared for a decision: without the failed-over nodes, and with the servers in order of preference. That is the
-// chain, the fast-forward chain, then the others by name.
+// view is a case prepared for a decision: without the failed-over nodes, and with the servers in
+// order of preference. That is the chain, the fast-forward chain, then the others by name.
 type view struct {
 	vb          uint16
 	chain       vbmap.Chain
@@ -108,7 +111,8 @@ func (v *view) replicatedOnlyNodes(nodes []string) []string {
 	return lists.Keep(nodes, func(node string) bool { return v.copies[node].isReplicatedOnly() })
 }
 
-// halfBuiltNodes returns the servers that were still receiving their first snapshot, in order of preference.
+// halfBuiltNodes returns the servers that were still receiving their first snapshot, in order of
+// preference.
 func (v *view) halfBuiltNodes() []string {
 	return lists.Keep(v.servers, func(node string) bool { return v.copies[node].isHalfBuilt() })
 }
@@ -118,21 +122,23 @@ func (v *view) durableBeyond(node string, nodes []string) []string {
 	return lists.Keep(nodes, func(other string) bool { return other != node && lacksDurable(v.copies[node], v.copies[other]) })
 }
 
-// inSync reports whether a copy in the chain has every acknowledged change. It is always false if there is a fast-forward chain, because the
-// tracker knows nothing about the copies that a move was building.
+// inSync reports whether a copy in the chain has every acknowledged change. It is always false if
+// there is a fast-forward chain, because the tracker knows nothing about the copies that a move was
+// building.
 func (v *view) inSync(node string) bool {
 	_, incomplete := v.gaps[node]
 	return !incomplete && v.chain.Contains(node) && len(v.fastForward) == 0
 }
 
-// isExcluded reports whether a node's replica is out of the topology. The in-sync copies then have every durable write that it helped to acknowledge,
-// and any extra data on it is plain writes from a lost active.
+// isExcluded reports whether a node's replica is out of the topology. The in-sync copies then have
+// every durable write that it helped to acknowledge, and any extra data on it is plain writes from
+// a lost active.
 func (v *view) isExcluded(node string) bool {
 	return v.gaps[node].Excluded && v.copies[node].isReplicatedOnly()
 }
 
-// topology returns the topology for the active of a chain. Excluded replicas stay out, unless an active would lose its majority: engine
-// 8.0.1 may then abort acknowledged writes.
+// topology returns the topology for the active of a chain. Excluded replicas stay out, unless an
+// active would lose its majority: engine 8.0.1 may then abort acknowledged writes.
 func (v *view) topology(chain vbmap.Chain) [][]string {
 	topology, active := insync.Topology(chain, func(node string) bool { return v.gaps[node].Excluded }), v.copies[chain.Active()]
 	if active.State == mcbp.VBucketActive && insync.Durable(active.Topology...) && !insync.Durable(topology) {
@@ -146,8 +152,8 @@ func (v *view) covers(node string, others []string) bool {
 	return v.inSync(node) && len(lists.Keep(others, v.isExcluded)) == len(others)
 }
 
-// pick returns the first of candidates that has the data of every node in others, or "" if there is none. It tries copies in the
-// middle of a snapshot last. It may need failover logs.
+// pick returns the first of candidates that has the data of every node in others, or "" if there is
+// none. It tries copies in the middle of a snapshot last. It may need failover logs.
 func (v *view) pick(candidates, others []string) (string, *Hold) {
 	inside := func(node string) bool { return v.copies[node].Unfinished }
 	outside := func(node string) bool { return !inside(node) }
@@ -163,8 +169,8 @@ func (v *view) pick(candidates, others []string) (string, *Hold) {
 	return "", nil
 }
 
-// containsAll reports whether node has the data of all others. A single no decides, even if other answers still depend on
-// failover logs.
+// containsAll reports whether node has the data of all others. A single no decides, even if other
+// answers still depend on failover logs.
 func (v *view) containsAll(node string, others []string) verdict {
 	result := yes
 	for _, other := range others {

@@ -44,7 +44,9 @@ func holdError(bucket string, vb uint16, h *Hold) error {
 		})
 		for _, node := range h.Nodes {
 			c := h.Copies[node]
-			e.Copies = append(e.Copies, cluster.ConflictingCopy{Node: node, State: c.State, HighSeqno: c.HighSeqno, UUID: c.UUID, FailoverLog: c.FailoverLog})
+			e.Copies = append(e.Copies, cluster.ConflictingCopy{
+				Node: node, State: c.State, HighSeqno: c.HighSeqno, UUID: c.UUID, FailoverLog: c.FailoverLog,
+			})
 		}
 		return e
 	}

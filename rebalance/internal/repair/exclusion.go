@@ -11,8 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// exclude takes silent replicas out of their actives' topologies and reinstates others, as [insync.Tracker.NextTopology] decides. It only handles
-// vbuckets that are held for a silent replica; the others get their topology when they are repaired.
+// exclude takes silent replicas out of their actives' topologies and reinstates others, as
+// [insync.Tracker.NextTopology] decides. It only handles vbuckets that are held for a silent
+// replica; the others get their topology when they are repaired.
 func (p *phases) exclude(ctx context.Context) {
 	states, excluded := map[string][]workercmd.CopyState{}, map[string][]insync.Key{}
 	if !p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
@@ -32,7 +33,9 @@ func (p *phases) exclude(ctx context.Context) {
 		return
 	}
 	done, _ := p.each(slices.Sorted(maps.Keys(states)), "excluding replicas", func(node string) error {
-		return p.send(ctx, p.Limits.Apply, node, workercmd.ApplyStates{Token: p.tokenFor(node), Retain: p.retained[node], States: states[node]})
+		return p.send(ctx, p.Limits.Apply, node, workercmd.ApplyStates{
+			Token: p.tokenFor(node), Retain: p.retained[node], States: states[node],
+		})
 	})
 	for _, node := range done {
 		p.result.States += len(states[node])
@@ -45,8 +48,9 @@ func (p *phases) exclude(ctx context.Context) {
 	}
 }
 
-// awaitsReplica reports whether a vbucket is held only because a replica is silent. It is false if the vbucket may have been moving: a takeover
-// could still make the active dead, and setting its topology would revive it.
+// awaitsReplica reports whether a vbucket is held only because a replica is silent. It is false if
+// the vbucket may have been moving: a takeover could still make the active dead, and setting its
+// topology would revive it.
 func (p *phases) awaitsReplica(d Decision) bool {
 	active := d.Chain.Active()
 	if d.Hold == nil || d.Hold.Why != NoAnswer || p.doc.Target != nil && !p.doc.Target[d.VB].Equal(d.Chain) {
@@ -60,7 +64,8 @@ func (p *phases) awaitsReplica(d Decision) bool {
 	return p.answers[active].Admits && p.broken[active] == nil && p.silent[active] == nil
 }
 
-// streamsToExcluded reports whether this round opens a stream to an excluded replica, which the next round can then reinstate.
+// streamsToExcluded reports whether this round opens a stream to an excluded replica, which the
+// next round can then reinstate.
 func (p *phases) streamsToExcluded() bool {
 	return slices.ContainsFunc(p.decisions, func(d Decision) bool {
 		return slices.ContainsFunc(d.Streams, func(s vbmap.Stream) bool { return p.known.Gaps(d.VB, d.Chain)[s.Consumer].Excluded })

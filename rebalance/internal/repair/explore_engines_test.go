@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// The model of engines for explore_test.go. There is one vbucket, and each change takes one seqno. Agents never fail, but the manager may be unable to reach them.
+// The model of engines for explore_test.go. There is one vbucket, and each change takes one seqno.
+// Agents never fail, but the manager may be unable to reach them.
 
 // modelChange is an acknowledged write. No two have the same time.
 type modelChange struct {
@@ -22,7 +23,8 @@ type modelChange struct {
 	durable bool
 }
 
-// engineCopy is a copy, in memory or on disk. Its slices are shared between states, and never changed in place.
+// engineCopy is a copy, in memory or on disk. Its slices are shared between states, and never
+// changed in place.
 type engineCopy struct {
 	state    mcbp.VBucketState
 	topology [][]string
@@ -52,18 +54,22 @@ type engineNode struct {
 	incarnation int
 	// unreachable means that the manager can't reach the node's agent.
 	unreachable bool
-	// noticed is when a manager last heard from the engine, directly or through other agents. stopped is the same, before it last went down.
+	// noticed is when a manager last heard from the engine, directly or through other agents.
+	// stopped is the same, before it last went down.
 	noticed, stopped time.Time
-	// wanted is the producer that the agent keeps a stream from, and live means that the stream is up.
+	// wanted is the producer that the agent keeps a stream from, and live means that
+	// the stream is up.
 	wanted string
 	live   bool
-	// confirmed is the most that the agent has seen the node confirm, nil if it has had no stream since it was started.
+	// confirmed is the most that the agent has seen the node confirm, nil if it has had no stream
+	// since it was started.
 	confirmed workercmd.Confirmed
-	// hangs means that the links into the node carry nothing. heard is when each last did, by producer. Slow links stay alive, but only deliver
-	// changes that a durable write waits for.
+	// hangs means that the links into the node carry nothing. heard is when each last did, by
+	// producer. Slow links stay alive, but only deliver changes that a durable write waits for.
 	hangs, slow bool
 	heard       [4]time.Time
-	// polled is when the agent last found that the node had all of its producer's changes, up to polledSeqno.
+	// polled is when the agent last found that the node had all of its producer's changes, up to
+	// polledSeqno.
 	polled      time.Time
 	polledSeqno uint64
 }
@@ -158,7 +164,8 @@ func (m *model) answer(n *engineNode) workercmd.Copies {
 	}
 	if n.state != mcbp.VBucketMissing {
 		answer.Copies[0] = workercmd.Copy{
-			State: n.state, Topology: n.topology, HighSeqno: n.high(), Complete: n.high(), HighPrepared: n.preparedSeqno(), Persisted: n.disk.high(), UUID: n.history[0].UUID,
+			State: n.state, Topology: n.topology, HighSeqno: n.high(), Complete: n.high(),
+			HighPrepared: n.preparedSeqno(), Persisted: n.disk.high(), UUID: n.history[0].UUID,
 			Lag: lag,
 		}
 	}
@@ -261,7 +268,9 @@ func (modelWorkers) Admit(context.Context, string, string, workercmd.Block) erro
 func (modelWorkers) Demote(context.Context, string, string, []uint16) error { return errModelDown }
 func (modelWorkers) Dropped(string, error) (time.Time, bool)                { return time.Time{}, true }
 
-func (modelWorkers) Quiesce(context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool) (*workercmd.Block, error) {
+func (modelWorkers) Quiesce(
+	context.Context, string, string, func(context.Context, map[uint16]kv.VBucketInfo) bool,
+) (*workercmd.Block, error) {
 	return nil, errModelDown
 }
 

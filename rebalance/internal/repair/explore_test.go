@@ -25,8 +25,9 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// The exploration runs the real janitor and failover against a model of engines, in every order of writes, faults and commands. It knows all
-// acknowledged writes, and so whether the in-sync rules are right.
+// The exploration runs the real janitor and failover against a model of engines, in every order of
+// writes, faults and commands. It knows all acknowledged writes, and so whether the in-sync rules
+// are right.
 
 var (
 	depth = flag.Int("sync.depth", long.Choose(3, 4), "explore all sequences of this many steps, or one fewer with faults of the network")
@@ -42,7 +43,8 @@ const (
 )
 
 const (
-	// modelWait is more than maxLag and than graceTime, for which plain writes may be lost without a warning.
+	// modelWait is more than maxLag and than graceTime, for which plain writes may be lost without
+	// a warning.
 	modelWait, graceTime = 6 * time.Second, 5 * time.Second
 	mostFaults           = 4
 )
@@ -52,7 +54,8 @@ type model struct {
 	now      time.Time
 	nodes    [4]engineNode
 	branches uint64
-	// oldAgents are those of release 0.6: they report no incarnation IDs, and restore streams before their nodes admit clients.
+	// oldAgents are those of release 0.6: they report no incarnation IDs, and restore streams
+	// before their nodes admit clients.
 	oldAgents bool
 
 	chain   vbmap.Chain
@@ -60,7 +63,8 @@ type model struct {
 	stored  string
 	// epoch only changes when something other than this package claims the bucket.
 	epoch uint64
-	// busy means that the manager only polls the copies, as during a rebalance or a maintenance window.
+	// busy means that the manager only polls the copies, as during a rebalance or a
+	// maintenance window.
 	busy bool
 	// managed means that a manager runs. gaps are in its memory, nil until it has read them.
 	managed      bool
@@ -72,7 +76,8 @@ type model struct {
 	// promised are the acknowledged writes whose loss would need a warning.
 	promised []modelChange
 	faults   int
-	// restored means that a node was given older files. With older files on all nodes, a loss can't be noticed.
+	// restored means that a node was given older files. With older files on all nodes, a loss can't
+	// be noticed.
 	restored bool
 	// unsafe means that an operator has allowed a loss, and with it two actives.
 	unsafe bool
@@ -90,7 +95,9 @@ func (m *model) doc() store.BucketDoc {
 
 // emptyModel returns a cluster whose bucket has just been created.
 func emptyModel(replicas int) model {
-	m := model{now: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC), chain: engineNames[:replicas+1], servers: engineNames[:replicas+1], managed: true}
+	m := model{
+		now: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC), chain: engineNames[:replicas+1], servers: engineNames[:replicas+1], managed: true,
+	}
 	for i := range m.servers {
 		m.nodes[i].up = true
 	}
@@ -123,7 +130,8 @@ func withOldAgents(m model) model { //nolint:gocritic // the copy is the point
 // manage calls f with the manager's repairer.
 func (m *model) manage(f func(ctx context.Context, r *Repairer)) {
 	shared := &locked{model: m}
-	r := Remembering(Env{Workers: modelWorkers{shared}, Maps: modelMaps{shared}, Saver: noMarks{}, Log: slog.New(slog.DiscardHandler)}, m.gaps, m.now)
+	r := Remembering(Env{Workers: modelWorkers{shared}, Maps: modelMaps{shared}, Saver: noMarks{}, Log: slog.New(slog.DiscardHandler)},
+		m.gaps, m.now)
 	f(context.Background(), r)
 	m.gaps = MemoryOf(r)
 }
@@ -172,13 +180,16 @@ func (m *model) failOver(nodes []string, unsafe bool) {
 	}
 }
 
-// audible reports whether a manager can hear from an engine, directly or through the agent of a replica.
+// audible reports whether a manager can hear from an engine, directly or through the
+// agent of a replica.
 func (m *model) audible(name string) bool {
 	n := m.node(name)
-	return n.up && (!n.unreachable || slices.ContainsFunc(m.nodes[:], func(other engineNode) bool { return !other.unreachable && other.receives(name) }))
+	return n.up && (!n.unreachable ||
+		slices.ContainsFunc(m.nodes[:], func(other engineNode) bool { return !other.unreachable && other.receives(name) }))
 }
 
-// listen records which engines are heard now. An active that isn't counts as gone, so its last plain writes may be lost without a warning.
+// listen records which engines are heard now. An active that isn't counts as gone, so its last
+// plain writes may be lost without a warning.
 func (m *model) listen() {
 	for _, name := range m.servers {
 		if n := m.node(name); m.managed && m.audible(name) {
@@ -189,7 +200,8 @@ func (m *model) listen() {
 	}
 }
 
-// majorities returns the smallest sets of replicas with which a node can acknowledge a durable write now.
+// majorities returns the smallest sets of replicas with which a node can acknowledge a durable
+// write now.
 func (m *model) majorities(name string) [][]string {
 	n := m.node(name)
 	if !n.up || !n.admits || n.state != mcbp.VBucketActive {
@@ -290,7 +302,8 @@ func (m *model) deliver(n *engineNode) {
 	}
 }
 
-// heal ends the faults of a node's links. A link that has carried nothing yet can't be distinguished from one that still hangs.
+// heal ends the faults of a node's links. A link that has carried nothing yet can't be
+// distinguished from one that still hangs.
 func (m *model) heal(n *engineNode) {
 	n.hangs, n.slow = false, false
 	m.deliver(n)
@@ -305,8 +318,10 @@ func (m *model) intrude() {
 func (m *model) stop(name string, cleanly bool) {
 	n := m.node(name)
 	if n == m.isServing() {
-		// If several links fall silent while no manager runs, and none is left, that is taken for the end of the active.
-		isolated := !m.managed && len(m.chain.Replicas()) > 1 && allOf(m.chain.Replicas(), func(replica string) bool { return !m.node(replica).receives(name) })
+		// If several links fall silent while no manager runs, and none is left, that is taken for
+		// the end of the active.
+		isolated := !m.managed && len(m.chain.Replicas()) > 1 &&
+			allOf(m.chain.Replicas(), func(replica string) bool { return !m.node(replica).receives(name) })
 		m.release(func(c modelChange) bool { return !c.durable && (isolated || m.now.Sub(c.at) <= graceTime) })
 	}
 	if cleanly {
@@ -329,12 +344,16 @@ func (m *model) start(name string, files engineCopy) {
 	}
 }
 
-// restore starts a node with its backup. If that is from a clean stop, only a manager or another copy can show that there were later writes.
+// restore starts a node with its backup. If that is from a clean stop, only a manager or another
+// copy can show that there were later writes.
 func (m *model) restore(name string) {
 	backup := m.node(name).backup
-	if later := m.node(name).changes[min(backup.high(), m.node(name).high()):]; backup.clean && len(later) > 0 && !m.polledAt.After(later[0].at) {
+	if later := m.node(name).changes[min(backup.high(), m.node(name).high()):]; backup.clean &&
+		len(later) > 0 && !m.polledAt.After(later[0].at) {
 		m.release(func(c modelChange) bool {
-			return !slices.ContainsFunc(lists.Exclude(m.servers, name), func(other string) bool { return slices.Contains(m.node(other).changes, c) })
+			return !slices.ContainsFunc(lists.Exclude(m.servers, name), func(other string) bool {
+				return slices.Contains(m.node(other).changes, c)
+			})
 		})
 	}
 	m.restored = true
@@ -380,10 +399,16 @@ func (m *model) steps() (all []step) {
 		n := m.node(name)
 		add(basic, n.up && fault, "kill "+name, func(m *model) { m.stop(name, false) })
 		add(ofRestarts, n == active && fault, "stop "+name, func(m *model) { m.stop(name, true) })
-		add(basic, n.live && !n.hangs && fault, "hang the links into "+name, func(m *model) { m.node(name).hangs, m.faults = true, m.faults+1 })
-		add(ofNetwork, n.live && !n.slow && fault, "slow the links into "+name, func(m *model) { m.node(name).slow, m.faults = true, m.faults+1 })
+		add(basic, n.live && !n.hangs && fault, "hang the links into "+name, func(m *model) {
+			m.node(name).hangs, m.faults = true, m.faults+1
+		})
+		add(ofNetwork, n.live && !n.slow && fault, "slow the links into "+name, func(m *model) {
+			m.node(name).slow, m.faults = true, m.faults+1
+		})
 		add(basic, n.hangs || n.slow, "mend the links into "+name, func(m *model) { m.heal(m.node(name)) })
-		add(ofNetwork, !n.unreachable && fault, "cut the manager off from "+name, func(m *model) { m.node(name).unreachable, m.faults = true, m.faults+1 })
+		add(ofNetwork, !n.unreachable && fault, "cut the manager off from "+name, func(m *model) {
+			m.node(name).unreachable, m.faults = true, m.faults+1
+		})
 		add(ofNetwork, n.unreachable, "let the manager reach "+name, func(m *model) { m.node(name).unreachable = false })
 		if n.up || n.unreachable || !m.managed { // an engine only gets its bucket from a manager
 			continue
@@ -409,7 +434,8 @@ func (m model) after(s step) model { //nolint:gocritic // the copy is the point
 	if n := m.isServing(); n != nil && slices.ContainsFunc(m.promised, func(c modelChange) bool { return !slices.Contains(n.changes, c) }) {
 		m.broken = lostInSilence
 	}
-	if !m.unsafe && slices.ContainsFunc(lists.Exclude(engineNames, m.chain...), func(name string) bool { return len(m.majorities(name)) > 0 }) {
+	if !m.unsafe &&
+		slices.ContainsFunc(lists.Exclude(engineNames, m.chain...), func(name string) bool { return len(m.majorities(name)) > 0 }) {
 		m.broken = twoActives
 	}
 	return m
@@ -528,21 +554,27 @@ func TestInSyncRulesInLongSequences(t *testing.T) {
 		steps    []string
 	}{
 		"a chain is shortened while its active is only demoted": {3, []string{
-			"durable write, confirmed by [b d]", "kill d", "kill a", "start a with older files", "fail over [d] unsafely", "kill b", "start b", "janitor",
+			"durable write, confirmed by [b d]", "kill d", "kill a", "start a with older files",
+			"fail over [d] unsafely", "kill b", "start b", "janitor",
 		}},
 		"a majority that is cut off goes on acknowledging": {2, []string{
-			"cut the manager off from a", "cut the manager off from b", "hang the links into c", "durable write, confirmed by [b]", "wait", "wait",
+			"cut the manager off from a", "cut the manager off from b",
+			"hang the links into c", "durable write, confirmed by [b]", "wait", "wait",
 			"durable write, confirmed by [b]", "fail over [a b] unsafely",
 		}},
 		"a replica on a slow link has no proof that it kept up": {1, []string{
 			"cut the manager off from a", "plain write", "slow the links into b", "wait", "kill a", "fail over [a] unsafely",
 		}},
 		"a new manager finds a replica with older files": {1, []string{
-			"stop a", "kill b", "fail over [a]", "stop the manager", "start a manager", "start a without files", "start b with older files", "wait",
+			"stop a", "kill b", "fail over [a]", "stop the manager", "start a manager",
+			"start a without files", "start b with older files", "wait",
 		}},
-		"only silent replicas have confirmed a write": {3, []string{"durable write, confirmed by [b d]", "kill d", "stop a", "kill b", "fail over [a]"}},
+		"only silent replicas have confirmed a write": {
+			3, []string{"durable write, confirmed by [b d]", "kill d", "stop a", "kill b", "fail over [a]"},
+		},
 		"an active without its files waits for a replica": {2, []string{
-			"kill a", "start a without files", "begin or end a maintenance window", "cut the manager off from b", "janitor", "let the manager reach b", "wait",
+			"kill a", "start a without files", "begin or end a maintenance window",
+			"cut the manager off from b", "janitor", "let the manager reach b", "wait",
 		}},
 	} {
 		inVirtualTime(t, name, func(t *testing.T) {
@@ -591,7 +623,8 @@ func (s *story) checkAll(t *testing.T, steps []string) {
 	require.Equal(t, len(steps), strings.Count(end.String(), "\n"), "a step is impossible: %s", end)
 }
 
-// exploreAll searches breadth first, so that the first story is a shortest one. It takes the basic steps and those of one other kind.
+// exploreAll searches breadth first, so that the first story is a shortest one. It takes the basic
+// steps and those of one other kind.
 func exploreAll(t *testing.T, first *story, depth int, kind stepKind) {
 	seed, seen, level := maphash.MakeSeed(), map[uint64]bool{}, []*story{first}
 	for left := depth; left > 0; left-- {

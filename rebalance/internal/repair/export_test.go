@@ -9,7 +9,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 )
 
-// Memory is what a manager knows about the bucket "b" beyond the store. It is nil for a manager that has just started.
+// Memory is what a manager knows about the bucket "b" beyond the store. It is nil for a manager
+// that has just started.
 type Memory = *insync.Tracker
 
 // Remembering returns a repairer with a clock that stands still, and with its own copy of a memory.

@@ -17,11 +17,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// FailoverResult is what a failover did to one bucket. Held has the vbuckets whose chains still name the nodes.
+// FailoverResult is what a failover did to one bucket. Held has the vbuckets whose chains still
+// name the nodes.
 type FailoverResult struct {
 	Result
-	// Promoted has the new active of every vbucket whose active was failed over. Overruled and HalfBuilt are subsets of it, as in
-	// [FailoverDecision].
+	// Promoted has the new active of every vbucket whose active was failed over. Overruled and
+	// HalfBuilt are subsets of it, as in [FailoverDecision].
 	Promoted, Overruled, HalfBuilt map[uint16]string
 	// Shortened counts the other vbuckets that lost a replica.
 	Shortened int
@@ -56,7 +57,8 @@ func RiskOf(r cluster.FailoverRequest) Risk {
 	return RiskNothing
 }
 
-// Failover replaces nodes in all chains of a bucket. It does not need the nodes themselves to respond.
+// Failover replaces nodes in all chains of a bucket. It does not need the nodes
+// themselves to respond.
 func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, risk Risk) FailoverResult {
 	f := r.failover(bucket, nodes, risk)
 	if f.begin(ctx) {
@@ -66,15 +68,19 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 		f.end(ctx)
 		f.confirm(ctx, f.responsive, checkTimeout, false)
 	}
-	// Nodes that keep copies need their workers back. Otherwise they aren't polled until a janitor may run, and the status would miss their crash.
+	// Nodes that keep copies need their workers back. Otherwise they aren't polled until a janitor
+	// may run, and the status would miss their crash.
 	_ = f.start(ctx, lists.Intersect(nodes, f.doc.Map.Nodes())) // start records the failures
 	f.result.Result = f.run.result
 	return f.result
 }
 
-// DryRun returns what [Repairer.Failover] would do now, and changes no copy. It doesn't wait for nodes that are down or slow, and reports their
-// vbuckets as held, although a real failover might not need them. Unless forecast is set, the tracker records the poll.
-func (r *Repairer) DryRun(ctx context.Context, doc store.BucketDoc, nodes []string, risk Risk, up func(node string) bool, forecast bool) FailoverResult {
+// DryRun returns what [Repairer.Failover] would do now, and changes no copy. It doesn't wait for
+// nodes that are down or slow, and reports their vbuckets as held, although a real failover might
+// not need them. Unless forecast is set, the tracker records the poll.
+func (r *Repairer) DryRun(
+	ctx context.Context, doc store.BucketDoc, nodes []string, risk Risk, up func(node string) bool, forecast bool,
+) FailoverResult {
 	f := r.failover(doc.Name, nodes, risk)
 	f.doc, f.forecast = doc, forecast
 	if p, err := f.pollSurvivors(ctx, lists.Keep(lists.Exclude(doc.Servers, nodes...), up)); f.check(err) {
@@ -108,7 +114,8 @@ type failover struct {
 	silent, slow []string
 	// responsive are the survivors that have answered the poll.
 	responsive []string
-	// unreachable are the nodes whose agents could not be reached to stop their workers. These agents start no new work after the time in dropped.
+	// unreachable are the nodes whose agents could not be reached to stop their workers. These
+	// agents start no new work after the time in dropped.
 	unreachable []string
 	dropped     time.Time
 }
@@ -140,8 +147,9 @@ func (f *failover) begin(ctx context.Context) bool {
 	return f.expel(ctx)
 }
 
-// expel ends takeovers by the nodes in f.unreachable, whose copies could otherwise become active after the survivors were queried. Only moves take over
-// vbuckets, so there is nothing to end if the bucket has no target map. A survivor on which this fails counts as not answering.
+// expel ends takeovers by the nodes in f.unreachable, whose copies could otherwise become active
+// after the survivors were queried. Only moves take over vbuckets, so there is nothing to end if
+// the bucket has no target map. A survivor on which this fails counts as not answering.
 func (f *failover) expel(ctx context.Context) bool {
 	if len(f.unreachable) == 0 || f.doc.Target == nil {
 		return true
@@ -164,7 +172,8 @@ func (f *failover) expel(ctx context.Context) bool {
 }
 
 func (f *failover) replace(ctx context.Context) {
-	// A survivor may receive data until its streams from the failed-over nodes have ended. If it fails to end them, it counts as not answering.
+	// A survivor may receive data until its streams from the failed-over nodes have ended. If it
+	// fails to end them, it counts as not answering.
 	f.ready, _ = f.sendAll(ctx, f.Limits.Query, f.ready, "ending streams", workercmd.EndStreams{Token: f.token, Producers: f.nodes})
 	l := f.poll(ctx, f.ready)
 	f.responsive = slices.Sorted(maps.Keys(l.answers))
@@ -191,12 +200,13 @@ func (f *failover) replace(ctx context.Context) {
 	p.openStreams(ctx) // the next repair takes care of refused streams
 }
 
-// streamTimeout is how long a failover waits for the streams from its new actives. Clients are served by then, and a link that hangs must not
-// make the failover slow or incomplete.
+// streamTimeout is how long a failover waits for the streams from its new actives. Clients are
+// served by then, and a link that hangs must not make the failover slow or incomplete.
 const streamTimeout = time.Second
 
-// dismiss excludes silent survivors whose confirmed writes are all on an in-sync copy, so that the failover need not wait for them. It does nothing
-// if a move may have been running, which could have given them more than they have confirmed.
+// dismiss excludes silent survivors whose confirmed writes are all on an in-sync copy, so that the
+// failover need not wait for them. It does nothing if a move may have been running, which could
+// have given them more than they have confirmed.
 func (f *failover) dismiss(ctx context.Context, p *poll) error {
 	if f.doc.Target != nil {
 		return nil
@@ -204,22 +214,26 @@ func (f *failover) dismiss(ctx context.Context, p *poll) error {
 	var silent []string
 	for _, chain := range f.doc.Map {
 		if slices.Contains(f.nodes, chain.Active()) {
-			silent = lists.Union(silent, lists.Keep(lists.Exclude(chain, f.nodes...), func(node string) bool { return !p.hasAnswered(node) }))
+			silent = lists.Union(silent, lists.Keep(lists.Exclude(chain, f.nodes...), func(node string) bool {
+				return !p.hasAnswered(node)
+			}))
 		}
 	}
 	if len(silent) == 0 {
 		return nil
 	}
 	f.ready = lists.Exclude(f.ready, silent...) // Renew replaces their workers, and the new ones aren't prepared for this epoch
-	confirmed, failed := engineconn.Each(silent, func(node string) (workercmd.Confirmed, error) { return f.Workers.Renew(ctx, f.bucket, node) })
+	confirmed, failed := engineconn.Each(silent, func(node string) (workercmd.Confirmed, error) {
+		return f.Workers.Renew(ctx, f.bucket, node)
+	})
 	if len(failed) > 0 {
 		f.log("failover").Info("confirmed_writes_unknown", "err", failed)
 	}
 	return f.update(ctx, func(t *insync.Tracker) { t.Dismiss(f.doc.Map, f.nodes, p.answers, confirmed) })
 }
 
-// recordTakenOver records a possible loss for vbuckets that the failed-over nodes may have taken over. The check before the failover is not enough,
-// because a takeover may have finished since.
+// recordTakenOver records a possible loss for vbuckets that the failed-over nodes may have taken
+// over. The check before the failover is not enough, because a takeover may have finished since.
 func (f *failover) recordTakenOver(ctx context.Context, p *poll) error {
 	return f.track(ctx, f.doc, func(t *insync.Tracker) {
 		for _, loss := range insync.TakenOver(f.doc, f.nodes, p.serves) {
@@ -232,7 +246,8 @@ func (f *failover) recordTakenOver(ctx context.Context, p *poll) error {
 	})
 }
 
-// serves reports whether clients can write to a copy. The state by itself proves nothing: a restarted engine may not have saved its last change.
+// serves reports whether clients can write to a copy. The state by itself proves nothing: a
+// restarted engine may not have saved its last change.
 func (p *poll) serves(key insync.Key) bool {
 	return p.answers[key.Node].Admits && p.answers[key.Node].Copies[key.VB].State == mcbp.VBucketActive
 }
@@ -247,7 +262,8 @@ func (f *failover) decideAll(ctx context.Context, p *poll) []FailoverDecision {
 }
 
 func (f *failover) decide(p *poll, vb uint16) FailoverDecision {
-	// Most chains of a large cluster don't name the nodes, and collecting their copies from every answer would be wasted.
+	// Most chains of a large cluster don't name the nodes, and collecting their copies from every
+	// answer would be wasted.
 	if c := (FailoverCase{Case: Case{VB: vb, Chain: p.doc.Map[vb], FailedOver: f.nodes}}); !c.isAffected() {
 		return DecideFailover(c)
 	}
@@ -286,9 +302,10 @@ func (f *failover) addToResult(d FailoverDecision) {
 	}
 }
 
-// demote makes the active copies on the failed-over nodes dead. It runs after all streams from them have ended, and before other
-// copies become active. It skips silent nodes and doesn't wait for slow ones: the janitor demotes those later. A node that could
-// not be demoted keeps refusing clients if it was quiesced.
+// demote makes the active copies on the failed-over nodes dead. It runs after all streams from them
+// have ended, and before other copies become active. It skips silent nodes and doesn't wait for
+// slow ones: the janitor demotes those later. A node that could not be demoted keeps refusing
+// clients if it was quiesced.
 func (f *failover) demote(ctx context.Context, p *phases) {
 	_, failed := engineconn.Each(lists.Exclude(f.nodes, f.silent...), func(node string) (struct{}, error) {
 		var lost []uint16
@@ -317,10 +334,12 @@ func (f *failover) end(ctx context.Context) {
 	f.Maps.Publish(ctx, f.bucket)
 }
 
-// checkTimeout is how long a check waits for nodes that should be up. A failover must not wait for a node that has just frozen.
+// checkTimeout is how long a check waits for nodes that should be up. A failover must not wait for
+// a node that has just frozen.
 const checkTimeout = 2 * time.Second
 
-// maxCheckPolls is the maximum number of polls in a check. A replica that has caught up is only recognised at the next poll.
+// maxCheckPolls is the maximum number of polls in a check. A replica that has caught up is only
+// recognised at the next poll.
 const maxCheckPolls = 3
 
 // pollSurvivors repeats its poll while it finds a possible loss.

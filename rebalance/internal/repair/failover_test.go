@@ -52,7 +52,9 @@ func TestTakeoversByAnUnreachableNodeEndBeforeTheSurvivorsArePolled(t *testing.T
 		ready  []string
 		waits  time.Duration
 	}{
-		"during a rebalance":     {vbmap.Map{{"n3", "n2"}, {"n2", "n1"}}, []string{"n3"}, []string{"n1", "n2"}, []string{"n1"}, 6 * time.Second},
+		"during a rebalance": {
+			vbmap.Map{{"n3", "n2"}, {"n2", "n1"}}, []string{"n3"}, []string{"n1", "n2"}, []string{"n1"}, 6 * time.Second,
+		},
 		"without a rebalance":    {nil, []string{"n3"}, nil, []string{"n1", "n2"}, 0},
 		"if it could be stopped": {vbmap.Map{{"n3", "n2"}, {"n2", "n1"}}, []string{"n2"}, nil, []string{"n1", "n3"}, 0},
 	} {
@@ -61,24 +63,26 @@ func TestTakeoversByAnUnreachableNodeEndBeforeTheSurvivorsArePolled(t *testing.T
 				began := time.Now()
 				var mu sync.Mutex
 				prepared, asked := map[string]bool{}, []string(nil)
-				agents := farWorkers{until: began.Add(6 * time.Second), askWorkers: func(node string, command workercmd.Command) (any, error) {
-					mu.Lock()
-					defer mu.Unlock()
-					switch command := command.(type) {
-					case workercmd.Prepare:
-						prepared[node] = true
-					case workercmd.Expel:
-						assert.Equal(t, []string{"n3"}, command.Consumers)
-						assert.True(t, prepared[node])
-						assert.Equal(t, 6*time.Second, time.Since(began))
-						asked = append(asked, node)
-						if node == "n2" {
-							return nil, errors.New("one is left")
+				agents := farWorkers{
+					until: began.Add(6 * time.Second), askWorkers: func(node string, command workercmd.Command) (any, error) {
+						mu.Lock()
+						defer mu.Unlock()
+						switch command := command.(type) {
+						case workercmd.Prepare:
+							prepared[node] = true
+						case workercmd.Expel:
+							assert.Equal(t, []string{"n3"}, command.Consumers)
+							assert.True(t, prepared[node])
+							assert.Equal(t, 6*time.Second, time.Since(began))
+							asked = append(asked, node)
+							if node == "n2" {
+								return nil, errors.New("one is left")
+							}
+							return workercmd.Expelled{Dead: []uint16{0}}, nil
 						}
-						return workercmd.Expelled{Dead: []uint16{0}}, nil
-					}
-					return nil, nil
-				}}
+						return nil, nil
+					},
+				}
 				doc := store.BucketDoc{Name: "orders", Map: chains, Target: c.target, Servers: []string{"n1", "n2", "n3"}}
 				r := New(Env{Workers: agents, Maps: claimedMaps{doc: doc}, Log: slog.New(slog.DiscardHandler)})
 				f := &failover{run: r.begin("orders"), nodes: c.nodes}

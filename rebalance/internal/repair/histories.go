@@ -15,11 +15,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Failover logs are only read where a decision needs them. After a crash that is every vbucket of the node, and clients are waiting, so the logs
-// are read together.
+// Failover logs are only read where a decision needs them. After a crash that is every vbucket of
+// the node, and clients are waiting, so the logs are read together.
 
-// decideEach calls decide for each vbucket. It reads the failover logs that the holds ask for, and decides those vbuckets again, until no new
-// logs are needed.
+// decideEach calls decide for each vbucket. It reads the failover logs that the holds ask for, and
+// decides those vbuckets again, until no new logs are needed.
 func (p *poll) decideEach(ctx context.Context, decide func(vb uint16) *Hold) {
 	all := make([]uint16, len(p.doc.Map))
 	for vb := range all {
@@ -40,7 +40,8 @@ func (p *poll) decideEach(ctx context.Context, decide func(vb uint16) *Hold) {
 	}
 }
 
-// unreadLogs returns the nodes whose failover logs a hold asks for, and that haven't been asked for them yet.
+// unreadLogs returns the nodes whose failover logs a hold asks for, and that haven't been asked for
+// them yet.
 func (p *poll) unreadLogs(vb uint16, hold *Hold) []string {
 	if !hold.NeedsHistory() {
 		return nil
@@ -48,7 +49,8 @@ func (p *poll) unreadLogs(vb uint16, hold *Hold) []string {
 	return lists.Keep(hold.Nodes, func(node string) bool { _, known := p.histories[insync.Key{VB: vb, Node: node}]; return !known })
 }
 
-// addHistories reads the failover logs of some vbuckets on each node. A log that can't be read is empty.
+// addHistories reads the failover logs of some vbuckets on each node. A log that can't
+// be read is empty.
 func (p *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
 	read, silent := engineconn.Each(slices.Sorted(maps.Keys(needed)), func(node string) ([]workercmd.History, error) {
 		return p.readHistories(ctx, node, needed[node])
@@ -64,12 +66,13 @@ func (p *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
 	}
 }
 
-// addHistory also updates the seqnos of an active copy: clients may have written to it while the nodes were queried, so that other copies seem to be
-// ahead.
+// addHistory also updates the seqnos of an active copy: clients may have written to it while the
+// nodes were queried, so that other copies seem to be ahead.
 func (p *poll) addHistory(key insync.Key, history workercmd.History) {
 	own := p.answers[key.Node]
 	vbCopy := own.Copies[key.VB]
-	newBranch := vbCopy.State == mcbp.VBucketActive && len(history.Entries) > 0 && history.Entries[0].UUID != vbCopy.UUID // for incarnations without an ID
+	// for incarnations without an ID
+	newBranch := vbCopy.State == mcbp.VBucketActive && len(history.Entries) > 0 && history.Entries[0].UUID != vbCopy.UUID
 	if history.Load != own.Load || newBranch {
 		p.silent[key.Node] = engineconn.ErrRestarted
 		return
@@ -88,8 +91,9 @@ func (p *poll) addHistory(key insync.Key, history workercmd.History) {
 // parallelHistories is how many failover logs a node is asked for at once.
 const parallelHistories = 256
 
-// readHistories returns one history for each vbucket, which has no entries if the node has refused. If the node stops answering, the error says
-// so and the remaining histories are empty. The first is read before the others, so that a node that hangs isn't sent hundreds of requests.
+// readHistories returns one history for each vbucket, which has no entries if the node has refused.
+// If the node stops answering, the error says so and the remaining histories are empty. The first
+// is read before the others, so that a node that hangs isn't sent hundreds of requests.
 func (r *run) readHistories(ctx context.Context, node string, vbs []uint16) ([]workercmd.History, error) {
 	histories := make([]workercmd.History, len(vbs))
 	group, answering := errgroup.WithContext(context.WithoutCancel(ctx))

@@ -18,8 +18,8 @@ import (
 
 // This file gathers the evidence for package insync.
 
-// Watch polls the copies of a bucket, and records which replicas keep up. It must be called every [insync.WatchInterval], takes no longer than
-// that, and may run at the same time as anything else.
+// Watch polls the copies of a bucket, and records which replicas keep up. It must be called every
+// [insync.WatchInterval], takes no longer than that, and may run at the same time as anything else.
 func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 	record := r.record(doc.Name)
 	record.mu.Lock()
@@ -37,7 +37,8 @@ func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 	})
 }
 
-// update calls [Repairer.track] for the run's bucket, and refreshes r.known. In a forecast, it only changes r.known.
+// update calls [Repairer.track] for the run's bucket, and refreshes r.known. In a forecast, it only
+// changes r.known.
 func (r *run) update(ctx context.Context, f func(*insync.Tracker)) error {
 	switch {
 	case !r.forecast:
@@ -49,7 +50,8 @@ func (r *run) update(ctx context.Context, f func(*insync.Tracker)) error {
 	return nil
 }
 
-// observe passes the answers to a query to the tracker, along with the last signs of life of nodes that are silent or restarted.
+// observe passes the answers to a query to the tracker, along with the last signs of life of nodes
+// that are silent or restarted.
 func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]workercmd.Copies) (err error) {
 	in := insync.Poll{At: asked, Map: r.doc.Map, Answers: answers, Successors: map[uint16]string{}}
 	for vb := range r.doc.Target {
@@ -106,12 +108,14 @@ func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copie
 	return newest, nil
 }
 
-// confirmDelays are the delays before the polls of [run.confirm]. While clients write, it takes two polls to see that a replica has caught up:
-// one reads the active's seqno, and the next finds that the replica has reached it.
+// confirmDelays are the delays before the polls of [run.confirm]. While clients write, it takes two
+// polls to see that a replica has caught up: one reads the active's seqno, and the next finds that
+// the replica has reached it.
 var confirmDelays = []time.Duration{0, 0, 0, 20 * time.Millisecond, 200 * time.Millisecond}
 
-// confirm polls again after a change, because the next failover may be refused until the tracker has seen its effects. It only waits between polls
-// if a proof is about to complete, and leaves the rest to the next janitor run. A node that doesn't answer is not asked again.
+// confirm polls again after a change, because the next failover may be refused until the tracker
+// has seen its effects. It only waits between polls if a proof is about to complete, and leaves the
+// rest to the next janitor run. A node that doesn't answer is not asked again.
 func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration, changed bool) {
 	var answers map[string]workercmd.Copies
 	err := r.update(ctx, func(*insync.Tracker) {}) // r.known is from before the change

@@ -25,10 +25,11 @@ type poll struct {
 	asked     time.Time
 	answers   map[string]workercmd.Copies
 	histories map[insync.Key][]kv.FailoverEntry
-	// silent are nodes that have stopped answering since. They are not queried again, and count as if they had never answered: if
-	// one was active, its answer may be outdated.
+	// silent are nodes that have stopped answering since. They are not queried again, and count as
+	// if they had never answered: if one was active, its answer may be outdated.
 	silent engineconn.Failed
-	// cloned are the nodes whose Copies map has been cloned and may be modified. The other maps are shared with the tracker.
+	// cloned are the nodes whose Copies map has been cloned and may be modified. The other maps are
+	// shared with the tracker.
 	cloned []string
 }
 
@@ -89,7 +90,8 @@ func (p *poll) caseOf(vb uint16) Case {
 		}
 		key, vbCopy := insync.Key{VB: vb, Node: node}, answer.Copies[vb]
 		own := Copy{
-			State: vbCopy.State, Topology: vbCopy.Topology, HighSeqno: vbCopy.HighSeqno, HighPrepared: vbCopy.LastDurable(), Visible: vbCopy.Visible, UUID: vbCopy.UUID,
+			State: vbCopy.State, Topology: vbCopy.Topology, HighSeqno: vbCopy.HighSeqno,
+			HighPrepared: vbCopy.LastDurable(), Visible: vbCopy.Visible, UUID: vbCopy.UUID,
 			Unfinished: vbCopy.Complete < vbCopy.HighSeqno, Complete: vbCopy.Complete, FailoverLog: p.histories[key],
 			Serves: answer.Admits && vbCopy.State == mcbp.VBucketActive,
 		}
@@ -114,15 +116,16 @@ func (p *poll) canReplaceActive(c Case) bool {
 	return c.Gaps[c.Chain.Active()].Forgot && c.FastForward == nil && p.known.ReplicasSuffice(c.VB, c.Chain)
 }
 
-// isUnanswered reports whether a request failed because the node did not answer. A refusal is an answer.
+// isUnanswered reports whether a request failed because the node did not answer. A
+// refusal is an answer.
 func isUnanswered(err error) bool {
 	var status mcbp.Status
 	var connecting *kv.ConnectError
 	return err != nil && (!errors.As(err, &status) || errors.As(err, &connecting))
 }
 
-// Readmit returns the changes that take copies of joining nodes into the chains of a bucket, as decided by the function
-// [Readmit]. The workers of these nodes must be running.
+// Readmit returns the changes that take copies of joining nodes into the chains of a bucket, as
+// decided by the function [Readmit]. The workers of these nodes must be running.
 func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []string) ([]store.ChainChange, error) {
 	run := r.begin(doc.Name)
 	run.doc = doc
@@ -133,7 +136,8 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	if !slices.ContainsFunc(joining, func(node string) bool { return len(p.answers[node].Copies) > 0 }) {
 		return nil, nil
 	}
-	// If an active does not answer, nothing is added to its chain. The next repair finds out whether that matters.
+	// If an active does not answer, nothing is added to its chain. The next repair finds out
+	// whether that matters.
 	servers, _ := run.query(ctx, doc.Servers)
 	maps.Copy(p.answers, servers)
 	updated := make([]vbmap.Chain, len(doc.Map))
@@ -159,8 +163,8 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	})
 }
 
-// Differences lists where the copies differ from a map. Copies that no chain names count only on leaving nodes: elsewhere the
-// next repair deletes them.
+// Differences lists where the copies differ from a map. Copies that no chain names count only on
+// leaving nodes: elsewhere the next repair deletes them.
 func Differences(wanted vbmap.Map, answers map[string]workercmd.Copies, leaving []string) []string {
 	var problems []string
 	for vb, chain := range wanted {

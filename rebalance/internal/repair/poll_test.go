@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// silentOnHistory answers the query, but freezes before the first failover log. The replicas on n2 seem to be ahead of n1.
+// silentOnHistory answers the query, but freezes before the first failover log. The replicas on n2
+// seem to be ahead of n1.
 func silentOnHistory(silent string, asked *atomic.Int32) askWorkers {
 	return func(node string, c workercmd.Command) (any, error) {
 		vbCopy := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, UUID: 1}
@@ -58,7 +59,8 @@ func TestANodeThatFreezesWhileItJoinsIsNotReadmitted(t *testing.T) {
 	assert.EqualValues(t, 1, asked.Load())
 }
 
-// The active has forgotten seqnos 91 to 100, and has made other changes since. The replica is new, and confirms nothing until its backfill is on disk.
+// The active has forgotten seqnos 91 to 100, and has made other changes since. The replica is new,
+// and confirms nothing until its backfill is on disk.
 func TestDurableWritesThatAReplicaHasNotConfirmedAreNotRolledBack(t *testing.T) {
 	decide := func(completed uint64) Decision {
 		copies := map[string]workercmd.Copy{
@@ -92,7 +94,8 @@ func TestReadingAHistoryLeavesTheAnswersUnchanged(t *testing.T) {
 	assert.EqualValues(t, 100, shared[0].HighSeqno)
 }
 
-// The promotion of n1 was not on disk yet. Compared by its old failover log, n1 would seem to have all that the diverged copy on n2 has.
+// The promotion of n1 was not on disk yet. Compared by its old failover log, n1 would seem to have
+// all that the diverged copy on n2 has.
 func TestAHistoryFromAfterACrashIsNotMixedWithTheCopyFromBefore(t *testing.T) {
 	r := begun(func(node string, c workercmd.Command) (any, error) {
 		if _, history := c.(workercmd.ReadHistory); history {

@@ -7,9 +7,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// Promotions remembers how much data copies had when they became active. An engine begins the new branch at the last seqno on
-// disk, even if the copy has more in memory. According to that failover log, a node that is added back seems to have writes that no other node
-// has. The manager remembers the real seqno as long as it runs. A later manager doesn't know it, and keeps such copies.
+// Promotions remembers how much data copies had when they became active. An engine begins the new
+// branch at the last seqno on disk, even if the copy has more in memory. According to that failover
+// log, a node that is added back seems to have writes that no other node has. The manager remembers
+// the real seqno as long as it runs. A later manager doesn't know it, and keeps such copies.
 type Promotions struct {
 	// branches has a kv.FailoverEntry for each [bucketVB]: the last branch that began too early.
 	branches sync.Map
@@ -25,7 +26,8 @@ func (p *Promotions) Remember(bucket string, vb uint16, branch kv.FailoverEntry)
 	p.branches.Store(bucketVB{bucket, vb}, branch)
 }
 
-// Corrected returns log with the real start seqno of the remembered branch, capped at the start of the next branch.
+// Corrected returns log with the real start seqno of the remembered branch, capped at the start of
+// the next branch.
 func (p *Promotions) Corrected(bucket string, vb uint16, log []kv.FailoverEntry) []kv.FailoverEntry {
 	value, known := p.branches.Load(bucketVB{bucket, vb})
 	branch, _ := value.(kv.FailoverEntry)

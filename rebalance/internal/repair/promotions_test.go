@@ -9,7 +9,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A copy at seqno 12, of which the disk had 4, was promoted. Its former active had reached seqno 8, and is added back.
+// A copy at seqno 12, of which the disk had 4, was promoted. Its former active had reached seqno 8,
+// and is added back.
 func TestAPromotedCopyContainsWhatItHadInMemory(t *testing.T) {
 	log := []kv.FailoverEntry{{UUID: 2, Seqno: 4}, {UUID: 1, Seqno: 0}}
 	active := Copy{State: mcbp.VBucketActive, HighSeqno: 20, UUID: 2, FailoverLog: log}
@@ -27,7 +28,8 @@ func TestAPromotedCopyContainsWhatItHadInMemory(t *testing.T) {
 	assert.Equal(t, log, p.Corrected("orders", 8, log))
 	assert.Equal(t, log, p.Corrected("other", 7, log))
 
-	// The promoted copy was killed before it had written all of it, and continued from its last persisted seqno.
+	// The promoted copy was killed before it had written all of it, and continued from its last
+	// persisted seqno.
 	restarted := append([]kv.FailoverEntry{{UUID: 3, Seqno: 6}}, log...)
 	assert.EqualValues(t, 6, p.Corrected("orders", 7, restarted)[1].Seqno)
 }

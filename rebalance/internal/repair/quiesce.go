@@ -15,20 +15,24 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A node that is failed over may still be alive. Cutting it off at once would lose its last plain writes. Durable writes would survive, because the
-// new active commits them again. But the old active's own commits would be at seqnos that no other node has, and would look like lost writes
-// forever. So the node first stops taking writes, and its replicas get a moment to catch up. It still serves deletes and touches, which may then be lost,
-// like the writes of a node that is cut off.
+// A node that is failed over may still be alive. Cutting it off at once would lose its last plain
+// writes. Durable writes would survive, because the new active commits them again. But the old
+// active's own commits would be at seqnos that no other node has, and would look like lost writes
+// forever. So the node first stops taking writes, and its replicas get a moment to catch up. It
+// still serves deletes and touches, which may then be lost, like the writes of a node that is cut
+// off.
 
-// findSlow finds the nodes that must not be quiesced. A slow node might block clients without confirming that it has, and would then stop serving
-// vbuckets that are held for a silent survivor. Call findSlow before stopping the nodes' workers, after which they miss every poll.
+// findSlow finds the nodes that must not be quiesced. A slow node might block clients without
+// confirming that it has, and would then stop serving vbuckets that are held for a silent survivor.
+// Call findSlow before stopping the nodes' workers, after which they miss every poll.
 func (f *failover) findSlow() {
 	if slices.ContainsFunc(lists.Exclude(f.doc.Servers, f.nodes...), f.known.MissedPoll) {
 		f.slow = lists.Keep(f.nodes, f.known.MissedPoll)
 	}
 }
 
-// quiesce blocks writes on the nodes being failed over, and waits for their replicas to catch up. It skips dead and hung nodes.
+// quiesce blocks writes on the nodes being failed over, and waits for their replicas to catch up.
+// It skips dead and hung nodes.
 func (f *failover) quiesce(ctx context.Context) {
 	f.silent = lists.Union(f.unreachable, lists.Keep(f.nodes, func(node string) bool { return !f.Workers.Heard(node) }))
 	serving := lists.Keep(lists.Exclude(f.nodes, lists.Union(f.silent, f.slow)...), func(node string) bool {
@@ -50,8 +54,9 @@ func (f *failover) quiesce(ctx context.Context) {
 	f.silent = append(f.silent, lists.Keep(serving, func(node string) bool { return errors.Is(failed[node], context.DeadlineExceeded) })...)
 }
 
-// admit lets clients back in on the quiesced nodes, which either serve vbuckets that got no new active, or redirect clients. It publishes the new
-// map first, because a node gets no more maps once it is removed from the bucket's servers.
+// admit lets clients back in on the quiesced nodes, which either serve vbuckets that got no new
+// active, or redirect clients. It publishes the new map first, because a node gets no more maps
+// once it is removed from the bucket's servers.
 func (f *failover) admit(ctx context.Context) {
 	if len(f.blocked) == 0 {
 		return
@@ -67,9 +72,12 @@ func (f *failover) admit(ctx context.Context) {
 	}
 }
 
-// countUnreplicated counts the changes to a node's active vbuckets that no replica has yet, plus one for each vbucket with an undecided
-// durable write. Replicas that do not stream from the node get nothing more, and are not waited for.
-func countUnreplicated(chains vbmap.Map, node string, actives map[uint16]kv.VBucketInfo, others map[string]workercmd.Copies) (count uint64) {
+// countUnreplicated counts the changes to a node's active vbuckets that no replica has yet, plus
+// one for each vbucket with an undecided durable write. Replicas that do not stream from the node
+// get nothing more, and are not waited for.
+func countUnreplicated(
+	chains vbmap.Map, node string, actives map[uint16]kv.VBucketInfo, others map[string]workercmd.Copies,
+) (count uint64) {
 	for i, chain := range chains {
 		vb := uint16(i)
 		info := actives[vb]
@@ -93,18 +101,21 @@ func countUnreplicated(chains vbmap.Map, node string, actives map[uint16]kv.VBuc
 	return count
 }
 
-// hasUndecidedWrites reports whether an active may still commit a durable write. A write that has to be on disk does not count as prepared
-// until it is there. Ephemeral buckets have nothing on disk.
+// hasUndecidedWrites reports whether an active may still commit a durable write. A write that has
+// to be on disk does not count as prepared until it is there. Ephemeral buckets have nothing on
+// disk.
 func hasUndecidedWrites(active kv.VBucketInfo) bool {
 	durable := active.HighPreparedSeqno > 0
 	return active.HighPreparedSeqno > active.HighCompletedSeqno ||
 		durable && active.PersistedSeqno > 0 && active.PersistedSeqno < active.HighSeqno
 }
 
-// stallTimeout is how long to wait for replicas that make no progress. It is shorter than the timeout for quiescing.
+// stallTimeout is how long to wait for replicas that make no progress. It is shorter than the
+// timeout for quiescing.
 const stallTimeout = time.Second
 
-// catchUp tracks the progress of replicas: the lowest count of missing changes so far, and when it was reached.
+// catchUp tracks the progress of replicas: the lowest count of missing changes so far, and when it
+// was reached.
 type catchUp struct {
 	least uint64
 	since time.Time

@@ -15,7 +15,8 @@ import (
 func TestQuiescingCountsTheChangesThatNoReplicaHas(t *testing.T) {
 	active := func(high, prepared, completed, persisted uint64) kv.VBucketInfo {
 		return kv.VBucketInfo{
-			State: mcbp.VBucketActive, HighSeqno: high, HighPreparedSeqno: prepared, HighCompletedSeqno: completed, PersistedSeqno: persisted,
+			State: mcbp.VBucketActive, HighSeqno: high, HighPreparedSeqno: prepared,
+			HighCompletedSeqno: completed, PersistedSeqno: persisted,
 		}
 	}
 	for name, test := range map[string]struct {

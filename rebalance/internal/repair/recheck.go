@@ -10,14 +10,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The nodes don't answer a poll at the same instant. If an active dies just after answering, its replicas may already report that their streams
-// are gone. They would seem to be missing the writes of a live active, could never catch up, and so would block its failover.
+// The nodes don't answer a poll at the same instant. If an active dies just after answering, its
+// replicas may already report that their streams are gone. They would seem to be missing the writes
+// of a live active, could never catch up, and so would block its failover.
 
-// recheckTimeout only has to cover a refused connection. A node that is slow may be alive, so its answer stands.
+// recheckTimeout only has to cover a refused connection. A node that is slow may be alive, so its
+// answer stands.
 const recheckTimeout = time.Second
 
-// recheck queries the producers of newly lost streams again. It removes those that fail from answers, as if they had died just before the poll,
-// and returns their errors.
+// recheck queries the producers of newly lost streams again. It removes those that fail from
+// answers, as if they had died just before the poll, and returns their errors.
 func (r *run) recheck(ctx context.Context, answers map[string]workercmd.Copies) engineconn.Failed {
 	ctx, cancel := context.WithTimeout(ctx, recheckTimeout)
 	defer cancel()
@@ -34,7 +36,8 @@ func (r *run) recheck(ctx context.Context, answers map[string]workercmd.Copies) 
 	return failed
 }
 
-// lostProducers returns the nodes that admit clients, but from which a replica without a known gap lacks a stream.
+// lostProducers returns the nodes that admit clients, but from which a replica without a known gap
+// lacks a stream.
 func (r *run) lostProducers(answers map[string]workercmd.Copies) (producers []string) {
 	for node, answer := range answers {
 		for vb, producer := range answer.Wanted {

@@ -46,7 +46,9 @@ func TestAReplicaStaysInSyncIfItsActiveDiesDuringAPoll(t *testing.T) {
 				r := begun(func(node string, _ workercmd.Command) (answer any, err error) {
 					vbCopy := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1}
 					if node == "n2" {
-						return workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}, Wanted: wanted, Streams: streams}, nil
+						return workercmd.Copies{
+							Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}, Wanted: wanted, Streams: streams,
+						}, nil
 					}
 					if asked++; asked > 2 {
 						err = c.afterwards()

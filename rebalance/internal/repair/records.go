@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Each bucket has an [insync.Tracker]. This file keeps it in step with the store, and lets other packages use it.
+// Each bucket has an [insync.Tracker]. This file keeps it in step with the store, and lets other
+// packages use it.
 
 type record struct {
 	mu      sync.Mutex
@@ -20,7 +21,8 @@ type record struct {
 	tracker *insync.Tracker // nil until it has been read
 	// version counts the attempts to store the facts.
 	version uint64
-	// matched is the last poll in which the copies and topologies matched the map. It saves comparing them again while the bucket is idle.
+	// matched is the last poll in which the copies and topologies matched the map. It saves
+	// comparing them again while the bucket is idle.
 	matched atomic.Pointer[insync.Poll]
 }
 
@@ -29,10 +31,12 @@ func (r *Repairer) record(bucket string) *record {
 	return found.(*record)
 }
 
-// unreadableSuffix ends the key under which an unreadable record is kept for diagnosis. No bucket name contains a slash.
+// unreadableSuffix ends the key under which an unreadable record is kept for diagnosis. No bucket
+// name contains a slash.
 const unreadableSuffix = "/unreadable"
 
-// withRecord calls f with the locked record of a bucket, after reading its tracker from the store if necessary.
+// withRecord calls f with the locked record of a bucket, after reading its tracker from the store
+// if necessary.
 func (r *Repairer) withRecord(ctx context.Context, doc store.BucketDoc, f func(*record) error) error {
 	record := r.record(doc.Name)
 	record.mu.Lock()
@@ -64,8 +68,8 @@ func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insyn
 	})
 }
 
-// peek calls f with the tracker of a bucket, and stores nothing, so that the status stays true while the store refuses writes. No change to a
-// node or the map may rely on the facts that f sees.
+// peek calls f with the tracker of a bucket, and stores nothing, so that the status stays true
+// while the store refuses writes. No change to a node or the map may rely on the facts that f sees.
 func (r *Repairer) peek(ctx context.Context, doc store.BucketDoc, f func(*insync.Tracker)) error {
 	return r.withRecord(ctx, doc, func(record *record) error { f(record.tracker); return nil })
 }
@@ -105,7 +109,8 @@ func (r *Repairer) Refused(bucket, node string, at time.Time) {
 	}
 }
 
-// Claim claims a bucket for an epoch in which other packages set topologies, such as that of a rebalance.
+// Claim claims a bucket for an epoch in which other packages set topologies, such as that of a
+// rebalance.
 func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error {
 	doc, err := r.Maps.Get(ctx, bucket)
 	if err != nil {
@@ -117,7 +122,8 @@ func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error
 	return r.Maps.Claim(ctx, bucket, epoch)
 }
 
-// Recreating records the loss of the vbuckets that have no chain in a bucket's map, but get one in its target.
+// Recreating records the loss of the vbuckets that have no chain in a bucket's map, but get one in
+// its target.
 func (r *Repairer) Recreating(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Recreating(r.now(), doc.Map, doc.Target) })
 }
@@ -160,7 +166,9 @@ func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node
 }
 
 // KnownLosses returns the losses that [Repairer.DryRun] would report.
-func (r *Repairer) KnownLosses(ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool) (losses []cluster.PossibleLoss, err error) {
+func (r *Repairer) KnownLosses(
+	ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool,
+) (losses []cluster.PossibleLoss, err error) {
 	err = r.peek(ctx, doc, func(t *insync.Tracker) {
 		serves := func(key insync.Key) bool { return up(key.Node) && t.Served(key) }
 		losses = append(t.WithoutNodes(nodes, doc.Map, up), insync.TakenOver(doc, nodes, serves)...)
@@ -174,7 +182,8 @@ func (r *Repairer) Seqnos(ctx context.Context, doc store.BucketDoc, vb uint16) (
 	return seqnos, err
 }
 
-// AcknowledgeLosses stops reporting the possible losses of a bucket, and returns them. What is known about its copies doesn't change.
+// AcknowledgeLosses stops reporting the possible losses of a bucket, and returns them. What is
+// known about its copies doesn't change.
 func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (losses []cluster.PossibleLoss, err error) {
 	err = r.withRecord(ctx, doc, func(record *record) error {
 		before := record.tracker.Clone()

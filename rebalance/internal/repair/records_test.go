@@ -41,7 +41,8 @@ func (g storedGaps) KeepGaps(_ context.Context, bucket string, value []byte) err
 	return nil
 }
 
-// A record that cannot be read holds up neither janitor nor failovers. It is kept, and no copy counts as in sync because of it.
+// A record that cannot be read holds up neither janitor nor failovers. It is kept, and no copy
+// counts as in sync because of it.
 func TestUnreadableGapsBlockNothing(t *testing.T) {
 	doc := store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"n1", "n2"}}, Servers: []string{"n1", "n2"}}
 	for _, text := range []string{"", "{", "null", `{"schema":1,"uuid":"u","gaps":[{"vbuckets":[[0,70000]]}]}`} {
@@ -61,7 +62,9 @@ func TestUnreadableGapsBlockNothing(t *testing.T) {
 			vbCopy := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, Persisted: 9}
 			answers := map[string]workercmd.Copies{"n1": {Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}}}
 			vbCopy.State = mcbp.VBucketReplica
-			answers["n2"] = workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}, Streams: map[uint16]string{0: "n1"}}
+			answers["n2"] = workercmd.Copies{
+				Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}, Streams: map[uint16]string{0: "n1"},
+			}
 			require.NoError(t, run.observe(t.Context(), time.Now(), answers))
 			assert.Empty(t, run.known.Gaps(0, doc.Map[0]), "n2 has what n1 has, which serves")
 			_, err = insync.Load(doc, []byte(maps.of["orders"]))
@@ -108,11 +111,14 @@ func (m storedMaps) NextEpoch(ctx context.Context) (uint64, error)        { retu
 func (storedMaps) Claim(context.Context, string, uint64) error            { return nil }
 func (m storedMaps) Get(context.Context, string) (store.BucketDoc, error) { return m.claimed.doc, nil }
 
-// A failover of n1 has dismissed n3, and was interrupted. The topology of n1 still names n3, which confirms writes again once it has a stream.
+// A failover of n1 has dismissed n3, and was interrupted. The topology of n1 still names n3, which
+// confirms writes again once it has a stream.
 func TestADismissedReplicaIsAVoterBeforeItsStreamIsResumed(t *testing.T) {
 	chain := vbmap.Chain{"n1", "n2", "n3"}
 	maps := storedMaps{
-		storedGaps{of: map[string]string{"orders": `{"uuid":"u","voters_epoch":6,"gaps":[{"node":"n3","fenced":true,"vbuckets":[[0,0]]}]}`}},
+		storedGaps{
+			of: map[string]string{"orders": `{"uuid":"u","voters_epoch":6,"gaps":[{"node":"n3","fenced":true,"vbuckets":[[0,0]]}]}`},
+		},
 		claimedMaps{doc: store.BucketDoc{Name: "orders", UUID: "u", Epoch: 6, Map: vbmap.Map{chain}, Servers: chain}},
 	}
 	var atOpening string

@@ -35,28 +35,36 @@ type Workers interface {
 	Start(ctx context.Context, bucket, node string) error
 	// Stop stops that worker and closes its connections. It does not contact the node.
 	Stop(ctx context.Context, bucket, node string) error
-	// Renew replaces the worker of a bucket on a node that does not answer. All streams into the node end, and the new worker has
-	// none. Renew returns the seqnos that the node had confirmed by then.
+	// Renew replaces the worker of a bucket on a node that does not answer. All streams into the
+	// node end, and the new worker has none. Renew returns the seqnos that the node had confirmed
+	// by then.
 	Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error)
-	// Heard reports whether a node that does not answer may still serve clients, because others still hear from its engine.
+	// Heard reports whether a node that does not answer may still serve clients, because others
+	// still hear from its engine.
 	Heard(node string) bool
 	// LastHeard returns when a node last sent something, zero if that is unknown.
 	LastHeard(node string) time.Time
-	// Interrupted returns when a node that answers again last sent something before its outage, zero if that is unknown.
+	// Interrupted returns when a node that answers again last sent something before its outage,
+	// zero if that is unknown.
 	Interrupted(node string) time.Time
-	// Dropped takes the error from a failed Stop, and returns the time by which the node's agent will have discarded its queued commands. The time is
-	// zero if the agent isn't running, and ok is false if the time is unknown.
+	// Dropped takes the error from a failed Stop, and returns the time by which the node's agent
+	// will have discarded its queued commands. The time is zero if the agent isn't running, and ok
+	// is false if the time is unknown.
 	Dropped(node string, err error) (at time.Time, ok bool)
 	// Create creates the bucket again on a node that has lost it.
 	Create(ctx context.Context, bucket, node string) error
 	// Demote makes the active copies among vbs dead. The node needs no worker.
 	Demote(ctx context.Context, bucket, node string, vbs []uint16) error
-	// Quiesce blocks new writes on a node. It then polls the node's copies until the callback enough returns true, or a timeout
-	// expires. The node needs no worker. The result is nil unless writes were blocked.
-	Quiesce(ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool) (*workercmd.Block, error)
+	// Quiesce blocks new writes on a node. It then polls the node's copies until the callback
+	// enough returns true, or a timeout expires. The node needs no worker. The result is nil unless
+	// writes were blocked.
+	Quiesce(ctx context.Context, bucket, node string, enough func(
+		context.Context, map[uint16]kv.VBucketInfo,
+	) bool) (*workercmd.Block, error)
 	// Admit undoes Quiesce, unless the engine has restarted since.
 	Admit(ctx context.Context, bucket, node string, block workercmd.Block) error
-	// Newest returns when the newest change in a node's active copies was made, zero if it has none. The node has to open every file for that.
+	// Newest returns when the newest change in a node's active copies was made, zero if it has
+	// none. The node has to open every file for that.
 	Newest(ctx context.Context, bucket, node string) (time.Time, error)
 	// Ask sends a command to a worker and returns the answer. It waits at least for timeout.
 	Ask(ctx context.Context, timeout time.Duration, bucket, node string, c workercmd.Command) (any, error)
@@ -67,8 +75,8 @@ type Maps interface {
 	Get(ctx context.Context, bucket string) (store.BucketDoc, error)
 	NextEpoch(ctx context.Context) (uint64, error)
 	Claim(ctx context.Context, bucket string, epoch uint64) error
-	// Check returns an error if the map is older than the nodes' maps. It is called once before anything is done, without
-	// copies, and then with the copies of each round.
+	// Check returns an error if the map is older than the nodes' maps. It is called once before
+	// anything is done, without copies, and then with the copies of each round.
 	Check(ctx context.Context, doc store.BucketDoc, copies map[string]workercmd.Copies) error
 	UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...store.ChainChange) error
 	UpdateClaimed(ctx context.Context, bucket string, epoch uint64, edit func(d *store.BucketDoc) error) (store.BucketDoc, error)
@@ -80,16 +88,19 @@ type Maps interface {
 	KeepGaps(ctx context.Context, bucket string, value []byte) error
 }
 
-// Limits are the timeouts for beginning or ending an epoch, for a query, and for changing all copies of a bucket.
+// Limits are the timeouts for beginning or ending an epoch, for a query, and for changing all
+// copies of a bucket.
 type Limits struct{ Prepare, Query, Apply time.Duration }
 
-// Repairer brings the copies of buckets back in line with their maps. It may be used for several buckets concurrently.
+// Repairer brings the copies of buckets back in line with their maps. It may be used for several
+// buckets concurrently.
 type Repairer struct {
 	Env
 	reservations
 	promotions Promotions
 	records    sync.Map // from a bucket's name to its *record
-	// now is the clock for everything that is recorded about copies. Its times keep their monotonic reading, because the wall clock may jump.
+	// now is the clock for everything that is recorded about copies. Its times keep their monotonic
+	// reading, because the wall clock may jump.
 	now func() time.Time
 }
 
@@ -104,7 +115,8 @@ type Result struct {
 	Epoch uint64
 	// Chains, States, Deletions and Streams count the changes.
 	Chains, States, Deletions, Streams int
-	// CatchingUp counts the replicas that have answered and are not in sync, although their active serves clients.
+	// CatchingUp counts the replicas that have answered and are not in sync, although their active
+	// serves clients.
 	CatchingUp int
 	// Held has the vbuckets that could not be changed safely, and why.
 	Held map[uint16]*Hold
@@ -112,11 +124,13 @@ type Result struct {
 	Kept, Discarded map[uint16][]string
 	// KeptChanges and DiscardedChanges say how far those copies have diverged from their actives.
 	KeptChanges, DiscardedChanges cluster.Divergence
-	// Demoted has, by node, the actives that have become replicas because another copy had more data.
+	// Demoted has, by node, the actives that have become replicas because another copy
+	// had more data.
 	Demoted map[string][]uint16
 	// Losses are changes that may be missing now, because no better copy was left.
 	Losses []cluster.PossibleLoss
-	// Problems are errors that affect the whole bucket, and a *[cluster.NodesError] for each step that failed on some nodes.
+	// Problems are errors that affect the whole bucket, and a *[cluster.NodesError] for each step
+	// that failed on some nodes.
 	Problems []error
 }
 
@@ -132,17 +146,19 @@ type run struct {
 	ready []string
 	// unfenced are the nodes on which an abandoned takeover may still complete, by vbucket.
 	unfenced map[uint16][]string
-	// rollBack are the streams that may roll their copy back: this was refused before, and the copies have been compared again
-	// since.
+	// rollBack are the streams that may roll their copy back: this was refused before, and the
+	// copies have been compared again since.
 	rollBack map[vbmap.Stream]bool
 	// unsaved are the nodes whose changes from before their admission couldn't be saved.
 	unsaved []string
-	// forecast means that nothing is recorded. A what-if check doesn't query the nodes that it would fail over, so recording its poll
-	// would mark their copies as out of sync.
+	// forecast means that nothing is recorded. A what-if check doesn't query the nodes that it
+	// would fail over, so recording its poll would mark their copies as out of sync.
 	forecast bool
-	// checking means that this is the check before a failover: no streams have been ended yet, so all links should work.
+	// checking means that this is the check before a failover: no streams have been ended yet, so
+	// all links should work.
 	checking bool
-	// reinstating means that the run has had its one extra round for reinstating excluded replicas. The rest wait for the next run.
+	// reinstating means that the run has had its one extra round for reinstating excluded replicas.
+	// The rest wait for the next run.
 	reinstating bool
 	// admitted means that the run has admitted clients on a node.
 	admitted bool
@@ -154,7 +170,9 @@ type run struct {
 func (r *Repairer) begin(bucket string) *run {
 	return &run{
 		Repairer: r, bucket: bucket, rollBack: map[vbmap.Stream]bool{},
-		result: Result{Held: map[uint16]*Hold{}, Kept: map[uint16][]string{}, Discarded: map[uint16][]string{}, Demoted: map[string][]uint16{}},
+		result: Result{
+			Held: map[uint16]*Hold{}, Kept: map[uint16][]string{}, Discarded: map[uint16][]string{}, Demoted: map[string][]uint16{},
+		},
 	}
 }
 
@@ -191,7 +209,9 @@ func (r *run) send(ctx context.Context, timeout time.Duration, node string, c wo
 }
 
 // sendAll runs the same command on all nodes at once, and records the failures.
-func (r *run) sendAll(ctx context.Context, timeout time.Duration, nodes []string, activity string, c workercmd.Command) (done []string, failed engineconn.Failed) {
+func (r *run) sendAll(
+	ctx context.Context, timeout time.Duration, nodes []string, activity string, c workercmd.Command,
+) (done []string, failed engineconn.Failed) {
 	return r.each(nodes, activity, func(node string) error { return r.send(ctx, timeout, node, c) })
 }
 
@@ -227,8 +247,8 @@ func (r *run) start(ctx context.Context, servers []string) engineconn.Failed {
 	return failed
 }
 
-// prepare brings servers into the epoch. Where that fails, nothing is changed on the server, and vbuckets that depend on it are
-// held.
+// prepare brings servers into the epoch. Where that fails, nothing is changed on the server, and
+// vbuckets that depend on it are held.
 func (r *run) prepare(ctx context.Context, servers []string) {
 	ready, failed := r.sendAll(ctx, r.Limits.Prepare, servers, "preparing", workercmd.Prepare{Epoch: r.token.Epoch})
 	r.ready, r.unfenced = ready, map[uint16][]string{}
@@ -246,7 +266,8 @@ func (r *run) release(ctx context.Context) {
 	_, _ = r.sendAll(ctx, r.Limits.Prepare, r.ready, "releasing", workercmd.Release{Token: r.token})
 }
 
-// commit records the decisions in the tracker, and then stores the changed chains. It runs before any action.
+// commit records the decisions in the tracker, and then stores the changed chains. It runs before
+// any action.
 func (r *run) commit(ctx context.Context, decisions []Decision, answers map[string]workercmd.Copies) error {
 	now := r.now().UTC()
 	if err := r.track(ctx, r.doc, func(t *insync.Tracker) {

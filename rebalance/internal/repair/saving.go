@@ -17,7 +17,8 @@ import (
 
 // This file finds the changes that package diverged has to save.
 
-// appendTail appends the part of a copy that its active lacks, unless clients could read none of it.
+// appendTail appends the part of a copy that its active lacks, unless clients could
+// read none of it.
 func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.Tail {
 	tail := workercmd.Tail{VB: vb, UUID: c.UUID, From: forkSeqno(active, c), To: c.HighSeqno}
 	if c.Visible > 0 {
@@ -29,7 +30,8 @@ func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.T
 	return append(tails, tail)
 }
 
-// saveDiscarded saves the copies that some decisions would discard. If it reports true, the poll or the decisions are out of date.
+// saveDiscarded saves the copies that some decisions would discard. If it reports true, the poll or
+// the decisions are out of date.
 func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved bool, err error) {
 	tails := map[string][]workercmd.Tail{}
 	for _, d := range decisions {
@@ -66,14 +68,16 @@ func (p *poll) save(ctx context.Context, node string, tails []workercmd.Tail) (s
 		}
 		return p.send(ctx, p.Limits.Apply, node, command)
 	}
-	if saved, err = diverged.Save(ctx, p.Saver, p.doc, diverged.Node{Name: node, Copies: answer.Copies, SetState: setState}, tails); err != nil {
+	if saved, err = diverged.Save(ctx, p.Saver, p.doc,
+		diverged.Node{Name: node, Copies: answer.Copies, SetState: setState}, tails); err != nil {
 		return false, fmt.Errorf("the changes that only %s has in %q can't be saved: %w", node, p.bucket, err)
 	}
 	return saved, nil
 }
 
-// Save saves the diverged changes of a node that is not one of a bucket's servers, and deletes nothing. The node must have the bucket, without
-// active copies. Nothing else may change the bucket meanwhile.
+// Save saves the diverged changes of a node that is not one of a bucket's servers, and deletes
+// nothing. The node must have the bucket, without active copies. Nothing else may change the bucket
+// meanwhile.
 func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string) error {
 	run := r.begin(doc.Name)
 	if err := r.Maps.Check(ctx, doc, nil); err != nil {

@@ -23,8 +23,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The manager of steps_test.go. Its operations call the production code in the order in which packages failover, rebalancer and autofailover
-// do, and turn each of its requests into a command.
+// The manager of steps_test.go. Its operations call the production code in the order in which
+// packages failover, rebalancer and autofailover do, and turn each of its requests into a command.
 
 // operation is a task that the manager runs to completion, unless it dies.
 type operation struct {
@@ -40,9 +40,11 @@ type manager struct {
 	*repair.Repairer
 	operation
 	now time.Time
-	// send waits for the reply to a command. An unanswered command is not a separate step: nothing happens between it and the previous one.
+	// send waits for the reply to a command. An unanswered command is not a separate step: nothing
+	// happens between it and the previous one.
 	send func(to string, c command, silent bool) reply
-	// epoch is the bucket's. It only grows with a rebalance, so that other operations can lead back to a known state.
+	// epoch is the bucket's. It only grows with a rebalance, so that other operations can lead back
+	// to a known state.
 	epoch uint64
 	// lastHealth saves asking again before the next step.
 	lastHealth atomic.Pointer[health]
@@ -98,7 +100,9 @@ func (m *manager) read() stored { return m.send(theStore, command{verb: "read bu
 
 func (m *manager) doc() store.BucketDoc {
 	stored := m.read()
-	doc := store.BucketDoc{Name: "b", UUID: "u", VBuckets: 1, Epoch: stored.epoch, Servers: listOf(stored.servers), Map: vbmap.Map{listOf(stored.chain)}}
+	doc := store.BucketDoc{
+		Name: "b", UUID: "u", VBuckets: 1, Epoch: stored.epoch, Servers: listOf(stored.servers), Map: vbmap.Map{listOf(stored.chain)},
+	}
 	if stored.target != "" {
 		doc.Target = vbmap.Map{listOf(stored.target)}
 	}
@@ -171,7 +175,8 @@ func (m *manager) move(ctx context.Context, target vbmap.Chain) bool {
 	return len(repair.Differences(m.doc().Map, answers, nil)) == 0 && setTarget(nil)
 }
 
-// drive carries out the effects of a move, and reports whether it has been completed or aborted. A timer only fires when nothing else is left.
+// drive carries out the effects of a move, and reports whether it has been completed or aborted. A
+// timer only fires when nothing else is left.
 func (m *manager) drive(ctx context.Context, plan move.Plan) bool {
 	machine := move.New(plan, workercmd.Token{Epoch: m.epoch}, move.Limits{CaughtUp: 1}, move.VerifyNothing)
 	for effects := machine.Begin(); len(effects) > 0; effects = effects[1:] {
@@ -368,7 +373,9 @@ func (a workers) Demote(_ context.Context, _, node string, vbs []uint16) error {
 	return a.m.step(node, command{verb: "demote", flag: len(vbs) > 0})
 }
 
-func (a workers) Quiesce(_ context.Context, _, node string, _ func(context.Context, map[uint16]kv.VBucketInfo) bool) (*workercmd.Block, error) {
+func (a workers) Quiesce(
+	_ context.Context, _, node string, _ func(context.Context, map[uint16]kv.VBucketInfo) bool,
+) (*workercmd.Block, error) {
 	r := a.m.send(node, command{verb: "quiesce"}, false)
 	if r.status != succeeded || !r.flag {
 		return nil, errFailed
@@ -435,7 +442,9 @@ func (a maps) Gaps(context.Context, string) ([]byte, error) {
 
 // KeepGaps marks the writes of a failover, whose warnings come too late to count.
 func (a maps) KeepGaps(_ context.Context, _ string, value []byte) error {
-	return a.m.step(theStore, command{verb: "write record", value: unique.Make(string(value)), flag: strings.HasSuffix(a.m.kind, "failover")})
+	return a.m.step(theStore, command{
+		verb: "write record", value: unique.Make(string(value)), flag: strings.HasSuffix(a.m.kind, "failover"),
+	})
 }
 
 func (maps) Check(context.Context, store.BucketDoc, map[string]workercmd.Copies) error { return nil }

@@ -13,11 +13,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
 )
 
-// A search has to try many continuations of one state, but a goroutine can't be copied. It needn't be: what an operation does next depends only on the
-// manager's memory at its beginning, and on the replies since. So each such point is computed once, by running the operation with these replies.
+// A search has to try many continuations of one state, but a goroutine can't be copied. It needn't
+// be: what an operation does next depends only on the manager's memory at its beginning, and on the
+// replies since. So each such point is computed once, by running the operation with these replies.
 // Going one reply further needs no new run.
 
-// request is a command that waits for its reply. index counts the earlier ones for the same receiver.
+// request is a command that waits for its reply. index counts the earlier ones for the same
+// receiver.
 type request struct {
 	to string
 	command
@@ -28,7 +30,8 @@ type request struct {
 // point is how far an operation has got, or the manager between two operations.
 type point struct {
 	id uint64
-	// before is nil at the beginning of an operation. Otherwise this point follows from it by a reply.
+	// before is nil at the beginning of an operation. Otherwise this point follows from
+	// it by a reply.
 	before *point
 	to     string
 	reply  *reply
@@ -78,7 +81,8 @@ func (r *replayer) begin(idle *point, o operation, w *world) *point {
 	return r.points[id]
 }
 
-// answer returns the point after a reply. The order in which different receivers reply makes no difference to the manager.
+// answer returns the point after a reply. The order in which different receivers reply makes no
+// difference to the manager.
 func (r *replayer) answer(at *point, to request, with *reply) *point {
 	id := at.id + maphash.Comparable(r.seed, struct {
 		to    string

@@ -16,16 +16,20 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// This exploration runs the production code of the janitor, the failover, moves and a node's return one step at a time. A step is a write to
-// the store, or a command to an engine or agent. Between any two steps, a client may write, replicas may catch up, and there may be a fault:
+// This exploration runs the production code of the janitor, the failover, moves and a node's return
+// one step at a time. A step is a write to the store, or a command to an engine or agent. Between
+// any two steps, a client may write, replicas may catch up, and there may be a fault:
 //
-//   - A machine is cut off. Such machines can still reach each other, and clients reach all machines.
+//   - A machine is cut off. Such machines can still reach each other, and clients reach all
+//     machines.
 //   - The manager can't reach a machine, or the replications into a machine hang.
 //   - An engine, an agent or the manager dies. The next manager only has the store.
-//   - A read or a step fails, or a step takes effect although its answer is lost, or takes effect later.
+//   - A read or a step fails, or a step takes effect although its answer is lost, or
+//     takes effect later.
 //
-// An active that refuses clients may still change, by a touch, a delete or an expiry.
-// Between two operations, any of them may begin, time may pass, and faults may end. The promises are in steps_world_test.go.
+// An active that refuses clients may still change, by a touch, a delete or an expiry. Between two
+// operations, any of them may begin, time may pass, and faults may end. The promises are in
+// steps_world_test.go.
 
 var (
 	mostFaults     = flag.Int("steps.faults", 1, "explore all stories with this many faults")
@@ -40,7 +44,8 @@ type scenario struct {
 	name string
 	// chain is the vbucket's, and spare a node without a copy.
 	chain, spare string
-	// before are names of events that lead to the first state. first is the operation that is then in progress, if any.
+	// before are names of events that lead to the first state. first is the operation that is then
+	// in progress, if any.
 	before []string
 	first  operation
 	// faults counts the faults that are already present.
@@ -63,7 +68,9 @@ func scenes() (all []scenario) {
 		add("graceful failover", scenario{first: operation{"graceful failover", "a"}})
 		add("takeover", scenario{spare: "e", first: operation{"move", "e" + chain[1:]}})
 		add("new replica", scenario{spare: "e", first: operation{"move", stay + "e"}})
-		add("rebuild", scenario{spare: "e", before: []string{last + " is cut off", "begin failover " + last}, first: operation{"move", stay + "e"}})
+		add("rebuild", scenario{
+			spare: "e", before: []string{last + " is cut off", "begin failover " + last}, first: operation{"move", stay + "e"},
+		})
 		// Sets are for chains without a majority, so the write has to come first.
 		alone := []string{"all confirm a write"}
 		for _, node := range listOf(chain[(replicas+1)/2:]) {
@@ -77,10 +84,15 @@ func scenes() (all []scenario) {
 
 		janitor, silence := operation{kind: "janitor"}, []string{"the manager can't reach b", "begin janitor", "time passes"}
 		add("silent replica", scenario{faults: 1, before: silence, first: janitor})
-		add("silent successor", scenario{faults: 2, before: append([]string{"graceful failover of a", "b: take over a is delayed"}, silence...), first: janitor})
-		add("replica that answers again", scenario{before: []string{"the agent of b dies", "begin janitor", "time passes", "begin janitor", "all faults end"}, first: janitor})
+		add("silent successor", scenario{
+			faults: 2, before: append([]string{"graceful failover of a", "b: take over a is delayed"}, silence...), first: janitor,
+		})
+		add("replica that answers again", scenario{
+			before: []string{"the agent of b dies", "begin janitor", "time passes", "begin janitor", "all faults end"}, first: janitor,
+		})
 		add("new manager after a departure", scenario{faults: 1, before: []string{
-			last + " is cut off", "begin failover " + last, "a: apply active " + stay + "- is delayed", "another manager takes over", "time passes",
+			last + " is cut off", "begin failover " + last, "a: apply active " + stay + "- is delayed",
+			"another manager takes over", "time passes",
 		}})
 
 		add("crashed active", scenario{before: crashAndTouch, first: janitor})
@@ -92,12 +104,16 @@ func scenes() (all []scenario) {
 		add("return after a rebuild", scenario{spare: "e", first: operation{"move back", chain}, before: []string{
 			"a is cut off", "begin failover a", "rebuild on e", "all faults end", "a is added back by command",
 		}})
-		add("return of a replica", scenario{returns: true, before: []string{last + " is cut off", "begin failover " + last, "all faults end"}})
+		add("return of a replica", scenario{
+			returns: true, before: []string{last + " is cut off", "begin failover " + last, "all faults end"},
+		})
 	}
 	return append(all, scenario{name: "takeover/0", chain: "a", spare: "e", first: operation{"move", "e"}})
 }
 
-// In each case a comes back without a durable write, and then takes a change with the same seqno. Older files can only be detected from seqnos that the manager or a replica has seen, and only until the engine restarts again. So the manager has noticed them before any further fault.
+// In each case a comes back without a durable write, and then takes a change with the same seqno.
+// Older files can only be detected from seqnos that the manager or a replica has seen, and only
+// until the engine restarts again. So the manager has noticed them before any further fault.
 var (
 	crashAndTouch      = []string{"all confirm a write", "the engine of a dies", "all faults end", "a document is touched on a"}
 	olderFilesAndTouch = []string{"all confirm a write", "a starts with older files", "a document is touched on a"}
@@ -105,7 +121,8 @@ var (
 	olderFilesFound    = slices.Concat(olderFilesAndTouch[:1], []string{"time passes", "begin janitor"}, olderFilesAndTouch[1:], withoutB)
 )
 
-// budget limits the events that may still happen in a story. Without it, the state space would be infinite.
+// budget limits the events that may still happen in a story. Without it, the state space would be
+// infinite.
 type budget struct{ faults, writes, touches, waits, operations uint8 }
 
 // state is a world and its manager.
@@ -113,7 +130,8 @@ type state struct {
 	world
 	manager *point
 	left    budget
-	// lost is the node that the only fault since the last complete failover has struck. faultFree means that there has been no such fault.
+	// lost is the node that the only fault since the last complete failover has struck. faultFree
+	// means that there has been no such fault.
 	lost      string
 	faultFree bool
 	// lagged means that a write has been acknowledged before all replicas had it.
@@ -141,9 +159,10 @@ type explorer struct {
 	// free lifts the restrictions of the search, which are:
 	//
 	//   - Concurrent commands take effect in the order of their nodes' names.
-	//   - A node has a fault, or gets a late command, just before a command that involves it, or between two operations. Faults only end between two operations.
-	//   - A write is acknowledged at the last moment at which its copies can do that, and the other replicas get it as late as possible. So the
-	//     manager knows as little of it as it can.
+	//   - A node has a fault, or gets a late command, just before a command that involves it, or
+	//     between two operations. Faults only end between two operations.
+	//   - A write is acknowledged at the last moment at which its copies can do that, and the other
+	//     replicas get it as late as possible. So the manager knows as little of it as it can.
 	free bool
 }
 
@@ -204,13 +223,16 @@ func (x *explorer) after(before *state, e event, change func(s *state)) state {
 	return s
 }
 
-// failoverEnded checks that the manager isn't too careful: it has to fail over a node that is the only one lost.
+// failoverEnded checks that the manager isn't too careful: it has to fail over a node that is the
+// only one lost.
 func (s *state) failoverEnded() {
 	if s.lost == "" || s.lost != s.manager.nodes || strings.ContainsAny(s.chain, without(s.failedOver, s.lost)) {
 		return
 	}
 	// A diverged copy on a server is a conflict if the active is lost.
-	conflict := slices.ContainsFunc(listOf(s.servers), func(node string) bool { return strings.ContainsAny(s.node(node).changes, s.diverged) })
+	conflict := slices.ContainsFunc(listOf(s.servers), func(node string) bool {
+		return strings.ContainsAny(s.node(node).changes, s.diverged)
+	})
 	if !conflict && strings.Contains(s.chain, s.lost) && len(without(s.chain, "-")) > 1 {
 		s.broken = overcautious
 	}
@@ -239,9 +261,14 @@ func (x *explorer) steps(s *state, r request, try attempt) {
 		return
 	}
 	mayBeLate := slices.Contains([]verb{"apply", "set", "delete", "stream", "take over", "admit"}, r.verb)
-	try(done != s.world && !mayBeLate || r.verb == "query" || x.free, of("NODE: COMMAND fails", true), fail) // a late command may also never arrive
+	// a late command may also never arrive
+	try(done != s.world && !mayBeLate || r.verb == "query" || x.free, of("NODE: COMMAND fails", true), fail)
 	try(done != s.world, of("NODE: COMMAND, but the answer is lost", true), func(s *state) { s.execute(r.to, r.command); fail(s) })
-	try(done != s.world && mayBeLate, of("NODE: COMMAND is delayed", true), func(s *state) { s.arrive(r.to); s.node(r.to).late = r.command; fail(s) })
+	try(done != s.world && mayBeLate, of("NODE: COMMAND is delayed", true), func(s *state) {
+		s.arrive(r.to)
+		s.node(r.to).late = r.command
+		fail(s)
+	})
 }
 
 // operations explores the operations that the manager may start.
@@ -284,7 +311,8 @@ func (x *explorer) operations(s *state, try attempt) {
 	}
 }
 
-// involves reports whether something that happens to a node now could have another effect than after the next step.
+// involves reports whether something that happens to a node now could have another effect than
+// after the next step.
 func (x *explorer) involves(s *state, node string) bool {
 	if x.free || len(s.manager.pending) == 0 {
 		return true
@@ -311,7 +339,8 @@ func (x *explorer) traffic(s *state, try attempt) {
 	try(behind && x.free, event{what: "replicas catch up"}, func(s *state) { s.replicate() })
 }
 
-// writes returns the durable writes that can be acknowledged now, each as the copies that have it then, the active first.
+// writes returns the durable writes that can be acknowledged now, each as the copies that have it
+// then, the active first.
 func (x *explorer) writes(s *state) (writes []string) {
 	for i := range s.nodes {
 		if node := nodeNames[i : i+1]; s.left.writes > 0 && s.acknowledges(node) {
@@ -383,7 +412,8 @@ func (x *explorer) finish(s *state) {
 	}
 }
 
-// follow makes the events with some names happen. An operation runs to its end in between, unless the next event is one of its steps.
+// follow makes the events with some names happen. An operation runs to its end in between, unless
+// the next event is one of its steps.
 func (x *explorer) follow(t *testing.T, s *state, names ...string) {
 	t.Helper()
 	for _, name := range names {
@@ -442,7 +472,8 @@ func (x *explorer) firstState(t *testing.T, left budget) state {
 	x.follow(t, &s, "time passes", "begin janitor")
 	x.follow(t, &s, x.before...)
 	s.left, s.lost = left, ""
-	s.faultFree = x.scenario.faults == 0 && x.first.kind != "janitor" && x.first.kind != "failover" // the other scenes begin with a node that is or was in trouble
+	// the other scenes begin with a node that is or was in trouble
+	s.faultFree = x.scenario.faults == 0 && x.first.kind != "janitor" && x.first.kind != "failover"
 	if x.first.kind != "" {
 		s.left.operations--
 		s = x.after(&s, event{}, func(s *state) { s.manager = x.begin(s.manager, x.first, &s.world) })
@@ -462,7 +493,8 @@ type transition struct {
 	after *state
 }
 
-// formatStory returns a story as text. It leaves out the steps that have gone well without changing anything.
+// formatStory returns a story as text. It leaves out the steps that have gone well without changing
+// anything.
 func formatStory(story []transition) string {
 	var text strings.Builder
 	for i, p := range story {
@@ -476,7 +508,8 @@ func formatStory(story []transition) string {
 	return text.String()
 }
 
-// search visits all states depth first, because the next step of an operation that is running is the cheapest. It returns their number.
+// search visits all states depth first, because the next step of an operation that is running is
+// the cheapest. It returns their number.
 func (x *explorer) search(t *testing.T, first *state) int {
 	t.Helper()
 	seen := map[uint64]uint8{} // the highest remaining number of operations seen in each state, plus 1
@@ -548,13 +581,17 @@ func inEachScene(t *testing.T, explore func(t *testing.T, x *explorer)) {
 //	go test -tags long ./test/explore -run TestMistakes -mistakes 99
 func TestBetweenAnyTwoSteps(t *testing.T) {
 	inEachScene(t, func(t *testing.T, x *explorer) {
-		first := x.firstState(t, budget{faults: max(uint8(*mostFaults), x.scenario.faults) - x.scenario.faults, writes: 1, touches: 1, operations: uint8(*mostOperations)})
+		first := x.firstState(t, budget{
+			faults: max(uint8(*mostFaults), x.scenario.faults) - x.scenario.faults,
+			writes: 1, touches: 1, operations: uint8(*mostOperations),
+		})
 		states := x.search(t, &first)
 		t.Logf("%d states, %d points of the manager", states, x.computed)
 	})
 }
 
-// The walks go beyond the search: they have more faults, writes and waits, and concurrent commands take effect in any order.
+// The walks go beyond the search: they have more faults, writes and waits, and concurrent commands
+// take effect in any order.
 func TestRandomStepsWithManyFaults(t *testing.T) {
 	inEachScene(t, func(t *testing.T, x *explorer) {
 		rng, first := seeds.Rand(), x.firstState(t, budget{faults: 5, writes: 4, touches: 1, waits: 3, operations: 255})
@@ -583,7 +620,8 @@ func TestRandomStepsWithManyFaults(t *testing.T) {
 	})
 }
 
-// The failover blocks writes on a, and can't promote b. Meanwhile a is restarted, and loses a write that only b has now.
+// The failover blocks writes on a, and can't promote b. Meanwhile a is restarted, and loses a write
+// that only b has now.
 func TestAFailoverAdmitsNoClientsToAnEngineThatHasRestarted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x := &explorer{replayer: newReplayer(), scenario: scenario{chain: "ab", first: operation{"failover", "a"}}, free: true}
@@ -606,7 +644,9 @@ func TestOneJanitorRunRepairsAnActiveThatChangedBeforeItsAdmission(t *testing.T)
 	for _, chain := range []string{"ab", "abc", "abcd"} {
 		for _, before := range [][]string{crashAndTouch, olderFilesAndTouch, slices.Concat(olderFilesAndTouch, withoutB)} {
 			synctest.Test(t, func(t *testing.T) {
-				x := &explorer{replayer: newReplayer(), scenario: scenario{chain: chain, before: append(slices.Clone(before), "begin janitor")}}
+				x := &explorer{
+					replayer: newReplayer(), scenario: scenario{chain: chain, before: append(slices.Clone(before), "begin janitor")},
+				}
 				defer x.stop()
 				s := x.firstState(t, budget{})
 				s.replicate()

@@ -14,23 +14,27 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The world of steps_test.go: engines, agents, the network and the store, for one vbucket. A world is a comparable value, so that millions fit
-// into a search. That is why lists are strings:
+// The world of steps_test.go: engines, agents, the network and the store, for one vbucket. A world
+// is a comparable value, so that millions fit into a search. That is why lists are strings:
 //
-//   - A node is a letter from a to e. A chain is "ab-", with a dash for an empty slot, and a topology is "abc" or "abc abe".
-//   - A change is one letter and takes one seqno. Durable writes are capitals, and [touch] is a change that needs no admission.
+//   - A node is a letter from a to e. A chain is "ab-", with a dash for an empty slot, and a
+//     topology is "abc" or "abc abe".
+//   - A change is one letter and takes one seqno. Durable writes are capitals, and [touch] is a
+//     change that needs no admission.
 //   - A failover log has two bytes for each entry, the UUID and the seqno.
 
 const nodeNames = "abcde"
 
-// tick is how long a wait lasts. It is enough for the janitor to exclude a silent replica. Time stands still otherwise.
+// tick is how long a wait lasts. It is enough for the janitor to exclude a silent replica. Time
+// stands still otherwise.
 const tick = 12 * time.Second
 
 func timeAt(ticks uint8) time.Time {
 	return time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC).Add(time.Duration(ticks) * tick)
 }
 
-// touch stands for a touch, a delete or an expiry. An engine makes these even while it refuses clients.
+// touch stands for a touch, a delete or an expiry. An engine makes these even while it
+// refuses clients.
 const touch = "t"
 
 // durableWrite names the nth durable write of a story, so that writtenAt can tell its time.
@@ -81,22 +85,25 @@ type machine struct {
 	vbucket
 	disk              vbucket
 	up, admits, agent bool
-	// far means that the machine is cut off, together with all others that are. unheard only cuts it off from the manager, and hangs only stops
-	// the replications into it.
+	// far means that the machine is cut off, together with all others that are. unheard only cuts
+	// it off from the manager, and hangs only stops the replications into it.
 	far, unheard, hangs bool
-	// wanted is the producer that the agent keeps a stream from, and live means that the stream is up. carried is when it last worked.
+	// wanted is the producer that the agent keeps a stream from, and live means that the stream is
+	// up. carried is when it last worked.
 	wanted  string
 	live    bool
 	carried uint8
 	// noticed is when the manager last heard from the engine, directly or through other agents.
 	noticed uint8
-	// confirmed is one more than the last durable write that the agent has seen the engine confirm, or 0 if it has seen no stream.
+	// confirmed is one more than the last durable write that the agent has seen the engine confirm,
+	// or 0 if it has seen no stream.
 	confirmed uint64
 	// late is a command that the manager has given up on, but that may still take effect.
 	late command
 	// handedOver means that the last message of a takeover is on its way to the engine.
 	handedOver bool
-	// incarnation counts the engine's starts. loaded is the seqno that the copy had at the last one.
+	// incarnation counts the engine's starts. loaded is the seqno that the copy had at
+	// the last one.
 	incarnation, loaded uint8
 }
 
@@ -126,7 +133,8 @@ type world struct {
 
 	// promised are the durable writes whose loss needs a warning.
 	promised string
-	// diverged are plain writes that only a failed-over node has, and saved those that have been written to a file.
+	// diverged are plain writes that only a failed-over node has, and saved those that have been
+	// written to a file.
 	diverged, saved string
 	broken          string
 }
@@ -152,7 +160,8 @@ func (w *world) audible(name string) bool {
 	return false
 }
 
-// satisfies reports whether the copies in having are a majority of each chain of a topology, as engines count it.
+// satisfies reports whether the copies in having are a majority of each chain of a topology, as
+// engines count it.
 func satisfies(topology, having string) bool {
 	for chain := range strings.SplitSeq(topology, " ") {
 		if chain == "" || !strings.Contains(having, chain[:1]) || len(chain)-len(without(chain, having)) <= len(chain)/2 {
@@ -176,7 +185,8 @@ func (w *world) acknowledges(name string) bool {
 	return w.node(name).serves() && satisfies(w.node(name).topology, name+w.followers(name))
 }
 
-// quorums returns the smallest sets of copies with which a node can acknowledge a durable write now, or else all sets.
+// quorums returns the smallest sets of copies with which a node can acknowledge a durable write
+// now, or else all sets.
 func (w *world) quorums(name string, all bool) (sets []string) {
 	followers, topology := w.followers(name), w.node(name).topology
 	for bits := range 1 << len(followers) {
@@ -288,7 +298,8 @@ func (w *world) setState(name string, state mcbp.VBucketState, topology string) 
 		if state == mcbp.VBucketActive || n.history == "" {
 			w.branch(n)
 		}
-	case state == mcbp.VBucketActive && satisfies(n.topology, nodeNames) && !satisfies(topology, nodeNames) && satisfies(w.chain, nodeNames):
+	case state == mcbp.VBucketActive && satisfies(n.topology, nodeNames) &&
+		!satisfies(topology, nodeNames) && satisfies(w.chain, nodeNames):
 		w.broken = majorityTaken
 	}
 	n.state, n.topology = state, topology
@@ -339,7 +350,8 @@ func (w *world) takeOver(name string) {
 // verb is the kind of a command.
 type verb string
 
-// command is a request of the manager in comparable form. Which arguments count depends on the verb.
+// command is a request of the manager in comparable form. Which arguments count depends
+// on the verb.
 type command struct {
 	verb  verb
 	state mcbp.VBucketState
@@ -369,7 +381,8 @@ const (
 	needsRollback
 )
 
-// reply only has what its command asks for, so that worlds that look the same to the manager share its work.
+// reply only has what its command asks for, so that worlds that look the same to the manager share
+// its work.
 type reply struct {
 	status status
 	node   machine
@@ -406,7 +419,8 @@ func (w *world) execute(to string, c command) reply {
 	switch c.verb {
 	case "query":
 		return reply{node: machine{
-			vbucket: n.vbucket, disk: vbucket{changes: n.disk.changes}, admits: n.admits, wanted: n.wanted, live: n.live, carried: n.carried,
+			vbucket: n.vbucket, disk: vbucket{changes: n.disk.changes},
+			admits: n.admits, wanted: n.wanted, live: n.live, carried: n.carried,
 			incarnation: n.incarnation, loaded: n.loaded,
 		}}
 	case "read backfill":
@@ -590,7 +604,8 @@ func (w *world) judge() {
 	for i := range w.nodes {
 		name, n := nodeNames[i:i+1], &w.nodes[i]
 		unsaved = without(unsaved, n.changes)
-		// A node that was failed over may not know. It is harmless as long as it can't acknowledge a durable write.
+		// A node that was failed over may not know. It is harmless as long as it can't acknowledge
+		// a durable write.
 		if n.serves() && !strings.Contains(w.failedOver, name) {
 			actives++
 		} else if n.serves() && !strings.Contains(w.chain, name) && w.acknowledges(name) {
@@ -633,7 +648,8 @@ func (m *machine) copies(now time.Time) workercmd.Copies {
 	}
 	if m.state != mcbp.VBucketMissing {
 		vbCopy := workercmd.Copy{
-			State: m.state, HighSeqno: m.high(), Complete: m.high(), HighPrepared: m.preparedSeqno(), Persisted: m.disk.high(), UUID: m.uuid(),
+			State: m.state, HighSeqno: m.high(), Complete: m.high(),
+			HighPrepared: m.preparedSeqno(), Persisted: m.disk.high(), UUID: m.uuid(),
 		}
 		for chain := range strings.FieldsSeq(m.topology) {
 			vbCopy.Topology = append(vbCopy.Topology, listOf(chain))

@@ -1,5 +1,5 @@
-// Package route sends requests to the nodes that have a bucket's vbuckets. It follows the map that the nodes publish, so it needs no manager.
-// Package kvclient and backups are built on it.
+// Package route sends requests to the nodes that have a bucket's vbuckets. It follows the map that
+// the nodes publish, so it needs no manager. Package kvclient and backups are built on it.
 package route
 
 import (
@@ -64,7 +64,8 @@ type Client struct {
 	raw    []byte
 	nodes  map[string]*session
 	closed bool
-	// disputed means that a node of the map has sent a map of another bucket. No survey about that begins before nextSurvey.
+	// disputed means that a node of the map has sent a map of another bucket. No survey about that
+	// begins before nextSurvey.
 	disputed   bool
 	nextSurvey time.Time
 
@@ -82,7 +83,8 @@ type session struct {
 	checked atomic.Pointer[checkedConnection]
 }
 
-// checkedConnection says which bucket a connection leads to. That can't change, because deleting a bucket closes its connections.
+// checkedConnection says which bucket a connection leads to. That can't change, because deleting a
+// bucket closes its connections.
 type checkedConnection struct {
 	node   *kv.Client
 	bucket identity
@@ -91,7 +93,8 @@ type checkedConnection struct {
 // errNewMap means that a request was not sent, because the map that routed it is outdated.
 var errNewMap = errors.New("the map has changed")
 
-// UnansweredError means that a write was sent but not answered. The write may have been executed, may be executed later, or may be lost.
+// UnansweredError means that a write was sent but not answered. The write may have been executed,
+// may be executed later, or may be lost.
 type UnansweredError struct{ Err error }
 
 func (e *UnansweredError) Error() string { return fmt.Sprintf("write was not answered: %v", e.Err) }
@@ -112,8 +115,8 @@ func CheckKey(length int) error {
 	return nil
 }
 
-// New makes a client that connects on first use. From then on it fetches the map every 2.5 s, until [Client.Close]. Features, if any,
-// replace those that package kv negotiates.
+// New makes a client that connects on first use. From then on it fetches the map every 2.5 s, until
+// [Client.Close]. Features, if any, replace those that package kv negotiates.
 func New(o Options, features ...mcbp.Feature) *Client {
 	o.Seeds, o.Mechanisms, o.Timeout = slices.Clone(o.Seeds), slices.Clone(o.Mechanisms), cmp.Or(o.Timeout, defaultTimeout)
 	o.Dial = resolve.New(o.Dial, nil).Dial
@@ -139,11 +142,12 @@ func (c *Client) Close() {
 	c.polling.Wait()
 }
 
-// Follow runs op on the active node of the key's vbucket, and again on the new one if the map has changed. With repeat,
-// an unanswered op is retried.
+// Follow runs op on the active node of the key's vbucket, and again on the new one if the map has
+// changed. With repeat, an unanswered op is retried.
 //
-// If the active refuses and no newer map is known, the next attempt goes to the node that the vbucket is moving to. That node may have taken over just
-// before the manager was lost, so that the new map was never published.
+// If the active refuses and no newer map is known, the next attempt goes to the node that the
+// vbucket is moving to. That node may have taken over just before the manager was lost, so that the
+// new map was never published.
 func (c *Client) Follow(ctx context.Context, key string, repeat bool, op func(context.Context, *kv.Client, uint16) error) error {
 	if err := CheckKey(len(key)); err != nil {
 		return err
@@ -207,8 +211,9 @@ func gaveUp(ctx context.Context, what string, last error) error {
 	return fmt.Errorf("%s: %w; the last answer: %w", what, context.Cause(ctx), hideNotFound(last))
 }
 
-// Attempt runs op on a node. If op fails without an answer, the error is an *[UnansweredError]. routed is the map that chose the
-// node, or nil. Unless it is nil, op only runs if the node has the bucket that routed describes.
+// Attempt runs op on a node. If op fails without an answer, the error is an *[UnansweredError].
+// routed is the map that chose the node, or nil. Unless it is nil, op only runs if the node has the
+// bucket that routed describes.
 func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(context.Context, *kv.Client) error) error {
 	session, err := c.session(addr)
 	if err != nil {
@@ -240,8 +245,9 @@ func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(
 	return &UnansweredError{Err: err}
 }
 
-// checkBucket returns an error unless a connection leads to the bucket of the map that routed a request. If a bucket was deleted and created
-// again, nothing else may show that its keys now belong to other vbuckets. The node is asked once for each connection, unless it disagrees.
+// checkBucket returns an error unless a connection leads to the bucket of the map that routed a
+// request. If a bucket was deleted and created again, nothing else may show that its keys now
+// belong to other vbuckets. The node is asked once for each connection, unless it disagrees.
 func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Client, addr string, routed *Map) error {
 	if known := session.checked.Load(); known != nil && *known == (checkedConnection{node, routed.identity()}) {
 		return nil
@@ -251,7 +257,8 @@ func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Cli
 	}
 	raw, err := node.ClusterConfig(ctx)
 	if errors.As(err, new(*kv.StatusError)) || err == nil && len(raw) == 0 {
-		return fmt.Errorf("%s: %w", addr, ErrNoMap) // don't wrap the status, which the caller would mistake for the answer to its own request
+		// don't wrap the status, which the caller would mistake for the answer to its own request
+		return fmt.Errorf("%s: %w", addr, ErrNoMap)
 	}
 	if err != nil {
 		return err
@@ -272,13 +279,15 @@ func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Cli
 	return nil
 }
 
-// negotiate asks for the client's features. A node that lacks one refuses the requests that need it, except for collections: without those, it
-// would take a collection id for part of the key.
+// negotiate asks for the client's features. A node that lacks one refuses the requests that need
+// it, except for collections: without those, it would take a collection id for part of the key.
 func (c *Client) negotiate(ctx context.Context, node *kv.Client) error {
 	if c.features == nil {
 		return nil
 	}
-	answer, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("shearpin:client"), Value: mcbp.AppendFeatures(nil, c.features)})
+	answer, err := node.Do(ctx, &mcbp.Packet{
+		Opcode: mcbp.OpHello, Key: []byte("shearpin:client"), Value: mcbp.AppendFeatures(nil, c.features),
+	})
 	if err != nil {
 		return err
 	}
@@ -293,7 +302,8 @@ func (c *Client) negotiate(ctx context.Context, node *kv.Client) error {
 func (c *Client) Endpoint(addr string) kv.Endpoint {
 	o := c.opts
 	return kv.Endpoint{
-		Node: addr, Addr: addr, Credentials: o.Credentials, TLS: o.TLS, Mechanisms: o.Mechanisms, AllowPlainAuth: o.AllowPlainAuth, Dial: o.Dial,
+		Node: addr, Addr: addr, Credentials: o.Credentials, TLS: o.TLS,
+		Mechanisms: o.Mechanisms, AllowPlainAuth: o.AllowPlainAuth, Dial: o.Dial,
 	}
 }
 
@@ -309,8 +319,9 @@ func (c *Client) session(addr string) (*session, error) {
 	return c.nodes[addr], nil
 }
 
-// Send sends requests of the same command, each to a copy of its vbucket in m: position 0 of the chain is the active, 1 the first replica. The
-// answers have the same order. Nothing is retried: an answer may be NOT_MY_VBUCKET, or nil, and then err says why.
+// Send sends requests of the same command, each to a copy of its vbucket in m: position 0 of the
+// chain is the active, 1 the first replica. The answers have the same order. Nothing is retried: an
+// answer may be NOT_MY_VBUCKET, or nil, and then err says why.
 func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) (answers []mcbp.Frame, err error) {
 		err = c.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) (err error) {
@@ -326,7 +337,8 @@ func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp
 	})
 }
 
-// Scatter is [Client.Send] over the caller's own connections: it calls send for one node after another, with that node's requests.
+// Scatter is [Client.Send] over the caller's own connections: it calls send for one node after
+// another, with that node's requests.
 func (m *Map) Scatter(
 	position int, requests []mcbp.Packet, send func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error),
 ) (answers []mcbp.Frame, err error) {

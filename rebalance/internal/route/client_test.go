@@ -49,11 +49,13 @@ func (n *oneNode) manage() *kv.Client {
 func (n *oneNode) publish(rev int64, uuid, chains string) {
 	_, port, err := net.SplitHostPort(n.node.Addr())
 	require.NoError(n, err)
-	config := fmt.Sprintf(`{"rev":%d,"revEpoch":1,"uuid":%q,"nodesExt":[{"services":{"kv":%s}}],"vBucketServerMap":{"vBucketMap":[%s]}}`, rev, uuid, port, chains)
+	config := fmt.Sprintf(`{"rev":%d,"revEpoch":1,"uuid":%q,"nodesExt":[{"services":{"kv":%s}}],"vBucketServerMap":{"vBucketMap":[%s]}}`,
+		rev, uuid, port, chains)
 	require.NoError(n, n.manage().SetClusterConfig(n.Context(), "orders", 1, rev, []byte(config)))
 }
 
-// createAgain replaces the bucket with one that has no map yet, and waits until the client has lost its connection.
+// createAgain replaces the bucket with one that has no map yet, and waits until the client has lost
+// its connection.
 func (n *oneNode) createAgain(vbuckets int) {
 	session, err := n.client.session(n.node.Addr())
 	require.NoError(n, err)
@@ -76,7 +78,8 @@ func (n *oneNode) sends(routed *Map) (sent bool) {
 	return sent
 }
 
-// Both requests were routed before the client knew of the new bucket. The second arrives just after the first has checked the connection.
+// Both requests were routed before the client knew of the new bucket. The second arrives just after
+// the first has checked the connection.
 func TestARequestIsOnlySentToTheBucketWhoseMapRoutedIt(t *testing.T) {
 	for name, chains := range map[string]string{"more vbuckets": "[0],[0],[0],[0]", "as many vbuckets": "[0],[0]"} {
 		t.Run(name, func(t *testing.T) {

@@ -9,12 +9,15 @@ import (
 	"time"
 )
 
-// An address proves nothing: a seed may have left the cluster and joined another, which has the same login and a bucket of the same name. So the
-// seeds have to agree at the start, and from then on the client only takes maps that are [Map.isRelated] to its own. The exception is a cluster that has
-// started over with a new store, and so with a new UUID. Only the nodes of the old map can confirm that.
+// An address proves nothing: a seed may have left the cluster and joined another, which has the
+// same login and a bucket of the same name. So the seeds have to agree at the start, and from then
+// on the client only takes maps that are [Map.isRelated] to its own. The exception is a cluster
+// that has started over with a new store, and so with a new UUID. Only the nodes of the old map can
+// confirm that.
 
 // bootstrap asks all seeds, and keeps the newest of their maps. failed has the errors of the seeds
-// that have sent none, and hopeless means that all of them are permanent. err means that they disagree.
+// that have sent none, and hopeless means that all of them are permanent. err means that they
+// disagree.
 func (c *Client) bootstrap(ctx context.Context) (failed []error, hopeless bool, err error) {
 	select {
 	case c.fetching <- struct{}{}:
@@ -57,7 +60,8 @@ func (c *Client) bootstrap(ctx context.Context) (failed []error, hopeless bool, 
 	return failed, hopeless, nil
 }
 
-// Disagreement lists the seeds by the UUIDs that they have reported. It returns "" if they agree. Empty UUIDs don't count.
+// Disagreement lists the seeds by the UUIDs that they have reported. It returns "" if they agree.
+// Empty UUIDs don't count.
 func Disagreement(seeds, uuids []string) string {
 	var groups []string
 	for i, uuid := range uuids {
@@ -78,11 +82,13 @@ func Disagreement(seeds, uuids []string) string {
 	return strings.Join(groups, "; ")
 }
 
-// surveyInterval is the least time between the beginnings of two surveys, because every request to the node in dispute asks for one.
+// surveyInterval is the least time between the beginnings of two surveys, because every request to
+// the node in dispute asks for one.
 const surveyInterval = time.Second
 
-// resolveDispute does nothing unless a node of the map has sent a map of another bucket. Then it asks all nodes, and switches to that bucket if
-// most nodes of the map have it, and none has the old one.
+// resolveDispute does nothing unless a node of the map has sent a map of another bucket. Then it
+// asks all nodes, and switches to that bucket if most nodes of the map have it, and none has the
+// old one.
 func (c *Client) resolveDispute(ctx context.Context) {
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < fetchLimit {
 		return // nodes would have too little time to answer, so leave it to the next poll

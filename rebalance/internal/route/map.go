@@ -16,7 +16,8 @@ import (
 type Map struct {
 	// Epoch and Rev are the map's version. Maps are ordered by Epoch, then by Rev.
 	Epoch, Rev int64
-	// uuid distinguishes a bucket from others of the same name. cluster is its cluster's UUID, empty if the manager doesn't publish that.
+	// uuid distinguishes a bucket from others of the same name. cluster is its cluster's UUID,
+	// empty if the manager doesn't publish that.
 	uuid, cluster string
 	// addrs are the nodes' addresses, indexed as in chains; "" if a node has no data service.
 	addrs []string
@@ -55,7 +56,8 @@ type clusterConfig struct {
 	} `json:"vBucketServerMap"`
 }
 
-// parse parses a configuration that was sent by the node at address from. before is the client's current map, or nil.
+// parse parses a configuration that was sent by the node at address from. before is the client's
+// current map, or nil.
 func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 	var doc clusterConfig
 	if err := json.Unmarshal(raw, &doc); err != nil {
@@ -70,7 +72,8 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 		for vb, chain := range chains {
 			for _, at := range chain {
 				if at < -1 || at >= len(m.addrs) {
-					return nil, fmt.Errorf("cluster configuration: vbucket %d refers to node index %d, but there are %d nodes", vb, at, len(m.addrs))
+					return nil, fmt.Errorf("cluster configuration: vbucket %d refers to node index %d, but there are %d nodes",
+						vb, at, len(m.addrs))
 				}
 			}
 		}
@@ -78,8 +81,9 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 	return m, nil
 }
 
-// addrs lists the nodes' addresses. It uses the external ones if a seed is an external address, or if no seed is an internal address in the first map. The
-// choice is remembered, because the seeds' nodes may leave the cluster.
+// addrs lists the nodes' addresses. It uses the external ones if a seed is an external address, or
+// if no seed is an internal address in the first map. The choice is remembered, because the seeds'
+// nodes may leave the cluster.
 func (o *Options) addrs(doc *clusterConfig, from string, before *Map) (addrs []string, outside bool) {
 	outside = before != nil && before.outside
 	service := "kv"
@@ -116,8 +120,8 @@ func (m *Map) NewerThan(old *Map) bool {
 	return old == nil || cmp.Or(cmp.Compare(m.Epoch, old.Epoch), cmp.Compare(m.Rev, old.Rev)) > 0
 }
 
-// isRelated reports whether two maps are of the same bucket, or of buckets that the same cluster has had under that name. Only then can their versions be
-// compared.
+// isRelated reports whether two maps are of the same bucket, or of buckets that the same cluster
+// has had under that name. Only then can their versions be compared.
 func (m *Map) isRelated(other *Map) bool {
 	return m.uuid == other.uuid || m.cluster != "" && m.cluster == other.cluster
 }
@@ -139,13 +143,15 @@ func (m *Map) VBuckets() int { return len(m.chains) }
 // VBucketOf returns the vbucket of a document.
 func (m *Map) VBucketOf(key string) uint16 { return vbmap.VBucketOf(key, len(m.chains)) }
 
-// Active returns the address of the node that is active for vb. ok is false if the vbucket currently has no active.
+// Active returns the address of the node that is active for vb. ok is false if the vbucket
+// currently has no active.
 func (m *Map) Active(vb uint16) (addr string, ok bool) { return m.at(m.chains, vb, 0) }
 
 // next is the address of the node that a rebalance will make active for vb; false if none runs.
 func (m *Map) next(vb uint16) (addr string, ok bool) { return m.at(m.forward, vb, 0) }
 
-// Has reports whether the chain of vb has a node at this position: 0 for the active, 1 for the first replica.
+// Has reports whether the chain of vb has a node at this position: 0 for the active, 1 for the
+// first replica.
 func (m *Map) Has(vb uint16, position int) bool {
 	_, ok := m.at(m.chains, vb, position)
 	return ok

@@ -47,7 +47,9 @@ func TestTheSeedsDecideWhichAddressesCount(t *testing.T) {
 	const config = `{"vBucketServerMap":{"vBucketMap":[[0,1]]},"nodesExt":[
 		{"hostname":"a","services":{"kv":1,"kvSSL":2},"alternateAddresses":{"external":{"hostname":"gate","ports":{"kv":11,"kvSSL":12}}}},
 		{"hostname":"b","services":{"kv":1,"kvSSL":2},"alternateAddresses":{"external":{"hostname":"b","ports":{"kv":1,"kvSSL":2}}}}]}`
-	for seed, want := range map[string][]string{"a:1": {"a:1", "b:1"}, "b:1": {"a:1", "b:1"}, "alias:1": {"gate:11", "b:1"}, "gate:11": {"gate:11", "b:1"}} {
+	for seed, want := range map[string][]string{
+		"a:1": {"a:1", "b:1"}, "b:1": {"a:1", "b:1"}, "alias:1": {"gate:11", "b:1"}, "gate:11": {"gate:11", "b:1"},
+	} {
 		m, err := (&Options{Seeds: []string{seed}}).parse([]byte(config), seed, nil)
 		require.NoError(t, err)
 		assert.Equal(t, want, m.Addrs(), seed)

@@ -15,14 +15,16 @@ import (
 )
 
 const (
-	// fetchLimit is how long a node may take for its map before another one is asked. Connecting to it continues meanwhile.
+	// fetchLimit is how long a node may take for its map before another one is asked. Connecting to
+	// it continues meanwhile.
 	fetchLimit = 2 * time.Second
 	// pollInterval is the same as in Couchbase's SDKs.
 	pollInterval = 2500 * time.Millisecond
 )
 
-// Map returns the newest map that the client has seen. If the client has no map yet and every seed fails permanently, as with a wrong
-// password, Map fails at once. It also fails at once if the seeds have different buckets of that name.
+// Map returns the newest map that the client has seen. If the client has no map yet and every seed
+// fails permanently, as with a wrong password, Map fails at once. It also fails at once if the
+// seeds have different buckets of that name.
 func (c *Client) Map(ctx context.Context) (*Map, error) {
 	if m, err := c.latest(); m != nil || err != nil {
 		return m, err
@@ -54,7 +56,8 @@ func (c *Client) Map(ctx context.Context) (*Map, error) {
 	return nil, gaveUp(ctx, fmt.Sprintf("the map of bucket %q", c.opts.Bucket), last)
 }
 
-// explainsBetter reports whether err should replace an earlier error. A node's answer is more informative than a dial error, and a dial error more than a timeout.
+// explainsBetter reports whether err should replace an earlier error. A node's answer is more
+// informative than a dial error, and a dial error more than a timeout.
 func explainsBetter(err, earlier error) bool {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return false
@@ -79,7 +82,8 @@ func (c *Client) hasNewer(old *Map) bool {
 	return m != nil && m != old
 }
 
-// candidateNodes lists the nodes that may have a newer map than m. All nodes of an old map may be gone, so the seeds count too.
+// candidateNodes lists the nodes that may have a newer map than m. All nodes of an old map may be
+// gone, so the seeds count too.
 func (c *Client) candidateNodes(m *Map) []string {
 	return slices.Compact(slices.Sorted(slices.Values(append(m.Addrs(), c.opts.Seeds...))))
 }
@@ -89,14 +93,16 @@ func (c *Client) anyNode(m *Map) string {
 	return addrs[rand.IntN(len(addrs))]
 }
 
-// refresh asks a node for its map, and reports whether there is now a newer one than old. If not, the caller tries again anyway.
+// refresh asks a node for its map, and reports whether there is now a newer one than old. If not,
+// the caller tries again anyway.
 func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
 	c.fetch(ctx, old, addr)
 	c.resolveDispute(ctx)
 	return c.hasNewer(old)
 }
 
-// fetch asks a node for its map, unless another goroutine has fetched a newer one than old in the meantime.
+// fetch asks a node for its map, unless another goroutine has fetched a newer one than old in the
+// meantime.
 func (c *Client) fetch(ctx context.Context, old *Map, addr string) {
 	ctx, cancel := context.WithTimeout(ctx, fetchLimit)
 	defer cancel()
@@ -118,7 +124,8 @@ func (c *Client) fetch(ctx context.Context, old *Map, addr string) {
 	})
 }
 
-// adopt keeps the map that the node at addr has sent, if it is newer and belongs to the client's bucket.
+// adopt keeps the map that the node at addr has sent, if it is newer and belongs to the
+// client's bucket.
 func (c *Client) adopt(raw []byte, addr string) error {
 	c.mu.Lock()
 	same, before := bytes.Equal(raw, c.raw), c.newest
@@ -147,8 +154,9 @@ func (c *Client) adopt(raw []byte, addr string) error {
 	return nil
 }
 
-// poll fetches the map until the client is closed. Errors alone would not reveal every change: a node that only the manager can't reach
-// goes on accepting writes after its failover. Each round asks two nodes, because one of them may be that node.
+// poll fetches the map until the client is closed. Errors alone would not reveal every change: a
+// node that only the manager can't reach goes on accepting writes after its failover. Each round
+// asks two nodes, because one of them may be that node.
 func (c *Client) poll() {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
@@ -168,7 +176,8 @@ func (c *Client) poll() {
 	}
 }
 
-// Newest is like [Client.Map], but first asks every node that it knows of. A single node may not know that it was failed over.
+// Newest is like [Client.Map], but first asks every node that it knows of. A single node may not
+// know that it was failed over.
 func (c *Client) Newest(ctx context.Context) (*Map, error) {
 	m, err := c.Map(ctx)
 	if err != nil {
@@ -179,7 +188,8 @@ func (c *Client) Newest(ctx context.Context) (*Map, error) {
 	return c.Map(ctx)
 }
 
-// ask fetches the maps of some nodes at the same time, and returns the answers. It ignores nodes that don't answer.
+// ask fetches the maps of some nodes at the same time, and returns the answers. It ignores nodes
+// that don't answer.
 func (c *Client) ask(ctx context.Context, addrs []string) []answer {
 	return c.survey(ctx, fetchLimit, addrs, c.adoptAnswer) // one by one, so that a frozen node doesn't delay the map that replaces it
 }
@@ -198,7 +208,8 @@ type answer struct {
 	err  error
 }
 
-// survey asks some nodes for their maps at the same time. It calls arrived with each answer at once, possibly concurrently.
+// survey asks some nodes for their maps at the same time. It calls arrived with each answer at
+// once, possibly concurrently.
 func (c *Client) survey(ctx context.Context, timeout time.Duration, addrs []string, arrived func(answer)) []answer {
 	answers := make([]answer, len(addrs))
 	c.mu.Lock()
@@ -207,7 +218,8 @@ func (c *Client) survey(ctx context.Context, timeout time.Duration, addrs []stri
 	var round sync.WaitGroup
 	for i, addr := range addrs {
 		round.Go(func() {
-			ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("%s has not answered within %v: %w", addr, timeout, context.DeadlineExceeded))
+			ctx, cancel := context.WithTimeoutCause(ctx, timeout,
+				fmt.Errorf("%s has not answered within %v: %w", addr, timeout, context.DeadlineExceeded))
 			defer cancel()
 			a := answer{addr: addr}
 			a.err = c.Attempt(ctx, nil, addr, func(ctx context.Context, node *kv.Client) (err error) {
@@ -234,7 +246,8 @@ func (c *Client) survey(ctx context.Context, timeout time.Duration, addrs []stri
 	return answers
 }
 
-// Refresh asks any node for its map, unless the client already has a newer one than old. Call it when old seems to be out of date.
+// Refresh asks any node for its map, unless the client already has a newer one than old. Call it
+// when old seems to be out of date.
 func (c *Client) Refresh(ctx context.Context, old *Map) {
 	if !c.hasNewer(old) {
 		c.refresh(ctx, old, c.anyNode(old))

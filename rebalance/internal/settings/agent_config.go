@@ -26,8 +26,9 @@ func AgentEndpoint(c *cluster.AgentConfig, node, addr string) kv.Endpoint {
 func OwnEndpoint(c *cluster.AgentConfig) kv.Endpoint {
 	own := AgentEndpoint(c, c.Node, cmp.Or(c.Local, c.Engine))
 	if c.Local != "" {
-		// Never PLAIN: any user of the machine can listen on the port while the engine is down. Once SCRAM has proved that the listener is the engine, a
-		// request for a download may carry the password, provided that the engine can encrypt the download.
+		// Never PLAIN: any user of the machine can listen on the port while the engine is down.
+		// Once SCRAM has proved that the listener is the engine, a request for a download may carry
+		// the password, provided that the engine can encrypt the download.
 		own.TLS, own.TLSSource, own.AllowPlainAuth = nil, nil, c.AllowPlainAuth || c.EngineTLS.CA != ""
 		own.Mechanisms = slices.DeleteFunc(kv.DefaultMechanisms(), func(m kv.Mechanism) bool { return m == kv.Plain })
 	}
@@ -47,7 +48,8 @@ func CheckAgent(c cluster.AgentConfig) (cluster.AgentConfig, error) {
 		return c, fmt.Errorf("rebalance: AgentConfig: %w", err)
 	}
 	if local := (kv.Endpoint{Addr: c.Local}); c.Local != "" && (local.Validate() != nil || !loopback.Is(c.Local)) {
-		return c, fmt.Errorf("rebalance: AgentConfig.Local: %q must be host:port on the loopback interface, because it is not encrypted", c.Local)
+		return c, fmt.Errorf("rebalance: AgentConfig.Local: %q must be host:port on the loopback interface, because it is not encrypted",
+			c.Local)
 	}
 	if _, _, err := net.SplitHostPort(c.Listen); err != nil && c.Listener == nil {
 		return c, fmt.Errorf("rebalance: AgentConfig.Listen: %w", err)
@@ -68,7 +70,8 @@ func AgentHasCertificate(c *cluster.AgentConfig) bool {
 	return HasClientCertificate(&nodes)
 }
 
-// FixedAgentFields lists the fields that are different in another configuration but cannot change while the agent is open.
+// FixedAgentFields lists the fields that are different in another configuration but cannot change
+// while the agent is open.
 func FixedAgentFields(c *cluster.AgentConfig, other *cluster.AgentConfig) (fields []string) {
 	for _, field := range []struct {
 		name string

@@ -15,7 +15,8 @@ func MergeAutoFailover(s, others cluster.AutoFailoverSettings) cluster.AutoFailo
 		Mode: cmp.Or(s.Mode, others.Mode, cluster.AutoFailoverOff), After: cmp.Or(s.After, others.After, 120),
 		MaxNodes: cmp.Or(s.MaxNodes, others.MaxNodes, 1), RebuildAfter: cmp.Or(s.RebuildAfter, others.RebuildAfter, 60),
 		KeepDurable: yes(s.KeepDurable, others.KeepDurable), StopRebalance: yes(s.StopRebalance, others.StopRebalance),
-		DiskPeriod: cmp.Or(s.DiskPeriod, others.DiskPeriod, cluster.Never), AddBackAfter: cmp.Or(s.AddBackAfter, others.AddBackAfter, cluster.Never),
+		DiskPeriod:   cmp.Or(s.DiskPeriod, others.DiskPeriod, cluster.Never),
+		AddBackAfter: cmp.Or(s.AddBackAfter, others.AddBackAfter, cluster.Never),
 	}
 }
 
@@ -45,7 +46,8 @@ func CheckAutoFailover(s cluster.AutoFailoverSettings) error {
 	return invalidSetting("automatic failover " + wrong)
 }
 
-// ErrNoWitness refuses automatic failover without agents: only they can tell a dead node from one that the manager alone can't reach.
+// ErrNoWitness refuses automatic failover without agents: only they can tell a dead node from one
+// that the manager alone can't reach.
 var ErrNoWitness error = invalidSetting("automatic failover needs an agent on every node")
 
 func checkAutoFailover(c *cluster.Config) error {

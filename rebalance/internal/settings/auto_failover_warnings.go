@@ -10,13 +10,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Valid settings for automatic failover may still promise more than a cluster allows. They are accepted, because the cluster may grow, but
-// with a warning.
+// Valid settings for automatic failover may still promise more than a cluster allows. They are
+// accepted, because the cluster may grow, but with a warning.
 
 // Shape has the properties of a cluster that limit automatic failover.
 type Shape struct {
 	Nodes int
-	// Grouped means that some nodes are in a server group, and Shared that etcd chooses one of several managers.
+	// Grouped means that some nodes are in a server group, and Shared that etcd chooses one of
+	// several managers.
 	Grouped, Shared bool
 	// Replicas is the number of replicas of each bucket.
 	Replicas map[string]int
@@ -26,7 +27,8 @@ type Shape struct {
 	ManagerOn string
 }
 
-// Warning is a sentence about a setting. Key is the setting's name under auto_failover in the configuration file.
+// Warning is a sentence about a setting. Key is the setting's name under auto_failover in the
+// configuration file.
 type Warning struct{ Key, Text string }
 
 // AutoFailoverWarnings warns of settings that can't have their intended effect in a cluster.
@@ -66,7 +68,8 @@ func AutoFailoverWarnings(s cluster.AutoFailoverSettings, c Shape) (all []Warnin
 		warn("mode", "automatic failover cannot act if the machine of %s fails, because the only manager runs there", c.ManagerOn)
 	}
 	if frozen := cmp.Or(c.Frozen, limitsWithDefaults(cluster.Limits{}).Frozen); s.After.Duration() < frozen {
-		warn("after", "a delay of %v only applies to an engine that has exited: a frozen or unreachable node takes %v (limits.frozen) to count as down",
+		warn("after", "a delay of %v only applies to an engine that has exited: "+
+			"a frozen or unreachable node takes %v (limits.frozen) to count as down",
 			s.After.Duration(), frozen)
 	}
 	fewest, why := c.Nodes, fmt.Sprintf("the cluster has %d nodes", c.Nodes)
@@ -80,7 +83,8 @@ func AutoFailoverWarnings(s cluster.AutoFailoverSettings, c Shape) (all []Warnin
 		warn("max_nodes", "max_nodes is %d, but no more than %d can be failed over automatically: %s", s.MaxNodes, most, why)
 	}
 	if s.Mode == cluster.AutoFailoverOn && s.RebuildAfter != cluster.Never && len(replicas) > 0 && fewest+1 >= c.Nodes {
-		warn("rebuild_after", "no replica can be rebuilt after a failover, because all %d nodes already have a copy of every vbucket", c.Nodes)
+		warn("rebuild_after", "no replica can be rebuilt after a failover, because all %d nodes already have a copy of every vbucket",
+			c.Nodes)
 	}
 	return all
 }

@@ -31,8 +31,14 @@ func TestSettingsWithoutTheirIntendedEffectGetAWarning(t *testing.T) {
 		"a short limits.frozen":     {given{After: 2}, Shape{Nodes: 3, Frozen: 2 * time.Second}, `^$`},
 		"two of three":              {given{MaxNodes: 2}, Shape{Nodes: 3}, `^max_nodes: .*no more than 1 .*3 nodes$`},
 		"two of four":               {given{MaxNodes: 2}, Shape{Nodes: 4, Replicas: replicas(1, 1)}, `^$`},
-		"two without a rebuild":     {given{MaxNodes: 2, RebuildAfter: cluster.Never}, Shape{Nodes: 6, Replicas: replicas(1, 2)}, `^max_nodes: .*no more than 1 .*not rebuilt.*$`},
-		"a group without a rebuild": {given{MaxNodes: 2, RebuildAfter: cluster.Never}, Shape{Nodes: 6, Grouped: true, Replicas: replicas(1, 2)}, `^$`},
+		"two without a rebuild": {
+			given{MaxNodes: 2, RebuildAfter: cluster.Never},
+			Shape{Nodes: 6, Replicas: replicas(1, 2)},
+			`^max_nodes: .*no more than 1 .*not rebuilt.*$`,
+		},
+		"a group without a rebuild": {
+			given{MaxNodes: 2, RebuildAfter: cluster.Never}, Shape{Nodes: 6, Grouped: true, Replicas: replicas(1, 2)}, `^$`,
+		},
 		"copies on all nodes":       {given{}, Shape{Nodes: 3, Replicas: replicas(2, 2)}, `^rebuild_after: .*$`},
 		"one bucket can be rebuilt": {given{}, Shape{Nodes: 3, Replicas: replicas(1, 2)}, `^$`},
 	} {

@@ -13,8 +13,8 @@ import (
 )
 
 // This file reads, copies and checks the settings of a bucket. The store, the API, the file and the
-// flags each have a struct of their own, because each is a promise of its own. A "carrier" is any of
-// these structs, or a pointer to one. It has a setting if it has the field that the table names.
+// flags each have a struct of their own, because each is a promise of its own. A "carrier" is any
+// of these structs, or a pointer to one. It has a setting if it has the field that the table names.
 
 // fieldIn returns the zero Value if the carrier lacks the setting.
 func (s Setting) fieldIn(carrier any) reflect.Value {
@@ -50,7 +50,8 @@ func (s Setting) OrDefault(carrier any) string { return cmp.Or(s.In(carrier), s.
 // IsDefault reports whether a carrier has the default, or no value.
 func (s Setting) IsDefault(carrier any) bool { return s.OrDefault(carrier) == s.initial }
 
-// Set changes the setting in a carrier, which must be a pointer. It ignores one without the setting.
+// Set changes the setting in a carrier, which must be a pointer. It ignores one without
+// the setting.
 func (s Setting) Set(carrier any, value string) {
 	field := s.fieldIn(carrier)
 	if field.Kind() == reflect.Pointer {
@@ -92,8 +93,8 @@ func WrongBucketKeys(kind cluster.BucketKind, carrier any) (all []WrongKey) {
 	return all
 }
 
-// CheckBucket checks the settings of a bucket. It fills in the size, quota and directory. The others
-// stay empty, because they may still be learned from the engines.
+// CheckBucket checks the settings of a bucket. It fills in the size, quota and directory. The
+// others stay empty, because they may still be learned from the engines.
 func CheckBucket(b cluster.BucketConfig) (cluster.BucketConfig, error) {
 	usual := WithDefaults(b)
 	b.VBuckets, b.QuotaBytes, b.Directory = usual.VBuckets, usual.QuotaBytes, usual.Directory

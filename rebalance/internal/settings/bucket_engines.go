@@ -63,16 +63,17 @@ func EngineParameters(b cluster.BucketConfig) string {
 	return text.String()
 }
 
-// cacheAge returns the tombstones' age on an engine, in seconds, if the bucket is a cache and the age
-// is below the default. The manager lowers it while a cache is full, but never to whole minutes.
+// cacheAge returns the tombstones' age on an engine, in seconds, if the bucket is a cache and the
+// age is below the default. The manager lowers it while a cache is full, but never to whole
+// minutes.
 func (s Setting) cacheAge(stats Stats) (seconds int, lowered bool) {
 	seconds, err := strconv.Atoi(stats["ep_"+s.key])
 	isCache := stats["ep_bucket_type"] == string(cluster.Ephemeral) && stats["ep_ephemeral_full_policy"] == string(cluster.AutoDelete)
 	return seconds, s.Name == tombstoneAge && isCache && err == nil && seconds >= 0 && seconds < secondsPerDay
 }
 
-// reportedValue returns an engine's value, or "" if it reports none. If that is equivalent to the bucket's
-// value, as 3d is to default, the result has the bucket's spelling.
+// reportedValue returns an engine's value, or "" if it reports none. If that is equivalent to the
+// bucket's value, as 3d is to default, the result has the bucket's spelling.
 func (s Setting) reportedValue(b cluster.BucketConfig, stats Stats) string {
 	key, value := s.Parameter(b)
 	if stats["ep_"+key] == value {
@@ -146,7 +147,8 @@ func TakeOver(asked cluster.BucketConfig, reports Reports) (cluster.BucketConfig
 	b := Learn(asked, reports)
 	for _, s := range tracked(b.Kind) {
 		if s.In(b) == "" {
-			return b, invalidSetting(fmt.Sprintf("bucket %q already has %s %v: say which value it should have", b.Name, s.Name, s.tally(b, reports)))
+			return b, invalidSetting(fmt.Sprintf("bucket %q already has %s %v: say which value it should have",
+				b.Name, s.Name, s.tally(b, reports)))
 		}
 	}
 	if len(reports) == 0 {
@@ -169,8 +171,8 @@ func (s Setting) isMetByAny(b cluster.BucketConfig, reports Reports) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(reports)), func(stats Stats) bool { return s.isMetBy(b, stats) })
 }
 
-// Adopt replaces the settings of an outdated store by the engines'. If those disagree, one has missed
-// an edit, and nothing says which: the setting is then left to the operator.
+// Adopt replaces the settings of an outdated store by the engines'. If those disagree, one has
+// missed an edit, and nothing says which: the setting is then left to the operator.
 func Adopt(b cluster.BucketConfig, reports Reports) cluster.BucketConfig {
 	for _, s := range tracked(b.Kind) {
 		t := s.tally(b, reports)
@@ -213,15 +215,19 @@ func Differences(b cluster.BucketConfig, servers []string, reports Reports, fail
 			problems = append(problems, s.describeUncorrected(b, value, wrong[value], because(wrong[value])))
 		}
 	}
-	unsafe := lists.Keep(answered, func(node string) bool { return !slices.Contains([]string{"", "disabled"}, reports[node][fallbackStat]) })
+	unsafe := lists.Keep(answered, func(node string) bool {
+		return !slices.Contains([]string{"", "disabled"}, reports[node][fallbackStat])
+	})
 	if len(unsafe) > 0 {
 		problems = append(problems, fmt.Sprintf("durability_impossible_fallback is set on %s, so a durable write may be acknowledged "+
-			"without a replica, and lost in a failover. Disable it there, or restart those engines one at a time", strings.Join(unsafe, ", ")))
+			"without a replica, and lost in a failover. Disable it there, or restart those engines one at a time", strings.Join(unsafe,
+			", ")))
 	}
 	return problems
 }
 
-// describeUnlearned describes a setting that the store lacks, if a restart would change it on some engine.
+// describeUnlearned describes a setting that the store lacks, if a restart would change
+// it on some engine.
 func (s Setting) describeUnlearned(b cluster.BucketConfig, reports Reports, silent []string, because string) []string {
 	t := s.tally(b, reports)
 	others := lists.Exclude(t.values(), s.initial)

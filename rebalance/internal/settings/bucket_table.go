@@ -5,8 +5,8 @@ import "github.com/shearpin/shearpin/rebalance/cluster"
 // This file declares the settings of a bucket. Validation, creation, edits, adoption, backups and
 // the comparisons with engines and with the configuration file all follow from the table.
 //
-// To add a setting, add a row, a field of cluster.BucketSettings, a key for the file and a flag. The
-// command's TestNoTypeDropsABucketSetting names whatever is missing.
+// To add a setting, add a row, a field of cluster.BucketSettings, a key for the file and a flag.
+// The command's TestNoTypeDropsABucketSetting names whatever is missing.
 
 // Setting is one setting of a bucket. Its values are handled as text, in which "" means not given.
 type Setting struct {
@@ -51,7 +51,8 @@ var table = []Setting{
 		values: lifetime{1, choice{"none=0"}},
 	},
 	{
-		Name: "min_durability", field: "MinDurability", initial: "none", key: "durability_min_level", implied: true, Changes: true, Tracked: true,
+		Name: "min_durability", field: "MinDurability", initial: "none",
+		key: "durability_min_level", implied: true, Changes: true, Tracked: true,
 		values:    choice{"none", "majority", "majority_and_persist_active=majority_and_persist_on_master", "persist_to_majority"},
 		ephemeral: &Setting{initial: "none", key: "durability_min_level", implied: true, values: choice{"none", "majority"}},
 	},
@@ -62,8 +63,11 @@ var table = []Setting{
 	{
 		Name: tombstoneAge, field: "TombstoneAge", initial: "default", key: "persistent_metadata_purge_age", implied: true,
 		Changes: true, Tracked: true, values: lifetime{60, choice{"default=259200"}},
-		// Engines would purge after a minute. A replica or a backup that is older would start from zero.
-		ephemeral: &Setting{initial: "default", key: "ephemeral_metadata_purge_age", values: lifetime{0, choice{"default=86400", "none=-1"}}},
+		// Engines would purge after a minute. A replica or a backup that is older would
+		// start from zero.
+		ephemeral: &Setting{
+			initial: "default", key: "ephemeral_metadata_purge_age", values: lifetime{0, choice{"default=86400", "none=-1"}},
+		},
 	},
 	{
 		Name: "conflict_resolution", field: "ConflictResolution", initial: "seqno", key: "conflict_resolution_type", Tracked: true,

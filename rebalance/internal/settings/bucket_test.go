@@ -63,5 +63,6 @@ func TestAnEngineThatLacksASettingIsOnlyReportedIfItIsUsed(t *testing.T) {
 	b, reports := WithDefaults(cluster.BucketConfig{}), Reports{"n0": {}}
 	assert.Empty(t, Differences(b, []string{"n0"}, reports, nil))
 	b.MinDurability = "majority"
-	assert.Equal(t, []string{"min_durability majority is not supported on n0. Upgrade those nodes"}, Differences(b, []string{"n0"}, reports, nil))
+	assert.Equal(t, []string{"min_durability majority is not supported on n0. Upgrade those nodes"},
+		Differences(b, []string{"n0"}, reports, nil))
 }

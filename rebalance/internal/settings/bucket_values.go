@@ -14,7 +14,8 @@ import (
 type values interface {
 	// check returns the usual spelling of a value, or why it is not allowed, without a Key.
 	check(value string) (string, *WrongKey)
-	// toEngine and fromEngine translate to and from the engines' spelling. Unknown values pass through.
+	// toEngine and fromEngine translate to and from the engines' spelling. Unknown
+	// values pass through.
 	toEngine(value string) string
 	fromEngine(value string) string
 }

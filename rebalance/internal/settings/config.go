@@ -1,4 +1,5 @@
-// Package settings checks configurations, fills in their defaults, and derives other settings from them.
+// Package settings checks configurations, fills in their defaults, and derives other
+// settings from them.
 package settings
 
 import (
@@ -49,8 +50,8 @@ func CheckNode(n cluster.Node) error {
 // Encrypted reports whether connections to nodes are encrypted.
 func Encrypted(c *cluster.Config) bool { return c.TLS != nil || c.TLSSource != nil }
 
-// MinFrozen is the minimum for Limits.Frozen. It gives a healthy node time to answer; what agents report about it may be two seconds
-// old.
+// MinFrozen is the minimum for Limits.Frozen. It gives a healthy node time to answer; what agents
+// report about it may be two seconds old.
 func MinFrozen(agents bool) time.Duration {
 	if agents {
 		return 3 * time.Second
@@ -152,14 +153,16 @@ func Check(c cluster.Config) (cluster.Config, error) {
 }
 
 const (
-	// MaxVBuckets is the most that engines accept. Embedded nodes accept one more, so a bucket of that size may exist already.
+	// MaxVBuckets is the most that engines accept. Embedded nodes accept one more, so a bucket of
+	// that size may exist already.
 	MaxVBuckets      = 65535
 	existingVBuckets = MaxVBuckets + 1
 
 	MaxReplicas = 3
 )
 
-// WrongKey is a setting of a bucket whose value is not allowed. Key is its name in a configuration file, and Allowed completes "must be".
+// WrongKey is a setting of a bucket whose value is not allowed. Key is its name in a configuration
+// file, and Allowed completes "must be".
 type WrongKey struct {
 	Key, Value, Allowed string
 	// counts means that the value is a count, as in "4 replicas".
@@ -182,7 +185,8 @@ func WrongBucketSize(b cluster.BucketConfig) error {
 	return wrongCount("vbuckets", b.VBuckets, 1, MaxVBuckets).in(b)
 }
 
-// CheckNewBucket refuses a name that engines don't accept. Embedded nodes may accept it, and have such a bucket already.
+// CheckNewBucket refuses a name that engines don't accept. Embedded nodes may accept it, and have
+// such a bucket already.
 func CheckNewBucket(b cluster.BucketConfig) error {
 	if err := kv.CheckBucketName(b.Name); err != nil {
 		return invalidSetting(fmt.Sprintf("bucket %q: %v", b.Name, err))
@@ -190,7 +194,8 @@ func CheckNewBucket(b cluster.BucketConfig) error {
 	return nil
 }
 
-// NoAgent returns the error for a node that needs an agent. Without one, nothing could stop a replaced manager from changing the node.
+// NoAgent returns the error for a node that needs an agent. Without one, nothing could stop a
+// replaced manager from changing the node.
 func NoAgent(node string) error {
 	return invalidSetting(fmt.Sprintf("node %s has no agent, and needs one because there may be several managers", node))
 }
@@ -276,7 +281,8 @@ func checkManagement(m cluster.Management, encrypted bool) error {
 	return nil
 }
 
-// checkAdvertised checks an address that only clients use, if there is one. Nothing else would notice a mistake in it.
+// checkAdvertised checks an address that only clients use, if there is one. Nothing else would
+// notice a mistake in it.
 func checkAdvertised(addr string) error {
 	if addr == "" {
 		return nil
@@ -294,8 +300,8 @@ func checkAdvertised(addr string) error {
 // ErrNoCertificate means that clients could not be served over TLS.
 var ErrNoCertificate = errors.New("there is no TLS certificate to present to clients")
 
-// ManagementTLS returns the configuration for answering clients, nil for plain TCP. Its certificate may change at any time, like the
-// one for the nodes.
+// ManagementTLS returns the configuration for answering clients, nil for plain TCP. Its certificate
+// may change at any time, like the one for the nodes.
 func ManagementTLS(c *cluster.Config) (*tls.Config, error) {
 	if !Encrypted(c) {
 		return nil, nil
@@ -337,7 +343,8 @@ func HasClientCertificate(c *cluster.Config) bool {
 	return err != nil || config != nil && (len(config.Certificates) > 0 || config.GetClientCertificate != nil)
 }
 
-// defaultEventLog is how many events are kept: enough for a rebalance that moves all vbuckets of a bucket of 1024.
+// defaultEventLog is how many events are kept: enough for a rebalance that moves all vbuckets of a
+// bucket of 1024.
 const (
 	defaultEventLog = 20_000
 	maxEventLog     = 1_000_000
@@ -352,7 +359,8 @@ func NamesOf(nodes []cluster.Node) []string {
 	return names
 }
 
-// Live has the settings that can change while the cluster is open, apart from the nodes and the credentials.
+// Live has the settings that can change while the cluster is open, apart from the nodes and the
+// credentials.
 type Live struct {
 	JanitorInterval time.Duration
 	Retry           cluster.RetryConfig

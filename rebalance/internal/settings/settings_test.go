@@ -29,7 +29,9 @@ func TestConfigIsChecked(t *testing.T) {
 	}
 	_, err = CheckBucket(cluster.BucketConfig{Name: "orders"})
 	require.NoError(t, err)
-	for _, b := range []cluster.BucketConfig{{}, {Name: "a", VBuckets: -1}, {Name: "a", VBuckets: 65537}, {Name: "a", Replicas: 4}, {Name: "a", QuotaBytes: -1}} {
+	for _, b := range []cluster.BucketConfig{
+		{}, {Name: "a", VBuckets: -1}, {Name: "a", VBuckets: 65537}, {Name: "a", Replicas: 4}, {Name: "a", QuotaBytes: -1},
+	} {
 		_, err := CheckBucket(b)
 		assert.Error(t, err)
 	}

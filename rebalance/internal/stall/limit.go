@@ -16,11 +16,12 @@ type Limit struct {
 	Total bool
 }
 
-// Interval is the longest time between two readings. No reading is taken of work that ends before the first one is due.
+// Interval is the longest time between two readings. No reading is taken of work that ends before
+// the first one is due.
 const Interval = 5 * time.Second
 
-// Run calls work, and cancels it when it exceeds the limit. Unless work has a better error then, Run returns one that is a [context.DeadlineExceeded].
-// read is called from another goroutine.
+// Run calls work, and cancels it when it exceeds the limit. Unless work has a better error then,
+// Run returns one that is a [context.DeadlineExceeded]. read is called from another goroutine.
 func (l Limit) Run(ctx context.Context, read func(context.Context) (string, error), work func(context.Context) error) error {
 	var reader sync.WaitGroup
 	defer reader.Wait()

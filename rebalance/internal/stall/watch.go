@@ -1,12 +1,15 @@
-// Package stall has the rule by which work whose length depends on the data times out: it has stalled when a reading of its progress has stayed the
-// same for too long. The first reading is no progress, and neither is one that fails.
+// Package stall has the rule by which work whose length depends on the data times out: it has
+// stalled when a reading of its progress has stayed the same for too long. The first reading is no
+// progress, and neither is one that fails.
 //
-// A reading must stop changing when the work hangs. So it must not count anything that goes on regardless, such as the writes of clients.
+// A reading must stop changing when the work hangs. So it must not count anything that goes on
+// regardless, such as the writes of clients.
 package stall
 
 import "time"
 
-// Watch follows the readings of one piece of work. It has no clock. The zero value has seen nothing yet.
+// Watch follows the readings of one piece of work. It has no clock. The zero value has
+// seen nothing yet.
 type Watch[T comparable] struct {
 	last T
 	read bool
@@ -14,7 +17,8 @@ type Watch[T comparable] struct {
 	since time.Time
 }
 
-// Advanced takes a reading, and reports whether it shows progress. It is for callers that restart a timer.
+// Advanced takes a reading, and reports whether it shows progress. It is for callers
+// that restart a timer.
 func (w *Watch[T]) Advanced(reading T) bool {
 	advanced := w.read && reading != w.last
 	w.last, w.read = reading, true

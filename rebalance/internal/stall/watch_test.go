@@ -10,7 +10,8 @@ import (
 func TestWorkIsIdleWhileItsReadingStaysTheSame(t *testing.T) {
 	var watch Watch[int]
 	for _, poll := range []struct{ second, reading, idle int }{{100, 0, 0}, {109, 0, 9}, {111, 5, 0}, {120, 6, 0}, {130, 6, 10}} {
-		assert.Equal(t, time.Duration(poll.idle)*time.Second, watch.Idle(poll.reading, time.Unix(int64(poll.second), 0)), "at %d s", poll.second)
+		assert.Equal(t, time.Duration(poll.idle)*time.Second,
+			watch.Idle(poll.reading, time.Unix(int64(poll.second), 0)), "at %d s", poll.second)
 	}
 }
 

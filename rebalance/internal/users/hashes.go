@@ -11,7 +11,8 @@ import (
 	"slices"
 )
 
-// Hashes is a user's entry in an engine's password file. SDKs use PLAIN over TLS and SCRAM without it, so every kind is needed.
+// Hashes is a user's entry in an engine's password file. SDKs use PLAIN over TLS and SCRAM without
+// it, so every kind is needed.
 type Hashes struct {
 	Plain  saltedHashes[[]byte]    `json:"hash"`
 	SHA512 saltedHashes[scramKeys] `json:"scram-sha-512"`
@@ -19,7 +20,8 @@ type Hashes struct {
 	SHA1   saltedHashes[scramKeys] `json:"scram-sha-1"`
 }
 
-// saltedHashes has one hash for each valid password, the oldest first. The engine demands that they share their salt.
+// saltedHashes has one hash for each valid password, the oldest first. The engine demands that they
+// share their salt.
 type saltedHashes[T any] struct {
 	Algorithm  string `json:"algorithm,omitempty"`
 	Salt       []byte `json:"salt"`
@@ -33,17 +35,19 @@ type scramKeys struct {
 	Server []byte `json:"server_key"`
 }
 
-// iterations is the number that Couchbase's own manager uses, and that the engine reports for unknown users. The engine does this work again
-// for each login with PLAIN.
+// iterations is the number that Couchbase's own manager uses, and that the engine reports for
+// unknown users. The engine does this work again for each login with PLAIN.
 const iterations = 15_000
 
 const plainAlgorithm = "pbkdf2-hmac-sha512"
 
-// Seeded returns an entry without passwords, whose salts are derived from a secret seed. So the same passwords give the same entry. Each kind needs its
-// own salt, or the hash for PLAIN would be enough to log in with SCRAM.
+// Seeded returns an entry without passwords, whose salts are derived from a secret seed. So the
+// same passwords give the same entry. Each kind needs its own salt, or the hash for PLAIN would be
+// enough to log in with SCRAM.
 //
-// SCRAM shows the salt and the iterations to anybody who names a user. For an unknown user, the engine invents a salt as long as the digest, so
-// ours must have that length too, or they would reveal which users exist.
+// SCRAM shows the salt and the iterations to anybody who names a user. For an unknown user, the
+// engine invents a salt as long as the digest, so ours must have that length too, or they would
+// reveal which users exist.
 func Seeded(seed string) (h Hashes) {
 	salt := func(kind string, size int) []byte {
 		mac := hmac.New(sha512.New, []byte(seed))

@@ -1,4 +1,5 @@
-// Package users keeps the accounts of applications in the store, and gives them to the engines through their agents.
+// Package users keeps the accounts of applications in the store, and gives them to the engines
+// through their agents.
 package users
 
 import (
@@ -40,7 +41,8 @@ func invalid(format string, args ...any) error {
 func (l List) checkNew(name string) error {
 	switch _, exists := l[name]; {
 	case len(name) > 128 || !validName.MatchString(name):
-		return invalid("the name of a user must begin with a letter or digit, and may have up to 128 ASCII letters, digits, - _ . + and one @")
+		return invalid("the name of a user must begin with a letter or digit, " +
+			"and may have up to 128 ASCII letters, digits, - _ . + and one @")
 	case exists:
 		return fmt.Errorf("%w: %s", cluster.ErrUserExists, name)
 	case len(l) >= maxUsers:

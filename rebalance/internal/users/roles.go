@@ -12,7 +12,8 @@ import (
 
 const (
 	allBuckets = "*"
-	// scopeAdmin is checked by the management port. Engines only allow changes to collections by users who may also delete buckets.
+	// scopeAdmin is checked by the management port. Engines only allow changes to collections by
+	// users who may also delete buckets.
 	scopeAdmin = "scope_admin"
 )
 
@@ -31,7 +32,8 @@ var roles = map[string]grant{
 		"Read", "RangeScan", "SystemCollectionLookup", "Insert", "Upsert", "Delete", "DcpStream", "DcpProducer", "DcpConsumer",
 		"SystemXattrRead", "SystemXattrWrite", "MetaWrite", "SimpleStats",
 	}},
-	scopeAdmin: {bucket: []string{"SystemCollectionLookup"}}, // a user needs some privilege to select the bucket, and this one allows nothing by itself
+	// a user needs some privilege to select the bucket, and this one allows nothing by itself
+	scopeAdmin: {bucket: []string{"SystemCollectionLookup"}},
 }
 
 func split(role cluster.Role) (name, bucket string) {
@@ -46,7 +48,8 @@ func checkRoles(given []cluster.Role) error {
 	for _, role := range given {
 		name, bucket := split(role)
 		if _, known := roles[name]; !known || bucket == "" {
-			return invalid("role %q must be NAME:BUCKET or NAME:*, with one of the names %s", role, strings.Join(slices.Sorted(maps.Keys(roles)), ", "))
+			return invalid("role %q must be NAME:BUCKET or NAME:*, with one of the names %s",
+				role, strings.Join(slices.Sorted(maps.Keys(roles)), ", "))
 		}
 		if err := kv.CheckBucketName(bucket); err != nil && bucket != allBuckets {
 			return invalid("role %q: %v", role, err)
@@ -71,7 +74,8 @@ type Privileges struct {
 }
 
 func privileges(given []cluster.Role) Privileges {
-	p := Privileges{Domain: "local", Node: []string{"SystemSettings"}, Buckets: map[string][]string{}} // without this, clients can't get the cluster map
+	// without this, clients can't get the cluster map
+	p := Privileges{Domain: "local", Node: []string{"SystemSettings"}, Buckets: map[string][]string{}}
 	for _, role := range given {
 		name, bucket := split(role)
 		p.Node, p.Buckets[bucket] = lists.Union(p.Node, roles[name].node), lists.Union(p.Buckets[bucket], roles[name].bucket)

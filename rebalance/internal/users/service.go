@@ -24,8 +24,9 @@ import (
 // Name is the name of the process, and the key of the list in the store.
 const Name = "users"
 
-// Service changes the list of users, and delivers it to the nodes. Without a stored list it delivers nothing, so that an empty store wipes no users. Its
-// methods may be called from any goroutine.
+// Service changes the list of users, and delivers it to the nodes. Without a stored list it
+// delivers nothing, so that an empty store wipes no users. Its methods may be called from any
+// goroutine.
 type Service struct {
 	Stored  *catalog.Cached[List]
 	Members *catalog.Members
@@ -158,8 +159,8 @@ func (s *Service) Users() cluster.Users {
 	return cluster.Users{Users: s.list().public(), Behind: s.Behind()}
 }
 
-// MayChangeCollections reports whether a user may change a bucket's collections. It checks the password itself, because a node that is behind may have
-// accepted an old one.
+// MayChangeCollections reports whether a user may change a bucket's collections. It checks the
+// password itself, because a node that is behind may have accepted an old one.
 func (s *Service) MayChangeCollections(user, password, bucket string) bool {
 	a := s.list()[user]
 	return MayChangeCollections(a.Roles, bucket) && a.Hashes.accepts(password)
@@ -213,13 +214,14 @@ func (s *Service) behindLostList() (behind map[string]string) {
 	return behind
 }
 
-// isUnmanaged reports whether an engine can't get users from us until its agent is replaced or reconfigured.
+// isUnmanaged reports whether an engine can't get users from us until its agent is replaced or
+// reconfigured.
 func isUnmanaged(err error) bool {
 	return errors.Is(err, remote.ErrUsersUnmanaged) || errors.Is(err, remote.ErrOldAgent) || errors.Is(err, remote.ErrNoAgent)
 }
 
-// BeforeClients must succeed before a node admits clients, so that a node that was down accepts no removed user. It always sends the list,
-// because the engine may have come back with older files.
+// BeforeClients must succeed before a node admits clients, so that a node that was down accepts no
+// removed user. It always sends the list, because the engine may have come back with older files.
 func (s *Service) BeforeClients(ctx context.Context, node string) error {
 	if err := s.deliver(ctx, node); err != nil && !isUnmanaged(err) {
 		return fmt.Errorf("updating its users: %w", err)
@@ -227,7 +229,8 @@ func (s *Service) BeforeClients(ctx context.Context, node string) error {
 	return nil
 }
 
-// deliverAll sends the list to the agents that may lack it. An agent that has restarted may have a new engine.
+// deliverAll sends the list to the agents that may lack it. An agent that has restarted may have a
+// new engine.
 func (s *Service) deliverAll(ctx context.Context) {
 	var due []string
 	nodes := map[string]delivery{}
@@ -255,7 +258,9 @@ func (s *Service) deliver(ctx context.Context, node string) error {
 		return nil
 	}
 	peer, _ := s.Agents.Peer(node)
-	_, err := workercmd.WithTimeout(ctx, deliveryTimeout, func(ctx context.Context) (any, error) { return nil, s.Agents.SetUsers(ctx, node, *latest) })
+	_, err := workercmd.WithTimeout(ctx, deliveryTimeout, func(ctx context.Context) (any, error) {
+		return nil, s.Agents.SetUsers(ctx, node, *latest)
+	})
 	s.note(node, delivery{peer.Instance, latest.Revision, err})
 	return err
 }
@@ -284,7 +289,8 @@ func (s *Service) lastTo(node string) delivery {
 	return s.nodes[node]
 }
 
-// Process returns the process that delivers the list to agents that were away, and repeats failed deliveries.
+// Process returns the process that delivers the list to agents that were away, and repeats failed
+// deliveries.
 func (s *Service) Process() actors.Process { return &process{service: s} }
 
 type process struct {

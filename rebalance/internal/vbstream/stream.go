@@ -1,4 +1,5 @@
-// Package vbstream reads the changes of vbuckets from a DCP producer, one stream at a time. It hides flow control and NOOPs.
+// Package vbstream reads the changes of vbuckets from a DCP producer, one stream at a time. It
+// hides flow control and NOOPs.
 package vbstream
 
 import (
@@ -20,7 +21,8 @@ import (
 const (
 	// bufferSize is how much a node may send ahead, in bytes.
 	bufferSize = 1 << 20
-	// maxFrameBody is the longest body of a frame that is accepted. Engines allow documents of 20 MiB.
+	// maxFrameBody is the longest body of a frame that is accepted. Engines allow
+	// documents of 20 MiB.
 	maxFrameBody = 32 << 20
 	// readSize is how much is read at once.
 	readSize = 64 << 10
@@ -43,7 +45,8 @@ var ErrStalled = errors.New("the stream makes no progress")
 
 // Reader reads streams from one connection. It is not safe for concurrent use.
 type Reader struct {
-	// Timeout is how long a stream may take for its next frame: 5 min unless it is changed. An engine may queue a backfill behind others.
+	// Timeout is how long a stream may take for its next frame: 5 min unless it is changed. An
+	// engine may queue a backfill behind others.
 	Timeout time.Duration
 
 	conn net.Conn
@@ -64,7 +67,8 @@ func NewReader(conn net.Conn) *Reader {
 	return r
 }
 
-// largeFrames reads from the connection, and extends the deadline while a frame that exceeds the buffer keeps arriving.
+// largeFrames reads from the connection, and extends the deadline while a frame that exceeds the
+// buffer keeps arriving.
 type largeFrames struct{ *Reader }
 
 func (f largeFrames) Read(p []byte) (int, error) {
@@ -75,8 +79,9 @@ func (f largeFrames) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Stream requests a stream, and yields the successful answer and then the stream's frames, without the STREAM_END. A frame is valid until the
-// next one. If the node refuses the request, the error wraps its [mcbp.Status].
+// Stream requests a stream, and yields the successful answer and then the stream's frames, without
+// the STREAM_END. A frame is valid until the next one. If the node refuses the request, the error
+// wraps its [mcbp.Status].
 //
 // Stream may only be called again if the reader is [Reader.Idle].
 func (r *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error] {
@@ -108,7 +113,8 @@ func (r *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error]
 	}
 }
 
-// Idle reports whether the last stream was refused or read to its end. If not, its frames could be mistaken for those of the next one.
+// Idle reports whether the last stream was refused or read to its end. If not, its frames could be
+// mistaken for those of the next one.
 func (r *Reader) Idle() bool { return !r.busy }
 
 func (r *Reader) write(frames []byte) error {
@@ -119,7 +125,8 @@ func (r *Reader) write(frames []byte) error {
 	return err
 }
 
-// next reads one frame, and returns it if it is for the caller. The error is io.EOF once everything has arrived.
+// next reads one frame, and returns it if it is for the caller. The error is io.EOF once everything
+// has arrived.
 func (r *Reader) next(deadline time.Time) (mcbp.Frame, error) {
 	f, err := r.read(deadline)
 	switch {
@@ -160,7 +167,8 @@ func (r *Reader) read(deadline time.Time) (mcbp.Frame, error) {
 	return r.body, err
 }
 
-// ReadFrame reads a frame into buffer, which it grows if necessary. The error is io.EOF if the input ends between two frames.
+// ReadFrame reads a frame into buffer, which it grows if necessary. The error is io.EOF if the
+// input ends between two frames.
 func ReadFrame(in io.Reader, buffer []byte) (mcbp.Frame, error) {
 	f := slices.Grow(buffer[:0], mcbp.HeaderLen)[:mcbp.HeaderLen]
 	if _, err := io.ReadFull(in, f); err != nil {

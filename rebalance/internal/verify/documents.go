@@ -25,10 +25,12 @@ type Document struct {
 
 // same ignores two differences that healthy copies can have.
 //
-// When an engine prepares a durable delete, it raises the revision of the existing document in the active's memory, and an abort doesn't undo that.
-// Backfills read from memory, so new replicas may inherit that revision, while the active loses it in a restart. Either copy can be ahead.
+// When an engine prepares a durable delete, it raises the revision of the existing document in the
+// active's memory, and an abort doesn't undo that. Backfills read from memory, so new replicas may
+// inherit that revision, while the active loses it in a restart. Either copy can be ahead.
 //
-// In a collection with maxTTL, each engine computes the expiry by its own clock, so expiry times may differ by a second.
+// In a collection with maxTTL, each engine computes the expiry by its own clock, so expiry times
+// may differ by a second.
 func (d Document) same(other Document) bool {
 	other.Rev = d.Rev
 	if d.Expiration != 0 && other.Expiration != 0 && max(d.Expiration, other.Expiration)-min(d.Expiration, other.Expiration) == 1 {
@@ -40,14 +42,17 @@ func (d Document) same(other Document) bool {
 // Difference is a document that is not the same in both copies.
 type Difference struct {
 	Key string
-	// Active and Replica are the seqnos of its versions, 0 for a copy that has none. If the seqnos are equal, the content or metadata differs.
+	// Active and Replica are the seqnos of its versions, 0 for a copy that has none. If the seqnos
+	// are equal, the content or metadata differs.
 	Active, Replica uint64
 }
 
-// Documents are the documents of one copy, in the order of their seqnos. A document can appear again in a later version.
+// Documents are the documents of one copy, in the order of their seqnos. A document can appear
+// again in a later version.
 type Documents struct {
 	All iter.Seq2[Document, error]
-	// End is the copy's last seqno when it was read. Later changes in the other copy may simply not have arrived yet.
+	// End is the copy's last seqno when it was read. Later changes in the other copy may simply not
+	// have arrived yet.
 	End uint64
 	// Purged is the highest seqno of a deletion that the copy has purged.
 	Purged uint64
@@ -56,7 +61,8 @@ type Documents struct {
 // maxOpen is how many documents may be waiting for their counterpart. It bounds the memory.
 const maxOpen = 200_000
 
-// ErrTooMany means that too many documents differed at the same time to tell which differences are real.
+// ErrTooMany means that too many documents differed at the same time to tell which
+// differences are real.
 var ErrTooMany = errors.New("too many documents differ, or they change too fast to be compared")
 
 // unmatched is a version that has been read from only one of the copies so far.
@@ -72,8 +78,9 @@ func (u unmatched) difference() Difference {
 	return Difference{Key: u.Key, Active: u.Seqno}
 }
 
-// Compare compares two copies, document by document, and returns how many it has seen. While clients write, some differences are
-// only due to the copies being read at different moments: those that remain in a second comparison are real.
+// Compare compares two copies, document by document, and returns how many it has seen. While
+// clients write, some differences are only due to the copies being read at different moments: those
+// that remain in a second comparison are real.
 func Compare(active, replica Documents) (found []Difference, count int, err error) {
 	nextActive, stopActive := iter.Pull2(active.All)
 	defer stopActive()

@@ -24,8 +24,8 @@ func listed(docs []Document) iter.Seq2[Document, error] {
 	}
 }
 
-// streamOf returns the documents that a copy streams for a history. Up to some seqno they come from disk, deduplicated and without purged
-// deletions; after that, every change is sent.
+// streamOf returns the documents that a copy streams for a history. Up to some seqno they come from
+// disk, deduplicated and without purged deletions; after that, every change is sent.
 func streamOf(history []Document, disk, purged uint64) (sent []Document) {
 	last := map[string]uint64{}
 	for _, d := range history {
@@ -41,13 +41,16 @@ func streamOf(history []Document, disk, purged uint64) (sent []Document) {
 	return sent
 }
 
-// Copies of one history are equal, however much each has deduplicated or purged. A missing, different or extra document is found.
+// Copies of one history are equal, however much each has deduplicated or purged. A missing,
+// different or extra document is found.
 func TestDeduplicationAndPurgingAreNoDifference(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var history []Document
 		for i := range rapid.IntRange(1, 40).Draw(t, "writes") {
 			key := fmt.Sprint(rapid.IntRange(0, 9).Draw(t, "key"))
-			history = append(history, Document{Key: key, Seqno: uint64(i + 1), CAS: uint64(i + 1), Deleted: rapid.IntRange(0, 3).Draw(t, "deleted") == 0})
+			history = append(history, Document{
+				Key: key, Seqno: uint64(i + 1), CAS: uint64(i + 1), Deleted: rapid.IntRange(0, 3).Draw(t, "deleted") == 0,
+			})
 		}
 		end := uint64(len(history))
 		copied := func(name string) (sent []Document, purged uint64) {

@@ -1,5 +1,6 @@
-// Package verify finds out whether replicas are equal to their actives while clients keep writing. It compares answers that its
-// callers have got from the nodes, and reads the documents of copies over DCP.
+// Package verify finds out whether replicas are equal to their actives while clients keep writing.
+// It compares answers that its callers have got from the nodes, and reads the documents of copies
+// over DCP.
 package verify
 
 import (
@@ -23,7 +24,8 @@ type Replica struct {
 type Verdict struct {
 	Replica
 	Why Why
-	// Behind is how far the replica is behind the seqno that its active had at the first poll. Streaming means that it is receiving changes.
+	// Behind is how far the replica is behind the seqno that its active had at the first poll.
+	// Streaming means that it is receiving changes.
 	Behind    uint64
 	Streaming bool
 	// Silent is the node that could not be asked, and Err why.
@@ -37,15 +39,19 @@ type Why uint8
 const (
 	// Undecided means that another poll is needed.
 	Undecided Why = iota
-	// Equal means that the replica has the active's history, and everything that the active had at the first poll.
+	// Equal means that the replica has the active's history, and everything that the active had at
+	// the first poll.
 	Equal
-	// Behind means that the replica lacks some of the changes that the active had at the first poll.
+	// Behind means that the replica lacks some of the changes that the active had at
+	// the first poll.
 	Behind
-	// OtherHistory means that the replica is on another branch of history, or is ahead of its active.
+	// OtherHistory means that the replica is on another branch of history, or is ahead
+	// of its active.
 	OtherHistory
 	// Missing means that the copy is not there, or is not a replica.
 	Missing
-	// NoActive means that the replica cannot be compared: the active copy is not there, or is not active.
+	// NoActive means that the replica cannot be compared: the active copy is not there,
+	// or is not active.
 	NoActive
 	// NoAnswer means that the replica cannot be compared: a node does not answer.
 	NoAnswer
@@ -58,8 +64,8 @@ type Poll struct {
 	Failed  map[string]error
 }
 
-// Progress compares the replicas of a bucket with their actives by history and seqno, over several polls. Each replica has to reach the seqno that its
-// active had at the first poll.
+// Progress compares the replicas of a bucket with their actives by history and seqno, over several
+// polls. Each replica has to reach the seqno that its active had at the first poll.
 type Progress struct {
 	// stallTimeout is how long a replica may be behind without making progress.
 	stallTimeout time.Duration
@@ -69,11 +75,13 @@ type Progress struct {
 // replica holds the observations of one replica.
 type replica struct {
 	verdict Verdict
-	// goal is the active's seqno when it was first seen. high is the replica's last seqno, and since is when it got there.
+	// goal is the active's seqno when it was first seen. high is the replica's last seqno, and
+	// since is when it got there.
 	begun      bool
 	goal, high uint64
 	since      time.Time
-	// ahead is the replica's seqno when it was ahead of its active. That may only be because the active was asked earlier.
+	// ahead is the replica's seqno when it was ahead of its active. That may only be because the
+	// active was asked earlier.
 	ahead uint64
 }
 

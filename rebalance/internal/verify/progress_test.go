@@ -39,16 +39,30 @@ func TestReplicasAreComparedWhileOthersWrite(t *testing.T) {
 		behind uint64
 		left   bool // undecided in the end
 	}{
-		"equal at once":                     {polls: []Poll{seen(activeAt(10), replicaAt(10))}, why: Equal},
-		"empty":                             {polls: []Poll{seen(activeAt(0), replicaAt(0))}, why: Equal},
-		"it gets to where the active was":   {polls: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(90), replicaAt(10))}, why: Equal},
-		"it does not get there":             {polls: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(10), replicaAt(7))}, why: Behind, behind: 3},
-		"it is on its way":                  {polls: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(10), replicaAt(8))}, why: Behind, behind: 2, left: true},
-		"it was asked after the active":     {polls: []Poll{seen(activeAt(10), replicaAt(11)), seen(activeAt(12), replicaAt(12))}, why: Equal},
-		"it has more than its active":       {polls: []Poll{seen(activeAt(10), replicaAt(11)), seen(activeAt(10), replicaAt(11))}, why: OtherHistory},
-		"it lacks parts of a snapshot":      {polls: []Poll{seen(activeAt(10), inside), seen(activeAt(10), inside)}, why: Behind, behind: 5},
-		"another history":                   {polls: []Poll{seen(activeAt(10), other), seen(activeAt(10), other)}, why: OtherHistory},
-		"no replica there":                  {polls: []Poll{seen(activeAt(10), workercmd.Copy{}), seen(activeAt(10), workercmd.Copy{})}, why: Missing},
+		"equal at once": {polls: []Poll{seen(activeAt(10), replicaAt(10))}, why: Equal},
+		"empty":         {polls: []Poll{seen(activeAt(0), replicaAt(0))}, why: Equal},
+		"it gets to where the active was": {
+			polls: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(90), replicaAt(10))}, why: Equal,
+		},
+		"it does not get there": {
+			polls: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(10), replicaAt(7))}, why: Behind, behind: 3,
+		},
+		"it is on its way": {
+			polls: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(10), replicaAt(8))}, why: Behind, behind: 2, left: true,
+		},
+		"it was asked after the active": {
+			polls: []Poll{seen(activeAt(10), replicaAt(11)), seen(activeAt(12), replicaAt(12))}, why: Equal,
+		},
+		"it has more than its active": {
+			polls: []Poll{seen(activeAt(10), replicaAt(11)), seen(activeAt(10), replicaAt(11))}, why: OtherHistory,
+		},
+		"it lacks parts of a snapshot": {
+			polls: []Poll{seen(activeAt(10), inside), seen(activeAt(10), inside)}, why: Behind, behind: 5,
+		},
+		"another history": {polls: []Poll{seen(activeAt(10), other), seen(activeAt(10), other)}, why: OtherHistory},
+		"no replica there": {
+			polls: []Poll{seen(activeAt(10), workercmd.Copy{}), seen(activeAt(10), workercmd.Copy{})}, why: Missing,
+		},
 		"no active there":                   {polls: []Poll{seen(dead, replicaAt(10)), seen(dead, replicaAt(10))}, why: NoActive},
 		"no answer":                         {polls: []Poll{silent}, why: NoAnswer},
 		"the history changed in a takeover": {polls: []Poll{seen(activeAt(10), other), seen(activeAt(10), replicaAt(10))}, why: Equal},

@@ -1,5 +1,5 @@
-// Package workercmd defines the commands for the worker of a bucket on a node, and their answers. Both are plain data that can be encoded as JSON, so that
-// a worker can run in its own process.
+// Package workercmd defines the commands for the worker of a bucket on a node, and their answers.
+// Both are plain data that can be encoded as JSON, so that a worker can run in its own process.
 package workercmd
 
 import (
@@ -20,15 +20,16 @@ type Command interface {
 	String() string
 }
 
-// Change is a [Command] that changes something. A worker executes it only in the epoch that it was prepared for, and changes to the same
-// vbucket in the order they arrived.
+// Change is a [Command] that changes something. A worker executes it only in the epoch that it was
+// prepared for, and changes to the same vbucket in the order they arrived.
 type Change interface {
 	Command
 	UnderEpoch() uint64
 }
 
-// Ahead is a command together with the next one for the same vbucket. A remote agent may start the second as soon as the first has succeeded, which saves
-// a round trip. The caller still has to send the next one to get its answer.
+// Ahead is a command together with the next one for the same vbucket. A remote agent may start the
+// second as soon as the first has succeeded, which saves a round trip. The caller still has to send
+// the next one to get its answer.
 type Ahead struct {
 	Command
 	Next Command
@@ -38,9 +39,11 @@ type Ahead struct {
 type Token struct {
 	// Epoch is taken from the store by each rebalance and janitor run.
 	Epoch uint64 `json:"epoch"`
-	// Owner controls the vbucket's stream until it is released. If empty, the replication manager does.
+	// Owner controls the vbucket's stream until it is released. If empty, the
+	// replication manager does.
 	Owner string `json:"owner"`
-	// Load, if set, is the [Copies].Load on which the command relies. The worker sets no state and admits no clients on another incarnation.
+	// Load, if set, is the [Copies].Load on which the command relies. The worker sets no state and
+	// admits no clients on another incarnation.
 	Load string `json:"load,omitempty"`
 }
 
@@ -56,16 +59,18 @@ type SetState struct {
 	Topology [][]string `json:"topology,omitempty"`
 }
 
-// SetStream makes a copy replicate from Producer, or closes its stream if that is empty. The answer comes when the stream is up, or closed.
-// A stream that would roll the copy back is refused with a *dcp.RollbackRefused, because a producer that was killed may come back with less
-// data than its replicas.
+// SetStream makes a copy replicate from Producer, or closes its stream if that is empty. The answer
+// comes when the stream is up, or closed. A stream that would roll the copy back is refused with a
+// *dcp.RollbackRefused, because a producer that was killed may come back with less data than its
+// replicas.
 type SetStream struct {
 	Token
 	VB       uint16 `json:"vb"`
 	Producer string `json:"producer"`
 }
 
-// Takeover makes the node the active in place of Producer. It cannot be cancelled once started. Like [SetStream], it never rolls the copy back.
+// Takeover makes the node the active in place of Producer. It cannot be cancelled once started.
+// Like [SetStream], it never rolls the copy back.
 type Takeover struct {
 	Token
 	VB       uint16 `json:"vb"`
@@ -78,7 +83,8 @@ type DeleteCopy struct {
 	VB uint16 `json:"vb"`
 }
 
-// ApplyStates does three things in this order: it closes all streams but those in Retain, sets states, and deletes copies.
+// ApplyStates does three things in this order: it closes all streams but those in Retain, sets
+// states, and deletes copies.
 type ApplyStates struct {
 	Token
 	Retain map[uint16]string `json:"retain"`
@@ -97,25 +103,29 @@ type CopyState struct {
 type OpenStreams struct {
 	Token
 	Streams map[uint16]string `json:"streams"`
-	// Resume refuses streams that would roll a copy back, with a *dcp.RollbackRefused. Without it, rollbacks are allowed on connections
-	// that have refused one before, because the copies have been compared since.
+	// Resume refuses streams that would roll a copy back, with a *dcp.RollbackRefused. Without it,
+	// rollbacks are allowed on connections that have refused one before, because the copies have
+	// been compared since.
 	Resume bool `json:"resume,omitempty"`
-	// Patience, unless 0, is how long to wait for resumed streams. Those that are not up by then are opened in the background, and don't count as a
-	// failure. Agents of earlier releases ignore it.
+	// Patience, unless 0, is how long to wait for resumed streams. Those that are not up by then
+	// are opened in the background, and don't count as a failure. Agents of earlier releases ignore
+	// it.
 	Patience time.Duration `json:"patience,omitempty"`
-	// ConnectTimeout, unless 0, is how long resumed streams wait for their connection. Those without one then fail with a
-	// *dcp.NotConnectedError, and are opened in the background. Agents of earlier releases ignore it.
+	// ConnectTimeout, unless 0, is how long resumed streams wait for their connection. Those
+	// without one then fail with a *dcp.NotConnectedError, and are opened in the background. Agents
+	// of earlier releases ignore it.
 	ConnectTimeout time.Duration `json:"connect_timeout,omitempty"`
 }
 
-// EndStreams ends all streams from some producers, even if these hang, and does not restore them. Once it has succeeded, no more data
-// arrives from them.
+// EndStreams ends all streams from some producers, even if these hang, and does not restore them.
+// Once it has succeeded, no more data arrives from them.
 type EndStreams struct {
 	Token
 	Producers []string `json:"producers"`
 }
 
-// EnableTraffic admits clients. Until then a restarted engine refuses their writes, but not their reads, deletes and touches.
+// EnableTraffic admits clients. Until then a restarted engine refuses their writes, but not their
+// reads, deletes and touches.
 type EnableTraffic struct{ Token }
 
 // Release hands the owner's vbuckets back to the replication manager.
@@ -159,22 +169,26 @@ func (c EndStreams) String() string {
 func (EnableTraffic) String() string { return "admission of clients" }
 func (c Release) String() string     { return "release by " + c.Owner }
 
-// Prepare makes a worker accept an epoch and refuse lower ones. The answer comes when everything from lower epochs has ended.
+// Prepare makes a worker accept an epoch and refuse lower ones. The answer comes when everything
+// from lower epochs has ended.
 type Prepare struct {
 	Epoch uint64 `json:"epoch"`
 }
 
-// EndReplications ends the replications into a node that no longer has any copies. It needs no epoch, since such a node is not prepared again.
+// EndReplications ends the replications into a node that no longer has any copies. It needs no
+// epoch, since such a node is not prepared again.
 type EndReplications struct{}
 
-// Expel closes, on the node's own engine, the streams to consumers whose agents can't be reached: a takeover by one of them could still
-// change the state of a copy here. Ordinary replications reconnect by themselves. It needs no epoch, and is answered with [Expelled] once
-// no takeover by these consumers can change anything here.
+// Expel closes, on the node's own engine, the streams to consumers whose agents can't be reached: a
+// takeover by one of them could still change the state of a copy here. Ordinary replications
+// reconnect by themselves. It needs no epoch, and is answered with [Expelled] once no takeover by
+// these consumers can change anything here.
 type Expel struct {
 	Consumers []string `json:"consumers"`
 }
 
-// Expelled has the copies that a takeover has left dead. One of the consumers has become active instead, or will when the last message reaches it.
+// Expelled has the copies that a takeover has left dead. One of the consumers has become active
+// instead, or will when the last message reaches it.
 type Expelled struct {
 	Dead []uint16 `json:"dead,omitempty"`
 }
@@ -196,7 +210,8 @@ type (
 		VB    uint16 `json:"vb"`
 		Seqno uint64 `json:"seqno"`
 	}
-	// ReadBackfill asks a producer how much it still has to send to Consumer, and is answered with [Backfill].
+	// ReadBackfill asks a producer how much it still has to send to Consumer, and is answered with
+	// [Backfill].
 	ReadBackfill struct {
 		VB       uint16 `json:"vb"`
 		Consumer string `json:"consumer"`
@@ -215,8 +230,8 @@ type (
 	ReadReplication struct {
 		VB uint16 `json:"vb"`
 	}
-	// Query asks for all copies and streams, and is answered with [Copies]. To count Items, an engine opens every copy's file, so don't
-	// request them often.
+	// Query asks for all copies and streams, and is answered with [Copies]. To count Items, an
+	// engine opens every copy's file, so don't request them often.
 	Query struct {
 		Items bool `json:"items,omitempty"`
 	}
@@ -236,12 +251,14 @@ type Seqnos struct {
 	Persisted uint64 `json:"persisted"`
 }
 
-// Persisted is the answer to [AwaitPersisted]. Again means that the engine timed out before the seqno was persisted. The engine is alive, so ask again.
+// Persisted is the answer to [AwaitPersisted]. Again means that the engine timed out before the
+// seqno was persisted. The engine is alive, so ask again.
 type Persisted struct {
 	Again bool `json:"again"`
 }
 
-// Backfill is a producer's report on a stream. Status is the status as the engine reports it. Items is an estimate, and only valid with some statuses.
+// Backfill is a producer's report on a stream. Status is the status as the engine reports it. Items
+// is an estimate, and only valid with some statuses.
 type Backfill struct {
 	Status string `json:"status"`
 	Items  uint64 `json:"items"`
@@ -253,7 +270,8 @@ type Digest struct {
 	UUID uint64 `json:"uuid"`
 	// Digest is empty if the engine doesn't support digests.
 	Digest string `json:"digest,omitempty"`
-	// Inside means that the copy was in the middle of a snapshot, so its documents are not consistent at any seqno.
+	// Inside means that the copy was in the middle of a snapshot, so its documents are not
+	// consistent at any seqno.
 	Inside bool `json:"inside,omitempty"`
 }
 
@@ -261,7 +279,8 @@ type Digest struct {
 type History struct {
 	// Entries has the newest branch first.
 	Entries []kv.FailoverEntry `json:"entries"`
-	// High and HighPrepared were read after the log. They are 0 if the engine doesn't report them for this copy.
+	// High and HighPrepared were read after the log. They are 0 if the engine doesn't report them
+	// for this copy.
 	High         uint64 `json:"high,omitempty"`
 	HighPrepared uint64 `json:"high_prepared,omitempty"`
 	// Load is as in [Copies].
@@ -270,7 +289,8 @@ type History struct {
 
 // Replication is the state of the stream into a copy.
 type Replication struct {
-	// Producer is where the live stream comes from, Wanted where it should come from. They are empty if there is no such stream.
+	// Producer is where the live stream comes from, Wanted where it should come from. They are
+	// empty if there is no such stream.
 	Producer string `json:"producer,omitempty"`
 	Wanted   string `json:"wanted,omitempty"`
 	// Problem is why there is no live stream, if known. RetryAt is the time of the next attempt.
@@ -278,32 +298,37 @@ type Replication struct {
 	RetryAt time.Time `json:"retry_at,omitzero"`
 }
 
-// Copies are all copies of a bucket on a node, and their streams. Equal answers may share their maps, so clone a map to change it.
+// Copies are all copies of a bucket on a node, and their streams. Equal answers may share their
+// maps, so clone a map to change it.
 type Copies struct {
 	Copies map[uint16]Copy `json:"copies"`
 	// Streams has the streams that are up, Wanted those that should be: vbucket to producer.
 	Streams map[uint16]string `json:"streams"`
 	Wanted  map[uint16]string `json:"wanted"`
-	// Heard is how long ago other nodes last sent something over a replication into this one. It is in whole minutes, so that answers stay
-	// the same unless something has changed.
+	// Heard is how long ago other nodes last sent something over a replication into this one. It is
+	// in whole minutes, so that answers stay the same unless something has changed.
 	Heard map[string]time.Duration `json:"heard,omitempty"`
-	// Silent is Heard in seconds, for nodes that have been silent for longer than a working replication ever is.
+	// Silent is Heard in seconds, for nodes that have been silent for longer than a working
+	// replication ever is.
 	Silent map[string]time.Duration `json:"silent,omitempty"`
 	// Admits means that clients are admitted.
 	Admits bool `json:"admits"`
-	// Load is the ID that the engine got when it loaded the bucket. It is empty if the agent is of release 0.6, or the incarnation is from that time.
+	// Load is the ID that the engine got when it loaded the bucket. It is empty if the agent is of
+	// release 0.6, or the incarnation is from that time.
 	Load string `json:"load,omitempty"`
-	// Loaded has the seqnos that the actives had in their files, as far as the engine says. It is only set until clients are admitted.
+	// Loaded has the seqnos that the actives had in their files, as far as the engine says. It is
+	// only set until clients are admitted.
 	Loaded map[uint16]uint64 `json:"loaded,omitempty"`
 	// Addr is the node's address at the time of the query. The manager sets it.
 	Addr string `json:"-"`
 }
 
-// Repeats reports whether an answer is known to equal an earlier one, without comparing their copies. Equal answers that don't share their maps
-// count as different.
+// Repeats reports whether an answer is known to equal an earlier one, without comparing their
+// copies. Equal answers that don't share their maps count as different.
 func (c Copies) Repeats(earlier Copies) bool {
 	return lists.Shared(c.Copies, earlier.Copies) && lists.Shared(c.Streams, earlier.Streams) && lists.Shared(c.Wanted, earlier.Wanted) &&
-		maps.Equal(c.Heard, earlier.Heard) && maps.Equal(c.Silent, earlier.Silent) && c.Admits == earlier.Admits && c.Load == earlier.Load &&
+		maps.Equal(c.Heard, earlier.Heard) && maps.Equal(c.Silent, earlier.Silent) &&
+		c.Admits == earlier.Admits && c.Load == earlier.Load &&
 		c.Addr == earlier.Addr
 }
 
@@ -311,24 +336,27 @@ func (c Copies) Repeats(earlier Copies) bool {
 type Copy struct {
 	State    mcbp.VBucketState `json:"state"`
 	Topology [][]string        `json:"topology,omitempty"`
-	// HighSeqno is the last change received. Complete is the seqno up to which nothing is missing. They differ in the middle of a snapshot.
+	// HighSeqno is the last change received. Complete is the seqno up to which nothing is missing.
+	// They differ in the middle of a snapshot.
 	HighSeqno    uint64 `json:"high_seqno"`
 	Complete     uint64 `json:"complete"`
 	HighPrepared uint64 `json:"high_prepared"`
-	// Completed is the last durable write that was committed or aborted, 0 if there is none or the agent doesn't say.
+	// Completed is the last durable write that was committed or aborted, 0 if there is none or the
+	// agent doesn't say.
 	Completed uint64 `json:"completed,omitempty"`
 	// Visible is the last change that clients can read, 0 if the node doesn't say.
 	Visible   uint64 `json:"visible,omitempty"`
 	Persisted uint64 `json:"persisted"`
 	UUID      uint64 `json:"uuid"`
 	Items     uint64 `json:"items"`
-	// Lag means that a replica has every change that its active had this long ago. It is 0 if that is unknown: workers in a manager and
-	// agents of earlier releases don't measure it.
+	// Lag means that a replica has every change that its active had this long ago. It is 0 if that
+	// is unknown: workers in a manager and agents of earlier releases don't measure it.
 	Lag time.Duration `json:"lag,omitempty"`
 }
 
-// LastDurable returns the seqno up to which the copy may have durable writes. That is HighPrepared, unless the copy has seen a write decided that it
-// hasn't confirmed: then it is waiting for its disk, as a replica does after a backfill, and any of its changes may be durable.
+// LastDurable returns the seqno up to which the copy may have durable writes. That is HighPrepared,
+// unless the copy has seen a write decided that it hasn't confirmed: then it is waiting for its
+// disk, as a replica does after a backfill, and any of its changes may be durable.
 func (c Copy) LastDurable() uint64 {
 	if c.Completed > c.HighPrepared && c.Persisted < c.Complete {
 		return max(c.HighPrepared, c.Complete)

@@ -2,16 +2,19 @@ package workercmd
 
 import "github.com/shearpin/shearpin/dcp/kv"
 
-// ReleaseFiles deletes the node's file snapshot of a vbucket, if it has one. It fails while the node is downloading that snapshot.
+// ReleaseFiles deletes the node's file snapshot of a vbucket, if it has one. It fails while the
+// node is downloading that snapshot.
 type ReleaseFiles struct {
 	Token
 	VB uint16 `json:"vb"`
-	// MaxBytes, unless 0, also makes the command fail if the file of the node's own copy is larger, or can't be copied for another reason.
+	// MaxBytes, unless 0, also makes the command fail if the file of the node's own copy is larger,
+	// or can't be copied for another reason.
 	MaxBytes uint64 `json:"max_bytes,omitempty"`
 }
 
-// DownloadFiles makes the node download a fresh snapshot of a vbucket from Producer, and is answered with [Download]. If the node already has
-// as many downloads as it can take, the answer is [DownloadQueued] after a second, and nothing has been started.
+// DownloadFiles makes the node download a fresh snapshot of a vbucket from Producer, and is
+// answered with [Download]. If the node already has as many downloads as it can take, the answer is
+// [DownloadQueued] after a second, and nothing has been started.
 type DownloadFiles struct {
 	Token
 	VB       uint16 `json:"vb"`
@@ -32,15 +35,17 @@ type LoadFiles struct {
 // Download is the state of a download.
 type Download struct {
 	Status kv.SnapshotStatus `json:"status"`
-	// Bytes is the size of the files once they are available. Reason is why the download has failed.
+	// Bytes is the size of the files once they are available. Reason is why the
+	// download has failed.
 	Bytes  uint64 `json:"bytes,omitempty"`
 	Reason string `json:"reason,omitempty"`
-	// Received counts the bytes of all of the bucket's downloads on the node, which is the only sign of progress that engines give. It is only set
-	// after a wait has timed out.
+	// Received counts the bytes of all of the bucket's downloads on the node, which is the only
+	// sign of progress that engines give. It is only set after a wait has timed out.
 	Received uint64 `json:"received,omitempty"`
 }
 
-// DownloadQueued is the status of a download that has not been started, because others have to end first.
+// DownloadQueued is the status of a download that has not been started, because others
+// have to end first.
 const DownloadQueued kv.SnapshotStatus = "queued"
 
 func (ReleaseFiles) String() string    { return "release of its file snapshot" }

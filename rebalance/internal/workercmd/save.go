@@ -1,7 +1,7 @@
 package workercmd
 
-// Save writes the diverged changes of one node's copies to files. The copies must be replicas without a stream into them. Without Tails, it only asks
-// whether there is a folder for such files.
+// Save writes the diverged changes of one node's copies to files. The copies must be replicas
+// without a stream into them. Without Tails, it only asks whether there is a folder for such files.
 type Save struct {
 	Bucket string `json:"bucket"`
 	// UUID and VBuckets describe the bucket.
@@ -17,7 +17,8 @@ type Tail struct {
 	UUID uint64 `json:"uuid"`
 	From uint64 `json:"from"`
 	To   uint64 `json:"to"`
-	// Open means that To may not be the end of a snapshot, in which case the engine might never end the stream.
+	// Open means that To may not be the end of a snapshot, in which case the engine might never end
+	// the stream.
 	Open bool `json:"open,omitempty"`
 }
 

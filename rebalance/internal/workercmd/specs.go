@@ -11,7 +11,8 @@ import (
 type Spec struct {
 	// Name identifies the command between managers and agents, and must never change.
 	Name string
-	// Command and Answer are zero values of their types. Answer is nil if success is all that the worker reports.
+	// Command and Answer are zero values of their types. Answer is nil if success is all that the
+	// worker reports.
 	Command Command
 	Answer  any
 	// Read means that the command changes nothing, so that any manager may send it.
@@ -89,7 +90,8 @@ type Limits struct {
 	Replication dcp.Limits
 }
 
-// Timeout returns a worker's timeout for a command. It is 0 if the replication or the engine has one of its own.
+// Timeout returns a worker's timeout for a command. It is 0 if the replication or the engine has
+// one of its own.
 func (l Limits) Timeout(c Command) time.Duration {
 	if timeout := SpecOf(c).timeout; timeout != nil {
 		return timeout(l, c)

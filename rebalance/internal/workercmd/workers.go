@@ -7,31 +7,38 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// Workers gives access to the workers of all buckets on all nodes, local or remote. The methods may be called from any goroutine.
+// Workers gives access to the workers of all buckets on all nodes, local or remote. The methods may
+// be called from any goroutine.
 type Workers interface {
-	// Start starts the worker of a bucket on a node, and the replications that it controls, unless they are already running.
+	// Start starts the worker of a bucket on a node, and the replications that it controls, unless
+	// they are already running.
 	Start(ctx context.Context, bucket, node string) error
-	// Stop stops the worker and its replications if they are running, and returns the seqnos that the node has confirmed over these replications. It closes the
-	// connections without sending the node anything.
+	// Stop stops the worker and its replications if they are running, and returns the seqnos that
+	// the node has confirmed over these replications. It closes the connections without sending the
+	// node anything.
 	Stop(ctx context.Context, bucket, node string) (Confirmed, error)
-	// Worker returns the process that answers a [Command] with an [Answer]. Reads are answered at any time, changes to the same vbucket run
-	// in the order they arrive. Calls fail if the worker does not run. The event of a crashed replication is published before any answer
-	// that results from the crash.
+	// Worker returns the process that answers a [Command] with an [Answer]. Reads are answered at
+	// any time, changes to the same vbucket run in the order they arrive. Calls fail if the worker
+	// does not run. The event of a crashed replication is published before any answer that results
+	// from the crash.
 	Worker(bucket, node string) *actors.PID
 	// Limit returns a worker's timeout for a command, 0 for none.
 	Limit(c Command) time.Duration
 
-	// Count sets the vbuckets whose traffic to a node counts as move traffic. Carried returns the total in bytes, which never decreases.
+	// Count sets the vbuckets whose traffic to a node counts as move traffic. Carried returns the
+	// total in bytes, which never decreases.
 	Count(bucket, node string, vbs []uint16)
 	// CountNothing stops counting move traffic.
 	CountNothing()
 	Carried() uint64
 }
 
-// Confirmed is, by vbucket, the highest seqno up to which a node can have acknowledged durable writes to the active. Missing ones are unknown.
+// Confirmed is, by vbucket, the highest seqno up to which a node can have acknowledged durable
+// writes to the active. Missing ones are unknown.
 type Confirmed map[uint16]uint64
 
-// Block identifies the copies on which a failover has blocked writes: by the ID of their incarnation, and by their UUIDs in case it has none.
+// Block identifies the copies on which a failover has blocked writes: by the ID of their
+// incarnation, and by their UUIDs in case it has none.
 type Block struct {
 	Load  string
 	UUIDs map[uint16]uint64
@@ -50,7 +57,8 @@ func WithTimeout[T any](ctx context.Context, timeout time.Duration, f func(conte
 	return f(ctx)
 }
 
-// Go runs f in a goroutine of a process. Its context ends with the process, or when cancel is called.
+// Go runs f in a goroutine of a process. Its context ends with the process, or when
+// cancel is called.
 func Go(c *actors.Context, f func(ctx context.Context) any) (cancel context.CancelFunc) {
 	stopped, cancel := context.WithCancel(context.Background())
 	c.Go(func(ctx context.Context) any {

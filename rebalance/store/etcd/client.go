@@ -21,7 +21,8 @@ import (
 
 // calls is the part of etcd's API that we use. Errors come from etcd's client.
 type calls interface {
-	// Agree finds out which etcd cluster the endpoints belong to. Answers from other clusters are errors from then on.
+	// Agree finds out which etcd cluster the endpoints belong to. Answers from other clusters are
+	// errors from then on.
 	Agree(ctx context.Context) error
 	// Members queries the health of each endpoint.
 	Members(ctx context.Context) []Member
@@ -29,7 +30,8 @@ type calls interface {
 	Peers(ctx context.Context) ([]string, error)
 	// Read returns up to limit keys in the range [from, before). It sees all earlier writes.
 	Read(ctx context.Context, from, before string, limit int) ([]pair, error)
-	// Write applies all changes if all conditions hold. Otherwise it applies none, and returns the current values of the conditions' keys.
+	// Write applies all changes if all conditions hold. Otherwise it applies none, and returns the
+	// current values of the conditions' keys.
 	Write(ctx context.Context, conditions []pair, changes []change) (held bool, found []string, err error)
 	Grant(ctx context.Context, life time.Duration) (lease int64, err error)
 	KeepAliveOnce(ctx context.Context, lease int64) error
@@ -39,15 +41,16 @@ type calls interface {
 // pair is a key with its value. As a condition, an empty value means that there is no such key.
 type pair struct{ key, value string }
 
-// change puts a value under a key, or deletes the key. With a lease, the key is deleted when the lease expires.
+// change puts a value under a key, or deletes the key. With a lease, the key is deleted when the
+// lease expires.
 type change struct {
 	pair
 	delete bool
 	lease  int64
 }
 
-// client implements calls. It sticks to one member until a call fails. etcd's own client uses the members in turn, and would keep returning to a hanging
-// one for ten seconds.
+// client implements calls. It sticks to one member until a call fails. etcd's own client uses the
+// members in turn, and would keep returning to a hanging one for ten seconds.
 type client struct {
 	members  []*member
 	failures atomic.Int64
@@ -55,7 +58,8 @@ type client struct {
 	cluster atomic.Uint64
 
 	life context.Context //nolint:containedctx // ends when the client is closed
-	// asking counts the goroutines that ask several members at once. Their caller may not wait for the slowest.
+	// asking counts the goroutines that ask several members at once. Their caller may not wait for
+	// the slowest.
 	asking sync.WaitGroup
 }
 
@@ -93,8 +97,9 @@ func (c *client) do(request call) error {
 	return err
 }
 
-// each asks all members at once, and yields their answers as they come, until ctx ends. The requests don't end with ctx but after callTimeout, so a member
-// that is only a little slower than the others keeps its stream.
+// each asks all members at once, and yields their answers as they come, until ctx ends. The
+// requests don't end with ctx but after callTimeout, so a member that is only a little slower than
+// the others keeps its stream.
 func each[T any](ctx context.Context, c *client, ask func(context.Context, *member) T) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		answers := make(chan T, len(c.members))
@@ -118,8 +123,9 @@ func each[T any](ctx context.Context, c *client, ask func(context.Context, *memb
 	}
 }
 
-// KeepAliveOnce asks all members, because trying one after the other takes too long if etcd's leader hangs: the others pass the
-// renewal on to it, and hang too until they have elected a new one.
+// KeepAliveOnce asks all members, because trying one after the other takes too long if etcd's
+// leader hangs: the others pass the renewal on to it, and hang too until they have elected a new
+// one.
 func (c *client) KeepAliveOnce(ctx context.Context, lease int64) error {
 	var failure error
 	for err := range each(ctx, c, func(ctx context.Context, m *member) error {
@@ -216,7 +222,8 @@ func (c *client) Revoke(ctx context.Context, lease int64) error {
 	})
 }
 
-// refusal returns why etcd would reject a repeated write, or nil if that isn't known. The write that fills etcd is applied despite its error.
+// refusal returns why etcd would reject a repeated write, or nil if that isn't known. The write
+// that fills etcd is applied despite its error.
 func refusal(err error) error {
 	switch {
 	case errors.Is(err, rpctypes.ErrNoSpace):

@@ -2,9 +2,11 @@ package etcd
 
 // attempt is a transaction that has been sent at least once.
 type attempt struct {
-	// leader is our value of the leader key. last is the head that we last loaded or wrote, and next the head that this transaction writes.
+	// leader is our value of the leader key. last is the head that we last loaded or wrote, and
+	// next the head that this transaction writes.
 	leader, last, next string
-	// unanswered means that an earlier try had no answer, so it may have been applied, or may still be.
+	// unanswered means that an earlier try had no answer, so it may have been applied,
+	// or may still be.
 	unanswered bool
 	// checking marks a read-only attempt, which only checks whether the conditions still hold.
 	checking bool
@@ -12,11 +14,13 @@ type attempt struct {
 
 // answer is etcd's response to an attempt.
 type answer struct {
-	// held means that the conditions held, so everything was written. Otherwise leader and head are the current values in etcd.
+	// held means that the conditions held, so everything was written. Otherwise leader and head are
+	// the current values in etcd.
 	held         bool
 	leader, head string
-	// refused means that the request is too large, or that etcd is full. failed means that the outcome is unknown. The outcome is also unknown if etcd is
-	// full, because it checks its space before it applies a write, and reports the result afterwards.
+	// refused means that the request is too large, or that etcd is full. failed means that the
+	// outcome is unknown. The outcome is also unknown if etcd is full, because it checks its space
+	// before it applies a write, and reports the result afterwards.
 	refused, full, failed bool
 }
 

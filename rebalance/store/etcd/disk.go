@@ -103,7 +103,8 @@ func (d *disk) read(from, before string) (page []pair, err error) {
 	return page, err
 }
 
-// Commit implements [store.Disk]. If an answer is lost, the transaction is repeated, and its conditions show whether it was already applied.
+// Commit implements [store.Disk]. If an answer is lost, the transaction is repeated, and its
+// conditions show whether it was already applied.
 func (d *disk) Commit(changes []store.Change) error {
 	try := attempt{leader: d.leader, last: d.head, next: fmt.Sprintf("%d %s", changes[len(changes)-1].Revision, rand.Text())}
 	conditions := []pair{{d.prefix + leaderKey, try.leader}, {d.prefix + headKey, try.last}}
@@ -162,8 +163,8 @@ func (d *disk) Close() error {
 	return d.close()
 }
 
-// compressors are reused, because creating one takes longer than compressing a map. Maps are written many times a second, so values that would fit
-// uncompressed get the fast level.
+// compressors are reused, because creating one takes longer than compressing a map. Maps are
+// written many times a second, so values that would fit uncompressed get the fast level.
 var (
 	quick    = compressors(flate.BestSpeed)
 	thorough = compressors(flate.DefaultCompression)

@@ -1,5 +1,5 @@
-// Package etcd keeps a manager's store in etcd, for clusters with several managers. The leader is the manager that has the store open, and [Open] waits
-// until no other manager has.
+// Package etcd keeps a manager's store in etcd, for clusters with several managers. The leader is
+// the manager that has the store open, and [Open] waits until no other manager has.
 package etcd
 
 import (
@@ -27,15 +27,18 @@ type Options struct {
 	TLS       *tls.Config
 	User      string // User and Password are the etcd login. Leave them empty if client certificates are enough.
 	Password  string
-	// Secrets can be set instead of TLS and Password, for credentials that may change. It is called for each new connection.
+	// Secrets can be set instead of TLS and Password, for credentials that may change. It is called
+	// for each new connection.
 	Secrets func() (*tls.Config, string, error)
 	Name    string // Name is this manager's name, for display.
 	URL     string // URL is where clients reach this manager when it is the leader. It may be empty.
 	Log     *slog.Logger
-	// Waiting is called whenever the reason for waiting changes. A manager waits while another manager is the leader, or while etcd is unavailable.
+	// Waiting is called whenever the reason for waiting changes. A manager waits while another
+	// manager is the leader, or while etcd is unavailable.
 	Waiting func(Wait)
-	// Fitness returns an error if this manager is unfit to be the leader, and is called twice a second. An unfit standby lets other standbys become
-	// leader first. Nil means always fit. The leader's cluster calls it too.
+	// Fitness returns an error if this manager is unfit to be the leader, and is called twice a
+	// second. An unfit standby lets other standbys become leader first. Nil means always fit. The
+	// leader's cluster calls it too.
 	Fitness func() error
 	// Profile is called as often as Fitness, and may be nil. A retired manager keeps waiting in
 	// [Open], so that the leader can report it, and fails in [OpenNow].
@@ -57,7 +60,8 @@ type Wait struct {
 
 // Store is a store that keeps its data in etcd. Only the manager that is the leader has it open.
 //
-// A manager that loses the store's lease must exit within a second, because another manager is or will soon be the leader. Close gives up the lease.
+// A manager that loses the store's lease must exit within a second, because another manager is or
+// will soon be the leader. Close gives up the lease.
 type Store struct {
 	store.Store
 	*lease
@@ -65,15 +69,17 @@ type Store struct {
 	options *Options
 }
 
-// Close implements [store.Store]. It releases the lease, so another manager can become the leader at once.
+// Close implements [store.Store]. It releases the lease, so another manager can become
+// the leader at once.
 func (s *Store) Close() error { return s.Store.Close() }
 
-// Open waits until no other manager has the store open, then loads the store and holds it as the leader. It gives up only if ctx ends, or on an error
-// that waiting cannot fix.
+// Open waits until no other manager has the store open, then loads the store and holds it as the
+// leader. It gives up only if ctx ends, or on an error that waiting cannot fix.
 func Open(ctx context.Context, o Options) (*Store, error) { return newWaiter(o, false).open(ctx) }
 
-// OpenNow is like [Open], but does not wait, which suits one-off commands. If another manager has the store, it fails with a *[store.FileError] that
-// wraps [store.ErrInUse]; it also fails if etcd can't be used.
+// OpenNow is like [Open], but does not wait, which suits one-off commands. If another manager has
+// the store, it fails with a *[store.FileError] that wraps [store.ErrInUse]; it also fails if etcd
+// can't be used.
 func OpenNow(ctx context.Context, o Options) (*Store, error) {
 	resolve.System.Await(ctx, o.Endpoints...)
 	return newWaiter(o, true).open(ctx)
@@ -82,7 +88,8 @@ func OpenNow(ctx context.Context, o Options) (*Store, error) {
 const (
 	// pollInterval is the interval at which a standby checks who leads.
 	pollInterval = 500 * time.Millisecond
-	// maxFailures is how many calls must fail in a row before that is reported, because one of several endpoints may be down.
+	// maxFailures is how many calls must fail in a row before that is reported, because one of
+	// several endpoints may be down.
 	maxFailures = 3
 )
 
@@ -98,7 +105,8 @@ type waiter struct {
 	failures  int       // consecutive failures
 	since     time.Time // time of the first of these failures
 	reported  Wait
-	// loggedIn means that etcd has accepted our login before. A password that stops working later is probably being changed.
+	// loggedIn means that etcd has accepted our login before. A password that stops working later
+	// is probably being changed.
 	loggedIn bool
 	// vacant is when we first saw that there is no leader; zero if there is one.
 	vacant       time.Time
@@ -139,7 +147,8 @@ func (w *waiter) open(ctx context.Context) (*Store, error) {
 	}
 }
 
-// try opens the store if no other manager holds it. It returns neither store nor error if we have to wait.
+// try opens the store if no other manager holds it. It returns neither store nor error
+// if we have to wait.
 func (w *waiter) try(ctx context.Context) (*Store, error) {
 	unfit, profile := w.Fitness(), w.Profile()
 	leader, err := w.elect(ctx, profile, unfit != nil)
@@ -202,7 +211,8 @@ func (w *waiter) report(now Wait) {
 	}
 }
 
-// elect returns the leader. If there is none, we try to become it, unless we are unfit and other standbys may still do so.
+// elect returns the leader. If there is none, we try to become it, unless we are unfit and other
+// standbys may still do so.
 func (w *waiter) elect(ctx context.Context, profile Profile, unfit bool) (leader string, err error) {
 	fresh := w.calls == nil
 	if fresh {

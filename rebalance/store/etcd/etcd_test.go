@@ -216,7 +216,8 @@ func TestAWriteSurvivesALostAnswer(t *testing.T) {
 	}
 }
 
-// A manager stands still for a minute, in the middle of a write or between two. When it resumes, another manager leads, and none of its writes succeeds.
+// A manager stands still for a minute, in the middle of a write or between two. When it resumes,
+// another manager leads, and none of its writes succeeds.
 func TestAManagerThatWakesUpWritesNothing(t *testing.T) {
 	for _, during := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
@@ -496,7 +497,9 @@ func TestOneCommitMayChangeAKeyTwice(t *testing.T) {
 		d := &disk{lease: newLease(etcd, id, "", timing.BootTime()), prefix: "/test/"}
 		defer d.lease.close()
 		synctest.Wait() // for the first renewal
-		require.NoError(t, d.Commit([]store.Change{{Key: "a", Value: []byte("1"), Revision: 1}, {Key: "a", Revision: 2}, {Key: "a", Value: []byte("3"), Revision: 3}}))
+		require.NoError(t, d.Commit([]store.Change{
+			{Key: "a", Value: []byte("1"), Revision: 1}, {Key: "a", Revision: 2}, {Key: "a", Value: []byte("3"), Revision: 3},
+		}))
 		entries, revision, err := d.Load()
 		require.NoError(t, err)
 		assert.Equal(t, uint64(3), revision)
@@ -554,7 +557,9 @@ func TestTheLeaderListsItsStandbysAndAHealthyOneTakesOver(t *testing.T) {
 }
 
 func TestOutdatedVersions(t *testing.T) {
-	for version, old := range map[string]bool{"": false, "3.5.21": true, "3.6.4": true, "3.6.5": false, "3.6.10": false, "3.7.0-rc.1": false} {
+	for version, old := range map[string]bool{
+		"": false, "3.5.21": true, "3.6.4": true, "3.6.5": false, "3.6.10": false, "3.7.0-rc.1": false,
+	} {
 		assert.Equal(t, old, Member{Version: version}.Outdated(), version)
 	}
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// Run this on several machines: one leads, and the others wait to take over. It needs an etcd, and an agent beside each node.
+// Run this on several machines: one leads, and the others wait to take over. It needs an etcd, and
+// an agent beside each node.
 func Example() { //nolint:testableexamples // see above
 	ctx := context.Background()
 	s, err := etcd.Open(ctx, etcd.Options{Endpoints: []string{"http://127.0.0.1:2379"}, Prefix: "/shearpin/shop", Name: "m1"})

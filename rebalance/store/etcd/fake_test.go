@@ -115,7 +115,8 @@ const (
 // link is how a manager reaches etcd.
 type link struct {
 	*fakeEtcd
-	// outcome chooses the outcome of each write; writes are numbered from 1. Without it, all are answered.
+	// outcome chooses the outcome of each write; writes are numbered from 1. Without it, all are
+	// answered.
 	outcome func(write int) callOutcome
 
 	mu     sync.Mutex

@@ -18,8 +18,8 @@ type Member struct {
 	Endpoint string
 	// Version is the member's etcd version, empty if the member does not report it to this user.
 	Version string
-	// Err is why the member can't be used: it doesn't answer, belongs to another etcd cluster, or has an alarm. Full means that etcd has raised the
-	// alarm for running out of space.
+	// Err is why the member can't be used: it doesn't answer, belongs to another etcd cluster, or
+	// has an alarm. Full means that etcd has raised the alarm for running out of space.
 	Err  error
 	Full bool
 }
@@ -52,7 +52,8 @@ func (c *client) Members(ctx context.Context) []Member {
 	return all
 }
 
-// Peers returns the sorted peer URLs of the members that etcd really has, including learners. They may differ from the configured endpoints.
+// Peers returns the sorted peer URLs of the members that etcd really has, including learners. They
+// may differ from the configured endpoints.
 func (s *Store) Peers(ctx context.Context) ([]string, error) { return s.calls.Peers(ctx) }
 
 func (c *client) Peers(ctx context.Context) ([]string, error) {
@@ -64,7 +65,8 @@ func (c *client) Peers(ctx context.Context) ([]string, error) {
 	return nil, cmp.Or(ctx.Err(), errors.New("no endpoint of etcd lists its members"))
 }
 
-// listPeers returns nil unless a member of the agreed cluster answers. The request is linearizable, so a member that was removed doesn't answer it.
+// listPeers returns nil unless a member of the agreed cluster answers. The request is linearizable,
+// so a member that was removed doesn't answer it.
 func (c *client) listPeers(ctx context.Context, m *member) (urls []string) {
 	cluster, err := m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
 		list, err := pb.NewClusterClient(c.ActiveConnection()).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
@@ -89,7 +91,8 @@ func (c *client) examine(ctx context.Context, m *member) Member {
 	_, err = m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
 		status, err := pb.NewMaintenanceClient(c.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
 		if problems := strings.Join(status.GetErrors(), "; "); problems != "" {
-			member.Err, member.Full = fmt.Errorf("it reports: %s", strings.TrimSpace(problems)), strings.Contains(problems, pb.AlarmType_NOSPACE.String())
+			member.Err, member.Full = fmt.Errorf("it reports: %s",
+				strings.TrimSpace(problems)), strings.Contains(problems, pb.AlarmType_NOSPACE.String())
 		}
 		member.Version = status.GetVersion()
 		return status.GetHeader(), err
@@ -101,7 +104,8 @@ func (c *client) examine(ctx context.Context, m *member) Member {
 	return member
 }
 
-// tryWrite sends a write whose condition never holds. A full etcd refuses it before it looks at the condition.
+// tryWrite sends a write whose condition never holds. A full etcd refuses it before it looks at the
+// condition.
 func (m *member) tryWrite(ctx context.Context) error {
 	key := m.options.Prefix + leaderKey
 	_, err := m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
@@ -114,17 +118,20 @@ func (m *member) tryWrite(ctx context.Context) error {
 	return err
 }
 
-// checkCluster returns an error if a member's answer came from another etcd cluster than the agreed one.
+// checkCluster returns an error if a member's answer came from another etcd cluster
+// than the agreed one.
 func (c *client) checkCluster(m *member, cluster uint64) error {
 	if agreed := c.cluster.Load(); cluster != agreed {
-		return fmt.Errorf("%s belongs to etcd cluster %x, but the other members belong to %x: it may have been wiped and restarted as a new cluster",
+		return fmt.Errorf("%s belongs to etcd cluster %x, but the other members belong to %x: "+
+			"it may have been wiped and restarted as a new cluster",
 			m.endpoint, cluster, agreed)
 	}
 	return nil
 }
 
-// Agree selects the etcd cluster that a majority of the endpoints belong to, or else the only cluster that answers. A member that was wiped may have
-// started a cluster of its own, whose empty store would have no leader.
+// Agree selects the etcd cluster that a majority of the endpoints belong to, or else the only
+// cluster that answers. A member that was wiped may have started a cluster of its own, whose empty
+// store would have no leader.
 func (c *client) Agree(ctx context.Context) error {
 	type vote struct {
 		endpoint string
@@ -153,7 +160,8 @@ func (c *client) Agree(ctx context.Context) error {
 	case len(answered) == 0:
 		return cmp.Or(failure, ctx.Err())
 	case len(votes) == 1 && len(c.members) > 1 && c.cluster.Load() != 0 && c.cluster.Load() != last:
-		return fmt.Errorf("etcd cluster %x does not answer, and the endpoints that do answer belong to a different cluster and are not a majority: %s",
+		return fmt.Errorf("etcd cluster %x does not answer, "+
+			"and the endpoints that do answer belong to a different cluster and are not a majority: %s",
 			c.cluster.Load(), strings.Join(answered, ", "))
 	case len(votes) > 1:
 		slices.Sort(answered)

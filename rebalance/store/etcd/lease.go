@@ -14,12 +14,13 @@ import (
 )
 
 const (
-	// leaseTime is how long etcd waits for a renewal. We give the lease up earlier, after ownTime. etcd counts from when a renewal arrives, and we count
-	// from when it was sent.
+	// leaseTime is how long etcd waits for a renewal. We give the lease up earlier, after ownTime.
+	// etcd counts from when a renewal arrives, and we count from when it was sent.
 	leaseTime     = 5 * time.Second
 	ownTime       = 4 * time.Second
 	renewInterval = time.Second
-	// requestTimeout is how long etcd may fail other requests, while still renewing the lease, before we give the lease up.
+	// requestTimeout is how long etcd may fail other requests, while still renewing the lease,
+	// before we give the lease up.
 	requestTimeout = 10 * time.Second
 	// callTimeout is the timeout of a call. After a timeout, the client tries the next endpoint.
 	callTimeout = time.Second
@@ -77,7 +78,8 @@ func (l *lease) keepAlive() {
 	}
 }
 
-// retry calls f until it reports that it is done. If our deadline for the lease passes first, or requestTimeout does, the lease is lost.
+// retry calls f until it reports that it is done. If our deadline for the lease passes first, or
+// requestTimeout does, the lease is lost.
 func (l *lease) retry(f func(ctx context.Context) (done bool, err error)) error {
 	limit := timing.BootTime().Add(requestTimeout)
 	left := func() time.Duration {
@@ -104,7 +106,8 @@ func (l *lease) retry(f func(ctx context.Context) (done bool, err error)) error 
 	}
 }
 
-// extend moves our deadline for the lease after a successful renewal, counting from when that was sent.
+// extend moves our deadline for the lease after a successful renewal, counting from
+// when that was sent.
 func (l *lease) extend(sent time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -126,7 +129,8 @@ func (l *lease) lose(err error) error {
 	return l.err
 }
 
-// Lost is closed when the store is lost. The process must exit then, because another manager may lead.
+// Lost is closed when the store is lost. The process must exit then, because another
+// manager may lead.
 func (l *lease) Lost() <-chan struct{} { return l.lost }
 
 // Err returns why the store is lost, or nil.
@@ -142,7 +146,8 @@ func (l *lease) ends() time.Time {
 	return l.end
 }
 
-// Until returns the time before which no other manager can have the store. Compare the result with time.Now immediately.
+// Until returns the time before which no other manager can have the store. Compare the result with
+// time.Now immediately.
 func (l *lease) Until() time.Time { return time.Now().Add(l.ends().Sub(timing.BootTime())) }
 
 // close revokes the lease. If that fails, the lease expires by itself.

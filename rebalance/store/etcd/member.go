@@ -18,8 +18,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
-// member is the connection to one endpoint. It is made on first use, and again after it has failed, each time with the current
-// certificates and password.
+// member is the connection to one endpoint. It is made on first use, and again after it has failed,
+// each time with the current certificates and password.
 type member struct {
 	options  *Options
 	endpoint string
@@ -29,7 +29,8 @@ type member struct {
 	mu     sync.Mutex
 	client *clientv3.Client
 
-	// renewing guards the stream of renewals. It stays open, because etcd's client logs in again for every stream.
+	// renewing guards the stream of renewals. It stays open, because etcd's client logs in again
+	// for every stream.
 	renewing    sync.Mutex
 	renewals    pb.Lease_LeaseKeepAliveClient
 	endRenewals context.CancelFunc
@@ -56,7 +57,8 @@ func (m *member) connect() (*clientv3.Client, error) {
 		Logger:          zap.NewNop(),
 		DialOptions: []grpc.DialOption{
 			grpc.WithContextDialer(resolve.System.ForGRPC(m.endpoint)),
-			// By default, the client's reconnect backoff would grow to two minutes during a long outage.
+			// By default, the client's reconnect backoff would grow to two minutes
+			// during a long outage.
 			grpc.WithConnectParams(grpc.ConnectParams{
 				Backoff:           backoff.Config{BaseDelay: retryDelay, Multiplier: 1.6, Jitter: 0.2, MaxDelay: callTimeout},
 				MinConnectTimeout: callTimeout,

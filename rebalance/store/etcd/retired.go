@@ -15,8 +15,8 @@ import (
 
 // Profile is what a manager tells the other managers.
 type Profile struct {
-	// ID distinguishes the manager from a successor with the same name and address. It must stay the
-	// same when the manager restarts. A manager without an ID can't be retired.
+	// ID distinguishes the manager from a successor with the same name and address. It must stay
+	// the same when the manager restarts. A manager without an ID can't be retired.
 	ID string
 	// Retired are the IDs of managers that must never lead again. etcd keeps every ID that any
 	// manager has ever listed.
@@ -69,8 +69,8 @@ func (o *Options) syncRetired(ctx context.Context, c calls, profile Profile) err
 	})
 }
 
-// watchRetirement gives up the store if this manager is retired while it leads. The lease's renewals
-// deal with any failure of etcd.
+// watchRetirement gives up the store if this manager is retired while it leads. The lease's
+// renewals deal with any failure of etcd.
 func (s *Store) watchRetirement() {
 	for timing.Sleep(s.ctx, retirementInterval) {
 		if err := s.options.syncRetired(s.ctx, s.calls, s.options.Profile()); errors.Is(err, ErrRetired) {

@@ -16,8 +16,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Salvage reads the store under a prefix from the data directory of one member of etcd, which may be running. It is for a member that has lost
-// its quorum, and so answers no request after a restart. The result may be out of date, and changes to it are only kept in memory.
+// Salvage reads the store under a prefix from the data directory of one member of etcd, which may
+// be running. It is for a member that has lost its quorum, and so answers no request after a
+// restart. The result may be out of date, and changes to it are only kept in memory.
 func Salvage(dataDir, prefix string) (store.Store, error) {
 	original, err := os.Open(filepath.Join(dataDir, "member", "snap", "db"))
 	if err != nil {
@@ -42,7 +43,8 @@ type salvagedDisk struct{ path, prefix string }
 func (salvagedDisk) Commit([]store.Change) error { return nil }
 func (salvagedDisk) Close() error                { return nil }
 
-// Load replays the database's bucket "key", which has the changes in order. A deletion is a change without a value.
+// Load replays the database's bucket "key", which has the changes in order. A deletion is a change
+// without a value.
 func (s salvagedDisk) Load() (entries []store.Entry, revision uint64, err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {

@@ -45,8 +45,8 @@ func (s *Store) readAnnouncements(ctx context.Context, from, before string) (all
 	return all, err
 }
 
-// Fitness returns the result of [Options.Fitness], or nil if that isn't set. An unfit leader that has
-// never reached an agent steps down sooner.
+// Fitness returns the result of [Options.Fitness], or nil if that isn't set. An unfit leader that
+// has never reached an agent steps down sooner.
 func (s *Store) Fitness() error { return s.options.Fitness() }
 
 // announcement is a standby's key in etcd.

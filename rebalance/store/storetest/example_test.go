@@ -17,5 +17,6 @@ func checkMyStore(t *testing.T) {
 
 // In a test file, name the function TestMyStore instead.
 func Example() {
-	testing.Main(func(string, string) (bool, error) { return true, nil }, []testing.InternalTest{{Name: "TestMyStore", F: checkMyStore}}, nil, nil)
+	testing.Main(func(string, string) (bool, error) { return true, nil },
+		[]testing.InternalTest{{Name: "TestMyStore", F: checkMyStore}}, nil, nil)
 }

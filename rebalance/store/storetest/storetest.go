@@ -1,5 +1,5 @@
-// Package storetest checks that a storage implementation keeps the promises of [store.Store]. Run it in the tests of
-// each implementation.
+// Package storetest checks that a storage implementation keeps the promises of [store.Store]. Run
+// it in the tests of each implementation.
 package storetest
 
 import (
@@ -19,7 +19,8 @@ import (
 // timeout limits every wait; a working store never gets near it.
 const timeout = 10 * time.Second
 
-// Run tests the stores returned by open. Each call of open must return an empty store, which is closed when the test ends.
+// Run tests the stores returned by open. Each call of open must return an empty store, which is
+// closed when the test ends.
 func Run(t *testing.T, open func(t *testing.T) store.Store) {
 	t.Helper()
 	for name, test := range map[string]func(*testing.T, store.Store){

@@ -1,6 +1,7 @@
-// Package daemon runs a real engine on the loopback interface for tests, as users run it: `shearpin init --host` writes the host's
-// files, and `shearpin engine` starts the engine from them. Only the addresses, the folder and the password are changed, and TLS is off,
-// because tests read and interrupt the traffic. The package does not include the engine; an installed server has one.
+// Package daemon runs a real engine on the loopback interface for tests, as users run it: `shearpin
+// init --host` writes the host's files, and `shearpin engine` starts the engine from them. Only the
+// addresses, the folder and the password are changed, and TLS is off, because tests read and
+// interrupt the traffic. The package does not include the engine; an installed server has one.
 package daemon
 
 import (
@@ -26,7 +27,8 @@ const User = "@ns_server"
 type Options struct {
 	// Shearpin is the command, see [Build]. Program is the engine's daemon, memcached.
 	Shearpin, Program string
-	// Dir is the absolute path of the engine's folder. The files of init go into a folder next to it.
+	// Dir is the absolute path of the engine's folder. The files of init go into a
+	// folder next to it.
 	Dir string
 	// Addr is the address for clients, see [FreeAddress].
 	Addr string
@@ -47,13 +49,15 @@ type Node struct {
 	Dir string
 	// Command is the program and its arguments. Its process becomes the engine.
 	Command []string
-	// Ready is a file that exists and is not empty once the engine listens. Remove it before each start.
+	// Ready is a file that exists and is not empty once the engine listens. Remove it
+	// before each start.
 	Ready string
 }
 
 type object = map[string]any
 
-// Build builds the command into dir, and returns its path. The working directory must be in Shearpin's main module.
+// Build builds the command into dir, and returns its path. The working directory must be in
+// Shearpin's main module.
 func Build(ctx context.Context, dir string) (string, error) {
 	path := filepath.Join(dir, "shearpin")
 	return path, run(ctx, "go", "build", "-o", path, "github.com/shearpin/shearpin/rebalance/cmd/shearpin")
@@ -78,7 +82,9 @@ func Prepare(ctx context.Context, o Options) (*Node, error) {
 	}
 	host := filepath.Join(cluster, "node")
 	config := filepath.Join(host, "agent.yaml")
-	n := &Node{Addr: o.Addr, Dir: o.Dir, Command: []string{o.Shearpin, "engine", "--config", config}, Ready: filepath.Join(o.Dir, "ports.json")}
+	n := &Node{
+		Addr: o.Addr, Dir: o.Dir, Command: []string{o.Shearpin, "engine", "--config", config}, Ready: filepath.Join(o.Dir, "ports.json"),
+	}
 	settings := object{"portnumber_file": n.Ready}
 	maps.Copy(settings, o.Settings)
 	return n, errors.Join(
@@ -134,8 +140,9 @@ func writeJSON(path string, content object) error {
 // given are the addresses that were handed out, and may not be in use yet.
 var given sync.Map
 
-// FreeAddress returns a local address on which nothing listens and which the system never assigns to an outgoing
-// connection: a node that was down must find it free again, and nobody may connect to themselves there.
+// FreeAddress returns a local address on which nothing listens and which the system never assigns
+// to an outgoing connection: a node that was down must find it free again, and nobody may connect
+// to themselves there.
 func FreeAddress(ctx context.Context) (string, error) {
 	for range 100 {
 		addr := fmt.Sprintf("127.0.0.1:%d", 20_000+rand.IntN(10_000))

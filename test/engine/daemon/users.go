@@ -11,11 +11,12 @@ import (
 	"path/filepath"
 )
 
-// Privileges are a user's privileges on the node and on every bucket, named as in the engine's role files.
+// Privileges are a user's privileges on the node and on every bucket, named as in the
+// engine's role files.
 type Privileges struct{ Node, Buckets []string }
 
-// AddUsers gives the engine more users from its next start on, in the file in which an agent keeps those of applications. It is for tests
-// that need privileges which no role has. Call it once.
+// AddUsers gives the engine more users from its next start on, in the file in which an agent keeps
+// those of applications. It is for tests that need privileges which no role has. Call it once.
 func (n *Node) AddUsers(password string, users map[string]Privileges) error {
 	account, err := secrets(password)
 	if err != nil {
@@ -52,7 +53,8 @@ func secrets(password string) (map[string]any, error) {
 		stored := sum()
 		stored.Write(keyed("Client Key"))
 		account[name] = map[string]any{
-			"hashes": []map[string][]byte{{"stored_key": stored.Sum(nil), "server_key": keyed("Server Key")}}, "iterations": iterations, "salt": salt,
+			"hashes":     []map[string][]byte{{"stored_key": stored.Sum(nil), "server_key": keyed("Server Key")}},
+			"iterations": iterations, "salt": salt,
 		}
 	}
 	return account, nil

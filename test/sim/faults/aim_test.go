@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Two steps of a failover or a move are only milliseconds apart, so a fault at a random time hardly ever falls between them. A trap holds the
-// manager just after a step, and cuts the network there.
+// Two steps of a failover or a move are only milliseconds apart, so a fault at a random time hardly
+// ever falls between them. A trap holds the manager just after a step, and cuts the network there.
 
 // The kinds of step after which a trap can spring.
 const (
@@ -27,8 +27,9 @@ const (
 	afterMove  = "move"  // a step of a move has begun
 	// afterTakeover is the start of a move's takeover.
 	afterTakeover = "takeover"
-	// afterFirstChain is for stories about vbucket 0 of the first bucket. Buckets are failed over concurrently, so a trap that counts the
-	// chains of all buckets may hold up another bucket instead.
+	// afterFirstChain is for stories about vbucket 0 of the first bucket. Buckets are failed over
+	// concurrently, so a trap that counts the chains of all buckets may hold up another bucket
+	// instead.
 	afterFirstChain = "first-chain"
 )
 
@@ -36,7 +37,8 @@ type trap struct {
 	kind string
 	// left counts down the steps of that kind.
 	left atomic.Int64
-	// fault is a step of a story. It must take no time, because the manager may hold locks meanwhile.
+	// fault is a step of a story. It must take no time, because the manager may hold locks
+	// meanwhile.
 	fault string
 	// The manager sends on sprung, and then waits until over is closed.
 	sprung, over chan struct{}
@@ -129,7 +131,8 @@ func randomAims(rng *rand.Rand) (s shape, story []string, single bool) {
 	roles := strings.NewReplacer("A", fmt.Sprint("n", order[0]), "B", fmt.Sprint("n", order[1]), "EVERY", all)
 	add := func(steps string) { story = append(story, strings.Split(roles.Replace(steps), ", ")...) }
 
-	first, operation, kinds, most := pick("cut A", "cut A", "drop manager A", "kill A"), "spring", []string{afterWrite, afterChain, afterState}, 10
+	first, operation, kinds, most := pick("cut A", "cut A", "drop manager A",
+		"kill A"), "spring", []string{afterWrite, afterChain, afterState}, 10
 	switch rng.IntN(5) {
 	case 0, 1:
 		add(first + ", wait 8s")
@@ -150,7 +153,8 @@ func randomAims(rng *rand.Rand) (s shape, story []string, single bool) {
 	if kind == afterChain {
 		most = 4
 	}
-	// A cut at the trap hides a kill that follows it, so for the manager the kill happens at the trap too.
+	// A cut at the trap hides a kill that follows it, so for the manager the kill happens at the
+	// trap too.
 	second := [][2]string{
 		{"cut A B", "wait 3s"},
 		{"cut A B", "wait 3s"},

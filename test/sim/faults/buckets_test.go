@@ -105,7 +105,9 @@ func (w *world) fill(b *bucket) {
 	defer c.close()
 	for i := range documents {
 		for _, at := range vbucketsOf(b.Name) {
-			set := &mcbp.Packet{Opcode: mcbp.OpSet, VBucket: at.vb, Extras: make([]byte, 8), Key: fmt.Append(nil, "filler-", i), Value: value}
+			set := &mcbp.Packet{
+				Opcode: mcbp.OpSet, VBucket: at.vb, Extras: make([]byte, 8), Key: fmt.Append(nil, "filler-", i), Value: value,
+			}
 			within(time.Minute, func() bool { // a real engine refuses writes while its checkpoints are full
 				_, err = c.do(at, set)
 				return err == nil

@@ -47,7 +47,8 @@ func withCache(t *testing.T, nodes int, config rebalance.BucketConfig, test func
 // Small documents take 250 bytes or more as tombstones, because of their long keys.
 const smallValue, keyLength = 200, 200
 
-// writeFor writes a twentieth of the quota per second, and returns the share of the writes that failed.
+// writeFor writes a twentieth of the quota per second, and returns the share of the
+// writes that failed.
 func (w *cacheWorld) writeFor(d time.Duration, valueSize int) float64 {
 	c := w.newClient()
 	defer c.close()
@@ -179,7 +180,8 @@ func TestAFullCacheCanBeRebalancedAfterACrash(t *testing.T) {
 	})
 }
 
-// A new copy doesn't know which tombstones its producer had purged, but an older replica still has them.
+// A new copy doesn't know which tombstones its producer had purged, but an older
+// replica still has them.
 func TestACachesCopiesAreEqualWhateverTheyHavePurged(t *testing.T) {
 	withCache(t, 3, rebalance.BucketConfig{}, func(t *testing.T, w *cacheWorld) {
 		w.rebalanceOnto("n0", "n1")

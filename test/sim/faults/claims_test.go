@@ -18,14 +18,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The ledger checks that writes survive. This file checks the manager's output: its status, metrics, reports and advice.
+// The ledger checks that writes survive. This file checks the manager's output: its status,
+// metrics, reports and advice.
 
 const (
-	// healthyFor is how long a status without problems must last, and how old the last fault must be, before it promises durable writes.
+	// healthyFor is how long a status without problems must last, and how old the last fault must
+	// be, before it promises durable writes.
 	healthyFor = 5 * time.Second
 	// clientTimeout is how long an SDK tries a durable write by default.
 	clientTimeout = 10 * time.Second
-	// countedAfter is how long after a fault the unusable vbuckets are counted. It takes 5 s to be sure that a node is frozen.
+	// countedAfter is how long after a fault the unusable vbuckets are counted. It takes 5 s to be
+	// sure that a node is frozen.
 	countedAfter = 8 * time.Second
 	// settleTime is how long the janitor may need to react to a fault or a command.
 	settleTime = 20 * time.Second
@@ -38,7 +41,8 @@ func (w *world) wait(d time.Duration) {
 		elapse(d)
 		return
 	}
-	// The first seconds show how quickly a fault is noticed, and the last ones whether it is forgotten.
+	// The first seconds show how quickly a fault is noticed, and the last ones whether it is
+	// forgotten.
 	w.checkHealthy()
 	if left := d - time.Since(began); left >= healthyFor {
 		elapse(left - healthyFor)
@@ -71,14 +75,18 @@ func (w *world) accusef(format string, args ...any) {
 // healthy is the condition of "shearpin wait --healthy".
 func healthy(status rebalance.Status) bool {
 	return !slices.ContainsFunc(status.Nodes, func(n rebalance.NodeStatus) bool {
-		member := slices.ContainsFunc(status.Members, func(m rebalance.Member) bool { return m.Name == n.Node && m.Membership == rebalance.Active })
-		return member && (n.State != rebalance.NodeUp || n.Problem != "" && n.Problem != rebalance.NodeSlow || n.Agent != nil && n.Agent.State != rebalance.AgentConnected)
+		member := slices.ContainsFunc(status.Members, func(m rebalance.Member) bool {
+			return m.Name == n.Node && m.Membership == rebalance.Active
+		})
+		return member && (n.State != rebalance.NodeUp || n.Problem != "" && n.Problem != rebalance.NodeSlow ||
+			n.Agent != nil && n.Agent.State != rebalance.AgentConnected)
 	}) && !slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
 		return b.Checked.IsZero() || unusableIn(status, b)+b.Map.Short+b.Map.NotDurable+b.Map.OutOfSync+len(b.Held)+len(b.Problems) > 0
 	})
 }
 
-// checkHealthy watches the status for [healthyFor]. If it shows no problem, every vbucket must take a durable write.
+// checkHealthy watches the status for [healthyFor]. If it shows no problem, every vbucket must take
+// a durable write.
 func (w *world) checkHealthy() {
 	all := true
 	for range healthyFor / time.Second {
@@ -94,7 +102,8 @@ func (w *world) checkHealthy() {
 	}
 }
 
-// failing tries an operation on vbuckets in parallel, and returns those on which it doesn't succeed in time.
+// failing tries an operation on vbuckets in parallel, and returns those on which it
+// doesn't succeed in time.
 func (w *world) failing(vbs []vbucket, timeout time.Duration, try func(*client, vbucket) bool) []vbucket {
 	var all sync.WaitGroup
 	works := make([]bool, len(vbs))
@@ -151,15 +160,17 @@ func (w *world) unusableByMetrics() (count int) {
 // unusable returns the vbuckets that clients can't read.
 func (w *world) unusable() []vbucket { return w.failing(w.allVBuckets(), 0, (*client).reads) }
 
-// isUnchecked reports whether the status says that a new leader has yet to compare a bucket's map with those on its nodes. No copy is polled until then.
+// isUnchecked reports whether the status says that a new leader has yet to compare a bucket's map
+// with those on its nodes. No copy is polled until then.
 func (w *world) isUnchecked(bucket string) bool {
 	return slices.ContainsFunc(w.status().Buckets, func(b rebalance.BucketStatus) bool {
 		return b.Name == bucket && strings.Contains(b.Hold, "none of the bucket's nodes has answered yet")
 	})
 }
 
-// checkUnusable compares the counts in status and metrics with what clients find. The manager can't know whether clients reach a node that it
-// doesn't reach itself, so the vbuckets of such a node may count either way. A difference may last for a while, because the janitor and automatic
+// checkUnusable compares the counts in status and metrics with what clients find. The manager can't
+// know whether clients reach a node that it doesn't reach itself, so the vbuckets of such a node
+// may count either way. A difference may last for a while, because the janitor and automatic
 // failover are at work.
 func (w *world) checkUnusable() {
 	var least, most, status, metrics int
@@ -181,7 +192,8 @@ func (w *world) checkUnusable() {
 		status, metrics = unusableBy(w.status()), w.unusableByMetrics()
 		return least <= min(status, metrics) && max(status, metrics) <= most
 	}) {
-		w.accusef("%d to %d vbuckets are unusable, but the status counts %d and the metrics %d; clients fail on %v", least, most, status, metrics, w.unusable())
+		w.accusef("%d to %d vbuckets are unusable, but the status counts %d and the metrics %d; clients fail on %v",
+			least, most, status, metrics, w.unusable())
 	}
 }
 
@@ -211,9 +223,11 @@ func (w *world) hasRemedy(at vbucket) bool {
 	return slices.ContainsFunc(explanation.Findings, func(f rebalance.Finding) bool { return len(f.Remedies) > 0 })
 }
 
-// probe records which operations each vbucket accepts, and returns a check that it still accepts them after an advised command. It makes no demands on durable writes where
-// the network has a fault: replicas that work are given up if the manager can't reach them, and it doesn't know which links a new chain will lack.
-// Nor can it foresee that it will lose touch with a new active, if the fault is too recent for a poll to have shown it.
+// probe records which operations each vbucket accepts, and returns a check that it still accepts
+// them after an advised command. It makes no demands on durable writes where the network has a
+// fault: replicas that work are given up if the manager can't reach them, and it doesn't know which
+// links a new chain will lack. Nor can it foresee that it will lose touch with a new active, if the
+// fault is too recent for a poll to have shown it.
 func (w *world) probe() (checkHarmless func(command string)) {
 	sound := func(vbs []vbucket) []vbucket {
 		return slices.DeleteFunc(vbs, func(at vbucket) bool { return !w.wellConnected(w.chainOf(at)) })
@@ -228,9 +242,12 @@ func (w *world) probe() (checkHarmless func(command string)) {
 	status := w.status()
 	return func(command string) {
 		readable = slices.DeleteFunc(readable, func(at vbucket) bool {
-			return recent && slices.ContainsFunc(status.Nodes, func(n rebalance.NodeStatus) bool { return n.Node == w.activeOf(at) && !n.Gone() && !w.reaches(n.Node) })
+			return recent && slices.ContainsFunc(status.Nodes, func(n rebalance.NodeStatus) bool {
+				return n.Node == w.activeOf(at) && !n.Gone() && !w.reaches(n.Node)
+			})
 		})
-		// A node with a bad disk can't be added back. So its failover has to be finished, and the advice says what that costs.
+		// A node with a bad disk can't be added back. So its failover has to be finished, and the
+		// advice says what that costs.
 		badDisk := func(n rebalance.NodeStatus) bool {
 			return command == "shearpin failover "+n.Node && n.Problem == cluster.NodeFull
 		}
@@ -250,19 +267,22 @@ func (w *world) probe() (checkHarmless func(command string)) {
 	}
 }
 
-// checkOneAdvice requires that a status doesn't advise adding back a node while it promises to do that automatically.
+// checkOneAdvice requires that a status doesn't advise adding back a node while it promises to do
+// that automatically.
 func (w *world) checkOneAdvice(status rebalance.Status) {
 	for _, r := range status.Returns {
 		promised := r.Obstacle == "" || slices.ContainsFunc(status.Incidents, func(i cluster.Incident) bool {
 			return strings.Contains(i.ToDo, r.Node) && strings.Contains(i.ToDo, "automatically")
 		})
-		if promised && slices.ContainsFunc(status.Advice, func(a rebalance.Remedy) bool { return a.Command == "shearpin add-back "+r.Node }) {
+		if promised &&
+			slices.ContainsFunc(status.Advice, func(a rebalance.Remedy) bool { return a.Command == "shearpin add-back "+r.Node }) {
 			w.accusef("%s is said to return by itself (%+v), but the advice is %v", r.Node, r, status.Advice)
 		}
 	}
 }
 
-// auditor returns the listener to a manager's events. It compares the report of each failover with the maps, and counts what has happened.
+// auditor returns the listener to a manager's events. It compares the report of each failover with
+// the maps, and counts what has happened.
 func (w *world) auditor() func(rebalance.Event) {
 	before := map[vbucket]vbmap.Chain{}
 	return func(event rebalance.Event) {
@@ -289,12 +309,14 @@ var (
 	padding     = regexp.MustCompile(`rebalance( of #)? aborted: |: in (vb|#) .*`)
 )
 
-// kindOf returns the innermost two causes of a failure, without names, numbers and lists of vbuckets.
+// kindOf returns the innermost two causes of a failure, without names, numbers and lists of
+// vbuckets.
 func kindOf(causes []string) string {
 	return padding.ReplaceAllString(particulars.ReplaceAllString(strings.Join(causes[max(0, len(causes)-2):], ": "), "#"), "")
 }
 
-// checkReport checks the numbers in a failover's story. The ledger checks what it says about writes.
+// checkReport checks the numbers in a failover's story. The ledger checks what it says
+// about writes.
 func (w *world) checkReport(report *rebalance.FailoverReport, before map[vbucket]vbmap.Chain) {
 	w.counts.events.add(fmt.Sprint(map[bool]string{true: "automatic ", false: "manual "}[report.Who != ""], "failovers ",
 		map[bool]string{true: "complete", false: "incomplete"}[report.Err == nil]))
@@ -320,7 +342,8 @@ func (w *world) checkReport(report *rebalance.FailoverReport, before map[vbucket
 			}
 		}
 		if !maps.Equal(promoted, b.Promoted) || shortened != b.Shortened || notDurable != b.NotDurable {
-			w.accusef("the failover has promoted %v, shortened %d chains and left %d without a majority, but reports %+v", promoted, shortened, notDurable, b)
+			w.accusef("the failover has promoted %v, shortened %d chains and left %d without a majority, but reports %+v",
+				promoted, shortened, notDurable, b)
 		}
 		lostAlready := w.bucket(b.Name).Kind == rebalance.Ephemeral &&
 			slices.ContainsFunc(report.Nodes, func(node string) bool { return w.machines[node].hasExited.Load() })
@@ -330,7 +353,8 @@ func (w *world) checkReport(report *rebalance.FailoverReport, before map[vbucket
 	}
 }
 
-// checkOneActive requires that the nodes which a failover has replaced acknowledge no durable write to their old vbuckets.
+// checkOneActive requires that the nodes which a failover has replaced acknowledge no durable write
+// to their old vbuckets.
 func (w *world) checkOneActive(before map[vbucket]string) {
 	replaced := slices.DeleteFunc(w.allVBuckets(), func(at vbucket) bool { return before[at] == "" || w.chainOf(at).Contains(before[at]) })
 	if refusing := w.failing(replaced, 0, func(c *client, at vbucket) bool {

@@ -21,7 +21,8 @@ import (
 const (
 	requestTimeout = time.Second
 	writeInterval  = 400 * time.Millisecond
-	// lullSeconds is long enough for a bucket to count as idle, so that its workers only check their last reading.
+	// lullSeconds is long enough for a bucket to count as idle, so that its workers only check
+	// their last reading.
 	lullSeconds = 9
 )
 
@@ -31,7 +32,8 @@ func (w *world) isLull() bool {
 	return w.quiet.Load() || *lulls && time.Now().Unix()/lullSeconds%2 == 1
 }
 
-// client sends requests to the active that the current map names. Faults of the network don't affect it.
+// client sends requests to the active that the current map names. Faults of the network don't
+// affect it.
 type client struct {
 	*world
 	connections map[[2]string]*kv.Client
@@ -72,7 +74,9 @@ func (c *client) do(at vbucket, request *mcbp.Packet) (node string, err error) {
 	to := [2]string{node, at.bucket}
 	connection := c.connections[to]
 	if connection == nil {
-		connection, err = kv.Connect(ctx, kv.Endpoint{Node: node, Addr: node + ":11210", Dial: c.net.Dialer(memnet.Observer), Credentials: credentials()}, at.bucket)
+		connection, err = kv.Connect(ctx, kv.Endpoint{
+			Node: node, Addr: node + ":11210", Dial: c.net.Dialer(memnet.Observer), Credentials: credentials(),
+		}, at.bucket)
 		if err != nil {
 			return node, errors.New(err.Error()) // a missing bucket has the status of a missing document
 		}
@@ -95,12 +99,14 @@ func (c *client) get(at vbucket, key string) error {
 	return err
 }
 
-// reads reports whether a vbucket serves reads, and has been admitted. With full eviction, an engine answers "not found" even before that.
+// reads reports whether a vbucket serves reads, and has been admitted. With full eviction, an
+// engine answers "not found" even before that.
 func (c *client) reads(at vbucket) bool {
 	return errors.Is(c.get(at, "no such key"), mcbp.StatusKeyNotFound) && c.isAdmitted(at)
 }
 
-// isAdmitted asks with a command that changes nothing, and that an engine refuses until its admission.
+// isAdmitted asks with a command that changes nothing, and that an engine refuses until its
+// admission.
 func (c *client) isAdmitted(at vbucket) bool {
 	_, err := c.do(at, &mcbp.Packet{Opcode: mcbp.OpReplace, VBucket: at.vb, Extras: make([]byte, 8), Key: []byte("no such key")})
 	return errors.Is(err, mcbp.StatusKeyNotFound)
@@ -108,7 +114,8 @@ func (c *client) isAdmitted(at vbucket) bool {
 
 func (c *client) writesDurably(at vbucket) bool { return c.write(at, mcbp.DurabilityMajority) == nil }
 
-// write writes a new document, and enters it in the ledger if that is acknowledged. Level 0 is a plain write.
+// write writes a new document, and enters it in the ledger if that is acknowledged. Level 0 is a
+// plain write.
 func (c *client) write(at vbucket, level mcbp.DurabilityLevel) error {
 	key := c.ledger.newKey()
 	request := &mcbp.Packet{Opcode: mcbp.OpSet, VBucket: at.vb, Extras: make([]byte, 8), Key: []byte(key), Value: []byte("value")}
@@ -116,14 +123,16 @@ func (c *client) write(at vbucket, level mcbp.DurabilityLevel) error {
 		request.Magic, request.FramingExtras = mcbp.MagicFramingRequest, mcbp.Durability{Level: level}.AppendInfo(nil)
 	}
 	node, err := c.do(at, request)
-	// A frozen node that wakes up after its failover still takes plain writes, until it is demoted. The manual says so.
+	// A frozen node that wakes up after its failover still takes plain writes, until it is demoted.
+	// The manual says so.
 	if err == nil && (level != 0 || c.activeOf(at) == node) {
 		c.ledger.recordAck(at, write{key: key, node: node, durable: level != 0, at: time.Now()})
 	}
 	return err
 }
 
-// startWriters starts one writer for plain writes, one for each of two durability levels, and one with old maps.
+// startWriters starts one writer for plain writes, one for each of two durability levels, and one
+// with old maps.
 func (w *world) startWriters() (stop func()) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	var writers sync.WaitGroup
@@ -153,8 +162,9 @@ func (w *world) startWriters() (stop func()) {
 	}
 }
 
-// writeWithOldMaps sends durable writes to the previous active of each vbucket, like a client on the other side of a partition. Whatever is
-// acknowledged there must not be lost either, until an operator allows two actives.
+// writeWithOldMaps sends durable writes to the previous active of each vbucket, like a client on
+// the other side of a partition. Whatever is acknowledged there must not be lost either, until an
+// operator allows two actives.
 func (w *world) writeWithOldMaps(ctx context.Context) {
 	c, all := w.newClient(), w.allVBuckets()
 	defer c.close()
@@ -173,7 +183,8 @@ func (w *world) writeWithOldMaps(ctx context.Context) {
 	}
 }
 
-// writeLast makes a durable write to one of a node's actives, and returns as soon as it is acknowledged.
+// writeLast makes a durable write to one of a node's actives, and returns as soon as it is
+// acknowledged.
 func (w *world) writeLast(m *machine) {
 	actives := slices.DeleteFunc(w.allVBuckets(), func(at vbucket) bool { return w.activeOf(at) != m.name })
 	if len(actives) > 0 {

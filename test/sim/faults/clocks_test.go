@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// withWrongClocks runs a test with a leader whose clock is fast, and with one whose clock is slow. handOver starts a leader whose clock is right.
+// withWrongClocks runs a test with a leader whose clock is fast, and with one whose clock is slow.
+// handOver starts a leader whose clock is right.
 func withWrongClocks(t *testing.T, test func(w *world, handOver func()), others ...string) {
 	t.Parallel()
 	for _, ahead := range append(others, "10m", "-10m") {
@@ -47,7 +48,8 @@ func TestClocksAReturnTakesOneRebalance(t *testing.T) {
 		for _, step := range w.manager.Incidents()[0].Steps {
 			story = append(story, step.Text)
 		}
-		assert.Regexp(w.t, "decided to fail over.*taken over.*came back.*saved.*added n1 back.*restored the placement", strings.Join(story, "; "))
+		assert.Regexp(w.t,
+			"decided to fail over.*taken over.*came back.*saved.*added n1 back.*restored the placement", strings.Join(story, "; "))
 	})
 }
 
@@ -63,7 +65,9 @@ func TestClocksTheRebuildIsNotDelayed(t *testing.T) {
 // loseWrites wipes both copies of a vbucket that n1 has no part in.
 func (w *world) loseWrites() {
 	all := w.allVBuckets()
-	chain := w.chainOf(all[slices.IndexFunc(all, func(at vbucket) bool { return !w.chainOf(at).Contains("n1") && len(w.chainOf(at).Members()) == 2 })])
+	chain := w.chainOf(all[slices.IndexFunc(all, func(at vbucket) bool {
+		return !w.chainOf(at).Contains("n1") && len(w.chainOf(at).Members()) == 2
+	})])
 	for _, step := range []string{"stop ", "wipe ", "start "} {
 		w.tell(step+chain[0], step+chain[1])
 	}

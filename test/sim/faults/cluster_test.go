@@ -91,7 +91,8 @@ type world struct {
 	history
 	// quiet means that the clients make no changes.
 	quiet atomic.Bool
-	// restarts notifies the clients with sessions when an engine has restarted, and touches counts their touches.
+	// restarts notifies the clients with sessions when an engine has restarted, and touches counts
+	// their touches.
 	restarts chan string
 	touches  atomic.Uint32
 	// discards means that the operator gives up diverged copies that are in the way of a rebalance.
@@ -120,14 +121,16 @@ type machine struct {
 	hasExited atomic.Bool
 	// isolated means that the manager hears nothing of the machine, not even through other nodes.
 	isolated bool
-	// abandoned means that it was failed over while the manager couldn't reach it. That ends the streams on which other nodes heard it.
+	// abandoned means that it was failed over while the manager couldn't reach it. That ends the
+	// streams on which other nodes heard it.
 	abandoned bool
 	// faults are those of an embedded engine. badDisk, deaf and withholds are among them, or nil.
 	faults                   *fault.Script
 	badDisk, deaf, withholds *fault.Fault
 	// diskFails and consumersHang are set during those faults, also for a real engine.
 	diskFails, consumersHang bool
-	// condition is as of the last step, and changed is when it began. recovered and failed are the start and end of the machine's last completed period of uptime.
+	// condition is as of the last step, and changed is when it began. recovered and failed are the
+	// start and end of the machine's last completed period of uptime.
 	condition                  condition
 	changed, recovered, failed time.Time
 	// ballast is the file that fills the small disk of a real engine.
@@ -209,7 +212,8 @@ func (w *world) stopEngine(m *machine) {
 	w.markExited(m, true)
 }
 
-// killEngine kills an engine at the worst moment: its disk lags, and it has just acknowledged a durable write whose commit is still in transit.
+// killEngine kills an engine at the worst moment: its disk lags, and it has just acknowledged a
+// durable write whose commit is still in transit.
 func (w *world) killEngine(m *machine) {
 	if m.engine == nil {
 		return
@@ -289,7 +293,8 @@ func (w *world) startAgent(m *machine) {
 		defer w.protectState(m, true)
 	}
 	agent, err := rebalance.OpenAgent(w.t.Context(), rebalance.AgentConfig{
-		Node: m.name, Engine: m.addr(), Listener: w.net.Listen(m.agentAddr()), Dial: w.dialer("agent-" + m.name), LookupHost: w.resolver(m.name),
+		Node: m.name, Engine: m.addr(), Listener: w.net.Listen(m.agentAddr()),
+		Dial: w.dialer("agent-" + m.name), LookupHost: w.resolver(m.name),
 		State: filepath.Join(m.dir, "agent.state"), Log: w.log.With("agent", m.name), Credentials: credentials(),
 		EngineFolder: w.engineFolder(m),
 	})

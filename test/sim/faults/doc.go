@@ -1,12 +1,14 @@
-// Package faults simulates clusters that suffer several faults in a row, and checks that no acknowledged write is lost silently. It has only
-// tests.
+// Package faults simulates clusters that suffer several faults in a row, and checks that no
+// acknowledged write is lost silently. It has only tests.
 //
-// Engines are killed, stopped and frozen, and come back with their own files, older ones or none. Agents and managers stop, links hang or are slow, and the
-// network splits. Meanwhile clients write, touch and delete, documents expire, and an operator follows the advice of the status. A ledger records every
-// acknowledged write, and checks these rules:
+// Engines are killed, stopped and frozen, and come back with their own files, older ones or none.
+// Agents and managers stop, links hang or are slow, and the network splits. Meanwhile clients
+// write, touch and delete, documents expire, and an operator follows the advice of the status. A
+// ledger records every acknowledged write, and checks these rules:
 //
-//   - If a durable write is missing, there must have been a warning that named its vbucket and a time no later than the write. The warning
-//     must have come before the command that discarded the write.
+//   - If a durable write is missing, there must have been a warning that named its vbucket and a
+//     time no later than the write. The warning must have come before the command that discarded
+//     the write.
 //   - The same holds for a plain write, unless its node failed within 5 s.
 //   - After a single fault, with all replicas in sync, no failover is refused.
 //   - After a single crash, every vbucket serves again without a command.
@@ -16,7 +18,8 @@
 //   - If the status has shown no problem for 5 s, every vbucket takes a durable write.
 //   - The status and the metrics have the true number of unusable vbuckets.
 //   - The report of a failover matches the maps, and the old actives acknowledge no durable write.
-//   - Following advice makes no vbucket unusable, and a cluster that isn't whole either heals or has advice.
+//   - Following advice makes no vbucket unusable, and a cluster that isn't whole either heals or
+//     has advice.
 //   - No advice cancels the automatic return of a node.
 //
 // Outages are judged by the steps "settle" and "obey". Three minutes after the last fault:
@@ -25,10 +28,12 @@
 //     cluster-wide refusals, impaired disks and links, and work that is left to the operator.
 //   - Any other outage has a true reason in the status, and advice that ends it, even if a machine
 //     is permanently lost.
-//   - No loss is reported after only clean stops of persistent buckets. This is checked at all times.
+//   - No loss is reported after only clean stops of persistent buckets. This is checked
+//     at all times.
 //
-// The checks allow for two limits that the manual states. A failover may be refused if the node was lost together with the manager, during a move
-// or in a bucket's first 2 s. After a crash without a failover, the load may stay uneven.
+// The checks allow for two limits that the manual states. A failover may be refused if the node was
+// lost together with the manager, during a move or in a bucket's first 2 s. After a crash without a
+// failover, the load may stay uneven.
 //
 // testdata/stories has sequences that once lost writes. To try random ones:
 //

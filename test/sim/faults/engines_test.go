@@ -117,14 +117,16 @@ func (w *world) markExited(m *machine, exited bool) {
 	}
 }
 
-// realEngine is a daemon on loopback. Connections reach it through the simulated network, so that the same faults can be made.
+// realEngine is a daemon on loopback. Connections reach it through the simulated network, so that
+// the same faults can be made.
 type realEngine struct {
 	t        *testing.T
 	process  *exec.Cmd
 	listener net.Listener
 	relays   sync.WaitGroup
 	killed   bool
-	// blocked means that an interrupted load blocks a vbucket. Engine 8.0.1 may then abort when it shuts down.
+	// blocked means that an interrupted load blocks a vbucket. Engine 8.0.1 may then abort when it
+	// shuts down.
 	blocked bool
 	// deaf holds up everything that is sent to the engine's DCP consumers.
 	deaf atomic.Bool
@@ -137,7 +139,9 @@ func (w *world) startDaemon(m *machine) *realEngine {
 	if m.daemon == nil {
 		addr, err := daemon.FreeAddress(t.Context())
 		require.NoError(t, err)
-		m.daemon, err = daemon.Prepare(t.Context(), daemon.Options{Shearpin: shearpin, Program: *program, Dir: m.dir, Addr: addr, Password: password})
+		m.daemon, err = daemon.Prepare(t.Context(), daemon.Options{
+			Shearpin: shearpin, Program: *program, Dir: m.dir, Addr: addr, Password: password,
+		})
 		require.NoError(t, err)
 	}
 	require.NoError(t, os.RemoveAll(m.daemon.Ready))

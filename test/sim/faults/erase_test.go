@@ -84,7 +84,8 @@ func TestABucketIsErasedWhileAMachineIsDown(t *testing.T) {
 				if w.failedOverNodes() != nil {
 					require.NoError(w.t, w.manager.AddBack(w.t.Context(), "n3"))
 				}
-				require.NoError(w.t, w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{Name: firstBucket, VBuckets: vbuckets, Replicas: 1}))
+				require.NoError(w.t,
+					w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{Name: firstBucket, VBuckets: vbuckets, Replicas: 1}))
 				assert.Zero(w.t, w.oldCopiesOn("n3"))
 			})
 		})

@@ -33,7 +33,8 @@ var (
 	showLogs   = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
 )
 
-// counts are the totals of all simulations. named counts the lost writes that a warning had named, and singles the failovers after a single fault.
+// counts are the totals of all simulations. named counts the lost writes that a warning had named,
+// and singles the failovers after a single fault.
 type counts struct {
 	kills, partitions, badLinks, aimed, failovers, singles, refusals, named, files atomic.Int64
 	// events are those of the managers, and claims the statements that were checked.
@@ -41,12 +42,15 @@ type counts struct {
 }
 
 func (c *counts) String() string {
-	return fmt.Sprintf("%d kills, %d partitions, %d bad links, %d faults between two steps, %d failovers by command, %d after a single fault, %d refusals, "+
-		"%d lost writes that were named first, %d copies built from files%s\nclaims checked:%s", c.kills.Load(), c.partitions.Load(), c.badLinks.Load(), c.aimed.Load(),
+	return fmt.Sprintf("%d kills, %d partitions, %d bad links, %d faults between two steps, "+
+		"%d failovers by command, %d after a single fault, %d refusals, "+
+		"%d lost writes that were named first, %d copies built from files%s\nclaims checked:%s",
+		c.kills.Load(), c.partitions.Load(), c.badLinks.Load(), c.aimed.Load(),
 		c.failovers.Load(), c.singles.Load(), c.refusals.Load(), c.named.Load(), c.files.Load(), &c.events, &c.claims)
 }
 
-// step carries out one line of a story, and returns the outcome of a command. A NODE is a name, or "without-actives".
+// step carries out one line of a story, and returns the outcome of a command. A NODE is a name, or
+// "without-actives".
 //
 //	stop, kill, start, freeze, thaw NODE    its engine
 //	save, restore, wipe NODE                its files; the last two only while the engine is down
@@ -209,7 +213,9 @@ func (w *world) step(line string) (outcome string) {
 		outcome = w.step(strings.Join(words[1:], " "))
 		return fmt.Sprintf("%s, within 5 s: %v", outcome, w.took <= 5*time.Second)
 	case "watch":
-		require.NoError(w.t, w.manager.SetAutoFailover(w.t.Context(), rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverWatch, After: 5, MaxNodes: 1}))
+		require.NoError(w.t, w.manager.SetAutoFailover(w.t.Context(), rebalance.AutoFailoverSettings{
+			Mode: rebalance.AutoFailoverWatch, After: 5, MaxNodes: 1,
+		}))
 	case "status":
 		return w.describe()
 	case "found":
@@ -228,7 +234,8 @@ func (w *world) withoutActives() *machine {
 	return w.machines[w.names[i]]
 }
 
-// simulate tells a story to a cluster that clients write to, and returns the outcomes of its commands.
+// simulate tells a story to a cluster that clients write to, and returns the outcomes of its
+// commands.
 func simulate(t *testing.T, s shape, seed uint64, story []string, counts *counts) (outcomes []string) {
 	inTime(t, func(t *testing.T) {
 		w := newWorld(t, s, seed, counts)
@@ -326,7 +333,8 @@ func TestRandomFaults(t *testing.T) {
 	}
 }
 
-// randomStory returns three or four faults. single means that the first is the loss of a node, followed by the advice of the status.
+// randomStory returns three or four faults. single means that the first is the loss of a node,
+// followed by the advice of the status.
 func randomStory(rng *rand.Rand) (s shape, story []string, single bool) {
 	s = shape{nodes: 3 + rng.IntN(2), replicas: 1 + rng.IntN(2), agents: rng.IntN(2) == 0}
 	pick := func(texts ...string) string { return texts[rng.IntN(len(texts))] }
@@ -356,7 +364,8 @@ func randomStory(rng *rand.Rand) (s shape, story []string, single bool) {
 		}
 		add(n, pick(faults...)+", wait "+pick("10ms", "1s", "4s", "8s", "8s", "20s"))
 		add(pick(troubled...), pick(
-			"wait 1ms", "wait 1ms", "advice", "advice", "advice", "shearpin failover N", "shearpin failover N --allow-unsafe", "start-manager",
+			"wait 1ms", "wait 1ms", "advice", "advice", "advice", "shearpin failover N",
+			"shearpin failover N --allow-unsafe", "start-manager",
 			"start N, thaw N, unhang N, start-agent N, wait 1s",
 		))
 	}

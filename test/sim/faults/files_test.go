@@ -22,8 +22,8 @@ import (
 	"github.com/shearpin/shearpin/test/needs"
 )
 
-// withFiles runs a test on a cluster under writes, whose next rebalance gives each vbucket of filesBucket a second replica. Afterwards the cluster
-// must recover without a loss.
+// withFiles runs a test on a cluster under writes, whose next rebalance gives each vbucket of
+// filesBucket a second replica. Afterwards the cluster must recover without a loss.
 func withFiles(t *testing.T, agents bool, test func(w *world)) {
 	needs.That(t, *program == "", "the faults of embedded nodes")
 	inTime(t, func(t *testing.T) {
@@ -89,7 +89,9 @@ func frames(op mcbp.Opcode, direction fault.Direction) fault.Match {
 }
 
 // loading matches the requests that create a copy from files.
-var loading = fault.Match{Opcodes: []mcbp.Opcode{mcbp.OpSetVBucket}, Where: func(f mcbp.Frame) bool { return bytes.Contains(f.Value(), []byte("use_snapshot")) }}
+var loading = fault.Match{
+	Opcodes: []mcbp.Opcode{mcbp.OpSetVBucket}, Where: func(f mcbp.Frame) bool { return bytes.Contains(f.Value(), []byte("use_snapshot")) },
+}
 
 func TestACopyWhoseFilesFailIsBuiltByDCP(t *testing.T) {
 	t.Parallel()
@@ -99,14 +101,22 @@ func TestACopyWhoseFilesFailIsBuiltByDCP(t *testing.T) {
 		// why is empty if the files arrive nevertheless.
 		why string
 	}{
-		"slow in both directions": {fault.Rule{Match: frames(mcbp.OpPrepareSnapshot, fault.Received), Do: fault.Delay{For: 3 * time.Second}}, ""},
-		"damaged twice":           {fault.Rule{Match: fragments, Times: 2, Do: fault.Damage{}}, ""},
-		"always damaged":          {fault.Rule{Match: fragments, Do: fault.Damage{}}, "SHA-512"},
-		"cut":                     {fault.Rule{Match: fragments, Do: fault.Truncate{Bytes: 30}}, "EOF"},
-		"not active there":        {fault.Rule{Match: frames(mcbp.OpPrepareSnapshot, fault.Received), Do: fault.Answer{Status: mcbp.StatusNotMyVBucket}}, "PREPARE_SNAPSHOT"},
-		"released too early":      {fault.Rule{Match: fragments, Do: fault.Answer{Status: mcbp.StatusKeyNotFound}}, "GET_FILE_FRAGMENT"},
-		"no privilege":            {fault.Rule{Match: frames(mcbp.OpDownloadSnapshot, fault.Received), Do: fault.Answer{Status: mcbp.StatusNoAccess}}, "DOWNLOAD_SNAPSHOT"},
-		"unreadable":              {fault.Rule{Match: loading, Do: fault.Answer{Status: mcbp.StatusInternalError}}, "SET_VBUCKET"},
+		"slow in both directions": {
+			fault.Rule{Match: frames(mcbp.OpPrepareSnapshot, fault.Received), Do: fault.Delay{For: 3 * time.Second}}, "",
+		},
+		"damaged twice":  {fault.Rule{Match: fragments, Times: 2, Do: fault.Damage{}}, ""},
+		"always damaged": {fault.Rule{Match: fragments, Do: fault.Damage{}}, "SHA-512"},
+		"cut":            {fault.Rule{Match: fragments, Do: fault.Truncate{Bytes: 30}}, "EOF"},
+		"not active there": {
+			fault.Rule{Match: frames(mcbp.OpPrepareSnapshot, fault.Received), Do: fault.Answer{Status: mcbp.StatusNotMyVBucket}},
+			"PREPARE_SNAPSHOT",
+		},
+		"released too early": {fault.Rule{Match: fragments, Do: fault.Answer{Status: mcbp.StatusKeyNotFound}}, "GET_FILE_FRAGMENT"},
+		"no privilege": {
+			fault.Rule{Match: frames(mcbp.OpDownloadSnapshot, fault.Received), Do: fault.Answer{Status: mcbp.StatusNoAccess}},
+			"DOWNLOAD_SNAPSHOT",
+		},
+		"unreadable": {fault.Rule{Match: loading, Do: fault.Answer{Status: mcbp.StatusInternalError}}, "SET_VBUCKET"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -191,7 +201,8 @@ func TestADownloadThatHangsIsLeftRunningAndCounted(t *testing.T) {
 	})
 }
 
-// leaveOldSnapshots starts a rebalance, and gives both nodes a snapshot of vbucket 0 after the janitor has run. It returns their size.
+// leaveOldSnapshots starts a rebalance, and gives both nodes a snapshot of vbucket 0 after the
+// janitor has run. It returns their size.
 func (w *world) leaveOldSnapshots() (run *rebalance.Run, size uint64) {
 	source, target := w.firstCopy()
 	w.addRule(fault.Rule{Match: frames(mcbp.OpVersion, fault.Received), Times: 1, Do: fault.Delay{For: 8 * time.Second}})
@@ -226,7 +237,8 @@ func TestAnEngineThatHangsOnAReleaseIsNamed(t *testing.T) {
 	})
 }
 
-// A node that leaves may be removed at once, so the rebalance itself must release the node's snapshots.
+// A node that leaves may be removed at once, so the rebalance itself must release the node's
+// snapshots.
 func TestALeavingNodeKeepsNoSnapshot(t *testing.T) {
 	t.Parallel()
 	withFiles(t, false, func(w *world) {
@@ -254,11 +266,13 @@ func TestAFailedOverNodeKeepsNoSnapshot(t *testing.T) {
 	})
 }
 
-// The janitor no longer looks at a deleted bucket, so the deletion itself must release its snapshots.
+// The janitor no longer looks at a deleted bucket, so the deletion itself must release its
+// snapshots.
 func TestADeletedBucketLeavesNoSnapshot(t *testing.T) {
 	t.Parallel()
 	withFiles(t, true, func(w *world) {
-		require.NoError(w.t, w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{Name: "more", VBuckets: 1, Eviction: rebalance.FullEviction}))
+		require.NoError(w.t,
+			w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{Name: "more", VBuckets: 1, Eviction: rebalance.FullEviction}))
 		client, err := kv.Connect(w.t.Context(), w.endpoint(w.activeOf(vbucket{"more", 0})), "more")
 		require.NoError(w.t, err)
 		defer client.Close()
@@ -294,7 +308,8 @@ func TestInterruptionsAtEveryPointOfAFileCopy(t *testing.T) {
 		}
 		p.match.Bucket = filesBucket
 		before, after := p, p
-		before.name, before.match.Direction, after.name, after.match.Direction = "before "+p.name, fault.Received, "after "+p.name, fault.Sent
+		before.name, before.match.Direction, after.name, after.match.Direction = "before "+
+			p.name, fault.Received, "after "+p.name, fault.Sent
 		points = append(points, before, after)
 	}
 	for i, p := range points {
@@ -352,12 +367,15 @@ func TestTheLastReleaseDoesNotOpenAStoreWithFullEviction(t *testing.T) {
 	})
 }
 
-// Engine 8.0 answers like this until it is restarted, if a connection was closed while it loaded files.
+// Engine 8.0 answers like this until it is restarted, if a connection was closed while
+// it loaded files.
 func TestAVBucketThatAnInterruptedLoadBlocksIsExplained(t *testing.T) {
 	t.Parallel()
 	withFiles(t, true, func(w *world) {
 		_, target := w.firstCopy()
-		blocked := fault.Match{Bucket: filesBucket, Opcodes: []mcbp.Opcode{mcbp.OpSetVBucket}, VBuckets: []uint16{0}, Direction: fault.Received}
+		blocked := fault.Match{
+			Bucket: filesBucket, Opcodes: []mcbp.Opcode{mcbp.OpSetVBucket}, VBuckets: []uint16{0}, Direction: fault.Received,
+		}
 		rule := w.addRule(fault.Rule{Match: blocked, Do: fault.Answer{Status: mcbp.StatusKeyExists}}, target)[0]
 		report, err := w.startRebalance().Wait(w.t.Context())
 		require.NoError(w.t, err)

@@ -34,7 +34,8 @@ const (
 	healthyFailed = "healthy nodes failed over"
 )
 
-// The cluster is left alone with random faults. The only operator is a script that adds nodes back once the replicas have been rebuilt.
+// The cluster is left alone with random faults. The only operator is a script that adds nodes back
+// once the replicas have been rebuilt.
 func TestTheClusterHealsItself(t *testing.T) {
 	t.Parallel()
 	all := &tally{of: map[string]int{lostDurable: 0, twoActives: 0, healthyFailed: 0}}
@@ -67,7 +68,8 @@ type chaos struct {
 	wellSince map[string]time.Time
 }
 
-// noticeTime is how long a node may still count as down after its fault has ended: it has to start, and be asked.
+// noticeTime is how long a node may still count as down after its fault has ended: it has to start,
+// and be asked.
 const noticeTime = 5 * time.Second
 
 func (c *chaos) run() {
@@ -166,7 +168,8 @@ func (c *chaos) event(event rebalance.Event) {
 
 func (c *chaos) isFailedOver(node string) bool { return slices.Contains(c.failedOver, node) }
 
-// script waits for the rebuild, adds the failed-over nodes back, and rebalances. All faults have ended, so the cluster must then work.
+// script waits for the rebuild, adds the failed-over nodes back, and rebalances. All faults have
+// ended, so the cluster must then work.
 func (c *chaos) script() {
 	for range 60 {
 		elapse(5 * time.Second)
@@ -195,7 +198,8 @@ func (c *chaos) script() {
 	require.Fail(c.t, "the cluster does not heal", "%s", status)
 }
 
-// startStaleWriter sends durable writes to nodes that are no longer servers of a bucket, as a client with an old map would.
+// startStaleWriter sends durable writes to nodes that are no longer servers of a bucket, as a
+// client with an old map would.
 func (c *chaos) startStaleWriter() (stop func()) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var writer sync.WaitGroup
@@ -228,7 +232,8 @@ func (c *chaos) serves(node string, at vbucket) bool {
 	return slices.Contains(c.serversOf(at.bucket), node)
 }
 
-// account gives each lost write its reason. The ledger has already failed the test for those that were lost silently.
+// account gives each lost write its reason. The ledger has already failed the test for those that
+// were lost silently.
 func (c *chaos) account() {
 	for _, writes := range c.ledger.writes {
 		for _, w := range writes {

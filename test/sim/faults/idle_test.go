@@ -18,7 +18,8 @@ import (
 // In these stories clients only write when a step says so. Steady writes would hide the cases: they
 // complete snapshots, prove that files are recent, and make a replica replace any crashed active.
 
-// runIdleStory runs a story whose lines are steps, or "STEP -> TEXT" if the outcome must end with TEXT.
+// runIdleStory runs a story whose lines are steps, or "STEP -> TEXT" if the outcome
+// must end with TEXT.
 func runIdleStory(t *testing.T, s shape, story string) {
 	t.Helper()
 	long.Only(t)
@@ -124,7 +125,8 @@ func threeNodes(bucket string) shape {
 	return shape{nodes: 3, replicas: 1, agents: true, declared: []string{bucket}}
 }
 
-// One move hangs, so that the rebalance is still running when the others have given n1 new replicas.
+// One move hangs, so that the rebalance is still running when the others have given n1 new
+// replicas.
 func TestAnEphemeralActiveCrashesDuringARebalanceWithAWriteOnItsWay(t *testing.T) {
 	runIdleStory(t, threeNodes("orders:ephemeral"), `
 		write, idle 6s, drop n1 n2, await-poll, start-rebalance n2, idle 1s

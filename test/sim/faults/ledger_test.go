@@ -29,7 +29,8 @@ type write struct {
 	at        time.Time
 }
 
-// ledger records the ground truth: all acknowledged writes, when nodes failed, and what the operator was told.
+// ledger records the ground truth: all acknowledged writes, when nodes failed, and what the
+// operator was told.
 type ledger struct {
 	mu     sync.Mutex
 	keys   int
@@ -86,7 +87,8 @@ func (l *ledger) lastMoments(w write) bool {
 	return slices.ContainsFunc(l.failures[w.node], func(at time.Time) bool { return at.Sub(w.at).Abs() <= lastMoments })
 }
 
-// cutOff reports whether the node of a write was cut off at the time. Such a write came after the fault.
+// cutOff reports whether the node of a write was cut off at the time. Such a write came
+// after the fault.
 func (l *ledger) cutOff(w write) bool {
 	before, _ := slices.BinarySearchFunc(l.cuts[w.node], w.at, time.Time.Compare)
 	return before%2 == 1
@@ -105,7 +107,8 @@ func (l *ledger) recordWarningForAll(bucket string, vbs ...uint16) {
 	l.recordWarning(bucket, rebalance.PossibleLoss{Since: cluster.Unwatched, VBuckets: vbs})
 }
 
-// missing takes a write out of the ledger. It reports whether a warning had named the write, and whether one had to.
+// missing takes a write out of the ledger. It reports whether a warning had named the write, and
+// whether one had to.
 func (l *ledger) missing(in vbucket, w write) (named, promised bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -115,7 +118,8 @@ func (l *ledger) missing(in vbucket, w write) (named, promised bool) {
 	return named, w.durable || !l.lastMoments(w) && !l.cutOff(w)
 }
 
-// findMissing looks for every acknowledged write as a client would. It also returns the vbuckets that it could not read.
+// findMissing looks for every acknowledged write as a client would. It also returns the vbuckets
+// that it could not read.
 func (w *world) findMissing() (missing map[vbucket][]write, unread []vbucket) {
 	c := w.newClient()
 	defer c.close()
@@ -144,7 +148,8 @@ func (w *world) findMissing() (missing map[vbucket][]write, unread []vbucket) {
 	return missing, unread
 }
 
-// describeRecoverable says whether the lost durable writes that a node had acknowledged can be read again. It leaves out the node's last moments.
+// describeRecoverable says whether the lost durable writes that a node had acknowledged can be read
+// again. It leaves out the node's last moments.
 func (w *world) describeRecoverable(bucket, node string) string {
 	c := w.newClient()
 	defer c.close()

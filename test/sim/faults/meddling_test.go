@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// randomMeddling is like [randomStory], but the cluster heals itself, and the operator doesn't wait for that. Commands arrive before the
-// failover, during the rebuild, just before the return and during it. The fault may also interrupt the removal of a node.
+// randomMeddling is like [randomStory], but the cluster heals itself, and the operator doesn't wait
+// for that. Commands arrive before the failover, during the rebuild, just before the return and
+// during it. The fault may also interrupt the removal of a node.
 func randomMeddling(rng *rand.Rand) (s shape, story []string, single bool) {
 	s = shape{nodes: 4 + rng.IntN(2), replicas: 1 + rng.IntN(2), agents: true}
 	pick := func(texts ...string) string { return texts[rng.IntN(len(texts))] }
@@ -19,8 +20,10 @@ func randomMeddling(rng *rand.Rand) (s shape, story []string, single bool) {
 	meddle := func() {
 		for range 1 + rng.IntN(3) {
 			add(pick(upTo(1000), upTo(8000), "await-rebuild, "+upTo(300)))
-			add(pick("advice", "advice", "advice", "advice", "advice", "stop-manager, start-manager", "stop-manager, start-manager", "start-removal L",
-				"now add-back A", "now rebalance", "now failover A", "now stop", "now auto-failover reset", "maintenance on, wait 3s, advice, maintenance off"))
+			add(pick("advice", "advice", "advice", "advice", "advice", "stop-manager, start-manager",
+				"stop-manager, start-manager", "start-removal L",
+				"now add-back A", "now rebalance", "now failover A", "now stop",
+				"now auto-failover reset", "maintenance on, wait 3s, advice, maintenance off"))
 		}
 	}
 

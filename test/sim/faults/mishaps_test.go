@@ -24,7 +24,8 @@ import (
 
 // These faults need the right moment, or a special disk.
 
-// killInTakeover starts a rebalance, and kills a machine when it has taken over its first vbucket, before the map says so.
+// killInTakeover starts a rebalance, and kills a machine when it has taken over its first vbucket,
+// before the map says so.
 func (w *world) killInTakeover(m *machine) {
 	began := make(chan struct{})
 	hold := sync.OnceFunc(func() {
@@ -56,10 +57,12 @@ func (w *world) killInTakeover(m *machine) {
 	w.killEngine(m)
 	w.rewire()
 	elapse(time.Second)
-	require.False(w.t, slices.ContainsFunc(w.allVBuckets(), func(at vbucket) bool { return w.activeOf(at) == m.name }), "the move has gone too far")
+	require.False(w.t, slices.ContainsFunc(w.allVBuckets(), func(at vbucket) bool { return w.activeOf(at) == m.name }),
+		"the move has gone too far")
 }
 
-// deafen makes an engine stop reading from the connections of its DCP consumers, or lets it continue.
+// deafen makes an engine stop reading from the connections of its DCP consumers, or lets it
+// continue.
 func (w *world) deafen(m *machine, deaf bool) {
 	m.consumersHang = deaf
 	if engine, ok := m.engine.(*realEngine); ok {
@@ -97,7 +100,8 @@ func (e *realEngine) forward(server io.Writer, client io.Reader) {
 	}
 }
 
-// shrinkDisk restarts a real engine on a file system that [world.failDisk] can fill. That needs root.
+// shrinkDisk restarts a real engine on a file system that [world.failDisk] can fill.
+// That needs root.
 func (w *world) shrinkDisk(m *machine) {
 	if *program == "" {
 		return

@@ -16,7 +16,8 @@ const managerHost = "manager"
 // route stands for the connections that one host opens to another.
 type route struct{ from, to string }
 
-// wiring has the faults of the network. Clients are not affected: they reach all sides of a partition.
+// wiring has the faults of the network. Clients are not affected: they reach all sides of a
+// partition.
 type wiring struct {
 	// side names the partition that a node is in. It is empty for the manager's side.
 	side map[string]string
@@ -45,7 +46,8 @@ func (w *world) reaches(node string) bool {
 	return w.wiring.sound(managerHost, node) && (!w.agents || w.machines[node].agent != nil && w.wiring.sound(node, node))
 }
 
-// wellConnected reports whether the manager reaches all nodes of a chain, and the replicas reach their active.
+// wellConnected reports whether the manager reaches all nodes of a chain, and the replicas reach
+// their active.
 func (w *world) wellConnected(chain vbmap.Chain) bool {
 	return !slices.ContainsFunc(chain.Members(), func(node string) bool {
 		return !w.reaches(node) || !w.wiring.sound(node, chain.Active()) || w.agents && !w.around.knows(node, chain.Active())
@@ -73,7 +75,8 @@ func (w *world) healNetwork() {
 	w.rewire()
 }
 
-// impair begins or ends a fault on the routes from hosts[0] to the other hosts, or to all other nodes if none are named.
+// impair begins or ends a fault on the routes from hosts[0] to the other hosts, or to all other
+// nodes if none are named.
 func (w *world) impair(fault map[route]bool, on bool, hosts []string) {
 	targets := hosts[1:]
 	if len(targets) == 0 {
@@ -113,7 +116,8 @@ func (w *world) rewire() {
 	}
 }
 
-// updateIsolation tells the ledger whether a node is out of the manager's reach, even through other nodes.
+// updateIsolation tells the ledger whether a node is out of the manager's reach, even
+// through other nodes.
 func (w *world) updateIsolation(m *machine) {
 	works := w.wiring.passes
 	if w.agents { // an agent that takes seconds to answer counts as gone
@@ -137,7 +141,8 @@ func (w *world) isolate(m *machine, isolated bool, since time.Time) {
 	}
 }
 
-// randomPartitions is like [randomStory], but most faults are in the network, and the cluster may be busy.
+// randomPartitions is like [randomStory], but most faults are in the network, and the
+// cluster may be busy.
 func randomPartitions(rng *rand.Rand) (s shape, story []string, single bool) {
 	s = shape{nodes: 4 + rng.IntN(2), replicas: 1 + rng.IntN(3), agents: rng.IntN(6) > 0}
 	pick := func(texts ...string) string { return texts[rng.IntN(len(texts))] }
@@ -170,15 +175,20 @@ func randomPartitions(rng *rand.Rand) (s shape, story []string, single bool) {
 			losses = append(losses, "stop-manager, cut A, kill A, kill-agent A, wait 6s, start-manager")
 		}
 		add(pick(losses...) + ", wait 8s, shearpin failover A")
-		// A manager that stops during a move may leave a new active without streams, so that its replicas are not in sync. The manual says so.
+		// A manager that stops during a move may leave a new active without streams, so that its
+		// replicas are not in sync. The manual says so.
 		moving := slices.ContainsFunc(story, func(step string) bool { return strings.HasPrefix(step, "start-rebalance") })
 		single = !moving || !slices.Contains(story, "stop-manager")
 	case s.agents && rng.IntN(3) == 0:
 		add("auto after_s=5 max_nodes=3 rebuild_after_s=5")
 	}
-	faults := []string{"drop manager A", "drop manager A", "slow manager A", "slow-sending manager A", "cut A", "cut A B", "kill A, kill-agent A", "stop-manager"}
+	faults := []string{
+		"drop manager A", "drop manager A", "slow manager A", "slow-sending manager A",
+		"cut A", "cut A B", "kill A, kill-agent A", "stop-manager",
+	}
 	if s.agents {
-		faults = append(faults, "drop A B", "drop A B, drop C B", "drop A A", "slow A B", "slow A B, slow C B", "slow A", "slow-sending A B")
+		faults = append(faults, "drop A B", "drop A B, drop C B", "drop A A",
+			"slow A B", "slow A B, slow C B", "slow A", "slow-sending A B")
 	}
 	for range 2 + rng.IntN(2) {
 		if rng.IntN(4) == 0 {

@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// The previous manager saw n0 go. It has served clients since, and is slow to answer the new manager.
+// The previous manager saw n0 go. It has served clients since, and is slow to answer
+// the new manager.
 func TestAFailoverWaitsUntilTheStateOfItsNodeIsKnown(t *testing.T) {
 	t.Parallel()
 	inTime(t, func(t *testing.T) {

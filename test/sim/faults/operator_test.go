@@ -39,7 +39,8 @@ func (w *world) status() rebalance.Status {
 	return status
 }
 
-// check audits the ledger. Losses that no command caused are in the status before clients are admitted, so it is read first.
+// check audits the ledger. Losses that no command caused are in the status before clients are
+// admitted, so it is read first.
 func (w *world) check() (unread []vbucket) {
 	missing, unread := w.findMissing()
 	if w.manager != nil {
@@ -49,7 +50,8 @@ func (w *world) check() (unread []vbucket) {
 	return unread
 }
 
-// followAdvice enters the first command that is recommended for a vbucket that needs a decision, or else for the cluster. It returns the outcome.
+// followAdvice enters the first command that is recommended for a vbucket that needs a decision, or
+// else for the cluster. It returns the outcome.
 func (w *world) followAdvice() (outcome string) {
 	for range 10 {
 		command := w.advisedCommand()
@@ -198,7 +200,8 @@ func (w *world) failOverUnsafely(ctx context.Context, nodes []string) error {
 	w.unsafe.Store(true)
 	for _, b := range forecast.Buckets {
 		w.ledger.recordWarning(b.Name, b.Losses...)
-		w.ledger.recordWarningForAll(b.Name, slices.Concat(b.Lost, slices.Collect(maps.Keys(b.Overruled)), slices.Collect(maps.Keys(b.HalfBuilt)))...)
+		w.ledger.recordWarningForAll(b.Name,
+			slices.Concat(b.Lost, slices.Collect(maps.Keys(b.Overruled)), slices.Collect(maps.Keys(b.HalfBuilt)))...)
 	}
 	return w.failOver(ctx, request)
 }
@@ -287,7 +290,8 @@ func (w *world) activeExcept(leaving []string) (names []string) {
 	return names
 }
 
-// launch starts a "rebalance", a "removal" or a "graceful" failover. It doesn't wait for the outcome, and doesn't mind a refusal.
+// launch starts a "rebalance", a "removal" or a "graceful" failover. It doesn't wait for the
+// outcome, and doesn't mind a refusal.
 func (w *world) launch(kind string, leaving []string, paused bool) {
 	w.intervened = true
 	w.startManager()
@@ -307,7 +311,8 @@ func (w *world) launch(kind string, leaving []string, paused bool) {
 	w.log.Info("sim: rebalance started", "err", err)
 }
 
-// awaitRebuild returns when automatic failover has begun to rebuild replicas, or after 15 s if it doesn't.
+// awaitRebuild returns when automatic failover has begun to rebuild replicas, or after
+// 15 s if it doesn't.
 func (w *world) awaitRebuild() {
 	for end := time.Now().Add(15 * time.Second); w.manager.CurrentRun() == nil && time.Now().Before(end); {
 		elapse(10 * time.Millisecond)
@@ -324,7 +329,8 @@ func (w *world) maintain(on bool) {
 	}
 }
 
-// recover ends all faults and follows the advice, until every document can be read and every vbucket takes durable writes.
+// recover ends all faults and follows the advice, until every document can be read and every
+// vbucket takes durable writes.
 func (w *world) recover() {
 	w.healNetwork()
 	w.healSurroundings()
@@ -351,8 +357,10 @@ func (w *world) recover() {
 			}
 		}
 		outcome := w.followAdvice()
-		if outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() && w.manager.CurrentRun() == nil && w.status().Returns == nil {
-			// A disk that works again may still cause an automatic failover, because the engine reports the error until it retries the write.
+		if outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() &&
+			w.manager.CurrentRun() == nil && w.status().Returns == nil {
+			// A disk that works again may still cause an automatic failover, because the engine
+			// reports the error until it retries the write.
 			if err := w.checkSnapshots(); !errors.Is(err, rebalance.ErrFailoverRunning) {
 				require.NoError(w.t, err)
 				return
@@ -413,8 +421,9 @@ func copiesOf(report *rebalance.Report) (copies []rebalance.CopyReport) {
 	return copies
 }
 
-// checkSnapshots asserts that one run of the janitor leaves no file in any folder of snapshots. An engine that was restarted after its
-// failover can't release any, because it doesn't have the bucket. The error is the janitor's.
+// checkSnapshots asserts that one run of the janitor leaves no file in any folder of snapshots. An
+// engine that was restarted after its failover can't release any, because it doesn't have the
+// bucket. The error is the janitor's.
 func (w *world) checkSnapshots() error {
 	if _, err := w.manager.Janitor(w.t.Context()); err != nil {
 		return err

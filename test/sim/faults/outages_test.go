@@ -15,13 +15,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file decides whether an outage is needless. It relies on the maps and the injected faults, because even a stuck manager usually reports a plausible reason.
+// This file decides whether an outage is needless. It relies on the maps and the injected faults,
+// because even a stuck manager usually reports a plausible reason.
 
 const (
-	// healTime is how long a cluster may take to heal after the last fault, if automatic failover has
-	// short delays. It covers the 2 min that a stopped engine is given, and one retry of a rebuild.
+	// healTime is how long a cluster may take to heal after the last fault, if automatic failover
+	// has short delays. It covers the 2 min that a stopped engine is given, and one retry of a
+	// rebuild.
 	healTime = 3 * time.Minute
-	// catchUpTime is how long a copy may take to be in sync after a fault, and the manager to see it.
+	// catchUpTime is how long a copy may take to be in sync after a fault, and the
+	// manager to see it.
 	catchUpTime = 15 * time.Second
 )
 
@@ -59,10 +62,11 @@ type history struct {
 	managerStarted time.Time
 	// intervened means that an operator has given a command, which may cancel rebuilds and returns.
 	intervened bool
-	// filesReplaced means that an engine was given older files or none, so that copies may conflict.
+	// filesReplaced means that an engine was given older files or none, so that copies may
+	// conflict.
 	filesReplaced bool
-	// cleanSince is the time from which there were only clean stops. It is zero after any other fault,
-	// until the cluster is whole again.
+	// cleanSince is the time from which there were only clean stops. It is zero after any other
+	// fault, until the cluster is whole again.
 	cleanSince time.Time
 }
 

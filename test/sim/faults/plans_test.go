@@ -19,7 +19,8 @@ func (w *world) copiesOn(node string) int {
 	return len(slices.DeleteFunc(w.allVBuckets(), func(at vbucket) bool { return !w.chainOf(at).Contains(node) }))
 }
 
-// selfHealing runs a test on a cluster that fails nodes over, rebuilds their replicas and adds them back.
+// selfHealing runs a test on a cluster that fails nodes over, rebuilds their replicas
+// and adds them back.
 func selfHealing(t *testing.T, name string, nodes int, test func(*testing.T, *world)) {
 	t.Run(name, func(t *testing.T) {
 		t.Parallel()
@@ -88,7 +89,8 @@ func TestAnOperatorCanCancelARemoval(t *testing.T) {
 	}
 }
 
-// Neither the status nor an explanation may advise a command at any moment, because that would cancel the return.
+// Neither the status nor an explanation may advise a command at any moment, because that would
+// cancel the return.
 func TestNoCommandIsAdvisedForANodeThatReturnsByItself(t *testing.T) {
 	t.Parallel()
 	for _, replicas := range []int{1, 2} { // with two, no node is left for the rebuild
@@ -106,7 +108,9 @@ func TestNoCommandIsAdvisedForANodeThatReturnsByItself(t *testing.T) {
 						for _, f := range explanation.Findings {
 							require.NotContains(t, fmt.Sprint(f.Remedies), "add-back")
 							require.False(t, w.status().Returns != nil && w.machines["n1"].engine != nil &&
-								slices.ContainsFunc(f.Remedies, func(r rebalance.Remedy) bool { return r.Command == "shearpin rebalance" }), "%v", f)
+								slices.ContainsFunc(f.Remedies, func(r rebalance.Remedy) bool {
+									return r.Command == "shearpin rebalance"
+								}), "%v", f)
 						}
 						elapse(50 * time.Millisecond)
 					}

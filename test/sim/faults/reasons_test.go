@@ -62,7 +62,9 @@ func (w *world) isTrue(d rebalance.AutoFailoverDecision, status rebalance.Status
 	case cluster.RefusedBusy:
 		return status.State != rebalance.Idle
 	case cluster.RefusedNoCopy:
-		return slices.ContainsFunc(w.allVBuckets(), func(at vbucket) bool { return len(w.nodesThatAre(working, w.chainOf(at).Members())) == 0 })
+		return slices.ContainsFunc(w.allVBuckets(), func(at vbucket) bool {
+			return len(w.nodesThatAre(working, w.chainOf(at).Members())) == 0
+		})
 	}
 	return len(w.nodesThatAre(working, d.Nodes)) == 0
 }

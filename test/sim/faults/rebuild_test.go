@@ -20,12 +20,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// block makes an engine refuse a vbucket of filesBucket that it has no copy of. A real engine 8.0 does that until it is restarted, if a
-// connection is closed while it loads files for the vbucket.
+// block makes an engine refuse a vbucket of filesBucket that it has no copy of. A real engine 8.0
+// does that until it is restarted, if a connection is closed while it loads files for the vbucket.
 func (w *world) block(node string, vb uint16) (unblock func()) {
 	m := w.machines[node]
 	if *program == "" {
-		states := fault.Match{Bucket: filesBucket, Opcodes: []mcbp.Opcode{mcbp.OpSetVBucket}, VBuckets: []uint16{vb}, Direction: fault.Received}
+		states := fault.Match{
+			Bucket: filesBucket, Opcodes: []mcbp.Opcode{mcbp.OpSetVBucket}, VBuckets: []uint16{vb}, Direction: fault.Received,
+		}
 		return w.addRule(fault.Rule{Match: states, Do: fault.Answer{Status: mcbp.StatusKeyExists}}, node)[0].Remove
 	}
 	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
@@ -41,7 +43,8 @@ func (w *world) block(node string, vb uint16) (unblock func()) {
 	defer client.Close()
 	source := w.machines[w.activeOf(vbucket{filesBucket, vb})]
 	for {
-		require.NoError(w.t, client.DownloadSnapshot(ctx, vb, kv.Endpoint{Node: source.name, Addr: source.daemon.Addr, Credentials: credentials()}))
+		require.NoError(w.t,
+			client.DownloadSnapshot(ctx, vb, kv.Endpoint{Node: source.name, Addr: source.daemon.Addr, Credentials: credentials()}))
 		require.Eventually(w.t, func() bool {
 			status, err := client.SnapshotStatus(ctx, vb)
 			return err == nil && status == kv.SnapshotAvailable
@@ -51,7 +54,8 @@ func (w *world) block(node string, vb uint16) (unblock func()) {
 		m.engine.Pause()
 		sending, sent := context.WithTimeout(ctx, 200*time.Millisecond)
 		_, err := loader.Do(sending, &mcbp.Packet{
-			Opcode: mcbp.OpSetVBucket, VBucket: vb, Extras: []byte{byte(mcbp.VBucketReplica)}, Datatype: mcbp.DatatypeJSON, Value: []byte(`{"use_snapshot":"fbr"}`),
+			Opcode: mcbp.OpSetVBucket, VBucket: vb, Extras: []byte{byte(mcbp.VBucketReplica)},
+			Datatype: mcbp.DatatypeJSON, Value: []byte(`{"use_snapshot":"fbr"}`),
 		})
 		sent()
 		require.ErrorIs(w.t, err, context.DeadlineExceeded)
@@ -81,7 +85,8 @@ func (w *world) tell(lines ...string) {
 	}
 }
 
-// The chains are [n1 n2] [n3 n0] [n2 n3] [n0 n1]. Without n3, vb 1 gets its new replica on n1 if possible, or else on n2.
+// The chains are [n1 n2] [n3 n0] [n2 n3] [n0 n1]. Without n3, vb 1 gets its new replica on n1 if
+// possible, or else on n2.
 func TestABlockedVBucketDoesNotHoldUpTheRebuild(t *testing.T) {
 	t.Parallel()
 	for name, blocking := range map[string][]string{"another target": {"n1"}, "no other target": {"n1", "n2"}} {
@@ -113,7 +118,8 @@ func TestABlockedVBucketDoesNotHoldUpTheRebuild(t *testing.T) {
 	}
 }
 
-// A machine that reboots is often back while its replicas are being rebuilt. Its agent then reports the end of replications that no longer matter.
+// A machine that reboots is often back while its replicas are being rebuilt. Its agent then reports
+// the end of replications that no longer matter.
 func TestTheRebuildIgnoresTheNodeThatWasFailedOver(t *testing.T) {
 	t.Parallel()
 	for name, story := range map[string]struct{ fault, end []string }{
@@ -144,14 +150,16 @@ func TestTheRebuildIgnoresTheNodeThatWasFailedOver(t *testing.T) {
 	}
 }
 
-// Durable writes fail until the rebuild is complete. Time is virtual here, so a janitor run only takes long if it waits for something.
+// Durable writes fail until the rebuild is complete. Time is virtual here, so a janitor run only
+// takes long if it waits for something.
 func TestTheRebuildWaitsForNoNodeThatIsFailedOver(t *testing.T) {
 	t.Parallel()
 	for _, fault := range []string{"cut n3", "freeze n3", "kill n3, kill-agent n3", "kill n3"} {
 		selfHealing(t, fault, 4, func(t *testing.T, w *world) {
 			var needless atomic.Int32
 			w.manager.Events().Hear(func(e rebalance.Event) {
-				if ended, ok := e.(rebalance.JanitorEnded); ok && ended.Report.Reason == "failover" && ended.Report.Fixes() == 0 && ended.Report.Buckets[0].Epoch > 0 {
+				if ended, ok := e.(rebalance.JanitorEnded); ok && ended.Report.Reason == "failover" &&
+					ended.Report.Fixes() == 0 && ended.Report.Buckets[0].Epoch > 0 {
 					needless.Add(1)
 				}
 			})

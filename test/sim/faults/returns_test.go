@@ -32,7 +32,8 @@ import (
 
 var returnRuns = flag.Int("returns.runs", 1, "how many clusters get random faults while their nodes return by themselves")
 
-// savedKeys returns the keys in the folders that the status names. It reads the files as the manual describes them, without the product's reader.
+// savedKeys returns the keys in the folders that the status names. It reads the files as the manual
+// describes them, without the product's reader.
 func (w *world) savedKeys() map[vbucket][]string {
 	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1))
 	require.NoError(w.t, err)
@@ -61,7 +62,8 @@ func (w *world) savedKeys() map[vbucket][]string {
 	return keys
 }
 
-// writeTo makes a plain write to each of a node's active copies, regardless of the map. It returns the keys.
+// writeTo makes a plain write to each of a node's active copies, regardless of the map. It returns
+// the keys.
 func (w *world) writeTo(node string) map[vbucket][]string {
 	c, keys := w.newClient(), map[vbucket][]string{}
 	defer c.close()
@@ -88,8 +90,11 @@ func (w *world) failedOverNodes() (names []string) {
 func (w *world) whole() bool {
 	status := w.status()
 	auto := status.AutoFailover
-	return w.failedOverNodes() == nil && status.State == rebalance.Idle && auto.Count == 0 && auto.Rebuild == nil && status.Returns == nil &&
-		!slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Map.Short+b.Map.Moving+len(b.Kept) > 0 || b.Map.Planning })
+	return w.failedOverNodes() == nil && status.State == rebalance.Idle &&
+		auto.Count == 0 && auto.Rebuild == nil && status.Returns == nil &&
+		!slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
+			return b.Map.Short+b.Map.Moving+len(b.Kept) > 0 || b.Map.Planning
+		})
 }
 
 // await waits for a condition, which it checks at intervals of step.
@@ -114,8 +119,9 @@ func (w *world) chains() map[string]vbmap.Map {
 	return all
 }
 
-// diverge cuts n1 off, and returns the writes that it takes before and after its failover. Nobody writes to the new actives, so n1's copies
-// have all that those have: if they were mistaken for replicas, the janitor would promote them.
+// diverge cuts n1 off, and returns the writes that it takes before and after its failover. Nobody
+// writes to the new actives, so n1's copies have all that those have: if they were mistaken for
+// replicas, the janitor would promote them.
 func (w *world) diverge() map[vbucket][]string {
 	require.True(w.t, w.takesDurableWrites())
 	elapse(5 * time.Second)
@@ -186,16 +192,19 @@ func TestANodeThatWasCutOffReturns(t *testing.T) {
 	}
 }
 
-// systemd stops the manager, the engine and the agent in this order. The next manager can only learn of the shutdown from the agent.
+// systemd stops the manager, the engine and the agent in this order. The next manager can only
+// learn of the shutdown from the agent.
 func TestAMachineThatShutsDownWithTheManagerGetsTwoMinutes(t *testing.T) {
 	t.Parallel()
 	inTime(t, func(t *testing.T) {
-		w := newWorld(t, shape{nodes: 3, replicas: 2, agents: true}, 1, new(counts)) // two nodes must replicate from n1, to prove when it stopped
+		// two nodes must replicate from n1, to prove when it stopped
+		w := newWorld(t, shape{nodes: 3, replicas: 2, agents: true}, 1, new(counts))
 		defer w.startWriters()()
 		m, folder := w.machines["n1"], t.TempDir()
 		w.step("kill-agent n1")
 		agent, err := rebalance.OpenAgent(t.Context(), rebalance.AgentConfig{
-			Node: m.name, Engine: m.addr(), Listener: w.net.Listen(m.agentAddr()), Dial: w.net.Dialer("agent-n1"), Credentials: credentials(), EngineFolder: folder,
+			Node: m.name, Engine: m.addr(), Listener: w.net.Listen(m.agentAddr()),
+			Dial: w.net.Dialer("agent-n1"), Credentials: credentials(), EngineFolder: folder,
 		})
 		require.NoError(t, err)
 		elapse(30 * time.Second)
@@ -273,7 +282,8 @@ func TestACommandAboutANodeCancelsItsReturn(t *testing.T) {
 	}
 }
 
-// The return is interrupted while the diverged copies are replicas. Then an operator takes over, who doesn't agree to delete anything at first.
+// The return is interrupted while the diverged copies are replicas. Then an operator takes over,
+// who doesn't agree to delete anything at first.
 func TestSavingIsInterrupted(t *testing.T) {
 	t.Parallel()
 	for _, fault := range []string{"stop-manager, start-manager", "kill-agent n1, start-agent n1", "stop n1, start n1"} {
@@ -281,9 +291,12 @@ func TestSavingIsInterrupted(t *testing.T) {
 			t.Parallel()
 			inTime(t, func(t *testing.T) {
 				w := newWorld(t, shape{nodes: 3, replicas: 1, agents: true, onlyDCP: true}, 1, new(counts))
-				first := w.allVBuckets()[slices.IndexFunc(w.allVBuckets(), func(at vbucket) bool { return at.bucket == firstBucket && w.activeOf(at) == "n1" })]
+				first := w.allVBuckets()[slices.IndexFunc(w.allVBuckets(), func(at vbucket) bool {
+					return at.bucket == firstBucket && w.activeOf(at) == "n1"
+				})]
 				keys := w.diverge()
-				node, err := kv.Connect(t.Context(), kv.Endpoint{Addr: "n1:11210", Dial: w.net.Dialer(memnet.Observer), Credentials: credentials()}, first.bucket)
+				node, err := kv.Connect(t.Context(),
+					kv.Endpoint{Addr: "n1:11210", Dial: w.net.Dialer(memnet.Observer), Credentials: credentials()}, first.bucket)
 				require.NoError(t, err)
 				defer node.Close()
 				w.step("join n1")
@@ -389,7 +402,8 @@ func (r *returns) strike(name string, least, most time.Duration) {
 	}
 }
 
-// heal waits until the cluster is whole. Flapping nodes and pauses after failures can take some minutes.
+// heal waits until the cluster is whole. Flapping nodes and pauses after failures can
+// take some minutes.
 func (r *returns) heal() {
 	for end := time.Now().Add(15 * time.Minute); ; {
 		elapse(5 * time.Second)
@@ -398,13 +412,15 @@ func (r *returns) heal() {
 			r.tally.add("healed without an operator")
 			return
 		}
-		if slices.ContainsFunc(status.Returns, func(next cluster.Return) bool { return strings.Contains(next.Obstacle, "durable writes") }) {
+		if slices.ContainsFunc(status.Returns,
+			func(next cluster.Return) bool { return strings.Contains(next.Obstacle, "durable writes") }) {
 			r.tally.add("left to an operator: durable writes may have been lost")
 			require.True(r.t, slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return len(b.Losses) > 0 }))
 			r.help()
 			return
 		}
-		if time.Now().After(end) && healthy(status) && r.failedOverNodes() == nil && status.Returns == nil && r.crashedSince(status.LastReport) {
+		if time.Now().After(end) && healthy(status) && r.failedOverNodes() == nil &&
+			status.Returns == nil && r.crashedSince(status.LastReport) {
 			r.tally.add("healthy, but a crash without a failover has left work for a rebalance")
 			r.help()
 			require.True(r.t, r.whole())
@@ -418,10 +434,13 @@ func (r *returns) heal() {
 	}
 }
 
-// crashedSince reports whether an engine was killed after a rebalance began. The janitor may then have promoted its replicas, and copies that it had
-// just deleted may be back. Only a failover leads to another automatic rebalance.
+// crashedSince reports whether an engine was killed after a rebalance began. The janitor may then
+// have promoted its replicas, and copies that it had just deleted may be back. Only a failover
+// leads to another automatic rebalance.
 func (r *returns) crashedSince(last *rebalance.Report) bool {
-	return slices.ContainsFunc(slices.Concat(slices.Collect(maps.Values(r.kills))...), func(at time.Time) bool { return last == nil || at.After(last.Started) })
+	return slices.ContainsFunc(slices.Concat(slices.Collect(maps.Values(r.kills))...), func(at time.Time) bool {
+		return last == nil || at.After(last.Started)
+	})
 }
 
 // help simulates an operator's intervention.
@@ -438,7 +457,8 @@ func (r *returns) help() {
 	require.NoError(r.t, r.rebalance(r.t.Context()))
 }
 
-// startStaleWriter sends plain writes to nodes that are no longer servers of a bucket, as a client with an old map would.
+// startStaleWriter sends plain writes to nodes that are no longer servers of a bucket, as a client
+// with an old map would.
 func (r *returns) startStaleWriter() (stop func()) {
 	ctx, cancel := context.WithCancel(r.t.Context())
 	var writer sync.WaitGroup
@@ -463,7 +483,8 @@ func (r *returns) startStaleWriter() (stop func()) {
 	}
 }
 
-// account requires that each plain write that the cluster lacks is in a saved file, unless its node has lost it too.
+// account requires that each plain write that the cluster lacks is in a saved file, unless its node
+// has lost it too.
 func (r *returns) account() {
 	saved, c, lost := r.savedKeys(), r.newClient(), maps.Clone(r.ledger.lost)
 	defer c.close()

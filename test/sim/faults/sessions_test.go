@@ -22,13 +22,16 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// An engine that admits no clients still lets them touch and delete documents, and expires a document when it is read. Each of these takes a
-// seqno. The clients in this file make such changes to sessions, which the ledger doesn't follow, and delete other documents durably.
+// An engine that admits no clients still lets them touch and delete documents, and expires a
+// document when it is read. Each of these takes a seqno. The clients in this file make such changes
+// to sessions, which the ledger doesn't follow, and delete other documents durably.
 
 const (
-	// lasting is a session that is only touched, so that every touch finds it. brief is one that expires or is deleted.
+	// lasting is a session that is only touched, so that every touch finds it. brief is one that
+	// expires or is deleted.
 	lasting, brief = "lasting", "brief"
-	// rushFor is how long clients keep trying an engine that has just started, and rushInterval how often.
+	// rushFor is how long clients keep trying an engine that has just started, and
+	// rushInterval how often.
 	rushFor, rushInterval = time.Second, 10 * time.Millisecond
 )
 
@@ -74,8 +77,8 @@ func (w *world) keepSessions(ctx context.Context, rng *rand.Rand) {
 	}
 }
 
-// rush simulates the requests that SDKs have queued for a node. They arrive as soon as its engine has the bucket, and may take a vbucket past the
-// seqno that its replicas have.
+// rush simulates the requests that SDKs have queued for a node. They arrive as soon as its engine
+// has the bucket, and may take a vbucket past the seqno that its replicas have.
 func (w *world) rush(ctx context.Context, node string) {
 	const touches = 20
 	c := w.newClient()
@@ -103,7 +106,8 @@ func (c *client) setSession(at vbucket, key string, expiry uint32) error {
 	return err
 }
 
-// touch gives the lasting session a new expiry each time, because a touch that changes nothing takes no seqno.
+// touch gives the lasting session a new expiry each time, because a touch that changes nothing
+// takes no seqno.
 func (c *client) touch(at vbucket) error {
 	const day = 24 * 60 * 60
 	expiry := binary.BigEndian.AppendUint32(nil, day+c.touches.Add(1))
@@ -114,7 +118,8 @@ func (c *client) touch(at vbucket) error {
 	return err
 }
 
-// deleteDurably writes a new document and deletes it. The ledger then requires that it stays deleted.
+// deleteDurably writes a new document and deletes it. The ledger then requires that it
+// stays deleted.
 func (c *client) deleteDurably(at vbucket) error {
 	key := c.ledger.newKey()
 	if err := c.setSession(at, key, 0); err != nil {
@@ -176,7 +181,8 @@ func TestOneCrashCostsNothing(t *testing.T) {
 				story = append(withFailingReads(rng, s, story[:len(story)-1]), "fail-read failover-log 0 n1", "start n1")
 			}
 			story = append(story, "wait 15s", "usable", "losses", "status")
-			assert.Equal(t, []string{"usable: true", "vbuckets with a possible loss: 0", "status: fine"}, simulate(t, s, seed, story, new(counts)), "%+v: %q", s, story)
+			assert.Equal(t, []string{"usable: true", "vbuckets with a possible loss: 0", "status: fine"},
+				simulate(t, s, seed, story, new(counts)), "%+v: %q", s, story)
 		})
 	}
 }

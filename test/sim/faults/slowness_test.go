@@ -8,12 +8,13 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 )
 
-// Slow is not dead. Unlike the links of the step "slow", which fall further and further behind, these disks and links keep up with the clients.
-// So the checks make no allowance for them.
+// Slow is not dead. Unlike the links of the step "slow", which fall further and further behind,
+// these disks and links keep up with the clients. So the checks make no allowance for them.
 
 const usualLatency = time.Millisecond
 
-// withSlowness begins a story with slow links and disks, and changes one of them before about every third step.
+// withSlowness begins a story with slow links and disks, and changes one of them before about every
+// third step.
 func withSlowness(rng *rand.Rand, s shape, story []string) (longer []string) {
 	latency := func() string { return fmt.Sprintf("latency %dms", []int{10, 25, 50, 100}[rng.IntN(4)]) }
 	disk := func(node int) string {

@@ -31,7 +31,8 @@ type surroundings struct {
 	readOnly atomic.Bool
 
 	mu sync.Mutex
-	// resolvers has "slow" or "dead", by host. moves counts how often each machine has got a new address.
+	// resolvers has "slow" or "dead", by host. moves counts how often each machine has
+	// got a new address.
 	resolvers map[string]string
 	moves     map[string]int
 	// answers has the last address that each running manager or agent was given for a machine.
@@ -102,28 +103,33 @@ func (s *surroundings) resolves(host string) bool {
 	return lookupTimes[s.resolvers[host]] == 0
 }
 
-// isUnresolved reports whether the status rightly says that it knows nothing about a node, for lack of its address.
+// isUnresolved reports whether the status rightly says that it knows nothing about a node, for lack
+// of its address.
 func (w *world) isUnresolved(name string) bool {
-	says := slices.ContainsFunc(w.manager.NodeStatuses(), func(n cluster.NodeStatus) bool { return n.Node == name && n.Problem == cluster.NodeUnresolved })
+	says := slices.ContainsFunc(w.manager.NodeStatuses(), func(n cluster.NodeStatus) bool {
+		return n.Node == name && n.Problem == cluster.NodeUnresolved
+	})
 	w.around.mu.Lock()
 	defer w.around.mu.Unlock()
 	return says && (w.around.answers[managerHost][name] == "" || w.agents && w.around.answers[name][name] == "")
 }
 
-// refusesLeader reports whether the status rightly says that a node is up, but that its agent can't record the leader. The leader can't start the
-// workers there that report the copies.
+// refusesLeader reports whether the status rightly says that a node is up, but that its agent can't
+// record the leader. The leader can't start the workers there that report the copies.
 func (w *world) refusesLeader(m *machine) bool {
 	return m.readOnly && slices.ContainsFunc(w.manager.NodeStatuses(), func(n cluster.NodeStatus) bool {
 		return n.Node == m.name && n.State == cluster.NodeUp && strings.Contains(n.Reason, "accepts no changes")
 	})
 }
 
-// needsReadOnlyDisk reports whether a vbucket can't commit a write that must be persisted. Durable writes commit in order, so the next such write
-// blocks all others, whatever the operator does.
+// needsReadOnlyDisk reports whether a vbucket can't commit a write that must be persisted. Durable
+// writes commit in order, so the next such write blocks all others, whatever the operator does.
 func (w *world) needsReadOnlyDisk(at vbucket) bool {
 	chain := w.chainOf(at)
 	readOnly := func(node string) bool { return w.machines[node].readOnly }
-	persisting := slices.DeleteFunc(slices.Clone(chain.Members()), func(node string) bool { return readOnly(node) || w.machines[node].engine == nil })
+	persisting := slices.DeleteFunc(slices.Clone(chain.Members()), func(node string) bool {
+		return readOnly(node) || w.machines[node].engine == nil
+	})
 	return slices.ContainsFunc(chain.Members(), readOnly) && (len(persisting) <= len(chain)/2 || readOnly(chain.Active()))
 }
 
@@ -196,7 +202,8 @@ func (w *world) remount(m *machine, readOnly bool) {
 	w.updateIsolation(m)
 }
 
-// protectState puts a folder in place of an agent's state file, or undoes that. Permissions wouldn't stop root from writing.
+// protectState puts a folder in place of an agent's state file, or undoes that. Permissions
+// wouldn't stop root from writing.
 func (w *world) protectState(m *machine, protect bool) {
 	if state := filepath.Join(m.dir, "agent.state"); protect {
 		require.NoError(w.t, os.Rename(state, state+".aside"))
@@ -207,7 +214,8 @@ func (w *world) protectState(m *machine, protect bool) {
 	}
 }
 
-// randomSurroundings is like [randomStory], but the surroundings change between the faults, and so does the leader.
+// randomSurroundings is like [randomStory], but the surroundings change between the faults, and so
+// does the leader.
 func randomSurroundings(rng *rand.Rand) (s shape, story []string, single bool) {
 	s = shape{nodes: 3 + rng.IntN(2), replicas: 1 + rng.IntN(2), agents: rng.IntN(6) > 0}
 	pick := func(texts ...string) string { return texts[rng.IntN(len(texts))] }
@@ -230,7 +238,8 @@ func randomSurroundings(rng *rand.Rand) (s shape, story []string, single bool) {
 		if change != "read-only manager" && rng.IntN(3) > 0 { // no manager starts without a store
 			add("stop-manager, " + pick("wait 1ms", "wait 6s", clock(), clock()) + ", start-manager, wait " + pick("1ms", "2s", "8s"))
 		}
-		add(pick("wait 1ms", "kill N", "kill N, kill-agent N", "kill N, start N", "kill-agent N, start-agent N", "renumber N", "start-rebalance N"))
+		add(pick("wait 1ms", "kill N", "kill N, kill-agent N", "kill N, start N",
+			"kill-agent N, start-agent N", "renumber N", "start-rebalance N"))
 		add("wait " + pick("1s", "8s", "8s", "20s") + ", writable manager")
 		add(pick("wait 1ms", "advice", "advice", "shearpin failover N", "resolver ok", "writable N, start N, start-agent N, wait 8s"))
 	}
@@ -246,8 +255,9 @@ func (w *world) healSurroundings() {
 	}
 }
 
-// surroundedStore is the store as a manager with a wrong clock sees it. A simulation has only one clock, so the times in the store are shifted
-// instead: forward when they are written, and back when they are read. Times in memory stay as they are, like readings of a monotonic clock.
+// surroundedStore is the store as a manager with a wrong clock sees it. A simulation has only one
+// clock, so the times in the store are shifted instead: forward when they are written, and back
+// when they are read. Times in memory stay as they are, like readings of a monotonic clock.
 type surroundedStore struct {
 	store.Store
 	*surroundings

@@ -14,14 +14,20 @@ import (
 	"github.com/shearpin/shearpin/test/memnet"
 )
 
-// A real replica applies maxTTL again, by a clock that doesn't tick at the same moment as its active's.
+// A real replica applies maxTTL again, by a clock that doesn't tick at the same moment as its
+// active's.
 func TestReplicasAreEqualInACollectionWithMaxTTL(t *testing.T) {
 	t.Parallel()
 	inTime(t, func(t *testing.T) {
 		w := newWorld(t, shape{nodes: 3, replicas: 2, agents: true}, 1, new(counts))
-		limited := kv.Manifest{UID: 1, Text: []byte(`{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0","maxTTL":3600}]}]}`)}
+		limited := kv.Manifest{
+			UID: 1,
+			Text: []byte(
+				`{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0","maxTTL":3600}]}]}`),
+		}
 		for _, m := range w.machines {
-			engine, err := kv.Connect(t.Context(), kv.Endpoint{Node: m.name, Addr: m.addr(), Dial: w.net.Dialer(memnet.Observer), Credentials: credentials()}, firstBucket)
+			engine, err := kv.Connect(t.Context(),
+				kv.Endpoint{Node: m.name, Addr: m.addr(), Dial: w.net.Dialer(memnet.Observer), Credentials: credentials()}, firstBucket)
 			require.NoError(t, err)
 			require.NoError(t, engine.SetManifest(t.Context(), limited))
 			require.NoError(t, engine.Close())

@@ -25,9 +25,11 @@ func TestABucketWaitsThroughTheDeathOfTheManager(t *testing.T) {
 			diesAfter := func(write int) bool {
 				var all counts
 				t.Run(fmt.Sprint(write), func(t *testing.T) {
-					steps := "auto after_s=5 rebuild_after_s=1 add_back_after_s=3, " + fmt.Sprintf(story, write) + ", settle, losses, status"
+					steps := "auto after_s=5 rebuild_after_s=1 add_back_after_s=3, " +
+						fmt.Sprintf(story, write) + ", settle, losses, status"
 					outcomes := simulate(t, s, 1, strings.Split(steps, ", "), &all)
-					assert.Equal(t, []string{"vbuckets with a possible loss: 0", "status: count 0, rebuild pending: false"}, outcomes, steps)
+					assert.Equal(t, []string{"vbuckets with a possible loss: 0", "status: count 0, rebuild pending: false"},
+						outcomes, steps)
 				})
 				return all.aimed.Load() > 0
 			}

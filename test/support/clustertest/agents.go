@@ -12,7 +12,8 @@ import (
 // Agents are the agents of a [World], by node.
 type Agents map[string]*rebalance.Agent
 
-// OnMembers starts an agent for each initial member. The manager then gets no password, so it can only work through the agents.
+// OnMembers starts an agent for each initial member. The manager then gets no password, so it can
+// only work through the agents.
 func (a Agents) OnMembers(t *testing.T) Option {
 	return func(c *rebalance.Config) {
 		for i := range c.Nodes {

@@ -23,7 +23,8 @@ import (
 
 type connection struct{ node, bucket string }
 
-// Client returns a connection to the world's bucket on a node, or nil if the node does not have the bucket.
+// Client returns a connection to the world's bucket on a node, or nil if the node does
+// not have the bucket.
 func (w *World) Client(node string) *kv.Client {
 	client, err := w.BucketClient(node, w.Bucket.Name)
 	if errors.Is(err, mcbp.StatusKeyNotFound) {
@@ -33,14 +34,17 @@ func (w *World) Client(node string) *kv.Client {
 	return client
 }
 
-// BucketClient returns a connection to any bucket on a node. Callers share the connection, and must not close it.
+// BucketClient returns a connection to any bucket on a node. Callers share the connection, and must
+// not close it.
 func (w *World) BucketClient(node, bucket string) (*kv.Client, error) {
 	w.connecting <- struct{}{}
 	defer func() { <-w.connecting }()
 	if client := w.clients[connection{node, bucket}]; client != nil {
 		return client, nil
 	}
-	client, err := kv.Connect(w.Ctx, kv.Endpoint{Node: node, Addr: w.Nodes[node].Addr(), Credentials: Admin, Dial: Dialer(w.T, "client")}, bucket)
+	client, err := kv.Connect(w.Ctx, kv.Endpoint{
+		Node: node, Addr: w.Nodes[node].Addr(), Credentials: Admin, Dial: Dialer(w.T, "client"),
+	}, bucket)
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +72,8 @@ func (w *World) VB(key string) uint16 {
 	return uint16((crc32.ChecksumIEEE([]byte(key)) >> 16 & 0x7fff) % uint32(w.Bucket.VBuckets))
 }
 
-// Write sets the keys key-0, key-1, …, each to the prefix followed by the key, and returns them with their values.
+// Write sets the keys key-0, key-1, …, each to the prefix followed by the key, and returns them
+// with their values.
 func (w *World) Write(documents int, prefix string) map[string]string {
 	w.T.Helper()
 	written := map[string]string{}
@@ -80,7 +85,8 @@ func (w *World) Write(documents int, prefix string) map[string]string {
 	return written
 }
 
-// Set writes a document to its active. Like an SDK, it retries with the newest map while the vbucket moves.
+// Set writes a document to its active. Like an SDK, it retries with the newest map while the
+// vbucket moves.
 func (w *World) Set(key, value string) error {
 	vb := w.VB(key)
 	for {
@@ -131,7 +137,8 @@ func (ws *Writers) Stop() map[string]string {
 	return ws.written
 }
 
-// RequireDocuments checks that every key has its value on its active, and waits until every replica equals its active.
+// RequireDocuments checks that every key has its value on its active, and waits until every replica
+// equals its active.
 func (w *World) RequireDocuments(written map[string]string) {
 	w.T.Helper()
 	m := w.Map()
@@ -172,8 +179,8 @@ func (w *World) digest(node string, vb int) string {
 	return seqno + "/" + digest
 }
 
-// AwaitServed waits until every key can be read from its active, and the active accepts writes. Reads alone would prove little, because
-// an engine serves them before it is admitted.
+// AwaitServed waits until every key can be read from its active, and the active accepts writes.
+// Reads alone would prove little, because an engine serves them before it is admitted.
 func (w *World) AwaitServed(written map[string]string) {
 	w.T.Helper()
 	read := func() error {
@@ -208,7 +215,8 @@ func (w *World) AwaitServed(written map[string]string) {
 	}
 }
 
-// ManageCollections changes or reads the collections through the management port, as SDKs do. The path is relative to the bucket's scopes.
+// ManageCollections changes or reads the collections through the management port, as SDKs do. The
+// path is relative to the bucket's scopes.
 func (w *World) ManageCollections(method, path, form string) (status int, text string) {
 	w.T.Helper()
 	url := fmt.Sprintf("http://%s/pools/default/buckets/%s/scopes%s", w.Cluster.ManagementAddr(), w.Bucket.Name, path)

@@ -17,8 +17,9 @@ import (
 	"go.uber.org/goleak"
 )
 
-// Main is the TestMain of packages that start clusters. It fails if a goroutine outlives the tests. By default it runs more tests at a
-// time than there are cores, because those on real sockets mostly wait.
+// Main is the TestMain of packages that start clusters. It fails if a goroutine outlives the tests.
+// By default it runs more tests at a time than there are cores, because those on real sockets
+// mostly wait.
 func Main(m *testing.M) {
 	if parallel := flag.Lookup("test.parallel"); parallel != nil {
 		_ = parallel.Value.Set(strconv.Itoa(2 * runtime.GOMAXPROCS(0)))
@@ -28,8 +29,9 @@ func Main(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// checkGoroutinesEnd fails a test if goroutines that it has started outlive it. Goroutines inherit pprof labels, so parallel tests don't
-// interfere. Call it first, so that its check runs after all other clean-ups.
+// checkGoroutinesEnd fails a test if goroutines that it has started outlive it. Goroutines inherit
+// pprof labels, so parallel tests don't interfere. Call it first, so that its check runs after all
+// other clean-ups.
 func checkGoroutinesEnd(t *testing.T) {
 	pprof.SetGoroutineLabels(pprof.WithLabels(t.Context(), pprof.Labels("test", t.Name())))
 	label := fmt.Sprintf("%q:%q", "test", t.Name())

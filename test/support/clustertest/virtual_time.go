@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
-// InVirtualTime runs a test whose [World] is on an in-memory network, so that waiting for a timeout takes no time. The test fails if it
-// leaves a goroutine behind.
+// InVirtualTime runs a test whose [World] is on an in-memory network, so that waiting for a timeout
+// takes no time. The test fails if it leaves a goroutine behind.
 func InVirtualTime(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
 	t.Parallel()
@@ -33,7 +33,8 @@ func Network(t *testing.T) *memnet.Network {
 	return nil
 }
 
-// Dialer returns the dial function of a named party on the in-memory network, or nil if the test is on real sockets.
+// Dialer returns the dial function of a named party on the in-memory network, or nil if the test is
+// on real sockets.
 func Dialer(t *testing.T, who string) func(ctx context.Context, network, addr string) (net.Conn, error) {
 	if bed := testbed.Find(t); bed != nil {
 		return bed.Dialer(who)

@@ -26,7 +26,8 @@ type World struct {
 	Bucket  rebalance.BucketConfig
 
 	kit *rebalancetest.Kit
-	// connecting guards clients. Virtual time would stand still while a goroutine waits for a mutex.
+	// connecting guards clients. Virtual time would stand still while a goroutine waits
+	// for a mutex.
 	connecting chan struct{}
 	clients    map[connection]*kv.Client
 }
@@ -40,8 +41,9 @@ var Orders = rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}
 // Option changes the manager's configuration before the cluster is opened.
 type Option func(*rebalance.Config)
 
-// New starts the nodes n0, n1, …, makes the first of them members, and creates a bucket on these. The periodic janitor runs only once an
-// hour. The test runs in parallel with others, because it mostly waits.
+// New starts the nodes n0, n1, …, makes the first of them members, and creates a bucket on these.
+// The periodic janitor runs only once an hour. The test runs in parallel with others, because it
+// mostly waits.
 func New(t *testing.T, nodes, members int, bucket rebalance.BucketConfig, options ...Option) *World {
 	t.Helper()
 	return NewWith(t, nodes, members, bucket, func(*kvnode.Options) {}, options...)
@@ -53,7 +55,8 @@ func NewOnDisk(t *testing.T, nodes int, bucket rebalance.BucketConfig) *World {
 	return NewWith(t, nodes, nodes, bucket, func(o *kvnode.Options) { o.Dir, o.DiskNoSync = t.TempDir(), true })
 }
 
-// LikeRealEngines is for [NewWith]. After a restart, such nodes have no bucket until it is created again, and admit no clients by themselves.
+// LikeRealEngines is for [NewWith]. After a restart, such nodes have no bucket until it is created
+// again, and admit no clients by themselves.
 func LikeRealEngines(t *testing.T) func(*kvnode.Options) {
 	return func(o *kvnode.Options) { o.Dir, o.DiskNoSync, o.BucketsOnDemand = t.TempDir(), true, true }
 }
@@ -67,7 +70,10 @@ func NewWith(t *testing.T, nodes, members int, bucket rebalance.BucketConfig, tu
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	t.Cleanup(cancel)
-	w := &World{T: t, Ctx: ctx, Nodes: map[string]*kvnode.Node{}, Bucket: bucket, connecting: make(chan struct{}, 1), clients: map[connection]*kv.Client{}}
+	w := &World{
+		T: t, Ctx: ctx, Nodes: map[string]*kvnode.Node{}, Bucket: bucket,
+		connecting: make(chan struct{}, 1), clients: map[connection]*kv.Client{},
+	}
 	w.kit = startKit(t, nodes, tune)
 	config := w.kit.Config()
 	for _, node := range config.Nodes {
@@ -95,7 +101,8 @@ func startKit(t *testing.T, nodes int, tune func(*kvnode.Options)) *rebalancetes
 	}})
 }
 
-// StartEngine starts a node outside any [World], in real time. The result describes that node under any name.
+// StartEngine starts a node outside any [World], in real time. The result describes that node under
+// any name.
 func StartEngine(t *testing.T) (named func(name string) rebalance.Node) {
 	t.Helper()
 	node := startKit(t, 1, func(o *kvnode.Options) { o.Name, o.User, o.Password = "engine", "", "" }).Engine("n0")

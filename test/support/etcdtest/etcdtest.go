@@ -177,7 +177,9 @@ func (s *Server) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, erro
 			if was := s.entries[string(put.Key)]; was != nil {
 				created = was.CreateRevision
 			}
-			s.entries[string(put.Key)] = &mvccpb.KeyValue{Key: put.Key, Value: put.Value, Lease: put.Lease, CreateRevision: created, ModRevision: s.revision}
+			s.entries[string(put.Key)] = &mvccpb.KeyValue{
+				Key: put.Key, Value: put.Value, Lease: put.Lease, CreateRevision: created, ModRevision: s.revision,
+			}
 			done.Response = &pb.ResponseOp_ResponsePut{ResponsePut: &pb.PutResponse{Header: s.header()}}
 		case op.GetRequestDeleteRange() != nil:
 			delete(s.entries, string(op.GetRequestDeleteRange().Key))

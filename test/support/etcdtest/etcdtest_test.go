@@ -118,7 +118,9 @@ func TestRenewalsGoThroughAllMembersOnOneStreamEach(t *testing.T) {
 	defer frozen.Close()
 	server := start(t)
 	again := strings.Replace(server.URL(), "127.0.0.1", "localhost", 1)
-	s, err := etcd.OpenNow(t.Context(), etcd.Options{Endpoints: []string{server.URL(), again, "http://" + frozen.Addr().String()}, Prefix: "/test"})
+	s, err := etcd.OpenNow(t.Context(), etcd.Options{
+		Endpoints: []string{server.URL(), again, "http://" + frozen.Addr().String()}, Prefix: "/test",
+	})
 	require.NoError(t, err)
 	first := s.Until()
 	require.Eventually(t, func() bool { return s.Until().Sub(first) > 1500*time.Millisecond }, time.Minute, 10*time.Millisecond)

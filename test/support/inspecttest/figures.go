@@ -9,7 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// MetricValues are the values of all series of a collector, by name and labels. The value of a histogram is its count.
+// MetricValues are the values of all series of a collector, by name and labels. The value of a
+// histogram is its count.
 func MetricValues(t *testing.T, m prometheus.Collector) map[string]float64 {
 	t.Helper()
 	registry := prometheus.NewPedanticRegistry()

@@ -1,6 +1,6 @@
-// Package realtime lets wall-clock time pass in the tests of the nested modules, whose engines, SDKs
-// and etcd can't run in virtual time. Each function names one valid reason for that. Waiting for
-// work to finish is not among them: poll for a condition instead.
+// Package realtime lets wall-clock time pass in the tests of the nested modules, whose engines,
+// SDKs and etcd can't run in virtual time. Each function names one valid reason for that. Waiting
+// for work to finish is not among them: poll for a condition instead.
 package realtime
 
 import "time"

@@ -1,4 +1,5 @@
-// Package webtest serves HTTP without a network, so that tests can use virtual time, and makes certificates for them.
+// Package webtest serves HTTP without a network, so that tests can use virtual time, and makes
+// certificates for them.
 package webtest
 
 import (
@@ -16,7 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Certify writes a certificate for this machine and its key into a folder, and returns their paths and a configuration that trusts it.
+// Certify writes a certificate for this machine and its key into a folder, and returns their paths
+// and a configuration that trusts it.
 func Certify(t *testing.T, dir string) (certificate, key string, trust *x509.CertPool) {
 	t.Helper()
 	server := httptest.NewTLSServer(nil)
@@ -34,7 +36,8 @@ func Certify(t *testing.T, dir string) (certificate, key string, trust *x509.Cer
 	return certificate, key, trust
 }
 
-// Ask sends the text of one request to a server, closes the server, and returns the status of the answer.
+// Ask sends the text of one request to a server, closes the server, and returns the
+// status of the answer.
 func Ask(t *testing.T, server *http.Server, text string) int {
 	t.Helper()
 	conns, end := Connect(t, server, 1)

@@ -1,5 +1,5 @@
-// Package wiretest tests that managers and agents of different releases understand each other: the messages of each release are kept in
-// files, and later releases must be able to read them.
+// Package wiretest tests that managers and agents of different releases understand each other: the
+// messages of each release are kept in files, and later releases must be able to read them.
 package wiretest
 
 import (
@@ -39,8 +39,9 @@ func Of(name string, like any) Message {
 	}}
 }
 
-// Check compares messages with a file that has a name and a message on each line. Every line must be decoded without loss, and the example
-// of each message must be in the file. With -update, missing ones are added. Never change or remove a line while its protocol is supported.
+// Check compares messages with a file that has a name and a message on each line. Every line must
+// be decoded without loss, and the example of each message must be in the file. With -update,
+// missing ones are added. Never change or remove a line while its protocol is supported.
 func Check(t *testing.T, path string, messages []Message) {
 	t.Helper()
 	kept, err := os.ReadFile(path)
@@ -147,12 +148,14 @@ func Fill(pointer any) { fill(reflect.ValueOf(pointer).Elem(), "text", 0) }
 // depth is the maximum depth to which recursive types are filled.
 const depth = 8
 
-// holdsInterfaces reports whether a type is a list or map of interfaces, such as errors. Those are not filled.
+// holdsInterfaces reports whether a type is a list or map of interfaces, such as errors. Those are
+// not filled.
 func holdsInterfaces(t reflect.Type) bool {
 	return (t.Kind() == reflect.Slice || t.Kind() == reflect.Map) && t.Elem().Kind() == reflect.Interface
 }
 
-// fill sets each field to a value that depends only on its name, so that a new field does not change the others.
+// fill sets each field to a value that depends only on its name, so that a new field does not
+// change the others.
 func fill(v reflect.Value, name string, level int) {
 	if level > depth || holdsInterfaces(v.Type()) {
 		return

@@ -51,11 +51,13 @@ func ByAPI(sup *actors.PID, id string) How {
 	}, actors.Shutdown}
 }
 
-// Terminate ends a living worker and checks its exit reason. When it returns, the exit signal is in the supervisor's
-// mailbox, so the supervisor knows of the death before it handles the test's next request.
+// Terminate ends a living worker and checks its exit reason. When it returns, the exit signal is in
+// the supervisor's mailbox, so the supervisor knows of the death before it handles the test's next
+// request.
 func Terminate(t testing.TB, pid *actors.PID, how How) {
 	t.Helper()
-	// Links are signalled in the order in which they were made, so this one learns of the death after the supervisor.
+	// Links are signalled in the order in which they were made, so this one learns of the death
+	// after the supervisor.
 	var observer actortest.Probe
 	observer.Trap = true
 	observing := observer.Start(t, pid.System())
@@ -96,7 +98,8 @@ func (w *Watch) Downs() []actors.Down {
 	return downs
 }
 
-// Await waits until all processes are dead, and returns their reasons in the order given to Monitor.
+// Await waits until all processes are dead, and returns their reasons in the order
+// given to Monitor.
 func (w *Watch) Await(t testing.TB) []error {
 	t.Helper()
 	actortest.Eventually(t, func() bool { return len(w.probe.Received()) >= len(w.pids) }, "deaths of", w.pids)
@@ -112,8 +115,8 @@ func (w *Watch) Await(t testing.TB) []error {
 	return reasons
 }
 
-// Expect waits until all processes are dead and checks their reasons, in the order given to Monitor. A single reason
-// applies to all.
+// Expect waits until all processes are dead and checks their reasons, in the order given to
+// Monitor. A single reason applies to all.
 func (w *Watch) Expect(t testing.TB, reasons ...error) {
 	t.Helper()
 	got := w.Await(t)

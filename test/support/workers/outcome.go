@@ -15,7 +15,8 @@ func Ignore(*actors.Context) error { return actors.ErrIgnore }
 // Fail is the Outcome of a worker that never starts.
 func Fail(*actors.Context) error { return ErrStart }
 
-// Sequence returns an Outcome that gives each start the next of errs, and the last one to all further starts.
+// Sequence returns an Outcome that gives each start the next of errs, and the last one to all
+// further starts.
 func Sequence(errs ...error) func(*actors.Context) error {
 	var starts atomic.Int64
 	return func(*actors.Context) error {
@@ -29,8 +30,8 @@ func Once() func(*actors.Context) error { return Sequence(nil, ErrStart) }
 
 // Flag makes starts fail while it is set. The zero value is not set. Safe for concurrent use.
 type Flag struct {
-	// Pause is how long a start takes to fail. With virtual time it must not be zero: a supervisor that retries for
-	// ever would stop the clock.
+	// Pause is how long a start takes to fail. With virtual time it must not be zero: a supervisor
+	// that retries for ever would stop the clock.
 	Pause time.Duration
 	set   atomic.Bool
 }
@@ -41,7 +42,8 @@ func (f *Flag) Set() { f.set.Store(true) }
 // Clear lets starts succeed again.
 func (f *Flag) Clear() { f.set.Store(false) }
 
-// Outcome is the workers' Outcome. A start that is already failing fails even if the flag is cleared meanwhile.
+// Outcome is the workers' Outcome. A start that is already failing fails even if the flag is
+// cleared meanwhile.
 func (f *Flag) Outcome(c *actors.Context) error {
 	if !f.set.Load() {
 		return nil
@@ -50,8 +52,8 @@ func (f *Flag) Outcome(c *actors.Context) error {
 	return ErrStart
 }
 
-// Gate lets a test decide the result of each start, and inspect the tree while the start waits. While open, as it is at
-// first, all starts succeed at once.
+// Gate lets a test decide the result of each start, and inspect the tree while the start waits.
+// While open, as it is at first, all starts succeed at once.
 type Gate struct {
 	shut     atomic.Bool
 	arrivals chan *Arrival

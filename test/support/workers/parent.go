@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Parent stands in for the process of an OTP test case: it traps exits and starts processes that are linked to it.
+// Parent stands in for the process of an OTP test case: it traps exits and starts processes that
+// are linked to it.
 type Parent struct {
 	PID   *actors.PID
 	probe actortest.Probe
@@ -52,8 +53,8 @@ func (p *Parent) Exit(t testing.TB, pid *actors.PID, reason error) {
 	})
 }
 
-// Shutdown tells a supervisor to end, waits until it has, and checks that the reason is actors.Shutdown. No other child
-// of the parent may die meanwhile.
+// Shutdown tells a supervisor to end, waits until it has, and checks that the reason is
+// actors.Shutdown. No other child of the parent may die meanwhile.
 func (p *Parent) Shutdown(t testing.TB, sup *actors.PID) {
 	t.Helper()
 	before := len(p.probe.Received())
@@ -65,7 +66,8 @@ func (p *Parent) Shutdown(t testing.TB, sup *actors.PID) {
 	require.Equal(t, actors.Shutdown, exit.Reason)
 }
 
-// Exits returns the exit signals received so far, oldest first, including all that were sent before the call.
+// Exits returns the exit signals received so far, oldest first, including all that were sent before
+// the call.
 func (p *Parent) Exits(t testing.TB) []actors.Exit {
 	t.Helper()
 	actortest.Do(t, p.PID, func(*actors.Context) error { return nil })

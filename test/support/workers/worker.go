@@ -1,5 +1,5 @@
-// Package workers has the children and tools that OTP's supervisor_SUITE uses, so that its cases can be written here
-// the same way. A [Worker] is a recipe for a child; the zero value obeys.
+// Package workers has the children and tools that OTP's supervisor_SUITE uses, so that its cases
+// can be written here the same way. A [Worker] is a recipe for a child; the zero value obeys.
 //
 //	OTP                   here
 //	supervisor_1          Worker{}; its start arguments are Ignore, Fail and Once as Outcome
@@ -34,14 +34,14 @@ var (
 	ErrStart = errors.New("start failed")
 )
 
-// Worker says how starts of a worker end and how it stops. Every worker traps exits, ends with the reason of an exit
-// signal from anybody, and obeys Stop, Die, Sleep and Unlink.
+// Worker says how starts of a worker end and how it stops. Every worker traps exits, ends with the
+// reason of an exit signal from anybody, and obeys Stop, Die, Sleep and Unlink.
 type Worker struct {
-	// Outcome is called in Init and decides the start; nil means that every start succeeds. Calls for one child do not
-	// overlap.
+	// Outcome is called in Init and decides the start; nil means that every start succeeds. Calls
+	// for one child do not overlap.
 	Outcome func(c *actors.Context) error
-	// Slow is how long Terminate takes, unless the worker is killed first. For a callback that does not even notice
-	// being killed, see Block.
+	// Slow is how long Terminate takes, unless the worker is killed first. For a callback that does
+	// not even notice being killed, see Block.
 	Slow time.Duration
 	// Answer is the reason it exits with when its supervisor or Stop ends it, instead of theirs.
 	Answer error
@@ -53,13 +53,14 @@ type (
 	Stop struct{}
 	// Die ends it with Reason, or ErrDied if that is nil.
 	Die struct{ Reason error }
-	// Sleep keeps it in a callback until Until is closed. Until then it can only be killed. See Block.
+	// Sleep keeps it in a callback until Until is closed. Until then it can only be
+	// killed. See Block.
 	Sleep struct {
 		Began chan<- struct{} // closed when it is asleep
 		Until <-chan struct{}
 	}
-	// Unlink removes the link to its supervisor. It must be a call, and come after the start has returned, because the
-	// supervisor restores a missing link then.
+	// Unlink removes the link to its supervisor. It must be a call, and come after the start has
+	// returned, because the supervisor restores a missing link then.
 	Unlink struct{}
 )
 
@@ -165,7 +166,8 @@ func pause(c *actors.Context, d time.Duration) {
 	}
 }
 
-// Block puts a worker to Sleep and returns once it is asleep. It wakes up on release, or when the test ends.
+// Block puts a worker to Sleep and returns once it is asleep. It wakes up on release, or when the
+// test ends.
 func Block(t testing.TB, pid *actors.PID) (release func()) {
 	t.Helper()
 	began, until := make(chan struct{}), make(chan struct{})

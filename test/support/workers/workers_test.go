@@ -33,13 +33,16 @@ func add(t *testing.T, sup *actors.PID, id string, w workers.Worker) *actors.PID
 	return pid
 }
 
-// Each way to end a worker gives its reason, and the supervisor has learned of it when Terminate returns.
+// Each way to end a worker gives its reason, and the supervisor has learned of it when
+// Terminate returns.
 func TestEnds(t *testing.T) {
 	_, parent := newParent(t)
 	sup := parent.Supervisor(t, supervisor.Spec{})
 	child := workers.Worker{}.Child("a")
 	child.Restart = supervisor.Temporary
-	for _, how := range []workers.How{workers.Kill, workers.Shutdown, workers.Normal, workers.Abnormal, workers.ShutdownWith(errBoom), workers.ByAPI(sup, "a")} {
+	for _, how := range []workers.How{
+		workers.Kill, workers.Shutdown, workers.Normal, workers.Abnormal, workers.ShutdownWith(errBoom), workers.ByAPI(sup, "a"),
+	} {
 		t.Run(how.Name, func(t *testing.T) {
 			pid, err := supervisor.StartChild(t.Context(), sup, child)
 			require.NoError(t, err)
@@ -178,10 +181,12 @@ func TestUnlink(t *testing.T) {
 	require.ErrorIs(t, err, actors.NoProcess)
 }
 
-// A parent is notified of its children's exits, and a supervisor that it has stopped exits with shutdown.
+// A parent is notified of its children's exits, and a supervisor that it has stopped exits with
+// shutdown.
 func TestParent(t *testing.T) {
 	_, parent := newParent(t)
-	bad, err := parent.StartLink(t, supervisor.New(supervisor.Spec{Children: []supervisor.ChildSpec{workers.Worker{Outcome: workers.Fail}.Child("a")}}))
+	bad, err := parent.StartLink(t,
+		supervisor.New(supervisor.Spec{Children: []supervisor.ChildSpec{workers.Worker{Outcome: workers.Fail}.Child("a")}}))
 	require.ErrorIs(t, err, workers.ErrStart)
 	require.Nil(t, bad)
 	require.Empty(t, parent.Exits(t))

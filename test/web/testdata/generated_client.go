@@ -1,5 +1,5 @@
-// This program is built together with a client that is generated from openapi.json. Its arguments are the manager's URL, the token, and the
-// address of a new node.
+// This program is built together with a client that is generated from openapi.json. Its arguments
+// are the manager's URL, the token, and the address of a new node.
 package main
 
 import (

@@ -16,10 +16,12 @@ import (
 	bbolterrors "go.etcd.io/bbolt/errors"
 )
 
-// Dir is the directory of a node: one file per bucket, and a lock file that keeps other processes out.
+// Dir is the directory of a node: one file per bucket, and a lock file that keeps other
+// processes out.
 //
-// There is one file per bucket, not per vbucket, so that all of its vbuckets share transactions and fsyncs. One goroutine flushes a
-// bucket anyway, so separate files would cost a thousand times as many and save nothing. Buckets do not wait for each other.
+// There is one file per bucket, not per vbucket, so that all of its vbuckets share transactions and
+// fsyncs. One goroutine flushes a bucket anyway, so separate files would cost a thousand times as
+// many and save nothing. Buckets do not wait for each other.
 type Dir struct {
 	dir    string
 	noSync bool
@@ -50,7 +52,8 @@ type CorruptError struct {
 func (e *CorruptError) Error() string { return fmt.Sprintf("%s is corrupt: %v", e.File, e.Cause) }
 func (e *CorruptError) Unwrap() error { return e.Cause }
 
-// Open locks a directory, and creates it if necessary. With noSync, files survive the end of the process but not of the machine.
+// Open locks a directory, and creates it if necessary. With noSync, files survive the end of the
+// process but not of the machine.
 func Open(dir string, noSync bool) (*Dir, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
@@ -65,10 +68,12 @@ func Open(dir string, noSync bool) (*Dir, error) {
 // Close releases the directory.
 func (d *Dir) Close() error { return d.lock.Close() }
 
-// openFile opens a database file. Except in read-only mode, it creates the file if it doesn't exist.
+// openFile opens a database file. Except in read-only mode, it creates the file if it
+// doesn't exist.
 //
-// To open a file for writing, bbolt reads all of its pages, in a goroutine of its own whose panics we can't catch. So a
-// bucket is read completely first. In return, no transaction has to write the list of free pages, which would dominate small transactions.
+// To open a file for writing, bbolt reads all of its pages, in a goroutine of its own whose panics
+// we can't catch. So a bucket is read completely first. In return, no transaction has to write the
+// list of free pages, which would dominate small transactions.
 func openFile(path string, noSync, readOnly bool) (db *bbolt.DB, err error) {
 	var file *os.File
 	opts := *bbolt.DefaultOptions
@@ -100,7 +105,8 @@ func openFile(path string, noSync, readOnly bool) (db *bbolt.DB, err error) {
 	return db, nil
 }
 
-// guard turns bbolt's reactions to a broken page, a panic or a fault in mapped memory, into an error.
+// guard turns bbolt's reactions to a broken page, a panic or a fault in mapped memory,
+// into an error.
 func guard(path string, f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -111,7 +117,8 @@ func guard(path string, f func() error) (err error) {
 	return f()
 }
 
-// IsFull reports whether a write failed for lack of space. Not every error from bbolt wraps its cause.
+// IsFull reports whether a write failed for lack of space. Not every error from bbolt
+// wraps its cause.
 func IsFull(err error) bool {
 	for _, full := range []error{syscall.ENOSPC, syscall.EDQUOT} {
 		if errors.Is(err, full) || strings.Contains(err.Error(), full.Error()) {
@@ -121,10 +128,12 @@ func IsFull(err error) bool {
 	return false
 }
 
-// Free returns how many bytes the file system has left for this process; ok is false if it can't tell.
+// Free returns how many bytes the file system has left for this process; ok is false if
+// it can't tell.
 func (d *Dir) Free() (bytes uint64, ok bool) { return freeSpace(d.dir) }
 
-// Path is the file of a bucket. Names with characters that are special in file systems are hex-encoded.
+// Path is the file of a bucket. Names with characters that are special in file systems are
+// hex-encoded.
 func (d *Dir) Path(bucket string) string {
 	for _, r := range bucket {
 		if !strings.ContainsRune("-_%.ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789", r) {
@@ -150,7 +159,8 @@ func (d *Dir) Files() ([]string, error) {
 	return files, nil
 }
 
-// Remove deletes the file of a closed bucket. A replacement that was not finished is deleted first, because on its own it would become the bucket.
+// Remove deletes the file of a closed bucket. A replacement that was not finished is deleted first,
+// because on its own it would become the bucket.
 func (d *Dir) Remove(path string) error {
 	if err := os.RemoveAll(path + replacementSuffix); err != nil {
 		return err
@@ -167,8 +177,8 @@ func (d *Dir) Wipe() error {
 	return errors.Join(err, os.RemoveAll(filepath.Join(d.dir, snapshotsFolder)))
 }
 
-// Finish completes or cleans up the operations that a process exit interrupted. A replacement is complete if the damaged
-// file has been renamed.
+// Finish completes or cleans up the operations that a process exit interrupted. A replacement is
+// complete if the damaged file has been renamed.
 func (d *Dir) Finish() error {
 	entries, err := os.ReadDir(d.dir)
 	for _, e := range entries {

@@ -15,11 +15,13 @@ import (
 	bbolterrors "go.etcd.io/bbolt/errors"
 )
 
-// File is a bucket on disk: its settings, its state, and for each vbucket a header and the places of its items.
+// File is a bucket on disk: its settings, its state, and for each vbucket a header and the places
+// of its items.
 type File struct {
 	path   string
 	noSync bool
-	// swap is held for reading during transactions, and for writing while another file takes this one's place.
+	// swap is held for reading during transactions, and for writing while another file takes this
+	// one's place.
 	swap sync.RWMutex
 	db   *bbolt.DB
 }
@@ -34,8 +36,8 @@ const (
 	stateKey    = "state"
 	headerKey   = "header"
 	manifestKey = "manifest"
-	// oldCleanKey is where releases without State store their clean mark. They ignore ours, and assume an unclean stop. Their mark means that the list of
-	// vbuckets may be outdated.
+	// oldCleanKey is where releases without State store their clean mark. They ignore ours, and
+	// assume an unclean stop. Their mark means that the list of vbuckets may be outdated.
 	oldCleanKey = "clean"
 )
 
@@ -43,13 +45,15 @@ const (
 type State struct {
 	// Clean means that the file is complete: it was closed cleanly.
 	Clean bool `json:"clean"`
-	// VBuckets lists the vbuckets in the file, in ascending order. Without this list, a vbucket that has disappeared would go unnoticed.
+	// VBuckets lists the vbuckets in the file, in ascending order. Without this list, a vbucket
+	// that has disappeared would go unnoticed.
 	VBuckets []uint16 `json:"vbuckets"`
 }
 
 var errNotABucket = errors.New("it contains no bucket")
 
-// Create makes the file of a new bucket. It must not exist yet. Settings become JSON, in which "name" is the bucket. The manifest may be nil.
+// Create makes the file of a new bucket. It must not exist yet. Settings become JSON, in which
+// "name" is the bucket. The manifest may be nil.
 func (d *Dir) Create(bucket string, settings any, manifest []byte) (*File, error) {
 	path := d.Path(bucket)
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
@@ -78,8 +82,8 @@ func (d *Dir) Create(bucket string, settings any, manifest []byte) (*File, error
 	return f, nil
 }
 
-// createFile makes a bucket's file without vbuckets; fill adds what belongs to the bucket itself. If it fails, nothing
-// is left.
+// createFile makes a bucket's file without vbuckets; fill adds what belongs to the bucket itself.
+// If it fails, nothing is left.
 func createFile(path string, noSync bool, fill func(root *bbolt.Bucket) error) (*File, error) {
 	db, err := openFile(path, noSync, false)
 	if err != nil {
@@ -171,7 +175,8 @@ func (f *File) update(act func(tx *bbolt.Tx) error) error {
 	return guard(f.path, func() error { return f.db.Update(act) })
 }
 
-// SetClean records whether the file is complete, so that the next open shows whether it was closed cleanly.
+// SetClean records whether the file is complete, so that the next open shows whether it
+// was closed cleanly.
 func (f *File) SetClean(clean bool) error {
 	return f.update(func(tx *bbolt.Tx) error { return writeState(tx, clean) })
 }
@@ -226,7 +231,8 @@ func sealManifest(text []byte) []byte {
 	return Seal(manifestKey, append(make([]byte, Prefix), text...))
 }
 
-// Manifest returns what was stored with [File.SetManifest] or the file's creation; nil if nothing was.
+// Manifest returns what was stored with [File.SetManifest] or the file's creation; nil
+// if nothing was.
 func (f *File) Manifest() (text []byte, err error) {
 	err = f.view(func(tx *bbolt.Tx) error {
 		record := tx.Bucket(rootName).Get([]byte(manifestKey))
@@ -259,14 +265,17 @@ func (f *File) ChangeSettings(settings any, edit func()) error {
 	})
 }
 
-// Change lists the writes for one vbucket, in the order in which they are applied. Keys start with the id of their collection.
+// Change lists the writes for one vbucket, in the order in which they are applied. Keys start with
+// the id of their collection.
 type Change struct {
 	VB uint16
-	// Drop removes the vbucket; all other fields are then empty. Fresh first deletes the vbucket's existing data.
+	// Drop removes the vbucket; all other fields are then empty. Fresh first deletes the vbucket's
+	// existing data.
 	Drop, Fresh bool
 	// Empty has the key prefixes of collections whose items are all deleted.
 	Empty []string
-	// Remove are documents to delete. Settle are keys without a prepare or abort mark any more; writing a document settles its key too.
+	// Remove are documents to delete. Settle are keys without a prepare or abort mark any more;
+	// writing a document settles its key too.
 	Remove, Settle []string
 	Write          iter.Seq[Item]
 	// Header is stored as JSON.
@@ -333,8 +342,8 @@ func (c *Change) apply(vbs *bbolt.Bucket) error {
 
 func vbucketName(vb uint16) []byte { return binary.BigEndian.AppendUint16(nil, vb) }
 
-// place is where a vbucket keeps a kind of items by key. Keys of the default collection are stored without its id, so
-// that files from before there were others stay as they are.
+// place is where a vbucket keeps a kind of items by key. Keys of the default collection are stored
+// without its id, so that files from before there were others stay as they are.
 type place int
 
 const (
@@ -373,15 +382,17 @@ func (p place) prefix() string {
 	return ""
 }
 
-// vbucketPlaces are the places of a vbucket in a transaction. Most vbuckets have only the first: the others are made
-// when there is something to put there.
+// vbucketPlaces are the places of a vbucket in a transaction. Most vbuckets have only the first:
+// the others are made when there is something to put there.
 type vbucketPlaces struct {
 	vb     *bbolt.Bucket
 	opened [placeCount]*bbolt.Bucket
 	looked [placeCount]bool
 }
 
-// pageFill is how much of a page remains used when it is split. Keys arrive in any order, mostly many at once. With less, the file would be a quarter larger after a bulk load; with more, pages would be split too often later.
+// pageFill is how much of a page remains used when it is split. Keys arrive in any order, mostly
+// many at once. With less, the file would be a quarter larger after a bulk load; with more, pages
+// would be split too often later.
 const pageFill = 0.75
 
 // find returns a place, or nil if there is none.
@@ -471,7 +482,8 @@ func (vp *vbucketPlaces) write(c *Change) error {
 	return nil
 }
 
-// VBuckets lists the stored vbuckets below a limit in ascending order. With an error, the list may be incomplete.
+// VBuckets lists the stored vbuckets below a limit in ascending order. With an error, the list may
+// be incomplete.
 func (f *File) VBuckets(limit int) (ids []uint16, err error) {
 	err = f.view(func(tx *bbolt.Tx) error {
 		return tx.Bucket(vbucketsName).ForEachBucket(func(name []byte) error {
@@ -513,7 +525,8 @@ func (f *File) vbucket(tx *bbolt.Tx, id uint16, h Header) (*bbolt.Bucket, error)
 	return vb, nil
 }
 
-// Read reads a vbucket's header, then calls item for each of its items, in any order, and done after the last. The records are part of the mapped file: copy any that are needed after done.
+// Read reads a vbucket's header, then calls item for each of its items, in any order, and done
+// after the last. The records are part of the mapped file: copy any that are needed after done.
 func (f *File) Read(id uint16, h Header, item func(key string, record []byte) error, done func()) error {
 	return f.view(func(tx *bbolt.Tx) error {
 		vb, err := f.vbucket(tx, id, h)
@@ -548,7 +561,8 @@ func (f *File) Read(id uint16, h Header, item func(key string, record []byte) er
 	})
 }
 
-// Limit makes writes fail that would let the file grow beyond this size, 0 for none. It is for tests, like Transactions.
+// Limit makes writes fail that would let the file grow beyond this size, 0 for none. It is for
+// tests, like Transactions.
 func (f *File) Limit(bytes int) error {
 	return f.update(func(tx *bbolt.Tx) error {
 		tx.DB().MaxSize = bytes

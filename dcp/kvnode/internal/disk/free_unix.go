@@ -4,7 +4,8 @@ package disk
 
 import "syscall"
 
-// freeSpace returns how many bytes the file system of a directory has left for this process; ok is false if it can't tell.
+// freeSpace returns how many bytes the file system of a directory has left for this process; ok is
+// false if it can't tell.
 func freeSpace(dir string) (bytes uint64, ok bool) {
 	var fs syscall.Statfs_t
 	if syscall.Statfs(dir, &fs) != nil {

@@ -8,11 +8,13 @@ import (
 	"hash/crc32"
 )
 
-// Stored records are verified when they are read: each value starts with the version of its layout and a checksum of the rest.
+// Stored records are verified when they are read: each value starts with the version of its layout
+// and a checksum of the rest.
 const (
 	recordVersion = 1
-	// recordWithCollections is the version of the header of a vbucket that has more than the default collection. The layout is the same,
-	// but release 0.1 would overlook the others, and must not open it.
+	// recordWithCollections is the version of the header of a vbucket that has more than the
+	// default collection. The layout is the same, but release 0.1 would overlook the others, and
+	// must not open it.
 	recordWithCollections = 2
 	// Prefix is the number of bytes that [Seal] fills in.
 	Prefix = 1 + crc32.Size
@@ -28,7 +30,8 @@ var (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Seal fills in the first [Prefix] bytes of a record. The checksum includes the key, so that a record is not accepted under another one.
+// Seal fills in the first [Prefix] bytes of a record. The checksum includes the key, so that a
+// record is not accepted under another one.
 func Seal(key string, b []byte) []byte {
 	b[0] = recordVersion
 	binary.BigEndian.PutUint32(b[1:], checksum(key, b[Prefix:]))

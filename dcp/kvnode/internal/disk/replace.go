@@ -13,11 +13,13 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A file is replaced by another one when it is compacted, and when it is damaged. The new file gets the old one's name only when it is
-// complete, so that an interruption at any moment leaves one good file; [Dir.Finish] tidies up.
+// A file is replaced by another one when it is compacted, and when it is damaged. The new file gets
+// the old one's name only when it is complete, so that an interruption at any moment leaves one
+// good file; [Dir.Finish] tidies up.
 
 const (
-	// unfinishedSuffix marks a file that is being created. So a damaged file is never mistaken for an interrupted creation, which would be deleted.
+	// unfinishedSuffix marks a file that is being created. So a damaged file is never mistaken for
+	// an interrupted creation, which would be deleted.
 	unfinishedSuffix = ".unfinished"
 	// replacementSuffix marks a file that will replace a damaged one.
 	replacementSuffix = ".replacement"
@@ -56,7 +58,8 @@ func (f *File) syncDirectory() error {
 // minUnused is the amount of unused space, in bytes, below which a compaction is not worth it.
 const minUnused = 1 << 20
 
-// Unused is the size of the unused part in bytes, or 0 if a compaction is not worth it: the next documents need room too.
+// Unused is the size of the unused part in bytes, or 0 if a compaction is not worth it: the next
+// documents need room too.
 func (f *File) Unused() uint64 {
 	if bytes, size := f.Pages(); bytes >= max(minUnused, size/2) {
 		return bytes
@@ -108,10 +111,13 @@ func (f *File) Shrink() error {
 	return nil
 }
 
-// errLostTransaction means that the newest transaction may be lost, with everything that was written in it.
+// errLostTransaction means that the newest transaction may be lost, with everything that was
+// written in it.
 var errLostTransaction = errors.New("the meta page of its newest transaction is damaged; the newest writes may be missing")
 
-// CheckEnds returns errLostTransaction if one of bbolt's two meta pages is damaged. bbolt then silently uses the other one. A crash does not cause that: the part of these pages that changes fits into one sector.
+// CheckEnds returns errLostTransaction if one of bbolt's two meta pages is damaged. bbolt then
+// silently uses the other one. A crash does not cause that: the part of these pages that changes
+// fits into one sector.
 func (f *File) CheckEnds() error {
 	const (
 		header = 16 // size of a page's header
@@ -146,7 +152,8 @@ func (f *File) SetAsideAs() string {
 	}
 }
 
-// Replacement makes the file that will replace this one, with everything that belongs to the bucket itself.
+// Replacement makes the file that will replace this one, with everything that belongs
+// to the bucket itself.
 func (f *File) Replacement() (*File, error) {
 	path := f.path + replacementSuffix
 	if err := os.RemoveAll(path); err != nil {

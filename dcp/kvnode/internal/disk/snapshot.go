@@ -11,15 +11,17 @@ import (
 	"strings"
 )
 
-// A snapshot is one vbucket in a file of its own, which other nodes can download. After snapshotMagic come pairs of a key and a record, each
-// preceded by its length as a uvarint. The first pair is the vbucket's header, with an empty key.
+// A snapshot is one vbucket in a file of its own, which other nodes can download. After
+// snapshotMagic come pairs of a key and a record, each preceded by its length as a uvarint. The
+// first pair is the vbucket's header, with an empty key.
 const snapshotMagic = "shearpin vbucket 1\n"
 
 const snapshotsFolder = "snapshots"
 
 // Snapshots returns the folder for the snapshots of a bucket, which may not exist yet.
 func (d *Dir) Snapshots(bucket string) string {
-	return filepath.Join(d.dir, snapshotsFolder, strings.TrimSuffix(filepath.Base(d.Path(bucket)), bucketSuffix)+".d") // a bucket may be called ".."
+	// a bucket may be called ".."
+	return filepath.Join(d.dir, snapshotsFolder, strings.TrimSuffix(filepath.Base(d.Path(bucket)), bucketSuffix)+".d")
 }
 
 // WriteSnapshot writes a vbucket's header and items.

@@ -7,6 +7,6 @@ import (
 	"syscall"
 )
 
-// unlock releases a file that bbolt has locked. Closing the file is not enough while it is mapped, as it is after bbolt
-// has panicked.
+// unlock releases a file that bbolt has locked. Closing the file is not enough while it is mapped,
+// as it is after bbolt has panicked.
 func unlock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_UN) }

@@ -8,9 +8,11 @@ import (
 
 // place is where a path leads in a document.
 type place struct {
-	// missing are the path steps that don't exist in the document; it is empty if the path names a value.
+	// missing are the path steps that don't exist in the document; it is empty if the
+	// path names a value.
 	missing []step
-	// start and end enclose the value. If steps are missing, they enclose the innermost container that exists.
+	// start and end enclose the value. If steps are missing, they enclose the innermost container
+	// that exists.
 	start, end int
 	// entry is where the value's entry in its container begins: at the key in an object.
 	entry int

@@ -16,9 +16,11 @@ import (
 	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
-// Mutate edits text. The model does the same to decoded values, where nothing can go wrong with commas.
+// Mutate edits text. The model does the same to decoded values, where nothing can go
+// wrong with commas.
 
-// within returns doc with the container at a path replaced by the result of change, and false if something is missing.
+// within returns doc with the container at a path replaced by the result of change, and false if
+// something is missing.
 func within(doc any, path []any, change func(container any) (any, bool)) (any, bool) {
 	if len(path) == 0 {
 		return change(doc)
@@ -69,7 +71,8 @@ func mutate(op mcbp.Opcode, doc any, path []any, value any) (any, bool) {
 			switch {
 			case op == mcbp.OpSubdocArrayPushFirst:
 				return append([]any{value}, list...), ok
-			case op == mcbp.OpSubdocArrayAddUnique && (isContainer(value) || slices.ContainsFunc(list, isContainer) || slices.Contains(list, value)):
+			case op == mcbp.OpSubdocArrayAddUnique &&
+				(isContainer(value) || slices.ContainsFunc(list, isContainer) || slices.Contains(list, value)):
 				return nil, false
 			}
 			return append(slices.Clip(list), value), ok

@@ -10,8 +10,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Mutate carries out one of the commands that change a document at a path, SUBDOC_DICT_ADD to SUBDOC_COUNTER, and
-// returns the new document. create adds missing objects on the way. SUBDOC_COUNTER also returns the new number.
+// Mutate carries out one of the commands that change a document at a path, SUBDOC_DICT_ADD to
+// SUBDOC_COUNTER, and returns the new document. create adds missing objects on the way.
+// SUBDOC_COUNTER also returns the new number.
 func Mutate(op mcbp.Opcode, doc []byte, path string, value []byte, create bool) (changed, number []byte, status mcbp.Status) {
 	steps, status := parsePath(path)
 	if status != mcbp.StatusSuccess {
@@ -53,7 +54,8 @@ type mutation struct {
 	place
 }
 
-// check checks value and path without the document. levels is the nesting depth that remains below the path.
+// check checks value and path without the document. levels is the nesting depth that remains below
+// the path.
 func (m *mutation) check(op mcbp.Opcode, levels int) mcbp.Status {
 	if m.create && (op == mcbp.OpSubdocReplace || op == mcbp.OpSubdocArrayInsert) {
 		return mcbp.StatusInternalError // engines report this as an unknown command
@@ -86,8 +88,9 @@ func (m *mutation) check(op mcbp.Opcode, levels int) mcbp.Status {
 	return status
 }
 
-// fits checks whether value can stand between these brackets and has no more levels than allowed. In real engines that
-// may be several values with commas between them, and in an object also further entries.
+// fits checks whether value can stand between these brackets and has no more levels than allowed.
+// In real engines that may be several values with commas between them, and in an object also
+// further entries.
 func fits(before string, value []byte, after string, levels int) mcbp.Status {
 	container := slices.Concat([]byte(before), value, []byte(after))
 	if skipSpace(value, 0) == len(value) || !json.Valid(container) {
@@ -124,7 +127,8 @@ func (m *mutation) store(onlyNew bool) ([]byte, mcbp.Status) {
 	return m.replace()
 }
 
-// extend adds the missing keys, the last one with this value. Only the last one may be missing, unless create is set.
+// extend adds the missing keys, the last one with this value. Only the last one may be missing,
+// unless create is set.
 func (m *mutation) extend(value ...[]byte) ([]byte, mcbp.Status) {
 	inArray := func(s step) bool { return s.inArray }
 	if len(m.missing) > 1 && !m.create || slices.ContainsFunc(m.missing, inArray) {
@@ -158,7 +162,8 @@ func (m *mutation) remove() ([]byte, mcbp.Status) {
 	return m.splice(from, to)
 }
 
-// insert puts values before the element that the path names, or at the end of the array if it is the next one there.
+// insert puts values before the element that the path names, or at the end of the array if it is
+// the next one there.
 func (m *mutation) insert() ([]byte, mcbp.Status) {
 	switch {
 	case m.exists():
@@ -169,7 +174,8 @@ func (m *mutation) insert() ([]byte, mcbp.Status) {
 	return m.append()
 }
 
-// append puts values at the end of the array that the place encloses and that has this many entries.
+// append puts values at the end of the array that the place encloses and that has this
+// many entries.
 func (m *mutation) append() ([]byte, mcbp.Status) {
 	if m.entries == 0 {
 		return m.splice(m.start+1, m.end-1, m.value)
@@ -200,14 +206,16 @@ func (m *mutation) push(op mcbp.Opcode) ([]byte, mcbp.Status) {
 	return m.append()
 }
 
-// isPrimitive reports whether text, which fits into an array, is one string, number, true, false or null.
+// isPrimitive reports whether text, which fits into an array, is one string, number,
+// true, false or null.
 func isPrimitive(text []byte) bool {
 	i := skipSpace(text, 0)
 	end, _ := skipValue(text, i)
 	return text[i] != '[' && text[i] != '{' && skipSpace(text, end) == len(text)
 }
 
-// isNew checks that the array lacks the value. Like engines, it refuses an array that contains containers.
+// isNew checks that the array lacks the value. Like engines, it refuses an array that contains
+// containers.
 func (m *mutation) isNew() mcbp.Status {
 	for c := enter(m.doc, m.start); c.next(); {
 		end, _ := skipValue(m.doc, c.value)
@@ -222,7 +230,8 @@ func (m *mutation) isNew() mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// parseDelta parses what to add to a counter: an integer other than 0, without a plus sign or leading zeros.
+// parseDelta parses what to add to a counter: an integer other than 0, without a plus sign or
+// leading zeros.
 func parseDelta(text []byte) (int64, mcbp.Status) {
 	delta, err := strconv.ParseInt(string(text), 10, 64)
 	if err != nil || delta == 0 || strconv.FormatInt(delta, 10) != string(text) {

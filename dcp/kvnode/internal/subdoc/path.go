@@ -76,8 +76,8 @@ func parseIndex(path string) (s step, rest string, ok bool) {
 	return s, rest, closed && (rest == "" || rest[0] == '[')
 }
 
-// parseKey parses a key up to the next dot or bracket outside backticks. It must be spelled as in JSON, but without
-// \u escapes.
+// parseKey parses a key up to the next dot or bracket outside backticks. It must be spelled as in
+// JSON, but without \u escapes.
 func parseKey(path string) (s step, rest string, ok bool) {
 	end, next := len(path), len(path)
 	quoted, escaped := false, false

@@ -1,6 +1,7 @@
 package subdoc
 
-// These functions walk through valid JSON. On anything else they stay inside the document and terminate.
+// These functions walk through valid JSON. On anything else they stay inside the document and
+// terminate.
 
 // skipSpace returns the index of the first byte from i on that is not white space.
 func skipSpace(doc []byte, i int) int {
@@ -23,7 +24,8 @@ func skipString(doc []byte, i int) int {
 	return len(doc)
 }
 
-// skipValue returns the index just after the value that begins at i, and how many levels the value has: 1 for a number, 2 for an array of numbers.
+// skipValue returns the index just after the value that begins at i, and how many levels the value
+// has: 1 for a number, 2 for an array of numbers.
 func skipValue(doc []byte, i int) (end, levels int) {
 	depth := 0
 	for i < len(doc) {
@@ -66,11 +68,14 @@ func skipWord(doc []byte, i int) int {
 // cursor goes through the entries of an object or array.
 type cursor struct {
 	doc []byte
-	// entry is where the current entry begins, value where its value does: in an object, the key comes first.
+	// entry is where the current entry begins, value where its value does: in an object, the key
+	// comes first.
 	entry, value int
-	// count is the number of entries before the current one, levels how deep the deepest of their values is.
+	// count is the number of entries before the current one, levels how deep the deepest of their
+	// values is.
 	count, levels int
-	// end is the index just after the container once next has returned false, or 0 if the JSON is invalid. The last entry is then still the current one.
+	// end is the index just after the container once next has returned false, or 0 if the JSON is
+	// invalid. The last entry is then still the current one.
 	end int
 }
 

@@ -8,8 +8,9 @@ import (
 	"slices"
 )
 
-// A value with extended attributes begins with a section that holds them: its length, and for each attribute a length,
-// the key, a zero byte, the value as JSON, and another zero byte. A length has four bytes, which it does not count.
+// A value with extended attributes begins with a section that holds them: its length, and for each
+// attribute a length, the key, a zero byte, the value as JSON, and another zero byte. A length has
+// four bytes, which it does not count.
 
 const lengthSize = 4
 
@@ -61,7 +62,8 @@ func encodeSection(list []xattr) []byte {
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(entries))), entries...)
 }
 
-// SystemXattrs returns the section with nothing but the system attributes, or nil if there are none.
+// SystemXattrs returns the section with nothing but the system attributes, or nil if
+// there are none.
 func SystemXattrs(section []byte) []byte {
 	return encodeSection(slices.DeleteFunc(parseSection(section), func(x xattr) bool { return !x.isSystem() }))
 }
@@ -88,7 +90,8 @@ func XattrObject(section []byte) []byte {
 	return append(object, '}')
 }
 
-// XattrSection turns such an object back into a section. As in real engines, keys are then sorted, at every level.
+// XattrSection turns such an object back into a section. As in real engines, keys are then sorted,
+// at every level.
 func XattrSection(object []byte) (section []byte, ok bool) {
 	decoder := json.NewDecoder(bytes.NewReader(object))
 	decoder.UseNumber()

@@ -55,7 +55,8 @@ func TestMain(m *testing.M) {
 	os.Exit(status)
 }
 
-// cluster has three managers, three members of etcd, and four nodes with agents, whose documents are written all the time.
+// cluster has three managers, three members of etcd, and four nodes with agents, whose documents
+// are written all the time.
 type cluster struct {
 	*testing.T
 	ctx  context.Context
@@ -219,7 +220,8 @@ func (c *cluster) revive() {
 	}
 }
 
-// begin begins a rebalance that moves half of the vbuckets, to four nodes or back to three, and returns in the middle of it.
+// begin begins a rebalance that moves half of the vbuckets, to four nodes or back to three, and
+// returns in the middle of it.
 func (c *cluster) begin() (id string) {
 	var started client.Started
 	c.do(http.MethodPost, "/rebalances", client.RebalanceRequest{Keep: c.keep}, &started)
@@ -274,7 +276,8 @@ func (c *cluster) command(args ...string) *exec.Cmd {
 	return command
 }
 
-// check stops the writers and reads everything back. Violations are counted in the results, and must be 0.
+// check stops the writers and reads everything back. Violations are counted in the results, and
+// must be 0.
 func (c *cluster) check(values map[string]any) {
 	failed := 0
 	if err := c.writers.Stop(); err != nil {

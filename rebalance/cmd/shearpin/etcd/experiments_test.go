@@ -18,7 +18,8 @@ import (
 )
 
 var (
-	wanted = flag.String("experiments", "", "names of experiments to run at full size, with commas between, or all; each takes some minutes")
+	wanted = flag.String("experiments", "",
+		"names of experiments to run at full size, with commas between, or all; each takes some minutes")
 	runs   = flag.Int("runs", 9, "how often each is repeated")
 	docs   = flag.Int("docs", 100_000, "documents in the cluster")
 	outage = flag.Duration("outage", 5*time.Minute, "how long etcd has no quorum")
@@ -71,7 +72,8 @@ func report(t *testing.T, name string, values map[string]any) {
 	fmt.Fprintf(os.Stdout, "%s\n", line)
 }
 
-// afresh repeats an experiment with a new cluster each time. Each is gone before the next one starts.
+// afresh repeats an experiment with a new cluster each time. Each is gone before the
+// next one starts.
 func afresh(t *testing.T, runs int, run func(t *testing.T)) {
 	for i := range runs {
 		t.Run(strconv.Itoa(i), run)
@@ -153,7 +155,9 @@ func killOften(t *testing.T, s size, _ int) map[string]any {
 		}
 	}
 	c.finish(c.begin())
-	values := map[string]any{"kills": kills, "rebalances": rebalances, "abandoned": abandoned, "next_leader": within(t, 7*time.Second, times)}
+	values := map[string]any{
+		"kills": kills, "rebalances": rebalances, "abandoned": abandoned, "next_leader": within(t, 7*time.Second, times),
+	}
 	c.check(values)
 	return values
 }

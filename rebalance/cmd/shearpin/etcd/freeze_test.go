@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
-// freezeLeader freezes the leader in a rebalance. When it resumes, its successor has finished and is idle, so any further change in etcd or on a node comes from the old leader.
+// freezeLeader freezes the leader in a rebalance. When it resumes, its successor has finished and
+// is idle, so any further change in etcd or on a node comes from the old leader.
 func freezeLeader(t *testing.T, s size, runs int) map[string]any {
 	c := start(t, s, processes.InEtcd, processes.Options{Debug: true})
 	var times []time.Duration
@@ -52,8 +53,8 @@ func freezeLeader(t *testing.T, s size, runs int) map[string]any {
 	return values
 }
 
-// wake thaws a manager while etcd stands still for a second. Otherwise etcd would refuse its first write, and it would end before it has
-// reached an agent.
+// wake thaws a manager while etcd stands still for a second. Otherwise etcd would refuse its first
+// write, and it would end before it has reached an agent.
 func (c *cluster) wake(frozen *processes.Manager) {
 	for _, m := range c.Members() {
 		require.NoError(c, m.Freeze())
@@ -104,10 +105,12 @@ func (c *cluster) changes() int {
 	return c.countLogged("agent_state_set") + c.countLogged("agent_copy_deleted")
 }
 
-// countAgentCommands also counts how often an agent has taken a new leader, which ends all that the last one had begun.
+// countAgentCommands also counts how often an agent has taken a new leader, which ends all that the
+// last one had begun.
 func (c *cluster) countAgentCommands() int { return c.changes() + c.countLogged("manager_leads") }
 
-// countLogged counts an event in all logs. The event must occur at least once, so that a renamed event is noticed.
+// countLogged counts an event in all logs. The event must occur at least once, so that a renamed
+// event is noticed.
 func (c *cluster) countLogged(event string) (count int) {
 	for _, line := range c.Logs() {
 		if bytes.Contains(line, []byte(`"`+event+`"`)) {

@@ -24,12 +24,14 @@ import (
 	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
-var healingAfter = flag.Duration("healing", 0, "run the cases of automatic failover, with this time until a node is failed over; at least 10s")
+var healingAfter = flag.Duration("healing", 0,
+	"run the cases of automatic failover, with this time until a node is failed over; at least 10s")
 
 // late is how much longer than the settings say a failover may take.
 const late = 3 * time.Second
 
-// healingCluster is a cluster with automatic failover, three managers, and a plain and a durable writer.
+// healingCluster is a cluster with automatic failover, three managers, and a plain and
+// a durable writer.
 type healingCluster struct {
 	*cluster
 	journal workload.Journal
@@ -43,7 +45,8 @@ type healingCluster struct {
 	took   time.Duration
 }
 
-// Each case is five nodes and one replica, unless it says otherwise. No durable write may be lost in any.
+// Each case is five nodes and one replica, unless it says otherwise. No durable write
+// may be lost in any.
 var healingCases = []struct {
 	name                    string
 	nodes, replicas, groups int
@@ -97,7 +100,8 @@ var healingCases = []struct {
 		h.nobodyFailedOver(2**healingAfter + late)
 	}},
 	{name: "disk", settings: rebalance.AutoFailoverSettings{DiskPeriod: 20}, run: func(h *healingCluster) {
-		request, err := http.NewRequestWithContext(h.ctx, http.MethodPost, "http://"+h.Nodes()[3].Faults+"/faults", strings.NewReader(`{"do": {"action": "full-disk"}}`))
+		request, err := http.NewRequestWithContext(h.ctx, http.MethodPost,
+			"http://"+h.Nodes()[3].Faults+"/faults", strings.NewReader(`{"do": {"action": "full-disk"}}`))
 		require.NoError(h, err)
 		request.Header.Set("Content-Type", "application/json")
 		answer, err := http.DefaultClient.Do(request)
@@ -171,7 +175,8 @@ func TestHealing(t *testing.T) { //nolint:tparallel // other experiments would d
 			stop()
 			all, lost, err := h.journal.Audit(ctx, h.clients[1])
 			require.NoError(t, err)
-			assert.False(t, slices.ContainsFunc(lost, func(e workload.Entry) bool { return e.Durable }), "durable writes are lost: %v", lost)
+			assert.False(t, slices.ContainsFunc(lost, func(e workload.Entry) bool { return e.Durable }),
+				"durable writes are lost: %v", lost)
 			report(t, c.name, map[string]any{"acked_writes": len(all), "lost_plain_writes": len(lost), "failed_over_s": round(h.took)})
 		})
 	}
@@ -209,7 +214,8 @@ func (h *healingCluster) open(replicas, groups int, settings rebalance.AutoFailo
 	}
 	h.size.vbuckets = 128
 	h.createBucket(replicas)
-	settings.Mode, settings.After, settings.RebuildAfter = rebalance.AutoFailoverOn, rebalance.Seconds(healingAfter.Seconds()), cmp.Or(settings.RebuildAfter, 2)
+	settings.Mode, settings.After, settings.RebuildAfter = rebalance.AutoFailoverOn,
+		rebalance.Seconds(healingAfter.Seconds()), cmp.Or(settings.RebuildAfter, 2)
 	_, err := h.commands.SetAutoFailover(h.ctx, settings)
 	require.NoError(h, err)
 }
@@ -239,7 +245,8 @@ func (h *healingCluster) within(limit time.Duration, matches func(client.Status)
 	}
 }
 
-// awaitFailover waits until the map no longer has the nodes, which must be at about a certain time after the fault.
+// awaitFailover waits until the map no longer has the nodes, which must be at about a certain time
+// after the fault.
 func (h *healingCluster) awaitFailover(at time.Duration, nodes ...string) api.Incident {
 	status := h.within(at+late, func(s client.Status) bool {
 		return !slices.ContainsFunc(nodes, func(node string) bool { return s.Buckets[0].Map.Nodes[node] != api.CopyCount{} })

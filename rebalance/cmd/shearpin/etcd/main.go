@@ -1,5 +1,6 @@
-// Command etcd runs one member of an etcd cluster, for trials, the demo and the experiments in this folder. It is a module of its own, so
-// that nothing else needs etcd's server, and it is built with nothing but Go:
+// Command etcd runs one member of an etcd cluster, for trials, the demo and the experiments in this
+// folder. It is a module of its own, so that nothing else needs etcd's server, and it is built with
+// nothing but Go:
 //
 //	cd rebalance/cmd/shearpin/etcd
 //	go build -o /tmp/etcd .
@@ -9,13 +10,14 @@
 //
 //	etcd: {endpoints: ["http://127.0.0.1:2379"], prefix: /shearpin/trial}
 //
-// The flags are a few of etcd's own, but ports that are not given come from the system. Each of three members has --name, its own
-// addresses, and the same
+// The flags are a few of etcd's own, but ports that are not given come from the system. Each of
+// three members has --name, its own addresses, and the same
 //
 //	--initial-cluster e0=http://127.0.0.1:2380,e1=http://127.0.0.1:2381,e2=http://127.0.0.1:2382
 //
-// It ends on SIGTERM and Ctrl-C. There are neither certificates nor users: in production, install the package shearpin-etcd, which
-// packaging/debian/build-etcd builds from the version of etcd that this module requires.
+// It ends on SIGTERM and Ctrl-C. There are neither certificates nor users: in production, install
+// the package shearpin-etcd, which packaging/debian/build-etcd builds from the version of etcd that
+// this module requires.
 package main
 
 import (
@@ -108,7 +110,8 @@ func parse(args []string) (*embed.Config, error) {
 	}
 	config.EnableGRPCGateway = false
 	config.AutoCompactionRetention = "10m"
-	// The program prints its own fatal error. The server would also log an error for each socket that it closes.
+	// The program prints its own fatal error. The server would also log an error for each socket
+	// that it closes.
 	config.LogLevel, config.LogOutputs = "panic", []string{embed.StdErrLogOutput}
 	return config, nil
 }

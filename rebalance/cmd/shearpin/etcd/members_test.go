@@ -18,8 +18,9 @@ import (
 	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
-// freezeEtcdLeader freezes etcd's leader for longer than a lease. It is the last of the endpoints. When it wakes up, it may
-// find that the lease has expired by its own clock, and revoke it before it learns that it no longer leads. No client can prevent that.
+// freezeEtcdLeader freezes etcd's leader for longer than a lease. It is the last of the endpoints.
+// When it wakes up, it may find that the lease has expired by its own clock, and revoke it before
+// it learns that it no longer leads. No client can prevent that.
 func freezeEtcdLeader(t *testing.T, s size, runs int) map[string]any {
 	c := start(t, s, processes.InEtcd, processes.Options{})
 	last, lost, revoked := c.Members()[2], 0, 0
@@ -51,7 +52,8 @@ func freezeEtcdLeader(t *testing.T, s size, runs int) map[string]any {
 	return values
 }
 
-// wipeMember starts the first of the endpoints as an empty cluster of its own, and then restarts all managers.
+// wipeMember starts the first of the endpoints as an empty cluster of its own, and then restarts
+// all managers.
 func wipeMember(t *testing.T, s size, runs int) map[string]any {
 	c := start(t, s, processes.InEtcd, processes.Options{})
 	wiped := c.Members()[0]

@@ -21,8 +21,8 @@ var mistakes = flag.Bool("mistakes", false, "make deliberate mistakes, and see t
 // change replaces a piece of a file of the main module.
 type change struct{ file, old, new string }
 
-// noClock disables the two checks that stop a replaced leader early: its own clock, and the notification that its lease is gone. Only the
-// fences are left.
+// noClock disables the two checks that stop a replaced leader early: its own clock, and the
+// notification that its lease is gone. Only the fences are left.
 var noClock = []change{
 	{"rebalance/store/etcd/lease.go", "ownTime   = 4 * time.Second", "ownTime   = time.Hour"},
 	{"rebalance/store/etcd/lease.go", "rpctypes.ErrLeaseNotFound) {", "rpctypes.ErrLeaseNotFound) && false {"},
@@ -32,7 +32,8 @@ var noClock = []change{
 func uncompared(key string) change {
 	return change{
 		"rebalance/store/etcd/client.go", "if cond.value == \"\" {",
-		"if n := len(cond.key) - len(\"" + key + "\"); cond.value != \"\" && cond.key[n:] == \"" + key + "\" {\n} else if cond.value == \"\" {",
+		"if n := len(cond.key) - len(\"" + key + "\"); cond.value != \"\" && cond.key[n:] == \"" +
+			key + "\" {\n} else if cond.value == \"\" {",
 	}
 }
 
@@ -72,7 +73,8 @@ func TestMistakes(t *testing.T) {
 	}
 }
 
-// overlay writes an overlay file that makes go build apply the changes. The sources stay as they are.
+// overlay writes an overlay file that makes go build apply the changes. The sources
+// stay as they are.
 func overlay(t *testing.T, changes []change) (file string) {
 	t.Helper()
 	dir := t.TempDir()

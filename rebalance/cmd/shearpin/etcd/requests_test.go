@@ -72,7 +72,8 @@ func TestRequestsThatEtcdRefuses(t *testing.T) {
 	}
 	require.ErrorIs(t, put("more than a message may have", 3<<20), store.ErrTooLarge)
 	require.ErrorIs(t, put("more than a request may have", 7<<18), store.ErrTooLarge)
-	// etcd sees how large it has become only when it commits, ten times a second: it may take more than its quota first.
+	// etcd sees how large it has become only when it commits, ten times a second: it may take more
+	// than its quota first.
 	written := 0
 	require.Eventually(t, func() bool {
 		written++
@@ -106,7 +107,8 @@ func TestAFullEtcdRefusesAWriteThatWouldChangeNothing(t *testing.T) {
 	require.ErrorIs(t, try(), rpctypes.ErrNoSpace)
 }
 
-// A leader with a password must not log in for each renewal, and must continue when the password is changed.
+// A leader with a password must not log in for each renewal, and must continue when the
+// password is changed.
 func TestLoginsAreRareAndThePasswordMayChange(t *testing.T) {
 	url := member(t)
 	admin, err := clientv3.New(clientv3.Config{Endpoints: []string{url}})

@@ -59,8 +59,9 @@ func (c *cluster) mapVersion() *kvclient.Map {
 	return published
 }
 
-// cost compares a rebalance that moves all vbuckets with one on a file, and checks whether an idle leader writes. The two clusters take
-// turns, because the speed of a machine drifts by more than they differ.
+// cost compares a rebalance that moves all vbuckets with one on a file, and checks whether an idle
+// leader writes. The two clusters take turns, because the speed of a machine drifts by more than
+// they differ.
 func cost(t *testing.T, s size, runs int) map[string]any {
 	file, etcd := start(t, s, processes.DefaultStore, processes.Options{}), start(t, s, processes.InEtcd, processes.Options{})
 	file.moveAll("n0", "n1")

@@ -52,7 +52,8 @@ func killBothLeaders(t *testing.T, s size, runs int) map[string]any {
 // noQuorum kills two of three members of etcd for a while.
 func noQuorum(t *testing.T, s size, runs int) map[string]any { return withoutQuorum(t, s, runs, false) }
 
-// noQuorumInRebalance makes etcd lose its quorum during a rebalance. Until there is a leader, a vbucket that was being taken over is only in the fast-forward map.
+// noQuorumInRebalance makes etcd lose its quorum during a rebalance. Until there is a leader, a
+// vbucket that was being taken over is only in the fast-forward map.
 func noQuorumInRebalance(t *testing.T, s size, runs int) map[string]any {
 	return withoutQuorum(t, s, runs, true)
 }
@@ -177,7 +178,8 @@ func oldEtcd(t *testing.T, s size, runs int) map[string]any {
 	return values
 }
 
-// swapEtcd does that under a running leader. Its key is there already, so only head shows what has happened.
+// swapEtcd does that under a running leader. Its key is there already, so only head shows what has
+// happened.
 func swapEtcd(t *testing.T, s size, runs int) map[string]any {
 	c := start(t, s, processes.InEtcd, processes.Options{})
 	for range runs {
@@ -195,12 +197,14 @@ func swapEtcd(t *testing.T, s size, runs int) map[string]any {
 	return map[string]any{"runs": runs}
 }
 
-// deleteLeader deletes the leader's key in a rebalance, so that another manager leads while the first one still writes.
+// deleteLeader deletes the leader's key in a rebalance, so that another manager leads while the
+// first one still writes.
 func deleteLeader(t *testing.T, s size, runs int) map[string]any {
 	c := start(t, s, processes.InEtcd, processes.Options{})
 	for range runs {
 		id := c.begin()
-		// The others are frozen. A successor would change head, and that alone would end the leader.
+		// The others are frozen. A successor would change head, and that alone would
+		// end the leader.
 		for _, m := range c.managers {
 			if m != c.leader {
 				require.NoError(t, m.Freeze())

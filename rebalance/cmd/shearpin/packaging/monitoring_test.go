@@ -15,7 +15,8 @@ import (
 
 const alerts = "../internal/layout/prometheus/alerts.yaml"
 
-// promtool is built without the discovery of cloud services, which is more than half of its source. go tool takes no tags.
+// promtool is built without the discovery of cloud services, which is more than half of its source.
+// go tool takes no tags.
 func promtool(t *testing.T, args ...string) string {
 	t.Helper()
 	return run(t, "go", append([]string{"run", "-tags", "remove_all_sd", "github.com/prometheus/prometheus/cmd/promtool"}, args...)...)
@@ -64,13 +65,16 @@ func TestTheQueriesOfTheDashboardAreValid(t *testing.T) {
 	promtool(t, "check", "rules", file)
 }
 
-// A query for a metric or label that doesn't exist doesn't fail, but never returns anything. test/arch compares the manual's table with the code.
+// A query for a metric or label that doesn't exist doesn't fail, but never returns anything.
+// test/arch compares the manual's table with the code.
 func TestOnlyMetricsThatExistAreUsed(t *testing.T) {
 	labels := map[string]string{}
-	for _, row := range regexp.MustCompile("(?m)^\\| `(shearpin_\\w+)` \\|([^|]*)\\|").FindAllStringSubmatch(read(t, top+"docs/monitoring.md"), -1) {
+	for _, row := range regexp.MustCompile("(?m)^\\| `(shearpin_\\w+)` \\|([^|]*)\\|").FindAllStringSubmatch(read(t,
+		top+"docs/monitoring.md"), -1) {
 		labels[row[1]] = row[2] + " job instance le"
 	}
-	metric, label := regexp.MustCompile(`shearpin_\w+`), regexp.MustCompile(`\$labels\.(\w+)|(\w+)(?:=|!=|=~|!~)"|(?:by|without) \(([^)]*)\)`)
+	metric, label := regexp.MustCompile(`shearpin_\w+`),
+		regexp.MustCompile(`\$labels\.(\w+)|(\w+)(?:=|!=|=~|!~)"|(?:by|without) \(([^)]*)\)`)
 	for _, text := range append(queries(t), strings.Split(read(t, alerts), "- alert:")[1:]...) {
 		known := ""
 		for _, name := range metric.FindAllString(text, -1) {

@@ -31,7 +31,8 @@ func TestMain(m *testing.M) {
 	os.Exit(status)
 }
 
-// needs skips the test if a program isn't installed. This module doesn't depend on Shearpin's, so it can't use test/needs.
+// needs skips the test if a program isn't installed. This module doesn't depend on Shearpin's, so
+// it can't use test/needs.
 func needs(t *testing.T, program string) {
 	t.Helper()
 	if _, err := exec.LookPath(program); err != nil {
@@ -97,11 +98,13 @@ func TestThePackageLeavesNothingBehind(t *testing.T) {
 		}))
 		return all[1:]
 	}
-	require.NoError(t, os.MkdirAll(filepath.Join(root, "var/lib/systemd"), 0o755)) // every Debian system has it, for the state of its helpers
+	// every Debian system has it, for the state of its helpers
+	require.NoError(t, os.MkdirAll(filepath.Join(root, "var/lib/systemd"), 0o755))
 	before := files()
 	dpkg("--install", deb)
 	assert.Subset(t, files(), []string{
-		"lib/systemd/system/shearpin-agent.service", "lib/systemd/system/shearpin-backup@.timer", "usr/share/doc/shearpin/runbooks.md", "usr/share/shearpin/alerts.yaml",
+		"lib/systemd/system/shearpin-agent.service", "lib/systemd/system/shearpin-backup@.timer",
+		"usr/share/doc/shearpin/runbooks.md", "usr/share/shearpin/alerts.yaml",
 	})
 	version := strings.TrimSpace(run(t, "dpkg-deb", "--field", deb, "Version"))
 	release, _, _ := strings.Cut(version, "+")
@@ -131,12 +134,14 @@ func TestNeedrestartLeavesEnginesAndEtcdAlone(t *testing.T) {
 
 func TestSystemdAcceptsTheUnits(t *testing.T) {
 	for _, name := range []string{
-		"shearpin.service", "shearpin-agent.service", "shearpin-engine.service", "shearpin-etcd.service", "shearpin-backup@.service", "shearpin-backup.service",
+		"shearpin.service", "shearpin-agent.service", "shearpin-engine.service",
+		"shearpin-etcd.service", "shearpin-backup@.service", "shearpin-backup.service",
 	} {
 		assert.NotContains(t, read(t, "systemd/"+name), "RestartPrevent", "a panic has the exit status of a wrong configuration")
 		// systemd-analyze checks that the programs exist.
 		unit := filepath.Join(t.TempDir(), name)
-		paths := strings.NewReplacer("=/usr/bin/shearpin ", "="+packaged(t, "usr/bin/shearpin")+" ", "=/bin/kill ", "=/bin/sh ", "=/usr/lib/", "="+packaged(t, "usr/lib")+"/")
+		paths := strings.NewReplacer("=/usr/bin/shearpin ", "="+packaged(t, "usr/bin/shearpin")+" ",
+			"=/bin/kill ", "=/bin/sh ", "=/usr/lib/", "="+packaged(t, "usr/lib")+"/")
 		text := paths.Replace(read(t, "systemd/"+name))
 		require.NoError(t, os.WriteFile(unit, []byte(text), 0o644))
 		assert.NotContains(t, run(t, "systemd-analyze", "verify", "--man=no", unit), name, "a key that it ignores is only a warning")
@@ -163,12 +168,14 @@ func TestLintianFindsNoError(t *testing.T) {
 	needs(t, "dpkg-deb")
 	deb, err := build()
 	require.NoError(t, err)
-	run(t, "lintian", "--fail-on", "error", "--suppress-tags", "bogus-mail-host,bogus-mail-host-in-debian-changelog", deb, etcdPackage(t)) // the last committer's
+	// the last committer's
+	run(t, "lintian", "--fail-on", "error", "--suppress-tags", "bogus-mail-host,bogus-mail-host-in-debian-changelog", deb, etcdPackage(t))
 }
 
 func TestThePackageHasTheLicencesOfItsModules(t *testing.T) {
 	hasLicences(t, packaged(t, "usr/share/doc/shearpin"), packaged(t, "usr/bin/shearpin"))
-	assert.Contains(t, run(t, "zgrep", "^==> ", packaged(t, "usr/share/doc/shearpin/third-party-licences.gz")), "/zstd/internal/xxhash: ", "a package with its own")
+	assert.Contains(t, run(t, "zgrep", "^==> ", packaged(t, "usr/share/doc/shearpin/third-party-licences.gz")),
+		"/zstd/internal/xxhash: ", "a package with its own")
 }
 
 func hasLicences(t *testing.T, docs, program string) {
@@ -195,14 +202,17 @@ func TestThePackagedManualHasNoDeadLinks(t *testing.T) {
 	}
 }
 
-// A time that the clocks skip when summer time begins never comes. These zones skip 02:00, 03:00, 00:00, 23:00 and 02:45.
+// A time that the clocks skip when summer time begins never comes. These zones skip 02:00, 03:00,
+// 00:00, 23:00 and 02:45.
 func TestBackupTimersFireEveryNight(t *testing.T) {
 	timers, err := filepath.Glob("systemd/*.timer")
 	require.NoError(t, err)
 	require.NotEmpty(t, timers)
 	for _, timer := range timers {
 		when := regexp.MustCompile(`(?m)^OnCalendar=(.*)`).FindStringSubmatch(read(t, timer))[1]
-		for _, zone := range []string{"Europe/Berlin", "America/New_York", "Europe/Helsinki", "America/Santiago", "America/Nuuk", "Pacific/Chatham"} {
+		for _, zone := range []string{
+			"Europe/Berlin", "America/New_York", "Europe/Helsinki", "America/Santiago", "America/Nuuk", "Pacific/Chatham",
+		} {
 			t.Setenv("TZ", zone)
 			nights := run(t, "systemd-analyze", "calendar", "--base-time=2026-12-31 12:00", "--iterations=365", when)
 			assert.False(t, strings.Contains(nights, " 2028-01-01 "+when), "%s skips a night in %s", timer, zone) //nolint:testifylint // the list is long

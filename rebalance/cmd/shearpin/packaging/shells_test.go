@@ -31,14 +31,17 @@ func TestFishCompletes(t *testing.T) {
 	completes(t, "source "+packaged(t, "usr/share/fish/vendor_completions.d/shearpin.fish"), "fish", "--no-config", "-i")
 }
 
-// completes presses Tab in a shell on a terminal. The lines then run a shearpin that only writes down its arguments.
+// completes presses Tab in a shell on a terminal. The lines then run a shearpin that only writes
+// down its arguments.
 func completes(t *testing.T, setup, shell string, args ...string) {
 	dir, program := t.TempDir(), packaged(t, "usr/bin/shearpin")
 	write := func(name, text string) {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o700))
 	}
-	write("shearpin", "#!/bin/sh\n[ \"$1\" = __complete ] && exec "+program+" \"$@\"\nprintf '[%s]' \"$@\" > entered.new; mv entered.new entered\n")
-	write("cluster.yaml", "{store: s.db, control: {socket: c.sock}, nodes: [{addr: '127.0.0.1:1', name: '"+strings.ReplaceAll(hostile, "'", "''")+"'}]}")
+	write("shearpin", "#!/bin/sh\n[ \"$1\" = __complete ] && exec "+program+
+		" \"$@\"\nprintf '[%s]' \"$@\" > entered.new; mv entered.new entered\n")
+	write("cluster.yaml",
+		"{store: s.db, control: {socket: c.sock}, nodes: [{addr: '127.0.0.1:1', name: '"+strings.ReplaceAll(hostile, "'", "''")+"'}]}")
 	start := func(command *exec.Cmd, begin func() error) {
 		command.Dir, command.Env = dir, append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"), "HOME="+dir, "TERM=dumb")
 		require.NoError(t, begin())

@@ -18,8 +18,9 @@ import (
 
 // Access provides the operations that a manager needs from a node's engine besides commands.
 type Access interface {
-	// Login checks a client's user and password, and whether it may read the bucket, unless that is empty. It fails with mgmt.ErrUnknownUser,
-	// mgmt.ErrNoAccess, or another error if the node could not check. If the engine has no authentication, all logins are accepted.
+	// Login checks a client's user and password, and whether it may read the bucket, unless that is
+	// empty. It fails with mgmt.ErrUnknownUser, mgmt.ErrNoAccess, or another error if the node
+	// could not check. If the engine has no authentication, all logins are accepted.
 	Login(ctx context.Context, user kv.Credentials, bucket string) error
 	// MayChange is like Login, but checks whether a user may change a bucket's collections.
 	MayChange(ctx context.Context, user kv.Credentials, bucket string) error
@@ -35,7 +36,8 @@ type Copy struct {
 	Values bool
 }
 
-// Direct returns access to an engine over direct connections. certificate means that the engine may authenticate us by our client certificate.
+// Direct returns access to an engine over direct connections. certificate means that the engine may
+// authenticate us by our client certificate.
 func Direct(endpoint kv.Endpoint, certificate bool) Access { return direct{endpoint, certificate} }
 
 type direct struct {
@@ -46,10 +48,12 @@ type direct struct {
 // Format prints only the node, for any verb, so that the password is never printed.
 func (d direct) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "access to %v", d.endpoint) }
 
-// isUnauthenticated reports whether the engine has no authentication. That is the case if we need no credentials ourselves.
+// isUnauthenticated reports whether the engine has no authentication. That is the case if we need
+// no credentials ourselves.
 func (d direct) isUnauthenticated() bool { return d.endpoint.Credentials.User == "" && !d.certificate }
 
-// connectAs connects with a client's login instead of our own. It also omits our certificate, so that the engine checks the password.
+// connectAs connects with a client's login instead of our own. It also omits our certificate, so
+// that the engine checks the password.
 func (d direct) connectAs(ctx context.Context, user kv.Credentials, bucket string) (*kv.Client, error) {
 	bare := func(config *tls.Config, err error) (*tls.Config, error) {
 		if config == nil || err != nil {
@@ -165,8 +169,9 @@ func (a viaAgent) MayChange(ctx context.Context, user kv.Credentials, bucket str
 	return a.call(ctx, a.node, "may_change", bucket, login{user.User, user.Password}, nil)
 }
 
-// ListAt returns the list of nodes from the KV engine at an address, empty if it has none. The request goes through the node's agent,
-// because other nodes must be able to reach the address, not just the manager.
+// ListAt returns the list of nodes from the KV engine at an address, empty if it has none. The
+// request goes through the node's agent, because other nodes must be able to reach the address, not
+// just the manager.
 func ListAt(ctx context.Context, call Caller, node, addr string) (list []byte, err error) {
 	return list, call(ctx, node, "list_at", "", Question{Name: addr}, &list)
 }

@@ -39,7 +39,8 @@ func TestAnAgentReportsWhichEngineIsAtAnAddress(t *testing.T) {
 	require.NoError(t, err)
 	assert.Empty(t, list)
 	reported := []byte(`{"rev":1,"revEpoch":1,"engineUUID":"e"}`)
-	require.NoError(t, enginecmd.Exec(t.Context(), Send(other.call), 0, "n1", "", enginecmd.Publish{Epoch: 1, Revision: 1, Config: reported}))
+	require.NoError(t,
+		enginecmd.Exec(t.Context(), Send(other.call), 0, "n1", "", enginecmd.Publish{Epoch: 1, Revision: 1, Config: reported}))
 	list, err = ListAt(t.Context(), b.call, "n1", other.node.Addr())
 	require.NoError(t, err)
 	assert.Equal(t, reported, list)

@@ -10,11 +10,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 )
 
-// compactionStall is how long a compaction may go without progress. The agent needs a limit of its own, because a manager can't cancel a change. It is
-// shorter than the manager's, which would otherwise start the next file, whose progress would keep the hanging request alive.
+// compactionStall is how long a compaction may go without progress. The agent needs a limit of its
+// own, because a manager can't cancel a change. It is shorter than the manager's, which would
+// otherwise start the next file, whose progress would keep the hanging request alive.
 const compactionStall = 29 * time.Minute
 
-// compaction returns the handler for [enginecmd.Compact], which run executes. It takes as long as it makes progress, unless the manager sets a timeout.
+// compaction returns the handler for [enginecmd.Compact], which run executes. It takes as long as
+// it makes progress, unless the manager sets a timeout.
 func (e *Engine) compaction(run func(context.Context, string, order[json.RawMessage]) (any, error)) Handler {
 	local := func(ctx context.Context, _, bucket string, o enginecmd.Order) error {
 		return e.connections.Do(ctx, bucket, false, o.Do)
@@ -24,7 +26,9 @@ func (e *Engine) compaction(run func(context.Context, string, order[json.RawMess
 		if o.Limit() > 0 {
 			limit = stall.Limit{After: o.Limit(), Total: true}
 		}
-		progress := enginecmd.Counters(local, e.Node, bucket, "", func(name string) bool { return strings.HasPrefix(name, "ep_io_compaction_") })
+		progress := enginecmd.Counters(local, e.Node, bucket, "", func(name string) bool {
+			return strings.HasPrefix(name, "ep_io_compaction_")
+		})
 		err = limit.Run(ctx, progress, func(ctx context.Context) (err error) {
 			answer, err = run(ctx, bucket, o)
 			return err

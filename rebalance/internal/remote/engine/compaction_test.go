@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// slowCompaction is an engine whose compaction takes five hours. Its counter grows until progressEnds, while clients never stop writing.
+// slowCompaction is an engine whose compaction takes five hours. Its counter grows until
+// progressEnds, while clients never stop writing.
 type slowCompaction struct {
 	engineconn.KV
 	progressEnds time.Time
@@ -43,10 +44,12 @@ func TestACompactionOnlyTimesOutWithoutProgress(t *testing.T) {
 		progress, limit, takes time.Duration
 		want                   error
 	}{
-		"it progresses to the end":    {progress: 5 * time.Hour, takes: 5 * time.Hour},
-		"it hangs at once":            {takes: 29 * time.Minute, want: context.DeadlineExceeded},
-		"it hangs after two hours":    {progress: 2 * time.Hour, takes: 2*time.Hour + 29*time.Minute, want: context.DeadlineExceeded},
-		"the manager sets a deadline": {progress: 5 * time.Hour, limit: 40 * time.Minute, takes: 40*time.Minute - answerMargin, want: context.DeadlineExceeded},
+		"it progresses to the end": {progress: 5 * time.Hour, takes: 5 * time.Hour},
+		"it hangs at once":         {takes: 29 * time.Minute, want: context.DeadlineExceeded},
+		"it hangs after two hours": {progress: 2 * time.Hour, takes: 2*time.Hour + 29*time.Minute, want: context.DeadlineExceeded},
+		"the manager sets a deadline": {
+			progress: 5 * time.Hour, limit: 40 * time.Minute, takes: 40*time.Minute - answerMargin, want: context.DeadlineExceeded,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -10,12 +10,14 @@ import (
 )
 
 const (
-	// pageSize is the maximum number of documents in an answer, maxReaders the maximum number of copies being read at once.
+	// pageSize is the maximum number of documents in an answer, maxReaders the maximum number of
+	// copies being read at once.
 	pageSize   = 1000
 	maxReaders = 16
 )
 
-// page is a part of a copy's documents. Reader identifies the reader in the request for the next page. It is 0 if this is the last one.
+// page is a part of a copy's documents. Reader identifies the reader in the request for the next
+// page. It is 0 if this is the last one.
 type page struct {
 	Reader    uint64     `json:"reader,omitempty"`
 	Documents []document `json:"documents,omitempty"`
@@ -44,11 +46,12 @@ type reader struct {
 	last   page
 }
 
-// errReader means that an agent has closed the reader, because it restarted or the next page was not requested in time.
+// errReader means that an agent has closed the reader, because it restarted or the next page was
+// not requested in time.
 var errReader = errors.New("the agent has stopped reading the copy")
 
-// documents opens a copy and returns its first page, or a page of an open copy. The reader stays open if the connection to the manager
-// breaks, so that the manager can ask again.
+// documents opens a copy and returns its first page, or a page of an open copy. The reader stays
+// open if the connection to the manager breaks, so that the manager can ask again.
 func (e *Engine) documents(ctx context.Context, bucket string, q Question) (any, error) {
 	if q.Connection == 0 {
 		r, err := e.read(ctx, Copy{Bucket: bucket, VB: q.VB, End: q.Seqno, Values: q.Values})
@@ -116,7 +119,8 @@ func (r *reader) nextPage() (more bool, err error) {
 			return false, err
 		}
 		r.last.Documents = append(r.last.Documents, document{
-			Key: []byte(d.Key), Deleted: d.Deleted, Seqno: d.Seqno, CAS: d.CAS, Rev: d.Rev, Flags: d.Flags, Expires: d.Expiration, Value: d.Value,
+			Key: []byte(d.Key), Deleted: d.Deleted, Seqno: d.Seqno, CAS: d.CAS,
+			Rev: d.Rev, Flags: d.Flags, Expires: d.Expiration, Value: d.Value,
 		})
 	}
 	return true, nil
@@ -136,7 +140,8 @@ func (a viaAgent) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Docu
 		for number := uint64(2); ; number++ {
 			for _, d := range now.Documents {
 				if !yield(verify.Document{
-					Key: string(d.Key), Deleted: d.Deleted, Seqno: d.Seqno, CAS: d.CAS, Rev: d.Rev, Flags: d.Flags, Expiration: d.Expires, Value: d.Value,
+					Key: string(d.Key), Deleted: d.Deleted, Seqno: d.Seqno, CAS: d.CAS,
+					Rev: d.Rev, Flags: d.Flags, Expiration: d.Expires, Value: d.Value,
 				}, nil) {
 					return
 				}

@@ -1,5 +1,6 @@
-// Package engine has both ends of the requests that a manager sends to a KV engine through the node's agent. Only the agent needs the
-// engine's password, and it never lets an older map replace a newer one.
+// Package engine has both ends of the requests that a manager sends to a KV engine through the
+// node's agent. Only the agent needs the engine's password, and it never lets an older map replace
+// a newer one.
 package engine
 
 import (
@@ -24,13 +25,15 @@ type Caller func(ctx context.Context, node, request, bucket string, args, answer
 
 // Handler handles one kind of request at the agent.
 type Handler struct {
-	// Changes means that only the leading manager may send the request. Its context ends when that manager's session ends or another
-	// manager takes over, but not with the connection: the same request may arrive again, and gets the same answer. The context of other
-	// requests also ends with the connection.
+	// Changes means that only the leading manager may send the request. Its context ends when that
+	// manager's session ends or another manager takes over, but not with the connection: the same
+	// request may arrive again, and gets the same answer. The context of other requests also ends
+	// with the connection.
 	Changes bool
 	// Do returns the answer, which is sent as JSON. Errors keep their types.
 	Do func(ctx context.Context, bucket string, args json.RawMessage) (any, error)
-	// With returns the handler for a request with an attachment. It is nil if the request takes none.
+	// With returns the handler for a request with an attachment. It is nil if the
+	// request takes none.
 	With func(attachment []byte) Handler
 }
 
@@ -56,7 +59,8 @@ type Options struct {
 	Frozen time.Duration
 	Log    *slog.Logger
 	Meter  *hoststat.Meter
-	// ReportedStopping gets a non-blocking send for each answer that reports the engine as shutting down.
+	// ReportedStopping gets a non-blocking send for each answer that reports the engine
+	// as shutting down.
 	ReportedStopping chan<- struct{}
 }
 
@@ -67,7 +71,8 @@ type Engine struct {
 	watched     enginecmd.HandleTable[watchedConn]
 	readers     enginecmd.HandleTable[*reader]
 	checker     healthChecker
-	// publishing is the lock that is held to compare the engine's map with a new one and replace it.
+	// publishing is the lock that is held to compare the engine's map with a new one
+	// and replace it.
 	publishing enginecmd.KeyedLock
 
 	life context.Context //nolint:containedctx // the parent of all requests
@@ -102,7 +107,8 @@ func (e *Engine) Close() error {
 	return nil
 }
 
-// begin returns the context of a request, which also ends with Close. done must be called when the request ends.
+// begin returns the context of a request, which also ends with Close. done must be called when the
+// request ends.
 func (e *Engine) begin(ctx context.Context) (within context.Context, done func(), err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -119,7 +125,8 @@ func (e *Engine) begin(ctx context.Context) (within context.Context, done func()
 	}, nil
 }
 
-// maxTimeout is the maximum duration of a request other than a compaction, even if the manager has set no timeout.
+// maxTimeout is the maximum duration of a request other than a compaction, even if the manager has
+// set no timeout.
 const maxTimeout = time.Hour
 
 // Do executes a command and returns its answer. An older map never replaces a newer one.

@@ -125,9 +125,11 @@ func ask[R any](c enginecmd.Command[R]) func(ctx context.Context, send enginecmd
 func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	require.NoError(t, b.direct(t, "orders").SetVBucket(t.Context(), 1, mcbp.VBucketActive, [][]string{{"n1", ""}}))
-	manifest, err := kv.ParseManifest([]byte(`{"uid":"5","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]}]}`))
+	manifest, err := kv.ParseManifest(
+		[]byte(`{"uid":"5","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]}]}`))
 	require.NoError(t, err)
-	directly := enginecmd.NewEngines(func(_, bucket string) (engineconn.KV, error) { return engineconn.New(b.endpoint, bucket, nil), nil }, func(string) string { return "" })
+	directly := enginecmd.NewEngines(func(_, bucket string) (engineconn.KV, error) { return engineconn.New(b.endpoint, bucket, nil), nil },
+		func(string) string { return "" })
 	defer directly.Close()
 	asked := map[string]bool{}
 	for _, c := range []func(ctx context.Context, send enginecmd.Send) (any, error){
@@ -138,7 +140,8 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 		ask(enginecmd.Publish{Bucket: "orders", Epoch: 1, Revision: 7, Config: []byte(`{"rev":7,"revEpoch":1}`)}), ask(enginecmd.ReadMap{}),
 		ask(enginecmd.ReadGuest{Bucket: "orders"}), ask(enginecmd.ReadGuest{Bucket: "none"}),
 		ask(enginecmd.SetManifest{Manifest: manifest}), ask(enginecmd.ReadManifest{Active: new(uint16(1))}),
-		ask(enginecmd.Create{Bucket: "orders"}), ask(enginecmd.SetQuota{Bytes: 200 << 20}), ask(enginecmd.Compact{VB: 1, Purge: time.Unix(1, 0)}),
+		ask(enginecmd.Create{Bucket: "orders"}), ask(enginecmd.SetQuota{Bytes: 200 << 20}),
+		ask(enginecmd.Compact{VB: 1, Purge: time.Unix(1, 0)}),
 		ask(enginecmd.SetParam{Key: "max_ttl", Value: "60"}), ask(enginecmd.SetParam{Key: "max_ttl", Value: "x"}),
 		ask(enginecmd.ReadStats{Group: "config", Only: []string{"ep_max_ttl"}}),
 		ask(enginecmd.Admit{}), ask(enginecmd.Admit{Own: []uint16{2}}), ask(enginecmd.ReadAdmission{}), ask(enginecmd.Reach{}),
@@ -151,7 +154,8 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 			}
 			return ask(enginecmd.Shut{})(ctx, send)
 		},
-		ask(enginecmd.Shut{}), ask(enginecmd.ReadAdmission{}), ask(enginecmd.Erase{Bucket: "orders"}), ask(enginecmd.DeleteEmpty{Bucket: "orders"}),
+		ask(enginecmd.Shut{}), ask(enginecmd.ReadAdmission{}),
+		ask(enginecmd.Erase{Bucket: "orders"}), ask(enginecmd.DeleteEmpty{Bucket: "orders"}),
 	} {
 		name := ""
 		got, err := c(t.Context(), func(ctx context.Context, node, bucket string, o enginecmd.Order) error {
@@ -187,7 +191,9 @@ func TestAnOlderMapDoesNotReplaceANewerOne(t *testing.T) {
 	ctx, send := t.Context(), Send(b.call)
 	publish := func(epoch, revision int64) error {
 		text := fmt.Appendf(nil, `{"rev":%d,"nodes":[{"rev":90}],"revEpoch":%d}`, revision, epoch)
-		return enginecmd.Exec(ctx, send, 0, "n1", "orders", enginecmd.Publish{Bucket: "orders", Epoch: epoch, Revision: revision, Config: text})
+		return enginecmd.Exec(ctx, send, 0, "n1", "orders", enginecmd.Publish{
+			Bucket: "orders", Epoch: epoch, Revision: revision, Config: text,
+		})
 	}
 	require.NoError(t, publish(2, 7))
 	require.NoError(t, publish(2, 7), "the same again")
@@ -244,7 +250,8 @@ func TestDisablingTrafficInvalidatesTheCacheOfOtherConnections(t *testing.T) {
 	}
 	require.NoError(t, enginecmd.Exec(ctx, send, 0, "n1", "orders", enginecmd.Admit{}))
 	assert.True(t, admits())
-	_, err := b.engine.Do(ctx, "orders", false, func(ctx context.Context, _ enginecmd.Engine) (any, error) { // occupies the connection with the cached answer
+	// occupies the connection with the cached answer
+	_, err := b.engine.Do(ctx, "orders", false, func(ctx context.Context, _ enginecmd.Engine) (any, error) {
 		return enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.Shut{})
 	})
 	require.NoError(t, err)
@@ -263,7 +270,8 @@ func (refusingConn) VBucketStates(context.Context) (map[uint16]kv.VBucketInfo, e
 }
 func (refusingConn) Close() error { return nil }
 
-// A connection that could not be made waits before it tries again. A new connection would not, so the pool must keep the old one.
+// A connection that could not be made waits before it tries again. A new connection would not, so
+// the pool must keep the old one.
 func TestARefusedConnectionKeepsItsBackoff(t *testing.T) {
 	dialled := 0
 	b := &agent{engine: New(Options{Frozen: time.Minute, Dial: func(string, string) (engineconn.KV, error) {
@@ -325,7 +333,8 @@ func TestMalformedRequestsAreRefused(t *testing.T) {
 
 func TestLoginsAreNotPrinted(t *testing.T) {
 	for _, format := range []string{"%v", "%+v", "%#v", "%s"} {
-		text := fmt.Sprintf(format, login{"ann", "secret"}) + fmt.Sprintf(format, Direct(kv.Endpoint{Credentials: kv.Credentials{User: "ann", Password: "secret"}}, false))
+		text := fmt.Sprintf(format, login{"ann", "secret"}) +
+			fmt.Sprintf(format, Direct(kv.Endpoint{Credentials: kv.Credentials{User: "ann", Password: "secret"}}, false))
 		assert.NotContains(t, text, "secret")
 	}
 }

@@ -19,8 +19,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
-// healthChecker is the connection for health checks of the engine, shared by all managers. While the engine is frozen, the attempt to connect stays
-// open, so that the engine counts as up as soon as it responds.
+// healthChecker is the connection for health checks of the engine, shared by all managers. While
+// the engine is frozen, the attempt to connect stays open, so that the engine counts as up as soon
+// as it responds.
 type healthChecker struct {
 	life    context.Context //nolint:containedctx // the parent of all attempts
 	connect func(ctx context.Context) (health.Connection, error)
@@ -39,11 +40,13 @@ type attempt struct {
 	engine  health.Connection
 	version string
 	err     error
-	// bucketLock is held while the buckets are being checked, which only one request can do at a time.
+	// bucketLock is held while the buckets are being checked, which only one request
+	// can do at a time.
 	bucketLock chan struct{}
 }
 
-// state is the engine's answer. Waiting means that there is none yet, and the manager should ask again.
+// state is the engine's answer. Waiting means that there is none yet, and the manager
+// should ask again.
 type state struct {
 	Waiting    bool   `json:"waiting,omitempty"`
 	Connection uint64 `json:"connection,omitempty"`
@@ -118,7 +121,8 @@ func (c *healthChecker) close() {
 	c.current.close()
 }
 
-// An engine that has just started has certificateTimeout to get its certificate, before the lack of one counts as a problem.
+// An engine that has just started has certificateTimeout to get its certificate, before the lack of
+// one counts as a problem.
 const (
 	certificateTimeout = 2 * time.Second
 	handshakeInterval  = 100 * time.Millisecond
@@ -133,7 +137,8 @@ func (e *Engine) openHealth(ctx context.Context) (health.Connection, error) {
 	waiting, cancel := context.WithTimeout(ctx, certificateTimeout)
 	defer cancel()
 	for {
-		if err = e.handshake(waiting); err == nil || errors.Is(err, resolve.ErrUnresolved) { // a silent resolver says nothing about the engine
+		// a silent resolver says nothing about the engine
+		if err = e.handshake(waiting); err == nil || errors.Is(err, resolve.ErrUnresolved) {
 			return engine, nil
 		}
 		select {
@@ -143,7 +148,10 @@ func (e *Engine) openHealth(ctx context.Context) (health.Connection, error) {
 			return e.openHealth(ctx)
 		case <-waiting.Done():
 			_ = engine.Close()
-			return nil, &health.Trouble{Problem: cluster.NodeTLS, Reason: fmt.Sprintf("its engine runs, but accepts no TLS on %s; see the log of its agent", e.LocalTLS)}
+			return nil, &health.Trouble{
+				Problem: cluster.NodeTLS,
+				Reason:  fmt.Sprintf("its engine runs, but accepts no TLS on %s; see the log of its agent", e.LocalTLS),
+			}
 		}
 	}
 }
@@ -242,8 +250,11 @@ func (e *Engine) healthMachine(ctx context.Context, _ string, _ Question) (any, 
 	return report, nil
 }
 
-// checkBuckets calls check on the connection that q names, once no other request uses it for its buckets.
-func checkBuckets[T any](ctx context.Context, e *Engine, q Question, check func(health.Connection, context.Context, []string) (T, error)) (none T, _ error) {
+// checkBuckets calls check on the connection that q names, once no other request uses
+// it for its buckets.
+func checkBuckets[T any](
+	ctx context.Context, e *Engine, q Question, check func(health.Connection, context.Context, []string) (T, error),
+) (none T, _ error) {
 	a := e.checker.connection(q.Connection)
 	if a == nil {
 		return none, errBroken
@@ -257,8 +268,8 @@ func checkBuckets[T any](ctx context.Context, e *Engine, q Question, check func(
 	}
 }
 
-// Health is [health.Connector] for engines with remote agents. If an agent does not answer within a quarter of frozen, the node's problem
-// is cluster.NodeNoAgent.
+// Health is [health.Connector] for engines with remote agents. If an agent does not answer within a
+// quarter of frozen, the node's problem is cluster.NodeNoAgent.
 func Health(call Caller, frozen time.Duration) func(ctx context.Context, node string) (health.Connection, error) {
 	return func(ctx context.Context, node string) (health.Connection, error) { //nolint:contextcheck // the connection outlives the call
 		h := &remoteHealth{call: call, node: node, timeout: frozen / 4, done: make(chan struct{})}
@@ -292,7 +303,8 @@ type remoteHealth struct {
 	oldAgent atomic.Bool
 }
 
-// connect waits until the engine has answered. The agent may offer a connection that it opened before the engine froze, which proves nothing.
+// connect waits until the engine has answered. The agent may offer a connection that it opened
+// before the engine froze, which proves nothing.
 func (h *remoteHealth) connect(ctx context.Context) error {
 	state, err := h.ask(ctx, "health_connect")
 	if err != nil {
@@ -302,7 +314,8 @@ func (h *remoteHealth) connect(ctx context.Context) error {
 	return h.Noop(ctx)
 }
 
-// ask repeats a request until the engine has answered. The agent must answer within the timeout, even if the engine does not.
+// ask repeats a request until the engine has answered. The agent must answer within the timeout,
+// even if the engine does not.
 func (h *remoteHealth) ask(ctx context.Context, name string) (state state, err error) {
 	for ctx.Err() == nil {
 		state, err = h.once(ctx, name)
@@ -328,7 +341,8 @@ func (h *remoteHealth) once(ctx context.Context, name string) (state state, err 
 	return state, &health.Trouble{Problem: cluster.NodeNoAgent, Reason: err.Error()}
 }
 
-// awaitLoss blocks until the connection between agent and engine ends, or the agent can no longer report on it.
+// awaitLoss blocks until the connection between agent and engine ends, or the agent can no longer
+// report on it.
 func (h *remoteHealth) awaitLoss(ctx context.Context) {
 	for current := (state{Waiting: true}); current.Waiting && ctx.Err() == nil; {
 		current = state{}
@@ -339,7 +353,8 @@ func (h *remoteHealth) awaitLoss(ctx context.Context) {
 	}
 }
 
-// longPoll is how long a request waits at the agent for the end of a connection before it is repeated.
+// longPoll is how long a request waits at the agent for the end of a connection before it is
+// repeated.
 const longPoll = 5 * time.Minute
 
 func (h *remoteHealth) Noop(ctx context.Context) error {

@@ -8,7 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// LivenessConn is an [enginecmd.LivenessConn] through a node's agent. Its methods may be called from any goroutine.
+// LivenessConn is an [enginecmd.LivenessConn] through a node's agent. Its methods may be called
+// from any goroutine.
 type LivenessConn struct {
 	call         Caller
 	node, bucket string
@@ -21,15 +22,16 @@ type LivenessConn struct {
 	work sync.WaitGroup
 }
 
-// NewLivenessConn returns a liveness connection to a node's engine. It sends no requests before the first call of Connected.
+// NewLivenessConn returns a liveness connection to a node's engine. It sends no requests before the
+// first call of Connected.
 func NewLivenessConn(call Caller, node, bucket string) *LivenessConn {
 	l := &LivenessConn{call: call, node: node, bucket: bucket}
 	l.life, l.end = context.WithCancelCause(context.Background())
 	return l
 }
 
-// Connected makes the agent open a dedicated connection to the engine, unless there is one. lost is closed when it breaks, or when the
-// agent no longer answers.
+// Connected makes the agent open a dedicated connection to the engine, unless there is one. lost is
+// closed when it breaks, or when the agent no longer answers.
 func (l *LivenessConn) Connected(ctx context.Context) (lost <-chan struct{}, err error) {
 	l.mu.Lock()
 	lost = l.lost
@@ -94,7 +96,8 @@ func (e *Engine) connect(ctx context.Context, bucket string, _ Question) (any, e
 	return e.watched.Put(watchedConn{conn, lost})
 }
 
-// awaitDisconnect returns true when a connection has broken, and false if the manager should ask again.
+// awaitDisconnect returns true when a connection has broken, and false if the manager
+// should ask again.
 func (e *Engine) awaitDisconnect(ctx context.Context, _ string, q Question) (any, error) {
 	w, done, found := e.watched.Use(q.Connection)
 	if !found {

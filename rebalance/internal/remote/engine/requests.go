@@ -62,8 +62,8 @@ type Question struct {
 // Limit is how long the engine may take.
 func (q Question) Limit() time.Duration { return time.Duration(q.LimitMS) * time.Millisecond }
 
-// LimitOf returns the agent's timeout for a request in milliseconds. It is a little shorter than the caller's, so that the agent's error
-// arrives in time.
+// LimitOf returns the agent's timeout for a request in milliseconds. It is a little shorter than
+// the caller's, so that the agent's error arrives in time.
 func LimitOf(ctx context.Context) int64 {
 	at, limited := ctx.Deadline()
 	if !limited {

@@ -23,7 +23,8 @@ import (
 	"github.com/shearpin/shearpin/test/memnet"
 )
 
-// A real engine answers on its local port at once, but serves TLS only after it has been given its certificate.
+// A real engine answers on its local port at once, but serves TLS only after it has been given its
+// certificate.
 func TestAnEngineIsOnlyUpOnceItServesTLS(t *testing.T) {
 	public, key, err := ed25519.GenerateKey(nil)
 	require.NoError(t, err)
@@ -35,14 +36,16 @@ func TestAnEngineIsOnlyUpOnceItServesTLS(t *testing.T) {
 			network, log := memnet.New(1, time.Millisecond), slog.New(slog.DiscardHandler)
 			plain, err := kvnode.Start(kvnode.Options{Name: "n0", Listener: network.Listen("localhost:11209"), Log: log})
 			require.NoError(t, err)
-			secure, err := kvnode.Start(kvnode.Options{Name: "n0", Log: log, Listener: tls.NewListener(network.Listen("localhost:11206"), &tls.Config{
-				GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-					if !given.Load() {
-						return nil, errors.New("no certificate yet")
-					}
-					return &tls.Certificate{Certificate: [][]byte{certificate}, PrivateKey: key}, nil
-				},
-			})})
+			secure, err := kvnode.Start(kvnode.Options{
+				Name: "n0", Log: log, Listener: tls.NewListener(network.Listen("localhost:11206"), &tls.Config{
+					GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+						if !given.Load() {
+							return nil, errors.New("no certificate yet")
+						}
+						return &tls.Certificate{Certificate: [][]byte{certificate}, PrivateKey: key}, nil
+					},
+				}),
+			})
 			require.NoError(t, err)
 			e := New(Options{
 				Node: "n0", LocalTLS: "localhost:11206", Frozen: 5 * time.Second, Log: log,

@@ -40,13 +40,15 @@ type encodedAnswer struct {
 	digest string
 }
 
-// encodings has the last answer for each bucket. It is safe for concurrent use, and the zero value is empty.
+// encodings has the last answer for each bucket. It is safe for concurrent use, and the zero value
+// is empty.
 type encodings struct {
 	mu   sync.Mutex
 	last map[string]encodedAnswer
 }
 
-// of returns an answer in packed form. After a change, it also forgets the buckets that are no longer running.
+// of returns an answer in packed form. After a change, it also forgets the buckets that are no
+// longer running.
 func (e *encodings) of(bucket string, copies workercmd.Copies, running func() []string) (encodedAnswer, error) {
 	e.mu.Lock()
 	last, known := e.last[bucket]

@@ -21,7 +21,8 @@ import (
 )
 
 const (
-	// maxBody is the maximum size of one request, maxBodies of all requests being read. The states of 65,536 vbuckets take about 10 MB.
+	// maxBody is the maximum size of one request, maxBodies of all requests being read. The states
+	// of 65,536 vbuckets take about 10 MB.
 	maxBody   = 32 << 20
 	maxBodies = 2 * maxBody
 	// bodyTimeout is how long a request may take to arrive.
@@ -108,8 +109,8 @@ func decode(text []byte, sender wire.Order) (order wire.Order, err error) {
 // work is the execution of a request.
 type work struct {
 	changes bool
-	// endsWithSession means that the work is cancelled when the leading manager is gone. Commands to bucket workers are not, because the workers handle that
-	// themselves.
+	// endsWithSession means that the work is cancelled when the leading manager is gone. Commands
+	// to bucket workers are not, because the workers handle that themselves.
 	endsWithSession bool
 	// begin starts the work without blocking. The function that it returns waits for the result.
 	begin func() func(ctx context.Context) (any, error)
@@ -181,8 +182,8 @@ func (s *server) answer(ctx context.Context, name string, r *wire.Request, addr 
 	}
 }
 
-// beginNext starts the request that was sent ahead with a successful one. If that fails, the manager gets the error when it sends the
-// request itself.
+// beginNext starts the request that was sent ahead with a successful one. If that fails, the
+// manager gets the error when it sends the request itself.
 func (s *server) beginNext(r *wire.Request) {
 	if r.Next == nil || r.ID == "" {
 		return
@@ -197,7 +198,8 @@ func (s *server) beginNext(r *wire.Request) {
 // nextTimeout is how long an answer waits for the next request's answer, to save a round trip.
 const nextTimeout = 50 * time.Millisecond
 
-// withNext appends the answer to the next request, if that was started and takes no longer than nextTimeout.
+// withNext appends the answer to the next request, if that was started and takes no longer than
+// nextTimeout.
 func (s *server) withNext(ctx context.Context, r *wire.Request, answer []byte) []byte {
 	if r.Next == nil || answer == nil {
 		return answer
@@ -263,7 +265,8 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	if err != nil {
 		return nil, err
 	}
-	// The work starts under the lock, so that it is ordered before the end of the session, also in the bucket worker's mailbox.
+	// The work starts under the lock, so that it is ordered before the end of the session, also in
+	// the bucket worker's mailbox.
 	outcome, led := w.begin(), s.sessionCtx
 	s.running.Go(func() {
 		stack.Grow()
@@ -280,7 +283,8 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	return one, nil
 }
 
-// end sets the answer of an order. If the order was dropped, it is refused as if it had arrived after the end of the session.
+// end sets the answer of an order. If the order was dropped, it is refused as if it had arrived
+// after the end of the session.
 func (s *server) end(one *order, r *wire.Request, value any, err error, dropped bool) {
 	if dropped {
 		s.mu.Lock()
@@ -297,7 +301,8 @@ func (s *server) end(one *order, r *wire.Request, value any, err error, dropped 
 	s.schedule(now)
 }
 
-// runRecovering calls f and recovers from panics, so that a bug in one request does not end the process and all replications.
+// runRecovering calls f and recovers from panics, so that a bug in one request does not end the
+// process and all replications.
 func (s *server) runRecovering(ctx context.Context, f func(context.Context) (any, error)) (value any, err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -333,14 +338,15 @@ func (s *server) text(answer wire.Answer) []byte {
 }
 
 const (
-	// keepaliveInterval is the time without events after which a keepalive is sent, to notice when the reader is gone.
+	// keepaliveInterval is the time without events after which a keepalive is sent, to notice when
+	// the reader is gone.
 	keepaliveInterval = 10 * time.Second
 	// writeTimeout is the timeout for writing to a reader.
 	writeTimeout = 30 * time.Second
 )
 
-// stream sends all events after a number, then new ones as they occur, and answers. It ends when another manager leads, or the reader is
-// too slow.
+// stream sends all events after a number, then new ones as they occur, and answers. It ends when
+// another manager leads, or the reader is too slow.
 func (s *server) stream(ctx context.Context, w http.ResponseWriter, r *wire.Request, answers *outbox) {
 	var from wire.Events
 	malformed := unmarshal(r.Args, &from)

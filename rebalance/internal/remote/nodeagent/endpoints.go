@@ -11,7 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-// nodes has the addresses of all nodes' engines: our own node's from the configuration, the others from the manager.
+// nodes has the addresses of all nodes' engines: our own node's from the configuration, the others
+// from the manager.
 type nodes struct {
 	own      string
 	engine   func() kv.Endpoint
@@ -52,19 +53,22 @@ func (n *nodes) find(node string) (endpoint kv.Endpoint, ok bool) {
 	return n.endpoint(node, addr), true
 }
 
-// loadGuard keeps an agent without a manager away from an engine that it doesn't know. Its node may have moved to another engine and agent, and the
-// address that this agent has for its engine may have followed. Managers only move a node once the old agent's session has expired.
+// loadGuard keeps an agent without a manager away from an engine that it doesn't know. Its node may
+// have moved to another engine and agent, and the address that this agent has for its engine may
+// have followed. Managers only move a node once the old agent's session has expired.
 type loadGuard struct {
 	nodes     *nodes
 	hasLeader func() bool
 
 	mu sync.Mutex
-	// known is the incarnation of the bucket that the agent last connected to under a manager. unknown means that it has found another one since.
+	// known is the incarnation of the bucket that the agent last connected to under a manager.
+	// unknown means that it has found another one since.
 	known   string
 	unknown bool
 }
 
-var errUnknownLoad = fmt.Errorf("the engine has restarted or been replaced while this agent had no manager: %w", mcbp.StatusTemporaryFailure)
+var errUnknownLoad = fmt.Errorf("the engine has restarted or been replaced while this agent had no manager: %w",
+	mcbp.StatusTemporaryFailure)
 
 // find is [nodes.find] for the replications of one bucket.
 func (g *loadGuard) find(node string) (kv.Endpoint, bool) {

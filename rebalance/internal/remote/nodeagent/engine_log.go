@@ -65,11 +65,13 @@ func fileTail(path string, size int64) ([]byte, error) {
 	return io.ReadAll(io.NewSectionReader(file, max(0, info.Size()-size), size))
 }
 
-// entryStart matches the time with which each entry of the log begins. An entry may have several lines.
+// entryStart matches the time with which each entry of the log begins. An entry may
+// have several lines.
 var entryStart = regexp.MustCompile(`(?m)^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d`)
 
-// withoutUserData hides what the engine has put between <ud> and </ud>. Keys may contain those tags too, so it hides everything from the first
-// tag of an entry to the last. It drops the text before the first entry, whose opening tag may have been cut off.
+// withoutUserData hides what the engine has put between <ud> and </ud>. Keys may contain those tags
+// too, so it hides everything from the first tag of an entry to the last. It drops the text before
+// the first entry, whose opening tag may have been cut off.
 func withoutUserData(text []byte) (clean []byte) {
 	opening, closing := []byte("<ud>"), []byte("</ud>")
 	starts := append(entryStart.FindAllIndex(text, -1), []int{len(text)})

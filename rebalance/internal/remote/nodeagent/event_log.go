@@ -9,15 +9,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-// eventLog numbers the agent's events, and keeps the latest for managers whose connection was interrupted.
+// eventLog numbers the agent's events, and keeps the latest for managers whose connection was
+// interrupted.
 type eventLog struct {
 	mu sync.Mutex
 	// lines are events as JSON. last is the number of the last one.
 	lines [][]byte
 	last  uint64
-	// size is the total size of the lines in bytes. It is at most max, unless there is only one line.
+	// size is the total size of the lines in bytes. It is at most max, unless there is
+	// only one line.
 	size, max int
-	// more is closed and replaced when there are new events, or readers have to check the leader again.
+	// more is closed and replaced when there are new events, or readers have to check
+	// the leader again.
 	more chan struct{}
 	// unflushed counts the events that were added since more was last closed.
 	unflushed int
@@ -31,8 +34,8 @@ const eventsAtOnce = 256
 
 func newEventLog() *eventLog { return &eventLog{max: maxEventBytes, more: make(chan struct{})} }
 
-// add gives an event the next number. It does not block. Events about the states of copies are many and not urgent, so they wait for the
-// answer to the command that has caused them.
+// add gives an event the next number. It does not block. Events about the states of copies are many
+// and not urgent, so they wait for the answer to the command that has caused them.
 func (l *eventLog) add(e wire.Event) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -83,7 +86,8 @@ func (l *eventLog) number() uint64 {
 	return l.last
 }
 
-// after returns the first lines after a number, if there are any, and a channel that is closed when there are more.
+// after returns the first lines after a number, if there are any, and a channel that is closed when
+// there are more.
 func (l *eventLog) after(number uint64) (lines [][]byte, more <-chan struct{}, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -44,11 +44,13 @@ func (m *manager) openExchange() *openExchange {
 func (e *openExchange) order(id string, c workercmd.Command) {
 	name, args, err := wire.EncodeCommand(c)
 	require.NoError(e.t, err)
-	require.NoError(e.t, json.NewEncoder(e.orders).Encode(wire.Order{Name: name, Request: wire.Request{ID: id, Bucket: "orders", Args: args}}))
+	require.NoError(e.t,
+		json.NewEncoder(e.orders).Encode(wire.Order{Name: name, Request: wire.Request{ID: id, Bucket: "orders", Args: args}}))
 	synctest.Wait()
 }
 
-// takeWrites describes each write since the last call, by the kinds of its events and the IDs of its answers.
+// takeWrites describes each write since the last call, by the kinds of its events and the IDs of
+// its answers.
 func (e *openExchange) takeWrites() (writes []string) {
 	synctest.Wait()
 	for range len(e.writes) {
@@ -97,7 +99,8 @@ func TestAnswersShareAWriteUnlessTheyAreUrgent(t *testing.T) {
 	})
 }
 
-// The agent only keeps its latest events, so a command that sets many states must not hold all of them back.
+// The agent only keeps its latest events, so a command that sets many states must not hold all of
+// them back.
 func TestManyEventsDoNotWaitForAnAnswer(t *testing.T) {
 	withAgent(t, "", func(t *testing.T, a *testAgent) {
 		m := a.manager("m1", 1)

@@ -1,7 +1,8 @@
-// Package nodeagent is "shearpin agent": the process on a KV node's machine that runs the replications into that node.
+// Package nodeagent is "shearpin agent": the process on a KV node's machine that runs the
+// replications into that node.
 //
-// It accepts commands from one manager at a time, as long as that manager renews its session, and changes nothing by itself. Package
-// bucketworker decides which commands run, and in which order.
+// It accepts commands from one manager at a time, as long as that manager renews its session, and
+// changes nothing by itself. Package bucketworker decides which commands run, and in which order.
 package nodeagent
 
 import (
@@ -41,14 +42,16 @@ import (
 type Options struct {
 	// Node is the node's name, Engine the host:port of its engine as seen from this machine.
 	Node, Engine string
-	// Own returns how to connect to that engine, and Endpoint to a node at this address. They are called for each connection.
+	// Own returns how to connect to that engine, and Endpoint to a node at this address. They are
+	// called for each connection.
 	Own      func() kv.Endpoint
 	Endpoint func(node, addr string) kv.Endpoint
 	// Dialer is the one in those endpoints. It may be nil.
 	Dialer *resolve.Dialer
 	// Certificate means that engines may authenticate us by our client certificate.
 	Certificate bool
-	// Listen is the address for managers, unless there is a Listener. Peers returns the TLS configuration for their connections; nil means no TLS.
+	// Listen is the address for managers, unless there is a Listener. Peers returns the TLS
+	// configuration for their connections; nil means no TLS.
 	Listen   string
 	Listener net.Listener
 	Peers    func() (*tls.Config, error)
@@ -95,10 +98,13 @@ type Host struct {
 // Open starts an agent. It does not wait for a manager or the engine.
 func Open(ctx context.Context, o Options) (*Host, error) {
 	h := &Host{
-		Options: o, system: actors.NewSystem(actors.Options{Logger: o.Log, ActorSystem: o.ActorSystem, NamePrefix: "shearpin-agent/" + o.Node + "/"}),
+		Options: o, system: actors.NewSystem(actors.Options{
+			Logger: o.Log, ActorSystem: o.ActorSystem, NamePrefix: "shearpin-agent/" + o.Node + "/",
+		}),
 		replicationEvents: actors.NewBus[dcp.Event](), supervisorEvents: actors.NewBus[supervisor.Event](),
-		nodes: &nodes{own: o.Node, engine: o.Own, endpoint: o.Endpoint}, connections: &engineconn.Connections{AfterAdmission: o.AfterAdmission},
-		users: &users{apply: o.SetUsers, lock: make(chan struct{}, 1)}, reportedStopping: make(chan struct{}),
+		nodes:       &nodes{own: o.Node, engine: o.Own, endpoint: o.Endpoint},
+		connections: &engineconn.Connections{AfterAdmission: o.AfterAdmission},
+		users:       &users{apply: o.SetUsers, lock: make(chan struct{}, 1)}, reportedStopping: make(chan struct{}),
 	}
 	h.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(h.system, e) })
 	h.dial = h.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
@@ -154,8 +160,8 @@ func (h *Host) start(ctx context.Context) error {
 	return nil
 }
 
-// tree is the supervision tree. If the pool restarts, it has lost its replications, so the server restarts too: managers then treat it
-// like a new process and restore them.
+// tree is the supervision tree. If the pool restarts, it has lost its replications, so the server
+// restarts too: managers then treat it like a new process and restore them.
 func (h *Host) tree() supervisor.Spec {
 	return supervisor.Spec{
 		Name: "agent of " + h.Node, Strategy: supervisor.RestForOne, Intensity: 3, Log: h.Log, Events: h.supervisorEvents,
@@ -167,7 +173,9 @@ func (h *Host) tree() supervisor.Spec {
 	}
 }
 
-func (h *Host) replicate(bucket, node string, s bucketworker.Settings) (child supervisor.ChildSpec, manager bucketworker.Replications, err error) {
+func (h *Host) replicate(
+	bucket, node string, s bucketworker.Settings,
+) (child supervisor.ChildSpec, manager bucketworker.Replications, err error) {
 	own := &loadGuard{nodes: h.nodes, hasLeader: h.hasLeader}
 	child, err = dcp.Child("replications", dcp.Options{
 		Bucket: bucket, Consumer: node, Endpoints: own.find, Limits: s.Limits.Replication, Connections: s.Connections, Log: h.Log,
@@ -182,8 +190,8 @@ func (h *Host) hasLeader() bool {
 	return current != nil && current.HasLeader()
 }
 
-// addProblems adds the agent's own problems to a report. It also triggers lookups of all node names, so that their addresses are known when a failover
-// needs new replications.
+// addProblems adds the agent's own problems to a report. It also triggers lookups of all node
+// names, so that their addresses are known when a failover needs new replications.
 func (h *Host) addProblems(ctx context.Context, report *hoststat.Report) {
 	if h.Dialer != nil {
 		report.Lookups = h.Dialer.Check(ctx, h.nodes.all()...)
@@ -232,7 +240,8 @@ func (h *Host) Close(ctx context.Context) error {
 		}
 	}
 	if h.http != nil {
-		// Managers whose requests are cut off repeat them at the next process, as after a crash. A graceful HTTP/2 shutdown would take a second.
+		// Managers whose requests are cut off repeat them at the next process, as after a crash. A
+		// graceful HTTP/2 shutdown would take a second.
 		_ = h.http.Close()
 		h.serving.Wait()
 	} else if h.listener != nil {
@@ -272,9 +281,11 @@ func (s *serverProcess) Init(c *actors.Context) error {
 	c.TrapExits() // so that Terminate closes the state file before the next server opens it
 	h := s.host
 	s.engine = engine.New(engine.Options{
-		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen, Log: h.Log, Meter: hoststat.New(h.EngineFolder), AddProblems: h.addProblems,
-		Endpoint: h.Own, LocalTLS: h.LocalTLS, At: func(addr string) kv.Endpoint { return h.Endpoint(h.Node, addr) }, ReportedStopping: h.reportedStopping,
-		IdleSince: h.pool.IdleSince,
+		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen,
+		Log: h.Log, Meter: hoststat.New(h.EngineFolder), AddProblems: h.addProblems,
+		Endpoint: h.Own, LocalTLS: h.LocalTLS, At: func(addr string) kv.Endpoint { return h.Endpoint(h.Node, addr) },
+		ReportedStopping: h.reportedStopping,
+		IdleSince:        h.pool.IdleSince,
 	})
 	requests := map[string]engine.Handler{
 		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: query(h.probe),
@@ -290,7 +301,8 @@ func (s *serverProcess) Init(c *actors.Context) error {
 	var err error
 	s.server, err = newServer(serverOptions{
 		Node: h.Node, Release: h.Release, Engine: h.Engine, Workers: h.pool, Directory: h.nodes.follow, Requests: requests, State: h.State,
-		Returned: h.connections.Returned, Errors: h.Errors, Events: h.replicationEvents, SupervisorEvents: h.supervisorEvents, Log: h.Log.With("part", "server"),
+		Returned: h.connections.Returned, Errors: h.Errors, Events: h.replicationEvents,
+		SupervisorEvents: h.supervisorEvents, Log: h.Log.With("part", "server"),
 		User: func() string { return h.Endpoint(h.Node, h.Engine).Credentials.User },
 	})
 	if err != nil {
@@ -327,7 +339,8 @@ func (s *serverProcess) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// logNoManager logs that the agent has no manager. The node keeps working, so there may be no other sign of it.
+// logNoManager logs that the agent has no manager. The node keeps working, so there may be no other
+// sign of it.
 func (s *serverProcess) logNoManager() {
 	status := s.server.Status()
 	if status.Silence == 0 {
@@ -337,14 +350,16 @@ func (s *serverProcess) logNoManager() {
 	for _, vbs := range status.Orphaned {
 		orphaned += len(vbs)
 	}
-	s.host.Log.Warn("no_manager", "part", "server", "node", s.host.Node, "silence", status.Silence.Round(time.Second), "orphaned_vbuckets", orphaned)
+	s.host.Log.Warn("no_manager", "part", "server", "node", s.host.Node,
+		"silence", status.Silence.Round(time.Second), "orphaned_vbuckets", orphaned)
 }
 
 // stoppingTimeout leaves time for a standby to take over from a manager on the same machine.
 const stoppingTimeout = 10 * time.Second
 
-// reportStopping does nothing unless the engine was shut down. In that case it waits until a manager knows, because otherwise a reboot would look like a
-// crash, and the node would be failed over early.
+// reportStopping does nothing unless the engine was shut down. In that case it waits until a
+// manager knows, because otherwise a reboot would look like a crash, and the node would be failed
+// over early.
 func (h *Host) reportStopping(ctx context.Context) {
 	if !hoststat.New(h.EngineFolder).Stopping() || h.Status().Cluster == "" { //nolint:contextcheck // Status has its own timeout
 		return

@@ -35,7 +35,8 @@ func (h *Host) demote(ctx context.Context, bucket string, args json.RawMessage) 
 	return wire.Demoted(done), err
 }
 
-// treeLimit is how long supervisors have to answer. The manager waits longer, so that it learns which of them hangs.
+// treeLimit is how long supervisors have to answer. The manager waits longer, so that it learns
+// which of them hangs.
 const treeLimit = time.Second
 
 // describe answers a [wire.TreeRequest].

@@ -42,7 +42,9 @@ func (l idleListener) Addr() net.Addr {
 func open(t *testing.T, state string, log *slog.Logger) (*Host, error) {
 	t.Helper()
 	endpoint := func(node, addr string) kv.Endpoint {
-		return kv.Endpoint{Node: node, Addr: addr, Dial: func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("not there") }}
+		return kv.Endpoint{
+			Node: node, Addr: addr, Dial: func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("not there") },
+		}
 	}
 	return Open(t.Context(), Options{
 		Node: "n1", Engine: "127.0.0.1:1", Listener: idleListener{make(chan struct{})}, State: state, Log: log, Errors: &errdata.Codecs{},
@@ -52,7 +54,8 @@ func open(t *testing.T, state string, log *slog.Logger) (*Host, error) {
 
 func discard() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-// Managers must restart the replications that were lost with the pool, so the agent must appear as a new process.
+// Managers must restart the replications that were lost with the pool, so the agent must appear as
+// a new process.
 func TestAnAgentThatHasLostItsReplicationsCountsAsRestarted(t *testing.T) {
 	state := filepath.Join(t.TempDir(), "agent.state")
 	synctest.Test(t, func(t *testing.T) {

@@ -15,8 +15,9 @@ type leader struct {
 	Cluster string    `json:"cluster,omitempty"`
 	Term    wire.Term `json:"term,omitzero"`
 	Manager string    `json:"manager,omitempty"`
-	// Left has the abbreviated UUIDs of the clusters from which the node was taken over, with spaces between them. One recovery changes the UUID
-	// once for each bucket. Agents before 0.7 drop this field.
+	// Left has the abbreviated UUIDs of the clusters from which the node was taken over, with
+	// spaces between them. One recovery changes the UUID once for each bucket. Agents before 0.7
+	// drop this field.
 	Left string `json:"left,omitempty"`
 }
 
@@ -27,8 +28,9 @@ func abbreviated(uuid string) string { return uuid[:min(len(uuid), 8)] }
 
 // leadership decides which manager's requests are accepted. It is pure.
 //
-// Only the leader may make changes, and only during its session, which it has to renew regularly. A manager that froze and was replaced
-// can do no harm when it resumes, because its session has expired.
+// Only the leader may make changes, and only during its session, which it has to renew regularly. A
+// manager that froze and was replaced can do no harm when it resumes, because its session has
+// expired.
 type leadership struct {
 	node, instance string
 	// leader is stored on disk before it may change anything.

@@ -43,11 +43,13 @@ func TestRefusals(t *testing.T) {
 		want        error
 		asksInSpite bool
 	}{
-		"the leader":        {from("m1", 5), nil, true},
-		"another cluster":   {other(func(r *wire.Request) { r.Cluster = "d" }), &wire.WrongCluster{Node: "n1", Cluster: "c"}, false},
-		"an older manager":  {from("m0", 4), &wire.OldTerm{Got: wire.Term{Revision: 4}, Current: wire.Term{Revision: 5}}, false},
-		"a copy's manager":  {from("m9", 5), &wire.TermTaken{Term: wire.Term{Revision: 5}}, false},
-		"another instance":  {other(func(r *wire.Request) { r.Instance = "i0" }), &wire.AgentRestarted{Node: "n1", Was: "i0", Is: "i1"}, false},
+		"the leader":       {from("m1", 5), nil, true},
+		"another cluster":  {other(func(r *wire.Request) { r.Cluster = "d" }), &wire.WrongCluster{Node: "n1", Cluster: "c"}, false},
+		"an older manager": {from("m0", 4), &wire.OldTerm{Got: wire.Term{Revision: 4}, Current: wire.Term{Revision: 5}}, false},
+		"a copy's manager": {from("m9", 5), &wire.TermTaken{Term: wire.Term{Revision: 5}}, false},
+		"another instance": {
+			other(func(r *wire.Request) { r.Instance = "i0" }), &wire.AgentRestarted{Node: "n1", Was: "i0", Is: "i1"}, false,
+		},
 		"an older session":  {other(func(r *wire.Request) { r.Session = "s0" }), &wire.NoSession{Session: "s0"}, true},
 		"without a hello":   {from("m2", 6), &wire.NoSession{Session: "s1"}, true},
 		"without a session": {other(func(r *wire.Request) { r.Session = "" }), &wire.NoSession{}, true},
@@ -70,12 +72,17 @@ func TestRefusedHellos(t *testing.T) {
 		hello   *wire.Hello
 		want    error
 	}{
-		"another node":      {from("m1", 5), helloTo("n2"), &wire.WrongNode{Wanted: "n2", Is: "n1"}},
-		"an older manager":  {from("m0", 4), helloTo("n1"), &wire.OldTerm{Got: wire.Term{Revision: 4}, Current: wire.Term{Revision: 5}}},
-		"a copy's manager":  {from("m9", 5), helloTo("n1"), &wire.TermTaken{Term: wire.Term{Revision: 5}}},
-		"another cluster":   {&wire.Request{Cluster: "d", Manager: "m9", Term: wire.Term{Generation: 9}}, helloTo("n1"), &wire.WrongCluster{Node: "n1", Cluster: "c"}},
-		"no cluster":        {&wire.Request{Manager: "m9"}, helloTo("n1"), errNoSender},
-		"from the future":   {from("m2", 6), &wire.Hello{Node: "n1", Protocols: []int{98, 99}}, &wire.NoCommonProtocol{Manager: []int{98, 99}, Agent: wire.Protocols()}},
+		"another node":     {from("m1", 5), helloTo("n2"), &wire.WrongNode{Wanted: "n2", Is: "n1"}},
+		"an older manager": {from("m0", 4), helloTo("n1"), &wire.OldTerm{Got: wire.Term{Revision: 4}, Current: wire.Term{Revision: 5}}},
+		"a copy's manager": {from("m9", 5), helloTo("n1"), &wire.TermTaken{Term: wire.Term{Revision: 5}}},
+		"another cluster": {&wire.Request{
+			Cluster: "d", Manager: "m9", Term: wire.Term{Generation: 9},
+		}, helloTo("n1"), &wire.WrongCluster{Node: "n1", Cluster: "c"}},
+		"no cluster": {&wire.Request{Manager: "m9"}, helloTo("n1"), errNoSender},
+		"from the future": {
+			from("m2", 6), &wire.Hello{Node: "n1", Protocols: []int{98, 99}},
+			&wire.NoCommonProtocol{Manager: []int{98, 99}, Agent: wire.Protocols()},
+		},
 		"without protocols": {from("m2", 6), &wire.Hello{Node: "n1"}, &wire.NoCommonProtocol{Agent: wire.Protocols()}},
 	} {
 		_, _, err := l.hello(c.request, c.hello)
@@ -121,5 +128,6 @@ func TestANodeThatWasTakenOverJoinsTheNewCluster(t *testing.T) {
 		l.begin(next, "s3", start, time.Second)
 	}
 	_, _, err = l.hello(from("m1", 6), helloTo("n1"))
-	assert.Equal(t, &wire.WrongCluster{Node: "n1", Cluster: "e", Left: true}, err, "the first cluster is told, also after another adoption and term")
+	assert.Equal(t, &wire.WrongCluster{Node: "n1", Cluster: "e", Left: true}, err,
+		"the first cluster is told, also after another adoption and term")
 }

@@ -6,8 +6,9 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 )
 
-// orders keeps requests for changes and their answers. A manager whose connection breaks repeats its requests, because it can't know
-// whether they have arrived. They must not be executed twice: a second takeover of a vbucket would fail.
+// orders keeps requests for changes and their answers. A manager whose connection breaks repeats
+// its requests, because it can't know whether they have arrived. They must not be executed twice: a
+// second takeover of a vbucket would fail.
 type orders struct {
 	byID map[orderID]*order
 	// running is the number of orders without an answer.
@@ -31,7 +32,8 @@ type order struct {
 const (
 	// answerLifetime is how long an answer is kept. Managers repeat requests for 30 s.
 	answerLifetime = time.Minute
-	// maxOrders is the maximum number of running orders, maxAnswers the maximum size of all stored answers in bytes.
+	// maxOrders is the maximum number of running orders, maxAnswers the maximum size of all stored
+	// answers in bytes.
 	maxOrders  = 1 << 14
 	maxAnswers = 16 << 20
 	// orderOverhead is roughly the memory that an order takes besides its answer.
@@ -56,7 +58,8 @@ func (o *orders) begin(id orderID) (*order, error) {
 	return one, nil
 }
 
-// end sets the answer of an order. An order that was not executed is removed, so that the request can be repeated.
+// end sets the answer of an order. An order that was not executed is removed, so that the request
+// can be repeated.
 func (o *orders) end(one *order, answer []byte, carriedOut bool, now time.Time) {
 	one.answer, one.at = answer, now
 	close(one.done)

@@ -23,7 +23,8 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// rival is one of several managers that all believe that they lead. The later ones have the higher terms.
+// rival is one of several managers that all believe that they lead. The later ones have
+// the higher terms.
 type rival struct {
 	*manager
 	// last is the ID of its last order, which changes the vbucket with that number.
@@ -104,7 +105,8 @@ func (r *rivalry) step(s step) {
 	synctest.Wait()
 }
 
-// A node only ever gets the orders of the latest manager, during its session, and each of them once.
+// A node only ever gets the orders of the latest manager, during its session, and each
+// of them once.
 func TestOnlyTheLatestOfRivalManagersReachesTheNode(t *testing.T) {
 	steps := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) step {
 		return step{rapid.IntRange(0, 8).Draw(t, "what"), rapid.IntRange(0, 2).Draw(t, "who")}

@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// hello opens a session, after storing the new leader on disk. If that fails, a manager of the agent's cluster still gets a session, in which it
-// learns of the failed disk.
+// hello opens a session, after storing the new leader on disk. If that fails, a manager of the
+// agent's cluster still gets a session, in which it learns of the failed disk.
 func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrived time.Time) (any, error) {
 	var h wire.Hello
 	if err := unmarshal(r.Args, &h); err != nil {
@@ -87,8 +87,9 @@ func (s *server) lockLeader(ctx context.Context) (done func(), err error) {
 	}
 }
 
-// begin opens a session. If the same manager already has one, its requests continue, but the new session does not last longer than the old
-// one: if this answer gets lost, the manager still counts from the last answered beat.
+// begin opens a session. If the same manager already has one, its requests continue, but the new
+// session does not last longer than the old one: if this answer gets lost, the manager still counts
+// from the last answered beat.
 func (s *server) begin(next leader, unrecorded *wire.Unrecorded, arrived time.Time, lease time.Duration) (session string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -171,7 +172,8 @@ func (s *server) handlers() map[string]engine.Handler {
 		wire.StartRequest: change(s.start),
 		wire.EndRequest: change(func(ctx context.Context, bucket string, _ wire.End) (any, error) {
 			s.Workers.Drop(bucket, s.Node) // drop first, because Stop may have to wait for other buckets
-			// The node's confirmed seqnos can only be read once, so they must be in the answer that a repeated request gets.
+			// The node's confirmed seqnos can only be read once, so they must be in the answer that
+			// a repeated request gets.
 			confirmed, err := s.Workers.Stop(context.WithoutCancel(ctx), bucket, s.Node)
 			return wire.Ended{Confirmed: confirmed}, err
 		}),

@@ -27,18 +27,21 @@ import (
 type serverOptions struct {
 	// Node is the name of the node.
 	Node string
-	// Release is the agent's release, for display only. Engine is the address at which the agent reaches its KV engine.
+	// Release is the agent's release, for display only. Engine is the address at which the agent
+	// reaches its KV engine.
 	Release, Engine string
 	// User returns the name with which the agent logs in to engines.
 	User func() string
 	// Workers has the trees of this node's buckets only.
 	Workers *bucketworker.Pool
-	// Directory is called when the nodes' addresses have changed, and Returned when another node can be reached again. They must not block.
+	// Directory is called when the nodes' addresses have changed, and Returned when another node
+	// can be reached again. They must not block.
 	Directory func(wire.Directory)
 	Returned  func(node string)
 	// Requests are handlers for further requests, by name.
 	Requests map[string]engine.Handler
-	// State is the path of the file that stores which manager leads; empty for none. Only one server can have it open.
+	// State is the path of the file that stores which manager leads; empty for none. Only one
+	// server can have it open.
 	State  string
 	Errors *errdata.Codecs
 
@@ -46,7 +49,8 @@ type serverOptions struct {
 	Events           *actors.Bus[dcp.Event]
 	SupervisorEvents *actors.Bus[supervisor.Event]
 	Log              *slog.Logger
-	// Clock measures the manager's lease. Nil means a clock that keeps running while the machine is suspended.
+	// Clock measures the manager's lease. Nil means a clock that keeps running while the machine is
+	// suspended.
 	Clock actors.Clock
 }
 
@@ -72,7 +76,8 @@ type server struct {
 	changing chan struct{}
 	// refused is the last refusal of a manager. It is guarded by changing.
 	refused refusal
-	// unrecorded is the answer to all changes while the leader is not on disk: after a restart, the agent would obey the previous leader again.
+	// unrecorded is the answer to all changes while the leader is not on disk: after a restart, the
+	// agent would obey the previous leader again.
 	unrecorded atomic.Pointer[wire.Unrecorded]
 
 	mu         sync.Mutex
@@ -116,7 +121,8 @@ func newServer(o serverOptions) (*server, error) {
 	return s, nil
 }
 
-// Close ends all requests, and drops commands that have not started. It does not stop the bucket workers.
+// Close ends all requests, and drops commands that have not started. It does not stop
+// the bucket workers.
 func (s *server) Close() error {
 	s.mu.Lock()
 	already := s.closed
@@ -156,11 +162,13 @@ type Status struct {
 	Instance string
 	// Silence is how long the agent has been without a manager, 0 if it has one.
 	Silence time.Duration
-	// Orphaned are the vbuckets that were being moved when the manager went away, by bucket. They are not replicated until there is a manager again.
+	// Orphaned are the vbuckets that were being moved when the manager went away, by bucket. They
+	// are not replicated until there is a manager again.
 	Orphaned map[string][]uint16
 }
 
-// statusTimeout is how long Status waits for the bucket workers. They answer at once, unless the machine is overloaded.
+// statusTimeout is how long Status waits for the bucket workers. They answer at once, unless the
+// machine is overloaded.
 const statusTimeout = time.Second
 
 // Status returns the current state. It may be called from any goroutine.
@@ -200,8 +208,8 @@ func (s *server) tick() {
 	s.schedule(now)
 }
 
-// schedule sets the timer for the next tick, if one is needed. Timers stop while the machine is suspended, so it is always short. s.mu must
-// be held.
+// schedule sets the timer for the next tick, if one is needed. Timers stop while the machine is
+// suspended, so it is always short. s.mu must be held.
 func (s *server) schedule(now time.Time) {
 	if s.timer != nil || s.closed || s.leadership.session == "" && len(s.orders.answered) == 0 {
 		return
@@ -229,7 +237,8 @@ func (s *server) dropRequests(reason error) {
 	s.Workers.Suspend()
 }
 
-// bootClock keeps running while the machine is suspended. Otherwise a session would outlive its manager's lease.
+// bootClock keeps running while the machine is suspended. Otherwise a session would outlive its
+// manager's lease.
 type bootClock struct{ actors.RealClock }
 
 func (bootClock) Now() time.Time { return timing.BootTime() }

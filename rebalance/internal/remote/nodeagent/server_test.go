@@ -48,7 +48,8 @@ type fakeEngine struct {
 	engineconn.KV
 	mu       sync.Mutex
 	reported []string
-	// slow holds back the answers for a vbucket until it is closed. away is closed when the node can be connected to.
+	// slow holds back the answers for a vbucket until it is closed. away is closed when the node
+	// can be connected to.
 	slow map[uint16]chan struct{}
 	away chan struct{}
 	// hears is called for each request.
@@ -146,7 +147,8 @@ type testAgent struct {
 	system   *actors.System
 	path     string
 	ids      int
-	// busy holds up the start of the bucket "slow" until it is closed, and so all later starts and stops.
+	// busy holds up the start of the bucket "slow" until it is closed, and so all later
+	// starts and stops.
 	busy chan struct{}
 }
 
@@ -171,7 +173,8 @@ func withAgent(t *testing.T, path string, f func(t *testing.T, a *testAgent)) {
 			},
 			StateSet: func(bucket, node string, c workercmd.CopyState) { a.server.StateSet(bucket, node, c) },
 		})
-		_, err := a.system.Start(t.Context(), supervisor.New(supervisor.Spec{Name: "top", Log: log, Children: []supervisor.ChildSpec{pool.Child()}}))
+		_, err := a.system.Start(t.Context(),
+			supervisor.New(supervisor.Spec{Name: "top", Log: log, Children: []supervisor.ChildSpec{pool.Child()}}))
 		require.NoError(t, err)
 		a.open(pool)
 		defer func() {
@@ -185,7 +188,8 @@ func withAgent(t *testing.T, path string, f func(t *testing.T, a *testAgent)) {
 func (a *testAgent) open(pool *bucketworker.Pool) {
 	var err error
 	a.server, err = newServer(serverOptions{
-		Node: "n1", Workers: pool, State: a.path, Errors: errs, Events: a.events, Log: slog.New(slog.DiscardHandler), Clock: actors.RealClock{},
+		Node: "n1", Workers: pool, State: a.path, Errors: errs, Events: a.events,
+		Log: slog.New(slog.DiscardHandler), Clock: actors.RealClock{},
 		User: func() string { return "" },
 		Requests: map[string]engine.Handler{
 			"wait": {Changes: true, Do: func(ctx context.Context, _ string, _ json.RawMessage) (any, error) {
@@ -273,7 +277,8 @@ func (m *manager) later(id string, c workercmd.Command) <-chan error {
 	return begun(func() error { return m.commandAs(id, c) })
 }
 
-// begun calls f in a goroutine, waits until all goroutines block, and returns a channel for its result.
+// begun calls f in a goroutine, waits until all goroutines block, and returns a channel
+// for its result.
 func begun(f func() error) <-chan error {
 	outcome := make(chan error, 1)
 	go func() { outcome <- f() }()
@@ -453,7 +458,8 @@ func TestAHelloDoesNotExtendTheLeaseOfEarlierCommands(t *testing.T) {
 	})
 }
 
-// A manager whose first session was interrupted has not prepared anything yet. The predecessor's commands may still be in flight.
+// A manager whose first session was interrupted has not prepared anything yet. The predecessor's
+// commands may still be in flight.
 func TestAManagerWhoseFirstSessionExpiredStillHasToPrepare(t *testing.T) {
 	withAgent(t, "", func(t *testing.T, a *testAgent) {
 		old, next := a.manager("m1", 1), a.manager("m2", 2)
@@ -478,7 +484,8 @@ func TestAManagerWhoseFirstSessionExpiredStillHasToPrepare(t *testing.T) {
 	})
 }
 
-// After an end request, the agent of a failed-over node must start no command, even if the request has to wait for another bucket.
+// After an end request, the agent of a failed-over node must start no command, even if the request
+// has to wait for another bucket.
 func TestABucketThatIsEndingStartsNoCommand(t *testing.T) {
 	withAgent(t, "", func(t *testing.T, a *testAgent) {
 		m := a.manager("m1", 1)
@@ -534,7 +541,8 @@ func (m *manager) exchange(ctx context.Context, name string, after uint64, order
 	require.NoError(m.t, err)
 	out, in := io.Pipe()
 	go func() {
-		request := httptest.NewRequestWithContext(ctx, http.MethodPost, "/v1/"+name, io.MultiReader(strings.NewReader(string(body)+"\n"), orders))
+		request := httptest.NewRequestWithContext(ctx, http.MethodPost, "/v1/"+name,
+			io.MultiReader(strings.NewReader(string(body)+"\n"), orders))
 		request.ContentLength = int64(len(body))
 		m.server.ServeHTTP(reader{httptest.NewRecorder(), in}, request)
 		_ = in.Close()

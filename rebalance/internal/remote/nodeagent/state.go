@@ -18,9 +18,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/filelock"
 )
 
-// stateFile stores which manager leads, so that a replaced manager is still refused after the agent restarts. It has two slots of the same
-// size, written in turn: if a write is interrupted, the other slot is intact. All of its space is allocated when it is created, because a
-// full disk must not prevent the repair of a node.
+// stateFile stores which manager leads, so that a replaced manager is still refused after the agent
+// restarts. It has two slots of the same size, written in turn: if a write is interrupted, the
+// other slot is intact. All of its space is allocated when it is created, because a full disk must
+// not prevent the repair of a node.
 //
 // A slot is a line of JSON, padded with spaces, and its checksum in hexadecimal.
 type stateFile struct {
@@ -64,13 +65,15 @@ func stateError(path string, err error) error {
 
 // Reasons why a state file cannot be used.
 var (
-	ErrStateInUse  = errors.New("another agent has the file open: only one agent can run per node")
-	errUnreadable  = errors.New("the file is damaged, or is not an agent's state file; make sure that all managers that used to be the leader have stopped, then remove the file")
+	ErrStateInUse = errors.New("another agent has the file open: only one agent can run per node")
+	errUnreadable = errors.New("the file is damaged, or is not an agent's state file; " +
+		"make sure that all managers that used to be the leader have stopped, then remove the file")
 	errStateNewer  = errors.New("the file was written by a newer release")
 	errStateTooBig = errors.New("the names are too long")
 )
 
-// openState opens the file of a node's agent, and creates it if there is none. With an empty path nothing is stored.
+// openState opens the file of a node's agent, and creates it if there is none. With an empty path
+// nothing is stored.
 func openState(path, node string) (*stateFile, error) {
 	s := &stateFile{path: path, slot: slot{Format: stateFormat, Node: node}}
 	if path == "" {
@@ -94,7 +97,8 @@ func openState(path, node string) (*stateFile, error) {
 }
 
 func (s *stateFile) open() error {
-	// Without locks, the only sign of a second agent is that nodes close the first one's connections.
+	// Without locks, the only sign of a second agent is that nodes close the first one's
+	// connections.
 	if err := filelock.Try(s.file, ErrStateInUse); err != nil && !errors.Is(err, filelock.ErrNoLocks) {
 		return err
 	}
@@ -113,7 +117,8 @@ func (s *stateFile) open() error {
 	return s.read(text)
 }
 
-// CheckState returns why an agent would refuse the content of its state file. It changes nothing, and works while the agent runs.
+// CheckState returns why an agent would refuse the content of its state file. It changes nothing,
+// and works while the agent runs.
 func CheckState(path, node string) error {
 	file, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {

@@ -20,7 +20,8 @@ func send(call engine.Caller) enginecmd.Send {
 	}
 }
 
-// connection implements [engineconn.KV] with requests to a node's agent, which keeps the real connections.
+// connection implements [engineconn.KV] with requests to a node's agent, which keeps the real
+// connections.
 type connection struct {
 	engineconn.KV // nil: methods that were added later have no request
 	call          engine.Caller
@@ -148,7 +149,8 @@ func (c connection) SetManifest(ctx context.Context, m kv.Manifest) error {
 	return c.ask(ctx, "set_manifest", question{Manifest: &m}, nil)
 }
 
-// Connected makes the agent open a dedicated connection to the engine. It does not report when that breaks.
+// Connected makes the agent open a dedicated connection to the engine. It does not
+// report when that breaks.
 func (c connection) Connected(ctx context.Context) (<-chan struct{}, error) {
 	return nil, c.ask(ctx, "connect", question{}, nil)
 }

@@ -31,7 +31,8 @@ var codecs = errdata.Codecs{
 	Unknown: func(text string, _ []error) error { return errors.New(text) },
 }
 
-// start starts an engine with one bucket of four vbuckets, and returns how to reach it and its agent, which knows no commands.
+// start starts an engine with one bucket of four vbuckets, and returns how to reach it and its
+// agent, which knows no commands.
 func start(t *testing.T) (func() kv.Endpoint, engine.Caller) {
 	t.Helper()
 	node, err := kvnode.Start(kvnode.Options{Name: "n1"})
@@ -126,7 +127,8 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 		}},
 		{"Manifest", func(ctx context.Context, s engineconn.KV) (any, error) { return s.Manifest(ctx) }},
 		{"SetManifest", func(ctx context.Context, s engineconn.KV) (any, error) {
-			m, err := kv.ParseManifest([]byte(`{"uid":"5","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]}]}`))
+			m, err := kv.ParseManifest(
+				[]byte(`{"uid":"5","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]}]}`))
 			require.NoError(t, err)
 			return nothing(s.SetManifest(ctx, m))
 		}},

@@ -1,4 +1,5 @@
-// Package released serves managers that send a KV engine single requests instead of commands, as release 0.2 does.
+// Package released serves managers that send a KV engine single requests instead of commands, as
+// release 0.2 does.
 package released
 
 import (

@@ -17,8 +17,9 @@ import (
 // URL is the address of a request, such as hello, for a client from [Client].
 func URL(request string) string { return "http://agent/v1/" + request }
 
-// Client returns a client for the agent of a node. It has one connection, which dial opens when needed, and again after it was lost. The
-// URL's host is ignored. Requests have no timeouts except those of their contexts.
+// Client returns a client for the agent of a node. It has one connection, which dial opens when
+// needed, and again after it was lost. The URL's host is ignored. Requests have no timeouts except
+// those of their contexts.
 //
 // CloseIdleConnections closes the connection as soon as it has no more requests.
 func Client(node string, dial func(ctx context.Context) (net.Conn, error), peers func() (*tls.Config, error)) *http.Client {
@@ -28,7 +29,8 @@ func Client(node string, dial func(ctx context.Context) (net.Conn, error), peers
 	}
 }
 
-// Socket returns the path of the unix socket in an agent's address, such as unix:/run/shearpin/n1.sock.
+// Socket returns the path of the unix socket in an agent's address, such as
+// unix:/run/shearpin/n1.sock.
 func Socket(addr string) (path string, ok bool) { return strings.CutPrefix(addr, "unix:") }
 
 // Dial connects to the agent at addr. A nil dial means a net.Dialer.
@@ -54,8 +56,8 @@ func (e *RefusedError) Error() string {
 
 func (e *RefusedError) Unwrap() error { return e.Err }
 
-// roundTripper is the connection to an agent. It avoids the pool of [http.Transport], which opens one connection for each request that arrives
-// before the first is established.
+// roundTripper is the connection to an agent. It avoids the pool of [http.Transport], which opens
+// one connection for each request that arrives before the first is established.
 type roundTripper struct {
 	node  string
 	dial  func(ctx context.Context) (net.Conn, error)
@@ -72,10 +74,12 @@ type connection struct {
 	cancel context.CancelFunc
 	conn   *http.ClientConn
 	err    error
-	// refused is the agent's refusal of our certificate. With TLS 1.3 it arrives only after the handshake.
+	// refused is the agent's refusal of our certificate. With TLS 1.3 it arrives only after the
+	// handshake.
 	refused atomic.Pointer[RefusedError]
 
-	// waiting counts the requests without an answer. retired means that no new ones are sent. roundTripper.mu guards both.
+	// waiting counts the requests without an answer. retired means that no new ones are sent.
+	// roundTripper.mu guards both.
 	waiting int
 	retired bool
 }
@@ -108,7 +112,8 @@ func (rt *roundTripper) RoundTrip(r *http.Request) (*http.Response, error) {
 	return nil, err
 }
 
-// acquire returns the current connection, or starts to open one. Requests that arrive meanwhile share it.
+// acquire returns the current connection, or starts to open one. Requests that arrive meanwhile
+// share it.
 func (rt *roundTripper) acquire() *connection {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
@@ -216,7 +221,8 @@ func (rt *roundTripper) open(ctx context.Context, c *connection) (net.Conn, erro
 	return &refusalWatcher{Conn: secure, node: rt.node, refused: &c.refused}, nil
 }
 
-// withLikelyCause adds a likely cause to a failed handshake: an agent without TLS sees a malformed request, and closes the connection.
+// withLikelyCause adds a likely cause to a failed handshake: an agent without TLS sees a malformed
+// request, and closes the connection.
 func withLikelyCause(err error) error {
 	var broken *net.OpError
 	hungUp := errors.Is(err, io.EOF) || errors.As(err, &broken) && broken.Op == "read" && !broken.Timeout()
@@ -226,7 +232,8 @@ func withLikelyCause(err error) error {
 	return err
 }
 
-// alertTimeout is how long to wait for a message that the other end sent before it closed the connection. It has already arrived, or is lost.
+// alertTimeout is how long to wait for a message that the other end sent before it closed the
+// connection. It has already arrived, or is lost.
 const alertTimeout = 100 * time.Millisecond
 
 // refusalWatcher is a connection that records in refused if the agent of node sends a TLS alert.

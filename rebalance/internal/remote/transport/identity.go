@@ -58,8 +58,9 @@ var (
 	errNoCertificate = errors.New("TLS between managers and agents needs a certificate and its key")
 )
 
-// Check returns an error unless the process's TLS configuration is complete, and its certificate is for id and signed by the configured CA.
-// Expired certificates pass, because they can be replaced while the process runs.
+// Check returns an error unless the process's TLS configuration is complete, and its certificate is
+// for id and signed by the configured CA. Expired certificates pass, because they can be replaced
+// while the process runs.
 func (id Identity) Check(peers func() (*tls.Config, error)) error {
 	own, err := load(peers)
 	if err != nil {
@@ -79,9 +80,12 @@ func (id Identity) Check(peers func() (*tls.Config, error)) error {
 	return verifyChain(chain, own.RootCAs, x509.ExtKeyUsageAny, chain[0].NotBefore)
 }
 
-// verifyChain returns an error unless the first certificate is valid for a purpose at a time, and the chain leads to one of the authorities.
+// verifyChain returns an error unless the first certificate is valid for a purpose at a time, and
+// the chain leads to one of the authorities.
 func verifyChain(chain []*x509.Certificate, authorities *x509.CertPool, purpose x509.ExtKeyUsage, at time.Time) error {
-	options := x509.VerifyOptions{Roots: authorities, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{purpose}, CurrentTime: at}
+	options := x509.VerifyOptions{
+		Roots: authorities, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{purpose}, CurrentTime: at,
+	}
 	for _, above := range chain[1:] {
 		options.Intermediates.AddCert(above)
 	}
@@ -132,7 +136,8 @@ func clientTLS(node string, peers func() (*tls.Config, error)) (*tls.Config, err
 	if err != nil {
 		return nil, err
 	}
-	// Go would also verify the host name, which our certificates don't have. So we do the rest of the verification ourselves.
+	// Go would also verify the host name, which our certificates don't have. So we do the rest of
+	// the verification ourselves.
 	config.InsecureSkipVerify = true
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		now := time.Now()

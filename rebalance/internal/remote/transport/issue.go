@@ -25,16 +25,18 @@ import (
 
 // Pairs says which certificates [Issue] creates.
 type Pairs struct {
-	// Managers are only used in file names, because all managers have the same identity. Agents are names of nodes.
+	// Managers are only used in file names, because all managers have the same identity. Agents are
+	// names of nodes.
 	Managers, Agents []string
-	// Servers are certificates for host names and addresses, by the name of their files. They carry no manager or agent identity.
+	// Servers are certificates for host names and addresses, by the name of their files. They carry
+	// no manager or agent identity.
 	Servers map[string][]string
 	// Mutual lets those servers also use their certificates as clients.
 	Mutual bool
 	// Valid is how long the certificates are valid, but never longer than the CA.
 	Valid time.Duration
-	// Renew replaces existing certificates with new ones for the same keys. The key files are not needed for that. Otherwise existing
-	// certificates are kept.
+	// Renew replaces existing certificates with new ones for the same keys. The key files are not
+	// needed for that. Otherwise existing certificates are kept.
 	Renew bool
 }
 
@@ -45,9 +47,10 @@ const (
 	clockSkew = time.Hour
 )
 
-// Issue creates certificates in a folder: ca.pem, and for each manager and agent a pair such as agent-n1.pem and agent-n1.key. The CA is
-// created if there is none. ca.key is only needed to issue certificates: don't copy it to managers or agents. Keys are never replaced.
-// Issue returns the files that it wrote, even if it fails.
+// Issue creates certificates in a folder: ca.pem, and for each manager and agent a pair such as
+// agent-n1.pem and agent-n1.key. The CA is created if there is none. ca.key is only needed to issue
+// certificates: don't copy it to managers or agents. Keys are never replaced. Issue returns the
+// files that it wrote, even if it fails.
 func Issue(dir string, pairs Pairs) (written []string, err error) {
 	i := &issuer{dir: dir, now: time.Now(), pairs: pairs}
 	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
@@ -115,7 +118,8 @@ func (i *issuer) createAuthority() error {
 		return err
 	}
 	template := &x509.Certificate{
-		// A CA and its replacement are trusted together for a while, and some clients keep only one CA for each name.
+		// A CA and its replacement are trusted together for a while, and some clients keep only one
+		// CA for each name.
 		Subject:   pkix.Name{CommonName: "shearpin managers and agents", SerialNumber: rand.Text()},
 		NotBefore: i.now.Add(-clockSkew), NotAfter: i.now.Add(authorityLifetime),
 		KeyUsage: x509.KeyUsageCertSign, BasicConstraintsValid: true, IsCA: true, MaxPathLenZero: true,
@@ -129,7 +133,9 @@ func (i *issuer) issuePeer(kind, name string, id Identity, usage x509.ExtKeyUsag
 	if err != nil {
 		return err
 	}
-	return i.issue(kind+url.PathEscape(name), &x509.Certificate{Subject: pkix.Name{CommonName: name}, URIs: []*url.URL{uri}, ExtKeyUsage: []x509.ExtKeyUsage{usage}})
+	return i.issue(kind+url.PathEscape(name), &x509.Certificate{
+		Subject: pkix.Name{CommonName: name}, URIs: []*url.URL{uri}, ExtKeyUsage: []x509.ExtKeyUsage{usage},
+	})
 }
 
 func (i *issuer) issueServer(name string, hosts []string) error {
@@ -147,7 +153,8 @@ func (i *issuer) issueServer(name string, hosts []string) error {
 	return i.issue(url.PathEscape(name), template)
 }
 
-// issue creates a certificate and its key, or a new certificate for the old one's key. It completes the template.
+// issue creates a certificate and its key, or a new certificate for the old one's key. It completes
+// the template.
 func (i *issuer) issue(file string, template *x509.Certificate) error {
 	template.NotBefore, template.NotAfter = i.now.Add(-clockSkew), i.now.Add(i.pairs.Valid)
 	template.KeyUsage, template.BasicConstraintsValid = x509.KeyUsageDigitalSignature, true
@@ -230,7 +237,8 @@ func (i *issuer) sign(name string, template *x509.Certificate, key crypto.Public
 		return err
 	}
 	path := i.certificatePath(name)
-	if err := atomicfile.Replace(path, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: signed}), 0o644, atomicfile.IgnoreUmask); err != nil {
+	if err := atomicfile.Replace(path, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: signed}),
+		0o644, atomicfile.IgnoreUmask); err != nil {
 		return err
 	}
 	i.written = append(i.written, path)

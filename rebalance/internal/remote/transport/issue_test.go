@@ -68,7 +68,9 @@ func TestCertificatesAreIssuedOnceAndRenewedForTheSameKeys(t *testing.T) {
 			assert.NotEqual(t, was, renewed[name], name)
 		}
 	}
-	for name, id := range map[string]Identity{"agent-n1": Agent("n1"), "agent-..%2Fn%C3%A4h%202": Agent("../näh 2"), "manager-m1": Manager} {
+	for name, id := range map[string]Identity{
+		"agent-n1": Agent("n1"), "agent-..%2Fn%C3%A4h%202": Agent("../näh 2"), "manager-m1": Manager,
+	} {
 		files, err := kv.NewTLSFiles(kv.TLSPaths{
 			CA: filepath.Join(dir, "ca.pem"), Certificate: filepath.Join(dir, name+".pem"), Key: filepath.Join(dir, name+".key"),
 		}, nil)
@@ -94,9 +96,11 @@ func TestNoKeyIsReplaced(t *testing.T) {
 	for name, c := range map[string]struct {
 		file, text, want string
 	}{
-		"an authority whose key is elsewhere": {"ca.pem", "", "ca.key: no such file or directory: issuing certificates needs the private key"},
-		"a key that is none":                  {"agent-n1.key", "my novel", "agent-n1.key is not a usable private key"},
-		"a certificate that is none":          {"agent-n1.pem", "my novel", "agent-n1.pem contains no certificate"},
+		"an authority whose key is elsewhere": {
+			"ca.pem", "", "ca.key: no such file or directory: issuing certificates needs the private key",
+		},
+		"a key that is none":         {"agent-n1.key", "my novel", "agent-n1.key is not a usable private key"},
+		"a certificate that is none": {"agent-n1.pem", "my novel", "agent-n1.pem contains no certificate"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -130,7 +134,8 @@ func TestACertificateIsCheckedBeforeItIsUsed(t *testing.T) {
 		"signed by an authority unknown": {other, Agent("n1"), "certificate signed by unknown authority"},
 	} {
 		files, err := kv.NewTLSFiles(kv.TLSPaths{
-			CA: filepath.Join(c.authority, "ca.pem"), Certificate: filepath.Join(dir, "agent-n1.pem"), Key: filepath.Join(dir, "agent-n1.key"),
+			CA: filepath.Join(c.authority, "ca.pem"), Certificate: filepath.Join(dir, "agent-n1.pem"),
+			Key: filepath.Join(dir, "agent-n1.key"),
 		}, nil)
 		require.NoError(t, err)
 		if err = c.id.Check(files.Config); c.want == "" {

@@ -1,8 +1,10 @@
-// Package transport connects managers and agents: by HTTP/2 with mutual TLS, or without TLS on loopback.
+// Package transport connects managers and agents: by HTTP/2 with mutual TLS, or without TLS on
+// loopback.
 //
-// Certificates have the identity in a URI: shearpin:manager or shearpin:agent:n1. They are signed by the cluster's own CA; host names are
-// not checked. Both ends get them from a function that is called for each connection, such as the Config of
-// [github.com/shearpin/shearpin/dcp/kv.TLSFiles]. A nil function means no TLS.
+// Certificates have the identity in a URI: shearpin:manager or shearpin:agent:n1. They are signed
+// by the cluster's own CA; host names are not checked. Both ends get them from a function that is
+// called for each connection, such as the Config of [github.com/shearpin/shearpin/dcp/kv.TLSFiles].
+// A nil function means no TLS.
 package transport
 
 import (
@@ -17,14 +19,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/connlimit"
 )
 
-// A connection that has been idle for pingAfter is pinged, and closed unless the ping is answered within pingTimeout. TCP alone would
-// keep a dead connection for minutes.
+// A connection that has been idle for pingAfter is pinged, and closed unless the ping is answered
+// within pingTimeout. TCP alone would keep a dead connection for minutes.
 const (
 	pingAfter   = 2 * time.Second
 	pingTimeout = 3 * time.Second
 )
 
-// maxStreams is the maximum number of concurrent requests on a connection: each waiting move holds one.
+// maxStreams is the maximum number of concurrent requests on a connection: each waiting
+// move holds one.
 const maxStreams = 4096
 
 // maxConns is the maximum number of connections to an agent. A manager needs only a few.
@@ -33,7 +36,8 @@ const maxConns = 64
 // maxHeader is the maximum size of a request's or response's header in bytes. Ours are small.
 const maxHeader = 16 << 10
 
-// handshakeTimeout is the timeout for opening a connection, including the TLS handshake. For an agent it covers only the TLS handshake.
+// handshakeTimeout is the timeout for opening a connection, including the TLS handshake. For an
+// agent it covers only the TLS handshake.
 const handshakeTimeout = 5 * time.Second
 
 func protocol() (*http.HTTP2Config, *http.Protocols) {
@@ -76,12 +80,14 @@ func Secure(listener net.Listener, peers func() (*tls.Config, error)) (net.Liste
 	return listener, nil
 }
 
-// Server returns the server of an agent. Call its Serve with a listener from [Listen]. Requests have no timeout.
+// Server returns the server of an agent. Call its Serve with a listener from [Listen]. Requests
+// have no timeout.
 func Server(h http.Handler, peers func() (*tls.Config, error)) *http.Server {
 	s := &http.Server{Handler: h, MaxHeaderBytes: maxHeader}
 	s.HTTP2, s.Protocols = protocol()
 	if peers != nil {
-		// This is also the timeout of the TLS handshake. Without TLS, some Go releases apply it to the whole connection.
+		// This is also the timeout of the TLS handshake. Without TLS, some Go releases apply it to
+		// the whole connection.
 		s.ReadHeaderTimeout = handshakeTimeout
 		s.Protocols.SetUnencryptedHTTP2(false)
 	}
@@ -89,7 +95,8 @@ func Server(h http.Handler, peers func() (*tls.Config, error)) *http.Server {
 	return s
 }
 
-// PlainError means that an address can be reached from other machines, and so must not be used without TLS.
+// PlainError means that an address can be reached from other machines, and so must not be used
+// without TLS.
 type PlainError struct{ Addr string }
 
 func (e *PlainError) Error() string {

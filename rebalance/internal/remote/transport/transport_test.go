@@ -24,7 +24,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// issued makes certificates in a folder and returns the sources of TLS configurations for names such as manager-m1.
+// issued makes certificates in a folder and returns the sources of TLS configurations for names
+// such as manager-m1.
 func issued(t *testing.T, managers, agents []string) func(name string) func() (*tls.Config, error) {
 	t.Helper()
 	dir := t.TempDir()
@@ -45,7 +46,9 @@ func issued(t *testing.T, managers, agents []string) func(name string) func() (*
 var echo = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) })
 
 // agent serves on loopback and returns how to dial it, and how often that was done.
-func agent(t *testing.T, h http.Handler, peers func() (*tls.Config, error)) (dial func(context.Context) (net.Conn, error), dialled *atomic.Int32) {
+func agent(
+	t *testing.T, h http.Handler, peers func() (*tls.Config, error),
+) (dial func(context.Context) (net.Conn, error), dialled *atomic.Int32) {
 	t.Helper()
 	listener, err := Listen(t.Context(), "127.0.0.1:0", peers)
 	require.NoError(t, err)

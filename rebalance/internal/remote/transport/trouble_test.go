@@ -20,7 +20,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// wire is a network between a manager and an agent, in memory: time does not pass while anybody works.
+// wire is a network between a manager and an agent, in memory: time does not pass while
+// anybody works.
 type wire struct {
 	accepted chan net.Conn
 	closed   chan struct{}

@@ -19,9 +19,12 @@ import (
 
 // requests has the arguments and answers of the requests that are not commands.
 var requests = map[string][]any{
-	HelloRequest: {Hello{}, Welcome{}}, BeatRequest: {Beat{}, Report{}}, EventsRequest: {Events{}, Event{}}, DirectoryRequest: {Directory{}},
-	StartRequest: {Start{}, Started{}}, EndRequest: {End{}, Ended{}}, RecordsRequest: {Records{}, Record{}}, CountRequest: {Count{}}, NodeRequest: {NodeChange{}},
-	ExchangeRequest: {Order{}}, TreeRequest: {End{}, Branch{}}, ExpectRequest: {Expect{}}, DemoteRequest: {Demote{}, Demoted{}}, LeaveRequest: {},
+	HelloRequest: {Hello{}, Welcome{}}, BeatRequest: {Beat{}, Report{}},
+	EventsRequest: {Events{}, Event{}}, DirectoryRequest: {Directory{}},
+	StartRequest: {Start{}, Started{}}, EndRequest: {End{}, Ended{}},
+	RecordsRequest: {Records{}, Record{}}, CountRequest: {Count{}}, NodeRequest: {NodeChange{}},
+	ExchangeRequest: {Order{}}, TreeRequest: {End{}, Branch{}},
+	ExpectRequest: {Expect{}}, DemoteRequest: {Demote{}, Demoted{}}, LeaveRequest: {},
 	ProbeRequest: {Probe{}, Probed{}}, UsersRequest: {Users{}, UsersSet{}}, LogRequest: {Log{}, LogTail{}},
 	SaveRequest: {workercmd.Save{}, workercmd.Saved{}},
 }
@@ -44,10 +47,11 @@ func TestMessagesOfOlderReleasesCanBeDecoded(t *testing.T) {
 			messages = append(messages, wiretest.Of(c.Name+"_answer", c.Answer))
 		}
 	}
-	messages = append(messages, wiretest.Message{Name: "query_answer_packed", Example: Pack(someCopies()), Read: func(text []byte) (any, error) {
-		copies, err := DecodeValue(workercmd.Query{}, text)
-		return Pack(copies), err
-	}})
+	messages = append(messages,
+		wiretest.Message{Name: "query_answer_packed", Example: Pack(someCopies()), Read: func(text []byte) (any, error) {
+			copies, err := DecodeValue(workercmd.Query{}, text)
+			return Pack(copies), err
+		}})
 	for _, codec := range errs.Known {
 		messages = append(messages, errorMessage(t, codec))
 	}
@@ -56,7 +60,8 @@ func TestMessagesOfOlderReleasesCanBeDecoded(t *testing.T) {
 	}
 }
 
-// errorMessage is an error with a cause, if it can have one. Its wording is not part of the protocol.
+// errorMessage is an error with a cause, if it can have one. Its wording is not part of the
+// protocol.
 func errorMessage(t *testing.T, codec errdata.Codec) wiretest.Message {
 	t.Helper()
 	var example error

@@ -1,13 +1,14 @@
 // Package wire defines the protocol between managers and agents: JSON over HTTP/2.
 //
-// A request is a POST to /v1/NAME with a [Request]. The answer is an [Answer] with status 200; other statuses are transport errors. The
-// agent's events are lines of JSON, each an [Event].
+// A request is a POST to /v1/NAME with a [Request]. The answer is an [Answer] with status 200;
+// other statuses are transport errors. The agent's events are lines of JSON, each an [Event].
 //
-// Both ends ignore unknown fields. A field never changes its meaning: a new meaning needs a new field. A new request has an entry in
-// [Features], and is only sent to a peer that lists it.
+// Both ends ignore unknown fields. A field never changes its meaning: a new meaning needs a new
+// field. A new request has an entry in [Features], and is only sent to a peer that lists it.
 package wire
 
-// The versions of the protocol that this release speaks: its own and the previous one. [Hello] selects the highest that both ends support.
+// The versions of the protocol that this release speaks: its own and the previous one. [Hello]
+// selects the highest that both ends support.
 const (
 	Protocol       = 1
 	OldestProtocol = 1

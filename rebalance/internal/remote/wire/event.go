@@ -36,7 +36,8 @@ type Event struct {
 	Flight []dcp.FlightEvent `json:"flight,omitempty"`
 }
 
-// maxFlight keeps the event of a crash at about 10 KB: when a node is lost, hundreds of replications crash at once.
+// maxFlight keeps the event of a crash at about 10 KB: when a node is lost, hundreds of
+// replications crash at once.
 const maxFlight = 48
 
 // Process is a change in one of the agent's supervisors.
@@ -77,7 +78,8 @@ func (e *Event) replication() dcp.Replication {
 	return dcp.Replication{Bucket: e.Bucket, Producer: e.Producer, Consumer: e.Consumer, Conn: e.Conn}
 }
 
-// EncodeEvent turns a [dcp.Event], a [supervisor.Event] or a [StateSet] into a line, without a number. ok is false for other values.
+// EncodeEvent turns a [dcp.Event], a [supervisor.Event] or a [StateSet] into a line, without a
+// number. ok is false for other values.
 func EncodeEvent(event any, errs *errdata.Codecs) (line Event, ok bool) {
 	switch e := event.(type) {
 	case dcp.ConsumerStarted:
@@ -149,7 +151,9 @@ func (e *Event) Decode(errs *errdata.Codecs) any {
 		}
 	case processChanged:
 		if p := e.Process; p != nil {
-			return supervisor.Event{At: e.At, Kind: p.Kind, Supervisor: p.Supervisor, ID: p.ID, Incarnation: p.Incarnation, Reason: errs.Decode(e.Reason)}
+			return supervisor.Event{
+				At: e.At, Kind: p.Kind, Supervisor: p.Supervisor, ID: p.ID, Incarnation: p.Incarnation, Reason: errs.Decode(e.Reason),
+			}
 		}
 	}
 	return nil

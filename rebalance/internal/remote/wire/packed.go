@@ -12,11 +12,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// packedCopies is a [workercmd.Copies] whose copies and streams are columns of varints. Every bucket's copies are polled every two seconds, and
-// several times in a failover; as JSON objects they are ten times as large. Without Columns, the embedded value is complete.
+// packedCopies is a [workercmd.Copies] whose copies and streams are columns of varints. Every
+// bucket's copies are polled every two seconds, and several times in a failover; as JSON objects
+// they are ten times as large. Without Columns, the embedded value is complete.
 type packedCopies struct {
 	workercmd.Copies
-	// Columns have one number per row. As with fields, unknown columns are ignored, and a missing one is all zeros.
+	// Columns have one number per row. As with fields, unknown columns are ignored, and a missing
+	// one is all zeros.
 	Columns map[string][]byte `json:"columns,omitempty"`
 	// Nodes and Topologies are tables that rows refer to, by their index plus 1. 0 means none.
 	Nodes      []string     `json:"nodes,omitempty"`
@@ -59,7 +61,8 @@ var columns = map[string]column{
 	"lag":           field(func(r *row) *time.Duration { return &r.Lag }),
 }
 
-// Pack returns the answer to a command in the form that [Request].Packed asks for. [DecodeValue] reads both forms.
+// Pack returns the answer to a command in the form that [Request].Packed asks for. [DecodeValue]
+// reads both forms.
 func Pack(answer any) any {
 	all, ok := answer.(workercmd.Copies)
 	if !ok {
@@ -67,7 +70,8 @@ func Pack(answer any) any {
 	}
 	p := packedCopies{Copies: all, Columns: map[string][]byte{}}
 	p.Copies.Copies, p.Streams, p.Wanted = nil, nil, nil
-	vbs := slices.Concat(slices.Collect(maps.Keys(all.Copies)), slices.Collect(maps.Keys(all.Streams)), slices.Collect(maps.Keys(all.Wanted)))
+	vbs := slices.Concat(slices.Collect(maps.Keys(all.Copies)),
+		slices.Collect(maps.Keys(all.Streams)), slices.Collect(maps.Keys(all.Wanted)))
 	slices.Sort(vbs) // so that the same answer has the same digest
 	vbs = slices.Compact(vbs)
 	rows, nodes, topologies := make([]row, len(vbs)), map[string]uint64{}, map[string]uint64{}
@@ -116,7 +120,8 @@ func topologyKey(chains [][]string) (key string) {
 
 var errColumns = errors.New("the agent's list of copies is malformed")
 
-// rows fails unless all columns have the same number of rows, and no more than the maximum number of vbuckets.
+// rows fails unless all columns have the same number of rows, and no more than the maximum number
+// of vbuckets.
 func (p packedCopies) rows() ([]row, error) {
 	count := 0
 	for _, b := range p.Columns["vb"] {

@@ -16,7 +16,10 @@ func someCopies() (all workercmd.Copies) {
 	wiretest.Fill(&all)
 	all.Copies[0] = workercmd.Copy{}
 	all.Copies[1000] = workercmd.Copy{Topology: [][]string{{"n1", ""}, {"n2"}}, UUID: 1<<64 - 1}
-	all.Copies[1001] = workercmd.Copy{Topology: [][]string{{"n1"}, {"", "n2"}}, HighSeqno: 1, Complete: 2, HighPrepared: 3, Completed: 4, Visible: 5, Persisted: 6, Items: 7}
+	all.Copies[1001] = workercmd.Copy{
+		Topology: [][]string{{"n1"}, {"", "n2"}}, HighSeqno: 1, Complete: 2,
+		HighPrepared: 3, Completed: 4, Visible: 5, Persisted: 6, Items: 7,
+	}
 	all.Streams[1001], all.Wanted[65535] = "n2", "n3"
 	return all
 }

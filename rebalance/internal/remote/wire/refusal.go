@@ -8,7 +8,8 @@ import (
 
 // The reasons why an agent refuses a request.
 type (
-	// WrongCluster means that the agent belongs to another cluster. Left means that it has left the cluster that asks.
+	// WrongCluster means that the agent belongs to another cluster. Left means that it has left the
+	// cluster that asks.
 	WrongCluster struct {
 		Node, Cluster string
 		Left          bool `json:",omitempty"`
@@ -23,7 +24,8 @@ type (
 	AgentRestarted struct{ Node, Was, Is string }
 	// NoSession means that the session has ended.
 	NoSession struct{ Session string }
-	// Unrecorded means that the agent can't store the manager's term. It has dropped the commands of earlier managers, and only answers queries.
+	// Unrecorded means that the agent can't store the manager's term. It has dropped the commands
+	// of earlier managers, and only answers queries.
 	Unrecorded struct{ Reason string }
 	// TooLate means that the request could not start in time. It was not executed.
 	TooLate struct{ Request string }

@@ -15,7 +15,8 @@ import (
 type Request struct {
 	// Cluster is the cluster's UUID.
 	Cluster string `json:"cluster,omitempty"`
-	// Term is the sender's term. Manager is a random ID for each start of a manager, because managers on two copies of a store have the same term.
+	// Term is the sender's term. Manager is a random ID for each start of a manager, because
+	// managers on two copies of a store have the same term.
 	Term    Term   `json:"term,omitzero"`
 	Manager string `json:"manager,omitempty"`
 	// Session is from [Welcome]. Instance is the agent process that the request was first sent to.
@@ -23,19 +24,21 @@ type Request struct {
 	Instance string `json:"instance,omitempty"`
 	// ID stays the same if a request is repeated because it may not have arrived.
 	ID string `json:"id,omitempty"`
-	// BeginMS is the number of milliseconds after its arrival within which the request must start; 0 means no limit.
+	// BeginMS is the number of milliseconds after its arrival within which the request must start;
+	// 0 means no limit.
 	BeginMS int64 `json:"begin_ms,omitempty"`
 	// Known is the [Answer.Digest] of the last answer to the same request.
 	Known string `json:"known,omitempty"`
 	// Packed allows the agent to answer a command in the form of [Pack].
 	Packed bool `json:"packed,omitempty"`
-	// MaxValue, unless 0, is the largest value in bytes that the answer to a read may have. A larger one is left out, and only has its digest. It
-	// needs [MaxValueFeature].
+	// MaxValue, unless 0, is the largest value in bytes that the answer to a read may have. A
+	// larger one is left out, and only has its digest. It needs [MaxValueFeature].
 	MaxValue int `json:"max_value,omitempty"`
 	// Bucket is the bucket that a command is for.
 	Bucket string          `json:"bucket,omitempty"`
 	Args   json.RawMessage `json:"args,omitempty"`
-	// Next is started if this request succeeds, as if it had been sent with [NextID]. If its answer comes soon, it is appended to this one's.
+	// Next is started if this request succeeds, as if it had been sent with [NextID]. If its answer
+	// comes soon, it is appended to this one's.
 	Next *Next `json:"next,omitempty"`
 	// Attachment follows the JSON and an [AttachmentMark]. See [Detachable].
 	Attachment []byte `json:"-"`
@@ -44,13 +47,14 @@ type Request struct {
 // AttachmentMark ends the JSON of a request with an attachment. JSON never contains it.
 const AttachmentMark = 0
 
-// Detachable arguments have a large part that the agent only passes on. An agent with [AttachmentsFeature] gets that part as an attachment,
-// which nobody has to encode or parse.
+// Detachable arguments have a large part that the agent only passes on. An agent with
+// [AttachmentsFeature] gets that part as an attachment, which nobody has to encode or parse.
 type Detachable interface {
 	Detach() (rest any, attachment []byte)
 }
 
-// Order is a request within an [ExchangeRequest]. It inherits the sender and session from that request.
+// Order is a request within an [ExchangeRequest]. It inherits the sender and session
+// from that request.
 type Order struct {
 	Name string `json:"name"`
 	Request
@@ -69,13 +73,16 @@ func NextID(id string) string { return id + "+" }
 type Answer struct {
 	Value json.RawMessage `json:"value,omitempty"`
 	Error *errdata.Data   `json:"error,omitempty"`
-	// Digest is the hash of a large value, or of packed copies. Unchanged means that it matches [Request].Known, and the value is left out: the states of 65 536
-	// vbuckets take 13 MB, and are requested every few seconds.
+	// Digest is the hash of a large value, or of packed copies. Unchanged means that it matches
+	// [Request].Known, and the value is left out: the states of 65 536 vbuckets take 13 MB, and are
+	// requested every few seconds.
 	Digest    string `json:"digest,omitempty"`
 	Unchanged bool   `json:"unchanged,omitempty"`
-	// Event is the number of the last [Event] before the answer. The manager must deliver that first.
+	// Event is the number of the last [Event] before the answer. The manager must
+	// deliver that first.
 	Event uint64 `json:"event,omitempty"`
-	// Carried is as in [Report]. Managers limit the rate of that traffic, so they need it more often than once per beat.
+	// Carried is as in [Report]. Managers limit the rate of that traffic, so they need it more
+	// often than once per beat.
 	Carried uint64 `json:"carried,omitempty"`
 	// Next is the answer to [Request].Next, if it has arrived.
 	Next *Answer `json:"-"`
@@ -83,7 +90,8 @@ type Answer struct {
 
 // Term is a manager's term as leader. Later terms are higher.
 type Term struct {
-	// Generation grows when a store is restored or copied, Revision with each start of a manager on the store.
+	// Generation grows when a store is restored or copied, Revision with each start of a manager on
+	// the store.
 	Generation uint64 `json:"generation,omitempty"`
 	Revision   uint64 `json:"revision,omitempty"`
 }
@@ -97,10 +105,12 @@ func (t Term) String() string { return fmt.Sprintf("%d.%d", t.Generation, t.Revi
 
 // The requests that are not commands, with the types of their arguments and answers.
 const (
-	HelloRequest     = "hello"     // Hello, Welcome
-	BeatRequest      = "beat"      // Beat, Report
-	EventsRequest    = "events"    // Events; the answer is a stream of lines, each an Event
-	ExchangeRequest  = "exchange"  // Events, then an Order on each line; the answer is as for events, with lines of an order's ID and answer
+	HelloRequest  = "hello"  // Hello, Welcome
+	BeatRequest   = "beat"   // Beat, Report
+	EventsRequest = "events" // Events; the answer is a stream of lines, each an Event
+	// Events, then an Order on each line; the answer is as for events, with lines of an order's ID
+	// and answer
+	ExchangeRequest  = "exchange"
 	DirectoryRequest = "directory" // Directory
 	StartRequest     = "start"     // Start, Started
 	EndRequest       = "end"       // End, Ended
@@ -128,7 +138,8 @@ const EphemeralFeature = "ephemeral"
 
 // Features are the requests and capabilities that were added after the first release with agents.
 var Features = []string{
-	ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest, SaveRequest, AttachmentsFeature, MaxValueFeature, EphemeralFeature,
+	ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest,
+	SaveRequest, AttachmentsFeature, MaxValueFeature, EphemeralFeature,
 }
 
 // Log asks for the end of the engine's log, up to a size in bytes.
@@ -136,14 +147,15 @@ type Log struct {
 	Bytes int `json:"bytes"`
 }
 
-// LogTail is the answer to [Log], without what the engine has marked as user data. Absent says why there is no log.
+// LogTail is the answer to [Log], without what the engine has marked as user data. Absent says why
+// there is no log.
 type LogTail struct {
 	Text   string `json:"text,omitempty"`
 	Absent string `json:"absent,omitempty"`
 }
 
-// Users gives an engine the accounts of applications, in the formats of its two files. A request may be delayed, so an agent ignores one with a
-// lower Revision than the last from the same Sender.
+// Users gives an engine the accounts of applications, in the formats of its two files. A request
+// may be delayed, so an agent ignores one with a lower Revision than the last from the same Sender.
 type Users struct {
 	Sender     string          `json:"sender"`
 	Revision   uint64          `json:"revision"`
@@ -151,7 +163,8 @@ type Users struct {
 	Privileges json.RawMessage `json:"privileges"`
 }
 
-// UsersSet is the answer to [Users]. Unmanaged means that the agent does not manage the users of its engine.
+// UsersSet is the answer to [Users]. Unmanaged means that the agent does not manage the users of
+// its engine.
 type UsersSet struct {
 	Unmanaged bool `json:"unmanaged,omitempty"`
 }
@@ -161,7 +174,8 @@ type Probe struct {
 	Node string `json:"node"`
 }
 
-// Probed is the answer to a [Probe]. Gone means that the engine has refused the connection, or has not answered in time.
+// Probed is the answer to a [Probe]. Gone means that the engine has refused the connection, or has
+// not answered in time.
 type Probed struct {
 	Gone bool `json:"gone"`
 }
@@ -175,8 +189,8 @@ type Hello struct {
 	Protocols []int    `json:"protocols"`
 	Features  []string `json:"features,omitempty"`
 	LeaseMS   int64    `json:"lease_ms"`
-	// Former are the UUIDs of clusters that this one has taken the node over from. An agent that belongs to one of them joins this cluster,
-	// and ignores the old one's terms.
+	// Former are the UUIDs of clusters that this one has taken the node over from. An agent that
+	// belongs to one of them joins this cluster, and ignores the old one's terms.
 	Former []string `json:"former,omitempty"`
 }
 
@@ -200,12 +214,14 @@ type Welcome struct {
 	ClockMS int64 `json:"clock_ms,omitempty"`
 }
 
-// InstanceID is the ID under which an agent process is registered in its program's Proto.Actor system. A manager that finds it there knows
-// that the agent's events are already on the EventStream.
+// InstanceID is the ID under which an agent process is registered in its program's Proto.Actor
+// system. A manager that finds it there knows that the agent's events are already on the
+// EventStream.
 func InstanceID(instance string) string { return "shearpin-agent-instance/" + instance }
 
-// Beat is the heartbeat that renews a session: it ends LeaseMS after the last heartbeat has arrived, or at UntilMS on the agent's clock if that is earlier and not 0.
-// So a delayed heartbeat can't extend a session that has already ended for the manager.
+// Beat is the heartbeat that renews a session: it ends LeaseMS after the last heartbeat has
+// arrived, or at UntilMS on the agent's clock if that is earlier and not 0. So a delayed heartbeat
+// can't extend a session that has already ended for the manager.
 type Beat struct {
 	LeaseMS int64 `json:"lease_ms"`
 	UntilMS int64 `json:"until_ms,omitempty"`
@@ -213,7 +229,8 @@ type Beat struct {
 
 // Report is the answer to [Beat].
 type Report struct {
-	// Heard is how many milliseconds ago each other node's engine last sent something over a replication.
+	// Heard is how many milliseconds ago each other node's engine last sent something over a
+	// replication.
 	Heard map[string]int64 `json:"heard_ms,omitempty"`
 	// Carried is the traffic of moves since the agent's start, in bytes.
 	Carried uint64 `json:"carried"`
@@ -240,7 +257,8 @@ type DirectoryNode struct {
 	Addr string `json:"addr"`
 }
 
-// Start starts the replications and the worker of a bucket. If they are already running, it changes nothing.
+// Start starts the replications and the worker of a bucket. If they are already
+// running, it changes nothing.
 type Start struct {
 	// Connections is the number of connections per replication.
 	Connections int `json:"connections"`
@@ -270,7 +288,8 @@ type Count struct {
 	VBuckets []uint16 `json:"vbuckets,omitempty"`
 }
 
-// NodeChange says that another node no longer answers, with the reason in Silent, or that it can be reached again.
+// NodeChange says that another node no longer answers, with the reason in Silent, or that it can be
+// reached again.
 type NodeChange struct {
 	Node   string        `json:"node"`
 	Silent *errdata.Data `json:"silent,omitempty"`
@@ -281,15 +300,18 @@ type Expect struct {
 	Producers []string `json:"producers,omitempty"`
 }
 
-// Demote sets copies to the dead state after other nodes have taken over their vbuckets. The agent first ends all streams of the bucket into the node's
-// engine. If the engine does not answer, the agent keeps trying until it gets a newer Demote, or an epoch is prepared for the bucket.
+// Demote sets copies to the dead state after other nodes have taken over their vbuckets. The agent
+// first ends all streams of the bucket into the node's engine. If the engine does not answer, the
+// agent keeps trying until it gets a newer Demote, or an epoch is prepared for the bucket.
 type Demote struct {
 	VBuckets []uint16 `json:"vbuckets"`
-	// Wait is how long the agent waits for its engine before it answers. 0 means 1.5 s, which is also what older agents wait.
+	// Wait is how long the agent waits for its engine before it answers. 0 means 1.5 s, which is
+	// also what older agents wait.
 	Wait time.Duration `json:"wait,omitempty"`
 }
 
-// Demoted is the answer to [Demote]: the copies that were active, or Trying if the engine has not answered in time.
+// Demoted is the answer to [Demote]: the copies that were active, or Trying if the engine has not
+// answered in time.
 type Demoted struct {
 	Active []uint16 `json:"active,omitempty"`
 	Trying bool     `json:"trying,omitempty"`

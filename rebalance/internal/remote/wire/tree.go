@@ -8,7 +8,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Branch is one process of an agent's supervision tree. A tree is a list in which each supervisor is followed by its descendants.
+// Branch is one process of an agent's supervision tree. A tree is a list in which each supervisor
+// is followed by its descendants.
 type Branch struct {
 	// Depth is 0 for the root.
 	Depth      int           `json:"depth"`
@@ -24,7 +25,8 @@ type Branch struct {
 	Error *errdata.Data `json:"error,omitempty"`
 }
 
-// maxDepth is far deeper than any real tree. It bounds the recursion of code that walks a decoded tree.
+// maxDepth is far deeper than any real tree. It bounds the recursion of code that walks
+// a decoded tree.
 const maxDepth = 32
 
 // EncodeTree returns a tree as plain data.
@@ -48,7 +50,8 @@ func DecodeTree(all []Branch, errs *errdata.Codecs) (root supervisor.Node) {
 	var above []*supervisor.Node
 	for _, b := range all {
 		n := supervisor.Node{Err: errs.Decode(b.Error), ChildInfo: supervisor.ChildInfo{
-			ID: b.ID, Kind: b.Kind, State: b.State, Since: b.Since, Restarts: b.Restarts, MailboxLen: b.Mailbox, LastExit: errs.Decode(b.LastExit),
+			ID: b.ID, Kind: b.Kind, State: b.State, Since: b.Since, Restarts: b.Restarts,
+			MailboxLen: b.Mailbox, LastExit: errs.Decode(b.LastExit),
 		}}
 		if b.Supervisor {
 			n.Type = supervisor.TypeSupervisor

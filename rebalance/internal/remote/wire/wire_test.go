@@ -63,7 +63,9 @@ func TestEventsCrossTheWire(t *testing.T) {
 		dcp.StreamEnded{Link: link, VB: 9, Reason: mcbp.EndTooSlow, At: at},
 		dcp.StreamLost{Link: link, VB: 9, Owner: "rebalance", Epoch: 4, At: at},
 		dcp.StreamHeld{Link: link, VB: 9, Seqno: 90, At: at},
-		StateSet{Bucket: "orders", Node: "n1", CopyState: workercmd.CopyState{VB: 1, State: mcbp.VBucketActive, Topology: [][]string{{"n1", ""}}}, At: at},
+		StateSet{Bucket: "orders", Node: "n1", CopyState: workercmd.CopyState{
+			VB: 1, State: mcbp.VBucketActive, Topology: [][]string{{"n1", ""}},
+		}, At: at},
 		supervisor.Event{At: at, Kind: supervisor.ChildExited, Supervisor: "orders on n1", ID: "agent", Incarnation: 2, Reason: crash},
 	} {
 		line, ok := EncodeEvent(event, errs)
@@ -90,7 +92,9 @@ func TestTheEndOfAFlightRecorderCrossesTheWire(t *testing.T) {
 
 func TestTreesCrossTheWire(t *testing.T) {
 	worker := func(id string) supervisor.Node {
-		return supervisor.Node{ChildInfo: supervisor.ChildInfo{ID: id, Kind: "k", State: "running", Restarts: 2, MailboxLen: 3, LastExit: context.Canceled}}
+		return supervisor.Node{
+			ChildInfo: supervisor.ChildInfo{ID: id, Kind: "k", State: "running", Restarts: 2, MailboxLen: 3, LastExit: context.Canceled},
+		}
 	}
 	above := func(id string, children ...supervisor.Node) supervisor.Node {
 		return supervisor.Node{ChildInfo: supervisor.ChildInfo{ID: id, Type: supervisor.TypeSupervisor}, Children: children}
@@ -113,7 +117,9 @@ func TestRecordsCrossTheWire(t *testing.T) {
 	status := dcp.Status{
 		Bucket: "orders", Consumer: "n1", Epoch: 1 << 60, Desired: map[uint16]string{7: "n0"}, KeptApart: map[uint16]time.Time{9: at},
 		Held: map[uint16]uint64{8: 1 << 63}, Heard: map[string]time.Time{"n0": at},
-		Links: []dcp.ReplicationStatus{{Producer: "n0", State: "up", Streams: []uint16{7}}, {Producer: "n2", State: "down", LastError: &dcp.NotConnectedError{Err: dcp.ErrShut}}},
+		Links: []dcp.ReplicationStatus{{Producer: "n0", State: "up", Streams: []uint16{7}}, {
+			Producer: "n2", State: "down", LastError: &dcp.NotConnectedError{Err: dcp.ErrShut},
+		}},
 	}
 	flights := [][]dcp.FlightEvent{{{At: at, Kind: dcp.FlightVBucket, VB: -1, Verdict: "pass"}}, nil}
 	text, err := json.Marshal(EncodeRecord("orders", status, flights, dcp.ErrDeadline, errs))

@@ -1,5 +1,5 @@
-// Package atomicfile changes files and directories atomically, both for concurrent readers and across a power cut. When a function returns nil, its change
-// is on the disk.
+// Package atomicfile changes files and directories atomically, both for concurrent readers and
+// across a power cut. When a function returns nil, its change is on the disk.
 package atomicfile
 
 import (
@@ -21,12 +21,14 @@ type Option int
 const (
 	// IgnoreUmask gives the file exactly the requested mode.
 	IgnoreUmask Option = iota
-	// NoSync doesn't wait for the disk. Readers still see the old content or the new, but a power cut may leave an empty file.
+	// NoSync doesn't wait for the disk. Readers still see the old content or the new, but a power
+	// cut may leave an empty file.
 	NoSync
 )
 
-// scratchMark separates a file's name from the random suffix of its temporary file. The suffix is random because in a directory like /tmp, another user
-// could plant a link under a predictable name.
+// scratchMark separates a file's name from the random suffix of its temporary file. The suffix is
+// random because in a directory like /tmp, another user could plant a link under a predictable
+// name.
 const scratchMark = ".new-"
 
 // staleAfter is the age at which a scratch file can't belong to a running call any more.
@@ -73,13 +75,15 @@ func withPath(path string, err error) error {
 	return err
 }
 
-// IsScratch reports whether a directory entry may have been left by an interrupted [Replace] of the file with the name base.
+// IsScratch reports whether a directory entry may have been left by an interrupted [Replace] of the
+// file with the name base.
 func IsScratch(name, base string) bool {
 	suffix, found := strings.CutPrefix(name, base+scratchMark)
 	return found && len(suffix) >= 26 && strings.Trim(suffix, "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567") == "" // see rand.Text
 }
 
-// removeStale deletes the scratch files of interrupted calls, which may contain secrets. Errors are ignored, because leftovers block nothing.
+// removeStale deletes the scratch files of interrupted calls, which may contain secrets. Errors are
+// ignored, because leftovers block nothing.
 func removeStale(path string) {
 	entries, _ := os.ReadDir(filepath.Dir(path))
 	for _, entry := range entries {
@@ -118,8 +122,9 @@ func MkdirAll(dir string, mode fs.FileMode) error {
 	return SyncDir(filepath.Dir(dir))
 }
 
-// SyncDir writes the names in a directory to the disk, after files were created or removed. It does nothing where that is impossible: on Windows,
-// on some network file systems, and in a directory that we may write to but not read.
+// SyncDir writes the names in a directory to the disk, after files were created or removed. It does
+// nothing where that is impossible: on Windows, on some network file systems, and in a directory
+// that we may write to but not read.
 func SyncDir(dir string) error {
 	if runtime.GOOS == "windows" {
 		return nil

@@ -1,5 +1,5 @@
-// Package connlimit limits the connections of an HTTP server. Idle connections are closed to make room for new ones, so that they can't
-// lock out clients.
+// Package connlimit limits the connections of an HTTP server. Idle connections are closed to make
+// room for new ones, so that they can't lock out clients.
 package connlimit
 
 import (
@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// Set limits the connections of a server that has not been started. It uses the server's ConnState, and logs to its ErrorLog at most once a minute.
+// Set limits the connections of a server that has not been started. It uses the server's ConnState,
+// and logs to its ErrorLog at most once a minute.
 func Set(server *http.Server, most int) {
 	l := &limit{server: server, maxConns: most, conns: map[net.Conn]connState{}}
 	server.ConnState = l.handleStateChange
@@ -27,13 +28,15 @@ type limit struct {
 	quietUntil time.Time
 }
 
-// connState is a connection's state, and the number of its last change. Go calls a connection active once it has read the header of a request.
+// connState is a connection's state, and the number of its last change. Go calls a connection
+// active once it has read the header of a request.
 type connState struct {
 	state http.ConnState
 	since uint64
 }
 
-// before reports whether a connection is closed before another: first those that have never sent a request, then the one that has been idle longest.
+// before reports whether a connection is closed before another: first those that have never sent a
+// request, then the one that has been idle longest.
 func (s connState) before(other connState) bool {
 	if s.state != other.state {
 		return s.state == http.StateNew

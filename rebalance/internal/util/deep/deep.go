@@ -1,4 +1,5 @@
-// Package deep copies the values that cross the public API, so that callers and the cluster never share memory.
+// Package deep copies the values that cross the public API, so that callers and the cluster never
+// share memory.
 package deep
 
 import (
@@ -6,8 +7,9 @@ import (
 	"sync"
 )
 
-// Copy returns a value that shares no slice, map or pointer with v. Errors are shared, because errors.Is compares them by identity. So are structs with
-// unexported fields, which are handles such as PIDs, or immutable like times. v must have no cycles.
+// Copy returns a value that shares no slice, map or pointer with v. Errors are shared, because
+// errors.Is compares them by identity. So are structs with unexported fields, which are handles
+// such as PIDs, or immutable like times. v must have no cycles.
 func Copy[T any](v T) T {
 	detach(reflect.ValueOf(&v).Elem())
 	return v

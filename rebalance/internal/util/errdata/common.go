@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Common returns the codecs for the errors of contexts, sockets, processes, KV nodes and replications.
+// Common returns the codecs for the errors of contexts, sockets, processes, KV nodes and
+// replications.
 func Common() []Codec {
 	return []Codec{
 		Sentinel("canceled", context.Canceled),

@@ -1,5 +1,5 @@
-// Package errdata turns errors into plain data and back, so that errors.Is and errors.As still work after a restart, or in
-// another process.
+// Package errdata turns errors into plain data and back, so that errors.Is and errors.As still work
+// after a restart, or in another process.
 package errdata
 
 import (
@@ -12,7 +12,8 @@ import (
 
 // Data is an error as plain data.
 type Data struct {
-	// Code is the kind of error. If it is empty, or unknown to the reader, only the text and the causes are kept.
+	// Code is the kind of error. If it is empty, or unknown to the reader, only the text and the
+	// causes are kept.
 	Code string `json:"code,omitempty"`
 	// Text is the whole error text, including the causes. It may be shortened if there is a code.
 	Text   string          `json:"text,omitempty"`
@@ -38,10 +39,12 @@ type Codecs struct {
 	Unknown func(text string, causes []error) error
 }
 
-// ErrMalformed means that a value does not fit its kind: there is a bug in this program, or the input is bad.
+// ErrMalformed means that a value does not fit its kind: there is a bug in this program, or the
+// input is bad.
 var ErrMalformed = errors.New("malformed error data")
 
-// maxText bounds the text of an error with a code: only readers that don't support the code need it.
+// maxText bounds the text of an error with a code: only readers that don't support the
+// code need it.
 const maxText = 1 << 10
 
 // Encode returns nil for nil.
@@ -74,7 +77,8 @@ func (c *Codecs) Encode(err error) *Data {
 	return data
 }
 
-// Decode restores an error. Without a codec for its type, the result comes from Unknown, with the same text and causes.
+// Decode restores an error. Without a codec for its type, the result comes from Unknown, with the
+// same text and causes.
 func (c *Codecs) Decode(data *Data) error {
 	if data == nil {
 		return nil
@@ -135,8 +139,8 @@ func Plain[E error](code string) Codec {
 	}
 }
 
-// Layer converts an error with some fields and one cause, which is its only field of the type error. Other fields are not kept. A single
-// field is stored without its name.
+// Layer converts an error with some fields and one cause, which is its only field of the type
+// error. Other fields are not kept. A single field is stored without its name.
 func Layer[E error](code string, fields ...string) Codec { return layer[E](code, 1, fields) }
 
 // MaybeLayer is [Layer] for an error that can also be without a cause.

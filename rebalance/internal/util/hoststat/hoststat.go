@@ -1,4 +1,5 @@
-// Package hoststat measures the disks and the memory of the machine that an agent shares with its engine.
+// Package hoststat measures the disks and the memory of the machine that an agent
+// shares with its engine.
 package hoststat
 
 import (
@@ -13,7 +14,8 @@ import (
 
 // Files in an engine's folder from which its agent learns the engine's state.
 const (
-	// CgroupFile is a copy of the engine's /proc/self/cgroup. The agent's own cgroup has other limits.
+	// CgroupFile is a copy of the engine's /proc/self/cgroup. The agent's own cgroup
+	// has other limits.
 	CgroupFile = "cgroup"
 	// LockFile is locked by the engine's process for as long as it lives.
 	LockFile = "daemon.lock"
@@ -25,7 +27,8 @@ const (
 	LastErrorFile = "last-error"
 	// CreateErrorFile has the last reason that the engine has printed for not creating a bucket.
 	CreateErrorFile = "create-error"
-	// ProblemFile says why the running engine's configuration is not as it should be. It is empty if all is well.
+	// ProblemFile says why the running engine's configuration is not as it should be. It is empty
+	// if all is well.
 	ProblemFile = "problem"
 	// UsersFile has the applications' accounts, as a manager last sent them.
 	UsersFile = "users.json"
@@ -34,7 +37,8 @@ const (
 // noUsers is the content of [UsersFile] after the last account has been removed.
 const noUsers = `{"hashes":{},"privileges":{}}`
 
-// Space is the size of a file system or of memory, and how much of it is still available to the engine, in bytes. A Size of 0 means unknown.
+// Space is the size of a file system or of memory, and how much of it is still available to the
+// engine, in bytes. A Size of 0 means unknown.
 type Space struct {
 	Size uint64 `json:"size"`
 	Free uint64 `json:"free"`
@@ -57,12 +61,14 @@ type Report struct {
 	// unknown, as it is before 0.8.
 	HasUsers   bool `json:"has_users,omitempty"`
 	LacksUsers bool `json:"lacks_users,omitempty"`
-	// Lookups describes any problem with the agent's name lookups, and Unwritable why it can't record its manager's term. The agent adds both.
+	// Lookups describes any problem with the agent's name lookups, and Unwritable why it can't
+	// record its manager's term. The agent adds both.
 	Lookups    string `json:"lookups,omitempty"`
 	Unwritable string `json:"unwritable,omitempty"`
 }
 
-// Meter measures the machine of an engine. Its methods may be called from any goroutine. A nil Meter only knows the time.
+// Meter measures the machine of an engine. Its methods may be called from any goroutine. A nil
+// Meter only knows the time.
 type Meter struct {
 	folder string
 	// waiting counts the file system calls in progress.
@@ -77,7 +83,8 @@ func New(folder string) *Meter {
 	return &Meter{folder: folder}
 }
 
-// maxWaiting bounds the threads that a hanging disk can block. Calls into a file system can't be cancelled.
+// maxWaiting bounds the threads that a hanging disk can block. Calls into a file system can't be
+// cancelled.
 const maxWaiting = 16
 
 // measure runs f, unless too many earlier calls hang.
@@ -91,7 +98,8 @@ func (m *Meter) measure(f func()) {
 	}
 }
 
-// Disk measures the file system that has a directory of the engine, or will have it once the engine creates it.
+// Disk measures the file system that has a directory of the engine, or will have it once the engine
+// creates it.
 func (m *Meter) Disk(dir string) (space Space) {
 	m.measure(func() {
 		if !filepath.IsAbs(dir) {
@@ -133,23 +141,26 @@ func (m *Meter) Stopping() (ok bool) {
 	return ok
 }
 
-// HasExited reports whether the engine's process is proved to have ended. A refused connection is no
-// proof, because a firewall or a new port has the same effect.
+// HasExited reports whether the engine's process is proved to have ended. A refused connection is
+// no proof, because a firewall or a new port has the same effect.
 func (m *Meter) HasExited() (exited bool) {
 	m.measure(func() { exited = isUnlocked(filepath.Join(m.folder, LockFile)) })
 	return exited
 }
 
-// recent is how long an error counts as the reason why the engine is down. An engine that keeps exiting repeats its error more often.
+// recent is how long an error counts as the reason why the engine is down. An engine that keeps
+// exiting repeats its error more often.
 const recent = time.Minute
 
 // LastError returns the error that the engine has printed recently, or "".
 func (m *Meter) LastError() string { return m.readTextSince(LastErrorFile, time.Now().Add(-recent)) }
 
-// fileClockLag is how far the times of files may be behind the clock, because the kernel only updates them at each tick.
+// fileClockLag is how far the times of files may be behind the clock, because the kernel only
+// updates them at each tick.
 const fileClockLag = 20 * time.Millisecond
 
-// CreateError returns the reason for not creating a bucket that the engine has printed since a time, or "".
+// CreateError returns the reason for not creating a bucket that the engine has printed since a
+// time, or "".
 func (m *Meter) CreateError(since time.Time) string {
 	return m.readTextSince(CreateErrorFile, since.Add(-fileClockLag))
 }

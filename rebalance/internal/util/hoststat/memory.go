@@ -18,16 +18,22 @@ type hierarchy struct {
 
 var hierarchies = []hierarchy{
 	{"", "sys/fs/cgroup", "memory.max", "memory.current", [2]string{"active_file", "inactive_file"}},
-	// Above memory.high, which systemd calls MemoryHigh, the kernel slows a process down until it is of no use.
+	// Above memory.high, which systemd calls MemoryHigh, the kernel slows a process down until it
+	// is of no use.
 	{"", "sys/fs/cgroup", "memory.high", "memory.current", [2]string{"active_file", "inactive_file"}},
-	{"memory", "sys/fs/cgroup/memory", "memory.limit_in_bytes", "memory.usage_in_bytes", [2]string{"total_active_file", "total_inactive_file"}},
+	{
+		"memory", "sys/fs/cgroup/memory", "memory.limit_in_bytes",
+		"memory.usage_in_bytes",
+		[2]string{"total_active_file", "total_inactive_file"},
+	},
 }
 
 // unlimited is less than the number that cgroups v1 shows if there is no limit.
 const unlimited = 1 << 60
 
-// memory returns the memory of a Linux machine, narrowed by the limits of a process's cgroup and of all above it. The page cache counts as
-// free. cgroups is the process's /proc/self/cgroup. Files that can't be read, such as /proc/meminfo under ProcSubset=pid, are left out.
+// memory returns the memory of a Linux machine, narrowed by the limits of a process's cgroup and of
+// all above it. The page cache counts as free. cgroups is the process's /proc/self/cgroup. Files
+// that can't be read, such as /proc/meminfo under ProcSubset=pid, are left out.
 func memory(root fs.FS, cgroups string) (space Space) {
 	narrow := func(size, free uint64) {
 		if space.Size > 0 {
@@ -57,7 +63,8 @@ func memory(root fs.FS, cgroups string) (space Space) {
 // group returns the absolute path of a process's cgroup in the hierarchy.
 func (h hierarchy) group(cgroups string) string {
 	for line := range strings.Lines(cgroups) {
-		if fields := strings.SplitN(strings.TrimSpace(line), ":", 3); len(fields) == 3 && slices.Contains(strings.Split(fields[1], ","), h.controller) {
+		if fields := strings.SplitN(strings.TrimSpace(line), ":", 3); len(fields) == 3 &&
+			slices.Contains(strings.Split(fields[1], ","), h.controller) {
 			return path.Join("/", fields[2])
 		}
 	}

@@ -21,18 +21,29 @@ func TestMemoryIsThatOfTheMachineOrOfTheTightestCgroup(t *testing.T) {
 		"no limit":            {map[string]string{"proc/meminfo": meminfo, unit + "memory.max": "max\n"}, Space{Size: 8192, Free: 6144}},
 		"nothing can be read": {nil, Space{}},
 		"the page cache is free": {map[string]string{
-			"proc/meminfo": meminfo, unit + "memory.max": "4000\n", unit + "memory.current": "3900\n", unit + "memory.stat": "anon 900\nactive_file 1000\ninactive_file 2000\n",
+			"proc/meminfo": meminfo, unit + "memory.max": "4000\n", unit + "memory.current": "3900\n",
+			unit + "memory.stat": "anon 900\nactive_file 1000\ninactive_file 2000\n",
 		}, Space{Size: 4000, Free: 3100}},
 		"MemoryHigh is lower": {
 			map[string]string{unit + "memory.max": "4000\n", unit + "memory.high": "3000\n", unit + "memory.current": "500\n"},
 			Space{Size: 3000, Free: 2500},
 		},
-		"the slice has a limit":       {map[string]string{"proc/meminfo": meminfo, slice + "memory.max": "3000\n", slice + "memory.current": "3001\n"}, Space{Size: 3000}},
-		"another unit has a limit":    {map[string]string{"proc/meminfo": meminfo, slice + "agent.service/memory.max": "1000\n"}, Space{Size: 8192, Free: 6144}},
-		"a limit above the machine's": {map[string]string{"proc/meminfo": meminfo, unit + "memory.max": "99999\n"}, Space{Size: 8192, Free: 6144}},
-		"a container without meminfo": {map[string]string{"sys/fs/cgroup/memory.max": "2000\n", "sys/fs/cgroup/memory.current": "500\n"}, Space{Size: 2000, Free: 1500}},
+		"the slice has a limit": {
+			map[string]string{"proc/meminfo": meminfo, slice + "memory.max": "3000\n", slice + "memory.current": "3001\n"},
+			Space{Size: 3000},
+		},
+		"another unit has a limit": {
+			map[string]string{"proc/meminfo": meminfo, slice + "agent.service/memory.max": "1000\n"}, Space{Size: 8192, Free: 6144},
+		},
+		"a limit above the machine's": {
+			map[string]string{"proc/meminfo": meminfo, unit + "memory.max": "99999\n"}, Space{Size: 8192, Free: 6144},
+		},
+		"a container without meminfo": {
+			map[string]string{"sys/fs/cgroup/memory.max": "2000\n", "sys/fs/cgroup/memory.current": "500\n"}, Space{Size: 2000, Free: 1500},
+		},
 		"v1": {map[string]string{
-			v1 + "memory.limit_in_bytes": "9223372036854771712\n", v1 + "old/memory.limit_in_bytes": "2000\n", v1 + "old/memory.usage_in_bytes": "900\n",
+			v1 + "memory.limit_in_bytes":     "9223372036854771712\n",
+			v1 + "old/memory.limit_in_bytes": "2000\n", v1 + "old/memory.usage_in_bytes": "900\n",
 			v1 + "old/memory.stat": "total_inactive_file 400\n",
 		}, Space{Size: 2000, Free: 1500}},
 		"v1 without a limit": {map[string]string{v1 + "memory.limit_in_bytes": "9223372036854771712\n"}, Space{}},

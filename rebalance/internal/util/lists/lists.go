@@ -25,7 +25,8 @@ func Union(lists ...[]string) []string {
 	return all
 }
 
-// Shared reports whether two values refer to the same map. If nobody changes that map, it is the cheapest way to know that they are equal.
+// Shared reports whether two values refer to the same map. If nobody changes that map, it is the
+// cheapest way to know that they are equal.
 func Shared[M ~map[K]V, K comparable, V any](a, b M) bool {
 	return reflect.ValueOf(a).UnsafePointer() == reflect.ValueOf(b).UnsafePointer()
 }

@@ -8,7 +8,8 @@ import (
 	"unicode"
 )
 
-// Text escapes characters that a terminal would interpret instead of showing. Use it for user input, such as reasons and names.
+// Text escapes characters that a terminal would interpret instead of showing. Use it for user
+// input, such as reasons and names.
 func Text(text string) string {
 	return escape(text, func(r rune) string { return strings.Trim(strconv.QuoteRuneToASCII(r), "'") })
 }
@@ -36,7 +37,8 @@ func escape(text string, spell func(rune) string) string {
 	return b.String()
 }
 
-// Line is [Text] for one line: line breaks and tabs are escaped too, so the text can't pass for more output.
+// Line is [Text] for one line: line breaks and tabs are escaped too, so the text can't pass for
+// more output.
 func Line(text string) string { return Text(strings.NewReplacer("\n", `\n`, "\t", `\t`).Replace(text)) }
 
 // Size formats a number of bytes with a unit.

@@ -1,5 +1,6 @@
-// Package resolve connects to hosts by name, even if the name server is slow or dead. A lookup has its own timeout, and continues when the
-// connection that needed it has timed out. Meanwhile, the last known addresses are used.
+// Package resolve connects to hosts by name, even if the name server is slow or dead. A lookup has
+// its own timeout, and continues when the connection that needed it has timed out. Meanwhile, the
+// last known addresses are used.
 package resolve
 
 import (
@@ -19,11 +20,13 @@ import (
 const (
 	// lookupTimeout allows for two dead name servers, and a few search domains.
 	lookupTimeout = 30 * time.Second
-	// headStart is how long a lookup may take before the last known addresses are used, and an address before the next one is tried too.
+	// headStart is how long a lookup may take before the last known addresses are used, and an
+	// address before the next one is tried too.
 	headStart = 250 * time.Millisecond
 	// slow is the duration from which a lookup is reported.
 	slow = 2 * time.Second
-	// [Dialer.Check] repeats a lookup after checkInterval, or after retryInterval if it was slow or has failed.
+	// [Dialer.Check] repeats a lookup after checkInterval, or after retryInterval if it was slow or
+	// has failed.
 	checkInterval, retryInterval = time.Minute, 5 * time.Second
 	maxHosts                     = 10_000
 )
@@ -43,7 +46,8 @@ type Dialer struct {
 // host is the state of a name's lookups.
 type host struct {
 	name string
-	// ips are from the last lookup that has succeeded. err, took and ended describe the last one that has ended.
+	// ips are from the last lookup that has succeeded. err, took and ended describe the last one
+	// that has ended.
 	ips   []string
 	err   error
 	took  time.Duration
@@ -52,10 +56,12 @@ type host struct {
 	running chan struct{}
 }
 
-// System uses the system's network and resolver. It is shared, so that a new leader knows the addresses that it has used as a standby.
+// System uses the system's network and resolver. It is shared, so that a new leader knows the
+// addresses that it has used as a standby.
 var System = &Dialer{dial: new(net.Dialer).DialContext, lookupHost: net.DefaultResolver.LookupHost, hosts: map[string]host{}}
 
-// New returns the dialer for a configuration, whose functions may be nil. Without lookupHost, dial gets names as they are.
+// New returns the dialer for a configuration, whose functions may be nil. Without lookupHost, dial
+// gets names as they are.
 func New(dial func(context.Context, string, string) (net.Conn, error), lookupHost func(context.Context, string) ([]string, error)) *Dialer {
 	if dial == nil && lookupHost == nil {
 		return System
@@ -65,7 +71,8 @@ func New(dial func(context.Context, string, string) (net.Conn, error), lookupHos
 	return &Dialer{dial: dial, lookupHost: lookupHost, hosts: map[string]host{}}
 }
 
-// ErrUnresolved means that no name server has given a definite answer about a host, so the host may well be up.
+// ErrUnresolved means that no name server has given a definite answer about a host, so the host may
+// well be up.
 var ErrUnresolved = errors.New("no answer from the name server")
 
 // nameIn returns the name to look up for host:port or a URL, or "" if there is none.
@@ -74,7 +81,8 @@ func (d *Dialer) nameIn(addr string) string {
 	if u, err := url.Parse(addr); err == nil && u.Host != "" {
 		name = u.Hostname()
 	}
-	if _, err := netip.ParseAddr(name); err == nil || d.lookupHost == nil || strings.HasPrefix(addr, "unix:") || strings.HasPrefix(addr, "unixs:") {
+	if _, err := netip.ParseAddr(name); err == nil || d.lookupHost == nil ||
+		strings.HasPrefix(addr, "unix:") || strings.HasPrefix(addr, "unixs:") {
 		return ""
 	}
 	return name
@@ -141,7 +149,8 @@ func (d *Dialer) Dial(ctx context.Context, network, addr string) (net.Conn, erro
 	return d.dialAny(ctx, h.ips, port)
 }
 
-// dialAny returns the first connection to any of the addresses, or else the error for the first address.
+// dialAny returns the first connection to any of the addresses, or else the error for
+// the first address.
 func (d *Dialer) dialAny(ctx context.Context, ips []string, port string) (net.Conn, error) {
 	if len(ips) == 1 {
 		return d.dial(ctx, "tcp", net.JoinHostPort(ips[0], port))
@@ -170,16 +179,19 @@ func (d *Dialer) dialAny(ctx context.Context, ips []string, port string) (net.Co
 	return first, err
 }
 
-// ForGRPC returns the dialer for an endpoint of etcd. It is nil for those that gRPC must reach by itself, such as through a proxy.
+// ForGRPC returns the dialer for an endpoint of etcd. It is nil for those that gRPC must reach by
+// itself, such as through a proxy.
 func (d *Dialer) ForGRPC(endpoint string) func(context.Context, string) (net.Conn, error) {
 	name := d.nameIn(endpoint)
-	if proxy, err := http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: name}}); name == "" || proxy != nil || err != nil {
+	if proxy, err := http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: name}}); name == "" ||
+		proxy != nil || err != nil {
 		return nil
 	}
 	return func(ctx context.Context, addr string) (net.Conn, error) { return d.Dial(ctx, "tcp", addr) }
 }
 
-// Unresolved returns an [ErrUnresolved] if the name in addr is still waiting for a definite answer from a name server, and otherwise nil.
+// Unresolved returns an [ErrUnresolved] if the name in addr is still waiting for a definite answer
+// from a name server, and otherwise nil.
 func (d *Dialer) Unresolved(addr string) error { return d.host(d.nameIn(addr)).lookupError() }
 
 func (h host) lookupError() error {
@@ -191,7 +203,8 @@ func (h host) lookupError() error {
 	return fmt.Errorf("%w for %s yet", ErrUnresolved, h.name)
 }
 
-// Check describes the first problem with the last lookups for some addresses, or returns "". It starts those that are due, and doesn't wait.
+// Check describes the first problem with the last lookups for some addresses, or returns "". It
+// starts those that are due, and doesn't wait.
 func (d *Dialer) Check(ctx context.Context, addrs ...string) (problem string) {
 	for _, addr := range addrs {
 		name := d.nameIn(addr)
@@ -213,7 +226,8 @@ func (d *Dialer) Check(ctx context.Context, addrs ...string) (problem string) {
 	return problem
 }
 
-// Await returns when each address has been looked up at least once, or ctx has ended. Call it before a single attempt with a short timeout.
+// Await returns when each address has been looked up at least once, or ctx has ended. Call it
+// before a single attempt with a short timeout.
 func (d *Dialer) Await(ctx context.Context, addrs ...string) {
 	d.Check(ctx, addrs...)
 	for _, addr := range addrs {

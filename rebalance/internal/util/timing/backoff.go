@@ -1,4 +1,5 @@
-// Package timing spaces out retries, aligns polls, and keeps time across a suspension of the machine.
+// Package timing spaces out retries, aligns polls, and keeps time across a suspension
+// of the machine.
 package timing
 
 import (
@@ -12,8 +13,8 @@ const (
 	maxDelay   = 100 * time.Millisecond
 )
 
-// A Backoff spaces out a client's retries. The delay doubles from 1 ms to 100 ms, and is randomly shortened by up to a half so that
-// clients do not all come back at once.
+// A Backoff spaces out a client's retries. The delay doubles from 1 ms to 100 ms, and is randomly
+// shortened by up to a half so that clients do not all come back at once.
 type Backoff struct{ next time.Duration }
 
 // Wait waits until the next attempt is due or ctx ends.

@@ -16,6 +16,7 @@ func TestTicksFallOnMultiplesOfTheInterval(t *testing.T) {
 		2001 * time.Millisecond: 4 * time.Second,
 	} {
 		assert.Equal(t, noon.Add(want), NextTick(noon.Add(now), 2*time.Second, 0), "at %v", now)
-		assert.Equal(t, noon.Add(want+time.Second), NextTick(noon.Add(now+time.Second), 2*time.Second, time.Second), "at %v, with an offset", now)
+		assert.Equal(t, noon.Add(want+time.Second), NextTick(noon.Add(now+time.Second), 2*time.Second, time.Second),
+			"at %v, with an offset", now)
 	}
 }

@@ -29,8 +29,9 @@ const requestTimeout = 30 * time.Second
 // optionalTimeout is the timeout of requests that a backup can do without.
 const optionalTimeout = 10 * time.Second
 
-// Create saves the users and settings, and backs up every bucket. It does all that it can, even without a manager; the error says what is
-// missing. config is the path of the manager's configuration.
+// Create saves the users and settings, and backs up every bucket. It does all that it can, even
+// without a manager; the error says what is missing. config is the path of the manager's
+// configuration.
 func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (made Result[backup.Created], err error) {
 	var names []string
 	s, storeBackup, unsaved := j.fetchSettings(ctx)
@@ -71,7 +72,8 @@ func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (
 	return made, errors.Join(unsaved, err)
 }
 
-// CreateOne backs up one bucket into the job's folder. The manager is only asked about the bucket, and need not answer.
+// CreateOne backs up one bucket into the job's folder. The manager is only asked about the bucket,
+// and need not answer.
 func (j *Job) CreateOne(ctx context.Context, name string, when backup.Schedule) (backup.Created, error) {
 	var s *settings
 	if status, err := j.status(ctx); err == nil {
@@ -82,10 +84,12 @@ func (j *Job) CreateOne(ctx context.Context, name string, when backup.Schedule) 
 
 var errDeleted = errors.New("the bucket was deleted during the backup")
 
-// watchInterval is how often a backup asks whether its bucket still exists. The nodes can't confirm that, because a restarted engine has no buckets either.
+// watchInterval is how often a backup asks whether its bucket still exists. The nodes can't confirm
+// that, because a restarted engine has no buckets either.
 const watchInterval = 2 * time.Second
 
-// create backs up a bucket. It fails with errDeleted if the bucket is in s, but is gone by now. s is nil if the manager has not answered.
+// create backs up a bucket. It fails with errDeleted if the bucket is in s, but is gone by now. s
+// is nil if the manager has not answered.
 func (j *Job) create(ctx context.Context, s *settings, name, folder string, when backup.Schedule) (made backup.Created, err error) {
 	when.Emptied = j.emptiedVBuckets
 	if s == nil || !s.hasName(name) {
@@ -159,7 +163,8 @@ func Report(ctx context.Context, manager *client.Client, bucket string, made bac
 	}
 }
 
-// fetchSettings gets the settings and a backup of the store from the manager. If only a later request fails, s still has the buckets.
+// fetchSettings gets the settings and a backup of the store from the manager. If only a later
+// request fails, s still has the buckets.
 func (j *Job) fetchSettings(ctx context.Context) (s *settings, storeBackup []byte, err error) {
 	if j.Manager == nil {
 		return nil, nil, j.NoManager
@@ -193,12 +198,15 @@ func settingsIn(status client.Status) *settings {
 			b.Kind = ""
 		}
 		b.BucketSettings = defaults.WithoutDefaults(b.BucketSettings) // likewise, for a manager before 0.8
-		s.Buckets = append(s.Buckets, bucket{UUID: b.UUID, Compaction: b.Compaction, Bucket: defaults.Merge(client.Bucket{Name: b.Name}, b)})
+		s.Buckets = append(s.Buckets, bucket{
+			UUID: b.UUID, Compaction: b.Compaction, Bucket: defaults.Merge(client.Bucket{Name: b.Name}, b),
+		})
 	}
 	return s
 }
 
-// usersIn extracts the accounts from a backup of the store, which also proves that the backup can be restored.
+// usersIn extracts the accounts from a backup of the store, which also proves that the backup can
+// be restored.
 func usersIn(ctx context.Context, storeBackup []byte) (accounts []byte, err error) {
 	restored := store.NewMemory()
 	defer func() { _ = restored.Close() }() // it is in memory
@@ -233,8 +241,8 @@ func (j *Job) save(s *settings, storeBackup []byte, config string) error {
 	return err
 }
 
-// bucketsOnNodes lists the buckets without a manager. An engine that has restarted has none, so it is an error if a bucket is missing that
-// the last backup had.
+// bucketsOnNodes lists the buckets without a manager. An engine that has restarted has none, so it
+// is an error if a bucket is missing that the last backup had.
 func (j *Job) bucketsOnNodes(ctx context.Context) (names []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

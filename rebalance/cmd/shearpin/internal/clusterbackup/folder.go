@@ -1,12 +1,14 @@
-// Package clusterbackup backs up all buckets of a cluster with its users and settings, and restores them into a new cluster. It gets the settings
-// from the manager, and leaves the documents to package backup. A folder has:
+// Package clusterbackup backs up all buckets of a cluster with its users and settings, and restores
+// them into a new cluster. It gets the settings from the manager, and leaves the documents to
+// package backup. A folder has:
 //
 //	buckets/NAME/                an ordinary folder of backups
 //	clusters/UUID/settings.json  the buckets' settings, the users and the manager's settings: all that a restore reads besides the documents
 //	clusters/UUID/store.backup   a backup of the manager's store
 //	clusters/UUID/cluster.yaml   the manager's configuration, for reference
 //
-// Each cluster has a directory of its own, so that the first backup of a new, empty cluster can't replace the users of the lost one.
+// Each cluster has a directory of its own, so that the first backup of a new, empty cluster can't
+// replace the users of the lost one.
 package clusterbackup
 
 import (
@@ -73,7 +75,8 @@ func subdirectories(dir string) (names []string, err error) {
 	return names, err
 }
 
-// loadSettings reads the settings of all clusters in a folder, the oldest first. After an error, it returns those that can be read.
+// loadSettings reads the settings of all clusters in a folder, the oldest first. After an error, it
+// returns those that can be read.
 func loadSettings(folder string) (all []*settings, err error) {
 	uuids, err := subdirectories(filepath.Join(folder, clustersDir))
 	for _, uuid := range uuids {
@@ -88,8 +91,9 @@ func loadSettings(folder string) (all []*settings, err error) {
 	return all, err
 }
 
-// BucketFolders returns the folders of the buckets in a backup of a cluster, and nothing for other folders. The error describes any problem with the
-// saved settings or stores, or which buckets lack a folder. A bucket that was deleted during its first backup only gets a warning.
+// BucketFolders returns the folders of the buckets in a backup of a cluster, and nothing for other
+// folders. The error describes any problem with the saved settings or stores, or which buckets lack
+// a folder. A bucket that was deleted during its first backup only gets a warning.
 func BucketFolders(ctx context.Context, folder string, warn func(string)) (folders []string, err error) {
 	names, err := subdirectories(filepath.Join(folder, bucketsDir))
 	if err != nil {
@@ -114,7 +118,8 @@ func BucketFolders(ctx context.Context, folder string, warn func(string)) (folde
 
 func onlyUnfinished(ctx context.Context, folder string) bool {
 	all, err := backup.List(ctx, folder)
-	return (err == nil || errors.Is(err, backup.ErrNoBackups)) && !slices.ContainsFunc(all, func(b backup.Summary) bool { return b.State != backup.Unfinished })
+	return (err == nil || errors.Is(err, backup.ErrNoBackups)) &&
+		!slices.ContainsFunc(all, func(b backup.Summary) bool { return b.State != backup.Unfinished })
 }
 
 func checkStore(ctx context.Context, path string) error {
@@ -172,7 +177,8 @@ type Bucket[T any] struct {
 // Result describes a backup or a restore.
 type Result[T any] struct {
 	Buckets []Bucket[T] `json:"buckets"`
-	// Settings is when the users and settings were saved; zero if they were not saved, or not restored.
+	// Settings is when the users and settings were saved; zero if they were not saved, or not
+	// restored.
 	Settings time.Time `json:"settings,omitzero"`
 	// Config is the saved configuration of the manager, which a restore leaves to the operator.
 	Config string `json:"config,omitempty"`

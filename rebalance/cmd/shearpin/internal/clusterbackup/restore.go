@@ -20,10 +20,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Restore fills a cluster that has no documents, or only those of an unfinished restore from the same cluster. from is the name or UUID of the
-// cluster that was backed up; it may be empty if the folder has only one. A bucket that fails doesn't stop the rest. The users come last, so
-// that applications can't log in while documents are still being written. After that, a repeat only restores failed and empty buckets:
-// restoring the rest again would undo the applications' deletions and any new passwords. A dry run changes nothing.
+// Restore fills a cluster that has no documents, or only those of an unfinished restore from the
+// same cluster. from is the name or UUID of the cluster that was backed up; it may be empty if the
+// folder has only one. A bucket that fails doesn't stop the rest. The users come last, so that
+// applications can't log in while documents are still being written. After that, a repeat only
+// restores failed and empty buckets: restoring the rest again would undo the applications'
+// deletions and any new passwords. A dry run changes nothing.
 func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Result[backup.Restored], err error) {
 	all, unreadable := loadSettings(j.Folder)
 	s, err := choose(all, from, j.Folder)
@@ -43,7 +45,8 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 	}
 	filled, err := j.withDocuments(ctx, status.Buckets)
 	if err == nil && len(filled) > 0 && status.Restoring.From != s.Cluster.UUID {
-		err = fmt.Errorf("the cluster has documents in %s, so nothing was restored; backup restore writes into a bucket that is in use", strings.Join(filled, ", "))
+		err = fmt.Errorf("the cluster has documents in %s, so nothing was restored; backup restore writes into a bucket that is in use",
+			strings.Join(filled, ", "))
 	}
 	if err != nil {
 		return done, err
@@ -105,7 +108,8 @@ func (j *Job) markUnfinished(ctx context.Context, mark cluster.Restoring) (err e
 		return err
 	}
 	err = j.Manager.SetRestoring(ctx, mark)
-	if refused, ok := errors.AsType[*client.Problem](err); ok && refused.Code == client.CodeBadRequest { // a manager of release 0.6 refuses the field
+	// a manager of release 0.6 refuses the field
+	if refused, ok := errors.AsType[*client.Problem](err); ok && refused.Code == client.CodeBadRequest {
 		mark.Folder = ""
 		return j.Manager.SetRestoring(ctx, mark)
 	}
@@ -116,7 +120,8 @@ func (j *Job) source(b plannedBucket) backup.Source {
 	return backup.Source{Folder: filepath.Join(j.Folder, bucketsDir, b.Name), Backup: b.number, Warn: j.Warn}
 }
 
-// checkRoom measures the backups, and fails if a quota is too low. It creates such a bucket, so that its quota can be raised.
+// checkRoom measures the backups, and fails if a quota is too low. It creates such a bucket, so
+// that its quota can be raised.
 func (j *Job) checkRoom(ctx context.Context, buckets []plannedBucket, status cluster.Status, dryRun bool) (err error) {
 	for i := range buckets {
 		b := &buckets[i]
@@ -169,9 +174,12 @@ func (j *Job) restoreBucket(ctx context.Context, b plannedBucket, dryRun bool) (
 	return backup.Restore(ctx, j.source(b), j.access(b.Name), policy, j.Progress)
 }
 
-// choose selects the cluster to restore. It never guesses, because the newest backup may be that of the empty cluster that is to be filled.
+// choose selects the cluster to restore. It never guesses, because the newest backup may be that of
+// the empty cluster that is to be filled.
 func choose(all []*settings, from, folder string) (*settings, error) {
-	chosen := slices.DeleteFunc(slices.Clone(all), func(s *settings) bool { return from != "" && from != s.Cluster.UUID && from != s.Cluster.Name })
+	chosen := slices.DeleteFunc(slices.Clone(all), func(s *settings) bool {
+		return from != "" && from != s.Cluster.UUID && from != s.Cluster.Name
+	})
 	switch {
 	case len(all) == 0:
 		return nil, noSettings(folder)
@@ -185,21 +193,24 @@ func choose(all []*settings, from, folder string) (*settings, error) {
 	return nil, errors.New(text)
 }
 
-// plannedBucket is a bucket to restore, and the number of its backup. missing is set if there is none, or if it is damaged.
+// plannedBucket is a bucket to restore, and the number of its backup. missing is set if there is
+// none, or if it is damaged.
 type plannedBucket struct {
 	bucket
 
 	number   int
 	missing  error
 	contents backup.Contents
-	// existing is the cluster's bucket of this name, if any. replaces means that it is empty, and must be deleted because its settings can't be edited.
+	// existing is the cluster's bucket of this name, if any. replaces means that it is empty, and
+	// must be deleted because its settings can't be edited.
 	existing *cluster.BucketStatus
 	replaces bool
 	// edits has the saved settings that the existing bucket lacks.
 	edits cluster.BucketSettings
 }
 
-// config has the settings that the bucket will have, including the defaults for a bucket whose settings were not saved.
+// config has the settings that the bucket will have, including the defaults for a bucket whose
+// settings were not saved.
 func (b *plannedBucket) config() cluster.BucketConfig {
 	config := cluster.BucketConfig{Name: b.Name, VBuckets: b.VBuckets, QuotaBytes: b.QuotaBytes}
 	if b.existing != nil && !b.replaces {
@@ -213,8 +224,8 @@ func (b *plannedBucket) vbuckets() int { return max(b.config().VBuckets, 1) }
 
 func (b *plannedBucket) quota() int64 { return b.config().QuotaBytes }
 
-// plan finds the backup of each bucket. That includes buckets that are missing from the saved settings, because they were backed up later without a
-// manager.
+// plan finds the backup of each bucket. That includes buckets that are missing from the saved
+// settings, because they were backed up later without a manager.
 func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets []plannedBucket, err error) {
 	for _, b := range s.Buckets {
 		buckets = append(buckets, plannedBucket{bucket: b})
@@ -226,7 +237,8 @@ func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets [
 		}
 	}
 	ours := func(b backup.Summary) bool {
-		return s.hasUUID(b.UUID) || b.Started.After(s.Saved) && !slices.ContainsFunc(all, func(other *settings) bool { return other.hasUUID(b.UUID) })
+		return s.hasUUID(b.UUID) ||
+			b.Started.After(s.Saved) && !slices.ContainsFunc(all, func(other *settings) bool { return other.hasUUID(b.UUID) })
 	}
 	for i := range buckets {
 		b := &buckets[i]
@@ -250,7 +262,8 @@ func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets [
 	return slices.DeleteFunc(buckets, func(b plannedBucket) bool { return b.UUID == "" && b.missing != nil }), err
 }
 
-// withDocuments lists the buckets that have documents. It asks the nodes, because the counts in the status may be old.
+// withDocuments lists the buckets that have documents. It asks the nodes, because the counts in the
+// status may be old.
 func (j *Job) withDocuments(ctx context.Context, buckets []cluster.BucketStatus) (names []string, err error) {
 	for _, b := range buckets {
 		n, err := backup.Count(ctx, j.access(b.Name))
@@ -264,15 +277,17 @@ func (j *Job) withDocuments(ctx context.Context, buckets []cluster.BucketStatus)
 	return names, nil
 }
 
-// afterDeletion is what the manager appends to the directory of a bucket whose name was used before.
+// afterDeletion is what the manager appends to the directory of a bucket whose name was
+// used before.
 var afterDeletion = regexp.MustCompile(`(/after-[0-9a-f]+)+$`)
 
 func active(status cluster.Status) []cluster.Member {
 	return slices.DeleteFunc(slices.Clone(status.Members), func(m cluster.Member) bool { return m.Membership != cluster.Active })
 }
 
-// adapt fits a bucket's saved settings to the cluster. An existing empty bucket of that name, such as the one from init, is edited to match if
-// possible, and replaced otherwise. Its directory is kept, and so is a higher quota, which the operator may have raised for this restore.
+// adapt fits a bucket's saved settings to the cluster. An existing empty bucket of that name, such
+// as the one from init, is edited to match if possible, and replaced otherwise. Its directory is
+// kept, and so is a higher quota, which the operator may have raised for this restore.
 func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 	replicas, nodes := 1, len(active(status))
 	if b.Replicas != nil {
@@ -298,10 +313,12 @@ func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 		}
 		b.replaces = b.UUID != "" && !slices.Contains(filled, b.Name) && (len(fixed) > 0 || has.Replicas != replicas)
 		if len(fixed) > 0 && !b.replaces {
-			j.Warn(fmt.Sprintf("%q has documents, so it keeps settings that differ from the saved ones: %s", b.Name, strings.Join(fixed, ", ")))
+			j.Warn(fmt.Sprintf("%q has documents, so it keeps settings that differ from the saved ones: %s",
+				b.Name, strings.Join(fixed, ", ")))
 		}
 		if b.QuotaBytes != 0 && has.QuotaBytes > b.QuotaBytes {
-			j.Warn(fmt.Sprintf("%q keeps its quota of %s; the saved one is %s", b.Name, printable.Size(uint64(has.QuotaBytes)), printable.Size(uint64(b.QuotaBytes))))
+			j.Warn(fmt.Sprintf("%q keeps its quota of %s; the saved one is %s",
+				b.Name, printable.Size(uint64(has.QuotaBytes)), printable.Size(uint64(b.QuotaBytes))))
 			b.QuotaBytes = has.QuotaBytes
 		}
 	}
@@ -318,14 +335,16 @@ func (j *Job) createBucket(ctx context.Context, b plannedBucket) (err error) {
 	}
 	if err == nil && b.QuotaBytes != 0 {
 		_, err = j.Manager.EditBucket(ctx, b.Name, cluster.BucketEdit{
-			QuotaBytes: &b.QuotaBytes, Copy: &b.Copy, Compaction: cmp.Or(b.Compaction, &cluster.BucketCompaction{}), BucketSettings: b.edits,
+			QuotaBytes: &b.QuotaBytes, Copy: &b.Copy,
+			Compaction: cmp.Or(b.Compaction, &cluster.BucketCompaction{}), BucketSettings: b.edits,
 		})
 	}
 	return err
 }
 
-// restoreSettings only applies the settings that differ, because a setting from a command overrides the configuration. loginsWork means that the manager
-// has stored the users, even if something else has failed.
+// restoreSettings only applies the settings that differ, because a setting from a command overrides
+// the configuration. loginsWork means that the manager has stored the users, even if something else
+// has failed.
 func (j *Job) restoreSettings(ctx context.Context, s *settings) (loginsWork bool, err error) {
 	note := func(what string, failed error) {
 		if failed != nil {

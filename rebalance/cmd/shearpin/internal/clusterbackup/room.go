@@ -9,13 +9,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// A restore that runs out of memory leaves a node that can't warm up after its next restart. So the quotas are checked before anything is written.
+// A restore that runs out of memory leaves a node that can't warm up after its next restart. So the
+// quotas are checked before anything is written.
 
 const (
-	// perDocument is the approximate memory overhead of a document beyond its key and value, and perCopy that of an empty vbucket.
+	// perDocument is the approximate memory overhead of a document beyond its key and value, and
+	// perCopy that of an empty vbucket.
 	perDocument = 64
 	perCopy     = 30 << 10
-	// The percentage of a quota that data may take if it can't be ejected. Engines need the rest for checkpoints and the values in use.
+	// The percentage of a quota that data may take if it can't be ejected. Engines need the rest
+	// for checkpoints and the values in use.
 	engineShare   = 75
 	inMemoryShare = 90
 )
@@ -39,7 +42,8 @@ func (b *plannedBucket) copiesOn(status cluster.Status) map[string]int {
 	return copies
 }
 
-// neededQuota returns a quota that leaves room to spare if the planned one is too low for some node, and 0 otherwise.
+// neededQuota returns a quota that leaves room to spare if the planned one is too low for some
+// node, and 0 otherwise.
 func (b *plannedBucket) neededQuota(status cluster.Status) (needed int64) {
 	if b.Eviction == cluster.AutoDelete { // a cache makes room, and the restore reports that
 		return 0
@@ -65,7 +69,8 @@ func (b *plannedBucket) partOf(bytes int64, vbuckets int) int64 {
 	return int64(float64(bytes) * float64(vbuckets) / float64(b.vbuckets()))
 }
 
-// diskWarnings names the nodes with less free space than their documents take. That is no reason to refuse, because engines compress them.
+// diskWarnings names the nodes with less free space than their documents take. That is no reason to
+// refuse, because engines compress them.
 func diskWarnings(buckets []plannedBucket, status cluster.Status) (warnings []string) {
 	needs := map[string]int64{}
 	for _, b := range buckets {

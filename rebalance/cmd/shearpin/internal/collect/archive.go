@@ -1,5 +1,5 @@
-// Package collect makes the archive for a bug report: a zip file with everything that can be collected in time, without secrets, and a list of what is
-// missing.
+// Package collect makes the archive for a bug report: a zip file with everything that can be
+// collected in time, without secrets, and a list of what is missing.
 package collect
 
 import (
@@ -38,8 +38,9 @@ type Missing struct {
 
 func (m Missing) String() string { return m.Part + ": " + m.Why }
 
-// Archive writes as much of each part as it can get, and then summary.txt, which begins with the text in about and lists what is missing. hide removes
-// secrets from each part. An error means that writing to w failed, so the archive is unusable.
+// Archive writes as much of each part as it can get, and then summary.txt, which begins with the
+// text in about and lists what is missing. hide removes secrets from each part. An error means that
+// writing to w failed, so the archive is unusable.
 func Archive(ctx context.Context, w io.Writer, about string, parts []Part, hide func([]byte) []byte) ([]Missing, error) {
 	archive := zip.NewWriter(w)
 	add := func(name string, text []byte) error {

@@ -99,7 +99,9 @@ func TestTheArchiveHasThePartsThatArriveInTime(t *testing.T) {
 func TestSecretsAreHiddenHoweverTheyAreWritten(t *testing.T) {
 	const secret = `pä"ss<w/o rd>`
 	hide := collect.Hider([]string{secret, "tiny", "another-secret"})
-	for _, text := range []string{secret, `{"a":"pä\"ss\u003cw/o rd\u003e"}`, `err="pä\"ss<w/o rd>"`, "p%C3%A4%22ss%3Cw%2Fo+rd%3E", "another-secret"} {
+	for _, text := range []string{
+		secret, `{"a":"pä\"ss\u003cw/o rd\u003e"}`, `err="pä\"ss<w/o rd>"`, "p%C3%A4%22ss%3Cw%2Fo+rd%3E", "another-secret",
+	} {
 		assert.Contains(t, string(hide([]byte(text))), "(hidden)", text)
 	}
 	assert.Equal(t, "tiny things stay", string(hide([]byte("tiny things stay"))), "they are in too many words")
@@ -109,7 +111,9 @@ func TestSecretsAreHiddenHoweverTheyAreWritten(t *testing.T) {
 func TestNodesThatHangAreNamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := func(name string, stats func(ctx context.Context, bucket, group string, each func(key, value string)) error) collect.Node {
-			return collect.Node{Name: name, Stats: stats, Buckets: func(context.Context) ([]string, error) { return []string{"orders"}, nil }}
+			return collect.Node{
+				Name: name, Stats: stats, Buckets: func(context.Context) ([]string, error) { return []string{"orders"}, nil },
+			}
 		}
 		var text bytes.Buffer
 		began := time.Now()

@@ -8,14 +8,19 @@ import (
 	"sync"
 )
 
-// EngineLogs writes the end of each engine's log under a heading, or why there is none. read works like rebalance.Cluster.EngineLog. Nodes are asked at
-// the same time, and the error names those that did not answer.
-func EngineLogs(ctx context.Context, nodes []string, read func(ctx context.Context, node string, size int) (text, absent string, err error), w io.Writer) error {
+// EngineLogs writes the end of each engine's log under a heading, or why there is none. read works
+// like rebalance.Cluster.EngineLog. Nodes are asked at the same time, and the error names those
+// that did not answer.
+func EngineLogs(ctx context.Context, nodes []string, read func(
+	ctx context.Context, node string, size int,
+) (text, absent string, err error), w io.Writer,
+) error {
 	texts, errs := make([]string, len(nodes)), make([]error, len(nodes))
 	var all sync.WaitGroup
 	for i, node := range nodes {
 		all.Go(func() {
-			text, absent, err := read(ctx, node, partSize/2/len(nodes)) // each node gets a share of the part, with room left for the headings
+			// each node gets a share of the part, with room left for the headings
+			text, absent, err := read(ctx, node, partSize/2/len(nodes))
 			switch {
 			case err != nil:
 				text, errs[i] = fmt.Sprintf("no log: %v\n", err), fmt.Errorf("node %s: %w", node, err)

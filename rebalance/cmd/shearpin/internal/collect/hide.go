@@ -9,11 +9,13 @@ import (
 	"strings"
 )
 
-// minSecret is the minimum length of a secret that is hidden. Shorter ones would match too many ordinary words.
+// minSecret is the minimum length of a secret that is hidden. Shorter ones would match too many
+// ordinary words.
 const minSecret = 6
 
-// Hider returns a function that replaces secrets in a text, in all the ways in which logs and JSON write them. Our code never writes secrets; this catches
-// those that people type in the wrong place, such as a password in the reason for a change.
+// Hider returns a function that replaces secrets in a text, in all the ways in which logs and JSON
+// write them. Our code never writes secrets; this catches those that people type in the wrong
+// place, such as a password in the reason for a change.
 func Hider(secrets []string) func(text []byte) []byte {
 	var pairs []string
 	// The longest come first, because one secret may be a prefix of another.
@@ -23,7 +25,8 @@ func Hider(secrets []string) func(text []byte) []byte {
 			continue
 		}
 		for _, form := range []string{
-			secret, strings.Trim(string(encoded), `"`), strings.Trim(strconv.Quote(secret), `"`), url.QueryEscape(secret), url.PathEscape(secret),
+			secret, strings.Trim(string(encoded), `"`), strings.Trim(strconv.Quote(secret), `"`),
+			url.QueryEscape(secret), url.PathEscape(secret),
 			base64.StdEncoding.EncodeToString([]byte(secret)),
 		} {
 			pairs = append(pairs, form, "(hidden)")

@@ -48,7 +48,8 @@ type ControlTLS struct {
 	Key         string `yaml:"key"`
 }
 
-// isWord reports whether a name stays one word in a log. A regular expression for this would cost every command some milliseconds and 2 MB to compile.
+// isWord reports whether a name stays one word in a log. A regular expression for this would cost
+// every command some milliseconds and 2 MB to compile.
 func isWord(name string) bool {
 	inside := func(r rune) bool {
 		return unicode.IsLetter(r) || unicode.IsNumber(r) || strings.ContainsRune("._@-", r)
@@ -82,7 +83,9 @@ func (ck *checker) checkAccess() {
 		ck.errorf("control.tls", "needs both certificate and key")
 	}
 	if c.Listen == "" {
-		for field, given := range map[string]bool{"control.token_file": c.TokenFile != "", "control.tokens": len(c.Tokens) > 0, "control.tls": c.TLS != nil} {
+		for field, given := range map[string]bool{
+			"control.token_file": c.TokenFile != "", "control.tokens": len(c.Tokens) > 0, "control.tls": c.TLS != nil,
+		} {
 			if given {
 				ck.errorf(field, "needs listen")
 			}
@@ -93,7 +96,8 @@ func (ck *checker) checkAccess() {
 		ck.errorf("control.token_file", "is missing: without a token, anyone who can reach the address controls the manager")
 	}
 	if !c.Anywhere && c.TLS == nil && !loopback.Is(c.Listen) {
-		ck.errorf("control.listen", "%q: other machines could reach it; set control.tls, or anywhere: true to do without encryption", c.Listen)
+		ck.errorf("control.listen", "%q: other machines could reach it; set control.tls, or anywhere: true to do without encryption",
+			c.Listen)
 	}
 }
 
@@ -137,7 +141,8 @@ func (c *Config) Callers() ([]Caller, error) {
 	return callers, errors.Join(errs...)
 }
 
-// Token reads the token that commands use if they find the manager through its configuration: the first admin token, or else the first token.
+// Token reads the token that commands use if they find the manager through its configuration: the
+// first admin token, or else the first token.
 func (c *Config) Token() (string, error) {
 	all := c.Control.AllTokens()
 	for _, t := range all {
@@ -173,7 +178,8 @@ func (c *Config) tokenError(t Token, err error) error {
 	return fmt.Errorf("%s: %s: %w", c.Path, field, err)
 }
 
-// ControlTLS returns the TLS configuration of the TCP listener, or nil without TLS. The certificate is reloaded when its files change.
+// ControlTLS returns the TLS configuration of the TCP listener, or nil without TLS. The certificate
+// is reloaded when its files change.
 func (c *Config) ControlTLS(log *slog.Logger) (*tls.Config, error) {
 	config, err := c.serverTLS(c.Control.TLS, log)
 	if err != nil {
@@ -182,7 +188,8 @@ func (c *Config) ControlTLS(log *slog.Logger) (*tls.Config, error) {
 	return config, nil
 }
 
-// serverTLS returns a server's TLS configuration, which follows changes of the certificate's files. It returns nil if t is nil.
+// serverTLS returns a server's TLS configuration, which follows changes of the certificate's files.
+// It returns nil if t is nil.
 func (c *Config) serverTLS(t *ControlTLS, log *slog.Logger) (*tls.Config, error) {
 	if t == nil {
 		return nil, nil

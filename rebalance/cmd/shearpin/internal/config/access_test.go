@@ -27,8 +27,14 @@ func TestTokenAndTLSErrorsAreReported(t *testing.T) {
 		{`listen: "127.0.0.1:1", tokens: [{name: a b, role: read, file: f}]`, `"a b" must be one word`},
 		{`listen: "127.0.0.1:1", tokens: [{name: .a, role: read, file: f}]`, `".a" must be one word`},
 		{`listen: "127.0.0.1:1", tokens: [{name: ` + strings.Repeat("ä", 65) + `, role: read, file: f}]`, `must be one word of at most 64`},
-		{`listen: "127.0.0.1:1", tokens: [{name: a, role: read, file: f}, {name: a, role: read, file: g}]`, `"a" is also the name of control.tokens[0]`},
-		{`listen: "127.0.0.1:1", token_file: t, tokens: [{name: admin, role: read, file: f}]`, "is the name of the token in control.token_file"},
+		{
+			`listen: "127.0.0.1:1", tokens: [{name: a, role: read, file: f}, {name: a, role: read, file: g}]`,
+			`"a" is also the name of control.tokens[0]`,
+		},
+		{
+			`listen: "127.0.0.1:1", token_file: t, tokens: [{name: admin, role: read, file: f}]`,
+			"is the name of the token in control.token_file",
+		},
 		{`socket: c, tokens: [{name: a, role: read, file: f}]`, "control.tokens: needs listen"},
 		{`socket: c, tls: {certificate: c, key: k}`, "control.tls: needs listen"},
 		{`listen: "0.0.0.0:1", token_file: f, tls: {certificate: c}`, "control.tls: needs both certificate and key"},

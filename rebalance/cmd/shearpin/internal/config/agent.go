@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
-// Agent is the content of an agent's file. Keys that also exist in a manager's file have the same meaning.
+// Agent is the content of an agent's file. Keys that also exist in a manager's file
+// have the same meaning.
 type Agent struct {
 	// Path is the path of the file itself.
 	Path string `yaml:"-"`
@@ -26,8 +27,8 @@ type Agent struct {
 	// Node is the name of the agent's node, and Engine the address of its KV service.
 	Node   string `yaml:"node"`
 	Engine string `yaml:"engine"`
-	// Listen is where managers reach the agent: host:port, or unix: and the path of a socket that only its owner can open. Without
-	// PeerTLS, it must be a loopback address or a socket.
+	// Listen is where managers reach the agent: host:port, or unix: and the path of a socket that
+	// only its owner can open. Without PeerTLS, it must be a loopback address or a socket.
 	Listen  string   `yaml:"listen"`
 	PeerTLS *PeerTLS `yaml:"peer_tls"`
 	// State is the file in which the agent records the leading manager.
@@ -101,7 +102,8 @@ func (a *Agent) check(ck *checker) {
 // Resolve is [Config.Resolve] for an agent's file.
 func (a *Agent) Resolve(path string) string { return a.commonConfig().Resolve(path) }
 
-// CheckFiles is [Config.CheckFiles] for an agent's file: it reads the password and the certificates, and checks that the state file can be written.
+// CheckFiles is [Config.CheckFiles] for an agent's file: it reads the password and the
+// certificates, and checks that the state file can be written.
 func (a *Agent) CheckFiles() (warnings Errors, err error) {
 	ck := &checker{c: a.commonConfig()}
 	ck.password()
@@ -113,7 +115,8 @@ func (a *Agent) CheckFiles() (warnings Errors, err error) {
 		a.checkDaemonFiles(ck)
 	}
 	a.checkMonitoringFiles(ck)
-	if path := a.Resolve(a.State); errors.Is(checkWritable(path), syscall.EROFS) { // the agent must start anyway, so that it can report the read-only disk
+	// the agent must start anyway, so that it can report the read-only disk
+	if path := a.Resolve(a.State); errors.Is(checkWritable(path), syscall.EROFS) {
 		ck.warnf("state", "%s is on a read-only file system: the agent will accept no changes from a new leader", path)
 	} else {
 		ck.checkWritable("state", a.State)

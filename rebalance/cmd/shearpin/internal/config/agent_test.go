@@ -73,7 +73,8 @@ F:1:1: state: is missing: the file that records the current leader
 F:1:1: listen: is missing`},
 		{
 			whole + "nodes: []\n",
-			":5:1: nodes: unknown key; valid keys are node, engine, listen, peer_tls, state, credentials, tls, mechanisms, allow_plain_auth, daemon, monitoring, log",
+			":5:1: nodes: unknown key; valid keys are node, engine, listen, peer_tls, state, " +
+				"credentials, tls, mechanisms, allow_plain_auth, daemon, monitoring, log",
 		},
 		{
 			"node: n1\nengine: 127.0.0.1:11210\nlisten: 0.0.0.0:11299\nstate: agent.state\n",
@@ -87,14 +88,23 @@ F:1:1: listen: is missing`},
 			whole + "monitoring: {listen: \"0.0.0.0:9\", tls: {certificate: agent-n1.pem, key: agent-n1.key}}\n",
 			`:5:22: monitoring.listen: "0.0.0.0:9" can be reached from other machines, which needs token_file and tls, or anywhere: true`,
 		},
-		{whole + "monitoring: {listen: \"127.0.0.1:9\", token_file: none}\n", ":5:49: monitoring.token_file: open D/none: no such file or directory"},
+		{
+			whole + "monitoring: {listen: \"127.0.0.1:9\", token_file: none}\n",
+			":5:49: monitoring.token_file: open D/none: no such file or directory",
+		},
 		{whole + "monitoring: {listen: \"127.0.0.1:9\", tls: {key: k}}\n", ":5:43: monitoring.tls: needs both certificate and key"},
-		{whole + "peer_tls: {ca: ca.pem}\n", ":5:12: peer_tls: needs ca, certificate and key; shearpin certificates FOLDER --manager NAME --agent NODE makes them"},
+		{
+			whole + "peer_tls: {ca: ca.pem}\n",
+			":5:12: peer_tls: needs ca, certificate and key; shearpin certificates FOLDER --manager NAME --agent NODE makes them",
+		},
 		{
 			whole + "peer_tls: {ca: ca.pem, certificate: agent-n2.pem, key: agent-n2.key}\n",
 			":5:37: peer_tls.certificate: the certificate is for shearpin:agent:n2, not for shearpin:agent:n1",
 		},
-		{"node: n1\nengine: 127.0.0.1:11210\nlisten: 127.0.0.1:0\nstate: nowhere/a\n", ":4:8: state: stat D/nowhere: no such file or directory"},
+		{
+			"node: n1\nengine: 127.0.0.1:11210\nlisten: 127.0.0.1:0\nstate: nowhere/a\n",
+			":4:8: state: stat D/nowhere: no such file or directory",
+		},
 	} {
 		require.NoError(t, os.WriteFile(path, []byte(c.text), 0o600))
 		_, _, err := config.CheckAgent(path)

@@ -43,7 +43,8 @@ func (p *Period) UnmarshalText(text []byte) error {
 func (a AutoFailover) Settings() cluster.AutoFailoverSettings {
 	return cluster.AutoFailoverSettings{
 		Mode: cluster.AutoFailoverMode(a.Mode), After: cluster.Seconds(a.After.Of().Seconds()), MaxNodes: a.MaxNodes,
-		RebuildAfter: cluster.Seconds(a.RebuildAfter), KeepDurable: a.KeepDurable, StopRebalance: a.StopRebalance, DiskPeriod: cluster.Seconds(a.DiskPeriod),
+		RebuildAfter: cluster.Seconds(a.RebuildAfter), KeepDurable: a.KeepDurable,
+		StopRebalance: a.StopRebalance, DiskPeriod: cluster.Seconds(a.DiskPeriod),
 		AddBackAfter: cluster.Seconds(a.AddBackAfter),
 	}
 }
@@ -74,7 +75,8 @@ func (ck *checker) autoFailover() {
 	}
 }
 
-// AutoFailoverWarnings warns of auto_failover settings that can have no effect with the file's nodes and buckets.
+// AutoFailoverWarnings warns of auto_failover settings that can have no effect with the file's
+// nodes and buckets.
 func (c *Config) AutoFailoverWarnings() (warnings Errors) {
 	shape := settings.Shape{
 		Nodes: len(c.Nodes), Grouped: slices.ContainsFunc(c.Nodes, func(n Node) bool { return n.Group != "" }),
@@ -87,7 +89,8 @@ func (c *Config) AutoFailoverWarnings() (warnings Errors) {
 		warnings = append(warnings, c.validationError("auto_failover."+w.Key, w.Text))
 	}
 	if _, given := c.at["auto_failover.max_nodes"]; given && c.AutoFailover.MaxNodes == 0 {
-		warnings = append(warnings, c.validationError("auto_failover.max_nodes", "0 is read as 1; to fail no nodes over, set the mode to off or watch"))
+		warnings = append(warnings,
+			c.validationError("auto_failover.max_nodes", "0 is read as 1; to fail no nodes over, set the mode to off or watch"))
 	}
 	return warnings
 }

@@ -31,7 +31,8 @@ func (e Expiry) Warning() string {
 	return ""
 }
 
-// Expiries reads all certificates that the file names, those of authorities too. It leaves out files that can't be read.
+// Expiries reads all certificates that the file names, those of authorities too. It leaves out
+// files that can't be read.
 func (c *Config) Expiries() (all []Expiry) {
 	add := func(section, authorities, own string) {
 		var last time.Time // an authority that is being replaced stays in the file for a while
@@ -83,7 +84,8 @@ func (c *Config) leafExpiry(key, file string) []Expiry {
 	return nil
 }
 
-// certificates returns the certificates in a PEM file. [Config.CheckFiles] reports files that can't be used.
+// certificates returns the certificates in a PEM file. [Config.CheckFiles] reports
+// files that can't be used.
 func (c *Config) certificates(name string) (all []*x509.Certificate) {
 	if name == "" {
 		return nil

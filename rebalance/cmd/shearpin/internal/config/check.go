@@ -19,7 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// checker checks values, and the files that they name. Values of fields with the wrong structure are empty.
+// checker checks values, and the files that they name. Values of fields with the wrong structure
+// are empty.
 type checker struct {
 	c *Config
 	// warnings are about settings that work, but are probably not intended.
@@ -68,7 +69,8 @@ func (ck *checker) warnf(field, format string, args ...any) {
 	ck.warnings = append(ck.warnings, ck.c.validationError(field, fmt.Sprintf(format, args...)))
 }
 
-// validationError returns an error at the position of a field or, if the field is missing, of its parent.
+// validationError returns an error at the position of a field or, if the field is
+// missing, of its parent.
 func (c *Config) validationError(field, why string) *Error {
 	e := &Error{File: c.Path, Field: field, Why: why}
 	for at := field; ; at = parent(at) {
@@ -265,7 +267,8 @@ func (ck *checker) buckets() {
 	}
 }
 
-// checkAdvertised checks an address that is advertised to clients, and reports whether there is a valid one.
+// checkAdvertised checks an address that is advertised to clients, and reports whether there is a
+// valid one.
 func (ck *checker) checkAdvertised(field, addr string) bool {
 	return addr != "" && ck.accept(field, AddrProblem(addr))
 }

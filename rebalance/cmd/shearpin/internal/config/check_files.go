@@ -17,9 +17,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// CheckFiles reads everything that the configuration names: passwords, tokens, certificates, the store. It also checks
-// the manager's permissions to write. All errors are returned together, as [Errors]. The warnings are about settings that work,
-// but are probably not intended. Nothing is changed, and a running manager is not disturbed.
+// CheckFiles reads everything that the configuration names: passwords, tokens, certificates, the
+// store. It also checks the manager's permissions to write. All errors are returned together, as
+// [Errors]. The warnings are about settings that work, but are probably not intended. Nothing is
+// changed, and a running manager is not disturbed.
 func (c *Config) CheckFiles() (warnings Errors, err error) {
 	ck := &checker{c: c}
 	ck.password()
@@ -75,7 +76,8 @@ func (ck *checker) password() {
 	}
 }
 
-// bucketNames warns of names with which a bucket can't be created. Such a bucket may exist, on embedded nodes of earlier releases.
+// bucketNames warns of names with which a bucket can't be created. Such a bucket may exist, on
+// embedded nodes of earlier releases.
 func (ck *checker) bucketNames() {
 	for i, b := range ck.c.Buckets {
 		if err := kv.CheckBucketName(b.Name); err != nil && b.Name != "" {
@@ -88,12 +90,14 @@ func (ck *checker) bucketNames() {
 func (ck *checker) checkSizes() {
 	for i, b := range ck.c.Buckets {
 		if b.Quota > 0 && b.Quota < MinQuota {
-			ck.warnf(fmt.Sprintf("buckets[%d].quota", i), "is %d bytes, too small to create the bucket: write %[1]dMiB, for example", b.Quota)
+			ck.warnf(fmt.Sprintf("buckets[%d].quota", i),
+				"is %d bytes, too small to create the bucket: write %[1]dMiB, for example", b.Quota)
 		}
 	}
 	for i, n := range ck.c.Nodes {
 		if n.Disk > 0 && n.Disk < 1<<20 {
-			ck.warnf(fmt.Sprintf("nodes[%d].disk", i), "is %d bytes, so rebalances are refused for lack of space: write %[1]dGiB, for example", n.Disk)
+			ck.warnf(fmt.Sprintf("nodes[%d].disk", i),
+				"is %d bytes, so rebalances are refused for lack of space: write %[1]dGiB, for example", n.Disk)
 		}
 	}
 	if rate := ck.c.Throttle.BytesPerSecond; rate > 0 && rate < 1<<10 {
@@ -120,7 +124,8 @@ func (ck *checker) checkEncryption() {
 	}
 }
 
-// checkIdentity checks the subject of the peer certificate. It ignores unreadable files, which are reported elsewhere.
+// checkIdentity checks the subject of the peer certificate. It ignores unreadable files, which are
+// reported elsewhere.
 func (ck *checker) checkIdentity(id transport.Identity) {
 	if peers, err := ck.c.peerTLS(nil); peers != nil && err == nil {
 		ck.noError("peer_tls.certificate", id.Check(peers))
@@ -154,7 +159,8 @@ func (ck *checker) certificate(section, certificate, key string) {
 		return
 	}
 	paths := kv.TLSPaths{Certificate: ck.c.Resolve(certificate), Key: ck.c.Resolve(key)}
-	if hasCertificate, hasKey := ck.checkReadable(section+".certificate", paths.Certificate), ck.checkReadable(section+".key", paths.Key); !hasCertificate || !hasKey {
+	if hasCertificate, hasKey := ck.checkReadable(section+".certificate",
+		paths.Certificate), ck.checkReadable(section+".key", paths.Key); !hasCertificate || !hasKey {
 		return
 	}
 	ck.checkSecretFile(section+".key", key)
@@ -211,7 +217,8 @@ func (ck *checker) store() {
 	}
 }
 
-// newNames refuses the names that the manager would refuse. It accepts any name for a node that the store already has.
+// newNames refuses the names that the manager would refuse. It accepts any name for a node that the
+// store already has.
 func (ck *checker) newNames(kept store.Store) {
 	doc, _, err := catalog.NewMembers(rebalance.Config{Store: kept}).Read(context.Background())
 	if !ck.noError("store", err) {
@@ -225,7 +232,8 @@ func (ck *checker) newNames(kept store.Store) {
 	}
 }
 
-// checkWritable checks that a file can be written, or created. It ignores an empty name, which is reported elsewhere.
+// checkWritable checks that a file can be written, or created. It ignores an empty name, which is
+// reported elsewhere.
 func (ck *checker) checkWritable(field, name string) bool {
 	path := ck.c.Resolve(name)
 	info, err := os.Stat(path)
@@ -262,8 +270,9 @@ func (ck *checker) checkFolder(field, path string) bool {
 	return false
 }
 
-// maxSocketFolder is the longest path of a folder in which the manager can create a socket, in bytes: Linux allows 107 for a
-// socket's path, and the control socket is first created under a temporary name of up to 15.
+// maxSocketFolder is the longest path of a folder in which the manager can create a socket, in
+// bytes: Linux allows 107 for a socket's path, and the control socket is first created under a
+// temporary name of up to 15.
 const maxSocketFolder = 92
 
 // socketFolder reports whether the path of the control socket's folder is short enough.

@@ -23,12 +23,14 @@ func TestCheckRefusesWhatAManagerRefusesAtItsStart(t *testing.T) {
 	dir := agentFolder(t)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "token"), []byte(strings.Repeat("x", 16)), 0o600))
 	for text, want := range map[string]string{
-		file + socket + "tls: {ca: ca.pem}\nmanagement: {listen: '127.0.0.1:8091'}":                             "management.certificate: is missing",
-		file + socket + `credentials: {user: "a\0b", password_file: token}`:                                     "contains NUL",
-		file + socket + "management: {listen: '127.0.0.1:80910'}":                                               "management.listen: ",
-		file + "control: {listen: '127.0.0.1:809o'" + token:                                                     "control.listen: ",
-		file + "control: {listen: '127.0.0.1:8092'" + token + "management: {listen: ':8092', advertise: 'a:1'}": "is also the port of control.listen",
-		strings.Replace(file, ":1'", ":+1'", 1) + socket:                                                        "nodes[0].addr: ",
+		file + socket +
+			"tls: {ca: ca.pem}\nmanagement: {listen: '127.0.0.1:8091'}": "management.certificate: is missing",
+		file + socket + `credentials: {user: "a\0b", password_file: token}`: "contains NUL",
+		file + socket + "management: {listen: '127.0.0.1:80910'}":           "management.listen: ",
+		file + "control: {listen: '127.0.0.1:809o'" + token:                 "control.listen: ",
+		file + "control: {listen: '127.0.0.1:8092'" + token +
+			"management: {listen: ':8092', advertise: 'a:1'}": "is also the port of control.listen",
+		strings.Replace(file, ":1'", ":+1'", 1) + socket: "nodes[0].addr: ",
 	} {
 		path := filepath.Join(dir, "cluster.yaml")
 		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
@@ -48,7 +50,8 @@ func TestCheckRefusesAStoreOfAnotherCluster(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, errors.Join(cluster.Close(t.Context()), kept.Close()))
 	path := filepath.Join(dir, "cluster.yaml")
-	require.NoError(t, os.WriteFile(path, []byte("nodes: [{name: n0, addr: '127.0.0.1:1'}]\nstore: shearpin.db\ncontrol: {socket: s}"), 0o600))
+	require.NoError(t,
+		os.WriteFile(path, []byte("nodes: [{name: n0, addr: '127.0.0.1:1'}]\nstore: shearpin.db\ncontrol: {socket: s}"), 0o600))
 	_, _, err = config.Check(path)
 	require.ErrorContains(t, err, "belongs to another cluster")
 }
@@ -92,7 +95,8 @@ func TestCheckOnlyWarnsOfABlankInTheNameOfAMember(t *testing.T) {
 	require.NoError(t, kept.Close())
 	check := func(name string) (config.Errors, error) {
 		path := filepath.Join(dir, "cluster.yaml")
-		require.NoError(t, os.WriteFile(path, []byte("nodes: [{name: "+name+", addr: '127.0.0.1:1'}]\nstore: shearpin.db\ncontrol: {socket: s}"), 0o600))
+		require.NoError(t,
+			os.WriteFile(path, []byte("nodes: [{name: "+name+", addr: '127.0.0.1:1'}]\nstore: shearpin.db\ncontrol: {socket: s}"), 0o600))
 		_, warnings, err := config.Check(path)
 		return warnings, err
 	}

@@ -13,8 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/schedule"
 )
 
-// Cluster turns the file into a rebalance.Config, without its store. It reads the password and the certificates. log
-// gets a line when changed certificates take effect, and a warning if the password is in the file itself.
+// Cluster turns the file into a rebalance.Config, without its store. It reads the password and the
+// certificates. log gets a line when changed certificates take effect, and a warning if the
+// password is in the file itself.
 func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 	out := rebalance.Config{
 		Name: c.Name, Nodes: c.nodes(), KeepRemoved: true, AutoFailover: c.AutoFailover.Settings(),
@@ -67,7 +68,8 @@ func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 func (c *Config) nodes() (all []rebalance.Node) {
 	for _, n := range c.Nodes {
 		all = append(all, rebalance.Node{
-			Name: n.Name, Addr: n.Addr, Group: normaliseValue(n.Group), Weight: n.Weight, Agent: n.Agent, External: n.External, SystemPort: n.SystemPort,
+			Name: n.Name, Addr: n.Addr, Group: normaliseValue(n.Group), Weight: n.Weight,
+			Agent: n.Agent, External: n.External, SystemPort: n.SystemPort,
 		})
 	}
 	return all
@@ -108,7 +110,8 @@ func (c *Config) limits() rebalance.Limits {
 		Stop: l.Stop.Of(), Stuck: l.Stuck.Of(), Frozen: l.Frozen.Of(),
 		Schedule: schedule.Limits{MovesPerNode: l.MovesPerNode, BackfillsPerNode: l.BackfillsPerNode},
 		Move: rebalance.MoveLimits{
-			Backfill: m.Backfill.Of(), Persistence: m.Persistence.Of(), Takeover: m.Takeover.Of(), State: m.State.Of(), Stream: m.Stream.Of(),
+			Backfill: m.Backfill.Of(), Persistence: m.Persistence.Of(),
+			Takeover: m.Takeover.Of(), State: m.State.Of(), Stream: m.Stream.Of(),
 		},
 		Replication: dcp.Limits{
 			Add: r.Add.Of(), AddAfterRollback: r.AddAfterRollback.Of(), Close: r.Close.Of(), Takeover: r.Takeover.Of(),

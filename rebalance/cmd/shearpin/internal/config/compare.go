@@ -11,8 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
-// Compare lists the differences between the cluster and the configuration, in the order of the file, each with a way to resolve it.
-// Keys that the file omits are not compared. With etcd, it reports no differences.
+// Compare lists the differences between the cluster and the configuration, in the order of the
+// file, each with a way to resolve it. Keys that the file omits are not compared. With etcd, it
+// reports no differences.
 func (c *Config) Compare(members []rebalance.Member, buckets []rebalance.BucketStatus) []client.Difference {
 	d := &comparison{c: c}
 	if c.Etcd != nil {
@@ -37,10 +38,12 @@ type comparison struct {
 	found []client.Difference
 }
 
-// add records a difference. The message is name followed by what, which describes the difference and gives advice.
+// add records a difference. The message is name followed by what, which describes the difference
+// and gives advice.
 func (c *comparison) add(field, name, configured, current, what string) {
 	c.found = append(c.found, client.Difference{
-		Field: field, Line: c.c.validationError(field, what).Line, Name: name, Configured: configured, Cluster: current, Text: name + " " + what,
+		Field: field, Line: c.c.validationError(field, what).Line, Name: name,
+		Configured: configured, Cluster: current, Text: name + " " + what,
 	})
 }
 
@@ -77,14 +80,16 @@ func (c *comparison) edit(kind, field, key, name, configured, current string) {
 
 // addImmutable records a difference in a setting that can't be changed.
 func (c *comparison) addImmutable(field, key, name, configured, current string) {
-	c.add(field+"."+key, name, configured, current, fmt.Sprintf("has %s %s, which cannot be changed, but %s in the configuration: change it there",
-		key, cmp.Or(current, none), cmp.Or(configured, none)))
+	c.add(field+"."+key, name, configured, current,
+		fmt.Sprintf("has %s %s, which cannot be changed, but %s in the configuration: change it there",
+			key, cmp.Or(current, none), cmp.Or(configured, none)))
 }
 
 func (c *comparison) bucket(field string, bucket Bucket, buckets []rebalance.BucketStatus) {
 	i := slices.IndexFunc(buckets, func(b rebalance.BucketStatus) bool { return b.Name == bucket.Name })
 	if i < 0 {
-		c.add(field, bucket.Name, bucket.Name, "", "is in the configuration, but does not exist: remove it there, or the next start creates it")
+		c.add(field, bucket.Name, bucket.Name, "",
+			"is in the configuration, but does not exist: remove it there, or the next start creates it")
 		return
 	}
 	for _, s := range settings.Table(buckets[i].Kind) {

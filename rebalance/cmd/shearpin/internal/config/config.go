@@ -1,8 +1,8 @@
 // Package config reads the file that describes a cluster to its manager.
 //
-// Nothing is converted silently: an unknown key, a duplicate node, an address without a port or a number instead of
-// text is a validation error. All errors are reported together, each with file, line, column and field, and a file with any of
-// them is refused.
+// Nothing is converted silently: an unknown key, a duplicate node, an address without a port or a
+// number instead of text is a validation error. All errors are reported together, each with file,
+// line, column and field, and a file with any of them is refused.
 package config
 
 import (
@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// Config is the content of a file. Paths are as written; [Config.Resolve] makes them relative to the file.
+// Config is the content of a file. Paths are as written; [Config.Resolve] makes them relative to
+// the file.
 type Config struct {
 	// Path is the path of the file itself.
 	Path string `yaml:"-"`
@@ -35,7 +36,8 @@ type Config struct {
 
 	// Store is the file for maps, epochs and reports. Only one manager can have it open.
 	Store string `yaml:"store"`
-	// Etcd replaces Store if there are several managers. Managers are the URLs where commands look for the one that leads.
+	// Etcd replaces Store if there are several managers. Managers are the URLs where commands look
+	// for the one that leads.
 	Etcd     *Etcd    `yaml:"etcd"`
 	Managers []string `yaml:"managers"`
 	// Buckets are created if they do not exist.
@@ -56,7 +58,8 @@ type Config struct {
 	Compaction Compaction `yaml:"compaction"`
 	Log        Log        `yaml:"log"`
 
-	// Name identifies the cluster in the error that another manager gets when it asks for this one's nodes.
+	// Name identifies the cluster in the error that another manager gets when it asks for this
+	// one's nodes.
 	Name string `yaml:"name"`
 }
 
@@ -70,7 +73,8 @@ type Node struct {
 	Agent string `yaml:"agent"`
 	// External is the node's host:port for clients that cannot reach Addr.
 	External string `yaml:"external"`
-	// SystemPort is its port for managers, agents and replication, on the host of Addr; 0 if it has none.
+	// SystemPort is its port for managers, agents and replication, on the host of Addr;
+	// 0 if it has none.
 	SystemPort int `yaml:"system_port"`
 	// Disk is the disk space for the node's buckets; 0 if it is not configured.
 	Disk Bytes `yaml:"disk"`
@@ -84,7 +88,8 @@ type TLS struct {
 	ServerName  string `yaml:"server_name"`
 }
 
-// PeerTLS has the PEM files with which managers and agents authenticate each other. All three are needed.
+// PeerTLS has the PEM files with which managers and agents authenticate each other. All
+// three are needed.
 type PeerTLS struct {
 	CA          string `yaml:"ca"`
 	Certificate string `yaml:"certificate"`
@@ -95,7 +100,8 @@ type PeerTLS struct {
 type Bucket struct {
 	Name     string `yaml:"name"`
 	VBuckets int    `yaml:"vbuckets"`
-	// Replicas is nil if the key is missing. A new bucket then gets [DefaultReplicas]; one that exists may have any number.
+	// Replicas is nil if the key is missing. A new bucket then gets [DefaultReplicas]; one that
+	// exists may have any number.
 	Replicas  *int   `yaml:"replicas"`
 	Quota     Bytes  `yaml:"quota"`
 	Directory string `yaml:"directory"`
@@ -153,7 +159,8 @@ type MoveLimits struct {
 	Stream      Duration `yaml:"stream"`
 }
 
-// ReplicationLimits are the timeouts that fail a replication whose step makes no progress for that long.
+// ReplicationLimits are the timeouts that fail a replication whose step makes no
+// progress for that long.
 type ReplicationLimits struct {
 	Add              Duration `yaml:"add"`
 	AddAfterRollback Duration `yaml:"add_after_rollback"`
@@ -169,13 +176,15 @@ type ReplicationLimits struct {
 type Control struct {
 	// Socket is the path of a unix socket that only its owner can use.
 	Socket string `yaml:"socket"`
-	// Listen is host:port. TokenFile has the admin token for that address, and Tokens lists further tokens.
+	// Listen is host:port. TokenFile has the admin token for that address, and Tokens
+	// lists further tokens.
 	Listen    string  `yaml:"listen"`
 	TokenFile string  `yaml:"token_file"`
 	Tokens    []Token `yaml:"tokens"`
 	// TLS encrypts the connections to Listen.
 	TLS *ControlTLS `yaml:"tls"`
-	// Anywhere allows Listen to be an address that other machines can reach although it isn't encrypted.
+	// Anywhere allows Listen to be an address that other machines can reach although it isn't
+	// encrypted.
 	Anywhere bool `yaml:"anywhere"`
 }
 
@@ -185,7 +194,8 @@ type Management struct {
 	Listen    string `yaml:"listen"`
 	Advertise string `yaml:"advertise"`
 	External  string `yaml:"external"`
-	// Certificate and Key are the server's TLS key pair. The default is the pair used for connections to nodes.
+	// Certificate and Key are the server's TLS key pair. The default is the pair used for
+	// connections to nodes.
 	Certificate string `yaml:"certificate"`
 	Key         string `yaml:"key"`
 }

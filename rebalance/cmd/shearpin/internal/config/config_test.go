@@ -133,7 +133,10 @@ func TestValidationErrorsHaveLineColumnAndField(t *testing.T) {
 		},
 		{"unknown key at the top", small + "bucket: []\n", "c.yaml:6:1: bucket: unknown key; valid keys are nodes, "},
 		{"duplicate key", "store: a\nstore: b\n", `c.yaml:2:1: is not YAML: mapping key "store" already defined at [1:1]`},
-		{"duplicate node", edited("store:", "  - {name: n0, addr: \"127.0.0.1:1\"}\nstore:"), `c.yaml:4:12: nodes[1].name: "n0" is also the name of nodes[0]`},
+		{
+			"duplicate node", edited("store:", "  - {name: n0, addr: \"127.0.0.1:1\"}\nstore:"),
+			`c.yaml:4:12: nodes[1].name: "n0" is also the name of nodes[0]`,
+		},
 		{
 			"system port of another node", edited("store:", "  - {name: n1, addr: \"127.0.0.1:1\", system_port: 11210}\nstore:"),
 			`c.yaml:4:50: nodes[1].system_port: "127.0.0.1:11210" is also the address of nodes[0]`,
@@ -151,23 +154,35 @@ func TestValidationErrorsHaveLineColumnAndField(t *testing.T) {
 		{"port by name", edited(":11210", ":kv"), `c.yaml:3:11: nodes[0].addr: "127.0.0.1:kv": the port must be a number from 1 to 65535`},
 		{"no address", edited("    addr: 127.0.0.1:11210\n", ""), `c.yaml:2:5: nodes[0].addr: is missing`},
 		{"no name", edited("name: n0", "group: g"), `c.yaml:2:5: nodes[0].name: is missing`},
-		{"number for a name", edited("name: n0", "name: 7"), `c.yaml:2:11: nodes[0].name: must be text; put numbers and words like true in quotes`},
+		{"number for a name", edited("name: n0",
+			"name: 7"), `c.yaml:2:11: nodes[0].name: must be text; put numbers and words like true in quotes`},
 		{"no nodes", "store: s\ncontrol: {socket: c}\n", `c.yaml:1:1: nodes: must have at least one node`},
 		{"nodes that are no list", "nodes: {name: a}\n", `c.yaml:1:9: nodes: must be a list`},
-		{"node that is no mapping", "nodes: [a]\n", `c.yaml:1:9: nodes[0]: must have keys: name, addr, group, weight, agent, external, system_port, disk`},
+		{
+			"node that is no mapping", "nodes: [a]\n",
+			`c.yaml:1:9: nodes[0]: must have keys: name, addr, group, weight, agent, external, system_port, disk`,
+		},
 		{"key without a value", "nodes:\nstore: s\n", `nodes: has no value`},
 		{"no store", edited("store: s.db\n", ""), `c.yaml:1:1: store: is missing: the file for maps and epochs`},
-		{"etcd and a file", small + "etcd: {endpoints: [\"https://e:2379\"], prefix: /a}\n", `c.yaml:4:8: store: cannot be combined with etcd`},
+		{
+			"etcd and a file", small + "etcd: {endpoints: [\"https://e:2379\"], prefix: /a}\n",
+			`c.yaml:4:8: store: cannot be combined with etcd`,
+		},
 		{
 			"etcd without agents", several("etcd", `{endpoints: ["https://e:2379"], prefix: /a}`, ""),
 			`c.yaml:2:5: nodes[0].agent: is missing: with etcd every node needs an agent`,
 		},
 		{"etcd nowhere", several("etcd", `{prefix: /a}`, "a:1"), `etcd.endpoints: is missing`},
-		{"etcd without a port", several("etcd", `{endpoints: ["https://e"], prefix: /a}`, "a:1"), `etcd.endpoints[0]: "https://e" must be https://HOST:PORT`},
-		{"etcd at a path", several("etcd", `{endpoints: ["https://e:1/v3"], prefix: /a}`, "a:1"), `etcd.endpoints[0]: "https://e:1/v3" must be`},
-		{"etcd without a prefix", several("etcd", `{endpoints: ["https://e:1"]}`, "a:1"), `etcd.prefix: "" must begin with / and not end with it`},
-		{"etcd's certificate without a key", several("etcd", `{endpoints: ["https://e:1"], prefix: /a, certificate: c}`, "a:1"), `etcd: needs both certificate and key`},
-		{"etcd's user without a password", several("etcd", `{endpoints: ["https://e:1"], prefix: /a, user: u}`, "a:1"), `etcd: needs both user and password_file`},
+		{"etcd without a port", several("etcd", `{endpoints: ["https://e"], prefix: /a}`,
+			"a:1"), `etcd.endpoints[0]: "https://e" must be https://HOST:PORT`},
+		{"etcd at a path", several("etcd", `{endpoints: ["https://e:1/v3"], prefix: /a}`,
+			"a:1"), `etcd.endpoints[0]: "https://e:1/v3" must be`},
+		{"etcd without a prefix", several("etcd", `{endpoints: ["https://e:1"]}`,
+			"a:1"), `etcd.prefix: "" must begin with / and not end with it`},
+		{"etcd's certificate without a key", several("etcd",
+			`{endpoints: ["https://e:1"], prefix: /a, certificate: c}`, "a:1"), `etcd: needs both certificate and key`},
+		{"etcd's user without a password", several("etcd", `{endpoints: ["https://e:1"], prefix: /a, user: u}`,
+			"a:1"), `etcd: needs both user and password_file`},
 		{
 			"etcd's password in plain", several("etcd", `{endpoints: ["http://e:1"], prefix: /a, user: u, password_file: p}`, "a:1"),
 			`etcd.endpoints[0]: "http://e:1" sends the password unencrypted`,
@@ -177,7 +192,10 @@ func TestValidationErrorsHaveLineColumnAndField(t *testing.T) {
 			"managers in plain", edited("c.sock", "c.sock, listen: \"127.0.0.1:1\", token_file: f") + "managers: [\"http://m1:1\"]\n",
 			`managers[0]: "http://m1:1" sends the token unencrypted`,
 		},
-		{"bad duration", small + "janitor_interval: 5\n", `c.yaml:6:19: janitor_interval: must be a duration such as 500ms, 5s or 2m30s, and more than 0`},
+		{
+			"bad duration", small + "janitor_interval: 5\n",
+			`c.yaml:6:19: janitor_interval: must be a duration such as 500ms, 5s or 2m30s, and more than 0`,
+		},
 		{"negative duration", small + "limits:\n  move:\n    backfill: -2m\n", `c.yaml:8:15: limits.move.backfill: must be a duration`},
 		{"bad number", small + "connections: many\n", `c.yaml:6:14: connections: must be a whole number`},
 		{"fraction", small + "connections: 1.5\n", `c.yaml:6:14: connections: must be a whole number`},
@@ -186,22 +204,34 @@ func TestValidationErrorsHaveLineColumnAndField(t *testing.T) {
 		{"negative limit", small + "limits: {moves_per_node: -1}\n", `c.yaml:6:26: limits.moves_per_node: -1 must be 1 or more`},
 		{"throttle that stops all", small + "throttle: {moves_per_node: 0}\n", `c.yaml:6:28: throttle.moves_per_node: 0 must be 1 or more`},
 		{"word for a switch", small + "allow_plain_auth: yes\n", `c.yaml:6:19: allow_plain_auth: must be true or false`},
-		{"unknown mechanism", small + "mechanisms: [PLAIN, SCRAM-SHA-512]\n", `c.yaml:6:21: mechanisms[1]: "SCRAM-SHA-512" must be one of [SCRAM-SHA512`},
+		{
+			"unknown mechanism", small + "mechanisms: [PLAIN, SCRAM-SHA-512]\n",
+			`c.yaml:6:21: mechanisms[1]: "SCRAM-SHA-512" must be one of [SCRAM-SHA512`,
+		},
 		{
 			"password in plain", small + "credentials: {user: m, password_env: P}\nmechanisms: [PLAIN]\n",
 			`c.yaml:7:13: mechanisms: PLAIN sends the password unencrypted: use tls, or set allow_plain_auth: true`,
 		},
 		{"mechanism twice", small + "mechanisms: [PLAIN, PLAIN]\n", `c.yaml:6:21: mechanisms[1]: "PLAIN" is listed twice`},
 		{"bad size", small + "buckets: [{name: b, quota: 1GBit}]\n", `c.yaml:6:28: buckets[0].quota: must be a number of bytes such as`},
-		{"size that overflows", small + "buckets: [{name: b, quota: 9999999999GiB}]\n", `buckets[0].quota: must be a number of bytes such as`},
-		{"too many vbuckets", small + "buckets: [{name: b, vbuckets: 65537}]\n", `c.yaml:6:31: buckets[0].vbuckets: 65537 must be 1 to 65535`},
+		{
+			"size that overflows", small + "buckets: [{name: b, quota: 9999999999GiB}]\n",
+			`buckets[0].quota: must be a number of bytes such as`,
+		},
+		{
+			"too many vbuckets", small + "buckets: [{name: b, vbuckets: 65537}]\n",
+			`c.yaml:6:31: buckets[0].vbuckets: 65537 must be 1 to 65535`,
+		},
 		{"no vbuckets", small + "buckets: [{name: b, vbuckets: 0}]\n", `buckets[0].vbuckets: 0 must be 1 to 65535`},
 		{"too many replicas", small + "buckets: [{name: b, replicas: 4}]\n", `buckets[0].replicas: 4 must be 0 to 3`},
 		{"bucket twice", small + "buckets: [{name: b}, {name: b}]\n", `c.yaml:6:29: buckets[1].name: "b" is also the name of buckets[0]`},
 		{"bucket without a name", small + "buckets: [{replicas: 1}]\n", `buckets[0].name: is missing`},
 		{"certificate without a key", small + "tls: {certificate: c.pem}\n", `c.yaml:6:7: tls: needs both certificate and key, or neither`},
 		{"no user", small + "credentials: {password_env: X}\n", `credentials.user: is missing`},
-		{"no password", small + "credentials: {user: u}\n", `c.yaml:6:15: credentials: must have exactly one of password_file, password_env and password, has 0`},
+		{
+			"no password", small + "credentials: {user: u}\n",
+			`c.yaml:6:15: credentials: must have exactly one of password_file, password_env and password, has 0`,
+		},
 		{"two passwords", small + "credentials: {user: u, password_env: X, password_file: f}\n", `has 2`},
 		{"no control", edited("control: {socket: c.sock}\n", ""), `control: is missing: it needs a socket, or an address to listen on`},
 		{"socket with too long a path", edited("c.sock", strings.Repeat("é", 60)), `bytes; the path of a unix socket can have 10`},
@@ -214,9 +244,13 @@ func TestValidationErrorsHaveLineColumnAndField(t *testing.T) {
 			"address that others reach", edited("socket: c.sock", "listen: \"0.0.0.0:1\", token_file: f"),
 			`c.yaml:5:19: control.listen: "0.0.0.0:1": other machines could reach it; set control.tls, or anywhere: true`,
 		},
-		{"control address without a port", edited("socket: c.sock", "listen: localhost, token_file: f"), `control.listen: "localhost" must be host:port`},
+		{"control address without a port", edited("socket: c.sock",
+			"listen: localhost, token_file: f"), `control.listen: "localhost" must be host:port`},
 		{"weight that is no weight", edited("name: n0", "weight: 0\n    name: n0"), `c.yaml:2:13: nodes[0].weight: 0 must be 1 to 1048576`},
-		{"frozen timeout too short", small + "limits: {frozen: 500ms}\n", `c.yaml:6:18: limits.frozen: 500ms must be at least 1s with these nodes`},
+		{
+			"frozen timeout too short", small + "limits: {frozen: 500ms}\n",
+			`c.yaml:6:18: limits.frozen: 500ms must be at least 1s with these nodes`,
+		},
 		{
 			"frozen timeout too short for agents", edited("name: n0", "name: n0\n    agent: \"a:1\"") + "limits: {frozen: 2s}\n",
 			`limits.frozen: 2s must be at least 3s with these nodes`,
@@ -257,7 +291,8 @@ func TestAllValidationErrorsAreReportedInFileOrder(t *testing.T) {
 }
 
 func TestAnywhereAllowsAPublicAddressWithoutTLS(t *testing.T) {
-	_, err := config.Parse("c.yaml", []byte(strings.Replace(small, "socket: c.sock", "listen: \"0.0.0.0:1\", token_file: f, anywhere: true", 1)))
+	_, err := config.Parse("c.yaml",
+		[]byte(strings.Replace(small, "socket: c.sock", "listen: \"0.0.0.0:1\", token_file: f, anywhere: true", 1)))
 	require.NoError(t, err)
 }
 
@@ -390,7 +425,8 @@ c.yaml:9:61: control.token_file: notes has fewer than 16 characters`, text)
 	_, none, _ := config.Check(filepath.Join(dir, "no-password.yaml"))
 	assert.NotContains(t, none.Error(), "is safer in a file", "there is none")
 	assert.Contains(t, warnings.Error(), "ends with a space")
-	assert.Contains(t, warnings.Error(), "7:18: buckets[0].name: the name may only contain A to Z, a to z, digits and _ - . %, unless the bucket exists")
+	assert.Contains(t, warnings.Error(),
+		"7:18: buckets[0].name: the name may only contain A to Z, a to z, digits and _ - . %, unless the bucket exists")
 	assert.NotContains(t, warnings.Error(), "battery")
 }
 
@@ -623,7 +659,8 @@ throttle: {bytes_per_second: 20}
 }
 
 func TestASystemPortReachesTheCluster(t *testing.T) {
-	c, err := config.Parse("c.yaml", []byte(strings.Replace(small, "store:", "  - {name: n1, addr: \"[::1]:11210\", system_port: 11209}\nstore:", 1)))
+	c, err := config.Parse("c.yaml",
+		[]byte(strings.Replace(small, "store:", "  - {name: n1, addr: \"[::1]:11210\", system_port: 11209}\nstore:", 1)))
 	require.NoError(t, err)
 	got, err := c.Cluster(slog.New(slog.DiscardHandler))
 	require.NoError(t, err)

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
-// Credentials are the manager's account on the nodes. The password comes from one place: a file, an environment
-// variable, or the configuration itself. No way of formatting them shows the password.
+// Credentials are the manager's account on the nodes. The password comes from one place: a file, an
+// environment variable, or the configuration itself. No way of formatting them shows the password.
 type Credentials struct {
 	User         string `yaml:"user"`
 	Password     string `yaml:"password"`
@@ -67,7 +67,8 @@ func (c *Config) login() (kv.Credentials, error) {
 // minToken is the minimum length of a token, in characters, so that it cannot be guessed.
 const minToken = 16
 
-// ReadToken reads a token from its file. Whitespace around it is dropped: no HTTP header could carry it.
+// ReadToken reads a token from its file. Whitespace around it is dropped: no HTTP header could
+// carry it.
 func ReadToken(path string) (string, error) {
 	token, err := ReadSecret(path)
 	token = strings.TrimSpace(token)

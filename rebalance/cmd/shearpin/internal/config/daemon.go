@@ -22,7 +22,8 @@ type Daemon struct {
 	// Certificate and Key turn on TLS for Listen and System.
 	Certificate string `yaml:"certificate"`
 	Key         string `yaml:"key"`
-	// SecondFile has another password that the engine accepts for the user in the credentials, during a rotation.
+	// SecondFile has another password that the engine accepts for the user in the credentials,
+	// during a rotation.
 	SecondFile string `yaml:"second_password_file"`
 	// SettingsFile has further keys for the daemon's own configuration, as JSON.
 	SettingsFile string `yaml:"settings_file"`
@@ -59,7 +60,8 @@ func (a *Agent) checkDaemon(ck *checker) {
 	}
 }
 
-// enginePort checks an address that the engine listens on. Unlike our own, it can't have the name of a service as its port.
+// enginePort checks an address that the engine listens on. Unlike our own, it can't have the name
+// of a service as its port.
 func enginePort(ck *checker, field, addr string) {
 	if ck.checkAddress(field, addr) {
 		_, _, err := daemon.SplitAddr(addr)
@@ -92,7 +94,8 @@ func (a *Agent) DaemonConfig() (*daemon.Config, error) {
 		return nil, fmt.Errorf("credentials: %w", err)
 	}
 	c := &daemon.Config{
-		Command: d.Command, Folder: d.Folder, Listen: d.Listen, System: d.System, Local: cmp.Or(d.Local, defaultLocal), Certificate: d.Certificate, Key: d.Key,
+		Command: d.Command, Folder: d.Folder, Listen: d.Listen, System: d.System,
+		Local: cmp.Or(d.Local, defaultLocal), Certificate: d.Certificate, Key: d.Key,
 		User: login.User, Passwords: []string{login.Password},
 	}
 	if a.TLS != nil {

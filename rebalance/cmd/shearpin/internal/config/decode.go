@@ -21,7 +21,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
-// decoder fills a Config, or an Agent, from the syntax tree of a file. It converts nothing: a value of the wrong type is a validation error. It collects all errors, and the position of each field for the checks that follow.
+// decoder fills a Config, or an Agent, from the syntax tree of a file. It converts nothing: a value
+// of the wrong type is a validation error. It collects all errors, and the position of each field
+// for the checks that follow.
 //
 // Its messages never quote a value, which may be a password.
 type decoder struct {
@@ -30,7 +32,8 @@ type decoder struct {
 	errors Errors
 }
 
-// read fills to, a pointer to a struct, from the content of a file. It reports whether there was anything to read, with or without errors.
+// read fills to, a pointer to a struct, from the content of a file. It reports whether there was
+// anything to read, with or without errors.
 func (d *decoder) read(data []byte, to any) bool {
 	text, err := textfile.Decode(data)
 	if at, ok := errors.AsType[*textfile.Error](err); ok {
@@ -40,7 +43,9 @@ func (d *decoder) read(data []byte, to any) bool {
 	into := reflect.ValueOf(to).Elem()
 	tokens := lexer.Tokenize(string(normaliseSpaces(text)))
 	if at := tooDeep(tokens); at != nil {
-		d.errors = Errors{{File: d.file, Line: at.Line, Column: at.Column, Why: fmt.Sprintf("is nested more than %d levels deep", maxDepth)}}
+		d.errors = Errors{
+			{File: d.file, Line: at.Line, Column: at.Column, Why: fmt.Sprintf("is nested more than %d levels deep", maxDepth)},
+		}
 		return false
 	}
 	file, err := parser.Parse(tokens, 0)
@@ -67,7 +72,8 @@ func (d *decoder) read(data []byte, to any) bool {
 	}
 }
 
-// maxDepth bounds how deeply lists and mappings are nested. The parser's memory grows with the square of the depth.
+// maxDepth bounds how deeply lists and mappings are nested. The parser's memory grows with the
+// square of the depth.
 const maxDepth = 32
 
 // tooDeep returns where the nesting exceeds maxDepth, or nil.
@@ -99,8 +105,8 @@ func tooDeep(tokens token.Tokens) *token.Position {
 
 var quoted = regexp.MustCompile(`"[^"]*"|'[^']{2,}'`)
 
-// syntaxError records why the file is not YAML. The parser's message may quote the file, so only what looks like a key is
-// kept.
+// syntaxError records why the file is not YAML. The parser's message may quote the file, so only
+// what looks like a key is kept.
 func (d *decoder) syntaxError(err error, keys []string) {
 	e := &Error{File: d.file, Why: "is not YAML"}
 	if at, ok := errors.AsType[yaml.Error](err); ok {
@@ -304,8 +310,9 @@ func allKeys(t reflect.Type) []string {
 	return keys
 }
 
-// normaliseSpaces replaces no-break and other odd spaces, which come with text copied from a web page or a chat, by
-// ordinary ones where YAML expects a space: between the parts of a line. Those inside a value or quotes stay.
+// normaliseSpaces replaces no-break and other odd spaces, which come with text copied from a web
+// page or a chat, by ordinary ones where YAML expects a space: between the parts of a line. Those
+// inside a value or quotes stay.
 func normaliseSpaces(text []byte) []byte {
 	lines := bytes.SplitAfter(text, []byte("\n"))
 	for i, line := range lines {

@@ -10,7 +10,8 @@ import (
 // Error is one error in a file.
 type Error struct {
 	File string
-	// Line and Column start at 1, and are 0 if there is no position. For a missing field, they point to where it belongs.
+	// Line and Column start at 1, and are 0 if there is no position. For a missing field, they
+	// point to where it belongs.
 	Line, Column int
 	// Field is the path, such as nodes[2].addr; empty for the file as a whole.
 	Field string
@@ -49,7 +50,8 @@ func (e Errors) Unwrap() []error {
 	return errs
 }
 
-// without omits errors that merely follow from others: those in the same field as one of others, or in a field above or below it.
+// without omits errors that merely follow from others: those in the same field as one of others, or
+// in a field above or below it.
 func (e Errors) without(others Errors) (rest Errors) {
 	within := func(inner, outer string) bool {
 		after, found := strings.CutPrefix(inner, outer)

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// Etcd is the store that several managers share. One of them is the leader, and the others are standbys.
+// Etcd is the store that several managers share. One of them is the leader, and the others are
+// standbys.
 type Etcd struct {
 	// Endpoints are the URLs of its members. Prefix starts all keys of this cluster.
 	Endpoints   []string `yaml:"endpoints"`
@@ -22,7 +23,8 @@ type Etcd struct {
 	CA          string   `yaml:"ca"`
 	Certificate string   `yaml:"certificate"`
 	Key         string   `yaml:"key"`
-	// User logs in with the password in PasswordFile. Without a user, the client certificate authenticates the manager.
+	// User logs in with the password in PasswordFile. Without a user, the client certificate
+	// authenticates the manager.
 	User         string `yaml:"user"`
 	PasswordFile string `yaml:"password_file"`
 }
@@ -77,7 +79,8 @@ func (ck *checker) checkManagers() {
 // checkURL checks the URL of a server, and returns nil if it is wrong.
 func (ck *checker) checkURL(field, text string) *url.URL {
 	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || AddrProblem(u.Host) != "" || *u != (url.URL{Scheme: u.Scheme, Host: u.Host}) {
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" ||
+		AddrProblem(u.Host) != "" || *u != (url.URL{Scheme: u.Scheme, Host: u.Host}) {
 		ck.errorf(field, "%q must be https://HOST:PORT or http://HOST:PORT", text)
 		return nil
 	}
@@ -100,11 +103,14 @@ func (ck *checker) etcdFiles() {
 	ck.checkSecretFile("etcd.password_file", e.PasswordFile)
 }
 
-// EtcdOptions turns the section into etcd.Options. The password and the certificates are read now, and again for each connection.
+// EtcdOptions turns the section into etcd.Options. The password and the certificates are read now,
+// and again for each connection.
 func (c *Config) EtcdOptions(log *slog.Logger) (etcd.Options, error) {
 	e := c.Etcd
 	host, err := os.Hostname()
-	out := etcd.Options{Endpoints: e.Endpoints, Prefix: e.Prefix, User: e.User, Name: fmt.Sprintf("%s (pid %d)", host, os.Getpid()), Log: log}
+	out := etcd.Options{
+		Endpoints: e.Endpoints, Prefix: e.Prefix, User: e.User, Name: fmt.Sprintf("%s (pid %d)", host, os.Getpid()), Log: log,
+	}
 	out.Profile = c.Profile
 	var files *kv.TLSFiles
 	if err == nil && slices.ContainsFunc(e.Endpoints, encrypted) {

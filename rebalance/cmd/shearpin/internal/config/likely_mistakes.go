@@ -12,11 +12,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
-// SuspectSetting is a setting of a node that is almost certainly wrong. init refuses it in new input. Elsewhere it only causes a warning, because
-// existing clusters may have it.
+// SuspectSetting is a setting of a node that is almost certainly wrong. init refuses it in new
+// input. Elsewhere it only causes a warning, because existing clusters may have it.
 type SuspectSetting struct{ Key, Why string }
 
-// SuspectSettings returns a node's suspect settings. others are the nodes that are listed before it.
+// SuspectSettings returns a node's suspect settings. others are the nodes that are
+// listed before it.
 func SuspectSettings(n rebalance.Node, others []rebalance.Node) (suspects []SuspectSetting) {
 	addf := func(key, format string, args ...any) {
 		suspects = append(suspects, SuspectSetting{key, fmt.Sprintf(format, args...)})
@@ -45,7 +46,8 @@ func SuspectSettings(n rebalance.Node, others []rebalance.Node) (suspects []Susp
 	return suspects
 }
 
-// resemblesAddress reports whether a group's name is an IP address, or a name in the same domain as host. It may have a port.
+// resemblesAddress reports whether a group's name is an IP address, or a name in the same domain as
+// host. It may have a port.
 func resemblesAddress(group, host string) bool {
 	if name, _, err := net.SplitHostPort(group); err == nil {
 		group = name
@@ -54,7 +56,8 @@ func resemblesAddress(group, host string) bool {
 	return net.ParseIP(group) != nil || domain != "" && strings.HasSuffix(group, "."+domain)
 }
 
-// warnOfSuspectSettings warns of the suspect settings of all nodes, and of system ports that the manager itself uses.
+// warnOfSuspectSettings warns of the suspect settings of all nodes, and of system ports that the
+// manager itself uses.
 func (ck *checker) warnOfSuspectSettings() {
 	all := ck.c.nodes()
 	own, _, _ := net.SplitHostPort(ck.c.Management.Advertise)

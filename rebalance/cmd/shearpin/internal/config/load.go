@@ -23,12 +23,12 @@ var (
 // maxFile bounds the size of the file, in bytes.
 const maxFile = 1 << 20
 
-// Load reads and checks a configuration. Errors are returned as [Errors]. The files of passwords and certificates are
-// not read yet.
+// Load reads and checks a configuration. Errors are returned as [Errors]. The files of passwords
+// and certificates are not read yet.
 func Load(path string) (*Config, error) { return ifValid(read(path, adviceManager, parse)) }
 
-// LoadControl is [Load] for commands, which only need to know where the manager is. Errors elsewhere in the file don't keep
-// them from working.
+// LoadControl is [Load] for commands, which only need to know where the manager is. Errors
+// elsewhere in the file don't keep them from working.
 func LoadControl(path string) (*Config, error) {
 	c, wrong, err := read(path, adviceClient, parse)
 	if c != nil {
@@ -44,7 +44,8 @@ func Check(path string) (c *Config, warnings Errors, err error) {
 	return withFiles(read(path, adviceManager, parse))
 }
 
-// Parse is [Load] for text that is in memory; path is for messages and relative paths. It also makes those checks of [Check] that need no files.
+// Parse is [Load] for text that is in memory; path is for messages and relative paths. It also
+// makes those checks of [Check] that need no files.
 func Parse(path string, data []byte) (*Config, error) {
 	c, wrong := parse(path, data)
 	if len(wrong) == 0 {
@@ -55,7 +56,8 @@ func Parse(path string, data []byte) (*Config, error) {
 	return ifValid(c, wrong, nil)
 }
 
-// ifValid returns the configuration only if it has no errors. err is the error from reading the file.
+// ifValid returns the configuration only if it has no errors. err is the error from
+// reading the file.
 func ifValid[F any](file *F, wrong Errors, err error) (*F, error) {
 	if err == nil && len(wrong) > 0 {
 		err = wrong.sortByPosition()
@@ -83,7 +85,8 @@ func withFiles[F any, P interface {
 	return file, warnings, err
 }
 
-// read reads and parses a manager's or an agent's file. If there is no such file, the error ends with ifMissing.
+// read reads and parses a manager's or an agent's file. If there is no such file, the error ends
+// with ifMissing.
 func read[F any](path, ifMissing string, parse func(path string, data []byte) (*F, Errors)) (*F, Errors, error) {
 	data, err := textfile.Bytes(path, maxFile)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -11,7 +11,8 @@ import (
 // Monitoring is where an agent serves /healthz and /metrics.
 type Monitoring struct {
 	Listen string `yaml:"listen"`
-	// TokenFile has the token that /metrics requires. Without it, anyone who can reach Listen may read the metrics.
+	// TokenFile has the token that /metrics requires. Without it, anyone who can reach Listen may
+	// read the metrics.
 	TokenFile string      `yaml:"token_file"`
 	TLS       *ControlTLS `yaml:"tls"`
 	// Anywhere lets other machines reach Listen without a token or without TLS.

@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Every key that a release accepted still exists. Add the keys of a new release to the file, and never remove one.
+// Every key that a release accepted still exists. Add the keys of a new release to the file, and
+// never remove one.
 func TestReleasedKeysAreKept(t *testing.T) {
 	released, err := os.ReadFile("testdata/released_keys.txt")
 	require.NoError(t, err)

@@ -6,15 +6,17 @@ import (
 	"strings"
 )
 
-// reloadable are the keys that can change while the manager runs. A key includes its subkeys, unless the whole section appears or disappears.
+// reloadable are the keys that can change while the manager runs. A key includes its subkeys,
+// unless the whole section appears or disappears.
 var reloadable = []string{
-	"nodes", "buckets", "managers", "credentials", "mechanisms", "allow_plain_auth", "tls.", "janitor_interval", "verify", "retry", "throttle", "compaction",
+	"nodes", "buckets", "managers", "credentials", "mechanisms", "allow_plain_auth",
+	"tls.", "janitor_interval", "verify", "retry", "throttle", "compaction",
 	"auto_failover", "daemon.second_password_file", "daemon.settings_file",
 	"control.token_file", "control.tokens", "control.tls.", "log.level",
 }
 
-// Changes returns the keys whose values differ in another configuration; a list counts as one value. restart has those that cannot change
-// while the manager runs.
+// Changes returns the keys whose values differ in another configuration; a list counts as one
+// value. restart has those that cannot change while the manager runs.
 func (c *Config) Changes(other *Config) (live, restart []string) { return sortChanges(*c, *other) }
 
 func sortChanges(one, other any) (live, restart []string) {
@@ -29,7 +31,9 @@ func sortChanges(one, other any) (live, restart []string) {
 }
 
 func canChange(key string) bool {
-	return slices.ContainsFunc(reloadable, func(r string) bool { return key == r || strings.HasPrefix(key, strings.TrimSuffix(r, ".")+".") })
+	return slices.ContainsFunc(reloadable, func(r string) bool {
+		return key == r || strings.HasPrefix(key, strings.TrimSuffix(r, ".")+".")
+	})
 }
 
 func changes(path string, a, b reflect.Value) (keys []string) {

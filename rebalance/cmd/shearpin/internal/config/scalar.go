@@ -11,9 +11,11 @@ import (
 	"time"
 )
 
-// Values with a text format of their own, in files and flags. Their errors say what the text must be.
+// Values with a text format of their own, in files and flags. Their errors say what the
+// text must be.
 
-// Duration is written as in Go: 500ms, 5s, 2m30s. It must be more than 0; leave the key out for the default.
+// Duration is written as in Go: 500ms, 5s, 2m30s. It must be more than 0; leave the key
+// out for the default.
 type Duration time.Duration
 
 // UnmarshalText implements encoding.TextUnmarshaler, as do the other methods of this name.
@@ -61,12 +63,22 @@ func (q *Quota) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// byteUnits are the units of [Bytes], in lower case. The empty one is last: every text ends with it.
+// byteUnits are the units of [Bytes], in lower case. The empty one is last: every text
+// ends with it.
 var byteUnits = []struct {
 	name  string
 	bytes float64
 }{
-	{"kib", 1 << 10}, {"mib", 1 << 20}, {"gib", 1 << 30}, {"tib", 1 << 40}, {"kb", 1e3}, {"mb", 1e6}, {"gb", 1e9}, {"tb", 1e12}, {"b", 1}, {"", 1},
+	{"kib", 1 << 10},
+	{"mib", 1 << 20},
+	{"gib", 1 << 30},
+	{"tib", 1 << 40},
+	{"kb", 1e3},
+	{"mb", 1e6},
+	{"gb", 1e9},
+	{"tb", 1e12},
+	{"b", 1},
+	{"", 1},
 }
 
 // bytesOf parses a number of bytes, 0 included.

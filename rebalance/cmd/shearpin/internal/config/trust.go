@@ -10,8 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
-// TrustManagers is [Config.TrustControl] for all managers. They share one key, except while it is being replaced. So it also trusts a certificate with
-// the same subject from the CA of peer_tls, unless that is an agent's: a node may have any name.
+// TrustManagers is [Config.TrustControl] for all managers. They share one key, except while it is
+// being replaced. So it also trusts a certificate with the same subject from the CA of peer_tls,
+// unless that is an agent's: a node may have any name.
 func (c *Config) TrustManagers() (*tls.Config, error) {
 	trusted, err := c.TrustControl()
 	if trusted == nil || err != nil {
@@ -28,7 +29,8 @@ func (c *Config) TrustManagers() (*tls.Config, error) {
 	}
 	trusted.VerifyConnection = func(server tls.ConnectionState) error {
 		leaf := server.PeerCertificates[0]
-		if _, err := leaf.Verify(x509.VerifyOptions{Roots: authorities}); err == nil && len(leaf.URIs) == 0 && leaf.Subject.String() == own[0].Subject.String() {
+		if _, err := leaf.Verify(x509.VerifyOptions{Roots: authorities}); err == nil &&
+			len(leaf.URIs) == 0 && leaf.Subject.String() == own[0].Subject.String() {
 			return nil
 		}
 		return hasOwnKey(server)
@@ -36,7 +38,8 @@ func (c *Config) TrustManagers() (*tls.Config, error) {
 	return trusted, nil
 }
 
-// TrustEngine returns a configuration that only accepts the certificate in the agent's daemon section, or nil if that has none.
+// TrustEngine returns a configuration that only accepts the certificate in the agent's daemon
+// section, or nil if that has none.
 func (a *Agent) TrustEngine() (*tls.Config, error) {
 	if a.Daemon == nil || a.Daemon.Certificate == "" {
 		return nil, nil
@@ -59,8 +62,9 @@ func (a *Agent) TrustEngine() (*tls.Config, error) {
 // maxCertificate bounds a file with certificates, in bytes.
 const maxCertificate = 1 << 20
 
-// TrustControl is for commands that find the manager through its configuration: they know its certificate, so they trust
-// exactly that key, under any host name. Another manager may have a newer or older certificate for the key. It returns nil if the listener has no TLS.
+// TrustControl is for commands that find the manager through its configuration: they know its
+// certificate, so they trust exactly that key, under any host name. Another manager may have a
+// newer or older certificate for the key. It returns nil if the listener has no TLS.
 func (c *Config) TrustControl() (*tls.Config, error) {
 	if c.Control.TLS == nil {
 		return nil, nil
@@ -92,7 +96,8 @@ func (c *Config) TrustControl() (*tls.Config, error) {
 	return trusted, nil
 }
 
-// hasKeyOf accepts a server whose certificate has not expired, and is for the same key as a known one.
+// hasKeyOf accepts a server whose certificate has not expired, and is for the same key
+// as a known one.
 func hasKeyOf(known *x509.Certificate) func(tls.ConnectionState) error {
 	return func(server tls.ConnectionState) error {
 		leaf, roots := server.PeerCertificates[0], x509.NewCertPool()

@@ -27,7 +27,8 @@ func (c *Console) Backups(all []backup.Summary) {
 			kind += " on " + printable.Line(b.Node)
 		}
 		rows = append(rows, []string{
-			strconv.Itoa(b.Number), b.State, kind, printable.Line(cmp.Or(b.Bucket, "-")), started, strconv.Itoa(b.Changes), formatSize(b.Bytes),
+			strconv.Itoa(b.Number), b.State, kind, printable.Line(cmp.Or(b.Bucket, "-")),
+			started, strconv.Itoa(b.Changes), formatSize(b.Bytes),
 		})
 		problems = append(problems, b.Problems...)
 	}
@@ -56,7 +57,8 @@ func (c *Console) BackupCreated(b backup.Created) {
 		c.Step("kept for the vbuckets that lost all documents, until the loss is acknowledged: " + spared)
 	}
 	if len(b.Foreign) > 0 {
-		c.Step("not deleted, because they are of another bucket with this name or have no readable index: " + strings.Trim(fmt.Sprint(b.Foreign), "[]"))
+		c.Step("not deleted, because they are of another bucket with this name or have no readable index: " +
+			strings.Trim(fmt.Sprint(b.Foreign), "[]"))
 	}
 }
 

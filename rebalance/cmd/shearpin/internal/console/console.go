@@ -1,4 +1,5 @@
-// Package console prints for people: tables, summaries, and progress as a bar on a terminal or as plain lines elsewhere.
+// Package console prints for people: tables, summaries, and progress as a bar on a terminal or as
+// plain lines elsewhere.
 package console
 
 import (
@@ -48,7 +49,8 @@ func columnsOf(out io.Writer) int {
 
 const (
 	widestBar, narrowestBar = 30, 4
-	// barFrameWidth is the width of a line's percentage, frame and spaces. countWidth is the width of a large count and the times.
+	// barFrameWidth is the width of a line's percentage, frame and spaces. countWidth is the width
+	// of a large count and the times.
 	barFrameWidth, countWidth = 12, 32
 )
 
@@ -60,8 +62,8 @@ func (c *Console) write(text string) {
 	c.withoutBar(func() { fmt.Fprint(c.out, printable.Text(text)) })
 }
 
-// SharingScreen wraps another writer that may end up on the same screen, such as that of the log, so that its lines do not
-// break the progress bar.
+// SharingScreen wraps another writer that may end up on the same screen, such as that of the log,
+// so that its lines do not break the progress bar.
 func (c *Console) SharingScreen(w io.Writer) io.Writer { return &sharedScreen{c, w} }
 
 type sharedScreen struct {
@@ -197,7 +199,8 @@ func (c *Console) list(lines []string) {
 	}
 }
 
-// Because returns a line for each cause, outermost first, each indented below the one that it explains.
+// Because returns a line for each cause, outermost first, each indented below the one that it
+// explains.
 func Because(causes []string) []string {
 	lines := make([]string, len(causes))
 	for depth, cause := range causes {

@@ -71,7 +71,9 @@ func TestSummaryShowsEachCauseBelowTheOther(t *testing.T) {
 	console.New(&out, false).Summary(&demo.Result{
 		Status: demo.StatusFailed, Failures: []string{"documents: 1 acknowledged write is lost"}, Error: &reason,
 		Rebalances: []demo.Rebalance{
-			{Outcome: "failed", MovesPlanned: 9, Moves: 2, Seconds: 1.5, Cause: []string{`rebalance of "demo" aborted`, "move of vb 17 n0→n3", "crash"}},
+			{Outcome: "failed", MovesPlanned: 9, Moves: 2, Seconds: 1.5, Cause: []string{
+				`rebalance of "demo" aborted`, "move of vb 17 n0→n3", "crash",
+			}},
 			{Outcome: "complete", MovesPlanned: 7, Moves: 7, Seconds: 2},
 		},
 		Fault:       &demo.Fault{Kind: "early-stream-end", VB: 17, Producer: "n0", Consumer: "n3", AbortMS: &ms},
@@ -121,7 +123,9 @@ func TestControlCharactersAreEscaped(t *testing.T) {
 func TestStatusCountsTheMembersThatEtcdReallyHas(t *testing.T) {
 	for peers, want := range map[int]string{0: "3 of 3 members work", 3: "3 of 3 members work", 4: "3 of 4 members are known to work"} {
 		var out bytes.Buffer
-		console.New(&out, false).Status(client.Status{Managers: &client.Managers{Etcd: make([]client.EtcdMember, 3), EtcdPeers: make([]string, peers)}})
+		console.New(&out, false).Status(client.Status{
+			Managers: &client.Managers{Etcd: make([]client.EtcdMember, 3), EtcdPeers: make([]string, peers)},
+		})
 		assert.Contains(t, out.String(), want)
 	}
 }

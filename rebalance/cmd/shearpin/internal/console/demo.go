@@ -8,8 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 )
 
-// Summary prints the outcome of the demo: each rebalance with the causes of its failure, the results of the checks, and
-// the verdict last, where people look first.
+// Summary prints the outcome of the demo: each rebalance with the causes of its failure, the
+// results of the checks, and the verdict last, where people look first.
 func (c *Console) Summary(r *demo.Result) {
 	var b strings.Builder
 	b.WriteString("\n")
@@ -37,7 +37,8 @@ func (c *Console) Summary(r *demo.Result) {
 		b.WriteString("\n")
 	}
 	if h := r.Healing; h != nil {
-		fmt.Fprintf(&b, "Outage        after %s died, non-durable writes were unavailable for %.1f s, durable writes for %.1f s\n", h.Node, h.PlainSeconds, h.DurableSeconds)
+		fmt.Fprintf(&b, "Outage        after %s died, non-durable writes were unavailable for %.1f s, durable writes for %.1f s\n",
+			h.Node, h.PlainSeconds, h.DurableSeconds)
 		fmt.Fprintf(&b, "Meanwhile     %d durable writes acknowledged, %d lost; %d non-durable writes acknowledged, %d lost\n",
 			h.DurableWrites, h.DurableLost, h.PlainWrites, h.PlainLost)
 	}

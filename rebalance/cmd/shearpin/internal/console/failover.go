@@ -48,7 +48,8 @@ func (c *Console) Failover(f client.Failover) {
 
 // CheckedFailover prints what a failover would do.
 func (c *Console) CheckedFailover(f client.Failover) {
-	c.failover(f, "these nodes hold no vbuckets", "%s: %d vbuckets would get a new active, %d would have one replica fewer, %d would be lost")
+	c.failover(f, "these nodes hold no vbuckets",
+		"%s: %d vbuckets would get a new active, %d would have one replica fewer, %d would be lost")
 }
 
 func (c *Console) failover(f client.Failover, ifNoBuckets, bucketFormat string) {
@@ -61,7 +62,8 @@ func (c *Console) failover(f client.Failover, ifNoBuckets, bucketFormat string) 
 			c.Step("  " + loss.String())
 		}
 		if b.NotDurable > 0 {
-			c.Step(fmt.Sprintf("  until the next rebalance, durable writes to %s are impossible, and keys with a pending durable write can't be read",
+			c.Step(fmt.Sprintf("  until the next rebalance, durable writes to %s are impossible, "+
+				"and keys with a pending durable write can't be read",
 				trouble.Count(b.NotDurable, "vbucket")))
 		}
 		c.list(groupByCause(f.Problems[b.Name], f.Held[b.Name]))
@@ -75,7 +77,8 @@ func (c *Console) failover(f client.Failover, ifNoBuckets, bucketFormat string) 
 // Janitor prints the result of a janitor run.
 func (c *Console) Janitor(j client.Janitor) {
 	for _, b := range j.Buckets {
-		c.Step(fmt.Sprintf("%s: changed %d chains, %d vbucket states and %d streams; deleted %d copies", b.Name, b.Chains, b.States, b.Streams, b.Deletions))
+		c.Step(fmt.Sprintf("%s: changed %d chains, %d vbucket states and %d streams; deleted %d copies",
+			b.Name, b.Chains, b.States, b.Streams, b.Deletions))
 		c.list(groupByCause(j.Problems[b.Name], j.Held[b.Name]))
 	}
 	for _, name := range slices.Sorted(maps.Keys(j.Problems)) {
@@ -85,7 +88,8 @@ func (c *Console) Janitor(j client.Janitor) {
 	}
 }
 
-// groupByCause returns the problems of a bucket, with one line for all held vbuckets that have the same cause.
+// groupByCause returns the problems of a bucket, with one line for all held vbuckets that have the
+// same cause.
 func groupByCause(problems []string, held []rebalance.HeldVBucket) (lines []string) {
 	byReason, vbs := map[string]rebalance.HeldVBucket{}, map[string][]string{}
 	for _, h := range held {

@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Moves shows the progress of a rebalance: a bar on a terminal; elsewhere a line for each new phase, and some in
-// between.
+// Moves shows the progress of a rebalance: a bar on a terminal; elsewhere a line for each new
+// phase, and some in between.
 type Moves struct {
 	console *Console
 	bar     *progressbar.ProgressBar
@@ -41,7 +41,8 @@ func (c *Console) Moves() *Moves {
 // width returns the width of the bar, which leaves most of the line for the text.
 func (m *Moves) width() int { return min(max(m.console.columns()/5, narrowestBar), widestBar) }
 
-// describeWithin describes the progress in at most width characters, and leaves out the least important parts.
+// describeWithin describes the progress in at most width characters, and leaves out the least
+// important parts.
 func describeWithin(p rebalance.Progress, width int) string {
 	for _, shorten := range []func(){
 		func() {}, func() { p.Items = rebalance.Amount{Known: rebalance.Uncounted} }, func() { p.Stage = "" }, func() { p.Throttle = nil },

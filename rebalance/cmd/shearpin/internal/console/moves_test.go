@@ -50,7 +50,8 @@ func TestARebalanceInPlainLines(t *testing.T) {
  49 %  orders (1 of 2), moving, 49 of 100 moves, 2450 of 5000 documents, about 1m30s left, stopping
  49 %  orders (1 of 2), moving, 49 of 100 moves, 2450 of 5000 documents, about 36 days left
  49 %  orders (1 of 2), moving, 49 of 100 moves, 2450 of 5000 documents, about 3h8m left, paused
- 49 %  orders (1 of 2), moving, 49 of 100 moves, 2450 of 5000 documents, about 3h8m left, no progress since `+stamp+` (vb 7: backfill, waiting for n0→n1)
+ 49 %  orders (1 of 2), moving, 49 of 100 moves, 2450 of 5000 documents, about 3h8m left, no progress since `+
+		stamp+` (vb 7: backfill, waiting for n0→n1)
 `, out.String())
 }
 
@@ -62,7 +63,9 @@ func TestARebalanceOnATerminalLeavesNoBar(t *testing.T) {
 	c.Step("a line")
 	moves.Show(rebalance.Progress{State: rebalance.Rebalancing, Fraction: 1, Bucket: "orders", MovesPlanned: 4, MovesDone: 4})
 	moves.End()
-	c.Report(&rebalance.Report{ID: "abc", Outcome: rebalance.Failed, Moves: 2, MovesPlanned: 4, Took: 1.5, Cause: []string{"rebalance aborted", "crash"}})
+	c.Report(&rebalance.Report{
+		ID: "abc", Outcome: rebalance.Failed, Moves: 2, MovesPlanned: 4, Took: 1.5, Cause: []string{"rebalance aborted", "crash"},
+	})
 	shown := out.String()
 	assert.Contains(t, shown, "\r")
 	assert.Contains(t, shown, "a line\n")

@@ -30,7 +30,8 @@ func (c *Console) Nodes(members []rebalance.Member, statuses []rebalance.NodeSta
 			return text
 		}
 		row := []string{
-			m.Name, m.Addr, orDash(m.Group), string(m.Membership), formatState(n), figure(memory(n.Memory)), figure(disk(n.Disk)), orDash(n.Version), trouble.Stamp(n.Since),
+			m.Name, m.Addr, orDash(m.Group), string(m.Membership), formatState(n),
+			figure(memory(n.Memory)), figure(disk(n.Disk)), orDash(n.Version), trouble.Stamp(n.Since),
 		}
 		if agents {
 			row = append(row, formatAgent(n.Agent))
@@ -41,8 +42,8 @@ func (c *Console) Nodes(members []rebalance.Member, statuses []rebalance.NodeSta
 	c.findings(trouble.Nodes(statuses))
 }
 
-// Removed prints which nodes have left after a rebalance that was meant to empty them. A node may still be needed if the rebalance covered only some
-// buckets.
+// Removed prints which nodes have left after a rebalance that was meant to empty them. A node may
+// still be needed if the rebalance covered only some buckets.
 func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 	for _, node := range nodes {
 		var left []string
@@ -60,7 +61,8 @@ func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 	}
 }
 
-// Down prints how nodes that are down affect clients, and advice about these nodes or about missing copies.
+// Down prints how nodes that are down affect clients, and advice about these nodes or
+// about missing copies.
 func (c *Console) Down(s rebalance.Status) {
 	outages := trouble.Outage(s)
 	c.findings(outages)
@@ -82,7 +84,8 @@ func formatState(n rebalance.NodeStatus) string {
 	return fmt.Sprintf("%s, %s", n.State, strings.ReplaceAll(string(n.Problem), "_", " "))
 }
 
-// formatAgent formats the address of a node's agent, and the state of the manager's connection to it.
+// formatAgent formats the address of a node's agent, and the state of the manager's
+// connection to it.
 func formatAgent(a *rebalance.NodeAgent) string {
 	switch {
 	case a == nil:

@@ -38,7 +38,8 @@ func TestStatusSaysWhatIsWrong(t *testing.T) {
 	}
 	for vb := range uint16(10) {
 		s.Buckets[0].Held = append(s.Buckets[0].Held, rebalance.HeldVBucket{
-			VB: vb, Kind: rebalance.HeldWaiting, Reason: fmt.Sprintf("vb %d is left alone: no answer from n2", vb), Cause: "no answer from n2",
+			VB: vb, Kind: rebalance.HeldWaiting,
+			Reason: fmt.Sprintf("vb %d is left alone: no answer from n2", vb), Cause: "no answer from n2",
 		})
 	}
 	s.Buckets[0].Held = append(s.Buckets[0].Held, rebalance.HeldVBucket{VB: 17, Kind: rebalance.HeldLost, Reason: "vb 17 has no copy"})
@@ -66,7 +67,8 @@ func TestAnUnreachableAgentIsReportedOnce(t *testing.T) {
 		Node: "n1", State: rebalance.NodeUp, Problem: rebalance.NodeNoAgent, Reason: "its agent does not answer",
 		Agent: &rebalance.NodeAgent{State: rebalance.AgentConnecting, Reason: "connection refused"},
 	}}}})
-	assert.Contains(t, out.String(), "the agent of n1 does not answer; if it is not running, nothing is replicated to that node: connection refused\n")
+	assert.Contains(t, out.String(),
+		"the agent of n1 does not answer; if it is not running, nothing is replicated to that node: connection refused\n")
 	assert.NotContains(t, out.String(), "n1 is up:")
 }
 
@@ -74,7 +76,9 @@ func TestAnUnreachableAgentIsReportedOnce(t *testing.T) {
 func TestStatusSaysWhatToDoAboutNodesThatAreDown(t *testing.T) {
 	var s rebalance.Status
 	copies := map[string]rebalance.CopyCount{}
-	for i, problem := range []rebalance.NodeProblem{rebalance.NodeFrozen, rebalance.NodeLogin, rebalance.NodeRefused, rebalance.NodeRefused, rebalance.NodeRefused} {
+	for i, problem := range []rebalance.NodeProblem{
+		rebalance.NodeFrozen, rebalance.NodeLogin, rebalance.NodeRefused, rebalance.NodeRefused, rebalance.NodeRefused,
+	} {
 		node := fmt.Sprintf("n%d", i+1)
 		s.Nodes = append(s.Nodes, rebalance.NodeStatus{Node: node, State: rebalance.NodeDown, Problem: problem})
 		s.Members = append(s.Members, rebalance.Member{Node: rebalance.Node{Name: node}, Membership: rebalance.Active})
@@ -97,10 +101,13 @@ func TestAdviceToRebalanceNamesWhyAnEngineRefusedABucket(t *testing.T) {
 		LastReport: &rebalance.Report{Outcome: rebalance.Failed, Cause: cluster.Causes(fmt.Errorf("node n1: %w", refused))},
 		Advice:     []rebalance.Remedy{{Text: "Rebuild the replicas", Command: "shearpin rebalance"}},
 	})
-	assert.Regexp(t, `\AFirst fix why an engine refused to load a bucket, or the rebalance will fail again: the files are too new\nRebuild .* shearpin rebalance\n\z`, out.String())
+	assert.Regexp(t,
+		`\AFirst fix why an engine refused to load a bucket, or the rebalance will fail again: the files are too new\nRebuild .* shearpin rebalance\n\z`,
+		out.String())
 }
 
-// A rebalance of some buckets does not empty a node. An operator who believes that it did may switch the node off.
+// A rebalance of some buckets does not empty a node. An operator who believes that it did may
+// switch the node off.
 func TestANodeThatHasDataOfOtherBucketsHasNotLeft(t *testing.T) {
 	var out strings.Builder
 	New(&out, false).Removed([]string{"n1", "n2"}, []rebalance.BucketStatus{
@@ -125,7 +132,8 @@ func TestVBucketsWithTheSameProblemAreOneLine(t *testing.T) {
 		problems = append(problems, h.Reason)
 	}
 	assert.Equal(t, []string{
-		"query failed", "2 vbuckets are left alone: no answer from n2 (vb 0, 7)", "vb 3 is left alone: no answer from n1", "vb 8 is special", "so is vb 9",
+		"query failed", "2 vbuckets are left alone: no answer from n2 (vb 0, 7)",
+		"vb 3 is left alone: no answer from n1", "vb 8 is special", "so is vb 9",
 	}, groupByCause(problems, held))
 	assert.Equal(t, problems, groupByCause(problems, nil), "a manager of the last release sends only the texts")
 }
@@ -141,7 +149,8 @@ func TestProgressFitsOnALine(t *testing.T) {
 		task.End()
 		moves := c.Moves()
 		moves.Show(rebalance.Progress{
-			Bucket: "a-bucket-with-a-long-name", Buckets: 12, BucketNumber: 11, Stage: rebalance.StageMoving, MovesDone: 1000, MovesPlanned: 1024,
+			Bucket: "a-bucket-with-a-long-name", Buckets: 12, BucketNumber: 11,
+			Stage: rebalance.StageMoving, MovesDone: 1000, MovesPlanned: 1024,
 			Items:     rebalance.Amount{Done: 1_000_000, Total: 9_000_000, Known: rebalance.Counted},
 			Remaining: time.Hour, RemainingKnown: true, Fraction: 0.5, Throttle: &rebalance.Throttle{BytesPerSecond: 1},
 		})
@@ -166,7 +175,9 @@ func TestNodesWithTheSameTroubleAreOneLine(t *testing.T) {
 		s.Contested = append(s.Contested, rebalance.ContestedMember{Node: node, Reason: "n4 and n5 are the same KV engine"})
 	}
 	for _, node := range []string{"n6", "n7"} { // reported by an agent, with no traffic from the engine
-		s.Nodes = append(s.Nodes, rebalance.NodeStatus{Node: node, Agent: &rebalance.NodeAgent{State: rebalance.AgentRefused, Reason: taken(node)}})
+		s.Nodes = append(s.Nodes, rebalance.NodeStatus{
+			Node: node, Agent: &rebalance.NodeAgent{State: rebalance.AgentRefused, Reason: taken(node)},
+		})
 	}
 	var out strings.Builder
 	New(&out, false).Status(s)
@@ -183,13 +194,19 @@ func TestTheStatusOfALargeClusterFitsATerminal(t *testing.T) {
 	copies := map[string]rebalance.CopyCount{}
 	for i := range 40 {
 		name := fmt.Sprint("kv", i)
-		s.Members = append(s.Members, rebalance.Member{Node: rebalance.Node{Name: name, Addr: name + ".example.com:11210"}, Membership: rebalance.Active})
-		s.Nodes = append(s.Nodes, rebalance.NodeStatus{Node: name, State: rebalance.NodeUp, Since: time.Now(), Memory: rebalance.NodeMemory{Used: 1 << 30, Quota: 4 << 30}})
+		s.Members = append(s.Members, rebalance.Member{
+			Node: rebalance.Node{Name: name, Addr: name + ".example.com:11210"}, Membership: rebalance.Active,
+		})
+		s.Nodes = append(s.Nodes, rebalance.NodeStatus{
+			Node: name, State: rebalance.NodeUp, Since: time.Now(), Memory: rebalance.NodeMemory{Used: 1 << 30, Quota: 4 << 30},
+		})
 		copies[name] = rebalance.CopyCount{Active: 25, Replica: 26}
 	}
 	s.Nodes[33].State, s.Nodes[33].Problem, s.Nodes[33].Reason = rebalance.NodeDown, rebalance.NodeRefused, "nothing listens"
 	for i := range 20 {
-		s.Buckets = append(s.Buckets, rebalance.BucketStatus{Name: fmt.Sprint("b", i), Map: rebalance.MapSummary{Nodes: copies, NotDurable: 26}})
+		s.Buckets = append(s.Buckets, rebalance.BucketStatus{
+			Name: fmt.Sprint("b", i), Map: rebalance.MapSummary{Nodes: copies, NotDurable: 26},
+		})
 	}
 	var out strings.Builder
 	New(&out, true).Status(client.Status{Status: s})

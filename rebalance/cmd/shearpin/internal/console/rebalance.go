@@ -23,7 +23,8 @@ func (c *Console) Plan(p *rebalance.Plan) {
 			fmt.Fprint(w, "NODE\tACTIVE\tREPLICA\tBUILT\tDROPPED\n")
 			for _, node := range slices.Sorted(maps.Keys(b.ByNode)) {
 				n := b.ByNode[node]
-				fmt.Fprintf(w, "%s\t%d → %d\t%d → %d\t%d\t%d\n", node, n.ActivesBefore, n.ActivesAfter, n.ReplicasBefore, n.ReplicasAfter, n.Built, n.Dropped)
+				fmt.Fprintf(w, "%s\t%d → %d\t%d → %d\t%d\t%d\n",
+					node, n.ActivesBefore, n.ActivesAfter, n.ReplicasBefore, n.ReplicasAfter, n.Built, n.Dropped)
 			}
 		})
 		c.printFiles(b)
@@ -31,7 +32,8 @@ func (c *Console) Plan(p *rebalance.Plan) {
 	c.printCapacity(p.Room)
 }
 
-// printFiles says how many new copies of a bucket will be files, and why the others won't. It prints nothing unless the bucket asks for files.
+// printFiles says how many new copies of a bucket will be files, and why the others won't. It
+// prints nothing unless the bucket asks for files.
 func (c *Console) printFiles(b rebalance.BucketPlan) {
 	files, others, reasons := 0, 0, map[string]int{}
 	for _, move := range b.Moves {
@@ -77,13 +79,15 @@ func (c *Console) Reports(reports []rebalance.Report) {
 	c.table(func(w io.Writer) {
 		fmt.Fprint(w, "REBALANCE\tENDED\tOUTCOME\tMOVES\tTOOK\tREASON\tFAILED BECAUSE\n")
 		for _, r := range reports {
-			// The outermost cause only says that the rebalance was aborted, and the innermost rarely names a node.
+			// The outermost cause only says that the rebalance was aborted, and the innermost
+			// rarely names a node.
 			why := r.Cause
 			if len(why) > 1 {
 				why = why[1:]
 			}
 			fmt.Fprintf(w, "%s\t%s\t%s\t%d of %d\t%.2f s\t%s\t%s\n",
-				r.ID, trouble.Stamp(r.Ended), r.Outcome, r.Moves, r.MovesPlanned, float64(r.Took), orDash(quoteIfNeeded(r.Reason)), orDash(strings.Join(why, ": ")))
+				r.ID, trouble.Stamp(r.Ended), r.Outcome, r.Moves, r.MovesPlanned, float64(r.Took),
+				orDash(quoteIfNeeded(r.Reason)), orDash(strings.Join(why, ": ")))
 		}
 	})
 }
@@ -109,7 +113,8 @@ func (c *Console) WholeReport(r rebalance.Report) {
 	}
 }
 
-// printCapacity prints the resources that nodes lack for their new copies, and those that are unknown.
+// printCapacity prints the resources that nodes lack for their new copies, and those
+// that are unknown.
 func (c *Console) printCapacity(rooms []rebalance.NodeRoom) {
 	short, unknown := false, []string{}
 	for _, r := range rooms {

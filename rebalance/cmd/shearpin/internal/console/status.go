@@ -22,7 +22,8 @@ import (
 // shownMoves keeps the hundreds of moves of a set from burying the rest of the status.
 const shownMoves = 40
 
-// Status prints what the manager is doing, the state of its nodes and buckets, and any problems with its configuration.
+// Status prints what the manager is doing, the state of its nodes and buckets, and any problems
+// with its configuration.
 func (c *Console) Status(whole client.Status) {
 	s, managers := whole.Status, whole.Managers
 	c.table(func(w io.Writer) {
@@ -48,7 +49,8 @@ func (c *Console) Status(whole client.Status) {
 			}
 		}
 		if r := s.LastReport; r != nil {
-			fmt.Fprintf(w, "Last rebalance\t%s %s at %s: %d of %d moves\n", r.ID, r.Outcome, trouble.Stamp(r.Ended), r.Moves, r.MovesPlanned)
+			fmt.Fprintf(w, "Last rebalance\t%s %s at %s: %d of %d moves\n",
+				r.ID, r.Outcome, trouble.Stamp(r.Ended), r.Moves, r.MovesPlanned)
 			for _, cause := range Because(r.Cause) {
 				fmt.Fprintf(w, "\t%s\n", cause)
 			}
@@ -102,7 +104,9 @@ func managerRows(w io.Writer, m *client.Managers) {
 
 // Buckets prints the buckets of a status, and their problems.
 func (c *Console) Buckets(s rebalance.Status) {
-	rows := [][]string{{"BUCKET", "VBUCKETS", "REPLICAS", "QUOTA", "WITHOUT ACTIVE", "TOO FEW REPLICAS", "TO MOVE", "ACTIVE+REPLICA BY NODE"}}
+	rows := [][]string{
+		{"BUCKET", "VBUCKETS", "REPLICAS", "QUOTA", "WITHOUT ACTIVE", "TOO FEW REPLICAS", "TO MOVE", "ACTIVE+REPLICA BY NODE"},
+	}
 	for _, b := range s.Buckets {
 		moving := strconv.Itoa(b.Map.Moving)
 		if b.Map.Planning {
@@ -147,12 +151,14 @@ func formatCopies(nodes map[string]rebalance.CopyCount) string {
 	var actives, replicas []int
 	for _, node := range slices.Sorted(maps.Keys(nodes)) {
 		has := nodes[node]
-		each, actives, replicas = append(each, fmt.Sprintf("%s %d+%d", node, has.Active, has.Replica)), append(actives, has.Active), append(replicas, has.Replica)
+		each, actives, replicas = append(each, fmt.Sprintf("%s %d+%d", node, has.Active, has.Replica)), append(actives,
+			has.Active), append(replicas, has.Replica)
 	}
 	if len(nodes) <= namedNodes {
 		return strings.Join(each, ", ")
 	}
-	return fmt.Sprintf("%d nodes, %d+%d to %d+%d", len(nodes), slices.Min(actives), slices.Min(replicas), slices.Max(actives), slices.Max(replicas))
+	return fmt.Sprintf("%d nodes, %d+%d to %d+%d",
+		len(nodes), slices.Min(actives), slices.Min(replicas), slices.Max(actives), slices.Max(replicas))
 }
 
 // Limits prints a bucket's limitations.

@@ -23,7 +23,8 @@ func (c *Console) table(write func(w io.Writer)) {
 	c.write(rows.String())
 }
 
-// printFittedTable prints a table. On a terminal it leaves out the optional columns, in the given order, until the rest fits.
+// printFittedTable prints a table. On a terminal it leaves out the optional columns, in the given
+// order, until the rest fits.
 func (c *Console) printFittedTable(rows [][]string, optional ...string) {
 	width := func() (all int) {
 		for column := range rows[0] {
@@ -52,7 +53,8 @@ func (c *Console) printFittedTable(rows [][]string, optional ...string) {
 // orDash fills an empty cell.
 func orDash(text string) string { return cmp.Or(text, "-") }
 
-// quoteIfNeeded quotes a text that could pass for more than one field, or that a terminal would interpret.
+// quoteIfNeeded quotes a text that could pass for more than one field, or that a terminal would
+// interpret.
 func quoteIfNeeded(text string) string {
 	if strings.ContainsFunc(text, func(r rune) bool { return r == '=' || r == '"' || !strconv.IsPrint(r) }) {
 		return strconv.Quote(text)
@@ -60,7 +62,8 @@ func quoteIfNeeded(text string) string {
 	return text
 }
 
-// formatSize formats a number of bytes in the largest unit that fits: 512 B, 1.5 GiB. Flags and configuration accept it.
+// formatSize formats a number of bytes in the largest unit that fits: 512 B, 1.5 GiB. Flags and
+// configuration accept it.
 func formatSize[N ~int64 | ~uint64](bytes N) string {
 	if bytes < 1024 {
 		return fmt.Sprintf("%d B", bytes)

@@ -46,7 +46,8 @@ func (c *Console) Explanation(e rebalance.Explanation) {
 				fmt.Fprintf(w, "%s\t%s\t%s\t-\t-\t-\t-\t-\n", vb.Node, should, state)
 				continue
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\n", vb.Node, should, vb.State, vb.Seqno, vb.Behind, vb.Persisted, stream(vb.Stream), formatHistory(vb.History))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\n",
+				vb.Node, should, vb.State, vb.Seqno, vb.Behind, vb.Persisted, stream(vb.Stream), formatHistory(vb.History))
 		}
 	})
 	for _, finding := range e.Findings {
@@ -86,7 +87,8 @@ func formatHistory(log []rebalance.HistoryBranch) string {
 	return fmt.Sprintf("%s@%d", log[0].UUID, log[0].Seqno)
 }
 
-// Verified prints whether replicas equal their actives, and a line for each kind of difference on a node.
+// Verified prints whether replicas equal their actives, and a line for each kind of
+// difference on a node.
 func (c *Console) Verified(r rebalance.VerifyReport) {
 	if r.Replicas == 0 {
 		c.Step(r.Bucket + " has no replicas, so there is nothing to compare")

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 )
 
-// versions returns the manager's version, followed by those of the agents that differ. An agent that
-// isn't connected is left out, because it may have been upgraded since it last reported.
+// versions returns the manager's version, followed by those of the agents that differ. An agent
+// that isn't connected is left out, because it may have been upgraded since it last reported.
 func versions(s client.Status) string {
 	text := versionOf(s.Release)
 	others := map[string][]string{}

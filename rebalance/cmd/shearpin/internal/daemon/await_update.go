@@ -12,8 +12,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// AwaitUpdate waits until the running daemon accepts all of its passwords, and rejects a former one unless that is empty. trusted must only accept the
-// daemon's current certificate; it is nil without TLS. If ctx ends first, the error says what was missing.
+// AwaitUpdate waits until the running daemon accepts all of its passwords, and rejects a former one
+// unless that is empty. trusted must only accept the daemon's current certificate; it is nil
+// without TLS. If ctx ends first, the error says what was missing.
 func (c *Config) AwaitUpdate(ctx context.Context, trusted *tls.Config, former string) error {
 	var missing error
 	for {
@@ -33,7 +34,8 @@ func (c *Config) AwaitUpdate(ctx context.Context, trusted *tls.Config, former st
 func (c *Config) checkUpdated(ctx context.Context, trusted *tls.Config, former string) error {
 	logIn := func(password string) error {
 		// An unspecified address connects to this machine.
-		at := kv.Endpoint{Node: "the engine", Addr: cmp.Or(c.System, c.Listen), TLS: trusted, Credentials: kv.Credentials{User: c.User, Password: password}}
+		at := kv.Endpoint{Node: "the engine", Addr: cmp.Or(c.System,
+			c.Listen), TLS: trusted, Credentials: kv.Credentials{User: c.User, Password: password}}
 		if at.Addr[0] == ':' {
 			at.Addr = "localhost" + at.Addr
 		}

@@ -15,10 +15,14 @@ import (
 func TestAnEngineIsUpToDateIfItAcceptsExactlyItsPasswords(t *testing.T) {
 	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	c := &Config{Command: Embedded, Folder: t.TempDir(), Listen: listener.Addr().String(), Local: "127.0.0.1:0", User: "manager", Passwords: []string{"old", "new"}}
+	c := &Config{
+		Command: Embedded, Folder: t.TempDir(), Listen: listener.Addr().String(),
+		Local: "127.0.0.1:0", User: "manager", Passwords: []string{"old", "new"},
+	}
 	require.NoError(t, c.write(t.Context(), nil))
 	node, err := kvnode.Start(kvnode.Options{
-		Name: "n0", Listener: listener, PasswordFile: c.path(passwordsFile), RBACFile: c.path(privilegesFile), Log: slog.New(slog.DiscardHandler),
+		Name: "n0", Listener: listener, PasswordFile: c.path(passwordsFile),
+		RBACFile: c.path(privilegesFile), Log: slog.New(slog.DiscardHandler),
 	})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, node.Close()) }()

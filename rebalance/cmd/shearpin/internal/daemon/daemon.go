@@ -1,7 +1,8 @@
-// Package daemon runs the daemon of a real KV engine, which the user has installed. It writes the daemon's files, replaces this process with it, and
-// keeps a running daemon up to date.
+// Package daemon runs the daemon of a real KV engine, which the user has installed. It writes the
+// daemon's files, replaces this process with it, and keeps a running daemon up to date.
 //
-// The agent is never the daemon's parent. The service manager is, so nothing that happens to an agent stops its engine.
+// The agent is never the daemon's parent. The service manager is, so nothing that happens to an
+// agent stops its engine.
 package daemon
 
 import (
@@ -24,10 +25,12 @@ import (
 type Config struct {
 	// Command is the daemon's program or [Embedded], and Folder has its settings, logs and buckets.
 	Command, Folder string
-	// Listen is the host:port for clients. System is an optional address for managers and other nodes, with a connection limit that clients can't exhaust.
-	// Both use TLS if there is a Certificate.
+	// Listen is the host:port for clients. System is an optional address for managers and other
+	// nodes, with a connection limit that clients can't exhaust. Both use TLS if there is a
+	// Certificate.
 	Listen, System string
-	// Local is the agent's port, on the loopback interface and without TLS. It is also how the daemon gets its certificate.
+	// Local is the agent's port, on the loopback interface and without TLS. It is also how the
+	// daemon gets its certificate.
 	Local                string
 	CA, Certificate, Key string
 	// Settings are further keys for the daemon's configuration, as a JSON object, or nil.
@@ -87,8 +90,8 @@ var errLocked = errors.New("it is locked")
 // unlock releases a lock. Nothing has been written to its file, so closing it cannot lose anything.
 func unlock(lock *os.File) { _ = lock.Close() }
 
-// prepare locks the folder and writes the files. They are checked at each start, because the daemon hangs for ever if its password file is
-// damaged.
+// prepare locks the folder and writes the files. They are checked at each start, because the daemon
+// hangs for ever if its password file is damaged.
 func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 	if err := os.MkdirAll(c.path("log"), 0o700); err != nil {
 		return nil, err
@@ -121,16 +124,18 @@ func (c *Config) lockFolder(ctx context.Context) (*os.File, error) {
 	}
 }
 
-// recordCgroup records the engine's cgroup, from which the agent reads its memory limit. Without the file, the agent reports the memory of the whole machine,
-// so a failure, as on a full disk or without cgroups, is no reason not to start.
+// recordCgroup records the engine's cgroup, from which the agent reads its memory limit. Without
+// the file, the agent reports the memory of the whole machine, so a failure, as on a full disk or
+// without cgroups, is no reason not to start.
 func (c *Config) recordCgroup() {
 	if own, err := os.ReadFile("/proc/self/cgroup"); err == nil {
 		_ = replace(c.path(hoststat.CgroupFile), own)
 	}
 }
 
-// Become replaces this process with the daemon, which keeps the lock on its folder. It only returns if that fails. recorder is a command
-// that calls [RecordErrors]; the daemon's standard error goes through it.
+// Become replaces this process with the daemon, which keeps the lock on its folder. It only returns
+// if that fails. recorder is a command that calls [RecordErrors]; the daemon's standard error goes
+// through it.
 func (c *Config) Become(ctx context.Context, recorder *exec.Cmd) error {
 	if err := c.Check(ctx); err != nil {
 		return err
@@ -143,7 +148,8 @@ func (c *Config) Become(ctx context.Context, recorder *exec.Cmd) error {
 	if err := os.Chdir(c.Folder); err != nil { // the buckets' directories are relative to this folder
 		return err
 	}
-	return replaceProcess([]string{c.Command, "-C", c.path(settingsFile)}, append(os.Environ(), "CBSASL_PWFILE="+c.path(passwordsFile)), running, recorder)
+	return replaceProcess([]string{c.Command, "-C", c.path(settingsFile)},
+		append(os.Environ(), "CBSASL_PWFILE="+c.path(passwordsFile)), running, recorder)
 }
 
 func (c *Config) path(name string) string { return filepath.Join(c.Folder, name) }

@@ -11,7 +11,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 )
 
-// Embedded is the [Config].Command that stands for the embedded node, for trials without a real engine.
+// Embedded is the [Config].Command that stands for the embedded node, for trials
+// without a real engine.
 const Embedded = "embedded"
 
 // RunEmbedded runs the embedded node with the daemon's files and ports, until ctx ends.
@@ -29,10 +30,11 @@ func (c *Config) RunEmbedded(ctx context.Context, name string, log *slog.Logger)
 		return err
 	}
 	if c.Certificate != "" {
-		public = tls.NewListener(public, &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-			pair, err := tls.LoadX509KeyPair(c.Certificate, c.Key) // loaded each time, because the certificate may have been renewed
-			return &pair, err
-		}})
+		public = tls.NewListener(public,
+			&tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+				pair, err := tls.LoadX509KeyPair(c.Certificate, c.Key) // loaded each time, because the certificate may have been renewed
+				return &pair, err
+			}})
 	}
 	all, err := alsoListen(ctx, public, c.Local)
 	if err != nil {

@@ -28,12 +28,14 @@ const (
 	filesLock      = "files.lock"
 )
 
-// keeperUser is how the agent logs in on the local port. Its password never changes, so that no mistake in the configuration can lock it out.
+// keeperUser is how the agent logs in on the local port. Its password never changes, so that no
+// mistake in the configuration can lock it out.
 const keeperUser = "@shearpin-keeper"
 
 type object = map[string]any
 
-// write writes the daemon's files. Both the engine's command and the agent call it. received replaces usersFile, unless it is nil.
+// write writes the daemon's files. Both the engine's command and the agent call it. received
+// replaces usersFile, unless it is nil.
 func (c *Config) write(ctx context.Context, received []byte) error {
 	writing, err := lock(c.path(filesLock), true)
 	if err != nil {
@@ -82,7 +84,8 @@ type keeperEntry struct {
 	Gate gate `json:"gate,omitzero"`
 }
 
-// writePrivileges writes the entries of applications, which it modifies, and those of our own users. The caller holds the lock.
+// writePrivileges writes the entries of applications, which it modifies, and those of our own
+// users. The caller holds the lock.
 func (c *Config) writePrivileges(entries object, g gate) error {
 	for _, entry := range entries {
 		g.restrict(entry)
@@ -114,7 +117,8 @@ func (c *Config) readUsers() (accounts, error) {
 		err = json.Unmarshal(text, &all)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) || all.Hashes == nil || all.Privileges == nil {
-		return all, fmt.Errorf("%s cannot be read. Delete it, and the manager will send the users again: %w", c.path(usersFile), cmp.Or(err, fs.ErrInvalid))
+		return all, fmt.Errorf("%s cannot be read. Delete it, and the manager will send the users again: %w",
+			c.path(usersFile), cmp.Or(err, fs.ErrInvalid))
 	}
 	return all, nil
 }
@@ -129,8 +133,9 @@ func (c *Config) keeperPassword() (string, error) {
 	return string(text), err
 }
 
-// replace writes a file that only its owner can read. Readers see either the old content or the new. It writes nothing if the file is up to date,
-// so that an engine with a full disk can still start and serve reads. The caller holds the lock.
+// replace writes a file that only its owner can read. Readers see either the old content or the
+// new. It writes nothing if the file is up to date, so that an engine with a full disk can still
+// start and serve reads. The caller holds the lock.
 func replace(path string, text []byte) error {
 	if before, err := os.ReadFile(path); err == nil && bytes.Equal(before, text) {
 		return nil
@@ -138,7 +143,8 @@ func replace(path string, text []byte) error {
 	return atomicfile.Replace(path, text, 0o600)
 }
 
-// deleteOldLogs does for engine 7.6 what 8.0 does itself: it deletes the oldest logs once all together exceed logger.max_aggregated_size.
+// deleteOldLogs does for engine 7.6 what 8.0 does itself: it deletes the oldest logs once all
+// together exceed logger.max_aggregated_size.
 func (c *Config) deleteOldLogs() error {
 	var settings struct {
 		Logger struct {

@@ -12,7 +12,10 @@ import (
 
 func TestAnEngineStartsOnAFullDiskAndAfterDamage(t *testing.T) {
 	long.Only(t)
-	c := &Config{Command: Embedded, Folder: t.TempDir(), Listen: "0.0.0.0:11210", Local: "127.0.0.1:11209", User: "manager", Passwords: []string{"secret"}}
+	c := &Config{
+		Command: Embedded, Folder: t.TempDir(), Listen: "0.0.0.0:11210",
+		Local: "127.0.0.1:11209", User: "manager", Passwords: []string{"secret"},
+	}
 	require.NoError(t, c.write(t.Context(), []byte(`{"hashes": {"shop": {}}, "privileges": {"shop": {}}}`)))
 	good, err := os.ReadFile(c.path(passwordsFile))
 	require.NoError(t, err)

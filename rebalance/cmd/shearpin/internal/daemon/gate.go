@@ -14,22 +14,27 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// A restarted engine serves reads, touches and deletions as soon as it has loaded a bucket, although its copies may be outdated until a manager has
-// checked them and admitted clients. So each start of the engine closes its buckets to applications, by leaving them out of their privileges, and the
-// agent opens each bucket once it is admitted. An SDK that can't select a bucket connects again, but one that loses a privilege fails its requests.
-// That is why only a start closes a bucket: no connection is open then.
+// A restarted engine serves reads, touches and deletions as soon as it has loaded a bucket,
+// although its copies may be outdated until a manager has checked them and admitted clients. So
+// each start of the engine closes its buckets to applications, by leaving them out of their
+// privileges, and the agent opens each bucket once it is admitted. An SDK that can't select a
+// bucket connects again, but one that loses a privilege fails its requests. That is why only a
+// start closes a bucket: no connection is open then.
 
-// gate says which buckets applications may select. It is kept in the keeper's entry of privilegesFile, where the engine ignores it, so that it always
-// describes that file. Release 0.6 drops it when it writes the file, and opens all buckets.
+// gate says which buckets applications may select. It is kept in the keeper's entry of
+// privilegesFile, where the engine ignores it, so that it always describes that file. Release 0.6
+// drops it when it writes the file, and opens all buckets.
 type gate struct {
 	// Start differs for each start of the engine that closed buckets.
 	Start string `json:"start,omitempty"`
-	// Closed are the buckets that the engine had before that start, and that haven't been admitted since. Open are its other buckets.
+	// Closed are the buckets that the engine had before that start, and that haven't been admitted
+	// since. Open are its other buckets.
 	Closed []string `json:"closed,omitempty"`
 	Open   []string `json:"open,omitempty"`
 }
 
-// readGate returns an empty gate if the file is missing or damaged. The next write repairs the file.
+// readGate returns an empty gate if the file is missing or damaged. The next write
+// repairs the file.
 func (c *Config) readGate() gate {
 	var entries map[string]struct{ Gate gate }
 	if text, err := os.ReadFile(c.path(privilegesFile)); err != nil || json.Unmarshal(text, &entries) != nil {
@@ -62,7 +67,8 @@ func (g gate) afterRestart() gate {
 
 func sortedUnion(a, b []string) []string { return slices.Sorted(slices.Values(lists.Union(a, b))) }
 
-// restrict removes the closed buckets from an application's entry. An entry can't make exceptions from *, so the open buckets replace it.
+// restrict removes the closed buckets from an application's entry. An entry can't make exceptions
+// from *, so the open buckets replace it.
 func (g gate) restrict(entry any) {
 	fields, _ := entry.(object)
 	buckets, _ := fields["buckets"].(object)
@@ -77,7 +83,8 @@ func (g gate) restrict(entry any) {
 	maps.DeleteFunc(buckets, func(name string, _ any) bool { return slices.Contains(g.Closed, name) })
 }
 
-// AfterAdmission implements AgentConfig.AfterAdmission. If it fails, Run tries again and reports why.
+// AfterAdmission implements AgentConfig.AfterAdmission. If it fails, Run tries again
+// and reports why.
 func (k *Keeper) AfterAdmission(ctx context.Context, _ string) {
 	_ = k.withLock(ctx, func(ctx context.Context) error {
 		if !k.usersKnown { // a new connection: the keeper may lack its own privileges
@@ -89,7 +96,8 @@ func (k *Keeper) AfterAdmission(ctx context.Context, _ string) {
 	})
 }
 
-// openBuckets records the engine's buckets for its next start, and opens those that have been admitted.
+// openBuckets records the engine's buckets for its next start, and opens those that have been
+// admitted.
 func (k *Keeper) openBuckets(ctx context.Context) error {
 	if k.client == nil {
 		return nil
@@ -137,8 +145,8 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 // noBucket deselects the bucket, whose deletion would close the connection.
 const noBucket = "@no bucket@"
 
-// admitsClients reports whether a bucket admits clients. A config-only bucket doesn't: the engine may load
-// outdated copies into it at any time, and its connections stay open.
+// admitsClients reports whether a bucket admits clients. A config-only bucket doesn't: the engine
+// may load outdated copies into it at any time, and its connections stay open.
 func (k *Keeper) admitsClients(ctx context.Context, bucket string) (admits bool, err error) {
 	if err = k.client.SelectBucket(ctx, bucket); err == nil {
 		err = k.client.Stats(ctx, "", func(key, value string) {

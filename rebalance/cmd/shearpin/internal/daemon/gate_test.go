@@ -19,7 +19,8 @@ import (
 
 const gatePassword = "a long password"
 
-// gatedNode is an embedded node with the daemon's files, and its keeper. The user shop may use the bucket orders, and the user reports all buckets.
+// gatedNode is an embedded node with the daemon's files, and its keeper. The user shop may use the
+// bucket orders, and the user reports all buckets.
 type gatedNode struct {
 	*Config
 	t      *testing.T
@@ -28,11 +29,13 @@ type gatedNode struct {
 	list   users.List
 }
 
-// startGated returns a node that has admitted the buckets orders and stock, has restarted, and has loaded them again.
+// startGated returns a node that has admitted the buckets orders and stock, has restarted, and has
+// loaded them again.
 func startGated(t *testing.T) *gatedNode {
 	long.Only(t)
 	g := &gatedNode{t: t, Config: &Config{
-		Command: Embedded, Folder: t.TempDir(), Listen: "127.0.0.1:0", Local: "127.0.0.1:0", User: "manager", Passwords: []string{gatePassword},
+		Command: Embedded, Folder: t.TempDir(), Listen: "127.0.0.1:0",
+		Local: "127.0.0.1:0", User: "manager", Passwords: []string{gatePassword},
 	}}
 	g.prepareStart()
 	var err error
@@ -85,7 +88,9 @@ func (g *gatedNode) addUser(name string, role cluster.Role) {
 }
 
 func (g *gatedNode) connect(user, bucket string) (*kv.Client, error) {
-	client, err := kv.Connect(g.t.Context(), kv.Endpoint{Node: "n0", Addr: g.Local, Credentials: kv.Credentials{User: user, Password: gatePassword}}, bucket)
+	client, err := kv.Connect(g.t.Context(), kv.Endpoint{
+		Node: "n0", Addr: g.Local, Credentials: kv.Credentials{User: user, Password: gatePassword},
+	}, bucket)
 	if err == nil {
 		g.t.Cleanup(func() { _ = client.Close() })
 	}
@@ -176,7 +181,8 @@ func TestAnOpenBucketStaysOpenWhileItsWritesAreBlocked(t *testing.T) {
 	assert.ErrorIs(t, err, mcbp.StatusTemporaryFailure)
 }
 
-// Release 0.6 writes the privileges without a gate. Applications may be connected by the time that the agent is upgraded again.
+// Release 0.6 writes the privileges without a gate. Applications may be connected by the time that
+// the agent is upgraded again.
 func TestBucketsThatAnOlderAgentHasOpenedStayOpen(t *testing.T) {
 	g := startGated(t)
 	require.NoError(t, os.WriteFile(g.path(privilegesFile), []byte(`{
@@ -191,7 +197,8 @@ func TestBucketsThatAnOlderAgentHasOpenedStayOpen(t *testing.T) {
 	assert.Empty(t, g.selectable("reports"))
 }
 
-// The engine dies after it has said that a bucket is admitted, and its next start has written the files before the agent does.
+// The engine dies after it has said that a bucket is admitted, and its next start has written the
+// files before the agent does.
 func TestAnAdmissionBeforeARestartOpensNoBucketAfterIt(t *testing.T) {
 	g := startGated(t)
 	g.check()

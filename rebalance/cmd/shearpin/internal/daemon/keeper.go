@@ -20,11 +20,13 @@ import (
 )
 
 const (
-	// keepInterval is the time between two checks for changes, and retryInterval the time between two attempts to reach a daemon that is down. A restarted
-	// daemon serves no TLS until it has been reached.
+	// keepInterval is the time between two checks for changes, and retryInterval the time between
+	// two attempts to reach a daemon that is down. A restarted daemon serves no TLS until it has
+	// been reached.
 	keepInterval  = time.Second
 	retryInterval = 200 * time.Millisecond
-	// refusedInterval is the time between two attempts if the daemon refuses something. Each attempt hashes passwords.
+	// refusedInterval is the time between two attempts if the daemon refuses something. Each
+	// attempt hashes passwords.
 	refusedInterval = 5 * time.Second
 	// updateTimeout bounds one update of the daemon.
 	updateTimeout = 30 * time.Second
@@ -47,13 +49,14 @@ type Keeper struct {
 	// refusal is why the agent has not applied its latest configuration, or nil.
 	refusal atomic.Pointer[string]
 
-	// lock is a semaphore that guards the fields below it. Unlike a mutex, it can be waited for with a context.
+	// lock is a semaphore that guards the fields below it. Unlike a mutex, it can be waited for
+	// with a context.
 	lock chan struct{}
 	// users is the last content for usersFile that a manager has sent, or nil.
 	users  []byte
 	client *kv.Client
-	// applied is the digest of the configuration that was last sent to the daemon on this connection. usersKnown means that the daemon has loaded the
-	// content of users.
+	// applied is the digest of the configuration that was last sent to the daemon on this
+	// connection. usersKnown means that the daemon has loaded the content of users.
 	applied    [sha256.Size]byte
 	usersKnown bool
 	// gate is the gate that the daemon has loaded; nil until it has been read on this connection.
@@ -67,7 +70,8 @@ func NewKeeper(config *Config) *Keeper {
 	return k
 }
 
-// Reconfigure applies the user, the passwords and the settings. The rest cannot change while the daemon runs.
+// Reconfigure applies the user, the passwords and the settings. The rest cannot change while the
+// daemon runs.
 func (k *Keeper) Reconfigure(config *Config) {
 	next := *k.config.Load()
 	next.User, next.Passwords, next.Settings = config.User, config.Passwords, config.Settings
@@ -75,12 +79,14 @@ func (k *Keeper) Reconfigure(config *Config) {
 	k.refusal.Store(nil)
 }
 
-// Refuse reports that the configuration file is invalid, until the next call of Reconfigure. The daemon would fail at its next start.
+// Refuse reports that the configuration file is invalid, until the next call of Reconfigure. The
+// daemon would fail at its next start.
 func (k *Keeper) Refuse(err error) {
 	k.refusal.Store(new("its engine and agent would not start again, because their configuration has errors: " + err.Error()))
 }
 
-// publish writes the current problem to the file that the agent reports from, and returns it. last is the file's current content.
+// publish writes the current problem to the file that the agent reports from, and returns it. last
+// is the file's current content.
 func (k *Keeper) publish(failure, last string, log *slog.Logger) string {
 	problem := failure
 	if refusal := k.refusal.Load(); refusal != nil {
@@ -95,8 +101,9 @@ func (k *Keeper) publish(failure, last string, log *slog.Logger) string {
 	return problem
 }
 
-// Run updates the daemon after each of its starts, and whenever a password, the certificate, the settings or its buckets have changed, until ctx ends. It
-// never gives up, and logs each problem once.
+// Run updates the daemon after each of its starts, and whenever a password, the certificate, the
+// settings or its buckets have changed, until ctx ends. It never gives up, and logs each problem
+// once.
 func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 	defer func() {
 		k.lock <- struct{}{}
@@ -187,8 +194,8 @@ func (k *Keeper) disconnect() {
 	k.client, k.applied, k.usersKnown, k.gate = nil, [sha256.Size]byte{}, false, nil
 }
 
-// update brings the daemon up to date if it isn't. A restarted daemon needs its certificate even if the files can't be written, so one
-// failed step does not stop the others.
+// update brings the daemon up to date if it isn't. A restarted daemon needs its certificate even if
+// the files can't be written, so one failed step does not stop the others.
 func (k *Keeper) update(ctx context.Context) (updated bool, err error) {
 	wanted, err := k.config.Load().digest()
 	if err != nil || wanted == k.applied {
@@ -252,7 +259,8 @@ func (k *Keeper) refresh(ctx context.Context) error {
 	return err
 }
 
-// reloadSettings makes the daemon read its settings. The daemon does not say which setting it refuses, so after a refusal each one is checked separately.
+// reloadSettings makes the daemon read its settings. The daemon does not say which setting it
+// refuses, so after a refusal each one is checked separately.
 func (k *Keeper) reloadSettings(ctx context.Context) error {
 	refusal := k.send(ctx, "the settings", mcbp.Packet{Opcode: opConfigReload})
 	if !errors.As(refusal, new(mcbp.Status)) {
@@ -287,9 +295,11 @@ func (k *Keeper) setTLS(ctx context.Context) error {
 		return nil
 	}
 	settings, err := json.Marshal(object{
-		"private key": c.Key, "certificate chain": c.Certificate, "CA file": c.CA, "minimum version": "TLS 1.2", "client cert auth": "disabled",
+		"private key": c.Key, "certificate chain": c.Certificate, "CA file": c.CA,
+		"minimum version": "TLS 1.2", "client cert auth": "disabled",
 		"cipher order": true, "cipher list": object{
-			"TLS 1.2": "ECDHE+AESGCM:ECDHE+CHACHA20", "TLS 1.3": "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256",
+			"TLS 1.2": "ECDHE+AESGCM:ECDHE+CHACHA20",
+			"TLS 1.3": "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256",
 		},
 	})
 	if err != nil {
@@ -308,7 +318,8 @@ func (k *Keeper) send(ctx context.Context, subject string, request mcbp.Packet) 
 		return err
 	}
 	if answer.Status() != mcbp.StatusSuccess {
-		return fmt.Errorf("the engine rejected %s; see its log in %s for the reason: %w", subject, k.config.Load().path("log"), answer.Status())
+		return fmt.Errorf("the engine rejected %s; see its log in %s for the reason: %w",
+			subject, k.config.Load().path("log"), answer.Status())
 	}
 	return nil
 }

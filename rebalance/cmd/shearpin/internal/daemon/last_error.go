@@ -18,7 +18,8 @@ func NoteError(folder, reason string) error {
 	return writeNote(filepath.Join(folder, hoststat.LastErrorFile), reason)
 }
 
-// writeNote replaces a file that the agent may be reading. Unlike [replace], it doesn't wait for the disk, and it renews the file's time.
+// writeNote replaces a file that the agent may be reading. Unlike [replace], it doesn't wait for
+// the disk, and it renews the file's time.
 func writeNote(path, text string) error {
 	if atomicfile.Replace(path, []byte(text), 0o600, atomicfile.NoSync) == nil {
 		return nil
@@ -29,13 +30,17 @@ func writeNote(path, text string) error {
 var (
 	// logPrefix is the time and the level of a line in the daemon's log.
 	logPrefix = regexp.MustCompile(`^\d{4}-\S+ ([A-Za-z]+) `)
-	// noise matches the lines around an error: stack traces, their headings, and the empty context of a log line. jemalloc only warns.
-	noise = regexp.MustCompile(`^(\s|$|#\d|\*\*\*|\{\}|Call stack|Exception thrown from|Stack backtrace|Breakpad|terminate called|<jemalloc>)`)
-	// failure matches the daemon's output before it has a log, and fatal messages from the loader and the C library.
+	// noise matches the lines around an error: stack traces, their headings, and the empty context
+	// of a log line. jemalloc only warns.
+	noise = regexp.MustCompile(
+		`^(\s|$|#\d|\*\*\*|\{\}|Call stack|Exception thrown from|Stack backtrace|Breakpad|terminate called|<jemalloc>)`)
+	// failure matches the daemon's output before it has a log, and fatal messages from the loader
+	// and the C library.
 	failure = regexp.MustCompile(`(?i)error|fail|fatal|invalid|corrupt|not found`)
 )
 
-// errorIn returns the error that a line of the daemon's standard error reports, or "". Libraries print harmless remarks there too.
+// errorIn returns the error that a line of the daemon's standard error reports, or "". Libraries
+// print harmless remarks there too.
 func errorIn(line string) string {
 	text, isError := strings.CutPrefix(line, "  what():  ")
 	if prefix := logPrefix.FindStringSubmatch(line); prefix != nil {
@@ -49,7 +54,8 @@ func errorIn(line string) string {
 	return strings.TrimSpace(text)
 }
 
-// record notes an error of a running daemon. The daemon also logs its answers to CREATE_BUCKET as errors, but they don't explain why it exits later.
+// record notes an error of a running daemon. The daemon also logs its answers to CREATE_BUCKET as
+// errors, but they don't explain why it exits later.
 func record(folder, text string) error {
 	switch {
 	case strings.Contains(text, "Create bucket"): // the answer's status says the same: usually that the bucket exists
@@ -60,8 +66,8 @@ func record(folder, text string) error {
 	return NoteError(folder, text)
 }
 
-// RecordErrors copies the daemon's standard error from in to out until the daemon exits, and notes each error in the folder. It keeps reading if it
-// can't write, because the daemon would block.
+// RecordErrors copies the daemon's standard error from in to out until the daemon exits, and notes
+// each error in the folder. It keeps reading if it can't write, because the daemon would block.
 func RecordErrors(folder string, in io.Reader, out io.Writer) error {
 	var failed error
 	for lines, continued := bufio.NewReader(in), false; ; {

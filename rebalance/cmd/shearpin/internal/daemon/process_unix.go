@@ -33,7 +33,8 @@ func lock(path string, wait bool) (*os.File, error) {
 	return file, nil
 }
 
-// replaceProcess runs a command in place of this process, with a file still open, and its standard error piped into reader.
+// replaceProcess runs a command in place of this process, with a file still open, and its standard
+// error piped into reader.
 func replaceProcess(command, env []string, keep *os.File, reader *exec.Cmd) error {
 	from, to, err := os.Pipe()
 	if err != nil {

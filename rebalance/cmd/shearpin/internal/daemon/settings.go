@@ -17,30 +17,43 @@ import (
 	"time"
 )
 
-// ownKeys are the settings that the operator may not override. With parent_identifier, the daemon would die with another process.
+// ownKeys are the settings that the operator may not override. With parent_identifier, the daemon
+// would die with another process.
 var ownKeys = []string{"root", "rbac_file", "interfaces", "stdin_listener", "parent_identifier"}
 
-// settingTypes lists the settings of engine 8.0 by their type. A value of another type keeps the daemon from starting. Other keys are passed on
-// unchecked, because later engines may know them.
+// settingTypes lists the settings of engine 8.0 by their type. A value of another type keeps the
+// daemon from starting. Other keys are passed on unchecked, because later engines may know them.
 var settingTypes = []struct {
 	name string
 	fits func(any) bool
 	keys string
 }{
-	{"a whole number without quotes", isCount, `abrupt_shutdown_timeout command_time_slice connection_idle_time dcp_disconnect_when_stuck_timeout_seconds
+	{
+		"a whole number without quotes", isCount,
+		`abrupt_shutdown_timeout command_time_slice connection_idle_time dcp_disconnect_when_stuck_timeout_seconds
 		default_reqs_per_event file_fragment_max_chunk_size logger.buffersize logger.cyclesize logger.max_aggregated_size max_client_connection_details
 		max_concurrent_authentications max_concurrent_commands_per_connection max_connections max_packet_size max_send_queue_size max_so_sndbuf_size
 		prometheus.port quota_sharing_pager_concurrency_percentage quota_sharing_pager_sleep_time_ms reqs_per_event_high_priority
 		reqs_per_event_low_priority reqs_per_event_med_priority scramsha_fallback_iteration_count subdoc_multi_max_paths system_connections
-		tcp_keepalive_idle tcp_keepalive_interval tcp_keepalive_probes tcp_unauthenticated_user_timeout tcp_user_timeout threads verbosity`},
-	{`a whole number without quotes, or a word such as "default"`, isCountOrWord, `num_auxio_threads num_io_threads_per_core num_nonio_threads
-		num_reader_threads num_storage_threads num_writer_threads`},
-	{"true or false without quotes", hasType[bool], `allow_localhost_interface breakpad.enabled clustermap_push_notifications_enabled collections_enabled
+		tcp_keepalive_idle tcp_keepalive_interval tcp_keepalive_probes tcp_unauthenticated_user_timeout tcp_user_timeout threads verbosity`,
+	},
+	{
+		`a whole number without quotes, or a word such as "default"`, isCountOrWord,
+		`num_auxio_threads num_io_threads_per_core num_nonio_threads
+		num_reader_threads num_storage_threads num_writer_threads`,
+	},
+	{
+		"true or false without quotes", hasType[bool],
+		`allow_localhost_interface breakpad.enabled clustermap_push_notifications_enabled collections_enabled
 		datatype_json datatype_snappy dcp_snapshot_marker_hps_enabled dcp_snapshot_marker_purge_seqno_enabled dedupe_nmvb_maps
 		enable_deprecated_bucket_autoselect external_auth_service external_auth_service_scram_support logger.console logger.unit_test
-		not_locked_returns_tmpfail tracing_enabled xattr_enabled`},
-	{"a string", hasType[string], `audit_file breakpad.minidump_dir dcp_consumer_max_marker_version dcp_disconnect_when_stuck_name_regex deployment_model
-		error_maps_dir logger.filename phosphor_config portnumber_file prometheus.family sasl_mechanisms scramsha_fallback_salt ssl_sasl_mechanisms`},
+		not_locked_returns_tmpfail tracing_enabled xattr_enabled`,
+	},
+	{
+		"a string", hasType[string],
+		`audit_file breakpad.minidump_dir dcp_consumer_max_marker_version dcp_disconnect_when_stuck_name_regex deployment_model
+		error_maps_dir logger.filename phosphor_config portnumber_file prometheus.family sasl_mechanisms scramsha_fallback_salt ssl_sasl_mechanisms`,
+	},
 	{"an object", hasType[object], `breakpad client_cert_auth logger opcode_attributes_override prometheus`},
 }
 
@@ -78,7 +91,8 @@ func parseSettings(text []byte) (given object, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("the engine settings must be a JSON object: %w", err)
 	}
-	if own := slices.DeleteFunc(slices.Sorted(maps.Keys(given)), func(key string) bool { return !slices.Contains(ownKeys, key) }); len(own) > 0 {
+	if own := slices.DeleteFunc(slices.Sorted(maps.Keys(given)),
+		func(key string) bool { return !slices.Contains(ownKeys, key) }); len(own) > 0 {
 		return nil, fmt.Errorf("it must not set %s", strings.Join(own, ", "))
 	}
 	if wrong := mistyped("", given); len(wrong) > 0 {
@@ -101,7 +115,8 @@ func mistyped(prefix string, settings object) (wrong []string) {
 	return wrong
 }
 
-// settings returns the daemon's configuration: our defaults, overridden key by key with the operator's settings.
+// settings returns the daemon's configuration: our defaults, overridden key by key with the
+// operator's settings.
 func (c *Config) settings(ctx context.Context, keeperPassword string) (object, error) {
 	public, publicErr := port(ctx, "public", c.Listen, c.Certificate != "", false)
 	local, localErr := port(ctx, "local", c.Local, false, true)
@@ -138,8 +153,9 @@ func merge(defaults, given object) object {
 	return defaults
 }
 
-// fallbackSalt returns the secret from which the daemon derives salts for users that don't exist. To pass for real salts, they must survive restarts and
-// be the same on all nodes. But anybody can ask for one and test guesses against it, so the cluster's password is only used if it is long.
+// fallbackSalt returns the secret from which the daemon derives salts for users that don't exist.
+// To pass for real salts, they must survive restarts and be the same on all nodes. But anybody can
+// ask for one and test guesses against it, so the cluster's password is only used if it is long.
 func (c *Config) fallbackSalt(keeperPassword string) []byte {
 	secret := keeperPassword
 	if len(c.Passwords[0]) >= len(keeperPassword) {
@@ -161,7 +177,8 @@ func SplitAddr(addr string) (host string, port uint64, err error) {
 	return host, port, nil
 }
 
-// port returns the settings for one port, and marks it as required. By default, the daemon would start without a port that is taken.
+// port returns the settings for one port, and marks it as required. By default, the daemon would
+// start without a port that is taken.
 func port(ctx context.Context, tag, addr string, encrypted, system bool) (object, error) {
 	host, number, err := SplitAddr(addr)
 	if err != nil {
@@ -180,7 +197,8 @@ func port(ctx context.Context, tag, addr string, encrypted, system bool) (object
 	return value, nil
 }
 
-// onlyIPv6 reports whether a name has only IPv6 addresses. It returns false if the lookup fails, which the daemon then reports.
+// onlyIPv6 reports whether a name has only IPv6 addresses. It returns false if the lookup fails,
+// which the daemon then reports.
 func onlyIPv6(ctx context.Context, name string) bool {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()

@@ -28,7 +28,10 @@ func TestASettingOfTheWrongTypeIsNamed(t *testing.T) {
 }
 
 func TestSettingsAreMergedKeyByKey(t *testing.T) {
-	c := &Config{Folder: "/engine", Listen: ":1", Local: "127.0.0.1:2", Passwords: []string{"secret"}, Settings: []byte(`{"logger": {"cyclesize": 1000}}`)}
+	c := &Config{
+		Folder: "/engine", Listen: ":1", Local: "127.0.0.1:2", Passwords: []string{"secret"},
+		Settings: []byte(`{"logger": {"cyclesize": 1000}}`),
+	}
 	settings, err := c.settings(t.Context(), "keeper")
 	require.NoError(t, err)
 	assert.Equal(t, object{"filename": c.path("log/memcached.log"), "cyclesize": json.Number("1000")}, settings["logger"])

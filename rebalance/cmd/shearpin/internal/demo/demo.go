@@ -22,7 +22,8 @@ const bucket = "demo"
 // closeTimeout bounds the clean-up of a cancelled run: stopping the rebalance, closing the cluster.
 const closeTimeout = 15 * time.Second
 
-// Demo is one run. Create it with [New] and call Run once; if Run keeps the cluster running, call Held and then Close. Calls must not overlap.
+// Demo is one run. Create it with [New] and call Run once; if Run keeps the cluster running, call
+// Held and then Close. Calls must not overlap.
 type Demo struct {
 	opts   Options
 	log    *slog.Logger
@@ -67,8 +68,8 @@ func New(opts Options, log *slog.Logger, report Reporter) *Demo {
 	return d
 }
 
-// Run runs the demo and returns its result. If ctx ends, a running rebalance is stopped and the result says why. Run
-// closes the cluster, unless hold is set.
+// Run runs the demo and returns its result. If ctx ends, a running rebalance is stopped and the
+// result says why. Run closes the cluster, unless hold is set.
 func (d *Demo) Run(ctx context.Context, hold bool) *Result {
 	began := time.Now()
 	limited, cancel := context.WithTimeoutCause(ctx, d.opts.Timeout, &TimeoutError{d.opts.Timeout})
@@ -95,7 +96,8 @@ func (d *Demo) Run(ctx context.Context, hold bool) *Result {
 	return r
 }
 
-// explain adds what the run was doing when it failed. The reason for an early end comes first, then its consequences.
+// explain adds what the run was doing when it failed. The reason for an early end comes first, then
+// its consequences.
 func (d *Demo) explain(ctx context.Context, err error) error {
 	cause := context.Cause(ctx)
 	switch {
@@ -209,7 +211,8 @@ func (d *Demo) recordEventLog(ctx context.Context, seen *observations) {
 	}
 }
 
-// bulkClients is the number of clients that load and read back documents; writers use the first of them.
+// bulkClients is the number of clients that load and read back documents; writers use
+// the first of them.
 const bulkClients = 4
 
 // connectClients connects clients for the bulk work and one per writer.
@@ -250,14 +253,16 @@ type Task interface {
 	End()
 }
 
-// deployment is the demo's cluster. One implementation runs in this process, the other in separate processes.
+// deployment is the demo's cluster. One implementation runs in this process, the other in separate
+// processes.
 type deployment interface {
 	// start starts a node; once there is a manager, it adds the node to the cluster.
 	start(ctx context.Context, name string) error
 	// open starts the manager.
 	open(ctx context.Context) error
 	createBucket(ctx context.Context, config rebalance.BucketConfig) error
-	// rebalance returns the report of a rebalance, and when it came. If ctx ends, the rebalance is stopped.
+	// rebalance returns the report of a rebalance, and when it came. If ctx ends, the
+	// rebalance is stopped.
 	rebalance(ctx context.Context, keep []string, progressed func(rebalance.Progress)) (*rebalance.Report, time.Time, error)
 	// janitor runs the janitor, and reports whether there was nothing left to do.
 	janitor(ctx context.Context) (clean bool, err error)

@@ -65,7 +65,9 @@ func (p *inProcess) createBucket(ctx context.Context, config rebalance.BucketCon
 	return p.cluster.CreateBucket(ctx, config)
 }
 
-func (p *inProcess) rebalance(ctx context.Context, keep []string, progressed func(rebalance.Progress)) (*rebalance.Report, time.Time, error) {
+func (p *inProcess) rebalance(
+	ctx context.Context, keep []string, progressed func(rebalance.Progress),
+) (*rebalance.Report, time.Time, error) {
 	run, err := p.cluster.Rebalance(ctx, rebalance.Request{Keep: keep})
 	if err != nil {
 		return nil, time.Time{}, err

@@ -11,19 +11,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// events yields the manager's event log after a given event. With follow it continues with new events until ctx ends.
+// events yields the manager's event log after a given event. With follow it continues with new
+// events until ctx ends.
 type events func(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error]
 
 // maxExits bounds the recorded exits; only the first matter.
 const maxExits = 64
 
-// logReader collects the replication events from the manager's event log. Its fields are complete after close.
+// logReader collects the replication events from the manager's event log. Its fields are complete
+// after close.
 type logReader struct {
 	events events
 	stop   context.CancelFunc
 	done   chan struct{}
 
-	// last is the number of the last event, missed counts events that were gone before they could be read.
+	// last is the number of the last event, missed counts events that were gone before
+	// they could be read.
 	last, missed uint64
 	// restarts is how often consumer connections were restarted.
 	restarts int

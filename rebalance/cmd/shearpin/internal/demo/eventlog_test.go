@@ -16,7 +16,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// logged is an event log with these events. A follower only gets the first, and then waits until its context ends.
+// logged is an event log with these events. A follower only gets the first, and then waits until
+// its context ends.
 func logged(all ...rebalance.LoggedEvent) events {
 	return func(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error] {
 		return func(yield func(rebalance.LoggedEvent, error) bool) {
@@ -37,7 +38,8 @@ func TestExitsAndRestartsAreReadFromTheEventLog(t *testing.T) {
 	began := time.Now()
 	of := func(seq uint64, kind string, cause ...string) rebalance.LoggedEvent {
 		return rebalance.LoggedEvent{
-			Seq: seq, Type: kind, At: began.Add(time.Duration(seq)), Bucket: bucket, Producer: "n0", Node: "n3", Connection: "c", Cause: cause,
+			Seq: seq, Type: kind, At: began.Add(time.Duration(seq)), Bucket: bucket,
+			Producer: "n0", Node: "n3", Connection: "c", Cause: cause,
 		}
 	}
 	crash := func(seq uint64, role, why string) rebalance.LoggedEvent {
@@ -59,7 +61,8 @@ func TestExitsAndRestartsAreReadFromTheEventLog(t *testing.T) {
 	assert.Equal(t, uint64(3), l.missed)
 	exits := l.exitsSince(began.Add(3))
 	require.Len(t, exits, 1)
-	assert.Equal(t, "producer connection of n0→n3 because: replication n0→n3/0: producer connection crashed: socket closed", exits[0].String())
+	assert.Equal(t,
+		"producer connection of n0→n3 because: replication n0→n3/0: producer connection crashed: socket closed", exits[0].String())
 
 	at, known := noticeableAt(&fault.Record{Kind: fault.NoAddResponse, At: began}, exits)
 	assert.True(t, known)

@@ -28,7 +28,8 @@ type observations struct {
 	replaced *replacement
 	// healing is nil unless a node was killed, and the cluster has recovered.
 	healing *Healing
-	// twoActives are the vbuckets that had two actives. Only runs that lose processes look for them.
+	// twoActives are the vbuckets that had two actives. Only runs that lose processes
+	// look for them.
 	twoActives []workload.TwoActives
 	// abort is the time from the fault to the failed rebalance; nil unless both were seen.
 	abort *time.Duration
@@ -57,12 +58,14 @@ type observations struct {
 type expectation struct {
 	// firstExit is the role of the connection process that must end first; empty if none may.
 	firstExit string
-	// cause returns the texts that must appear in the reasons for the first exit and for the failed rebalance.
+	// cause returns the texts that must appear in the reasons for the first exit and for the failed
+	// rebalance.
 	cause func(r fault.Record) []string
-	// fails means that the first rebalance must fail, the janitor must repair the cluster, and a second rebalance must complete.
+	// fails means that the first rebalance must fail, the janitor must repair the cluster, and a
+	// second rebalance must complete.
 	fails bool
-	// restarts means that consumer connections must restart at least once although their exits aren't seen. A firstExit requires a
-	// restart too. With neither, there must be none.
+	// restarts means that consumer connections must restart at least once although their exits
+	// aren't seen. A firstExit requires a restart too. With neither, there must be none.
 	restarts bool
 }
 
@@ -170,7 +173,8 @@ func (o *observations) mustRebalance(want expectation, must func(bool, string, .
 	must(lacking == "", "rebalance 1: its cause does not say %q%s", lacking, because(causes))
 }
 
-// mustResume checks that a second manager has finished the rebalance of the first, and that no replication was disturbed.
+// mustResume checks that a second manager has finished the rebalance of the first, and that no
+// replication was disturbed.
 func (o *observations) mustResume(must func(bool, string, ...any)) {
 	o.mustEnd([]rebalance.Outcome{rebalance.Interrupted, rebalance.Complete}, must)
 	if len(o.reports) == 2 {

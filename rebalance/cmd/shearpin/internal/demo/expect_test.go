@@ -25,7 +25,8 @@ var (
 	faultLink    = dcp.Replication{Bucket: bucket, Producer: "n0", Consumer: "n3"}
 )
 
-// reasonOf is the exit reason of the connection for each kind of fault; for add-error, the error of the call.
+// reasonOf is the exit reason of the connection for each kind of fault; for add-error, the error of
+// the call.
 func reasonOf(kind fault.Kind) error {
 	crash := func(role string, err error) error {
 		return &dcp.ReplicationError{Producer: "n0", Consumer: "n3", Err: &dcp.CrashError{Role: role, Err: err}}
@@ -121,33 +122,59 @@ func TestEveryUnmetExpectationIsNamed(t *testing.T) {
 		"rebalance 2: expected complete, got stopped": {fault.AddError, func(o *observations) {
 			o.reports[1] = &rebalance.Report{Outcome: rebalance.Stopped}
 		}},
-		"rebalance 2: expected complete, did not run":         {fault.AddError, func(o *observations) { o.reports = o.reports[:1] }},
-		"rebalance 1: complete after only 8 of 9 moves":       {fault.StaleStreamEnd, func(o *observations) { o.reports[0].Moves = 8 }},
-		"2 rebalances ran, expected 1":                        {fault.StaleStreamEnd, func(o *observations) { o.reports = append(o.reports, o.reports[0]) }},
-		"janitor: it did not repair everything":               {fault.DropConsumer, func(o *observations) { o.repaired = false }},
-		"fault no-add-response: the time of its detection is unknown":                 {fault.NoAddResponse, func(o *observations) { o.abort = nil }},
-		"rebalance 1: its cause does not say \"unexpected_s":  {fault.EarlyStreamEnd, func(o *observations) { o.reports[0].Cause = []string{"x"} }},
-		"rebalance 1: its cause does not say \"add_stream_t":  {fault.NoAddResponse, func(o *observations) { o.reports[0].Cause = []string{"x"} }},
-		"rebalance 1: its cause does not say \"unknown_opaq":  {fault.UnknownOpaque, func(o *observations) { o.reports[0].Cause = []string{"x"} }},
-		"rebalance 1: its cause does not say \"socket close":  {fault.DropProducer, func(o *observations) { o.reports[0].Cause = []string{"x"} }},
-		"rebalance 1: its cause does not say \"DCP_ADD_STRE":  {fault.AddError, func(o *observations) { o.reports[0].Cause = []string{"x"} }},
-		"first process to exit: expected none, got producer":  {fault.AddError, func(o *observations) { o.exits = []exit{{role: "producer"}} }},
-		"restarts of consumer connections: expected 0, got":   {fault.StaleStreamEnd, func(o *observations) { o.restarts = 1 }},
-		"restarts of consumer connections: expected at leas":  {fault.DropConsumer, func(o *observations) { o.restarts = 0 }},
-		"first process to exit: expected the consumer conne":  {fault.DropConsumer, func(o *observations) { o.exits[0].role = dcp.RoleProducer }},
-		"expected the consumer connection of n0→n3, got":      {fault.LateAnswer, func(o *observations) { o.exits[0].link.Consumer = "n1" }},
-		"first process to exit: expected the producer conne":  {fault.DropProducer, func(o *observations) { o.exits = nil }},
-		"first process to exit: its reason does not say \"so": {fault.DropProducer, func(o *observations) { o.exits[0].cause = []string{"x"} }},
+		"rebalance 2: expected complete, did not run":   {fault.AddError, func(o *observations) { o.reports = o.reports[:1] }},
+		"rebalance 1: complete after only 8 of 9 moves": {fault.StaleStreamEnd, func(o *observations) { o.reports[0].Moves = 8 }},
+		"2 rebalances ran, expected 1": {
+			fault.StaleStreamEnd, func(o *observations) { o.reports = append(o.reports, o.reports[0]) },
+		},
+		"janitor: it did not repair everything": {fault.DropConsumer, func(o *observations) { o.repaired = false }},
+		"fault no-add-response: the time of its detection is unknown": {
+			fault.NoAddResponse, func(o *observations) { o.abort = nil },
+		},
+		"rebalance 1: its cause does not say \"unexpected_s": {
+			fault.EarlyStreamEnd, func(o *observations) { o.reports[0].Cause = []string{"x"} },
+		},
+		"rebalance 1: its cause does not say \"add_stream_t": {
+			fault.NoAddResponse, func(o *observations) { o.reports[0].Cause = []string{"x"} },
+		},
+		"rebalance 1: its cause does not say \"unknown_opaq": {
+			fault.UnknownOpaque, func(o *observations) { o.reports[0].Cause = []string{"x"} },
+		},
+		"rebalance 1: its cause does not say \"socket close": {
+			fault.DropProducer, func(o *observations) { o.reports[0].Cause = []string{"x"} },
+		},
+		"rebalance 1: its cause does not say \"DCP_ADD_STRE": {
+			fault.AddError, func(o *observations) { o.reports[0].Cause = []string{"x"} },
+		},
+		"first process to exit: expected none, got producer": {
+			fault.AddError, func(o *observations) { o.exits = []exit{{role: "producer"}} },
+		},
+		"restarts of consumer connections: expected 0, got":  {fault.StaleStreamEnd, func(o *observations) { o.restarts = 1 }},
+		"restarts of consumer connections: expected at leas": {fault.DropConsumer, func(o *observations) { o.restarts = 0 }},
+		"first process to exit: expected the consumer conne": {
+			fault.DropConsumer, func(o *observations) { o.exits[0].role = dcp.RoleProducer },
+		},
+		"expected the consumer connection of n0→n3, got": {
+			fault.LateAnswer, func(o *observations) { o.exits[0].link.Consumer = "n1" },
+		},
+		"first process to exit: expected the producer conne": {fault.DropProducer, func(o *observations) { o.exits = nil }},
+		"first process to exit: its reason does not say \"so": {
+			fault.DropProducer, func(o *observations) { o.exits[0].cause = []string{"x"} },
+		},
 		"restarts of consumer connections: expected at lea":   {lostAgent, func(o *observations) { o.restarts = 0 }},
 		"does not say \"the agent of node n3 was restarted\"": {lostAgent, func(o *observations) { o.reports[0].Cause = []string{"x"} }},
-		"3 events were lost":                                  {fault.StaleStreamEnd, func(o *observations) { o.eventsLost = 3 }},
-		"a writer failed: something else":                     {fault.StaleStreamEnd, func(o *observations) { o.writers = other }},
-		"documents: not all were read back":                   {fault.StaleStreamEnd, func(o *observations) { o.documents = false }},
-		"documents: 1 acknowledged writes are lost":           {fault.StaleStreamEnd, func(o *observations) { o.losses = make([]workload.Loss, 1) }},
-		"replicas: not all were compared":                     {fault.StaleStreamEnd, func(o *observations) { o.replicas = false }},
-		"replicas: 2 differ from the acknowledged data":       {fault.StaleStreamEnd, func(o *observations) { o.mismatches = make([]workload.Mismatch, 2) }},
-		"map: vb 1 has only [n2 -], needs 2 copies":           {fault.StaleStreamEnd, func(o *observations) { o.chains[1][1] = "" }},
-		"map: vb 0 is on [n0 n9], should only be on":          {fault.StaleStreamEnd, func(o *observations) { o.chains[0][1] = "n9" }},
+		"3 events were lost":                {fault.StaleStreamEnd, func(o *observations) { o.eventsLost = 3 }},
+		"a writer failed: something else":   {fault.StaleStreamEnd, func(o *observations) { o.writers = other }},
+		"documents: not all were read back": {fault.StaleStreamEnd, func(o *observations) { o.documents = false }},
+		"documents: 1 acknowledged writes are lost": {
+			fault.StaleStreamEnd, func(o *observations) { o.losses = make([]workload.Loss, 1) },
+		},
+		"replicas: not all were compared": {fault.StaleStreamEnd, func(o *observations) { o.replicas = false }},
+		"replicas: 2 differ from the acknowledged data": {
+			fault.StaleStreamEnd, func(o *observations) { o.mismatches = make([]workload.Mismatch, 2) },
+		},
+		"map: vb 1 has only [n2 -], needs 2 copies":  {fault.StaleStreamEnd, func(o *observations) { o.chains[1][1] = "" }},
+		"map: vb 0 is on [n0 n9], should only be on": {fault.StaleStreamEnd, func(o *observations) { o.chains[0][1] = "n9" }},
 	} {
 		t.Run(want, func(t *testing.T) {
 			o := expectedObservations(tc.kind)

@@ -21,11 +21,12 @@ type Held struct {
 	Bucket   string     `json:"bucket"`
 	// Map has one chain of node names per vbucket, the active first.
 	Map vbmap.Map `json:"map"`
-	// Acked is a file with a line for every document: its key, the value acknowledged last, and the values of later
-	// writes that were never answered, one of which may be found instead. It is removed at the end.
+	// Acked is a file with a line for every document: its key, the value acknowledged last, and the
+	// values of later writes that were never answered, one of which may be found instead. It is
+	// removed at the end.
 	Acked string `json:"acked"`
-	// Control is the socket at which the manager takes commands, as in shearpin status --control SOCKET; empty if it is not a process of
-	// its own.
+	// Control is the socket at which the manager takes commands, as in shearpin status --control
+	// SOCKET; empty if it is not a process of its own.
 	Control string `json:"control,omitempty"`
 	// Page is a link to the manager's page, with the token; empty without --page.
 	Page string `json:"page,omitempty"`

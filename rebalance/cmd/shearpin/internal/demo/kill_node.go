@@ -13,22 +13,26 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// KillNode kills an engine after the rebalance, later starts it again, and leaves the rest to automatic failover.
+// KillNode kills an engine after the rebalance, later starts it again, and leaves the rest to
+// automatic failover.
 const KillNode = "kill-node"
 
 // healing are the demo's settings, which are much shorter than the defaults.
 var healing = rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 1, RebuildAfter: 2, AddBackAfter: 1}
 
-// lossWindow is how long before the kill a plain write may have been acknowledged, and still be lost.
+// lossWindow is how long before the kill a plain write may have been acknowledged, and
+// still be lost.
 const lossWindow = time.Second
 
 // Healing describes how the cluster recovered from the loss of a node.
 type Healing struct {
 	Node string `json:"node"`
-	// PlainSeconds and DurableSeconds are the times from the kill until every vbucket had acknowledged a write of that kind.
+	// PlainSeconds and DurableSeconds are the times from the kill until every vbucket had
+	// acknowledged a write of that kind.
 	PlainSeconds   Decimal `json:"plain_seconds"`
 	DurableSeconds Decimal `json:"durable_seconds"`
-	// DurableWrites and PlainWrites count the writes that were acknowledged around the kill. The other two fields count how many of them were lost.
+	// DurableWrites and PlainWrites count the writes that were acknowledged around the kill. The
+	// other two fields count how many of them were lost.
 	DurableWrites int `json:"durable_writes"`
 	DurableLost   int `json:"durable_lost"`
 	PlainWrites   int `json:"plain_writes"`
@@ -107,7 +111,8 @@ func (h *Healing) count(all, lost []workload.Entry, killed time.Time) {
 	h.PlainWrites, h.PlainLost = len(all)-h.DurableWrites, len(lost)-h.DurableLost
 }
 
-// awaitHealing waits until reached is true for the state of automatic failover, and returns the timeline so far.
+// awaitHealing waits until reached is true for the state of automatic failover, and returns the
+// timeline so far.
 func awaitHealing(ctx context.Context, mp *multiProcess, reached func(*rebalance.AutoFailover) bool) (cluster.Incident, error) {
 	for {
 		status, err := mp.client.Status(ctx)

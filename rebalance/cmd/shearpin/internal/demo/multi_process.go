@@ -23,7 +23,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// multiProcess is a cluster whose engines, agents and manager are processes of their own. The demo controls it through the public control API.
+// multiProcess is a cluster whose engines, agents and manager are processes of their own. The demo
+// controls it through the public control API.
 type multiProcess struct {
 	opts        Options
 	credentials *kv.Credentials
@@ -106,7 +107,9 @@ func (mp *multiProcess) begin(ctx context.Context, keep []string) (id string, er
 	return started.ID, err
 }
 
-func (mp *multiProcess) rebalance(ctx context.Context, keep []string, progressed func(rebalance.Progress)) (*rebalance.Report, time.Time, error) {
+func (mp *multiProcess) rebalance(
+	ctx context.Context, keep []string, progressed func(rebalance.Progress),
+) (*rebalance.Report, time.Time, error) {
 	id, err := mp.begin(ctx, keep)
 	if err != nil {
 		return nil, time.Time{}, err
@@ -193,7 +196,8 @@ func (mp *multiProcess) close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// collect copies the processes' logs into the trace. It uses the lowest level, so that old warnings aren't printed after the run.
+// collect copies the processes' logs into the trace. It uses the lowest level, so that old warnings
+// aren't printed after the run.
 func (mp *multiProcess) collect(ctx context.Context) {
 	handler := mp.trace.Handler()
 	if !handler.Enabled(ctx, slog.LevelDebug) {

@@ -184,7 +184,8 @@ func (o *Options) nodeNames() []string {
 	return names
 }
 
-// keptNodes returns the nodes that hold data after the rebalance. The last Remove of the initial nodes are left out.
+// keptNodes returns the nodes that hold data after the rebalance. The last Remove of the initial
+// nodes are left out.
 func (o *Options) keptNodes() []string {
 	return slices.Delete(o.nodeNames(), o.Nodes-o.Remove, o.Nodes)
 }
@@ -192,8 +193,9 @@ func (o *Options) keptNodes() []string {
 // minQuota is the smallest memory quota of the bucket on each node, in bytes.
 const minQuota = 256 << 20
 
-// quota is the bucket's memory quota on each node, in bytes. No node has a vbucket twice, so there is always room if each
-// could hold all documents, however many nodes leave and whatever a rebalance moves.
+// quota is the bucket's memory quota on each node, in bytes. No node has a vbucket twice, so there
+// is always room if each could hold all documents, however many nodes leave and whatever a
+// rebalance moves.
 func (o *Options) quota() int64 {
 	key := workload.Content{}.Key(o.Docs)
 	return max(minQuota, kvnode.QuotaFor(o.Docs, len(key)+o.ValueSize))

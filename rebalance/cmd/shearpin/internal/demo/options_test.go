@@ -48,38 +48,50 @@ func TestCheckAcceptsWhatCanRun(t *testing.T) {
 
 func TestCheckNamesFlagAndValue(t *testing.T) {
 	for want, change := range map[string]func(*Options){
-		"--nodes 0: must be between 1 and 64":                                           func(o *Options) { o.Nodes = 0 },
-		"--nodes 65: must be between 1 and 64":                                          func(o *Options) { o.Nodes = 65 },
-		"--add -1: must be between 0 and 64":                                            func(o *Options) { o.Add = -1 },
-		"--remove -2: must be between 0 and 64":                                         func(o *Options) { o.Remove = -2 },
-		"--vbuckets 0: must be between 1 and 32768":                                     func(o *Options) { o.VBuckets = 0 },
-		"--vbuckets 32769: must be between 1 and 32768":                                 func(o *Options) { o.VBuckets = 32769 },
-		"--replicas 4: must be between 0 and 3":                                         func(o *Options) { o.Replicas = 4 },
-		"--docs 0: must be between 1 and 10000000":                                      func(o *Options) { o.Docs = 0 },
-		"--value-size 15: must be between 16 and 20971520":                              func(o *Options) { o.ValueSize = 15 },
-		"--writers 257: must be between 0 and 256":                                      func(o *Options) { o.Writers = 257 },
-		"--fault explode: must be one of none":                                          func(o *Options) { o.Fault = "explode" },
-		"--fault : must be one of none":                                                 func(o *Options) { o.Fault = "" },
-		"--fault-vb -2: must be between -1 and 32767":                                   func(o *Options) { o.FaultVB = -2 },
-		"--add-timeout 0s: must be between 100ms and 24h0m0s":                           func(o *Options) { o.AddTimeout = 0 },
-		"--timeout -1s: must be between 1s and 24h0m0s":                                 func(o *Options) { o.Timeout = -time.Second },
-		"--add 62: with --nodes 3 that is more than 64 nodes":                           func(o *Options) { o.Add = 62 },
-		"--remove 4: there are only --nodes 3":                                          func(o *Options) { o.Remove, o.Add = 4, 4 },
-		"--replicas 3: needs at least 4 nodes, not --nodes 3":                           func(o *Options) { o.Replicas = 3 },
-		"--remove 3: leaves 1 nodes, --replicas 1 needs at least 2":                     func(o *Options) { o.Remove = 3 },
-		"--writers 9: each needs its own documents, there are only --docs 8":            func(o *Options) { o.Writers, o.Docs = 9, 8 },
-		"--add-timeout 2s: must be shorter than --timeout 2s":                           func(o *Options) { o.Timeout = 2 * time.Second },
-		"--fault-vb 3: needs --fault":                                                   func(o *Options) { o.FaultVB = 3 },
-		"--fault-vb 1024: there are only --vbuckets 1024":                               func(o *Options) { o.Fault, o.FaultVB = "add-error", 1024 },
-		"--fault kill-manager: needs --agents: otherwise":                               func(o *Options) { o.Fault = KillManager },
-		"--fault-vb 3: cannot be combined with --fault freeze-manager":                  func(o *Options) { o.Fault, o.Agents, o.FaultVB = FreezeManager, true, 3 },
-		"--managers 0: must be between 1 and 9":                                         func(o *Options) { o.Managers = 0 },
-		"--managers 3: needs --agents: otherwise":                                       func(o *Options) { o.Managers = 3 },
-		"--etcd x: needs --managers: a single":                                          func(o *Options) { o.Agents, o.Etcd = true, "x" },
-		"--fault kill-leader: needs --managers: no other":                               func(o *Options) { o.Agents, o.Fault = true, KillLeader },
-		"--fault kill-manager: is for a single manager; with --managers 2":              func(o *Options) { o.Agents, o.Fault, o.Managers = true, KillManager, 2 },
-		"--fault add-error: needs --add or --remove: without":                           func(o *Options) { o.Fault, o.Add = "add-error", 0 },
-		"--fault add-error: with --vbuckets 3 on 4 nodes, there may be nothing to move": func(o *Options) { o.Fault, o.VBuckets = "add-error", 3 },
+		"--nodes 0: must be between 1 and 64":                                func(o *Options) { o.Nodes = 0 },
+		"--nodes 65: must be between 1 and 64":                               func(o *Options) { o.Nodes = 65 },
+		"--add -1: must be between 0 and 64":                                 func(o *Options) { o.Add = -1 },
+		"--remove -2: must be between 0 and 64":                              func(o *Options) { o.Remove = -2 },
+		"--vbuckets 0: must be between 1 and 32768":                          func(o *Options) { o.VBuckets = 0 },
+		"--vbuckets 32769: must be between 1 and 32768":                      func(o *Options) { o.VBuckets = 32769 },
+		"--replicas 4: must be between 0 and 3":                              func(o *Options) { o.Replicas = 4 },
+		"--docs 0: must be between 1 and 10000000":                           func(o *Options) { o.Docs = 0 },
+		"--value-size 15: must be between 16 and 20971520":                   func(o *Options) { o.ValueSize = 15 },
+		"--writers 257: must be between 0 and 256":                           func(o *Options) { o.Writers = 257 },
+		"--fault explode: must be one of none":                               func(o *Options) { o.Fault = "explode" },
+		"--fault : must be one of none":                                      func(o *Options) { o.Fault = "" },
+		"--fault-vb -2: must be between -1 and 32767":                        func(o *Options) { o.FaultVB = -2 },
+		"--add-timeout 0s: must be between 100ms and 24h0m0s":                func(o *Options) { o.AddTimeout = 0 },
+		"--timeout -1s: must be between 1s and 24h0m0s":                      func(o *Options) { o.Timeout = -time.Second },
+		"--add 62: with --nodes 3 that is more than 64 nodes":                func(o *Options) { o.Add = 62 },
+		"--remove 4: there are only --nodes 3":                               func(o *Options) { o.Remove, o.Add = 4, 4 },
+		"--replicas 3: needs at least 4 nodes, not --nodes 3":                func(o *Options) { o.Replicas = 3 },
+		"--remove 3: leaves 1 nodes, --replicas 1 needs at least 2":          func(o *Options) { o.Remove = 3 },
+		"--writers 9: each needs its own documents, there are only --docs 8": func(o *Options) { o.Writers, o.Docs = 9, 8 },
+		"--add-timeout 2s: must be shorter than --timeout 2s":                func(o *Options) { o.Timeout = 2 * time.Second },
+		"--fault-vb 3: needs --fault":                                        func(o *Options) { o.FaultVB = 3 },
+		"--fault-vb 1024: there are only --vbuckets 1024": func(o *Options) {
+			o.Fault, o.FaultVB = "add-error", 1024
+		},
+		"--fault kill-manager: needs --agents: otherwise": func(o *Options) { o.Fault = KillManager },
+		"--fault-vb 3: cannot be combined with --fault freeze-manager": func(o *Options) {
+			o.Fault, o.Agents, o.FaultVB = FreezeManager, true, 3
+		},
+		"--managers 0: must be between 1 and 9":   func(o *Options) { o.Managers = 0 },
+		"--managers 3: needs --agents: otherwise": func(o *Options) { o.Managers = 3 },
+		"--etcd x: needs --managers: a single":    func(o *Options) { o.Agents, o.Etcd = true, "x" },
+		"--fault kill-leader: needs --managers: no other": func(o *Options) {
+			o.Agents, o.Fault = true, KillLeader
+		},
+		"--fault kill-manager: is for a single manager; with --managers 2": func(o *Options) {
+			o.Agents, o.Fault, o.Managers = true, KillManager, 2
+		},
+		"--fault add-error: needs --add or --remove: without": func(o *Options) {
+			o.Fault, o.Add = "add-error", 0
+		},
+		"--fault add-error: with --vbuckets 3 on 4 nodes, there may be nothing to move": func(o *Options) {
+			o.Fault, o.VBuckets = "add-error", 3
+		},
 	} {
 		t.Run(want, func(t *testing.T) {
 			o := defaults()

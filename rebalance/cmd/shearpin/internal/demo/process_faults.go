@@ -22,10 +22,11 @@ import (
 const (
 	// KillAgent kills the agent of a node in the middle of the rebalance, and starts it again.
 	KillAgent = "kill-agent"
-	// KillManager kills the manager in the middle of the rebalance. A second one on its store finishes it.
+	// KillManager kills the manager in the middle of the rebalance. A second one on its store
+	// finishes it.
 	KillManager = "kill-manager"
-	// FreezeManager freezes the manager instead, and the second one gets a copy of its store. Once the second is working, the first wakes up, and still
-	// believes that it leads.
+	// FreezeManager freezes the manager instead, and the second one gets a copy of its store. Once
+	// the second is working, the first wakes up, and still believes that it leads.
 	FreezeManager = "freeze-manager"
 )
 
@@ -34,7 +35,8 @@ const (
 	resumeTimeout = 60 * time.Second
 	// pollInterval is the interval at which the demo polls for the resumed rebalance.
 	pollInterval = 20 * time.Millisecond
-	// maxFaultFraction is the largest fraction of the moves that may be done when a process is lost. The seed determines the actual fraction.
+	// maxFaultFraction is the largest fraction of the moves that may be done when a process is
+	// lost. The seed determines the actual fraction.
 	maxFaultFraction = 0.7
 	// stepDownTimeout is how long a manager that was replaced may take to notice that, and to exit.
 	stepDownTimeout = 30 * time.Second
@@ -53,7 +55,8 @@ type replacement struct {
 	leaderless time.Duration
 }
 
-// replaceManager begins a rebalance, replaces the manager in the middle of it, and waits until the second one has finished it.
+// replaceManager begins a rebalance, replaces the manager in the middle of it, and waits until the
+// second one has finished it.
 func (d *Demo) replaceManager(ctx context.Context, seen *observations, mp *multiProcess) error {
 	id, at, err := d.rebalanceUntilFault(ctx, mp)
 	if err != nil {
@@ -102,7 +105,8 @@ func (d *Demo) replaceManager(ctx context.Context, seen *observations, mp *multi
 	return err
 }
 
-// killAgent begins a rebalance, kills the agent of one of its nodes in the middle of it, and returns when the rebalance was reported.
+// killAgent begins a rebalance, kills the agent of one of its nodes in the middle of it, and
+// returns when the rebalance was reported.
 func (d *Demo) killAgent(ctx context.Context, seen *observations, mp *multiProcess) error {
 	id, at, err := d.rebalanceUntilFault(ctx, mp)
 	if err != nil {
@@ -141,7 +145,9 @@ func (d *Demo) rebalanceUntilFault(ctx context.Context, mp *multiProcess) (id st
 }
 
 // followUntil shows the progress of a rebalance until this share of its moves are done.
-func (mp *multiProcess) followUntil(ctx context.Context, id string, share float64, progressed func(rebalance.Progress)) (at rebalance.Progress, err error) {
+func (mp *multiProcess) followUntil(
+	ctx context.Context, id string, share float64, progressed func(rebalance.Progress),
+) (at rebalance.Progress, err error) {
 	following, stop := context.WithCancel(ctx)
 	defer stop()
 	report, err := mp.follow(following, id, func(p rebalance.Progress) {
@@ -162,7 +168,8 @@ func (mp *multiProcess) followUntil(ctx context.Context, id string, share float6
 	return at, err
 }
 
-// startSuccessor replaces the manager. A frozen manager still holds the store's lock, so the next one gets a copy.
+// startSuccessor replaces the manager. A frozen manager still holds the store's lock, so the next
+// one gets a copy.
 func (mp *multiProcess) startSuccessor(ctx context.Context, freeze bool) error {
 	store := processes.DefaultStore
 	if freeze {
@@ -209,7 +216,8 @@ func (mp *multiProcess) awaitStepDown(ctx context.Context) bool {
 	return false
 }
 
-// followResumed shows the progress of the rebalance that resumes an interrupted one, and returns its report.
+// followResumed shows the progress of the rebalance that resumes an interrupted one, and returns
+// its report.
 func (mp *multiProcess) followResumed(ctx context.Context, id string, progressed func(rebalance.Progress)) (*rebalance.Report, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

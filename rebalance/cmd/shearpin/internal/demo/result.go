@@ -11,7 +11,8 @@ const (
 	StatusFailed   = "failed"
 )
 
-// Result is the outcome of a run as --json prints it. Fields for things that did not happen are null, 0 or an empty list.
+// Result is the outcome of a run as --json prints it. Fields for things that did not happen are
+// null, 0 or an empty list.
 type Result struct {
 	// Status is complete if and only if every expectation was met.
 	Status string `json:"status"`
@@ -34,7 +35,8 @@ type Result struct {
 	JanitorRuns        int     `json:"janitor_runs"`
 	Seconds            Decimal `json:"seconds"`
 
-	// Interrupted means that the user ended the run, so unmet expectations are not failures. In JSON, Error says so.
+	// Interrupted means that the user ended the run, so unmet expectations are not failures. In
+	// JSON, Error says so.
 	Interrupted bool `json:"-"`
 }
 
@@ -57,19 +59,24 @@ type Fault struct {
 	VB       int    `json:"vb"`
 	Producer string `json:"producer"`
 	Consumer string `json:"consumer"`
-	// AbortMS is the time in milliseconds from the faulty frame on the wire, or from the deadline that has to catch the
-	// fault, to the rebalance being reported as failed; null if it did not fail.
+	// AbortMS is the time in milliseconds from the faulty frame on the wire, or from the deadline
+	// that has to catch the fault, to the rebalance being reported as failed; null if it did not
+	// fail.
 	AbortMS *Decimal `json:"abort_ms"`
-	// ResumeMS is the time in milliseconds from the loss of a manager until a second one resumed its rebalance; null if none was lost.
+	// ResumeMS is the time in milliseconds from the loss of a manager until a second one resumed
+	// its rebalance; null if none was lost.
 	ResumeMS *Decimal `json:"resume_ms"`
-	// Leaders are the managers that led before and after the fault, if there were several, and LeaderlessMS is the time without a leader.
+	// Leaders are the managers that led before and after the fault, if there were several, and
+	// LeaderlessMS is the time without a leader.
 	Leaders      []string `json:"leaders"`
 	LeaderlessMS *Decimal `json:"leaderless_ms"`
-	// TwoActives counts vbuckets that had two actives at some time. They are only checked for if a process is lost.
+	// TwoActives counts vbuckets that had two actives at some time. They are only checked for if a
+	// process is lost.
 	TwoActives int `json:"two_actives"`
 }
 
-// Decimal is printed with a decimal point even if it is whole, so that typed readers always see a fraction.
+// Decimal is printed with a decimal point even if it is whole, so that typed readers always see a
+// fraction.
 type Decimal float64
 
 // MarshalJSON prints six decimals.

@@ -53,8 +53,8 @@ func (d *Demo) rebalances(ctx context.Context, seen *observations) error {
 	return err
 }
 
-// rebalance runs one rebalance and returns when its end was reported. If ctx ends, the rebalance is stopped; its report
-// is kept.
+// rebalance runs one rebalance and returns when its end was reported. If ctx ends, the rebalance is
+// stopped; its report is kept.
 func (d *Demo) rebalance(ctx context.Context, seen *observations, text string) (reported time.Time, err error) {
 	d.step("rebalancing to %s", advice.And(d.opts.keptNodes()))
 	moves := d.moves(text)
@@ -105,8 +105,9 @@ func (d *Demo) recordFault(seen *observations, reported time.Time) {
 	}
 }
 
-// noticeableAt returns the earliest time at which the fault could be noticed. A missing answer only becomes a fault when it times out and the connection
-// crashes. exits lists the exits of connections.
+// noticeableAt returns the earliest time at which the fault could be noticed. A missing answer only
+// becomes a fault when it times out and the connection crashes. exits lists the exits of
+// connections.
 func noticeableAt(f *fault.Record, exits []exit) (at time.Time, known bool) {
 	switch {
 	case f.Kind != fault.NoAddResponse:

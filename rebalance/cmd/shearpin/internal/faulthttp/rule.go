@@ -79,8 +79,8 @@ func duration(field, text string) (time.Duration, error) {
 	return d, nil
 }
 
-// ParseRule decodes a rule. Errors are a *[FieldError], a *[fault.RuleError] of [fault.Script.Add], or say where the
-// JSON is broken.
+// ParseRule decodes a rule. Errors are a *[FieldError], a *[fault.RuleError] of [fault.Script.Add],
+// or say where the JSON is broken.
 func ParseRule(r io.Reader) (fault.Rule, error) {
 	var in ruleJSON
 	if err := decode(r, &in, ""); err != nil {

@@ -1,4 +1,5 @@
-// Package faulthttp lets other processes inject faults into a node: the rules of a fault script, as JSON over HTTP.
+// Package faulthttp lets other processes inject faults into a node: the rules of a fault script, as
+// JSON over HTTP.
 //
 //	POST   /faults            add a rule; the answer has its number
 //	GET    /faults            all rules, with how often each has struck
@@ -9,14 +10,15 @@
 //	POST   /kill, /stop       take the node down, as a crash or cleanly; its port stays reserved
 //	POST   /restart           bring it up again
 //
-// A rule has the fields of [fault.Rule] in snake case; its action is an object with the action's name:
+// A rule has the fields of [fault.Rule] in snake case; its action is an object with the
+// action's name:
 //
 //	{"match": {"role": "producer", "opcodes": ["DCP_MUTATION"], "vbuckets": [7]}, "after": 100, "times": 1,
 //	 "do": {"action": "end-stream", "reason": 2}}
 //
-// Access to the server only allows injecting faults into the node. It refuses requests that a web page could trick
-// a browser into: those that change something must be sent as JSON, and all must be addressed to this machine, unless
-// the server is meant for other machines too.
+// Access to the server only allows injecting faults into the node. It refuses requests that a web
+// page could trick a browser into: those that change something must be sent as JSON, and all must
+// be addressed to this machine, unless the server is meant for other machines too.
 package faulthttp
 
 import (
@@ -55,8 +57,8 @@ type handler struct {
 	faults map[uint64]*fault.Fault
 }
 
-// NewServer makes the server for a node that was started with the script. restart brings the node up again. anywhere means
-// that other machines may reach the server. Close it when done.
+// NewServer makes the server for a node that was started with the script. restart brings the node
+// up again. anywhere means that other machines may reach the server. Close it when done.
 func NewServer(script *fault.Script, node *kvnode.Node, restart func() error, anywhere bool) *http.Server {
 	h := &handler{script: script, node: node, anyHost: anywhere, faults: map[uint64]*fault.Fault{}}
 	mux := http.NewServeMux()
@@ -167,13 +169,17 @@ func (h *handler) get(w http.ResponseWriter, r *http.Request) {
 	var err error
 	if text := r.FormValue("happened"); text != "" {
 		if times, err = strconv.Atoi(text); err != nil || times < 0 {
-			refuse(w, http.StatusBadRequest, &FieldError{Field: "happened", Value: strconv.Quote(text), Why: "must be a whole number, 0 or more"})
+			refuse(w, http.StatusBadRequest, &FieldError{
+				Field: "happened", Value: strconv.Quote(text), Why: "must be a whole number, 0 or more",
+			})
 			return
 		}
 	}
 	if text := r.FormValue("timeout"); text != "" {
 		if limit, err = time.ParseDuration(text); err != nil || limit <= 0 || limit > maxWait {
-			refuse(w, http.StatusBadRequest, &FieldError{Field: "timeout", Value: strconv.Quote(text), Why: "must be a duration up to " + maxWait.String()})
+			refuse(w, http.StatusBadRequest, &FieldError{
+				Field: "timeout", Value: strconv.Quote(text), Why: "must be a duration up to " + maxWait.String(),
+			})
 			return
 		}
 	}

@@ -23,7 +23,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
-// net/http keeps the goroutine of a connection with a too long request for half a second, as long as goleak waits.
+// net/http keeps the goroutine of a connection with a too long request for half a second, as long
+// as goleak waits.
 func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("net/http.(*conn).closeWriteAndWait"))
 }
@@ -187,13 +188,16 @@ func TestRequestsThatAreRefused(t *testing.T) {
 			method: "GET", path: "/strikes", change: func(r *http.Request) { r.Host = "evil.example:80" }, code: 403, field: "Host",
 		},
 		"another origin": {
-			method: "GET", path: "/strikes", change: func(r *http.Request) { r.Header.Set("Origin", "http://localhost") }, code: 403, field: "Origin",
+			method: "GET", path: "/strikes",
+			change: func(r *http.Request) { r.Header.Set("Origin", "http://localhost") }, code: 403, field: "Origin",
 		},
 		"a form": {
 			method: "POST", path: "/pause", change: func(r *http.Request) { r.Header.Set("Content-Type", "text/plain") },
 			code: 415, field: "Content-Type",
 		},
-		"too long":     {method: "POST", path: "/faults", body: `{"name": "` + strings.Repeat("x", 1<<17) + `"}`, code: 413, message: "too large"},
+		"too long": {
+			method: "POST", path: "/faults", body: `{"name": "` + strings.Repeat("x", 1<<17) + `"}`, code: 413, message: "too large",
+		},
 		"no such rule": {method: "GET", path: "/faults/x", code: 404, field: "id"},
 		"happened":     {method: "GET", path: "/faults/1?happened=-1", code: 400, field: "happened"},
 		"timeout":      {method: "GET", path: "/faults/1?timeout=2h", code: 400, field: "timeout", message: "2h"},

@@ -1,6 +1,8 @@
-// Package hooks lets nodes in other processes ask this one what to do with a frame, so that one fault can involve several nodes.
+// Package hooks lets nodes in other processes ask this one what to do with a frame, so that one
+// fault can involve several nodes.
 //
-// Requests and answers are lines of JSON on a unix socket. Nodes only ask about control frames, so there is little traffic.
+// Requests and answers are lines of JSON on a unix socket. Nodes only ask about control frames, so
+// there is little traffic.
 package hooks
 
 import (
@@ -85,7 +87,8 @@ type client struct {
 	lost     bool
 }
 
-// Dial returns an interceptor that asks the server at the path of a unix socket, and changes nothing once that is gone.
+// Dial returns an interceptor that asks the server at the path of a unix socket, and changes
+// nothing once that is gone.
 func Dial(ctx context.Context, path string) (kvnode.Interceptor, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", path)
 	if err != nil {

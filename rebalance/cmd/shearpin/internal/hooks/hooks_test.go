@@ -19,7 +19,9 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type echo struct{ node string }
 
 func (e echo) Received(c kvnode.Connection, vb uint16, f mcbp.Frame) kvnode.Action {
-	return kvnode.Action{Drop: true, End: vb == 7, Reason: mcbp.EndStateChanged, Send: []mcbp.Frame{f, []byte(e.node + c.Name + c.Role.String())}}
+	return kvnode.Action{
+		Drop: true, End: vb == 7, Reason: mcbp.EndStateChanged, Send: []mcbp.Frame{f, []byte(e.node + c.Name + c.Role.String())},
+	}
 }
 
 func (echo) Sending(kvnode.Connection, uint16, mcbp.Frame) kvnode.Action {

@@ -16,9 +16,12 @@ type BucketSettings struct {
 
 const defaultVBuckets = 1024
 
-// settingsOf returns the settings of a configured bucket, or the zero value if they are the defaults.
+// settingsOf returns the settings of a configured bucket, or the zero value if they are the
+// defaults.
 func settingsOf(b config.Bucket, nodes int) (defaults BucketSettings) {
-	if settings := (BucketSettings{new(cmp.Or(b.VBuckets, defaultVBuckets)), b.Replicas, int64(b.Quota)}); settings.YAML(nodes) != defaults.YAML(nodes) {
+	if settings := (BucketSettings{
+		new(cmp.Or(b.VBuckets, defaultVBuckets)), b.Replicas, int64(b.Quota),
+	}); settings.YAML(nodes) != defaults.YAML(nodes) {
 		return settings
 	}
 	return defaults
@@ -29,5 +32,6 @@ func (b BucketSettings) YAML(nodes int) string {
 	return fmt.Sprintf(`    vbuckets: %d # cannot be changed later
     replicas: %d # 0 to 3; each needs another node
     quota: %v # memory on each node`,
-		*cmp.Or(b.VBuckets, new(defaultVBuckets)), *cmp.Or(b.Replicas, new(min(config.DefaultReplicas, nodes-1))), config.Bytes(cmp.Or(b.Quota, 256<<20)))
+		*cmp.Or(b.VBuckets, new(defaultVBuckets)), *cmp.Or(b.Replicas,
+			new(min(config.DefaultReplicas, nodes-1))), config.Bytes(cmp.Or(b.Quota, 256<<20)))
 }

@@ -14,8 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// Change is the work that a script must do to make the machines match cluster.json. If the cluster is altered again before the script has finished,
-// the new work is added, and the next script does both.
+// Change is the work that a script must do to make the machines match cluster.json. If the cluster
+// is altered again before the script has finished, the new work is added, and the next script does
+// both.
 type Change struct {
 	// ID distinguishes the latest script from earlier ones, which must not run any more.
 	ID      string    `json:"id"`
@@ -34,9 +35,11 @@ type Leaving struct {
 	Name    string `json:"name"`
 	Address string `json:"address"`
 	Manager bool   `json:"manager,omitempty"`
-	// Key is the SHA-256 of the host's agent key, which distinguishes the host from a successor at the same address.
+	// Key is the SHA-256 of the host's agent key, which distinguishes the host from a successor at
+	// the same address.
 	Key string `json:"key"`
-	// Cleared means that the host's folder and keys have been removed, so that a successor can reuse the name.
+	// Cleared means that the host's folder and keys have been removed, so that a successor can
+	// reuse the name.
 	Cleared bool `json:"cleared,omitempty"`
 }
 
@@ -72,7 +75,8 @@ func (c *Cluster) ChangedLists() (nodes []string, managers bool) {
 	return c.Request.Added, false
 }
 
-// CheckFinished fails while the script of a change is unfinished, because the machines' files must not be replaced until then.
+// CheckFinished fails while the script of a change is unfinished, because the machines' files must
+// not be replaced until then.
 func (c *Cluster) CheckFinished() error {
 	if c.unfinished {
 		return FinishFirst(c.ChangeCommand())
@@ -102,8 +106,9 @@ func (c *Cluster) ChangeCommand() string {
 	return CommandLine("add", joining...)
 }
 
-// checkIntent refuses a request that would also carry out a recovery or a retirement that it doesn't ask for. The exception is a request that retires a
-// machine whose failure keeps that change from finishing: one that was joining, or one that the plan then finds to be down.
+// checkIntent refuses a request that would also carry out a recovery or a retirement that it
+// doesn't ask for. The exception is a request that retires a machine whose failure keeps that
+// change from finishing: one that was joining, or one that the plan then finds to be down.
 func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	if !c.unfinished || c.recovering || len(c.Change.Leaving) == 0 {
 		return nil
@@ -121,8 +126,9 @@ func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	return nil
 }
 
-// Alter retires and adds hosts, and sets the number of managers unless managers is 0. It reports whether a [Change] is needed. If not,
-// it has changed nothing, and the caller should use [Cluster.Add].
+// Alter retires and adds hosts, and sets the number of managers unless managers is 0. It reports
+// whether a [Change] is needed. If not, it has changed nothing, and the caller should use
+// [Cluster.Add].
 func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int) (bool, error) {
 	grows := managers > c.Managers
 	repeats := !grows && c.repeats(retire, hosts, managers)
@@ -158,7 +164,8 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 	}
 	staying := lists.Exclude(before, retire...)
 	if len(before)-len(staying) > 1 && !c.recovering {
-		return false, fmt.Errorf("retire one manager's machine at a time, so that etcd keeps its quorum. %s", advice.MajorityLost(retire...))
+		return false, fmt.Errorf("retire one manager's machine at a time, so that etcd keeps its quorum. %s",
+			advice.MajorityLost(retire...))
 	}
 	others := len(c.Hosts)
 	added, err := c.Add(hosts)
@@ -166,19 +173,22 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 		return false, err
 	}
 	change.Joining = append(change.Joining, Names(added)...)
-	c.Hosts = slices.Concat(c.Hosts[:len(staying)], c.Hosts[others:], c.Hosts[len(staying):others]) // new hosts are the first to get a manager
+	// new hosts are the first to get a manager
+	c.Hosts = slices.Concat(c.Hosts[:len(staying)], c.Hosts[others:], c.Hosts[len(staying):others])
 	change.Promoted = append(change.Promoted, Names(c.ManagerHosts())[len(staying):]...)
 	return true, c.checkChange(grows)
 }
 
-// repeats reports whether a request just repeats the latest change. After that change has finished, retiring a reused name is a new request.
+// repeats reports whether a request just repeats the latest change. After that change has finished,
+// retiring a reused name is a new request.
 func (c *Cluster) repeats(retire []string, hosts []Host, managers int) bool {
 	if c.Change == nil || len(retire) == 0 && (managers == 0 || !c.Change.IntoEtcd) {
 		return false
 	}
 	for _, name := range retire {
 		reused := slices.Contains(Names(c.Hosts), name)
-		if !slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Name == name }) || reused && (!c.unfinished || !slices.Contains(Names(hosts), name)) {
+		if !slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Name == name }) ||
+			reused && (!c.unfinished || !slices.Contains(Names(hosts), name)) {
 			return false
 		}
 	}
@@ -223,9 +233,12 @@ func (c *Cluster) checkChange(grows bool) error {
 	return c.Check()
 }
 
-// Successors returns the hosts that reuse the name or address of a retired host. They can only start once the retired host is gone.
+// Successors returns the hosts that reuse the name or address of a retired host. They can only
+// start once the retired host is gone.
 func (c *Cluster) Successors(l Leaving) []Host {
-	return slices.DeleteFunc(slices.Clone(c.Hosts), func(h Host) bool { return h.Name != l.Name && canonical(h.Address) != canonical(l.Address) })
+	return slices.DeleteFunc(slices.Clone(c.Hosts), func(h Host) bool {
+		return h.Name != l.Name && canonical(h.Address) != canonical(l.Address)
+	})
 }
 
 // StayingManagers returns the hosts that run a manager both before and after the change.

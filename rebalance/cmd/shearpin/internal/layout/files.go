@@ -21,13 +21,15 @@ const (
 	SoleMember = "alone"
 )
 
-// AccessFolder has the files that clients and operators need. Unlike a host's folder, it stays when machines are retired.
+// AccessFolder has the files that clients and operators need. Unlike a host's folder, it stays when
+// machines are retired.
 const AccessFolder = "_access"
 
 // Access returns the permanent path of ca.pem or admin.token.
 func Access(dir, name string) string { return filepath.Join(dir, AccessFolder, name) }
 
-// SharedMode is the mode of a machine's files. They are group-readable, because the services' group owns them in /etc/shearpin.
+// SharedMode is the mode of a machine's files. They are group-readable, because the services' group
+// owns them in /etc/shearpin.
 const SharedMode = 0o640
 
 // WriteNew writes a file unless it already exists.
@@ -44,17 +46,22 @@ func WriteFile(path string, text []byte, mode fs.FileMode) error {
 	return atomicfile.Replace(path, text, mode, atomicfile.IgnoreUmask)
 }
 
-// The CAs are replaced in three steps: the machines trust both the old and the new CAs, switch to new keys and certificates, and drop the old CAs.
-// No step needs the old CAs' keys. The state is kept at these paths in the private folder, so cluster.json doesn't change.
+// The CAs are replaced in three steps: the machines trust both the old and the new CAs, switch to
+// new keys and certificates, and drop the old CAs. No step needs the old CAs' keys. The state is
+// kept at these paths in the private folder, so cluster.json doesn't change.
 const (
-	// Replacement is the folder that contains the other paths. It exists from the first step until the last step's script has finished.
+	// Replacement is the folder that contains the other paths. It exists from the first step until
+	// the last step's script has finished.
 	Replacement = "replacement"
-	// NextCAs has the new CAs with their keys, until the switch moves them into the private folder. Until then, the old CAs issue certificates.
+	// NextCAs has the new CAs with their keys, until the switch moves them into the private folder.
+	// Until then, the old CAs issue certificates.
 	NextCAs = Replacement + "/next"
-	// BothCAs and NewCAs have the files that machines trust after the first step, and after the last one.
+	// BothCAs and NewCAs have the files that machines trust after the first step, and after the
+	// last one.
 	BothCAs = Replacement + "/both"
 	NewCAs  = Replacement + "/new"
-	// Switched is written when the switch script finishes. It lists the [AgentKey] of each host that was left out.
+	// Switched is written when the switch script finishes. It lists the [AgentKey] of each host
+	// that was left out.
 	Switched = Replacement + "/switched"
 )
 
@@ -70,7 +77,8 @@ func (c *Cluster) KeyPairs(h Host) []string {
 	return all
 }
 
-// Exists is false only if a file is certainly missing. Any other error surfaces when the file is used.
+// Exists is false only if a file is certainly missing. Any other error surfaces when
+// the file is used.
 func Exists(path ...string) bool {
 	_, err := os.Stat(filepath.Join(path...))
 	return !errors.Is(err, fs.ErrNotExist)
@@ -82,7 +90,8 @@ func Replacing(dir string) bool { return Exists(dir, Private, Replacement) }
 // AwaitsSwitch reports whether a folder has new CAs that don't issue its certificates yet.
 func AwaitsSwitch(dir string) bool { return Exists(dir, Private, NextCAs) }
 
-// AgentKey returns the SHA-256 of a host's agent key, which distinguishes the host from a successor with the same name.
+// AgentKey returns the SHA-256 of a host's agent key, which distinguishes the host from a successor
+// with the same name.
 func AgentKey(privateDir, name string) (string, error) {
 	key, err := os.ReadFile(filepath.Join(privateDir, "agent-"+name+".key"))
 	return fmt.Sprintf("%x", sha256.Sum256(key)), err
@@ -100,14 +109,15 @@ func CopyFile(from, to string, mode fs.FileMode) error {
 	return WriteFile(to, text, mode)
 }
 
-// ProgressFolder is the folder, inside the private one, in which unfinished rolling work leaves files as marks.
-// It was added in 0.6, and its file "command" in 0.7.
+// ProgressFolder is the folder, inside the private one, in which unfinished rolling work leaves
+// files as marks. It was added in 0.6, and its file "command" in 0.7.
 const ProgressFolder = "rolling"
 
 // Progress returns the folder with the marks of unfinished rolling work.
 func Progress(dir string) string { return filepath.Join(dir, Private, ProgressFolder) }
 
-// NextSecrets has the new password and tokens, below the private folder, until their script has finished.
+// NextSecrets has the new password and tokens, below the private folder, until their script has
+// finished.
 const NextSecrets = "secrets"
 
 // Secrets are the files with the engines' password and the tokens.

@@ -5,13 +5,16 @@ import (
 	"strings"
 )
 
-// Several operators may have copies of a folder, so the machines record which is current. A plan adds a line with a random ID to the folder's history before
-// it changes the first machine, and another when it has finished. Each time it gives the history to all machines that are up. A folder descends from the
-// cluster's last change if it has the last line of each machine. None of this needs a leader or a quorum.
-// Releases before 0.7 keep no history, either in the folder or in /var/lib/shearpin-machines.
+// Several operators may have copies of a folder, so the machines record which is current. A plan
+// adds a line with a random ID to the folder's history before it changes the first machine, and
+// another when it has finished. Each time it gives the history to all machines that are up. A
+// folder descends from the cluster's last change if it has the last line of each machine. None of
+// this needs a leader or a quorum. Releases before 0.7 keep no history, either in the folder or in
+// /var/lib/shearpin-machines.
 const (
 	History = "history"
-	// Rebuilt marks a private folder that was rebuilt from the machines' files. It takes their history, instead of being compared with it.
+	// Rebuilt marks a private folder that was rebuilt from the machines' files. It takes their
+	// history, instead of being compared with it.
 	Rebuilt = "rebuilt"
 	// Outgoing has the files that a plan is giving to the machines.
 	Outgoing = "outgoing"
@@ -27,7 +30,8 @@ func Arguments(hosts []Host) []string {
 	return Texts(hosts, func(h Host) string { return strings.TrimSuffix(h.Name+"="+h.Address+","+h.Group, ",") })
 }
 
-// Changes are the lines of a history: an ID, the time, the operator, and "began:" or "finished:" with a command line.
+// Changes are the lines of a history: an ID, the time, the operator, and "began:" or "finished:"
+// with a command line.
 type Changes []string
 
 // ParseHistory splits a history into its lines.
@@ -48,7 +52,8 @@ func (c Changes) DescendsFrom(other Changes) bool {
 	return len(other) == 0 || slices.Contains(c, other.Last())
 }
 
-// Unadded returns those hosts, as NAME=ADDRESS, that a command has begun to add, and that no later one has finished adding.
+// Unadded returns those hosts, as NAME=ADDRESS, that a command has begun to add, and that no later
+// one has finished adding.
 func (c Changes) Unadded(hosts []Host) (pending []string) {
 	for _, host := range Arguments(hosts) {
 		for _, line := range slices.Backward(c) {

@@ -28,7 +28,8 @@ type Host struct {
 var (
 	hostCharacters = lazyRegexp(`^[A-Za-z0-9][A-Za-z0-9.-]{0,252}$`)
 	hostLabel      = lazyRegexp(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?$`)
-	// numericLabel matches the last label of names that ssh would read as an IPv4 address, such as 10.1 or 0x0a000001.
+	// numericLabel matches the last label of names that ssh would read as an IPv4 address, such as
+	// 10.1 or 0x0a000001.
 	numericLabel = lazyRegexp(`^(\d+|0[xX][0-9A-Fa-f]*)$`)
 	word         = lazyRegexp(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 )
@@ -40,9 +41,12 @@ func IsHost(text string) bool {
 }
 
 // pasted names the invisible characters that come along with copied text.
-var pasted = map[rune]string{'\r': "a carriage return", '\uFEFF': "a byte order mark", '\u00A0': "a no-break space", '\u200B': "a zero-width space", ' ': "a space"}
+var pasted = map[rune]string{
+	'\r': "a carriage return", '\uFEFF': "a byte order mark", '\u00A0': "a no-break space", '\u200B': "a zero-width space", ' ': "a space",
+}
 
-// ParseHost parses NAME=ADDRESS[,GROUP]. It restricts the characters, because names become folder names, and all parts appear in shell commands.
+// ParseHost parses NAME=ADDRESS[,GROUP]. It restricts the characters, because names become folder
+// names, and all parts appear in shell commands.
 func ParseHost(text string) (Host, error) {
 	for _, r := range text {
 		if name, known := pasted[r]; known {
@@ -62,7 +66,8 @@ func ParseHost(text string) (Host, error) {
 	return Host{name, address, group}, nil
 }
 
-// checkAddress rejects an address that no machine can have. It is only applied to new hosts, so that existing folders still open.
+// checkAddress rejects an address that no machine can have. It is only applied to new hosts, so
+// that existing folders still open.
 func checkAddress(address string) error {
 	if ip, err := netip.ParseAddr(address); err == nil {
 		if ip = ip.Unmap(); !ip.IsGlobalUnicast() && !ip.IsLoopback() && !(ip.Is4() && ip.IsLinkLocalUnicast()) {
@@ -106,7 +111,8 @@ func canonical(address string) string {
 	return strings.ToLower(strings.TrimSuffix(address, "."))
 }
 
-// lazyRegexp compiles a pattern on first use. Counted repeats are expensive to compile, and every command would pay for that when it starts.
+// lazyRegexp compiles a pattern on first use. Counted repeats are expensive to compile, and every
+// command would pay for that when it starts.
 func lazyRegexp(pattern string) func() *regexp.Regexp {
 	return sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(pattern) })
 }
@@ -133,8 +139,8 @@ func ParseAddresses(text string) (name string, addresses []string, err error) {
 	return name, addresses, nil
 }
 
-// SetAddresses replaces the additional addresses of the named hosts. Call it after changing the hosts, even if others is empty. It reports whether
-// an existing host needs new certificates.
+// SetAddresses replaces the additional addresses of the named hosts. Call it after changing the
+// hosts, even if others is empty. It reports whether an existing host needs new certificates.
 func (c *Cluster) SetAddresses(others map[string][]string) (renew bool, err error) {
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		if !slices.Contains(Names(c.Hosts), name) {
@@ -143,10 +149,12 @@ func (c *Cluster) SetAddresses(others map[string][]string) (renew bool, err erro
 		renew = renew || !slices.Contains(c.Request.Added, name) && !slices.Equal(c.Addresses[name], others[name])
 		c.setAddresses(name, others[name])
 	}
-	// Hosts may share additional addresses, such as a gateway's. But a certificate for another host's main address would allow impersonating it.
+	// Hosts may share additional addresses, such as a gateway's. But a certificate for another
+	// host's main address would allow impersonating it.
 	for _, h := range c.Hosts {
 		for _, other := range c.Hosts {
-			if other != h && slices.ContainsFunc(c.Addresses[h.Name], func(a string) bool { return canonical(a) == canonical(other.Address) }) {
+			if other != h &&
+				slices.ContainsFunc(c.Addresses[h.Name], func(a string) bool { return canonical(a) == canonical(other.Address) }) {
 				return false, fmt.Errorf("%s is the address of %s, so it cannot also be one of %s", other.Address, other.Name, h.Name)
 			}
 		}

@@ -32,7 +32,8 @@ func TestAnAddressThatNoMachineCanHaveIsRefused(t *testing.T) {
 
 func TestOtherAddressesAreChecked(t *testing.T) {
 	for text, want := range map[string]string{
-		"n0": "must be NAME=ADDRESS", "n0=10.0.0.256": "four numbers", "n0=10.0.1.1,": "must be NAME=ADDRESS", "n0=10.0.1.1\r": "carriage return",
+		"n0": "must be NAME=ADDRESS", "n0=10.0.0.256": "four numbers",
+		"n0=10.0.1.1,": "must be NAME=ADDRESS", "n0=10.0.1.1\r": "carriage return",
 		"n2=10.0.1.1": "no host", "n0=10.0.1.1,DB1.example.com": "is the address of n1",
 	} {
 		name, addresses, err := ParseAddresses(text)

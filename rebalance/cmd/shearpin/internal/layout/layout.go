@@ -25,12 +25,15 @@ import (
 type Cluster struct {
 	Format int    `json:"format"`
 	Hosts  []Host `json:"hosts"`
-	// Managers is how many of the first hosts also run a manager: 1, or 3 with etcd. Retiring hosts may leave fewer hosts than that.
+	// Managers is how many of the first hosts also run a manager: 1, or 3 with etcd. Retiring hosts
+	// may leave fewer hosts than that.
 	Managers int `json:"managers"`
-	// Daemon is the path of the engine's executable on the machines, and Bucket the name of the first bucket.
+	// Daemon is the path of the engine's executable on the machines, and Bucket the name of the
+	// first bucket.
 	Daemon string `json:"daemon"`
 	Bucket string `json:"bucket"`
-	// BucketSettings are only used for the configurations of new managers. Releases before 0.6 ignore them.
+	// BucketSettings are only used for the configurations of new managers. Releases before 0.6
+	// ignore them.
 	BucketSettings BucketSettings `json:"bucket_settings,omitzero"`
 	// User is the login of managers and agents on all engines.
 	User string `json:"user"`
@@ -38,14 +41,16 @@ type Cluster struct {
 	SystemPort int `json:"system_port,omitempty"`
 	// Addresses has the hosts' additional addresses, by host name. Only certificates use them.
 	Addresses map[string][]string `json:"addresses,omitempty"`
-	// AddsBack means that managers are configured to add nodes back automatically. It is false in folders from earlier releases, so that adding a
-	// manager doesn't change how an existing cluster behaves.
+	// AddsBack means that managers are configured to add nodes back automatically. It is false in
+	// folders from earlier releases, so that adding a manager doesn't change how an existing
+	// cluster behaves.
 	AddsBack bool `json:"adds_back,omitempty"`
 
 	// Change is the latest change other than simply adding nodes, or nil.
 	Change *Change `json:"change,omitempty"`
 
-	// stored means that the cluster was read from a folder, and unfinished that the script for Change has not finished.
+	// stored means that the cluster was read from a folder, and unfinished that the script for
+	// Change has not finished.
 	stored, unfinished bool
 	// recovering lets [Cluster.Alter] retire the machines of several managers at once.
 	recovering bool
@@ -65,17 +70,22 @@ type Request struct {
 	PresumedDown []Host
 }
 
-// New returns a cluster without hosts. The user is @ns_server, the only one that may open streams when a bucket is nearly out of memory.
+// New returns a cluster without hosts. The user is @ns_server, the only one that may open streams
+// when a bucket is nearly out of memory.
 func New(managers int, daemon, bucket string) *Cluster {
-	return &Cluster{Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: SystemPort, AddsBack: true}
+	return &Cluster{
+		Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: SystemPort, AddsBack: true,
+	}
 }
 
-// Private is the folder with everything that stays on the operator's machine. No host can have its name.
+// Private is the folder with everything that stays on the operator's machine. No host
+// can have its name.
 const (
 	Private     = "_private"
 	Description = "cluster.json"
-	// format 1 has neither User nor SystemPort. Such a folder keeps its format, so that the release that made it can still use it, until it
-	// needs Addresses or a Change, which came with format 3.
+	// format 1 has neither User nor SystemPort. Such a folder keeps its format, so that the release
+	// that made it can still use it, until it needs Addresses or a Change, which came with
+	// format 3.
 	format = 3
 )
 
@@ -112,7 +122,8 @@ func (c *Cluster) Add(hosts []Host) (added []Host, err error) {
 			}
 			c.Hosts, added = append(c.Hosts, h), append(added, h)
 		default:
-			return nil, fmt.Errorf("%s=%s conflicts with %s=%s: host names and addresses must be unique; to replace a machine, use machines replace %[3]s %[1]s=%[2]s",
+			return nil, fmt.Errorf("%s=%s conflicts with %s=%s: host names and addresses must be unique; "+
+				"to replace a machine, use machines replace %[3]s %[1]s=%[2]s",
 				h.Name, h.Address, c.Hosts[i].Name, c.Hosts[i].Address)
 		}
 	}
@@ -146,8 +157,8 @@ func (c *Cluster) HasManager(h Host) bool { return slices.Contains(c.ManagerHost
 // HasEtcd reports whether a host runs a member of etcd.
 func (c *Cluster) HasEtcd(h Host) bool { return c.Managers > 1 && c.HasManager(h) }
 
-// CheckIntact refuses a folder that has machines' files, but lacks a CA, a secret or cluster.json. Generating a new CA or password would lock the
-// machines out of their own cluster.
+// CheckIntact refuses a folder that has machines' files, but lacks a CA, a secret or cluster.json.
+// Generating a new CA or password would lock the machines out of their own cluster.
 func (c *Cluster) CheckIntact(dir string) error {
 	configurations, err := fs.Glob(os.DirFS(dir), "*/agent.yaml")
 	if err != nil {
@@ -160,7 +171,8 @@ func (c *Cluster) CheckIntact(dir string) error {
 	if c.Managers > 1 && !c.etcdIsNew(dir) {
 		needed = append(needed, "etcd/ca.pem", "etcd/ca.key")
 	}
-	// An interrupted first call has not written cluster.json yet. The file is only required if there are folders of unknown hosts.
+	// An interrupted first call has not written cluster.json yet. The file is only required if
+	// there are folders of unknown hosts.
 	if slices.ContainsFunc(configurations, func(path string) bool {
 		return !slices.ContainsFunc(c.Hosts, func(h Host) bool { return h.Name == filepath.Dir(path) })
 	}) {
@@ -176,14 +188,16 @@ func (c *Cluster) CheckIntact(dir string) error {
 		}
 	}
 	if len(missing) > 0 {
-		return fmt.Errorf("%s belongs to an existing cluster, but %s lacks %s: put the files back, see the runbook \"The private folder is lost\", "+
+		return fmt.Errorf("%s belongs to an existing cluster, but %s lacks %s: "+
+			"put the files back, see the runbook \"The private folder is lost\", "+
 			"or use another --folder for a new cluster",
 			dir, filepath.Join(dir, Private), strings.Join(missing, ", "))
 	}
 	return nil
 }
 
-// etcdIsNew reports whether the cluster is growing to several managers, and no machine has files for etcd yet.
+// etcdIsNew reports whether the cluster is growing to several managers, and no machine has files
+// for etcd yet.
 func (c *Cluster) etcdIsNew(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, c.Hosts[0].Name, "etcd-ca.pem"))
 	return c.unfinished && c.Change.IntoEtcd && errors.Is(err, fs.ErrNotExist)

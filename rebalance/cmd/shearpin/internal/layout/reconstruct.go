@@ -15,7 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 )
 
-// Recover returns the cluster that the hosts' folders describe, for a folder whose private part is lost.
+// Recover returns the cluster that the hosts' folders describe, for a folder whose
+// private part is lost.
 func Recover(dir string) (*Cluster, error) {
 	paths, err := fs.Glob(os.DirFS(dir), "*/agent.yaml")
 	if err != nil {
@@ -37,7 +38,8 @@ func Recover(dir string) (*Cluster, error) {
 		c.Hosts = append(c.Hosts, h)
 	}
 	if manager == nil {
-		return nil, fmt.Errorf("%s describes no cluster, and has no folder of a manager: see the runbook \"The private folder is lost\"", dir)
+		return nil, fmt.Errorf("%s describes no cluster, and has no folder of a manager: see the runbook \"The private folder is lost\"",
+			dir)
 	}
 	if err := c.recoverManagers(manager, first); err != nil {
 		return nil, err
@@ -45,7 +47,8 @@ func Recover(dir string) (*Cluster, error) {
 	return c, c.Check()
 }
 
-// recoverManagers completes c.Hosts from the configuration of the manager at address, and moves the managers' hosts to the front.
+// recoverManagers completes c.Hosts from the configuration of the manager at address, and moves the
+// managers' hosts to the front.
 func (c *Cluster) recoverManagers(file *config.Config, address string) error {
 	for _, n := range file.Nodes {
 		if !slices.Contains(Names(c.Hosts), n.Name) { // a machine that is down has no folder

@@ -7,11 +7,13 @@ import (
 	"slices"
 )
 
-// Recovery is the first part of a [Change] in which only one manager's machine is left. That machine starts a new etcd by itself, and takes the
-// lost nodes out of the cluster. The rest is an ordinary replacement.
+// Recovery is the first part of a [Change] in which only one manager's machine is left. That
+// machine starts a new etcd by itself, and takes the lost nodes out of the cluster. The rest is an
+// ordinary replacement.
 //
-// Three things lock the lost machines out. The engines get a new password, which stops their agents and streams. etcd gets a new CA, which stops
-// their members, and keeps their managers from the store. And the cluster gets a new identity, so that agents refuse their managers.
+// Three things lock the lost machines out. The engines get a new password, which stops their agents
+// and streams. etcd gets a new CA, which stops their members, and keeps their managers from the
+// store. And the cluster gets a new identity, so that agents refuse their managers.
 type Recovery struct {
 	// ID names the files that record the progress on the surviving manager's machine.
 	ID string `json:"id"`
@@ -19,15 +21,17 @@ type Recovery struct {
 	Backup string `json:"backup,omitempty"`
 	// Rekeyed means that the folder has the new password and CA.
 	Rekeyed bool `json:"rekeyed,omitempty"`
-	// Lost is how many hosts were leaving when the recovery began. It takes their nodes out, but not those of hosts that are retired later.
+	// Lost is how many hosts were leaving when the recovery began. It takes their nodes out, but
+	// not those of hosts that are retired later.
 	Lost int `json:"lost,omitempty"`
 }
 
-// AllLost reports whether a recovery takes out all nodes that leave, so that none has to be retired.
+// AllLost reports whether a recovery takes out all nodes that leave, so that none has
+// to be retired.
 func (ch *Change) AllLost() bool { return ch.Recovery != nil && ch.Recovery.Lost == len(ch.Leaving) }
 
-// DeclareLost is [Cluster.Alter] for machines that have taken etcd's quorum with them. It reports whether this begins a recovery, rather than
-// repeating one.
+// DeclareLost is [Cluster.Alter] for machines that have taken etcd's quorum with them. It reports
+// whether this begins a recovery, rather than repeating one.
 func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup string) (begins bool, err error) {
 	if c.Managers == 1 || c.unfinished && c.Change.IntoEtcd {
 		return false, errors.New(`this cluster has only one manager: see the runbook "The only manager is lost"`)
@@ -39,8 +43,10 @@ func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup st
 		return false, err
 	}
 	if begins = c.Change.Recovery == nil || again; begins {
-		if !c.unfinished || len(c.StayingManagers()) != 1 || !slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Manager }) {
-			return false, errors.New("etcd keeps its quorum without these machines: name all that are lost, or use " + CommandLine("replace"))
+		if !c.unfinished || len(c.StayingManagers()) != 1 ||
+			!slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Manager }) {
+			return false, errors.New("etcd keeps its quorum without these machines: name all that are lost, or use " +
+				CommandLine("replace"))
 		}
 		c.Change.ID, c.Change.Recovery = rand.Text(), &Recovery{ID: rand.Text(), Lost: len(c.Change.Leaving)}
 	}

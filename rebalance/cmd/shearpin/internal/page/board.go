@@ -9,8 +9,8 @@ import (
 	"sync"
 )
 
-// board has the latest version of each part of the page. All viewers read the same one, each at its own rate: a slow one skips versions,
-// and costs no memory.
+// board has the latest version of each part of the page. All viewers read the same one, each at its
+// own rate: a slow one skips versions, and costs no memory.
 type board struct {
 	mu    sync.Mutex
 	parts map[slot]part

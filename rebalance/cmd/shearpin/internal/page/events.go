@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// notableEvents keeps the latest events, except the twenty or so of each successful move, which would push out all others within a second.
+// notableEvents keeps the latest events, except the twenty or so of each successful move, which
+// would push out all others within a second.
 type notableEvents struct {
 	last   uint64
 	events []sentence
@@ -43,7 +44,8 @@ func (n *notableEvents) add(events []cluster.LoggedEvent) []sentence {
 	return slices.Clone(n.events)
 }
 
-// fold counts an event of a replication under a recent one of its type. One dead node causes hundreds of them.
+// fold counts an event of a replication under a recent one of its type. One dead node causes
+// hundreds of them.
 func (n *notableEvents) fold(e cluster.LoggedEvent) bool {
 	if !strings.HasPrefix(e.Type, "dcp") {
 		return false
@@ -60,7 +62,8 @@ func (n *notableEvents) fold(e cluster.LoggedEvent) bool {
 	return false
 }
 
-// sentences has a template for each type of event. A part in brackets is left out if its field is empty.
+// sentences has a template for each type of event. A part in brackets is left out if
+// its field is empty.
 var sentences = map[string]string{
 	"agentStateChanged":      "The agent of {node} is {state}[: {reason}]",
 	"audit":                  "{who} asked for {what}[: {reason}]",
@@ -110,7 +113,8 @@ func sentenceOf(e cluster.LoggedEvent) string {
 	})
 }
 
-// displayUser replaces "uid 0", which is all that a unix socket reveals about a caller, with the name of that user.
+// displayUser replaces "uid 0", which is all that a unix socket reveals about a caller, with the
+// name of that user.
 func displayUser(who string) string {
 	if id, ok := strings.CutPrefix(who, "uid "); ok {
 		if u, err := user.LookupId(id); err == nil {

@@ -17,7 +17,8 @@ const (
 	sampleInterval = 5 * time.Second
 )
 
-// History keeps the figures for the page's graphs. It records even while nobody is viewing the page, because people open it after an incident.
+// History keeps the figures for the page's graphs. It records even while nobody is viewing the
+// page, because people open it after an incident.
 type History struct {
 	// changed means that the vbuckets have to be counted again.
 	changed chan struct{}
@@ -27,7 +28,8 @@ type History struct {
 	marks   []mark
 }
 
-// sample has the highest figures within sampleInterval, so that short outages show. At is in milliseconds since 1970.
+// sample has the highest figures within sampleInterval, so that short outages show. At is in
+// milliseconds since 1970.
 type sample struct {
 	At       int64  `json:"at"`
 	Ops      uint64 `json:"ops"`
@@ -82,7 +84,8 @@ func (h *History) mark(at time.Time, text string) {
 	h.marks = tail(append(h.marks, mark{at.UnixMilli(), text}), maxMarks)
 }
 
-// Record takes samples until ctx ends. It only asks for the whole status after a change, and at most once a second.
+// Record takes samples until ctx ends. It only asks for the whole status after a change, and at
+// most once a second.
 func (h *History) Record(ctx context.Context, status func(context.Context) (cluster.Status, error), nodes func() []cluster.NodeStatus) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
@@ -116,7 +119,8 @@ func (h *History) Record(ctx context.Context, status func(context.Context) (clus
 	}
 }
 
-// shortfall counts the vbuckets without an active that runs, and the replicas that are missing or on nodes that don't run.
+// shortfall counts the vbuckets without an active that runs, and the replicas that are missing or
+// on nodes that don't run.
 func shortfall(s cluster.Status) (noActive, missing int) {
 	for _, b := range s.Buckets {
 		noActive += b.Map.Lost + conditions.Unreachable(s, b)

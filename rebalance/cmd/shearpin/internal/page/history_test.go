@@ -28,7 +28,9 @@ func TestTheHistoryShowsAShortOutageAndStaysBounded(t *testing.T) {
 		status := func(context.Context) (cluster.Status, error) {
 			asked.Add(1)
 			copies := map[string]cluster.CopyCount{"a": {Active: 5, Replica: 3}, "b": {Active: 3, Replica: 5}}
-			return cluster.Status{Nodes: nodes(), Buckets: []cluster.BucketStatus{{VBuckets: 8, Replicas: 1, Map: cluster.MapSummary{Nodes: copies}}}}, nil
+			return cluster.Status{
+				Nodes: nodes(), Buckets: []cluster.BucketStatus{{VBuckets: 8, Replicas: 1, Map: cluster.MapSummary{Nodes: copies}}},
+			}, nil
 		}
 		h := newHistory()
 		go h.Record(t.Context(), status, nodes)

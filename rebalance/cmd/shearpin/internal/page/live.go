@@ -22,10 +22,12 @@ type Source struct {
 	Replications func(ctx context.Context) []cluster.ReplicationRecord
 }
 
-// Live keeps open pages up to date. It only polls its source while there are viewers, and all viewers share the same polls.
+// Live keeps open pages up to date. It only polls its source while there are viewers, and all
+// viewers share the same polls.
 type Live struct {
 	source Source
-	// Recent must receive events from the start, because people only open the page once something is wrong.
+	// Recent must receive events from the start, because people only open the page once something
+	// is wrong.
 	Recent Recent
 	// History must also receive events from the start, and its Record method must be running.
 	History *History
@@ -82,7 +84,8 @@ func (l *Live) Stream(w http.ResponseWriter, r *http.Request, viewer Viewer) {
 	}
 }
 
-// send writes parts as events. Without any it writes a comment, which shows that the stream is alive.
+// send writes parts as events. Without any it writes a comment, which shows that the
+// stream is alive.
 func send(w http.ResponseWriter, parts []part) (err error) {
 	web.Extend(w, 0)
 	if len(parts) == 0 {
@@ -105,7 +108,8 @@ func (l *Live) enter(ctx context.Context) *session {
 		s := &session{board: newBoard(), end: end}
 		var log notableEvents
 		var broken brokenLinks
-		// Trees and replications are polled separately. They wait for agents, and must not delay the status that reports an agent as gone.
+		// Trees and replications are polled separately. They wait for agents, and must not delay
+		// the status that reports an agent as gone.
 		s.polls.Go(func() {
 			poll(ctx, statusInterval, func(ctx context.Context) { l.postStatus(ctx, s.board, &log, broken.latest()) })
 		})
@@ -145,7 +149,8 @@ const (
 
 var errHangs = fmt.Errorf("the manager has not answered within %v", pollTimeout)
 
-// poll calls query repeatedly until ctx ends. It pauses in between, so that polling takes about a tenth of the time at most.
+// poll calls query repeatedly until ctx ends. It pauses in between, so that polling takes about a
+// tenth of the time at most.
 func poll(ctx context.Context, interval time.Duration, query func(context.Context)) {
 	for {
 		began := time.Now()

@@ -22,7 +22,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// How the page shows its stream is tested in a browser, in the module test/web. A bubble fails if a goroutine is left over.
+// How the page shows its stream is tested in a browser, in the module test/web. A bubble fails if a
+// goroutine is left over.
 
 // manager is a source whose name can change, and whose tree hangs.
 type manager struct {
@@ -84,7 +85,8 @@ func TestOnlyWhatChangesIsSentAgain(t *testing.T) {
 		b := watch(t.Context(), m.live(), nil)
 		first := b.read()
 		assert.Contains(t, first, `"name":"first"`, "it does not wait for the tree")
-		assert.Contains(t, first, "event: map\n"+`data: {"bucket":"orders","nodes":["b","a"],"width":2,"copies":[0,1,1,-1],"held":[]}`+"\n\n")
+		assert.Contains(t, first,
+			"event: map\n"+`data: {"bucket":"orders","nodes":["b","a"],"width":2,"copies":[0,1,1,-1],"held":[]}`+"\n\n")
 		<-time.After(client.Heartbeat)
 		assert.Equal(t, ":\n\n", b.read())
 		m.name.Store("second")
@@ -154,7 +156,8 @@ func TestRecentMovesAndCrashesAreBounded(t *testing.T) {
 	}
 	line := r.timeline(at(5000))
 	require.Len(t, line.Moves, shownMoving+shownMoved)
-	assert.Equal(t, move{From: "a", To: "c", Steps: []step{{cluster.StepReplica, 0}, {cluster.StepStream, 1}}}, line.Moves[0], "the oldest stays in sight")
+	assert.Equal(t, move{From: "a", To: "c", Steps: []step{{cluster.StepReplica, 0}, {cluster.StepStream, 1}}}, line.Moves[0],
+		"the oldest stays in sight")
 	assert.Equal(t, timeline{line.Moves, 5000, 100 - shownMoving}, line)
 	require.Len(t, r.lastCrashes(), shownCrashes)
 	assert.Equal(t, at(999), r.lastCrashes()[0].At)
@@ -167,7 +170,9 @@ func TestRecentMovesAndCrashesAreBounded(t *testing.T) {
 
 	var log notableEvents
 	for seq := range uint64(1000) {
-		log.add([]cluster.LoggedEvent{{Seq: 2*seq + 1, Type: "audit", At: at(int(seq))}, {Seq: 2*seq + 2, Type: "vbucketMoveDone", HasVB: true}})
+		log.add([]cluster.LoggedEvent{
+			{Seq: 2*seq + 1, Type: "audit", At: at(int(seq))}, {Seq: 2*seq + 2, Type: "vbucketMoveDone", HasVB: true},
+		})
 	}
 	require.Len(t, log.events, shownEvents)
 	assert.Equal(t, []any{at(999), uint64(2000)}, []any{log.events[shownEvents-1].At, log.last})

@@ -1,7 +1,9 @@
-// Package page is the manager's web page: its files, and the stream of server-sent events that keeps it up to date.
+// Package page is the manager's web page: its files, and the stream of server-sent events that
+// keeps it up to date.
 //
-// The files are served unchanged and without authentication, because they contain nothing about a cluster. All cluster data comes from the control API,
-// with the token in a header. Browsers never add that header by themselves, so another site cannot act in the operator's name.
+// The files are served unchanged and without authentication, because they contain nothing about a
+// cluster. All cluster data comes from the control API, with the token in a header. Browsers never
+// add that header by themselves, so another site cannot act in the operator's name.
 package page
 
 import (
@@ -19,16 +21,21 @@ var static embed.FS
 // Patterns are those of an [http.ServeMux] for [Files].
 var Patterns = []string{"GET /{$}", "GET /page/{file}"}
 
-// policy is the content security policy. The page may only access its own files and the cluster's managers. With trusted types the browser refuses to turn any text into markup, so a name stays text even if a script has a bug.
+// policy is the content security policy. The page may only access its own files and the cluster's
+// managers. With trusted types the browser refuses to turn any text into markup, so a name stays
+// text even if a script has a bug.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'%s; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
-// mediaTypes maps extensions to media types. The machine's own table isn't used, because it may list scripts as plain text.
+// mediaTypes maps extensions to media types. The machine's own table isn't used, because it may
+// list scripts as plain text.
 var mediaTypes = map[string]string{
-	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
+	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8",
+	".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
 }
 
-// Files serves the page and its assets. The page may ask whether the managers run, to follow a takeover.
+// Files serves the page and its assets. The page may ask whether the managers run, to follow a
+// takeover.
 func Files(managers []string, w http.ResponseWriter, r *http.Request) {
 	others := ""
 	for _, manager := range managers {

@@ -75,8 +75,9 @@ func overviewOf(s client.Status, broken []cluster.ReplicationRecord) overview {
 	return o
 }
 
-// brokenLinks are the replications that have failed, or were not up at the last two polls. The status only knows of them after a run of the janitor, which
-// may take a minute, and which doesn't run in a maintenance window.
+// brokenLinks are the replications that have failed, or were not up at the last two polls. The
+// status only knows of them after a run of the janitor, which may take a minute, and which doesn't
+// run in a maintenance window.
 type brokenLinks struct {
 	notUp  map[dcp.Replication]bool
 	broken atomic.Pointer[[]cluster.ReplicationRecord]

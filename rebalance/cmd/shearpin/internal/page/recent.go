@@ -11,8 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Recent remembers details that the status lacks: the steps of the last moves, and the last crashes with their flight recorders. Its methods never block,
-// so publishers may call them. The zero value is ready.
+// Recent remembers details that the status lacks: the steps of the last moves, and the last crashes
+// with their flight recorders. Its methods never block, so publishers may call them. The zero value
+// is ready.
 type Recent struct {
 	mu     sync.Mutex
 	moving map[vbucket]*move
@@ -105,7 +106,8 @@ func (r *Recent) RecordReplication(event dcp.Event) {
 	}
 }
 
-// timeline has moves in the order in which they began. Among the moves in flight it prefers the oldest, because the rebalance is waiting for those.
+// timeline has moves in the order in which they began. Among the moves in flight it prefers the
+// oldest, because the rebalance is waiting for those.
 type timeline struct {
 	Moves []move `json:"moves"`
 	// Until is now, on the manager's clock, or the end of the last move.
@@ -152,7 +154,9 @@ func (r *Recent) lastCrashes() []crash {
 	r.mu.Unlock()
 	all := []crash{}
 	for _, e := range slices.Backward(events) {
-		c := crash{At: e.At, Bucket: e.Bucket, Producer: e.Producer, Consumer: e.Consumer, Cause: cluster.Causes(e.Reason), Flight: []string{}}
+		c := crash{
+			At: e.At, Bucket: e.Bucket, Producer: e.Producer, Consumer: e.Consumer, Cause: cluster.Causes(e.Reason), Flight: []string{},
+		}
 		if recorded := (*dcp.CrashError)(nil); errors.As(e.Reason, &recorded) {
 			for _, event := range recorded.Flight {
 				c.Flight = append(c.Flight, event.String())

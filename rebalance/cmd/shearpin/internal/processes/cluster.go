@@ -48,8 +48,8 @@ type Options struct {
 	Program string
 }
 
-// Cluster is a cluster of processes, and the folder with their configurations, logs and store. Its methods must not be called at the
-// same time, except those of its processes.
+// Cluster is a cluster of processes, and the folder with their configurations, logs and store. Its
+// methods must not be called at the same time, except those of its processes.
 type Cluster struct {
 	opts    Options
 	program string
@@ -63,7 +63,8 @@ type Cluster struct {
 	processes []*Process
 }
 
-// passwordVariable is the environment variable that passes the password to engines, agents and managers.
+// passwordVariable is the environment variable that passes the password to engines, agents and
+// managers.
 const passwordVariable = "SHEARPIN_PASSWORD" //nolint:gosec // its name
 
 // New makes a cluster without processes. Close it when done.
@@ -170,8 +171,8 @@ func (c *Cluster) StartNode(ctx context.Context, name string) (*Node, error) {
 // usedAddresses has the addresses that were handed out. Nothing may be listening on them yet.
 var usedAddresses sync.Map
 
-// FreeAddress returns a free local address at which a process can be started again: the system gives no such port to outgoing
-// connections.
+// FreeAddress returns a free local address at which a process can be started again: the system
+// gives no such port to outgoing connections.
 func FreeAddress(ctx context.Context) (addr string, err error) {
 	for range 100 {
 		addr = fmt.Sprintf("127.0.0.1:%d", 10_000+rand.IntN(20_000))
@@ -219,7 +220,8 @@ func (c *Cluster) StartAgent(ctx context.Context, n *Node) error {
 // Nodes returns the nodes started so far.
 func (c *Cluster) Nodes() []*Node { return c.nodes }
 
-// Manager is a manager process. It knows the nodes that the cluster had when the manager started, and those in its store.
+// Manager is a manager process. It knows the nodes that the cluster had when the manager started,
+// and those in its store.
 type Manager struct {
 	*Process
 
@@ -235,7 +237,8 @@ func (m *Manager) Client() *client.Client { return client.NewSocketClient(m.Sock
 // DefaultStore is the store of managers for which no other is named.
 const DefaultStore = "store.db"
 
-// StartManager starts a manager on a store: a file in the folder of the cluster, or [InEtcd]. With etcd, it may start as a standby.
+// StartManager starts a manager on a store: a file in the folder of the cluster, or [InEtcd]. With
+// etcd, it may start as a standby.
 func (c *Cluster) StartManager(ctx context.Context, name, store string) (*Manager, error) {
 	path, err := c.ConfigureManager(name, store)
 	if err != nil {
@@ -256,7 +259,8 @@ func (c *Cluster) StartManager(ctx context.Context, name, store string) (*Manage
 	return m, nil
 }
 
-// ConfigureManager writes the configuration of a manager, for commands that need no running manager.
+// ConfigureManager writes the configuration of a manager, for commands that need no
+// running manager.
 func (c *Cluster) ConfigureManager(name, store string) (path string, err error) {
 	control := map[string]any{"socket": name + ".sock"}
 	if c.opts.Page {
@@ -298,7 +302,8 @@ func (c *Cluster) ConfigureManager(name, store string) (path string, err error) 
 // certificateLifetime is how long the certificates are valid.
 const certificateLifetime = 30 * 24 * time.Hour
 
-// trust makes the certificates of a manager or an agent, and returns the part of its configuration that names them.
+// trust makes the certificates of a manager or an agent, and returns the part of its configuration
+// that names them.
 func (c *Cluster) trust(pair string, pairs transport.Pairs) (map[string]any, error) {
 	pairs.Valid = certificateLifetime
 	_, err := transport.Issue(c.dir, pairs)

@@ -22,7 +22,8 @@ type Member struct {
 // InEtcd is the store of managers that share the etcd of the cluster.
 const InEtcd = ""
 
-// StartEtcd starts an etcd with the given number of members. program is the command in rebalance/cmd/shearpin/etcd, or etcd itself.
+// StartEtcd starts an etcd with the given number of members. program is the command in
+// rebalance/cmd/shearpin/etcd, or etcd itself.
 func (c *Cluster) StartEtcd(ctx context.Context, program string, members int) error {
 	var cluster []string
 	for i := range members {
@@ -48,7 +49,8 @@ func (c *Cluster) StartEtcd(ctx context.Context, program string, members int) er
 	return c.StartMembers(ctx, c.etcd...)
 }
 
-// StartMembers starts members of etcd again, with their data. A member is only up once there is a quorum.
+// StartMembers starts members of etcd again, with their data. A member is only up once
+// there is a quorum.
 func (c *Cluster) StartMembers(ctx context.Context, members ...*Member) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, m := range members {

@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-// Restarts asks the agents how many times replications were restarted. Agents also count restarts while there was no manager.
+// Restarts asks the agents how many times replications were restarted. Agents also count restarts
+// while there was no manager.
 func (c *Cluster) Restarts(ctx context.Context) (restarts int, err error) {
 	for _, node := range c.nodes {
 		request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+node.Monitoring+"/metrics", nil)

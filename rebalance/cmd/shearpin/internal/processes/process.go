@@ -70,8 +70,8 @@ func (p *Process) Kill() {
 	<-p.ended
 }
 
-// Stop asks the process to end, as a service manager does, and kills it when ctx ends. It returns an error unless the exit status
-// is 0.
+// Stop asks the process to end, as a service manager does, and kills it when ctx ends. It returns
+// an error unless the exit status is 0.
 func (p *Process) Stop(ctx context.Context) error {
 	_ = p.cmd.Process.Signal(terminate) // the process may have exited already
 	select {
@@ -96,7 +96,8 @@ func (p *Process) logTail() string {
 	return strings.TrimSpace(string(text[max(0, len(text)-most):]))
 }
 
-// firstLine keeps the first line that is written to it, and closes complete when that line is complete.
+// firstLine keeps the first line that is written to it, and closes complete when that line is
+// complete.
 type firstLine struct {
 	line     []byte
 	complete chan struct{}
@@ -114,7 +115,8 @@ func (l *firstLine) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// parent starts processes from one long-lived OS thread, because Linux sends the parent-death signal when the thread that started a process exits.
+// parent starts processes from one long-lived OS thread, because Linux sends the parent-death
+// signal when the thread that started a process exits.
 type parent struct{ starts chan func() }
 
 func newParent() parent {

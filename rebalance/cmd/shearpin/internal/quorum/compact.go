@@ -12,8 +12,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// Compact frees space in etcd, and clears the alarms that block writes for lack of space. Alarms about corruption stay. Members are defragmented one
-// at a time, because a member serves no requests meanwhile.
+// Compact frees space in etcd, and clears the alarms that block writes for lack of space. Alarms
+// about corruption stay. Members are defragmented one at a time, because a member serves no
+// requests meanwhile.
 func Compact(ctx context.Context, o etcd.Options, report func(text string)) error {
 	members, endpoints, err := survey(ctx, o)
 	if err != nil {
@@ -26,7 +27,8 @@ func Compact(ctx context.Context, o etcd.Options, report func(text string)) erro
 			continue
 		}
 		working = endpoints[m.ID]
-		if err := withClient(ctx, o, working, func(ctx context.Context, c *clientv3.Client) error { return shrink(ctx, c, report) }); err != nil {
+		if err := withClient(ctx, o, working,
+			func(ctx context.Context, c *clientv3.Client) error { return shrink(ctx, c, report) }); err != nil {
 			return err
 		}
 	}
@@ -44,15 +46,18 @@ func Compact(ctx context.Context, o etcd.Options, report func(text string)) erro
 	})
 }
 
-// shrink compacts and defragments the client's only endpoint. It fails if that member is still full.
+// shrink compacts and defragments the client's only endpoint. It fails if that member
+// is still full.
 func shrink(ctx context.Context, c *clientv3.Client, report func(text string)) error {
 	endpoint := c.Endpoints()[0]
 	before, err := c.Status(ctx, endpoint)
 	if err != nil {
 		return err
 	}
-	// Even if the revision is already compacted, this waits until the member has removed the old versions from its file.
-	if _, err := c.Compact(ctx, before.Header.Revision, clientv3.WithCompactPhysical()); err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
+	// Even if the revision is already compacted, this waits until the member has removed the old
+	// versions from its file.
+	if _, err := c.Compact(ctx, before.Header.Revision, clientv3.WithCompactPhysical()); err != nil &&
+		!errors.Is(err, rpctypes.ErrCompacted) {
 		return err
 	}
 	if _, err := c.Defragment(ctx, endpoint); err != nil {
@@ -62,9 +67,11 @@ func shrink(ctx context.Context, c *clientv3.Client, report func(text string)) e
 	if err != nil {
 		return err
 	}
-	report(fmt.Sprintf("%s had %d MiB, and now has %d of at most %d MiB", endpoint, before.DbSize>>20, after.DbSize>>20, after.DbSizeQuota>>20))
+	report(fmt.Sprintf("%s had %d MiB, and now has %d of at most %d MiB",
+		endpoint, before.DbSize>>20, after.DbSize>>20, after.DbSizeQuota>>20))
 	if after.DbSizeQuota > 0 && after.DbSize >= after.DbSizeQuota {
-		return errors.New("it is still full: raise quota-backend-bytes in each member's etcd.yaml, restart one member at a time, and repeat this command")
+		return errors.New("it is still full: raise quota-backend-bytes in each member's etcd.yaml, " +
+			"restart one member at a time, and repeat this command")
 	}
 	return nil
 }

@@ -35,10 +35,12 @@ type Step struct {
 	Member Member
 }
 
-// Goal returns the next step for the current members, or why no step is safe. It has no state, so an interrupted change can be repeated.
+// Goal returns the next step for the current members, or why no step is safe. It has no state, so
+// an interrupted change can be repeated.
 type Goal func(members []Member) (Step, error)
 
-// Join makes the machine at a URL a member, as a learner, which doesn't count toward the quorum. hasData says whether etcd has run there.
+// Join makes the machine at a URL a member, as a learner, which doesn't count toward the quorum.
+// hasData says whether etcd has run there.
 func Join(url string, hasData bool) Goal {
 	return func(members []Member) (Step, error) {
 		own, known := find(members, url)
@@ -52,7 +54,8 @@ func Join(url string, hasData bool) Goal {
 		case own.Works:
 			return Step{}, fmt.Errorf("%s works, but its data is not on this machine", url)
 		}
-		// A member that has lost its data has forgotten its votes, and must not return under the same ID.
+		// A member that has lost its data has forgotten its votes, and must not return
+		// under the same ID.
 		return Remove([]string{url}, true)(members)
 	}
 }
@@ -73,7 +76,8 @@ func Promote(url string) Goal {
 	}
 }
 
-// Remove removes the members at some URLs, beginning with those that the quorum doesn't depend on. With onlyDown, the others stay.
+// Remove removes the members at some URLs, beginning with those that the quorum doesn't depend on.
+// With onlyDown, the others stay.
 func Remove(urls []string, onlyDown bool) Goal {
 	return func(members []Member) (Step, error) {
 		i := slices.IndexFunc(members, func(m Member) bool { return slices.Contains(urls, m.URL) && !m.Works })
@@ -115,7 +119,8 @@ func voters(members []Member) (working int, down []string) {
 
 func allWork(members []Member) error {
 	if _, down := voters(members); len(down) > 0 {
-		return fmt.Errorf("the change would risk etcd's quorum, because there is no answer from %s: start or retire that machine first", strings.Join(down, ", "))
+		return fmt.Errorf("the change would risk etcd's quorum, because there is no answer from %s: start or retire that machine first",
+			strings.Join(down, ", "))
 	}
 	return nil
 }

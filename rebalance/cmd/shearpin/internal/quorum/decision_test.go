@@ -25,7 +25,9 @@ func member(url, state string) Member {
 func TestEachGoalChoosesItsNextStep(t *testing.T) {
 	datadriven.RunTest(t, "testdata/steps", func(_ *testing.T, d *datadriven.TestData) string {
 		urls := d.CmdArgs[0].Vals
-		goal := map[string]Goal{"join": Join(urls[0], d.HasArg("has-data")), "promote": Promote(urls[0]), "remove": Remove(urls, d.HasArg("down"))}[d.Cmd]
+		goal := map[string]Goal{
+			"join": Join(urls[0], d.HasArg("has-data")), "promote": Promote(urls[0]), "remove": Remove(urls, d.HasArg("down")),
+		}[d.Cmd]
 		var output strings.Builder
 		for line := range strings.Lines(d.Input) {
 			var members []Member
@@ -48,7 +50,8 @@ func TestEachGoalChoosesItsNextStep(t *testing.T) {
 
 func TestNoStepLosesTheQuorum(t *testing.T) {
 	urls := []string{"a", "b", "c", "d", "e"}
-	goals := []Goal{Join("a", false), Join("a", true), Join("new", false), Promote("a"), Remove(urls[:1], false), Remove(urls[:2], true), Remove(urls, false)}
+	goals := []Goal{Join("a", false), Join("a", true), Join("new", false), Promote("a"), Remove(urls[:1],
+		false), Remove(urls[:2], true), Remove(urls, false)}
 	var try func(members []Member)
 	try = func(members []Member) {
 		for _, goal := range goals {

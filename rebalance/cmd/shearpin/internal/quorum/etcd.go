@@ -25,8 +25,9 @@ const (
 	retryInterval = 500 * time.Millisecond
 )
 
-// Reach takes steps until a goal is reached, reports each, and returns the members. It retries until ctx ends, because members may still be starting,
-// and etcd refuses changes for a few seconds after any of them has connected.
+// Reach takes steps until a goal is reached, reports each, and returns the members. It retries
+// until ctx ends, because members may still be starting, and etcd refuses changes for a few seconds
+// after any of them has connected.
 func Reach(ctx context.Context, o etcd.Options, goal Goal, report func(Step)) ([]Member, error) {
 	var failure error
 	for {
@@ -73,14 +74,15 @@ func take(ctx context.Context, o etcd.Options, endpoints map[uint64]string, step
 	return errors.New("no other member of etcd answers")
 }
 
-// survey returns the members, and the endpoints of those that work, by ID. The configured endpoints may be outdated, so it also asks the members
-// that those endpoints list.
+// survey returns the members, and the endpoints of those that work, by ID. The configured endpoints
+// may be outdated, so it also asks the members that those endpoints list.
 func survey(ctx context.Context, o etcd.Options) (members []Member, endpoints map[uint64]string, err error) {
 	lists, err := list(ctx, o, o.Endpoints)
 	var known *clientv3.MemberListResponse
 	for _, l := range lists {
 		if known != nil && known.Header.ClusterId != l.Header.ClusterId {
-			return nil, nil, errors.New("the endpoints belong to different etcd clusters: stop the member that has started a cluster of its own")
+			return nil, nil, errors.New("the endpoints belong to different etcd clusters: " +
+				"stop the member that has started a cluster of its own")
 		}
 		known = l
 	}
@@ -112,7 +114,8 @@ func survey(ctx context.Context, o etcd.Options) (members []Member, endpoints ma
 	return members, endpoints, nil
 }
 
-// list asks all endpoints at once for the members. The request is linearizable, so only voters that are in touch with a quorum answer.
+// list asks all endpoints at once for the members. The request is linearizable, so only voters that
+// are in touch with a quorum answer.
 func list(ctx context.Context, o etcd.Options, endpoints []string) (map[string]*clientv3.MemberListResponse, error) {
 	answers, errs := make([]*clientv3.MemberListResponse, len(endpoints)), make([]error, len(endpoints))
 	var asking sync.WaitGroup
@@ -155,7 +158,8 @@ func withClient(ctx context.Context, o etcd.Options, endpoint string, request fu
 	})
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{endpoint}, TLS: encryption, Username: o.User, Password: password, Context: ctx,
-		MaxUnaryRetries: 1, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{failFast, grpc.WithContextDialer(resolve.System.ForGRPC(endpoint))},
+		MaxUnaryRetries: 1, Logger: zap.NewNop(),
+		DialOptions: []grpc.DialOption{failFast, grpc.WithContextDialer(resolve.System.ForGRPC(endpoint))},
 	})
 	if err == nil {
 		err = request(ctx, c)

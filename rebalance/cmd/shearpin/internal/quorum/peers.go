@@ -14,20 +14,25 @@ import (
 // maxMemberList bounds a peer's answer, in bytes.
 const maxMemberList = 1 << 20
 
-// peerMember is a member as etcd lists it for its peers. It has client URLs once it has been started.
+// peerMember is a member as etcd lists it for its peers. It has client URLs once it has
+// been started.
 type peerMember struct {
 	PeerURLs   []string `json:"peerURLs"`
 	ClientURLs []string `json:"clientURLs"`
 }
 
-// HasRun reports whether any peer knows that a member has run at a URL. It asks on the peers' port, as a new member of etcd does, because that
-// works without a quorum. Peers that don't answer are ignored: before the first start, none does.
+// HasRun reports whether any peer knows that a member has run at a URL. It asks on the peers' port,
+// as a new member of etcd does, because that works without a quorum. Peers that don't answer are
+// ignored: before the first start, none does.
 func HasRun(ctx context.Context, encryption *tls.Config, peers []string, url string) bool {
 	resolve.System.Await(ctx, peers...)
-	client := &http.Client{Transport: &http.Transport{DialContext: resolve.System.Dial, TLSClientConfig: encryption, DisableKeepAlives: true}, Timeout: callTimeout}
+	client := &http.Client{Transport: &http.Transport{
+		DialContext: resolve.System.Dial, TLSClientConfig: encryption, DisableKeepAlives: true,
+	}, Timeout: callTimeout}
 	return slices.ContainsFunc(peers, func(peer string) bool {
 		members, err := askPeer(ctx, client, peer)
-		return err == nil && slices.ContainsFunc(members, func(m peerMember) bool { return slices.Contains(m.PeerURLs, url) && len(m.ClientURLs) > 0 })
+		return err == nil &&
+			slices.ContainsFunc(members, func(m peerMember) bool { return slices.Contains(m.PeerURLs, url) && len(m.ClientURLs) > 0 })
 	})
 }
 

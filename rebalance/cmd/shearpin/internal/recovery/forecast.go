@@ -35,7 +35,8 @@ var consequences = [...]string{
 type Bucket struct {
 	vbuckets int
 	best     map[uint16]bestCopy
-	// unloaded are the survivors whose engines haven't loaded the bucket. Their copies are taken from the stored map.
+	// unloaded are the survivors whose engines haven't loaded the bucket. Their copies are taken
+	// from the stored map.
 	unloaded []string
 }
 
@@ -48,7 +49,8 @@ func (b Bucket) Lines() (lines []string) {
 	}
 	for best, vbs := range groups {
 		if len(vbs) > 0 {
-			lines = append(lines, fmt.Sprintf("%d of %d vbuckets %s: %s", len(vbs), b.vbuckets, consequences[best], strings.Join(lists.Ranges(vbs), ",")))
+			lines = append(lines, fmt.Sprintf("%d of %d vbuckets %s: %s",
+				len(vbs), b.vbuckets, consequences[best], strings.Join(lists.Ranges(vbs), ",")))
 		}
 	}
 	for _, node := range b.unloaded {
@@ -57,7 +59,8 @@ func (b Bucket) Lines() (lines []string) {
 	return lines
 }
 
-// Forecast returns what is left of the buckets that the old store or a survivor knows, by name. It changes no node.
+// Forecast returns what is left of the buckets that the old store or a survivor knows, by name. It
+// changes no node.
 func Forecast(ctx context.Context, config rebalance.Config, old store.Store, survivors []string) (map[string]Bucket, error) {
 	stored, err := store.NewBuckets(ctx, old)
 	if err != nil {
@@ -123,7 +126,8 @@ func addCopies(ctx context.Context, at kv.Endpoint, buckets map[string]Bucket) (
 		if err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) {
 			return nil, err
 		}
-		if size := len(publish.Parse(text, name).VBuckets.Map); size > 0 && size != buckets[name].vbuckets { // the engine's bucket is newer than the stored one
+		// the engine's bucket is newer than the stored one
+		if size := len(publish.Parse(text, name).VBuckets.Map); size > 0 && size != buckets[name].vbuckets {
 			buckets[name] = Bucket{vbuckets: size, best: map[uint16]bestCopy{}}
 		}
 		copies, err := engine.VBucketStates(ctx)

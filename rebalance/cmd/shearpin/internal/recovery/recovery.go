@@ -1,5 +1,6 @@
-// Package recovery makes a cluster of the nodes that survive when most managers' machines are permanently lost. It forecasts the data loss,
-// and notices lost machines that come back. Package layout prepares the machines.
+// Package recovery makes a cluster of the nodes that survive when most managers' machines are
+// permanently lost. It forecasts the data loss, and notices lost machines that come back. Package
+// layout prepares the machines.
 package recovery
 
 import (
@@ -20,11 +21,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Lost is the store's record of the last recovery. It is written once the lost nodes have been failed over.
-// Releases before 0.6 ignore it.
+// Lost is the store's record of the last recovery. It is written once the lost nodes have been
+// failed over. Releases before 0.6 ignore it.
 type Lost struct {
 	Nodes []rebalance.Node `json:"nodes"`
-	// WatchUntil is when managers stop probing their addresses, because other machines may get them.
+	// WatchUntil is when managers stop probing their addresses, because other machines
+	// may get them.
 	WatchUntil time.Time `json:"watch_until"`
 }
 
@@ -41,8 +43,8 @@ func ReadLost(ctx context.Context, s store.Store) (*Lost, error) {
 	return record.Last(), err
 }
 
-// Answering returns the nodes whose addresses accept connections, unless a member has that address. It doesn't log in, because a lost machine
-// must not learn the new password.
+// Answering returns the nodes whose addresses accept connections, unless a member has that address.
+// It doesn't log in, because a lost machine must not learn the new password.
 func Answering(ctx context.Context, dialer *resolve.Dialer, lost, members []rebalance.Node) []rebalance.Node {
 	var addrs []string
 	for _, node := range lost {
@@ -63,8 +65,10 @@ func Answering(ctx context.Context, dialer *resolve.Dialer, lost, members []reba
 	return slices.DeleteFunc(slices.Clone(lost), func(n rebalance.Node) bool { return !answers[n.Addr] })
 }
 
-// Run fills the new store in config from the old one, unless an earlier call has. It then corrects the maps from the survivors, fails all other nodes
-// over, and removes them. It can be repeated until a manager has used the new store. The next rebalance recreates the vbuckets that have no copy left.
+// Run fills the new store in config from the old one, unless an earlier call has. It then corrects
+// the maps from the survivors, fails all other nodes over, and removes them. It can be repeated
+// until a manager has used the new store. The next rebalance recreates the vbuckets that have no
+// copy left.
 func Run(ctx context.Context, config rebalance.Config, old store.Store, survivors []string) (err error) {
 	buckets, err := Forecast(ctx, config, old, survivors)
 	if err != nil {
@@ -88,7 +92,8 @@ func Run(ctx context.Context, config rebalance.Config, old store.Store, survivor
 	defer func() { err = errors.Join(err, cluster.Close(ctx)) }()
 	lost := slices.DeleteFunc(cluster.Nodes(), func(n rebalance.Node) bool { return slices.Contains(survivors, n.Name) })
 	if done == nil {
-		if err := whenIdle(ctx, cluster, func() error { return failOver(ctx, cluster, slices.Sorted(maps.Keys(buckets)), settings.NamesOf(lost)) }); err != nil {
+		if err := whenIdle(ctx, cluster,
+			func() error { return failOver(ctx, cluster, slices.Sorted(maps.Keys(buckets)), settings.NamesOf(lost)) }); err != nil {
 			return err
 		}
 		if err := catalog.Keep[Lost](config.Store, lostKey).Save(ctx, Lost{lost, time.Now().Add(watchFor)}); err != nil {
@@ -103,7 +108,8 @@ func Run(ctx context.Context, config rebalance.Config, old store.Store, survivor
 	return nil
 }
 
-// whenIdle repeats a change that is refused because the manager has resumed a rebalance or a failover, or is rebuilding replicas.
+// whenIdle repeats a change that is refused because the manager has resumed a rebalance or a
+// failover, or is rebuilding replicas.
 func whenIdle(ctx context.Context, cluster *rebalance.Cluster, change func() error) error {
 	for {
 		err := change()
@@ -129,8 +135,9 @@ type identity struct {
 	FormerNodes []string `json:"former_nodes"`
 }
 
-// changeUUID makes the store that of a new cluster, which takes the survivors over. Agents only compare terms within a cluster, and may have
-// seen a term that neither an outdated store nor this machine's clock reaches.
+// changeUUID makes the store that of a new cluster, which takes the survivors over. Agents only
+// compare terms within a cluster, and may have seen a term that neither an outdated store nor this
+// machine's clock reaches.
 func changeUUID(ctx context.Context, s store.Store, survivors []string) error {
 	kept := catalog.Keep[identity](s, "identity")
 	if err := kept.Load(ctx); err != nil || kept.Last() == nil {
@@ -172,7 +179,9 @@ func failOver(ctx context.Context, cluster *rebalance.Cluster, buckets, lost []s
 			return err
 		}
 	}
-	report, err := cluster.Failover(ctx, rebalance.FailoverRequest{Nodes: lost, AllowUnsafe: true, Force: true, Reason: "the machines are lost for good"})
+	report, err := cluster.Failover(ctx, rebalance.FailoverRequest{
+		Nodes: lost, AllowUnsafe: true, Force: true, Reason: "the machines are lost for good",
+	})
 	if err != nil {
 		return err
 	}

@@ -31,7 +31,8 @@ import (
 
 const vbuckets = 12
 
-// testCluster is a cluster in virtual time, with one document in each vbucket. n1 and n2 will be lost.
+// testCluster is a cluster in virtual time, with one document in each vbucket. n1 and
+// n2 will be lost.
 type testCluster struct {
 	t         *testing.T
 	dir       string
@@ -47,7 +48,9 @@ type testCluster struct {
 
 func newTestCluster(t *testing.T, nodes, replicas int) *testCluster {
 	c := &testCluster{t: t, dir: t.TempDir(), net: memnet.New(1, 0), stop: map[string]func(){}, old: store.NewMemory()}
-	c.config = rebalance.Config{Store: c.old, Dial: c.net.Dialer("manager"), Log: slog.New(slog.DiscardHandler), Management: rebalance.Management{Disabled: true}}
+	c.config = rebalance.Config{
+		Store: c.old, Dial: c.net.Dialer("manager"), Log: slog.New(slog.DiscardHandler), Management: rebalance.Management{Disabled: true},
+	}
 	for i := range nodes {
 		name := fmt.Sprint("n", i)
 		c.config.Nodes = append(c.config.Nodes, rebalance.Node{Name: name, Addr: name + ":11210", Agent: name + ":11220"})
@@ -60,10 +63,13 @@ func newTestCluster(t *testing.T, nodes, replicas int) *testCluster {
 }
 
 func (c *testCluster) start(name string) {
-	node, err := kvnode.Start(kvnode.Options{Name: name, Listener: c.net.Listen(name + ":11210"), Dir: filepath.Join(c.dir, name), DiskNoSync: true, BucketsOnDemand: true})
+	node, err := kvnode.Start(kvnode.Options{
+		Name: name, Listener: c.net.Listen(name + ":11210"), Dir: filepath.Join(c.dir, name), DiskNoSync: true, BucketsOnDemand: true,
+	})
 	require.NoError(c.t, err)
 	agent, err := rebalance.OpenAgent(c.t.Context(), rebalance.AgentConfig{
-		Node: name, Engine: name + ":11210", Listener: c.net.Listen(name + ":11220"), Dial: c.net.Dialer(name), State: filepath.Join(c.dir, name+".state"), Log: c.config.Log,
+		Node: name, Engine: name + ":11210", Listener: c.net.Listen(name + ":11220"),
+		Dial: c.net.Dialer(name), State: filepath.Join(c.dir, name+".state"), Log: c.config.Log,
 	})
 	require.NoError(c.t, err)
 	c.stop[name] = func() { assert.NoError(c.t, errors.Join(agent.Close(context.Background()), node.Close())) }
@@ -82,7 +88,9 @@ func (c *testCluster) eachActive(bucket string, do func(engine *kv.Client, vb ui
 	chains, err := c.manager.Map(c.t.Context(), bucket)
 	require.NoError(c.t, err)
 	for vb, chain := range chains {
-		engine, err := kv.Connect(c.t.Context(), kv.Endpoint{Node: chain.Active(), Addr: chain.Active() + ":11210", Dial: c.config.Dial}, bucket)
+		engine, err := kv.Connect(c.t.Context(), kv.Endpoint{
+			Node: chain.Active(), Addr: chain.Active() + ":11210", Dial: c.config.Dial,
+		}, bucket)
 		require.NoError(c.t, err)
 		do(engine, uint16(vb))
 		require.NoError(c.t, engine.Close())
@@ -90,7 +98,8 @@ func (c *testCluster) eachActive(bucket string, do func(engine *kv.Client, vb ui
 }
 
 func (c *testCluster) create(bucket string, replicas int) {
-	require.NoError(c.t, c.manager.CreateBucket(c.t.Context(), rebalance.BucketConfig{Name: bucket, VBuckets: vbuckets, Replicas: replicas}))
+	require.NoError(c.t,
+		c.manager.CreateBucket(c.t.Context(), rebalance.BucketConfig{Name: bucket, VBuckets: vbuckets, Replicas: replicas}))
 	c.eachActive(bucket, func(engine *kv.Client, vb uint16) {
 		_, err := engine.Set(c.t.Context(), vb, "key", []byte("value"), 0, 0, 0)
 		require.NoError(c.t, err)
@@ -126,7 +135,8 @@ func (c *testCluster) lose() {
 	c.config.Store = store.NewMemory()
 }
 
-// recover requires that exactly the forecast vbuckets lose their document, and that the status names them. It returns their number.
+// recover requires that exactly the forecast vbuckets lose their document, and that the status
+// names them. It returns their number.
 func (c *testCluster) recover(forecast map[string]Bucket) (count int) {
 	require.NoError(c.t, Run(c.t.Context(), c.config, c.old, c.survivors))
 	c.config.Nodes = nil
@@ -145,7 +155,9 @@ func (c *testCluster) recover(forecast map[string]Bucket) (count int) {
 			} else {
 				require.NoError(c.t, err, "vb %d", vb)
 			}
-			losses := slices.DeleteFunc(slices.Clone(b.Losses), func(l rebalance.PossibleLoss) bool { return !slices.Contains(l.VBuckets, vb) })
+			losses := slices.DeleteFunc(slices.Clone(b.Losses), func(l rebalance.PossibleLoss) bool {
+				return !slices.Contains(l.VBuckets, vb)
+			})
 			require.Len(c.t, losses, 1, "vb %d", vb)
 			assert.Equal(c.t, emptied, losses[0].Emptied, "vb %d", vb)
 		})
@@ -207,7 +219,8 @@ func TestARecoveryLosesOnlyTheForecastData(t *testing.T) {
 	}
 }
 
-// Since the backup, a manager with a fast clock has begun a generation, and so a term and epochs, that neither the backup nor our clock reaches.
+// Since the backup, a manager with a fast clock has begun a generation, and so a term and epochs,
+// that neither the backup nor our clock reaches.
 func TestASurvivorHasSeenALaterTerm(t *testing.T) {
 	long.Only(t)
 	for _, restarts := range []bool{false, true} {
@@ -232,7 +245,8 @@ func TestASurvivorHasSeenALaterTerm(t *testing.T) {
 	}
 }
 
-// The operator names other new machines before the first ones have joined, which begins another recovery.
+// The operator names other new machines before the first ones have joined, which begins another
+// recovery.
 func TestASecondRecoveryFollowsBeforeAnyRebalance(t *testing.T) {
 	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -303,7 +317,8 @@ func TestALostNodeAnswersUnlessAMemberHasItsAddress(t *testing.T) {
 
 func TestTheFirstFormatOfTheRecordOpens(t *testing.T) {
 	kept := store.NewMemory()
-	_, err := kept.CompareAndSet(t.Context(), "lost-machines", []byte(`{"nodes":[{"name":"n1","addr":"db1:11207"}],"watch_until":"2027-01-27T11:00:00Z"}`), 0)
+	_, err := kept.CompareAndSet(t.Context(),
+		"lost-machines", []byte(`{"nodes":[{"name":"n1","addr":"db1:11207"}],"watch_until":"2027-01-27T11:00:00Z"}`), 0)
 	require.NoError(t, err)
 	lost, err := ReadLost(t.Context(), kept)
 	require.NoError(t, err)

@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 )
 
-// role is the permission that a route requires. The zero value is the strictest, in case a route doesn't set one.
+// role is the permission that a route requires. The zero value is the strictest, in case a route
+// doesn't set one.
 type role uint8
 
 const (
@@ -53,12 +54,14 @@ func callerOf(ctx context.Context) caller {
 	return c
 }
 
-// withCaller adds the caller to the context of a connection to the unix socket, or of a request over TCP.
+// withCaller adds the caller to the context of a connection to the unix socket, or of a request
+// over TCP.
 func withCaller(ctx context.Context, c caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
 
-// identifyPeer identifies the process at the other end of a unix socket. Only the socket's owner and root get that far.
+// identifyPeer identifies the process at the other end of a unix socket. Only the socket's owner
+// and root get that far.
 func identifyPeer(ctx context.Context, conn net.Conn) context.Context {
 	c, isUnix := conn.(*net.UnixConn)
 	if !isUnix {
@@ -77,7 +80,8 @@ type access struct {
 	tls     *tls.Config // nil without TLS
 }
 
-// loadAccess reads the tokens and the certificate of the TCP listener. The new tokens also apply to open connections. After an error, nothing changes.
+// loadAccess reads the tokens and the certificate of the TCP listener. The new tokens also apply to
+// open connections. After an error, nothing changes.
 func (m *Manager) loadAccess(c *config.Config) error {
 	callers, err := c.Callers()
 	if err != nil {
@@ -122,8 +126,8 @@ func (m *Manager) withTLS(listener net.Listener) net.Listener {
 	})
 }
 
-// wrongTokenLog logs requests with a wrong token, which come from an attack or a forgotten program. Nothing limits their rate, so it logs at most
-// one line a minute.
+// wrongTokenLog logs requests with a wrong token, which come from an attack or a forgotten program.
+// Nothing limits their rate, so it logs at most one line a minute.
 type wrongTokenLog struct {
 	mu    sync.Mutex
 	next  time.Time
@@ -141,7 +145,8 @@ func (l *wrongTokenLog) record(log *slog.Logger, from string, now time.Time) {
 	l.next, l.count = now.Add(time.Minute), 0
 }
 
-// serverLog receives an HTTP server's error log. Anybody who can reach the address can cause TLS handshake errors, so those must not fill the log.
+// serverLog receives an HTTP server's error log. Anybody who can reach the address can cause TLS
+// handshake errors, so those must not fill the log.
 type serverLog struct{ slog.Handler }
 
 func (l serverLog) Handle(ctx context.Context, r slog.Record) error {

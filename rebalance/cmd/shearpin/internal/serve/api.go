@@ -34,15 +34,16 @@ type route struct {
 	pattern string
 	// role is the role that callers need.
 	role role
-	// json has timeout for its answer, which is sent with status. Routes that don't answer with one JSON value set serve instead.
+	// json has timeout for its answer, which is sent with status. Routes that don't answer with one
+	// JSON value set serve instead.
 	json    jsonHandler
 	timeout time.Duration
 	status  int
 	serve   http.HandlerFunc
 }
 
-// routes lists all paths; openapi.json describes them. Every request that changes state goes through change or create:
-// only admins may do it, and it is audited.
+// routes lists all paths; openapi.json describes them. Every request that changes state goes
+// through change or create: only admins may do it, and it is audited.
 func (m *Manager) routes() []route {
 	api := func(method, path string, needed role, timeout time.Duration, status int, w jsonHandler) route {
 		return route{pattern: method + " " + client.Prefix + path, role: needed, json: w, timeout: timeout, status: status}
@@ -80,11 +81,15 @@ func (m *Manager) routes() []route {
 		change("POST", "/rebalances/{id}/resume", quick, m.runCommand((*rebalance.Run).Resume)),
 		change("POST", "/rebalances/{id}/abort-move", long, withBody(m.abortMove)),
 		ask("POST", "/plan", long, withBody(m.plan)),
-		get("/reports", withoutBody(func(ctx context.Context, _ *http.Request) ([]rebalance.Report, error) { return m.cluster.Reports(ctx) })),
+		get("/reports", withoutBody(func(ctx context.Context, _ *http.Request) ([]rebalance.Report, error) {
+			return m.cluster.Reports(ctx)
+		})),
 		get("/reports/{id}", withoutBody(func(ctx context.Context, r *http.Request) (*rebalance.Report, error) {
 			return m.cluster.Report(ctx, r.PathValue("id"))
 		})),
-		get("/throttle", withoutBody(func(context.Context, *http.Request) (rebalance.Throttle, error) { return m.cluster.Throttle(), nil })),
+		get("/throttle", withoutBody(func(context.Context, *http.Request) (rebalance.Throttle, error) {
+			return m.cluster.Throttle(), nil
+		})),
 		change("PUT", "/throttle", quick, withBody(m.setThrottle)),
 		get("/maintenance", withoutBody(m.maintenance)),
 		change("PUT", "/maintenance", quick, withBody(m.startMaintenance)),
@@ -95,11 +100,15 @@ func (m *Manager) routes() []route {
 		change("PUT", "/auto-failover", quick, withBody(m.setAutoFailover)),
 		change("POST", "/auto-failover/reset", quick, m.autoFailoverAfter((*rebalance.Cluster).ResetAutoFailover)),
 		change("DELETE", "/auto-failover/rebuild", quick, m.autoFailoverAfter((*rebalance.Cluster).CancelRebuild)),
-		get("/auto-failover/incidents", withoutBody(func(context.Context, *http.Request) ([]cluster.Incident, error) { return m.cluster.Incidents(), nil })),
+		get("/auto-failover/incidents", withoutBody(func(context.Context, *http.Request) ([]cluster.Incident, error) {
+			return m.cluster.Incidents(), nil
+		})),
 		get("/retry", withoutBody(m.pendingRetry)),
 		change("DELETE", "/retry", quick, withoutBody(m.cancelRetry)),
 
-		get("/nodes", withoutBody(func(ctx context.Context, _ *http.Request) ([]rebalance.Member, error) { return m.cluster.Members(ctx) })),
+		get("/nodes", withoutBody(func(ctx context.Context, _ *http.Request) ([]rebalance.Member, error) {
+			return m.cluster.Members(ctx)
+		})),
 		create("/nodes", quick, withBody(m.addNode)),
 		change("DELETE", "/nodes/{name}", quick, withoutBody(m.removeNode)),
 		change("POST", "/nodes/{name}/add-back", long, withBody(m.addBack)),
@@ -202,8 +211,8 @@ func answer(timeout time.Duration, status int, job jsonHandler) http.HandlerFunc
 	}
 }
 
-// jsonHandler answers a request with one JSON value. in and out are the types of the two bodies, from which openapi.json is generated; in is nil
-// if the request has no body.
+// jsonHandler answers a request with one JSON value. in and out are the types of the two bodies,
+// from which openapi.json is generated; in is nil if the request has no body.
 type jsonHandler struct {
 	do      func(ctx context.Context, r *http.Request) (any, error)
 	in, out reflect.Type

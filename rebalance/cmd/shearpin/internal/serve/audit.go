@@ -14,14 +14,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
-// withAudit wraps the handler of a request that changes something: afterwards the log and the event log say who sent the request,
-// why, and how it ended. The reports of rebalances and failovers that follow from it say who and why too.
+// withAudit wraps the handler of a request that changes something: afterwards the log and the event
+// log say who sent the request, why, and how it ended. The reports of rebalances and failovers that
+// follow from it say who and why too.
 func (m *Manager) withAudit(w jsonHandler) jsonHandler {
 	do := w.do
 	w.do = func(ctx context.Context, r *http.Request) (any, error) {
 		c, reason := callerOf(ctx), strings.ToValidUTF8(r.URL.Query().Get(client.ReasonKey), "\uFFFD")
 		if len(reason) > maxAudited {
-			return nil, &web.FieldError{Field: client.ReasonKey, Value: fmt.Sprintf("%d bytes", len(reason)), Why: fmt.Sprintf("must be at most %d", maxAudited)}
+			return nil, &web.FieldError{
+				Field: client.ReasonKey, Value: fmt.Sprintf("%d bytes", len(reason)), Why: fmt.Sprintf("must be at most %d", maxAudited),
+			}
 		}
 		body := &auditedBody{ReadCloser: r.Body}
 		r.Body = body
@@ -48,8 +51,8 @@ func (m *Manager) audit(c caller, what, reason string, err error) {
 	}
 }
 
-// auditedBody records the start of a request's body for the audit. It is only logged if the body was parsed successfully, because unexpected content may be
-// secret.
+// auditedBody records the start of a request's body for the audit. It is only logged if the body
+// was parsed successfully, because unexpected content may be secret.
 type auditedBody struct {
 	io.ReadCloser
 	start  []byte

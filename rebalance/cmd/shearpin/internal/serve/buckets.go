@@ -87,8 +87,8 @@ func (m *Manager) adopt(ctx context.Context, r *http.Request, in client.Adopt) (
 	return Adopt(ctx, m.cluster, r.PathValue("name"), in.Without)
 }
 
-// Adopt adopts the newest map that any node has of a bucket, without asking the nodes in without, and returns the
-// bucket's new status.
+// Adopt adopts the newest map that any node has of a bucket, without asking the nodes in without,
+// and returns the bucket's new status.
 func Adopt(ctx context.Context, cluster *rebalance.Cluster, bucket string, without []string) (rebalance.BucketStatus, error) {
 	if err := cluster.Adopt(ctx, bucket, rebalance.AdoptWithout(without...)); err != nil {
 		return rebalance.BucketStatus{}, err
@@ -128,7 +128,9 @@ func (m *Manager) janitor(ctx context.Context, _ *http.Request) (client.Janitor,
 }
 
 // addProblems adds a bucket's errors and held vbuckets to the two maps of an answer.
-func addProblems(problems map[string][]string, held map[string][]rebalance.HeldVBucket, bucket string, errs []error, byVB map[uint16]error) {
+func addProblems(
+	problems map[string][]string, held map[string][]rebalance.HeldVBucket, bucket string, errs []error, byVB map[uint16]error,
+) {
 	for _, err := range errs {
 		problems[bucket] = append(problems[bucket], err.Error())
 	}

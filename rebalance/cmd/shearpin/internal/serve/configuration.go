@@ -68,7 +68,9 @@ func (m *Manager) status(ctx context.Context, _ *http.Request) (client.Status, e
 	return client.Status{Status: status, Configuration: configuration, Managers: m.managers.Load().withAge(), Release: release.Name}, err
 }
 
-// Reload reads the configuration again and applies what can change while the manager runs, as on SIGHUP. An invalid file changes nothing; its validation errors are returned as a *[client.Problem].
+// Reload reads the configuration again and applies what can change while the manager runs, as on
+// SIGHUP. An invalid file changes nothing; its validation errors are returned as a
+// *[client.Problem].
 func (m *Manager) Reload(ctx context.Context) (client.Reloaded, error) {
 	signal := caller{who: "signal", from: "SIGHUP"}
 	done, err := m.reloadFile(rebalance.WithOrigin(ctx, rebalance.Origin{Who: signal.who}))
@@ -135,7 +137,8 @@ func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs 
 	options, err := file.Cluster(m.log)
 	if m.config.Etcd != nil {
 		options.Nodes = nil
-		if changed, _ := before.Changes(file); slices.Contains(changed, "nodes") && !m.hasNodesOf(ctx, file) || slices.Contains(changed, "buckets") {
+		if changed, _ := before.Changes(file); slices.Contains(changed, "nodes") && !m.hasNodesOf(ctx, file) ||
+			slices.Contains(changed, "buckets") {
 			note(errNotReloaded)
 		}
 	}
@@ -149,7 +152,8 @@ func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs 
 	return errs
 }
 
-// hasNodesOf reports whether a configuration lists exactly the cluster's nodes, as it does after init's scripts have updated it.
+// hasNodesOf reports whether a configuration lists exactly the cluster's nodes, as it does after
+// init's scripts have updated it.
 func (m *Manager) hasNodesOf(ctx context.Context, file *config.Config) bool {
 	status, err := m.cluster.Status(ctx)
 	return err == nil && slices.EqualFunc(
@@ -160,8 +164,8 @@ func (m *Manager) hasNodesOf(ctx context.Context, file *config.Config) bool {
 		})
 }
 
-// newBuckets returns the buckets to create after a reload. A missing bucket that the previous configuration also had was deleted by a command, unless its
-// creation is still in progress.
+// newBuckets returns the buckets to create after a reload. A missing bucket that the previous
+// configuration also had was deleted by a command, unless its creation is still in progress.
 func (m *Manager) newBuckets(before, file *config.Config) []rebalance.BucketConfig {
 	creating := m.isCreating()
 	return slices.DeleteFunc(file.BucketConfigs(), func(b rebalance.BucketConfig) bool {
@@ -174,7 +178,8 @@ func missingBucket(d client.Difference) bool {
 	return d.Cluster == "" && strings.HasPrefix(d.Field, "buckets[") && strings.HasSuffix(d.Field, "]")
 }
 
-// logDifferences logs how the cluster differs from the configuration. It skips missing buckets, because those are being created.
+// logDifferences logs how the cluster differs from the configuration. It skips missing buckets,
+// because those are being created.
 func (m *Manager) logDifferences(ctx context.Context) {
 	if m.config.Etcd != nil {
 		return // with etcd, no differences are reported

@@ -60,7 +60,9 @@ buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}, {name: invoices
 `)
 	var done client.Reloaded
 	require.NoError(t, m.client.Do(t.Context(), http.MethodPost, client.Prefix+"/reload", nil, &done))
-	assert.Equal(t, client.Reloaded{Changed: []string{"buckets", "throttle.moves_per_node", "control.token_file", "log.level"}, Restart: []string{"seed"}}, done)
+	assert.Equal(t, client.Reloaded{
+		Changed: []string{"buckets", "throttle.moves_per_node", "control.token_file", "log.level"}, Restart: []string{"seed"},
+	}, done)
 	assert.Equal(t, slog.LevelDebug, level.Level())
 	assert.Equal(t, 2, m.manager.Cluster().Throttle().MovesPerNode)
 	code, _ := m.send(http.MethodGet, "/api/v1/status", "", nil)
@@ -68,7 +70,8 @@ buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}, {name: invoices
 	require.Eventually(t, func() bool { _, cluster := status(); return len(cluster.Buckets) == 2 }, within, time.Millisecond)
 
 	// Changes made by commands stay, and are listed as differences with advice.
-	save(strings.Replace(m.text, "store:", "  - {name: n6, addr: \"127.0.0.1:1\"}\nstore:", 1) + "buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}]\n")
+	save(strings.Replace(m.text, "store:", "  - {name: n6, addr: \"127.0.0.1:1\"}\nstore:", 1) +
+		"buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}]\n")
 	_, err = m.manager.Reload(t.Context())
 	require.NoError(t, err)
 	_, cluster := status()
@@ -87,12 +90,15 @@ buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}, {name: invoices
 		"4 nodes[2]: n6 is in the configuration, but not a member: remove it there, or run shearpin nodes add n6=127.0.0.1:1",
 		"2 nodes: n7 is a member, but not in the configuration: add it there",
 		"8 buckets[0].vbuckets: orders has vbuckets 4, which cannot be changed, but 8 in the configuration: change it there",
-		"8 buckets[0].replicas: orders has replicas 1, but 2 in the configuration: change it there, or run shearpin buckets edit orders --replicas 2",
-		"8 buckets[0].quota: orders has quota 256MiB, but 1GiB in the configuration: change it there, or run shearpin buckets edit orders --quota 1GiB",
+		"8 buckets[0].replicas: orders has replicas 1, but 2 in the configuration: " +
+			"change it there, or run shearpin buckets edit orders --replicas 2",
+		"8 buckets[0].quota: orders has quota 256MiB, but 1GiB in the configuration: " +
+			"change it there, or run shearpin buckets edit orders --quota 1GiB",
 	}, texts)
 }
 
-// At the start, a bucket of another manager is fatal. A running manager must keep serving its other buckets.
+// At the start, a bucket of another manager is fatal. A running manager must keep
+// serving its other buckets.
 func TestReloadingABucketOfAnotherManagerIsNotFatal(t *testing.T) {
 	m := newTestManager(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
 	m.ready()

@@ -17,8 +17,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file creates the configured buckets, and reports those that do not exist yet. Without them, a cluster has nothing to rebalance and
-// looks balanced, so callers must learn that they are missing.
+// This file creates the configured buckets, and reports those that do not exist yet. Without them,
+// a cluster has nothing to rebalance and looks balanced, so callers must learn that they are
+// missing.
 
 // pendingBucket is the bucket that is being created, and why that has failed so far.
 type pendingBucket struct {
@@ -45,7 +46,8 @@ func (m *Manager) missingBuckets(file *config.Config, buckets []rebalance.Bucket
 	return missing
 }
 
-// whyNotCreated returns why a bucket could not be created, and which node is to blame. It prefers the reason in the node's status.
+// whyNotCreated returns why a bucket could not be created, and which node is to blame. It prefers
+// the reason in the node's status.
 func (m *Manager) whyNotCreated(err error) (node, reason string) {
 	var reasons []string
 	if !errors.Is(err, errMaintenance) {
@@ -84,7 +86,8 @@ func missingOf(file *config.Config, buckets []rebalance.BucketStatus, reason str
 	return missing
 }
 
-// checkBucketsExist refuses a rebalance, or a plan, that would be complete only because its buckets do not exist yet.
+// checkBucketsExist refuses a rebalance, or a plan, that would be complete only because its buckets
+// do not exist yet.
 func (m *Manager) checkBucketsExist(ctx context.Context, in client.RebalanceRequest) error {
 	status, err := m.cluster.Status(ctx)
 	if err != nil {
@@ -122,10 +125,12 @@ const (
 	maxCreateDelay   = 5 * time.Second
 )
 
-// errMaintenance means that buckets aren't created automatically, because a maintenance window is open.
+// errMaintenance means that buckets aren't created automatically, because a maintenance
+// window is open.
 var errMaintenance = errors.New("there is a maintenance")
 
-// createConfigured creates a configured bucket. Reasons against creating it don't count if the bucket exists already.
+// createConfigured creates a configured bucket. Reasons against creating it don't count if the
+// bucket exists already.
 func (m *Manager) createConfigured(ctx context.Context, bucket rebalance.BucketConfig) error {
 	obstacle := checkQuota(bucket.QuotaBytes)
 	if m.cluster.Maintenance() != nil {
@@ -141,7 +146,8 @@ func (m *Manager) createConfigured(ctx context.Context, bucket rebalance.BucketC
 	return err
 }
 
-// startCreating starts creating missing buckets in the background. It cancels the work of an earlier call.
+// startCreating starts creating missing buckets in the background. It cancels the work of an
+// earlier call.
 func (m *Manager) startCreating(buckets []rebalance.BucketConfig) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -172,7 +178,8 @@ func (m *Manager) isCreating() bool {
 	return !isClosed(m.creationDone)
 }
 
-// createBuckets creates missing buckets, each as soon as all nodes allow it. It reports whether all of them exist.
+// createBuckets creates missing buckets, each as soon as all nodes allow it. It reports whether all
+// of them exist.
 func (m *Manager) createBuckets(ctx context.Context, buckets []rebalance.BucketConfig) bool {
 	for i, bucket := range buckets {
 		logged := ""

@@ -42,7 +42,8 @@ func (m *Manager) diagnostics() map[string]func(ctx context.Context, w io.Writer
 	}
 }
 
-// diagnose sends one part as text. If the part is incomplete, because a node hangs, a header says so.
+// diagnose sends one part as text. If the part is incomplete, because a node hangs, a
+// header says so.
 func (m *Manager) diagnose(w http.ResponseWriter, r *http.Request) {
 	parts := m.diagnostics()
 	write, known := parts[r.PathValue("part")]
@@ -89,11 +90,13 @@ func Version(w io.Writer) error {
 	return err
 }
 
-// writeReplications writes the flight recorder of each replication. For a replication that is down, it writes the recording of the last crash.
+// writeReplications writes the flight recorder of each replication. For a replication that is down,
+// it writes the recording of the last crash.
 func (m *Manager) writeReplications(ctx context.Context, w io.Writer) error {
 	for _, r := range m.cluster.Replications(ctx) {
 		s := r.Status
-		fmt.Fprintf(w, "%q %s→%s/%d %s, %d streams, %d operations waiting\n", r.Bucket, s.Producer, r.Consumer, s.Conn, s.State, len(s.Streams), s.Backlog)
+		fmt.Fprintf(w, "%q %s→%s/%d %s, %d streams, %d operations waiting\n",
+			r.Bucket, s.Producer, r.Consumer, s.Conn, s.State, len(s.Streams), s.Backlog)
 		if r.Err != nil {
 			fmt.Fprintf(w, "  unknown: %v\n", r.Err)
 		}
@@ -191,7 +194,8 @@ type tail struct {
 	text []byte
 }
 
-// keepTail returns a logger that also keeps its last lines. They are kept from level info up, even if the log itself has a higher level.
+// keepTail returns a logger that also keeps its last lines. They are kept from level info up, even
+// if the log itself has a higher level.
 func keepTail(ctx context.Context, log *slog.Logger) (*slog.Logger, *tail) {
 	level := slog.LevelInfo
 	if log.Enabled(ctx, slog.LevelDebug) {

@@ -49,7 +49,8 @@ func failoverAnswer(report *rebalance.FailoverReport) client.Failover {
 	return out
 }
 
-// nodesShortOfRoom returns the nodes that lack room for the next rebalance. It only waits briefly for them.
+// nodesShortOfRoom returns the nodes that lack room for the next rebalance. It only waits briefly
+// for them.
 func (m *Manager) nodesShortOfRoom(ctx context.Context) (short []rebalance.NodeRoom) {
 	ctx, cancel := context.WithTimeout(ctx, roomCheckTimeout)
 	defer cancel()

@@ -15,27 +15,31 @@ import (
 )
 
 const (
-	// maxBody bounds a request's body, in bytes. maxPlan bounds an admin's request with a plan, which takes some 20 MiB for the largest bucket.
+	// maxBody bounds a request's body, in bytes. maxPlan bounds an admin's request with a plan,
+	// which takes some 20 MiB for the largest bucket.
 	maxBody = 1 << 20
 	maxPlan = 64 << 20
 	// maxRequests limits the concurrent requests of each class of callers on one address.
 	maxRequests = 64
 )
 
-// guard rejects cross-site requests, and identifies the callers of all others. The routes check permissions.
+// guard rejects cross-site requests, and identifies the callers of all others. The routes check
+// permissions.
 type guard struct {
 	listener net.Listener
 	next     http.Handler
-	// access has the tokens for TCP. It is nil on the unix socket, where the connection identifies the caller.
+	// access has the tokens for TCP. It is nil on the unix socket, where the connection identifies
+	// the caller.
 	access *atomic.Pointer[access]
 	// anyHost accepts requests whose Host header names another machine.
 	anyHost bool
-	// These semaphores limit the requests in progress. Streams have their own quota because they last long, and admins have one so that readers can't lock
-	// them out.
+	// These semaphores limit the requests in progress. Streams have their own quota because they
+	// last long, and admins have one so that readers can't lock them out.
 	requests, streams, admins chan struct{}
 }
 
-// newGuard returns the guard for one listener. Each has its own quotas, so that callers over TCP cannot lock out those on the unix socket.
+// newGuard returns the guard for one listener. Each has its own quotas, so that callers over TCP
+// cannot lock out those on the unix socket.
 func newGuard(listener net.Listener, next http.Handler) *guard {
 	return &guard{
 		listener: listener, next: next,
@@ -78,8 +82,9 @@ func (g *guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	g.next.ServeHTTP(w, r)
 }
 
-// check says why a request is refused, or nil. Over the unix socket the Host header does not matter, unless a browser has sent the
-// request: ssh may have forwarded a port to the socket, where nobody needs a token, and any site can point its name at that port.
+// check says why a request is refused, or nil. Over the unix socket the Host header does not
+// matter, unless a browser has sent the request: ssh may have forwarded a port to the socket, where
+// nobody needs a token, and any site can point its name at that port.
 func (g *guard) check(r *http.Request) *client.Problem {
 	if status, err := web.Check(r, web.Callers{AnyHost: g.anyHost || g.access == nil && !fromBrowser(r), OwnPage: true}); err != nil {
 		p := &client.Problem{Code: client.CodeForbidden, Text: err.Error(), Field: err.Field, Value: fmt.Sprint(err.Value)}
@@ -94,8 +99,9 @@ func (g *guard) check(r *http.Request) *client.Problem {
 	return nil
 }
 
-// fromBrowser reports whether a request over the unix socket may be a browser's. A script can change the User-Agent header, but not the port in Host, nor
-// Connection. Programs have no reason to name a port.
+// fromBrowser reports whether a request over the unix socket may be a browser's. A script can
+// change the User-Agent header, but not the port in Host, nor Connection. Programs have no reason
+// to name a port.
 func fromBrowser(r *http.Request) bool {
 	_, port, _ := net.SplitHostPort(r.Host)
 	return r.Header.Get("Origin") != "" || strings.HasPrefix(r.UserAgent(), "Mozilla/") ||

@@ -18,7 +18,8 @@ import (
 // A request that starts and then stalls is dropped, and does not occupy its place forever.
 func TestAStalledRequestBodyTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		inside := answer(quick, http.StatusOK, withBody(func(_ context.Context, _ *http.Request, in client.Move) (any, error) { return in, nil }))
+		inside := answer(quick, http.StatusOK,
+			withBody(func(_ context.Context, _ *http.Request, in client.Move) (any, error) { return in, nil }))
 		status := webtest.Ask(t, web.NewServer(newGuard(nil, inside)),
 			"POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: 20\r\n\r\n{")
 		assert.Equal(t, http.StatusBadRequest, status)
@@ -49,5 +50,6 @@ func TestOpenPagesLeaveRoomForOtherRequests(t *testing.T) {
 func TestARefusedHostHeaderMentionsControlAnywhere(t *testing.T) {
 	d := newGuard(nil, nil)
 	d.access = new(atomic.Pointer[access])
-	assert.ErrorContains(t, d.check(httptest.NewRequestWithContext(t.Context(), http.MethodGet, "http://proxy.test/", nil)), "control.anywhere")
+	assert.ErrorContains(t,
+		d.check(httptest.NewRequestWithContext(t.Context(), http.MethodGet, "http://proxy.test/", nil)), "control.anywhere")
 }

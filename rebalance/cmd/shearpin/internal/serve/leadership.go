@@ -18,13 +18,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// With etcd there are several managers, and the one that holds the store leads. The others are standbys, which answer probes and refuse commands. A former
-// leader never becomes a standby again: it exits, so that none of its state is left over.
+// With etcd there are several managers, and the one that holds the store leads. The others are
+// standbys, which answer probes and refuse commands. A former leader never becomes a standby again:
+// it exits, so that none of its state is left over.
 
-// openFailureDelay is how long a leader that cannot open the cluster keeps its lease, so that the managers don't fail in quick succession.
+// openFailureDelay is how long a leader that cannot open the cluster keeps its lease, so that the
+// managers don't fail in quick succession.
 const openFailureDelay = 10 * time.Second
 
-// startStandby answers on the control API at once, and opens the cluster as soon as this manager leads.
+// startStandby answers on the control API at once, and opens the cluster as soon as
+// this manager leads.
 func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
 	options, err := m.config.EtcdOptions(log)
 	if err != nil {
@@ -127,7 +130,8 @@ func (m *Manager) openLeased(ctx context.Context, etcdStore *etcd.Store, self cl
 	return nil
 }
 
-// isStoreLost reports whether the lease on the store has ended. A rebalance may fail for that reason before this manager steps down.
+// isStoreLost reports whether the lease on the store has ended. A rebalance may fail for that
+// reason before this manager steps down.
 func (m *Manager) isStoreLost() bool {
 	leased, ok := m.store.(store.Leased)
 	return ok && (leased.Err() != nil || time.Now().After(leased.Until()))
@@ -139,7 +143,8 @@ func (m *Manager) stepDown(why error) {
 	m.fail(why)
 }
 
-// TimeToClose returns how long Close may take: the usual time, or less if this manager is stepping down.
+// TimeToClose returns how long Close may take: the usual time, or less if this manager
+// is stepping down.
 func (m *Manager) TimeToClose(usual time.Duration) time.Duration {
 	if m.steppingDown.Load() {
 		return nodes.StepDownTimeout
@@ -161,7 +166,8 @@ func (m *Manager) onlyLeader(next http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// notLeader says why this manager does not lead. Details may contain addresses, so they are only for callers with a token.
+// notLeader says why this manager does not lead. Details may contain addresses, so they are only
+// for callers with a token.
 func (m *Manager) notLeader(details bool) error {
 	text, leader := "this manager is about to lead the cluster", ""
 	if h := m.obstacle.Load(); h != nil {
@@ -172,7 +178,8 @@ func (m *Manager) notLeader(details bool) error {
 		if details && h.err != nil {
 			text += ": " + h.err.Error()
 		}
-		if details && slices.Contains(m.configuration.current().Managers, h.leader) { // only configured URLs, because the page sends its token there
+		// only configured URLs, because the page sends its token there
+		if details && slices.Contains(m.configuration.current().Managers, h.leader) {
 			leader = h.leader
 		}
 	}

@@ -49,7 +49,8 @@ func newSeveral(t *testing.T) *managerGroup {
 	agent, err := rebalance.OpenAgent(t.Context(), rebalance.AgentConfig{Node: "n0", Engine: node.Addr(), Listen: "127.0.0.1:0"})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, agent.Close(context.Background())) })
-	g.text = fmt.Sprintf("nodes: [{name: n0, addr: %q, agent: %q}]\netcd: {endpoints: [%q], prefix: /shearpin/test}\njanitor_interval: 1h\n",
+	g.text = fmt.Sprintf("nodes: [{name: n0, addr: %q, agent: %q}]\n"+
+		"etcd: {endpoints: [%q], prefix: /shearpin/test}\njanitor_interval: 1h\n",
 		node.Addr(), agent.Addr(), g.etcd.URL())
 	return g
 }
@@ -250,13 +251,15 @@ func TestAnEphemeralBucketIsRefusedWhileAStandbyCouldNotOpenTheStore(t *testing.
 	g.ready(leader)
 	standby, toStandby := g.start("m2", "carts")
 	defer g.close(standby)
-	require.Eventually(t, func() bool { return strings.Contains(g.refuses(toStandby, http.MethodGet, "/readyz"), "leads") }, within, time.Millisecond)
+	require.Eventually(t, func() bool { return strings.Contains(g.refuses(toStandby, http.MethodGet, "/readyz"), "leads") },
+		within, time.Millisecond)
 	change := func(op *pb.RequestOp) {
 		_, err := g.etcd.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{op}})
 		require.NoError(t, err)
 	}
 	key := []byte("/shearpin/test/standbys/old")
-	change(&pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: []byte(`{"name":"m3"}`)}}}) // as release 0.6 does
+	// as release 0.6 does
+	change(&pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: []byte(`{"name":"m3"}`)}}})
 
 	sessions := client.Bucket{Name: "sessions", VBuckets: 4, Replicas: new(0), Kind: rebalance.Ephemeral}
 	_, err := api.CreateBucket(t.Context(), sessions)

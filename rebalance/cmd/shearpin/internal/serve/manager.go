@@ -1,5 +1,5 @@
-// Package serve runs a manager: it opens the store and the cluster, which brings up replication and the janitor, and
-// serves the control API over HTTP.
+// Package serve runs a manager: it opens the store and the cluster, which brings up replication and
+// the janitor, and serves the control API over HTTP.
 package serve
 
 import (
@@ -37,14 +37,16 @@ type Manager struct {
 	cluster *rebalance.Cluster
 	store   store.Store
 	live    *page.Live
-	// leads is closed when the cluster is open. Until then, only the code that waits for leadership may access cluster, store and live.
+	// leads is closed when the cluster is open. Until then, only the code that waits for leadership
+	// may access cluster, store and live.
 	leads   chan struct{}
 	leading sync.WaitGroup
 	// obstacle is why this manager does not lead; nil if it is about to.
 	obstacle atomic.Pointer[obstacle]
 	// steppingDown means that another manager leads or should lead.
 	steppingDown atomic.Bool
-	// seeded means that an earlier leader has populated the store in etcd, so the configuration's nodes and buckets are ignored.
+	// seeded means that an earlier leader has populated the store in etcd, so the configuration's
+	// nodes and buckets are ignored.
 	seeded bool
 	// managers is nil unless this manager leads, with its store in etcd.
 	managers atomic.Pointer[surveyResult]
@@ -66,27 +68,33 @@ type Manager struct {
 	background sync.WaitGroup
 	failed     chan error
 
-	// closing is closed when Close begins. ready is closed when all configured buckets exist, and the state of each node is known.
+	// closing is closed when Close begins. ready is closed when all configured buckets exist, and
+	// the state of each node is known.
 	closing, ready chan struct{}
 	// creating is the configured bucket that is being created; nil if none is left.
 	creating   atomic.Pointer[pendingBucket]
 	allCreated sync.Once
-	// starts counts reloads and rebalances that are being started. streams counts the clients that follow a rebalance.
+	// starts counts reloads and rebalances that are being started. streams counts the clients that
+	// follow a rebalance.
 	starts, streams sync.WaitGroup
 
 	mu        sync.Mutex // keeps the wait groups from growing once closing is closed
 	followers map[string]*follower
-	// stopCreating cancels the goroutine that creates buckets. creationDone is closed when that goroutine has exited.
+	// stopCreating cancels the goroutine that creates buckets. creationDone is closed when that
+	// goroutine has exited.
 	stopCreating context.CancelFunc
 	creationDone chan struct{}
 }
 
-// Start opens everything in the configuration and returns when the control API is up. It does not wait for the nodes. With etcd the manager may not lead
-// yet. If another manager has the store open, the error wraps store.ErrInUse. level is the log level, which a reload may change; it may be nil.
+// Start opens everything in the configuration and returns when the control API is up. It does not
+// wait for the nodes. With etcd the manager may not lead yet. If another manager has the store
+// open, the error wraps store.ErrInUse. level is the log level, which a reload may change; it may
+// be nil.
 func Start(ctx context.Context, c *config.Config, log *slog.Logger, level *slog.LevelVar) (*Manager, error) {
 	log, tail := keepTail(ctx, log)
 	m := &Manager{
-		config: c, configuration: newConfiguration(c), log: log.With("part", "serve"), registry: prometheus.NewRegistry(), failed: make(chan error, 3),
+		config: c, configuration: newConfiguration(c), log: log.With("part", "serve"),
+		registry: prometheus.NewRegistry(), failed: make(chan error, 3),
 		level: level, tail: tail, diagnosing: make(chan struct{}, 4),
 		leads: make(chan struct{}), closing: make(chan struct{}), ready: make(chan struct{}), followers: map[string]*follower{},
 	}
@@ -98,7 +106,8 @@ func Start(ctx context.Context, c *config.Config, log *slog.Logger, level *slog.
 }
 
 func (m *Manager) start(ctx context.Context, log *slog.Logger) error {
-	m.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), m.leaderMetric())
+	m.registry.MustRegister(collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), m.leaderMetric())
 	m.registry.MustRegister(append(m.managerMetrics(), config.ExpiryMetric(m.expiries))...)
 	if m.config.Etcd != nil {
 		return m.startStandby(ctx, log)
@@ -182,8 +191,9 @@ func (m *Manager) watchCluster() {
 	}
 }
 
-// Close stops a running rebalance unless the next manager will resume it, answers pending requests as far as possible, and closes everything. The nodes
-// are left as they are. Whatever is still open when ctx ends is abandoned.
+// Close stops a running rebalance unless the next manager will resume it, answers pending requests
+// as far as possible, and closes everything. The nodes are left as they are. Whatever is still open
+// when ctx ends is abandoned.
 func (m *Manager) Close(ctx context.Context) error {
 	m.beginClose(ctx)
 	if m.config.Etcd != nil || m.cluster.ResumesRebalances() {
@@ -196,7 +206,8 @@ func (m *Manager) Close(ctx context.Context) error {
 	return m.release(ctx)
 }
 
-// beginClose prevents new rebalances, and waits for those that are being started, or until ctx ends.
+// beginClose prevents new rebalances, and waits for those that are being started, or
+// until ctx ends.
 func (m *Manager) beginClose(ctx context.Context) {
 	m.mu.Lock()
 	if !isClosed(m.closing) {
@@ -206,7 +217,8 @@ func (m *Manager) beginClose(ctx context.Context) {
 	_ = wait(ctx, &m.starts) // if ctx ends first, they are cancelled with all other requests
 }
 
-// enter adds one to group, unless the manager is closing. After a true result, the caller must call Done.
+// enter adds one to group, unless the manager is closing. After a true result, the
+// caller must call Done.
 func (m *Manager) enter(group *sync.WaitGroup) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -217,7 +229,8 @@ func (m *Manager) enter(group *sync.WaitGroup) bool {
 	return true
 }
 
-// lastReportTimeout is how long clients that follow a rebalance have to fetch its report when the manager closes.
+// lastReportTimeout is how long clients that follow a rebalance have to fetch its report when the
+// manager closes.
 const lastReportTimeout = 5 * time.Second
 
 // wait waits for group or ctx.

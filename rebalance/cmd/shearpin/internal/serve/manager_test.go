@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// Close waits for a rebalance that is being started, so that it is stopped too, but not beyond its own deadline.
+// Close waits for a rebalance that is being started, so that it is stopped too, but not beyond its
+// own deadline.
 func TestCloseWaitsForAStartingRebalanceOnlyUntilItsDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &Manager{closing: make(chan struct{})}

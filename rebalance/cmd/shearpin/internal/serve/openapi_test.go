@@ -31,15 +31,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// openapi.json is made here: paths, roles and bodies from the handlers, words from the comments of the client and of the types. The
-// module test/web checks real answers against it.
+// openapi.json is made here: paths, roles and bodies from the handlers, words from the comments of
+// the client and of the types. The module test/web checks real answers against it.
 
 var rewrite = flag.Bool("rewrite", false, "write openapi.json anew")
 
 const (
 	root    = "../../../../../"
 	openAPI = root + "rebalance/client/openapi.json"
-	// liveRoute is for the page of the same release only, and so has neither a method nor a description.
+	// liveRoute is for the page of the same release only, and so has neither a method nor a
+	// description.
 	liveRoute = "GET /api/v1/live"
 )
 
@@ -56,7 +57,8 @@ func TestOpenAPIDescribesTheHandlers(t *testing.T) {
 	require.JSONEq(t, string(text), string(kept), "if the change is intended, run this test with -rewrite")
 }
 
-// streams are the media types of answers that are not one JSON value, with the type of a line if they have lines of JSON.
+// streams are the media types of answers that are not one JSON value, with the type of a line if
+// they have lines of JSON.
 var streams = map[string]struct {
 	media string
 	line  reflect.Type
@@ -112,7 +114,8 @@ func describeAPI(t *testing.T) object {
 		"openapi": "3.0.3",
 		"info": object{
 			"title": "Shearpin control API", "version": "1", "license": object{"name": "Apache-2.0"},
-			"description": "Commands a manager. Later releases only add paths, fields and values. Unknown fields in a request are errors. " +
+			"description": "Commands a manager. Later releases only add paths, " +
+				"fields and values. Unknown fields in a request are errors. " +
 				"All but GET need the Content-Type application/json, even without a body. The manager's unix socket needs no token.",
 		},
 		"servers":  []object{{"url": "/"}},
@@ -143,7 +146,9 @@ func (s *schemas) operation(r route, uses []use) object {
 	status, answer := http.StatusOK, object{"description": "Done."}
 	switch stream, isStream := streams[r.pattern]; {
 	case isStream && stream.line != nil:
-		answer = object{"description": "One object per line, and empty lines as signs of life.", "content": content(stream.media, s.of(stream.line))}
+		answer = object{
+			"description": "One object per line, and empty lines as signs of life.", "content": content(stream.media, s.of(stream.line)),
+		}
 	case isStream:
 		answer["content"] = content(stream.media, object{"type": "string"})
 	case answers != nil:
@@ -157,7 +162,8 @@ func (s *schemas) operation(r route, uses []use) object {
 		status, answer["content"] = r.status, content("application/json", schema)
 	}
 	o := object{
-		"operationId": strings.ToLower(uses[0].method[:1]) + uses[0].method[1:], "description": strings.Join(about, " "), "x-role": r.role.String(),
+		"operationId": strings.ToLower(uses[0].method[:1]) + uses[0].method[1:],
+		"description": strings.Join(about, " "), "x-role": r.role.String(),
 		"responses": object{strconv.Itoa(status): answer, "default": object{"$ref": "#/components/responses/Refusal"}},
 	}
 	if r.role == anybody {
@@ -402,14 +408,15 @@ func (s *schemas) event(t reflect.Type) object {
 	return object{"type": "object", "properties": properties, "required": []string{"seq", "type", "ts"}}
 }
 
-// read takes the comments of packages. The values of a type's constants are added to its comment: they are no enum, because a later
-// release may have more.
+// read takes the comments of packages. The values of a type's constants are added to its comment:
+// they are no enum, because a later release may have more.
 func (s *schemas) read(dirs ...string) {
 	links := regexp.MustCompile(`\*?\[([\w.]+)\]`)
 	values := map[string][]string{}
 	for _, dir := range dirs {
 		note := func(comment *ast.CommentGroup, names ...string) {
-			s.comments[path.Base(dir)+"."+strings.Join(names, ".")] = links.ReplaceAllString(strings.Join(strings.Fields(comment.Text()), " "), "$1")
+			s.comments[path.Base(dir)+"."+strings.Join(names, ".")] = links.ReplaceAllString(strings.Join(strings.Fields(comment.Text()),
+				" "), "$1")
 		}
 		files, err := filepath.Glob(root + dir + "/*.go")
 		require.NoError(s.t, err)

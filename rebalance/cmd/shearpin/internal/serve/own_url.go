@@ -14,8 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 )
 
-// ownURL returns this manager's entry in the list of managers, to which the pages of other managers link. That entry has the port of the control API, and
-// an address of this machine or the host of management.advertise. If there is none, ownURL logs why and returns "".
+// ownURL returns this manager's entry in the list of managers, to which the pages of other managers
+// link. That entry has the port of the control API, and an address of this machine or the host of
+// management.advertise. If there is none, ownURL logs why and returns "".
 func ownURL(ctx context.Context, c *config.Config, interfaces func() ([]net.Addr, error), log *slog.Logger) string {
 	if len(c.Managers) == 0 {
 		return ""
@@ -24,7 +25,10 @@ func ownURL(ctx context.Context, c *config.Config, interfaces func() ([]net.Addr
 	defer cancel()
 	host, port, _ := net.SplitHostPort(c.Control.Listen)
 	advertised, _, _ := net.SplitHostPort(c.Management.Advertise)
-	why := []error{fmt.Errorf("no entry of managers has the port of control.listen (%q), and an address of this machine or the host of management.advertise", port)}
+	why := []error{
+		fmt.Errorf("no entry of managers has the port of control.listen (%q), "+
+			"and an address of this machine or the host of management.advertise", port),
+	}
 	own, err := interfaces()
 	if err != nil {
 		why = append(why, fmt.Errorf("listing this machine's addresses: %w", err))

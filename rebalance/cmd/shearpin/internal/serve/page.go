@@ -8,7 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
 )
 
-// newLive returns the component that keeps pages up to date. It may only be used once this manager leads.
+// newLive returns the component that keeps pages up to date. It may only be used once
+// this manager leads.
 func (m *Manager) newLive() *page.Live {
 	return page.NewLive(page.Source{
 		Status:       func(ctx context.Context) (client.Status, error) { return m.status(ctx, nil) },
@@ -19,8 +20,11 @@ func (m *Manager) newLive() *page.Live {
 	})
 }
 
-// streamLive serves the stream of a page. It ends when tokens are replaced, so that the browser has to authenticate again.
+// streamLive serves the stream of a page. It ends when tokens are replaced, so that the browser has
+// to authenticate again.
 func (m *Manager) streamLive(w http.ResponseWriter, r *http.Request) {
 	c := callerOf(r.Context())
-	m.live.Stream(w, r, page.Viewer{Name: c.who, Admin: c.role == admin, Allowed: func() bool { return c.tokens == nil || c.tokens == m.access.Load() }})
+	m.live.Stream(w, r, page.Viewer{
+		Name: c.who, Admin: c.role == admin, Allowed: func() bool { return c.tokens == nil || c.tokens == m.access.Load() },
+	})
 }

@@ -14,8 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// readyz reports the manager as ready once the configured buckets exist and its nodes have accepted its login. Nodes that are down are listed, but don't
-// affect readiness: that is when the manager is needed most. No token is required, so the answer contains no addresses or user names.
+// readyz reports the manager as ready once the configured buckets exist and its nodes have accepted
+// its login. Nodes that are down are listed, but don't affect readiness: that is when the manager
+// is needed most. No token is required, so the answer contains no addresses or user names.
 func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness, error) {
 	switch {
 	case isClosed(m.closing):
@@ -70,7 +71,8 @@ func activeNodes(members []rebalance.Member, nodes []rebalance.NodeStatus) (rest
 	return rest
 }
 
-// lockedOut reports whether the manager is locked out by its own configuration: no node is up, and at least one is running but refuses the manager.
+// lockedOut reports whether the manager is locked out by its own configuration: no node is up, and
+// at least one is running but refuses the manager.
 func lockedOut(nodes []rebalance.NodeStatus) bool {
 	up := func(n rebalance.NodeStatus) bool { return n.State == rebalance.NodeUp }
 	return !slices.ContainsFunc(nodes, up) && slices.ContainsFunc(nodes, func(n rebalance.NodeStatus) bool {

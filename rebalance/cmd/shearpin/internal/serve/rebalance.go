@@ -20,7 +20,9 @@ func requestOf(in client.RebalanceRequest) (rebalance.Request, error) {
 		return request, &web.FieldError{Field: "rebuild_only", Value: true, Why: "cannot be combined with add, keep, remove or plan"}
 	}
 	if in.Plan != nil && len(in.Keep)+len(in.Remove)+len(in.Buckets) > 0 {
-		return request, &web.FieldError{Field: "plan", Value: "…", Why: "cannot be combined with other fields: the plan has its nodes and buckets"}
+		return request, &web.FieldError{
+			Field: "plan", Value: "…", Why: "cannot be combined with other fields: the plan has its nodes and buckets",
+		}
 	}
 	if len(in.Keep) > 0 && len(in.Remove) > 0 {
 		return request, &web.FieldError{Field: "remove", Value: in.Remove, Why: "cannot be combined with keep"}
@@ -103,7 +105,9 @@ func (m *Manager) findRun(r *http.Request) (*rebalance.Run, error) {
 	if run := m.cluster.Run(id); run != nil {
 		return run, nil
 	}
-	return nil, &client.Problem{Code: client.CodeNoRebalance, Text: fmt.Sprintf("no rebalance %q is running or has just ended", id), Field: "id", Value: id}
+	return nil, &client.Problem{
+		Code: client.CodeNoRebalance, Text: fmt.Sprintf("no rebalance %q is running or has just ended", id), Field: "id", Value: id,
+	}
 }
 
 // follower returns the follower of a rebalance, and creates it on first use.

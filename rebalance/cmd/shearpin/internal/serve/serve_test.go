@@ -149,8 +149,8 @@ func TestRequestsOverTCPNeedTheToken(t *testing.T) {
 	assert.JSONEq(t, `{"status":"ok"}`, answer)
 }
 
-// A web page could make a browser on this machine send requests, through a domain name of its own or from another
-// origin.
+// A web page could make a browser on this machine send requests, through a domain name of its own
+// or from another origin.
 func TestCrossSiteRequestsAreRefused(t *testing.T) {
 	m := newTestManager(t, "")
 	status, answer := m.send(http.MethodGet, "/api/v1/status", "", func(r *http.Request) { r.Host = "example.com:80" })
@@ -178,7 +178,9 @@ func TestOnlyTheManagersOwnOriginIsAccepted(t *testing.T) {
 		status, answer := m.send(http.MethodPost, "/api/v1/janitor", "", func(r *http.Request) { r.Header.Set("Origin", origin) })
 		assert.Equal(t, want, status, answer)
 	}
-	for path, want := range map[string]int{"/": 200, "/page/main.js": 200, "/page/none.js": 404, "/page/..%2Fpage.go": 404, "/api/v1/live": 401} {
+	for path, want := range map[string]int{
+		"/": 200, "/page/main.js": 200, "/page/none.js": 404, "/page/..%2Fpage.go": 404, "/api/v1/live": 401,
+	} {
 		status, _ := m.send(http.MethodGet, path, "", func(r *http.Request) { r.Header.Del("Authorization") })
 		assert.Equal(t, want, status, path)
 	}
@@ -201,7 +203,9 @@ func TestOnlyTheManagersOwnOriginIsAccepted(t *testing.T) {
 	} {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+c.host+"/api/v1/janitor", nil)
 		require.NoError(t, err)
-		r.Header = http.Header{"Origin": {c.origin}, "User-Agent": {c.agent}, "Connection": {"keep-alive"}, "Content-Type": {"application/json"}}
+		r.Header = http.Header{
+			"Origin": {c.origin}, "User-Agent": {c.agent}, "Connection": {"keep-alive"}, "Content-Type": {"application/json"},
+		}
 		answer, err := forwarded.RoundTrip(r)
 		require.NoError(t, err)
 		require.NoError(t, answer.Body.Close())
@@ -230,12 +234,21 @@ func TestBadRequestsAreRefusedWithACode(t *testing.T) {
 		{http.MethodPost, "/api/v1/rebalances", `{"remove": ["n0"], "keep": ["n1"]}`, 400, client.CodeBadRequest, "cannot be combined"},
 		{http.MethodPost, "/api/v1/rebalances", `{"buckets": ["none"]}`, 404, client.CodeNotFound, `bucket \"none\": does not exist`},
 		{http.MethodPost, "/api/v1/plan", `{"buckets": ["none"]}`, 404, client.CodeNotFound, `bucket \"none\": does not exist`},
-		{http.MethodPost, "/api/v1/plan", `{"add": [{"name": "n2", "addr": "127.0.0.1:1"}]}`, 400, client.CodeBadRequest, "planning changes nothing"},
-		{http.MethodPost, "/api/v1/rebalances", `{"keep": ["n0"], "plan": {"version": 1}}`, 400, client.CodeBadRequest, "cannot be combined"},
+		{
+			http.MethodPost, "/api/v1/plan", `{"add": [{"name": "n2", "addr": "127.0.0.1:1"}]}`,
+			400, client.CodeBadRequest, "planning changes nothing",
+		},
+		{
+			http.MethodPost, "/api/v1/rebalances", `{"keep": ["n0"], "plan": {"version": 1}}`,
+			400, client.CodeBadRequest, "cannot be combined",
+		},
 		{http.MethodGet, "/api/v1/rebalances/current/progress", "", 404, client.CodeNoRebalance, "no rebalance is running"},
 		{http.MethodPost, "/api/v1/rebalances/current/stop", "", 404, client.CodeNoRebalance, "no rebalance is running"},
 		{http.MethodPost, "/api/v1/rebalances/abc/pause", "", 404, client.CodeNoRebalance, `no rebalance \"abc\"`},
-		{http.MethodPost, "/api/v1/rebalances/abc/abort-move", `{"bucket": "orders", "vb": 1}`, 404, client.CodeNoRebalance, `no rebalance \"abc\"`},
+		{
+			http.MethodPost, "/api/v1/rebalances/abc/abort-move", `{"bucket": "orders", "vb": 1}`,
+			404, client.CodeNoRebalance, `no rebalance \"abc\"`,
+		},
 		{http.MethodGet, "/api/v1/reports/abc", "", 404, client.CodeNotFound, `no such report: \"abc\"`},
 		{http.MethodGet, "/api/v1/buckets/none/map", "", 404, client.CodeNotFound, `bucket \"none\": does not exist`},
 		{http.MethodPost, "/api/v1/buckets", `{"name": "orders"}`, 409, client.CodeExists, `bucket \"orders\" exists`},
@@ -245,7 +258,10 @@ func TestBadRequestsAreRefusedWithACode(t *testing.T) {
 		{http.MethodPost, "/api/v1/nodes/n7/add-back", "{}", 404, client.CodeUnknownNode, `unknown node`},
 		{http.MethodPost, "/api/v1/failover", `{"nodes": ["n0", "n1"]}`, 409, client.CodeNoNodesLeft, "no node would be left"},
 		{http.MethodPost, "/api/v1/failover", `{"nodes": ["n7"]}`, 404, client.CodeUnknownNode, "unknown node"},
-		{http.MethodPost, "/api/v1/failover", `{"nodes": ["n0"], "graceful": true, "allow_unsafe": true}`, 400, client.CodeBadRequest, "cannot be combined with graceful"},
+		{
+			http.MethodPost, "/api/v1/failover", `{"nodes": ["n0"], "graceful": true, "allow_unsafe": true}`,
+			400, client.CodeBadRequest, "cannot be combined with graceful",
+		},
 		{http.MethodPut, "/api/v1/throttle", `{"moves_per_node": -1}`, 400, client.CodeBadRequest, `"field":"throttle"`},
 		{http.MethodPost, "/api/v1/plan", `{"keep": ["` + strings.Repeat("x", 2<<20) + `"]}`, 404, client.CodeUnknownNode, "unknown node"},
 		{http.MethodPost, "/api/v1/nodes", `{"name": "` + strings.Repeat("x", 1<<20) + `"}`, 413, client.CodeTooLarge, "too large"},
@@ -277,7 +293,8 @@ func TestReadyOnceTheBucketsAreThere(t *testing.T) {
 	assert.NoError(t, m.client.Do(t.Context(), http.MethodGet, "/readyz", nil, nil))
 }
 
-// restart closes the manager and starts another one with more configuration, after adding a fault to the second node.
+// restart closes the manager and starts another one with more configuration, after adding a fault
+// to the second node.
 func (m *testManager) restart(rest string, rule fault.Rule) {
 	m.t.Helper()
 	m.close()
@@ -293,11 +310,12 @@ func (m *testManager) restart(rest string, rule fault.Rule) {
 // silent makes a node ignore requests to add a stream.
 var silent = fault.Rule{Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpDCPAddStream}}, Do: fault.Drop{}}
 
-// hanging starts a rebalance that does not end by itself: a replica of each vbucket has to be built on the second node,
-// which ignores requests for streams.
+// hanging starts a rebalance that does not end by itself: a replica of each vbucket has to be built
+// on the second node, which ignores requests for streams.
 func (m *testManager) hanging() string {
 	m.t.Helper()
-	require.NoError(m.t, m.client.Do(m.t.Context(), http.MethodPost, client.Prefix+"/rebalances", client.RebalanceRequest{Keep: []string{"n0"}}, &client.Started{}))
+	require.NoError(m.t, m.client.Do(m.t.Context(), http.MethodPost, client.Prefix+"/rebalances",
+		client.RebalanceRequest{Keep: []string{"n0"}}, &client.Started{}))
 	m.idle()
 	var err error
 	m.fault, err = m.script.Add(silent)
@@ -311,7 +329,8 @@ func (m *testManager) idle() {
 	m.t.Helper()
 	require.Eventually(m.t, func() bool {
 		var status rebalance.Status
-		return assert.NoError(m.t, m.client.Do(m.t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status)) && status.State == rebalance.Idle
+		return assert.NoError(m.t, m.client.Do(m.t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status)) &&
+			status.State == rebalance.Idle
 	}, within, time.Millisecond)
 }
 
@@ -410,7 +429,8 @@ func TestASecondManagerIsRefused(t *testing.T) {
 	assert.Equal(t, m.manager.Socket(), taken.Path)
 	assert.NoError(t, m.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil), "the first one is where it was")
 
-	// The second manager failed before it opened the cluster, which would have given its store an identity.
+	// The second manager failed before it opened the cluster, which would have given its store an
+	// identity.
 	kept, err := store.OpenFile(filepath.Join(m.dir, "t.db"))
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, kept.Close()) }()
@@ -499,7 +519,8 @@ func TestMetricsAreThoseOfTheCluster(t *testing.T) {
 	assert.Contains(t, answer, "go_goroutines")
 }
 
-// openapi.json describes every path of the control API, except those that docs/reference.md names instead.
+// openapi.json describes every path of the control API, except those that
+// docs/reference.md names instead.
 func TestEveryPathIsDocumented(t *testing.T) {
 	text, err := os.ReadFile("../../../../client/openapi.json")
 	require.NoError(t, err)

@@ -24,7 +24,8 @@ func (e *SocketInUseError) Error() string {
 	return fmt.Sprintf("control socket %s: another process is using it", e.Path)
 }
 
-// socket is a listener on a path that only its owner can use. The path is recreated if it is deleted: see [socket.restore].
+// socket is a listener on a path that only its owner can use. The path is recreated if it is
+// deleted: see [socket.restore].
 type socket struct {
 	path string
 
@@ -51,8 +52,8 @@ func listenSocket(ctx context.Context, path string) (*socket, error) {
 	return &socket{path: path, open: open}, nil
 }
 
-// newSocketFile creates a socket that nobody else can open, not even for a moment: it is created in a private folder, and put then moves or links it to
-// its path.
+// newSocketFile creates a socket that nobody else can open, not even for a moment: it is created in
+// a private folder, and put then moves or links it to its path.
 func newSocketFile(ctx context.Context, path string, put func(from, to string) error) (*socketFile, error) {
 	folder, err := os.MkdirTemp(filepath.Dir(path), ".s")
 	if err != nil {
@@ -91,8 +92,8 @@ func newSocketFile(ctx context.Context, path string, put func(from, to string) e
 // errReplaced means that something else has the path of the socket.
 var errReplaced = errors.New("the file has been replaced, perhaps by another manager's socket")
 
-// restore creates the path again if somebody has deleted it. If another file is at the path, restore leaves it and returns an error. Connections that are
-// open are not affected.
+// restore creates the path again if somebody has deleted it. If another file is at the path,
+// restore leaves it and returns an error. Connections that are open are not affected.
 func (s *socket) restore(ctx context.Context) (restored bool, err error) {
 	now, err := os.Lstat(s.path)
 	switch {
@@ -156,7 +157,8 @@ func (s *socket) Close() error {
 // socketCheckInterval is the interval between checks of the path of the control socket.
 const socketCheckInterval = 500 * time.Millisecond
 
-// ListenOwner opens a unix socket that only its owner can use. Until ctx ends, its path is recreated if it is deleted.
+// ListenOwner opens a unix socket that only its owner can use. Until ctx ends, its path is
+// recreated if it is deleted.
 func ListenOwner(ctx context.Context, path string, log *slog.Logger) (net.Listener, error) {
 	s, err := listenSocket(ctx, path)
 	if err != nil {

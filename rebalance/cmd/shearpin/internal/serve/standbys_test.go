@@ -73,7 +73,8 @@ func (m *machine) start() {
 	})
 }
 
-// awaitFindings waits until this manager leads, and its findings about the managers match a pattern.
+// awaitFindings waits until this manager leads, and its findings about the managers
+// match a pattern.
 func (m *machine) awaitFindings(pattern string) {
 	m.deployment.t.Helper()
 	require.EventuallyWithT(m.deployment.t, func(t *assert.CollectT) {

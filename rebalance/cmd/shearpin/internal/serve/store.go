@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// backup sends the whole store. It is assembled first, so that the client gets all of it or an error.
+// backup sends the whole store. It is assembled first, so that the client gets all of
+// it or an error.
 func (m *Manager) backup(w http.ResponseWriter, r *http.Request) {
 	web.Extend(w, long)
 	var text bytes.Buffer
@@ -34,8 +35,8 @@ func (m *Manager) setRestoring(ctx context.Context, _ *http.Request, mark cluste
 	return struct{}{}, m.cluster.SetRestoring(ctx, mark)
 }
 
-// Open opens the configured cluster and its store; closeAll closes both. If another manager has the store open, the
-// error wraps store.ErrInUse.
+// Open opens the configured cluster and its store; closeAll closes both. If another manager has the
+// store open, the error wraps store.ErrInUse.
 func Open(ctx context.Context, c *config.Config, log *slog.Logger, tune ...func(*rebalance.Config)) (
 	cluster *rebalance.Cluster, closeAll func(ctx context.Context) error, err error,
 ) {
@@ -66,8 +67,8 @@ func openStore(ctx context.Context, c *config.Config, log *slog.Logger) (options
 	return options, nil
 }
 
-// checkStore refuses a store that belongs to another cluster. The configuration only seeds a store in etcd: once that is done, checkStore
-// removes the nodes from options.
+// checkStore refuses a store that belongs to another cluster. The configuration only seeds a store
+// in etcd: once that is done, checkStore removes the nodes from options.
 func checkStore(ctx context.Context, c *config.Config, options *rebalance.Config) (seeded bool, err error) {
 	if err := nodes.CheckOwner(ctx, options.Store, options.Name, options.Nodes); err != nil || c.Etcd == nil {
 		return false, err

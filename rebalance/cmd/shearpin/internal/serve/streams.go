@@ -50,7 +50,8 @@ func (l lines) heartbeat() error {
 	return l.flush()
 }
 
-// follower passes the updates of one rebalance to any number of streams. Its goroutine ends with the rebalance.
+// follower passes the updates of one rebalance to any number of streams. Its goroutine ends with
+// the rebalance.
 type follower struct {
 	run *rebalance.Run
 
@@ -64,7 +65,8 @@ func newFollower(run *rebalance.Run) *follower {
 	return &follower{run: run, changed: make(chan struct{})}
 }
 
-// watch follows the rebalance until the rebalance or ctx has ended. lost reports whether the manager has lost its store.
+// watch follows the rebalance until the rebalance or ctx has ended. lost reports whether the
+// manager has lost its store.
 func (f *follower) watch(ctx context.Context, lost func() bool) {
 	for progress := range f.run.Progress() {
 		f.publish(client.Update{Progress: &progress})
@@ -104,8 +106,8 @@ func (f *follower) latest() (last client.Update, changed <-chan struct{}) {
 // isLastUpdate reports whether u is the last update.
 func isLastUpdate(u client.Update) bool { return u.Report != nil || u.Problem != nil }
 
-// stream writes updates until the rebalance has ended or the client has left. When nothing is new it repeats the last
-// one, so that the stream is never silent.
+// stream writes updates until the rebalance has ended or the client has left. When nothing is new
+// it repeats the last one, so that the stream is never silent.
 func (f *follower) stream(w http.ResponseWriter, r *http.Request) {
 	lines := newLines(w)
 	pulse := time.NewTicker(client.Heartbeat)
@@ -129,8 +131,8 @@ func (f *follower) stream(w http.ResponseWriter, r *http.Request) {
 // eventsAhead is how many events may wait for a slow client.
 const eventsAhead = 256
 
-// events writes the event log after a given event, one object per line. With follow it continues with new events until
-// the client leaves.
+// events writes the event log after a given event, one object per line. With follow it continues
+// with new events until the client leaves.
 func (m *Manager) events(w http.ResponseWriter, r *http.Request) {
 	since, follow, err := parseEventsQuery(r)
 	if err != nil {

@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 )
 
-// A stream sends something even when nothing happens, so that a client can tell a waiting rebalance from a hanging
-// manager.
+// A stream sends something even when nothing happens, so that a client can tell a waiting rebalance
+// from a hanging manager.
 func TestAnIdleStreamRepeatsItsLastUpdate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFollower(nil)

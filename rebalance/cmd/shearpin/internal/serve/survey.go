@@ -23,7 +23,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// surveyInterval is the interval between checks of the standbys and etcd, and of this manager's own files.
+// surveyInterval is the interval between checks of the standbys and etcd, and of this
+// manager's own files.
 const surveyInterval = 2 * time.Second
 
 // surveyResult is the result of a check of the standbys and etcd, and when that check began.
@@ -103,7 +104,8 @@ func (m *Manager) survey(ctx context.Context, etcdStore *etcd.Store) *client.Man
 	return now
 }
 
-// watchLostMachines keeps m.lostButAnswering up to date. It is not part of the survey, which must not wait for machines that are off.
+// watchLostMachines keeps m.lostButAnswering up to date. It is not part of the survey, which must
+// not wait for machines that are off.
 func (m *Manager) watchLostMachines(etcdStore *etcd.Store) {
 	lost, err := recovery.ReadLost(m.life, etcdStore)
 	if err != nil {
@@ -144,13 +146,15 @@ func (m *Manager) managerMetrics() (all []prometheus.Collector) {
 	gauge("shearpin_etcd_members_failing", "Endpoints of etcd that can't be used.", func(now *client.Managers) int {
 		return len(slices.DeleteFunc(slices.Clone(now.Etcd), func(e client.EtcdMember) bool { return e.Problem == "" }))
 	})
-	gauge("shearpin_lost_machines_answering", "Machines that a recovery has declared lost, but whose addresses answer.", func(now *client.Managers) int {
-		return len(now.LostButAnswering)
-	})
+	gauge("shearpin_lost_machines_answering",
+		"Machines that a recovery has declared lost, but whose addresses answer.", func(now *client.Managers) int {
+			return len(now.LostButAnswering)
+		})
 	return all
 }
 
-// ownFiles is the result of the last check of the passwords and certificates that the configuration names.
+// ownFiles is the result of the last check of the passwords and certificates that the
+// configuration names.
 type ownFiles struct {
 	mu       sync.Mutex
 	read     time.Time
@@ -177,7 +181,8 @@ func (m *Manager) checkOwnFiles() ([]config.Expiry, error) {
 	_, f.unfit = file.Cluster(slog.New(slog.DiscardHandler))
 	for _, e := range f.expiries {
 		// A leader needs these to reach agents and engines.
-		if needed := strings.HasPrefix(e.Key, "peer_tls.") || strings.HasPrefix(e.Key, "tls."); needed && f.unfit == nil && f.read.After(e.At) {
+		if needed := strings.HasPrefix(e.Key, "peer_tls.") ||
+			strings.HasPrefix(e.Key, "tls."); needed && f.unfit == nil && f.read.After(e.At) {
 			f.unfit = errors.New(e.Key + " " + e.Warning())
 		}
 	}

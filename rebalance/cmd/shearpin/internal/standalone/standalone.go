@@ -1,5 +1,6 @@
-// Package standalone lets clients use an embedded node that has no cluster manager: it publishes the node's maps, and answers
-// the HTTP requests that client libraries send to a manager. A manager can take the node over at any time.
+// Package standalone lets clients use an embedded node that has no cluster manager: it publishes
+// the node's maps, and answers the HTTP requests that client libraries send to a manager. A manager
+// can take the node over at any time.
 package standalone
 
 import (
@@ -71,8 +72,8 @@ func (s *Server) Addr() string { return s.addr.String() }
 // Close ends all requests.
 func (s *Server) Close() error { return s.http.Close() }
 
-// Serve creates the buckets and publishes their maps. It is needed after each start of the node. It returns the buckets
-// that were skipped because a manager uses them.
+// Serve creates the buckets and publishes their maps. It is needed after each start of the node. It
+// returns the buckets that were skipped because a manager uses them.
 func (s *Server) Serve(ctx context.Context) (managed []string, err error) {
 	node := s.options.Node
 	_, port, _ := net.SplitHostPort(node.Addr())
@@ -81,7 +82,8 @@ func (s *Server) Serve(ctx context.Context) (managed []string, err error) {
 		return nil, err
 	}
 	advertised := publish.StandaloneNode{
-		Name: node.Name(), Port: number, Management: s.addr.Port, TLS: s.options.TLS != nil, Features: node.Features(), Revision: time.Now().UnixMilli(),
+		Name: node.Name(), Port: number, Management: s.addr.Port, TLS: s.options.TLS != nil,
+		Features: node.Features(), Revision: time.Now().UnixMilli(),
 	}
 	var served []string
 	for _, b := range s.options.Buckets {
@@ -125,7 +127,8 @@ func (s *Server) serve(ctx context.Context, advertised publish.StandaloneNode, b
 	return s.options.Node.TellAlone(b.Name, advertised.Revision, text)
 }
 
-// source serves the maps that the node has. It keeps doing so after a manager has taken over, because clients may still ask here.
+// source serves the maps that the node has. It keeps doing so after a manager has taken over,
+// because clients may still ask here.
 type source struct{ Options }
 
 func (s source) ClientMap(_ context.Context, bucket string) ([]byte, error) {

@@ -1,5 +1,6 @@
-// Package textfile reads text files as editors, shells and spreadsheets save them: UTF-8 or UTF-16, with or without a
-// byte-order mark. Other encodings cannot be distinguished reliably, so they are refused rather than misread.
+// Package textfile reads text files as editors, shells and spreadsheets save them: UTF-8 or UTF-16,
+// with or without a byte-order mark. Other encodings cannot be distinguished reliably, so they are
+// refused rather than misread.
 package textfile
 
 import (
@@ -97,8 +98,8 @@ func ParseJSON(text []byte, v any) error {
 	return err
 }
 
-// guessEncoding guesses the encoding of a text without a byte-order mark. Our files start with an ASCII character, so a zero
-// byte next to it means UTF-16.
+// guessEncoding guesses the encoding of a text without a byte-order mark. Our files start with an
+// ASCII character, so a zero byte next to it means UTF-16.
 func guessEncoding(data []byte) transform.Transformer {
 	switch {
 	case len(data) >= 2 && data[0] == 0 && data[1] != 0:

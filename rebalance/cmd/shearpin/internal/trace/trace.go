@@ -1,9 +1,9 @@
 // Package trace writes what happened, and exactly when, as JSON lines: one per log record.
 //
-// Every line has t_ns, the monotonic nanoseconds since the trace began, level and event; the other keys are the
-// record's attributes. Stamps of one trace can be subtracted from each other, whatever the wall clock did meanwhile. A
-// record is stamped when it is made and written a moment later, so lines of different goroutines may be out of order:
-// sort by t_ns before drawing conclusions.
+// Every line has t_ns, the monotonic nanoseconds since the trace began, level and event; the other
+// keys are the record's attributes. Stamps of one trace can be subtracted from each other, whatever
+// the wall clock did meanwhile. A record is stamped when it is made and written a moment later, so
+// lines of different goroutines may be out of order: sort by t_ns before drawing conclusions.
 package trace
 
 import (
@@ -19,15 +19,15 @@ import (
 	"time"
 )
 
-// Trace receives the records of one run. Create it with [New] and end it with Close; its handler is safe for concurrent
-// use.
+// Trace receives the records of one run. Create it with [New] and end it with Close; its handler is
+// safe for concurrent use.
 type Trace struct {
 	start time.Time
 	*lineWriter
 }
 
-// New starts a trace at start, which must have a monotonic clock reading, as time.Now returns it. If w is an io.Closer,
-// Close closes it.
+// New starts a trace at start, which must have a monotonic clock reading, as time.Now returns it.
+// If w is an io.Closer, Close closes it.
 func New(w io.Writer, start time.Time) *Trace {
 	return &Trace{start: start, lineWriter: &lineWriter{w: w, buf: bufio.NewWriterSize(w, bufferSize)}}
 }
@@ -43,8 +43,9 @@ func (t *Trace) Handler() slog.Handler {
 	}
 }
 
-// handler makes each record's time relative to the start of the trace. It has to happen here, because the JSON handler
-// drops the monotonic reading; rename then prints the difference in nanoseconds.
+// handler makes each record's time relative to the start of the trace. It has to happen here,
+// because the JSON handler drops the monotonic reading; rename then prints the difference in
+// nanoseconds.
 type handler struct {
 	start time.Time
 	slog.Handler
@@ -63,8 +64,8 @@ func (h *handler) WithGroup(name string) slog.Handler {
 	return &handler{start: h.start, Handler: h.Handler.WithGroup(name)}
 }
 
-// rename gives the JSON handler's own keys their names in the trace, and prints values that have a String method, such
-// as opaques and end reasons, as that text instead of as numbers.
+// rename gives the JSON handler's own keys their names in the trace, and prints values that have a
+// String method, such as opaques and end reasons, as that text instead of as numbers.
 func rename(groups []string, a slog.Attr) slog.Attr {
 	if len(groups) == 0 {
 		switch {
@@ -89,13 +90,13 @@ func rename(groups []string, a slog.Attr) slog.Attr {
 const (
 	// bufferSize bounds the text waiting to be written, in bytes.
 	bufferSize = 256 << 10
-	// flushAfter bounds the age of a buffered line, so that whoever follows the file, or finds it after a kill, misses
-	// only the last moment.
+	// flushAfter bounds the age of a buffered line, so that whoever follows the file, or finds it
+	// after a kill, misses only the last moment.
 	flushAfter = 200 * time.Millisecond
 )
 
-// lineWriter is a buffered writer that flushes itself. After an error it drops everything: losing the trace must not disturb the
-// program. Safe for concurrent use.
+// lineWriter is a buffered writer that flushes itself. After an error it drops everything: losing
+// the trace must not disturb the program. Safe for concurrent use.
 type lineWriter struct {
 	mu  sync.Mutex
 	w   io.Writer
@@ -139,8 +140,8 @@ func (l *lineWriter) flush() error {
 	return l.buf.Flush()
 }
 
-// Close flushes the trace and returns the first error of the whole run, so that an incomplete trace does not pass for a
-// complete one. Later records are dropped.
+// Close flushes the trace and returns the first error of the whole run, so that an incomplete trace
+// does not pass for a complete one. Later records are dropped.
 func (l *lineWriter) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -25,7 +25,8 @@ func AutoFailover(a cluster.AutoFailover) string {
 	if a.AddBackAfter > 0 {
 		rebuild += fmt.Sprint(", add back after ", a.AddBackAfter.Duration())
 	}
-	return fmt.Sprintf("on: after %v, %d of %d used, %s%s", a.After.Duration(), a.Count, a.MaxNodes, rebuild, unusualSettings(a.AutoFailoverSettings))
+	return fmt.Sprintf("on: after %v, %d of %d used, %s%s",
+		a.After.Duration(), a.Count, a.MaxNodes, rebuild, unusualSettings(a.AutoFailoverSettings))
 }
 
 // unusualSettings names the rarely changed settings that are not at their defaults.
@@ -74,9 +75,11 @@ func AutoFailoverActivity(s cluster.Status) (found []Finding) {
 		found = append(found, addBack(r))
 	}
 	if on && a.Count >= a.MaxNodes && len(s.Returns) > 0 {
-		found = append(found, findingf(Warning, "the limit of automatic failovers has been reached, until %s is back. %v", s.Returns[0].Node, advice.NoFailoversLeft()))
+		found = append(found, findingf(Warning, "the limit of automatic failovers has been reached, until %s is back. %v",
+			s.Returns[0].Node, advice.NoFailoversLeft()))
 	} else if on && a.Count >= a.MaxNodes {
-		found = append(found, findingf(Warning, "the limit of automatic failovers has been reached; a complete rebalance resets the count. %v", advice.NoFailoversLeft()))
+		found = append(found, findingf(Warning,
+			"the limit of automatic failovers has been reached; a complete rebalance resets the count. %v", advice.NoFailoversLeft()))
 	}
 	return found
 }

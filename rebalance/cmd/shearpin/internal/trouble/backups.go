@@ -42,5 +42,6 @@ func Restoring(mark cluster.Restoring) []Finding {
 	if len(mark.Buckets) > 0 {
 		lacks = "documents may be missing in " + advice.And(mark.Buckets)
 	}
-	return []Finding{findingf(Critical, "a restore of the cluster is unfinished, so %s. %s", lacks, printable.Line(advice.Restoring(mark.Folder, mark.From).String()))}
+	return []Finding{findingf(Critical, "a restore of the cluster is unfinished, so %s. %s",
+		lacks, printable.Line(advice.Restoring(mark.Folder, mark.From).String()))}
 }

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// Nodes has a finding for each problem of nodes and agents. Those that differ only in their node share one.
+// Nodes has a finding for each problem of nodes and agents. Those that differ only in their node
+// share one.
 func Nodes(statuses []cluster.NodeStatus) (found []Finding) {
 	var names, lines []string
 	add := func(node, line string) { names, lines = append(names, node), append(lines, line) }
@@ -24,7 +25,8 @@ func Nodes(statuses []cluster.NodeStatus) (found []Finding) {
 		case n.Agent.State == cluster.AgentRefused:
 			add(n.Node, n.Agent.Reason)
 		default:
-			add(n.Node, fmt.Sprintf("the agent of %s does not answer; if it is not running, nothing is replicated to that node: %s", n.Node, n.Agent.Reason))
+			add(n.Node, fmt.Sprintf("the agent of %s does not answer; if it is not running, nothing is replicated to that node: %s",
+				n.Node, n.Agent.Reason))
 		}
 		explained := n.State == cluster.NodeUp && n.Problem == cluster.NodeNoAgent && n.Agent != nil && n.Agent.Reason != ""
 		if n.Problem != "" && !explained {
@@ -82,7 +84,8 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 	}
 	found = append(append(found, Replicas(b)...), heldFindings(b)...)
 	if len(b.Kept) > 0 {
-		kept := findingf(Warning, "%s: %d vbuckets have diverged copies, with data that the active lacks; those copies are kept", b.Name, len(b.Kept))
+		kept := findingf(Warning, "%s: %d vbuckets have diverged copies, with data that the active lacks; those copies are kept",
+			b.Name, len(b.Kept))
 		if len(b.KeptChanges) > 0 {
 			kept.Text += ": " + b.KeptChanges.String()
 		}
@@ -92,11 +95,13 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 	for _, loss := range b.Losses {
 		switch {
 		case loss.Emptied:
-			found = append(found, findingf(Critical, "%s: %s at %s. %s", b.Name, loss, Stamp(loss.Found), advice.Emptied(b.Name, lists.Ranges(loss.VBuckets))))
+			found = append(found, findingf(Critical, "%s: %s at %s. %s",
+				b.Name, loss, Stamp(loss.Found), advice.Emptied(b.Name, lists.Ranges(loss.VBuckets))))
 		case loss.Reason != "":
 			found = append(found, findingf(Warning, "%s: %s (detected at %s)", b.Name, loss, Stamp(loss.Found)))
 		default:
-			found = append(found, findingf(Warning, "%s: %s (detected at %s; every node that had these changes was killed, restarted with older files, or failed over)",
+			found = append(found, findingf(Warning,
+				"%s: %s (detected at %s; every node that had these changes was killed, restarted with older files, or failed over)",
 				b.Name, loss, Stamp(loss.Found)))
 		}
 	}
@@ -106,7 +111,8 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 // Replicas says what missing replicas, and those that are not in sync, mean for clients.
 func Replicas(b cluster.BucketStatus) (found []Finding) {
 	if n := b.Map.NotDurable; n > 0 {
-		found = append(found, vbucketFinding(Critical, b.Name, n, "cannot accept "+conditions.DurableWrites(b)+", because too few copies are up"))
+		found = append(found,
+			vbucketFinding(Critical, b.Name, n, "cannot accept "+conditions.DurableWrites(b)+", because too few copies are up"))
 	}
 	for _, node := range slices.Sorted(maps.Keys(b.Map.AwaitingDisk)) {
 		text := "cannot accept " + conditions.DurableWrites(b) + " until " + node + " has written its replicas to disk"
@@ -166,7 +172,8 @@ func Erasing(all []cluster.Erasing) (found []Finding) {
 		if e.Deleted {
 			what = "copies of this deleted bucket"
 		}
-		found = append(found, findingf(Note, "%s: %s still has %s; they will be deleted when the node returns", e.Bucket, strings.Join(e.Nodes, ", "), what))
+		found = append(found, findingf(Note, "%s: %s still has %s; they will be deleted when the node returns",
+			e.Bucket, strings.Join(e.Nodes, ", "), what))
 		if len(e.Serving) > 0 {
 			found = append(found, findingf(Warning, "%s: %s", e.Bucket, Unflushed(e.Serving)))
 		}
@@ -176,7 +183,8 @@ func Erasing(all []cluster.Erasing) (found []Finding) {
 
 // Unflushed warns of nodes that have missed a flush.
 func Unflushed(nodes []string) string {
-	return advice.And(nodes) + " may still serve clients. Writes that are acknowledged there will be erased as soon as the manager gets through"
+	return advice.And(nodes) +
+		" may still serve clients. Writes that are acknowledged there will be erased as soon as the manager gets through"
 }
 
 // Configuration says where the cluster differs from its configuration file.
@@ -203,7 +211,8 @@ func Configuration(s client.Status) (found []Finding) {
 	return found
 }
 
-// hasFinding reports whether another finding already explains why a node is contested, or what is wrong with its agent.
+// hasFinding reports whether another finding already explains why a node is contested, or what is
+// wrong with its agent.
 func hasFinding(s cluster.Status, node string) bool {
 	return slices.ContainsFunc(s.Contested, func(m cluster.ContestedMember) bool { return m.Node == node }) ||
 		slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool { return n.Node == node && n.Agent != nil && n.Agent.Reason != "" })

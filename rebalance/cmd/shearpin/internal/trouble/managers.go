@@ -21,12 +21,14 @@ func Managers(m *client.Managers) []Finding {
 	found := append(ManagerFailures(m), unwantedLeaders(m)...)
 	for _, e := range m.Etcd {
 		if e.Outdated {
-			found = append(found, findingf(Warning, "etcd member %s has version %s: upgrade it to %s or later", e.Endpoint, e.Version, etcd.OldestVersion))
+			found = append(found, findingf(Warning, "etcd member %s has version %s: upgrade it to %s or later",
+				e.Endpoint, e.Version, etcd.OldestVersion))
 		}
 	}
 	for _, node := range m.LostButAnswering { // not critical, or an address that is reused elsewhere would keep the cluster unhealthy
-		found = append(found, findingf(Warning, "%s was declared lost, but its address %s answers. If that is the old machine, turn it off and erase its disks: "+
-			"clients that reach it read old data, and their writes are lost", node.Name, node.Addr))
+		found = append(found, findingf(Warning,
+			"%s was declared lost, but its address %s answers. If that is the old machine, turn it off and erase its disks: "+
+				"clients that reach it read old data, and their writes are lost", node.Name, node.Addr))
 	}
 	if EtcdSize(m) > len(m.Etcd) {
 		found = append(found, findingf(Warning, "etcd has %d members (%s), but etcd.endpoints lists only %d. %s",
@@ -58,10 +60,12 @@ func unwantedLeaders(m *client.Managers) (found []Finding) {
 	return found
 }
 
-// EtcdSize returns how many members etcd has. If it doesn't say, that is the number of configured endpoints.
+// EtcdSize returns how many members etcd has. If it doesn't say, that is the number of configured
+// endpoints.
 func EtcdSize(m *client.Managers) int { return cmp.Or(len(m.EtcdPeers), len(m.Etcd)) }
 
-// ManagerFailures is like [Managers], but leaves out risks that exist while all managers and members work.
+// ManagerFailures is like [Managers], but leaves out risks that exist while all managers and
+// members work.
 func ManagerFailures(m *client.Managers) (found []Finding) {
 	if m == nil {
 		return nil
@@ -70,11 +74,13 @@ func ManagerFailures(m *client.Managers) (found []Finding) {
 		found = append(found, findingf(Warning, "etcd and the standbys have not been checked yet"))
 	}
 	if m.EmptyStore {
-		found = append(found, findingf(Critical, "the store in etcd has no buckets, but the agents reject this manager: the cluster may already have a leader. "+
-			"Before you adopt any bucket, check etcd.endpoints and etcd.prefix, and make sure that no etcd member was wiped"))
+		found = append(found, findingf(Critical,
+			"the store in etcd has no buckets, but the agents reject this manager: the cluster may already have a leader. "+
+				"Before you adopt any bucket, check etcd.endpoints and etcd.prefix, and make sure that no etcd member was wiped"))
 	}
 	if slices.ContainsFunc(m.Etcd, func(e client.EtcdMember) bool { return e.Full }) {
-		found = append(found, findingf(Critical, "etcd is full, so nothing can be changed, and no other manager could take over. %s", advice.EtcdFull()))
+		found = append(found,
+			findingf(Critical, "etcd is full, so nothing can be changed, and no other manager could take over. %s", advice.EtcdFull()))
 	}
 	for _, e := range m.Etcd {
 		if e.Problem != "" && !e.Full {
@@ -82,7 +88,8 @@ func ManagerFailures(m *client.Managers) (found []Finding) {
 		}
 	}
 	if m.Missing > 0 {
-		found = append(found, findingf(Warning, "standbys are missing: %d of %d managers are running", 1+len(m.Standbys), 1+len(m.Standbys)+m.Missing))
+		found = append(found, findingf(Warning, "standbys are missing: %d of %d managers are running",
+			1+len(m.Standbys), 1+len(m.Standbys)+m.Missing))
 	}
 	for _, one := range append([]client.Manager{m.Leader}, m.Standbys...) {
 		if one.Unfit != "" {
@@ -92,7 +99,8 @@ func ManagerFailures(m *client.Managers) (found []Finding) {
 	return found
 }
 
-// ManagerAdvice says how to get back to three managers. It names a machine after the node at the address of its member of etcd.
+// ManagerAdvice says how to get back to three managers. It names a machine after the node at the
+// address of its member of etcd.
 func ManagerAdvice(m *client.Managers, members []cluster.Member) (all []advice.Advice) {
 	if m == nil {
 		return nil

@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 )
 
-// Outage says how clients are affected by nodes that are down. Its details list the consequences for each bucket.
+// Outage says how clients are affected by nodes that are down. Its details list the consequences
+// for each bucket.
 func Outage(s cluster.Status) []Finding {
 	names := goneWithCopies(s)
 	if len(names) == 0 {
@@ -25,17 +26,20 @@ func Outage(s cluster.Status) []Finding {
 	return []Finding{f}
 }
 
-// goneWithCopies returns the nodes that don't run, but are in a map. That may include one that was failed over, if that was refused for some vbuckets.
+// goneWithCopies returns the nodes that don't run, but are in a map. That may include one that was
+// failed over, if that was refused for some vbuckets.
 func goneWithCopies(s cluster.Status) (names []string) {
 	for _, n := range s.Nodes {
-		if n.Gone() && slices.ContainsFunc(s.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Nodes[n.Node] != cluster.CopyCount{} }) {
+		if n.Gone() &&
+			slices.ContainsFunc(s.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Nodes[n.Node] != cluster.CopyCount{} }) {
 			names = append(names, n.Node)
 		}
 	}
 	return names
 }
 
-// split divides the problems of a bucket into those that are caused by the nodes that are down, and the rest.
+// split divides the problems of a bucket into those that are caused by the nodes that are down, and
+// the rest.
 func split(b cluster.BucketStatus, down []string) (explained, rest cluster.BucketStatus) {
 	explained, rest = cluster.BucketStatus{Name: b.Name, BucketSettings: b.BucketSettings}, b
 	if len(down) == 0 {
@@ -66,7 +70,8 @@ func split(b cluster.BucketStatus, down []string) (explained, rest cluster.Bucke
 	return explained, rest
 }
 
-// namedBuckets is the largest number of buckets for which the same problem is listed bucket by bucket.
+// namedBuckets is the largest number of buckets for which the same problem is listed
+// bucket by bucket.
 const namedBuckets = 2
 
 // consequences describes the effects on the buckets of nodes that are down.

@@ -1,4 +1,5 @@
-// Package trouble reads a status and says what is wrong, in the same sentences for the terminal and the page.
+// Package trouble reads a status and says what is wrong, in the same sentences for the terminal and
+// the page.
 package trouble
 
 import (
@@ -19,7 +20,8 @@ type Level string
 
 // The levels.
 const (
-	// Critical means that clients or data are affected now, or that nothing is repaired until an operator decides.
+	// Critical means that clients or data are affected now, or that nothing is repaired until an
+	// operator decides.
 	Critical Level = "critical"
 	// Warning means that the next fault may do harm, or that something has failed.
 	Warning Level = "warning"
@@ -39,7 +41,8 @@ type Finding struct {
 	// Example is one of the affected vbuckets. Its explanation says what to do.
 	Example *VBucket `json:"example,omitempty"`
 
-	// vbuckets and condition are set if Text only counts vbuckets of a bucket, so that it can be added to those of other buckets.
+	// vbuckets and condition are set if Text only counts vbuckets of a bucket, so that it can be
+	// added to those of other buckets.
 	vbuckets  int
 	condition string
 }
@@ -61,8 +64,8 @@ func vbucketFinding(level Level, bucket string, vbuckets int, condition string) 
 	return f
 }
 
-// Buckets collects the findings of all buckets, except for the consequences of the [Outage]. A condition that many buckets share has
-// one cause, such as a failover, and becomes one finding.
+// Buckets collects the findings of all buckets, except for the consequences of the [Outage]. A
+// condition that many buckets share has one cause, such as a failover, and becomes one finding.
 func Buckets(s cluster.Status, of func(cluster.BucketStatus) []Finding) (found []Finding) {
 	var all []Finding
 	buckets, vbuckets := map[string]int{}, map[string]int{}
@@ -109,7 +112,8 @@ type Report struct {
 	Advice   []cluster.Remedy `json:"advice"`
 }
 
-// Of reads a whole status, and the replications that are not up. It also puts into sentences what the terminal shows in tables.
+// Of reads a whole status, and the replications that are not up. It also puts into sentences what
+// the terminal shows in tables.
 func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	r := Report{Findings: []Finding{}, Advice: append([]cluster.Remedy{}, Advice(s.Status)...)}
 	down, others := goneWithCopies(s.Status), s.Status
@@ -151,7 +155,8 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	return r
 }
 
-// Advice returns the manager's advice. If that is a rebalance, it begins with what must be fixed first.
+// Advice returns the manager's advice. If that is a rebalance, it begins with what must
+// be fixed first.
 func Advice(s cluster.Status) []cluster.Remedy {
 	if slices.ContainsFunc(s.Advice, func(r cluster.Remedy) bool { return strings.HasPrefix(r.Command, advice.Unfinished().Command) }) {
 		return append(fixEngineFirst(s.LastReport), s.Advice...)
@@ -159,14 +164,15 @@ func Advice(s cluster.Status) []cluster.Remedy {
 	return s.Advice
 }
 
-// fixEngineFirst returns advice if a rebalance has failed because an engine refused to load a bucket, as 7.6 does with the files of 8.0. Reports only
-// have the texts of their causes.
+// fixEngineFirst returns advice if a rebalance has failed because an engine refused to load a
+// bucket, as 7.6 does with the files of 8.0. Reports only have the texts of their causes.
 func fixEngineFirst(last *cluster.Report) []cluster.Remedy {
 	if last == nil {
 		return nil
 	}
 	for _, cause := range last.Cause {
-		if request, why, found := strings.Cut(cause, mcbp.StatusNotStored.Error()+": "); found && strings.Contains(request, mcbp.OpCreateBucket.String()) {
+		if request, why, found := strings.Cut(cause, mcbp.StatusNotStored.Error()+": "); found &&
+			strings.Contains(request, mcbp.OpCreateBucket.String()) {
 			return []cluster.Remedy{{Text: "First fix why an engine refused to load a bucket, or the rebalance will fail again: " + why}}
 		}
 	}
@@ -212,18 +218,23 @@ func (r *Report) nodes(s cluster.Status) {
 	}
 }
 
-// shownReplications limits the findings about replications, of which there is one for each bucket and pair of nodes.
+// shownReplications limits the findings about replications, of which there is one for each bucket
+// and pair of nodes.
 const shownReplications = 5
 
-// replications adds findings for broken replications, except those that are explained by a node being down.
+// replications adds findings for broken replications, except those that are explained by a node
+// being down.
 func (r *Report) replications(s cluster.Status, broken []cluster.ReplicationRecord) {
 	down := map[string]bool{}
 	for _, n := range s.Nodes {
 		down[n.Node] = n.State != cluster.NodeUp
 	}
-	broken = slices.DeleteFunc(slices.Clone(broken), func(b cluster.ReplicationRecord) bool { return down[b.Consumer] || down[b.Status.Producer] })
+	broken = slices.DeleteFunc(slices.Clone(broken), func(b cluster.ReplicationRecord) bool {
+		return down[b.Consumer] || down[b.Status.Producer]
+	})
 	for _, b := range broken[:min(len(broken), shownReplications)] {
-		f := findingf(Warning, "%s: the replication from %s to %s is %s, so replicas fall behind", b.Bucket, b.Status.Producer, b.Consumer, b.Status.State)
+		f := findingf(Warning, "%s: the replication from %s to %s is %s, so replicas fall behind",
+			b.Bucket, b.Status.Producer, b.Consumer, b.Status.State)
 		if err := b.Status.LastError; err != nil {
 			f.Cause = cluster.Causes(err)
 		}
@@ -254,8 +265,9 @@ func (r *Report) rebalance(s cluster.Status) {
 	mayAdvise := len(r.Advice) == 0 && s.Retry == nil && !rebalancePending(s) &&
 		!slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
 	last := s.LastReport
-	// Nodes that the last rebalance should have emptied would get vbuckets again from a rebalance that doesn't name them. After a graceful failover they
-	// are only active if somebody has added them back.
+	// Nodes that the last rebalance should have emptied would get vbuckets again from a rebalance
+	// that doesn't name them. After a graceful failover they are only active if somebody has added
+	// them back.
 	var leaving []string
 	for _, m := range s.Members {
 		if last != nil && last.Failover == nil && m.Membership == cluster.Active && slices.Contains(last.Nodes.Eject, m.Name) {
@@ -268,8 +280,10 @@ func (r *Report) rebalance(s cluster.Status) {
 		if last.Outcome == cluster.Stopped || last.Outcome == cluster.Partial {
 			level = Note
 		}
-		r.add(Finding{Level: level, Cause: last.Cause, Text: fmt.Sprintf("the last rebalance did not finish: %s at %s, after %d of %d moves",
-			last.Outcome, Stamp(last.Ended), last.Moves, last.MovesPlanned)})
+		r.add(Finding{
+			Level: level, Cause: last.Cause, Text: fmt.Sprintf("the last rebalance did not finish: %s at %s, after %d of %d moves",
+				last.Outcome, Stamp(last.Ended), last.Moves, last.MovesPlanned),
+		})
 		if mayAdvise {
 			r.Advice = fixEngineFirst(last)
 		}
@@ -279,7 +293,8 @@ func (r *Report) rebalance(s cluster.Status) {
 			r.advise(advice.Unfinished())
 		}
 	case leaving != nil:
-		r.add(findingf(Note, "the last rebalance moved vbuckets off %s; a rebalance that includes all nodes would move them back", advice.And(leaving)))
+		r.add(findingf(Note, "the last rebalance moved vbuckets off %s; a rebalance that includes all nodes would move them back",
+			advice.And(leaving)))
 	case moving > 0 && mayAdvise:
 		r.add(findingf(Note, "the cluster is not balanced: a rebalance would move %s", Count(moving, "vbucket")))
 		r.advise(advice.NotBalanced()...)

@@ -17,7 +17,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 )
 
-// Each case has the JSON of a status, as far as it differs from that of a healthy cluster. n0=n1 is a replication that is down.
+// Each case has the JSON of a status, as far as it differs from that of a healthy cluster. n0=n1 is
+// a replication that is down.
 func TestEachStatusHasItsFindingsAndAdvice(t *testing.T) {
 	const healthy = `{"state": "idle",
 		"members": [{"name": "n0", "membership": "active"}, {"name": "n1", "membership": "active"}],
@@ -34,7 +35,8 @@ func TestEachStatusHasItsFindingsAndAdvice(t *testing.T) {
 		var broken []cluster.ReplicationRecord
 		for _, link := range d.CmdArgs {
 			broken = append(broken, cluster.ReplicationRecord{
-				Bucket: "orders", Consumer: link.Vals[0], Status: dcp.ReplicationStatus{Producer: link.Key, State: "down", LastError: errors.New("refused")},
+				Bucket: "orders", Consumer: link.Vals[0],
+				Status: dcp.ReplicationStatus{Producer: link.Key, State: "down", LastError: errors.New("refused")},
 			})
 		}
 		report := trouble.Of(status, broken)

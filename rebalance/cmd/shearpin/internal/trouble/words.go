@@ -9,8 +9,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Stamp formats a time, or returns - for the zero time. Like the log, it uses this machine's time zone and shows the offset, because the manager may be in
-// another zone.
+// Stamp formats a time, or returns - for the zero time. Like the log, it uses this machine's time
+// zone and shows the offset, because the manager may be in another zone.
 func Stamp(t time.Time) string {
 	if t.IsZero() {
 		return "-"

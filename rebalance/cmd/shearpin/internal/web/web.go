@@ -1,4 +1,5 @@
-// Package web has the code that the HTTP servers of this command share: which requests they accept, and how they answer.
+// Package web has the code that the HTTP servers of this command share: which requests they accept,
+// and how they answer.
 package web
 
 import (
@@ -19,16 +20,19 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
-// readTimeout bounds receiving a request; writeTimeout bounds sending an answer, or one line of a stream.
+// readTimeout bounds receiving a request; writeTimeout bounds sending an answer, or one
+// line of a stream.
 const (
 	readTimeout  = 30 * time.Second
 	writeTimeout = 30 * time.Second
 )
 
-// maxConns bounds the connections of a server. Each needs memory and a file descriptor before its peer has shown a token.
+// maxConns bounds the connections of a server. Each needs memory and a file descriptor before its
+// peer has shown a token.
 const maxConns = 256
 
-// NewServer makes a server with limits, so that slow or many clients cannot tie it up. A TLS handshake has the same timeout as a request's header.
+// NewServer makes a server with limits, so that slow or many clients cannot tie it up. A TLS
+// handshake has the same timeout as a request's header.
 func NewServer(handler http.Handler) *http.Server {
 	server := &http.Server{
 		Handler: handler, ReadHeaderTimeout: 5 * time.Second, ReadTimeout: readTimeout, WriteTimeout: writeTimeout,
@@ -38,8 +42,8 @@ func NewServer(handler http.Handler) *http.Server {
 	return server
 }
 
-// Serve serves a TCP address until end is called, which does not wait for open requests. If serving fails before that, failed is called with the error.
-// Serve uses TLS if the server has a TLSConfig.
+// Serve serves a TCP address until end is called, which does not wait for open requests. If serving
+// fails before that, failed is called with the error. Serve uses TLS if the server has a TLSConfig.
 func Serve(server *http.Server, listen string, failed func(err error)) (addr string, end func(), err error) {
 	listener, err := (&net.ListenConfig{}).Listen(context.Background(), "tcp", listen)
 	if err != nil {
@@ -61,14 +65,16 @@ func Serve(server *http.Server, listen string, failed func(err error)) (addr str
 	}, nil
 }
 
-// Extend moves the write deadline, so that the handler has the given time for its work, plus the usual time for sending the answer.
+// Extend moves the write deadline, so that the handler has the given time for its work, plus the
+// usual time for sending the answer.
 func Extend(w http.ResponseWriter, limit time.Duration) {
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(limit + writeTimeout)) // on failure the usual limit stays
 }
 
 // FieldError is a bad field in a request.
 type FieldError struct {
-	// Field is the path in the body, or the name of a header or parameter. Value is the submitted value, or nil if Why includes it.
+	// Field is the path in the body, or the name of a header or parameter. Value is the submitted
+	// value, or nil if Why includes it.
 	Field string
 	Value any
 	Why   string
@@ -89,8 +95,9 @@ type Callers struct {
 	OwnPage bool
 }
 
-// Check refuses requests that a web page could make a browser on this machine send. A page can point a domain name of its own at this machine, but then
-// the Host and Origin headers give it away, and it cannot send JSON without a preflight request. status is the HTTP status for err.
+// Check refuses requests that a web page could make a browser on this machine send. A page can
+// point a domain name of its own at this machine, but then the Host and Origin headers give it
+// away, and it cannot send JSON without a preflight request. status is the HTTP status for err.
 func Check(r *http.Request, allowed Callers) (status int, err *FieldError) {
 	origin, kind := r.Header.Get("Origin"), r.Header.Get("Content-Type")
 	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
@@ -102,7 +109,8 @@ func Check(r *http.Request, allowed Callers) (status int, err *FieldError) {
 		return http.StatusForbidden, &FieldError{"Origin", origin, "requests from browsers are refused"}
 	case origin != "" && origin != "https://"+r.Host && (origin != "http://"+r.Host || r.TLS != nil): // a proxy may have terminated TLS
 		return http.StatusForbidden, &FieldError{"Origin", origin, "cross-site requests are refused"}
-	case reads, kind == "" && r.ContentLength == 0 && !strings.HasPrefix(r.UserAgent(), "Mozilla/"): // generated clients omit Content-Type if there is no body
+	case reads, kind == "" && r.ContentLength == 0 && !strings.HasPrefix(r.UserAgent(), "Mozilla/"):
+		// generated clients omit Content-Type if there is no body
 	case media != "application/json" || !strings.EqualFold(cmp.Or(parameters["charset"], "utf-8"), "utf-8"):
 		return http.StatusUnsupportedMediaType, &FieldError{"Content-Type", strconv.Quote(kind), "must be application/json"}
 	}

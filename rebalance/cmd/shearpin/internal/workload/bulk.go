@@ -16,20 +16,23 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Bulk work sends requests in batches, because a request by itself costs more in system calls and waking goroutines than in the node. A batch is for as
-// few vbuckets as possible, like those of backup tools: then a replication sends many documents of a snapshot together, too. It is tried once. Documents
-// that fail are then sent one by one, with retries that follow the map.
+// Bulk work sends requests in batches, because a request by itself costs more in system calls and
+// waking goroutines than in the node. A batch is for as few vbuckets as possible, like those of
+// backup tools: then a replication sends many documents of a snapshot together, too. It is tried
+// once. Documents that fail are then sent one by one, with retries that follow the map.
 
 const (
-	// batchDocs and batchBytes bound the documents of a batch, and so the memory for requests and answers.
+	// batchDocs and batchBytes bound the documents of a batch, and so the memory for
+	// requests and answers.
 	batchDocs  = 256
 	batchBytes = 256 << 10
-	// batchesInFlight is how many batches each client works on at once, so that no node waits for another.
+	// batchesInFlight is how many batches each client works on at once, so that no node
+	// waits for another.
 	batchesInFlight = 4
 )
 
-// bulk runs do for all documents, a batch of their numbers at a time, several at once on each client. Calls of progress
-// do not overlap.
+// bulk runs do for all documents, a batch of their numbers at a time, several at once on each
+// client. Calls of progress do not overlap.
 func bulk(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, progress func(done int),
 	do func(ctx context.Context, client *kvclient.Client, docs []int32) error,
 ) error {
@@ -73,7 +76,8 @@ func bulk(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, progr
 	return err
 }
 
-// byVBucket lists the numbers of all documents, grouped by vbucket. With millions of documents that takes seconds.
+// byVBucket lists the numbers of all documents, grouped by vbucket. With millions of documents that
+// takes seconds.
 func (c *Corpus) byVBucket(ctx context.Context, vbuckets int) ([]int32, error) {
 	// Neighbours often have the same active node, so this jumps from one vbucket to a distant one.
 	const jump = 619
@@ -100,8 +104,8 @@ func (c *Corpus) byVBucket(ctx context.Context, vbuckets int) ([]int32, error) {
 	return docs, nil
 }
 
-// Load writes the first version of every document, spread over the clients, and reports progress as the number of
-// documents written. It returns when all are acknowledged, or with the first error.
+// Load writes the first version of every document, spread over the clients, and reports progress as
+// the number of documents written. It returns when all are acknowledged, or with the first error.
 func Load(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, progress func(done int)) error {
 	if err := bulk(ctx, clients, corpus, progress, corpus.load); err != nil {
 		return fmt.Errorf("load: %w", err)
@@ -136,8 +140,9 @@ func (c *Corpus) load(ctx context.Context, client *kvclient.Client, docs []int32
 	return nil
 }
 
-// VerifyDocuments reads every document from its active node and returns all lost writes by key, including those that
-// the writers noticed. Writers must have stopped. An error means that not everything could be read.
+// VerifyDocuments reads every document from its active node and returns all lost writes by key,
+// including those that the writers noticed. Writers must have stopped. An error means that not
+// everything could be read.
 func VerifyDocuments(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, progress func(done int)) ([]Loss, error) {
 	corpus.mu.Lock()
 	lost := maps.Clone(corpus.lost)

@@ -34,7 +34,8 @@ const (
 
 var credentials = kv.Credentials{User: "u", Password: "p"}
 
-// cluster is two embedded nodes, a and b, with a manager's connection to each. At first every vbucket is active on a.
+// cluster is two embedded nodes, a and b, with a manager's connection to each. At first every
+// vbucket is active on a.
 type cluster struct {
 	t       *testing.T
 	nodes   []*kvnode.Node
@@ -169,8 +170,9 @@ func TestClientFindsAnUnpublishedTakeover(t *testing.T) {
 	assert.Equal(t, "1", string(item.Value))
 }
 
-// tap makes connections with faults. The node at the address blind refuses requests for the map. With lose, the next answer to a SET is
-// lost: the node has executed it, but the client never knows.
+// tap makes connections with faults. The node at the address blind refuses requests for the map.
+// With lose, the next answer to a SET is lost: the node has executed it, but the client never
+// knows.
 type tap struct {
 	blind atomic.Value
 	lose  atomic.Bool

@@ -15,8 +15,8 @@ const MinValueSize = 16
 // versionDigits is how many hexadecimal digits at the start of a value are its version.
 const versionDigits = 8
 
-// Content derives all documents from a seed. Values are printable ASCII, so that they can be shown and written to text
-// files. It is immutable.
+// Content derives all documents from a seed. Values are printable ASCII, so that they can be shown
+// and written to text files. It is immutable.
 type Content struct {
 	seed uint64
 	size int
@@ -42,8 +42,9 @@ func (c Content) Key(doc int) string {
 	return string(append(key, number...))
 }
 
-// Value is the value of a version of document doc: the version in hexadecimal, then digits derived from seed, document
-// and version. It is deterministic, and values of different documents or versions differ.
+// Value is the value of a version of document doc: the version in hexadecimal, then digits derived
+// from seed, document and version. It is deterministic, and values of different documents or
+// versions differ.
 func (c Content) Value(doc int, version uint32) []byte {
 	draw := rand.NewPCG(c.seed, streamOf(doc, version))
 	b := make([]byte, 0, c.size+versionDigits*2)

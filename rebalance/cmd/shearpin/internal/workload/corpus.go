@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
-// writeTimeout bounds one write with all its attempts. No step of a rebalance leaves a vbucket without an active for that
-// long, so a slower write is a failure of the cluster.
+// writeTimeout bounds one write with all its attempts. No step of a rebalance leaves a vbucket
+// without an active for that long, so a slower write is a failure of the cluster.
 const writeTimeout = 30 * time.Second
 
 // Corpus is the set of documents and their expected versions.
@@ -32,13 +32,15 @@ func NewCorpus(content Content, docs int) *Corpus {
 	return &Corpus{Content: content, Ledger: NewLedger(docs), lost: make(map[int]Loss)}
 }
 
-// write sends the next version of doc until it is acknowledged. Only one write of a document may run at a time.
+// write sends the next version of doc until it is acknowledged. Only one write of a document may
+// run at a time.
 func (c *Corpus) write(ctx context.Context, client *kvclient.Client, doc int) error {
 	version, cas := c.Ledger.Begin(doc)
 	return c.writeUntilAcked(ctx, client, doc, version, cas, false)
 }
 
-// writeUntilAcked sends a version of doc, from [Ledger.Begin], until it is acknowledged. unanswered means that it has been sent before, and its outcome is unknown.
+// writeUntilAcked sends a version of doc, from [Ledger.Begin], until it is acknowledged. unanswered
+// means that it has been sent before, and its outcome is unknown.
 func (c *Corpus) writeUntilAcked(ctx context.Context, client *kvclient.Client, doc int, version uint32, cas uint64, unanswered bool) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, writeTimeout, errNoAnswer)
 	defer cancel()

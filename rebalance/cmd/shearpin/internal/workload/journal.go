@@ -17,8 +17,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
-// Journal writes new documents, plainly or durably, and remembers those that were acknowledged. Unlike [Writers] it goes on through the loss of a
-// node: no key is written twice, so a write without an answer does no harm. The zero value is ready, and may be used from any goroutine.
+// Journal writes new documents, plainly or durably, and remembers those that were acknowledged.
+// Unlike [Writers] it goes on through the loss of a node: no key is written twice, so a write
+// without an answer does no harm. The zero value is ready, and may be used from any goroutine.
 type Journal struct {
 	keys atomic.Int64
 
@@ -74,7 +75,8 @@ func (j *Journal) Start(ctx context.Context, client *kvclient.Client) (stop func
 	}
 }
 
-// A sweep has up to sweepConcurrency writes in flight, and repeats a failed one after sweepRetryDelay.
+// A sweep has up to sweepConcurrency writes in flight, and repeats a failed one after
+// sweepRetryDelay.
 const (
 	sweepConcurrency = 16
 	sweepRetryDelay  = 50 * time.Millisecond
@@ -110,7 +112,8 @@ func (j *Journal) writeUntilAcked(ctx context.Context, client *kvclient.Client, 
 	}
 }
 
-// Audit reads all acknowledged writes back. It returns them, and those that are gone. An error means that not everything could be read.
+// Audit reads all acknowledged writes back. It returns them, and those that are gone. An error
+// means that not everything could be read.
 func (j *Journal) Audit(ctx context.Context, client *kvclient.Client) (all, lost []Entry, err error) {
 	j.mu.Lock()
 	all = slices.Clone(j.entries)

@@ -25,8 +25,8 @@ func NewLedger(docs int) *Ledger { return &Ledger{docs: make([]entry, docs)} }
 // Docs is the number of documents.
 func (l *Ledger) Docs() int { return len(l.docs) }
 
-// Begin records that a new version of doc is being sent. It returns the version and the CAS that the predecessor must
-// still have; 0 means that the document must not exist.
+// Begin records that a new version of doc is being sent. It returns the version and the CAS that
+// the predecessor must still have; 0 means that the document must not exist.
 func (l *Ledger) Begin(doc int) (version uint32, cas uint64) {
 	e := &l.docs[doc]
 	e.sent++
@@ -43,7 +43,8 @@ func (l *Ledger) Ack(doc int, version uint32, cas uint64) {
 // Acknowledged is the version of doc that was acknowledged last; 0 if none was.
 func (l *Ledger) Acknowledged(doc int) uint32 { return l.docs[doc].acked }
 
-// Unanswered is the range of versions of doc sent after the acknowledged one; ok is false if there are none.
+// Unanswered is the range of versions of doc sent after the acknowledged one; ok is false if there
+// are none.
 func (l *Ledger) Unanswered(doc int) (from, to uint32, ok bool) {
 	e := l.docs[doc]
 	return e.acked + 1, e.sent, e.sent > e.acked
@@ -83,8 +84,8 @@ func (l Loss) String() string {
 	return fmt.Sprintf("%s: version %d was acknowledged (last sent %d), found %v", l.Key, l.Acked, l.Sent, l.Found)
 }
 
-// Holds reports whether found is acceptable for doc: the version acknowledged last, or a later one that was sent but
-// never answered; or no document, if nothing was acknowledged.
+// Holds reports whether found is acceptable for doc: the version acknowledged last, or a later one
+// that was sent but never answered; or no document, if nothing was acknowledged.
 func (l *Ledger) Holds(doc int, found Found) bool {
 	e := l.docs[doc]
 	if !found.Exists {

@@ -37,10 +37,11 @@ func (m Mismatch) String() string {
 	return fmt.Sprintf("vb %d, replica %s of active %s: %s", m.VB, m.Replica, m.Active, m.Why)
 }
 
-// VerifyReplicas compares every replica with its active: state, high seqno, and a digest of the documents. chains has
-// the node names by vbucket, the active first, "" for undefined. Replicas may still be catching up, so differences are
-// checked again until they are gone or ctx ends; those left are returned. Writers must have stopped. An error means
-// that ctx ended before everything was compared.
+// VerifyReplicas compares every replica with its active: state, high seqno, and a digest of the
+// documents. chains has the node names by vbucket, the active first, "" for undefined. Replicas may
+// still be catching up, so differences are checked again until they are gone or ctx ends; those
+// left are returned. Writers must have stopped. An error means that ctx ended before everything was
+// compared.
 func VerifyReplicas(ctx context.Context, nodes []Node, credentials kv.Credentials, bucket string, chains [][]string) ([]Mismatch, error) {
 	clients := make(map[string]*kv.Client)
 	defer func() {
@@ -93,8 +94,8 @@ func pairs(chains [][]string) []pair {
 // compareConcurrency is how many pairs are compared at once.
 const compareConcurrency = 32
 
-// compareAll compares all pairs once and returns those that differ. Each request has its own time limit, because nodes with
-// millions of documents need a while for all of them.
+// compareAll compares all pairs once and returns those that differ. Each request has its own time
+// limit, because nodes with millions of documents need a while for all of them.
 func compareAll(ctx context.Context, clients map[string]*kv.Client, all []pair) (differ []Mismatch, still []pair, err error) {
 	states := make(map[string]map[uint16]kv.VBucketInfo)
 	for name, client := range clients {

@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
-// writeInterval is the time between the writes of one writer. Writers should observe the rebalance, not compete
-// with it for the CPU.
+// writeInterval is the time between the writes of one writer. Writers should observe the rebalance,
+// not compete with it for the CPU.
 const writeInterval = time.Millisecond
 
 // Writers keep updating documents until they are stopped. Each document has exactly one writer.
@@ -21,8 +21,9 @@ type Writers struct {
 	group *errgroup.Group
 }
 
-// StartWriters starts one writer per client. Writer i of n updates the documents whose number is i modulo n, in an
-// order derived from seed. The documents must have been loaded. A writer stops at its first error, which Stop returns.
+// StartWriters starts one writer per client. Writer i of n updates the documents whose number is i
+// modulo n, in an order derived from seed. The documents must have been loaded. A writer stops at
+// its first error, which Stop returns.
 func StartWriters(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, seed uint64) *Writers {
 	stopping, stop := context.WithCancel(ctx)
 	group := new(errgroup.Group)
@@ -48,7 +49,8 @@ func StartWriters(ctx context.Context, clients []*kvclient.Client, corpus *Corpu
 	return &Writers{stop: stop, group: group}
 }
 
-// Stop waits for the writes in progress, which time out after writeTimeout, and returns the first error of any writer.
+// Stop waits for the writes in progress, which time out after writeTimeout, and returns the first
+// error of any writer.
 func (w *Writers) Stop() error {
 	w.stop()
 	return w.group.Wait()

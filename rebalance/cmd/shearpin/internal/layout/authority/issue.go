@@ -11,16 +11,20 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
 
-// valid is the lifetime of certificates. The one that browsers see gets validInBrowsers, because Apple's systems refuse more than 825 days.
+// valid is the lifetime of certificates. The one that browsers see gets validInBrowsers, because
+// Apple's systems refuse more than 825 days.
 const (
 	valid           = 5 * 365 * 24 * time.Hour
 	validInBrowsers = 820 * 24 * time.Hour
 )
 
-// Issue creates the certificates. etcd gets a CA of its own, because it trusts every certificate from its CA.
+// Issue creates the certificates. etcd gets a CA of its own, because it trusts every certificate
+// from its CA.
 func Issue(c *layout.Cluster, privateDir string, renew bool) error {
 	own := transport.Pairs{Servers: map[string][]string{}, Valid: valid, Renew: renew}
-	control := transport.Pairs{Servers: map[string][]string{}, Valid: validInBrowsers, Renew: renew || c.IsUnfinished() && c.Change.ChangesManagers()}
+	control := transport.Pairs{
+		Servers: map[string][]string{}, Valid: validInBrowsers, Renew: renew || c.IsUnfinished() && c.Change.ChangesManagers(),
+	}
 	etcd := transport.Pairs{Servers: map[string][]string{}, Mutual: true, Valid: valid, Renew: renew}
 	for _, h := range c.Hosts {
 		own.Agents, own.Servers["engine-"+h.Name] = append(own.Agents, h.Name), c.AllAddresses(h)

@@ -27,8 +27,10 @@ func TestCertificatesExpireNoLaterThanTheirCA(t *testing.T) {
 		require.NoError(t, err)
 		dir := t.TempDir()
 		require.NoError(t, os.Mkdir(filepath.Join(dir, layout.Private), 0o700))
-		require.NoError(t, layout.WriteFile(filepath.Join(dir, layout.Private, "ca.pem"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}), 0o600))
-		require.NoError(t, layout.WriteFile(filepath.Join(dir, layout.Private, "ca.key"), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600))
+		require.NoError(t, layout.WriteFile(filepath.Join(dir, layout.Private, "ca.pem"),
+			pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}), 0o600))
+		require.NoError(t, layout.WriteFile(filepath.Join(dir, layout.Private, "ca.key"),
+			pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600))
 		_, short, err := CutShort(dir)
 		require.NoError(t, err)
 		assert.Equal(t, want, short)

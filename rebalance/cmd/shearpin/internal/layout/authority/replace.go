@@ -20,7 +20,8 @@ import (
 
 // authority is one of a cluster's CAs.
 type authority struct {
-	// folder, inside the private folder, has the CA's key and the certificates that it has issued. file is the name of its certificate on the machines.
+	// folder, inside the private folder, has the CA's key and the certificates that it has issued.
+	// file is the name of its certificate on the machines.
 	folder, file string
 }
 
@@ -31,7 +32,8 @@ func authorities(c *layout.Cluster) []authority {
 	return []authority{{".", "ca.pem"}, {"etcd", "etcd-ca.pem"}}
 }
 
-// Trusted returns the source of a machine's CA file, relative to the private folder. It returns the path in usual unless the CAs are being replaced.
+// Trusted returns the source of a machine's CA file, relative to the private folder. It returns the
+// path in usual unless the CAs are being replaced.
 func Trusted(privateDir, file, usual string) string {
 	if layout.Exists(privateDir, layout.Replacement) {
 		return filepath.Join(layout.BothCAs, file)
@@ -39,12 +41,13 @@ func Trusted(privateDir, file, usual string) string {
 	return usual
 }
 
-// CheckReplacement fails if the CAs or secrets are being replaced, and the next script would give a machine mismatched files. Call it after
-// changing the hosts, and before folder.Write.
+// CheckReplacement fails if the CAs or secrets are being replaced, and the next script would give a
+// machine mismatched files. Call it after changing the hosts, and before folder.Write.
 func CheckReplacement(c *layout.Cluster, dir string, renew bool) error {
 	privateDir := filepath.Join(dir, layout.Private)
 	switch {
-	case len(c.Request.Added) > 0 && layout.Exists(privateDir, layout.NextSecrets): // the engines may no longer accept the password that a new host would get
+	case len(c.Request.Added) > 0 && layout.Exists(privateDir, layout.NextSecrets):
+		// the engines may no longer accept the password that a new host would get
 		return errors.New("the secrets are being replaced: run machines replace-secrets to its end before you add a machine")
 	case !layout.Replacing(dir):
 		return nil
@@ -57,7 +60,8 @@ func CheckReplacement(c *layout.Cluster, dir string, renew bool) error {
 	}
 	left, err := os.ReadFile(filepath.Join(privateDir, layout.Switched))
 	if errors.Is(err, fs.ErrNotExist) {
-		return errors.New("the machines are switching to new CAs: run machines replace-ca switch to its end first. --without leaves out a machine that is down")
+		return errors.New("the machines are switching to new CAs: " +
+			"run machines replace-ca switch to its end first. --without leaves out a machine that is down")
 	} else if err != nil {
 		return err
 	}
@@ -108,7 +112,8 @@ func copies(c *layout.Cluster, dir, name string) (paths []string) {
 func makeAuthorities(c *layout.Cluster, dir string) error {
 	privateDir := filepath.Join(dir, layout.Private)
 	draft := filepath.Join(privateDir, layout.Replacement+".new")
-	err := errors.Join(os.RemoveAll(draft), atomicfile.MkdirAll(filepath.Join(draft, layout.BothCAs), 0o700), atomicfile.MkdirAll(filepath.Join(draft, layout.NewCAs), 0o700))
+	err := errors.Join(os.RemoveAll(draft), atomicfile.MkdirAll(filepath.Join(draft, layout.BothCAs), 0o700),
+		atomicfile.MkdirAll(filepath.Join(draft, layout.NewCAs), 0o700))
 	if err != nil {
 		return err
 	}
@@ -124,7 +129,8 @@ func makeAuthorities(c *layout.Cluster, dir string) error {
 		}
 		fresh, err := os.ReadFile(filepath.Join(draft, layout.NextCAs, a.folder, "ca.pem"))
 		if err == nil {
-			err = errors.Join(layout.WriteFile(filepath.Join(draft, layout.NewCAs, a.file), fresh, layout.SharedMode), layout.WriteFile(filepath.Join(draft, layout.BothCAs, a.file), append(old, fresh...), layout.SharedMode))
+			err = errors.Join(layout.WriteFile(filepath.Join(draft, layout.NewCAs, a.file), fresh, layout.SharedMode),
+				layout.WriteFile(filepath.Join(draft, layout.BothCAs, a.file), append(old, fresh...), layout.SharedMode))
 		}
 		if err != nil {
 			return err
@@ -136,7 +142,8 @@ func makeAuthorities(c *layout.Cluster, dir string) error {
 	return os.Remove(draft)
 }
 
-// bundle concatenates the certificates in some files, without duplicates. The files differ if the private folder was lost during a replacement.
+// bundle concatenates the certificates in some files, without duplicates. The files differ if the
+// private folder was lost during a replacement.
 func bundle(paths []string) (all []byte, err error) {
 	for _, path := range paths {
 		rest, err := os.ReadFile(path)
@@ -162,7 +169,8 @@ func Expired(c *layout.Cluster, dir string) bool {
 	})
 }
 
-// Install deletes the old CAs and all that they have issued, and copies in the new CAs. It removes NextCAs last, so that it can be repeated.
+// Install deletes the old CAs and all that they have issued, and copies in the new CAs. It removes
+// NextCAs last, so that it can be repeated.
 func Install(c *layout.Cluster, dir string) error {
 	privateDir := filepath.Join(dir, layout.Private)
 	for _, a := range authorities(c) {
@@ -177,7 +185,8 @@ func Install(c *layout.Cluster, dir string) error {
 			}
 		}
 		for _, name := range []string{"ca.key", "ca.pem"} {
-			err = errors.Join(err, layout.CopyFile(filepath.Join(privateDir, layout.NextCAs, a.folder, name), filepath.Join(folder, name), 0o600))
+			err = errors.Join(err,
+				layout.CopyFile(filepath.Join(privateDir, layout.NextCAs, a.folder, name), filepath.Join(folder, name), 0o600))
 		}
 		if err != nil {
 			return err
@@ -189,7 +198,8 @@ func Install(c *layout.Cluster, dir string) error {
 				return err
 			}
 		}
-		// Make the deletions durable: an old key that reappeared after a power cut would be kept, and not match its new certificate.
+		// Make the deletions durable: an old key that reappeared after a power cut would be kept,
+		// and not match its new certificate.
 		if err := atomicfile.SyncDir(filepath.Join(dir, h.Name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -208,9 +218,11 @@ func ReplaceEtcd(privateDir, draft string) error {
 		return err
 	}
 	var errs []error
-	for _, name := range []string{"etcd/ca.key", "etcd/ca.pem", layout.NextCAs + "/etcd/ca.key", layout.NextCAs + "/etcd/ca.pem", layout.BothCAs + "/etcd-ca.pem", layout.NewCAs + "/etcd-ca.pem"} {
+	for _, name := range []string{"etcd/ca.key", "etcd/ca.pem", layout.NextCAs + "/etcd/ca.key", layout.NextCAs +
+		"/etcd/ca.pem", layout.BothCAs + "/etcd-ca.pem", layout.NewCAs + "/etcd-ca.pem"} {
 		if info, err := os.Stat(filepath.Join(privateDir, name)); err == nil { // most only exist while the CAs are being replaced
-			errs = append(errs, layout.CopyFile(filepath.Join(draft, "ca"+filepath.Ext(name)), filepath.Join(privateDir, name), info.Mode()))
+			errs = append(errs,
+				layout.CopyFile(filepath.Join(draft, "ca"+filepath.Ext(name)), filepath.Join(privateDir, name), info.Mode()))
 		}
 	}
 	return errors.Join(append(errs, os.Remove(filepath.Join(draft, "ca.key")))...)

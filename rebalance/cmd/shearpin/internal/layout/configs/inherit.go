@@ -109,7 +109,8 @@ func parse(text []byte, into *yaml.MapSlice) error {
 // firstLine returns the comment in which a template names its host.
 func firstLine(text []byte) []byte { return text[:bytes.IndexByte(text, '\n')+1] }
 
-// versions has one section of a configuration on both machines, as it is and as the template has it.
+// versions has one section of a configuration on both machines, as it is and as the
+// template has it.
 type versions struct{ donor, donorDefault, heir, heirDefault yaml.MapSlice }
 
 func (v versions) section(key string) versions {
@@ -158,8 +159,8 @@ func (in *Inheritance) mergeKey(file, prefix, key string, v versions) any {
 	return own
 }
 
-// translate puts the heir's address in place of the donor's, in HOST:PORT or a list of URLs. It fails
-// for any other address that only one machine can have.
+// translate puts the heir's address in place of the donor's, in HOST:PORT or a list of URLs. It
+// fails for any other address that only one machine can have.
 func (in *Inheritance) translate(addresses any) (translated any, ok bool) {
 	text, isText := addresses.(string)
 	if !isText {
@@ -202,8 +203,8 @@ func (in *Inheritance) adoptFiles(key string, setting any) any {
 	return setting
 }
 
-// adoptFile moves a file from elsewhere into /etc/shearpin. So the configuration can be checked before
-// anything is installed, and a donor can't make root write to other places.
+// adoptFile moves a file from elsewhere into /etc/shearpin. So the configuration can be checked
+// before anything is installed, and a donor can't make root write to other places.
 func (in *Inheritance) adoptFile(name string) string {
 	const home = "/etc/shearpin/"
 	absolute := path.Clean(name)

@@ -19,7 +19,8 @@ import (
 )
 
 // The command is the name of a file. An input line edits the template of the donor n0 or the heir
-// n1: NAME|OLD|NEW. The output has the sections in which the result differs from the heir's template.
+// n1: NAME|OLD|NEW. The output has the sections in which the result differs from the heir's
+// template.
 func TestInheritance(t *testing.T) {
 	c := layout.New(3, "/opt/couchbase/bin/memcached", "orders")
 	c.Hosts = []layout.Host{{Name: "n0", Address: "10.0.0.1"}, {Name: "n1", Address: "10.0.0.2"}, {Name: "n2", Address: "10.0.0.3"}}

@@ -14,8 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// Relist updates the entries for nodes in the file at path, which the operator may have edited, from the configuration in fresh. A node that fresh
-// lacks is removed. With managers, it also copies the lists of managers and etcd members. All other keys keep their text.
+// Relist updates the entries for nodes in the file at path, which the operator may have edited,
+// from the configuration in fresh. A node that fresh lacks is removed. With managers, it also
+// copies the lists of managers and etcd members. All other keys keep their text.
 func Relist(path string, fresh []byte, nodes []string, managers bool) error {
 	var want yaml.MapSlice
 	if err := yaml.UnmarshalWithOptions(fresh, &want, yaml.UseOrderedMap()); err != nil {
@@ -52,10 +53,12 @@ func mergeNodes(has, want any, names []string) (merged []any) {
 	}
 	own, _ := has.([]any)
 	fresh, _ := want.([]any)
-	return append(slices.DeleteFunc(slices.Clone(own), named), slices.DeleteFunc(slices.Clone(fresh), func(node any) bool { return !named(node) })...)
+	return append(slices.DeleteFunc(slices.Clone(own), named),
+		slices.DeleteFunc(slices.Clone(fresh), func(node any) bool { return !named(node) })...)
 }
 
-// edit replaces top-level keys of a YAML file, and removes those whose new value is nil. It only writes the result if it parses as intended.
+// edit replaces top-level keys of a YAML file, and removes those whose new value is nil. It only
+// writes the result if it parses as intended.
 func edit(path string, changes func(has yaml.MapSlice) yaml.MapSlice) error {
 	old, err := os.ReadFile(path)
 	if err != nil {
@@ -95,7 +98,8 @@ func editText(path string, old []byte, changes func(has yaml.MapSlice) yaml.MapS
 		return old, nil
 	}
 	if err := yaml.UnmarshalWithOptions([]byte(text), &got, yaml.UseOrderedMap()); err != nil || !reflect.DeepEqual(want, got) {
-		return nil, errors.Join(fmt.Errorf("%s cannot be updated: give each top-level key a line of its own, and use no anchors", path), err)
+		return nil, errors.Join(fmt.Errorf("%s cannot be updated: give each top-level key a line of its own, and use no anchors", path),
+			err)
 	}
 	return []byte(text), nil
 }
@@ -134,8 +138,9 @@ func replaceKey(text, key, block string) string {
 	return strings.Join(slices.Replace(lines, from, end, block), "")
 }
 
-// keptComments returns the comments inside a key, indexed by their paths in the new value. Comments on a list item move or disappear with the item.
-// The YAML library drops a comment that follows a closing brace.
+// keptComments returns the comments inside a key, indexed by their paths in the new value. Comments
+// on a list item move or disappear with the item. The YAML library drops a comment that follows a
+// closing brace.
 func keptComments(all yaml.CommentMap, path string, from, to any) yaml.CommentMap {
 	moves := map[string]string{path + ".": path + "."}
 	old, _ := from.([]any)

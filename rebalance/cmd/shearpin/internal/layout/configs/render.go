@@ -17,7 +17,8 @@ import (
 //go:embed *.yaml
 var templates embed.FS
 
-// wildcardAddress returns the address for listening on all interfaces. In a cloud, the host's address may not belong to any of them.
+// wildcardAddress returns the address for listening on all interfaces. In a cloud, the host's
+// address may not belong to any of them.
 func wildcardAddress(h layout.Host, port int) string {
 	if strings.Contains(h.Address, ":") {
 		return layout.Host{Address: "::"}.At(port)
@@ -37,7 +38,8 @@ func Render(c *layout.Cluster, name string, h layout.Host) ([]byte, error) {
 	var text bytes.Buffer
 	err = form.Execute(&text, map[string]any{
 		"Cluster": c, "Host": h, "Managers": c.ManagerHosts(), "Several": c.Managers > 1,
-		"Engine": layout.EnginePort, "Agent": layout.AgentPort, "Control": layout.ControlPort, "Management": layout.ManagementPort, "Metrics": layout.MetricsPort,
+		"Engine": layout.EnginePort, "Agent": layout.AgentPort, "Control": layout.ControlPort,
+		"Management": layout.ManagementPort, "Metrics": layout.MetricsPort,
 	})
 	if err == nil {
 		err = checkRendered(filepath.Join(h.Name, name), text.Bytes())
@@ -45,7 +47,8 @@ func Render(c *layout.Cluster, name string, h layout.Host) ([]byte, error) {
 	return text.Bytes(), err
 }
 
-// checkRendered refuses a configuration that the manager or the agent would refuse. The script checks it again on the machine, along with its files.
+// checkRendered refuses a configuration that the manager or the agent would refuse. The script
+// checks it again on the machine, along with its files.
 func checkRendered(path string, text []byte) (err error) {
 	switch filepath.Base(path) {
 	case "agent.yaml":

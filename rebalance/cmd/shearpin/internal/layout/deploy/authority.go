@@ -6,28 +6,33 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// caPlan begins the plan for one step of a CA replacement. ended is the exit status if the replacement is already over.
+// caPlan begins the plan for one step of a CA replacement. ended is the exit status if the
+// replacement is already over.
 func (pl Planner) caPlan(step, ended string, out []layout.Host, note string) *Plan {
 	p := &Plan{Notes: []string{note}, command: layout.CommandLine("replace-ca", step)}
 	pl.claim(p, nil, nil)
-	p.add("Check that the CAs are being replaced", locally("test -d", privatePath(pl.dir, layout.Replacement), `|| { say "The CAs have already been replaced."; exit`, ended+"; }"))
+	p.add("Check that the CAs are being replaced",
+		locally("test -d", privatePath(pl.dir, layout.Replacement), `|| { say "The CAs have already been replaced."; exit`, ended+"; }"))
 	for _, h := range out {
 		p.add("Leave out "+h.Name, locally(`skipped="$skipped`, h.Address+`"`))
 	}
 	return p
 }
 
-// TrustPlan is the plan to run after folder.Trust. out and hosts come from [layout.Cluster.Without], and expired from authority.Expired.
+// TrustPlan is the plan to run after folder.Trust. out and hosts come from
+// [layout.Cluster.Without], and expired from authority.Expired.
 func (pl Planner) TrustPlan(out, hosts []layout.Host, expired bool) *Plan {
 	p := pl.caPlan("trust", "1", out, "Clients keep working.")
 	managers, both := pl.ManagersAmong(hosts), privatePath(pl.dir, layout.BothCAs)
 	if pl.Managers > 1 {
-		p.requireUp("restarting another member of etcd would stop the managers for a few seconds, which --without NAME accepts", managers...)
+		p.requireUp("restarting another member of etcd would stop the managers for a few seconds, which --without NAME accepts",
+			managers...)
 	}
 	for _, h := range hosts {
 		p.check("Check the CAs of "+h.Name, on(h, "require_node; check_cluster", pl.caFiles(h)).with(both), isUp(h))
 	}
-	// With expired certificates there may be no leading manager, and a restarted etcd member can't rejoin before the switch.
+	// With expired certificates there may be no leading manager, and a restarted etcd member can't
+	// rejoin before the switch.
 	if !expired {
 		p.chooseManager("true", managers)
 		pl.requireNodes(p)
@@ -68,7 +73,8 @@ func (pl Planner) DropPlan() *Plan {
 	}
 	pl.begin(p)
 	for _, h := range pl.Hosts {
-		p.add("Make "+h.Name+" trust only the new CAs", pl.replaceCAs(h, "shearpin-agent", "shearpin").with(privatePath(pl.dir, layout.NewCAs)))
+		p.add("Make "+h.Name+" trust only the new CAs",
+			pl.replaceCAs(h, "shearpin-agent", "shearpin").with(privatePath(pl.dir, layout.NewCAs)))
 	}
 	pl.restartEtcd(p, nil, pl.ManagerHosts(), true)
 	for _, h := range pl.Hosts {
@@ -85,22 +91,27 @@ const agentsRestart = "Agents and managers restart, which delays durable writes 
 
 func (p *Plan) awaitAgents() { p.add("Wait for all agents", onManager(awaitAgents)) }
 
-// requireTrust stops the plan unless the folder has switched to the new CAs, and all these hosts are up and trust them.
+// requireTrust stops the plan unless the folder has switched to the new CAs, and all these hosts
+// are up and trust them.
 func (pl Planner) requireTrust(p *Plan, reason string, hosts []layout.Host) {
-	p.require("Check that the folder has the new keys", locally("test ! -e", privatePath(pl.dir, layout.NextCAs)), "shearpin machines replace-ca switch comes first.")
+	p.require("Check that the folder has the new keys", locally("test ! -e", privatePath(pl.dir, layout.NextCAs)),
+		"shearpin machines replace-ca switch comes first.")
 	p.requireUp(reason, hosts...)
 	for _, h := range hosts {
-		p.check("Check that "+h.Name+" trusts the new CAs", on(h, "require_node; check_trust", pl.caFiles(h)).with(privatePath(pl.dir, layout.NewCAs)))
+		p.check("Check that "+h.Name+" trusts the new CAs",
+			on(h, "require_node; check_trust", pl.caFiles(h)).with(privatePath(pl.dir, layout.NewCAs)))
 	}
 }
 
-// requireNodes stops the plan if the cluster has a node that the plan doesn't know, and would lock out.
+// requireNodes stops the plan if the cluster has a node that the plan doesn't know, and
+// would lock out.
 func (pl Planner) requireNodes(p *Plan) {
 	p.require("Check that the folder has all nodes", locally("require_nodes", strings.Join(layout.Names(pl.Hosts), " ")),
 		"The cluster is not ready. No machine has been changed.")
 }
 
-// replaceCAs installs the files with the CAs. It marks units for a restart, and also etcd, which only reads its CAs when it starts.
+// replaceCAs installs the files with the CAs. It marks units for a restart, and also etcd, which
+// only reads its CAs when it starts.
 func (pl Planner) replaceCAs(h layout.Host, units ...string) Command {
 	if pl.HasEtcd(h) {
 		units = append(units, "shearpin-etcd")
@@ -108,7 +119,8 @@ func (pl Planner) replaceCAs(h layout.Host, units ...string) Command {
 	return on(h, `replace "`+strings.Join(units, " ")+`"`, pl.caFiles(h))
 }
 
-// restartEtcd restarts one member at a time. With awaitOthers, it first waits for all other members to be healthy, except those in out.
+// restartEtcd restarts one member at a time. With awaitOthers, it first waits for all other members
+// to be healthy, except those in out.
 func (pl Planner) restartEtcd(p *Plan, out, managers []layout.Host, awaitOthers bool) {
 	if pl.Managers == 1 {
 		return
@@ -125,7 +137,8 @@ func (pl Planner) restartEtcd(p *Plan, out, managers []layout.Host, awaitOthers 
 	}
 }
 
-// updateCopies replaces the copies of the files in source, a part of the private folder, in [layout.Cluster.Folders].
+// updateCopies replaces the copies of the files in source, a part of the private folder, in
+// [layout.Cluster.Folders].
 func (pl Planner) updateCopies(source string) Command {
 	words := []string{"update_copies", privatePath(pl.dir, source)}
 	for _, folder := range pl.Folders() {

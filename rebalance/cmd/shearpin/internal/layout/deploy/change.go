@@ -8,7 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// ChangePlan makes the machines match the description, after [layout.Cluster.Alter]. Each step leaves a working cluster.
+// ChangePlan makes the machines match the description, after [layout.Cluster.Alter]. Each step
+// leaves a working cluster.
 func (pl Planner) ChangePlan() *Plan {
 	change, p := pl.Change, &Plan{command: pl.ChangeCommand(), resumes: pl.Request.Resumes}
 	arriving := pl.Named(slices.Concat(change.Joining, change.Promoted))
@@ -50,7 +51,8 @@ func (pl Planner) ChangePlan() *Plan {
 	}
 	if managers := len(pl.ManagerHosts()); managers < pl.Managers {
 		p.Notes = append(p.Notes, fmt.Sprintf(
-			"warning: only %d of %d managers are left, and losing any of their machines stops them all. The next machine that you add gets a manager.", managers, pl.Managers))
+			"warning: only %d of %d managers are left, and losing any of their machines stops them all. "+
+				"The next machine that you add gets a manager.", managers, pl.Managers))
 	}
 	p.Notes = append(p.Notes, pl.backupNotes()...)
 	if pl.Request.Extends != "" {
@@ -66,7 +68,8 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 		"The machines have been changed since this script was written. Run the latest script.")
 	pl.claim(p, pl.Named(pl.Change.Joining), pl.Change.Leaving)
 	for _, h := range pl.Request.PresumedDown {
-		p.require("Check that "+h.Name+" is down", locally("! is_up", h.Address, "|| exit 1"), h.Name+" is up, and "+layout.FinishFirst(pl.Request.Extends).Error(),
+		p.require("Check that "+h.Name+" is down", locally("! is_up", h.Address,
+			"|| exit 1"), h.Name+" is up, and "+layout.FinishFirst(pl.Request.Extends).Error(),
 			Condition{Command: locally(`[ -n "$undoable" ]`)}) // once the change has begun, the machine may come back
 	}
 	staying := pl.StayingManagers()
@@ -85,7 +88,8 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 	for _, h := range arriving {
 		pl.checkPackages(p, h)
 		if pl.HasEtcd(h) && !pl.Change.IntoEtcd { // etcd runs at the minor version of its oldest member, and nothing older can join
-			p.check("Check that the etcd of "+h.Name+" is new enough to join", on(h, `require_etcd "$(sort -V | head -n 1)"`).reading(versions...))
+			p.check("Check that the etcd of "+h.Name+" is new enough to join",
+				on(h, `require_etcd "$(sort -V | head -n 1)"`).reading(versions...))
 		}
 		check := []string{"check_files"}
 		for _, l := range pl.Change.Leaving {
@@ -93,15 +97,18 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 				check = append(check, l.Key)
 			}
 		}
-		p.check("Check the configuration of "+h.Name, withInherited(h, strings.Join(check, " ")+`; [ -e cluster.yaml ] || check_manager "$files"`))
+		p.check("Check the configuration of "+h.Name,
+			withInherited(h, strings.Join(check, " ")+`; [ -e cluster.yaml ] || check_manager "$files"`))
 	}
 	for _, h := range pl.ManagerHosts() {
 		p.check("Check the release on "+h.Name, on(h, `can_relist || fail "upgrade Shearpin first"`), isUp(h))
 	}
-	// A repeat isn't checked, because successors may have the old names by then. Release 0.6 has no such check.
+	// A repeat isn't checked, because successors may have the old names by then. Release 0.6 has no
+	// such check.
 	if pl.IsUnfinished() && pl.Change.Recovery == nil && len(pl.Change.Leaving) > 0 && len(pl.StayingManagers()) > 0 {
 		old := leavingNames(pl.Change.Leaving)
-		p.check("Check that the cluster can take out "+old, onManager("! shearpin nodes retire --help | grep -q -e --check || shearpin nodes retire --check", old),
+		p.check("Check that the cluster can take out "+old,
+			onManager("! shearpin nodes retire --help | grep -q -e --check || shearpin nodes retire --check", old),
 			Condition{Command: locally("is_first_attempt")})
 	}
 	if pl.IsRecovering() { // the forecast may have been made long ago
@@ -109,7 +116,8 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 	}
 }
 
-// removeReplaced removes the retired hosts whose name or address is reused. The steps are skipped once the successor has its files, or they would remove it.
+// removeReplaced removes the retired hosts whose name or address is reused. The steps are skipped
+// once the successor has its files, or they would remove it.
 func (pl Planner) removeReplaced(p *Plan) {
 	var later Plan
 	for _, l := range pl.Change.Leaving {
@@ -153,20 +161,23 @@ func (p *Plan) clearMachine(l layout.Leaving) {
 	p.add("Stop the services on "+l.Address+" and set its files aside", on(l.Host(), "clear_machine", l.Address), stillThere(l)...)
 }
 
-// retiredManagers returns the retired hosts that had a manager, and so may have had backup timers. It returns none once the change is finished.
+// retiredManagers returns the retired hosts that had a manager, and so may have had backup timers.
+// It returns none once the change is finished.
 func (pl Planner) retiredManagers() []layout.Leaving {
 	return slices.DeleteFunc(slices.Clone(pl.Change.Leaving), func(l layout.Leaving) bool { return !l.Manager || !pl.IsUnfinished() })
 }
 
-// moveTimers gives the backup timers of retired hosts to the first manager. A machine that is gone can't be asked, so it is assumed to have had the
-// timer if the cluster has been backed up, but no other machine has one.
+// moveTimers gives the backup timers of retired hosts to the first manager. A machine that is gone
+// can't be asked, so it is assumed to have had the timer if the cluster has been backed up, but no
+// other machine has one.
 func (pl Planner) moveTimers(p *Plan) {
 	first := pl.Hosts[0]
 	var asked []string
 	for _, l := range pl.retiredManagers() {
 		present := isThere(l)
 		take := on(first, "take_timers").reading(on(l.Host(), "pack_timers"))
-		p.add("Move the backup timer of the old "+l.Name+" to "+first.Name, locally(take.shell()+";", on(l.Host(), "for_timers stop").shell()),
+		p.add("Move the backup timer of the old "+l.Name+" to "+first.Name,
+			locally(take.shell()+";", on(l.Host(), "for_timers stop").shell()),
 			append(present, Condition{on(l.Host(), "has_timers"), "it has one"})...)
 		asked = append(asked, allTrue(present))
 	}
@@ -180,7 +191,9 @@ func (pl Planner) moveTimers(p *Plan) {
 		}
 	}
 	p.add("Enable the backup timer on "+first.Name, on(first, "start shearpin-backup.timer"),
-		append(conditions, Condition{locally("says_yes had_backups", first.Address), "the cluster has had backups, but has no timer left"})...)
+		append(conditions, Condition{
+			locally("says_yes had_backups", first.Address), "the cluster has had backups, but has no timer left",
+		})...)
 }
 
 func (pl Planner) backupNotes() (notes []string) {
@@ -200,11 +213,15 @@ func (pl Planner) moveOnlyManager(p *Plan) {
 		if l.Manager {
 			pack := on(l.Host(), "tar -c -f - cluster.yaml -C /var/lib/shearpin shearpin.db")
 			stop := Step{Command: on(l.Host(), "stop shearpin"), If: stillThere(l)}
-			take := Step{Command: on(successor, "take_store", l.Name).reading(pack), If: append(stillThere(l), Condition{Command: on(l.Host(), hasStore)})}
+			take := Step{
+				Command: on(successor, "take_store", l.Name).reading(pack),
+				If:      append(stillThere(l), Condition{Command: on(l.Host(), hasStore)}),
+			}
 			parts = append(parts, stop.guardedShell()+";", take.guardedShell()+";")
 		}
 	}
-	start := on(successor, hasStore, `|| fail "`+successor.Address, `has no store. Restore it there: see the runbook \"The only manager is lost\"."; start shearpin`)
+	start := on(successor, hasStore, `|| fail "`+successor.Address,
+		`has no store. Restore it there: see the runbook \"The only manager is lost\"."; start shearpin`)
 	p.add("Move the only manager and its store to "+successor.Name, locally(append(parts, start.shell())...))
 }
 
@@ -212,12 +229,14 @@ func removeMembers(args ...string) Command {
 	return onManager("lock; ! uses_etcd || shearpin etcd remove", strings.Join(args, " "))
 }
 
-// changeEtcd removes dead members before it adds new ones, and working members afterwards, to keep as many members working as possible.
+// changeEtcd removes dead members before it adds new ones, and working members afterwards, to keep
+// as many members working as possible.
 func (pl Planner) changeEtcd(p *Plan) {
 	if pl.Change.IntoEtcd { // until the store has moved, etcd is unused, and each attempt starts with an empty one
 		inFile := Condition{on(pl.Hosts[0], "! uses_etcd"), "the store is still in a file"}
 		for _, h := range pl.ManagerHosts() {
-			p.add("Prepare an empty etcd on "+h.Name, withFiles(pl.dir, h, `stop shearpin-etcd; set_aside /var/lib/shearpin-etcd; mv "$files"/etcd* .`), inFile)
+			p.add("Prepare an empty etcd on "+h.Name,
+				withFiles(pl.dir, h, `stop shearpin-etcd; set_aside /var/lib/shearpin-etcd; mv "$files"/etcd* .`), inFile)
 		}
 		for _, h := range pl.ManagerHosts() {
 			p.add("Start etcd on "+h.Name, on(h, "start shearpin-etcd"), inFile)
@@ -252,7 +271,8 @@ func (pl Planner) changeManagers(p *Plan) {
 		if pl.HasEtcd(h) {
 			p.add("Tell "+h.Name+" which managers are retired", on(h, "retire_managers").reading(locally("retired_certificates")))
 		}
-		p.add("Update the lists of nodes and managers on "+h.Name, withFiles(pl.dir, h, "list_managers", strings.Join(pl.Change.Nodes(), " ")))
+		p.add("Update the lists of nodes and managers on "+h.Name,
+			withFiles(pl.dir, h, "list_managers", strings.Join(pl.Change.Nodes(), " ")))
 	}
 	for _, h := range slices.Concat(pl.Named(pl.Change.Promoted), pl.StayingManagers()) { // new ones first, so that one can take over
 		p.add("Restart the manager on "+h.Name, on(h, "systemctl --quiet enable shearpin; systemctl restart shearpin"))

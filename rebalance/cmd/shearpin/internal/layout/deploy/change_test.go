@@ -17,7 +17,8 @@ import (
 
 var random = regexp.MustCompile(`\b([A-Z2-7]{26}|[0-9a-f]{64})\b`)
 
-// new starts a cluster, alter is a later call of init, and finish stands for running its script. An input line has a host or -NAME for --retire.
+// new starts a cluster, alter is a later call of init, and finish stands for running its script. An
+// input line has a host or -NAME for --retire.
 func TestTheStepsOfAChange(t *testing.T) {
 	long.Only(t)
 	var dir string

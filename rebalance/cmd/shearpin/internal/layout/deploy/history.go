@@ -14,9 +14,11 @@ import (
 
 const compareFolder = "Check that the folder is up to date"
 
-// claim adds the step that locks the machines and checks the folder. The joining hosts may not be part of the cluster yet.
+// claim adds the step that locks the machines and checks the folder. The joining hosts may not be
+// part of the cluster yet.
 func (pl Planner) claim(p *Plan, joining []layout.Host, leaving []layout.Leaving) {
-	p.require("Lock the machines, and check that the folder is up to date", pl.compare("new_run;", joining, leaving), "No machine has been changed.")
+	p.require("Lock the machines, and check that the folder is up to date",
+		pl.compare("new_run;", joining, leaving), "No machine has been changed.")
 }
 
 // CheckPlan only checks that the folder is up to date.
@@ -44,10 +46,12 @@ func (pl Planner) compare(first string, joining []layout.Host, leaving []layout.
 		}
 	}
 	words = append(words, "require_answer")
-	return locally(strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" }), " ") + pl.compareUnrecorded(joining, known))
+	return locally(strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" }), " ") +
+		pl.compareUnrecorded(joining, known))
 }
 
-// compareUnrecorded is for a cluster that no command has given a history yet. It compares what the managers' machines know, and all machines' secrets.
+// compareUnrecorded is for a cluster that no command has given a history yet. It compares what the
+// managers' machines know, and all machines' secrets.
 func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
 	managers, cas := pl.ManagerHosts(), "ca.pem etcd-ca.pem"
 	if pl.IsUnfinished() {
@@ -83,7 +87,8 @@ func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
 	return text.String()
 }
 
-// begin adds the step that separates a plan's checks from its changes. Machines that leave get the history too, because an outdated folder may know no others.
+// begin adds the step that separates a plan's checks from its changes. Machines that leave get the
+// history too, because an outdated folder may know no others.
 func (pl Planner) begin(p *Plan) {
 	words := append([]string{"begin", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts)...)
 	if pl.IsUnfinished() && !pl.IsRecovering() {
@@ -96,7 +101,8 @@ func (pl Planner) begin(p *Plan) {
 
 // conclude adds the last step. first is the shell that marks the change as finished in the folder.
 func (pl Planner) conclude(p *Plan, first ...string) {
-	p.add("Record that the change is finished", locally(slices.Concat(first, []string{"conclude", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts))...))
+	p.add("Record that the change is finished",
+		locally(slices.Concat(first, []string{"conclude", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts))...))
 }
 
 // Remind adds notes for earlier work that is unfinished, and that the plan won't finish.
@@ -106,14 +112,16 @@ func (p *Plan) Remind(dir string) {
 	var commands []string
 	if c, _ := layout.Read(dir); c != nil { // the caller has reported a folder that can't be read
 		own := strings.Fields(p.command)
-		if hosts := slices.DeleteFunc(lines.Unadded(c.Hosts), func(host string) bool { return slices.Contains(own, host) }); len(hosts) > 0 {
+		if hosts := slices.DeleteFunc(lines.Unadded(c.Hosts),
+			func(host string) bool { return slices.Contains(own, host) }); len(hosts) > 0 {
 			commands = append(commands, layout.CommandLine("add", hosts...))
 		}
 	}
 	if layout.Exists(dir, layout.Private, layout.NextSecrets) {
 		commands = append(commands, layout.CommandLine("replace-secrets"))
 	}
-	if _, command, began := strings.Cut(lines.Last(), " began: "); began && !p.resumes && !strings.HasPrefix(command, layout.CommandLine("add")) {
+	if _, command, began := strings.Cut(lines.Last(), " began: "); began &&
+		!p.resumes && !strings.HasPrefix(command, layout.CommandLine("add")) {
 		commands = append(commands, command)
 	}
 	for _, command := range slices.Compact(commands) {
@@ -131,7 +139,8 @@ func (p *Plan) Remind(dir string) {
 	}
 }
 
-// FetchPlan copies the history and the encrypted folder of each machine that is up into the directory to, for folder.Update.
+// FetchPlan copies the history and the encrypted folder of each machine that is up into the
+// directory to, for folder.Update.
 func (pl Planner) FetchPlan(to string) *Plan {
 	p := &Plan{}
 	for _, h := range pl.Hosts {

@@ -28,8 +28,9 @@ type Planner struct {
 // For returns the planner for a cluster and its folder.
 func For(c *layout.Cluster, dir string) Planner { return Planner{c, dir} }
 
-// Plan is an operation on a cluster's machines. Making a plan touches neither files nor machines. A plan that has stopped, even in the middle of a
-// step, must be safe to run again from its beginning.
+// Plan is an operation on a cluster's machines. Making a plan touches neither files nor machines. A
+// plan that has stopped, even in the middle of a step, must be safe to run again from its
+// beginning.
 type Plan struct {
 	// Notes are what the operator should know before agreeing, such as the effect on clients.
 	Notes []string
@@ -37,14 +38,16 @@ type Plan struct {
 	// Operator is set by the caller that runs or prints the plan.
 	Operator Operator
 
-	// command is the command line that repeats the plan, as the history has it. resumes means that the plan includes an unfinished earlier one.
+	// command is the command line that repeats the plan, as the history has it. resumes means that
+	// the plan includes an unfinished earlier one.
 	command string
 	resumes bool
 }
 
 // Operator says how a plan is run.
 type Operator struct {
-	// User logs in on the machines. Any other than root, the default, needs sudo without a password.
+	// User logs in on the machines. Any other than root, the default, needs sudo without a
+	// password.
 	User string
 	// Program is the path of this program.
 	Program string
@@ -63,7 +66,8 @@ type Step struct {
 	Failure string
 }
 
-// Condition is true if its command succeeds. The command must print nothing to standard output. If its machine doesn't answer, the plan stops.
+// Condition is true if its command succeeds. The command must print nothing to standard output. If
+// its machine doesn't answer, the plan stops.
 type Condition struct {
 	Command
 
@@ -73,15 +77,18 @@ type Condition struct {
 
 // Command is a line of shell, and the place where it runs.
 type Command struct {
-	// On is the address of a machine, or [anyManager]. There, Run starts in /etc/shearpin as root, and may call the functions in machine/.
-	// If On is empty, Run runs on the operator's machine, and may call those in operator/.
+	// On is the address of a machine, or [anyManager]. There, Run starts in /etc/shearpin as root,
+	// and may call the functions in machine/. If On is empty, Run runs on the operator's machine,
+	// and may call those in operator/.
 	On, Run string
-	// Files is a folder on the operator's machine, quoted for the shell. Run finds a temporary copy in $files.
+	// Files is a folder on the operator's machine, quoted for the shell. Run finds a temporary copy
+	// in $files.
 	Files string
 	// Heir is the name of a host. It is like Files for that host's folder, but the copy has the
 	// settings of the machine that [Planner.chooseDonor] has picked.
 	Heir string
-	// Input has commands whose output is piped into Run, which must fail if that is incomplete. It is not for conditions, [anyManager], or together with Files.
+	// Input has commands whose output is piped into Run, which must fail if that is incomplete. It
+	// is not for conditions, [anyManager], or together with Files.
 	Input []Command
 }
 
@@ -133,8 +140,9 @@ func (p *Plan) Script() string {
 	return text.String()
 }
 
-// Run carries the plan out with the system's sh and ssh. It runs [Plan.Script], so that a printed plan can't behave differently. Progress goes to
-// stderr. When ctx ends, no further step begins, but the current one may still finish.
+// Run carries the plan out with the system's sh and ssh. It runs [Plan.Script], so that a printed
+// plan can't behave differently. Progress goes to stderr. When ctx ends, no further step begins,
+// but the current one may still finish.
 func (p *Plan) Run(ctx context.Context, stdout, stderr io.Writer) error {
 	shell := exec.CommandContext(ctx, "sh")
 	shell.Stdin = strings.NewReader("{\n" + p.Script() + "} < /dev/null\n") // or ssh would consume the rest of the script
@@ -164,7 +172,8 @@ func allTrue(conditions []Condition) string {
 	for _, c := range conditions {
 		test := c.Run
 		if c.On != "" {
-			c.Run = "if " + c.Run + "; then echo yes; else echo no; fi" // print the result, because a failing exit status could come from ssh itself
+			// print the result, because a failing exit status could come from ssh itself
+			c.Run = "if " + c.Run + "; then echo yes; else echo no; fi"
 			test = "says_yes " + c.shell()
 		}
 		tests = append(tests, test)

@@ -71,16 +71,20 @@ func fakePrograms(t *testing.T, scripts map[string]string) {
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 }
 
-// echoingSSH is a script for ssh that prints the login and the step's command. before runs for each step.
+// echoingSSH is a script for ssh that prints the login and the step's command. before
+// runs for each step.
 func echoingSSH(before string) string {
 	return `shift $(($# - 6)); echo shearpin-output-follows; eval "set -- $5 $6"
 		case $5 in *'; hold_lock '*) echo shearpin-is-locked ;; *'; true' | *'; require_lock' | *show_history | *show_marks | *'; lock; keep_marks '* | *check_unrecorded\ \"*) ;;
 		*) ` + before + `printf '%s\n' "$1 ${5##*; lock; }"; esac`
 }
 
-// fakeMachines replaces ssh. The machine at the address down doesn't answer, and the others print their address and command.
+// fakeMachines replaces ssh. The machine at the address down doesn't answer, and the others print
+// their address and command.
 func fakeMachines(t *testing.T, down string) {
-	fakePrograms(t, map[string]string{"ssh": `shift $(($# - 6)); [ $5 != root@` + down + ` ] || { echo timeout >&2; exit 255; }; ` + echoingSSH("")})
+	fakePrograms(t, map[string]string{
+		"ssh": `shift $(($# - 6)); [ $5 != root@` + down + ` ] || { echo timeout >&2; exit 255; }; ` + echoingSSH(""),
+	})
 }
 
 func runPlan(t *testing.T, p *Plan) (string, error) {

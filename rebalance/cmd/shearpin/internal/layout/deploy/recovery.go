@@ -17,20 +17,23 @@ func (pl Planner) recoverStore(args string) string {
 	return "shearpin store recover " + args + " " + strings.Join(layout.Names(pl.Survivors()), " ")
 }
 
-// ForecastPlan checks that a recovery is necessary and possible, and prints what it would lose. It changes nothing, and comes before folder.Write.
+// ForecastPlan checks that a recovery is necessary and possible, and prints what it would lose. It
+// changes nothing, and comes before folder.Write.
 func (pl Planner) ForecastPlan() *Plan {
 	p, manager := &Plan{}, pl.Hosts[0]
 	p.add(compareFolder, pl.compare("", pl.Named(pl.Change.Joining), pl.Change.Leaving))
 	pl.requireGone(p)
 	for _, h := range pl.Named(pl.Change.Joining) {
 		pl.checkPackages(p, h)
-		p.check("Check that "+h.Name+" is unused", on(h, `[ ! -e agent.key ] || fail "it has been set up before: reinstall it, or name it as lost"`))
+		p.check("Check that "+h.Name+" is unused",
+			on(h, `[ ! -e agent.key ] || fail "it has been set up before: reinstall it, or name it as lost"`))
 	}
 	for _, h := range pl.Survivors() {
 		p.check("Check the survivor "+h.Name, on(h, "require_node; check_password"))
 	}
 	p.check("Find out what is left", on(manager,
-		`shearpin store recover --help > /dev/null 2>&1 || fail "install the new package of Shearpin there first";`, pl.recoverStore("--check "+etcdData)))
+		`shearpin store recover --help > /dev/null 2>&1 || fail "install the new package of Shearpin there first";`,
+		pl.recoverStore("--check "+etcdData)))
 	return p
 }
 
@@ -50,20 +53,24 @@ func (pl Planner) untouchedCondition() Condition {
 	return Condition{on(pl.Hosts[0], "test ! -e", oldEtcd(pl.Change.Recovery)), "that is still to do"}
 }
 
-// recoverFirst adds the steps that give the cluster a leader again, if the change is an unfinished recovery.
+// recoverFirst adds the steps that give the cluster a leader again, if the change is an unfinished
+// recovery.
 func (pl Planner) recoverFirst(p *Plan) {
 	if !pl.IsRecovering() {
 		return
 	}
 	manager, old := pl.Hosts[0], oldEtcd(pl.Change.Recovery)
-	// New nodes may have the names of the lost ones, so the store must never be recovered a second time.
+	// New nodes may have the names of the lost ones, so the store must never be
+	// recovered a second time.
 	pending := Condition{on(manager, "test ! -e", old+"/recovered"), "the store is not recovered yet"}
 	p.add("Stop the manager and etcd on "+manager.Name+", and set etcd's data aside", on(manager,
-		"stop shearpin shearpin-etcd; mkdir -p", old+".new; cd", etcdData+"; [ ! -e member ] || mv member", old+".new; mv", old+".new", old+"; sync"),
+		"stop shearpin shearpin-etcd; mkdir -p", old+".new; cd", etcdData+
+			"; [ ! -e member ] || mv member", old+".new; mv", old+".new", old+"; sync"),
 		pl.untouchedCondition())
 	for _, h := range pl.Survivors() {
 		p.add("Give the engine of "+h.Name+" a new password", withFiles(pl.dir, h,
-			"replace shearpin-agent password; restart_outdated shearpin-agent; await_engine; [ ! -e second.password ] || drop_second_password"), pending)
+			"replace shearpin-agent password; restart_outdated shearpin-agent; "+
+				"await_engine; [ ! -e second.password ] || drop_second_password"), pending)
 	}
 	p.add("Give etcd on "+manager.Name+" a new CA", withFiles(pl.dir, manager, `replace "" etcd-ca.pem etcd.pem etcd.key`), pending)
 	p.add("Start a new etcd on "+manager.Name+" alone", on(manager,
@@ -77,9 +84,12 @@ func (pl Planner) recoverFirst(p *Plan) {
 func (pl Planner) concludeRecovery(p *Plan) {
 	p.add("Show what was lost", onManager("shearpin status"))
 	p.Notes = []string{
-		"By going on, you confirm that these machines are off, and that you will erase their disks before they start again: " + leavingNames(pl.Change.Leaving) + ".",
-		"Their data can't be brought back afterwards. The recovered cluster refuses them, but can't stop them: two of them can form the old cluster",
-		"again, and serve clients that reach them. Those clients' writes are lost. For 30 days, status reports a lost machine that answers.",
+		"By going on, you confirm that these machines are off, and that you will erase their disks before they start again: " +
+			leavingNames(pl.Change.Leaving) + ".",
+		"Their data can't be brought back afterwards. The recovered cluster refuses them, " +
+			"but can't stop them: two of them can form the old cluster",
+		"again, and serve clients that reach them. Those clients' writes are lost. " +
+			"For 30 days, status reports a lost machine that answers.",
 	}
 	if len(pl.Hosts) == 1 {
 		p.Notes = append(p.Notes, "warning: with one node, durable writes to buckets with replicas fail until you add a machine.")

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// inDirectories replaces ssh by one that runs its commands in a directory for each machine, below the new working directory.
+// inDirectories replaces ssh by one that runs its commands in a directory for each machine, below
+// the new working directory.
 func inDirectories(t *testing.T) {
 	long.Only(t)
 	fakes, err := filepath.Abs("testdata/machines")
@@ -46,7 +47,9 @@ func TestANoisyShellChangesNothing(t *testing.T) {
 func TestAnAnswerThatIsNeitherYesNorNoStopsThePlan(t *testing.T) {
 	inDirectories(t)
 	for _, condition := range []string{"echo chatter", "exit 0"} {
-		output, err := runPlan(t, &Plan{Steps: []Step{{Command: locally("true"), If: []Condition{{Command: on(layout.Host{Address: "a"}, condition)}}}}})
+		output, err := runPlan(t, &Plan{
+			Steps: []Step{{Command: locally("true"), If: []Condition{{Command: on(layout.Host{Address: "a"}, condition)}}}},
+		})
 		require.Error(t, err, output)
 		assert.Contains(t, output, "neither yes nor no")
 	}

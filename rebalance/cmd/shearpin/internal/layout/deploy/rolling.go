@@ -11,7 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// Rolling is work that is done on one machine at a time: an upgrade of Shearpin if Package is set, or else a restart of the engines.
+// Rolling is work that is done on one machine at a time: an upgrade of Shearpin if Package is set,
+// or else a restart of the engines.
 type Rolling struct {
 	// Package is the path of a Debian package, and Digest a hash of its contents.
 	Package, Digest string
@@ -26,13 +27,16 @@ type Rolling struct {
 	// Abandon ends unfinished work instead: see [Planner.AbandonPlan].
 	Abandon bool
 
-	// Program is the path of this program, which talks to the managers, because the machines may have an earlier release.
+	// Program is the path of this program, which talks to the managers, because the machines may
+	// have an earlier release.
 	Program string
-	// Timeout bounds each wait for the cluster or a machine, and AddBackTimeout the wait for a restarted engine that makes no progress.
+	// Timeout bounds each wait for the cluster or a machine, and AddBackTimeout the wait for a
+	// restarted engine that makes no progress.
 	Timeout, AddBackTimeout time.Duration
 	// Leader is the name of the leading manager's host, if it is known.
 	Leader string
-	// Marks are the names of the files in the [layout.Progress] folder, after [Planner.ProgressPlan].
+	// Marks are the names of the files in the [layout.Progress] folder, after
+	// [Planner.ProgressPlan].
 	Marks []string
 }
 
@@ -57,15 +61,18 @@ func (r *Rolling) repeatCommand() string {
 	return layout.CommandLine("restart", flags...)
 }
 
-// mark returns the file name of a mark. It includes a hash of the work, so that a different package or command starts over with all machines.
+// mark returns the file name of a mark. It includes a hash of the work, so that a different package
+// or command starts over with all machines.
 func (r *Rolling) mark(what string) string {
 	return fmt.Sprintf("%s.%.4x", what, sha256.Sum256(fmt.Appendf(nil, "%q %q %t", r.Digest, r.Command, r.Reboot)))
 }
 
-// begunMarker returns the file name that marks a host as possibly out of the map. It is the same for any work, so that a mistyped command can be corrected.
+// begunMarker returns the file name that marks a host as possibly out of the map. It is the same
+// for any work, so that a mistyped command can be corrected.
 func begunMarker(h layout.Host) string { return h.Name + ".begun" }
 
-// remaining puts the host that was interrupted first, and the leader last, so that the leader changes only once.
+// remaining puts the host that was interrupted first, and the leader last, so that the leader
+// changes only once.
 func (r *Rolling) remaining(hosts []layout.Host) (todo, done []layout.Host) {
 	var first, last []layout.Host
 	for _, h := range hosts {
@@ -91,7 +98,8 @@ type roller struct {
 	dir string
 }
 
-// RollingPlan does the work on each machine that still needs it. The work on a machine only begins when the cluster has settled.
+// RollingPlan does the work on each machine that still needs it. The work on a machine only begins
+// when the cluster has settled.
 func (pl Planner) RollingPlan(work Rolling) *Plan {
 	r := &roller{Rolling: work, dir: pl.dir}
 	pl.claim(&r.Plan, nil, nil)
@@ -181,7 +189,8 @@ func (r *roller) upgrade(h layout.Host) {
 		r.settle(r.lacks(done))
 	}
 	install := on(h, "upgrade").reading(locally("cat", shellPath(r.Package)))
-	r.add(h.Name+": install the package, and restart Shearpin", locally(r.forget(h)+";", install.shell()+";", r.set(h, done)), r.lacks(done))
+	r.add(h.Name+": install the package, and restart Shearpin",
+		locally(r.forget(h)+";", install.shell()+";", r.set(h, done)), r.lacks(done))
 }
 
 func (r *roller) restart(h layout.Host) {
@@ -189,12 +198,14 @@ func (r *roller) restart(h layout.Host) {
 	before, after := r.lacks(restarted), r.lacks(done)
 	begin := r.forget(h) + "; " + r.set(h, begunMarker(h))
 	r.settle(before, r.lacks(begunMarker(h)))
-	// A repeated run skips that wait, because this node may be out. So the next step checks the cluster again.
+	// A repeated run skips that wait, because this node may be out. So the next step checks the
+	// cluster again.
 	if r.InPlace {
 		r.add(h.Name+": check the cluster again", locally(r.wait("--healthy --managers")+";", begin),
 			before, Condition{Command: on(h, "systemctl --quiet is-active shearpin-engine")})
 	} else {
-		r.add(h.Name+": hand over its vbuckets", locally(begin+"; confirm_lock;", r.shearpin("machines hand-over "+h.Name+" --timeout "+r.Timeout.String())), before)
+		r.add(h.Name+": hand over its vbuckets",
+			locally(begin+"; confirm_lock;", r.shearpin("machines hand-over "+h.Name+" --timeout "+r.Timeout.String())), before)
 	}
 	if r.Command != "" {
 		r.require(h.Name+": stop the engine, and run the command",
@@ -239,7 +250,8 @@ func (r *roller) set(h layout.Host, mark string) string {
 	return "mark " + h.Name + " " + h.Address + " " + mark
 }
 
-// forget removes the marks that other work has left for a host, because this work may undo it, as a rollback does.
+// forget removes the marks that other work has left for a host, because this work may undo it, as a
+// rollback does.
 func (r *roller) forget(h layout.Host) string {
 	return "rm -f " + r.path(h.Name+".done.*") + " " + r.path(h.Name+".restarted.*")
 }

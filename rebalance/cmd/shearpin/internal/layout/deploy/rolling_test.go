@@ -23,7 +23,9 @@ func TestARollingRestartContinuesWhereItHasStopped(t *testing.T) {
 	fakePrograms(t, map[string]string{"shearpin": call + `echo "$*" >&2`, "ssh": echoingSSH(call)})
 	actions := regexp.MustCompile(`wait --settled|hand-over n\d|root@. systemctl restart|add-back n\d|rebalance --`)
 	turn := func(h layout.Host) []string {
-		return []string{"wait --settled", "hand-over " + h.Name, "root@" + h.Address + " systemctl restart", "add-back " + h.Name, "rebalance --"}
+		return []string{
+			"wait --settled", "hand-over " + h.Name, "root@" + h.Address + " systemctl restart", "add-back " + h.Name, "rebalance --",
+		}
 	}
 	c := fourHosts()
 	c.Hosts = c.Hosts[:2]
@@ -46,17 +48,22 @@ func TestARollingRestartContinuesWhereItHasStopped(t *testing.T) {
 		if strings.Contains(before, "n1: hand over") {
 			first, second = second, first
 		}
-		assert.Equal(t, slices.Concat(turn(first), turn(second), []string{"wait --settled"}), slices.Compact(actions.FindAllString(before+after, -1)), before+after)
+		assert.Equal(t, slices.Concat(turn(first), turn(second), []string{"wait --settled"}),
+			slices.Compact(actions.FindAllString(before+after, -1)), before+after)
 		assert.NoDirExists(t, layout.Progress("my cluster"))
 	}
 }
 
 // Another run takes the lock while this one waits for the cluster.
 func TestARollingRestartStopsWhenItHasLostItsLock(t *testing.T) {
-	for during, next := range map[string]string{"wait --settled": "hand-over", "wait --idle --managers": "add-back", "wait --idle --up": "rebalance --"} {
+	for during, next := range map[string]string{
+		"wait --settled": "hand-over", "wait --idle --managers": "add-back", "wait --idle --up": "rebalance --",
+	} {
 		t.Run(next, func(t *testing.T) {
 			inDirectories(t)
-			fakePrograms(t, map[string]string{"shearpin": `echo "$*" >&2; case $* in '` + during + `'*) echo other run > a/run/shearpin-machines.lock; esac`})
+			fakePrograms(t, map[string]string{
+				"shearpin": `echo "$*" >&2; case $* in '` + during + `'*) echo other run > a/run/shearpin-machines.lock; esac`,
+			})
 			c := fourHosts()
 			c.Hosts = c.Hosts[:1]
 			output, err := runPlan(t, For(c, "cluster").RollingPlan(Rolling{Program: "shearpin"}))

@@ -8,19 +8,24 @@ import (
 
 // SecretsPlan installs the secrets from folder.NewSecrets.
 func (pl Planner) SecretsPlan() *Plan {
-	p, next := &Plan{Notes: []string{agentsRestart, "The old tokens stop working."}, command: layout.CommandLine("replace-secrets")}, privatePath(pl.dir, layout.NextSecrets)
+	p, next := &Plan{
+		Notes: []string{agentsRestart, "The old tokens stop working."}, command: layout.CommandLine("replace-secrets"),
+	}, privatePath(pl.dir, layout.NextSecrets)
 	pl.claim(p, nil, nil)
-	p.add("Check that the secrets are being replaced", locally("test -d", next, `|| { say "The secrets have already been replaced."; exit 0; }`))
+	p.add("Check that the secrets are being replaced",
+		locally("test -d", next, `|| { say "The secrets have already been replaced."; exit 0; }`))
 	p.requireUp("it would keep the old password, and be locked out", pl.Hosts...)
 	for _, h := range pl.Hosts {
 		p.check("Check the configuration of "+h.Name, on(h, "require_node; check_password"))
 	}
-	p.chooseManager("shearpin wait --idle --timeout 1m > /dev/null", pl.ManagerHosts()) // after an interruption, only some machines have the leader's token
+	// after an interruption, only some machines have the leader's token
+	p.chooseManager("shearpin wait --idle --timeout 1m > /dev/null", pl.ManagerHosts())
 	pl.requireNodes(p)
 	p.awaitAgents()
 	pl.begin(p)
 	for _, h := range pl.Hosts {
-		p.add("Make "+h.Name+" accept both passwords", on(h, "same password || add_second_password; systemctl reload shearpin-agent; await_engine").with(next))
+		p.add("Make "+h.Name+" accept both passwords",
+			on(h, "same password || add_second_password; systemctl reload shearpin-agent; await_engine").with(next))
 	}
 	for _, h := range pl.Hosts {
 		files := "password " + layout.ReadToken
@@ -28,7 +33,8 @@ func (pl Planner) SecretsPlan() *Plan {
 			files = strings.Join(layout.Secrets, " ")
 		}
 		// The restart also ends requests that were made with the old tokens.
-		p.add("Use the new password and tokens on "+h.Name, on(h, "use_secrets", files+"; restart_outdated shearpin-agent shearpin").with(next))
+		p.add("Use the new password and tokens on "+h.Name,
+			on(h, "use_secrets", files+"; restart_outdated shearpin-agent shearpin").with(next))
 	}
 	p.awaitAgents()
 	for _, h := range pl.Hosts {

@@ -10,7 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// The commands and steps that several plans share. The words of a command are not quoted: [layout.ParseHost] only admits harmless names and addresses.
+// The commands and steps that several plans share. The words of a command are not quoted:
+// [layout.ParseHost] only admits harmless names and addresses.
 
 func locally(words ...string) Command { return on(layout.Host{}, words...) }
 
@@ -69,13 +70,16 @@ func (p *Plan) require(name string, command Command, failure string, conditions 
 
 // check adds a step that inspects a machine, and comes before all changes.
 func (p *Plan) check(name string, command Command, conditions ...Condition) {
-	p.require(name, command, strings.Replace(command.On, anyManager, "The cluster", 1)+" is not ready. No machine has been changed.", conditions...)
+	p.require(name, command,
+		strings.Replace(command.On, anyManager, "The cluster", 1)+" is not ready. No machine has been changed.", conditions...)
 }
 
-// requireUp stops the plan if one of the hosts is down. The reason says why skipping it would be unsafe.
+// requireUp stops the plan if one of the hosts is down. The reason says why skipping it
+// would be unsafe.
 func (p *Plan) requireUp(reason string, hosts ...layout.Host) {
 	for _, h := range hosts {
-		p.require("Check that "+h.Name+" is up", locally("is_up", h.Address), fmt.Sprintf("%s is down, and can't be skipped: %s. Start it, or retire it.", h.Address, reason))
+		p.require("Check that "+h.Name+" is up", locally("is_up", h.Address),
+			fmt.Sprintf("%s is down, and can't be skipped: %s. Start it, or retire it.", h.Address, reason))
 	}
 }
 
@@ -84,8 +88,8 @@ func (p *Plan) chooseManager(test string, managers []layout.Host) {
 	p.add("Find a manager", locally("choose_manager", advice.Word(test), strings.Join(layout.AddressesOf(managers), " ")))
 }
 
-// chooseDonor picks the machine whose settings the arriving hosts inherit. It prefers a manager that
-// stays, then one that leaves, and then any node.
+// chooseDonor picks the machine whose settings the arriving hosts inherit. It prefers a manager
+// that stays, then one that leaves, and then any node.
 func (pl Planner) chooseDonor(p *Plan, arriving []layout.Host) {
 	if len(arriving) == 0 {
 		return
@@ -125,7 +129,8 @@ func (pl Planner) join(p *Plan, hosts []layout.Host) {
 	}
 }
 
-// awaitAgents doesn't wait for health, because a cluster may need the following steps to rebuild its replicas.
+// awaitAgents doesn't wait for health, because a cluster may need the following steps to rebuild
+// its replicas.
 const awaitAgents = "shearpin wait --idle --up > /dev/null"
 
 func (p *Plan) rebalance() { p.add("Rebalance", onManager(awaitAgents+"; shearpin rebalance")) }
@@ -137,7 +142,8 @@ func (pl Planner) listNodes(p *Plan, nodes []string) {
 	}
 }
 
-// StartPlan starts the added hosts, which form a new cluster or join as plain nodes, and replaces the certificates of the renewed ones.
+// StartPlan starts the added hosts, which form a new cluster or join as plain nodes, and replaces
+// the certificates of the renewed ones.
 func (pl Planner) StartPlan(added, renewed []layout.Host) *Plan {
 	p := &Plan{command: layout.CommandLine("add", layout.Arguments(added)...)}
 	if len(added) == 0 {
@@ -163,7 +169,8 @@ func (pl Planner) StartPlan(added, renewed []layout.Host) *Plan {
 		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(pl.dir, layout.Replacement)),
 			"The CAs are being replaced, which renews all certificates: finish that instead.")
 	}
-	if len(added) > 0 && !slices.Contains(added, pl.Hosts[0]) { // an unused machine answers too, but can't show that the folder is up to date
+	// an unused machine answers too, but can't show that the folder is up to date
+	if len(added) > 0 && !slices.Contains(added, pl.Hosts[0]) {
 		p.chooseManager("true", pl.ManagerHosts())
 	}
 	pl.begin(p)
@@ -191,7 +198,8 @@ func (pl Planner) start(p *Plan, added []layout.Host, send func(layout.Host, ...
 	if slices.Contains(added, pl.Hosts[0]) {
 		p.chooseManager("true", pl.ManagerHosts())
 		p.add("Wait until the cluster works", onManager(advice.Started().Command))
-		p.Notes = append(p.Notes, fmt.Sprintf("The page will be at https://%s, and its token is in %s.", pl.Hosts[0].At(layout.ControlPort), layout.Access(pl.dir, "admin.token")))
+		p.Notes = append(p.Notes, fmt.Sprintf("The page will be at https://%s, and its token is in %s.",
+			pl.Hosts[0].At(layout.ControlPort), layout.Access(pl.dir, "admin.token")))
 		return
 	}
 	pl.join(p, added)

@@ -14,8 +14,8 @@ import (
 // retiredManagers has the certificates of replaced managers. No setting names this file.
 const retiredManagers = "retired-managers.pem"
 
-// Heir has the files for a host that joins a running cluster: those in its folder, with the settings
-// of a running machine.
+// Heir has the files for a host that joins a running cluster: those in its folder, with the
+// settings of a running machine.
 type Heir struct {
 	*configs.Inheritance
 

@@ -29,8 +29,8 @@ func Trust(c *layout.Cluster, dir string) error {
 	return errors.Join(WriteAccess(dir), c.Store(privateDir))
 }
 
-// Switch makes the new CAs the issuers, and gives all hosts new keys and certificates. It deletes the keys of the old CAs. It returns the
-// [layout.AgentKey] of each host in out.
+// Switch makes the new CAs the issuers, and gives all hosts new keys and certificates. It deletes
+// the keys of the old CAs. It returns the [layout.AgentKey] of each host in out.
 func Switch(c *layout.Cluster, dir string, out []layout.Host) (outKeys []string, err error) {
 	if layout.AwaitsSwitch(dir) {
 		if err := authority.Install(c, dir); err != nil {
@@ -51,7 +51,8 @@ func Switch(c *layout.Cluster, dir string, out []layout.Host) (outKeys []string,
 	return outKeys, nil
 }
 
-// rekey replaces the engines' password and etcd's CA in the folder, once for each recovery. [Write] then creates the files that it deletes.
+// rekey replaces the engines' password and etcd's CA in the folder, once for each recovery. [Write]
+// then creates the files that it deletes.
 func rekey(c *layout.Cluster, dir string) error {
 	if c.Change == nil || c.Change.Recovery == nil || c.Change.Recovery.Rekeyed {
 		return nil
@@ -64,10 +65,12 @@ func rekey(c *layout.Cluster, dir string) error {
 	if err := authority.ReplaceEtcd(privateDir, draft); err != nil {
 		return err
 	}
-	errs := []error{layout.WriteFile(filepath.Join(privateDir, "password"), []byte(rand.Text()+"\n"), 0o600), os.RemoveAll(filepath.Join(privateDir, layout.NextSecrets, "password"))}
+	errs := []error{layout.WriteFile(filepath.Join(privateDir, "password"), []byte(rand.Text()+"\n"),
+		0o600), os.RemoveAll(filepath.Join(privateDir, layout.NextSecrets, "password"))}
 	var stale []string
 	for _, name := range layout.Names(c.Hosts) {
-		stale = append(stale, name+"/password", name+"/etcd.key", layout.Private+"/etcd/etcd-"+name+".pem", layout.Private+"/etcd/etcd-"+name+".key")
+		stale = append(stale, name+"/password", name+"/etcd.key",
+			layout.Private+"/etcd/etcd-"+name+".pem", layout.Private+"/etcd/etcd-"+name+".key")
 	}
 	for _, name := range stale {
 		errs = append(errs, os.RemoveAll(filepath.Join(dir, name)))
@@ -96,7 +99,8 @@ func NewSecrets(c *layout.Cluster, dir string) error {
 	return WriteAccess(dir)
 }
 
-// restoreSecrets copies missing secrets from the first manager's folder to the private folder. Earlier releases had no token for Prometheus.
+// restoreSecrets copies missing secrets from the first manager's folder to the private folder.
+// Earlier releases had no token for Prometheus.
 func restoreSecrets(c *layout.Cluster, dir string) error {
 	privateDir := filepath.Join(dir, layout.Private)
 	if err := atomicfile.MkdirAll(privateDir, 0o700); err != nil {

@@ -19,12 +19,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// tree has the files and directories that describe a cluster, by their slash-separated paths in its folder.
+// tree has the files and directories that describe a cluster, by their slash-separated
+// paths in its folder.
 type tree map[string]entry
 
 type entry struct {
 	mode fs.FileMode
-	// modified is only kept for operators with release 0.7, whose commands compare the times of files.
+	// modified is only kept for operators with release 0.7, whose commands compare the
+	// times of files.
 	modified time.Time
 	content  []byte
 }
@@ -32,7 +34,8 @@ type entry struct {
 // largestFile keeps backups and the like out of a tree.
 const largestFile = 1 << 20
 
-// readTree reads the folders of hosts, and those that init writes for other purposes. It leaves out all else that the operator keeps next to them.
+// readTree reads the folders of hosts, and those that init writes for other purposes. It leaves out
+// all else that the operator keeps next to them.
 func readTree(dir string) (tree, error) {
 	files, t := os.DirFS(dir), tree{}
 	tops, _ := fs.Glob(files, "*/agent.yaml") // the pattern is valid
@@ -80,7 +83,9 @@ func (t tree) pack() ([]byte, error) {
 	archive := tar.NewWriter(&packed)
 	for _, name := range slices.Sorted(maps.Keys(t)) {
 		e := t[name]
-		header := &tar.Header{Name: name, Mode: int64(e.mode.Perm()), ModTime: e.modified, Size: int64(len(e.content)), Format: tar.FormatPAX}
+		header := &tar.Header{
+			Name: name, Mode: int64(e.mode.Perm()), ModTime: e.modified, Size: int64(len(e.content)), Format: tar.FormatPAX,
+		}
 		if e.mode.IsDir() {
 			header.Typeflag = tar.TypeDir
 		}
@@ -123,8 +128,8 @@ func readArchive(packed []byte) (tree, error) {
 	}
 }
 
-// replace changes a folder that has the files in old, so that it has those in t. The history comes last, so that an interruption leaves a folder
-// that still counts as outdated.
+// replace changes a folder that has the files in old, so that it has those in t. The history comes
+// last, so that an interruption leaves a folder that still counts as outdated.
 func (t tree) replace(dir string, old tree) error {
 	at := func(name string) string { return filepath.Join(dir, filepath.FromSlash(name)) }
 	const last = layout.Private + "/" + layout.History

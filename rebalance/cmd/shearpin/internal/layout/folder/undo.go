@@ -13,17 +13,20 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// undo, in the private folder, has copies of the folder from before it was prepared for a plan. The plan deletes them before it changes a machine.
-// The copies are tar archives, and were added in 0.7.
+// undo, in the private folder, has copies of the folder from before it was prepared for a plan. The
+// plan deletes them before it changes a machine. The copies are tar archives, and were added in
+// 0.7.
 const undo = "undo"
 
 // Snapshot names such a copy.
 type Snapshot string
 
 const (
-	// BeforeCommand is restored as soon as its command has ended, or by the next command if that one was killed.
+	// BeforeCommand is restored as soon as its command has ended, or by the next command if that
+	// one was killed.
 	BeforeCommand Snapshot = "command.tar"
-	// BeforeScripts is from before all scripts that were printed, but have not changed a machine. It is only restored on request.
+	// BeforeScripts is from before all scripts that were printed, but have not changed a machine.
+	// It is only restored on request.
 	BeforeScripts Snapshot = "scripts.tar"
 )
 
@@ -45,7 +48,8 @@ func TakeSnapshot(dir string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(atomicfile.MkdirAll(filepath.Join(dir, layout.Private, undo), 0o700), layout.WriteFile(BeforeCommand.path(dir), packed, 0o600))
+	return errors.Join(atomicfile.MkdirAll(filepath.Join(dir, layout.Private, undo), 0o700),
+		layout.WriteFile(BeforeCommand.path(dir), packed, 0o600))
 }
 
 // KeepForScript makes a command's changes to the folder outlast it.
@@ -87,8 +91,9 @@ func (s Snapshot) Restore(dir string) (bool, error) {
 	return true, err
 }
 
-// keepHistory is for a plan that has stopped while it recorded its beginning. Some machines may have that line, so the folder must keep it. The line before
-// it is repeated, because the last one says whether a change is unfinished.
+// keepHistory is for a plan that has stopped while it recorded its beginning. Some machines may
+// have that line, so the folder must keep it. The line before it is repeated, because the last one
+// says whether a change is unfinished.
 func (t tree) keepHistory(now tree) {
 	const name = layout.Private + "/" + layout.History
 	if _, had := t[layout.Private]; had && len(now[name].content) > len(t[name].content) {

@@ -19,10 +19,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// With its history, each machine keeps a copy of the folder, from which an outdated folder is updated. The copy is encrypted with a key that is derived
-// from the CA's key and the engines' password. So it is useless to the machine, and to a folder whose secrets have been replaced.
+// With its history, each machine keeps a copy of the folder, from which an outdated folder is
+// updated. The copy is encrypted with a key that is derived from the CA's key and the engines'
+// password. So it is useless to the machine, and to a folder whose secrets have been replaced.
 
-// outdated, in the private folder, has the files that an update has replaced, which may have the operator's edits, or a machine's only keys.
+// outdated, in the private folder, has the files that an update has replaced, which may have the
+// operator's edits, or a machine's only keys.
 const outdated = "outdated"
 
 // sealFormat begins an encrypted copy, and names its format.
@@ -94,8 +96,9 @@ func readRecords(c *layout.Cluster, fetched string) (records []record, err error
 	return records, nil
 }
 
-// Update brings a folder up to the newest record that has been fetched from the machines. It returns that change, or "" if the folder has all changes. If the
-// machines' histories have diverged, from must name the machine to follow.
+// Update brings a folder up to the newest record that has been fetched from the machines. It
+// returns that change, or "" if the folder has all changes. If the machines' histories have
+// diverged, from must name the machine to follow.
 func Update(c *layout.Cluster, dir, fetched, from string) (change string, err error) {
 	records, err := readRecords(c, fetched)
 	if err != nil {
@@ -116,13 +119,15 @@ func Update(c *layout.Cluster, dir, fetched, from string) (change string, err er
 	case newest < 0 && from != "":
 		return "", fmt.Errorf("%q is not a machine that answers and has recorded a change", from)
 	case newest < 0:
-		return "", fmt.Errorf("the machines disagree about the last change; choose one with --from NAME:\n  %s", strings.Join(layout.Texts(records, record.String), "\n  "))
+		return "", fmt.Errorf("the machines disagree about the last change; choose one with --from NAME:\n  %s",
+			strings.Join(layout.Texts(records, record.String), "\n  "))
 	}
 	fresh, err := records[newest].open(old)
 	if err != nil {
 		return "", err
 	}
-	// The other machines' changes are overruled. They come first, because the last line says whether a change is unfinished.
+	// The other machines' changes are overruled. They come first, because the last line says
+	// whether a change is unfinished.
 	lines := layout.ParseHistory(fresh[layout.Private+"/"+layout.History].content)
 	for _, r := range records {
 		lines = append(slices.DeleteFunc(slices.Clone(r.lines), func(line string) bool { return slices.Contains(lines, line) }), lines...)

@@ -12,7 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// sshUser, in the private folder, has the name of the user who logs in on the machines. It is not part of cluster.json, because each operator may have a login of their own.
+// sshUser, in the private folder, has the name of the user who logs in on the machines. It is not
+// part of cluster.json, because each operator may have a login of their own.
 const sshUser = "ssh-user"
 
 var userName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9._@-]*$`)

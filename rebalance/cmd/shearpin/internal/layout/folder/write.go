@@ -21,8 +21,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// clearRetired removes the keys and folders of retired hosts, so that a successor with the same name gets new keys. It stores cluster.json before
-// and after, so that an interruption neither leaves a listed host without keys, nor lets a later call delete the successor's keys.
+// clearRetired removes the keys and folders of retired hosts, so that a successor with the same
+// name gets new keys. It stores cluster.json before and after, so that an interruption neither
+// leaves a listed host without keys, nor lets a later call delete the successor's keys.
 func clearRetired(c *layout.Cluster, dir string) error {
 	if c.Change == nil {
 		return nil
@@ -35,9 +36,12 @@ func clearRetired(c *layout.Cluster, dir string) error {
 		if err := errors.Join(c.Store(privateDir), atomicfile.MkdirAll(filepath.Join(privateDir, layout.Retired), 0o700)); err != nil {
 			return err
 		}
-		errs := []error{atomicfile.Rename(filepath.Join(dir, l.Name), filepath.Join(privateDir, layout.Retired, fmt.Sprintf("%s.%.8s", l.Name, l.Key)))}
+		errs := []error{
+			atomicfile.Rename(filepath.Join(dir, l.Name), filepath.Join(privateDir, layout.Retired, fmt.Sprintf("%s.%.8s", l.Name, l.Key))),
+		}
 		for _, kind := range []string{"agent-", "engine-", "manager-", "etcd/etcd-"} {
-			errs = append(errs, os.Remove(filepath.Join(privateDir, kind+l.Name+".pem")), os.Remove(filepath.Join(privateDir, kind+l.Name+".key")))
+			errs = append(errs, os.Remove(filepath.Join(privateDir, kind+l.Name+".pem")),
+				os.Remove(filepath.Join(privateDir, kind+l.Name+".key")))
 		}
 		if err := errors.Join(slices.DeleteFunc(errs, func(err error) bool { return errors.Is(err, fs.ErrNotExist) })...); err != nil {
 			return err
@@ -50,8 +54,9 @@ func clearRetired(c *layout.Cluster, dir string) error {
 	return nil
 }
 
-// Write creates the files that are missing in a folder. In existing configurations, which the operator may have edited, it only updates the lists
-// of machines. With renew, it replaces all certificates with new ones for the same keys.
+// Write creates the files that are missing in a folder. In existing configurations, which the
+// operator may have edited, it only updates the lists of machines. With renew, it replaces all
+// certificates with new ones for the same keys.
 func Write(c *layout.Cluster, dir string, renew bool) error {
 	if err := c.Check(); err != nil {
 		return err
@@ -127,7 +132,9 @@ func writeHost(c *layout.Cluster, dir, privateDir string, h layout.Host) error {
 	pair := func(name, source string) map[string]string {
 		return map[string]string{name + ".pem": source + ".pem", name + ".key": source + ".key"}
 	}
-	copies, configurations := map[string]string{"ca.pem": authority.Trusted(privateDir, "ca.pem", "ca.pem"), "password": "password", layout.ReadToken: layout.ReadToken}, []string{"agent.yaml"}
+	copies, configurations := map[string]string{
+		"ca.pem": authority.Trusted(privateDir, "ca.pem", "ca.pem"), "password": "password", layout.ReadToken: layout.ReadToken,
+	}, []string{"agent.yaml"}
 	maps.Copy(copies, pair("agent", "agent-"+h.Name))
 	maps.Copy(copies, pair("engine", "engine-"+h.Name))
 	if c.HasManager(h) {
@@ -136,7 +143,8 @@ func writeHost(c *layout.Cluster, dir, privateDir string, h layout.Host) error {
 		maps.Copy(copies, pair("control", "control"))
 	}
 	if c.HasEtcd(h) {
-		copies["etcd-ca.pem"], configurations = authority.Trusted(privateDir, "etcd-ca.pem", "etcd/ca.pem"), append(configurations, "etcd.yaml")
+		copies["etcd-ca.pem"], configurations = authority.Trusted(privateDir,
+			"etcd-ca.pem", "etcd/ca.pem"), append(configurations, "etcd.yaml")
 		maps.Copy(copies, pair("etcd", "etcd/etcd-"+h.Name))
 	}
 	for _, name := range configurations { // first, because agent.yaml is what marks a host's folder
@@ -164,8 +172,8 @@ func writeHost(c *layout.Cluster, dir, privateDir string, h layout.Host) error {
 	return nil
 }
 
-// ProtectTokens takes the managers' tokens away from other users. A copy of the folder may have lost
-// its modes, and commands refuse a token that everybody can read.
+// ProtectTokens takes the managers' tokens away from other users. A copy of the folder may have
+// lost its modes, and commands refuse a token that everybody can read.
 func ProtectTokens(c *layout.Cluster, dir string) (err error) {
 	for _, h := range c.ManagerHosts() {
 		token := filepath.Join(dir, h.Name, "admin.token")

@@ -138,7 +138,8 @@ func TestAReplacementKeepsTheOperatorsEdits(t *testing.T) {
 	long.Only(t)
 	dir, read := threeHosts(t)
 	edited := strings.NewReplacer("prefix: /shearpin", "prefix: /mine # shared",
-		"after: 30s}", "after: 9m} # mine", `  - {name: "n2", `, "  # the big one\n  - {name: \"n2\", weight: 2, ").Replace(read("n0/cluster.yaml"))
+		"after: 30s}", "after: 9m} # mine", `  - {name: "n2", `,
+		"  # the big one\n  - {name: \"n2\", weight: 2, ").Replace(read("n0/cluster.yaml"))
 	require.NoError(t, layout.WriteFile(filepath.Join(dir, "n0/cluster.yaml"), []byte(edited), layout.SharedMode))
 	require.NoError(t, replace(t, dir, "n1", layout.Host{Name: "n3", Address: "10.0.0.4"}))
 	for _, want := range []string{
@@ -163,7 +164,8 @@ func TestAnUnfinishedChangeOfFormat3Opens(t *testing.T) {
 	c, err := layout.Read(dir)
 	require.NoError(t, err)
 	require.Error(t, c.CheckFinished())
-	assert.Regexp(t, `on 10.0.0.4 'shearpin etcd promote'\n.*etcd remove "https://10.0.0.2:2380"'`, deploy.For(c, dir).ChangePlan().Script())
+	assert.Regexp(t, `on 10.0.0.4 'shearpin etcd promote'\n.*etcd remove "https://10.0.0.2:2380"'`,
+		deploy.For(c, dir).ChangePlan().Script())
 }
 
 func TestANewManagerOnlyAddsNodesBackIfItsClusterDoes(t *testing.T) {
@@ -171,7 +173,9 @@ func TestANewManagerOnlyAddsNodesBackIfItsClusterDoes(t *testing.T) {
 	for addsBack, want := range map[bool]string{true: "rebuild_after: 1s, add_back_after: 30s}", false: `{mode: "on", after: 2m}`} {
 		dir, c := t.TempDir(), layout.New(3, "embedded", "orders")
 		require.True(t, c.AddsBack)
-		c.Hosts, c.AddsBack = []layout.Host{{Name: "n0", Address: "10.0.0.1"}, {Name: "n1", Address: "10.0.0.2"}, {Name: "n2", Address: "10.0.0.3"}}, addsBack
+		c.Hosts, c.AddsBack = []layout.Host{
+			{Name: "n0", Address: "10.0.0.1"}, {Name: "n1", Address: "10.0.0.2"}, {Name: "n2", Address: "10.0.0.3"},
+		}, addsBack
 		require.NoError(t, Write(c, dir, false))
 		require.NoError(t, replace(t, dir, "n1", layout.Host{Name: "n3", Address: "10.0.0.4"}))
 		text, err := os.ReadFile(filepath.Join(dir, "n3/cluster.yaml"))

@@ -26,8 +26,8 @@ var (
 // Path returns the path of Prometheus's configuration in a cluster's folder.
 func Path(dir string) string { return filepath.Join(dir, layout.PrometheusFolder, prometheusFile) }
 
-// Write writes the folder for Prometheus. The targets are in files of their own, so that hosts can be added without replacing a
-// configuration that the operator may have edited.
+// Write writes the folder for Prometheus. The targets are in files of their own, so that hosts can
+// be added without replacing a configuration that the operator may have edited.
 func Write(c *layout.Cluster, dir, privateDir string) error {
 	dir = filepath.Join(dir, layout.PrometheusFolder)
 	ca, caErr := os.ReadFile(filepath.Join(privateDir, authority.Trusted(privateDir, "ca.pem", "ca.pem")))
@@ -55,7 +55,8 @@ func writeTargets(path string, hosts []layout.Host, port int) error {
 	return layout.WriteFile(path, append(text, '\n'), layout.SharedMode)
 }
 
-// WithoutReadToken returns the configurations in a written folder that don't let Prometheus in, such as those of an earlier release.
+// WithoutReadToken returns the configurations in a written folder that don't let Prometheus in,
+// such as those of an earlier release.
 func WithoutReadToken(c *layout.Cluster, dir string) (paths []string, err error) {
 	for _, h := range c.Hosts {
 		names := []string{"agent.yaml"}
