@@ -179,12 +179,20 @@ func (t *Tracker) forgetRecommitted(p *poll, vb uint16, chain vbmap.Chain) {
 	}
 	seqno := min(inheritance.Seqno, p.copy(vb, chain.Active()).HighPrepared)
 	confirming := lists.Keep(chain.Replicas(), func(node string) bool {
-		return t.inSync(Key{vb, node}) && p.follows(vb, node, chain.Active()) && p.copy(vb, node).HighPrepared >= seqno
+		return t.inSync(Key{vb, node}) && p.follows(vb, node, chain.Active()) && hasConfirmed(p.copy(vb, node), seqno)
 	})
 	if Majority(1+len(confirming), len(chain)) {
 		delete(t.inherited, vb)
 		t.dirty = true
 	}
+}
+
+// hasConfirmed reports whether a replica has confirmed all durable writes up to an active's
+// prepared seqno. That seqno needn't belong to a durable write: engines raise it to the end of a
+// backfill, and other copies then only reach it with the next durable write. But a replica that has
+// whole snapshots on disk has confirmed every durable write in them.
+func hasConfirmed(replica workercmd.Copy, seqno uint64) bool {
+	return replica.HighPrepared >= seqno || replica.Complete >= seqno && replica.Persisted >= replica.Complete
 }
 
 // SoleSuccessor returns the node that an unfinished rebalance is to make the only copy of a

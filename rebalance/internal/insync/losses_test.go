@@ -69,3 +69,26 @@ func TestAVoterThatLeavesBeforeTheFirstDocumentStillCounts(t *testing.T) {
 	tracker.CheckEpoch(doc)
 	assert.NotNil(t, tracker.Lacks(0, after, []string{"b"}), "the next manager")
 }
+
+// A backfill has raised a's prepared seqno to 7, although no write was durable.
+func TestInheritedWritesAreSafeOnceTheReplicaHasThemOnDisk(t *testing.T) {
+	for name, c := range map[string]struct {
+		replica workercmd.Copy
+		safe    bool
+	}{
+		"confirmed":         {workercmd.Copy{HighSeqno: 9, Complete: 9, HighPrepared: 7}, true},
+		"on disk":           {workercmd.Copy{HighSeqno: 9, Complete: 9, Persisted: 9}, true},
+		"partly on disk":    {workercmd.Copy{HighSeqno: 9, Complete: 9, Persisted: 8}, false},
+		"inside a snapshot": {workercmd.Copy{HighSeqno: 8, Complete: 5, Persisted: 8}, false},
+	} {
+		chain, tracker := vbmap.Chain{"a", "b"}, New()
+		tracker.tracking, c.replica.State = true, mcbp.VBucketReplica
+		active := map[uint16]workercmd.Copy{0: {State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, Persisted: 9, HighPrepared: 7}}
+		tracker.inherit(0, "a", workercmd.Copies{Copies: active})
+		tracker.Observe(Poll{Map: vbmap.Map{chain}, Answers: map[string]workercmd.Copies{
+			"a": {Admits: true, Copies: active},
+			"b": {Admits: true, Copies: map[uint16]workercmd.Copy{0: c.replica}, Streams: map[uint16]string{0: "a"}},
+		}})
+		assert.Equal(t, c.safe, tracker.Endangered(0, chain, []string{"a"}) == nil, name)
+	}
+}
