@@ -20,19 +20,19 @@ func TestOnlyAcknowledgedOrLaterSentVersionsAreAccepted(t *testing.T) {
 		found       workload.Found
 		holds       bool
 	}{
-		"the version acknowledged last":                {3, 3, version(3), true},
-		"an older version was acknowledged too":        {3, 3, version(2), false},
-		"a later one that was never answered":          {3, 4, version(4), true},
-		"the acknowledged one, a later unanswered":     {3, 4, version(3), true},
-		"any of several that were never answered":      {3, 6, version(5), true},
-		"one that was never sent":                      {3, 4, version(5), false},
+		"the version acknowledged last":                     {3, 3, version(3), true},
+		"an older version was acknowledged too":             {3, 3, version(2), false},
+		"a later one that was never answered":               {3, 4, version(4), true},
+		"the acknowledged one, a later unanswered":          {3, 4, version(3), true},
+		"any of several that were never answered":           {3, 6, version(5), true},
+		"one that was never sent":                           {3, 4, version(5), false},
 		"a value that was never written":                    {3, 3, alien, false},
-		"no document after an acknowledged write":      {3, 3, absent, false},
-		"no document after unanswered writes only":     {0, 2, absent, true},
-		"an unanswered first write":                    {0, 1, version(1), true},
-		"no document where nothing was sent":           {0, 0, absent, true},
-		"a document where nothing was sent":            {0, 0, version(0), false},
-		"version 0, which is never sent":               {0, 2, version(0), false},
+		"no document after an acknowledged write":           {3, 3, absent, false},
+		"no document after unanswered writes only":          {0, 2, absent, true},
+		"an unanswered first write":                         {0, 1, version(1), true},
+		"no document where nothing was sent":                {0, 0, absent, true},
+		"a document where nothing was sent":                 {0, 0, version(0), false},
+		"version 0, which is never sent":                    {0, 2, version(0), false},
 		"a value that was never written, nothing was acked": {0, 1, alien, false},
 	} {
 		t.Run(name, func(t *testing.T) {
