@@ -56,8 +56,25 @@ const fakeMachines = "internal/layout/deploy/testdata/machines"
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/script/*.txtar")
 	require.NoError(t, err)
-	testscript.Run(t, testscript.Params{
-		Files: long.Choose([]string{"testdata/script/start.txtar"}, files),
+	for _, file := range long.Choose([]string{"testdata/script/start.txtar"}, files) {
+		t.Run(strings.TrimSuffix(filepath.Base(file), ".txtar"), func(t *testing.T) {
+			t.Parallel() // before the deadline is set, so that waiting for other scripts doesn't count
+			runScriptFile(t, file)
+		})
+	}
+}
+
+// currentTest makes testscript run a script in the calling test, instead of a parallel subtest.
+type currentTest struct{ *testing.T }
+
+func (t currentTest) Run(_ string, script func(testscript.T)) { script(t) }
+func (currentTest) Parallel()                                 {}
+func (currentTest) Verbose() bool                             { return testing.Verbose() }
+
+func runScriptFile(t *testing.T, file string) {
+	t.Helper()
+	testscript.RunT(currentTest{t}, testscript.Params{
+		Files: []string{file},
 		Setup: func(env *testscript.Env) error {
 			env.Setenv(processors, os.Getenv(processors))
 			fakes, err := filepath.Abs(fakeMachines)
