@@ -314,7 +314,7 @@ func haunt(t *testing.T, c *actors.Context, other *actors.PID) {
 // A bus's wrap function is the subscriber's code in the publisher's goroutine. A crash in it ends
 // the subscriber, and the others still get their events. Goexit ends the publisher's goroutine too,
 // because Go cannot stop it, but the bus keeps working.
-func TestAPanicInWrapCrashesTheSubscriber(t *testing.T) {
+func TestPanicInBusWrapFuncCrashesTheSubscriber(t *testing.T) {
 	for name, f := range map[string]struct {
 		wrap  func(int) any
 		check func(*testing.T, error)
@@ -347,7 +347,7 @@ func TestAPanicInWrapCrashesTheSubscriber(t *testing.T) {
 
 // A subscriber dies while an event is being published, so that it can't be removed from
 // the bus yet.
-func TestTheWrapOfADeadSubscriberIsNotCalled(t *testing.T) {
+func TestBusSkipsWrapFuncOfDeadSubscriber(t *testing.T) {
 	bus := actors.NewBus[int]()
 	_, pid := start(t, newSystem(t), true)
 	var killing sync.WaitGroup

@@ -101,7 +101,7 @@ func (s starting) Init(*Context) error {
 }
 
 // A start by a process that dies while waiting fails, whichever of the two is noticed first.
-func TestStartOfADyingProcess(t *testing.T) {
+func TestStartFailsIfTheStarterIsDying(t *testing.T) {
 	s := NewSystem(Options{})
 	for range 200 {
 		starter := startActing(t, s)

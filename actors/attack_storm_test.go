@@ -21,13 +21,13 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-var storms = flag.Uint64("storms", 3, "how many storms TestStorm lets blow")
+var storms = flag.Uint64("storms", 3, "how many storms TestRandomProcessOperationsUnderStress lets blow")
 
 // Hundreds of processes link, unlink, monitor, demonitor, signal, request, arm timers, start others
 // and die in every way, while goroutines kill, stop and call them. Afterwards every history is
 // consistent, the survivors have received every signal, every call has had its own outcome, and
 // nothing leaks.
-func TestStorm(t *testing.T) {
+func TestRandomProcessOperationsUnderStress(t *testing.T) {
 	long.Only(t)
 	for seed := range *storms {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -38,7 +38,7 @@ func (b *Bus[T]) add(s subscriber[T]) {
 	b.subs = append(b.subs, s)
 }
 
-// remove reports whether s was subscribed.
+// remove unsubscribes s, and reports whether s was subscribed.
 func (b *Bus[T]) remove(s subscriber[T]) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -104,7 +104,7 @@ type listener[T any] struct{ callback func(T) }
 
 func (l *listener[T]) deliver(event T) { l.callback(event) }
 
-// forward is a process that gets the events as messages.
+// forward is a subscriber that sends the events to a process as messages.
 type forward[T any] struct {
 	bus  *Bus[T]
 	pid  *PID

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// call is one call in progress: the message, and a slot for its one outcome. It is in the callee's
-// list of watchers, so that the callee's death is an outcome like a reply. The first outcome wins;
-// later ones are dropped.
+// call is one call in progress: the message, and a slot for its outcome. The call is in the
+// callee's list of watchers, so that the callee's death completes it just as a reply would. The
+// first outcome wins; later ones are dropped.
 type call struct {
 	from, callee *PID
 	msg          any
@@ -45,7 +45,7 @@ func (k *call) settle(v any, err error) bool {
 	return true
 }
 
-// handleDown makes the callee's death the outcome.
+// handleDown fails the call because the callee has died.
 func (k *call) handleDown(_ *PID, reason error) {
 	if reason == Normal {
 		reason = &UnansweredError{k.callee}
@@ -123,7 +123,7 @@ func Call[T any](ctx context.Context, p *PID, msg any) (T, error) {
 	return t, err
 }
 
-// stop tells a process to end and waits until it has.
+// stop asks a process to exit, and waits until it has exited.
 func stop(ctx context.Context, from, to *PID, reason error) error {
 	if reason == nil {
 		reason = Normal
@@ -253,8 +253,8 @@ type request struct {
 	call
 	atOwner node[resource]
 	pending *Pending // if nil, tag and timer are used
-	// respond is for a request from Proto.Actor, and is called with locks held. It is a pointer so
-	// that [Pending] stays comparable.
+	// respond delivers the outcome of a request that came from Proto.Actor, and is called with
+	// locks held. It is a pointer so that [Pending] stays comparable.
 	respond *func(value any, err error)
 	tag     any
 	timer   Stopper // guarded by the owner's lock until set
@@ -282,7 +282,7 @@ func (c *Context) Request(pid *PID, timeout time.Duration, msg, tag any) {
 	}
 }
 
-// expire is called by the timer.
+// expire fails the request when its timeout expires.
 func (r *request) expire() {
 	if r.settle(nil, &WaitError{"call", r.callee, context.DeadlineExceeded}) {
 		r.callee.unwatch(&r.at)
@@ -290,7 +290,7 @@ func (r *request) expire() {
 	}
 }
 
-// release removes r from its owner, after the outcome.
+// release removes r from its owner once r has an outcome.
 func (r *request) release() {
 	p := r.from
 	if p == nil {
@@ -540,8 +540,8 @@ func (c *Collection) Check() (Outcome, bool) {
 	return o, ok
 }
 
-// take removes the next outcome if there is one; left reports whether there are
-// requests without one.
+// take removes the next outcome if one is ready. left reports whether any requests are still
+// waiting for an outcome.
 func (c *Collection) take() (o Outcome, ok, left bool) {
 	c.mu.Lock()
 	k, ok := c.arrived.pop()

@@ -88,7 +88,7 @@ func TestCallFailsWithTheExitReason(t *testing.T) {
 }
 
 // The callee's normal exit is not the caller's: a caller that returns the call's error has failed.
-func TestCallOfAProcessThatEndsNormally(t *testing.T) {
+func TestCallFailsIfCalleeExitsNormally(t *testing.T) {
 	sys := newSystem(t)
 	callee := startAnswering(t, sys, func(*actors.Context, actors.From, any) error { return actors.Normal })
 	_, caller := start(t, sys, false)

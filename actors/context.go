@@ -111,7 +111,8 @@ func (c *Context) Go(fn func(ctx context.Context) any) {
 	c.self.launch(c.self.lifetime(), fn)
 }
 
-// launch reports false, and does not run fn, if p is dead.
+// launch runs fn in a goroutine that belongs to p. If p is dead, it returns false
+// without running fn.
 func (p *PID) launch(ctx context.Context, fn func(ctx context.Context) any) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -225,7 +226,8 @@ func (c *Context) Continue(msg any) {
 	w.continued = append(w.continued, msg)
 }
 
-// next removes the next message to handle before the mailbox.
+// next removes and returns the next deferred message. Deferred messages are handled before those in
+// the mailbox.
 func (w *deferredWork) next() (msg any, ok bool) {
 	switch {
 	case len(w.continued) > 0:
@@ -260,7 +262,7 @@ func (p *PID) handleLater() error {
 	return nil
 }
 
-// interrupt is called before each message from the mailbox.
+// interrupt cancels the idle timeout. It is called before each message from the mailbox is handled.
 func (c *Context) interrupt() {
 	if c.later != nil {
 		c.later.idle.cancel()
@@ -287,7 +289,7 @@ func (c *Context) SetIdleTimeout(d time.Duration, msg any) {
 	w.idle = idleState{set: true, d: d, msg: msg}
 }
 
-// cancel is called before each callback.
+// cancel clears the idle timeout. It is called before each callback.
 func (i *idleState) cancel() {
 	if i.set {
 		i.timer.Stop()
@@ -295,7 +297,7 @@ func (i *idleState) cancel() {
 	}
 }
 
-// arm is called when the process becomes idle.
+// arm starts the timer if an idle timeout is set. It is called when the process becomes idle.
 func (i *idleState) arm(c *Context) {
 	if i.set && i.timer == (Timer{}) {
 		i.timer = c.SendAfter(i.d, i.msg)

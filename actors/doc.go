@@ -122,9 +122,9 @@
 // no effect. The goroutine itself runs until the callback returns, which is why blocking work
 // should use the process's context. [System.Lingering] counts such callbacks.
 //
-// Only answers and what goes through the [Context] are cut off. Anything else that the callback
-// does (methods of PID and Bus, shared memory, files) is done by the goroutine, not by the process,
-// and continues.
+// Only answers and operations on the [Context] are cut off. Anything else that the callback does,
+// such as calling methods of PID and Bus or writing to shared memory or files, still takes effect:
+// it is done by the goroutine, not by the process.
 //
 // Messages are passed in memory, by reference: sender and receiver must not both write to what a
 // message points to.

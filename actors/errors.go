@@ -174,14 +174,15 @@ func isOrderly(err error) bool {
 	return false
 }
 
-// peerError is another process's orderly exit reason, as the error of a call or a start.
+// peerError wraps another process's orderly exit reason when that reason is returned as the error
+// of a call or a start.
 type peerError struct{ reason error }
 
 func (e peerError) Error() string { return e.reason.Error() }
 func (e peerError) Unwrap() error { return e.reason }
 
-// asFailure prepares an error for handing it to another process. If that process returns the error,
-// it must count as crashed.
+// asFailure wraps err, if necessary, before it is passed to another process, so that the receiving
+// process counts as crashed if it returns the error.
 func asFailure(err error) error {
 	if isOrderly(err) {
 		return peerError{err}

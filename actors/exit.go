@@ -81,8 +81,9 @@ func (p *PID) finishExit(last *PID) *PID {
 	for w, ok := next(p, &p.watchers); ok; w, ok = next(p, &p.watchers) {
 		w.handleDown(p, p.reason)
 	}
-	// Processes that p started are told first: a supervisor that restarts p then finds them dead
-	// and their names free. Those that trap exits are only told to end.
+	// Signal the processes that p started first, so that a supervisor that restarts p finds them
+	// dead and their names free. Those that trap exits are only asked to exit, and may still be
+	// alive.
 	var room [4]*link
 	others := room[:0]
 	for k, ok := next(p, &p.links); ok; k, ok = next(p, &p.links) {
@@ -94,7 +95,7 @@ func (p *PID) finishExit(last *PID) *PID {
 	}
 	for _, k := range others {
 		peer := k.peer(p)
-		// The starter gets the error of a failed start, not an exit signal too.
+		// If the start failed, the starter gets the error, so don't send it an exit signal as well.
 		if k.cut(p, unstarted && peer == p.parent.Load()) {
 			last.nextDead, last = peer, peer
 		}
@@ -127,7 +128,7 @@ func signal(from, to *PID, reason error) {
 	case reason == Killed:
 		died = to.markDead(Killed)
 	case from == nil && to.parent.Load() == nil && to.state.Load()&trapping != 0:
-		// A process without a parent treats it like Stop.
+		// A process without a parent treats this signal like a call to Stop.
 		to.post(ours, &stopOrder{reason})
 	default:
 		died = to.handleExitSignal(from, reason)
@@ -193,8 +194,8 @@ func before(a, b *PID) bool {
 	return reflect.ValueOf(a).Pointer() < reflect.ValueOf(b).Pointer()
 }
 
-// link connects two processes: the death of one is an exit signal to the other. Each has it in its
-// list; each end is only touched under its owner's lock.
+// link connects two processes: when one dies, the other gets an exit signal. Each process keeps its
+// end of the link in its own list, and that end is only accessed under the process's lock.
 type link struct {
 	a, b         *PID
 	aNode, bNode node[*link]
@@ -214,9 +215,9 @@ func (k *link) node(p *PID) *node[*link] {
 	return &k.bNode
 }
 
-// cut is called while p's exit is completed, after p's end was removed. If the other end is still
-// there, it is removed and, unless silently is set, the peer gets the exit signal. It returns true
-// if the peer died of that and must be buried.
+// cut breaks the link during p's exit, after p's end has been removed. If the peer's end still
+// exists, cut removes it and, unless silently is set, sends the peer the exit signal. It returns
+// true if the signal killed the peer, whose exit the caller must then complete.
 func (k *link) cut(p *PID, silently bool) bool {
 	peer := k.peer(p)
 	peer.mu.Lock()
@@ -248,7 +249,8 @@ func linkBetween(a, b *PID) *link {
 	return nil
 }
 
-// isLinkedTo reports whether p has its end of a link to pid. It can outlive pid for a moment.
+// isLinkedTo reports whether p still holds its end of a link to pid. That end can
+// briefly outlive pid.
 func (p *PID) isLinkedTo(pid *PID) bool {
 	for n := p.links.first; n != nil; n = n.next {
 		if n.item.peer(p) == pid {
@@ -270,7 +272,8 @@ func (c *Context) Link(pid *PID) {
 	switch {
 	case !p.Alive():
 	case !pid.Alive():
-		// If they are linked already, the signal with the true reason is on its way.
+		// If the processes are already linked, an exit signal with the actual reason is
+		// about to arrive.
 		if !p.isLinkedTo(pid) {
 			died = p.handleExitSignal(pid, NoProcess)
 		}

@@ -54,7 +54,7 @@ func (p *callbacks) Terminate(_ *actors.Context, reason error) {
 
 // As in OTP, every way to end in every callback gives the reason to monitors, links, callers and
 // Terminate. Init is covered by TestOTP_loop_start_fail.
-func TestWaysForACallbackToExit(t *testing.T) {
+func TestExitReasonPropagatesFromEveryCallback(t *testing.T) {
 	ends := map[string]struct {
 		do    func() error
 		check func(*testing.T, error)
@@ -104,7 +104,7 @@ func TestWaysForACallbackToExit(t *testing.T) {
 }
 
 // While Terminate runs the process is alive: it has its name and can send.
-func TestTerminateRunsInALivingProcess(t *testing.T) {
+func TestProcessIsAliveDuringTerminate(t *testing.T) {
 	sys := newSystem(t)
 	other, otherPID := start(t, sys, false)
 	probe := &actortest.Probe{OnTerminate: func(c *actors.Context, _ error) {
@@ -118,7 +118,7 @@ func TestTerminateRunsInALivingProcess(t *testing.T) {
 }
 
 // Stop returns an error if the process dies of something else or does not end.
-func TestStopThatFails(t *testing.T) {
+func TestStopFailsIfProcessCrashesOrHangs(t *testing.T) {
 	sys := newSystem(t)
 	probe := &actortest.Probe{OnTerminate: func(*actors.Context, error) { panic(errBoom) }}
 	pid := probe.Start(t, sys)
@@ -247,7 +247,7 @@ func TestExitSignals(t *testing.T) {
 	}
 }
 
-func TestExitToOneself(t *testing.T) {
+func TestExitSignalToSelf(t *testing.T) {
 	sys := newSystem(t)
 	for _, reason := range []error{actors.Normal, errBoom, actors.Killed} {
 		_, pid := start(t, sys, false)
@@ -273,7 +273,7 @@ func TestExitToOneself(t *testing.T) {
 
 // As in OTP, a parent's exit ends a process that traps exits: Terminate runs, after
 // everything sent before.
-func TestParentsExit(t *testing.T) {
+func TestParentExitStopsChildThatTrapsExits(t *testing.T) {
 	for _, signal := range []error{actors.Normal, actors.Shutdown, errBoom} {
 		sys := newSystem(t)
 		_, parent := start(t, sys, true)

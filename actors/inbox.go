@@ -2,9 +2,10 @@ package actors
 
 import "sync"
 
-// inbox holds the messages of a process until it handles them. Proto.Actor's mailbox only schedules
-// the process and carries wake-ups: its own queues either never release the memory of their peak or
-// allocate for every message, and they unpack some types and treat nil as the end.
+// inbox holds the messages of a process until the process handles them. Proto.Actor's mailbox is
+// used only to schedule the process and to carry wake-ups, because its queues are unsuitable: they
+// either never shrink after a burst or allocate for every message, they unpack some message types,
+// and they treat a nil message as the end of the queue.
 //
 // The process takes all waiting messages at once, so senders and receiver contend for the lock only
 // once per batch.
@@ -51,9 +52,9 @@ func (b *inbox) put(it item) (wake bool) {
 	return wake
 }
 
-// take returns all waiting items, oldest first. It reuses the previous batch for the next ones, and
-// releases capacity that the current load does not need. After an empty batch the process may
-// become idle: the next put wakes it up.
+// take returns all waiting items, oldest first. It reuses done, the previous batch, as the buffer
+// for new items, and releases capacity that the current load does not need. After an empty batch
+// the process may become idle: the next put wakes it up.
 func (b *inbox) take(done []item) []item {
 	clear(done)
 	b.mu.Lock()

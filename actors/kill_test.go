@@ -25,7 +25,7 @@ func stuck(pid *actors.PID, after actortest.Func) (release func()) {
 func nothing(*actors.Context) error { return nil }
 
 // A process whose callback never returns is dead for everybody the moment it is killed.
-func TestKilledInACallbackThatDoesNotReturn(t *testing.T) {
+func TestKillTakesEffectDuringStuckCallback(t *testing.T) {
 	sys := newSystem(t)
 	probe, watcher := start(t, sys, true)
 	victim, pid := start(t, sys, true, actors.WithName("x"))
@@ -72,7 +72,7 @@ func (k *keeper) HandleCall(_ *actors.Context, from actors.From, _ any) error {
 }
 
 // A process that is waiting in a call is woken by its own death.
-func TestKilledWhileItCalls(t *testing.T) {
+func TestKillUnblocksProcessWaitingInCall(t *testing.T) {
 	sys := newSystem(t)
 	keeper := &keeper{froms: make(chan actors.From, 2)}
 	callee, err := sys.Start(t.Context(), keeper)

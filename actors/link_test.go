@@ -159,7 +159,7 @@ func (r *respawner) HandleInfo(c *actors.Context, msg any) error {
 
 // Dead ancestors are forgotten: a process that is replaced by its own child again and again does
 // not grow.
-func TestAncestorsAreForgotten(t *testing.T) {
+func TestDeadAncestorsAreNotRetained(t *testing.T) {
 	sys := newSystem(t)
 	r := &respawner{left: 3, last: make(chan *actors.PID, 1)}
 	ancestor := func() weak.Pointer[actors.PID] {

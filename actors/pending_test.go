@@ -120,7 +120,7 @@ func TestRequestCollectionUnderStress(t *testing.T) {
 }
 
 // A process may wait for its own requests in a callback.
-func TestPendingInACallback(t *testing.T) {
+func TestProcessCanAwaitPendingRequestInCallback(t *testing.T) {
 	sys := newSystem(t)
 	_, callee := startServer(t, sys)
 	_, pid := start(t, sys, false)

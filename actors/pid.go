@@ -32,13 +32,13 @@ type PID struct {
 	impl    Process
 	context Context
 
-	// state has the bits below. On a dead process, only the goroutine that runs its
-	// callbacks sets bits.
+	// state is a bit set of the flags below. Once the process is dead, only the goroutine that runs
+	// its callbacks sets flags.
 	state atomic.Uint32
 
-	// mu is taken first by exit. The process's own sends take it too, so each of them either
-	// completes before anybody can learn of the death, or does nothing. To lock two PIDs, lock the
-	// lower id first.
+	// mu is the first lock that exit takes. The process also holds it for each send, so a send
+	// either completes before the death becomes visible, or does nothing. To lock two PIDs, lock
+	// the one with the lower id first.
 	mu       sync.Mutex
 	reason   error
 	watchers list[watcher] // monitors, and calls waiting for an answer
@@ -64,7 +64,8 @@ type processContext struct {
 	cancel context.CancelCauseFunc
 }
 
-// watcher is told when the process that it watches dies. handleDown is called without locks held.
+// watcher is notified when the process that it watches dies. handleDown is called
+// without locks held.
 type watcher interface{ handleDown(p *PID, reason error) }
 
 // resource is something to release when its process dies. abandon is called without locks held.
@@ -158,7 +159,8 @@ func (p *PID) Done() <-chan struct{} {
 	return p.lifetime().Done()
 }
 
-// lifetime returns the process's context. It ends at the death, with the exit reason as its cause.
+// lifetime returns the process's context, which is cancelled when the process dies, with the exit
+// reason as its cause.
 func (p *PID) lifetime() context.Context {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -14,8 +14,8 @@ import (
 // A bridge connects a system with an ActorSystem of Proto.Actor. In a system without a bridge, the
 // only cost is an atomic load on each start and exit.
 
-// ActorSystem returns [Options].ActorSystem. If there was none, the first call makes one, which
-// takes a few milliseconds and 3 MB.
+// ActorSystem returns [Options].ActorSystem. If that option was nil, the first call creates an
+// ActorSystem, which takes a few milliseconds and 3 MB.
 func (s *System) ActorSystem() *actor.ActorSystem { return s.ensureBridge().actors }
 
 // Actor returns the address of this incarnation in the system's [System.ActorSystem], even after
@@ -51,8 +51,8 @@ type bridge struct {
 	shared *sharedState
 	// id sets the addresses of this system's processes apart from those of other systems.
 	id string
-	// Answers and events wait in different queues, so that a subscriber may wait for an answer.
-	// Answers that don't fit become dead letters.
+	// Answers and events use separate queues, so that an event subscriber can wait for an answer.
+	// If the answer queue is full, further answers become dead letters.
 	answers, events outbox
 
 	// mu is taken before the lock of a process.
@@ -75,7 +75,7 @@ func newBridge(s *System, actors *actor.ActorSystem) *bridge {
 	}
 }
 
-// ensureBridge returns the system's bridge, which it makes on first use.
+// ensureBridge returns the system's bridge, creating it on first use.
 func (s *System) ensureBridge() *bridge {
 	s.bridging.Do(func() {
 		if s.bridge.Load() != nil {
@@ -111,8 +111,8 @@ func (h redactingHandler) Handle(ctx context.Context, record slog.Record) error 
 	return h.Handler.Handle(ctx, shown)
 }
 
-// announce registers the name of p in the ActorSystem, if there is one. It reports false if
-// something else has that name there.
+// announce registers p's name in the ActorSystem, if the system has one. It returns false if the
+// name is already taken in the ActorSystem.
 func (p *PID) announce() bool {
 	b := p.sys.bridge.Load()
 	return b == nil || p.name == "" || b.expose(p) != nil || !p.Alive()
@@ -120,8 +120,8 @@ func (p *PID) announce() bool {
 
 func (b *bridge) idOf(p *PID) string { return p.kind + b.id + "." + strconv.FormatUint(p.id, 10) }
 
-// expose returns the adapter of a process, which it registers on first use. It is nil if the
-// process is dead, or its name is taken.
+// expose returns p's adapter, registering it on first use. It returns nil if p is dead or its name
+// is taken.
 func (b *bridge) expose(p *PID) *adapter {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -178,7 +178,8 @@ func (b *bridge) deadLetter(to *actor.PID, msg any) {
 	b.events.add(func() { b.actors.DeadLetter.SendUserMessage(to, msg) })
 }
 
-// handleDied is called for each exit.
+// handleDied is called for each exit. It publishes a Crashed event if the exit was abnormal and the
+// system is not closing.
 func (b *bridge) handleDied(p *PID) {
 	b.sys.mu.Lock()
 	closing := b.sys.closed
@@ -194,11 +195,12 @@ func (b *bridge) process(pid *actor.PID) actor.Process {
 	return process
 }
 
-// outbox runs functions in order, in a goroutine that only exists while there are any. They call
-// code of the program, which must not run under our locks, nor interrupt an exit.
+// outbox runs queued functions in order, in a goroutine that exists only while there are functions
+// to run. The functions call application code, which must neither run under our locks nor interrupt
+// an exit.
 type outbox struct {
 	log *slog.Logger
-	// overflow is logged after functions have been dropped.
+	// overflow is the message to log after functions have been dropped from a full queue.
 	overflow string
 
 	mu      sync.Mutex
@@ -219,8 +221,8 @@ func (o *outbox) add(f func()) bool {
 	return true
 }
 
-// force queues f even if the queue is full. It is for the end of a watch, which replaces the memory
-// of that watch and must not be lost.
+// force queues f even if the queue is full. It is used for the notification that ends a watch,
+// which must not be lost. Memory stays bounded, because each notification replaces a watch.
 func (o *outbox) force(f func()) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

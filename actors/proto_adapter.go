@@ -73,8 +73,8 @@ type letter struct {
 	bridge  *bridge
 	to      *actor.PID
 	message any
-	// delivered means that an actor has crashed on it. It is not a dead letter then, but may still
-	// need an answer.
+	// delivered means that an actor received the message and crashed while handling it. Such a
+	// message is not a dead letter, but may still need an answer.
 	delivered bool
 	at        node[watcher]
 }
@@ -92,7 +92,7 @@ func (l *letter) handleDown(_ *PID, reason error) {
 	}
 }
 
-// post puts a letter into the mailbox of the process, unless that is dead.
+// post puts l into the process's mailbox, unless the process is dead.
 func (a *adapter) post(l *letter) (alive bool) {
 	l.bridge = a.bridge
 	if !a.process.watch(&l.at, l) {
@@ -111,15 +111,15 @@ func (a *adapter) toDeadLetters(l *letter) {
 	}
 }
 
-// answer may be called with locks held.
+// answer queues value as the response to a request. It may be called with locks held.
 func (b *bridge) answer(to *actor.PID, value any) {
 	if !b.answers.add(func() { respond(b.actors, to, value) }) {
 		b.deadLetter(to, value)
 	}
 }
 
-// respond sends the answer to a request. Only protocol buffers can go to another machine, so an
-// error goes there as its text.
+// respond sends the answer to a request. Only protocol buffers can be sent to another machine, so a
+// remote caller receives an error as text.
 func respond(system *actor.ActorSystem, to *actor.PID, value any) {
 	if err, failed := value.(error); failed && !isLocal(system, to) {
 		value = wrapperspb.String(err.Error())
@@ -211,8 +211,8 @@ func (p *PID) halt() error {
 	return p.handleStopRequest(Shutdown)
 }
 
-// alias is a registered name. It leads to whichever incarnation has the name now, like the name of
-// an actor that was spawned again.
+// alias is the address of a registered name. It resolves to whichever incarnation currently has the
+// name, like the name of an actor that was respawned.
 type alias struct {
 	*bridge
 	name string

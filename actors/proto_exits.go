@@ -44,8 +44,8 @@ type sharedState struct {
 	lastID atomic.Uint64
 
 	mu sync.Mutex
-	// exits is a ring, and next its oldest entry once it is full. places has the newest
-	// entry for each ID.
+	// exits is a ring buffer. Once it is full, next is the index of its oldest entry. places maps
+	// each actor ID to its newest entry.
 	exits  []recordedExit
 	next   int
 	places map[string]int
@@ -65,8 +65,9 @@ func sharedIn(system *actor.ActorSystem) *sharedState {
 	return process.(*sharedState)
 }
 
-// nextID returns an unused actor ID. The registry's own IDs have no underscore, and its method for
-// them has different names in different versions.
+// nextID returns an unused actor ID. It can't collide with the IDs that the registry generates,
+// which contain no underscore. The registry's generator is not used because its method name differs
+// between versions of Proto.Actor.
 func (s *sharedState) nextID() string { return "$_" + strconv.FormatUint(s.lastID.Add(1), 10) }
 
 func (s *sharedState) record(id string, reason error) {
@@ -93,6 +94,7 @@ func (s *sharedState) SendUserMessage(to *actor.PID, message any) {
 	s.system.DeadLetter.SendUserMessage(to, message)
 }
 
-// SendSystemMessage and Stop implement actor.Process. This one never ends.
+// SendSystemMessage and Stop implement actor.Process. They do nothing, because this actor never
+// terminates.
 func (*sharedState) SendSystemMessage(*actor.PID, any) {}
 func (*sharedState) Stop(*actor.PID)                   {}

@@ -21,13 +21,14 @@ import (
 // supervises its own children as usual. Messages to its Parent become dead letters.
 //
 // Messages that are sent through Proto.Actor reach the actor unchanged. A call to the process
-// reaches it as a request, and fails if the actor responds with an error. When the actor stops, the
-// messages in its mailbox and its stash become dead letters. Requests in the mailbox get the exit
-// reason as their answer, and so does a request during which it panics, also in a continuation of
-// ReenterAfter. The actor runs on its own dispatcher, so it can't be part of a simulation.
+// reaches the actor as a request, and fails if the actor responds with an error. When the actor
+// stops, the messages in its mailbox and its stash become dead letters. Requests in the mailbox are
+// answered with the exit reason. So is a request that the actor was handling when it panicked, even
+// in a continuation of ReenterAfter. The actor runs on its own dispatcher, so it can't be part of a
+// simulation.
 //
-// The start fails if the program has a version of Proto.Actor whose internals differ from those of
-// the versions that docs/actors.md names.
+// The start fails if the program is built with a version of Proto.Actor whose internals differ from
+// those of the versions listed in docs/actors.md.
 func FromProps(props *actor.Props) Process {
 	ap := &actorProcess{props: props, started: make(chan struct{}), stopped: make(chan struct{})}
 	ap.backlog.Store(1)
@@ -44,7 +45,7 @@ type actorProcess struct {
 	target      actor.Process
 	// mailbox is nil if the props spawn something other than a plain actor, such as a router.
 	mailbox *actorMailbox
-	// unsupported is why the mailbox has aborted the spawn.
+	// unsupported is the error with which the mailbox aborted the spawn, if it did.
 	unsupported error
 	// backlog counts the messages from Proto.Actor that wait in the mailbox of the process, plus
 	// one until Init returns. While it is 0, senders go straight to the actor's mailbox, which may
@@ -126,7 +127,7 @@ func (ap *actorProcess) spawn() (err error) {
 }
 
 // propsSpawner returns a function that spawns an actor with the spawn function of its props.
-// Proto.Actor only reveals that to middleware.
+// Proto.Actor exposes that spawn function only to middleware.
 func propsSpawner() (spawn actor.SpawnFunc) {
 	new(actor.Props).Configure(actor.WithSpawnMiddleware(func(next actor.SpawnFunc) actor.SpawnFunc {
 		spawn = next
@@ -135,8 +136,8 @@ func propsSpawner() (spawn actor.SpawnFunc) {
 	return spawn
 }
 
-// await returns when the actor has stopped, and stops it if the process dies first. Until then, the
-// process lingers.
+// await waits until the actor has stopped. If the process dies first, await stops the actor, and
+// the process counts as lingering until the actor has stopped.
 func (ap *actorProcess) await(life context.Context) any {
 	select {
 	case <-ap.stopped:
@@ -305,8 +306,8 @@ func (c *Context) MonitorActor(pid *actor.PID) Ref {
 	return Ref{m}
 }
 
-// receiver is an address for one message. Unlike a future it needs no timeout, and a second message
-// does no harm.
+// receiver is a temporary address that receives a single message. Unlike a future it needs no
+// timeout, and a second message does no harm.
 type receiver struct {
 	system *actor.ActorSystem
 	pid    *actor.PID
@@ -331,7 +332,7 @@ func (b *bridge) watch(pid *actor.PID, f func(*actor.Terminated)) *receiver {
 	return r
 }
 
-// close reports whether the receiver was still waiting.
+// close unregisters the receiver, and reports whether it was still waiting for its message.
 func (r *receiver) close() bool {
 	waiting := r.closed.CompareAndSwap(false, true)
 	if waiting {

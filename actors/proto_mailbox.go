@@ -20,7 +20,7 @@ type actorMailbox struct {
 
 	context actorContext
 	stash   func() []any
-	// watchers is a copy of the actor's own list, which can't be read.
+	// watchers mirrors the actor's own list of watchers, which Proto.Actor does not expose.
 	watchers actor.PIDSet
 	// inHand is the message that is being handled. It stays set after a panic.
 	inHand any
@@ -111,7 +111,8 @@ func (m *actorMailbox) handleCrash() {
 	}
 }
 
-// abandon does the rest of a stop that a crash has interrupted. Proto.Actor ignores a second Stop.
+// abandon finishes stopping an actor that crashed while it was stopping. This is necessary because
+// Proto.Actor ignores a second Stop.
 func (m *actorMailbox) abandon() {
 	self, registry := m.context.Self(), m.owner.actors.ProcessRegistry
 	m.abandoned = true

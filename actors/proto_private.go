@@ -11,9 +11,10 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// Proto.Actor has no getters for the mailbox that props ask for, nor for an actor's stash. This
-// file reads them from unexported fields. It checks each field when an actor is started, so that a
-// version that has changed one is refused, instead of losing mailboxes or messages.
+// Proto.Actor has no getters for the mailbox that is configured in props, nor for an actor's stash.
+// This file reads both from unexported fields. It checks each field when an actor is started, so
+// that a version of Proto.Actor in which a field has changed is rejected, instead of silently
+// losing mailboxes or messages.
 
 const protoModule = "github.com/asynkron/protoactor-go"
 
@@ -26,8 +27,8 @@ func (e *unsupportedError) Error() string {
 		protoModule, protoVersion(), e.field)
 }
 
-// protoVersion falls back on the folder of Proto.Actor's source, because test binaries don't list
-// their modules.
+// protoVersion returns the version of Proto.Actor in this program. It falls back on the directory
+// of Proto.Actor's source, because test binaries don't list their modules.
 func protoVersion() string {
 	if info, ok := buildinfo.ReadBuildInfo(); ok {
 		for _, module := range info.Deps {
@@ -41,9 +42,9 @@ func protoVersion() string {
 	return "in " + path.Dir(path.Dir(file))
 }
 
-// privateField returns a function that reads a field of the struct that pointer points to. All but
-// the last field point to further structs. The function returns the zero T if one of those
-// pointers, or the field itself, is nil.
+// privateField returns a function that reads a nested field of the struct that pointer points to.
+// fields is the path to that field; every element but the last names a pointer to another struct.
+// The function returns the zero T if one of those pointers, or the field itself, is nil.
 func privateField[T any](pointer any, fields ...string) (func() T, error) {
 	t := reflect.TypeOf(pointer)
 	for i, name := range fields {
@@ -70,7 +71,7 @@ func privateField[T any](pointer any, fields ...string) (func() T, error) {
 	}, nil
 }
 
-// mailboxOf returns the function that makes the mailboxes for props.
+// mailboxOf returns the function that creates the mailboxes for props.
 func mailboxOf(props *actor.Props) (actor.MailboxProducer, error) {
 	read, err := privateField[actor.MailboxProducer](props, "mailboxProducer")
 	if err != nil {

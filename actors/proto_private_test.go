@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAChangedFieldOfProtoActorIsNamed(t *testing.T) {
+func TestErrorNamesChangedProtoActorPrivateField(t *testing.T) {
 	props := actor.PropsFromFunc(func(actor.Context) {})
 	_, err := privateField[actor.MailboxProducer](props, "renamed")
 	assert.Regexp(t, `protoactor-go[ @]v0\.0\.0-\d{14}-\w{12}: the field actor\.Props\.renamed is missing`, err)

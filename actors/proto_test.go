@@ -118,7 +118,7 @@ func (p *program) events() *messageLog {
 
 var errBroke = errors.New("broke")
 
-func TestMessagesOfProtoActorKeepTheirOrder(t *testing.T) {
+func TestProtoActorMessagesKeepTheirOrder(t *testing.T) {
 	inProgram(t, func(t *testing.T, p *program) {
 		pid, log := p.echo()
 		asker, answers := p.spawn()
@@ -136,7 +136,7 @@ func TestMessagesOfProtoActorKeepTheirOrder(t *testing.T) {
 	})
 }
 
-func TestStopOfProtoActorOvertakesTheMailbox(t *testing.T) {
+func TestProtoActorStopOvertakesQueuedMessages(t *testing.T) {
 	inProgram(t, func(t *testing.T, p *program) {
 		pid, log := p.echo()
 		busy := make(chan struct{})
@@ -154,7 +154,7 @@ func TestStopOfProtoActorOvertakesTheMailbox(t *testing.T) {
 	})
 }
 
-func TestARequestOfProtoActorGetsTheExitReasonAtOnce(t *testing.T) {
+func TestProtoActorRequestGetsExitReasonImmediately(t *testing.T) {
 	inProgram(t, func(t *testing.T, p *program) {
 		pid, _ := p.echo()
 		began := time.Now()
@@ -166,7 +166,7 @@ func TestARequestOfProtoActorGetsTheExitReasonAtOnce(t *testing.T) {
 	})
 }
 
-func TestWatchesAndRequestsThatRaceWithTheDeath(t *testing.T) {
+func TestWatchesAndRequestsRaceWithProcessExit(t *testing.T) {
 	inProgram(t, func(t *testing.T, p *program) {
 		watcher, log := p.spawn()
 		began := time.Now()
@@ -220,7 +220,7 @@ func TestMessagesToDeadProcessesAreDeadLetters(t *testing.T) {
 	})
 }
 
-func TestANameLeadsToTheCurrentIncarnation(t *testing.T) {
+func TestNameResolvesToCurrentIncarnation(t *testing.T) {
 	inProgram(t, func(t *testing.T, p *program) {
 		name := p.NewLocalPID("ours/echo")
 		for i := range 2 {
@@ -246,7 +246,7 @@ func TestANameLeadsToTheCurrentIncarnation(t *testing.T) {
 	})
 }
 
-func TestAnActorSystemIsMadeOnFirstUse(t *testing.T) {
+func TestActorSystemIsCreatedOnFirstUse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &program{t: t, sys: actortest.NewSystem(t, actors.Options{})}
 		p.echo(actors.WithName("early"))
@@ -278,7 +278,7 @@ func TestCrashesAppearOnTheEventStream(t *testing.T) {
 	})
 }
 
-func TestTheBridgeKeepsBoundedMemory(t *testing.T) {
+func TestBridgeMemoryIsBounded(t *testing.T) {
 	inProgram(t, func(t *testing.T, p *program) {
 		events, blocked := p.events(), make(chan struct{})
 		p.EventStream.Subscribe(func(any) { <-blocked })
@@ -348,7 +348,7 @@ func TestAProcessMonitorsAnActor(t *testing.T) {
 	})
 }
 
-func TestWaitingMessagesBecomeDeadLetters(t *testing.T) {
+func TestQueuedMessagesBecomeDeadLetters(t *testing.T) {
 	inProgram(t, func(t *testing.T, p *program) {
 		pid, _ := p.echo()
 		events, busy, address := p.events(), make(chan struct{}), pid.Actor()

@@ -17,8 +17,8 @@ type helperCrash struct{ reason error }
 // InvokeUserMessage handles all waiting messages. The mailbox calls it after a wake-up, from one
 // goroutine at a time.
 //
-// After each idle phase that is a new goroutine, whose small stack is expensive to grow, so the
-// path from here to a callback is short and flat.
+// After each idle period it runs in a new goroutine, whose small stack is expensive to grow, so the
+// call chain from here to a callback is kept shallow.
 func (i *invoker) InvokeUserMessage(any) {
 	p := (*PID)(i)
 	if !p.enter() {
@@ -184,7 +184,8 @@ func (p *PID) enter() bool {
 	}
 }
 
-// leave undoes enter. If the process was killed meanwhile, it stops lingering here.
+// leave undoes enter. If the process was killed in the meantime, its callback no longer counts as
+// lingering.
 func (p *PID) leave() {
 	for {
 		old := p.state.Load()

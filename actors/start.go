@@ -156,7 +156,8 @@ func (s *System) enrol(p *PID) error {
 	return err
 }
 
-// tieToStarter links or monitors a process that nobody knows yet. It fails if the starter is dead.
+// tieToStarter sets up the starter's link or monitor on p, before p is visible to anyone else. It
+// fails if the starter is dead.
 func (p *PID) tieToStarter(m *monitor) error {
 	starter := p.parent.Load()
 	if m != nil {
@@ -179,7 +180,8 @@ func (p *PID) tieToStarter(m *monitor) error {
 	return nil
 }
 
-// decideStart tells the starter the outcome. Only the first call counts, and returns true.
+// decideStart reports the outcome of the start to the starter. Only the first call has an effect,
+// and only that call returns true.
 func (p *PID) decideStart(err error) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

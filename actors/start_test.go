@@ -102,7 +102,7 @@ func TestANameCanOnlyBeRegisteredOnce(t *testing.T) {
 }
 
 // A process can be found by its name while its Init runs, and what is sent to it then waits.
-func TestMessagesDuringInitComeAfterIt(t *testing.T) {
+func TestMessagesSentDuringInitAreHandledAfterInit(t *testing.T) {
 	sys := newSystem(t)
 	probe := &actortest.Probe{}
 	probe.OnInit = func(c *actors.Context) error {
@@ -116,7 +116,7 @@ func TestMessagesDuringInitComeAfterIt(t *testing.T) {
 }
 
 // Senders that already know the name cannot overtake Init either.
-func TestInitIsAlwaysFirst(t *testing.T) {
+func TestInitRunsBeforeAnyMessage(t *testing.T) {
 	sys := newSystem(t)
 	stop := make(chan struct{})
 	flooded := make(chan struct{})
@@ -145,7 +145,7 @@ func TestInitIsAlwaysFirst(t *testing.T) {
 	<-flooded
 }
 
-func TestStartEndsWithItsContext(t *testing.T) {
+func TestStartReturnsWhenContextIsDone(t *testing.T) {
 	sys := newSystem(t)
 	ctx, cancel := context.WithCancelCause(t.Context())
 	probe := &actortest.Probe{OnInit: func(c *actors.Context) error {
@@ -162,7 +162,7 @@ func TestStartEndsWithItsContext(t *testing.T) {
 
 // If a starter dies while it waits, the process being started dies too: linked, monitored or
 // neither, trapping exits or not.
-func TestStarterDiesWhileItWaits(t *testing.T) {
+func TestStartingProcessDiesWithItsStarter(t *testing.T) {
 	for _, how := range []string{"start", "link", "monitor"} {
 		sys := newSystem(t)
 		inInit := make(chan *actors.PID, 1)

@@ -60,7 +60,7 @@ func (p *PID) status(msg any, reason error) Status {
 	}
 }
 
-// format reduces s and the process's value to what may be shown.
+// format fills in and redacts s, so that it contains only what impl allows to be shown.
 func (s *Status) format(impl Process) {
 	f, decides := impl.(StatusFormatter)
 	if !decides {
@@ -88,8 +88,8 @@ func logValueOf(v any) any {
 	return shown.Any()
 }
 
-// debugRequest is a function that a process runs for somebody else between two callbacks. It is not
-// a message, and no callback sees it.
+// debugRequest is a function that a process runs on a caller's behalf between two callbacks. It is
+// not a message, and no callback sees it.
 type debugRequest struct {
 	call *call
 	do   func(p *PID) (any, error)
@@ -107,9 +107,9 @@ func (p *PID) handleDebug(r *debugRequest) {
 	}
 }
 
-// runRecovering runs a user's function that looks at a process. A failure in the function is
-// returned as an error, and does not end the process. It needs a goroutine of its own, because
-// nothing else stops a runtime.Goexit.
+// runRecovering runs f, a user's function that inspects a process. A failure in f is returned as an
+// error, and does not end the process. f runs in its own goroutine, because that is the only way to
+// contain a runtime.Goexit.
 func runRecovering(f func()) (err error) {
 	done := make(chan struct{})
 	go func() {
@@ -127,12 +127,12 @@ func runRecovering(f func()) (err error) {
 	return err
 }
 
-// Inspect calls look with a process's state, the value that implements [Process]. poll runs inside
+// Inspect calls poll with a process's state, the value that implements [Process]. poll runs inside
 // the process, between two callbacks, after everything sent before has been handled (OTP's
-// sys:get_state). poll must not modify or keep the value, nor call the process. If look panics or
+// sys:get_state). poll must not modify or keep the value, nor call the process. If poll panics or
 // calls runtime.Goexit, Inspect returns an error and the process keeps running. Errors are a
 // *StateTypeError if the process is not a P, *PanicError, ErrGoexit, or those of PID.Call. After a
-// *WaitError, look may still be running.
+// *WaitError, poll may still be running.
 func Inspect[P Process](ctx context.Context, pid *PID, poll func(P)) error {
 	_, err := debug(ctx, pid, func(p *PID) (any, error) {
 		state, ok := p.impl.(P)

@@ -32,9 +32,10 @@ type Options struct {
 	// Dispatcher runs the mailboxes. Nil runs each mailbox that has messages in a goroutine, and
 	// keeps a few goroutines for reuse until the system is closed.
 	Dispatcher Dispatcher
-	// ActorSystem is the program's Proto.Actor system. Processes then have addresses in it, and
-	// events appear on its EventStream. Nil means that one is made on first use, for example by
-	// [System.ActorSystem]. Its Shutdown stops neither actors nor processes; use [System.Close].
+	// ActorSystem is the program's Proto.Actor system. Processes have addresses in it, and events
+	// appear on its EventStream. If it is nil, an ActorSystem is created on first use, for example
+	// by [System.ActorSystem]. The ActorSystem's Shutdown method stops neither actors nor
+	// processes; use [System.Close].
 	ActorSystem *actor.ActorSystem
 	// NamePrefix is prepended to process names in the ActorSystem, so that several systems can
 	// share one ActorSystem.
@@ -56,8 +57,8 @@ type System struct {
 
 	lastID atomic.Uint64
 
-	// mu guards the fields below. While it is held, only locks that a send takes may be taken:
-	// those of an inbox and of the dispatcher.
+	// mu guards the fields below. While it is held, the only other locks that may be acquired are
+	// those needed for a send: an inbox's and the dispatcher's.
 	mu        sync.Mutex
 	names     map[string]*PID
 	processes list[*PID]
@@ -127,12 +128,13 @@ func (p *PID) post(k kind, msg any) {
 // wakeUp is the only message that mailboxes carry.
 type wakeUp struct{}
 
-// invoker is a PID as its mailbox sees it.
+// invoker is a PID with the methods that its Proto.Actor mailbox calls.
 type invoker PID
 
 var _ actor.MessageInvoker = (*invoker)(nil)
 
-// InvokeSystemMessage is unused: system messages overtake others, and signals must not.
+// InvokeSystemMessage is unused, because system messages overtake ordinary messages, whereas
+// signals must stay in order with them.
 func (i *invoker) InvokeSystemMessage(any) {}
 
 // EscalateFailure is called by the mailbox if InvokeUserMessage panics, which would be a bug in
@@ -179,8 +181,8 @@ func (s *System) Lingering() int {
 // *CloseError and may be called again. Do not call it from a process of the system. Close does not
 // stop a supervision tree in order; stop its top supervisor first.
 //
-// Close does not wait for subscribers of the EventStream, so they may call it, and may get the last
-// events after it has returned.
+// Close does not wait for subscribers of the EventStream. A subscriber may therefore call Close,
+// and may receive the last events after Close has returned.
 func (s *System) Close(ctx context.Context) error {
 	s.mu.Lock()
 	s.closed = true
@@ -247,8 +249,8 @@ func (s *System) unregister(p *PID) {
 	s.mu.Unlock()
 }
 
-// addLingering adds n, which may be negative, to the callbacks and goroutines that
-// outlive their process.
+// addLingering adds n, which may be negative, to the number of callbacks and goroutines that have
+// outlived their process.
 func (s *System) addLingering(n int) {
 	s.mu.Lock()
 	s.lingering += n
@@ -269,8 +271,8 @@ func (s *System) checkEmptied() {
 }
 
 // pool is the default dispatcher: one goroutine for each mailbox that has messages. A few
-// goroutines are kept for reuse, because a new one starts with a small stack, and growing it on the
-// way from the mailbox to a callback costs as much as the rest of that way.
+// goroutines are kept for reuse, because a new goroutine starts with a small stack, and growing
+// that stack doubles the cost of getting from the mailbox to a callback.
 type pool struct {
 	limit int
 
@@ -302,8 +304,8 @@ func (p *pool) Schedule(fn func()) {
 // Throughput implements Dispatcher.
 func (p *pool) Throughput() int { return defaultThroughput }
 
-// work runs functions until the pool has no use for it. If fn ends the goroutine, a new one will
-// replace it.
+// work runs fn and then further scheduled functions, until the pool no longer needs this goroutine.
+// If a function ends the goroutine, a new goroutine will replace it.
 func (p *pool) work(fn func()) {
 	var next chan func()
 	for fn != nil {
@@ -318,7 +320,7 @@ func (p *pool) work(fn func()) {
 	}
 }
 
-// park adds a goroutine to the idle ones, unless there are enough.
+// park adds a goroutine to the idle list, unless the list is full.
 func (p *pool) park(next chan func()) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -382,7 +384,8 @@ type Resumer interface {
 // channel, before it continues. It matters only under a [Resumer]; otherwise it does nothing.
 func (c *Context) Resumed() { c.self.sys.endWait(c.self.id) }
 
-// endWait is called after waiting for a process of s.
+// endWait is called after a goroutine has waited for a process of s. Under a Resumer, it blocks
+// until the goroutine may continue.
 func (s *System) endWait(who uint64) {
 	if s != nil && s.resumer != nil {
 		s.resumer.Resume(who)

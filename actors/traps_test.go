@@ -20,17 +20,17 @@ import (
 // of this package cannot hit them. Those about supervision (E2, E9, E13, E15, E16, E17, the
 // producer, #299, #391) are in supervisor/traps_test.go.
 //
-//	E1   a panic while stopping loses the stop           TestCrashesUnderStress, TestStopThatFails
+//	E1   a panic while stopping loses the stop           TestCrashesUnderStress, TestStopFailsIfProcessCrashesOrHangs
 //	E2   after one in Stopped the parent is never told   TestCrashesUnderStress, TestOTP_undef_in_terminate
-//	E3   a parent that also watches is told twice        a link and a monitor have a message each: TestWaysForACallbackToExit
+//	E3   a parent that also watches is told twice        a link and a monitor have a message each: TestExitReasonPropagatesFromEveryCallback
 //	E4   Terminated overtakes earlier messages           TestSignalOrder, TestSignalOrderUnderStress
-//	E7   a message during the start panics the sender    TestMessagesDuringInitComeAfterIt, TestInitIsAlwaysFirst
-//	E8   runtime.Goexit in Receive leaves a zombie       TestWaysForACallbackToExit, TestCrashesUnderStress
+//	E7   a message during the start panics the sender    TestMessagesSentDuringInitAreHandledAfterInit, TestInitRunsBeforeAnyMessage
+//	E8   runtime.Goexit in Receive leaves a zombie       TestExitReasonPropagatesFromEveryCallback, TestCrashesUnderStress
 //	E14  two Watch of a dead target give two Terminated  one Down per monitor: TestMonitor, TestDemonitorUnderStress
-//	E15  a blocked child blocks its parent's stop        TestKilledInACallbackThatDoesNotReturn
+//	E15  a blocked child blocks its parent's stop        TestKillTakesEffectDuringStuckCallback
 //	E21  an idle actor keeps its biggest queue           TestInbox, TestAnIdleProcessFreesItsMailboxAfterABurst
 //	R2   two answers to one future are a data race       TestCall, TestLateRepliesUnderStress
-//	R4   so are a repeated message and its cancel        TestTimerStopUnderStress, TestStorm
+//	R4   so are a repeated message and its cancel        TestTimerStopUnderStress, TestRandomProcessOperationsUnderStress
 //	R7   abandoned futures stay until their timeout      TestTablesDoNotGrow, TestRequesterDies
 //
 // Not tested, because there is nothing to test:
@@ -38,13 +38,13 @@ import (
 //	E11  a bounded mailbox spins forever     there is no bounded mailbox; a full Subscription counts what it loses
 //	                                         (TestBusSubscription), and an idle process has no goroutine (TestIdleProcessesHaveNoGoroutine)
 //	E12  a priority mailbox ignores requests there are no priorities: one queue, in the order of arrival (TestOTP_cast)
-//	R1   tell, request, stop: clean          not a trap; TestStorm runs them under the race detector
+//	R1   tell, request, stop: clean          not a trap; TestRandomProcessOperationsUnderStress runs them under the race detector
 //	R5   reply against timeout: clean        not a trap; TestReplyRacesWithTheDeadline, TestLateRepliesUnderStress
 //	R6   the same with futures: clean        not a trap; there are no futures
 //	-    RootContext.Request is Send         PID.Call works from any goroutine (TestCall)
-//	-    no context.Context                  every process has one (TestKilledInACallbackThatDoesNotReturn)
+//	-    no context.Context                  every process has one (TestKillTakesEffectDuringStuckCallback)
 //	-    own system messages are unknown     signals use the same single queue (TestSignalOrderUnderStress)
-//	-    #351 StopFuture's fixed timeout     PID.Stop takes the caller's context (TestStopThatFails)
+//	-    #351 StopFuture's fixed timeout     PID.Stop takes the caller's context (TestStopFailsIfProcessCrashesOrHangs)
 //	-    #838 ping/pong became slower        measured in test/bench
 
 // E5: user messages are still handled after Stopping while children stop. Here nothing is handled

@@ -41,7 +41,7 @@ type replicationEnv struct {
 }
 
 // hasAddressChanged reports whether the producer's address has changed since the last connection to
-// it. Another node with the same bucket may have the old one by now.
+// it. The old address may now belong to another node with the same bucket.
 func (e *replicationEnv) hasAddressChanged() bool {
 	endpoint, known := e.endpoints(e.replication.Producer)
 	reached := e.reached.Load()
@@ -55,7 +55,8 @@ func (e *replicationEnv) logger(part string) *slog.Logger {
 
 const (
 	firstRetry = 100 * time.Millisecond
-	// absentRetry replaces lastRetry for a node that may be back any moment.
+	// absentRetry is the maximum backoff, in place of lastRetry, for a node that may come back at
+	// any moment.
 	absentRetry = time.Second
 )
 
@@ -65,7 +66,7 @@ type connector struct {
 	env      *replicationEnv
 	role     string
 	attempts int
-	// pause is the time before the next attempt. It runs while waiting is true.
+	// pause is the backoff timer for the next attempt. It is running while waiting is true.
 	pause   actors.Timer
 	waiting bool
 }
@@ -168,8 +169,8 @@ func underTLS(dial dialFunc) dialFunc {
 	}
 }
 
-// endpointOf looks up a node. Unless its endpoint says otherwise, each step of the handshake has
-// Limits.Connect.
+// endpointOf looks up the endpoint of node. If the endpoint sets no StepTimeout, Limits.Connect is
+// used as the timeout for each step of the handshake.
 func endpointOf(endpoints func(string) (kv.Endpoint, bool), node string, limits Limits) (kv.Endpoint, error) {
 	endpoint, ok := endpoints(node)
 	if !ok {
@@ -214,8 +215,8 @@ func (cn *connector) handleOpened(c *actors.Context, conn net.Conn) {
 	c.Send(cn.env.replicator.Load(), connOpened{role: cn.role, pid: c.Self(), conn: conn})
 }
 
-// backoff doubles from first to last and adds up to a quarter, so that replications don't retry in
-// lockstep.
+// backoff returns the delay before a retry. The delay doubles with each attempt, from first up to
+// last, plus up to 25% jitter so that replications don't retry in lockstep.
 func backoff(attempt int, first, last time.Duration, jitter func(time.Duration) time.Duration) time.Duration {
 	d := last
 	if attempt < 20 {
@@ -248,14 +249,16 @@ func (c *compression) atProducer(agreed bool) {
 	c.producerAgreed = agreed
 }
 
-// hasRefused reports whether the consumer has refused, so that the producer must not be asked.
+// hasRefused reports whether the consumer has refused Snappy, in which case it must not be
+// requested from the producer.
 func (c *compression) hasRefused() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.consumerRefused
 }
 
-// check compares the two ends before they are connected to each other.
+// check returns a FeatureMismatch if the producer agreed to Snappy and the consumer refused it. It
+// is called before the two ends are connected to each other.
 func (c *compression) check(replication Replication) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -85,7 +85,7 @@ func engine(t *testing.T, name string, snappy bool, asked func([]mcbp.Feature)) 
 }
 
 // Checks the features requested from each end, for both orders of their answers.
-func TestAProducerIsNotAskedForSnappyThatItsConsumerHasRefused(t *testing.T) {
+func TestSnappyIsNotRequestedFromProducerIfConsumerRefusedIt(t *testing.T) {
 	with := []mcbp.Feature{mcbp.FeatureXerror, mcbp.FeatureXattr, mcbp.FeatureCollections, mcbp.FeatureSnappy, mcbp.FeatureJSON}
 	without := []mcbp.Feature{mcbp.FeatureXerror, mcbp.FeatureXattr, mcbp.FeatureCollections, mcbp.FeatureJSON}
 	for name, c := range map[string]struct {

@@ -20,8 +20,9 @@ import (
 const producerExitLimit = time.Second
 
 // consumerConn is the process for the consumer's end of a replication. It runs the relay and the
-// connection machine, which decides about frames from both sockets. If the machine says so, the
-// process exits with the reason; that closes both sockets, and no further frame is processed.
+// connection machine, which decides what to do with frames from both sockets. If the machine
+// reports a crash, the process exits with the crash reason; that closes both sockets, and no
+// further frame is processed.
 type consumerConn struct {
 	actors.Base
 	env      *replicationEnv
@@ -75,9 +76,10 @@ type (
 	}
 	// changeStreams is a call. The answer is a map[uint16]error, nil if everything is as requested.
 	changeStreams struct{ changes []streamChange }
-	// shutStreams asks for the planned stop.
+	// shutStreams requests a planned stop of the connection.
 	shutStreams struct{}
-	// askedFrames is a question from the relay. The verdicts are filled in before it is answered.
+	// askedFrames is a call with a batch of frames for which the relay needs verdicts. The verdicts
+	// are filled in before the call is answered.
 	askedFrames struct {
 		from     relay.Side
 		frames   []mcbp.Frame
@@ -145,7 +147,8 @@ func (cc *consumerConn) HandleCall(c *actors.Context, from actors.From, msg any)
 	return nil
 }
 
-// decide decides a batch of frames. It stops at a frame that crashes the connection.
+// decide fills in the verdict for each frame in batch. It stops at a frame that crashes the
+// connection.
 func (cc *consumerConn) decide(batch *askedFrames) {
 	for i, f := range batch.frames {
 		event := cc.flight.read(cc.now, batch.from, f)
@@ -207,10 +210,10 @@ func (cc *consumerConn) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// report tells the replicator about a crash. This process exits when the replicator has published
-// the crash, because a rebalance that fails need not wait until everything here is closed. Until
-// then nothing is decided, so the relay passes no frame that needs a decision. If the replicator
-// has died, its supervisor ends this process.
+// report notifies the replicator of a crash. This process exits only after the replicator has
+// published the crash, so that a rebalance can fail without waiting for the connection to be torn
+// down. In the meantime this process gives no verdicts, so the relay forwards no frame that needs
+// one. If the replicator has died, its supervisor stops this process.
 func (cc *consumerConn) report(c *actors.Context) {
 	if cc.exiting() {
 		c.Send(cc.env.replicator.Load(), consumerCrashed{c.Self(), cc.crash})
@@ -242,7 +245,7 @@ func (cc *consumerConn) join(c *actors.Context, msg joinProducer) {
 	cc.perform(c)
 }
 
-// askProcess passes the relay's questions to the connection process.
+// askProcess forwards the relay's requests for verdicts to the connection process.
 type askProcess struct{ pid *actors.PID }
 
 func (a askProcess) Decide(ctx context.Context, from relay.Side, frames []mcbp.Frame, verdicts []relay.Verdict) error {
@@ -281,7 +284,8 @@ func (cc *consumerConn) perform(c *actors.Context) {
 	}
 }
 
-// enter records a change of the connection's phase. Nothing follows a crash.
+// enter records a change of the connection's phase. Once the connection has crashed, its phase no
+// longer changes.
 func (cc *consumerConn) enter(phase connPhase) {
 	if phase != cc.phase && cc.phase != phaseCrashed {
 		cc.flight.connection(cc.now, cc.phase, phase)
@@ -293,8 +297,8 @@ func (cc *consumerConn) reply(id callID, errs map[uint16]error) {
 	cc.callers.take(id).Reply(errs)
 }
 
-// tickEvery returns the tick interval, which is short enough to notice a timeout within an eighth
-// of its length.
+// tickEvery returns the tick interval, which is short enough that a timeout is detected late by at
+// most an eighth of its duration.
 func (cc *consumerConn) tickEvery() time.Duration {
 	limits := cc.env.limits.withDefaults()
 	return max(min(limits.Add, limits.Close, limits.Takeover)/8, 10*time.Millisecond)
@@ -303,8 +307,9 @@ func (cc *consumerConn) tickEvery() time.Duration {
 func (cc *consumerConn) progress(vb uint16) uint64         { return cc.relay.Seen(vb) + cc.relay.Controls() }
 func (cc *consumerConn) hasUnwritten(side relay.Side) bool { return cc.relay.Unwritten(side) > 0 }
 
-// handleRelayStopped finds out whose socket failed. If it was the producer's, that connection has
-// to exit first, with the true cause: it may have died by itself, which also closes the socket.
+// handleRelayStopped determines which socket failed. If it was the producer's, the producer
+// connection must exit first, because it knows the real cause: the socket may have closed only
+// because that process died.
 func (cc *consumerConn) handleRelayStopped(c *actors.Context, err error) {
 	var failure *relay.Failure
 	cause := err
@@ -322,7 +327,7 @@ func (cc *consumerConn) handleRelayStopped(c *actors.Context, err error) {
 	c.SendAfter(producerExitLimit, producerLate{err: cause})
 }
 
-// closedSocket turns all the errors of a closed socket into one type.
+// closedSocket converts the various errors that indicate a closed socket into a single error type.
 func closedSocket(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
 		errors.Is(err, net.ErrClosed) || errors.Is(err, io.ErrClosedPipe) || isReset(err) {
@@ -345,7 +350,8 @@ type producerConn struct {
 	connect connector
 }
 
-// relayFailed says that the relay lost the producer's socket, and what happened before.
+// relayFailed reports that the relay lost the producer's socket. It carries the error and the
+// flight record.
 type relayFailed struct {
 	err    error
 	flight []FlightEvent

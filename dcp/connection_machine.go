@@ -27,8 +27,8 @@ type consumerMachine struct {
 	vbs     map[uint16]*vbucket
 	calls   map[callID]*streamCall
 	opaques opaqueTable[sentRequest]
-	// byStream finds the add or takeover that an answer to a STREAM_REQ or SET_VBUCKET_STATE
-	// belongs to. These answers name no vbucket.
+	// byStream maps a stream's opaque to its add or takeover. It is used to match the answers to
+	// STREAM_REQ and SET_VBUCKET_STATE, which contain no vbucket number.
 	byStream map[mcbp.Opaque]*streamOp
 	// pending holds the operations that wait for an answer. Each has a deadline.
 	pending map[*streamOp]struct{}
@@ -87,8 +87,8 @@ type vbucket struct {
 	// op is the operation in progress; queue holds the ones after it.
 	op    *streamOp
 	queue []*streamOp
-	// opaque is the opaque of the current stream or add. It is known once a STREAM_REQ
-	// has shown it.
+	// opaque is the opaque of the current stream, or of the stream being added. It is known once
+	// the stream's STREAM_REQ has been seen.
 	opaque mcbp.Opaque
 	known  bool
 	// refused means that this connection has refused a rollback, and has not opened the
@@ -103,8 +103,9 @@ type vbucket struct {
 	dependentCalls []*streamCall
 }
 
-// maxPreviousOpaques is how many earlier streams to remember. The engine sends a stream's end
-// before it can have accepted this many more requests for the vbucket.
+// maxPreviousOpaques is how many opaques of earlier streams to remember per vbucket. That is
+// enough, because the engine sends a stream's STREAM_END before it can accept this many further
+// requests for the vbucket.
 const maxPreviousOpaques = 16
 
 // machineCounts counts unexpected but harmless events.
@@ -112,7 +113,7 @@ type machineCounts struct {
 	StaleEnds, LateAnswers, UnknownEnds uint64
 }
 
-// sentRequest is the request behind one of our opaques.
+// sentRequest describes the request that was sent with one of our opaques.
 type sentRequest struct {
 	op     *streamOp
 	opcode mcbp.Opcode
@@ -147,7 +148,7 @@ const (
 	// opResume is an add that refuses a rollback on the consumer's behalf: it fails with
 	// [RollbackRefused], and the copy keeps its data. In the queue it becomes an opAdd.
 	opResume
-	// opResumeTakeover is the same for a takeover.
+	// opResumeTakeover is a takeover that refuses a rollback, as opResume does.
 	opResumeTakeover
 	// opRollBack is an add that allows a rollback which this connection has refused before, now
 	// that the copies have been compared. Any other connection refuses the rollback like opResume,
@@ -164,7 +165,7 @@ type streamOp struct {
 	// the engine answers.
 	settled bool
 
-	// Add and takeover.
+	// The following fields are used by adds and takeovers.
 	addOpaque   mcbp.Opaque
 	stream      mcbp.Opaque // of the last STREAM_REQ, and the key in byStream
 	addAnswered bool
@@ -172,13 +173,14 @@ type streamOp struct {
 	denied      bool
 	rolledBack  bool
 	rollbacks   int
-	// keep refuses rollbacks; refused is the one that was refused.
+	// keep means that the copy must keep its data, so rollbacks are refused. refused describes the
+	// refused rollback, if any.
 	keep      bool
 	refused   *RollbackRefused
 	requested mcbp.VBucketState
 	active    bool
 
-	// Close.
+	// The following fields are used by closes.
 	consumerOpaque, producerOpaque mcbp.Opaque
 	consumerDone, producerDone     bool
 	closeErr                       *StreamStatusError
@@ -212,7 +214,8 @@ func (m *consumerMachine) takeEffects() []RawEffect {
 
 func (m *consumerMachine) emit(e RawEffect) { m.out = append(m.out, e) }
 
-// crash is the only way out when the engines are out of step. Nothing is processed afterwards.
+// crash ends the connection with reason, which is the only way to recover when the engines are out
+// of step. No further events are processed.
 func (m *consumerMachine) crash(reason error) {
 	if m.phase == phaseCrashed {
 		return
@@ -221,8 +224,8 @@ func (m *consumerMachine) crash(reason error) {
 	m.emit(RawCrash{Reason: reason})
 }
 
-// handleOpened says that the sockets are connected to each other, and starts the calls that have
-// been waiting.
+// handleOpened is called once the sockets are connected to each other. It starts the calls that
+// have been waiting.
 func (m *consumerMachine) handleOpened(now time.Time) {
 	if m.phase != phaseConnecting {
 		return
@@ -434,8 +437,8 @@ const (
 	endUnknown = "unknown"
 )
 
-// endOf says which of the vbucket's streams a STREAM_END refers to: the current one, given by its
-// state; an earlier one; or one we have never heard of.
+// endOf describes which of the vbucket's streams has this opaque from a STREAM_END: the current
+// stream (described by its state), an earlier stream, or an unknown one.
 func (v *vbucket) endOf(opaque mcbp.Opaque) string {
 	own := v.known && v.opaque == opaque
 	switch {
@@ -452,8 +455,9 @@ func (v *vbucket) isBeingAdded() bool {
 	return (v.state == streamAdding || v.state == streamTakeover) && v.op != nil && !v.op.addAnswered && !v.op.active
 }
 
-// ownEnd handles the end of the vbucket's current stream. Before its ADD_STREAM is answered, the
-// consumer may or may not consider the stream open, so only a new connection helps.
+// ownEnd handles the end of the vbucket's current stream. If the stream's ADD_STREAM is still
+// unanswered, the consumer may or may not consider the stream open, so the only way to recover is
+// to reconnect.
 func (m *consumerMachine) ownEnd(v *vbucket, opaque mcbp.Opaque, reason mcbp.EndReason, now time.Time) {
 	switch v.state {
 	case streamAdding:
@@ -479,7 +483,8 @@ func (m *consumerMachine) takeoverEnd(v *vbucket, opaque mcbp.Opaque, reason mcb
 	op := v.op
 	switch {
 	case op.active:
-		// This is how takeovers end. At most the answer to ADD_STREAM is missing.
+		// This is the normal end of a takeover. Only the answer to ADD_STREAM may still be
+		// outstanding.
 		v.forget()
 	case !op.addAnswered:
 		m.crash(&UnexpectedStreamEnd{VB: v.vb, AddOpaque: op.addOpaque, StreamOpaque: opaque, Reason: reason})
@@ -530,8 +535,8 @@ func (m *consumerMachine) addAnswer(f mcbp.Frame, now time.Time) {
 			Op: mcbp.OpDCPAddStream, VB: op.vb.vb, Role: RoleConsumer, Status: f.Status(), Privilege: mcbp.MissingPrivilege(f),
 		}
 		if op.denied && f.Status() == mcbp.StatusNoAccess {
-			// The consumer only passes on the producer's refusal, which can only be about this
-			// privilege.
+			// The consumer is relaying the producer's refusal, and this is the only privilege that
+			// can have caused it.
 			err.Role, err.Privilege = RoleProducer, privilegeToStream
 		}
 		m.setState(op.vb, streamNone)
@@ -554,8 +559,8 @@ func (m *consumerMachine) addAnswer(f mcbp.Frame, now time.Time) {
 	m.proceed(op, nil, now)
 }
 
-// privilegeToStream is the privilege that a producer checks for a STREAM_REQ. Its
-// answer does not name it.
+// privilegeToStream is the privilege that a producer checks for a STREAM_REQ. The producer's
+// refusal does not name the privilege.
 const privilegeToStream = "DcpStream"
 
 // closeAnswer handles either engine's answer to a CLOSE_STREAM. "No such stream" is a success: the
@@ -606,8 +611,8 @@ func (m *consumerMachine) advanceClose(op *streamOp, now time.Time) {
 	m.proceed(op, op.closeErr, now)
 }
 
-// streamRequest handles the consumer's STREAM_REQ on its way to the producer. It shows the opaque
-// of the stream. After a rollback the consumer sends it again.
+// streamRequest handles the consumer's STREAM_REQ on its way to the producer. The request reveals
+// the stream's opaque. After a rollback, the consumer sends the request again.
 func (m *consumerMachine) streamRequest(f mcbp.Frame, now time.Time) {
 	v := m.vbucket(f.VBucket())
 	if v.known && v.opaque != f.Opaque() {
@@ -773,7 +778,8 @@ func (c *streamCall) fail(vb uint16, err error) {
 	}
 }
 
-// addDependent makes an add's call depend on the live stream until it is answered.
+// addDependent records that op's call needs the vbucket's stream to stay live until the call is
+// answered.
 func (v *vbucket) addDependent(op *streamOp) {
 	if !op.settled {
 		v.dependentCalls = append(v.dependentCalls, op.call)
@@ -791,9 +797,9 @@ func (v *vbucket) failDependents(closer *streamCall, reason mcbp.EndReason) {
 }
 
 // shut begins the planned stop. Live streams are closed at the consumer only: the producer may be
-// the reason for the stop, so nothing waits for its answers, not even to earlier closes. A stream
-// that is being added or taken over cannot be closed. If there is one, the stop is complete at
-// once, and closing the sockets does the rest.
+// the reason for the stop, so the machine doesn't wait for the producer's answers, not even those
+// to earlier closes. A stream that is being added or taken over cannot be closed. If there is such
+// a stream, the stop completes at once, and closing the sockets ends the streams.
 func (m *consumerMachine) shut(id callID, now time.Time) {
 	switch m.phase {
 	case phaseShut:
@@ -851,7 +857,8 @@ func (m *consumerMachine) leaveProducer(now time.Time) {
 	}
 }
 
-// failCalls fails every open call. Requests on the wire continue without them.
+// failCalls fails every unanswered call with err. Requests that have already been sent
+// remain in flight.
 func (m *consumerMachine) failCalls(err error) {
 	ids := slices.Sorted(maps.Keys(m.calls))
 	for _, v := range m.vbs {
@@ -885,7 +892,8 @@ func (m *consumerMachine) shutIfQuiet() {
 	m.shutBy = nil
 }
 
-// isAwaitingAnswer reports whether an answer is missing, so that ticks are needed.
+// isAwaitingAnswer reports whether any request is unanswered, in which case the machine needs ticks
+// to check deadlines.
 func (m *consumerMachine) isAwaitingAnswer() bool {
 	return (len(m.pending) > 0 || len(m.waitingForOpaque) > 0) && m.phase != phaseCrashed
 }
@@ -900,8 +908,8 @@ type sockets interface {
 	hasUnwritten(side relay.Side) bool
 }
 
-// tick checks the deadlines. An operation that made no progress within its limit crashes the
-// connection: only a new one gets the engines back in step.
+// tick checks the deadlines. An operation that made no progress within its timeout crashes the
+// connection, because only reconnecting gets the engines back in step.
 func (m *consumerMachine) tick(now time.Time, seen sockets) {
 	if m.phase == phaseCrashed {
 		return
@@ -938,8 +946,9 @@ func (m *consumerMachine) tick(now time.Time, seen sockets) {
 	}
 }
 
-// maxAddFactor limits the total time of an accepted add to this many times its limit. The frames of
-// its own stream count as progress, and under constant writes there is always another one.
+// maxAddFactor caps the total duration of an accepted add at this multiple of its timeout. The cap
+// is needed because the stream's own frames count as progress, and under constant writes they never
+// stop.
 const maxAddFactor = 20
 
 func (m *consumerMachine) hasExpired(op *streamOp, now time.Time) bool {

@@ -236,7 +236,7 @@ func TestAStreamEndWithAnUnknownOpaqueCrashesAPendingAdd(t *testing.T) {
 	assert.Equal(t, streamOpaque(9), end.StreamOpaque)
 }
 
-func TestAnAnswerOfTheWrongKindIsUnknown(t *testing.T) {
+func TestResponseWithWrongOpcodeCrashesWithUnknownOpaque(t *testing.T) {
 	s := newScript(t)
 	s.call(opAdd, 1)
 	add := s.last(relay.Consumer, mcbp.OpDCPAddStream, 1)
@@ -263,7 +263,7 @@ func TestTheReplyMatchesTheStreamState(t *testing.T) {
 	assert.Equal(t, []uint16{2}, s.m.streams())
 }
 
-func TestAStaleEndCrashesNothing(t *testing.T) {
+func TestStaleStreamEndDoesNotCrashTheConnection(t *testing.T) {
 	s := newScript(t)
 	s.live(7, 1)
 	closing := s.call(opClose, 7)
@@ -306,7 +306,7 @@ func TestRollbackRepeatsTheStreamRequest(t *testing.T) {
 	})
 }
 
-func TestAnyConfirmationCompletesAClose(t *testing.T) {
+func TestAnyConfirmationCompletesStreamClose(t *testing.T) {
 	for _, status := range []mcbp.Status{mcbp.StatusSuccess, mcbp.StatusKeyNotFound, mcbp.StatusStreamNotFound} {
 		s := newScript(t)
 		s.live(7, 1)
@@ -443,7 +443,7 @@ func TestATakeoverThatForbidsRollbackNeverRollsBack(t *testing.T) {
 	assert.Equal(t, map[uint16]error{7: &RollbackRefused{VB: 7, Seqno: 973}}, s.answers[call])
 }
 
-func TestALoopOfRollbacksIsNoProgress(t *testing.T) {
+func TestRepeatedRollbacksDoNotCountAsProgress(t *testing.T) {
 	limits := Limits{}.withDefaults()
 	s := newScript(t)
 	s.call(opAdd, 7)
@@ -537,7 +537,7 @@ func TestOurOpaquesNeverCollideWithEngineOpaques(t *testing.T) {
 	require.Equal(t, first, o)
 }
 
-func TestStarvedOperationsGoOnWhenOpaquesFreeUp(t *testing.T) {
+func TestStarvedOperationsResumeWhenOpaquesAreFreed(t *testing.T) {
 	long.Only(t)
 	s := newScript(t)
 	all := make([]uint16, maxOutstanding+1)
@@ -571,7 +571,7 @@ func TestAQueuedCloseAllocatesNoOpaques(t *testing.T) {
 }
 
 // Only the connection knows whether a stream is gone after a refused close.
-func TestARefusedCloseSaysWhetherTheStreamIsGone(t *testing.T) {
+func TestRefusedCloseReportsWhetherStreamStillExists(t *testing.T) {
 	for name, tc := range map[string]struct {
 		consumer, producer mcbp.Status
 		end, gone          bool
@@ -598,7 +598,7 @@ func TestARefusedCloseSaysWhetherTheStreamIsGone(t *testing.T) {
 	}
 }
 
-func TestErrorsNameWhatHappened(t *testing.T) {
+func TestErrorMessagesAndWrapping(t *testing.T) {
 	inner := &UnexpectedStreamEnd{
 		VB: 17, AddOpaque: mcbp.Opaque{0xff, 0, 0x11, 0xff}, StreamOpaque: streamOpaque(1), Reason: mcbp.EndStateChanged,
 	}
@@ -621,7 +621,7 @@ func TestErrorsNameWhatHappened(t *testing.T) {
 	assert.Contains(t, joined.Error(), "2 vbuckets failed")
 }
 
-func TestProducersAskAtMostOnceASecondWhetherTheConsumerIsAlive(t *testing.T) {
+func TestProducersCheckConsumerLivenessAtMostOncePerSecond(t *testing.T) {
 	for text, want := range map[string]string{"0.100000": "1", "0.5": "1", "1": "", "20": "", "": "", "soon": ""} {
 		m := newScript(t).m
 		m.takeEffects()

@@ -22,8 +22,8 @@ type engines struct {
 
 func (e engines) fenceLimit() time.Duration { return e.opts.Limits.fenceTime() }
 
-// nuke opens and closes a consumer connection with that name. The engine then ends whatever
-// connection had the name before.
+// nuke opens and closes a consumer connection with the given name, which makes the engine close any
+// existing connection with that name.
 func (e engines) nuke(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, e.fenceLimit())
 	defer cancel()
@@ -34,7 +34,8 @@ func (e engines) nuke(ctx context.Context, name string) error {
 	return kv.Nuke(ctx, endpoint, e.opts.Bucket, name)
 }
 
-// nukeAll nukes every replication in the consumer's engine except those in keep, and counts them.
+// nukeAll calls nuke for every replication connection in the consumer's engine except those named
+// in keep, and returns how many it closed.
 func (e engines) nukeAll(ctx context.Context, keep []string) (ended int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, e.fenceLimit())
 	defer cancel()
@@ -56,8 +57,8 @@ func (e engines) nukeAll(ctx context.Context, keep []string) (ended int, err err
 	return ended, nil
 }
 
-// hasConnection reports whether a node has a DCP connection with that name. If the node doesn't
-// answer it is probably restarting, and no other manager is fighting for the name.
+// hasConnection reports whether node has a DCP connection with the given name. A node that doesn't
+// answer is probably restarting, so it is assumed that no other manager is competing for the name.
 func (e engines) hasConnection(ctx context.Context, node, name string) bool {
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Limits.Connect)
 	defer cancel()
@@ -68,7 +69,7 @@ func (e engines) hasConnection(ctx context.Context, node, name string) bool {
 	return slices.ContainsFunc(connections, func(d kv.DCPConnection) bool { return d.Name == name })
 }
 
-// admits reports whether a node says that it admits clients. A node that doesn't answer is probably
+// admits asks node whether it accepts client traffic. A node that doesn't answer is probably
 // restarting.
 func (e engines) admits(ctx context.Context, node string) bool {
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Limits.Connect)
@@ -106,15 +107,16 @@ func (e engines) connect(ctx context.Context, node string) (*kv.Client, error) {
 const (
 	// ExpelTime is the longest that [Manager.Expel] takes.
 	ExpelTime = 5 * time.Second
-	// expelPolls is how many times the engine's list of connections is polled before the names are
-	// opened again. Our own connections are also listed for a moment, and look the same.
+	// expelPolls is how many times expel polls the engine's list of connections before it opens
+	// replacement connections again. Our own replacements also appear in the list briefly, and
+	// can't be distinguished from the old connections.
 	expelPolls = 10
 	expelPause = 50 * time.Millisecond
 )
 
-// expel ends the engine's streams to some consumers, by opening new connections with the same
-// names. That closes the old connections, but the engine may list them for minutes if the other end
-// doesn't read.
+// expel ends the engine's streams to the given consumers, by opening new connections with the same
+// names. That closes the old connections, but the engine may keep listing them for minutes if their
+// peers don't read.
 func (e engines) expel(ctx context.Context, consumers []string) error {
 	client, err := e.connect(ctx, e.opts.Consumer)
 	if err != nil {
@@ -167,8 +169,9 @@ func (e engines) expel(ctx context.Context, consumers []string) error {
 	}
 }
 
-// replace opens a producer connection with that name and closes it again. A consumer connection
-// would make the engine end streams while it holds the lock on its list of connections.
+// replace opens a producer connection with the given name and closes it again. It avoids a consumer
+// connection, which would make the engine end streams while holding the lock on its list of
+// connections.
 func (e engines) replace(ctx context.Context, name string) error {
 	endpoint, err := endpointOf(e.opts.Endpoints, e.opts.Consumer, e.opts.Limits)
 	if err != nil {

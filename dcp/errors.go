@@ -194,7 +194,8 @@ func (e *TakeoverTimeout) Error() string {
 	return fmt.Sprintf("takeover_timeout: takeover made no progress: vb=%s", joinVBs(e.VBs))
 }
 
-// describedPending is how many vbuckets an error text spells out; the fields hold all of them.
+// describedPending is the maximum number of vbuckets listed in an error message. The error's fields
+// hold all of them.
 const describedPending = 4
 
 func describePending(vbs []uint16, adds []mcbp.Opaque, streams []*mcbp.Opaque) string {

@@ -60,7 +60,7 @@ func ConnectionName(producer, consumer, bucket string, conn int) string {
 		return name
 	}
 	common := commonPrefix(producer, consumer)
-	// The hash only keeps shortened names apart; it protects nothing.
+	// The hash only makes shortened names unique; it is not used for security.
 	hash := sha1.Sum([]byte(name))
 	return namePrefix + shortNode(producer, common) + "->" + shortNode(consumer, common) + ":" +
 		bucket[:min(len(bucket), bucketNamePrefixLen)] + ":" + base64.StdEncoding.EncodeToString(hash[:])

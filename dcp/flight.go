@@ -25,7 +25,7 @@ type flightRecorder struct {
 	head  int
 }
 
-// flightSlot is an event in 32 bytes.
+// flightSlot is the compact, 32-byte form of an event.
 type flightSlot struct {
 	at       time.Duration
 	code     uint32
@@ -64,7 +64,8 @@ func (r *flightRecorder) next(now time.Time, kind FlightKind) *flightSlot {
 	return slot
 }
 
-// read records a frame before its verdict is known. Pass the returned number to decided.
+// read records a frame before its verdict is known. Pass the returned event number to
+// recordVerdict.
 func (r *flightRecorder) read(now time.Time, from relay.Side, f mcbp.Frame) (event uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -101,7 +102,7 @@ func (r *flightRecorder) connection(now time.Time, from, to connPhase) {
 	slot.from, slot.to = uint8(from), uint8(to)
 }
 
-// frame copies the fields to keep. The frame may be malformed, except for its header.
+// frame copies the recorded fields of f into the slot. Only f's header needs to be well-formed.
 func (s *flightSlot) frame(side relay.Side, f mcbp.Frame) {
 	s.side, s.opcode, s.opaque, s.response = side, f.Opcode(), f.Opaque(), f.IsResponse()
 	if s.response {

@@ -27,7 +27,7 @@ type Manager struct {
 	top  *actors.PID
 	// stopped means that a Stop has succeeded.
 	stopped atomic.Bool
-	// These outlive the manager's process.
+	// These fields outlive the manager's process.
 	metrics *metrics
 	traffic *traffic
 }
@@ -83,7 +83,8 @@ func (m *Manager) spec() supervisor.Spec {
 	return supervisor.Spec{
 		Name:     "replications of " + name,
 		Strategy: supervisor.OneForAll,
-		// A manager that dies takes the replications down, so give it a few more tries.
+		// The replications go down whenever the manager process dies, so allow it a few more
+		// restarts.
 		Intensity: connRestarts,
 		Period:    connRestartPeriod,
 		Log:       m.opts.Log,
@@ -108,7 +109,7 @@ func (m *Manager) spec() supervisor.Spec {
 }
 
 // Stop stops the processes that [Start] started, without contacting any node. For a planned stop,
-// see [Manager.Shut]. After a Stop that has succeeded, another does nothing.
+// see [Manager.Shut]. Once Stop has succeeded, further calls do nothing.
 func (m *Manager) Stop(ctx context.Context) error {
 	if m.top == nil {
 		return errors.New("dcp: Stop: the manager belongs to another supervisor")
@@ -158,11 +159,12 @@ func (m *Manager) Prepare(ctx context.Context, epoch uint64) error {
 	})
 }
 
-// Apply changes the desired streams of some vbuckets. changes maps each vbucket to its producer, or
-// to "" to close the stream. Apply returns when all these streams are live or closed. Failures are
-// reported in an [ApplyError]; a vbucket that failed keeps its previous desired producer. owner
-// names the operation, such as a move, that is working on these vbuckets; "" means none. If a
-// stream with an owner is lost, the manager reports the loss and does not restore the stream.
+// Apply changes the desired streams of the vbuckets in changes, which maps each vbucket to its
+// producer, or to "" to close the stream. Apply returns when all these streams are live or closed.
+// Failures are reported in an [ApplyError]; a vbucket that failed keeps its previous desired
+// producer. owner names the operation, such as a move, that is working on these vbuckets; "" means
+// none. If a stream with an owner is lost, the manager reports the loss and does not restore the
+// stream.
 func (m *Manager) Apply(ctx context.Context, epoch uint64, owner string, changes map[uint16]string) error {
 	return m.apply(ctx, epoch, owner, changes, opAdd)
 }
@@ -188,8 +190,8 @@ func (m *Manager) RollBack(ctx context.Context, epoch uint64, owner string, chan
 	return m.apply(ctx, epoch, owner, changes, opRollBack)
 }
 
-// Want sets the desired producers of some vbuckets and returns at once. The manager opens the
-// streams in the background. Quarantined vbuckets (Status.KeptApart) come last, one at a time.
+// Want sets the desired producer of each vbucket in wanted, and returns at once. The manager opens
+// the streams in the background. Quarantined vbuckets (Status.KeptApart) come last, one at a time.
 // Vbuckets that already have a stream or an operation in progress stay as they are.
 func (m *Manager) Want(ctx context.Context, epoch uint64, wanted map[uint16]string) error {
 	return m.want(ctx, epoch, wanted, true)

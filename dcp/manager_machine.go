@@ -9,8 +9,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// managerMachine decides which vbuckets one node replicates from where, and keeps it
-// that way. It is pure.
+// managerMachine decides from which producer one node replicates each vbucket, and keeps those
+// streams running. It is a pure state machine.
 //
 // For each vbucket it knows the desired producer, which only requests of the current epoch may
 // change, and the replication that has its stream, if any. Work on one vbucket is strictly ordered:
@@ -23,7 +23,7 @@ type managerMachine struct {
 	bucket, consumer string
 	conns            int
 	limits           Limits
-	// jitter returns a random part of a pause, from 0 to its argument.
+	// jitter returns a random duration from 0 to its argument, to be added to a retry delay.
 	jitter func(time.Duration) time.Duration
 
 	epoch uint64
@@ -38,19 +38,20 @@ type managerMachine struct {
 	// calls are the unanswered requests, except for prepares and stops.
 	calls    map[callID]struct{}
 	prepares []*prepare
-	// unfenced holds the takeovers that failed and may still be running. staleConnections says the
-	// same of connections left by an earlier manager.
+	// unfenced holds the takeovers that failed and may still be running. staleConnections tracks
+	// whether connections left by an earlier manager may still be open.
 	unfenced         map[replicationKey]*unfencedTakeovers
 	staleConnections staleConnections
-	// batches collects the operations for each replication during one event; sent holds those on
-	// their way.
+	// batches collects the operations for each replication during one event. sent holds the batches
+	// that await an answer.
 	batches map[replicationKey]*batch
 	sent    map[callID]*batch
 	nextID  callID
 	// streamRequests is [Status].StreamRequests, and vbucketRequests the same for each vbucket.
 	streamRequests  uint64
 	vbucketRequests map[uint16]uint64
-	// foreignSearch looks for connections of others that may hold a vbucket we want.
+	// foreignSearch tracks the search for connections that are not ours and may hold the stream of
+	// a vbucket we want.
 	foreignSearch foreignSearch
 	// rebuilding is the replication whose outdated connections are being replaced.
 	rebuilding replicationKey
@@ -105,8 +106,8 @@ func (m *managerMachine) admitInEpoch(id callID, epoch uint64) bool {
 	return false
 }
 
-// admit accepts a request or answers it at once. There is a limit on open requests, but none that
-// was accepted is dropped.
+// admit accepts a request or refuses it at once. The number of unanswered requests is limited, but
+// an accepted request is never dropped.
 func (m *managerMachine) admit(id callID) bool {
 	var err error
 	switch {
@@ -122,7 +123,7 @@ func (m *managerMachine) admit(id callID) bool {
 	return false
 }
 
-// answer answers a request that was accepted, once.
+// answer answers an accepted request, unless it has been answered already.
 func (m *managerMachine) answer(id callID, err error) {
 	if _, open := m.calls[id]; open {
 		delete(m.calls, id)
@@ -130,8 +131,8 @@ func (m *managerMachine) answer(id callID, err error) {
 	}
 }
 
-// apply changes the desired producers of some vbuckets, "" for none. add is how their
-// streams are opened.
+// apply sets the desired producer of each vbucket in changes; "" means none. add is the operation
+// that opens their streams.
 func (m *managerMachine) apply(id callID, epoch uint64, owner string, changes map[uint16]string, add opKind, now time.Time) {
 	if m.admitInEpoch(id, epoch) {
 		m.change(id, owner, changes, add, now)
@@ -257,17 +258,18 @@ type replica struct {
 	since time.Time
 	// work is in progress; next follows it.
 	work, next *work
-	// The vbucket is quarantined until notBefore after this many failures: its stream crashed the
-	// connection or could not be restored.
+	// failures counts how often the vbucket's stream crashed the connection or could not be
+	// restored. The vbucket is quarantined until notBefore.
 	failures  int
 	notBefore time.Time
-	// exists is when the engine first refused a stream because it already has one, though none of
-	// our replications does. While blocked, we search for the connection that holds the stream.
+	// exists is when the engine first refused to add the stream because one already exists,
+	// although none of our replications has it. While blocked is set, we search for the connection
+	// that holds that stream.
 	exists  time.Time
 	blocked bool
-	// held is the rollback that was refused when the stream was to be restored. The stream stays
-	// closed until a caller requests it. compared means that a caller has done so after comparing
-	// the copies, and that the producer has stayed connected since.
+	// held is the rollback that was refused when the manager tried to restore the stream. The
+	// stream stays closed until a caller requests it. compared means that a caller has requested
+	// the stream after comparing the copies, and that the producer has stayed connected since.
 	held     *RollbackRefused
 	compared bool
 }
@@ -285,8 +287,8 @@ type work struct {
 	// probe means that the vbucket is quarantined and is being tried alone.
 	probe   bool
 	closing bool
-	// collateral means that the whole call failed with its connection, which says nothing about
-	// this vbucket.
+	// collateral means that the whole call failed because its connection did, so the failure is not
+	// attributed to this vbucket.
 	collateral bool
 }
 
@@ -315,7 +317,8 @@ func (m *managerMachine) dropIfIdle(r *replica) {
 	}
 }
 
-// sortedReplicas makes the order of effects reproducible.
+// sortedReplicas returns the replicas in a fixed order, so that the order of effects is
+// reproducible.
 func (m *managerMachine) sortedReplicas() []*replica {
 	return slices.SortedFunc(maps.Values(m.replicas), byVBucket)
 }
@@ -348,7 +351,8 @@ func (m *managerMachine) startNext(r *replica, now time.Time) {
 	m.step(w, now)
 }
 
-// step takes the next step: close the stream where it is, then open it where it is wanted.
+// step takes the next step of w: it first closes the stream on its current replication, and then
+// opens it on the desired one.
 func (m *managerMachine) step(w *work, now time.Time) {
 	r := w.replica
 	target := m.key(w.producer, r.vb)
@@ -361,14 +365,14 @@ func (m *managerMachine) step(w *work, now time.Time) {
 	case w.producer == "" && !w.takesOver():
 		m.finish(w, nil, now)
 	default:
-		// Ask even if we believe the stream is live. Only the connection knows for sure, and if it
-		// is, this costs nothing.
+		// Send the request even if we believe the stream is live. Only the connection knows for
+		// sure, and a request for a live stream costs nothing.
 		m.batch(target, w, now, streamChange{VB: r.vb, Kind: w.add})
 	}
 }
 
-// batch collects operations for a replication. If it can't take them, the work fails and the stream
-// stays as it was.
+// batch adds changes to the pending batch of a replication. If the replication can't accept them, w
+// fails and the stream stays as it was.
 func (m *managerMachine) batch(key replicationKey, w *work, now time.Time, changes ...streamChange) {
 	if err := m.accept(key, len(changes)); err != nil {
 		m.finish(w, err, now)
@@ -442,7 +446,8 @@ func (m *managerMachine) handleReplicatorAnswer(id callID, errs map[uint16]error
 		}
 		s.backlog = max(s.backlog-len(b.changes), 0)
 		if err != nil && s.phase == replicationUp && incarnation >= s.incarnation {
-			// Its connections are gone, and the event that says so is on its way.
+			// The replication's connections are gone, but the event that reports this has not
+			// arrived yet.
 			s.phase = replicationConnecting
 		}
 		var refused *RollbackRefused
@@ -477,7 +482,7 @@ func (m *managerMachine) handleVBucketResult(w *work, key replicationKey, err er
 	r, refused := w.replica, refusedClose(err)
 	switch {
 	case err == nil && (w.closing || w.takesOver()), refused != nil && refused.Gone:
-		// It was closed on request, so don't restore it.
+		// The stream was closed on request, so don't restore it.
 		r.has = false
 		delete(m.lost, r.vb)
 	case err == nil:
@@ -487,8 +492,8 @@ func (m *managerMachine) handleVBucketResult(w *work, key replicationKey, err er
 		r.has, r.on, r.exists, r.held = true, key, time.Time{}, nil
 		delete(m.lost, r.vb)
 	case !w.closing && refused == nil:
-		// An existing stream was lost with its connection, or had ended unnoticed. After a takeover
-		// has closed it, it is no longer wanted.
+		// An existing stream was lost with its connection, or had ended unnoticed. A stream that a
+		// takeover has closed is no longer wanted.
 		if r.has {
 			m.lost[r.vb] = r
 		}
@@ -530,7 +535,7 @@ func (m *managerMachine) finish(w *work, err error, now time.Time) {
 	case w.own:
 		m.handleRestoreFailure(w, err, now)
 	case existsAlready(err) && now.Sub(m.foreignSearch.last) >= m.limits.Close:
-		// The caller has the error. Clear the way for the next attempt.
+		// The caller gets the error. End foreign connections, so that its next attempt can succeed.
 		m.searchForeign(now)
 	}
 	m.settle(w, err)
@@ -538,7 +543,7 @@ func (m *managerMachine) finish(w *work, err error, now time.Time) {
 	m.dropIfIdle(r)
 }
 
-// shutPause is how long to wait before a producer that lets no clients in is asked again.
+// shutPause is the interval between queries to a producer that does not admit clients.
 const shutPause = time.Second
 
 // Only streams that were lost are restored. It is not enough that a vbucket once had a stream: its
@@ -546,7 +551,7 @@ const shutPause = time.Second
 //
 // A restored stream must not roll the copy back. An engine that was killed comes back without its
 // last writes, and an engine may have been given older files. A stream from such an engine would
-// delete the missing data from the copy before anybody could compare.
+// delete from the copy whatever the engine lacks, before the two copies could be compared.
 //
 // Nor is a stream restored from an engine that has restarted and does not accept clients yet. Its
 // actives may be outdated, and would commit old durable writes as soon as a replica acknowledges
@@ -593,8 +598,8 @@ func (m *managerMachine) handleStreamEnded(key replicationKey, vb uint16, now ti
 	m.dropIfIdle(r)
 }
 
-// forgetComparisons forgets that copies were compared with those on a producer that has lost its
-// connection: it may have come back with other data.
+// forgetComparisons clears the compared flag of a replication's vbuckets after its connection was
+// lost, because the producer may have come back with different data.
 func (m *managerMachine) forgetComparisons(key replicationKey) {
 	for _, r := range m.lost {
 		if r.compared && m.key(r.desired, r.vb) == key {
@@ -603,9 +608,9 @@ func (m *managerMachine) forgetComparisons(key replicationKey) {
 	}
 }
 
-// quarantine quarantines the vbuckets that a crash names, up to the limit. A crash that names more
-// is not about one of them, so the rest are restored with the healthy ones. Vbuckets that are
-// meanwhile wanted from another producer are left alone.
+// quarantine quarantines the vbuckets that a crash names, up to Limits.Suspects. A crash that names
+// more was probably not caused by any single vbucket, so the rest are restored with the healthy
+// ones. Vbuckets whose desired producer has changed meanwhile are skipped.
 func (m *managerMachine) quarantine(key replicationKey, named []uint16, now time.Time) {
 	counted := slices.Compact(slices.Sorted(slices.Values(named)))
 	room := m.limits.Suspects
@@ -620,15 +625,15 @@ func (m *managerMachine) quarantine(key replicationKey, named []uint16, now time
 			continue
 		}
 		room--
-		// If it was being probed, the answer to that call has already postponed it.
+		// If the vbucket was being probed, the probe's failure has already postponed it.
 		if !now.Before(r.notBefore) {
 			m.postpone(r, now)
 		}
 	}
 }
 
-// isWantedOver reports whether a vbucket is wanted over this replication and has no stream over
-// another one.
+// isWantedOver reports whether r's desired stream belongs on the replication key, and r has no
+// stream on another replication.
 func (m *managerMachine) isWantedOver(r *replica, key replicationKey) bool {
 	return r.desired != "" && m.key(r.desired, r.vb) == key && (!r.has || r.on == key)
 }
@@ -639,7 +644,7 @@ func (m *managerMachine) handleRestoreFailure(w *work, err error, now time.Time)
 	var refused *RollbackRefused
 	switch {
 	case errors.As(err, &refused):
-		// It stays closed until a caller that has compared the copies asks for it.
+		// The stream stays closed until a caller that has compared the copies requests it.
 		r.held = refused
 		m.emit(publishManager{StreamHeld{Link: m.replicationOf(m.key(r.desired, r.vb)), VB: r.vb, Seqno: refused.Seqno, At: now}})
 	case existsAlready(err):
@@ -649,15 +654,16 @@ func (m *managerMachine) handleRestoreFailure(w *work, err error, now time.Time)
 	}
 }
 
-// postpone quarantines a vbucket for a pause that doubles with each failure.
+// postpone quarantines a vbucket for a period that doubles with each failure.
 func (m *managerMachine) postpone(r *replica, now time.Time) {
 	r.notBefore = now.Add(m.pause(r.failures, firstReplicaRetry))
 	r.failures++
 }
 
-// reconcile restores lost streams on replications that are up, except for vbuckets with an owner,
-// and except while a new epoch is being prepared. On each replication the healthy ones go first,
-// all together. The quarantined ones follow one at a time, while nothing else is in progress.
+// reconcile restores lost streams on replications that are up. It skips vbuckets with an owner, and
+// does nothing while a new epoch is being prepared. On each replication the healthy vbuckets go
+// first, all together. The quarantined vbuckets follow one at a time, while nothing else is in
+// progress.
 func (m *managerMachine) reconcile(now time.Time) {
 	if len(m.prepares) > 0 || m.stop.asked {
 		return
@@ -711,8 +717,8 @@ func (m *managerMachine) restore(r *replica, now time.Time) {
 	}
 }
 
-// handleProducerAnswer says whether a producer admits clients. An answer from before the
-// connections came up is ignored.
+// handleProducerAnswer records whether a producer admits clients. It ignores the answer to a query
+// from before the connections came up.
 func (m *managerMachine) handleProducerAnswer(id callID, key replicationKey, admits bool, now time.Time) {
 	if s, ok := m.replications[key]; ok && s.asked == id {
 		s.admits, s.askAt = admits, now.Add(shutPause)
@@ -720,8 +726,8 @@ func (m *managerMachine) handleProducerAnswer(id callID, key replicationKey, adm
 	}
 }
 
-// probeNext continues with the replication's next quarantined vbucket. It doesn't look at all
-// vbuckets each time, because that would take too long if many are quarantined; the next tick does.
+// probeNext tries the next quarantined vbucket in s.waiting. It leaves the scan of all vbuckets to
+// the next tick, because a scan after each probe would take too long if many are quarantined.
 func (m *managerMachine) probeNext(s *replicationState, now time.Time) {
 	if len(m.prepares) > 0 || m.stop.asked {
 		return
@@ -735,15 +741,15 @@ func (m *managerMachine) probeNext(s *replicationState, now time.Time) {
 	}
 }
 
-// prepare is a request for a new epoch, waiting until nothing of an older one is on the wire.
+// prepare is a request for a new epoch. It waits until no request of an older epoch is in flight.
 type prepare struct {
 	id      callID
 	expires time.Time
 	reset   bool
 }
 
-// unfencedTakeovers has the takeovers that failed on a replication. Its field after is the
-// incarnation of the last one. asked means that the fence is in progress.
+// unfencedTakeovers holds the takeovers that failed on a replication. The field after is the
+// incarnation on which the last of them failed. asked means that the fence is in progress.
 type unfencedTakeovers struct {
 	vbs   []uint16
 	after uint64
@@ -765,9 +771,9 @@ const (
 // the old connection. Prepare does not succeed until then. The same goes for connections that an
 // earlier manager has left behind.
 
-// prepare begins a new epoch. Calls of older epochs fail at once, and what they had not started is
-// dropped. Requests that have reached an engine must finish, because a stream that is being added
-// can't be cancelled. After the grace period the connections are reset.
+// prepare begins a new epoch. Calls of older epochs fail at once, and their operations that have
+// not started are dropped. Requests that have reached an engine must finish, because a stream that
+// is being added can't be cancelled. If they outlast the grace period, their connections are reset.
 func (m *managerMachine) prepare(id callID, epoch uint64, now time.Time) {
 	var err error
 	switch {
@@ -786,7 +792,7 @@ func (m *managerMachine) prepare(id callID, epoch uint64, now time.Time) {
 		m.answerPrepares(&StaleEpoch{Got: m.epoch, Current: epoch})
 	}
 	m.epoch, m.prepared, m.suspended = epoch, false, false
-	// This comes first, so that nothing new starts in the meantime.
+	// Register the prepare first, so that no new work starts in the meantime.
 	m.prepares = append(m.prepares, &prepare{id: id, expires: now.Add(m.limits.Grace)})
 	for _, r := range m.sortedReplicas() {
 		if r.next != nil {
@@ -833,8 +839,8 @@ func (m *managerMachine) cancelUnsent(reason error, now time.Time) {
 	}
 }
 
-// finishPrepares answers the prepares once nothing of an older epoch is on the wire or can still
-// get there.
+// finishPrepares answers the pending prepares once no request of an older epoch is in flight or can
+// still be sent.
 func (m *managerMachine) finishPrepares() {
 	if len(m.prepares) == 0 || len(m.sent) > 0 || len(m.batches) > 0 || len(m.unfenced) > 0 || m.staleConnections != staleGone {
 		return
@@ -920,7 +926,7 @@ func (m *managerMachine) fenceAll() {
 	for _, key := range slices.SortedFunc(maps.Keys(m.unfenced), compareKeys) {
 		u, s := m.unfenced[key], m.replications[key]
 		if u.asked || s != nil && s.phase == replicationStarting {
-			// If it is starting, wait until it runs.
+			// If the replication is starting, wait until it runs.
 			continue
 		}
 		u.asked = true
@@ -928,9 +934,9 @@ func (m *managerMachine) fenceAll() {
 	}
 }
 
-// handleTakeoverFenced handles the outcome of a fence: the consumer was reopened after that
-// incarnation, or couldn't be. Takeovers that failed on later incarnations still need their own
-// fence.
+// handleTakeoverFenced handles the outcome of a fence. If err is nil, the consumer connection was
+// reopened later than the given incarnation. Takeovers that failed on later incarnations still need
+// their own fence.
 func (m *managerMachine) handleTakeoverFenced(key replicationKey, after uint64, err error) {
 	u, ok := m.unfenced[key]
 	switch {
@@ -945,16 +951,16 @@ func (m *managerMachine) handleTakeoverFenced(key replicationKey, after uint64, 
 	}
 }
 
-// handleOpened says that the consumer connection of an incarnation is open, which fences everything
-// before it.
+// handleOpened records that the consumer connection of incarnation is open, which fences all
+// earlier incarnations.
 func (m *managerMachine) handleOpened(key replicationKey, incarnation uint64) {
 	if u, ok := m.unfenced[key]; ok && u.after < incarnation {
 		m.handleTakeoverFenced(key, incarnation-1, nil)
 	}
 }
 
-// forgetIncarnations prepares for a replication that starts over, with incarnations counting from 1
-// again: any of them is a fence.
+// forgetIncarnations is called when a replication starts over and counts its incarnations from 1
+// again. Opening any of the new incarnations then fences the failed takeovers.
 func (m *managerMachine) forgetIncarnations(key replicationKey) {
 	if u, ok := m.unfenced[key]; ok {
 		u.after = 0
@@ -972,8 +978,8 @@ func (m *managerMachine) handleStaleNuked(err error) {
 	m.finishPrepares()
 }
 
-// fence reopens the consumer connection of the replication that carries a vbucket. The outcome is
-// its answer.
+// fence reopens the consumer connection of the replication that carries vb from producer, and
+// answers the call with the outcome.
 func (m *managerMachine) fence(id callID, vb uint16, producer string) {
 	if !m.admit(id) {
 		return
@@ -1019,13 +1025,16 @@ type (
 		key    replicationKey
 		reason *CrashError
 	}
-	// retryNow ends the pause before the next attempt to connect to one end.
+	// retryNow makes the connection to one of a replication's nodes skip its backoff
+	// and retry at once.
 	retryNow struct {
 		key  replicationKey
 		role string
 	}
-	// fenceTakeover is answered by handleTakeoverFenced, fenceReplication answers the caller. With
-	// byName there is no running replication, and the consumer is opened by name.
+	// fenceTakeover and fenceReplication reopen the consumer connection. The result of
+	// fenceTakeover goes to handleTakeoverFenced, and that of fenceReplication to the caller.
+	// byName means that the replication isn't running, so a connection is opened directly under its
+	// name.
 	fenceTakeover struct {
 		key    replicationKey
 		after  uint64
@@ -1036,7 +1045,7 @@ type (
 		key    replicationKey
 		byName bool
 	}
-	// nukeForeign ends all replications into this node that the engine has and that are not ours.
+	// nukeForeign ends every replication into this node's engine that is not listed in ours.
 	// handleForeignNuked is the answer.
 	nukeForeign struct{ ours []string }
 	// findRival asks a node whether it has a connection with the replication's name.

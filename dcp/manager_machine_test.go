@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-func TestOnlyTheCurrentEpochMayChange(t *testing.T) {
+func TestChangesRequireTheCurrentEpoch(t *testing.T) {
 	h := newManagerHarness(t)
 	require.NoError(t, h.answer(h.prepare(7)))
 	for _, epoch := range []uint64{1, 6, 8} {
@@ -35,7 +35,7 @@ func TestPrepareAnswersOldCallersAtOnceAndWaitsForRequestsInFlight(t *testing.T)
 	assert.Equal(t, map[uint16]string{5: "n1"}, h.m.status().Desired, "the stream is there and known")
 }
 
-func TestPrepareRebuildsAConnectionAfterTheGrace(t *testing.T) {
+func TestPrepareRebuildsConnectionAfterGracePeriod(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 5)
 	h.apply(1, "move", map[uint16]string{5: "n2"})
@@ -50,7 +50,7 @@ func TestPrepareRebuildsAConnectionAfterTheGrace(t *testing.T) {
 	require.NoError(t, h.answer(next))
 }
 
-func TestAnOwnedVBucketIsLeftToItsOwnerUntilReleased(t *testing.T) {
+func TestOwnedStreamIsNotRestoredUntilReleased(t *testing.T) {
 	h := newManagerHarness(t)
 	id := h.apply(1, "move", map[uint16]string{1: "n1"})
 	h.up("n1", 1)
@@ -63,7 +63,7 @@ func TestAnOwnedVBucketIsLeftToItsOwnerUntilReleased(t *testing.T) {
 	assert.Equal(t, []streamChange{{VB: 1, Kind: opAdd}}, h.changes())
 }
 
-func TestRetainClosesWhatIsNotWantedAndStopsIdleReplications(t *testing.T) {
+func TestRetainClosesUnwantedStreamsAndStopsIdleReplications(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 1, 2)
 	h.live("n2", 3)
@@ -190,7 +190,7 @@ func TestReplicationsAreBounded(t *testing.T) {
 	})
 }
 
-func TestCallsThatWaitAreBounded(t *testing.T) {
+func TestNumberOfWaitingCallsIsBounded(t *testing.T) {
 	h := boundedHarness(t, Limits{Calls: 2})
 	first := h.apply(1, "", map[uint16]string{1: "n1"})
 	h.fence(7, "n7")
@@ -260,7 +260,7 @@ func TestRequestingASuspectStreamAgainKeepsItSuspect(t *testing.T) {
 	assert.Zero(t, h.m.replicas[3].failures)
 }
 
-func TestSuspectsAreBounded(t *testing.T) {
+func TestNumberOfSuspectStreamsIsBounded(t *testing.T) {
 	h := boundedHarness(t, Limits{Suspects: 2})
 	h.live("n1", 1, 2, 3, 4)
 	h.crash(1, &AddStreamTimeout{}, 1, 2, 3)
@@ -358,7 +358,7 @@ func failedTakeover(t *testing.T, errs map[uint16]error, err error) *managerHarn
 	return h
 }
 
-func TestNoEpochBeforeAFailedTakeoverIsFenced(t *testing.T) {
+func TestNewEpochWaitsUntilFailedTakeoverIsFenced(t *testing.T) {
 	for name, fail := range map[string]struct {
 		errs map[uint16]error
 		err  error
@@ -404,7 +404,7 @@ func TestATakeoverThatNoEngineStartedNeedsNoFence(t *testing.T) {
 	})
 }
 
-func TestTheNextIncarnationOfTheReplicationIsTheFence(t *testing.T) {
+func TestReplicationRestartFencesFailedTakeover(t *testing.T) {
 	crash := &CrashError{Role: RoleConsumer, Err: ErrSocketClosed}
 	h := failedTakeover(t, nil, crash)
 	h.crash(2, crash)
@@ -437,7 +437,7 @@ func TestAnEpochIsRefusedWhileATakeoverCannotBeFenced(t *testing.T) {
 	require.NoError(t, h.answer(again))
 }
 
-func TestLeftoversThatCannotBeEndedRefuseTheFirstEpoch(t *testing.T) {
+func TestFirstEpochFailsIfLeftoverConnectionsCannotBeClosed(t *testing.T) {
 	h := &managerHarness{t: t, m: newManagerMachine("orders", "n9", 1, Limits{}), answers: map[callID]error{}}
 	first := h.prepare(1)
 	h.m.handleStaleNuked(errors.New("node is down"))
@@ -577,7 +577,7 @@ func TestTheNextEpochEndsASuspension(t *testing.T) {
 	h.completeCall(id)
 }
 
-func TestLostStreamsComeBackWithoutCallers(t *testing.T) {
+func TestLostStreamsAreRestoredAutomatically(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 1)
 	h.m.suspend(h.now)
@@ -587,7 +587,7 @@ func TestLostStreamsComeBackWithoutCallers(t *testing.T) {
 	assert.Equal(t, []streamChange{{VB: 1, Kind: opResume}}, h.sent[0].changes)
 }
 
-func TestStreamsThatOnlyTheirOwnerRestoresAreReported(t *testing.T) {
+func TestStatusReportsLostOwnedStreamsAsOrphaned(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 1)
 	id := h.apply(1, "move", map[uint16]string{2: "n1"})

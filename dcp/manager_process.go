@@ -14,8 +14,8 @@ import (
 const (
 	// managerTickEvery is the longest delay before a retry or the end of a grace period is noticed.
 	managerTickEvery = 250 * time.Millisecond
-	// restingTickEvery is for a manager at rest, which only checks addresses. These ticks come on
-	// the full second, so that the managers of all buckets share a wake-up.
+	// restingTickEvery is the tick interval of an idle manager, which only checks addresses. These
+	// ticks are aligned to whole seconds, so that the managers of all buckets share a wake-up.
 	restingTickEvery = time.Second
 )
 
@@ -40,7 +40,7 @@ type managerProcess struct {
 
 // Messages to the manager.
 type (
-	// request makes the machine answer a call.
+	// request passes a call to the machine, which answers it.
 	request func(p *managerProcess, id callID, now time.Time)
 	// notice is a one-way message to the machine. It has no answer.
 	notice func(m *managerMachine, now time.Time)
@@ -151,8 +151,8 @@ func (p *managerProcess) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// checkAddresses replaces connections to nodes that have another address by now, and reports
-// whether there are any.
+// checkAddresses replaces connections to nodes whose address has changed, and reports whether it
+// found any.
 func (p *managerProcess) checkAddresses() (changed bool) {
 	for key, r := range p.running {
 		if r.env.hasAddressChanged() {
@@ -163,8 +163,9 @@ func (p *managerProcess) checkAddresses() (changed bool) {
 	return changed
 }
 
-// replicationEvent handles the events of replications. They arrive after the answers to the calls
-// that a crash has failed. Events of a replication that has been replaced are ignored.
+// replicationEvent handles an event of a replication. The event of a crash arrives after the
+// answers to the calls that failed in that crash. Events of a replication that has been replaced
+// are ignored.
 func (p *managerProcess) replicationEvent(m replicationEvent, now time.Time) {
 	key := keyOf(m.env.replication)
 	if r, ok := p.running[key]; !ok || r.env != m.env {
@@ -200,7 +201,8 @@ func wrapFence(err error) error {
 	return fmt.Errorf("fence: %w", err)
 }
 
-// replyOf returns a replicator's answer. If it died instead, the outcome of the call is unknown.
+// replyOf extracts a replicator's answer from msg. If the replicator died without answering, the
+// outcome of the call is unknown.
 func (p *managerProcess) replyOf(key replicationKey, msg actors.Response) streamsReply {
 	reply, ok := msg.Value.(streamsReply)
 	switch {
@@ -298,8 +300,8 @@ func (p *managerProcess) act(c *actors.Context, e managerEffect) {
 	}
 }
 
-// answerLimit is longer than the replicator's own limit, so that the replicator can
-// report what is stuck.
+// answerLimit returns the timeout for a call to a replicator. It is longer than the replicator's
+// own timeout, so that the replicator can report what is stuck.
 func (p *managerProcess) answerLimit() time.Duration { return p.opts.Limits.Join + 2*answerLimit }
 
 // request calls the replicator of a running replication.
@@ -334,7 +336,7 @@ func (p *managerProcess) flight(from actors.From, key replicationKey) {
 	from.Reply(r.env.flight.Load().events())
 }
 
-// status adds when the nodes were last heard from.
+// status returns the machine's status, plus the time at which each node was last heard from.
 func (p *managerProcess) status() (s Status) {
 	if p.resting != nil {
 		s = p.resting.clone()
@@ -425,8 +427,8 @@ func (p *managerProcess) stopReplication(c *actors.Context, key replicationKey, 
 	c.Go(func(ctx context.Context) any {
 		ctx, cancel := context.WithTimeout(ctx, p.opts.Limits.ShutTime())
 		defer cancel()
-		// This is longer than the connection's own deadline, so that its crash can name the
-		// vbuckets.
+		// This timeout is longer than the connection's own deadline, so that the connection crashes
+		// first and names the vbuckets.
 		_, err := r.env.replicator.Load().Call(ctx, shutRequest{limit: limit + limit/2, urgent: urgent})
 		terminated := supervisor.TerminateChild(ctx, p.replications, r.env.replication.Name())
 		err = errors.Join(err, terminated)

@@ -84,7 +84,7 @@ func TestTheStatusOmitsHalfClosedStreams(t *testing.T) {
 
 // An engine that was restarted has old durable writes in its actives, and commits them as soon as a
 // replica acknowledges them. Clients are only admitted after the copies have been compared.
-func TestNoStreamIsRestoredBeforeItsProducerLetsClientsIn(t *testing.T) {
+func TestStreamIsNotRestoredUntilProducerAdmitsClients(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		n0 := s.nodes["n0"]
@@ -141,7 +141,7 @@ func TestAnEndlessTakeoverTimesOutDespiteProgress(t *testing.T) {
 
 // Limits.Connect applies to every handshake, including those of fences and of the search for
 // connections left by an earlier manager.
-func TestASlowNodeIsGivenTheSameTimeForEveryHandshake(t *testing.T) {
+func TestConnectTimeoutAppliesToEveryHandshake(t *testing.T) {
 	slow := func(f mcbp.Frame) *mcbp.Packet {
 		virtually(20 * time.Second)
 		answer := answerTo(f, mcbp.StatusSuccess)

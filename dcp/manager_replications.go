@@ -35,13 +35,14 @@ type replicationState struct {
 	incarnation uint64
 	lastErr     error
 	giveUps     int
-	// retryAt is when to restart a replication that went down at downSince, if it is needed.
+	// downSince is when the replication went down. retryAt is when to restart it, if it
+	// is still needed.
 	downSince, retryAt time.Time
 	// upAs is the last incarnation that came up, and upSince when it did.
 	upAs    uint64
 	upSince time.Time
-	// admits means that the producer has said that it admits clients, since the connections came
-	// up. asked identifies the last query to the producer; the next one is due at askAt.
+	// admits means that, since the connections came up, the producer has reported that it admits
+	// clients. asked identifies the last query to the producer; the next query is due at askAt.
 	admits bool
 	asked  callID
 	askAt  time.Time
@@ -57,16 +58,17 @@ type replicationState struct {
 	backlog    int
 	// waiting are quarantined vbuckets that are tried when the current probe is done.
 	waiting []*replica
-	// disconnects counts the connections in a row that a peer closed right after their OPEN. If
-	// there are too many, the replication is stopped and suspected is set: somebody else may be
-	// using its name. While findingRival, the peer is being asked. inUse counts the pauses that
-	// followed a confirmed conflict; refused is set during such a pause.
+	// disconnects counts the consecutive connections that a peer closed right after their OPEN. If
+	// there are too many, the replication is stopped and suspected is set, because another process
+	// may be using the same connection name. findingRival is set while the peer is being asked
+	// about that name. inUse counts the backoffs that followed a confirmed conflict; refused is set
+	// during such a backoff.
 	disconnects, inUse int
 	suspected          *NameInUseError
 	findingRival       bool
 	refused            error
-	// outdated means that the connections up to outdatedTo were opened before features or
-	// certificates changed.
+	// outdated means that the connections up to incarnation outdatedTo were opened before features
+	// or certificates changed.
 	outdated   bool
 	outdatedTo uint64
 	// redialed is the last incarnation that was replaced because the producer's address
@@ -75,7 +77,7 @@ type replicationState struct {
 }
 
 const (
-	// First pauses before restarting a replication that gave up, and before retrying a
+	// Initial backoffs before restarting a replication that gave up, and before retrying a
 	// quarantined vbucket.
 	firstReplicationRetry = time.Second
 	firstReplicaRetry     = time.Second
@@ -103,7 +105,8 @@ func (m *managerMachine) replicationFor(key replicationKey) *replicationState {
 	return s
 }
 
-// sortedReplications makes the order of effects reproducible.
+// sortedReplications returns the replications in a fixed order, so that the order of effects is
+// reproducible.
 func (m *managerMachine) sortedReplications() []*replicationState {
 	return slices.SortedFunc(maps.Values(m.replications), func(a, b *replicationState) int { return compareKeys(a.key, b.key) })
 }
@@ -113,8 +116,8 @@ func (m *managerMachine) startReplication(s *replicationState) {
 	m.emit(startReplication{key: s.key})
 }
 
-// handleReplicationStarted says that a replication's supervisor is running. If it could not start,
-// handleReplicationGone is called instead.
+// handleReplicationStarted is called when a replication's supervisor is running. If the supervisor
+// could not start, handleReplicationGone is called instead.
 func (m *managerMachine) handleReplicationStarted(key replicationKey) {
 	s, ok := m.replications[key]
 	switch {
@@ -139,8 +142,8 @@ func (m *managerMachine) releaseHeld(s *replicationState) {
 	s.held, s.heldFences = nil, nil
 }
 
-// replicationAt returns the replication that an event of its connections is about; nil if the event
-// is outdated. During the planned stop it stops the replication instead.
+// replicationAt looks up the replication for a connection event, and returns nil if the event is
+// outdated. During the planned stop, it stops the replication and returns nil.
 func (m *managerMachine) replicationAt(key replicationKey, incarnation uint64) *replicationState {
 	s, ok := m.replications[key]
 	if !ok || incarnation < s.incarnation || s.phase == replicationStopping || s.phase == replicationDown {
@@ -188,8 +191,8 @@ func (m *managerMachine) handleReplicationCrashed(key replicationKey, incarnatio
 	m.countDisconnect(s, reason, now)
 }
 
-// handleReplicationGone says that a replication's supervisor has ended unexpectedly or
-// could not start.
+// handleReplicationGone is called when a replication's supervisor has exited unexpectedly or could
+// not start.
 func (m *managerMachine) handleReplicationGone(key replicationKey, reason error, now time.Time) {
 	s, ok := m.replications[key]
 	if !ok || s.phase == replicationDown || s.phase == replicationStopping {
@@ -214,9 +217,9 @@ func (m *managerMachine) handleReplicationGone(key replicationKey, reason error,
 	}
 }
 
-// causeOf returns why a replication ended or its replicator doesn't answer. Processes that are
-// taken down because the replication gave up only say "shutdown"; the last crash of the connections
-// is the real cause.
+// causeOf returns why a replication ended or its replicator doesn't answer. When a replication
+// gives up, its processes exit with the uninformative reason "shutdown"; the real cause is the last
+// crash of the connections.
 func (m *managerMachine) causeOf(key replicationKey, reason error) error {
 	if s, ok := m.replications[key]; ok && s.lastErr != nil && (isPlannedExit(reason) || errors.Is(reason, actors.NoProcess)) {
 		reason = s.lastErr
@@ -237,8 +240,8 @@ func (m *managerMachine) stopReplication(s *replicationState) {
 	m.emit(stopReplication{key: s.key, urgent: m.stop.asked || s.suspected != nil})
 }
 
-// handleReplicationStopped says that a replication has stopped as requested. It is restarted if it
-// is needed again, after its pause if it has one.
+// handleReplicationStopped is called when a replication has stopped as requested. If the
+// replication is needed again, it is restarted once any backoff has elapsed.
 func (m *managerMachine) handleReplicationStopped(key replicationKey, err error, now time.Time) {
 	s, ok := m.replications[key]
 	if !ok || s.phase != replicationStopping {
@@ -262,7 +265,8 @@ func (m *managerMachine) handleReplicationStopped(key replicationKey, err error,
 	}
 }
 
-// releaseWaiting fails or redirects what was waiting for a replication that won't run soon.
+// releaseWaiting fails or redirects the calls and fences that are waiting for a replication that
+// won't run soon.
 func (m *managerMachine) releaseWaiting(s *replicationState, err error, now time.Time) {
 	m.fenceByName(s)
 	m.failHeld(s, err, now)
@@ -285,7 +289,7 @@ func (m *managerMachine) fenceByName(s *replicationState) {
 	s.heldFences = nil
 }
 
-// tick restarts replications and probes quarantined vbuckets whose pause is over, and stops
+// tick restarts replications and probes quarantined vbuckets whose backoff has elapsed, and stops
 // unneeded replications.
 func (m *managerMachine) tick(now time.Time) {
 	if m.stop.asked {
@@ -306,7 +310,7 @@ func (m *managerMachine) tick(now time.Time) {
 		case s.canRestart(now) && needed:
 			m.startReplication(s)
 		case s.phase == replicationDown && now.Sub(s.retryAt) >= idleLimit:
-			// The entry is kept until now because it has the length of the backoff.
+			// The entry was kept until now to remember the length of the backoff.
 			delete(m.replications, s.key)
 		case needed:
 			s.idleSince = time.Time{}
@@ -338,15 +342,15 @@ func (s *replicationState) canRestart(now time.Time) bool {
 	return s.phase == replicationDown && s.suspected == nil && !now.Before(s.retryAt)
 }
 
-// shortenBackoff cuts the pause of a replication that gave up to one second, because a caller is
-// waiting. Longer pauses are for the manager's own attempts.
+// shortenBackoff cuts the backoff of a failed replication to one second, because a caller is
+// waiting. Longer backoffs only apply to the manager's own attempts.
 func (s *replicationState) shortenBackoff() {
 	if soon := s.downSince.Add(firstReplicationRetry); s.phase == replicationDown && s.suspected == nil && soon.Before(s.retryAt) {
 		s.retryAt = soon
 	}
 }
 
-// wake restarts a replication whose pause is over, if it is needed.
+// wake restarts a replication if it is needed and its backoff has elapsed.
 func (m *managerMachine) wake(s *replicationState, now time.Time) {
 	if s.canRestart(now) && (s.backlog > 0 || m.neededReplications()[s.key]) {
 		m.startReplication(s)
@@ -359,8 +363,9 @@ func (m *managerMachine) neededReplications() map[replicationKey]bool {
 	return m.replicationsOf(func(*replica) bool { return true })
 }
 
-// replicationsOf returns the replications that the included vbuckets use or will use, and those
-// with a takeover to fence. Usually these are all, and the search ends early.
+// replicationsOf returns the replications that the vbuckets selected by include use or will use,
+// and those with a takeover to fence. Usually every replication qualifies, so the search ends
+// early.
 func (m *managerMachine) replicationsOf(include func(*replica) bool) map[replicationKey]bool {
 	found := make(map[replicationKey]bool, len(m.replications))
 	add := func(key replicationKey) {
@@ -404,8 +409,8 @@ func (m *managerMachine) stopIdleReplications() {
 	}
 }
 
-// pause doubles from first to lastRetryPause and adds up to a quarter, so that retries don't happen
-// in lockstep.
+// pause returns the backoff after the given number of failures. It starts at first and doubles up
+// to lastRetryPause. Up to a quarter is added as jitter, so that retries don't happen in lockstep.
 func (m *managerMachine) pause(failures int, first time.Duration) time.Duration {
 	d := lastRetryPause
 	if failures < 16 {
@@ -458,8 +463,8 @@ func (m *managerMachine) answerShut() {
 	m.stop.callers = nil
 }
 
-// refresh notes that features or certificates have changed. Open connections are replaced one
-// replication after another, each when it is quiet.
+// refresh records that features or certificates have changed. Open connections are replaced one
+// replication at a time, each when it has no operation in progress.
 func (m *managerMachine) refresh(id callID) {
 	if !m.admit(id) {
 		return
@@ -474,8 +479,9 @@ func (m *managerMachine) refresh(id callID) {
 	m.answer(id, nil)
 }
 
-// rebuildOutdated replaces the connections of one outdated replication that is quiet. The next one
-// follows when they are up, so a bad certificate costs one replication only.
+// rebuildOutdated replaces the connections of one outdated replication that has no operation in
+// progress. The next replication only follows once the new connections are up, so a bad certificate
+// breaks only one replication.
 func (m *managerMachine) rebuildOutdated() {
 	if m.rebuilding != (replicationKey{}) || len(m.prepares) > 0 {
 		return
@@ -496,15 +502,15 @@ func (m *managerMachine) rebuildOutdated() {
 	}
 }
 
-// handleRebuilt says that a replication's connections are no longer being replaced.
+// handleRebuilt records that a replication's connections are no longer being replaced.
 func (m *managerMachine) handleRebuilt(key replicationKey) {
 	if m.rebuilding == key {
 		m.rebuilding = replicationKey{}
 	}
 }
 
-// handleAddressChanged replaces connections to an address that is no longer the producer's, even if
-// they are in use.
+// handleAddressChanged replaces a replication's connections, even if they are in use, because the
+// producer's address has changed.
 func (m *managerMachine) handleAddressChanged(key replicationKey) {
 	if s, ok := m.replications[key]; ok && s.phase == replicationUp && s.redialed != s.incarnation {
 		s.redialed = s.incarnation
@@ -512,7 +518,8 @@ func (m *managerMachine) handleAddressChanged(key replicationKey) {
 	}
 }
 
-// forEachWithNode calls f for each replication with a node, and says which end the node is.
+// forEachWithNode calls f for each replication that involves node, and passes the
+// node's role in it.
 func (m *managerMachine) forEachWithNode(node string, f func(s *replicationState, role string)) {
 	for _, s := range m.sortedReplications() {
 		switch node {
@@ -560,10 +567,10 @@ const (
 	// existsRetry is the pause before trying again when the engine says that it already
 	// has the stream.
 	existsRetry = 250 * time.Millisecond
-	// A connection that its peer closes within disconnectedWithin of its OPEN may have lost its
-	// name to another connection. After nameInUseDisconnects of these in a row we wait for
-	// rivalPause and ask the peer. By then an engine has forgotten our own connections, and a rival
-	// is back.
+	// If a peer closes a connection within disconnectedWithin of its OPEN, another connection may
+	// have taken its name. After nameInUseDisconnects such disconnects in a row, we wait for
+	// rivalPause and then ask the peer whether the name is in use. By then the engine has forgotten
+	// our own connections, and any rival has reconnected.
 	disconnectedWithin   = time.Second
 	nameInUseDisconnects = 3
 	rivalPause           = time.Second
@@ -571,7 +578,7 @@ const (
 	firstInUseRetry = time.Minute
 )
 
-// foreignSearch remembers the last search for connections of others.
+// foreignSearch records the last search for connections that are not ours.
 type foreignSearch struct {
 	asked bool
 	last  time.Time
@@ -584,9 +591,9 @@ func existsAlready(err error) bool {
 	return errors.As(err, &refused) && refused.Op == mcbp.OpDCPAddStream && refused.Status == mcbp.StatusKeyExists
 }
 
-// retryExisting schedules the next attempt in that case. The other stream may be left over from an
-// earlier connection and about to end. If it outlasts the deadline, the connection that holds it is
-// found and disconnected.
+// retryExisting schedules the next attempt after an engine has refused an add because the stream
+// already exists. That stream may be left over from an earlier connection and about to end. If it
+// outlasts Limits.Close, the connection that holds it is found and disconnected.
 func (m *managerMachine) retryExisting(r *replica, now time.Time) {
 	if r.exists.IsZero() {
 		r.exists = now
@@ -615,8 +622,8 @@ func (m *managerMachine) searchForeign(now time.Time) {
 }
 
 // handleForeignNuked handles the outcome of a nukeForeign. If no foreign connection was found, one
-// of our own must hold the stream, and is replaced when it is quiet. Either way, the vbucket is
-// tried again.
+// of our own must hold the stream, and that connection is replaced once it has no operation in
+// progress. Either way, the vbucket is tried again.
 func (m *managerMachine) handleForeignNuked(ended int, err error, now time.Time) {
 	m.foreignSearch.asked = false
 	for _, r := range m.sortedReplicas() {
@@ -660,9 +667,9 @@ func (m *managerMachine) countDisconnect(s *replicationState, reason error, now 
 	m.stopReplication(s)
 }
 
-// handleRivalCheck says whether the peer has a connection with the replication's name while we have
-// none. If so, the replication stays down for a long time. Otherwise it restarts: at once the first
-// time, later after a pause.
+// handleRivalCheck handles the result of a findRival. found means that the peer has a connection
+// with the replication's name although we have none, in which case the replication stays down for a
+// long time. Otherwise it restarts: at once the first time, and later after a backoff.
 func (m *managerMachine) handleRivalCheck(key replicationKey, found bool, now time.Time) {
 	s, ok := m.replications[key]
 	if !ok || !s.findingRival {

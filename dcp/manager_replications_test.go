@@ -59,7 +59,7 @@ func TestCallsAreHeldUntilTheReplicationHasStarted(t *testing.T) {
 	})
 }
 
-func TestAReplicationThatIsNeededAgainWhileItStopsStartsAnew(t *testing.T) {
+func TestReplicationRestartsIfNeededWhileStopping(t *testing.T) {
 	stopping := func(t *testing.T) *managerHarness {
 		t.Helper()
 		h := newManagerHarness(t)
@@ -94,7 +94,7 @@ func TestAReplicationThatIsNeededAgainWhileItStopsStartsAnew(t *testing.T) {
 	})
 }
 
-func TestAReplicationThatNothingNeedsIsStoppedAfterAWhile(t *testing.T) {
+func TestUnusedReplicationIsStoppedAfterDelay(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 5)
 	h.pass(time.Hour)
@@ -313,7 +313,7 @@ func TestNameInUseNeedsThreeDisconnectsInARow(t *testing.T) {
 	t.Run("one never came up", func(t *testing.T) { disconnects(t, func(h *managerHarness) { h.crash(4, ErrSocketClosed) }) })
 }
 
-func TestAReplicationThatIsEndingAnywayIsNotRebuiltForANewEpoch(t *testing.T) {
+func TestNewEpochDoesNotRebuildStoppingReplication(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 5)
 	h.now = h.now.Add(time.Minute)
@@ -328,7 +328,7 @@ func TestAReplicationThatIsEndingAnywayIsNotRebuiltForANewEpoch(t *testing.T) {
 	assert.Empty(t, h.reset)
 }
 
-func TestAFenceUsesTheReplicationIfItRunsAndItsNameOtherwise(t *testing.T) {
+func TestFenceUsesRunningReplicationOrFallsBackToConnectionName(t *testing.T) {
 	h := newManagerHarness(t)
 	id := h.fence(5, "n1")
 	assert.Equal(t, []fenceReplication{{call: id, key: n1, byName: true}}, h.fencesByName)
@@ -452,7 +452,7 @@ var (
 
 // A real engine still accepts streams for a vbucket that became a replica, so don't open one just
 // because it was there before.
-func TestAStreamThatItsOwnerClosedDoesNotComeBackByItself(t *testing.T) {
+func TestStreamClosedByOwnerIsNotRestored(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 5)
 	move := h.apply(1, "move", map[uint16]string{5: "n2"})
@@ -500,7 +500,7 @@ func TestAStreamThatItsOwnerClosedDoesNotComeBackByItself(t *testing.T) {
 	})
 }
 
-func TestTheOwnerIsToldOfALostStream(t *testing.T) {
+func TestOwnerIsNotifiedOfLostStream(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 4)
 	h.apply(1, "move", map[uint16]string{5: "n1", 6: "n1"})
@@ -516,7 +516,7 @@ func TestTheOwnerIsToldOfALostStream(t *testing.T) {
 	assert.Equal(t, []streamChange{{VB: 4, Kind: opAdd}}, h.changes(), "and left to him")
 }
 
-func TestHealthyStreamsComeBackBeforeTheSuspect(t *testing.T) {
+func TestHealthyStreamsAreRestoredBeforeSuspectStream(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 1, 2, 3)
 	h.crash(1, &UnexpectedStreamEnd{VB: 1}, 1)
@@ -718,7 +718,7 @@ func existing(t *testing.T) *managerHarness {
 	return h
 }
 
-func TestARestoredStreamThatExistsAlreadyIsLookedAtAgain(t *testing.T) {
+func TestRestoreIsRetriedIfStreamAlreadyExists(t *testing.T) {
 	h := existing(t)
 	assert.Contains(t, h.m.status().KeptApart, uint16(5), "visible")
 	h.pass(existsRetry - 1)
@@ -806,7 +806,7 @@ func TestAddingAnExistingStreamFailsAndSearchesForItsConnection(t *testing.T) {
 
 // One of the nodes has closed the stream, so it is gone, whatever the other one says. Like any
 // stream closed on request it is not restored, but can be requested again.
-func TestAStreamIsGoneThoughItsCloseWasRefused(t *testing.T) {
+func TestStreamClosedByOneNodeIsRemovedEvenIfTheOtherRefuses(t *testing.T) {
 	for name, change := range map[string]func(*managerHarness) callID{
 		"moved": func(h *managerHarness) callID { return h.apply(1, "", map[uint16]string{5: "n2"}) },
 		"taken over": func(h *managerHarness) callID {
@@ -835,7 +835,7 @@ func TestAStreamIsGoneThoughItsCloseWasRefused(t *testing.T) {
 
 // An engine that was killed comes back without its last writes. Opening streams from it would
 // delete the changes that only its replicas still have.
-func TestAStreamThatComesBackByItselfRollsNothingBack(t *testing.T) {
+func TestAutomaticallyRestoredStreamForbidsRollback(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 5, 6)
 	h.crash(1, ErrSocketClosed)
@@ -892,7 +892,7 @@ func TestAWantedStreamMayRollBackUntilItsProducerIsLost(t *testing.T) {
 }
 
 // The comparison may be out of date by now.
-func TestAStreamThatIsResumedRollsNothingBack(t *testing.T) {
+func TestResumedStreamForbidsRollback(t *testing.T) {
 	h := newManagerHarness(t)
 	id := h.do(func(id callID) { h.m.apply(id, 1, "janitor", map[uint16]string{5: "n1", 6: "n1"}, opResume, h.now) })
 	h.up("n1", 1)
@@ -906,7 +906,7 @@ func TestAStreamThatIsResumedRollsNothingBack(t *testing.T) {
 	assert.Empty(t, h.sent, "nobody wants it")
 }
 
-func TestACopyThatWasComparedMayRollBack(t *testing.T) {
+func TestRollbackIsAllowedAfterCopiesAreCompared(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 6)
 	id := h.do(func(id callID) { h.m.apply(id, 1, "janitor", map[uint16]string{5: "n1"}, opRollBack, h.now) })
@@ -922,7 +922,7 @@ func TestACopyThatWasComparedMayRollBack(t *testing.T) {
 
 // A quarantined vbucket is opened some time after the comparison, and its producer may have been
 // killed in between.
-func TestAStreamThatIsResumedLaterRollsNothingBack(t *testing.T) {
+func TestStreamResumedAfterQuarantineForbidsRollback(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 5)
 	h.crash(1, ErrSocketClosed, 5)
@@ -942,7 +942,7 @@ func TestAStreamThatIsResumedLaterRollsNothingBack(t *testing.T) {
 }
 
 // Resuming a stream invalidates earlier comparisons, also for the manager's own retries.
-func TestARefusedRollbackDoesNotHappenLater(t *testing.T) {
+func TestRefusedRollbackStaysForbiddenOnRetry(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 6)
 	h.want(1, map[uint16]string{5: "n1"})
@@ -977,7 +977,7 @@ func TestAConnectionThatRefusedARollbackIsKept(t *testing.T) {
 
 // A frozen node keeps its sockets open. Without the notification, this call would wait for
 // Limits.Add.
-func TestCallsFailAtOnceWhenANodeFallsSilent(t *testing.T) {
+func TestCallsFailImmediatelyWhenNodeBecomesUnresponsive(t *testing.T) {
 	for role, node := range map[string]string{RoleProducer: "n0", RoleConsumer: "n1"} {
 		t.Run(role, func(t *testing.T) {
 			withScriptedCluster(t, nil, func(s *scriptedCluster) {
@@ -1008,7 +1008,7 @@ func TestCallsFailAtOnceWhenANodeFallsSilent(t *testing.T) {
 	}
 }
 
-func TestAReturningNodeIsTriedAtOnce(t *testing.T) {
+func TestReturningNodeIsRetriedImmediately(t *testing.T) {
 	for name, node := range map[string]string{"producer": "n0", "consumer": "n1"} {
 		t.Run(name, func(t *testing.T) {
 			withScriptedCluster(t, nil, func(s *scriptedCluster) {

@@ -28,10 +28,10 @@ type Status struct {
 	// The times never decrease.
 	Heard map[string]time.Time
 	// StreamRequests counts the streams that the manager has begun to open or restore, successfully
-	// or not. As long as it stays the same, every copy gets its changes from one stream.
+	// or not. As long as the count is unchanged, no copy has switched to a new stream.
 	StreamRequests uint64
-	// VBucketRequests is that count for each vbucket. A vbucket is left out while one of its
-	// requests is unanswered.
+	// VBucketRequests is like StreamRequests, but counts each vbucket separately. A vbucket is left
+	// out while one of its requests is unanswered.
 	VBucketRequests map[uint16]uint64 `json:"-"`
 }
 

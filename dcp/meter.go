@@ -15,13 +15,13 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// replicationMeter has the counters of one replication, across its restarts. It is safe for
+// replicationMeter holds the counters of one replication, across its restarts. It is safe for
 // concurrent use.
 type replicationMeter struct {
 	mu    sync.Mutex
 	state meterState
-	// streams is the number of vbuckets in each state except none. began is when each stream being
-	// added was requested.
+	// streams counts the vbuckets in each state except streamNone. began holds the request time of
+	// each stream that is being added.
 	streams  [streamStates]int
 	began    map[uint16]time.Time
 	restarts map[string]uint64
@@ -80,7 +80,7 @@ func (d *durations) add(other durations) {
 	d.sum += other.sum
 }
 
-// recordStart says that the replication is starting, for the first time or again.
+// recordStart records that the replication is starting or restarting.
 func (r *replicationMeter) recordStart() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -130,7 +130,7 @@ func (r *replicationMeter) recordConnectFailure(role string, err error) {
 	r.refusals[refusal{role: role, step: stepWord(err)}]++
 }
 
-// recordTransition follows the state of a vbucket.
+// recordTransition records a change in the state of vb's stream.
 func (r *replicationMeter) recordTransition(now time.Time, vb uint16, from, to streamState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -148,7 +148,8 @@ func (r *replicationMeter) recordTransition(now time.Time, vb uint16, from, to s
 	}
 }
 
-// recordStreamEnd counts a STREAM_END, which may be malformed. See vbucket.endOf.
+// recordStreamEnd counts the STREAM_END f, which may be malformed. The argument of identifies the
+// stream that ended; see vbucket.endOf.
 func (r *replicationMeter) recordStreamEnd(f mcbp.Frame, of string) {
 	status := wordOther
 	if extras := f.Extras(); len(extras) == 4 {
@@ -159,7 +160,7 @@ func (r *replicationMeter) recordStreamEnd(f mcbp.Frame, of string) {
 	r.ends[streamEndWords{status: status, phase: of}]++
 }
 
-// wordOther is the label for all values that have none of their own.
+// wordOther is the label for all values that have no label of their own.
 const wordOther = "other"
 
 // restartWord returns the label for the reason of a restart.
@@ -229,7 +230,7 @@ func endWord(reason mcbp.EndReason) string {
 	return strings.ReplaceAll(reason.String(), " ", "_")
 }
 
-// hasErrorType reports whether the chain has an error of this type.
+// hasErrorType reports whether err's chain contains an error of type E.
 func hasErrorType[E error](err error) bool {
 	var e E
 	return errors.As(err, &e)

@@ -69,7 +69,7 @@ type metrics struct {
 	replications map[replicationKey]*replicationMeter
 	// expected are the producers that should have a replication.
 	expected []string
-	// setup keeps the counts of replications that no longer exist.
+	// setup keeps the stream setup times of replications that no longer exist.
 	setup durations
 	// unregistered is closed when the last process has ended and the metrics are unregistered.
 	unregistered chan struct{}
@@ -172,8 +172,8 @@ func (m *metrics) forget(ended func(replicationKey) bool) {
 
 // collector is shared by all managers with the same registerer.
 type collector struct {
-	// changing is held while a member is added or removed, including the call of the registerer. A
-	// scrape doesn't need it.
+	// changing is held while a member is added or removed, including the call to the registerer. A
+	// scrape doesn't take this lock.
 	changing sync.Mutex
 	closed   bool
 
@@ -207,7 +207,7 @@ func addToCollector(m *metrics) (*collector, error) {
 	return nil, errors.New("the registerer still has a collector that was unregistered")
 }
 
-// add returns false if the collector has been unregistered.
+// add adds m to the collector. It returns false if the collector has been unregistered.
 func (c *collector) add(m *metrics) bool {
 	c.changing.Lock()
 	defer c.changing.Unlock()
@@ -220,8 +220,9 @@ func (c *collector) add(m *metrics) bool {
 	return true
 }
 
-// remove unregisters the collector after its last member. It holds changing throughout: registerers
-// identify a collector by its descriptions, so a late call would unregister the next one.
+// remove removes m, and unregisters the collector if m was its last member. It holds c.changing
+// throughout: registerers identify a collector by its descriptions, so a late Unregister would
+// remove the collector's successor.
 func (c *collector) remove(m *metrics) {
 	c.changing.Lock()
 	defer c.changing.Unlock()
@@ -349,7 +350,7 @@ func (r *replicationMeter) collect(s *scrape, pair pairKey) durations {
 	return r.setup
 }
 
-// kinds has the number of labels and the type of each metric.
+// kinds maps each metric to its number of labels and its type.
 var kinds = map[*prometheus.Desc]struct {
 	labels int
 	kind   prometheus.ValueType

@@ -126,7 +126,7 @@ func TestManagersShareARegisterer(t *testing.T) {
 }
 
 // Two managers may use the same labels: in two clusters, or one after the other.
-func TestTheSameLabelsAreAddedUp(t *testing.T) {
+func TestMetricsWithIdenticalLabelsAreSummed(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	for range 2 {
 		m, end := joined(t, registry, "orders", "n1")
@@ -196,7 +196,7 @@ func TestDurationsAtHistogramBounds(t *testing.T) {
 }
 
 // The number of series depends on the nodes, not on the vbuckets.
-func TestNoSeriesIsPerVBucket(t *testing.T) {
+func TestMetricsHaveNoPerVBucketSeries(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	m, end := joined(t, registry, "orders", "n1")
 	defer end()
@@ -221,7 +221,7 @@ func TestNoSeriesIsPerVBucket(t *testing.T) {
 
 // The replicator may learn of a crash before the other connection does, which carries on until it
 // is shut down.
-func TestWhatHappensToALostStreamIsNotCounted(t *testing.T) {
+func TestEventsOfLostStreamAreNotCounted(t *testing.T) {
 	m := newMetrics(prometheus.NewRegistry(), "orders", "n1", newTraffic())
 	r := m.replication(replicationKey{producer: "n0"})
 	r.recordTransition(flightStart, 1, streamNone, streamAdding)
@@ -296,7 +296,7 @@ func (s slowRegisterer) Unregister(c prometheus.Collector) bool {
 	return s.Registerer.Unregister(c)
 }
 
-func TestStopWaitsUntilTheMetricsAreGone(t *testing.T) {
+func TestStopWaitsUntilMetricsAreUnregistered(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	registerer := slowRegisterer{registry, make(chan struct{})}
 	sys := actors.NewSystem(actors.Options{})
@@ -419,7 +419,7 @@ func TestMetricsNeedNoRegisterer(t *testing.T) {
 
 // A node may be down since before the manager was started. Its streams can't be requested then, but
 // an alert must still fire.
-func TestAnExpectedReplicationThatIsNotThereIsDown(t *testing.T) {
+func TestExpectedButMissingReplicationCountsAsDown(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	m, end := joined(t, registry, "orders", "n1")
 	defer end()

@@ -93,8 +93,8 @@ type Limits struct {
 	// Takeover limits the wait for a takeover's state changes, once its ADD_STREAM has been
 	// answered. Default 90 s.
 	Takeover time.Duration
-	// Connect limits each step of a handshake, unless the node's kv.Endpoint says otherwise.
-	// Default 10 s.
+	// Connect limits each step of a handshake, unless the node's kv.Endpoint overrides
+	// it. Default 10 s.
 	Connect time.Duration
 	// Join is how long a call waits for its replication to connect. Default 30 s.
 	Join time.Duration
@@ -130,7 +130,7 @@ const (
 // longestLimit caps the timeouts, because some are multiplied and must not overflow.
 const longestLimit = 30 * 24 * time.Hour
 
-// lastRetry is the longest pause between attempts to open a connection.
+// lastRetry is the maximum backoff between attempts to open a connection.
 const lastRetry = 10 * time.Second
 
 // ShutTime is the longest that [Manager.Shut] takes.
@@ -146,7 +146,7 @@ func (l Limits) OpenTime() time.Duration {
 	return l.Join + max(l.Add, l.AddAfterRollback)
 }
 
-// fenceTime covers a complete handshake and the pause before it.
+// fenceTime is the longest that a fence takes: a complete handshake, plus the backoff before it.
 func (l Limits) fenceTime() time.Duration { return 6*l.withDefaults().Connect + lastRetry }
 
 func (l Limits) withDefaults() Limits {

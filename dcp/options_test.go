@@ -38,7 +38,7 @@ func TestHugeTimeoutsDoNotOverflow(t *testing.T) {
 }
 
 // An error that came from another process may lack fields.
-func TestAnIncompleteErrorHasAText(t *testing.T) {
+func TestErrorWithMissingFieldsStillHasMessage(t *testing.T) {
 	assert.Equal(t, "add_stream_timeout: ADD_STREAM made no progress: vb=3 add_opaque=- stream_opaque=-",
 		(&AddStreamTimeout{VBs: []uint16{3}}).Error())
 	half := &AddStreamTimeout{VBs: []uint16{3, 4}, AddOpaques: []mcbp.Opaque{{0xff, 0, 1, 0xff}}, StreamOpaques: []*mcbp.Opaque{nil}}

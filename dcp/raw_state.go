@@ -101,7 +101,7 @@ func (c *RawConsumer) AppendState(b []byte, now time.Time, seen RawTraffic, name
 	return w.b
 }
 
-// stateWriter writes words, each after a space.
+// stateWriter encodes a state as a sequence of words, each preceded by a space.
 type stateWriter struct {
 	b     []byte
 	now   time.Time

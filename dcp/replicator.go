@@ -98,8 +98,8 @@ func replicationChild(env *replicationEnv) supervisor.ChildSpec {
 	}
 }
 
-// answerLimit is a last resort for a consumer connection that is stuck. The connection's own
-// deadlines normally crash it much earlier.
+// answerLimit is a last-resort timeout for calls to a consumer connection that is stuck. The
+// connection's own deadlines normally crash it much earlier.
 const answerLimit = time.Hour
 
 // handshakeGrace is how long a planned stop waits for connections that are being opened. A node may
@@ -119,7 +119,7 @@ type replicator struct {
 	ticking  bool
 	// stops are the planned stops that wait for handshakes to finish.
 	stops []actors.From
-	// announced is how many of the machine's effects announce has seen.
+	// announced is the number of the machine's effects that announce has already processed.
 	announced int
 	log       *slog.Logger
 }
@@ -134,8 +134,8 @@ type (
 		// incarnation identifies the connections that got the request, 0 if none did.
 		incarnation uint64
 	}
-	// fenceRequest is answered when the consumer connection has been reopened, fenceAfter when an
-	// incarnation later than the given one is open.
+	// fenceRequest is answered when the consumer connection has been reopened. fenceAfter is
+	// answered when an incarnation later than the given one is open.
 	fenceRequest struct{}
 	fenceAfter   struct{ incarnation uint64 }
 	// shutRequest is the planned stop. The answer is an error or nil. Unless the stop is urgent,
@@ -146,8 +146,8 @@ type (
 	}
 	// cancelRequest fails the calls that wait for a connection.
 	cancelRequest struct{ reason error }
-	// disconnectRequest closes the connections because one of the nodes is silent. retryRequest
-	// makes one of them try at once.
+	// disconnectRequest closes the connections because one of the nodes is unresponsive.
+	// retryRequest makes one of the connections retry at once.
 	disconnectRequest struct{ reason *CrashError }
 	retryRequest      struct{ role string }
 	replicatorTick    struct{}
@@ -238,8 +238,8 @@ func (r *replicator) HandleInfo(c *actors.Context, msg any) error {
 		r.machine.handleStarted(msg.role, msg.pid, now)
 		r.roles[c.Monitor(msg.pid)] = msg.role
 		if !msg.pid.Alive() {
-			// It died before we monitored it. Its Down message has no reason, and comes after its
-			// successor has registered.
+			// The connection died before we monitored it. Its Down message would lack the reason,
+			// and arrive after its successor has registered.
 			r.machine.handleDown(msg.role, msg.pid, msg.pid.Reason(), now)
 		}
 	case connRefused:
@@ -251,7 +251,8 @@ func (r *replicator) HandleInfo(c *actors.Context, msg any) error {
 		}
 		r.machine.handleOpened(msg.role, msg.pid, now)
 	case consumerCrashed:
-		// The rest follows when the connection has exited: see announce.
+		// Only publish the crash now (see announce). The other effects follow when the connection
+		// has exited.
 		r.machine.handleDown(RoleConsumer, msg.pid, msg.reason, now)
 		c.Send(msg.pid, exitNow{})
 		r.announce()
@@ -296,9 +297,9 @@ func (r *replicator) handleAnswer(msg actors.Response) {
 	}
 }
 
-// announce publishes a crash before the answers that it causes, so that a subscriber who also waits
-// for an answer hears the cause first. The manager learns of it last, because it must know the
-// answers by then.
+// announce publishes a crash before the calls that it fails are answered, so that a subscriber that
+// also waits for an answer sees the cause first. The manager is told of the crash last, because it
+// needs the answers first.
 func (r *replicator) announce() {
 	for _, e := range r.machine.out[r.announced:] {
 		events, _ := e.(RawPublish)

@@ -24,7 +24,8 @@ type replicatorMachine struct {
 	crashed error
 	// refused is why the last attempt to connect failed.
 	refused error
-	// silent is why one of the nodes can't be connected to soon. Calls don't wait then.
+	// silent is set, with the reason, while one of the nodes is unresponsive. Calls then fail
+	// instead of waiting for a connection.
 	silent error
 	calls  map[callID]*replicatorCall
 	fences []fence
@@ -46,7 +47,8 @@ type replicatorCall struct {
 	forwarded bool
 }
 
-// fence waits until an incarnation newer than after has opened the consumer connection.
+// fence is a call that waits until the consumer connection is opened by a newer incarnation than
+// the one in its after field.
 type fence struct {
 	id    callID
 	after uint64
@@ -85,8 +87,8 @@ func (m *replicatorMachine) handleStarted(role string, pid *actors.PID, now time
 // handleConnectFailed remembers why a connection is not open yet.
 func (m *replicatorMachine) handleConnectFailed(err error) { m.refused = err }
 
-// handleOpened says that a connection has opened its socket for DCP. When both have, the sockets
-// are connected to each other and the waiting calls are forwarded.
+// handleOpened records that a connection has opened its socket for DCP. Once both connections have
+// done so, the sockets are connected to each other and the waiting calls are forwarded.
 func (m *replicatorMachine) handleOpened(role string, pid *actors.PID, now time.Time) {
 	side := m.side(role)
 	if side.pid != pid {
@@ -154,8 +156,8 @@ func (m *replicatorMachine) handleAnswer(id callID, errs map[uint16]error) {
 	m.emit(RawReply{Call: id, Errs: errs, Incarnation: m.incarnation})
 }
 
-// handleCallFailure says that a forwarded call will get no answer. If the connection is still
-// alive, it is closed: the state of its streams is unknown.
+// handleCallFailure handles a forwarded call that will get no answer. If the connection is still
+// alive, it is closed, because the state of its streams is unknown.
 func (m *replicatorMachine) handleCallFailure(id callID, err error) {
 	if _, ok := m.calls[id]; !ok {
 		return
@@ -210,19 +212,20 @@ func (m *replicatorMachine) cancelWaiting(err error) {
 	}
 }
 
-// fence closes the consumer connection if it is open. It is answered when the connection has been
-// reopened, because then the engine has ended every stream of the old one.
+// fence closes the consumer connection if it is open. The call is answered when the connection has
+// been reopened, because by then the engine has ended every stream of the old connection.
 func (m *replicatorMachine) fence(id callID) {
 	after := m.incarnation
 	if !m.consumer.open {
-		// It isn't open, so the next OPEN is already the fence, even if it belongs to the current
-		// incarnation.
+		// The connection isn't open, so the next OPEN serves as the fence, even if it belongs to
+		// the current incarnation.
 		after -= min(after, 1)
 	}
 	m.fenceAfter(id, after)
 }
 
-// fenceAfter is a fence for the streams of one incarnation: opening any later one will do.
+// fenceAfter fences the streams of the given incarnation. The call is answered once any later
+// incarnation has been opened.
 func (m *replicatorMachine) fenceAfter(id callID, incarnation uint64) {
 	if len(m.fences) >= m.limits.Calls {
 		m.emit(RawReply{

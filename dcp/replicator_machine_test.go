@@ -96,7 +96,7 @@ func (h *replicatorHarness) crashes() []ReplicationCrashed {
 	return all
 }
 
-func TestAPlannedStopIsNoCrash(t *testing.T) {
+func TestPlannedStopDoesNotCountAsCrash(t *testing.T) {
 	h := newReplicatorHarness(t)
 	h.open()
 	h.request(1)
@@ -110,7 +110,7 @@ func TestAPlannedStopIsNoCrash(t *testing.T) {
 	require.ErrorIs(t, h.answers[2].Err, ErrShut)
 }
 
-func TestFenceIsAnsweredByTheNextOpen(t *testing.T) {
+func TestFenceCompletesWhenConnectionReopens(t *testing.T) {
 	t.Run("of the following incarnation, when one is open", func(t *testing.T) {
 		h := newReplicatorHarness(t)
 		h.open()
@@ -153,7 +153,7 @@ func TestCancelOnlyAffectsUnsentRequests(t *testing.T) {
 	assert.NotContains(t, h.answers, callID(2))
 }
 
-func TestFenceAfterAnIncarnation(t *testing.T) {
+func TestFenceAfterClosesOnlyTheGivenIncarnation(t *testing.T) {
 	t.Run("that is open closes it", func(t *testing.T) {
 		h := newReplicatorHarness(t)
 		h.open()

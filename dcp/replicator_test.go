@@ -58,7 +58,7 @@ func sendOpened(replicator, producer, consumer *actors.PID) {
 
 // A connection may open and die before its replicator has handled either message. It must not be
 // given a call, because no Down would follow to fail it.
-func TestAConnectionThatDiedBeforeItsReplicatorKnewIt(t *testing.T) {
+func TestReplicatorSendsNoCallToAlreadyDeadConnection(t *testing.T) {
 	withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
 		events := env.events.Subscribe(16)
 		defer events.Close()
@@ -118,7 +118,7 @@ func TestAPlannedStopLetsHandshakesFinish(t *testing.T) {
 }
 
 // A connection process that is stuck is abandoned after answerLimit.
-func TestACallOfAStuckConnectionIsAnswered(t *testing.T) {
+func TestCallToStuckConnectionStillReturns(t *testing.T) {
 	h := newReplicatorHarness(t)
 	h.open()
 	h.request(1)
@@ -134,7 +134,7 @@ func TestACallOfAStuckConnectionIsAnswered(t *testing.T) {
 }
 
 // The state of its streams is unknown, so it must be closed.
-func TestAConnectionThatOwesAnAnswerForTooLongIsClosed(t *testing.T) {
+func TestConnectionWithOverdueReplyIsClosed(t *testing.T) {
 	h := newReplicatorHarness(t)
 	h.open()
 	h.request(1)
@@ -148,7 +148,7 @@ func TestAConnectionThatOwesAnAnswerForTooLongIsClosed(t *testing.T) {
 
 // While a node is down its fences wait. Callers that time out and try again must not
 // make them pile up.
-func TestFencesThatWaitAreBounded(t *testing.T) {
+func TestNumberOfPendingFencesIsBounded(t *testing.T) {
 	h := newReplicatorHarness(t)
 	h.m.limits.Calls = 2
 	for id := range callID(3) {
@@ -207,7 +207,7 @@ func TestTheSocketOfADeadConnectionReturnsItsExitReason(t *testing.T) {
 
 // A rebalance that fails with a crash learns of it before the connection spends time on closing
 // everything.
-func TestACrashIsToldBeforeTheConnectionExits(t *testing.T) {
+func TestCrashIsPublishedBeforeConnectionExits(t *testing.T) {
 	withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
 		env.endpoints = func(string) (kv.Endpoint, bool) { return kv.Endpoint{}, false }
 		env.jitter = func(time.Duration) time.Duration { return 0 }
@@ -249,7 +249,7 @@ func (g gate) Handle(_ context.Context, r slog.Record) error {
 
 // One crash too many ends the replication. However busy its replicator is, it must report that
 // crash and fail the calls with it, or callers would only see "shutdown".
-func TestAReplicationThatGivesUpSaysWhy(t *testing.T) {
+func TestReplicationReportsLastCrashWhenGivingUp(t *testing.T) {
 	withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
 		busy := gate{Handler: slog.DiscardHandler, message: "link_up", open: make(chan struct{})}
 		env.log = slog.New(busy)
@@ -308,7 +308,7 @@ func (l *listener) HandleInfo(_ *actors.Context, msg any) error {
 }
 
 // A subscriber gets the cause first: a crash is published before the answers that it causes.
-func TestACrashIsToldBeforeItsCallsFail(t *testing.T) {
+func TestCrashIsPublishedBeforePendingCallsFail(t *testing.T) {
 	withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
 		r, producer, consumer := start(newReplicator(env)), start(stubConsumer{}), start(mute{})
 		sendOpened(r, producer, consumer)

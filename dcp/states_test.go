@@ -66,7 +66,7 @@ func TestState_2_9_connection_count_IsAnOptionFrom1To64(t *testing.T) {
 }
 
 // A restarted manager must know how many connections there are.
-func TestAManagerThatWasStartedAnewKnowsItsConnections(t *testing.T) {
+func TestRestartedManagerKnowsItsConnectionCount(t *testing.T) {
 	withScriptedCluster(t, func(s *scriptedCluster) { s.conns = 4 }, func(s *scriptedCluster) {
 		s.up(3)
 		name := ConnectionName("n0", "n1", "orders", 3)

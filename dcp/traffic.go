@@ -15,19 +15,19 @@ import (
 type traffic struct {
 	mu           sync.Mutex
 	replications map[replicationKey]*replicationTraffic
-	// tracked are the vbuckets whose bytes are counted; before is the count of replications that
-	// are gone.
+	// tracked are the vbuckets whose bytes are counted. before is the number of such bytes carried
+	// by replications that no longer exist.
 	tracked []uint16
 	before  uint64
 	// confirmed holds the seqnos that the consumer has confirmed to any producer.
 	confirmed relay.Confirmed
 }
 
-// replicationTraffic is the share of one replication, across its restarts.
+// replicationTraffic counts the traffic of one replication, across its restarts.
 type replicationTraffic struct {
 	all *traffic
-	// relay is the current one, nil before the first. The other fields count for the
-	// relays before it.
+	// relay is the current relay, nil before the first. The other fields hold the
+	// totals of earlier relays.
 	relay   *relay.Relay
 	before  relay.Stats
 	tracked uint64
@@ -110,7 +110,7 @@ func (t *traffic) lastHeard(consumer string) map[string]time.Time {
 	return last
 }
 
-// follow switches to the relay of new connections.
+// follow switches to counting next, the relay of the replication's new connections.
 func (r *replicationTraffic) follow(next *relay.Relay) {
 	r.all.mu.Lock()
 	defer r.all.mu.Unlock()

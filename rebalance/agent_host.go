@@ -21,7 +21,7 @@ import (
 // [Node].Agent is set to the agent's address. All methods may be called from any goroutine.
 type Agent struct {
 	host *nodeagent.Host
-	// config has the current settings for reaching nodes and authenticating managers.
+	// config holds the current settings for reaching nodes and authenticating managers.
 	config atomic.Pointer[AgentConfig]
 	// closing is set when Close begins.
 	closing atomic.Bool
@@ -91,8 +91,8 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 
 // Close stops the replications into the node, and all other work of the agent. The node itself is
 // not changed. Close returns when everything has stopped, or when ctx is done. If the engine's
-// service has been stopped, Close first waits up to 10 s until a manager knows that. Afterwards,
-// methods fail with [ErrClosed], and a second Close does nothing.
+// service has been stopped, Close first waits up to 10 s for a manager to learn of that stop. After
+// Close, methods fail with [ErrClosed], and a second Close does nothing.
 func (a *Agent) Close(ctx context.Context) error {
 	a.closing.Store(true)
 	return a.host.Close(ctx)

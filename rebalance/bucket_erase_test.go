@@ -98,7 +98,7 @@ func TestErasingDocumentsNeedsConsentAndLeavesNothing(t *testing.T) {
 
 // A node that does not answer deletes its copies when it returns, before its documents can spread.
 // It may have been cut off, or restarted with the copies on its disk.
-func TestANodeThatWasAwayErasesWhenItReturns(t *testing.T) {
+func TestUnreachableNodeErasesItsCopiesOnReturn(t *testing.T) {
 	long.Only(t)
 	eachErasure(t, func(t *testing.T, deletes bool) {
 		for _, restarted := range []bool{false, true} {
@@ -128,7 +128,7 @@ func TestANodeThatWasAwayErasesWhenItReturns(t *testing.T) {
 	})
 }
 
-func TestARemovedNodeErasesWhenItIsAddedAgain(t *testing.T) {
+func TestRemovedNodeErasesItsCopiesWhenAddedAgain(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		require.NoError(t, fc.failOver(failoverOf("n1")).Err)
 		_, err := fc.erase(t.Context(), false, DiscardDocuments())
@@ -152,7 +152,7 @@ func TestARemovedNodeErasesWhenItIsAddedAgain(t *testing.T) {
 }
 
 // A node that was failed over, and then added back, does not bring old documents either.
-func TestANodeThatWasFailedOverErasesWhenItIsAddedBack(t *testing.T) {
+func TestFailedOverNodeErasesItsCopiesOnAddBack(t *testing.T) {
 	long.Only(t)
 	eachErasure(t, func(t *testing.T, deletes bool) {
 		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
@@ -268,7 +268,7 @@ func TestAnErasureThatFailsAtAnyPoint(t *testing.T) {
 }
 
 // An old copy of the store must not delete what has been written since.
-func TestARestoredStoreErasesNothing(t *testing.T) {
+func TestRestoringOldStoreDoesNotEraseNewDocuments(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.world.setDown("n1", true)
 		_, err := fc.erase(t.Context(), false, DiscardDocuments())

@@ -85,7 +85,7 @@ func TestAHangingCommandOnlyBlocksItsOwnVBucket(t *testing.T) {
 
 // A new epoch waits for requests that the node already has. After the grace period the connection
 // is closed, and their callers get an error.
-func TestANewEpochWaitsForTheNodeAndThenClosesItsConnection(t *testing.T) {
+func TestNewEpochWaitsForRequestsInFlightThenClosesConnection(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		current := fc.prepareEpoch()
 		reached := fc.hang("state dead")
@@ -103,7 +103,7 @@ func TestANewEpochWaitsForTheNodeAndThenClosesItsConnection(t *testing.T) {
 }
 
 // Once a new epoch has begun, the command starts no more vbuckets.
-func TestABulkCommandEndsWithItsEpoch(t *testing.T) {
+func TestNewEpochStopsBulkCommand(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		current := fc.prepareEpoch()
 		reached, release := make(chan struct{}), make(chan struct{})

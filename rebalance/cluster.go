@@ -43,25 +43,26 @@ import (
 // them, and moves vbuckets between them. A process can open several clusters. All methods may be
 // called from any goroutine.
 //
-// Methods copy the slices and maps that they are given. The caller may modify those that they
-// return, except in errors. Once the cluster is closed or has stopped by itself, methods change
-// nothing and fail with [ErrClosed]. Only [Cluster.EventLog] and the methods that return no error
-// still answer.
+// Methods copy the slices and maps that they are given. The caller may modify returned slices and
+// maps, except those inside errors. Once the cluster is closed or has stopped by itself, methods
+// change nothing and fail with [ErrClosed]. Only [Cluster.EventLog] and the methods that return no
+// error keep working.
 //
 // If a write to the store fails or its context ends, the manager undoes that write before it stores
-// anything else. The next manager can only find it if this one stops before the store allows that.
+// anything else. The next manager can only see such a write if this manager stops before the store
+// has accepted the undo.
 type Cluster struct {
 	root  *actors.PID
 	calls *calls
-	// own is the store if the cluster has to close it.
+	// own is the store if Open created it, so that the cluster must close it. Otherwise it is nil.
 	own store.Store
-	// management answers clients; nil if it is disabled.
+	// management serves the HTTP port for clients; nil if the port is disabled.
 	management *mgmt.Server
-	// processes are the metrics of the processes; nil without a registerer, and once they are
-	// unregistered.
+	// processes collects the process metrics. It is nil without a registerer, and once the metrics
+	// are unregistered.
 	processes atomic.Pointer[metrics.Collector]
 
-	// config has no credentials: only the directory of members has them.
+	// config contains no credentials; they are only kept in the directory of members.
 	config *Config
 	limits *Limits
 	log    *slog.Logger
@@ -70,8 +71,8 @@ type Cluster struct {
 	// actorSystem is nil until the cluster shares a Proto.Actor system with the program.
 	actorSystem atomic.Pointer[actor.ActorSystem]
 
-	// The cluster's parts publish on events. subscribers has copies of those events, for the
-	// program and the event log.
+	// events is the bus on which the cluster's components publish. subscribers carries copies of
+	// those events, for the program and the event log.
 	events            *actors.Bus[Event]
 	subscribers       *actors.Bus[Event]
 	replicationEvents *actors.Bus[dcp.Event]
@@ -114,9 +115,10 @@ type Cluster struct {
 // and the janitor repairs any differences from their maps. Open does not wait for the repairs, or
 // for any node.
 //
-// Open refuses the store of a cluster that has neither [Config].Name nor any address in
-// [Config].Nodes. If Nodes gives a member a new address, Open spends a few seconds at most on the
-// old one, and fails with an *[AnotherEngineError] if the member's engine still answers there.
+// Open refuses a store whose cluster matches neither [Config].Name nor any address in
+// [Config].Nodes. If Nodes gives a member a new address, Open probes the old address for a few
+// seconds at most, and fails with an *[AnotherEngineError] if the member's engine still answers
+// there.
 func Open(ctx context.Context, config Config) (*Cluster, error) {
 	given := config.Limits
 	config, err := settings.Check(config)
@@ -146,8 +148,8 @@ func (c *Cluster) stateSet(bucket, node string, s workercmd.CopyState) {
 	c.events.Publish(VBucketStateSet{Bucket: bucket, Node: node, VB: s.VB, State: s.State, Topology: s.Topology, At: time.Now()})
 }
 
-// handleNodeChanged reports a node's new status to everything that depends on it. A rebalance comes
-// first, so that it fails with the cause and not with a consequence.
+// handleNodeChanged reports a node's new status to everything that depends on it. A running
+// rebalance is notified first, so that it fails with the root cause rather than a follow-on error.
 func (c *Cluster) handleNodeChanged(change health.Change) {
 	changed := NodeChanged{Before: nodes.NodeStatus(change.Before), After: nodes.NodeStatus(change.After), At: time.Now()}
 	c.nodesChanged.Publish(changed)
@@ -185,9 +187,9 @@ func (c *Cluster) handleNodeReturn(node string) {
 	c.router.Returned(node)
 }
 
-// tree is the supervision tree: first the subtrees for buckets on nodes, then the processes that
-// command them. If the first part fails, the second restarts too, and reads from the store which
-// subtrees there should be.
+// tree returns the supervision tree. Its first part holds a subtree for each bucket on each node,
+// and its second part the processes that control those subtrees. If the first part fails, the
+// second restarts too, and reads from the store which subtrees should exist.
 func (c *Cluster) tree() supervisor.Spec {
 	worker := func(id string, start func() actors.Process) supervisor.ChildSpec {
 		return supervisor.Worker(id, start, actors.WithName(id), actors.WithKind(id))
@@ -221,7 +223,7 @@ func (c *Cluster) tree() supervisor.Spec {
 	}
 }
 
-// load reads the state of the parts from the store, and registers the metrics.
+// load reads the state of the cluster's components from the store, and registers the metrics.
 func (c *Cluster) load(ctx context.Context) error {
 	for _, step := range []func(context.Context) error{
 		func(ctx context.Context) error { return c.members.Load(ctx, c.buckets.Buckets) },
@@ -243,8 +245,8 @@ func (c *Cluster) load(ctx context.Context) error {
 	return nil
 }
 
-// takeTerm takes a term if there are agents, and then reads the store's generation, which that may
-// have changed.
+// takeTerm starts a leadership term if any node has an agent. It reads the store's generation
+// afterwards, because starting a term may change it.
 func (c *Cluster) takeTerm(ctx context.Context) error {
 	if len(c.members.WithAgents()) > 0 {
 		if err := c.leadership.Take(ctx); err != nil {
@@ -322,7 +324,8 @@ func (c *Cluster) unregisterMetrics() {
 	}
 }
 
-// closeStore closes the components that read the store, and then the store itself if it is ours.
+// closeStore closes the components that read the store, and then the store itself if
+// the cluster owns it.
 func (c *Cluster) closeStore() error {
 	var err error
 	if c.management != nil {
@@ -345,7 +348,7 @@ func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 // does not wait for subscribers of Proto.Actor's EventStream, so they may call it.
 //
 // A move that is interrupted during its takeover may leave its vbucket unavailable until the next
-// Open. If that won't follow soon, call [Run.Stop] on [Cluster.CurrentRun] first.
+// Open. If the cluster won't be reopened soon, call [Run.Stop] on [Cluster.CurrentRun] first.
 //
 // Calls that are in progress fail with [ErrClosed]. A second Close only waits for anything that is
 // still running.
@@ -407,8 +410,9 @@ func (c *Cluster) announce(instance string, e dcp.Event) {
 	}
 }
 
-// Events returns the bus for the events of the cluster. A subscriber only gets new ones, and shares
-// them with other subscribers. To read earlier ones too, use [Cluster.FollowEventLog].
+// Events returns the bus for the events of the cluster. A subscriber only receives new events,
+// whose values are shared with other subscribers. To read earlier events too, use
+// [Cluster.FollowEventLog].
 func (c *Cluster) Events() *actors.Bus[Event] { return c.subscribers }
 
 // ReplicationEvents returns the bus for the events of all replications.
@@ -441,8 +445,8 @@ func (c *Cluster) Err() error { return whyEnded(c.root, &c.calls.closing) }
 // Throttle returns the current throttle.
 func (c *Cluster) Throttle() Throttle { return *c.throttle.Load() }
 
-// whyEnded returns why a supervision tree has ended: nil if it has not, or was closed. A Close
-// whose context ends kills the tree.
+// whyEnded returns why a supervision tree has stopped, or nil if it is still running or was closed.
+// A kill during Close counts as closed, because Close kills the tree when its context ends.
 func whyEnded(root *actors.PID, closing *atomic.Bool) error {
 	reason := root.Reason()
 	if reason == actors.Shutdown || reason == actors.Killed && closing.Load() { //nolint:errorlint // a supervisor that gave up shuts down too, and says why

@@ -79,7 +79,7 @@ type EraseOption func(*erasing)
 // DiscardDocuments confirms that the documents may be deleted.
 func DiscardDocuments() EraseOption { return func(e *erasing) { e.confirmed = true } }
 
-// erasing has the values of the options.
+// erasing holds the settings from a call's [EraseOption] arguments.
 type erasing struct{ confirmed bool }
 
 // FlushBucket deletes all documents of a bucket. Its settings, map and collections stay, and
@@ -120,12 +120,12 @@ type AdoptOption func(*adoption)
 // newest map, that map is lost.
 func AdoptWithout(nodes ...string) AdoptOption { return func(a *adoption) { a.without = nodes } }
 
-// AdoptAfterDisaster is for a store that the nodes in [AdoptWithout] may have outlived. No replica
-// counts as in sync until it has caught up again, and all vbuckets are reported as a
-// [PossibleLoss].
+// AdoptAfterDisaster declares that the nodes in [AdoptWithout] may have kept running the cluster
+// after the store was last written. No replica counts as in sync until it has caught up again, and
+// all vbuckets are reported as a [PossibleLoss].
 func AdoptAfterDisaster() AdoptOption { return func(a *adoption) { a.disaster = true } }
 
-// adoption has the values of the options.
+// adoption holds the settings from a call's [AdoptOption] arguments.
 type adoption struct {
 	without  []string
 	disaster bool
@@ -179,7 +179,8 @@ func (c *Cluster) recordBackup(ctx context.Context, bucket string, attempt clust
 	return err
 }
 
-// SetRestoring sets [Status].Restoring for a week. The zero value clears it.
+// SetRestoring sets [Status].Restoring to mark, which expires after a week. A zero mark
+// clears the field.
 func (c *Cluster) SetRestoring(ctx context.Context, mark cluster.Restoring) error {
 	const maxUUID, maxPath = 64, 4096
 	if len(mark.Folder) > maxPath {

@@ -24,7 +24,7 @@ func TestABucketIsCreatedOnce(t *testing.T) {
 }
 
 // A bucket whose creation failed on a node can be created again.
-func TestABucketWhoseCreationFailedCanBeCreated(t *testing.T) {
+func TestFailedBucketCreationCanBeRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := &fakeCluster{t: t, world: newFakeWorld(3), store: store.NewMemory()}
 		fc.open(3)
@@ -77,7 +77,7 @@ func TestCreatingABucketFailsIfANodeIsFailedOverMeanwhile(t *testing.T) {
 }
 
 // The nodes would keep a bucket that is refused only when it is stored.
-func TestNamesAreCheckedBeforeAnythingIsDone(t *testing.T) {
+func TestBucketNameIsValidatedBeforeNodesAreChanged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := &fakeCluster{t: t, world: newFakeWorld(2), store: store.NewMemory()}
 		fc.open(2)
@@ -102,7 +102,7 @@ func TestNamesAreCheckedBeforeAnythingIsDone(t *testing.T) {
 	})
 }
 
-// Engines have at most 65 535 vbuckets. A bucket with one more replica may already exist, because
+// Engines have at most 65 535 vbuckets. A bucket with one more vbucket may already exist, because
 // embedded nodes accept it.
 func TestNewBucketsHaveAtMost65535VBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 // slices, maps or pointers are copied first, because the work may continue after the call has
 // returned.
 
-// calls are the calls of the API that are in progress.
+// calls tracks the API calls that are in progress.
 type calls struct {
 	// closing is set when Close begins.
 	closing atomic.Bool
@@ -91,8 +91,9 @@ func (c *Cluster) do(ctx context.Context, call func(context.Context) error) erro
 	return c.closedError(call(ctx))
 }
 
-// change is [Cluster.do] for a call that may find that it has nothing to store. That must be true
-// of the store too, so failed writes are settled first.
+// change is like [Cluster.do], for a call that skips its write if the requested state is already in
+// effect. That is only safe if the store has the same state, so change first settles the outcome of
+// any failed writes.
 func (c *Cluster) change(ctx context.Context, call func(context.Context) error) error {
 	return c.do(ctx, func(ctx context.Context) error {
 		if err := c.store.Settle(ctx); err != nil {

@@ -15,12 +15,12 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// The engine at a member's former address is demoted, so a configuration that is outdated, or meant
-// for another cluster, could take a working cluster offline. This file checks it before it is
-// stored.
+// When a member's address changes, the engine at the former address is demoted. A configuration
+// that is outdated, or meant for another cluster, could therefore take a working cluster offline.
+// This file checks a configuration before it is stored.
 
-// openStore opens the buckets in a configuration's store, unless the two don't belong together. It
-// drops config.Nodes if they only seed the store.
+// openStore opens the buckets in config.Store, and fails if the configuration and the store don't
+// belong together. With NodesOnlySeed, it clears config.Nodes unless the store is new.
 func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
 	if config.Name != "" && len(config.Nodes) > 0 { // otherwise the caller may only be renaming the cluster, or adding nodes
 		if err := nodes.CheckOwner(ctx, config.Store, config.Name, config.Nodes); err != nil {
@@ -40,7 +40,8 @@ func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
 	return documents, checkNewAddresses(ctx, *config, documents)
 }
 
-// checkNewAddresses refuses a configuration that takes a member away from its running engine.
+// checkNewAddresses refuses a configuration that changes a member's address while its engine is
+// still running at the old address.
 func checkNewAddresses(ctx context.Context, config Config, documents *store.Buckets) error {
 	doc, revision, err := catalog.NewMembers(config).Read(ctx)
 	if err != nil {
@@ -58,7 +59,8 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	if len(moves) == 0 {
 		return nil
 	}
-	// Only the agents may be able to log in, so this needs a manager with the stored members.
+	// It may be that only the agents can log in to the engines, so the check needs a temporary
+	// manager that knows the stored members.
 	config.Name, config.Metrics, config.ActorSystem = "", nil, nil
 	c := newCluster(config, documents, (*Cluster).sockets)
 	c.members.Follow(doc, revision)
@@ -66,8 +68,9 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	return errors.Join(c.refuseLiveEngines(ctx, moves), c.system.Close(ctx))
 }
 
-// refuseLiveEngines takes the new addresses of some members. It connects to their agents, and
-// starts no process that could change a node.
+// refuseLiveEngines fails if a member's new address would leave its engine running at the old one.
+// moves maps members to their new addresses. It connects to the members' agents, but starts no
+// process that could change a node.
 func (c *Cluster) refuseLiveEngines(ctx context.Context, moves map[Node]string) error {
 	if err := errors.Join(c.nodes.Engines.Load(ctx), c.takeTerm(ctx)); err != nil {
 		return err

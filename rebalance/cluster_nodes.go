@@ -51,8 +51,9 @@ type AddBackOption func(*Member)
 
 // DiscardDiverged allows the next rebalance to delete copies on the node that have data which their
 // actives lack. That data consists of writes that were acknowledged but not replicated before the
-// failover. They are saved first if there is a folder for that: see [Config].DivergedFolder.
-// Without this option, such a rebalance fails with *[DivergedCopies], and the copies stay.
+// failover. The writes are saved first if a folder is configured for them: see
+// [Config].DivergedFolder. Without this option, such a rebalance fails with *[DivergedCopies], and
+// the copies stay.
 func DiscardDiverged() AddBackOption { return func(m *Member) { m.DiscardDiverged = true } }
 
 // AddBack makes a failed-over node active again. The node serves no vbuckets until the next
@@ -150,12 +151,13 @@ func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPr
 // add it back afterwards. Like [Cluster.RemoveNode], a change of address fails while another
 // operation is running.
 //
-// Unless the same engine process answers, the move counts as a crash, and the caller vouches that
-// the old engine and its agent have stopped: their address may be silent. The replicas stop
-// confirming the old engine's writes before the new one gets clients, and the old engine is demoted
-// if it is ever reached. If it does run until then, clients that still reach it read old data and
-// lose their plain writes. Durable writes are lost too if the bucket has no replicas, or if the old
-// agent confirms them in the node's name and the active then fails.
+// Unless the same engine process answers at the new address, the change is treated as a crash of
+// the engine. The old address may be unresponsive, so the caller must guarantee that the old engine
+// and its agent have stopped. The replicas stop confirming the old engine's writes before the new
+// engine admits clients, and the old engine is demoted if it is ever reached. If the old engine is
+// in fact still running, then until its demotion, clients that reach it read stale data and lose
+// their plain writes. Durable writes are lost too if the bucket has no replicas, or if the old
+// agent confirms them on the node's behalf and the active then fails.
 //
 // The edit remains in effect until the node's entry in [Config.Nodes] changes. To change several
 // nodes together, use [Cluster.EditNodes].
@@ -177,8 +179,8 @@ func (c *Cluster) SetAutoFailover(ctx context.Context, s AutoFailoverSettings) e
 	return c.change(ctx, func(ctx context.Context) error { return c.autoFailover.Set(ctx, deep.Copy(s)) })
 }
 
-// AutoFailover returns the state of automatic failover. It has the settings, and says whether the
-// nodes that are currently down will be failed over and when replicas will be rebuilt.
+// AutoFailover returns the state of automatic failover: the settings, whether the nodes that are
+// currently down will be failed over, and when replicas will be rebuilt.
 func (c *Cluster) AutoFailover() AutoFailover {
 	auto := c.autoFailover.Status()
 	auto.Warning = c.autoFailover.Warning()

@@ -21,7 +21,7 @@ import (
 func activeMember(node Node) Member { return Member{Node: node, Membership: Active} }
 
 // A manager that is started again on its store knows its nodes, those that were added later too.
-func TestTheStoreKnowsTheMembers(t *testing.T) {
+func TestMembersAreLoadedFromStoreAfterRestart(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		all := []Member{
 			activeMember(fakeNodeNamed(0)), activeMember(fakeNodeNamed(1)), activeMember(fakeNodeNamed(2)), activeMember(fakeNodeNamed(3)),
@@ -59,7 +59,7 @@ func TestAClusterWithoutNodesIsRefused(t *testing.T) {
 	require.ErrorIs(t, err, catalog.ErrNoNodes)
 }
 
-func TestOpenSaysWhyTheClusterDocumentIsUnreadable(t *testing.T) {
+func TestOpenReportsWhyClusterDocumentIsUnreadable(t *testing.T) {
 	for value, want := range map[string]string{
 		`{`:            `store: "cluster" cannot be read: unexpected end of JSON input`,
 		`{"schema":9}`: `store: "cluster" has schema version 9, this program supports 1`,
@@ -172,7 +172,7 @@ func TestAWorkerThatWasOnlyHalfRemovedCanBeStartedAgain(t *testing.T) {
 	})
 }
 
-func TestNodesAreAddedOnce(t *testing.T) {
+func TestNodeCannotBeAddedTwice(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		require.NoError(t, fc.cluster.AddNode(t.Context(), fakeNodeNamed(3)), "the same again")
 		require.Error(t, fc.cluster.AddNode(t.Context(), Node{Name: "n3", Addr: "127.0.0.1:1"}), "another of its name")
@@ -247,7 +247,7 @@ func TestAwaitNodeReturnsWhenTheClusterIsClosed(t *testing.T) {
 
 // A node that weighs three times as much gets three times as many copies: of a new bucket, and when
 // it joins.
-func TestNodesGetCopiesByTheirWeight(t *testing.T) {
+func TestNodesGetCopiesInProportionToWeight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := &fakeCluster{t: t, world: newFakeWorld(2), store: store.NewMemory()}
 		fc.open(1)

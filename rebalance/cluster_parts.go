@@ -41,10 +41,10 @@ import (
 // This file creates the parts of a cluster, and wires them together.
 
 // network returns the Dial and Replicate options with which bucket workers reach their nodes. Tests
-// have their own.
+// substitute their own implementation.
 type network func(c *Cluster) bucketworker.Options
 
-// sockets is the real network.
+// sockets is the [network] implementation that uses real connections.
 func (c *Cluster) sockets() bucketworker.Options {
 	addr := func(name string) string {
 		node, _ := c.members.Get(name)
@@ -143,7 +143,8 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	return c
 }
 
-// formerBuckets returns all buckets if a node was failed over, without reading the store.
+// formerBuckets returns the buckets of all active members if node was failed over, and nil
+// otherwise. It does not read the store.
 func (c *Cluster) formerBuckets(node string) (buckets []string) {
 	if member, _ := c.members.Member(node); member.Membership == FailedOver {
 		for _, other := range c.members.Active() {
@@ -153,8 +154,8 @@ func (c *Cluster) formerBuckets(node string) (buckets []string) {
 	return buckets
 }
 
-// followSecrets takes the credentials out of the configuration, and lets [Cluster.Reconfigure]
-// replace certificates.
+// followSecrets clears the credentials in c.config, and wraps its TLS settings so that
+// [Cluster.Reconfigure] can replace the certificates.
 func (c *Cluster) followSecrets() {
 	c.config.Credentials = kv.Credentials{}
 	if settings.Encrypted(c.config) {
@@ -215,7 +216,8 @@ func (c *Cluster) newWorkers(network bucketworker.Options) *bucketworker.Pool {
 	})
 }
 
-// newRemote returns the connections to the nodes' own agents. local has the limits for both.
+// newRemote returns the connections to the nodes' own agents. They use the same limits as the
+// worker pool local.
 func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Pool) *remote.Agents {
 	var until func() time.Time
 	if leased, ok := c.store.(store.Leased); ok {

@@ -37,17 +37,20 @@ type Reconciliation = cluster.Reconciliation
 //   - removes unwanted nodes. Keep them running until then, and set [Config].NodesOnlySeed, or the
 //     next [Open] may add them again.
 //
-// It never risks a durable write, recreates a lost vbucket, or removes a node that may have writes
-// that are reported missing. It only discards a returning node's diverged changes under the same
-// conditions, and after saving them: see [Config].DivergedFolder. Otherwise the result has a Loss.
-// Possible losses that hold up no step are only reported by [Cluster.Status].
+// Reconcile never risks a durable write, recreates a lost vbucket, or removes a node that may hold
+// writes that are reported missing. It discards a returning node's diverged changes only under the
+// same restrictions, and only after saving them: see [Config].DivergedFolder. If these rules block
+// a step, the result's Loss field is set. Possible losses that block no step are only reported by
+// [Cluster.Status].
 //
-// Use agents if addresses are reused. Without them, the manager takes an empty engine at a member's
-// address for that member with an empty disk, and may repair it before Reconcile has been called.
+// Use agents if addresses are reused. Without agents, the manager assumes that an empty engine at a
+// member's address is that member with an empty disk, and may repair it before Reconcile has been
+// called.
 //
-// It takes no step during maintenance, or while another operation runs. After a step has failed,
-// the result says why, and the step is retried after a pause that doubles, or when the nodes
-// change. Like [Cluster.Unmet], the result may not show a fault of the last few seconds.
+// Reconcile takes no step during a maintenance window, or while another operation runs. After a
+// step has failed, the result says why, and the step is retried with exponential backoff, or when
+// the nodes change. As with [Cluster.Unmet], the result may not show a fault of the last few
+// seconds.
 //
 // Reconcile only fails if ctx ends, if the store fails, or with [ErrInvalidSetting] if the
 // list is empty, has an invalid node, or has a name or address twice.
@@ -68,10 +71,11 @@ func (c *Cluster) Reconcile(ctx context.Context, wanted []Node) (Reconciliation,
 
 // reconciler is the state between calls of [Cluster.Reconcile].
 type reconciler struct {
-	// turn is held during a call.
+	// turn is a semaphore that serializes calls of Reconcile.
 	turn    chan struct{}
 	machine reconcile.Machine
-	// run is the rebalance that step has started, until the machine has its result.
+	// run is the rebalance that step started. It is kept until its result has been
+	// passed to machine.
 	run  *orchestrator.Run
 	step reconcile.Step
 }
@@ -128,7 +132,8 @@ func (c *Cluster) reconcile(ctx context.Context, wanted []Node) (Reconciliation,
 	return r.machine.Result(facts, *step), context.Cause(ctx)
 }
 
-// collectRebalance gives the machine the result of its last rebalance, if that has ended.
+// collectRebalance passes the result of the reconciler's last rebalance to its state machine, if
+// the rebalance has ended.
 func (c *Cluster) collectRebalance(ctx context.Context) error {
 	r := c.reconciler
 	if r.run == nil {
@@ -203,7 +208,8 @@ func (c *Cluster) takeStep(ctx context.Context, step reconcile.Step, wanted []No
 	}
 }
 
-// saveDiverged saves the changes that only a node outside the maps has.
+// saveDiverged saves the changes that exist only on node, for each bucket that no
+// longer needs that node.
 func (c *Cluster) saveDiverged(ctx context.Context, node string) error {
 	docs, err := c.buckets.List(ctx)
 	if err != nil {

@@ -14,7 +14,8 @@ import (
 
 // This file makes sure that a standby manager can take over when it is needed.
 
-// watchOwnWork stops a leader that can't do its work, and releases its lease.
+// watchOwnWork runs a watchdog that stops this manager and releases its lease if it can't do its
+// work as the leader.
 func (c *Cluster) watchOwnWork(ctx context.Context) {
 	shared, ok := c.store.Unwrap().(store.Shared)
 	if !ok {
@@ -45,7 +46,7 @@ func (c *Cluster) watchOwnWork(ctx context.Context) {
 	}
 }
 
-// standbys lists the managers that wait to lead. There are none unless the store is shared.
+// standbys lists the standby managers. There are none unless the store is shared.
 func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {
 	if shared, ok := c.store.Unwrap().(store.Shared); ok {
 		return shared.Standbys(ctx)
@@ -53,8 +54,8 @@ func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {
 	return nil, nil
 }
 
-// checkStandbys refuses a new bucket after which a standby's release could no longer
-// open the store.
+// checkStandbys refuses a new bucket if creating it would leave a standby with an older release
+// unable to open the store.
 func (c *Cluster) checkStandbys(ctx context.Context, bucket BucketConfig) error {
 	needs := bucket.Backend
 	if bucket.Kind == Ephemeral {

@@ -112,9 +112,10 @@ func (c *Cluster) Unmet(ctx context.Context, wanted ...Condition) ([]Unmet, erro
 	return conditions.Unmet(status, wanted...), nil
 }
 
-// Await waits until [Cluster.Unmet] finds nothing. With [Settled], that has to stay so for 6 s,
-// which is long enough for an earlier fault to show. If ctx ends first, the error is an
-// *[UnmetError] with the reasons. Await starts nothing: only a rebalance makes a cluster balanced.
+// Await waits until [Cluster.Unmet] reports no unmet condition. With [Settled], the conditions have
+// to hold for 6 s, which is long enough for an earlier fault to show. If ctx ends first, the error
+// is an *[UnmetError] with the reasons. Await starts no operation: only a rebalance makes a cluster
+// balanced.
 func (c *Cluster) Await(ctx context.Context, wanted ...Condition) error {
 	return c.do(ctx, func(ctx context.Context) error {
 		return conditions.Await(ctx, slices.Contains(wanted, Settled), func(ctx context.Context) ([]Unmet, error) {
@@ -125,10 +126,10 @@ func (c *Cluster) Await(ctx context.Context, wanted ...Condition) error {
 
 const engineLogTimeout = 8 * time.Second
 
-// EngineLog returns the end of the log of a node's engine: the entries in its last size bytes, or
-// in the last 2 MiB if that is less. Text that the engine has marked as user data is hidden. If the
-// node has no agent, or its agent is too old or finds no log in [AgentConfig].EngineFolder, absent
-// says so. EngineLog waits a few seconds at most.
+// EngineLog returns the tail of the engine log of node: the entries in the last size bytes, up to
+// 2 MiB. Text that the engine has marked as user data is redacted. If the node has no agent, or its
+// agent is too old or finds no log in [AgentConfig].EngineFolder, absent gives that reason.
+// EngineLog waits a few seconds at most.
 func (c *Cluster) EngineLog(ctx context.Context, node string, size int) (text, absent string, err error) {
 	tail, err := ask(ctx, c, func(ctx context.Context) (wire.LogTail, error) {
 		if _, known := c.members.Endpoint(node); !known {

@@ -106,7 +106,7 @@ func TestAClusterWhoseRootWasKilledIsDone(t *testing.T) {
 	})
 }
 
-func TestAClusterWhoseSupervisorsGaveUpSaysWhy(t *testing.T) {
+func TestClusterReportsCauseWhenSupervisorsGiveUp(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		for fc.cluster.root.Alive() {
 			fc.cluster.system.Whereis(orchestrator.Name).Exit(actors.Killed)
@@ -159,7 +159,7 @@ func TestEveryConnectionOptionReachesTheEndpoints(t *testing.T) {
 
 // An unusable option is refused when the cluster is opened or the node is added, and not at the
 // first connection.
-func TestConnectionOptionsAreCheckedAtOnce(t *testing.T) {
+func TestConnectionOptionsAreValidatedBeforeConnecting(t *testing.T) {
 	good := Config{Nodes: []Node{{Name: "n0", Addr: "127.0.0.1:11210"}}, Credentials: kv.Credentials{User: "manager", Password: "secret"}}
 	for field, change := range map[string]func(*Config){
 		"Addr": func(c *Config) { c.Nodes = []Node{{Name: "n0", Addr: "127.0.0.1:0"}} },

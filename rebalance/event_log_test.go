@@ -19,7 +19,7 @@ import (
 
 // A follower gets every event once and in order, unless it falls behind by more than the log's
 // capacity.
-func TestAFollowerOfTheEventLogLosesNothing(t *testing.T) {
+func TestEventLogFollowerGetsEveryEventInOrder(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -63,7 +63,7 @@ func TestAFollowerOfTheEventLogLosesNothing(t *testing.T) {
 }
 
 // A follower ends with the cluster, after the last event; the log stays.
-func TestAFollowerOfTheEventLogEndsWithTheCluster(t *testing.T) {
+func TestEventLogFollowerStopsWhenClusterCloses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := newFakeCluster(t, 3)
 		last := make(chan uint64)
@@ -156,7 +156,7 @@ func TestTheEventsOfAMoveAreLoggedInOrder(t *testing.T) {
 }
 
 // A failure is in the log with its whole chain of causes.
-func TestTheEventLogHasTheCauses(t *testing.T) {
+func TestEventLogRecordsFailureCauses(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.What == "takeover" {
@@ -191,7 +191,7 @@ func TestTheEventLogHasTheCauses(t *testing.T) {
 }
 
 // An event is one JSON object on one line, with a type and a time in seconds, and can be read back.
-func TestLoggedEventsSurviveJSON(t *testing.T) {
+func TestLoggedEventsRoundTripThroughJSON(t *testing.T) {
 	at := time.Date(2026, 11, 27, 3, 4, 5, 678901000, time.UTC)
 	full := LoggedEvent{
 		Seq: 7, Type: "vbucketMoveStart", At: at, Run: "r1", Bucket: "orders", HasVB: true, VB: 0, Node: "n0", Producer: "n1",

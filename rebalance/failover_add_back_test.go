@@ -204,7 +204,7 @@ func TestLostVBucketsAreRecreatedOnceTheirNodesAreRemoved(t *testing.T) {
 }
 
 // It may still have active copies.
-func TestANodeThatIsSilentIsNotAddedBack(t *testing.T) {
+func TestUnresponsiveNodeIsNotAddedBack(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		require.NoError(t, fc.failOver(failoverOf("n0")).Err)
 		err := fc.cluster.AddBack(t.Context(), "n0")

@@ -73,7 +73,7 @@ func TestAGracefulFailoverWithoutOtherCopiesIsRefused(t *testing.T) {
 }
 
 // The new order is based on the map after the janitor's run, not before it.
-func TestAGracefulFailoverPlansAfterTheJanitor(t *testing.T) {
+func TestGracefulFailoverIsPlannedAfterJanitorRun(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		vb := uint16(0)
 		for n, chain := range fc.chains() {
@@ -94,7 +94,7 @@ func TestAGracefulFailoverPlansAfterTheJanitor(t *testing.T) {
 }
 
 // Until its moves are complete, it is just a rebalance.
-func TestAStoppedGracefulFailoverFailsNoNodeOver(t *testing.T) {
+func TestStoppedGracefulFailoverDoesNotFailOverAnyNode(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		reached, _ := fc.holdAt("takeover")
 		run := fc.startGracefulFailover("n0")

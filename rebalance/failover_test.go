@@ -263,7 +263,7 @@ func TestDivergedSurvivorsAreOnlyPromotedWithConsent(t *testing.T) {
 
 // A silent survivor may have more than those that answer, or be the active. Its vbuckets wait until
 // it answers, or is failed over too.
-func TestASilentSurvivorOnlyDelaysItsOwnVBuckets(t *testing.T) {
+func TestUnresponsiveSurvivorDelaysOnlyItsOwnVBuckets(t *testing.T) {
 	inFakes(t, 4, 4, BucketConfig{VBuckets: 12, Replicas: 2}, func(t *testing.T, fc *fakeCluster) {
 		old := fc.chains()
 		fc.world.setDown("n1", true)
@@ -322,7 +322,7 @@ func TestARunningNodeIsDemotedBeforeAnotherIsPromoted(t *testing.T) {
 
 // The failover would first stop the node's writes and then set its copies to dead, but it waits for
 // the node only once.
-func TestAFrozenNodeHoldsUpItsFailoverOnce(t *testing.T) {
+func TestFailoverWaitsForFrozenNodeOnlyOnce(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.world.mu.Lock()
 		fc.world.failedOver["n0"] = true

@@ -77,7 +77,7 @@ func TestARestartedNodeServesAgainIfAnyOneRequestFails(t *testing.T) {
 	}
 }
 
-func TestAllNodesRestartedAtOnceComeUpByThemselves(t *testing.T) {
+func TestNodesRecoverAutomaticallyAfterSimultaneousRestart(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		for _, node := range []string{"n0", "n1", "n2"} {
 			fc.world.restart(node)
@@ -117,7 +117,7 @@ func TestARestartedNodeAdmitsClientsLast(t *testing.T) {
 }
 
 // A stream may take long to come up again.
-func TestClientsDoNotWaitForTheStreams(t *testing.T) {
+func TestClientAdmissionDoesNotWaitForStreams(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		_, release := fc.holdAt("open")
 		fc.world.restart("n0")
@@ -129,7 +129,7 @@ func TestClientsDoNotWaitForTheStreams(t *testing.T) {
 }
 
 // The janitor may be waiting for another node, and for long.
-func TestANodeThatWasRestartedDoesNotWaitForTheJanitor(t *testing.T) {
+func TestRestartedNodeDoesNotWaitForBusyJanitor(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		waiting, wait := signal()
 		var asked atomic.Bool
@@ -229,7 +229,7 @@ func TestAPausedBucketIsNotMistakenForAMissingOne(t *testing.T) {
 
 // Clients with an old map may still connect to a failed-over node. It must not admit them until it
 // is added back and its copies are no longer active. The fake world records any violation.
-func TestANodeThatWasFailedOverAdmitsNobodyBeforeItsCopiesAreDead(t *testing.T) {
+func TestFailedOverNodeAdmitsNoClientsUntilItsCopiesAreDead(t *testing.T) {
 	for _, planned := range []bool{false, true} {
 		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 			fc.world.takeDownForFailover("n0")
@@ -454,7 +454,7 @@ func TestASecondActiveThatWasNeverAdmittedCausesNoConflict(t *testing.T) {
 }
 
 // Both actives have taken writes, so only the operator can choose.
-func TestTheCommandInAConflictsErrorResolvesIt(t *testing.T) {
+func TestCommandSuggestedByConflictErrorResolvesTheConflict(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		m := fc.chains()
@@ -483,7 +483,7 @@ func TestTheCommandInAConflictsErrorResolvesIt(t *testing.T) {
 
 // The copies are compared, an active is killed and comes back with less, and only then the streams
 // are opened.
-func TestAKillJustBeforeStreamsOpenRollsNoReplicaBack(t *testing.T) {
+func TestKillJustBeforeStreamsOpenCausesNoReplicaRollback(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		chain := fc.chains()[0]
 		fc.world.replications[chain[1]].set(0, "")

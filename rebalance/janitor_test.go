@@ -90,7 +90,7 @@ func TestTheJanitorRepairsInTwoPhases(t *testing.T) {
 
 // The janitor must wait as long as fencing may take, or it would not learn which
 // takeover is still open.
-func TestAPreparationWaitsForItsFences(t *testing.T) {
+func TestJanitorWaitsForFencingDuringPrepare(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.damage(fc.chains()[0].Active(), 0, mcbp.VBucketDead)
 		node := fc.chains()[0][1]

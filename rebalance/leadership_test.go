@@ -20,7 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-func TestAReplacedManagerStopsAndSaysWhy(t *testing.T) {
+func TestReplacedManagerStopsAndReportsCause(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		select {
 		case <-fc.cluster.Done():
@@ -36,7 +36,7 @@ func TestAReplacedManagerStopsAndSaysWhy(t *testing.T) {
 
 // A service manager that restarts it must not make it the leader again, although each start has a
 // later term.
-func TestAReplacedManagerStaysReplaced(t *testing.T) {
+func TestReplacedManagerDoesNotLeadAfterRestart(t *testing.T) {
 	kept := store.NewMemory()
 	defer kept.Close()
 	begun := func(supersede bool) (*nodes.Leadership, error) {
@@ -81,7 +81,7 @@ func TestAManagerStopsIfItIsReplacedWhileItStarts(t *testing.T) {
 	})
 }
 
-func TestRefusalsOfAgentsNameTheNodeAndSurviveTheStore(t *testing.T) {
+func TestAgentRefusalErrorsNameTheNodeAndRoundTrip(t *testing.T) {
 	const older = "; if no other manager is running, this store is out of date, so run: shearpin buckets adopt BUCKET --standalone"
 	for want, err := range map[string]error{
 		"another manager leads the cluster: the agent of node n1 follows it" + older: &wire.OldTerm{},

@@ -79,7 +79,7 @@ func TestAMaintenanceWindowCanBeShortenedOrEnded(t *testing.T) {
 
 // Without agents, replication runs in the manager. So the next manager resumes replication, but
 // does nothing else.
-func TestAMaintenanceWindowOutlivesItsManager(t *testing.T) {
+func TestMaintenanceWindowSurvivesManagerRestart(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		m := fc.startMaintenance(time.Hour)

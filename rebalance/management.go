@@ -21,7 +21,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// clientPort answers clients over HTTP, with the same information that the nodes hand out.
+// clientPort is the management port. It serves clients over HTTP, with the same information that
+// the nodes provide.
 type clientPort struct {
 	config    *Config
 	buckets   *catalog.Buckets
@@ -62,8 +63,8 @@ func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 
 const loopbackHost = "127.0.0.1"
 
-// listenForClients listens on addr. If that is empty it takes the last port that clients were
-// given, or a free one.
+// listenForClients listens on addr. If addr is empty, it reuses the port that was last advertised
+// to clients, or else picks a free port.
 func (p *clientPort) listenForClients(ctx context.Context, addr string) (net.Listener, error) {
 	var listening net.ListenConfig
 	if addr != "" {
@@ -95,7 +96,8 @@ func (p *clientPort) Buckets(ctx context.Context) ([]string, error) {
 	return p.buckets.Choose(ctx, nil)
 }
 
-// enginesTimeout is how long engines may take to report their state. Clients ask again.
+// enginesTimeout is how long engines may take to report their state. It can be short, because
+// clients retry.
 const enginesTimeout = 2 * time.Second
 
 // Engines implements [mgmt.Source].
@@ -150,8 +152,9 @@ const loginDelay = 250 * time.Millisecond
 
 // askUntilDecided asks one node after another until one accepts the user or refuses the password.
 //
-// A restarted node refuses the bucket to all users. So that refusal only counts if the node is
-// admitted, and if no other node accepts the user, since a restart takes a moment to be noticed.
+// A restarted node refuses the bucket to all users. So a refusal of the bucket only counts if the
+// node is admitted. And because a restart takes a moment to be detected, it only counts if no other
+// node accepts the user.
 func (p *clientPort) askUntilDecided(
 	ctx context.Context, bucket string, servers []string, ask func(ctx context.Context, node engine.Access) error,
 ) error {
@@ -202,9 +205,9 @@ func (p *clientPort) askUntilDecided(
 	return cmp.Or(refusal, err)
 }
 
-// The store decides which collections manifest a bucket has, and the nodes get it from there. So
-// two managers never give the same uid to different manifests, and a node that was away or has lost
-// its disk gets the right one.
+// The store is the authority for a bucket's collections manifest, and the nodes get the manifest
+// from there. So two managers never give the same uid to different manifests, and a node that was
+// down or has lost its disk gets the right manifest.
 
 // errStored ends an update that would change nothing.
 var errStored = errors.New("the manifest is already stored")
@@ -225,8 +228,9 @@ func (p *clientPort) SetManifest(ctx context.Context, bucket string, manifest []
 	if err != nil {
 		return err
 	}
-	// A newer manifest would delete collections that only some nodes have, so share the current one
-	// first. This also finds a manifest that a client gave to a node directly.
+	// A newer manifest would delete collections that only some nodes have, so first synchronize the
+	// current manifest across the nodes. This also picks up a manifest that a client has set
+	// directly on a node.
 	if err := refusedBy(p.share(ctx, bucket)); err != nil {
 		return err
 	}
@@ -296,9 +300,10 @@ func refusedBy(err error) error {
 }
 
 // restoreManifest restores the previous manifest after a node has refused a new one. Other nodes
-// may have accepted the new one, so the restored manifest gets a higher uid. Some uids are skipped,
-// because a client such as a restore may be setting the next ones on the nodes. If the store and a
-// node had different manifests with the same uid, neither would replace the other.
+// may have accepted the new manifest, so the restored one gets a higher uid. It skips some uids,
+// because a client, such as a restore from backup, may be using the next uids directly on the
+// nodes. If the store and a node had different manifests with the same uid, neither would replace
+// the other.
 func (p *clientPort) restoreManifest(ctx context.Context, bucket string, refused, before kv.Manifest) error {
 	const skipped = 64
 	again, err := publish.Renumbered(before, refused.UID+1+skipped)
@@ -321,8 +326,8 @@ func (p *clientPort) restoreManifest(ctx context.Context, bucket string, refused
 	return nil
 }
 
-// MayChange implements [mgmt.Collections]. A user may change the manifest if it has the necessary
-// role, or if a node would accept its current manifest from that user.
+// MayChange implements [mgmt.Collections]. A user may change the manifest if the user has the
+// necessary role, or if a node would let the user set that node's current manifest again.
 func (p *clientPort) MayChange(ctx context.Context, user, password, bucket string) error {
 	if p.users.MayChangeCollections(user, password, bucket) {
 		return nil

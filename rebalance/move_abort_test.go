@@ -123,7 +123,7 @@ func TestAnAbortedMoveLeavesItsVBucketAsItWas(t *testing.T) {
 
 // A node that was to leave stays a server of the bucket as long as it holds vbuckets
 // that were not moved.
-func TestANodeThatStillHoldsAnAbortedVBucketStays(t *testing.T) {
+func TestLeavingNodeStaysIfItsVBucketMoveWasAborted(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		before := fc.chains()
 		a := fc.abortAt(func(op fakeOp) bool { return op.What == "estimate" && before[op.VB].Contains("n0") },

@@ -60,7 +60,7 @@ func (fc *fakeCluster) requireRebuilt() {
 	fc.requireServed("n0")
 }
 
-func TestASetIsReportedLikeSingleMoves(t *testing.T) {
+func TestMoveSetIsReportedLikeSingleMoves(t *testing.T) {
 	observe := func(sized bool) (seen map[uint16][]any, ops map[string]int) {
 		afterFailover(t, 16, func(t *testing.T, fc *fakeCluster) {
 			fc.reportSizes(sized)
@@ -189,7 +189,7 @@ func TestOneMoveOfASetIsAborted(t *testing.T) {
 	}
 }
 
-func TestASetCompletesOnceItsChainsAreStored(t *testing.T) {
+func TestMoveSetCompletesOnceItsChainsAreStored(t *testing.T) {
 	afterFailover(t, 32, func(t *testing.T, fc *fakeCluster) {
 		run, moves, release := fc.heldSet("state active")
 		assert.ErrorIs(t, run.AbortMove(t.Context(), "orders", moves[0].VB), ErrSwitchBegun)
@@ -200,7 +200,7 @@ func TestASetCompletesOnceItsChainsAreStored(t *testing.T) {
 	})
 }
 
-func TestASetNamesTheCopyThatMakesNoProgress(t *testing.T) {
+func TestMoveSetReportsStalledCopy(t *testing.T) {
 	afterFailover(t, 32, func(t *testing.T, fc *fakeCluster) {
 		run, moves, release := fc.heldSet("open")
 		fc.world.mu.Lock()
@@ -218,7 +218,7 @@ func TestASetNamesTheCopyThatMakesNoProgress(t *testing.T) {
 	})
 }
 
-func TestTheEndOfAStreamFailsASet(t *testing.T) {
+func TestStreamEndFailsMoveSet(t *testing.T) {
 	afterFailover(t, 32, func(t *testing.T, fc *fakeCluster) {
 		run, moves, release := fc.heldSet("open")
 		lost := moves[5]

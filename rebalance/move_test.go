@@ -189,7 +189,7 @@ func TestVerificationFindsACorruptCopyBeforeTheTakeover(t *testing.T) {
 }
 
 // Only VerifyData requests digests.
-func TestARebalanceThatVerifiesCompletes(t *testing.T) {
+func TestRebalanceWithVerificationCompletes(t *testing.T) {
 	for verification, asked := range map[Verification]bool{VerifyNothing: false, VerifySeqnos: false, VerifyData: true} {
 		t.Run(string(verification), func(t *testing.T) {
 			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
@@ -227,7 +227,7 @@ func (fc *fakeCluster) secondView() *store.Buckets {
 
 // A rebalance writes only its own chains into the map, one by one. A concurrent change of another
 // chain survives.
-func TestAChangeOfAnotherChainIsNotOverwritten(t *testing.T) {
+func TestMoveKeepsConcurrentChangeToAnotherChain(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		moves := fc.plan().Buckets[0].Moves
 		before := fc.chains()
@@ -257,7 +257,7 @@ func TestAChangeOfAnotherChainIsNotOverwritten(t *testing.T) {
 
 // A change of the chain that a move is about to replace is not overwritten either: the move fails,
 // and says why.
-func TestAChangeOfAMovingChainFailsItsMove(t *testing.T) {
+func TestMoveFailsIfItsChainChangesConcurrently(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		before := fc.chains()
 		other := fc.secondView()

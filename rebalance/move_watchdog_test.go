@@ -226,7 +226,7 @@ func TestWatchdog_state_change(t *testing.T) {
 }
 
 // Its timeout is shorter than the watchdog's.
-func TestAnUnansweredQueryFailsTheMoveAndIsNamed(t *testing.T) {
+func TestUnansweredQueryFailsMoveAndAppearsInError(t *testing.T) {
 	stalledStep{
 		hang: "seqno", node: nodeA, nth: 1, limit: 10 * time.Second,
 		want: "step persist of vb 0 was not answered: waited for n0: its seqno: context deadline exceeded",
@@ -254,7 +254,7 @@ func TestWatchdog_deletion(t *testing.T) {
 
 // An engine runs a limited number of backfills for a connection. The others wait,
 // without any sign of life.
-func TestABackfillWaitsWhileThoseAheadOfItMakeProgress(t *testing.T) {
+func TestQueuedBackfillWaitsWhileEarlierBackfillsProgress(t *testing.T) {
 	long.Only(t)
 	const queued = 5 * time.Minute
 	withChain := func(t *testing.T, fc *fakeCluster, chain ...string) uint16 {

@@ -52,7 +52,7 @@ func (fc *fakeCluster) failedRebalance() *Report {
 	return report
 }
 
-func TestARebalanceThatFailedIsStartedAgain(t *testing.T) {
+func TestFailedRebalanceIsRetried(t *testing.T) {
 	inRetryingCluster(t, RetryConfig{After: time.Minute, MaxAttempts: 2}, func(t *testing.T, fc *fakeCluster) {
 		fc.failTakeovers()
 		first := fc.failedRebalance()

@@ -40,7 +40,7 @@ func (fc *fakeCluster) doc() store.BucketDoc {
 	return doc
 }
 
-func TestAPlanChangesNothing(t *testing.T) {
+func TestPlanningHasNoSideEffects(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		before, err := fc.store.List(t.Context(), "")
 		require.NoError(t, err)
@@ -59,7 +59,7 @@ func TestAPlanChangesNothing(t *testing.T) {
 	})
 }
 
-func TestAPlanSaysWhatMoves(t *testing.T) {
+func TestPlanListsItsMoves(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		plan := fc.plan()
 		assert.Equal(t, []PlannedNode{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}, plan.Nodes)
@@ -270,7 +270,7 @@ func TestAPlanIsCheckedAgainBeforeItsFirstMove(t *testing.T) {
 	})
 }
 
-func TestNoPlanIsMadeWhileARebalanceRuns(t *testing.T) {
+func TestPlanIsRefusedDuringRebalance(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		run := fc.start()
 		_, err := fc.cluster.Plan(t.Context(), request)
@@ -280,7 +280,7 @@ func TestNoPlanIsMadeWhileARebalanceRuns(t *testing.T) {
 	})
 }
 
-func TestAnyPlanSurvivesJSON(t *testing.T) {
+func TestAnyPlanRoundTripsThroughJSON(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := []string{"n0", "n1", "n2", "n3"}
 		chain := func(label string) vbmap.Chain {

@@ -67,7 +67,7 @@ func TestChangesDuringAPublicationAreBatched(t *testing.T) {
 }
 
 // A silent node delays no other node, and gets the newest map once it answers.
-func TestANodeThatDoesNotTakeItsMapIsTriedAgain(t *testing.T) {
+func TestMapPublicationToUnresponsiveNodeIsRetried(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Node != "n1" {
@@ -447,7 +447,7 @@ func (w *fakeWorld) publishedCapabilities(t *testing.T, node string) []string {
 	return config.Capabilities
 }
 
-func TestANodeThatJoinsLowersTheCapabilities(t *testing.T) {
+func TestJoiningNodeCanReduceAdvertisedCapabilities(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := &fakeCluster{t: t, world: newFakeWorld(4), store: store.NewMemory()}
 		for _, n := range fc.world.nodes {
@@ -516,7 +516,7 @@ func TestANodeThatJoinsGetsTheCollectionsBeforeItsFirstStream(t *testing.T) {
 }
 
 // Engines do not keep the manifest over a restart. The store does.
-func TestANodeThatForgotTheCollectionsGetsThemAgain(t *testing.T) {
+func TestCollectionManifestIsResentToRestartedNode(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		_, err := fc.cluster.buckets.Update(t.Context(), "orders", func(d *store.BucketDoc) error {
 			d.Collections = []byte(`{"uid":"9"}`)
@@ -533,7 +533,7 @@ func TestANodeThatForgotTheCollectionsGetsThemAgain(t *testing.T) {
 }
 
 // A client that first connects to a node without data learns there where its bucket is.
-func TestNodesWithoutDataHaveTheMapToo(t *testing.T) {
+func TestMapIsPublishedToNodesWithoutData(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.world.mu.Lock()
 		require.Nil(t, fc.world.nodes["n3"].config)

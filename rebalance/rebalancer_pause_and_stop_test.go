@@ -117,7 +117,7 @@ func TestAPauseAlsoHoldsBackTheFirstMove(t *testing.T) {
 	})
 }
 
-func TestAPausedRebalanceIsStopped(t *testing.T) {
+func TestPausedRebalanceCanBeStopped(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		begun := fc.slowDown()
 		run := fc.start()

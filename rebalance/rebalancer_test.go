@@ -28,7 +28,7 @@ func TestARebalanceOfAnUnknownBucketIsRefused(t *testing.T) {
 	})
 }
 
-func TestANodeAddedDuringARebalanceWaitsForTheNextOne(t *testing.T) {
+func TestNodeAddedDuringRebalanceWaitsForNextRebalance(t *testing.T) {
 	inFakes(t, 5, 3, BucketConfig{VBuckets: 4, Replicas: 1}, func(t *testing.T, fc *fakeCluster) {
 		w, c := fc.world, fc.cluster
 		require.NoError(t, c.AddNode(t.Context(), fakeNodeNamed(3)))

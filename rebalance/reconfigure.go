@@ -50,7 +50,7 @@ func (c *Cluster) reconfigure(ctx context.Context, config Config) (restart []str
 	return restart, c.followNodes(ctx, config)
 }
 
-// fixedFields lists the fields that are different in another configuration but cannot change while
+// fixedFields lists the fields that differ between c and other, but cannot change while
 // the cluster is open.
 func fixedFields(c *Config, other *Config) (fields []string) {
 	mine, others := c.Management, other.Management
@@ -137,8 +137,8 @@ func (c *Cluster) followNodes(ctx context.Context, config Config) error {
 	return errors.Join(append(errs, err)...)
 }
 
-// movingTogether divides changed nodes into groups. If one node gets the address that another has
-// among the members, they are in the same group.
+// movingTogether divides changed into groups that must be updated together. Two nodes are in the
+// same group if one takes the address that the other currently has in members.
 func movingTogether(changed, members []Node) (groups [][]Node) {
 	takes := func(a, b Node) bool {
 		return slices.ContainsFunc(members, func(m Node) bool { return m.Name == b.Name && m.Addr == a.Addr })
@@ -157,7 +157,8 @@ func movingTogether(changed, members []Node) (groups [][]Node) {
 	return groups
 }
 
-// replaceNodes changes members to match a configuration: either all, or none.
+// replaceNodes updates members to match nodes. The update is atomic: either all of them
+// change, or none.
 func (c *Cluster) replaceNodes(ctx context.Context, nodes []Node) error {
 	edits := map[string]NodeEdit{}
 	for _, node := range nodes {

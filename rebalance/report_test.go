@@ -90,7 +90,7 @@ func TestAReportListsEveryMoveAndNode(t *testing.T) {
 	})
 }
 
-func TestTheReportOfAFailureHasTheOutcomeOfEachMove(t *testing.T) {
+func TestFailedRebalanceReportListsOutcomeOfEachMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := newFakeCluster(t, 8)
 		defer fc.close()
@@ -135,7 +135,7 @@ func TestTheReportOfAFailureHasTheOutcomeOfEachMove(t *testing.T) {
 	})
 }
 
-func TestTheReportOfAStopHasTheOutcomeOfEachRunningMove(t *testing.T) {
+func TestStoppedRebalanceReportListsOutcomeOfEachRunningMove(t *testing.T) {
 	for what, last := range map[string]MoveOutcome{"takeover": MoveDone, "estimate": MoveStopped} {
 		t.Run(what, func(t *testing.T) {
 			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
@@ -196,7 +196,7 @@ func TestTheReportOfAKilledRebalanceStillCountsItsMoves(t *testing.T) {
 }
 
 // The origin may come from the request or from the context. If both have one, the context wins.
-func TestReportsSayWhoAskedAndWhy(t *testing.T) {
+func TestReportsRecordRequesterAndReason(t *testing.T) {
 	inRetryingCluster(t, RetryConfig{After: time.Minute, MaxAttempts: 1}, func(t *testing.T, fc *fakeCluster) {
 		goOn := make(chan struct{}) // the rebalance could fail before the test checks it
 		fc.world.setGate(func(_ context.Context, op fakeOp) error {
@@ -412,7 +412,7 @@ func TestTheLastReportsAreKept(t *testing.T) {
 }
 
 // The error of a stored report keeps all types that callers may test for.
-func TestTheErrorOfAReportOutlivesTheManager(t *testing.T) {
+func TestReportErrorTypesSurviveManagerRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := newFakeCluster(t, 3)
 		fc.world.setGate(func(_ context.Context, op fakeOp) error {
@@ -492,7 +492,7 @@ func TestTheStateIsNotIdleBeforeTheReportIsStored(t *testing.T) {
 }
 
 // The wait for the store has a timeout.
-func TestAStoreThatHangsDoesNotHideTheOutcome(t *testing.T) {
+func TestOutcomeIsReportedEvenIfStoreHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := &slowStore{Store: store.NewMemory(), release: make(chan struct{})}
 		fc := &fakeCluster{t: t, world: newFakeWorld(4), store: slow}
@@ -510,7 +510,7 @@ func TestAStoreThatHangsDoesNotHideTheOutcome(t *testing.T) {
 }
 
 // A failure is reported before it is stored.
-func TestAFailureDoesNotWaitForTheStore(t *testing.T) {
+func TestFailureIsReportedBeforeItIsStored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := &slowStore{Store: store.NewMemory(), release: make(chan struct{})}
 		fc := &fakeCluster{t: t, world: newFakeWorld(4), store: slow}

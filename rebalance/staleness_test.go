@@ -76,7 +76,7 @@ func TestSilentNodesDoNotConfirmAStore(t *testing.T) {
 	require.ErrorAs(t, staleness.Check(t.Context(), "orders"), &older, "the finding stands although the node is silent now")
 }
 
-func TestANodeIsAskedForItsMapBeforeItGetsOurs(t *testing.T) {
+func TestNodeMapIsReadBeforeItIsOverwritten(t *testing.T) {
 	world := newFakeWorld(2)
 	publishNewerMap(t, world, "n1")
 	staleness, guard := agedStore(t, world, world.connect)
@@ -93,7 +93,7 @@ func TestANodeIsAskedForItsMapBeforeItGetsOurs(t *testing.T) {
 
 // Members that are not servers of the bucket may have copies from after the store was copied. Only
 // opening the bucket there shows them.
-func TestABucketThatWasOnlyOpenedToLookForCopiesIsDeletedAgain(t *testing.T) {
+func TestBucketOpenedToSearchForCopiesIsDeletedAfterwards(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.close()
 		for _, node := range []string{"n0", "n1", "n2", "n3"} {

@@ -207,7 +207,7 @@ func TestCreateBucketAdoptsTheDocumentsOfAStandaloneNode(t *testing.T) {
 }
 
 // There is no way to choose between two documents with the same key.
-func TestDifferentBucketsOfOneNameAreNotMerged(t *testing.T) {
+func TestDifferentBucketsWithSameNameAreNotMerged(t *testing.T) {
 	w := clustertest.New(t, 4, 2, stock)
 	for _, name := range []string{"n2", "n3"} {
 		serveStandalone(w, name, rebalance.BucketConfig{Name: "tickets", VBuckets: 8}, name)

@@ -26,7 +26,7 @@ func (fc *fakeCluster) newCopies() (copies uint64) {
 	return copies
 }
 
-func TestARebalanceKeepsToItsBytesPerSecond(t *testing.T) {
+func TestRebalanceRespectsBytesPerSecondLimit(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		const rate = 10_000
 		copies := fc.newCopies()
@@ -104,7 +104,7 @@ func TestAThrottledMoveIsShownWithItsStep(t *testing.T) {
 	})
 }
 
-func TestARebalanceKeepsToItsMovesPerNode(t *testing.T) {
+func TestRebalanceRespectsMovesPerNodeLimit(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		require.NoError(t, fc.cluster.SetThrottle(t.Context(), Throttle{MovesPerNode: 1}))
 		fc.world.setGate(func(ctx context.Context, _ fakeOp) error { return after(ctx, time.Millisecond) })
@@ -149,7 +149,7 @@ func TestANegativeThrottleIsRefused(t *testing.T) {
 	})
 }
 
-func TestAThrottleNeverExceedsTheSchedule(t *testing.T) {
+func TestThrottleCannotRaiseScheduleLimits(t *testing.T) {
 	assert.Equal(t, schedule.Limits{BackfillsPerNode: 1, MovesPerNode: 1},
 		settings.ThrottledLimits(Throttle{MovesPerNode: 1}, schedule.Limits{}))
 	assert.Equal(t, schedule.Limits{BackfillsPerNode: 3, MovesPerNode: 10},
@@ -173,7 +173,7 @@ func TestARebalanceOnlyCountsItsOwnTraffic(t *testing.T) {
 
 // An operator who slows rebalances down does not expect a restart to undo that. A changed throttle
 // in the configuration does undo it.
-func TestAThrottleSetByACommandOutlivesItsManager(t *testing.T) {
+func TestThrottleSetByCommandSurvivesManagerRestart(t *testing.T) {
 	kept := store.NewMemory()
 	open := func(configured Throttle) *Cluster {
 		c, err := Open(t.Context(), Config{

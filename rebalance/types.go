@@ -9,7 +9,7 @@ import (
 //go:generate go run ../test/aliases
 
 // The types that most programs use. They are aliases, for which go doc shows no fields, so their
-// comments name the important ones.
+// comments name the important fields.
 
 // Config is the configuration for [Open]. Most programs set these fields:
 //
@@ -48,10 +48,10 @@ type BucketConfig = cluster.BucketConfig
 // The definition is [cluster.BucketEdit].
 type BucketEdit = cluster.BucketEdit
 
-// Request is for [Cluster.Rebalance]. The zero value spreads all buckets over all active nodes.
-// [cluster.Request.Keep] names the nodes that have data afterwards, and [cluster.Request.Remove]
-// those that then leave the cluster; either is enough. [cluster.Request.Buckets] limits the
-// rebalance to some buckets.
+// Request is the argument of [Cluster.Rebalance]. The zero value spreads all buckets over all
+// active nodes. [cluster.Request.Keep] names the nodes that hold data after the rebalance, and
+// [cluster.Request.Remove] the nodes that then leave the cluster; setting one of the two is enough.
+// [cluster.Request.Buckets] limits the rebalance to the named buckets.
 //
 // The definition is [cluster.Request].
 type Request = cluster.Request
@@ -107,8 +107,8 @@ type State = cluster.State
 // The definition is [cluster.Condition].
 type Condition = cluster.Condition
 
-// Unmet is one reason why a [Condition] doesn't hold. [cluster.Unmet.Reason] is a sentence, and
-// [cluster.Unmet.Node] or [cluster.Unmet.Bucket] says which one it concerns.
+// Unmet is one reason why a [Condition] doesn't hold. [cluster.Unmet.Reason] describes it in a
+// sentence, and [cluster.Unmet.Node] or [cluster.Unmet.Bucket] names the affected node or bucket.
 //
 // The definition is [cluster.Unmet].
 type Unmet = cluster.Unmet
@@ -197,7 +197,7 @@ type NodeChanged = cluster.NodeChanged
 type Explanation = cluster.Explanation
 
 // Limits holds a cluster's timeouts; a zero field means the default. For example,
-// [cluster.Limits.Frozen] is how long a node may be silent before it counts as down.
+// [cluster.Limits.Frozen] is how long a node may be unresponsive before it counts as down.
 //
 // The definition is [cluster.Limits].
 type Limits = cluster.Limits

@@ -35,13 +35,13 @@
 //	shutdown     restarted   stays down, spec kept    gone
 //	other        restarted   restarted                gone
 //
-// A panic is always "other", and so is the error of a failed call or start that the child returns:
-// see [actors.IsNormal].
+// A panic always counts as "other". So does the error of a failed call or start, if the child
+// returns that error: see [actors.IsNormal].
 //
-// The [Strategy] says which siblings are restarted with it. A failed restart is retried, by a
-// message that the supervisor sends to itself: it answers requests between attempts, and each
+// The [Strategy] determines which siblings are restarted along with a child. To retry a failed
+// restart, the supervisor sends itself a message, so it can answer requests between attempts. Each
 // attempt counts as a restart. Under OneForAll a retry begins with the first child, under
-// RestForOne with the one that failed. A [Backoff], which OTP does not have, delays restarts.
+// RestForOne with the child that failed. A [Backoff], which OTP does not have, delays restarts.
 //
 // # Dynamic children
 //
@@ -61,7 +61,7 @@
 //
 // # Actors of Proto.Actor
 //
-// [Actor] makes a child of any *actor.Props. The actor then gets features that Proto.Actor lacks:
+// [Actor] turns any *actor.Props into a child. The actor then gets features that Proto.Actor lacks:
 // RestForOne, ordered start and stop, a restart limit that escalates, a shutdown timeout, and its
 // panic as the exit reason.
 //

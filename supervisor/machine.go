@@ -12,9 +12,9 @@ import (
 // no clock, and starts nothing itself; the process around it performs the actions and reports the
 // results.
 //
-// It does one job at a time: stop these children one after the other, then start those. While it
-// waits for a child to stop, deaths of other children and requests are queued, as OTP's supervisor
-// leaves them in its mailbox. Read requests are always answered.
+// The machine runs one job at a time. A job stops one list of children in sequence, and then starts
+// another. While the machine waits for a child to stop, it queues requests and the deaths of other
+// children, just as OTP's supervisor leaves them in its mailbox. Read requests are always answered.
 type machine struct {
 	spec     Spec // validated; Children is unused after boot
 	children roster
@@ -34,7 +34,7 @@ type job struct {
 	stops  []*child // still to be stopped, next first
 	starts []*child // still to be started, next first
 	kind   jobKind
-	// left counts the dynamic children that have yet to die, while a supervisor that is ending
+	// left counts the dynamic children that are still alive during the supervisor's shutdown, which
 	// stops them all at once.
 	left int
 	// These fields are used to answer the caller of a jobAPI.
@@ -119,9 +119,9 @@ func newMachine(spec Spec) *machine {
 	}
 }
 
-// step handles an event and returns the actions, in order; only the last one may report an event at
-// once. The slice belongs to the machine and is valid until the next step. The caller clears each
-// action once it is done, so that nothing keeps dead children in memory.
+// step handles ev and returns the resulting actions, in order. Only the last action may produce an
+// immediate follow-up event. The slice belongs to the machine and is valid until the next step. The
+// caller clears each action after performing it, so that nothing keeps dead children in memory.
 func (m *machine) step(ev *event, now time.Time) []action {
 	m.now = now
 	m.actions = m.actions[:0]
@@ -271,7 +271,7 @@ func (m *machine) handleStarted(c *child, pid *actors.PID) {
 	m.setState(c, alive)
 	m.publish(ChildStarted, c, nil)
 	if c.spec.Restart == Temporary {
-		// It will not be started again, so let go of everything it was started with.
+		// The child will never be started again, so release its start functions and argument.
 		c.spec.Start, c.spec.StartWith, c.arg = nil, nil, nil
 	}
 	m.job.pid = pid
@@ -304,8 +304,8 @@ func (m *machine) handleStartFailure(c *child, err error) {
 	}
 }
 
-// startFailure is the error for the caller of StartChild, StartChildWith or RestartChild. It is
-// unwrapped where OTP's is.
+// startFailure returns the error for the caller of StartChild, StartChildWith or RestartChild. It
+// leaves err unwrapped in the same cases as OTP does.
 func (m *machine) startFailure(c *child, err error) error {
 	if _, taken := err.(*actors.AlreadyStartedError); taken || m.isDynamic() { //nolint:errorlint // as the start returned it, not as a part of another failure
 		return err
@@ -362,7 +362,7 @@ func (m *machine) end(reason error) {
 	}
 }
 
-// stopping returns the child that j is waiting for to die, or nil.
+// stopping returns the child whose death j is waiting for, or nil.
 func (j *job) stopping() *child {
 	if j != nil && len(j.stops) > 0 && j.stops[0].state == stopping {
 		return j.stops[0]
@@ -605,7 +605,8 @@ func (m *machine) retry(c *child) {
 	}
 }
 
-// allowRestart counts a restart of c, and ends the supervisor if that is one too many.
+// allowRestart counts a restart of c, and shuts the supervisor down if the restart exceeds its
+// intensity.
 func (m *machine) allowRestart(c *child, reason error) bool {
 	if m.window.add(m.now) {
 		m.publish(ChildRestarting, c, reason)
@@ -669,7 +670,8 @@ func (m *machine) retryLater(c *child, why error, after time.Duration) {
 	a.child, a.attempt, a.after = c, c.attempt, after
 }
 
-// backoff returns how long the next restart of c has to wait, and counts it.
+// backoff returns the delay before the next restart of c, and increments c's count of consecutive
+// restarts.
 func (m *machine) backoff(c *child) time.Duration {
 	wait := m.spec.Backoff.delay(c.row)
 	c.row++
@@ -685,7 +687,8 @@ func (m *machine) isDynamic() bool { return m.children.dynamic }
 
 func (m *machine) template() ChildSpec { return m.spec.Children[0] }
 
-// findDynamic returns the child whose process is pid, or was before a restart that keeps failing.
+// findDynamic returns the dynamic child whose process is pid. A child whose restarts keep failing
+// is found by its last process.
 func (m *machine) findDynamic(pid *actors.PID) *child {
 	if c := m.children.byPID[pid]; c != nil {
 		return c
@@ -719,7 +722,7 @@ func (m *machine) stopTogether(j *job) {
 	}
 }
 
-// killAll handles the alarm.
+// killAll kills the remaining dynamic children when their shutdown time is over.
 func (m *machine) killAll() {
 	for c := range m.children.newest() {
 		if c.state == stopping {
@@ -778,7 +781,8 @@ type window struct {
 	times  []time.Time // oldest first
 }
 
-// add counts a restart and reports whether it is allowed. A forbidden one counts too.
+// add records a restart and reports whether it is within the limit. A restart that exceeds the
+// limit is recorded too.
 func (w *window) add(now time.Time) bool {
 	w.expire(now)
 	w.times = append(w.times, now)

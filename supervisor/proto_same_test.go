@@ -450,7 +450,7 @@ func TestACallThatTimesOutLeavesNothingInTheRegistry(t *testing.T) {
 	})
 }
 
-func TestWatchersOfAnActorThatCrashesWhileItStopsAreTold(t *testing.T) {
+func TestWatchersAreNotifiedIfActorCrashesWhileStopping(t *testing.T) {
 	inHousehold(t, func(t *testing.T, at *actorTree) {
 		at.start(supervisor.Spec{Children: []supervisor.ChildSpec{at.child("a", on[*actor.Stopping](panics))}})
 		self, err := actors.Call[*actor.PID](t.Context(), at.sys.Whereis("a"), func(c actor.Context) { c.Respond(c.Self()) })
@@ -461,7 +461,7 @@ func TestWatchersOfAnActorThatCrashesWhileItStopsAreTold(t *testing.T) {
 	})
 }
 
-func TestAnActorThatCrashesWhileItStopsDoesNotTellFormerWatchers(t *testing.T) {
+func TestFormerWatchersAreNotNotifiedIfActorCrashesWhileStopping(t *testing.T) {
 	inHousehold(t, func(t *testing.T, at *actorTree) {
 		at.start(supervisor.Spec{Children: []supervisor.ChildSpec{at.child("a", on[*actor.Stopping](panics))}})
 		self, err := actors.Call[*actor.PID](t.Context(), at.sys.Whereis("a"), func(c actor.Context) { c.Respond(c.Self()) })

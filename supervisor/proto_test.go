@@ -165,7 +165,7 @@ func TestAnActorThatDoesNotStopIsKilledAfterItsTimeout(t *testing.T) {
 	})
 }
 
-func TestEveryEndOfAnActorIsAnExitReason(t *testing.T) {
+func TestEveryActorTerminationMapsToExitReason(t *testing.T) {
 	stop := func(c actor.Context) { c.Stop(c.Self()) }
 	escalating := actor.WithSupervisor(actor.NewOneForOneStrategy(1, time.Second, func(any) actor.Directive {
 		return actor.EscalateDirective
@@ -255,7 +255,7 @@ func TestRequestsToAnActorThatCrashesGetTheReason(t *testing.T) {
 	})
 }
 
-func TestAnActorThatEndsAtOnceHasStarted(t *testing.T) {
+func TestStartSucceedsIfActorStopsImmediately(t *testing.T) {
 	inHousehold(t, func(t *testing.T, at *actorTree) {
 		job := actor.PropsFromFunc(on[*actor.Started](func(c actor.Context) { c.Stop(c.Self()) }))
 		for range 500 {

@@ -18,7 +18,7 @@ func (heartbeat) NotInfluenceReceiveTimeout() {}
 
 // Proto.Actor's timer races with such a message, with or without a supervisor, so the race detector
 // doesn't run this row.
-func TestAMessageNeedNotInfluenceTheReceiveTimeout(t *testing.T) {
+func TestMessageCanOptOutOfResettingReceiveTimeout(t *testing.T) {
 	sameRow{want: "supervisor_test.heartbeat, ReceiveTimeout, later", story: func(s *subject) {
 		s.do(func(c actor.Context) { c.SetReceiveTimeout(3 * time.Second) })
 		for _, msg := range []any{heartbeat{}, "later"} {

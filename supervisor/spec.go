@@ -34,7 +34,7 @@ func (s Strategy) String() string {
 	return name(s, "one_for_one", "one_for_all", "rest_for_one", "simple_one_for_one")
 }
 
-// Restart says after which exits a child is restarted.
+// Restart specifies which kinds of exit cause a child to be restarted.
 type Restart uint8
 
 const (
@@ -80,7 +80,7 @@ func (a AutoShutdown) String() string { return name(a, "never", "any_significant
 type Shutdown time.Duration
 
 const (
-	// BrutalKill kills the child without asking.
+	// BrutalKill kills the child at once, without first asking it to stop.
 	BrutalKill Shutdown = -1
 	// Infinity asks the child to stop and waits without limit. Meant for supervisors, whose
 	// children have limits of their own.

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// supervisor is the process around the machine. It traps exits, and never blocks except for the
-// Init of its children.
+// supervisor is the process that runs the state machine. It traps exits, and only blocks while
+// waiting for the Init of its children.
 type supervisor struct {
 	actors.Base
 	makeSpec  func(c *actors.Context) (Spec, error)
@@ -48,7 +48,7 @@ func NewFunc(makeSpec func(c *actors.Context) (Spec, error)) actors.Process {
 	return &supervisor{makeSpec: makeSpec, waiting: make(map[*actors.PID]wait)}
 }
 
-// InitTimeout sets no limit, because the start of each child has one.
+// InitTimeout sets no limit, because the start of each child has its own timeout.
 func (*supervisor) InitTimeout() time.Duration { return actors.NoInitTimeout }
 
 // Init starts the children.
@@ -81,7 +81,7 @@ func (s *supervisor) HandleStop(c *actors.Context, reason error) error {
 	return s.feed(c, evStop)
 }
 
-// HandleCall answers the functions of this package.
+// HandleCall handles the requests that this package's functions send.
 func (s *supervisor) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	switch q := msg.(type) {
 	case adminRequest:
@@ -119,8 +119,8 @@ type retry struct {
 	attempt int
 }
 
-// HandleInfo handles deaths. It takes the reason from the dead process: the message says NoProcess
-// if the link or monitor was set too late.
+// HandleInfo handles the deaths of children. It reads the exit reason from the dead process,
+// because the message only carries NoProcess if the link or monitor was set up too late.
 func (s *supervisor) HandleInfo(c *actors.Context, msg any) error {
 	switch msg := msg.(type) {
 	case actors.Exit:
@@ -167,7 +167,7 @@ func (s *supervisor) feed(c *actors.Context, kind eventKind) error {
 	return nil
 }
 
-// perform performs one action. If that has an immediate result, it is the next event. A non-nil
+// perform performs one action. An immediate result of the action becomes the next event. A non-nil
 // return value is the supervisor's exit reason.
 func (s *supervisor) perform(c *actors.Context, a *action) error {
 	switch a.kind {
@@ -253,7 +253,7 @@ var (
 	errSamePID = errors.New("start function returned the process of another child")
 )
 
-// stop tells a child to end. It uses a monitor to learn of the end, because a child can
+// stop signals a child to exit. It detects the exit with a monitor, because a child can
 // remove its link.
 func (s *supervisor) stop(c *actors.Context, pid *actors.PID, how Shutdown) {
 	w := wait{ref: c.Monitor(pid)}
@@ -268,7 +268,8 @@ func (s *supervisor) stop(c *actors.Context, pid *actors.PID, how Shutdown) {
 	}
 }
 
-// releaseChild releases the resources of a dead child, and records it if it lingers.
+// releaseChild releases the resources of a dead child, and records the child as lingering if it
+// still has a callback or goroutine running.
 func (s *supervisor) releaseChild(c *actors.Context, pid *actors.PID) {
 	if w, ok := s.waiting[pid]; ok {
 		c.Demonitor(w.ref)
@@ -298,8 +299,8 @@ func stopAndWait(c *actors.Context, pid *actors.PID, how Shutdown) {
 		}
 	}
 	c.Exit(pid, actors.Killed)
-	// A kill takes effect at once, unless this process has been killed itself and can do nothing
-	// any more.
+	// The kill takes effect at once, unless the supervisor has itself been killed and
+	// can no longer act.
 	select {
 	case <-pid.Done():
 	case <-c.Ctx().Done():
@@ -369,8 +370,8 @@ func (s *supervisor) log(e *Event, level slog.Level, msg string) {
 	s.spec.Log.LogAttrs(context.Background(), level, msg, attrs...) //nolint:sloglint // one of the fixed names above
 }
 
-// lingeringSet are dead children that still have a callback or goroutine running. They are kept
-// only to be listed.
+// lingeringSet holds the dead children that still have a callback or goroutine running. They are
+// only tracked for reporting.
 type lingeringSet struct {
 	all   []deadChild
 	limit int // length at which to drop those that have finished
@@ -381,7 +382,7 @@ type deadChild struct {
 	child *child
 }
 
-// add records a dead process if it lingers. The supervisor may learn of one death twice.
+// add records the dead process pid if it is lingering. It may be called twice for the same death.
 func (s *lingeringSet) add(pid *actors.PID, of *child) {
 	if pid.Lingering() == 0 || slices.ContainsFunc(s.all, func(x deadChild) bool { return x.pid == pid }) {
 		return

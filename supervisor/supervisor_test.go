@@ -63,7 +63,7 @@ func TestAChildIsListedWhileItStops(t *testing.T) {
 
 // If a start function does not link the child, the supervisor does, because it must
 // learn of every death.
-func TestChildThatWasNotLinked(t *testing.T) {
+func TestSupervisorLinksUnlinkedChild(t *testing.T) {
 	sys := newSystem(t)
 	sup := start(t, sys, supervisor.Spec{Children: []supervisor.ChildSpec{{
 		ID: "a",
@@ -76,7 +76,7 @@ func TestChildThatWasNotLinked(t *testing.T) {
 }
 
 // The reason is not lost even if the child died before there was a link.
-func TestChildThatDiedUnlinked(t *testing.T) {
+func TestExitReasonIsKeptIfChildDiesBeforeLink(t *testing.T) {
 	sys := newSystem(t)
 	sup := start(t, sys, supervisor.Spec{Intensity: supervisor.Never})
 	_, err := supervisor.StartChild(t.Context(), sup, supervisor.ChildSpec{
@@ -92,7 +92,7 @@ func TestChildThatDiedUnlinked(t *testing.T) {
 }
 
 // Only a death counts as a death: an exit signal sent by a living child changes nothing.
-func TestSignalOfALivingChild(t *testing.T) {
+func TestExitSignalFromLivingChildIsIgnored(t *testing.T) {
 	sys := newSystem(t)
 	sup := start(t, sys, supervisor.Spec{Intensity: supervisor.Never, Children: []supervisor.ChildSpec{probe("a")}})
 	pid := sys.Whereis("a")

@@ -103,7 +103,7 @@ type treeQuery struct {
 	left     map[*Node]bool
 }
 
-// enter stores a supervisor's answer and asks the supervisors among its children.
+// enter stores a supervisor's answer in n, and queries those of its children that are supervisors.
 func (q *treeQuery) enter(n *Node, l listing) {
 	n.fill(l)
 	for i := range n.Children {

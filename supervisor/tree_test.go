@@ -160,7 +160,7 @@ func TestTreeRequestedFromInsideTheTree(t *testing.T) {
 
 // A dead child that still runs is counted once, though the supervisor learns of its death twice:
 // when it dies before its turn to stop, and again at its turn.
-func TestLingeringIsCountedOnce(t *testing.T) {
+func TestLingeringChildIsCountedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
 		leave := make(chan struct{})

@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// Clock is an actors.Clock that only moves when told to. Safe for concurrent use.
+// Clock is an actors.Clock whose time changes only when Advance is called. Safe for concurrent use.
 type Clock struct {
 	mu     sync.Mutex
 	now    time.Time

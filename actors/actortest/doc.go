@@ -1,7 +1,8 @@
-// Package actortest has what tests of processes need: a [Probe] that records its messages and runs
-// functions on request, a [Clock] stepped by hand, [Elapse] for virtual time, [Eventually] to wait
-// for a condition without sleeping, [State] and [Replace] to look into a process, [NewSystem] and
-// [NoLeaks], and a [Simulation] that runs processes in an order derived from a seed.
+// Package actortest provides helpers for testing processes: a [Probe] that records its messages and
+// runs functions on request, a [Clock] that is advanced manually, [Elapse] for virtual time,
+// [Eventually] to wait for a condition without sleeping, [State] and [Replace] to access a
+// process's state, [NewSystem] and [NoLeaks], and a [Simulation] that runs processes in an order
+// derived from a seed.
 //
 // A test of two processes and a timer:
 //

@@ -79,7 +79,8 @@ func (p *Probe) Expect(t testing.TB, want ...any) {
 	}
 }
 
-// equal uses == where possible: DeepEqual would look into processes, which is a race.
+// equal compares a and b with == where possible, because DeepEqual would read the internal state of
+// processes, which is a data race.
 func equal(a, b any) bool {
 	if va, vb := reflect.ValueOf(a), reflect.ValueOf(b); va.IsValid() && vb.IsValid() && va.Comparable() && vb.Comparable() {
 		return a == b

@@ -41,9 +41,9 @@ type Simulation struct {
 
 var _ actors.Resumer = (*Simulation)(nil)
 
-// turn is something that can run now. Scheduled functions are identified by the order in which they
-// were scheduled, resumed waiters by their identity, because the order in which they wake up is
-// random.
+// turn is a scheduled function or a resumed waiter that is ready to run. Scheduled functions are
+// identified by the order in which they were scheduled. Resumed waiters are identified by their
+// IDs, because they wake up in random order.
 type turn struct {
 	waited bool
 	key    uint64
@@ -78,7 +78,8 @@ func (s *Simulation) Resume(who uint64) {
 	<-begin
 }
 
-// queue is called with mu held.
+// queue adds a runnable turn, and returns the channel that signals when the turn may begin. The
+// caller holds mu.
 func (s *Simulation) queue(waited bool, key uint64) (begin chan struct{}) {
 	begin = make(chan struct{})
 	s.runnable = append(s.runnable, turn{waited, key, begin})

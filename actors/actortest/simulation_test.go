@@ -80,7 +80,7 @@ func TestSimulationReplays(t *testing.T) {
 }
 
 // Waiting for something that can never happen is a bug in the test, and is reported as one.
-func TestSimulationSaysThatItIsStuck(t *testing.T) {
+func TestSimulationReportsDeadlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sim := actortest.NewSimulation(1)
 		release := make(chan struct{})

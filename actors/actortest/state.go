@@ -7,8 +7,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// State calls a function with a process's state, between two callbacks, and returns its result,
-// which should be a copy. The test fails if the process is dead, busy for too long, or not a P. See
+// State calls poll with the state of pid, between two callbacks, and returns poll's result, which
+// should be a copy. The test fails if the process is dead, busy for too long, or not of type P. See
 // actors.Inspect.
 func State[P actors.Process, T any](t testing.TB, pid *actors.PID, poll func(P) T) T {
 	t.Helper()

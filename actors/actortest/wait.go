@@ -29,7 +29,8 @@ func Eventually(t testing.TB, cond func() bool, what ...any) {
 	}
 }
 
-// NewSystem returns a system that is closed when the test ends. The test fails if Close does.
+// NewSystem returns a system that is closed when the test ends. The test fails if Close
+// returns an error.
 func NewSystem(t testing.TB, o actors.Options) *actors.System {
 	t.Helper()
 	sys := actors.NewSystem(o)

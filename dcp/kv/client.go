@@ -16,13 +16,13 @@ import (
 )
 
 const (
-	// maxAnswerBody bounds the body of an answer, in bytes: a document of 20 MiB with metadata, and
-	// some room.
+	// maxAnswerBody is the maximum size of an answer's body, in bytes: enough for a 20 MiB document
+	// and its metadata, plus headroom.
 	maxAnswerBody = 32 << 20
 	// maxBacklog bounds the unread answers of one call, in bytes.
 	maxBacklog = 64 << 20
-	// maxAbandoned bounds abandoned calls that are still unanswered. A node with more has stopped
-	// answering.
+	// maxAbandoned is the maximum number of abandoned calls that may be unanswered. A node that
+	// exceeds it is considered unresponsive.
 	maxAbandoned = 4096
 	// sendQueue is how many requests can wait for the socket; after that, callers block.
 	sendQueue = 256
@@ -53,10 +53,10 @@ type Client struct {
 	send chan []byte
 	done chan struct{}
 	wg   sync.WaitGroup
-	// redact redacts the error that ended reading.
+	// redact removes secrets from the error that stopped the reader.
 	redact func(error) error
-	// bucket was selected when connecting. It, engineTLS and noDownload are for
-	// [Client.DownloadSnapshot].
+	// bucket is the bucket that was selected when connecting. [Client.DownloadSnapshot] uses it,
+	// along with engineTLS and noDownload.
 	bucket     string
 	engineTLS  TLSPaths
 	noDownload error
@@ -69,15 +69,16 @@ type Client struct {
 	next      uint32
 	err       error
 	// config is the latest cluster configuration that came with a NOT_MY_VBUCKET. Every such answer
-	// has one, maybe megabytes long, so that errors share it.
+	// includes a configuration, which may be megabytes long, so the errors share this one copy.
 	config []byte
 }
 
-// call is a request that waits for its answers, or several of the same command that wait together.
+// call is a request that is waiting for its answers, or a batch of requests with the same opcode
+// that wait together.
 type call struct {
 	op    mcbp.Opcode
 	multi bool // STAT: many answers, the last one with an empty key
-	// first is the opaque of the first request; the others have the numbers after it.
+	// first is the opaque of the first request. The remaining requests have consecutive opaques.
 	first uint32
 
 	// Guarded by Client.mu. open is the number of requests whose last answer is missing. For a
@@ -243,8 +244,9 @@ func (c *Client) forget(call *call) {
 	}
 }
 
-// wait returns the answers to a call: all of them or, to a STAT, those received since the last
-// time, at least one. If ctx ends first, the call is abandoned.
+// wait returns all the answers to call. For a STAT, it instead returns the answers received since
+// the previous wait, blocking until there is at least one. If ctx ends first, the call is
+// abandoned.
 func (c *Client) wait(ctx context.Context, call *call) ([]mcbp.Frame, error) {
 	for {
 		var ended error
@@ -310,9 +312,9 @@ func (c *Client) read() error {
 	}
 }
 
-// furtherStats takes the entries that follow an answer to a STAT and have already arrived, and
-// returns their frames in one piece. A group may have thousands of entries, and passing each on by
-// itself costs more than parsing it.
+// furtherStats reads the STAT entries that follow first and are already buffered, and returns their
+// frames as one slice. A group may have thousands of entries, and delivering each entry separately
+// would cost more than parsing it.
 func furtherStats(in *bufio.Reader, first mcbp.Frame) []byte {
 	if first.Opcode() != mcbp.OpStat || isLastStat(first) {
 		return nil
@@ -377,8 +379,8 @@ func (c *Client) answer(f mcbp.Frame, further []byte) error {
 	return nil
 }
 
-// isLastStat reports whether f is the last answer to a STAT: one with an empty key, or an error,
-// which can only be the first.
+// isLastStat reports whether f is the last answer to a STAT: either it has an empty key, or it is
+// an error, which can only occur as the first answer.
 func isLastStat(f mcbp.Frame) bool {
 	return f.KeyLen() == 0 || f.Status() != mcbp.StatusSuccess
 }

@@ -99,7 +99,7 @@ func gets(keys ...string) []mcbp.Packet {
 	return requests
 }
 
-func TestRequestsSentTogetherGetTheirAnswersInOrder(t *testing.T) {
+func TestBatchedRequestsGetResponsesInOrder(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	none, err := c.DoAll(t.Context(), nil)
@@ -146,7 +146,7 @@ func TestRequestsSentTogetherFailTogether(t *testing.T) {
 	})
 }
 
-func TestLateAnswerOfACancelledCallIsDropped(t *testing.T) {
+func TestLateResponseToCancelledCallIsDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
 		c := s.connect()
@@ -251,7 +251,7 @@ func TestAnUnmatchedResponseBreaksTheConnection(t *testing.T) {
 	}
 }
 
-func TestAnswersAreLimitedInSize(t *testing.T) {
+func TestResponseSizeIsLimited(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	s.on(mcbp.OpGet, func(_ net.Conn, request mcbp.Frame) [][]byte {
@@ -295,7 +295,7 @@ func TestCallOnACancelledContextSendsNothing(t *testing.T) {
 
 // A node that stops reading: calls end with their contexts, even those that could not be queued,
 // and the connection breaks when one request has waited too long.
-func TestNodeThatStopsReading(t *testing.T) {
+func TestCallsTimeOutIfNodeStopsReading(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
 		c := s.connect()
@@ -391,7 +391,7 @@ func TestStatsArriveInOrderUntilTheEmptyKey(t *testing.T) {
 	require.NoError(t, c.Stats(t.Context(), "group", func(key, value string) { assert.Equal(t, "empty", key) }))
 }
 
-func TestStatsThatTheNodeRefuses(t *testing.T) {
+func TestRefusedStatsRequest(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	s.on(mcbp.OpStat, status(mcbp.StatusNotMyVBucket))

@@ -113,7 +113,7 @@ func (c *Client) BucketDetails(ctx context.Context, name string) (details Bucket
 	return all.Buckets[i], nil
 }
 
-// bucketDetails reads the one entry of a stat group.
+// bucketDetails reads a stat group that has a single entry, and decodes that entry.
 func (c *Client) bucketDetails(ctx context.Context, group string, into any) error {
 	reported := false
 	p := &mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte(group)}
@@ -134,7 +134,7 @@ type Warmup struct {
 	// State is the engine's name for the current phase; may be empty.
 	State string
 	// OutOfMemory means that the engine has stopped loading keys because they don't fit the quota.
-	// Until it is restarted, it would tell clients that the other documents don't exist.
+	// Until it is restarted, it would report the documents whose keys it didn't load as not found.
 	OutOfMemory bool
 }
 
@@ -157,8 +157,8 @@ func (c *Client) Warmup(ctx context.Context) (Warmup, error) {
 	if errors.Is(err, mcbp.StatusKeyNotFound) {
 		return Warmup{Complete: true}, nil
 	}
-	// Values that didn't fit are counted too, but they are read from disk when needed. So are keys,
-	// with full eviction.
+	// ep_warmup_oom also counts values that didn't fit, which is harmless because they are read
+	// from disk on demand. With full eviction, the same is true of keys.
 	if err == nil && counts["ep_warmup_oom"] > 0 && counts["ep_warmup_key_count"] < counts["ep_warmup_estimated_key_count"] {
 		w.OutOfMemory = true
 		err = c.Stats(ctx, "config", func(key, value string) {
@@ -478,8 +478,7 @@ func (c *Client) SetManifest(ctx context.Context, m Manifest) error {
 // FileSize is the size of a vbucket's file, and how much of it is live data, in bytes.
 type FileSize struct{ File, Data uint64 }
 
-// couchstore is the only storage backend that must be told to compact; engines call it
-// by this name.
+// couchstore is the engines' name for the only storage backend that does not compact automatically.
 const couchstore = "couchdb"
 
 // VBucketFiles returns the file sizes of the selected bucket's vbuckets, for deciding which files

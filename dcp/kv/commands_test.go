@@ -127,7 +127,7 @@ func TestCommandsOnTheWire(t *testing.T) {
 	}
 }
 
-func TestDeletingAMissingVBucketIsNoError(t *testing.T) {
+func TestDeletingMissingVBucketSucceeds(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	s.on(mcbp.OpDelVBucket, status(mcbp.StatusNotMyVBucket))
@@ -276,7 +276,7 @@ func TestVBucketSeqnoReturnsTheLastReceivedSeqno(t *testing.T) {
 }
 
 // `vbucket-details` without a number makes an engine open every data file of the bucket.
-func TestTheStatesOfAllVBucketsAreAskedForWithoutTheirDetails(t *testing.T) {
+func TestListingVBucketStatesDoesNotRequestDetails(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	s.on(mcbp.OpStat, groups(map[string][]string{
@@ -311,7 +311,7 @@ func TestTheStatesOfAllVBucketsAreAskedForWithoutTheirDetails(t *testing.T) {
 }
 
 // A copy with part of a snapshot may lack documents that older copies have.
-func TestAPartialSnapshotIsCompleteOnlyUpToThePreviousOne(t *testing.T) {
+func TestCopyWithPartialSnapshotIsCompleteUpToPreviousSnapshot(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	for name, test := range map[string]struct {
@@ -403,7 +403,7 @@ func TestTheBucketsOfANode(t *testing.T) {
 
 // Characters that would end a value, or be trimmed, must be escaped in the list that
 // creates a bucket.
-func TestValuesInABucketsConfigurationAreEscaped(t *testing.T) {
+func TestBucketConfigValuesAreEscaped(t *testing.T) {
 	assert.Equal(t, `/data/a\;b\\c=d`, kv.EscapeConfig(`/data/a;b\c=d`))
 	assert.Equal(t, `\ x\ `, kv.EscapeConfig(" x "))
 }

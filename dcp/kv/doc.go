@@ -7,8 +7,9 @@
 // client of a node and reconnects when it is lost.
 //
 // Both start with the same handshake: dial, TLS if configured, SASL, HELLO, SELECT_BUCKET. Each
-// step has its own deadline, and a [ConnectError] names the step that failed. A peer that stays
-// silent, trickles bytes or sends garbage costs that one attempt. The password is proved by SCRAM,
-// or sent in plain where others cannot listen in, and never appears in errors, logs or formatted
-// values. TLS certificates are loaded for each new connection: see [TLSFiles].
+// step has its own deadline, and a [ConnectError] names the step that failed. If a peer is
+// unresponsive, trickles bytes or sends garbage, only that connection attempt fails. The client
+// authenticates with SCRAM, or sends the plain password if the connection is safe from
+// eavesdropping. The password never appears in errors, logs or formatted values. TLS certificates
+// are loaded for each new connection: see [TLSFiles].
 package kv

@@ -94,7 +94,8 @@ func (e *Endpoint) Validate() error {
 	return e.Credentials.validate()
 }
 
-// validate never quotes a value: the password may have ended up in the wrong field.
+// validate checks the credentials. Its errors never quote a value, because the password may have
+// ended up in the wrong field.
 func (c Credentials) validate() error {
 	switch {
 	case c.User == "" && c.Password != "":

@@ -193,7 +193,7 @@ type ProtocolError struct {
 
 func (e *ProtocolError) Error() string { return fmt.Sprintf("%s: %s", e.Why, e.Answer) }
 
-// closedError wraps ErrClosed and what broke the connection.
+// closedError wraps both ErrClosed and the error that broke the connection.
 type closedError struct {
 	node  string
 	cause error

@@ -82,7 +82,7 @@ func isProtocol(t *testing.T, err error) {
 // Whatever goes wrong in whichever exchange, connecting ends in time, with an error that names the
 // step, the peer and the problem. The connection is closed, and no goroutine is left, or the bubble
 // would not end.
-func TestEachHandshakeStepTimesOutAndIsNamed(t *testing.T) {
+func TestEachHandshakeStepTimesOutWithItsNameInTheError(t *testing.T) {
 	const timeout = 3 * time.Second
 	faults := map[string]struct {
 		reply reply
@@ -168,7 +168,7 @@ func TestEachHandshakeStepTimesOutAndIsNamed(t *testing.T) {
 }
 
 // Only a real socket can be reset.
-func TestAPeerThatResetsCostsOneAttempt(t *testing.T) {
+func TestConnectionResetFailsOnlyOneAttempt(t *testing.T) {
 	for _, exchange := range exchanges {
 		t.Run(exchange.op.String(), func(t *testing.T) {
 			before := goleak.IgnoreCurrent()
@@ -192,7 +192,7 @@ func TestAPeerThatResetsCostsOneAttempt(t *testing.T) {
 }
 
 // A step may have several exchanges, but only one deadline.
-func TestAStepHasOneDeadlineForAllItsExchanges(t *testing.T) {
+func TestHandshakeStepHasOneDeadlineForAllExchanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
 		s.scram(kv.ScramSHA1)
@@ -217,7 +217,7 @@ type noDeadlineConn struct{ net.Conn }
 
 func (noDeadlineConn) SetDeadline(time.Time) error { return errors.ErrUnsupported }
 
-func TestAConnectionWithoutDeadlinesIsClosedInstead(t *testing.T) {
+func TestHandshakeTimesOutOnConnWithoutDeadlineSupport(t *testing.T) {
 	for _, exchange := range exchanges {
 		t.Run(exchange.op.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -81,7 +81,7 @@ func TestAFeatureListOfOddLengthIsAProtocolError(t *testing.T) {
 }
 
 // Commands only need JSON; older engines support less than we ask for.
-func TestACommandConnectionNeedsJSONOnly(t *testing.T) {
+func TestCommandConnectionRequiresOnlyJSONFeature(t *testing.T) {
 	s := newServer(t)
 	s.on(mcbp.OpHello, grants(mcbp.FeatureJSON))
 	s.connect()
@@ -127,7 +127,7 @@ func TestNegotiateDCPRequestsOnlyAllowedFeaturesAndReturnsTheGrantedOnes(t *test
 
 // Granted features change how a connection works, so they must not be probed on the
 // connection in use.
-func TestASessionAsksForFeaturesOnAConnectionOfItsOwn(t *testing.T) {
+func TestSessionProbesFeaturesOnSeparateConnection(t *testing.T) {
 	s := newServer(t)
 	session := kv.NewSession(s.endpoint(), "orders", nil)
 	client, err := session.Client(t.Context())

@@ -177,7 +177,7 @@ func recordedAnswers(t testing.TB) (all [][]byte) {
 }
 
 // Without good answers among its seeds, the fuzzer might never get far.
-func TestTheFuzzersSeedsOpenAConnection(t *testing.T) {
+func TestFuzzSeedsCompleteTheHandshake(t *testing.T) {
 	for _, says := range recordedAnswers(t) {
 		peer := &replayConn{says: bytes.NewReader(append(says, "and what follows"...)), few: 3}
 		conn, err := OpenDCP(t.Context(), peer.endpoint(Plain), DCPOpen{Bucket: "default", Name: "a name", Role: Producer})
@@ -189,7 +189,7 @@ func TestTheFuzzersSeedsOpenAConnection(t *testing.T) {
 }
 
 // A length is accepted up to the limit, but memory is only used for what has arrived.
-func TestAHugeLengthCostsNoMemory(t *testing.T) {
+func TestHugeDeclaredLengthIsNotPreallocated(t *testing.T) {
 	header := mcbp.Frame(make([]byte, mcbp.HeaderLen))
 	header[0] = byte(mcbp.MagicResponse)
 	allocated := func(claim uint32) uint64 {

@@ -15,15 +15,15 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// maxHandshakeBody bounds the body of an answer during the handshake, in bytes. Real ones have a
-// few dozen.
+// maxHandshakeBody bounds the body of an answer during the handshake, in bytes. Real answers are a
+// few dozen bytes long.
 const maxHandshakeBody = 64 << 10
 
 // maxBucketName is the longest name, in bytes, that any engine accepts.
 const maxBucketName = 100
 
-// handshake is a connection being set up. Each step has the whole step timeout, so that a silent or
-// trickling peer costs at most one timeout per step.
+// handshake is a connection being set up. The step timeout applies to each step as a whole, so that
+// an unresponsive or very slow peer delays it by at most one timeout per step.
 type handshake struct {
 	ep      *Endpoint
 	conn    net.Conn
@@ -143,7 +143,8 @@ type hello struct {
 	mayLack []mcbp.Feature
 }
 
-// hello compares features as sets, because engines return them in their own order.
+// hello negotiates features with HELLO. It compares the features as sets, because engines return
+// them in their own order.
 func (h *handshake) hello(ask hello) error {
 	agent := ask.agent[:min(len(ask.agent), mcbp.MaxAgentNameLen)]
 	answer, err := h.roundTrip(&mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte(agent), Value: mcbp.AppendFeatures(nil, ask.want)})
@@ -170,8 +171,8 @@ func (h *handshake) hello(ask hello) error {
 }
 
 // roundTrip is like exchange, but returns any status other than success as a *[StatusError]. The
-// node's message is left out, because it might repeat ours; only the name of a missing privilege is
-// kept.
+// node's error message is left out, because it might echo our request; only the name of a missing
+// privilege is kept.
 func (h *handshake) roundTrip(p *mcbp.Packet) (mcbp.Frame, error) {
 	f, err := h.exchange(p)
 	if err != nil {
@@ -183,8 +184,8 @@ func (h *handshake) roundTrip(p *mcbp.Packet) (mcbp.Frame, error) {
 	return f, nil
 }
 
-// exchange sends a request and reads its answer, regardless of the status, and not one byte more:
-// what follows belongs to the connection's next user.
+// exchange sends a request and returns its answer, regardless of the status. It never reads past
+// the answer, because any further bytes belong to the connection's next user.
 func (h *handshake) exchange(p *mcbp.Packet) (mcbp.Frame, error) {
 	h.opaque++
 	p.Opaque = mcbp.OpaqueFromUint32(h.opaque)
@@ -203,7 +204,7 @@ func (h *handshake) answerTo(p *mcbp.Packet) (mcbp.Frame, error) {
 	if err != nil {
 		return nil, h.secrets.redact(err)
 	}
-	// Other magics of answers need features that are not requested here.
+	// Responses can only have another magic byte with features that are not requested here.
 	if f.Magic() != mcbp.MagicResponse || f.Opcode() != p.Opcode || f.Opaque() != p.Opaque {
 		return nil, &ProtocolError{Answer: f.String(), Why: fmt.Sprintf("no answer to %v opaque=%v", p.Opcode, p.Opaque)}
 	}
@@ -300,8 +301,8 @@ type DCPOpen struct {
 	RequireTraffic bool
 }
 
-// dcpFeatures are requested by a DCP connection. Both ends of a replication must have the same,
-// except for compression and extended errors.
+// dcpFeatures are the features that a DCP connection requests. Both ends of a replication must
+// negotiate the same features, except for compression and extended errors.
 var dcpFeatures = []mcbp.Feature{
 	mcbp.FeatureXerror, mcbp.FeatureXattr, mcbp.FeatureCollections, mcbp.FeatureSnappy, mcbp.FeatureJSON,
 }
@@ -353,8 +354,8 @@ func (h *handshake) openDCP(open DCPOpen) error {
 	flags := mcbp.OpenFlagsReplicaConsumer
 	switch {
 	case open.Role == Producer && open.WithoutValues:
-		// With OpenFlagNoValue engines leave out the metadata too, and send deletions as mutations,
-		// if they have these on disk.
+		// Avoid OpenFlagNoValue: with that flag, engines also omit the metadata of items that they
+		// read from disk, and send such deletions as mutations.
 		flags = mcbp.OpenFlagProducer | mcbp.OpenFlagNoValueKeepType
 	case open.Role == Producer:
 		flags = mcbp.OpenFlagsReplicaProducer
@@ -372,8 +373,8 @@ func (h *handshake) openDCP(open DCPOpen) error {
 
 var errNoTraffic = &StatusError{Op: mcbp.OpDCPOpen, Status: mcbp.StatusTemporaryFailure, Message: "the bucket doesn't admit clients yet"}
 
-// checkBucket asks over the connection itself, so that the answers can't be from before a restart,
-// or from another engine.
+// checkBucket runs the BeforeDCP and RequireTraffic checks. It reads the statistics over the
+// connection being opened, so that they can't predate a restart or come from another engine.
 func (h *handshake) checkBucket(open DCPOpen) error {
 	if h.ep.BeforeDCP != nil {
 		uuid, err := h.stat("uuid", "uuid")

@@ -208,7 +208,7 @@ func TestOpenDCPReadsNothingBeyondTheAnswer(t *testing.T) {
 	})
 }
 
-func TestOnlySnappyMayBeRefusedByADCPConnection(t *testing.T) {
+func TestSnappyIsTheOnlyOptionalDCPFeature(t *testing.T) {
 	for _, refused := range []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureCollections, mcbp.FeatureJSON, mcbp.FeatureSnappy} {
 		s := newServer(t)
 		s.on(mcbp.OpHello, func(_ net.Conn, request mcbp.Frame) [][]byte {
@@ -299,7 +299,7 @@ func TestDialTimesOutAndIsNamedInTheError(t *testing.T) {
 	})
 }
 
-func TestConnectingEndsWithItsContext(t *testing.T) {
+func TestConnectReturnsWhenContextIsDone(t *testing.T) {
 	for stepName, op := range steps {
 		t.Run(stepName, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -322,7 +322,7 @@ func TestConnectingEndsWithItsContext(t *testing.T) {
 }
 
 // While an engine is down, any local user can take its port, so loopback is no exception.
-func TestThePasswordIsNotSentInPlainUnlessThatIsAllowed(t *testing.T) {
+func TestPlaintextPasswordRequiresOptIn(t *testing.T) {
 	s := newServer(t)
 	s.listen()
 	ep := s.endpoint()
@@ -370,7 +370,7 @@ func TestTLSVerifiesTheHostOfTheAddress(t *testing.T) {
 	assert.ErrorAs(t, err, &verification)
 }
 
-func TestTLSPeerThatStaysSilentFailsInTime(t *testing.T) {
+func TestUnresponsiveTLSPeerTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		go func() { _, _ = io.Copy(io.Discard, far) }()
@@ -384,7 +384,7 @@ func TestTLSPeerThatStaysSilentFailsInTime(t *testing.T) {
 	})
 }
 
-func TestNukeOpensAConsumerOfTheNameAndClosesIt(t *testing.T) {
+func TestNukeOpensAndClosesConsumerWithSameName(t *testing.T) {
 	s := newServer(t)
 	require.NoError(t, kv.Nuke(t.Context(), s.endpoint(), "default", consumerOpen.Name))
 	<-s.closed

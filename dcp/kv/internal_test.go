@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-func TestACallThatCouldNotBeQueuedLeavesNothingBehind(t *testing.T) {
+func TestCallThatCannotBeQueuedLeaksNoState(t *testing.T) {
 	c := &Client{send: make(chan []byte), done: make(chan struct{}), calls: make(map[mcbp.Opaque]*call)} // nobody writes
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error)
@@ -40,7 +40,7 @@ func TestOpaquesOfUnansweredCallsAreNotUsedAgain(t *testing.T) {
 	assert.Same(t, taken, c.calls[mcbp.OpaqueFromUint32(0)])
 }
 
-func TestHandshakeFormatsWithoutItsSecrets(t *testing.T) {
+func TestFormattedHandshakeOmitsSecrets(t *testing.T) {
 	h := &handshake{ep: &Endpoint{Node: "n1"}, secrets: secrets{[]byte("swordfish")}}
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%x"} {
 		assert.Equal(t, fmt.Sprintf("handshake with %v", h.ep), fmt.Sprintf(verb, h))

@@ -49,9 +49,9 @@ func (h *handshake) authenticate(ctx context.Context) error {
 	return nil
 }
 
-// mechanism chooses a mechanism, and asks the node for its list only if that makes a difference.
-// Without encryption PLAIN has to be allowed, on this machine too: while an engine is down, any
-// local user can listen on its port.
+// mechanism chooses a SASL mechanism, and asks the node for its list only if that affects the
+// choice. On an unencrypted connection, PLAIN must be allowed explicitly, even for a node on this
+// machine: while an engine is down, any local user can listen on its port.
 func (h *handshake) mechanism() (Mechanism, error) {
 	allowed := h.ep.Mechanisms
 	if len(allowed) == 0 {
@@ -74,8 +74,8 @@ func (h *handshake) mechanism() (Mechanism, error) {
 	return chooseMechanism(allowed, safe, listed)
 }
 
-// listMechanisms asks for the node's list. A node that does not know the command is
-// older than SCRAM.
+// listMechanisms asks the node which SASL mechanisms it supports. A node that does not know the
+// command predates SCRAM.
 func (h *handshake) listMechanisms() ([]Mechanism, error) {
 	f, err := h.roundTrip(&mcbp.Packet{Opcode: mcbp.OpSASLListMechs})
 	switch {
@@ -115,8 +115,8 @@ func (h *handshake) plain() error {
 	return err
 }
 
-// scram sends our first message with SASL_AUTH, answered by the node's challenge, then our proof
-// with SASL_STEP, answered by the node's proof.
+// scram runs the SCRAM exchange. It sends our first message with SASL_AUTH and receives the node's
+// challenge, then sends our proof with SASL_STEP and receives the node's proof.
 func (h *handshake) scram(ctx context.Context, m Mechanism) error {
 	c, first, err := newScramConversation(m, h.ep.Credentials)
 	if err != nil {
@@ -145,8 +145,9 @@ func (h *handshake) scram(ctx context.Context, m Mechanism) error {
 	return c.verify(string(f.Value()))
 }
 
-// The iterations that a node may ask for. Engines 7.2 ask for 4000. Fewer would make the proof easy
-// to brute-force; more add no security, only work that cannot be interrupted.
+// The range of SCRAM iteration counts that a node may ask for. Engines 7.2 ask for 4000. A count
+// below the range would make the proof easy to brute-force; one above it adds no security, only
+// work that cannot be interrupted.
 const (
 	minIterations = 4000
 	maxIterations = 1 << 20
@@ -154,7 +155,8 @@ const (
 
 var scramHashes = map[Mechanism]scram.HashGeneratorFcn{ScramSHA512: scram.SHA512, ScramSHA256: scram.SHA256, ScramSHA1: scram.SHA1}
 
-// errScramClient cannot happen: the library only fails when it prepares names, which we skip.
+// errScramClient should never occur: the SCRAM library can only fail while normalizing names, a
+// step that we skip.
 var errScramClient = errors.New("SCRAM client failed to start")
 
 // scramConversation is the client side of RFC 5802. The library's errors quote the message they
@@ -165,8 +167,8 @@ type scramConversation struct {
 	nonce  string
 }
 
-// scramClient is a client of the library, for one user and mechanism. It keeps the keys that it has
-// derived, which takes some milliseconds each time, and a manager connects to every node several
+// scramClient wraps the SCRAM library's client for one user and mechanism. It caches derived keys,
+// because each derivation takes a few milliseconds, and a manager connects to every node several
 // times for each bucket.
 type scramClient struct {
 	*scram.Client
@@ -214,7 +216,7 @@ func (s *scramClients) get(m Mechanism, as Credentials) (*scramClient, error) {
 	return s.all[who], nil
 }
 
-// recordSalt notes that a client will have the keys for a salt. A client with too many salts is not
+// recordSalt records that client will cache the keys for salt. A client with too many salts is not
 // used again.
 func (s *scramClients) recordSalt(client *scramClient, salt string) {
 	s.mu.Lock()
@@ -227,9 +229,9 @@ func (s *scramClients) recordSalt(client *scramClient, salt string) {
 	}
 }
 
-// newScramConversation also returns the first message. Names and passwords are sent as given,
-// without the preparation that RFC 5802 §5.1 asks for, because engines do not prepare theirs
-// either.
+// newScramConversation starts a conversation, and returns it with the client's first message. Names
+// and passwords are used as given, without the normalization that RFC 5802 §5.1 asks for, because
+// engines do not normalize them either.
 func newScramConversation(m Mechanism, who Credentials) (c *scramConversation, first string, err error) {
 	client, err := scramClientsInUse.get(m, who)
 	if err != nil {
@@ -258,8 +260,8 @@ func (c *scramConversation) answer(challenge string) (proof, why string) {
 	return proof, ""
 }
 
-// badChallenge checks the parts of a challenge that determine our cost, or that deserve
-// a specific error.
+// badChallenge returns why challenge is unacceptable, or "". It checks only the parts that
+// determine the cost of computing the proof, or that deserve a specific error.
 func badChallenge(challenge, nonce string) (why string) {
 	fields := strings.Split(challenge, ",")
 	if len(fields) < 3 || !strings.HasPrefix(fields[0], "r=") ||
@@ -292,15 +294,15 @@ func (c *scramConversation) verify(final string) error {
 }
 
 // secrets holds the sent data that must never appear in an error: the password first, then the
-// messages of the login. A peer that does not speak the protocol may echo anything at any time, and
-// then it is parsed as a frame header.
+// login messages. A peer that does not speak the protocol may echo this data at any time, and the
+// echo would be parsed as a frame header.
 type secrets [][]byte
 
 // secretPiece is the number of consecutive bytes of a secret that counts as a leak.
 const secretPiece = 4
 
-// errRedacted replaces the error about a malformed frame that repeats a secret. Even the numbers in
-// that error may be made of its bytes.
+// errRedacted replaces the error about a malformed frame that echoes a secret. Even the numbers in
+// the original error may have been decoded from the secret's bytes.
 var errRedacted error = &mcbp.MalformedError{Why: "redacted, because it repeats part of the login"}
 
 // redact returns err, or errRedacted if err shows a header with part of a secret.
@@ -312,7 +314,8 @@ func (s secrets) redact(err error) error {
 	return err
 }
 
-// withoutPassword returns a word from the node, or "" if it is part of the password.
+// withoutPassword returns word, which came from the node, or "" if word is a substring of the
+// password.
 func (s secrets) withoutPassword(word string) string {
 	if bytes.Contains(s[0], []byte(word)) {
 		return ""
@@ -328,8 +331,9 @@ func (s secrets) in(header []byte) bool {
 				return true
 			}
 		}
-		// The header may start inside the password, or end there. That does not count for the other
-		// messages, which may start like any frame.
+		// Also catch a header that starts with the password's last bytes, or ends with its first
+		// bytes. This check is skipped for the login messages, which may start like any other
+		// frame.
 		for n := 1; i == 0 && n <= min(len(words), secretPiece-1); n++ {
 			if bytes.HasPrefix(header, words[len(words)-n:]) || bytes.HasSuffix(header, words[:n]) {
 				return true

@@ -35,7 +35,7 @@ func (s *server) requireSilence() {
 	}
 }
 
-func TestScramLogsInByEachHash(t *testing.T) {
+func TestScramLoginWorksWithEveryHash(t *testing.T) {
 	for _, m := range []kv.Mechanism{kv.ScramSHA1, kv.ScramSHA256, kv.ScramSHA512} {
 		t.Run(string(m), func(t *testing.T) {
 			s := newServer(t)
@@ -109,7 +109,7 @@ func TestARefusedLoginIsNotTriedAgainWithAWeakerMechanism(t *testing.T) {
 	}
 }
 
-func TestTheStrongestMechanismThatTheNodeListsIsTaken(t *testing.T) {
+func TestStrongestOfferedSASLMechanismIsChosen(t *testing.T) {
 	all := kv.DefaultMechanisms()
 	for _, c := range []struct {
 		listed string
@@ -144,7 +144,7 @@ func TestTheStrongestMechanismThatTheNodeListsIsTaken(t *testing.T) {
 	}
 }
 
-func TestASingleMechanismIsUsedWithoutAsking(t *testing.T) {
+func TestSingleMechanismIsUsedWithoutListingMechanisms(t *testing.T) {
 	for _, m := range kv.DefaultMechanisms() {
 		s := newServer(t)
 		s.scram(m)
@@ -161,7 +161,7 @@ func TestASingleMechanismIsUsedWithoutAsking(t *testing.T) {
 }
 
 // A node without a command for listing mechanisms is older than SCRAM.
-func TestANodeThatListsNoMechanismsSpeaksPlain(t *testing.T) {
+func TestPLAINIsUsedIfNodeCannotListMechanisms(t *testing.T) {
 	for _, refusal := range []mcbp.Status{mcbp.StatusUnknownCommand, mcbp.StatusNotSupported} {
 		s := newServer(t)
 		s.on(mcbp.OpSASLListMechs, status(refusal))
@@ -322,7 +322,7 @@ func TestAChallengeMayHaveExtensions(t *testing.T) {
 }
 
 // Without a user there is no login, and no request for the list of mechanisms.
-func TestWithoutAUserThereIsNoLogin(t *testing.T) {
+func TestLoginIsSkippedWithoutUser(t *testing.T) {
 	s := newServer(t)
 	s.allowPlain = false
 	ep := s.endpoint()

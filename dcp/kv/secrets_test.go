@@ -40,7 +40,7 @@ func requireRedacted(t *testing.T, err error, words string, n int) {
 
 // A peer that does not speak the protocol may echo what it got, at once or later, starting at any
 // byte. Some of it may look like the start of a frame.
-func TestAMalformedFrameThatRepeatsALoginIsNotShown(t *testing.T) {
+func TestMalformedFrameErrorHidesEchoedCredentials(t *testing.T) {
 	long.Only(t)
 	const words = "p\u00c0ssw\u00f6rd-\u0100-correct-horse-battery-\u0081-staple-\u0103-x"
 	for _, m := range []kv.Mechanism{kv.Plain, kv.ScramSHA1} {
@@ -119,7 +119,7 @@ func (s *server) proof() (p []byte) {
 }
 
 // Frames without parts of the login are shown, whoever logged in.
-func TestAMalformedFrameShowsItsHeader(t *testing.T) {
+func TestMalformedFrameErrorIncludesHeader(t *testing.T) {
 	s := newServer(t)
 	s.on(mcbp.OpNoop, header(0, 0x7f))
 	_, err := s.connect().Do(t.Context(), &mcbp.Packet{Opcode: mcbp.OpNoop})

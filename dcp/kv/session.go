@@ -16,14 +16,16 @@ const (
 	maxBackoff = 10 * time.Second
 	// maxAbsence replaces maxBackoff if the node may be back at any moment.
 	maxAbsence = time.Second
-	// shortLife is how long a connection must have lasted not to count as a failure.
+	// shortLife is the minimum lifetime of a connection. One that breaks sooner counts
+	// as a failed attempt.
 	shortLife = time.Second
 )
 
 // Session keeps one [Client] connected to a node, and reconnects when the connection is lost. All
 // callers share that client. Safe for concurrent use.
 type Session struct {
-	// endpoint is called for each connection; node is the name that it always has.
+	// endpoint is called for each new connection. node is the endpoint's node name,
+	// which never changes.
 	endpoint func() Endpoint
 	node     string
 	bucket   string
@@ -45,14 +47,14 @@ type Session struct {
 
 // attempt is a connection attempt, shared by all who wait for it.
 type attempt struct {
-	// now is closed to end the pause before the attempt.
+	// now is closed to skip the rest of the backoff and start the attempt immediately.
 	now    chan struct{}
 	done   chan struct{}
 	client *Client
 	err    error
 }
 
-// NewSession makes a session that connects on first use. bucket may be empty, log may be nil.
+// NewSession returns a session that connects on first use. bucket may be empty, and log may be nil.
 func NewSession(ep Endpoint, bucket string, log *slog.Logger) *Session {
 	ep.Mechanisms = slices.Clone(ep.Mechanisms)
 	return NewSessionFrom(func() Endpoint { return ep }, bucket, log)

@@ -132,7 +132,7 @@ func TestSessionLogsARepeatedFailureOnce(t *testing.T) {
 	})
 }
 
-func TestASessionIsToldThatItsNodeIsBack(t *testing.T) {
+func TestSessionRetrySkipsBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
 		s.on(mcbp.OpSelectBucket, status(mcbp.StatusNoAccess))
@@ -155,7 +155,7 @@ func TestASessionIsToldThatItsNodeIsBack(t *testing.T) {
 }
 
 // This simulates a change of the manager's configuration.
-func TestASessionConnectsToWhereItsEndpointIsNow(t *testing.T) {
+func TestSessionConnectsToUpdatedEndpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		before, after := newServer(t), newServer(t)
 		endpoint := before.endpoint()
@@ -212,7 +212,7 @@ func TestASessionBacksOffLongerOnlyForErrorsThatNeedAnOperator(t *testing.T) {
 }
 
 // Frozen, dying and starting nodes can end an attempt at any step.
-func TestANodeThatWasSilentMayReturn(t *testing.T) {
+func TestMayReturnIsTrueForTimeoutsAndResets(t *testing.T) {
 	for _, step := range []string{kv.StepDial, kv.StepTLS, kv.StepSASL, kv.StepHello, kv.StepSelectBucket, kv.StepDCPOpen} {
 		assert.True(t, kv.MayReturn(&kv.ConnectError{Step: step, Err: context.DeadlineExceeded}), step)
 	}
@@ -222,7 +222,7 @@ func TestANodeThatWasSilentMayReturn(t *testing.T) {
 	assert.False(t, kv.MayReturn(&kv.ConnectError{Step: kv.StepTLS, Err: io.EOF}), "its port may be without TLS")
 }
 
-func TestSessionAttemptOutlivesTheCallerThatBeganIt(t *testing.T) {
+func TestSessionConnectAttemptOutlivesItsCaller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
 		release := make(chan struct{})

@@ -105,7 +105,8 @@ func (c *Client) ReleaseSnapshot(ctx context.Context, vb uint16) error {
 // CheckDownload returns why [Client.DownloadSnapshot] would be refused on this connection, or nil.
 func (c *Client) CheckDownload() error { return c.noDownload }
 
-// checkDownload returns why the node must not be asked to log in to other nodes.
+// checkDownload returns an error if the node must not be asked to log in to other nodes for a
+// download.
 func (e *Endpoint) checkDownload() error {
 	switch files := e.EngineTLS; {
 	case e.isEncrypted() && (files.CA == "" || files.Certificate == "" || files.Key == ""):

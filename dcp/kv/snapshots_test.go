@@ -19,7 +19,7 @@ func TestPreconditionsOfADownload(t *testing.T) {
 	assert.ErrorIs(t, refused.DownloadSnapshot(t.Context(), 0, Endpoint{Addr: "n0:11210", Credentials: login}), assert.AnError)
 }
 
-func TestEnginesDoNotSendEachOtherThePasswordUnlessThatIsAllowed(t *testing.T) {
+func TestSendingPasswordBetweenEnginesRequiresOptIn(t *testing.T) {
 	mechanism, err := (&Endpoint{Mechanisms: []Mechanism{Plain, ScramSHA256}, AllowPlainAuth: true}).downloadMechanism()
 	assert.NoError(t, err)
 	assert.Equal(t, ScramSHA256, mechanism)

@@ -24,8 +24,9 @@ func (c *Client) Stats(ctx context.Context, group string, fn func(key, value str
 	})
 }
 
-// stats stops at the first error of fn; later answers are dropped. Keys and values are parts of a
-// large string, so fn should not keep them.
+// stats sends the STAT request p and calls fn for each entry. It stops at the first error from fn,
+// and drops the remaining answers. Keys and values are substrings of a large string, so fn should
+// not retain them.
 func (c *Client) stats(ctx context.Context, p *mcbp.Packet, fn func(key, value string) error) error {
 	call, err := c.begin(ctx, []mcbp.Packet{*p}, true)
 	if err != nil {
@@ -51,7 +52,8 @@ func (c *Client) stats(ctx context.Context, p *mcbp.Packet, fn func(key, value s
 	}
 }
 
-// eachStat calls fn for each of several whole frames.
+// eachStat calls fn with the key and value of each frame in frames, which must consist
+// of complete frames.
 func eachStat(frames []byte, fn func(key, value string) error) error {
 	text := string(frames)
 	for start := 0; start < len(frames); {
@@ -66,8 +68,8 @@ func eachStat(frames []byte, fn func(key, value string) error) error {
 	return nil
 }
 
-// vbStats reads a stat group with keys vb_N (name is then empty) or vb_N:name, and
-// skips other keys.
+// vbStats reads a stat group, and calls fn for each key of the form vb_N:name or vb_N (for which
+// name is empty). It skips other keys.
 func (c *Client) vbStats(ctx context.Context, group string, vb uint16, fn func(vb uint16, name, value string) error) error {
 	p := &mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte(group), VBucket: vb}
 	return c.stats(ctx, p, func(key, value string) error {
@@ -173,8 +175,8 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 	for _, info := range read.all {
 		switch {
 		case info.State == mcbp.VBucketReplica && info.SnapshotEnd > 0 && info.SnapshotEnd < info.HighSeqno:
-			// The engine reads the snapshot's end first, and changes of a later snapshot have
-			// arrived before it read the high seqno.
+			// The engine reads the snapshot's end before the high seqno, and changes from a later
+			// snapshot arrived between the two reads.
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.SnapshotEnd
 		case info.State == mcbp.VBucketActive || info.SnapshotEnd <= info.HighSeqno:
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.HighSeqno
@@ -185,12 +187,12 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 	return read.infos(), nil
 }
 
-// persistedSnapshot is the snapshot that contains a copy's newest seqno on disk. Engines do not say
-// where the previous snapshot in memory ended, but a copy was complete at the end of its last
-// persisted snapshot, and up to the durable writes that it has acknowledged.
+// persistedSnapshot is the snapshot that contains a copy's newest seqno on disk. Engines do not
+// report where the previous in-memory snapshot ended. However, a copy is known to be complete up to
+// the end of its last persisted snapshot, and up to the durable writes that it has acknowledged.
 type persistedSnapshot struct{ start, end uint64 }
 
-// complete is the seqno up to which the disk lacks nothing.
+// complete returns the seqno up to which the copy on disk is complete.
 func (s persistedSnapshot) complete(persisted uint64) uint64 {
 	if persisted == s.end {
 		return s.end
@@ -221,8 +223,8 @@ func (c *Client) vbucketInfos(ctx context.Context, group string, vb uint16) (map
 	return read.infos(), nil
 }
 
-// copyStats collects the statistics of copies. Engines send those of one copy together, so it is
-// only looked up once.
+// copyStats collects the statistics of vbucket copies. Engines send all statistics of a copy
+// consecutively, so each copy is looked up only once.
 type copyStats struct {
 	all  map[uint16]*copyStat
 	last *copyStat
@@ -234,7 +236,7 @@ type copyStat struct {
 	onDisk persistedSnapshot
 }
 
-// find returns nil for an unknown copy.
+// find returns the statistics of vb, or nil if vb is unknown.
 func (s *copyStats) find(vb uint16) *copyStat {
 	if s.last == nil || s.last.vb != vb {
 		s.last = s.all[vb]
@@ -343,8 +345,8 @@ func (c *Client) VBucketSeqno(ctx context.Context, vb uint16) (SeqnoInfo, error)
 	return info, err
 }
 
-// receivedSeqno reads the high seqno of a vbucket from engines without abs_high_seqno, whose seqno
-// stats have the end of the snapshot under that name.
+// receivedSeqno reads the high seqno of vb from engines that don't report abs_high_seqno. In their
+// seqno stats, high_seqno is the end of the current snapshot instead.
 func (c *Client) receivedSeqno(ctx context.Context, vb uint16) (uint64, error) {
 	group := "vbucket-durability-state " + strconv.Itoa(int(vb))
 	infos, err := c.vbucketInfos(ctx, group, vb)
@@ -357,8 +359,8 @@ func (c *Client) receivedSeqno(ctx context.Context, vb uint16) (uint64, error) {
 	return infos[vb].HighSeqno, nil
 }
 
-// missingStat returns an error if the node's answer lacks a value: a missing value must
-// not pass for 0.
+// missingStat returns an error if any of the named statistics was not reported, so that a missing
+// value is not mistaken for 0.
 func missingStat(group string, reported map[string]bool, names ...string) error {
 	for _, name := range names {
 		if !reported[name] {

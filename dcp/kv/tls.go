@@ -61,8 +61,8 @@ func (h *handshake) encrypt(ctx context.Context) error {
 	return nil
 }
 
-// serverName is the host of an address without the zone of an IPv6 address, which certificates do
-// not have.
+// serverName returns the host part of addr. It strips any IPv6 zone, because certificates do not
+// include zones.
 func serverName(addr string) string {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
@@ -74,8 +74,9 @@ func serverName(addr string) string {
 	return host
 }
 
-// refusedTLS reports whether the peer refused our certificate or parameters. With TLS 1.3 that
-// comes only after our side of the handshake is over, in the middle of a later step.
+// refusedTLS reports whether err means that the peer refused our certificate or parameters. With
+// TLS 1.3, the refusal arrives only after our side of the handshake has finished, during a later
+// step.
 func refusedTLS(err error) bool {
 	var alert *net.OpError // crypto/tls wraps the peer's alerts in these
 	return errors.As(err, &alert) && alert.Op == "remote error"
@@ -90,7 +91,7 @@ func Abort(conn net.Conn) {
 	_ = conn.Close()
 }
 
-// maxTLSFile bounds a file, in bytes.
+// maxTLSFile is the maximum size of a certificate or key file, in bytes.
 const maxTLSFile = 1 << 20
 
 // TLSPaths are the PEM files of a [TLSFiles].
@@ -227,7 +228,8 @@ func readTLSFile(path string) ([]byte, error) {
 	if len(content) > maxTLSFile {
 		return nil, fmt.Errorf("larger than %d bytes", maxTLSFile)
 	}
-	// Windows may have saved it as UTF-16, or with a byte-order mark, which PEM does not allow.
+	// Windows may have saved the file as UTF-16, or with a byte-order mark, which PEM
+	// does not allow.
 	content, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), content)
 	if !bytes.Contains(content, []byte("\n")) { // old programs end lines with a carriage return alone
 		content = bytes.ReplaceAll(content, []byte("\r"), []byte("\n"))
@@ -235,7 +237,8 @@ func readTLSFile(path string) ([]byte, error) {
 	return content, err
 }
 
-// notAfter is when our own certificate expires; zero without one.
+// notAfter returns the expiry time of the client certificate in config, or the zero
+// time if there is none.
 func notAfter(config *tls.Config) time.Time {
 	if len(config.Certificates) == 0 || config.Certificates[0].Leaf == nil {
 		return time.Time{}

@@ -157,7 +157,7 @@ func TestTLSBelow12IsRefused(t *testing.T) {
 	}
 }
 
-func TestTLS12And13AreSpoken(t *testing.T) {
+func TestTLS12And13AreSupported(t *testing.T) {
 	ca := newAuthority(t)
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		s := newServer(t)
@@ -172,7 +172,7 @@ func TestTLS12And13AreSpoken(t *testing.T) {
 }
 
 // Certificates have IPv6 addresses without brackets and without a zone.
-func TestTLSVerifiesAddressesOfIPv6(t *testing.T) {
+func TestTLSVerifiesIPv6Addresses(t *testing.T) {
 	ca := newAuthority(t)
 	for addr, host := range map[string]string{
 		"[2001:db8::7]:11210": "2001:db8::7", "[fe80::1%eth0]:11210": "fe80::1", "192.0.2.1:11210": "192.0.2.1",
@@ -229,7 +229,7 @@ func TestChangedCertificatesApplyToTheNextConnection(t *testing.T) {
 }
 
 // Without a configuration there must be no connection, not a plain one.
-func TestASourceWithoutAConfigurationNeverMeansPlainTCP(t *testing.T) {
+func TestMissingTLSConfigDoesNotFallBackToPlainTCP(t *testing.T) {
 	s := newServer(t)
 	s.listen()
 	ep := s.endpoint()
@@ -242,7 +242,7 @@ func TestASourceWithoutAConfigurationNeverMeansPlainTCP(t *testing.T) {
 }
 
 // A peer that breaks off the TLS handshake costs one attempt.
-func TestAPeerThatBreaksTheTLSHandshakeCostsOneAttempt(t *testing.T) {
+func TestAbortedTLSHandshakeFailsOnlyOneAttempt(t *testing.T) {
 	record := func(length uint16) []byte { return []byte{22, 3, 3, byte(length >> 8), byte(length)} }
 	faults := map[string]struct {
 		do    func(conn net.Conn)
@@ -315,7 +315,7 @@ func TestAPeerThatBreaksTheTLSHandshakeCostsOneAttempt(t *testing.T) {
 	}
 }
 
-func TestAPeerThatResetsInTheTLSHandshakeCostsOneAttempt(t *testing.T) {
+func TestResetDuringTLSHandshakeFailsOnlyOneAttempt(t *testing.T) {
 	s := newServer(t)
 	s.listen()
 	s.wrap = func(near, far net.Conn) (net.Conn, net.Conn) {

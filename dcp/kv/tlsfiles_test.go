@@ -57,7 +57,7 @@ func (s *server) mutual(ca *authority, shown chan<- string) {
 	}
 }
 
-func TestReplacedFilesTakeEffectForTheNextConnection(t *testing.T) {
+func TestReplacedTLSFilesApplyToNextConnection(t *testing.T) {
 	before, after := newAuthority(t), newAuthority(t)
 	folder := newTLSFolder(t)
 	folder.fill(before, "manager")
@@ -99,7 +99,7 @@ func TestReplacedFilesTakeEffectForTheNextConnection(t *testing.T) {
 	assert.Equal(t, 2, strings.Count(out.String(), "tls_files_changed"))
 }
 
-func TestFilesThatCannotBeUsedLeaveTheLastGoodOnesInForce(t *testing.T) {
+func TestInvalidTLSFilesKeepLastValidConfig(t *testing.T) {
 	ca := newAuthority(t)
 	cert, _ := pair(t, ca.node("manager"))
 	spoil := map[string]func(f *tlsFolder){
@@ -196,7 +196,7 @@ func TestACertificateWithoutItsKeyIsRefused(t *testing.T) {
 
 // A CA file is enough for nodes that identify us by a password; with no files at all, the system's
 // CAs apply.
-func TestEveryFileIsOptional(t *testing.T) {
+func TestEveryTLSFileIsOptional(t *testing.T) {
 	folder := newTLSFolder(t)
 	ca := newAuthority(t)
 	folder.fill(ca, "manager")

@@ -13,8 +13,8 @@ import (
 
 // activeStream sends the changes of a vbucket.
 //
-// It never misses one: every change queues the vbucket's streams, and the pump clears the queued
-// mark before it looks for changes, so that a later one queues the stream again.
+// The stream never misses a change: every change queues the vbucket's streams, and the pump clears
+// the queued flag before it looks for changes, so that any later change queues the stream again.
 type activeStream struct {
 	p       *producer
 	vb      *vbucket
@@ -22,14 +22,15 @@ type activeStream struct {
 	opened  time.Time
 	// queued means that the stream is in the ready list.
 	queued atomic.Bool
-	// last is 0 while the stream is alive, then how it ends: abandoned, or endBase plus a reason.
+	// last is 0 while the stream is alive. Afterwards it records how the stream ends: either
+	// abandoned, or endBase plus the end reason.
 	last atomic.Uint64
 	// sent is the newest seqno in the outbox.
 	sent     atomic.Uint64
 	takeover takeover
 	backfill backfill
-	// syncWrites means that the consumer is told about durable writes. node is its name in
-	// topologies if its acknowledgements count.
+	// syncWrites means that the consumer receives the messages of durable writes. node is the
+	// consumer's name in topologies, and is set only if its acknowledgements count.
 	syncWrites bool
 	node       string
 	// flatEvents means that the consumer gets changes of collections as FlatBuffers.
@@ -43,8 +44,8 @@ type activeStream struct {
 	buffer   []entry
 	captured uint64
 	marked   uint64
-	// whole is the seqno up to which the consumer is complete once it has received the captured
-	// items; from is its previous value.
+	// whole is the seqno up to which the consumer's copy is complete once it has received the
+	// captured items. from is the previous value of whole.
 	whole, from uint64
 	markers     int
 }
@@ -54,8 +55,8 @@ const (
 	endBase   uint64 = 2
 )
 
-// newActiveStream makes a stream that counts as queued, so that it sends nothing until the caller
-// lets it. The caller has locked the vbucket.
+// newActiveStream returns a stream that is already marked as queued, so that it sends nothing until
+// the caller releases it. The caller holds the vbucket's lock.
 func newActiveStream(p *producer, v *vbucket, r mcbp.StreamRequest, filter *streamFilter) *activeStream {
 	s := &activeStream{
 		p: p, vb: v, request: r, opened: time.Now(), captured: r.Start, whole: r.Start,
@@ -121,7 +122,7 @@ const (
 	turnLimit = 32 << 10
 )
 
-// fill lets ready streams send in turns, until there is enough for a write or flow
+// fill lets the ready streams send in turn, until the outbox holds enough data for a write or flow
 // control stops them.
 func (p *producer) fill() {
 	for p.c.out.len() < fillLimit && p.windowOpen() {
@@ -153,10 +154,10 @@ func (s *activeStream) advance() (again bool) {
 	return true
 }
 
-// capture takes all items since the last capture as one snapshot, and announces it. They are
-// captured atomically, so later changes to the documents don't affect the snapshot while it is
-// sent. A snapshot may reach beyond the stream's end seqno: cut off there, it would lack the
-// documents that were written both before and after.
+// capture takes all items since the last capture as one snapshot, and sends its marker. The items
+// are captured atomically, so later changes to the documents don't affect the snapshot while it is
+// sent. A snapshot may extend beyond the stream's end seqno: if it were cut off at that seqno, it
+// would lack the documents that were written before the seqno and overwritten after it.
 func (s *activeStream) capture() bool {
 	v := s.vb
 	v.mu.Lock()
@@ -201,9 +202,10 @@ func (s *activeStream) capture() bool {
 	return true
 }
 
-// mark sends a snapshot marker. A stream's first one starts where the consumer's snapshot does, of
-// which this may be the rest: inside a snapshot the consumer lacks documents, and after a failover
-// it has to roll back to where that began.
+// mark sends a snapshot marker. A stream's first marker starts where the consumer's current
+// snapshot starts, because the stream may be sending the rest of that snapshot. A consumer with a
+// partial snapshot lacks documents, and after a failover it has to roll back to the snapshot's
+// start.
 func (s *activeStream) mark(m mcbp.SnapshotMarker, disk bool) {
 	m.VBucket, m.Opaque, m.Flags, m.Version = s.vb.id, s.request.Opaque, mcbp.SnapshotMemory, s.p.marker(disk)
 	if disk {
@@ -222,7 +224,8 @@ func (s *activeStream) mark(m mcbp.SnapshotMarker, disk bool) {
 	s.p.put(m.Append(nil))
 }
 
-// marker is the layout for a snapshot's marker. Only disk snapshots use the newest one.
+// marker returns the format version for a snapshot marker. Only disk snapshots use the
+// newest version.
 func (p *producer) marker(disk bool) mcbp.MarkerVersion {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -263,14 +266,15 @@ func (s *activeStream) sendItems() {
 	}
 }
 
-// prepareSurcharge is what flow control counts for a PREPARE on top of its size.
+// prepareSurcharge is the number of bytes that flow control counts for a PREPARE in
+// addition to its size.
 const prepareSurcharge = 2
 
 // bufferKeep is the longest list of items that a stream keeps for reuse.
 const bufferKeep = 64
 
 // encode appends an item as a MUTATION, DELETION or EXPIRATION, or as part of a durable write. A
-// document that was a prepare is sent as a COMMIT if the consumer has the prepare.
+// committed durable write is sent as a COMMIT if the consumer already has its prepare.
 func (s *activeStream) encode(b []byte, it *item) []byte {
 	if isEvent(it.key) {
 		return s.encodeEvent(b, it)
@@ -303,8 +307,9 @@ func (s *activeStream) encode(b []byte, it *item) []byte {
 	return m.Append(b)
 }
 
-// withoutBody is a document for consumers that want no values: only its extended attributes are
-// left, if they want those. Some consumers still need the datatype of the whole document.
+// withoutBody returns an item's value and datatype for a consumer that asked for no values. Only
+// the extended attributes remain, and only if the consumer asked for them. Some consumers still
+// need the datatype of the whole document.
 func (p *producer) withoutBody(it *item) (value []byte, datatype mcbp.Datatype) {
 	if section, _, status := it.split(); p.xattrs && status == mcbp.StatusSuccess && section != nil {
 		value, datatype = section, mcbp.DatatypeXattr
@@ -315,8 +320,8 @@ func (p *producer) withoutBody(it *item) (value []byte, datatype mcbp.Datatype) 
 	return value, datatype
 }
 
-// visibleValue is a version's value as the consumer can read it: inflated if it did not negotiate
-// compression, and only with the extended attributes that it asked for.
+// visibleValue returns an item's value in the form that the consumer can read: decompressed if the
+// consumer did not negotiate compression, and with only the extended attributes that it asked for.
 func (p *producer) visibleValue(it *item) ([]byte, mcbp.Datatype) {
 	if !it.deleted && p.flags&(mcbp.OpenFlagNoValue|mcbp.OpenFlagNoValueKeepType) != 0 {
 		return p.withoutBody(it)
@@ -373,13 +378,14 @@ func (s *activeStream) finish(last uint64) {
 	}
 }
 
-// streamFilter is what a stream is limited to: some collections, or a scope with all its current
-// and future collections. It follows the events that it sees. Nil means everything.
+// streamFilter restricts a stream to a set of collections, or to a scope with all its current and
+// future collections. The filter is updated by the collection events that pass through it. A nil
+// filter matches everything.
 type streamFilter struct {
-	// events means that the consumer knows collections.
+	// events means that the consumer supports collections.
 	events      bool
 	collections []uint32
-	// scoped means that the filter is a scope, and gone that this scope was dropped.
+	// scoped means that the filter selects a scope. gone means that the scope was dropped.
 	scoped, gone bool
 	scope        uint32
 }
@@ -389,7 +395,7 @@ type streamOptions struct {
 	purge       uint64
 	collections []uint32
 	scope       uint32
-	// limited means that there is a filter, and scoped that it is a scope.
+	// limited means that the request has a filter. scoped means that the filter selects a scope.
 	limited, scoped bool
 }
 
@@ -437,8 +443,8 @@ func parseStreamOptions(value []byte) (o streamOptions, status mcbp.Status) {
 	return o, mcbp.StatusSuccess
 }
 
-// filter makes the filter of a new stream from a copy with these collections. Consumers that do not
-// know collections get the default one.
+// filter builds the filter for a new stream. open is the set of collections in the source copy.
+// Consumers that do not support collections get only the default collection.
 func (o streamOptions) filter(open *collectionSet, collections bool) (*streamFilter, mcbp.Status) {
 	switch {
 	case !collections:
@@ -465,7 +471,7 @@ func (o streamOptions) filter(open *collectionSet, collections bool) (*streamFil
 	return &streamFilter{events: collections, collections: o.collections}, mcbp.StatusSuccess
 }
 
-// admits reports whether an item is for the stream.
+// admits reports whether an item passes the filter.
 func (f *streamFilter) admits(it *item) bool {
 	switch {
 	case f == nil:
@@ -490,7 +496,7 @@ func (f *streamFilter) admits(it *item) bool {
 	return f.events && (known || inScope)
 }
 
-// empty reports whether nothing can ever pass any more.
+// empty reports whether the filter can never match an item again.
 func (f *streamFilter) empty() bool {
 	switch {
 	case f == nil:
@@ -518,11 +524,11 @@ func (s *activeStream) encodeEvent(b []byte, it *item) []byte {
 	return m.Append(b)
 }
 
-// backfill is the progress of a stream with what its producer reads from disk: the changes no
-// longer in the checkpoints in memory. A node without a disk pretends that this is so for all but
-// the newest changes. The answer to STAT dcp-vbtakeover has three forms, because "nothing left" and
-// "not counted yet" must not look alike: a manager that mistakes one for the other moves a vbucket
-// too early.
+// backfill tracks a stream's progress through the changes that its producer reads from disk,
+// because they are no longer in the in-memory checkpoints. A node without a disk simulates a
+// backfill for all but the newest changes. The answer to STAT dcp-vbtakeover has three forms,
+// because "nothing left" and "not counted yet" must not look alike: a manager that mistakes one for
+// the other moves a vbucket too early.
 type backfill struct {
 	phase atomic.Int32
 	// left is the number of items of a running backfill that are not in the outbox yet.
@@ -543,10 +549,10 @@ const (
 
 func (b *backfill) in() backfillPhase { return backfillPhase(b.phase.Load()) }
 
-// expect announces that the stream will start with a backfill.
+// expect records that the stream will start with a backfill whose size is not known yet.
 func (b *backfill) expect() { b.phase.Store(int32(notCounted)) }
 
-// begin records the number of items found; 0 if all are in memory.
+// begin records the number of items in the backfill, which is 0 if all items are in memory.
 func (b *backfill) begin(items int) {
 	b.left.Store(int64(items))
 	phase := fromMemory
@@ -570,8 +576,8 @@ func (v *vbucket) outOfMemory(seqno uint64) bool {
 	return seqno < v.purged || v.high > seqno && v.high-seqno > uint64(limit) && v.items.countSince(seqno, limit+1) > limit
 }
 
-// estimate is the answer to dcp-vbtakeover for a live stream. The number is meaningless while the
-// items are not counted.
+// estimate returns the answer to dcp-vbtakeover for a live stream. The item count is meaningless
+// until the backfill has been counted.
 func (s *activeStream) estimate() (status, backfillRemaining string, items, memory uint64) {
 	left := s.remaining()
 	switch s.backfill.in() {
@@ -600,8 +606,8 @@ const (
 	takeoverActive
 )
 
-// takeover is the handover at the end of a stream with the takeover flag. The pump does the steps,
-// the reader handles the answers.
+// takeover is the handover at the end of a stream with the takeover flag. The pump goroutine sends
+// the requests, and the reader goroutine handles the answers.
 type takeover struct {
 	phase atomic.Int32
 	// unacknowledged is the number of snapshot markers that the consumer has not answered.
@@ -612,10 +618,11 @@ func (s *activeStream) isTakeover() bool { return s.request.Flags&mcbp.StreamFla
 
 func (t *takeover) in(phase takeoverPhase) bool { return takeoverPhase(t.phase.Load()) == phase }
 
-// isWaiting reports whether the consumer has to answer; nothing is streamed until then.
+// isWaiting reports whether the takeover is waiting for the consumer to answer a state change.
+// Nothing is streamed in the meantime.
 func (t *takeover) isWaiting() bool { return t.in(takeoverPending) || t.in(takeoverActive) }
 
-// step sends the next state once everything has been sent and confirmed.
+// step sends the next SET_VBUCKET_STATE once all changes have been sent and confirmed.
 func (t *takeover) step(s *activeStream) {
 	if t.unacknowledged.Load() > 0 {
 		return
@@ -655,9 +662,9 @@ func (s *activeStream) handleMarkerAnswer(status mcbp.Status) {
 	s.notify()
 }
 
-// handleStateAnswer handles the answer to a SET_VBUCKET_STATE. When the consumer is pending, this
-// copy becomes dead, which ends no stream; when the consumer is active, the stream is done. The
-// producer is locked.
+// handleStateAnswer handles the answer to a SET_VBUCKET_STATE. Once the consumer is pending, this
+// copy becomes dead, without ending any stream. Once the consumer is active, the stream is done.
+// The caller holds the producer's lock.
 func (s *activeStream) handleStateAnswer(status mcbp.Status) {
 	t, v := &s.takeover, s.vb
 	if !t.isWaiting() {

@@ -79,7 +79,7 @@ func TestAPipelinedHandshakeIsAnsweredInOrder(t *testing.T) {
 }
 
 // Clients refuse a map that is newer than what they have asked for.
-func TestTheErrorMapIsOneThatTheClientKnows(t *testing.T) {
+func TestErrorMapVersionDoesNotExceedRequestedVersion(t *testing.T) {
 	c := connect(t, startNode(t, "n0"))
 	for asked, given := range map[byte]string{1: `{"version":1,"revision":1,"errors":{}}`, 9: `{"version":2,"revision":1,"errors":{}}`} {
 		assert.JSONEq(t, given, string(c.ok(&mcbp.Packet{Opcode: mcbp.OpGetErrorMap, Value: []byte{0, asked}}).Value()))

@@ -35,7 +35,7 @@ type bucket struct {
 	quota atomic.Int64
 	// memory is the total size of all items in bytes, as counted against the quota.
 	memory atomic.Int64
-	// warned is when the log last said that the quota is used up, in Unix nanoseconds.
+	// warned is the time of the last log warning that the quota is used up, in Unix nanoseconds.
 	warned atomic.Int64
 	// undecided is the number of durable writes that clients are waiting for.
 	undecided atomic.Int64
@@ -53,8 +53,8 @@ type bucket struct {
 	vbs      []atomic.Pointer[vbucket]
 	// ephemeral buckets have no file, even if the node has a directory.
 	ephemeral bool
-	// flusher writes changes to disk; nil without one. warmup is the loading after a restart; nil
-	// in a new bucket.
+	// flusher writes changes to disk, and is nil if the bucket has no file. warmup tracks loading
+	// the bucket after a restart, and is nil in a new bucket.
 	flusher   *flusher
 	warmup    *warmup
 	scans     rangeScans
@@ -71,13 +71,14 @@ type bucket struct {
 	// admin serialises commands that create, change and delete vbuckets.
 	admin sync.Mutex
 	// standalone is the bucket's UUID while the node serves it without a cluster manager, and empty
-	// otherwise. admitsAtStart means that such a bucket, or a former one, admits clients after a
-	// restart. Both are guarded by admin.
+	// otherwise. admitsAtStart means that the bucket, which is or once was standalone, admits
+	// clients after a restart. Both are guarded by admin.
 	standalone    string
 	admitsAtStart bool
 
 	mu sync.Mutex
-	// dcp has the open DCP connections by name; consumers is the number of consumers among them.
+	// dcp maps names to open DCP connections. consumers is the number of consumer
+	// connections among them.
 	dcp       map[string]*conn
 	consumers int
 	closed    bool
@@ -122,7 +123,7 @@ func (b *bucket) copies() iter.Seq[*vbucket] {
 	}
 }
 
-// member is the name of this bucket's copies in topologies.
+// member returns the name under which this node's copies of the bucket appear in topologies.
 func (b *bucket) member() string {
 	if b.node == nil {
 		return ""
@@ -220,7 +221,7 @@ func (b *bucket) countConsumer(end dcpEnd, by int) {
 	}
 }
 
-// connections lists the DCP connections by name.
+// connections returns the DCP connections, sorted by name.
 func (b *bucket) connections() []*conn {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -299,8 +300,8 @@ type bucketSettings struct {
 	ephemeral bool
 	// since80 means that the configuration has a setting that 7.2 engines reject as unknown.
 	since80 bool
-	// manifest lists the bucket's collections; nil if none was given. Engines 7.2 do not know it,
-	// and ignore it.
+	// manifest lists the bucket's collections; nil if none was given. Engines 7.2
+	// ignore this setting.
 	manifest *manifest
 	// dbname is where an engine would keep the bucket's files.
 	dbname     string
@@ -317,8 +318,8 @@ type documentSettings struct {
 	FullEviction bool `json:"full_eviction,omitempty"`
 	// FullPolicy is what an ephemeral bucket does when it is full.
 	FullPolicy string `json:"-"`
-	// DurableCopies is the most copies, the active included, that a chain may have for durable
-	// writes; 0 for no limit. As in engines, each CREATE_BUCKET sets it again.
+	// DurableCopies is the maximum length of a chain, including the active, for which durable
+	// writes are allowed; 0 means no limit. As in real engines, each CREATE_BUCKET sets it again.
 	DurableCopies uint64 `json:"-"`
 }
 
@@ -332,8 +333,8 @@ var bucketChoices = map[string][]string{
 
 const defaultVBuckets = 1024
 
-// nextField splits config at the next stop. A backslash makes the next character an ordinary one;
-// unescaped white space around a field is dropped. found reports whether there was a stop.
+// nextField splits config at the first unescaped stop byte. A backslash escapes the next character,
+// and unescaped white space around a field is dropped. found reports whether a stop byte was found.
 func nextField(config string, stop byte) (field, rest string, found bool) {
 	const blanks = " \t\n\r\v\f"
 	config = strings.TrimLeft(config, blanks)
@@ -418,7 +419,8 @@ func parseBucketConfig(config string) (bucketSettings, bool) {
 	return s, true
 }
 
-// decodeManifest reads a manifest in URL-safe base64, padded or not. An empty text stands for none.
+// decodeManifest decodes a manifest from URL-safe base64, padded or not. An empty text means that
+// there is no manifest.
 func decodeManifest(text string) (m *manifest, ok bool) {
 	if text == "" {
 		return nil, true
@@ -431,12 +433,12 @@ func decodeManifest(text string) (m *manifest, ok bool) {
 	return m, status == mcbp.StatusSuccess
 }
 
-// bucketDetailsGroup is the only stat group about the node's buckets instead of the
-// selected one's content.
+// bucketDetailsGroup is the only stat group that describes the node's buckets, rather than the
+// contents of the selected bucket.
 const bucketDetailsGroup = "bucket_details"
 
-// bucketInQuestion returns the name in a `STAT bucket_details NAME`, empty for all buckets; ok is
-// false if f is something else.
+// bucketInQuestion returns the bucket name in a `STAT bucket_details NAME` request, or "" if the
+// request is for all buckets. ok is false if f is any other request.
 func bucketInQuestion(f mcbp.Frame) (name string, ok bool) {
 	if f.Opcode() != mcbp.OpStat {
 		return "", false
@@ -454,7 +456,8 @@ type bucketDetails struct {
 	Clients int    `json:"clients"`
 }
 
-// describeBuckets answers `STAT bucket_details`. Engines 7.2 describe all buckets or none.
+// describeBuckets answers `STAT bucket_details`. Engines 7.2 can only describe all buckets, and
+// reject a request for a single one.
 func (c *conn) describeBuckets(f mcbp.Frame, name string) *mcbp.Packet {
 	all := c.node.describeBuckets()
 	one, present := all[name]
@@ -497,11 +500,12 @@ func (n *Node) describeBuckets() map[string]bucketDetails {
 	return all
 }
 
-// A bucket has three limits. Clients may fill it up to the first; beyond that they get a temporary
-// failure, because the rest is for replication. A document that could never fit is permanently
-// refused. At the quota, consumers stop acknowledging, so that producers stop sending once the
-// buffers are full. That bounds the data that a peer can make the node store; a peer that keeps
-// sending is disconnected.
+// A bucket has three memory limits. Clients may fill the bucket up to the first, their share of the
+// quota; beyond it they get a temporary failure, because the rest is reserved for replication. A
+// document that could never fit is permanently refused. The second limit is the quota itself, at
+// which consumers stop acknowledging, so that producers stop sending once the flow-control buffers
+// are full. The quota plus those buffers is the third limit, which bounds the data that a peer can
+// make the node store: a peer that keeps sending is disconnected.
 
 // clientShare is the part of the quota that clients may fill, in per cent.
 const clientShare = 93
@@ -539,10 +543,10 @@ func (b *bucket) shortage(f mcbp.Frame, status mcbp.Status) string {
 		float64(b.memory.Load())/mib, float64(b.quota.Load())/mib, b.member())
 }
 
-// fullAgain is the time after which a bucket that is still full is logged again.
+// fullAgain is the minimum interval between log warnings that a bucket is full.
 const fullAgain = 10 * time.Second
 
-// warnFull logs that clients or replications have no room for more.
+// warnFull logs that the bucket is too full to accept more data from clients or replications.
 func (b *bucket) warnFull(now time.Time) {
 	last := b.warned.Load()
 	if now.UnixNano()-last >= int64(fullAgain) && b.warned.CompareAndSwap(last, now.UnixNano()) {
@@ -550,7 +554,7 @@ func (b *bucket) warnFull(now time.Time) {
 	}
 }
 
-// takesReplicas reports whether consumers may receive more.
+// takesReplicas reports whether the bucket has room for more replicated data.
 func (b *bucket) takesReplicas() bool {
 	if b.isCache() {
 		return b.memory.Load() <= b.quota.Load()*clientShare/100
@@ -558,9 +562,9 @@ func (b *bucket) takesReplicas() bool {
 	return b.memory.Load() <= b.quota.Load()
 }
 
-// isOverrun reports whether more has arrived than the quota and the consumers' buffers allow. Each
-// limit may be exceeded by one document, and an item takes no more memory than its message on the
-// wire.
+// isOverrun reports whether the bucket has received more data than the quota and the consumers'
+// buffers allow. Each limit may be exceeded by one document, and an item takes no more memory than
+// its message on the wire.
 func (b *bucket) isOverrun() bool {
 	if b.takesReplicas() {
 		return false

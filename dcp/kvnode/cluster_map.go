@@ -14,8 +14,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// clusterConfig is the map for clients. The node stores it and passes it on, without
-// looking inside.
+// clusterConfig is the cluster map for clients. The node stores and serves it without parsing it.
 type clusterConfig struct {
 	epoch, revision int64
 	json            []byte
@@ -44,8 +43,8 @@ func (c *conn) setClusterConfig(f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, status)
 }
 
-// configIn returns the configuration in a request, or just its version if the client names the one
-// that it has.
+// configIn returns the configuration in request f. If f only names the version that the client
+// already has, the result contains just that version.
 func configIn(f mcbp.Frame) *clusterConfig {
 	return &clusterConfig{
 		epoch:    int64(binary.BigEndian.Uint64(f.Extras())),
@@ -88,8 +87,8 @@ func (c *clusterConfig) newerThan(other *clusterConfig) bool {
 	return c.epoch > other.epoch || c.epoch == other.epoch && c.revision > other.revision
 }
 
-// attachConfig adds a configuration to an answer, unless the client has it and has negotiated not
-// to get it twice.
+// attachConfig adds config to the answer p, unless the client already has that configuration and
+// has negotiated not to receive duplicates.
 func (c *conn) attachConfig(p *mcbp.Packet, config *clusterConfig) {
 	if config == nil || c.sent == config && c.features.has(mcbp.FeatureDedupeNotMyVBucket) {
 		return
@@ -98,16 +97,19 @@ func (c *conn) attachConfig(p *mcbp.Packet, config *clusterConfig) {
 	c.sent = config
 }
 
-// opClusterMapChanged is a request from node to client. A client command has the same number.
+// opClusterMapChanged is the opcode of a request that the node sends to a client. A client command
+// uses the same opcode value.
 const opClusterMapChanged mcbp.Opcode = 0x01
 
-// announcements tell clients that have logged in and asked for it that there is a new cluster
-// configuration: its epoch and revision, so that they fetch it if they do not have it. They have
-// their own goroutine, because setting a configuration must not wait for a client that does not
-// read. Such a client gets only the newest announcement, once it reads again.
+// announcements notify a client of new cluster configurations, if the client has logged in and
+// asked for notifications. Each announcement carries the epoch and revision, so that the client can
+// fetch the configuration if necessary. Announcements are written by their own goroutine, because
+// setting a configuration must not block on a client that does not read. Such a client gets only
+// the newest announcement, once it reads again.
 type announcements struct {
 	wanted atomic.Bool
-	// running belongs to the reader: the goroutine is running.
+	// running means that the announcer goroutine is running. Only the reader goroutine
+	// uses this field.
 	running bool
 	wake    chan struct{}
 }
@@ -174,10 +176,11 @@ func announcement(b *bucket, config *clusterConfig) *mcbp.Packet {
 	return p
 }
 
-// Without a cluster manager a node can serve a bucket alone: all vbuckets are active here, and the
-// node makes the map for clients itself. That ends permanently when a manager uses the bucket,
-// because from then on others may have newer copies. The bucket's file says so before the manager
-// gets its answer, so a restart never reactivates vbuckets that have moved.
+// Without a cluster manager, a node can serve a bucket standalone: all vbuckets are active on this
+// node, which also provides the map for clients. Standalone mode ends permanently when a manager
+// uses the bucket, because from then on other nodes may have newer copies. The change is recorded
+// in the bucket's file before the manager gets its answer, so a restart never reactivates vbuckets
+// that have moved.
 
 // ErrManaged means that a node cannot serve a bucket standalone, because a cluster manager uses the
 // bucket or has used it. That is the case if the bucket was created by CREATE_BUCKET or
@@ -293,8 +296,9 @@ func (n *Node) ClusterConfig(bucket string) []byte {
 // Features returns the HELLO features that the node accepts, in ascending order.
 func (n *Node) Features() []mcbp.Feature { return offered.list() }
 
-// fillStandalone makes the missing vbuckets active. The node is their only member, so durable
-// writes are possible; it may have had another name before. The caller holds admin.
+// fillStandalone creates the missing vbuckets as active. It makes this node the only member of
+// every active topology, so that durable writes are possible. Existing topologies are updated too,
+// because the node may have had another name before. The caller holds admin.
 func (b *bucket) fillStandalone() {
 	topology := mustMarshal([][]string{{b.member()}})
 	for id := range b.vbs {
@@ -311,9 +315,9 @@ func (b *bucket) fillStandalone() {
 	}
 }
 
-// markManaged ends standalone mode, because a manager is about to use the bucket. If the bucket
-// never had a document, the manager finds an ordinary new one without vbuckets. Any status but
-// success means that the manager has to try again.
+// markManaged ends standalone mode, because a manager is about to use the bucket. If the bucket has
+// never contained a document, its vbuckets are deleted, so that the manager sees an ordinary new
+// bucket. Any status but success means that the manager has to try again.
 func (b *bucket) markManaged() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
@@ -339,7 +343,7 @@ func (b *bucket) markPublished() mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// handOver is called with admin held.
+// handOver does the work of markManaged. The caller holds admin.
 func (b *bucket) handOver() mcbp.Status {
 	if b.standalone == "" {
 		return mcbp.StatusSuccess
@@ -361,7 +365,7 @@ func (b *bucket) markReplicated() mcbp.Status {
 }
 
 // offer is like markManaged, for a manager that wants to create a bucket of this name. It changes
-// nothing if there are documents: the manager may not want them.
+// nothing if the bucket contains documents, because the manager may not want them.
 func (b *bucket) offer(given map[string]string) mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()

@@ -188,7 +188,7 @@ func (c *client) readAnnouncement() (bucket, version string) {
 	return string(f.Key()), hex.EncodeToString(f.Extras())
 }
 
-func TestClientsAreToldOfANewConfiguration(t *testing.T) {
+func TestClientsAreNotifiedOfNewConfiguration(t *testing.T) {
 	n := startNode(t, "n0")
 	admin, silent := login(t, n), login(t, n, mcbp.FeatureDuplex)
 	c := login(t, n, mcbp.FeatureDuplex, mcbp.FeatureClusterMapPushBrief)
@@ -229,7 +229,7 @@ func TestClientsAreToldOfANewConfiguration(t *testing.T) {
 }
 
 // Clients are only notified if they accept requests, and no longer once they opt out.
-func TestAnnouncementsAreNegotiated(t *testing.T) {
+func TestConfigNotificationsRequireNegotiation(t *testing.T) {
 	n := startNode(t, "n0")
 	admin, c := login(t, n), login(t, n)
 	hello := func(features ...byte) string {
@@ -250,7 +250,7 @@ func TestAnnouncementsAreNegotiated(t *testing.T) {
 }
 
 // A DCP connection can be notified too, although another goroutine writes there.
-func TestADCPConnectionIsToldOfANewConfiguration(t *testing.T) {
+func TestDCPConnectionIsNotifiedOfNewConfiguration(t *testing.T) {
 	n := startNode(t, "n0")
 	admin, c := login(t, n), login(t, n, mcbp.FeatureDuplex, mcbp.FeatureClusterMapPushBrief)
 	admin.setVBucket(1, mcbp.VBucketActive)

@@ -23,8 +23,9 @@ func (b *bucket) currentManifest() *manifest {
 	return firstManifest
 }
 
-// changeManifest stores a new manifest and makes the active copies of all vbuckets follow it.
-// Replicas follow the events of their actives. why has details about a refusal, if there are any.
+// changeManifest stores a new manifest and applies it to the active copies of all vbuckets.
+// Replicas learn of the change through events from their actives. If the manifest is refused, why
+// may give details.
 func (b *bucket) changeManifest(text []byte) (status mcbp.Status, why string) {
 	next, status := parseManifest(text)
 	if status != mcbp.StatusSuccess {
@@ -140,8 +141,8 @@ func (c *conn) collectionID(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return p
 }
 
-// unknownContext is the value of an answer about a scope or collection that does not exist. It
-// tells clients whether their manifest is old, or the node's.
+// unknownContext returns the body of an error answer about an unknown scope or collection. It lets
+// a client determine whether its own manifest or the node's is out of date.
 func (b *bucket) unknownContext() []byte {
 	type why struct {
 		Context string `json:"context"`
@@ -169,9 +170,9 @@ func (v *vbucket) newestIn(collection uint32) uint64 {
 type manifest struct {
 	uid    uint64
 	scopes []scope
-	// text is what clients get: scopes and collections in the order of their ids.
+	// text is the JSON that is sent to clients, with scopes and collections sorted by id.
 	text []byte
-	// open is the set of collections that a copy has once it follows this manifest.
+	// open is the set of collections that a copy has once it has applied this manifest.
 	open *collectionSet
 }
 
@@ -233,9 +234,9 @@ type (
 	}
 )
 
-// parseManifest reads a manifest from a cluster manager. The error status is "not supported" for
-// one that empties a collection without dropping it, and "invalid" for any other that engines
-// refuse too.
+// parseManifest parses a manifest from a cluster manager. The error status is "not supported" for a
+// manifest that empties a collection without dropping it, and "invalid" for any other manifest that
+// real engines reject.
 func parseManifest(text []byte) (*manifest, mcbp.Status) {
 	var from manifestJSON
 	if json.Unmarshal(text, &from) != nil || len(from.Scopes) == 0 {
@@ -275,7 +276,8 @@ func parseManifest(text []byte) (*manifest, mcbp.Status) {
 	return m, mcbp.StatusSuccess
 }
 
-// parseID reads the id of a scope or collection, and checks that it has the right name.
+// parseID parses text as the id of a scope or collection, and checks that name is valid
+// for that id.
 func parseID(text, name string) (id uint32, ok bool) {
 	parsed, err := strconv.ParseUint(text, 16, 32)
 	id = uint32(parsed)
@@ -299,7 +301,7 @@ func validName(name string) bool {
 	return name != "" && len(name) <= maxNameLen && name[0] != '$' && strings.Trim(name, characters) == ""
 }
 
-// complete sorts the manifest and computes the fields that follow from the others.
+// complete sorts the manifest and computes its derived fields.
 func (m *manifest) complete() {
 	slices.SortFunc(m.scopes, func(a, b scope) int { return cmp.Compare(a.id, b.id) })
 	out := manifestJSON{UID: strconv.FormatUint(m.uid, 16)}
@@ -389,9 +391,9 @@ func (s *scope) collectionNamed(name string) (*collection, mcbp.Status) {
 	return &s.collections[at], mcbp.StatusSuccess
 }
 
-// collectionSet is the scopes and collections of one copy of a vbucket. It follows a manifest by
-// events, which are ordered with the changes of documents, so that every replica has the
-// collections that its documents need. A set never changes; copies of vbuckets share it.
+// collectionSet is the set of scopes and collections in one copy of a vbucket. A new manifest is
+// applied as a series of events, which are ordered with the document changes, so that every replica
+// has the collections that its documents need. A set is immutable, so vbucket copies can share it.
 type collectionSet struct {
 	// uid is the uid of the manifest that the set follows.
 	uid uint64
@@ -429,9 +431,9 @@ func (s *collectionSet) hasScope(id uint32) bool {
 	return found
 }
 
-// changes are the events that lead to a manifest, in the order in which replicas need them: a
-// collection is dropped before its scope and created after it. Only the last one has the new
-// manifest's uid, since a copy that knows fewer of them does not follow that manifest yet.
+// changes returns the events that bring s in line with m, in the order in which replicas need them:
+// a collection is dropped before its scope and created after it. Only the last event carries m's
+// uid, because a copy that has received only some of the events does not match m yet.
 func (s *collectionSet) changes(m *manifest) (events []collectionEvent) {
 	for _, c := range s.collections {
 		if !m.open.has(c.id) {
@@ -472,8 +474,8 @@ func (s *collectionSet) changes(m *manifest) (events []collectionEvent) {
 	return events
 }
 
-// with returns the set after some events. A copy that was away may get an event that drops
-// something it never had.
+// with returns the set that results from applying events to s. A copy that was offline may get an
+// event that drops a scope or collection that it never had.
 func (s *collectionSet) with(events ...collectionEvent) *collectionSet {
 	next := &collectionSet{uid: s.uid, scopes: slices.Clone(s.scopes), collections: slices.Clone(s.collections)}
 	for _, e := range events {
@@ -509,8 +511,9 @@ func (t maxTTL) limit(expiry uint32, now time.Time) uint32 {
 	return expiry
 }
 
-// Events are kept among a vbucket's documents, with seqnos like theirs, under keys that no client
-// can use. The value is the FlatBuffers table that engines store and stream.
+// Collection events are stored among a vbucket's documents and share their seqno sequence, under
+// keys that no client can use. An event's value is the FlatBuffers table that engines store and
+// stream.
 
 // eventPrefix is the collection id of events.
 const eventPrefix = 1
@@ -518,8 +521,9 @@ const eventPrefix = 1
 // isEvent reports whether a key is that of an event.
 func isEvent(key string) bool { return key != "" && key[0] == eventPrefix }
 
-// The key of an event is eventPrefix, one of these, and the id of the scope or collection. So a
-// drop replaces the creation, and a change of settings does not.
+// The key of an event consists of eventPrefix, one of these constants, and the id of the scope or
+// collection. A drop event thus overwrites the create event, while an event that changes settings
+// does not.
 const (
 	scopeEvent      = 's'
 	collectionBegun = 'c'
@@ -541,7 +545,7 @@ func (e *collectionEvent) drops() bool {
 	return e.kind == mcbp.EventScopeDrop || e.kind == mcbp.EventCollectionEnd
 }
 
-// item is the event as a vbucket keeps it, without a seqno.
+// item returns the event in the form in which a vbucket stores it, without a seqno.
 func (e *collectionEvent) item() *item {
 	return &item{key: e.key(), deleted: e.drops(), value: e.flat()}
 }
@@ -577,7 +581,8 @@ func receivedEvent(m mcbp.SystemEvent) (e collectionEvent, ok bool) {
 	return e, true
 }
 
-// message is the event for a consumer. flat means that it understands FlatBuffers.
+// message returns the event as a message for a consumer. flat means that the consumer understands
+// FlatBuffers.
 func (e *collectionEvent) message(flat bool) mcbp.SystemEvent {
 	m := mcbp.SystemEvent{Event: e.kind, Key: []byte(e.name), Version: mcbp.EventPackedV0}
 	if flat {
@@ -645,8 +650,8 @@ func (e *collectionEvent) flat() []byte {
 	return append(append(b, e.name...), 0)
 }
 
-// parseFlat decodes a FlatBuffers table, which may have its fields anywhere, and more
-// of them than we know.
+// parseFlat decodes a FlatBuffers table. The table's fields may be at any offsets, and may include
+// unknown ones.
 func parseFlat(kind mcbp.EventID, b []byte) (e collectionEvent, ok bool) {
 	r := flatReader{b: b, ok: true}
 	r.table = r.word(0)
@@ -676,7 +681,7 @@ func parseFlat(kind mcbp.EventID, b []byte) (e collectionEvent, ok bool) {
 	return e, r.ok
 }
 
-// flatReader reads a table. ok becomes false if anything lies outside of it.
+// flatReader reads a FlatBuffers table. ok becomes false if any read is out of bounds.
 type flatReader struct {
 	b           []byte
 	table, list int64
@@ -708,8 +713,8 @@ func (r *flatReader) field(number int) int64 {
 	return r.table + at
 }
 
-// open is the copy's scopes and collections. Any goroutine may call it; they only
-// change with mu locked.
+// open returns the copy's scopes and collections. Any goroutine may call it; the set is only
+// replaced while mu is held.
 func (v *vbucket) open() *collectionSet {
 	if s := v.collections.Load(); s != nil {
 		return s
@@ -717,9 +722,9 @@ func (v *vbucket) open() *collectionSet {
 	return firstManifest.open
 }
 
-// followManifest makes an active copy have the collections of the bucket's manifest. A copy that
-// has just become active may know a newer manifest than this node, and keeps it. The caller holds
-// mu.
+// followManifest updates an active copy's collections to match the bucket's manifest. A copy that
+// has just become active may reflect a newer manifest than this node's, and is then left unchanged.
+// The caller holds mu.
 func (v *vbucket) followManifest() {
 	m := v.bucket.manifest.Load()
 	if m == nil || m.uid <= v.open().uid {
@@ -731,8 +736,8 @@ func (v *vbucket) followManifest() {
 	v.collections.Store(m.open)
 }
 
-// record stores an event and removes the documents of a collection that it drops. The caller holds
-// mu and updates collections.
+// record stores e and, if e drops a collection, removes that collection's documents. The caller
+// holds mu, and must update the copy's collections.
 func (v *vbucket) record(e collectionEvent, seqno uint64) {
 	// A replica that was offline may see a collection created again, without seeing the
 	// drop in between.
@@ -744,8 +749,8 @@ func (v *vbucket) record(e collectionEvent, seqno uint64) {
 	v.put(it)
 }
 
-// purge removes all versions in a collection. Clients that wait for a durable write there are told
-// that the outcome is unknown. The caller holds mu.
+// purge removes all items in a collection. Clients that are waiting for a durable write in that
+// collection are answered that the outcome is unknown. The caller holds mu.
 func (v *vbucket) purge(collection uint32) {
 	prefix := string(mcbp.AppendCollectionID(nil, collection))
 	settings := (&collectionEvent{kind: mcbp.EventCollectionModify, collection: collection}).key()
@@ -799,9 +804,9 @@ func (c *consumer) handleSystemEvent(s *passiveStream, m mcbp.SystemEvent) mcbp.
 }
 
 // Inside the node, a document's key starts with the id of its collection, encoded as on the wire.
-// So one map and one history have all documents of a vbucket, and equal keys in different
-// collections are different documents. Peers that do not know collections see only the default
-// collection, and its keys without the id.
+// This lets a vbucket keep all its documents in one map and one history, while equal keys in
+// different collections remain different documents. Peers that do not support collections see only
+// the default collection, and its keys without the id.
 
 const (
 	// maxKeyLen is the maximum length of a key in the default collection, which predates the
@@ -813,7 +818,8 @@ const (
 	maxDocumentKey = 1 + maxKeyLen
 )
 
-// defaultCollection is the id of the collection that always exists at first, and its encoding.
+// defaultCollection is the id of the collection that every bucket starts with. It is also that id's
+// encoding in keys.
 const (
 	defaultCollection       = 0
 	defaultCollectionPrefix = "\x00"
@@ -860,8 +866,8 @@ func collectionOf(key string) (id uint32) {
 // inDefaultCollection reports whether a document's key belongs to the default collection.
 func inDefaultCollection(key string) bool { return key[0] == defaultCollection }
 
-// plainKey is a document's key as it is stored and as peers without collections know it: without
-// the id of the default collection. Keys of other collections keep theirs.
+// plainKey strips the default collection's id from key, which gives the form that is stored and
+// that peers without collection support see. Keys of other collections keep their id.
 func plainKey(key string) string {
 	if inDefaultCollection(key) {
 		return key[1:]

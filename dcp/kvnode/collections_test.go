@@ -25,7 +25,7 @@ func withCollections(uid int, ids ...int) []byte {
 }
 
 // The memory of a dropped collection is free for other documents.
-func TestADroppedCollectionNeedsNoMemory(t *testing.T) {
+func TestDroppingCollectionFreesItsMemory(t *testing.T) {
 	n := startNode(t, "n0")
 	c := login(t, n, mcbp.FeatureCollections)
 	c.smallBucket(10_000)
@@ -44,7 +44,7 @@ func TestADroppedCollectionNeedsNoMemory(t *testing.T) {
 
 // A collection may be dropped and created again with the same id while a replica is away. The
 // documents of the first collection are gone.
-func TestAReplicaDropsTheOldDocumentsOfACollection(t *testing.T) {
+func TestReplicaDropsOldDocumentsOfRecreatedCollection(t *testing.T) {
 	p := pairOf(t, 7)
 	a := login(t, p.n0, mcbp.FeatureCollections)
 	require.NoError(t, p.n0.SetManifest(testBucket, withCollections(1, 8)))

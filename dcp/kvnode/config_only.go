@@ -34,7 +34,8 @@ func (n *Node) storeConfig(name string, config *clusterConfig) (b *bucket, old *
 	return b, b.config.Swap(config), mcbp.StatusSuccess
 }
 
-// maxConfigOnly is about the number of buckets that an engine has room for.
+// maxConfigOnly limits the number of config-only buckets. It is roughly the number of buckets that
+// a real engine supports.
 const maxConfigOnly = 100
 
 // promoteConfigOnly gives b the map and the connections of its config-only predecessor, if it has
@@ -51,7 +52,8 @@ func (n *Node) promoteConfigOnly(b *bucket) {
 	}
 }
 
-// checkConfigOnly refuses the commands that a config-only bucket doesn't have.
+// checkConfigOnly returns an error status if the selected bucket is config-only and does not
+// support op.
 func (c *conn) checkConfigOnly(op mcbp.Opcode) mcbp.Status {
 	switch {
 	case !c.bucket.Load().isConfigOnly(),

@@ -18,11 +18,11 @@ const (
 	// Before the login it is maxFrameBeforeAuth. Both values are the same as in real engines.
 	maxFrame           = 30 << 20
 	maxFrameBeforeAuth = 16 << 10
-	// maxBody is the longest body of a request that is kept: a document of [maxValue], and some
-	// room. Longer ones are refused without being read into memory.
+	// maxBody is the size of the largest request body that is buffered: a document of [maxValue],
+	// plus headroom. Longer requests are refused without being read into memory.
 	maxBody = 22 << 20
-	// outboxLimit is how many bytes may wait for a peer that does not read. Beyond that, its
-	// requests are not read either.
+	// outboxLimit is how many bytes of output may be queued for a peer that does not read. Beyond
+	// that limit, the node stops reading the peer's requests.
 	outboxLimit = 1 << 20
 )
 
@@ -64,7 +64,7 @@ type conn struct {
 	user     string
 	login    *login
 	features featureSet
-	// asked has details of the current request.
+	// asked holds the framing options of the current request.
 	asked framingOptions
 	// sent is the last cluster configuration that the peer got.
 	sent *clusterConfig
@@ -219,7 +219,7 @@ func isStreamCommand(op mcbp.Opcode) bool {
 	return op > mcbp.OpDCPOpen && op <= mcbp.OpDCPCacheTransferEnd
 }
 
-// settle is called when the reader is about to wait for more.
+// settle is called when the reader is about to block waiting for more input.
 func (c *conn) settle() {
 	if end := c.end(); end != nil {
 		end.settle()
@@ -340,8 +340,8 @@ type frameReader struct {
 	buf []byte
 	// buf[from:to] has been read but not returned.
 	from, to int
-	// keep is the longest body to keep, in bytes. A longer one is dropped as it arrives; skip is
-	// how much is still to come.
+	// keep is the size of the largest body to buffer, in bytes. A longer body is discarded as it
+	// arrives; skip is the number of bytes still to be discarded.
 	keep uint32
 	skip int
 }
@@ -351,8 +351,8 @@ func newFrameReader(r io.Reader) *frameReader {
 }
 
 // next returns the next frame, or ok false if more must be read first. The frame is valid until the
-// next fill. One whose body is too long to keep comes as its header alone. The error, a
-// [mcbp.MalformedError], is final.
+// next fill. If the frame's body is too long to buffer, only its header is returned. An error is
+// always a [mcbp.MalformedError], and is not recoverable.
 func (r *frameReader) next(maxBody uint32) (f mcbp.Frame, ok bool, err error) {
 	if dropped := min(r.skip, r.to-r.from); dropped > 0 {
 		r.skip -= dropped
@@ -390,8 +390,9 @@ func (r *frameReader) fill() error {
 	return err
 }
 
-// makeRoom makes room for reading. The buffer doubles when it is full of a single frame, so that it
-// never grows because of a header alone, and shrinks after a large frame has been read.
+// makeRoom makes room in the buffer for the next read. The buffer doubles only when a single frame
+// has filled it, so a header that merely claims a large body never makes it grow. It shrinks again
+// after a large frame has been read.
 func (r *frameReader) makeRoom() {
 	rest := r.buf[r.from:r.to]
 	switch {
@@ -412,8 +413,8 @@ func (r *frameReader) makeRoom() {
 const outboxKeep = 1 << 20
 
 // outbox buffers a connection's output, so that many small frames go out with one write. Any
-// goroutine may append. The first goroutine to flush writes the frames of all, and the lock is not
-// held while writing.
+// goroutine may append. The first goroutine to flush also writes the frames of the other
+// goroutines. The lock is not held while writing.
 type outbox struct {
 	mu      sync.Mutex
 	changed sync.Cond
@@ -455,7 +456,8 @@ func (o *outbox) len() int {
 	return len(o.pending)
 }
 
-// flush writes until nothing is pending. If another goroutine is already writing, that one does it.
+// flush writes until no output is pending. If another goroutine is already writing, flush leaves
+// the work to that goroutine.
 func (o *outbox) flush(w io.Writer) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -519,7 +521,8 @@ func (o *outbox) waitIdle() {
 	}
 }
 
-// firstNoop keeps the opaques of NOOPs far away from those of streams, which start at 1.
+// firstNoop is the initial opaque for NOOPs. It keeps them far away from stream opaques, which
+// start at 1.
 const firstNoop = 10_000_000
 
 // noopState is a producer's check that its peer still responds.
@@ -540,8 +543,8 @@ func (n *noopState) handleAnswer(opaque mcbp.Opaque) error {
 	return nil
 }
 
-// tick sends a NOOP if nothing was sent for an interval and the last one was answered. It gives up
-// on a peer that has not answered for too long.
+// tick sends a NOOP if nothing has been sent for an interval and the previous NOOP was answered. It
+// disconnects a peer that has not answered for too long.
 func (p *producer) tick(now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

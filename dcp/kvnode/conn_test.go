@@ -152,7 +152,7 @@ func sendAll(t *testing.T, socket net.Conn, out []byte, op mcbp.Opcode) map[mcbp
 
 // A peer that opens and closes streams without reading cannot fill the node's memory
 // with their ends.
-func TestStreamsThatCannotEndAreBounded(t *testing.T) {
+func TestUnsentStreamEndsAreBounded(t *testing.T) {
 	socket, end := endOf(t, mcbp.OpenFlagProducer, mcbp.VBucketActive)
 	out := mcbp.Control{Key: "connection_buffer_size", Value: "1"}.Append(nil)
 	out = mcbp.Control{Key: "send_stream_end_on_client_close_stream", Value: "true"}.Append(out)
@@ -169,7 +169,7 @@ func TestStreamsThatCannotEndAreBounded(t *testing.T) {
 
 // A manager that adds and closes streams, with a producer that never answers, cannot fill the
 // node's memory with their requests.
-func TestRequestsThatNobodyAnswersAreBounded(t *testing.T) {
+func TestUnansweredStreamRequestsAreBounded(t *testing.T) {
 	socket, end := endOf(t, 0, mcbp.VBucketReplica)
 	c := end.(*consumer)
 	c.mu.Lock()
@@ -222,7 +222,7 @@ func (rt *repeatingTap) Send(frames []byte) error { return rt.session.Write(fram
 func (rt *repeatingTap) Closed() {}
 
 // A fault that repeats a frame cannot fill the node's memory with answers.
-func TestAnswersToAFrameThatIsRepeatedAreBounded(t *testing.T) {
+func TestResponsesToDuplicatedFrameAreBounded(t *testing.T) {
 	const times, size = 300, 64 << 10
 	faults := &repeatingTap{times: times}
 	n, _ := startInside(t, mcbp.VBucketActive, func(o *Options) { o.Faults = faults })

@@ -22,15 +22,18 @@ type consumer struct {
 	// counter numbers all of the consumer's requests: streams, settings, acknowledgements.
 	counter     uint32
 	negotiation negotiation
-	// wanted is the buffer size to advertise, advertised the one requested last.
+	// wanted is the flow-control buffer size that should be advertised. advertised is the size that
+	// was last requested from the producer.
 	wanted, advertised uint32
-	// streams has the stream of each vbucket; a closed one stays until its STREAM_END or the next
-	// stream. requests has those with an unanswered STREAM_REQ, by opaque; queued those that wait
-	// for the end of the negotiation.
+	// streams maps each vbucket to its stream; a closed stream stays in the map until its
+	// STREAM_END arrives or a new stream replaces it. requests holds the streams with an unanswered
+	// STREAM_REQ, by opaque. queued holds the streams that are waiting for the negotiation to
+	// finish.
 	streams  map[uint16]*passiveStream
 	requests map[mcbp.Opaque]*passiveStream
 	queued   []*passiveStream
-	// processed is the number of bytes to acknowledge since the time acked.
+	// processed is the number of bytes processed but not yet acknowledged. acked is the time of the
+	// last acknowledgement.
 	processed uint32
 	acked     time.Time
 	heard     time.Time
@@ -149,7 +152,7 @@ func (c *consumer) handleAnswer(f mcbp.Frame) error {
 	return nil
 }
 
-// answer sends an answer with nothing but a status, without asking an interceptor.
+// answer answers f with just a status, bypassing any interceptor.
 func (c *consumer) answer(f mcbp.Frame, status mcbp.Status) { c.put(mcbp.Response(f, status).Frame()) }
 
 func (c *consumer) nextOpaque() mcbp.Opaque {
@@ -157,8 +160,8 @@ func (c *consumer) nextOpaque() mcbp.Opaque {
 	return hostOpaque(c.counter)
 }
 
-// settle sends the frames that result from the frames handled so far: the next setting, STREAM_REQs
-// that waited for the last one, an acknowledgement.
+// settle sends the frames that are due after the input handled so far: the next setting of the
+// negotiation, STREAM_REQs that were waiting for the negotiation to finish, and an acknowledgement.
 func (c *consumer) settle() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -254,20 +257,22 @@ func (c *consumer) shut() {
 	c.queued = nil
 }
 
-// negotiation is what a consumer asks its producer before its first STREAM_REQ, in the order of
-// real engines: an error map, which is not needed for anything, and CONTROLs. It asks in groups,
-// and waits for all answers of a group before the next one; with current engines every group has
-// one member. It only decides; the consumer sends.
+// negotiation is the sequence of requests that a consumer sends to its producer before its first
+// STREAM_REQ, in the same order as in real engines: GET_ERROR_MAP, whose result is unused, and
+// CONTROLs. The requests go out in groups, and each group must be fully answered before the next is
+// sent; with current engines every group has one request. A negotiation only decides what to send;
+// the consumer does the sending.
 type negotiation struct {
 	started bool
-	// finishedOnce means that the first round is complete: streams may be requested, even while
-	// something is negotiated again.
+	// finishedOnce means that the initial negotiation is complete. From then on streams may be
+	// requested, even while a setting is being renegotiated.
 	finishedOnce bool
 	rest         [][]setting
 	// waiting are the unanswered requests, by opaque.
 	waiting map[mcbp.Opaque]setting
 
-	// Results. buffer is the last size in bytes that the producer accepted; 0 without flow control.
+	// The results of the negotiation. buffer is the last buffer size that the producer accepted, in
+	// bytes; 0 without flow control.
 	v7Status bool
 	// syncWrites means that the producer sends durable writes and accepts acknowledgements.
 	syncWrites bool
@@ -408,12 +413,13 @@ type passiveStream struct {
 	last    uint64
 	ackAt   uint64
 	confirm bool
-	// consumer gets the vbucket's acknowledgements, if the producer has accepted the stream and
-	// wants them; acknowledged is the last one. The vbucket guards these fields.
+	// consumer is the consumer that sends the vbucket's acknowledgements, if the producer has
+	// accepted the stream and wants them. acknowledged is the last seqno acknowledged. The
+	// vbucket's lock guards these fields.
 	consumer     *consumer
 	acknowledges bool
 	acknowledged uint64
-	// cut is set when the vbucket becomes active or is deleted under the stream.
+	// cut is set if the vbucket becomes active or is deleted while the stream is open.
 	cut atomic.Bool
 }
 
@@ -480,8 +486,8 @@ func (c *consumer) addStream(f mcbp.Frame) error {
 	return nil
 }
 
-// request sends a stream's STREAM_REQ, the first one or another after a rollback. If the vbucket
-// has changed while the stream was queued, that is an ordinary refusal.
+// request sends a stream's STREAM_REQ, either for the first time or again after a rollback. If the
+// vbucket has changed while the stream was queued, the ADD_STREAM is refused in the usual way.
 func (c *consumer) request(s *passiveStream) {
 	v := s.vb
 	v.mu.Lock()
@@ -618,7 +624,8 @@ func (c *consumer) streamEnd(f mcbp.Frame) error {
 	return nil
 }
 
-// setVBucketState applies a takeover's change of state. The history continues under its UUID.
+// setVBucketState applies a takeover's change of state. The vbucket's history continues under the
+// same UUID.
 func (c *consumer) setVBucketState(f mcbp.Frame) error {
 	vb := f.VBucket()
 	if proceed, err := c.interceptReceived(vb, f); !proceed {
@@ -651,9 +658,9 @@ func (c *consumer) transfer(s *passiveStream, f mcbp.Frame) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// apply applies a message with data. It is answered only if it cannot be applied, or if it
-// completes a snapshot that the producer wants confirmed. A producer that sends more than fits into
-// bucket and buffer loses its connection.
+// apply applies a data message from the producer. The message is answered only if it cannot be
+// applied, or if it completes a snapshot that the producer wants confirmed. A producer is
+// disconnected if it sends more than the bucket's quota and the flow-control buffer allow.
 func (c *consumer) apply(s *passiveStream, f mcbp.Frame) error {
 	if c.b.isOverrun() {
 		return errOverrun
@@ -710,8 +717,8 @@ func (c *consumer) apply(s *passiveStream, f mcbp.Frame) error {
 	return nil
 }
 
-// marker starts a snapshot. If the last one was not received completely, the range in which the
-// copy is incomplete grows.
+// marker starts a snapshot. If the previous snapshot was not received completely, the seqno range
+// in which the copy is incomplete is extended.
 func (s *passiveStream) marker(m mcbp.SnapshotMarker) mcbp.Status {
 	v := s.vb
 	v.mu.Lock()
@@ -731,7 +738,8 @@ func (s *passiveStream) marker(m mcbp.SnapshotMarker) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// documentKey returns the key of a message's document, whose collection the copy must have.
+// documentKey converts the key of a message to a document key. The key's collection
+// must exist in v.
 func (c *consumer) documentKey(v *vbucket, wire []byte) (string, mcbp.Status) {
 	key, collection, status := parseKey(wire, c.collections)
 	if status == mcbp.StatusSuccess && !v.open().has(collection) {
@@ -740,8 +748,8 @@ func (c *consumer) documentKey(v *vbucket, wire []byte) (string, mcbp.Status) {
 	return key, status
 }
 
-// handleDocument stores a version as the producer has it. As in engines, a maximum TTL
-// applies again.
+// handleDocument stores a document version received from the producer. As in real engines, the
+// consumer applies the maximum TTL again.
 func (c *consumer) handleDocument(s *passiveStream, wire []byte, it *item) mcbp.Status {
 	key, status := c.documentKey(s.vb, wire)
 	if status != mcbp.StatusSuccess {

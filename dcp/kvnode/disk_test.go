@@ -89,7 +89,7 @@ func TestWritesDoNotWaitForALaggingDisk(t *testing.T) {
 	assert.Equal(t, mcbp.StatusTemporaryFailure, c.persist(7, 3), "there is no seqno 3")
 }
 
-func TestAKillLosesWhatIsNotOnDisk(t *testing.T) {
+func TestKillLosesUnpersistedChanges(t *testing.T) {
 	n := startNode(t, "n0", func(o *kvnode.Options) { o.Dir = t.TempDir() })
 	c := login(t, n, mcbp.FeatureJSON)
 	c.topology(7, `[["n0",null]]`)
@@ -132,7 +132,7 @@ func TestAKillLosesWhatIsNotOnDisk(t *testing.T) {
 	assert.Equal(t, after, c.failoverLog(7)[1:], "the entry of the first restart has come to the disk")
 }
 
-func TestAStopLosesNothing(t *testing.T) {
+func TestCleanStopLosesNoData(t *testing.T) {
 	n := startNode(t, "n0", onDisks(t), func(o *kvnode.Options) { o.DiskRate = kvnode.DiskStalled })
 	c := login(t, n)
 	c.setVBucket(7, mcbp.VBucketActive)
@@ -160,7 +160,7 @@ func TestAStopLosesNothing(t *testing.T) {
 }
 
 // Changes without a document are stored as well: states, topologies, failover logs.
-func TestStatesReachTheDisk(t *testing.T) {
+func TestVBucketStatesArePersisted(t *testing.T) {
 	p := pairWith(t, onDisks(t), 5, 6, 7)
 	p.a.set(6, "k", "v")
 	p.a.set(7, "k", "v")
@@ -187,7 +187,7 @@ func TestStatesReachTheDisk(t *testing.T) {
 }
 
 // A closed node leaves its data to the next node in the same directory.
-func TestAnotherNodeTakesTheDirectoryOver(t *testing.T) {
+func TestNewNodeLoadsDirectoryOfClosedNode(t *testing.T) {
 	long.Only(t)
 	dir := t.TempDir()
 	n, err := kvnode.Start(kvnode.Options{Name: "n0", Dir: dir, DiskNoSync: true})
@@ -281,7 +281,7 @@ func TestANodeThatIsDownKeepsItsPort(t *testing.T) {
 }
 
 // While a bucket is loaded from disk, it answers with a temporary failure.
-func TestABucketWarmsUp(t *testing.T) {
+func TestBucketReturnsTemporaryFailureDuringWarmUp(t *testing.T) {
 	n := startNode(t, "n0", onDisks(t))
 	admin := login(t, n)
 	admin.ok(&mcbp.Packet{
@@ -367,7 +367,7 @@ func TestWhatIsDeletedStaysDeleted(t *testing.T) {
 
 // A rollback is stored together with what follows it: after a restart, nothing of the abandoned
 // branch is left.
-func TestARollbackReachesTheDisk(t *testing.T) {
+func TestRollbackIsPersisted(t *testing.T) {
 	for _, changed := range []bool{false, true} { // a copy that is only ahead rolls back a little, a diverged one to zero
 		p := pairWith(t, onDisks(t), 7)
 		p.a.set(7, "both", "1")
@@ -393,7 +393,7 @@ func TestARollbackReachesTheDisk(t *testing.T) {
 }
 
 // A replica that went down inside a snapshot says so when it resumes.
-func TestAReplicaComesBackInsideItsSnapshot(t *testing.T) {
+func TestRestartedReplicaResumesMidSnapshot(t *testing.T) {
 	n := startNode(t, "n1", onDisks(t))
 	admin := login(t, n)
 	admin.setVBucket(7, mcbp.VBucketReplica)
@@ -439,7 +439,7 @@ func (c askedContext) Done() <-chan struct{} {
 	return c.Context.Done()
 }
 
-func TestABucketThatIsDeletedWhileItWarmsUpIsNoProblem(t *testing.T) {
+func TestDeletingBucketDuringWarmUpCausesNoError(t *testing.T) {
 	n := startNode(t, "n0", onDisks(t))
 	c := login(t, n)
 	c.setVBucket(7, mcbp.VBucketActive)
@@ -456,7 +456,7 @@ func TestABucketThatIsDeletedWhileItWarmsUpIsNoProblem(t *testing.T) {
 }
 
 // A damaged bucket may be deleted while its replacement is being written.
-func TestADeletedBucketLeavesNoReplacement(t *testing.T) {
+func TestDeletingDamagedBucketRemovesItsReplacementFile(t *testing.T) {
 	for name, remove := range map[string]func(t *testing.T, n *kvnode.Node){
 		"deleted": func(t *testing.T, n *kvnode.Node) {
 			login(t, n).ok(&mcbp.Packet{Opcode: mcbp.OpDeleteBucket, Key: []byte(testBucket)})
@@ -489,7 +489,7 @@ func TestADeletedBucketLeavesNoReplacement(t *testing.T) {
 // testdata/format2.bucket.gz is the first format with other collections than the default one: the
 // bucket "default" with 16 vbuckets, manifest 3 with the collections 8 and 10, and in vbucket 7 a
 // document "k" in each. Collection 9 was dropped. Files of format 1 are in test/compat.
-func TestFilesOfFormat2Open(t *testing.T) {
+func TestFormat2FilesCanBeOpened(t *testing.T) {
 	dir := t.TempDir()
 	packed, err := os.Open("testdata/format2.bucket.gz")
 	require.NoError(t, err)
@@ -514,7 +514,7 @@ func TestFilesOfFormat2Open(t *testing.T) {
 	assert.Equal(t, mcbp.StatusUnknownCollection, c.get(7, "\x09k").Status())
 }
 
-func TestCompactionIsAnsweredAsByAnEngine(t *testing.T) {
+func TestCompactionResponsesMatchRealEngine(t *testing.T) {
 	compact := func(vb uint16, change func(extras []byte)) *mcbp.Packet {
 		extras := make([]byte, 24)
 		change(extras)
@@ -544,7 +544,7 @@ func TestCompactionIsAnsweredAsByAnEngine(t *testing.T) {
 
 // A file that is mostly unused gets smaller, while others write, and everything in it is there
 // after a restart.
-func TestCompactionFreesWhatDeletedDocumentsLeave(t *testing.T) {
+func TestCompactionReclaimsSpaceOfDeletedDocuments(t *testing.T) {
 	long.Only(t)
 	dir := t.TempDir()
 	n := startNode(t, "n0", onDisk(dir))
@@ -587,7 +587,7 @@ func TestCompactionFreesWhatDeletedDocumentsLeave(t *testing.T) {
 	assert.Equal(t, expected, []string{c.stat("vbucket-digest", 1, "digest"), c.stat("vbucket-digest", 2, "digest")})
 }
 
-var damages = flag.Int("damages", long.Choose(5, 20), "how many files TestDamageShows damages")
+var damages = flag.Int("damages", long.Choose(5, 20), "how many files TestFileDamageNeverCausesSilentDataLoss damages")
 
 // damagedDir is the directory of a node that is damaged between its runs. The bucket has 8
 // vbuckets.
@@ -696,7 +696,7 @@ func TestACorruptDocumentInvalidatesItsVBucket(t *testing.T) {
 
 // The active fills a damaged replica from the beginning, although it does not roll back to what the
 // replica has lost.
-func TestADamagedReplicaIsFilledAgain(t *testing.T) {
+func TestDamagedReplicaIsRebuiltFromActive(t *testing.T) {
 	dir := t.TempDir()
 	n0, n1 := startNode(t, "n0"), startNode(t, "n1", onDisk(dir))
 	p := &pair{n0: n0, n1: n1, a: login(t, n0), b: login(t, n1)}
@@ -729,7 +729,7 @@ func TestADamagedReplicaIsFilledAgain(t *testing.T) {
 
 // A completely unreadable bucket is reported by name. The node serves the other buckets, and
 // creates no empty bucket of that name.
-func TestAnUnreadableFileIsNamed(t *testing.T) {
+func TestUnreadableBucketFileIsReported(t *testing.T) {
 	d := newDamaged(t)
 	for what, content := range map[string][]byte{
 		"garbage": bytes.Repeat([]byte("garbage "), 4096), "short": d.whole[:3000], "zeros": make([]byte, len(d.whole)),
@@ -755,7 +755,7 @@ func TestAnUnreadableFileIsNamed(t *testing.T) {
 
 // If the page that names the newest transaction is damaged, the file is as it was before. Its
 // writes may already have been reported as persisted.
-func TestALostTransactionIsNamed(t *testing.T) {
+func TestLostDiskTransactionIsReported(t *testing.T) {
 	d := newDamaged(t)
 	n, err := d.start()
 	require.NoError(t, err)
@@ -788,7 +788,7 @@ func TestALostTransactionIsNamed(t *testing.T) {
 
 // Wherever a file is damaged, no document is missing from a copy that is served, and none is an
 // older version.
-func TestDamageShows(t *testing.T) {
+func TestFileDamageNeverCausesSilentDataLoss(t *testing.T) {
 	seed := seeds.First()
 	rng := rand.New(rand.NewPCG(seed, 0))
 	d := newDamaged(t)

@@ -7,14 +7,14 @@
 // cluster manager sets vbucket states, and replications stream a vbucket from one node's producer
 // to another node's consumer.
 //
-// The node's behaviour follows recorded conversations with real engines, and the protocol's
-// description where those say nothing. It copies their quirks on purpose: a consumer is silent
-// until its first ADD_STREAM and then negotiates one CONTROL at a time, stream opaques count in
-// little-endian order, the STREAM_END of a closed stream follows the answer to its CLOSE_STREAM, a
-// stream closed while it is being added is never answered, and SEQNO_PERSISTENCE holds up the
-// connection that asked. Engines differ: a node behaves like the newest, or like [Options.Version].
-// docs/kvnode.md is the manual, and testdata/behaviour.txt lists everything that engines do and
-// this node does too.
+// The node's behaviour follows traffic recorded from real engines, and the protocol documentation
+// for cases that the recordings don't cover. It reproduces the engines' quirks on purpose: a
+// consumer sends nothing until its first ADD_STREAM and then negotiates one CONTROL at a time,
+// stream opaques count in little-endian order, the STREAM_END of a closed stream follows the answer
+// to its CLOSE_STREAM, an ADD_STREAM is never answered if its stream is closed while being added,
+// and SEQNO_PERSISTENCE blocks the connection that sent it. Engine versions differ: a node behaves
+// like the newest, unless [Options.Version] selects another. docs/kvnode.md is the manual, and
+// testdata/behaviour.txt lists all engine behaviour that this node reproduces.
 //
 // # Extensions
 //
@@ -30,13 +30,13 @@
 // snapshot as they were at one moment. The disk lags behind as a fast disk does, or as a slow one
 // with [Node.SetDiskRate]. Seqnos count as persisted once they are on disk.
 //
-// [Node.Kill] takes a node down as if its process had died, [Node.Stop] cleanly; [Node.Restart]
-// brings it back on the same port. A copy comes back as it was on disk: after a kill, that is a
-// state from a moment earlier. If it is active, it then starts a new entry in its failover log, and
-// replicas that are ahead roll back. Buckets warm up first.
+// [Node.Kill] takes a node down as if its process had died, and [Node.Stop] shuts it down cleanly;
+// [Node.Restart] brings it back on the same port. Each copy comes back as it was on disk, so after
+// a kill it may lack the latest changes. An active copy then starts a new entry in its failover
+// log, and replicas that are ahead of it roll back. Buckets warm up before they serve.
 //
 // [Node.Warm] reports unreadable data, which stays on disk. A damaged vbucket comes back as an
-// empty copy that is not active, so that it never passes for a complete one.
+// empty copy that is not active, so that it is never mistaken for a complete copy.
 //
 // # Parts of documents
 //
@@ -47,16 +47,17 @@
 //
 // # Durable writes
 //
-// Writes, also of parts, can have a durability requirement if HELLO negotiated alternative requests
-// and synchronous replication. The active prepares the write, replicas on named connections
-// acknowledge it, and it commits once a majority of each chain in the topology has. The client
-// waits, and so do the requests behind it. On a timeout, by default 30 s, the write is aborted and
-// the answer is "ambiguous". Until then others read the previous version.
+// Writes, including sub-document writes, can have a durability requirement if HELLO negotiated
+// alternative requests and synchronous replication. The active prepares the write, and replicas on
+// named connections acknowledge it. The write commits once a majority of each chain in the topology
+// has acknowledged it. The client waits, and so do later requests on its connection. On a timeout,
+// by default 30 s, the write is aborted and the answer is "ambiguous". While the write is pending,
+// other clients read the previous version.
 //
-// A copy that becomes active, or is active after a restart, may find prepared writes. Some client
-// may know them as committed already, so it never aborts them: it commits them as soon as the
-// topology allows, and until then tells readers of their keys that a durable write is being
-// recommitted.
+// A copy that becomes active, or is active after a restart, may contain prepared writes. A client
+// may already have seen these writes committed, so the copy never aborts them. It commits them as
+// soon as the topology allows. Until then, reads of their keys are answered that a durable write is
+// being recommitted.
 //
 // # Collections
 //
@@ -70,8 +71,8 @@
 //
 // All documents are in memory; the disk is only read after a restart. Without a directory, every
 // seqno counts as persisted at once, and a node that goes down loses everything. Only ephemeral
-// buckets purge tombstones. With auto_delete they evict the oldest documents, and not those that
-// are used least.
+// buckets purge tombstones. With auto_delete they evict the oldest documents, rather than the least
+// used.
 //
 // # As a test double
 //
@@ -88,8 +89,9 @@
 //
 // # Where to look
 //
-// conn.go reads frames, and request.go says who answers which command. vbucket.go has a copy of a
-// vbucket and items.go its documents. producer.go and active_stream.go send them to other nodes,
-// where consumer.go receives them. flusher.go writes them to disk, and warmup.go reads them after a
-// restart. The files named after a machine decide and do no I/O.
+// conn.go reads frames, and request.go dispatches each command to its handler. vbucket.go
+// implements a copy of a vbucket, and items.go stores its documents. producer.go and
+// active_stream.go send documents to other nodes, where consumer.go receives them. flusher.go
+// writes them to disk, and warmup.go reads them after a restart. The files named *_machine.go
+// contain decision logic and do no I/O.
 package kvnode

@@ -60,8 +60,8 @@ func (c *conn) hold(v *vbucket) (alive bool) {
 	}
 }
 
-// admits checks whether clients may use the copy. A pending one is about to become active, so they
-// wait. The caller holds mu.
+// admits checks whether clients may use the copy. If the copy is pending, it is about to become
+// active, so requests are held until then. The caller holds mu.
 func (v *vbucket) admits() mcbp.Status {
 	switch {
 	case v.deleted:
@@ -101,7 +101,7 @@ func get(find lookup) func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet {
 	}
 }
 
-// document is an answer with a document, and with its key if that was requested.
+// document builds an answer that contains a document, and also its key if that was requested.
 func (c *conn) document(f mcbp.Frame, it *item) *mcbp.Packet {
 	value, datatype := it.value, it.datatype
 	if datatype&mcbp.DatatypeXattr != 0 {
@@ -224,8 +224,8 @@ func (v *vbucket) leavesAttributes(key string, now time.Time) bool {
 	return len(value) > 0
 }
 
-// writeResponse answers a change: if it was successful, with a value and, if negotiated, the
-// mutation token. Quiet commands then get no answer.
+// writeResponse builds the answer to a write. On success, the answer contains value and, if
+// negotiated, the mutation token. A quiet command gets no answer on success.
 func (c *conn) writeResponse(f mcbp.Frame, it *item, uuid uint64, status mcbp.Status, value []byte) *mcbp.Packet {
 	switch {
 	case status != mcbp.StatusSuccess:
@@ -238,7 +238,7 @@ func (c *conn) writeResponse(f mcbp.Frame, it *item, uuid uint64, status mcbp.St
 	return p
 }
 
-// mutationResponse makes the answer to a successful change, with the mutation token if negotiated.
+// mutationResponse builds the answer to a successful change, with the mutation token if negotiated.
 // The token of a durable write refers to its prepare, as in real engines.
 func (c *conn) mutationResponse(f mcbp.Frame, it *item, uuid uint64) *mcbp.Packet {
 	p := mcbp.Response(f, mcbp.StatusSuccess)
@@ -253,8 +253,9 @@ func (c *conn) mutationResponse(f mcbp.Frame, it *item, uuid uint64) *mcbp.Packe
 	return p
 }
 
-// stamp completes a version that has got its CAS and seqno, before anybody else sees it. It may
-// only change bytes of the value. The vbucket is locked.
+// stamp is a callback that finalizes a new version after its CAS and seqno have been assigned, but
+// before it becomes visible. It may only change bytes of the value. It is called with the vbucket
+// locked.
 type stamp func(it *item)
 
 // put stores a client's new version, durably if d is set. It returns the resulting version.
@@ -268,8 +269,8 @@ func (c *conn) put(
 	return it, uuid, status
 }
 
-// write stores a client's new version if the operation's condition on the current one holds, and
-// gives it its seqno and CAS. It returns the UUID of their history.
+// write stores a client's new version if the current version meets op's precondition, and assigns
+// the new version its seqno and CAS. It returns the UUID of the history that the seqno belongs to.
 func (v *vbucket) write(op mcbp.Opcode, it *item, cas uint64, now time.Time, stamps ...stamp) (uuid uint64, status mcbp.Status) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -287,9 +288,9 @@ func (v *vbucket) write(op mcbp.Opcode, it *item, cas uint64, now time.Time, sta
 	return v.log.uuid(), mcbp.StatusSuccess
 }
 
-// accepts checks whether an active copy accepts a client's new version. If so, it sets its
-// revision, and adds the extended attributes of the old version unless the new one has its own. The
-// caller holds mu.
+// accepts checks whether an active copy accepts a client's new version. If so, it sets the new
+// version's revision, and carries over the old version's extended attributes unless the new version
+// has its own. The caller holds mu.
 func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) mcbp.Status {
 	if v.backup {
 		return mcbp.StatusTemporaryFailure
@@ -360,17 +361,17 @@ func (c *conn) refuse(f mcbp.Frame, status mcbp.Status) *mcbp.Packet {
 // Commands whose new version depends on the current one: APPEND and PREPEND, INCREMENT and
 // DECREMENT, TOUCH and GAT.
 
-// updateAttempts bounds how many times such a command starts over because another change came
-// first. Each retry means that another change has succeeded, so only an extremely busy document
-// reaches the limit.
+// updateAttempts bounds how many times a read-modify-write command starts over because of a
+// concurrent change. Each retry means that another change has succeeded, so only an extremely busy
+// document reaches the limit.
 const updateAttempts = 1000
 
 // updateFunc computes a new version from the current one, which is nil if there is none and must
 // not be modified. A nil version with success changes nothing.
 type updateFunc func(present *item) (*item, mcbp.Status)
 
-// update replaces the current version of a key, if the client's CAS is 0 or matches it. It returns
-// the resulting version and the UUID of its history; 0 if nothing changed.
+// update replaces the current version of a key, if the client's CAS is 0 or matches that version's.
+// It returns the resulting version and the UUID of its history. The UUID is 0 if nothing changed.
 func (c *conn) update(
 	v *vbucket, key string, cas uint64, d *mcbp.Durability, revise updateFunc,
 ) (it *item, uuid uint64, status mcbp.Status) {
@@ -459,8 +460,8 @@ const (
 	noNewCounter = math.MaxUint32
 )
 
-// arithmetic answers INCREMENT and DECREMENT of a document that is a decimal number. The first
-// wraps around at 64 bits, the second stops at 0.
+// arithmetic answers INCREMENT and DECREMENT of a document that is a decimal number. INCREMENT
+// wraps around at 64 bits, and DECREMENT stops at 0.
 func (c *conn) arithmetic(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	x := f.Extras()
 	by, initial, expiry := binary.BigEndian.Uint64(x), binary.BigEndian.Uint64(x[8:]), binary.BigEndian.Uint32(x[16:])
@@ -495,7 +496,7 @@ func (c *conn) arithmetic(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.writeResponse(f, it, uuid, status, binary.BigEndian.AppendUint64(nil, number))
 }
 
-// change calls update for a request.
+// change applies revise to the document that request f names, using update.
 func (c *conn) change(b *bucket, f mcbp.Frame, revise updateFunc) (it *item, uuid uint64, status mcbp.Status) {
 	v, key, durability, status := c.accessToChange(b, f)
 	if status != mcbp.StatusSuccess {
@@ -518,7 +519,7 @@ func (c *conn) change(b *bucket, f mcbp.Frame, revise updateFunc) (it *item, uui
 // touchExtras is the length of an expiry.
 const touchExtras = 4
 
-// touch answers TOUCH and GAT: the document gets another expiry, which makes a new version.
+// touch answers TOUCH and GAT. It sets a new expiry, which creates a new version of the document.
 func (c *conn) touch(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	expiry := expiryAt(binary.BigEndian.Uint32(f.Extras()), c.node.opts.Now())
 	it, _, status := c.change(b, f, func(present *item) (*item, mcbp.Status) {
@@ -541,9 +542,9 @@ func (c *conn) touch(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.document(f, it)
 }
 
-// Clients stop seeing a document the second it expires. The deletion, with its own seqno, is made
-// when somebody asks for the document or the expiry pager finds it, and only on the active copy:
-// replicas receive it.
+// A document becomes invisible to clients as soon as it expires. Its deletion, which has its own
+// seqno, is created later, when a client accesses the document or the expiry pager finds it. Only
+// the active copy creates the deletion; replicas receive it from the active.
 
 // longestRelative is the largest expiry, in seconds, that is relative to now; a larger one is a
 // Unix time.
@@ -562,9 +563,9 @@ func (it *item) isExpiredAt(now time.Time) bool {
 	return !it.deleted && it.expiry != 0 && int64(it.expiry) <= now.Unix()
 }
 
-// live returns the document of a key as clients see it, or nil. It turns an expired one into a
-// deletion, unless the end of a takeover blocks new changes. The copy must be active; the caller
-// holds mu.
+// live returns the document with this key as clients see it, or nil. It replaces an expired
+// document with a deletion, unless the final phase of a takeover is blocking changes. The copy must
+// be active; the caller holds mu.
 func (v *vbucket) live(key string, now time.Time) *item {
 	it := v.visibleVersion(key)
 	if it == nil || it.deleted {
@@ -629,13 +630,13 @@ func (n *Node) expireDue(now time.Time) {
 	}
 }
 
-// GET_LOCKED locks a document for a short time: until then, only a client that knows the lock's CAS
-// can change it. Locks are neither stored nor replicated. They are stored separately from the
-// documents, because few documents have one.
+// GET_LOCKED locks a document for a short time, during which only a client that knows the lock's
+// CAS can change the document. Locks are neither persisted nor replicated. They are kept separately
+// from the documents, because few documents are locked.
 
 const (
-	// lockTime is how long a document is locked if the client does not say, or asks for more than
-	// maxLockTime. Both are in seconds.
+	// lockTime is how long a document is locked if the client gives no duration, or asks for more
+	// than maxLockTime. Both are in seconds.
 	lockTime    = 15
 	maxLockTime = 30
 	// lockedCAS is the CAS that a locked document shows to all clients except the
@@ -643,7 +644,8 @@ const (
 	lockedCAS = math.MaxUint64
 )
 
-// lock is a lock on a document. It is held through the second until, a Unix time.
+// lock is a lock on a document. Its until field is the last second in which it is held,
+// as a Unix time.
 type lock struct {
 	cas   uint64
 	until int64
@@ -667,8 +669,9 @@ func (v *vbucket) maskLockedCAS(it *item, now time.Time) *item {
 	return it
 }
 
-// checkLock is a version that was read to be changed, which may be nil. If it is locked, the client
-// must know the lock's CAS; whether it does is decided when the change is stored.
+// checkLock checks the lock on a version that was read in order to change it, and returns the
+// version, which may be nil. If the document is locked, the client must supply a CAS. Whether that
+// CAS matches the lock's is checked later, when the change is stored.
 func (it *item) checkLock(cas uint64) (*item, mcbp.Status) {
 	switch {
 	case it == nil || it.cas != lockedCAS:
@@ -804,15 +807,16 @@ func (c *conn) getMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return p
 }
 
-// Formats of the answer to OBSERVE_SEQNO: whether the client's UUID is that of the current history.
+// The formats of the answer to OBSERVE_SEQNO. The format depends on whether the client's UUID is
+// that of the current history.
 const (
 	observedSame byte = iota
 	observedFailover
 )
 
-// observeSeqno answers OBSERVE_SEQNO, which tells clients whether their writes have reached a copy
-// and its disk. The value is the UUID that the client knows; if there was a failover since, the
-// answer says where that history ended.
+// observeSeqno answers OBSERVE_SEQNO, with which clients check whether their writes have reached a
+// copy and its disk. The request's value is the vbucket UUID that the client knows. If there has
+// been a failover since, the answer includes the seqno at which that UUID's history ended.
 func (c *conn) observeSeqno(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if len(f.Value()) != 8 {
 		return c.answer(f, mcbp.StatusInvalid)
@@ -861,8 +865,8 @@ func (v *vbucket) observe(uuid uint64) (value []byte, status mcbp.Status) {
 	return nil, mcbp.StatusKeyNotFound
 }
 
-// randomKey answers GET_RANDOM_KEY with any document of the bucket's active vbuckets. Clients with
-// collections name one.
+// randomKey answers GET_RANDOM_KEY with an arbitrary document from the bucket's active vbuckets. A
+// client that has negotiated collections must specify the collection.
 func (c *conn) randomKey(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	x, collection := f.Extras(), uint32(defaultCollection)
 	if len(x) > 0 {
@@ -888,7 +892,8 @@ func (c *conn) randomKey(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, mcbp.StatusKeyNotFound)
 }
 
-// anyDocument returns a document of an active copy whose key begins with a collection id, or nil.
+// anyDocument returns an arbitrary document whose key begins with prefix, an encoded collection id.
+// It returns nil if there is none, or if the copy is not active.
 func (v *vbucket) anyDocument(prefix string, now time.Time) *item {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -941,8 +946,9 @@ func snappyDecode(src []byte, limit int) ([]byte, error) {
 	return dst, nil
 }
 
-// snappyElement parses a tag: a literal of length bytes after the used ones, with offset 0, or a
-// copy. used is 0 if the tag is truncated or invalid.
+// snappyElement parses the tag at the start of src, which occupies used bytes. If offset is 0, a
+// literal of length bytes follows the tag; otherwise the element is a copy. used is 0 if the tag is
+// truncated or invalid.
 func snappyElement(src []byte) (length, offset, used int) {
 	tag := src[0]
 	switch tag & 3 {

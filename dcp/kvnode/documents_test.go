@@ -135,7 +135,7 @@ func TestStreamsReportExpirations(t *testing.T) {
 
 // The pager finds expired documents that nobody asks for. A replica never expires anything by
 // itself; it receives the deletion and passes it on unchanged.
-func TestThePagerExpiresOnTheActiveOnly(t *testing.T) {
+func TestPagerExpiresDocumentsOnlyOnTheActive(t *testing.T) {
 	mc := newHand()
 	p := pairWith(t, mc.set, 7)
 	a, b, r := p.a, p.b, p.r

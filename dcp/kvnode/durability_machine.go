@@ -18,8 +18,8 @@ import (
 // committed and acknowledged by the previous active: it is committed again as soon as its chains
 // allow, and never aborted.
 
-// chain is the copies that a durable write needs, the active first. Empty names are missing
-// members; they count for the size of the majority.
+// chain lists the nodes whose copies take part in a durable write, the active first. Empty names
+// are missing members, which still count when the size of the majority is computed.
 type chain []string
 
 func (c chain) majority() int { return len(c)/2 + 1 }
@@ -39,8 +39,8 @@ type completion struct {
 	commit bool
 }
 
-// durability is the state of the durable writes in one copy of a vbucket. The active decides on
-// them; any other copy reports up to which seqno it has them.
+// durability is the state of the durable writes in one copy of a vbucket. The active commits or
+// aborts the writes; any other copy reports the seqno up to which it has their prepares.
 type durability struct {
 	name   string
 	active bool
@@ -51,17 +51,19 @@ type durability struct {
 	// chains has one or two chains, each of which needs a majority. Without any, durable writes are
 	// impossible.
 	chains []chain
-	// queue has the undecided writes, by seqno.
+	// queue holds the writes that are neither committed nor aborted, sorted by seqno.
 	queue []preparedWrite
 	// acks is the seqno that each other copy has acknowledged, by name.
 	acks map[string]uint64
 	// complete is the end of the last complete snapshot, persisted the newest seqno on disk.
 	complete, persisted uint64
-	// backfilled is the end of the last disk snapshot. Such a snapshot hides the levels of its
-	// durable writes, so the copy acknowledges nothing more until it has persisted the snapshot.
+	// backfilled is the end of the last disk snapshot. A disk snapshot does not preserve the
+	// durability levels of its writes, so the copy acknowledges nothing more until it has persisted
+	// the snapshot.
 	backfilled uint64
-	// highPrepared is the seqno up to which this copy has every prepare, on disk if its level
-	// requires that, or knows that it is decided. highCompleted is the newest decided prepare.
+	// highPrepared is the seqno up to which every prepare is either in this copy (on disk, if its
+	// level requires that) or known to be committed or aborted. highCompleted is the seqno of the
+	// newest prepare that was committed or aborted.
 	highPrepared, highCompleted uint64
 }
 
@@ -86,8 +88,9 @@ func (d *durability) isPossible() bool {
 	return len(d.chains) > 0
 }
 
-// setRole sets the copy's role. After a change nobody waits for the existing prepares, so they are
-// committed, never aborted, and earlier acknowledgements no longer count.
+// setRole sets the copy's role. After a change of role, no client is waiting for the existing
+// prepares, so they can only be committed, never aborted. Earlier acknowledgements then no longer
+// count.
 func (d *durability) setRole(active bool, chains []chain) {
 	if active != d.active {
 		for i := range d.queue {
@@ -99,12 +102,12 @@ func (d *durability) setRole(active bool, chains []chain) {
 	d.active, d.chains = active, chains
 }
 
-// prepare adds a write, with the newest seqno of all. An earlier undecided one of the same key was
-// decided without this copy hearing of it.
+// prepare queues w, which must have the highest seqno so far. If an earlier write of the same key
+// is still queued, it was committed or aborted without this copy being notified.
 func (d *durability) prepare(w preparedWrite) { d.queue = append(d.queue, w) }
 
-// recordAck records up to which seqno another copy has the prepares. That never decreases while the
-// copy exists.
+// recordAck records that the named copy has all prepares up to seqno. The recorded seqno never
+// decreases while that copy exists.
 func (d *durability) recordAck(name string, seqno uint64) { d.acks[name] = max(d.acks[name], seqno) }
 
 // removeCopy forgets a copy that is gone, and its acknowledgement. If it comes back, it
@@ -124,8 +127,9 @@ func (d *durability) recordProgress(complete, persisted uint64) {
 	d.raise()
 }
 
-// raise updates highPrepared. Decided writes only count once the snapshot is complete: until then,
-// earlier prepares may be missing because a newer version replaces them that has not arrived yet.
+// raise updates highPrepared. Committed and aborted writes count only once the snapshot is
+// complete. Until then, an earlier prepare may be missing because it was superseded by a newer
+// version that has not arrived yet.
 func (d *durability) raise() {
 	if d.persisted < d.backfilled {
 		return
@@ -139,7 +143,7 @@ func (d *durability) raise() {
 	}
 }
 
-// has reports whether this copy has a write in the way that its level requires.
+// has reports whether this copy has stored w as w's durability level requires.
 func (d *durability) has(w preparedWrite) bool {
 	return w.seqno <= d.complete && (!d.needsDisk(w.level) || w.seqno <= d.persisted)
 }
@@ -149,7 +153,8 @@ func (d *durability) needsDisk(level mcbp.DurabilityLevel) bool {
 	return level == mcbp.DurabilityPersistToMajority || level == mcbp.DurabilityMajorityAndPersist && d.active
 }
 
-// recordCompletion records that a write was decided, here or elsewhere.
+// recordCompletion records that the write with this seqno was committed or aborted, by
+// this copy or another.
 func (d *durability) recordCompletion(seqno uint64) {
 	if at, ok := d.find(seqno); ok {
 		d.queue = slices.Delete(d.queue, at, at+1)
@@ -157,14 +162,14 @@ func (d *durability) recordCompletion(seqno uint64) {
 	d.raiseCompleted(seqno)
 }
 
-// raiseCompleted records the newest decided write. This includes writes that this copy never saw
-// because something newer replaced them.
+// raiseCompleted records the seqno of the newest committed or aborted write. This includes writes
+// that this copy never saw because a newer version superseded them.
 func (d *durability) raiseCompleted(seqno uint64) {
 	d.highCompleted = max(d.highCompleted, seqno)
 	d.raise()
 }
 
-// handleRollback removes everything after a seqno.
+// handleRollback discards all state beyond the given seqno.
 func (d *durability) handleRollback(to uint64) {
 	at, _ := d.find(to + 1)
 	d.queue = d.queue[:at]
@@ -223,7 +228,7 @@ func (d *durability) aborts(now time.Time) (ends []completion) {
 }
 
 // isCommittable reports whether this copy and a majority of each chain have every
-// prepare up to a seqno.
+// prepare up to seqno.
 func (d *durability) isCommittable(seqno uint64) bool {
 	if d.highPrepared < seqno || len(d.chains) == 0 {
 		return false
@@ -242,8 +247,8 @@ func (d *durability) isCommittable(seqno uint64) bool {
 	return true
 }
 
-// find returns the position of the first write with at least this seqno, and whether it is exactly
-// this one.
+// find returns the index of the first write at or after seqno, and whether that write has exactly
+// this seqno.
 func (d *durability) find(seqno uint64) (at int, found bool) {
 	return slices.BinarySearchFunc(d.queue, seqno, func(w preparedWrite, seqno uint64) int { return cmp.Compare(w.seqno, seqno) })
 }

@@ -213,7 +213,7 @@ func (m *durabilityModel) decide(t *rapid.T) {
 
 // Whatever happens, each write is decided once, commits are in order and justified, and every write
 // that can be decided is.
-func TestEveryDurableWriteEndsOnceAndInOrder(t *testing.T) {
+func TestDurableWritesAreDecidedOnceAndInOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &durabilityModel{
 			d: newDurability("a"), acks: map[string]uint64{}, writes: map[uint64]preparedWrite{}, ends: map[uint64]bool{}, now: someday,
@@ -326,7 +326,7 @@ func TestAReplicaAcknowledgesItsPreparedSeqno(t *testing.T) {
 
 // With the bug of engine 8.0.1, a topology without a majority aborts an inherited write in place of
 // a client's.
-func TestWhichWriteIsAbortedWithoutAMajority(t *testing.T) {
+func TestEngineBugAbortsInheritedWriteWithoutMajority(t *testing.T) {
 	for bug, aborted := range map[bool]uint64{false: 2, true: 1} {
 		d := newDurability("a")
 		d.abortsOldest = bug

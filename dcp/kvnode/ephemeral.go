@@ -10,8 +10,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file frees the memory of ephemeral buckets by the rules of engines. All of them purge old
-// tombstones. Caches also evict documents: only from actives, and each leaves a tombstone.
+// This file frees memory in ephemeral buckets, following the same rules as real engines. All
+// ephemeral buckets purge old tombstones. Those that act as caches also evict documents, but only
+// from active copies, and each evicted document leaves a tombstone.
 
 const (
 	// watermarkInterval is how often a cache without writes checks its high watermark.
@@ -24,10 +25,11 @@ const (
 type reclaimer struct {
 	// isUrgent means that a write has exceeded the high watermark, or that the quota was lowered.
 	isUrgent atomic.Bool
-	// lowerQuota is a quota that only applies to the watermarks so far, or 0.
+	// lowerQuota is a reduced quota that is not enforced yet, and is so far only used to compute
+	// the watermarks. It is 0 if no reduction is pending.
 	lowerQuota atomic.Int64
 	evictions  atomic.Uint64
-	// The times belong to the node's housekeeping.
+	// These times are only used by the node's housekeeping goroutine.
 	watermarkChecked, quotaChecked, purged time.Time
 }
 
@@ -43,7 +45,8 @@ const lowWatermark, highWatermark = "mem_low_wat_percent", "mem_high_wat_percent
 
 func (b *bucket) isAboveWatermark() bool { return b.memory.Load() > b.watermark(highWatermark) }
 
-// changeQuota lets a cache keep its limit until it has evicted enough for a lower one.
+// changeQuota sets the bucket's quota. If the quota of a cache is lowered, the old quota stays in
+// force until enough documents have been evicted.
 func (b *bucket) changeQuota(quota int64) {
 	b.admin.Lock()
 	defer b.admin.Unlock()
@@ -101,7 +104,8 @@ func (b *bucket) evict(now time.Time) {
 	}
 }
 
-// evict deletes the oldest documents of an active until a fraction of its size is left.
+// evict deletes the oldest documents of an active copy until the copy has shrunk to the given
+// fraction of its size.
 func (v *vbucket) evict(fraction float64, now time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -122,8 +126,8 @@ func (v *vbucket) evict(fraction float64, now time.Time) {
 
 func (it *item) isTombstone() bool { return it.kind == document && it.deleted && !isEvent(it.key) }
 
-// purgeTombstones removes those up to a Unix time. The newest change stays, so that
-// streams reach it.
+// purgeTombstones removes the tombstones of documents deleted at or before until, a Unix time. The
+// vbucket's newest change is always kept, so that streams can reach its seqno.
 func (v *vbucket) purgeTombstones(until int64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -144,7 +148,7 @@ func (v *vbucket) purgeTombstones(until int64) {
 	v.count()
 }
 
-// memory adds the watermarks, and says what fills an ephemeral bucket.
+// memory adds the watermark statistics and, for an ephemeral bucket, a breakdown of its memory use.
 func (s stats) memory(b *bucket) {
 	if !b.ephemeral {
 		s.addUint("ep_mem_high_wat", uint64(b.quota.Load())*clientShare/100)

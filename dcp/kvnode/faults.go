@@ -86,7 +86,7 @@ func (n *Node) beforeDisk(bucket string, kind DiskKind, done <-chan struct{}) {
 	}
 }
 
-// diskError is the error that a fault gives to the next write.
+// diskError returns the injected error for the bucket's next disk write, or nil.
 func (n *Node) diskError(bucket string) error {
 	if faults, ok := n.opts.Faults.(DiskErrors); ok {
 		return faults.DiskError(DiskOp{Node: n.opts.Name, Bucket: bucket, Kind: DiskWrite})
@@ -196,7 +196,7 @@ func (p *producer) endStream(vb uint16, reason mcbp.EndReason) bool {
 	return true
 }
 
-// dropStream is closeStream without telling the consumer.
+// dropStream is like closeStream, but does not notify the consumer.
 func (p *producer) dropStream(vb uint16) (mcbp.Opaque, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -255,8 +255,9 @@ func (c *conn) writer() io.Writer {
 // lingerLimit is how long a finished connection waits for its peer to close too.
 const lingerLimit = 10 * time.Second
 
-// linger waits for the peer to close a finished connection. If the node closed it while unread
-// bytes remain, it would be reset, and on some systems the peer would lose what was written last.
+// linger waits for the peer to close a finished connection. If the node closed the socket with
+// unread input, the connection would be reset, and on some systems the peer would lose the last
+// bytes that the node wrote.
 func (c *conn) linger() {
 	deadline := time.Now().Add(lingerLimit)
 	scrap := make([]byte, 4<<10)

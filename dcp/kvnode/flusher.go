@@ -13,17 +13,17 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// flusher writes a bucket to its disk in the background: writers only tell it which vbuckets have
-// changed. Waiting documents are in the vbuckets anyway, and versions that are replaced before the
-// flush are never written, so the backlog is bounded by the quota like everything in memory.
+// flusher writes a bucket to disk in the background. Writers only notify it of which vbuckets have
+// changed. Unwritten documents stay in their vbuckets, and versions that are replaced before the
+// flush are never written, so the bucket's memory quota also bounds the backlog.
 type flusher struct {
 	b       *bucket
 	file    *disk.File
 	limiter *rateLimiter
 
 	mu sync.Mutex
-	// queue has the changed vbuckets in order, each once. passed is closed when the whole queue is
-	// on disk; it only exists while somebody waits for that.
+	// queue lists the changed vbuckets in order, without duplicates. passed is closed when the
+	// whole queue is on disk; it is nil unless a caller is waiting for that.
 	queue  []uint16
 	queued map[uint16]bool
 	passed chan struct{}
@@ -33,7 +33,8 @@ type flusher struct {
 	expedited chan struct{}
 	compact   bool
 
-	// quit is closed when the node goes down; flush says whether to write the rest first.
+	// quit is closed when the node goes down. flush means that the remaining changes must be
+	// written first.
 	quit  chan struct{}
 	flush bool
 	once  sync.Once
@@ -41,12 +42,13 @@ type flusher struct {
 	err   error
 
 	trouble diskTrouble
-	// failed has a token once a write has failed.
+	// failed is signalled when a write fails.
 	failed chan struct{}
 }
 
 const (
-	// flushLimit is how many bytes a transaction gathers before it takes no more vbuckets.
+	// flushLimit is the transaction size, in bytes, at which no more vbuckets are added to the
+	// transaction.
 	flushLimit = 4 << 20
 	// commitOverhead is the cost of a transaction beyond its data, in bytes.
 	commitOverhead = 4 << 10
@@ -81,7 +83,7 @@ func (fl *flusher) push(vb uint16) {
 }
 
 // barrier returns a channel that is closed when everything queued so far is on disk. If the node
-// goes down first, it stays open.
+// goes down first, the channel is never closed.
 func (fl *flusher) barrier() <-chan struct{} {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
@@ -97,9 +99,9 @@ func (fl *flusher) barrier() <-chan struct{} {
 // never blocks, and may be called with the vbucket locked.
 func (fl *flusher) expedite() { wake(fl.expedited) }
 
-// gather lets changes accumulate unless a client is waiting for persistence. The disk writes whole
-// pages: the more documents of a round share one, the less each of them costs, and one that changes
-// often is written once.
+// gather lets changes accumulate unless a client is waiting for persistence. Larger rounds are
+// cheaper: the disk writes whole pages, so documents in the same page share its cost, and a
+// frequently changed document is written only once.
 func (fl *flusher) gather(took time.Duration) {
 	limit := time.NewTimer(min(gatherFactor*took, gatherLimit))
 	defer limit.Stop()
@@ -119,9 +121,9 @@ func (fl *flusher) take() (vbs []uint16, passed chan struct{}) {
 	return vbs, passed
 }
 
-// end stops the flusher and waits for it. With flush, it first writes the rest at full speed and
-// marks the file as complete; otherwise a restart finds what is on disk now. Only the first call
-// decides.
+// end stops the flusher and waits for it to exit. If flush is set, the flusher first writes the
+// remaining changes at full speed and marks the file as complete; otherwise those changes are lost.
+// Only the first call's flush argument counts.
 func (fl *flusher) end(flush bool) error {
 	fl.once.Do(func() {
 		fl.flush = flush
@@ -157,7 +159,7 @@ func (fl *flusher) run() {
 	}
 }
 
-// finalFlush writes the rest, if requested.
+// finalFlush writes the remaining changes, if end was called with flush set.
 func (fl *flusher) finalFlush() error {
 	if !fl.flush {
 		return nil
@@ -181,7 +183,8 @@ func (fl *flusher) setClean(clean bool) error {
 	return fl.file.SetClean(clean)
 }
 
-// inFlightBatch is a batch being written, and its copy; nil if the batch drops one.
+// inFlightBatch is a batch being written, with the vbucket copy v that it belongs to. v is nil if
+// the batch drops the vbucket.
 type inFlightBatch struct {
 	v *vbucket
 	batch
@@ -205,7 +208,7 @@ func (fl *flusher) round(vbs []uint16) error {
 	return nil
 }
 
-// capture takes everything that a vbucket has to write at this moment.
+// capture collects the changes of vb that are currently waiting to be written.
 func (fl *flusher) capture(vb uint16) inFlightBatch {
 	v := fl.b.vb(vb)
 	if v == nil {
@@ -259,7 +262,7 @@ func notifyFlushed(flights []inFlightBatch) {
 
 func (fl *flusher) stopping() bool { return isClosed(fl.quit) }
 
-// mayCommit refuses once the disk is frozen.
+// mayCommit returns errFrozen if the flusher is stopping without a final flush.
 func (fl *flusher) mayCommit() error {
 	if fl.stopping() && !fl.flush {
 		return errFrozen
@@ -267,7 +270,8 @@ func (fl *flusher) mayCommit() error {
 	return nil
 }
 
-// diskTrouble counts failed writes for statistics and clients. Documents wait in memory meanwhile.
+// diskTrouble tracks failed disk writes, for reporting in statistics and to clients. While writes
+// fail, documents stay in memory.
 type diskTrouble struct {
 	failures atomic.Uint64
 	// why is the last failure; nil if a write has succeeded since.
@@ -282,7 +286,7 @@ func (t *diskTrouble) reason() string {
 	return ""
 }
 
-// forClients is the reason without details of the node's file system.
+// forClients is like reason, but omits details of the node's file system.
 func (t *diskTrouble) forClients() string {
 	switch why := t.reason(); {
 	case why == "":
@@ -295,7 +299,7 @@ func (t *diskTrouble) forClients() string {
 
 const diskFull = "disk is full"
 
-// forClients says that the disk is full, if that is the error, and hides everything else.
+// forClients describes err for clients. It reveals whether the disk is full, but no other details.
 func forClients(err error) string {
 	if disk.IsFull(err) {
 		return "the node's " + diskFull
@@ -333,8 +337,8 @@ func (fl *flusher) retry(quit <-chan struct{}, write func() error) error {
 	}
 }
 
-// statDiskFailures counts failed writes, and says why writes fail, under a key that
-// engines do not have.
+// statDiskFailures reports the number of failed writes. It also reports why writes are failing,
+// under a key that real engines do not have.
 func statDiskFailures(b *bucket, s stats, _ []string) mcbp.Status {
 	if b.flusher == nil {
 		return mcbp.StatusKeyNotFound
@@ -373,8 +377,8 @@ func (v *vbucket) persistedSeqno() uint64 {
 	return v.disk.persisted
 }
 
-// persistedSnapshot is the snapshot that contains the newest seqno on disk; at its end, both are
-// that seqno. The caller holds mu.
+// persistedSnapshot returns the range of the snapshot that contains the newest seqno on disk. If
+// that seqno completes the snapshot, start and end both equal it. The caller holds mu.
 func (v *vbucket) persistedSnapshot() (start, end uint64) {
 	if v.bucket.flusher == nil {
 		return v.snapshot()
@@ -382,7 +386,7 @@ func (v *vbucket) persistedSnapshot() (start, end uint64) {
 	return v.disk.snapStart, v.disk.snapEnd
 }
 
-// header is the copy's header for the disk. The caller holds mu.
+// header returns the copy's header, as it is stored on disk. The caller holds mu.
 func (v *vbucket) header() header {
 	h := header{State: v.state, Topology: v.topology, Log: append(failoverLog(nil), v.log...), High: v.high, LastCAS: v.lastCAS}
 	h.SnapStart, h.SnapEnd = v.snapshot()
@@ -445,9 +449,9 @@ func restoreVBucket(b *bucket, id uint16, found header, items []*item, clean boo
 	return v
 }
 
-// awaitDisk waits for the disk, as long as a SEQNO_PERSISTENCE may. The status is a temporary
-// failure if that is not long enough. alive is false if the connection has ended meanwhile and
-// needs no answer.
+// awaitDisk waits for reached, up to the timeout of a SEQNO_PERSISTENCE. On a timeout, the status
+// is a temporary failure. alive is false if the connection has ended in the meantime and needs no
+// answer.
 func (c *conn) awaitDisk(reached <-chan struct{}) (status mcbp.Status, alive bool) {
 	return c.awaitDiskFor(reached, c.node.opts.PersistenceTimeout)
 }
@@ -466,13 +470,13 @@ func (c *conn) awaitDiskFor(reached <-chan struct{}, limit time.Duration) (statu
 	}
 }
 
-// Engines have a file per vbucket, which grows until it is compacted. This node has one file per
-// bucket and reuses free space. Only after many deletions is it worth making the file smaller: then
-// it reports that more is used than needed, in proportion for each vbucket, and the first
-// COMPACT_DB compacts all.
+// Real engines have one file per vbucket, which grows until it is compacted. This node has one file
+// per bucket and reuses free space, so shrinking the file is only worthwhile after many deletions.
+// In that case the node reports the unused space, divided among the vbuckets in proportion to their
+// sizes, and the first COMPACT_DB compacts the whole file.
 
-// compactExtras is the length of two purge limits, a flag for dropping tombstones, the
-// vbucket, and padding.
+// compactExtras is the length of COMPACT_DB's extras: two purge limits, a flag for dropping
+// tombstones, the vbucket, and padding.
 const compactExtras = 24
 
 // compact answers COMPACT_DB.
@@ -525,7 +529,7 @@ func (fl *flusher) shrink() {
 	fl.b.node.log.Info("file_compacted", "bucket", fl.b.name, "file", fl.file.Path(), "freed", before)
 }
 
-// kind is the type of bucket as engines call it.
+// kind returns the engines' name for the bucket's type.
 func (b *bucket) kind() string {
 	if b.flusher == nil {
 		return "ephemeral"
@@ -533,7 +537,7 @@ func (b *bucket) kind() string {
 	return "persistent"
 }
 
-// statConfig reports the bucket's configuration, as far as managers ask for it.
+// statConfig reports the parts of the bucket's configuration that managers use.
 func statConfig(b *bucket, s stats, _ []string) mcbp.Status {
 	s.storage(b)
 	s.parameters(b)
@@ -569,7 +573,7 @@ func statDiskInfo(b *bucket, s stats, args []string) mcbp.Status {
 	if !detail {
 		s.addUint("ep_db_data_size", total)
 		s.addUint("ep_db_file_size", total+unused)
-		// Engines have no such keys.
+		// Real engines don't report the following statistics.
 		reusable, _ := b.flusher.file.Pages()
 		s.addUint("disk_reusable", reusable)
 		if free, ok := b.node.disk.Free(); ok {

@@ -36,7 +36,7 @@ func diskBucket(t *testing.T) *bucket {
 
 // Failed writes are retried as long as the node runs, and do not count as persisted. A stop reports
 // that it could not save everything, and the file is not marked as complete.
-func TestADiskThatFails(t *testing.T) {
+func TestFailedDiskWritesAreRetriedAndNotCountedAsPersisted(t *testing.T) {
 	b := diskBucket(t)
 	require.Equal(t, mcbp.StatusSuccess, b.setVBucket(7, mcbp.VBucketActive, nil))
 	<-b.flusher.barrier()

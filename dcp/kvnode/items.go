@@ -12,8 +12,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// item is a version of a document, or its deletion. A vbucket keeps its own copy, in an [itemLog],
-// and hands out copies. Their values are shared, so they must not be modified.
+// item is a version of a document, or its deletion. A vbucket stores its items in an [itemLog], and
+// returns copies of them. The copies share their value bytes with the log, so a value must not be
+// modified.
 type item struct {
 	key      string
 	value    []byte
@@ -28,13 +29,13 @@ type item struct {
 	expiry uint32
 	// expired means that a deletion is due to expiry.
 	expired bool
-	// keepsExpiry is set in a client's new version that takes the expiry of the document that it
-	// replaces. It isn't stored.
+	// keepsExpiry means that this new version from a client inherits the expiry of the document
+	// that it replaces. The flag isn't stored.
 	keepsExpiry bool
 	// deleteTime is in Unix seconds.
 	deleteTime uint32
-	// kind says whether the version is a document or part of a durable write; level
-	// belongs to a prepare.
+	// kind says whether the version is a document or part of a durable write. level is the
+	// durability level of a prepare.
 	kind  itemKind
 	level mcbp.DurabilityLevel
 	// prior is the seqno of the prepare that this version commits or aborts; otherwise 0. since is
@@ -43,20 +44,21 @@ type item struct {
 	prior, since uint64
 }
 
-// itemKind distinguishes documents, which readers see, from the traces of durable writes.
+// itemKind distinguishes documents, which readers see, from the prepares and abort markers of
+// durable writes.
 type itemKind uint8
 
 const (
 	document itemKind = iota
 	// prepared is an undecided durable write.
 	prepared
-	// aborted marks an aborted one.
+	// aborted marks an aborted durable write.
 	aborted
-	// gap is only a seqno. Streams send it; vbuckets never have it.
+	// gap is a seqno without data. Streams send gaps, but vbuckets never store them.
 	gap
 )
 
-// follows makes the version the successor of a prepare or abort mark.
+// follows records that the item supersedes old, which is a prepare or abort marker.
 func (it *item) follows(old *item) {
 	it.since = old.seqno
 	if old.since != 0 {
@@ -67,7 +69,7 @@ func (it *item) follows(old *item) {
 // isLive reports whether the version is an existing document.
 func (it *item) isLive() bool { return it.kind == document && !it.deleted && !isEvent(it.key) }
 
-// version is the CAS, or 0 if there is no version at all.
+// version returns the item's CAS, or 0 for a nil item.
 func (it *item) version() uint64 {
 	if it == nil {
 		return 0
@@ -75,23 +77,23 @@ func (it *item) version() uint64 {
 	return it.cas
 }
 
-// itemOverhead is what an item costs beyond its key, with collection id, and value, in bytes: its
-// other fields, its place in the index, and some unused memory. TestMemoryCostOfItems compares it
-// with what is allocated.
+// itemOverhead is the memory that an item uses in addition to its key (including the collection id)
+// and its value, in bytes: its other fields, its slot in the index, and some unused space.
+// TestMemoryCostOfItems compares this figure with the actual allocations.
 const itemOverhead = 47
 
 func (it *item) size() int64 { return itemSize(len(it.key), len(it.value)) }
 
 func itemSize(key, value int) int64 { return int64(key+value) + itemOverhead }
 
-// itemLog has the items of a vbucket, ordered by seqno: the newest version of each key and, beside
-// it, the prepare or abort mark of its last durable write. Newer items replace older ones, so a
-// stream from any seqno sees each at most once.
+// itemLog holds the items of a vbucket, ordered by seqno: for each key, the newest version, and the
+// prepare or abort marker of its last durable write. Newer items replace older ones, so a stream
+// from any seqno sees each of these at most once.
 //
-// A node may have millions of items. So in the log they are not structs, but entries of a few bytes
-// more than key and value, one after the other in large blocks, where the garbage collector has
-// nothing to follow. A replaced entry becomes a gap. When a third of the log is gaps, it is
-// compacted.
+// A node may have millions of items, so the log does not store them as structs. It encodes each
+// item as an entry that is only a few bytes larger than its key and value, and packs the entries
+// into large blocks, which contain no pointers for the garbage collector to follow. A replaced
+// entry becomes a gap. The log is compacted when gaps make up a third of it.
 //
 // Entries never change and are never overwritten: a caller may read one without the vbucket's lock.
 type itemLog struct {
@@ -102,11 +104,12 @@ type itemLog struct {
 	index []address
 	used  int
 	marks map[string]address
-	// written is the length of all entries in bytes, gaps that of the replaced ones among them.
+	// written is the total size of all entries, in bytes. gaps is the size of those that have been
+	// replaced.
 	written, gaps int
 
-	// tally counts the items, documents those that are documents and not deletions. size is what
-	// the items count in the bucket's quota.
+	// tally counts all items, and documents counts the live documents, excluding deletions. size is
+	// the number of bytes that the items count against the bucket's quota.
 	tally     tally
 	documents int
 	size      int64
@@ -115,9 +118,9 @@ type itemLog struct {
 	tombstones int
 }
 
-// address says where an entry is: the number of its block in 20 bits, and its end there in the
-// lowest 32. In the index, the highest 12 are from the key's hash, so that other keys are rarely
-// looked at. No entry has address 0.
+// address locates an entry. The lowest 32 bits are the entry's end offset in its block, and the
+// next 20 bits are the block's number. In the index, the highest 12 bits come from the key's hash,
+// so that a lookup rarely has to compare other keys. No entry has address 0.
 type address uint64
 
 const (
@@ -157,7 +160,7 @@ func (l *itemLog) lookup(key string) (it item, ok bool) {
 	return l.at(l.index[at]).itemOf(key), true
 }
 
-// mark returns the prepare or abort mark of a key, or nil.
+// mark returns the prepare or abort marker of key, or nil.
 func (l *itemLog) mark(key string) *item {
 	a := l.marks[key]
 	if a == 0 {
@@ -167,8 +170,8 @@ func (l *itemLog) mark(key string) *item {
 	return &it
 }
 
-// put copies an item into the log, which must be newer than all others, and removes the one that it
-// replaces.
+// put copies an item into the log, and removes the item that it replaces. The new item must be
+// newer than all others.
 func (l *itemLog) put(it *item) {
 	if 8*l.used >= 7*len(l.index) {
 		l.reindex(max(2*len(l.index), 8))
@@ -181,13 +184,13 @@ func (l *itemLog) put(it *item) {
 	}
 }
 
-// unmark removes the prepare or abort mark of a key.
+// unmark removes the prepare or abort marker of key.
 func (l *itemLog) unmark(key string) {
 	l.remove(l.marks[key])
 	delete(l.marks, key)
 }
 
-// keep removes all gaps, and the items that the function does not want to keep.
+// keep compacts the log: it removes all gaps, and the items for which wanted returns false.
 func (l *itemLog) keep(wanted func(entry) bool) {
 	entries := l.since(nil, 0)
 	*l = itemLog{index: make([]address, len(l.index))}
@@ -265,7 +268,7 @@ func (l *itemLog) countSince(seqno uint64, limit int) (n int) {
 	return n
 }
 
-// room returns the last block, with room for n bytes.
+// room returns the last block, after making sure that it has room for n more bytes.
 func (l *itemLog) room(n int) *[]byte {
 	last := len(l.blocks) - 1
 	if last < 0 || cap(l.blocks[last])-len(l.blocks[last]) < n {
@@ -305,7 +308,7 @@ func (l *itemLog) enter(key string) {
 	l.account(e, 1)
 }
 
-// remove makes an entry a gap.
+// remove turns the entry at a into a gap.
 func (l *itemLog) remove(a address) {
 	if a == 0 {
 		return
@@ -318,7 +321,8 @@ func (l *itemLog) remove(a address) {
 	l.account(e, -1)
 }
 
-// account adds an item to the other totals, or removes it.
+// account adds e to the log's sizes and its document and tombstone counts, or subtracts
+// it if by is -1.
 func (l *itemLog) account(e entry, by int) {
 	it := e.itemOf(string(e.key()))
 	l.size += int64(by) * it.size()
@@ -335,7 +339,8 @@ func (l *itemLog) at(a address) entry {
 	return e
 }
 
-// search returns where in the index a key is, or would be, and the hash's part of its address.
+// search returns the index slot that holds key, or the free slot where key would go. It also
+// returns the hash bits for the key's address.
 func (l *itemLog) search(key string) (at int, hash address) {
 	sum := maphash.String(hashSeed, key)
 	hash = address(sum) >> hashShift << hashShift
@@ -348,7 +353,7 @@ func (l *itemLog) search(key string) (at int, hash address) {
 	return at, hash
 }
 
-// reindex makes a new index; size is a power of two.
+// reindex rebuilds the index with size slots. size must be a power of two.
 func (l *itemLog) reindex(size int) {
 	l.index = make([]address, size)
 	for a, e := range l.newestFirst() {
@@ -359,9 +364,9 @@ func (l *itemLog) reindex(size int) {
 	}
 }
 
-// entry is an item in a log: shape, datatype, length of the key, CAS, key, seqno, revision,
-// optional fields according to the shape, value. In its block, a byte in front of it says whether
-// it is in use, and its length follows, so that the log can be read from its end.
+// entry is an encoded item in a log: shape, datatype, length of the key, CAS, key, seqno, revision,
+// optional fields according to the shape, value. In its block, an entry is preceded by a byte that
+// says whether it is in use, and followed by its length, so that the log can be read backwards.
 type entry []byte
 
 const (
@@ -399,7 +404,7 @@ func (e entry) seqno() uint64 {
 	return seqno
 }
 
-// item returns a copy of the item. Its value is the log's own: do not modify it.
+// item decodes e. The item's value aliases the log's memory, and must not be modified.
 func (e entry) item() *item {
 	it := e.itemOf(string(e.key()))
 	return &it
@@ -447,7 +452,7 @@ func (e entry) itemOf(key string) item {
 	return it
 }
 
-// appendEntry appends an item with its frame to a block.
+// appendEntry appends an item to block b, as an entry with its framing.
 func appendEntry(b []byte, it *item) []byte {
 	start := len(b)
 	b = append(b, entryInUse, 0, byte(it.datatype), byte(len(it.key)))
@@ -495,15 +500,16 @@ func endEntry(b []byte, start int) []byte {
 	return binary.LittleEndian.AppendUint32(b, uint32(len(b)-start+4))
 }
 
-// entryBefore returns the entry that ends at end, with its frame, and where it starts.
+// entryBefore returns the entry whose framing ends at offset end of block, and the offset at which
+// that framing starts.
 func entryBefore(block []byte, end int) (e entry, start int) {
 	start = end - int(binary.LittleEndian.Uint32(block[end-4:]))
 	return entry(block[start+1 : end-4 : end-4]), start
 }
 
-// An item on disk: flags, datatype, CAS, seqno, revision, client's flags, expiry, delete time,
-// value. Items of durable writes have, before the value, their level and the seqnos of the versions
-// before them.
+// The layout of an item on disk: flags, datatype, CAS, seqno, revision, client's flags, expiry,
+// delete time, value. In items of durable writes, the value is preceded by the durability level and
+// the seqnos of the preceding versions.
 const (
 	itemFixed    = 1 + 1 + 8 + 8 + 8 + 4 + 4 + 4
 	durableFixed = 1 + 8 + 8
@@ -551,7 +557,7 @@ func encodeItem(it *item) []byte {
 	return disk.Seal(plainKey(it.key), append(b, it.value...))
 }
 
-// decodeItem decodes a record. The key has its collection id. The value is part of the record.
+// decodeItem decodes a record. key includes the collection id. The item's value aliases record.
 func decodeItem(key string, record []byte) (item, error) {
 	b, err := disk.Unseal(plainKey(key), record)
 	if err != nil {

@@ -27,7 +27,7 @@ func loopback(t *testing.T) net.Listener {
 	return l
 }
 
-func TestANodeServesAListenerThatItIsGiven(t *testing.T) {
+func TestNodeServesOnProvidedListener(t *testing.T) {
 	l := loopback(t)
 	n := startNode(t, "n0", func(o *kvnode.Options) { o.Listener = l })
 	require.Equal(t, l.Addr().String(), n.Addr())
@@ -182,7 +182,7 @@ func (p *process) kill() {
 
 // If a process is killed while it writes, the next one finds everything that was reported as
 // persisted.
-func TestAProcessThatIsKilledKeepsWhatIsOnDisk(t *testing.T) {
+func TestKilledProcessKeepsPersistedData(t *testing.T) {
 	long.Only(t)
 	dir := t.TempDir()
 	durable := map[string]uint64{} // the seqno of each key

@@ -47,8 +47,8 @@ func (o *Options) offers(mechanism string) bool {
 // its AUTH and its next SASL message.
 type login struct {
 	mechanism string
-	// steps has a conversation for each valid password. They share their salt and nonce, so the
-	// client sees only one.
+	// steps holds one conversation for each valid password. The conversations share a salt and
+	// nonce, so to the client they look like one.
 	steps []*scram.ServerConversation
 	// user is empty for the node's own account.
 	user string
@@ -125,8 +125,8 @@ func (c *conn) authScram(mechanism string, f mcbp.Frame) *mcbp.Packet {
 	return p
 }
 
-// saslStep answers SASL_STEP, the client's proof, with the node's own. Any error ends the SASL
-// exchange.
+// saslStep answers SASL_STEP, which carries the client's proof, with the node's proof. Any error
+// ends the SASL exchange.
 func (c *conn) saslStep(f mcbp.Frame) *mcbp.Packet {
 	l := c.login
 	c.login = nil
@@ -144,7 +144,8 @@ func (c *conn) saslStep(f mcbp.Frame) *mcbp.Packet {
 	return c.refuseLogin(f)
 }
 
-// letIn answers a client that has logged in, before any announcement.
+// letIn marks the connection as logged in. It queues answer before it starts the announcements of
+// cluster configurations, so that the answer arrives first.
 func (c *conn) letIn(user string, answer *mcbp.Packet) *mcbp.Packet {
 	c.authenticated, c.user = true, user
 	c.reply(answer)
@@ -160,7 +161,7 @@ func (c *conn) refuseLogin(f mcbp.Frame) *mcbp.Packet {
 
 const scramSaltLen = 16
 
-// scramMechanism is a SCRAM variant, by its name in engines.
+// scramMechanism is a SCRAM variant, with the name that engines use for it.
 type scramMechanism struct {
 	name    string
 	newHash func() hash.Hash
@@ -175,9 +176,9 @@ var scramMechanisms = []scramMechanism{
 
 // scramAccount is the node's account in the form that one mechanism needs.
 //
-// An unknown user name must not be recognisable. It gets a salt derived from the name, so that
-// asking again gives the same one, and the account's keys, so that the work is the same; the proof
-// is then refused.
+// A client must not be able to detect that a user name is unknown. An unknown name therefore gets a
+// salt that is derived from the name, so that repeated attempts see the same salt. It also gets the
+// real account's keys, so that the login takes the same work. The client's proof is then rejected.
 type scramAccount struct {
 	mechanism  scramMechanism
 	iterations int
@@ -193,10 +194,10 @@ type scramAccount struct {
 // open reports whether the node has no account.
 func (o *Options) open() bool { return o.User == "" && o.Password == "" && o.PasswordFile == "" }
 
-// onlyFiles reports whether all accounts of the node are in its files.
+// onlyFiles reports whether all of the node's accounts come from PasswordFile.
 func (o *Options) onlyFiles() bool { return o.User == "" && o.Password == "" && o.PasswordFile != "" }
 
-// newScramAccounts makes the account for each mechanism that the node offers.
+// newScramAccounts creates a scramAccount for each mechanism that the node offers.
 func newScramAccounts(o Options) map[string]*scramAccount {
 	saltKey := make([]byte, sha256.Size)
 	_, _ = rand.Read(saltKey) // it never fails
@@ -242,8 +243,8 @@ func keyed(newHash func() hash.Hash, key []byte, text string) []byte {
 	return mac.Sum(nil)
 }
 
-// lookup returns the keys for a name, known or not. A node without an account accepts logins with
-// an empty password, because some clients always log in.
+// lookup returns the keys for name, even if the user is unknown. A node without an account accepts
+// logins with an empty password, because some clients always log in.
 func (a *scramAccount) lookup(name string) (scram.StoredCredentials, error) {
 	if a.open {
 		return (&scramAccount{mechanism: a.mechanism, iterations: a.iterations, user: name, saltKey: a.saltKey}).derive("")
@@ -274,8 +275,8 @@ func (n *Node) wrap(socket net.Conn) net.Conn {
 	return tls.Server(socket, n.opts.TLS)
 }
 
-// handshakeTLS does the TLS handshake, if there is one. A peer that takes too long loses the
-// connection.
+// handshakeTLS performs the TLS handshake if the connection uses TLS. A peer that takes too long is
+// disconnected.
 func (c *conn) handshakeTLS() error {
 	secured, ok := c.socket.(*tls.Conn)
 	if !ok {
@@ -290,8 +291,8 @@ func (c *conn) handshakeTLS() error {
 	return err
 }
 
-// rawConn is the plain socket. Closing it takes effect at once, while TLS would first send a
-// closing message.
+// rawConn returns the socket underneath any TLS layer. Closing that socket takes effect at once,
+// whereas TLS would first send a closing message.
 func rawConn(socket net.Conn) net.Conn {
 	if secured, ok := socket.(*tls.Conn); ok {
 		return secured.NetConn()

@@ -82,7 +82,7 @@ func TestSCRAMAcceptsTheRightPassword(t *testing.T) {
 }
 
 // Some clients always log in, also without a name and a password.
-func TestANodeWithoutAnAccountTakesAnyNameWithoutAPassword(t *testing.T) {
+func TestNodeWithoutAccountAcceptsAnyUserWithEmptyPassword(t *testing.T) {
 	n := startNode(t, "n0", func(o *kvnode.Options) { o.User, o.Password = "", "" })
 	for _, name := range []string{"", "anybody"} {
 		f, _ := connect(t, n).scramLogin("SCRAM-SHA512", name, "", "")
@@ -126,7 +126,7 @@ func saltOf(t *testing.T, n *kvnode.Node, mechanism, user string) string {
 }
 
 // A client cannot find out whether a user exists.
-func TestScramNamesCannotBeProbed(t *testing.T) {
+func TestScramDoesNotRevealWhetherUserExists(t *testing.T) {
 	n := startNode(t, "n0")
 	seen := map[string]bool{}
 	for mechanism := range scramHashes {
@@ -271,7 +271,7 @@ func TestANodeSpeaksTLS(t *testing.T) {
 }
 
 // A client with a certificate still has to log in; one without cannot even try.
-func TestClientsMayNeedCertificates(t *testing.T) {
+func TestNodeCanRequireClientCertificates(t *testing.T) {
 	cert, pool := certificate(t)
 	mine, trusted := certificate(t)
 	n := startNode(t, "n0", secured(&tls.Config{
@@ -291,7 +291,7 @@ func TestClientsMayNeedCertificates(t *testing.T) {
 }
 
 // An unfinished handshake does not last forever, nor hold up a node that is stopping.
-func TestHandshakesEnd(t *testing.T) {
+func TestUnfinishedHandshakesTimeOutAndDoNotBlockStop(t *testing.T) {
 	cert, _ := certificate(t)
 	n := startNode(t, "n0", secured(&tls.Config{Certificates: []tls.Certificate{cert}}), func(o *kvnode.Options) {
 		o.IdleTimeout = 50 * time.Millisecond
@@ -313,7 +313,7 @@ func TestANodeWithTLSNeedsACertificate(t *testing.T) {
 }
 
 // Connections end under TLS as they do without.
-func TestConnectionsEndUnderTLS(t *testing.T) {
+func TestTLSConnectionsCloseLikePlainConnections(t *testing.T) {
 	cert, pool := certificate(t)
 	for how, want := range map[fault.How]error{fault.FIN: io.EOF, fault.Half: io.EOF, fault.RST: syscall.ECONNRESET} {
 		script := fault.NewScript(1)

@@ -34,7 +34,7 @@ func scopes(uid int, words ...string) string {
 	return fmt.Sprintf(`{"uid":"%x","scopes":[%s]}`, uid, strings.Join(list, ","))
 }
 
-func TestManifestsThatAreInvalid(t *testing.T) {
+func TestInvalidManifests(t *testing.T) {
 	onlyDefault := `{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"%s}]}]}`
 	for name, text := range map[string]string{
 		"nothing":                ``,

@@ -26,17 +26,18 @@ type Node struct {
 	config atomic.Pointer[clusterConfig]
 	// scram has the account's data for each SCRAM mechanism.
 	scram map[string]*scramAccount
-	// hashes and rights belong to the other users, by name.
+	// hashes and rights hold the password hashes and the privileges of all users other than the
+	// node's own account, by user name.
 	hashes atomic.Pointer[map[string]*hashes]
 	rights atomic.Pointer[map[string]rights]
-	// disk is nil without a directory; limiter bounds its speed.
+	// disk is nil if the node has no directory. limiter limits the disk's speed.
 	disk    *disk.Dir
 	limiter *rateLimiter
-	// aux has a token for each AuxIO thread that is busy.
+	// aux is a semaphore that holds a token for each busy AuxIO thread.
 	aux chan struct{}
-	// gone is closed by Close, which stops the accept loop. wg tracks the goroutines that exit
-	// whenever the node goes down, which halted signals. Each restart creates a new halted channel,
-	// so only those goroutines may read the field.
+	// gone is closed by Close, which stops the accept loop. halted is closed whenever the node goes
+	// down, and wg tracks the goroutines that exit in response. Each restart creates a new halted
+	// channel, so only those goroutines may read that field.
 	gone      chan struct{}
 	accepting sync.WaitGroup
 	halted    chan struct{}
@@ -60,8 +61,8 @@ type Node struct {
 	unreadable map[string]error
 	// managed are the names of buckets being created or deleted.
 	managed map[string]bool
-	// handedOver are the names of buckets that a cluster manager has taken from the node since it
-	// was started.
+	// handedOver holds the names of the standalone buckets that a cluster manager has taken over
+	// since the node was started.
 	handedOver map[string]bool
 }
 
@@ -183,8 +184,9 @@ func (n *Node) VBuckets(bucket string) int {
 	return 0
 }
 
-// reserveBucketName reserves a bucket's name for a creation or deletion. It returns false if
-// another one is in progress; the caller does not wait, and the client has to retry.
+// reserveBucketName reserves name for the creation or deletion of a bucket. It returns false if a
+// bucket of that name is already being created or deleted; the caller does not wait, and the client
+// has to retry.
 func (n *Node) reserveBucketName(name string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -201,8 +203,8 @@ func (n *Node) unmanage(name string) {
 	delete(n.managed, name)
 }
 
-// addBucket adds a new bucket, or the one of that name from the disk. The status is a summary of
-// the error.
+// addBucket adds b to the node or, if a bucket of that name exists on disk, opens that bucket
+// instead. The status summarizes the outcome, including any error.
 func (n *Node) addBucket(b *bucket) (mcbp.Status, error) {
 	if !n.reserveBucketName(b.name) {
 		return mcbp.StatusTemporaryFailure, nil
@@ -275,8 +277,8 @@ func (n *Node) selectBucket(c *conn, name string) bool {
 	return b != nil
 }
 
-// deleteBucket deletes a bucket and closes every connection that has selected it, except the one
-// that asked, which is then without a bucket.
+// deleteBucket deletes the named bucket and closes every connection that has selected it. The
+// exception is asking, the requesting connection, which stays open with no bucket selected.
 func (n *Node) deleteBucket(name string, asking *conn) mcbp.Status {
 	if !n.reserveBucketName(name) {
 		return mcbp.StatusTemporaryFailure
@@ -360,10 +362,11 @@ func (n *Node) forget(c *conn) {
 	delete(n.conns, c)
 }
 
-// tick is the resolution of NOOPs, buffer acks and idle limits.
+// tick is the timer resolution for NOOPs, buffer acknowledgements and idle timeouts.
 const tick = 50 * time.Millisecond
 
-// housekeep runs all periodic work. The next round of the expiry pager is one interval after paged.
+// housekeep runs all periodic work until done is closed. The expiry pager first runs one
+// ExpiryInterval after the time paged.
 func (n *Node) housekeep(done <-chan struct{}, paged time.Time) {
 	ticker := time.NewTicker(tick)
 	defer ticker.Stop()
@@ -405,8 +408,8 @@ func (n *Node) dcpConns() []*conn {
 	return list
 }
 
-// A node that is down keeps its listener, so that nobody else gets the port, and resets new
-// connections at once. It keeps its directory too.
+// A node that is down keeps its listener, so that no other program can take the port, and resets
+// new connections at once. It also keeps its directory locked.
 
 // ErrRunning is returned by operations that need the node to be down.
 var ErrRunning = errors.New("kvnode: the node is running")
@@ -579,7 +582,8 @@ func (n *Node) findBuckets() (buckets map[string]*bucket, unreadable map[string]
 	return buckets, unreadable, nil
 }
 
-// unreadableBuckets returns what is wrong with files that cannot be opened, or nil.
+// unreadableBuckets returns an error that describes the bucket files that cannot be opened, or nil
+// if there are none.
 func (n *Node) unreadableBuckets() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -617,8 +621,9 @@ func (n *Node) findBucket(path string) (*bucket, error) {
 	return b, nil
 }
 
-// reopen returns the existing data on disk of a bucket that is being created, or nil. The number of
-// vbuckets stays as it was; whether clients are admitted is decided again by each creation.
+// reopen opens the existing on-disk bucket with the same name as created, or returns nil if there
+// is none. The bucket keeps its stored number of vbuckets, but created determines whether clients
+// are admitted.
 func (n *Node) reopen(created *bucket) (*bucket, error) {
 	if n.disk == nil || created.ephemeral {
 		return nil, nil
@@ -648,7 +653,8 @@ type storedSettings struct {
 	// Traffic means that clients are admitted without ENABLE_TRAFFIC.
 	Traffic bool `json:"traffic"`
 	// Alone is the bucket's UUID while the node serves it without a cluster manager. BeganAlone
-	// stays true.
+	// means that the bucket was created standalone, and stays true after a manager has taken it
+	// over.
 	Alone      string `json:"alone,omitempty"`
 	BeganAlone bool   `json:"began_alone,omitempty"`
 	documentSettings
@@ -710,7 +716,8 @@ func (b *bucket) closeFile(flush bool) error {
 	return errors.Join(b.flusher.end(flush), b.flusher.file.Close())
 }
 
-// removeFile is closeFile for a bucket that is deleted, and deletes the file.
+// removeFile is like closeFile, but also deletes the file. It is for a bucket that is
+// being deleted.
 func (b *bucket) removeFile() error {
 	if b.flusher == nil {
 		return nil
@@ -724,7 +731,7 @@ func (b *bucket) removeFile() error {
 // pauseGate blocks callers while it is shut.
 type pauseGate struct {
 	mu sync.Mutex
-	// shut is closed when the gate opens; nil while it is open.
+	// shut is non-nil while the gate is shut. The channel is closed when the gate opens.
 	shut chan struct{}
 }
 
@@ -753,7 +760,7 @@ func (n *Node) pause() (resume func()) {
 // Resume ends a pause, whoever started it. If the node is not paused, it does nothing.
 func (n *Node) Resume() { n.resume(nil) }
 
-// resume ends the given pause, or any if one is nil.
+// resume ends the pause that its argument identifies, or any current pause if the argument is nil.
 func (n *Node) resume(one chan struct{}) {
 	n.gate.mu.Lock()
 	defer n.gate.mu.Unlock()

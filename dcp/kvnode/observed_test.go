@@ -193,7 +193,7 @@ func spelled(t *testing.T, text string) string {
 }
 
 // The frames of a stream numbered 0x1000, after 4095 other streams.
-func TestVectorsOfALateStream(t *testing.T) {
+func TestFrameVectorsOfStreamNumber4096(t *testing.T) {
 	long.Only(t)
 	n := startNode(t, "n0")
 	admin := login(t, n)
@@ -225,7 +225,7 @@ func TestVectorsOfALateStream(t *testing.T) {
 func olderEngine(o *kvnode.Options) { o.Version = kvnode.Version72 }
 
 // If its consumer acknowledges nothing, a producer still sends NOOPs, and loses nothing.
-func TestAFullBufferStopsNoNoops(t *testing.T) {
+func TestFullFlowControlBufferDoesNotBlockNoops(t *testing.T) {
 	n := startNode(t, "n0")
 	admin := login(t, n)
 	admin.setVBucket(1, mcbp.VBucketActive)
@@ -283,7 +283,7 @@ func TestTheOlderEngineReportsAMissingConnectionDifferently(t *testing.T) {
 }
 
 // A vbucket can move between engine versions, in both directions.
-func TestVersionsMix(t *testing.T) {
+func TestVBucketMovesBetweenEngineVersions(t *testing.T) {
 	older, newer := startNode(t, "n0", olderEngine), startNode(t, "n1")
 	a, b := login(t, older), login(t, newer)
 	a.setVBucket(7, mcbp.VBucketActive)

@@ -232,7 +232,7 @@ func (v Version) String() string {
 // server is the answer to VERSION. Clients expect three numbers and a build.
 func (v Version) server() string { return v.String() + ".0-0000-shearpin" }
 
-// choose returns the text for this version.
+// choose returns in72 or in80, depending on v.
 func (v Version) choose(in72, in80 string) string {
 	if v == Version72 {
 		return in72
@@ -245,8 +245,8 @@ func (v Version) noSuchConnection() string {
 	return v.choose("does_not_exist", "connection_does_not_exist")
 }
 
-// isValidDeleteValue reports whether DELETE_BUCKET may have this value. It says whether to wait for
-// clients, which a node never does.
+// isValidDeleteValue reports whether value is a valid body for DELETE_BUCKET. The body specifies
+// whether to wait for clients, which this node never does.
 func (v Version) isValidDeleteValue(value []byte) bool {
 	if v == Version72 {
 		return len(value) == 0 || string(value) == "force=true" || string(value) == "force=false"
@@ -254,8 +254,8 @@ func (v Version) isValidDeleteValue(value []byte) bool {
 	return len(value) == 0 || json.Unmarshal(value, &struct{ Force bool }{}) == nil
 }
 
-// scramIterations is the cost of deriving keys from a password. The older version's number comes
-// from the password files which come with the engine.
+// scramIterations returns the number of iterations for deriving keys from a password. The number
+// for 7.2 is taken from the password files that ship with that engine.
 func (v Version) scramIterations() int {
 	if v == Version72 {
 		return 4000

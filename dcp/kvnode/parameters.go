@@ -15,14 +15,15 @@ import (
 // This file has the parameters of a bucket that CREATE_BUCKET sets, SET_PARAM changes
 // and STAT reports.
 
-// parameter is either one of some choices, or a number from least up.
+// parameter describes a bucket parameter. A valid value is either one of choices, or a number no
+// smaller than least.
 type parameter struct {
 	initial string
 	choices []string
 	least   int64
-	// fraction means that the number is from 0 to 1 instead.
+	// fraction means that the value is a number from 0 to 1, rather than an integer.
 	fraction bool
-	// only is the one type of bucket that has the parameter, if any.
+	// only, if set, restricts the parameter to buckets of that type.
 	only string
 	// fixed means that SET_PARAM can't change it.
 	fixed bool
@@ -40,7 +41,7 @@ var parameters = map[string]parameter{
 	"ephemeral_metadata_purge_interval": {initial: "60", only: "ephemeral"},
 	lowWatermark:                        {initial: "0.75", fraction: true, only: "ephemeral"},
 	highWatermark:                       {initial: "0.85", fraction: true, only: "ephemeral"},
-	// These are only reported.
+	// These parameters are reported by STAT, but have no effect.
 	"persistent_metadata_purge_age":  {initial: "259200", least: 60, only: "persistent"},
 	"durability_impossible_fallback": {initial: "disabled", choices: []string{"disabled", "fallback_to_master_ack"}},
 }
@@ -91,8 +92,8 @@ func (b *bucket) useParameters(given map[string]string) {
 	b.values.Store(p)
 }
 
-// saveParameters also stores the parameters, because a node that opens its buckets by itself gets
-// no CREATE_BUCKET after a restart. The caller holds admin.
+// saveParameters applies the given parameters and writes them to disk, because a node that opens
+// its buckets by itself gets no CREATE_BUCKET after a restart. The caller holds admin.
 func (b *bucket) saveParameters(given map[string]string) mcbp.Status {
 	if b.flusher != nil {
 		if err := b.changeSettings(func(s *storedSettings) { s.storedParameters = storeParameters(given) }); err != nil {
@@ -132,8 +133,8 @@ func withParameter(given map[string]string, key, value string) map[string]string
 	return next
 }
 
-// setParam answers SET_PARAM. The change lasts until the next CREATE_BUCKET, and that of the quota
-// until the next restart.
+// setParam answers SET_PARAM. A changed quota lasts until the next restart, and any other change
+// until the next CREATE_BUCKET.
 func (c *conn) setParam(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	const flush = 1 // the category
 	if f.ExtrasLen() != 4 || binary.BigEndian.Uint32(f.Extras()) != flush {
@@ -171,7 +172,8 @@ func (s stats) parameters(b *bucket) {
 	}
 }
 
-// raiseDurability applies the bucket's minimum to the requirement of a write, which may be nil.
+// raiseDurability raises a write's durability requirement, asked, to the bucket's minimum level.
+// asked may be nil.
 func (b *bucket) raiseDurability(asked *mcbp.Durability, op mcbp.Opcode) *mcbp.Durability {
 	least := b.parameters().minDurability
 	if least == 0 || !mayBeDurable(nonQuietOpcode(op)) {

@@ -57,7 +57,7 @@ func TestReaderDoesNotAllocateForADeclaredLength(t *testing.T) {
 	assert.Len(t, r.buf, readBufferSize)
 }
 
-func TestReaderGivesALargeBufferBack(t *testing.T) {
+func TestReaderReleasesLargeBuffer(t *testing.T) {
 	large := (&mcbp.Packet{Opcode: mcbp.OpSet, Value: make([]byte, 2*readBufferKeep)}).Frame()
 	r := newFrameReader(bytes.NewReader(append(large, (&mcbp.Packet{Opcode: mcbp.OpNoop}).Frame()...)))
 	for frames := 0; frames < 2; {
@@ -124,7 +124,7 @@ func TestOutboxFailureReleasesAllWaiters(t *testing.T) {
 	assert.Zero(t, o.len(), "nothing is kept for a broken socket")
 }
 
-func TestOutboxWaitEndsWhenItIsWritten(t *testing.T) {
+func TestOutboxWaitReturnsOnceDataIsWritten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o, w := newOutbox(), newGate()
 		o.append(make([]byte, 100))
@@ -185,7 +185,7 @@ func FuzzSnappy(f *testing.F) {
 	})
 }
 
-func TestNegotiationAsksOneThingAtATime(t *testing.T) {
+func TestNegotiationSendsOneRequestAtATime(t *testing.T) {
 	var n negotiation
 	var counter byte
 	next := func() mcbp.Opaque { counter++; return mcbp.Opaque{counter} }

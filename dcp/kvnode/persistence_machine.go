@@ -10,11 +10,11 @@ import (
 // This file decides what to write to disk for a copy, and how it is recovered after a restart. It
 // does no I/O.
 //
-// A batch has all of a copy's unwritten changes as of one moment, and is written completely or not
-// at all. So the disk always has the copy as it was at some earlier moment, with its high seqno,
-// snapshot and failover log, and a restarted copy is in a state that has existed. Partial batches
-// would not do: only the newest version of a key is kept, so the versions up to a seqno in the
-// middle are not all available.
+// A batch contains all of a copy's unwritten changes as of one moment, and is written atomically.
+// So the disk always holds the copy as it was at some earlier moment, with its high seqno, snapshot
+// and failover log, and a restarted copy is in a state that really existed. Partial batches could
+// not guarantee that: only the newest version of a key is kept, so the state at a seqno in the
+// middle of a batch can't be reconstructed.
 
 // header is everything about a copy except its documents.
 type header struct {
@@ -22,14 +22,15 @@ type header struct {
 	Topology json.RawMessage   `json:"topology,omitempty"`
 	Log      failoverLog       `json:"log"`
 	High     uint64            `json:"high"`
-	// SnapStart and SnapEnd are the snapshot that contains High; all three are equal at its end.
+	// SnapStart and SnapEnd are the bounds of the snapshot that contains High. Once the snapshot is
+	// complete, all three are equal.
 	SnapStart uint64 `json:"snap_start"`
 	SnapEnd   uint64 `json:"snap_end"`
 	LastCAS   uint64 `json:"last_cas"`
 	// HighPrepared and HighCompleted are the progress of durable writes.
 	HighPrepared  uint64 `json:"high_prepared,omitempty"`
 	HighCompleted uint64 `json:"high_completed,omitempty"`
-	// Tally shows whether any items are missing. Files from before it was stored do not have it.
+	// Tally is used to detect missing items. It is absent from older files.
 	Tally *tally `json:"tally,omitempty"`
 	// Damage is why the copy has lost its documents, or nil if it hasn't.
 	Damage *damage `json:"damage,omitempty"`
@@ -61,11 +62,11 @@ func (h header) Valid() bool {
 		h.SnapStart <= h.High && h.High <= h.SnapEnd && h.HighPrepared <= h.High && h.HighCompleted <= h.High
 }
 
-// afterRestart is the header after a restart. After a clean stop nothing changes. Otherwise an
-// active copy may have told its peers about documents that it has lost, so its new writes are
-// another history: they get a new entry in the failover log, with the given UUID, from the end of
-// the last complete snapshot. Other copies have no history of their own: they continue with their
-// active's, from where they are.
+// afterRestart returns the header to use after a restart. After a clean stop nothing changes.
+// Otherwise an active copy may have lost documents that it had already sent to its peers, so its
+// new writes begin a new history: the failover log gets an entry for uuid, which starts at the end
+// of the last complete snapshot. A copy that is not active has no history of its own, and continues
+// its active's history from its current seqno.
 func (h header) afterRestart(clean bool, uuid uint64) header {
 	if clean || h.State != mcbp.VBucketActive {
 		return h
@@ -83,9 +84,9 @@ type damage struct {
 	Why  string `json:"why"`
 }
 
-// afterDamage is the header of a copy that could not be read, made of the readable parts of the old
-// one. Its history is a new one with the given UUID, so that a stream from another copy starts from
-// scratch, and its seqnos are not used again.
+// afterDamage returns the header for a copy that could not be read, built from the readable parts
+// of h. The copy gets a new history, identified by uuid, so that a stream from another copy starts
+// from scratch. Its old seqnos are not reused.
 func (h header) afterDamage(d *damage, uuid uint64) header {
 	state := h.State
 	if state != mcbp.VBucketReplica {
@@ -100,22 +101,22 @@ type batch struct {
 	vb uint16
 	// drop removes the vbucket; all other fields are then empty.
 	drop bool
-	// fresh first deletes the vbucket's data on disk: an earlier copy, or one that was rolled back
-	// to nothing.
+	// fresh means that the vbucket's data on disk is deleted first, because it belongs to an
+	// earlier copy, or the copy was rolled back to seqno 0.
 	fresh bool
 	// empty lists dropped collections, whose items are all deleted.
 	empty  []uint32
 	remove []string
-	// settle are keys without a prepare or abort mark any more. Writing a document
-	// settles its key too.
+	// settle lists the keys whose prepare or abort marker is to be removed. Writing a document
+	// removes those of its key too.
 	settle []string
 	write  []*item
 	header header
-	// rollbacks is the copy's number of rollbacks when the batch was made.
+	// rollbacks is how many times the copy had been rolled back when the batch was created.
 	rollbacks int
 }
 
-// change is the batch as the disk gets it.
+// change converts the batch to a disk.Change.
 func (b *batch) change() disk.Change {
 	c := disk.Change{VB: b.vb, Drop: b.drop, Fresh: b.fresh, Remove: b.remove, Settle: b.settle, Header: b.header}
 	for _, collection := range b.empty {
@@ -149,17 +150,18 @@ func (b *batch) size() int64 {
 }
 
 // persistence tracks how much of a copy is on disk. At most one batch is being written at a time,
-// and it succeeds in the end unless the node goes down.
+// and the write eventually succeeds unless the node goes down.
 type persistence struct {
-	// persisted is the newest seqno on disk, captured the newest in a batch.
+	// persisted is the newest seqno on disk. captured is the newest seqno that was put
+	// into a batch.
 	persisted, captured uint64
 	// snapStart and snapEnd are the snapshot that contains persisted, as in a header.
 	snapStart, snapEnd uint64
 	// fresh means that the next batch is the first of this copy, or the first since it was rolled
 	// back to nothing.
 	fresh bool
-	// gone are keys that a batch has written to disk and a rollback has removed; settled are those
-	// of prepares that may be on disk.
+	// gone lists the keys that a batch has written to disk and a rollback has since removed.
+	// settled lists the keys of removed prepares that may still be on disk.
 	gone      []string
 	settled   []string
 	dropped   []uint32
@@ -174,8 +176,8 @@ func foundOnDisk(h header) persistence {
 	return persistence{persisted: h.High, captured: h.High, snapStart: h.SnapStart, snapEnd: h.SnapEnd}
 }
 
-// capture makes a batch of what has changed since the last one: the items after p.captured, oldest
-// first, and the header that belongs to them.
+// capture returns a batch with the changes since the previous batch: the items after p.captured,
+// oldest first, and the matching header.
 func (p *persistence) capture(vb uint16, h header, changes []*item) batch {
 	b := batch{
 		vb: vb, fresh: p.fresh, empty: p.dropped, remove: p.gone, settle: p.settled, write: changes, header: h, rollbacks: p.rollbacks,
@@ -184,13 +186,14 @@ func (p *persistence) capture(vb uint16, h header, changes []*item) batch {
 	return b
 }
 
-// recordCollectionDrop records that a collection was dropped, with the event of its settings.
+// recordCollectionDrop records that a collection was dropped. settings is the key of the event that
+// holds the collection's settings, which is removed too.
 func (p *persistence) recordCollectionDrop(collection uint32, settings string) {
 	p.dropped, p.gone = append(p.dropped, collection), append(p.gone, settings)
 }
 
-// handleRollback records that the copy went back to a seqno and lost these items. Those that a
-// batch has brought to disk, or is bringing there, must be removed by the next one.
+// handleRollback records that the copy was rolled back to the given seqno, which removed the items
+// in lost. Those that are already on disk, or are being written, must be deleted by the next batch.
 func (p *persistence) handleRollback(to uint64, lost []*item) {
 	p.rollbacks++
 	if to == 0 {
@@ -209,8 +212,8 @@ func (p *persistence) handleRollback(to uint64, lost []*item) {
 	p.snapStart, p.snapEnd = min(p.snapStart, to), min(p.snapEnd, to)
 }
 
-// recordCommit records that a batch is on disk. If the copy was rolled back meanwhile, the batch's
-// seqnos are no longer valid, and only the next batch shows how far the disk is.
+// recordCommit records that b is on disk. If the copy was rolled back meanwhile, b's seqnos are no
+// longer valid, and the persisted seqno only advances with the next batch.
 func (p *persistence) recordCommit(b batch) {
 	if b.rollbacks == p.rollbacks {
 		p.persisted, p.snapStart, p.snapEnd = b.header.High, b.header.SnapStart, b.header.SnapEnd

@@ -275,7 +275,7 @@ func TestAnUncleanRestartOfAnActiveBeginsABranch(t *testing.T) {
 	})
 }
 
-func TestOtherRestartsChangeNothing(t *testing.T) {
+func TestCleanOrNonActiveRestartKeepsVBucketHeader(t *testing.T) {
 	for _, state := range []mcbp.VBucketState{mcbp.VBucketActive, mcbp.VBucketReplica, mcbp.VBucketPending, mcbp.VBucketDead} {
 		h := header{State: state, Log: failoverLog{{UUID: 1}}, High: 7, SnapStart: 5, SnapEnd: 9, LastCAS: 4}
 		assert.Equal(t, h, h.afterRestart(true, 2), "a clean stop")
@@ -285,7 +285,7 @@ func TestOtherRestartsChangeNothing(t *testing.T) {
 	}
 }
 
-func TestForeignRecordsAreRefused(t *testing.T) {
+func TestDecodeItemRejectsInvalidRecords(t *testing.T) {
 	it := &item{key: "k", value: []byte("v"), seqno: 3, rev: 2, cas: 9, flags: 1, expiry: 2, datatype: mcbp.DatatypeJSON}
 	record := encodeItem(it)
 	back, err := decodeItem("k", record)

@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// openDCP answers OPEN: the connection becomes an end of a replication. The previous connection of
-// that name is shut down by then.
+// openDCP answers OPEN, which turns the connection into a DCP producer or consumer. Any earlier
+// connection with the same name is shut down before the answer is sent.
 func (c *conn) openDCP(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	open, err := mcbp.ParseOpen(f)
 	if err != nil || c.end() != nil || !validOpen(open) {
@@ -46,7 +46,8 @@ func (c *conn) openDCP(b *bucket, f mcbp.Frame) *mcbp.Packet {
 // openFlags are the flags of DCP_OPEN that this node supports.
 const openFlags = mcbp.OpenFlagsReplicaProducer | mcbp.OpenFlagNoValue | mcbp.OpenFlagNoValueKeepType
 
-// validOpen checks the flags of an OPEN, and its value: only consumers have one, with their name.
+// validOpen checks the flags and the value of an OPEN. Only a consumer's OPEN may have a value,
+// which contains the consumer's name.
 func validOpen(open mcbp.Open) bool {
 	has := func(flag uint32) bool { return open.Flags&flag != 0 }
 	switch {
@@ -97,8 +98,8 @@ func (l *link) interceptReceived(vb uint16, f mcbp.Frame) (proceed bool, err err
 	return !act.Drop, nil
 }
 
-// send asks the interceptor about a control frame, and sends it if allowed. Of the result, callers
-// only use End.
+// send asks the interceptor about a control frame, and sends the frame if allowed. Callers only use
+// the End field of the result.
 func (l *link) send(vb uint16, f mcbp.Frame) Action {
 	hooks := l.c.node.opts.Hooks
 	if hooks == nil {
@@ -126,14 +127,14 @@ func (l *link) respond(vb uint16, to mcbp.Frame, status mcbp.Status) {
 	l.send(vb, l.c.answer(to, status).Frame())
 }
 
-// producer is the sending end of a replication. Its reader answers requests, its pump streams; they
-// meet in the ready list.
+// producer is the sending end of a replication. Its reader goroutine answers requests, and its pump
+// goroutine sends the streams' messages. The two communicate through the ready list.
 type producer struct {
 	link
 	// flags are the flags of the OPEN.
 	flags uint32
-	// xattrs means that the consumer gets extended attributes, deletedXattrs that it also gets user
-	// attributes in deletions.
+	// xattrs means that the consumer receives extended attributes. deletedXattrs means that it also
+	// receives user attributes in deletions.
 	xattrs, deletedXattrs bool
 	// datatypes are those that the consumer has negotiated.
 	datatypes mcbp.Datatype
@@ -141,7 +142,7 @@ type producer struct {
 	// window is the size of the consumer's buffer in bytes; 0 without flow control. The producer
 	// sends while fewer bytes are outstanding, so one message may exceed it.
 	window atomic.Int64
-	// itemsSent counts the changes of all streams.
+	// itemsSent counts the changes sent on all streams.
 	itemsSent atomic.Uint64
 	// expirations means that the consumer understands EXPIRATION; others get a deletion.
 	expirations atomic.Bool
@@ -217,8 +218,8 @@ func (p *producer) handle(f mcbp.Frame) error {
 	return nil
 }
 
-// streamRequest answers STREAM_REQ. The stream cannot send anything before the answer is in the
-// outbox, because it counts as queued until then.
+// streamRequest answers STREAM_REQ. The new stream is marked as already queued until the answer is
+// in the outbox, so that it cannot send anything ahead of the answer.
 func (p *producer) streamRequest(f mcbp.Frame) error {
 	vb := f.VBucket()
 	if proceed, err := p.interceptReceived(vb, f); !proceed {
@@ -343,8 +344,8 @@ func (p *producer) closeStream(f mcbp.Frame) error {
 	return nil
 }
 
-// handleAnswer handles an answer from the consumer. Errors about messages of a stream that it no
-// longer has do not matter.
+// handleAnswer handles an answer from the consumer. It ignores errors about messages of a stream
+// that the consumer no longer has.
 func (p *producer) handleAnswer(f mcbp.Frame) error {
 	switch f.Opcode() {
 	case mcbp.OpDCPNoop:
@@ -461,8 +462,8 @@ func (p *producer) control(f mcbp.Frame) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// permissions are the settings that allow optional behaviour which this producer never uses, with
-// their values.
+// permissions lists the CONTROL settings that only permit optional behaviour, which this producer
+// never uses. It maps each setting to its valid values.
 var permissions = map[string][]string{
 	"set_priority":                  {"high", "medium", "low"},
 	"backfill_order":                {"round-robin", "sequential"},
@@ -507,7 +508,7 @@ func (p *producer) shut() {
 	clear(p.streams)
 }
 
-// stream is the stream of a vbucket, until its end has been sent, or nil.
+// stream returns the stream of vb, or nil if there is none or its end has been sent.
 func (p *producer) stream(vb uint16) *activeStream {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -529,7 +530,7 @@ func (p *producer) streamCount() int {
 	return len(p.streams)
 }
 
-// readyList has the streams of a producer that may have something to send, in order. Its lock is
+// readyList is the queue of a producer's streams that may have something to send. Its lock is
 // innermost: streams are added while their vbucket is locked.
 type readyList struct {
 	mu   sync.Mutex

@@ -28,7 +28,7 @@ func documentOf(key string, size int) *mcbp.Packet {
 	return setPacket(7, key, strings.Repeat("x", size-48-len(key)))
 }
 
-func TestAFullBucketSaysWhetherWaitingMayHelp(t *testing.T) {
+func TestFullBucketDistinguishesTemporaryFailureFromNoMemory(t *testing.T) {
 	c := login(t, startNode(t, "n0"))
 	c.smallBucket(10_000)
 	c.setVBucket(7, mcbp.VBucketActive)
@@ -43,7 +43,7 @@ func TestAFullBucketSaysWhetherWaitingMayHelp(t *testing.T) {
 }
 
 // An out-of-memory refusal names the node and the quota, and so does the node's log.
-func TestAFullBucketIsNamed(t *testing.T) {
+func TestFullBucketErrorNamesNodeAndQuota(t *testing.T) {
 	var log syncBuffer
 	n := startNode(t, "n0", func(o *kvnode.Options) { o.Log = slog.New(slog.NewTextHandler(&log, nil)) })
 	c := login(t, n, mcbp.FeatureJSON)
@@ -141,7 +141,7 @@ func TestAFullReplicaAcknowledgesNothing(t *testing.T) {
 }
 
 // Freed memory is noticed even if it was freed elsewhere and the producer sends nothing.
-func TestAFullReplicaGoesOnWhenThereIsRoom(t *testing.T) {
+func TestFullReplicaResumesWhenMemoryIsFreed(t *testing.T) {
 	n, c, _, send := fullReplica(t)
 	admin := login(t, n)
 	admin.choose("small")
@@ -170,7 +170,7 @@ func TestAProducerThatOverrunsAFullReplicaLosesItsConnection(t *testing.T) {
 }
 
 // Abort marks count like documents, whether there was a prepare or not.
-func TestAbortsThatOverrunAFullReplicaLoseTheConnection(t *testing.T) {
+func TestOverrunningFullReplicaWithAbortsClosesTheConnection(t *testing.T) {
 	_, c, opaque, send := fullReplica(t)
 	for seqno := range uint64(22) { // fill the quota up to the last half MiB
 		send(seqno+1, fmt.Sprint("k", seqno), 1<<20)

@@ -27,7 +27,7 @@ type rangeScans struct {
 	idle map[scanID]*rangeScan
 }
 
-// add returns false if there are too many.
+// add registers s and returns its new id. ok is false if the bucket has too many scans.
 func (r *rangeScans) add(s *rangeScan) (id scanID, ok bool) {
 	_, _ = cryptorand.Read(id[:]) // it never returns an error
 	r.mu.Lock()
@@ -42,8 +42,8 @@ func (r *rangeScans) add(s *rangeScan) (id scanID, ok bool) {
 	return id, true
 }
 
-// take removes a scan of a vbucket, so that nobody else works on it. It returns nil if
-// there is none.
+// take removes and returns the scan of vb with the given id, so that the caller has exclusive use
+// of it. It returns nil if there is no such scan.
 func (r *rangeScans) take(id scanID, vb uint16) *rangeScan {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -55,7 +55,7 @@ func (r *rangeScans) take(id scanID, vb uint16) *rangeScan {
 	return s
 }
 
-// put returns a scan that was taken.
+// put puts back a scan that take has removed.
 func (r *rangeScans) put(id scanID, s *rangeScan) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -71,13 +71,14 @@ func (n *Node) endScans(ended func(*rangeScan) bool) {
 	}
 }
 
-// A range scan reads documents of a vbucket in the order of their keys: all in a range, or a random
-// sample. It sees the vbucket as it was when the scan was created, which must meet the client's
-// requirements. The client fetches the documents in parts, each as large as it wants.
+// A range scan reads documents of a vbucket in key order: either all documents in a range, or a
+// random sample. It sees the state of the vbucket at the time the scan was created, and that state
+// must meet the client's requirements. The client fetches the documents in batches, whose size it
+// chooses.
 
 const (
-	// scanLifetime is how long a scan may take, and maxScans how many a bucket can have, because a
-	// scan keeps documents in memory that have been replaced meanwhile.
+	// scanLifetime limits the duration of a scan, and maxScans the number of scans per bucket. The
+	// limits are needed because a scan keeps old versions of documents in memory.
 	scanLifetime = 180 * time.Second
 	maxScans     = 128
 	// scanFrame is how many bytes are gathered for one answer.
@@ -91,9 +92,9 @@ type rangeScan struct {
 	vb       *vbucket
 	uuid     uint64
 	keysOnly bool
-	// prefix is the id of the collection in front of the keys.
+	// prefix is the encoded collection id with which the keys begin.
 	prefix []byte
-	// left are the documents that the client does not have yet.
+	// left holds the documents that have not been sent to the client yet.
 	left  []entry
 	until time.Time
 }
@@ -125,8 +126,8 @@ type scanSampling struct {
 	Seed    uint64  `json:"seed"`
 }
 
-// scanSnapshot is the state that the vbucket must have on disk: a seqno in a history and,
-// optionally, the version with that seqno.
+// scanSnapshot holds a scan's requirements: the vbucket must have the given UUID and must have
+// persisted Seqno. With SeqnoExists, the document version with that seqno must also still exist.
 type scanSnapshot struct {
 	UUID        string  `json:"vb_uuid"`
 	Seqno       *uint64 `json:"seqno"`
@@ -134,8 +135,7 @@ type scanSnapshot struct {
 	TimeoutMS   uint32  `json:"timeout_ms"`
 }
 
-// maxScanName is the length of the longest name of a scan, in bytes. Names are for the
-// logs of engines.
+// maxScanName is the maximum length of a scan's name, in bytes. Engines use the name in their logs.
 const maxScanName = 50
 
 // parseScan decodes and checks a request. The collection is in hexadecimal.
@@ -280,8 +280,8 @@ func (c *conn) createScan(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return success(f, id[:])
 }
 
-// awaitSeqno waits until a seqno is on disk, or the time is over. It returns false if the client
-// has left.
+// awaitSeqno waits until seqno is on disk, or limit has elapsed. It returns false if the client has
+// disconnected.
 func (c *conn) awaitSeqno(v *vbucket, seqno uint64, limit time.Duration) (alive bool) {
 	w := v.await(seqno)
 	if w == nil {
@@ -292,11 +292,11 @@ func (c *conn) awaitSeqno(v *vbucket, seqno uint64, limit time.Duration) (alive 
 	return alive
 }
 
-// scanContinueExtras is the length of the id and of the limits on documents,
-// milliseconds and bytes.
+// scanContinueExtras is the length of the extras of a RANGE_SCAN_CONTINUE: the scan's id, and the
+// limits on documents, milliseconds and bytes.
 const scanContinueExtras = scanIDLen + 12
 
-// scanLimits are how much of a scan a client wants now; 0 means everything.
+// scanLimits are the limits of one RANGE_SCAN_CONTINUE; 0 means no limit.
 type scanLimits struct {
 	documents, bytes uint32
 	until            time.Time
@@ -362,7 +362,8 @@ func (s *rangeScan) valid() bool {
 	return !s.vb.deleted && s.vb.state == mcbp.VBucketActive && s.vb.log.uuid() == s.uuid
 }
 
-// answer is an answer with documents. The extras say whether they have values.
+// answer builds a response that carries the encoded documents in part. Its extras indicate whether
+// values are included.
 func (s *rangeScan) answer(f mcbp.Frame, status mcbp.Status, part []byte) *mcbp.Packet {
 	var extras [4]byte
 	if !s.keysOnly {

@@ -13,14 +13,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// command is a request that the node knows. Its handler returns the answer, or nil if
+// command describes a request that the node supports. Its handler returns the answer, or nil if
 // there is none.
 type command struct {
 	// layout is nil if the handler checks the header.
 	layout *layout
-	// early commands may come before the login.
+	// early means that the command is allowed before login.
 	early bool
-	// Only one of these is set: bucket is for requests to the selected bucket.
+	// Only one of these handlers is set. bucket handles requests to the selected bucket.
 	node   func(c *conn, f mcbp.Frame) *mcbp.Packet
 	bucket func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet
 }
@@ -125,7 +125,7 @@ var commands = func() (all [256]command) {
 	return all
 }()
 
-// command answers a request that is not for a DCP end.
+// command answers a request that is not addressed to a DCP producer or consumer.
 func (c *conn) command(f mcbp.Frame) *mcbp.Packet {
 	handlers := &commands[f.Opcode()]
 	if handlers.node != nil {
@@ -192,8 +192,8 @@ func (c *conn) deleteBucket(f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, c.node.deleteBucket(string(f.Key()), c))
 }
 
-// errorMap answers GET_ERROR_MAP with a version that the client knows. There is none for version 0,
-// which is what DCP consumers ask for.
+// errorMap answers GET_ERROR_MAP with an error map in a version that the client supports. There is
+// no map for version 0, which DCP consumers request.
 func (c *conn) errorMap(f mcbp.Frame) *mcbp.Packet {
 	if len(f.Value()) != 2 || f.VBucket() != 0 {
 		return c.answer(f, mcbp.StatusInvalid)
@@ -262,10 +262,10 @@ func (c *conn) createBucket(f mcbp.Frame) *mcbp.Packet {
 // layout specifies the valid header of a request, independently of its content. Engines refuse
 // everything else, so that no option is accepted and ignored.
 type layout struct {
-	// extras are the allowed lengths: bit n stands for n bytes.
+	// extras is a bit set of the allowed lengths of the extras: bit n stands for n bytes.
 	extras          uint64
 	key, value, cas presence
-	// datatype are the allowed bits.
+	// datatype holds the allowed datatype bits.
 	datatype mcbp.Datatype
 }
 
@@ -295,7 +295,8 @@ func (l *layout) allows(f mcbp.Frame) bool {
 		l.cas.allows(f.CAS() != 0) && f.Datatype()&^l.datatype == 0
 }
 
-// tooLong is the answer to a request with a body that no command needs, judged by its header alone.
+// tooLong returns the status for a request whose body is longer than any command needs. It only
+// examines the header.
 func (l *layout) tooLong(f mcbp.Frame) mcbp.Status {
 	if l != nil && !l.allows(f) {
 		return mcbp.StatusInvalid
@@ -322,7 +323,7 @@ func (c *conn) validateRequest(f mcbp.Frame) (status mcbp.Status) {
 
 // framingOptions holds the options in a request's framing extras.
 type framingOptions struct {
-	// durability is nil if an ordinary write will do.
+	// durability is nil for a plain write.
 	durability *mcbp.Durability
 	// keepExpiry means that a document that exists keeps its expiry.
 	keepExpiry bool
@@ -370,9 +371,9 @@ func onlyLen(info mcbp.FrameInfo, n int) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// actFor decides whether a request may be carried out for another user. For the cluster manager,
-// whose name begins with an @, that changes nothing. Any other user may only act for itself; a
-// caret marks users from an external directory.
+// actFor checks whether the connection may carry out a request on behalf of user. The cluster
+// manager, whose name begins with an @, may name any user, which has no effect on the request.
+// Other users may only name themselves. A leading caret marks a user from an external directory.
 func (c *conn) actFor(user string) mcbp.Status {
 	own := cmp.Or(c.user, c.node.opts.User)
 	switch {
@@ -386,8 +387,8 @@ func (c *conn) actFor(user string) mcbp.Status {
 	return mcbp.StatusNoAccess
 }
 
-// canKeepExpiry lists the commands that know the option. APPEND and the counters keep
-// the expiry anyway.
+// canKeepExpiry reports whether op supports the option to keep a document's expiry. APPEND and the
+// counter commands keep the expiry anyway.
 func canKeepExpiry(op mcbp.Opcode) bool {
 	switch nonQuietOpcode(op) {
 	case mcbp.OpSet, mcbp.OpReplace, mcbp.OpAppend, mcbp.OpPrepend, mcbp.OpIncrement, mcbp.OpDecrement:
@@ -448,8 +449,8 @@ var offered = func() (s featureSet) {
 	return s
 }()
 
-// dependencies are features that make no sense without another one. Engines refuse a HELLO that has
-// only the first.
+// dependencies maps a feature to another feature that it requires. Engines refuse a HELLO that
+// requests the former without the latter.
 var dependencies = map[mcbp.Feature]mcbp.Feature{
 	mcbp.FeatureClusterMapPushBrief: mcbp.FeatureDuplex,
 	mcbp.FeatureDocumentMacros:      mcbp.FeatureXattr,
@@ -483,7 +484,7 @@ func (c *conn) hello(f mcbp.Frame) *mcbp.Packet {
 	return nil
 }
 
-// datatypes are the bits that this connection may send and receive.
+// datatypes returns the datatype bits that a connection with these features may send and receive.
 func (s featureSet) datatypes() mcbp.Datatype {
 	var d mcbp.Datatype
 	if s.has(mcbp.FeatureJSON) {
@@ -517,9 +518,8 @@ func (c *conn) compatibleStatus(f mcbp.Frame, status mcbp.Status) mcbp.Status {
 	return status
 }
 
-// Quiet commands are only answered if there is something to say: a read if it finds the document, a
-// change if it fails. A client sends many of them, then a NOOP, whose answer means that all are
-// done.
+// A quiet read is only answered if it finds the document, and a quiet mutation only if it fails. A
+// client sends many quiet commands and then a NOOP, whose answer means that all of them are done.
 
 // ordinaryForms maps quiet commands to their ordinary form. GET is missing, because its
 // number is 0.
@@ -550,7 +550,7 @@ func nonQuietOpcode(op mcbp.Opcode) mcbp.Opcode {
 
 func isQuiet(op mcbp.Opcode) bool { return nonQuietOpcode(op) != op }
 
-// isQuietRead reports whether a miss is not answered.
+// isQuietRead reports whether op is a quiet read, which gets no answer if the document is missing.
 func isQuietRead(op mcbp.Opcode) bool {
 	return op == mcbp.OpGetQ || op == mcbp.OpGetKQ || op == mcbp.OpGetAndTouchQ
 }
@@ -587,8 +587,9 @@ func (v Version) privilegeFor(f mcbp.Frame) string {
 	return ""
 }
 
-// authorise reports whether the user has the privileges for a request, and answers if not. An error
-// closes the connection, as engines do for peers that have not asked for extended errors.
+// authorise reports whether the user has the privileges for a request, and sends a refusal if not.
+// If it returns an error, the connection is closed, as engines do for peers that have not
+// negotiated extended errors.
 func (c *conn) authorise(f mcbp.Frame) (bool, error) {
 	needed := ""
 	if lacked := c.node.opts.WithoutPrivileges; c.user != "" {
@@ -610,7 +611,7 @@ func (c *conn) authorise(f mcbp.Frame) (bool, error) {
 	return false, nil
 }
 
-// withJSON gives an answer a value that is JSON.
+// withJSON sets a JSON value on the answer p.
 func (c *conn) withJSON(p *mcbp.Packet, value []byte) *mcbp.Packet {
 	p.Value, p.Datatype = value, mcbp.DatatypeJSON&c.features.datatypes()
 	return p

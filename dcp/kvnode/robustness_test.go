@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-func TestABrokenPeerLosesItsConnectionOnly(t *testing.T) {
+func TestBrokenPeerAffectsOnlyItsOwnConnection(t *testing.T) {
 	n := startNode(t, "n0")
 	admin := login(t, n)
 	huge := (&mcbp.Packet{Opcode: mcbp.OpSet}).Frame()
@@ -49,7 +49,7 @@ func TestABrokenPeerLosesItsConnectionOnly(t *testing.T) {
 	admin.ok(&mcbp.Packet{Opcode: mcbp.OpNoop})
 }
 
-func TestStrayAnswersCloseADCPConnection(t *testing.T) {
+func TestUnsolicitedResponsesCloseDCPConnection(t *testing.T) {
 	for role, ops := range map[kvnode.Role][]mcbp.Opcode{
 		kvnode.RoleConsumer: {mcbp.OpDCPAddStream, mcbp.OpDCPCloseStream, mcbp.OpDCPStreamReq, mcbp.OpDCPControl},
 		kvnode.RoleProducer: {mcbp.OpDCPAddStream, mcbp.OpDCPCloseStream, mcbp.OpDCPStreamReq},
@@ -103,7 +103,7 @@ func (s *syncBuffer) String() string {
 }
 
 // A client that does not read its answers is not served further, and does not affect others.
-func TestAClientThatDoesNotReadIsHeldUp(t *testing.T) {
+func TestClientThatDoesNotReadGetsBackpressure(t *testing.T) {
 	long.Only(t)
 	n := startNode(t, "n0")
 	admin := login(t, n)
@@ -136,7 +136,7 @@ func TestClosingANodeEndsEverything(t *testing.T) {
 }
 
 // The last write before a pause always arrives, although nothing follows that could flush it.
-func TestTheLastWriteBeforeSilenceArrives(t *testing.T) {
+func TestLastWriteBeforeIdlePeriodIsDelivered(t *testing.T) {
 	long.Only(t)
 	p := pairOf(t, 7)
 	p.r.open(7, 0)

@@ -306,7 +306,7 @@ func TestWaitingForAFaultEnds(t *testing.T) {
 }
 
 // Memory is bounded: for old strikes, and for requests that are never answered.
-func TestAScriptKeepsALimitedMemory(t *testing.T) {
+func TestScriptMemoryIsBounded(t *testing.T) {
 	const many = 10_000
 	s := scriptedNodeFor(t)
 	f := s.add(fault.Rule{Match: received(aSet), Do: fault.NoAnswer{}})
@@ -324,7 +324,7 @@ func TestAScriptKeepsALimitedMemory(t *testing.T) {
 	assert.EqualValues(t, many-4095, strikes[0].Seq)
 }
 
-func TestRulesComeAndGoUnderTraffic(t *testing.T) {
+func TestRulesCanBeAddedAndRemovedUnderTraffic(t *testing.T) {
 	p, script := scriptedPair(t, 7)
 	p.r.open(7, 0)
 	written := make(chan struct{}, 1)

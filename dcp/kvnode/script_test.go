@@ -100,7 +100,7 @@ func TestHoldReordersAcrossSockets(t *testing.T) {
 	}
 }
 
-func TestAHoldEnds(t *testing.T) {
+func TestHoldEndsOnTimeoutRuleRemovalOrNodeClose(t *testing.T) {
 	s := scriptedNodeFor(t)
 	get := &mcbp.Packet{Opcode: mcbp.OpGet, VBucket: 7, Key: []byte("k")}
 	f := s.add(fault.Rule{Match: received(aGet), Do: fault.Hold{Until: sent(aSet), AtMost: time.Millisecond}})
@@ -180,7 +180,7 @@ func TestCloseWithRST(t *testing.T) {
 	}
 }
 
-func TestCloseOneHalf(t *testing.T) {
+func TestHalfClose(t *testing.T) {
 	for _, match := range []fault.Match{received(aSet), sent(aSet)} {
 		s := scriptedNodeFor(t)
 		s.add(fault.Rule{Match: match, Do: fault.Close{How: fault.Half}, Times: 1})
@@ -466,7 +466,7 @@ func TestPauseOfANode(t *testing.T) {
 	require.NoError(t, s.node.Close(), "a paused node can be closed")
 }
 
-func TestAPausedNodeLeavesItsDiskAlone(t *testing.T) {
+func TestPausedNodeDoesNotTouchItsDisk(t *testing.T) {
 	n := startNode(t, "n0", onDisks(t))
 	c := login(t, n)
 	c.setVBucket(7, mcbp.VBucketActive)
@@ -495,7 +495,7 @@ func TestPauseOfANodeWithoutAScript(t *testing.T) {
 	assert.GreaterOrEqual(t, c.expect(set, mcbp.StatusSuccess).CAS(), uint64(resumed.UnixNano())&^0xffff)
 }
 
-func TestAPausedNodeAcceptsNobody(t *testing.T) {
+func TestPausedNodeAcceptsNoConnections(t *testing.T) {
 	script := fault.NewScript(1)
 	n := startNode(t, "n0", scripted(script))
 	n.Pause()
@@ -667,7 +667,7 @@ func TestEndAStreamBeforeOrAfterAnyStep(t *testing.T) {
 
 // The producer ends a stream because of a frame that it receives: here the consumer's answer, in a
 // takeover, that it is pending.
-func TestEndAStreamByWhatIsReceived(t *testing.T) {
+func TestReceivedFrameTriggersStreamEnd(t *testing.T) {
 	for _, before := range []bool{true, false} {
 		p, script := scriptedPair(t, 7)
 		f := addRule(t, script, fault.Rule{
@@ -686,7 +686,7 @@ func TestEndAStreamByWhatIsReceived(t *testing.T) {
 }
 
 // A producer expects no acknowledgement for what it did not send because its stream was ended.
-func TestAnEndedStreamTakesNoRoomInTheBuffer(t *testing.T) {
+func TestEndedStreamUsesNoFlowControlBuffer(t *testing.T) {
 	script := fault.NewScript(1)
 	n := startNode(t, "n0", scripted(script))
 	admin := login(t, n)

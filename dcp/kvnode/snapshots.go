@@ -19,13 +19,13 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file keeps the file snapshots of a bucket: it makes them, serves them to other nodes, and
-// turns them into copies. The node is as unforgiving as an engine 8.0, so that a manager that
-// breaks one of the engine's rules fails in tests. It never releases a snapshot by itself, and
-// reuses an old one in place of making or downloading a new one.
+// This file manages the file snapshots of a bucket: it creates them, serves them to other nodes,
+// and loads them as copies. The node is as strict as engine 8.0, so that a manager that breaks one
+// of the engine's rules fails in tests. The node never releases a snapshot by itself, and reuses an
+// old one instead of creating or downloading a new one.
 
-// auxThreads is the number of AuxIO threads, the least that an engine has by default. A download
-// occupies one until it ends, and serving or releasing a snapshot needs one for a moment.
+// auxThreads is the number of AuxIO threads, which equals an engine's smallest default. A download
+// occupies a thread until it ends, and serving or releasing a snapshot needs one briefly.
 const auxThreads = 2
 
 // snapshots is the state of a bucket's snapshots that is not on disk. A snapshot is a file and a
@@ -36,8 +36,8 @@ type snapshots struct {
 
 	// mu is held while the folder is changed, too.
 	mu sync.Mutex
-	// downloads are those that were requested and not released, with their errors; errRunning until
-	// they end.
+	// downloads holds the result of each download that was requested and not yet released. The
+	// result is errRunning until the download ends.
 	downloads map[uint16]*error
 	// writing counts the downloads that write a vbucket's snapshot, even if they were released. The
 	// snapshot doesn't exist until they end.
@@ -66,10 +66,11 @@ type fragment struct {
 	Length int64 `json:"length,string"`
 }
 
-// maxFragment limits how much of a file one answer has.
+// maxFragment is the maximum number of bytes of a file in one answer.
 const maxFragment = 4 << 20
 
-// snapshotFile ends in the number of its format, which is unchanged since 0.4.
+// snapshotFile returns the path of vb's snapshot. The name ends in the format version, which is
+// unchanged since 0.4.
 func (b *bucket) snapshotFile(vb uint16) string {
 	return filepath.Join(b.node.disk.Snapshots(b.name), fmt.Sprint(vb, ".kvnode.1"))
 }
@@ -111,7 +112,7 @@ func (b *bucket) removeSnapshot(vb uint16) error {
 	return errors.Join(os.RemoveAll(b.snapshotFile(vb)), os.RemoveAll(b.manifestFile(vb)))
 }
 
-// onSnapshots makes the handler of a command about snapshots. With aux, the command waits for an
+// onSnapshots wraps the handler of a snapshot command. If aux is set, the command waits for an
 // AuxIO thread.
 func onSnapshots(aux bool, handle func(*conn, *bucket, mcbp.Frame) *mcbp.Packet) func(*conn, *bucket, mcbp.Frame) *mcbp.Packet {
 	return func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet {
@@ -293,7 +294,7 @@ func (v *vbucket) visibleVersion(key string) *item {
 	return nil
 }
 
-// snapshotStats makes a stat group that only engines with snapshots have.
+// snapshotStats wraps a stat group that only exists in engine versions that support snapshots.
 func snapshotStats(group statGroup) statGroup {
 	return func(b *bucket, s stats, args []string) mcbp.Status {
 		if b.flusher == nil || b.node.opts.Version == Version72 {
@@ -367,7 +368,7 @@ func statSnapshotDetails(b *bucket, s stats, _ []string) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// threadsGroup needs no bucket.
+// threadsGroup is a stat group that can be requested without selecting a bucket.
 const threadsGroup = "threads"
 
 func (c *conn) statThreads(f mcbp.Frame) *mcbp.Packet {

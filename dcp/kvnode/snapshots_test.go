@@ -79,7 +79,7 @@ func withCopiers(t *testing.T, test func(t *testing.T, source, target *copier)) 
 	})
 }
 
-func TestADownloadThatIsReleasedGoesOn(t *testing.T) {
+func TestReleasingSnapshotDoesNotCancelDownload(t *testing.T) {
 	withCopiers(t, func(t *testing.T, source, target *copier) {
 		source.delay(mcbp.OpGetFileFragment)
 		require.NoError(t, target.DownloadSnapshot(t.Context(), 0, source.endpoint))
@@ -119,7 +119,7 @@ func TestTwoDownloadsInEachDirectionHangUntilANodeIsKilled(t *testing.T) {
 	})
 }
 
-func TestSnapshotsOfThisFormatAreLoadedAndOthersRefused(t *testing.T) {
+func TestOnlySnapshotsInCurrentFormatAreLoaded(t *testing.T) {
 	ours, err := os.ReadFile("testdata/0.kvnode.1")
 	require.NoError(t, err)
 	for content, expected := range map[string]error{

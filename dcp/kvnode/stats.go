@@ -15,10 +15,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// stats appends the answers of a STAT.
+// stats adds one entry to the answer to a STAT.
 type stats func(key, value string)
 
-// stats answers a STAT with each entry.
+// stats returns a function that sends each entry as a response to the STAT request f.
 func (c *conn) stats(f mcbp.Frame) stats {
 	return func(key, value string) {
 		p := mcbp.Response(f, mcbp.StatusSuccess)
@@ -31,11 +31,12 @@ func (s stats) add(key, value string) { s(key, value) }
 
 func (s stats) addUint(key string, value uint64) { s.add(key, strconv.FormatUint(value, 10)) }
 
-// statGroup adds the entries of a group. args is what follows the group's name. With any status but
-// success nothing may have been added, and the status is the whole answer.
+// statGroup adds the entries of one stat group to s. args are the words after the group's name. If
+// it returns any status but success, it must not have added entries, and the status is the whole
+// answer.
 type statGroup func(b *bucket, s stats, args []string) mcbp.Status
 
-// statGroups has the groups by name. The usual tools request the unnamed group.
+// statGroups maps names to stat groups. Standard tools request the group with the empty name.
 var statGroups = map[string]statGroup{
 	"":                         statGeneral,
 	"vbucket":                  perVBucket(statState),
@@ -86,8 +87,8 @@ func (c *conn) stat(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, group(b, c.stats(f), words[1:]))
 }
 
-// perVBucket makes a group that takes the number of a vbucket, or none for all copies. The stats of
-// each copy are from one moment.
+// perVBucket returns a stat group that reports the vbucket given as its argument, or all copies if
+// there is no argument. The stats of each copy are read atomically.
 func perVBucket(one func(v *vbucket, s stats, prefix string)) statGroup {
 	return func(b *bucket, s stats, args []string) mcbp.Status {
 		if len(args) > 1 {
@@ -121,8 +122,8 @@ func (b *bucket) parseVBucket(word string) (*vbucket, mcbp.Status) {
 
 func (v *vbucket) statPrefix() string { return "vb_" + strconv.Itoa(int(v.id)) }
 
-// statCheckpoint only says where a copy's first checkpoint starts. An engine drops that checkpoint
-// once it is full and on disk; here that takes [checkpointItems] changes.
+// statCheckpoint only reports the seqno at which a copy's first checkpoint starts. An engine drops
+// that checkpoint once it is full and on disk; this node does so after [checkpointItems] changes.
 func statCheckpoint(v *vbucket, s stats, prefix string) {
 	v.mu.Lock()
 	full := (v.high - min(v.high, v.loaded)) / checkpointItems
@@ -132,7 +133,7 @@ func statCheckpoint(v *vbucket, s stats, prefix string) {
 
 const checkpointItems = 100
 
-// vbucketStats are the numbers of a copy, from one moment.
+// vbucketStats holds the statistics of a copy, read atomically.
 type vbucketStats struct {
 	state                  mcbp.VBucketState
 	topology               string
@@ -307,8 +308,8 @@ func (s stats) takeover(status, name string, estimate, memory uint64, disk strin
 // operations counts clients' document operations on a bucket.
 type operations struct{ hits, misses, sets, deletes atomic.Uint64 }
 
-// statGeneral is the answer to a STAT without a group: what the usual tools show of a bucket and
-// its node.
+// statGeneral answers a STAT without a group. It reports the bucket and node statistics that
+// standard tools display.
 func statGeneral(b *bucket, s stats, _ []string) mcbp.Status {
 	s.general(b.node)
 	s.storage(b)
@@ -387,10 +388,11 @@ func (n *Node) Statistics(bucket string) map[string]string {
 	return found
 }
 
-// The stat groups about collections: all of them, one by its name or number, or what each copy of a
-// vbucket has.
+// The following stat groups report collections: all of them, one selected by name or id, or those
+// in each copy of a vbucket.
 
-// collectionStats are the documents of a collection or scope in the active copies.
+// collectionStats holds the number and size of a collection's or scope's documents in
+// the active copies.
 type collectionStats struct{ items, bytes uint64 }
 
 func (b *bucket) collectionStats() map[uint32]collectionStats {
@@ -405,7 +407,8 @@ func (b *bucket) collectionStats() map[uint32]collectionStats {
 	return found
 }
 
-// countInto adds the copy's documents by collection. The caller holds mu.
+// countInto adds the number and size of the copy's documents to found, by collection. The caller
+// holds mu.
 func (v *vbucket) countInto(found map[uint32]collectionStats) {
 	for _, e := range v.items.newestFirst() {
 		if it := e.item(); it.isLive() {
@@ -471,7 +474,7 @@ func statCollections(b *bucket, s stats, args []string) mcbp.Status {
 	return status
 }
 
-// statCollectionByID reports the collection with this hexadecimal number.
+// statCollectionByID reports the collection whose hexadecimal id is in args.
 func statCollectionByID(b *bucket, s stats, args []string) mcbp.Status {
 	id, ok := parseStatID(args)
 	if !ok {
@@ -510,7 +513,7 @@ func statScopes(b *bucket, s stats, args []string) mcbp.Status {
 	return mcbp.StatusInvalid
 }
 
-// statScopeByID reports the scope with this hexadecimal number.
+// statScopeByID reports the scope whose hexadecimal id is in args.
 func statScopeByID(b *bucket, s stats, args []string) mcbp.Status {
 	id, ok := parseStatID(args)
 	if !ok {
@@ -583,8 +586,8 @@ func statScopeDetails(v *vbucket, s stats, prefix string) {
 	}
 }
 
-// nameOf is the name of a scope or collection that the copy has, which is only in the event of its
-// creation. The caller holds mu.
+// nameOf returns the name of one of the copy's scopes or collections. The name is only stored in
+// the creation event. The caller holds mu.
 func (v *vbucket) nameOf(created collectionEvent) string {
 	it, ok := v.items.lookup(created.key())
 	if !ok {

@@ -49,7 +49,7 @@ func TestDCPConnectionsAreListed(t *testing.T) {
 	eventually(t, "the closed one is gone", func() bool { return listed()["eq_dcpq:replication:n1->n0:default:type"] == "" })
 }
 
-func TestReusingANameClosesTheConnectionOfEitherRole(t *testing.T) {
+func TestReusingConnectionNameClosesOldProducerOrConsumer(t *testing.T) {
 	n := startNode(t, "n1")
 	older := openDCP(t, n, kvnode.RoleProducer, testLink, "")
 	openDCP(t, n, kvnode.RoleConsumer, testLink, "n1")
@@ -202,7 +202,7 @@ func TestAStreamEndsAtItsEndSeqno(t *testing.T) {
 
 // A replica inside a snapshot has no state at which a consumer could stop, so it passes on the end
 // of that snapshot.
-func TestAPartialSnapshotIsPassedOnAsSuch(t *testing.T) {
+func TestReplicaForwardsEndSeqnoOfPartialSnapshot(t *testing.T) {
 	n := startNode(t, "n1")
 	login(t, n).setVBucket(7, mcbp.VBucketReplica)
 	in := openDCP(t, n, kvnode.RoleConsumer, testLink, "")
@@ -476,7 +476,7 @@ func TestNoops(t *testing.T) {
 }
 
 // A silent producer is disconnected, however long the consumer was idle.
-func TestASilentProducerIsDisconnected(t *testing.T) {
+func TestUnresponsiveProducerIsDisconnected(t *testing.T) {
 	long.Only(t)
 	n := startNode(t, "n1", func(o *kvnode.Options) { o.IdleTimeout = 200 * time.Millisecond })
 	login(t, n).setVBucket(7, mcbp.VBucketReplica)
@@ -487,7 +487,7 @@ func TestASilentProducerIsDisconnected(t *testing.T) {
 
 // Streams from a copy that rolls back end first, because their consumers have changes that are
 // about to be removed.
-func TestStreamsFromACopyThatRollsBackEnd(t *testing.T) {
+func TestRollbackEndsOutgoingStreams(t *testing.T) {
 	n := startNode(t, "n1")
 	admin := login(t, n)
 	admin.setVBucket(7, mcbp.VBucketActive)

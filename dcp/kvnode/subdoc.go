@@ -30,7 +30,7 @@ func (c *conn) subdocCommand(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.lookupParts(b, f, r)
 }
 
-// lookupParts answers a request that changes nothing.
+// lookupParts answers a read-only sub-document request.
 func (c *conn) lookupParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Packet {
 	find := (*vbucket).read
 	switch deleted := r.has(mcbp.SubdocAccessDeleted); {
@@ -78,7 +78,8 @@ func (c *conn) singlePathResponse(f mcbp.Frame, d *openDocument, path *subdocPat
 	return p
 }
 
-// maxParts bounds an answer, because paths can name the same part more than once.
+// maxParts limits the size of an answer, because several paths can select the same part of a
+// document.
 const maxParts = 3 * maxValue
 
 // multiPathResponse answers with a status and a value for each path.
@@ -150,8 +151,8 @@ const (
 
 // subdocRequest is a sub-document command.
 type subdocRequest struct {
-	// single means that there is one path, whose status is that of the answer. changes means that
-	// the commands are mutations.
+	// single means that the request has one path, whose status becomes the status of the answer.
+	// changes means that the commands are mutations.
 	single, changes bool
 
 	flags mcbp.SubdocFlags
@@ -177,7 +178,7 @@ func (p *subdocPath) has(f mcbp.SubdocPathFlags) bool { return p.flags&f != 0 }
 type subdocRule struct {
 	flags         mcbp.SubdocPathFlags
 	documentFlags mcbp.SubdocFlags
-	// Commands that change something are not mixed with others.
+	// changes marks a mutation. A request cannot mix mutations with lookups.
 	changes, value, pathMayBeEmpty bool
 }
 
@@ -191,7 +192,8 @@ const (
 	xattrMacro = mcbp.SubdocXattr | mcbp.SubdocExpandMacros
 )
 
-// subdocRules has the commands for paths. GET, SET and DELETE are for the whole body.
+// subdocRules holds the rule for each command that a path can carry. GET, SET and DELETE apply to
+// the whole body.
 var subdocRules = map[mcbp.Opcode]subdocRule{
 	mcbp.OpGet:            {documentFlags: lookupFlags, pathMayBeEmpty: true},
 	mcbp.OpSubdocGet:      {flags: xattrValue, documentFlags: lookupFlags},
@@ -248,8 +250,8 @@ func parseSubdoc(f mcbp.Frame, xattrs bool) (r *subdocRequest, status mcbp.Statu
 	return r, status
 }
 
-// parseExtras parses a request's extras: an expiry, the document's flags and the request's, each of
-// which may be missing.
+// parseExtras parses a request's extras: an expiry, the document's flags and the request's flags,
+// all of which are optional.
 func (r *subdocRequest) parseExtras(x []byte) mcbp.Status {
 	if len(x)%4 == 1 {
 		r.flags = mcbp.SubdocFlags(x[len(x)-1])
@@ -329,8 +331,8 @@ func (r *subdocRequest) check(cas uint64) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// checkPaths checks each path, that extended attributes come first, and that a command to delete
-// the body is the only one for it.
+// checkPaths validates each path. It also checks that extended attributes come first, and that a
+// DELETE is not combined with other commands on the body.
 func (r *subdocRequest) checkPaths(xattrs bool) mcbp.Status {
 	inBody, deleted := false, false
 	for i := range r.paths {
@@ -422,16 +424,19 @@ func isXattrKey(key string) bool {
 	return true
 }
 
-// openDocument is a document taken apart, so that its parts can be read and changed.
+// openDocument is a document split into its body and extended attributes, so that they can be read
+// and changed.
 type openDocument struct {
 	// it is the existing version of the document.
 	it *item
-	// section has the extended attributes as the value has them, xattrs as a JSON object.
+	// section holds the extended attributes as they are encoded in the value. xattrs holds them as
+	// a JSON object.
 	section, xattrs []byte
 	body            []byte
-	// json means that paths can lead into the body.
+	// json means that the body is JSON, so that paths can refer to its parts.
 	json bool
-	// xattrsChanged means that section is out of date, removed that the document is to be deleted.
+	// xattrsChanged means that section is out of date. removed means that the document
+	// is to be deleted.
 	xattrsChanged, removed bool
 	macros                 []macro
 	// uuid and now are for virtual attributes.
@@ -439,7 +444,8 @@ type openDocument struct {
 	now  time.Time
 }
 
-// open takes a version apart. uuid is that of the vbucket's history.
+// open splits the item into its body and extended attributes. uuid is the UUID of the vbucket's
+// current history.
 func (it *item) open(uuid uint64, now time.Time) (*openDocument, mcbp.Status) {
 	section, body, status := it.split()
 	if status != mcbp.StatusSuccess {
@@ -482,7 +488,7 @@ func detectDatatype(value []byte, datatype mcbp.Datatype) (mcbp.Datatype, mcbp.S
 	return datatype &^ mcbp.DatatypeJSON, mcbp.StatusSuccess
 }
 
-// lookup carries out a command that changes nothing.
+// lookup carries out a read-only command.
 func (d *openDocument) lookup(p *subdocPath) ([]byte, mcbp.Status) {
 	switch {
 	case p.op == mcbp.OpGet && len(d.body) == 0:
@@ -515,7 +521,7 @@ func (d *openDocument) lookupXattr(p *subdocPath) ([]byte, mcbp.Status) {
 // value in base64.
 const binaryPrefix = "cb-content-base64-encoded:"
 
-// decodeBinary returns the value of such an attribute.
+// decodeBinary decodes an attribute that is stored with binaryPrefix.
 func decodeBinary(text []byte) ([]byte, mcbp.Status) {
 	encoded, ok := strings.CutPrefix(string(text), `"`+binaryPrefix)
 	value, err := base64.StdEncoding.DecodeString(strings.TrimSuffix(encoded, `"`))
@@ -525,7 +531,7 @@ func decodeBinary(text []byte) ([]byte, mcbp.Status) {
 	return value, mcbp.StatusSuccess
 }
 
-// datatypeNames are the words for datatypes, in the order of real engines.
+// datatypeNames lists the names of the datatypes, in the order that real engines use.
 var datatypeNames = []struct {
 	bit  mcbp.Datatype
 	name string
@@ -550,8 +556,8 @@ const (
 	maxStored       = maxValue + maxSystemXattrs
 )
 
-// changeParts answers a request that changes a document: either all of its commands work, or
-// nothing changes. Without a CAS, it starts over if another change comes first.
+// changeParts answers a sub-document mutation: either all of its commands succeed, or nothing
+// changes. If the request has no CAS, it is retried when another write changes the document first.
 func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Packet {
 	v, key, durability, status := c.accessToChange(b, f)
 	if status != mcbp.StatusSuccess {
@@ -580,7 +586,8 @@ func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 		if status != mcbp.StatusSuccess {
 			return c.refuse(f, status)
 		}
-		// Engines only use a plain deletion if it removes attributes, and none remain.
+		// Engines only treat the change as a plain deletion if the document had extended attributes
+		// and none remain.
 		removes := it.deleted && len(it.value) == 0 && old != nil && old.datatype&mcbp.DatatypeXattr != 0
 		if b.isDegraded() && !removes {
 			return c.answer(f, mcbp.StatusTemporaryFailure)
@@ -654,7 +661,7 @@ func (d *openDocument) changeAll(r *subdocRequest) (results [][]byte, failed int
 	return results, 0, mcbp.StatusSuccess
 }
 
-// change carries out a command that changes something. Only a counter returns a value.
+// change carries out one mutation. Only a counter command returns a value.
 func (d *openDocument) change(p *subdocPath, r *subdocRequest) (result []byte, status mcbp.Status) {
 	switch p.op {
 	case mcbp.OpSet:
@@ -769,8 +776,8 @@ func (c *conn) subdocMutationResponse(r *subdocRequest, deleted bool, p *mcbp.Pa
 	return p
 }
 
-// inherit gives a client's new version the extended attributes of the old one, which clients that
-// store whole documents do not know. A deletion keeps the system attributes.
+// inherit copies the extended attributes of old to a client's new version, because clients that
+// store whole documents are unaware of them. A deletion keeps the system attributes.
 func (it *item) inherit(old *item) mcbp.Status {
 	if it.deleted {
 		it.value, it.datatype = old.tombstoneValue()
@@ -802,7 +809,8 @@ func (it *item) tombstoneValue() ([]byte, mcbp.Datatype) {
 
 // Virtual attributes are not stored: the node computes them on each read.
 
-// virtual returns an object with a virtual attribute, or nil if there is no such attribute.
+// virtual returns a JSON object that contains the virtual attribute key, or nil if there is no such
+// attribute.
 func (d *openDocument) virtual(key string) []byte {
 	var value any
 	switch key {
@@ -818,7 +826,7 @@ func (d *openDocument) virtual(key string) []byte {
 	return mustMarshal(map[string]any{key: value})
 }
 
-// metadata is the attribute $document: what the node knows about a version.
+// metadata returns the virtual attribute $document, which holds the metadata of this version.
 func (d *openDocument) metadata() map[string]any {
 	return map[string]any{
 		"CAS":           hex64(d.it.cas),
@@ -850,17 +858,17 @@ func mustMarshal(v any) []byte {
 	return text
 }
 
-// Macros are values that stand for something that only the node knows.
+// Macros are placeholders that the node replaces with values that the client cannot know.
 const (
 	macroCAS      = `"${Mutation.CAS}"`
 	macroSeqno    = `"${Mutation.seqno}"`
 	macroChecksum = `"${Mutation.value_crc32c}"`
-	// macroDocument is followed by nothing or by a dot and a field of $document, and then by
-	// macroEnd.
+	// A $document macro consists of macroDocument, optionally a dot and a field name, and macroEnd.
 	macroDocument, macroEnd = `"${$document`, `}"`
 )
 
-// isMacro reports whether a value is a macro. A field of $document need not exist.
+// isMacro reports whether value is a macro. For a $document macro, it does not check
+// that the field exists.
 func isMacro(value string) bool {
 	switch value {
 	case macroCAS, macroSeqno, macroChecksum:
@@ -904,7 +912,7 @@ func (d *openDocument) xattrValue(p *subdocPath, r *subdocRequest) ([]byte, mcbp
 	}
 }
 
-// reserve returns the token of a macro, a string of the given length.
+// reserve returns the placeholder for the macro name: a JSON string of the given length.
 func (d *openDocument) reserve(name string, length int, r *subdocRequest) []byte {
 	for _, m := range d.macros {
 		if m.name == name {
@@ -923,8 +931,8 @@ func (d *openDocument) reserve(name string, length int, r *subdocRequest) []byte
 	return m.token
 }
 
-// stamp replaces the tokens in a version that has got its CAS and seqno. Engines write the CAS with
-// its lowest byte first.
+// stamp replaces the macro placeholders in an item once its CAS and seqno are assigned. Engines
+// write the CAS in little-endian order.
 func (d *openDocument) stamp(it *item) {
 	for _, m := range d.macros {
 		switch m.name {

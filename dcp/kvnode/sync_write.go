@@ -10,9 +10,9 @@ import (
 
 // Until a durable write is decided (durability_machine.go) it is a prepare: a version with a seqno
 // that is streamed, counted and stored like a document, but kept separately and invisible to
-// readers. A commit turns it into the document, with a new seqno. An abort leaves a mark in its
-// place, because every copy with the prepare must learn of it, however long it was away. The next
-// version of the key removes the mark.
+// readers. A commit turns it into the document, with a new seqno. An abort replaces it with an
+// abort marker, because every copy that has the prepare must learn of the abort, however long that
+// copy was disconnected. The next version of the key removes the marker.
 
 // defaultDurabilityTimeout applies to durable writes without a timeout.
 const defaultDurabilityTimeout = 30 * time.Second
@@ -35,9 +35,9 @@ type syncWrite struct {
 }
 
 // durabilityOf returns the durability requirement of the current request, nil if it has none, or a
-// status if it cannot be met. Answers keep the order of requests, so everything that the client
-// sends after a durable write waits too. A DCP connection must not block like that, so it cannot
-// have one.
+// status if it cannot be met. Answers are sent in request order, so a durable write also delays all
+// of the client's later requests. A DCP connection must not block like that, so it may not send
+// durable writes.
 func (c *conn) durabilityOf() (*mcbp.Durability, mcbp.Status) {
 	if c.asked.durability != nil && c.end() != nil {
 		return nil, mcbp.StatusNotSupported
@@ -60,7 +60,7 @@ func durabilityIn(data []byte, op mcbp.Opcode) (*mcbp.Durability, mcbp.Status) {
 	return nil, mcbp.StatusInvalid
 }
 
-// mayBeDurable lists the commands that can write durably.
+// mayBeDurable reports whether op supports durable writes.
 func mayBeDurable(op mcbp.Opcode) bool {
 	switch op {
 	case mcbp.OpSet, mcbp.OpAdd, mcbp.OpReplace, mcbp.OpDelete, mcbp.OpAppend, mcbp.OpPrepend, mcbp.OpIncrement, mcbp.OpDecrement:
@@ -92,8 +92,8 @@ func (c *conn) writeDurably(
 	return w.it, w.uuid, w.status
 }
 
-// waitFor waits until a write is decided, at the latest on its timeout. It returns false if the
-// client has left; the write continues without it.
+// waitFor waits until w is committed or aborted, which happens at the latest when it times out. It
+// returns false if the client has disconnected; the write continues regardless.
 func (v *vbucket) waitFor(w *syncWrite, timeout time.Duration, gone <-chan struct{}) bool {
 	over := time.NewTimer(timeout)
 	defer over.Stop()
@@ -112,7 +112,7 @@ func (v *vbucket) waitFor(w *syncWrite, timeout time.Duration, gone <-chan struc
 	}
 }
 
-// prepare starts a client's durable write, under the same conditions as any other.
+// prepare starts a client's durable write, which must pass the same checks as a plain write.
 func (v *vbucket) prepare(op mcbp.Opcode, it *item, cas uint64, now, deadline time.Time, stamps ...stamp) (*syncWrite, mcbp.Status) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -151,14 +151,15 @@ func (v *vbucket) pending(key string) *item {
 	return nil
 }
 
-// isRecommitting reports whether readers of a key have to wait: it has a prepare from before this
-// copy became active, which some client may already know as committed. The caller holds mu.
+// isRecommitting reports whether readers of key must wait because the key has a prepare from before
+// this copy became active. A client may already have seen that prepare as committed. The caller
+// holds mu.
 func (v *vbucket) isRecommitting(key string) bool {
 	p := v.pending(key)
 	return p != nil && v.writers[p.seqno] == nil
 }
 
-// hold stores a prepare or abort mark. The caller holds mu and has set the seqno.
+// hold stores a prepare or abort marker. The caller holds mu and has set the seqno.
 func (v *vbucket) hold(it *item) { v.holdUntil(it, time.Time{}) }
 
 func (v *vbucket) holdUntil(it *item, deadline time.Time) {
@@ -179,7 +180,7 @@ func (v *vbucket) holdUntil(it *item, deadline time.Time) {
 	}
 }
 
-// endPrepare removes a prepare or abort mark. The caller holds mu.
+// endPrepare removes a prepare or abort marker. The caller holds mu.
 func (v *vbucket) endPrepare(old *item) {
 	v.items.unmark(old.key)
 	if old.kind == prepared {
@@ -187,7 +188,7 @@ func (v *vbucket) endPrepare(old *item) {
 	}
 }
 
-// commitAt is the document that a prepare becomes.
+// commitAt returns the document that results from committing this prepare at seqno.
 func (it *item) commitAt(seqno uint64) *item {
 	return &item{
 		key: it.key, value: it.value, datatype: it.datatype, deleted: it.deleted, cas: it.cas, seqno: seqno, rev: it.rev, flags: it.flags,
@@ -195,7 +196,7 @@ func (it *item) commitAt(seqno uint64) *item {
 	}
 }
 
-// abortAt is the mark that an aborted prepare leaves.
+// abortAt returns the abort marker that results from aborting this prepare at seqno.
 func (it *item) abortAt(seqno uint64) *item {
 	return &item{kind: aborted, key: it.key, deleted: true, cas: it.cas, seqno: seqno, rev: it.rev, prior: it.seqno}
 }
@@ -219,7 +220,7 @@ func (v *vbucket) progress() {
 	v.acknowledge()
 }
 
-// end carries out the decision on a prepare. The caller holds mu.
+// end commits or aborts a prepare, as e specifies. The caller holds mu.
 func (v *vbucket) end(e completion) {
 	p, status := v.items.mark(e.key), mcbp.StatusSuccess
 	it := p.commitAt(v.high + 1)
@@ -270,8 +271,8 @@ func chainsOf(topology []byte) (chains []chain) {
 	return chains
 }
 
-// expireSyncWrites decides durable writes that have timed out, including those whose
-// clients have left.
+// expireSyncWrites decides durable writes that have timed out, including those whose clients have
+// disconnected.
 func (n *Node) expireSyncWrites() {
 	for _, b := range n.allBuckets() {
 		if b.undecided.Load() == 0 {
@@ -287,7 +288,7 @@ func (n *Node) expireSyncWrites() {
 	}
 }
 
-// findVisible computes visible from the existing versions. The caller holds mu.
+// findVisible computes the value of v.visible from the stored versions. The caller holds mu.
 func (v *vbucket) findVisible() uint64 {
 	if v.items.newest() < v.high {
 		return v.high
@@ -312,7 +313,8 @@ func (v *vbucket) acknowledge() {
 	}
 }
 
-// handleAck handles a replica's acknowledgement. Only replicas with a name in topologies count.
+// handleAck handles a replica's acknowledgement. It ignores replicas that have not given the name
+// by which topologies refer to them.
 func (p *producer) handleAck(f mcbp.Frame) {
 	s := p.streams[f.VBucket()]
 	m, err := mcbp.ParseSeqnoMessage(f)
@@ -320,7 +322,7 @@ func (p *producer) handleAck(f mcbp.Frame) {
 	case err != nil:
 		p.respond(f.VBucket(), f, mcbp.StatusInvalid)
 	case s == nil || s.ending() || s.request.Opaque != f.Opaque() || s.node == "":
-		// It is late, or its sender does not count.
+		// Ignore the acknowledgement: its stream has ended, or its sender has no name.
 	default:
 		s.vb.handleAck(s, m.Seqno)
 	}
@@ -336,8 +338,8 @@ func (v *vbucket) handleAck(s *activeStream, seqno uint64) {
 	v.progress()
 }
 
-// prepareOf converts a producer's prepare, without its key. A deletion has no expiry; the field
-// then has the time of the deletion.
+// prepareOf converts a producer's PREPARE to an item, without the key. A deletion has no expiry, so
+// its expiry field holds the time of the deletion.
 func prepareOf(m mcbp.Prepare) *item {
 	it := &item{
 		kind: prepared, level: m.Level, value: m.Value, datatype: m.Datatype, cas: m.CAS, seqno: m.BySeqno,
@@ -406,9 +408,9 @@ func (s *activeStream) encodeSyncWrite(b []byte, it *item, key []byte) []byte {
 }
 
 // hide filters a snapshot for the consumer: it removes collections that weren't requested, and
-// durable writes if the consumer doesn't support them. If that includes the end, the consumer is
-// told to advance to that seqno or, if it does not know collections either, that the snapshot ends
-// earlier. It returns the new end.
+// durable writes if the consumer doesn't support them. If the snapshot's last item is removed, a
+// consumer that supports collections is told to advance to that item's seqno; for other consumers,
+// the snapshot ends earlier. hide returns the snapshot's new end.
 func (s *activeStream) hide(end uint64) uint64 {
 	n := len(s.queue)
 	if n == 0 {

@@ -250,7 +250,7 @@ func TestDurabilityLevelsWaitForPersistence(t *testing.T) {
 
 // A promoted replica commits what was prepared, because the old active may have acknowledged it;
 // until then nobody may read the key.
-func TestAPromotedReplicaCommitsWhatWasPrepared(t *testing.T) {
+func TestPromotedReplicaCommitsPreparedWrites(t *testing.T) {
 	p := durablePair(t, `[["n0","n1","n2"]]`)
 	p.r.hold(true)
 	answer := login(t, p.n0, durableFeatures...).begin(durably(setPacket(7, "k", "v"), mcbp.DurabilityPersistToMajority, time.Hour))
@@ -367,7 +367,7 @@ func TestAReconnectedReplicaLearnsTheOutcomeOfAPrepare(t *testing.T) {
 }
 
 // A consumer without durable writes only gets documents, and is told about seqnos without any.
-func TestOtherConsumersSeeDocumentsOnly(t *testing.T) {
+func TestConsumersWithoutDurabilityReceiveOnlyDocuments(t *testing.T) {
 	n := startNode(t, "n0")
 	c := login(t, n, durableFeatures...)
 	c.topology(7, `[["n0"]]`)
@@ -516,7 +516,7 @@ func TestACommitWithoutAPrepareClosesTheConnection(t *testing.T) {
 }
 
 // Flow control counts two bytes more for a PREPARE than it has.
-func TestAPrepareCostsTwoBytesMore(t *testing.T) {
+func TestFlowControlCountsTwoExtraBytesPerPrepare(t *testing.T) {
 	n := startNode(t, "n0")
 	a := login(t, n, durableFeatures...)
 	a.topology(7, `[["n0","n1"]]`)
@@ -535,7 +535,7 @@ func TestAPrepareCostsTwoBytesMore(t *testing.T) {
 }
 
 // A document that has expired is not deleted while a durable write is about to replace it.
-func TestNothingExpiresUnderADurableWrite(t *testing.T) {
+func TestPendingDurableWriteDefersExpiry(t *testing.T) {
 	mc := newHand()
 	n := startNode(t, "n0", mc.set)
 	a := login(t, n, durableFeatures...)
@@ -575,7 +575,7 @@ func TestAConsumerWithoutANameAcknowledgesNothing(t *testing.T) {
 
 // A copy that got a document instead of a prepare does not pass it on as a commit of that prepare,
 // which may have had another value.
-func TestADocumentThatReplacedAPrepareIsNotItsCommit(t *testing.T) {
+func TestDocumentThatReplacedPrepareIsNotSentAsCommit(t *testing.T) {
 	p := durablePair(t, `[["n0","n1"],["n0","n3"]]`)
 	n2 := startNode(t, "n2")
 	c := login(t, n2)
@@ -602,7 +602,7 @@ func TestADocumentThatReplacedAPrepareIsNotItsCommit(t *testing.T) {
 
 // An ABORT must refer to an earlier seqno; otherwise a copy's knowledge of durable writes would be
 // ahead of its seqnos.
-func TestAnAbortAppliesToAnEarlierPrepare(t *testing.T) {
+func TestAbortMustReferToEarlierSeqno(t *testing.T) {
 	n := startNode(t, "n1", onDisks(t))
 	admin := login(t, n)
 	admin.setVBucket(7, mcbp.VBucketReplica)
@@ -639,7 +639,7 @@ func TestADurableDeletionKeepsItsTimestamp(t *testing.T) {
 }
 
 // The visible seqno follows a copy's rollback, and advances over seqnos without documents.
-func TestReadersSeeNoFurtherThanTheCopy(t *testing.T) {
+func TestVisibleSeqnoFollowsRollbackAndSeqnoAdvance(t *testing.T) {
 	p := durablePair(t, `[["n0","n1"]]`)
 	p.a.set(7, "k", "v")
 	p.same(t, 7)

@@ -95,7 +95,7 @@ func stateAnswer(status mcbp.Status) mcbp.Frame {
 	return (&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: mcbp.OpDCPSetVBucketState, Opaque: mcbp.Opaque{1}, Status: status}).Frame()
 }
 
-func TestATakeoverThatIsRefusedEnds(t *testing.T) {
+func TestRefusedTakeoverEnds(t *testing.T) {
 	for name, c := range map[string]struct {
 		answers []mcbp.Status
 		state   string
@@ -117,7 +117,7 @@ func TestATakeoverThatIsRefusedEnds(t *testing.T) {
 	}
 }
 
-func TestAStateSetDuringATakeoverEndsIt(t *testing.T) {
+func TestSettingVBucketStateEndsTakeover(t *testing.T) {
 	n := startNode(t, "n0")
 	admin := login(t, n)
 	admin.setVBucket(7, mcbp.VBucketActive)
@@ -134,7 +134,7 @@ func TestAStateSetDuringATakeoverEndsIt(t *testing.T) {
 
 // A takeover that cannot keep up with the writers blocks them after a while, and lets them continue
 // if it ends.
-func TestTakeoverBackup(t *testing.T) {
+func TestLaggingTakeoverBlocksWriters(t *testing.T) {
 	n := startNode(t, "n0", func(o *kvnode.Options) { o.TakeoverMaxTime = time.Nanosecond })
 	admin := login(t, n)
 	admin.setVBucket(7, mcbp.VBucketActive)
@@ -159,7 +159,7 @@ func TestTakeoverBackup(t *testing.T) {
 
 // Opening a consumer under the name of one that is taking over fences it off: once the OPEN has
 // been answered, the old connection can no longer make the vbucket active.
-func TestOpeningTheNameFencesATakeover(t *testing.T) {
+func TestReusingConnectionNameFencesTakeover(t *testing.T) {
 	long.Only(t)
 	n := startNode(t, "n1")
 	admin := login(t, n)

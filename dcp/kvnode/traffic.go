@@ -28,9 +28,9 @@ func (b *bucket) keepsFile() bool {
 	return false
 }
 
-// shutsOut reports whether a request is refused because the node has loaded a former standalone
-// bucket by itself. An engine would have no bucket until a manager creates it, and the vbuckets may
-// have moved while the node was down.
+// shutsOut reports whether op is refused because the bucket used to be standalone, and the node has
+// loaded it without a manager. An engine would not have the bucket until a manager creates it, and
+// the vbuckets may have moved while the node was down.
 func (b *bucket) shutsOut(op mcbp.Opcode) bool {
 	if !b.shutOut.Load() || op == mcbp.OpGetFailoverLog { // managers need it to decide on the admission
 		return false

@@ -122,7 +122,7 @@ func (h *hashes) accepts(password []byte) bool {
 	return err == nil && slices.ContainsFunc(h.Plain.Hashes, func(valid []byte) bool { return subtle.ConstantTimeCompare(key, valid) == 1 })
 }
 
-// scram returns the keys of each password.
+// scram returns the SCRAM keys for mechanism, one set for each of the user's passwords.
 func (h *hashes) scram(mechanism string) (all []scram.StoredCredentials) {
 	kind := map[string]scramHashes{"SCRAM-SHA512": h.SHA512, "SCRAM-SHA256": h.SHA256, "SCRAM-SHA1": h.SHA1}[mechanism]
 	for _, keys := range kind.Hashes {
@@ -132,7 +132,7 @@ func (h *hashes) scram(mechanism string) (all []scram.StoredCredentials) {
 	return all
 }
 
-// rights is a user's entry in the RBAC file. Only lists for whole buckets are supported.
+// rights is a user's entry in the RBAC file. Only privileges on whole buckets are supported.
 type rights struct {
 	Node    []string            `json:"privileges"`
 	Buckets map[string][]string `json:"buckets"`
@@ -154,7 +154,7 @@ func (n *Node) setPrivileges(text []byte) error {
 	return nil
 }
 
-// streamer has the privilege that a DCP connection was opened with.
+// streamer records the user, bucket and privilege with which a DCP connection was opened.
 type streamer struct{ user, bucket, privilege string }
 
 func grants(granted []string, privilege string) bool {
@@ -170,7 +170,8 @@ func (c *conn) rights() rights {
 	return rights{}
 }
 
-// in returns the privileges in a bucket. Its own entry replaces the one for all buckets.
+// in returns the user's privileges in bucket. An entry for that bucket overrides the
+// entry for all buckets.
 func (r rights) in(bucket string) []string {
 	if own, has := r.Buckets[bucket]; has {
 		return own

@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// vbucket is this node's copy of a vbucket. If a copy is deleted and created again,
-// that is another vbucket.
+// vbucket is this node's copy of a vbucket. A copy that is deleted and created again gets a new
+// instance.
 type vbucket struct {
 	id     uint16
 	bucket *bucket
@@ -29,23 +29,24 @@ type vbucket struct {
 	// purged is the seqno of the newest tombstone that this copy has purged. As in engines, a
 	// new copy does not learn it from its producer.
 	purged uint64
-	// loaded is the seqno that the copy had when it was read from disk, or the end of its last
-	// complete snapshot then. It never changes.
+	// loaded is the copy's high seqno when it was read from disk or, if it was in the middle of a
+	// snapshot, the end of its last complete one. It never changes.
 	loaded uint64
 	// snapStart is the end of the last complete snapshot. snapEnd is the end of the one being
 	// received, which is complete when high reaches it.
 	snapStart, snapEnd uint64
-	// promotedAt is the high seqno at which the copy became active, and promotedFrom the end of its
-	// last complete snapshot then. As in engines, the disk has it inside that snapshot until its
-	// next change.
+	// promotedAt is the high seqno at which the copy became active, and promotedFrom is the end of
+	// its last complete snapshot at that time. As in engines, the header on disk shows the copy
+	// inside the snapshot between the two until the copy next changes.
 	promotedFrom, promotedAt uint64
-	// snapCompleted is the newest durable write decided by the end of the snapshot, if
-	// its marker says so.
+	// snapCompleted is the seqno of the newest durable write decided by the end of the snapshot, if
+	// the snapshot marker includes it.
 	snapCompleted uint64
-	// collections are the scopes and collections; nil for those of a new bucket.
+	// collections holds the copy's scopes and collections. nil stands for the defaults
+	// of a new bucket.
 	collections atomic.Pointer[collectionSet]
 	items       itemLog
-	// counted is the size of items that the bucket's memory includes.
+	// counted is the size of this copy's items as last added to the bucket's memory usage.
 	counted int64
 	// streams are the outgoing streams, and passive is the incoming one.
 	streams []*activeStream
@@ -53,12 +54,13 @@ type vbucket struct {
 	waiters []*persistenceWaiter
 	// released is closed when the copy stops being pending; nil unless a request waits for that.
 	released chan struct{}
-	// nextExpiry is at most the earliest expiry, in Unix seconds; 0 if no document has one.
+	// nextExpiry is a lower bound on the documents' expiry times, in Unix seconds; 0 if
+	// no document expires.
 	nextExpiry uint32
-	// backup blocks writes, for the end of a takeover that could not keep up with them.
+	// backup blocks client writes, so that a takeover that could not keep up with them can finish.
 	backup bool
-	// disk tracks how much of this copy is persisted. unflushed means that the flusher
-	// knows of a change.
+	// disk tracks how much of this copy is persisted. unflushed means that the flusher has been
+	// notified of a change.
 	disk      persistence
 	unflushed bool
 	// damage is why the copy has lost its documents. It is nil for an intact copy, and is reset
@@ -83,9 +85,9 @@ func newVBucket(b *bucket, id uint16, state mcbp.VBucketState) *vbucket {
 	}
 }
 
-// put stores an item as the newest version of its key. It also replaces a prepare or abort mark: a
-// copy that has the prepare and then receives a document knows that the prepare was decided. The
-// caller holds mu and has set the item's seqno.
+// put stores an item as the newest version of its key. It also replaces a prepare or abort marker,
+// because a document that arrives after a prepare implies that the prepare was decided. The caller
+// holds mu and has set the item's seqno.
 func (v *vbucket) put(it *item) {
 	delete(v.locks, it.key)
 	if p := v.items.mark(it.key); p != nil {
@@ -99,7 +101,7 @@ func (v *vbucket) put(it *item) {
 	v.advance(it.seqno)
 }
 
-// count corrects the bucket's memory after a change of items. The caller holds mu.
+// count updates the bucket's memory usage after v.items has changed. The caller holds mu.
 func (v *vbucket) count() {
 	v.bucket.memory.Add(v.items.size - v.counted)
 	v.counted = v.items.size
@@ -136,11 +138,11 @@ func (v *vbucket) snapshot() (start, end uint64) {
 // setState changes the state for a SET_VBUCKET, or for a takeover that transfers the vbucket. The
 // caller holds mu.
 //
-// A transfer keeps the failover log, so that the history continues under its UUID. Any other way to
-// become active starts a new branch at the end of the last complete snapshot: inside a partial one,
-// the copy may lack older versions of keys, and a peer that has them must not be told that they
-// agree. Every change of state ends the outgoing streams. Becoming active also ends the incoming
-// one, unless it was a transfer.
+// A transfer keeps the failover log, so that the history continues under the same UUID. Any other
+// way of becoming active starts a new branch at the end of the last complete snapshot. Inside a
+// partial snapshot, the copy may lack older versions of keys, and a peer that has those versions
+// must not be told that the two copies agree. Every change of state ends the outgoing streams.
+// Becoming active also ends the incoming stream, except in a transfer.
 func (v *vbucket) setState(state mcbp.VBucketState, topology []byte, transfer bool) {
 	from := v.state
 	v.state, v.topology, v.backup = state, topology, false
@@ -210,12 +212,13 @@ func (v *vbucket) destroy() {
 	v.releaseWaiters()
 }
 
-// rollback takes the copy back to at most seqno, and returns where it is now. The caller holds mu.
+// rollback rolls the copy back to seqno or earlier, and returns its new high seqno. The caller
+// holds mu.
 //
-// Older versions are not kept. So the exact state at seqno is only available if no later item
-// replaced a version that it needs, that is, if every later item is the first of its key and
-// decided no earlier prepare. Otherwise the copy starts again from scratch, as a real engine does
-// without an old enough snapshot.
+// Older versions are not kept. So the exact state at seqno can only be restored if no later item
+// replaced a version in that state: every later item must be the first version of its key, and must
+// not have committed or aborted an earlier prepare. Otherwise the copy starts again from scratch,
+// as a real engine does without an old enough snapshot.
 func (v *vbucket) rollback(seqno uint64) uint64 {
 	v.endStreams(mcbp.EndRollback)
 	if v.purged > 0 {
@@ -267,9 +270,9 @@ func (c *conn) setVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, status)
 }
 
-// vbucketTopology returns the topology in the value of a SET_VBUCKET; nil if there is none. As in
-// real engines, the value must be marked as JSON, which requires the feature: a manager that
-// forgets it finds out here.
+// vbucketTopology returns the topology in the value of a SET_VBUCKET, or nil if there is none. As
+// in real engines, the value must have the JSON datatype, so the request fails if a manager forgets
+// to negotiate the JSON feature.
 func (c *conn) vbucketTopology(f mcbp.Frame) (topology []byte, ok bool) {
 	if len(f.Value()) == 0 {
 		return nil, f.Datatype() == 0
@@ -297,7 +300,8 @@ func (c *conn) vbucketTopology(f mcbp.Frame) (topology []byte, ok bool) {
 	return slices.Clone(meta.Topology), true
 }
 
-// maxTopology bounds a topology, in bytes, because a copy stores it. Names of 2 000 bytes fit.
+// maxTopology limits the size of a topology, in bytes, because each copy stores its topology. It
+// leaves room for node names of 2,000 bytes.
 const maxTopology = 16 << 10
 
 // maxChain is the length of the longest chain: an active and three replicas.
@@ -329,8 +333,8 @@ func (c *conn) getVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return success(f, binary.BigEndian.AppendUint32(nil, uint32(state)))
 }
 
-// delVBucket answers DEL_VBUCKET once the copy is gone. With "async=0" it must be gone from the
-// disk too, or the answer is a temporary failure because the disk takes too long.
+// delVBucket answers DEL_VBUCKET once the copy is deleted. With "async=0" it also waits for the
+// deletion on disk, and answers with a temporary failure if that takes too long.
 func (c *conn) delVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if value := string(f.Value()); value != "" && value != "async=0" {
 		return c.answer(f, mcbp.StatusInvalid)
@@ -348,10 +352,10 @@ func (c *conn) delVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, status)
 }
 
-// allVBSeqnos answers GET_ALL_VB_SEQNOS: vbucket and high seqno of every copy that is not dead, or
-// only of those in the requested state, in ascending order. Clients that cannot receive anything
-// but documents get the seqno of the newest document. The request may name a collection, and then
-// gets the seqno of its newest version.
+// allVBSeqnos answers GET_ALL_VB_SEQNOS with the vbucket number and high seqno of each copy, in
+// ascending order. It lists the copies in the requested state, or by default all that are not dead.
+// Clients that can only receive documents get the seqno of the newest document. If the request
+// names a collection, the seqno is that of the collection's newest item.
 func (c *conn) allVBSeqnos(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	var state mcbp.VBucketState
 	collection, one := uint32(0), false
@@ -412,8 +416,8 @@ type persistenceWaiter struct {
 	done  chan struct{}
 }
 
-// releaseWaiters wakes those whose seqno is persisted, or all if the copy is gone. The
-// caller holds mu.
+// releaseWaiters wakes the waiters whose seqno is persisted, or all waiters if the copy was
+// deleted. The caller holds mu.
 func (v *vbucket) releaseWaiters() {
 	v.waiters = slices.DeleteFunc(v.waiters, func(w *persistenceWaiter) bool {
 		ready := v.deleted || v.persistedSeqno() >= w.seqno
@@ -444,8 +448,8 @@ func (v *vbucket) stopWaiting(gone *persistenceWaiter) {
 }
 
 // seqnoPersistence answers SEQNO_PERSISTENCE once the seqno is on disk, or with a temporary failure
-// if that takes too long. Answers keep the order of requests, so everything that the client sent
-// after it waits too. A DCP connection must not block like that, so it cannot ask.
+// if that takes too long. Answers are sent in request order, so the client's later requests wait
+// too. A DCP connection must not block like that, so it may not send this command.
 func (c *conn) seqnoPersistence(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if c.end() != nil {
 		return c.answer(f, mcbp.StatusNotSupported)
@@ -495,7 +499,7 @@ func (l failoverLog) uuid() uint64 { return l[0].UUID }
 // are removed.
 func (l failoverLog) branch(seqno uint64) failoverLog { return l.branchAs(seqno, newUUID()) }
 
-// branchAs is branch with a given UUID.
+// branchAs is like branch, but uses uuid for the new history.
 func (l failoverLog) branchAs(seqno, uuid uint64) failoverLog {
 	kept := l.prune(seqno)
 	if len(kept) == maxFailoverEntries {
@@ -519,7 +523,7 @@ type resumption struct {
 	request mcbp.StreamRequest
 	// consumerPurge is the purge seqno that the consumer claims to know; 0 if it sends none.
 	consumerPurge uint64
-	// high, purge and log are the producer's.
+	// high, purge and log are the producer's high seqno, purge seqno and failover log.
 	high, purge uint64
 	log         failoverLog
 }

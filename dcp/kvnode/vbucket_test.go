@@ -96,7 +96,7 @@ func TestPromotionBranchesHistory(t *testing.T) {
 	assert.Len(t, v.log, 2, "a takeover goes on with the history")
 }
 
-func TestRollbackIsExactOrComplete(t *testing.T) {
+func TestRollbackReachesRequestedSeqnoOrZero(t *testing.T) {
 	v := testVBucket(t, mcbp.VBucketActive)
 	for _, key := range []string{"a", "b", "c", "d"} {
 		v.set(t, key)
@@ -289,7 +289,7 @@ func TestBucketCreationAndDeletionAreSerialised(t *testing.T) {
 	require.NoError(t, n.CreateBucket("b", 4))
 }
 
-func TestAPauseIsEndedOnce(t *testing.T) {
+func TestStaleResumeDoesNotEndLaterPause(t *testing.T) {
 	n, _ := startInside(t, mcbp.VBucketActive)
 	first := n.pause()
 	assert.Nil(t, n.pause(), "it is paused already")

@@ -41,7 +41,7 @@ func TestVersionsDeleteAndDescribeBucketsDifferently(t *testing.T) {
 	}
 }
 
-func TestVersionsWantDifferentPrivileges(t *testing.T) {
+func TestEngineVersionsRequireDifferentPrivileges(t *testing.T) {
 	for version, needed := range map[kvnode.Version]string{kvnode.Version72: "NodeManagement", kvnode.Version80: "Administrator"} {
 		n := startNode(t, "n0", func(o *kvnode.Options) { o.Version, o.WithoutPrivileges = version, []string{needed} })
 		quota := &mcbp.Packet{Opcode: mcbp.OpSetParam, Key: []byte("max_size"), Extras: []byte{0, 0, 0, 1}, Value: []byte("1000000")}

@@ -22,8 +22,8 @@ import (
 type warmup struct {
 	file  *disk.File
 	began time.Time
-	// quit is closed to interrupt it. done is closed at its end, when err, damaged and
-	// took are set.
+	// quit is closed to interrupt the warm-up. done is closed when the warm-up has ended, and err,
+	// damaged and took are set.
 	quit, done chan struct{}
 	once       sync.Once
 	err        error
@@ -32,24 +32,24 @@ type warmup struct {
 	// manifest is the manifest from the bucket's creation. As in engines, it replaces the one on
 	// disk. If it is nil, the one on disk is used.
 	manifest *manifest
-	// clean means that the node was stopped cleanly, shortened that the newest writes
-	// may be missing.
+	// clean means that the node was stopped cleanly. shortened is not nil if the newest writes may
+	// be missing.
 	clean     bool
 	shortened error
-	// unsaved means that it couldn't write the copies' states. As in engines, the bucket then
-	// refuses ENABLE_TRAFFIC until it is loaded again.
+	// unsaved means that the warm-up couldn't write the copies' states to disk. As in engines, the
+	// bucket then refuses ENABLE_TRAFFIC until it is loaded again.
 	unsaved atomic.Bool
 
-	// reading lets one reader at a time wait for a disk with a limited rate. With a mutex, virtual
-	// time would stand still meanwhile.
+	// reading is a semaphore that lets one reader at a time wait for the disk's rate limiter. It is
+	// a channel because virtual time does not advance while a goroutine waits for a mutex.
 	reading chan struct{}
-	// loaded is the number of documents loaded so far, expected the number on disk; negative if
-	// that is not known.
+	// loaded is the number of documents loaded so far. expected is the number on disk, or negative
+	// if unknown.
 	loaded, expected atomic.Int64
 	reported         atomic.Int64
 
 	mu sync.Mutex
-	// setAside is the name that the damaged file will have; empty if nothing is damaged.
+	// setAside is the name under which the damaged file will be kept; empty if nothing is damaged.
 	setAside string
 }
 
@@ -70,8 +70,9 @@ func answeredWhileWarming(f mcbp.Frame) bool {
 	return f.Opcode() == mcbp.OpStat && (group == warmupGroup || group == uuidGroup)
 }
 
-// refusalWhileWarming is a temporary failure, except for the commands for which engines don't hide
-// that they have no vbuckets yet.
+// refusalWhileWarming returns the status with which op is refused during warm-up. That is a
+// temporary failure, except for a few commands that engines answer as if the bucket had no
+// vbuckets.
 func refusalWhileWarming(op mcbp.Opcode) mcbp.Status {
 	switch op {
 	case mcbp.OpGetLocked, mcbp.OpRangeScanCreate, mcbp.OpObserveSeqno:
@@ -93,8 +94,8 @@ func (b *bucket) isWarmingUp() bool {
 	return !ended || err != nil
 }
 
-// outcome says whether the warm-up has ended, and why it has failed. err must not be
-// read before then.
+// outcome reports whether the warm-up has ended, and its error if it failed. w.err must not be read
+// before the warm-up has ended.
 func (w *warmup) outcome() (ended bool, err error) {
 	if isClosed(w.done) {
 		return true, w.err
@@ -102,7 +103,7 @@ func (w *warmup) outcome() (ended bool, err error) {
 	return false, nil
 }
 
-// warmUp is the goroutine of a warm-up, which then starts the flusher.
+// warmUp runs the warm-up, in its own goroutine, and then starts the flusher.
 func (b *bucket) warmUp() {
 	w := b.warmup
 	defer close(w.done)
@@ -227,8 +228,7 @@ func (b *bucket) loadOne(w *warmup, id uint16) bool {
 	return true
 }
 
-// damage records that something cannot be read, and returns the note for the copy that
-// it belongs to.
+// damage records the read error err, and returns the damage record for the affected copy.
 func (w *warmup) damage(err error) *damage {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -276,7 +276,7 @@ func (w *warmup) report(b *bucket) {
 	}
 }
 
-// estimate is the number of documents on disk, as statistics have it.
+// estimate formats the number of documents on disk for statistics, or returns "unknown".
 func (w *warmup) estimate() string {
 	if n := w.expected.Load(); n >= 0 {
 		return strconv.FormatInt(n, 10)
@@ -350,7 +350,7 @@ func (n *Node) Warm(ctx context.Context) error {
 		case <-ctx.Done():
 			return errors.Join(err, fmt.Errorf("kvnode: bucket %q is still warming up: %w", b.name, ctx.Err()))
 		case <-b.warmup.done:
-			// A bucket that was deleted meanwhile is no problem.
+			// Ignore the error of a bucket that was deleted meanwhile.
 			if problem := b.warmup.problem(); problem != nil && n.bucket(b.name) == b {
 				err = errors.Join(err, fmt.Errorf("kvnode: bucket %q: %w", b.name, problem))
 			}
@@ -359,8 +359,8 @@ func (n *Node) Warm(ctx context.Context) error {
 	return err
 }
 
-// readCopy returns a vbucket's header and its items, oldest first. With an error, it returns the
-// header if that is intact.
+// readCopy returns a vbucket's header and its items, oldest first. On error, it still returns the
+// header if the header is intact.
 func readCopy(f *disk.File, id uint16) (header, []*item, error) {
 	var c storedCopy
 	if err := f.Read(id, &c.header, c.add, func() { copyValues(c.list) }); err != nil {
@@ -408,8 +408,8 @@ func (c *storedCopy) items(id uint16, corrupt func(what string, cause error) err
 	return items, nil
 }
 
-// copyValues copies the items' values, which are part of the mapped file, to one place: a vbucket
-// has thousands of them.
+// copyValues copies the items' values out of the memory-mapped file. It uses a single allocation,
+// because a vbucket has thousands of values.
 func copyValues(items []item) {
 	size := 0
 	for i := range items {
@@ -439,11 +439,11 @@ func countItems(f *disk.File, ids []uint16) (items int64) {
 
 // This file handles buckets whose file is damaged.
 //
-// A copy with holes must never pass for a complete one: a manager might make it the active, and its
-// replicas would roll back to it. So if any part of a vbucket cannot be read, the copy loses all of
-// its documents and looks like one that was interrupted in its first snapshot: it is not active,
-// and complete up to seqno 0. Managers fill such a copy from another one, or report that there is
-// none.
+// A copy with missing documents must never be mistaken for a complete one: a manager might make it
+// the active, and its replicas would roll back to match it. So if any part of a vbucket cannot be
+// read, the copy loses all of its documents and looks like one that was interrupted in its first
+// snapshot: it is not active, and only complete up to seqno 0. Managers refill such a copy from
+// another copy, or report that no other copy exists.
 //
 // All that could be read goes to a new file. The damaged one is kept, and never deleted, in case
 // somebody wants to rescue documents from it.
@@ -482,7 +482,8 @@ func (v *vbucket) damageCause() *damage {
 	return v.damage
 }
 
-// damageError returns the copies that have lost their documents, or nil.
+// damageError returns an error that lists the copies that have lost their documents, or nil if
+// there are none.
 func (b *bucket) damageError() (e *DamagedError) {
 	for v := range b.copies() {
 		d := v.damageCause()

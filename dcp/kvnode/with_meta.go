@@ -9,8 +9,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// SET_WITH_META, ADD_WITH_META and DEL_WITH_META store a version that was made elsewhere, with its
-// revision, CAS and extended attributes.
+// SET_WITH_META, ADD_WITH_META and DEL_WITH_META store a document version that was created
+// elsewhere, and preserve its revision, CAS and extended attributes.
 
 const (
 	opSetWithMeta mcbp.Opcode = 0xa2
@@ -22,11 +22,11 @@ const (
 const metaExtras = 24
 
 const (
-	// metaAccept is refused by buckets that resolve conflicts by revision. The others need it, or
-	// metaNewCAS.
+	// metaAccept is an option that is refused by buckets that resolve conflicts by revision. Other
+	// buckets require either metaAccept or metaNewCAS.
 	metaAccept = 0x02
 	metaNewCAS = 0x04
-	// metaNoResolution has both options that skip conflict resolution.
+	// metaNoResolution is the mask of the two options that skip conflict resolution.
 	metaNoResolution = 0x01 | 0x08
 )
 
@@ -77,8 +77,8 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.writeResponse(f, it, uuid, status, nil)
 }
 
-// writeWithMeta is [vbucket.write] for a version that has its metadata. Deletions and expired
-// documents take part in conflict resolution, and can be named by cas.
+// writeWithMeta is like [vbucket.write], for a version that brings its own metadata. Deletions and
+// expired documents take part in conflict resolution, and cas can match them too.
 func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options uint32, now time.Time) (uuid uint64, status mcbp.Status) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -115,8 +115,8 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	return v.log.uuid(), mcbp.StatusSuccess
 }
 
-// winsConflict reports whether a version wins conflict resolution. Without lww, revisions come
-// first, so an older version can beat a newer one.
+// winsConflict reports whether this version wins conflict resolution against old. Without lww (last
+// write wins), revision numbers are compared first, so an older version can beat a newer one.
 func (it *item) winsConflict(old *item, lww bool) bool {
 	if lww && it.cas != old.cas {
 		return it.cas > old.cas

@@ -112,7 +112,7 @@ func TestCommandsThatDoNotFitTheirLayout(t *testing.T) {
 
 // Every command that nodes and managers use has a layout for its request and its answer, or a
 // reason why not.
-func TestEveryCommandHasALayoutOrAReason(t *testing.T) {
+func TestEveryCommandHasLayoutOrIsExempt(t *testing.T) {
 	const (
 		unsaid = "the pages name it and do not say what its parts are"
 		files  = "of file-based rebalance: what is in its JSON, and whether there is any, depends on the engine's version"

@@ -304,8 +304,8 @@ type StreamRequest struct {
 	Opaque  Opaque
 	// Flags are StreamFlag values.
 	Flags uint32
-	// Start is the last seqno that the consumer has. End is the last that it wants,
-	// [EndSeqnoForever] for replication.
+	// Start is the last seqno that the consumer has. End is the last seqno that it wants;
+	// replication uses [EndSeqnoForever].
 	Start, End uint64
 	// VBUUID is the failover log entry that Start belongs to; 0 starts from scratch.
 	VBUUID uint64
@@ -729,8 +729,8 @@ const (
 	DeletionByExpiry
 )
 
-// Deletion says that a document was deleted or has expired. Key and Value alias the parsed frame.
-// The value, if any, holds only extended attributes.
+// Deletion reports that a document was deleted or has expired. Key and Value alias the parsed
+// frame. The value, if any, holds only extended attributes.
 type Deletion struct {
 	VBucket uint16
 	Opaque  Opaque
@@ -1185,7 +1185,8 @@ func (r *CacheRecord) Append(b []byte) []byte {
 	return append(b, r.Value...)
 }
 
-// CacheTransferEnd says that the stream continues with the documents that were not in the cache.
+// CacheTransferEnd marks the end of a cache transfer. The stream continues with the documents that
+// were not in the cache.
 type CacheTransferEnd struct {
 	VBucket uint16
 	Opaque  Opaque

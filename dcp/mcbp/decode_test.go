@@ -31,7 +31,7 @@ func TestEveryDCPFrameHasADecoder(t *testing.T) {
 }
 
 // Frames that no decoder may accept: other magics, and framing extras where none are allowed.
-func TestDecodersRefuseOtherForms(t *testing.T) {
+func TestDecodersRejectWrongMagicAndFramingExtras(t *testing.T) {
 	inStream := []string{
 		"close stream", "stream end", "marker v1", "marker v2.0", "marker v2.2", "mutation", "deletion v1", "deletion v2",
 		"expiration", "set vbucket state", "system event", "scope drop", "flat system event", "prepare", "prepared deletion",
@@ -71,7 +71,7 @@ func framed(m Magic) Magic {
 
 // If a decoder dropped a part of the header, a relay or a test would send something
 // else than it got.
-func TestDecodersKeepOrRefuseTheWholeHeader(t *testing.T) {
+func TestDecodersNeverDropHeaderFields(t *testing.T) {
 	for name, f := range allLayouts() {
 		for what, change := range map[string]func(*Packet){
 			"cas":      func(p *Packet) { p.CAS = 0x0123456789abcdef },
@@ -95,7 +95,7 @@ func TestDecodersKeepOrRefuseTheWholeHeader(t *testing.T) {
 	}
 }
 
-func TestStatusAnswersAreThoseOfDCP(t *testing.T) {
+func TestParseStatusAnswerRejectsUnsupportedOpcodes(t *testing.T) {
 	for _, op := range []Opcode{OpGet, OpSelectBucket, OpDCPFlush, OpDCPAddStream, OpDCPStreamReq, OpDCPGetFailoverLog} {
 		_, err := ParseStatusAnswer((&Packet{Magic: MagicResponse, Opcode: op}).Frame())
 		var layout *LayoutError

@@ -38,7 +38,8 @@ func (m Magic) Known() bool {
 	return false
 }
 
-// IsResponse reports whether bytes 6 and 7 of the header are a status rather than a vbucket.
+// IsResponse reports whether m marks a response, in which bytes 6 and 7 of the header are a status
+// rather than a vbucket.
 func (m Magic) IsResponse() bool {
 	return m == MagicResponse || m == MagicServerResponse || m == MagicFramingResponse
 }
@@ -203,7 +204,8 @@ type Packet struct {
 	Value         []byte
 }
 
-// Response makes the answer to a request: same opcode and opaque, with a status.
+// Response returns the answer to a request, with the request's opcode and opaque and
+// the given status.
 func Response(to Frame, status Status) *Packet {
 	return &Packet{Magic: MagicResponse, Opcode: to.Opcode(), Opaque: to.Opaque(), Status: status}
 }
@@ -226,7 +228,8 @@ func (p *Packet) Append(b []byte) []byte {
 	return p.encode(b, magic, p.FramingExtras)
 }
 
-// appendInStream encodes p as a message of the stream with this id; 0 means that there is only one.
+// appendInStream appends p to b as a message of the stream identified by id. id is 0 if the vbucket
+// has only one stream.
 func (p *Packet) appendInStream(b []byte, id uint16) []byte {
 	if id == 0 {
 		return p.encode(b, MagicRequest, nil)
@@ -235,7 +238,7 @@ func (p *Packet) appendInStream(b []byte, id uint16) []byte {
 	return p.encode(b, MagicFramingRequest, framing[:])
 }
 
-// encode ignores p.Magic and p.FramingExtras.
+// encode appends p to b, using magic and framing instead of p.Magic and p.FramingExtras.
 func (p *Packet) encode(b []byte, magic Magic, framing []byte) []byte {
 	body := len(framing) + len(p.Extras) + len(p.Key) + len(p.Value)
 	maxKey := math.MaxUint16
@@ -317,7 +320,8 @@ const (
 	FrameInfoThrottleDuration uint16 = 3
 )
 
-// A nibble with this value means: add the following byte to it.
+// frameInfoEscape in an id or length nibble means that an extra byte follows, which is
+// added to the nibble.
 const frameInfoEscape = 15
 
 // Limits of a frame info.
@@ -404,7 +408,8 @@ func (i FrameInfo) Append(b []byte) []byte {
 	return append(b, i.Data...)
 }
 
-// flaw describes any problem with the data of a known id, or returns "".
+// flaw describes what is wrong with i.Data. It returns "" if the data is valid or the
+// id is unknown.
 func (i FrameInfo) flaw(response bool) string {
 	n, ok := len(i.Data), true
 	switch {
@@ -441,7 +446,7 @@ const (
 	durabilityLenWithTimeout         = 3
 	durabilityTimeoutReserved uint16 = math.MaxUint16
 
-	// The start of framing extras with nothing but a stream id, and their whole length.
+	// The first byte and the total length of framing extras that contain only a stream id.
 	streamIDHeader = byte(FrameInfoStreamID)<<4 | 2
 	streamIDLen    = 3
 )

@@ -40,7 +40,7 @@ func TestFrameInfoTestVectors(t *testing.T) {
 	}
 }
 
-func TestFrameInfosHaveTheSizeOfTheirID(t *testing.T) {
+func TestFrameInfoSizeMustMatchItsID(t *testing.T) {
 	for _, v := range []struct {
 		id                uint16
 		request, response []int // the valid lengths up to 4; nil means all

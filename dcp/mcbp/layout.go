@@ -55,8 +55,8 @@ const (
 	_ scope = iota // a vbucket, as in most requests
 	// ofConnection: the request is about the connection or the node, and the field must be 0.
 	ofConnection
-	// ofStream: the request is about a stream of the vbucket; if there are several, framing extras
-	// say which.
+	// ofStream: the request is about a stream of the vbucket. If there are several streams, the
+	// framing extras identify one.
 	ofStream
 )
 
@@ -69,7 +69,7 @@ type shape struct {
 	scope      scope
 	extras     []int
 	key, value presence
-	// datatype are the allowed bits.
+	// datatype holds the allowed datatype bits.
 	datatype Datatype
 	cas      bool
 }
@@ -132,7 +132,7 @@ func streamID(f Frame) uint16 {
 	return binary.BigEndian.Uint16(x[1:])
 }
 
-// checkJSON demands that a value is marked as JSON, and that an empty one is not.
+// checkJSON checks that f has the JSON datatype if and only if it has a value.
 func checkJSON(f Frame) error {
 	if marked := f.Datatype() == DatatypeJSON; marked != (len(f.Value()) > 0) {
 		return badLayout(f, "value of %d bytes with datatype %v", len(f.Value()), f.Datatype())
@@ -215,8 +215,8 @@ var commandRules = ruleBook(
 	&rule{shape{opcode: OpGetErrorMap, scope: ofConnection, extras: noExtras, value: required}, valueOf(2)},
 )
 
-// answerRules are for answers. A refusal may have any value, as an explanation; a success must have
-// the value that the rule demands.
+// answerRules are the layouts of answers. A refusal may carry any value, as an explanation; a
+// successful answer must have the value that the rule requires.
 var answerRules = ruleBook(
 	answerRule(OpHello, absent, valuesOf(featureLen)),
 	answerRule(OpSASLListMechs, absent, anyValue),
@@ -255,7 +255,7 @@ func noValue(f Frame) error {
 	return err
 }
 
-// valueOf demands a value of n bytes.
+// valueOf returns a check that a frame's value is n bytes long.
 func valueOf(n int) func(Frame) error {
 	return func(f Frame) error {
 		if len(f.Value()) != n {
@@ -265,7 +265,7 @@ func valueOf(n int) func(Frame) error {
 	}
 }
 
-// valuesOf demands a list of records of n bytes each.
+// valuesOf returns a check that a frame's value is a list of n-byte records.
 func valuesOf(n int) func(Frame) error {
 	return func(f Frame) error {
 		if len(f.Value())%n != 0 {

@@ -216,7 +216,7 @@ func TestLayoutsBelongToOneOpcodeAndDirection(t *testing.T) {
 	assert.ErrorContains(t, err, "response true")
 }
 
-func TestOtherAnswersCarryText(t *testing.T) {
+func TestErrorResponsesKeepTheirText(t *testing.T) {
 	why := Text{Datatype: DatatypeJSON, Value: []byte(`"why"`)}
 	f := (&Packet{
 		Magic: MagicResponse, Opcode: OpDCPStreamReq, Status: StatusNotMyVBucket, Datatype: DatatypeJSON, Value: why.Value,
@@ -255,7 +255,7 @@ func TestFlowControlCost(t *testing.T) {
 	assert.EqualValues(t, len(framed), FlowControlCost(framed))
 }
 
-func TestSeqnoMessagesAreOfTwoKinds(t *testing.T) {
+func TestParseSeqnoMessageRejectsUnrelatedOpcode(t *testing.T) {
 	f := (&Packet{Opcode: OpDCPNoop, Extras: binary.BigEndian.AppendUint64(nil, 1)}).Frame()
 	_, err := ParseSeqnoMessage(f)
 	assert.Error(t, err)

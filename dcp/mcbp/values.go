@@ -193,7 +193,7 @@ const (
 type Opcode byte
 
 // Commands used by cluster managers, replications and plain clients. Those that end in Q are quiet:
-// some outcomes have no answer.
+// the node only answers them for certain outcomes.
 const (
 	OpGet                  Opcode = 0x00
 	OpSet                  Opcode = 0x01

@@ -160,7 +160,7 @@ func TestDurableSetTestVector(t *testing.T) {
 	assert.NoError(t, err)
 }
 
-func TestFramingExtrasMoveTheOtherParts(t *testing.T) {
+func TestFramingExtrasShiftOffsetsOfLaterFields(t *testing.T) {
 	f := frameOf(t, "08 57 03 05 1f 00 0005 00000029 01000000 0000000000000000 220001"+strings.Repeat("00", 31)+"6b65793031 7677")
 	assert.Equal(t, []byte{0x22, 0, 1}, f.FramingExtras())
 	assert.Equal(t, 31, f.ExtrasLen())

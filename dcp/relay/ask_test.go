@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-func TestDefaultTablesOnlyAskAboutFramesThatOpenOrCloseStreamsOrSetStates(t *testing.T) {
+func TestDefaultTablesInterceptOnlyStreamOpenCloseAndStateFrames(t *testing.T) {
 	type key struct {
 		magic mcbp.Magic
 		op    mcbp.Opcode
@@ -158,7 +158,7 @@ func TestBothDirectionsRequestDecisionsConcurrently(t *testing.T) {
 	g.expect(relay.Consumer, streamEnd(1, 0))
 }
 
-func TestDeciderErrorPassesNothingOfItsBatch(t *testing.T) {
+func TestDeciderErrorForwardsNoFrameOfTheBatch(t *testing.T) {
 	g := start(t, tcp, relay.Config{Decider: deciderFunc(func(context.Context, relay.Side, []mcbp.Frame, []relay.Verdict) error {
 		return assert.AnError
 	})})
@@ -173,7 +173,7 @@ func TestDeciderErrorPassesNothingOfItsBatch(t *testing.T) {
 
 // The process that decides may still be reading when nobody waits for its answer any more: its
 // frames must not be reused by another relay.
-func TestFramesOfAFailedDecisionStayAsTheyAre(t *testing.T) {
+func TestFramesOfFailedDecisionAreNotReused(t *testing.T) {
 	var kept []mcbp.Frame
 	g := start(t, tcp,
 		relay.Config{Decider: deciderFunc(func(_ context.Context, _ relay.Side, frames []mcbp.Frame, _ []relay.Verdict) error {

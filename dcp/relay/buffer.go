@@ -17,8 +17,8 @@ var bufferSizes = [...]int{4 << 10, 16 << 10, 64 << 10, 256 << 10, maxAssembled,
 
 const largest = len(bufferSizes) - 1
 
-// largeBuffers has a token for each buffer of the largest class in use, so that thousands of
-// replications with slow consumers do not hold one each.
+// largeBuffers is a semaphore that limits how many buffers of the largest class are in use, so that
+// thousands of replications with slow consumers do not hold one each.
 var largeBuffers = make(chan struct{}, 16)
 
 // bufferPools share unused buffers among all relays of the process, one pool per length. Most
@@ -77,8 +77,9 @@ func (b *buffer) consume(n int) {
 	}
 }
 
-// room moves the pending bytes to the front and returns the space behind them. The buffer then
-// holds at least need bytes in total, pending ones included; need is at most maxAssembled.
+// room moves the pending bytes to the front and returns the free space after them. It grows the
+// buffer, if necessary, to a capacity of need bytes, including the pending ones. need must not
+// exceed maxAssembled.
 func (b *buffer) room(need int) []byte {
 	if class := classFor(max(need, b.end-b.start+1)); class > b.class {
 		b.resize(class)
@@ -96,7 +97,8 @@ func (b *buffer) recordRead(n int) {
 	b.adapt(b.end)
 }
 
-// adapt picks the class for the next read, after one that used the first high bytes.
+// adapt picks the size class for the next read. high is the offset up to which the last read filled
+// the buffer.
 func (b *buffer) adapt(high int) {
 	switch {
 	case high == len(b.bytes):
@@ -111,7 +113,8 @@ func (b *buffer) adapt(high int) {
 	}
 }
 
-// grow moves to the next larger class, if there is one and it has a buffer left.
+// grow switches to the next larger size class, if there is one and a buffer of that class is
+// available.
 func (b *buffer) grow() {
 	switch b.class {
 	case largest:

@@ -16,7 +16,7 @@ func acknowledged(vb uint16, seqno uint64) mcbp.Frame {
 
 // The highest seqno counts, over all connections of the consumer: the one that a stream starts
 // from, or one that was acknowledged since.
-func TestWhatAConsumerHasConfirmedOutlivesItsConnections(t *testing.T) {
+func TestConfirmedSeqnosSurviveConsumerReconnects(t *testing.T) {
 	confirmed := new(relay.Confirmed)
 	send := func(from relay.Side, frames ...mcbp.Frame) {
 		g := start(t, tcp, relay.Config{Confirmed: confirmed})
@@ -35,7 +35,7 @@ func TestWhatAConsumerHasConfirmedOutlivesItsConnections(t *testing.T) {
 }
 
 // Once the confirmed seqnos are sealed, no relay forwards a frame that would change them.
-func TestNothingIsConfirmedOverASealedRelay(t *testing.T) {
+func TestSealedRelayForwardsNoConfirmations(t *testing.T) {
 	confirmed := new(relay.Confirmed)
 	g := start(t, tcp, relay.Config{Confirmed: confirmed})
 	g.writeAsync(relay.Consumer, acknowledged(1, 50))

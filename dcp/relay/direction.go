@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// quiet is how long a direction must be idle before it gives back the memory of its buffer.
+	// quiet is how long a direction must be idle before it releases the memory of its buffer.
 	quiet = time.Second
-	// streamFrom is how many bytes of a frame must be missing for it to be streamed through instead
-	// of assembled, even if it would fit into the buffer.
+	// streamFrom is the threshold for streaming. A frame of which this many bytes have yet to be
+	// read is streamed instead of assembled, even if it would fit into the buffer.
 	streamFrom = 64 << 10
 )
 
@@ -79,16 +79,16 @@ func (d *direction) run(ctx context.Context) error {
 	}
 }
 
-// fill reads once into the buffer, at most limit bytes, after making room for need bytes, pending
-// ones included.
+// fill makes room for need bytes, including the pending ones, and then does one read of at most
+// limit bytes into the buffer.
 func (d *direction) fill(need, limit int) error {
 	n, err := d.read(need, limit)
 	d.buf.recordRead(n)
 	return d.readFailure(err, len(d.buf.pending()) > 0)
 }
 
-// copy reads once, at most n bytes of a frame, and writes them to out, or discards them if out is
-// nil. It returns how many there were. The buffer must be empty.
+// copy does one read of at most n bytes of a frame, and writes them to out, or discards them if out
+// is nil. It returns the number of bytes read. The buffer must be empty.
 func (d *direction) copy(n int, out *outlet) (int, error) {
 	got, err := d.read(0, n)
 	if err != nil {
@@ -103,9 +103,9 @@ func (d *direction) copy(n int, out *outlet) (int, error) {
 	return got, nil
 }
 
-// read reads once, at most limit bytes, into the space behind the pending ones. The caller decides
-// what to do with them. While there is memory to give back, a deadline tells when the peer has gone
-// quiet.
+// read does one read of at most limit bytes into the space after the pending bytes. The caller
+// decides what to do with the new bytes. While the direction holds memory that it could release, a
+// read deadline detects when the peer goes idle.
 func (d *direction) read(need, limit int) (int, error) {
 	for {
 		space := d.buf.room(need)
@@ -132,7 +132,7 @@ func (d *direction) receive(p []byte) (int, error) {
 	return d.src.Read(p)
 }
 
-// arm sets the read deadline that notices a quiet peer, or clears it if there is no
+// arm sets the read deadline that detects an idle peer, or clears it if there is no
 // memory to release.
 func (d *direction) arm(now time.Time) error {
 	switch wanted := !d.buf.isSmallest() || d.splicer.hasPipe(); {

@@ -62,7 +62,7 @@ func TestInjectionWaitsForTheEndOfALongFrame(t *testing.T) {
 	})
 }
 
-func TestInjectTakesWholeFramesOnly(t *testing.T) {
+func TestInjectRejectsPartialFrames(t *testing.T) {
 	g := start(t, pipe, relay.Config{})
 	whole := addStream(1)
 	assert.Error(t, g.relay.Inject(relay.Consumer, whole[:len(whole)-1]))
@@ -71,7 +71,7 @@ func TestInjectTakesWholeFramesOnly(t *testing.T) {
 	assert.ErrorAs(t, g.relay.Inject(relay.Consumer, make([]byte, mcbp.HeaderLen)), &malformed)
 }
 
-func TestInjectKeepsNoReference(t *testing.T) {
+func TestInjectDoesNotRetainItsArgument(t *testing.T) {
 	g := start(t, pipe, relay.Config{})
 	f := addStream(1)
 	require.NoError(t, g.relay.Inject(relay.Consumer, f))
@@ -101,7 +101,7 @@ func TestInjectionQueueIsBounded(t *testing.T) {
 	})
 }
 
-func TestInjectAfterTheEndNamesTheFailure(t *testing.T) {
+func TestInjectIntoStoppedRelayReturnsTheCause(t *testing.T) {
 	g := start(t, pipe, relay.Config{})
 	require.NoError(t, g.far[relay.Producer].Close())
 	require.ErrorIs(t, g.end(), io.EOF)
@@ -115,7 +115,7 @@ func TestInjectAfterTheEndNamesTheFailure(t *testing.T) {
 
 // A busy direction: frames of all sizes without a pause, while others are injected into
 // the same socket.
-func TestInjectedFramesStandBetweenFramesAndAreNotStarved(t *testing.T) {
+func TestFramesAreInjectedAtFrameBoundariesWithoutStarvation(t *testing.T) {
 	long.Only(t)
 	for name, dial := range map[string]func(testing.TB) (net.Conn, net.Conn){"pipe": pipe, "tcp": tcp} {
 		t.Run(name, func(t *testing.T) {

@@ -51,7 +51,7 @@ func tiny(i int) mcbp.Frame {
 	return (&mcbp.Packet{Opcode: mcbp.OpDCPNoop, Opaque: mcbp.OpaqueFromUint32(uint32(i))}).Frame()
 }
 
-func TestARunOfFramesGoesOutInOneWrite(t *testing.T) {
+func TestConsecutiveFramesAreSentInOneWrite(t *testing.T) {
 	producer, consumer := new(script), new(script)
 	for i := range 100_000 {
 		producer.in = append(producer.in, tiny(i)...)
@@ -83,7 +83,7 @@ func TestAfterAStreamedFrameOnlyAHeaderIsRead(t *testing.T) {
 	assert.Equal(t, 2, headers, "after each of the two large frames, and not after the small one")
 }
 
-func TestBufferGrowsUnderLoadAndIsGivenBackWhenQuiet(t *testing.T) {
+func TestBufferGrowsUnderLoadAndIsReleasedWhenIdle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		out, sink := net.Pipe()
@@ -169,7 +169,7 @@ func TestBufferShrinksWhenReadsStaySmall(t *testing.T) {
 }
 
 // Thousands of busy directions must not each take the largest buffer.
-func TestOnlyAFewBuffersAreOfTheLargestSize(t *testing.T) {
+func TestNumberOfMaximumSizeBuffersIsLimited(t *testing.T) {
 	fill := func(b *buffer) int {
 		for range bufferSizes {
 			b.recordRead(len(b.room(1)))
@@ -196,7 +196,7 @@ func TestOnlyAFewBuffersAreOfTheLargestSize(t *testing.T) {
 	require.Empty(t, largeBuffers)
 }
 
-func TestBufferKeepsWhatIsPending(t *testing.T) {
+func TestBufferPreservesPendingBytes(t *testing.T) {
 	b := newBuffer()
 	defer b.free()
 	want := bytes.Repeat([]byte("0123456789"), 300)

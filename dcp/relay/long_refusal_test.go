@@ -14,7 +14,7 @@ import (
 
 // Engines send the map of the whole cluster with every NOT_MY_VBUCKET: megabytes in a
 // large cluster.
-func TestARefusalWithTheClusterMapIsJudgedByItsHeader(t *testing.T) {
+func TestRefusalWithClusterMapIsDecidedFromHeaderAlone(t *testing.T) {
 	refusal := func(op mcbp.Opcode, body int) mcbp.Frame {
 		return (&mcbp.Packet{
 			Magic: mcbp.MagicResponse, Opcode: op, Status: mcbp.StatusNotMyVBucket, Opaque: mcbp.Opaque{1, 2, 3, 4},

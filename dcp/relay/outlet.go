@@ -12,10 +12,10 @@ import (
 	"time"
 )
 
-// outlet is the writing end of a socket. Two goroutines share it: the direction that leads there,
-// and one that writes injected frames while that direction is idle. Only the holder of the turn may
-// write, and it releases the turn only at a frame boundary. A new holder writes the injected frames
-// first, so that a busy direction cannot starve them.
+// outlet is the writing end of a socket. Two goroutines share it: the direction that forwards
+// frames to the socket, and a goroutine that writes injected frames while that direction is idle. A
+// writer must hold the outlet's lock, called the turn, and releases it only at a frame boundary. A
+// new holder writes the injected frames first, so that a busy direction cannot starve them.
 type outlet struct {
 	side    Side
 	conn    net.Conn
@@ -86,8 +86,8 @@ func (o *outlet) unwritten() int {
 	return len(o.queue) + o.inFlight
 }
 
-// close closes the socket without blocking: with TLS it closes the plain socket first, so that the
-// closing message does not wait for a peer that does not read.
+// close closes the socket without blocking. With TLS it closes the underlying socket first, so that
+// the close_notify alert cannot block on a peer that does not read.
 func (o *outlet) close() {
 	o.mu.Lock()
 	o.stopped = true
@@ -114,8 +114,8 @@ func (o *outlet) writeInjected(ctx context.Context) error {
 	}
 }
 
-// take waits for the turn and writes the injected frames. On an error, the caller does
-// not have the turn.
+// take acquires the turn and writes the injected frames. If it returns an error, the caller does
+// not hold the turn.
 func (o *outlet) take(ctx context.Context) error {
 	select {
 	case o.turn <- struct{}{}:
@@ -130,9 +130,9 @@ func (o *outlet) take(ctx context.Context) error {
 	}
 }
 
-// takeWatched is take for frames that have no other stall detection: if they cannot get their turn
-// because an earlier frame is stuck half-way, and the socket accepts nothing meanwhile, it fails
-// with [ErrStalled].
+// takeWatched is like take, for frames that have no other stall detection. It fails with
+// [ErrStalled] if the turn is held for a half-written frame, and the socket accepts no bytes for
+// the whole stall timeout.
 func (o *outlet) takeWatched(ctx context.Context) error {
 	select {
 	case o.turn <- struct{}{}:
@@ -166,7 +166,7 @@ func (o *outlet) beginTurn() error {
 	return nil
 }
 
-// give gives up the turn.
+// give releases the turn.
 func (o *outlet) give() { <-o.turn }
 
 // drain writes all injected frames. The caller holds o.turn.
@@ -237,7 +237,7 @@ func (o *outlet) send(b []byte) error {
 	return nil
 }
 
-// stallWatch detects, during a run of writes, that the socket accepts nothing.
+// stallWatch detects a socket that stops accepting bytes during a series of writes.
 type stallWatch struct {
 	o            *outlet
 	now, waiting time.Time // waiting: when the last byte was accepted
@@ -248,10 +248,10 @@ func (o *outlet) begin() stallWatch {
 	return stallWatch{o: o, now: now, waiting: now}
 }
 
-// arm sets a deadline, so that a stuck write returns and can be judged. The deadline is short, so
-// that single accepted bytes are noticed. A TLS connection does not survive a write timeout, so
-// there each record gets one long deadline. Setting deadlines costs time; one that still has half
-// of its span is kept.
+// arm sets a write deadline, so that a blocked write returns and judge can check its progress. The
+// deadline is short, so that even a single accepted byte is noticed. A TLS connection does not
+// survive a write timeout, so with TLS each record gets one long deadline. Setting a deadline is
+// costly, so the current one is kept while half of its time remains.
 func (w *stallWatch) arm() error {
 	o := w.o
 	span := o.stall / 8
@@ -276,7 +276,8 @@ func (w *stallWatch) arm() error {
 	return nil
 }
 
-// judge records how much a write has accepted, and returns a *[Failure] if the caller must give up.
+// judge records the result of a write, which accepted n bytes, and returns a *[Failure] if the
+// caller must give up.
 func (w *stallWatch) judge(n int, err error) error {
 	w.o.accepted.Add(uint64(n))
 	switch {

@@ -94,7 +94,7 @@ type Relay struct {
 	cancel context.CancelFunc
 }
 
-// New makes a relay. Frames injected before [Relay.Run] are written first.
+// New creates a relay. Frames injected before [Relay.Run] are written first.
 func New(cfg Config) *Relay {
 	cfg.fill()
 	r := &Relay{cfg: cfg, log: cfg.Log, start: time.Now(), quiet: quiet}
@@ -212,7 +212,7 @@ type Side uint8
 const (
 	// Consumer is the socket to the node that receives the documents, opened as a DCP consumer.
 	Consumer Side = iota
-	// Producer is the socket to the node that sends them, opened as a DCP producer.
+	// Producer is the socket to the node that sends the documents, opened as a DCP producer.
 	Producer
 )
 
@@ -275,7 +275,7 @@ type Table struct {
 	rows [6][256]Action
 }
 
-// row is the row of a known magic: 0x80 to 0x83, then 0x08 and 0x18.
+// row returns the table row of a known magic. The order is 0x80 to 0x83, then 0x08 and 0x18.
 func row(m mcbp.Magic) int {
 	if m&0x80 != 0 {
 		return int(m & 3)
@@ -299,8 +299,8 @@ func (t *Table) Action(m mcbp.Magic, op mcbp.Opcode) Action {
 	return t.rows[row(m)][op]
 }
 
-// In a direction's own copy of its table, some frames are marked, so that a passing one still costs
-// one look-up.
+// A direction sets these flag bits on actions in its own copy of the table, so that forwarding a
+// frame still takes only one look-up.
 const (
 	// actionCount is for frames that [Relay.Controls] counts.
 	actionCount Action = 1 << 7

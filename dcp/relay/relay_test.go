@@ -42,7 +42,7 @@ func assorted() []mcbp.Frame {
 	}
 }
 
-func TestEverySplitPositionIsByteExact(t *testing.T) {
+func TestFramesAreRelayedUnchangedAtEverySplitPosition(t *testing.T) {
 	for _, from := range []relay.Side{relay.Consumer, relay.Producer} {
 		t.Run(from.String(), func(t *testing.T) {
 			g := start(t, pipe, relay.Config{})
@@ -160,7 +160,7 @@ func TestDroppedFramesLeaveNoTrace(t *testing.T) {
 	g.expect(relay.Consumer, join(noop(1), noop(2), noop(3)))
 }
 
-func TestMalformedFrameStopsTheRelayAfterWhatCameBefore(t *testing.T) {
+func TestMalformedFrameStopsRelayAfterEarlierFramesAreForwarded(t *testing.T) {
 	badMagic := noop(1)
 	badMagic[0] = 0x42
 	badParts := mutation(1, 1, 10)
@@ -193,7 +193,7 @@ func TestMalformedFrameStopsTheRelayAfterWhatCameBefore(t *testing.T) {
 	}
 }
 
-func TestBodyLimitIs64MiBUnlessSaidOtherwise(t *testing.T) {
+func TestBodyLimitDefaultsTo64MiB(t *testing.T) {
 	g := start(t, pipe, relay.Config{})
 	fits := (&mcbp.Packet{Opcode: mcbp.OpDCPMutation}).Frame()
 	binary.BigEndian.PutUint32(fits[8:], 64<<20)
@@ -236,7 +236,7 @@ func TestClosedPeerEndsTheRelayAndBothSockets(t *testing.T) {
 }
 
 // Data that a peer sends before it half-closes still arrives, even if it is long.
-func TestHalfClosedPeerIsAClosedPeer(t *testing.T) {
+func TestHalfCloseIsTreatedAsClose(t *testing.T) {
 	for _, side := range []relay.Side{relay.Consumer, relay.Producer} {
 		for _, n := range []int{10, 5 << 20} {
 			t.Run(fmt.Sprintf("%v/%d", side, n), func(t *testing.T) {
@@ -308,7 +308,7 @@ func TestFirstFailureIsTheOneReported(t *testing.T) {
 
 // The data direction is permanently blocked, because its consumer does not read. That must not
 // block the consumer's frames, our frames to the producer, or the decisions about them.
-func TestBlockedDataDirectionHoldsUpNothingElse(t *testing.T) {
+func TestBlockedDataDirectionDoesNotBlockReverseDirection(t *testing.T) {
 	long.Only(t)
 	g := start(t, tcp, relay.Config{})
 	g.fillUp(relay.Producer, join(mutation(1, 1, 60_000), mutation(1, 2, 1<<20)))

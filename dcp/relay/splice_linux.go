@@ -41,7 +41,7 @@ type splicer struct {
 	err      error
 	in, push func(fd uintptr) bool
 
-	// offset is where to look for a header, in unread bytes.
+	// offset is the position in the socket's unread bytes at which to peek for a header.
 	offset      int32
 	header      [mcbp.HeaderLen]byte
 	near        bool // the kernel can look only at the first unread bytes (Linux before 6.9)
@@ -194,9 +194,10 @@ func (s *splicer) peekedHeader() mcbp.Frame {
 	return s.header[:]
 }
 
-// await waits until bytes arrive and returns the header that they begin with, or nil if they must
-// be read to find out. It does not wait for the rest of a header: the kernel accounts for a whole
-// segment until its last byte is read, so there may be no room for the rest to arrive.
+// await waits until bytes arrive, and returns the header at their start without consuming it. It
+// returns nil if it can't peek at a whole header, and the caller must then read the bytes. It does
+// not wait for the rest of a partial header: the kernel counts a whole segment against the receive
+// buffer until its last byte is read, so there may be no room for the rest to arrive.
 func (s *splicer) await() (mcbp.Frame, error) {
 	if s == nil || s.unusable {
 		return nil, nil

@@ -144,7 +144,7 @@ func TestSpliceIsForPlainTCPOnly(t *testing.T) {
 	assert.NotNil(t, newDirection(New(Config{Consumer: a, Producer: b}), Producer).splicer)
 }
 
-func TestRunOfLongFramesEndsForAnInjectedOne(t *testing.T) {
+func TestInjectionInterruptsSequenceOfLongFrames(t *testing.T) {
 	near, far := loopback(t)
 	out, sink := loopback(t)
 	defer func() {
@@ -228,7 +228,7 @@ func TestThePipeIsHeldUnderLoadAndReleasedWhenIdle(t *testing.T) {
 }
 
 // A header that has arrived only in part is read instead of waited for: see splicer.await.
-func TestHeaderAfterALongFrameSplitEverywhere(t *testing.T) {
+func TestHeaderAfterLongFrameCanBeSplitAtAnyByte(t *testing.T) {
 	consumer, producer, _ := running(t, Config{}, quiet)
 	first := longFrame(100_000, 1)
 	expect := func(want mcbp.Frame) {

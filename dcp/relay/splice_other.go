@@ -4,7 +4,7 @@ package relay
 
 import "github.com/shearpin/shearpin/dcp/mcbp"
 
-// splicer moves bytes between sockets inside the kernel. It is not available here.
+// splicer moves bytes between sockets inside the kernel. It is not available on this platform.
 type splicer struct{}
 
 func newSplicer(*direction) *splicer { return nil }

@@ -21,7 +21,7 @@ const stall = 8 * time.Second
 // In a synctest bubble time stands still while anything can run, and a leftover
 // goroutine fails the test.
 
-func TestPeerThatAcceptsNothingIsStalled(t *testing.T) {
+func TestPeerThatStopsReadingCountsAsStalled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, pipe, relay.Config{Stall: stall})
 		g.writeAsync(relay.Producer, noop(1))
@@ -47,7 +47,7 @@ func TestTheStallTimeoutDefaultsToSixMinutes(t *testing.T) {
 	})
 }
 
-func TestPeerThatAcceptsAByteNowAndThenIsNotStalled(t *testing.T) {
+func TestSlowlyReadingPeerDoesNotCountAsStalled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, pipe, relay.Config{Stall: stall})
 		f := mutation(1, 1, 100)
@@ -63,7 +63,7 @@ func TestPeerThatAcceptsAByteNowAndThenIsNotStalled(t *testing.T) {
 	})
 }
 
-func TestStallIsNoticedAtMostAnEighthLate(t *testing.T) {
+func TestStallDetectionLagsByAtMostAnEighthOfTheTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, pipe, relay.Config{Stall: stall})
 		f := mutation(1, 1, 100)
@@ -77,7 +77,7 @@ func TestStallIsNoticedAtMostAnEighthLate(t *testing.T) {
 	})
 }
 
-func TestInjectedFrameThatIsNotAcceptedIsAStall(t *testing.T) {
+func TestUnreadInjectedFrameCountsAsStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, pipe, relay.Config{Stall: stall})
 		since := time.Now()
@@ -100,7 +100,7 @@ func TestIdleRelayIsNotStalled(t *testing.T) {
 	})
 }
 
-func TestSourceThatPausesInAStreamedFrameIsNoStall(t *testing.T) {
+func TestSourcePausingMidFrameDoesNotCountAsStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, pipe, relay.Config{Stall: stall})
 		f := mutation(1, 1, 1<<20)
@@ -114,7 +114,7 @@ func TestSourceThatPausesInAStreamedFrameIsNoStall(t *testing.T) {
 
 // The injected bytes wait for the consumer's socket, which accepts none because the producer
 // stopped in the middle of a frame.
-func TestInjectionBehindAFrameThatNeverEndsIsAStall(t *testing.T) {
+func TestInjectionBlockedByUnfinishedFrameCountsAsStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, pipe, relay.Config{Stall: stall})
 		f := mutation(1, 1, 1<<20)
@@ -130,7 +130,7 @@ func TestInjectionBehindAFrameThatNeverEndsIsAStall(t *testing.T) {
 	})
 }
 
-func TestCancelWhileBothPeersAcceptNothing(t *testing.T) {
+func TestCancelWhileNeitherPeerReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, pipe, relay.Config{Stall: stall})
 		for _, side := range []relay.Side{relay.Consumer, relay.Producer} {

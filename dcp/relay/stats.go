@@ -23,7 +23,7 @@ type Stats struct {
 	FromConsumer, FromProducer Traffic
 }
 
-// meter counts one direction. It is updated once per read, not per frame.
+// meter counts the traffic of one direction. It is updated once per read, not per frame.
 type meter struct {
 	bytes, frames atomic.Uint64
 	last          atomic.Int64 // nanoseconds since the relay's start, plus one; 0 = never
@@ -72,7 +72,8 @@ func newTallySet(vbs []uint16) *tallySet {
 	return &s
 }
 
-// weigh is the size of a frame from the producer, or 0 if it is not about one of the vbuckets.
+// weigh returns the size of f, a frame from the producer, or 0 if f is not a request
+// for a vbucket in s.
 func (s tallySet) weigh(f mcbp.Frame) uint64 {
 	vb := f.VBucket()
 	if int(vb/64) >= len(s) || s[vb/64]&(1<<(vb%64)) == 0 || f.IsResponse() || f.Opcode() == mcbp.OpDCPNoop {
@@ -102,7 +103,7 @@ type watchPage struct {
 	counts *[256]atomic.Uint64 // shared with earlier and later sets
 }
 
-// with returns the set for vbs. It keeps the counters of pages that s has.
+// with returns a new set that watches vbs. It reuses the counters of pages that already exist in s.
 func (s *watchSet) with(vbs []uint16) *watchSet {
 	if len(vbs) == 0 {
 		return nil
@@ -169,8 +170,8 @@ func (r *Relay) Seen(vb uint16) uint64 {
 // acknowledged durable writes. All relays of a consumer share one Confirmed, so the seqnos are kept
 // when a connection ends. The zero value is empty.
 type Confirmed struct {
-	// pages have the seqnos plus one, 256 vbuckets each, since 0 stands for an unknown one. A page
-	// exists only if it is needed.
+	// pages store each vbucket's seqno plus one, so that 0 means unknown. A page covers 256
+	// vbuckets and is allocated on demand.
 	pages  [256]atomic.Pointer[[256]atomic.Uint64]
 	sealed atomic.Bool
 }
@@ -184,9 +185,9 @@ func (c *Confirmed) note(f mcbp.Frame) bool {
 	return !c.sealed.Load() // checked last: either Seal has seen the seqno, or the frame is not forwarded
 }
 
-// confirmedBy returns up to which seqno a frame confirms durable writes; others may follow it in f.
-// A STREAM_REQ shows what the replica has, and so what it may have confirmed over connections of
-// another process.
+// confirmedBy returns the seqno up to which the first frame in f confirms durable writes; f may
+// contain further frames. A STREAM_REQ counts with its start seqno, because the replica may have
+// confirmed everything up to there over another process's connections.
 func confirmedBy(f mcbp.Frame) uint64 {
 	if n := mcbp.HeaderLen + int(f.BodyLen()); n <= len(f) {
 		f = f[:n]

@@ -8,8 +8,8 @@ import (
 	"sync"
 )
 
-// tlsBatch is the most that is read from a socket under TLS, or encrypted for it, at a time. It
-// fits into the CPU's cache.
+// tlsBatch is the maximum number of bytes that are read from a TLS socket, or encrypted for it, at
+// a time. A batch fits into the CPU's cache.
 const tlsBatch = 256 << 10
 
 var errTLSBacklog = errors.New("too many unsent TLS messages")
@@ -19,19 +19,19 @@ var errTLSBacklog = errors.New("too many unsent TLS messages")
 // a relay gets the TLS connection, the wrapper changes nothing.
 func UnderTLS(socket net.Conn) net.Conn { return &recordSocket{Conn: socket} }
 
-// recordSocket buffers encrypted records between a TLS connection and its socket. It borrows its
-// buffers, so an idle one has none.
+// recordSocket buffers encrypted records between a TLS connection and its socket. Its buffers come
+// from a pool, so an idle socket holds none.
 type recordSocket struct {
 	net.Conn
 
-	// Only the goroutine that reads uses these.
+	// Only the reading goroutine uses these fields.
 	in       buffer
 	class    int   // size class of the next read-ahead buffer; 0 disables reading ahead
 	draining bool  // Read must not wait for the socket
 	failure  error // an error that came together with data, and is returned next
 
-	// TLS also writes while it reads, to answer a key update. That answer waits for the next data,
-	// as TLS 1.3 allows.
+	// crypto/tls may also write during a read, to answer a key update. That answer is held back
+	// until the next write of data, as TLS 1.3 allows.
 	mu      sync.Mutex
 	holding bool // an outlet does the writing
 	out     []byte
@@ -48,10 +48,11 @@ func recordSocketOf(conn net.Conn) *recordSocket {
 	return nil
 }
 
-// decrypt waits for one record, and adds those that have arrived with it, as far as they fit into
-// p. class is that of the direction's buffer. It reads further ahead than that, or the buffer would
-// never fill up and grow. With the smallest buffer no deadline ends the wait, so it borrows
-// nothing.
+// decrypt waits for one TLS record and decrypts it into p, followed by any records that have
+// already arrived, as far as they fit. class is the size class of the direction's buffer. decrypt
+// reads ahead by more than that size, because the direction's buffer would otherwise never fill up
+// and grow. With the smallest class the wait has no deadline, so decrypt borrows no read-ahead
+// buffer.
 func (s *recordSocket) decrypt(secure net.Conn, p []byte, class int) (n int, err error) {
 	if s.failure != nil {
 		return 0, s.failure
@@ -96,8 +97,8 @@ func (s *recordSocket) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// hold makes Write collect records for encrypt. It returns the socket, to which the caller must
-// write them.
+// hold makes Write collect records for encrypt to return, instead of sending them. It returns the
+// underlying socket, to which the caller must write those records.
 func (s *recordSocket) hold() net.Conn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,8 +106,8 @@ func (s *recordSocket) hold() net.Conn {
 	return s.Conn
 }
 
-// encrypt returns the records for b, after any that TLS has written since the last call. They are
-// in space if they fit.
+// encrypt returns the TLS records for b, preceded by any records that crypto/tls has written since
+// the last call. The result uses the buffer space if it fits.
 func (s *recordSocket) encrypt(secure net.Conn, b, space []byte) ([]byte, error) {
 	s.mu.Lock()
 	s.out = append(space[:0], s.out...)

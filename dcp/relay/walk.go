@@ -25,16 +25,17 @@ type walk struct {
 	prefetched              byte // keeps the compiler from dropping the reads ahead in passRun
 }
 
-// How far ahead passRun reads, in bytes: towards the next headers, and the next pages.
+// The distances, in bytes, at which passRun prefetches upcoming headers and memory pages.
 const (
 	headersAhead = 1 << 10
 	pageSize     = 4 << 10
 	pagesAhead   = 6 * pageSize
 )
 
-// walk handles the frames in the buffer, and the missing rest of the last one if it can be
-// streamed. It returns how many bytes the buffer must hold before it is worth calling again. Frames
-// that pass have been written when it returns, even with an error.
+// walk handles the frames in the buffer. If the last frame is incomplete and can be streamed, walk
+// also handles the rest of it. It returns how many bytes the buffer must hold before the next call
+// can make progress. Frames that pass have been written by the time it returns, even if it returns
+// an error.
 func (d *direction) walk(ctx context.Context) (need int, err error) {
 	w := d.pass()
 	w.data = d.buf.pending()
@@ -102,13 +103,14 @@ func (w *walk) run(ctx context.Context) (need int, err error) {
 	}
 }
 
-// passRun skips a run of ordinary frames that simply pass, which are nearly all of them. The loop
-// in run could handle them too, but takes several times as long. Anything special ends the run:
-// another action, framing extras, an unknown magic, impossible lengths, or missing bytes.
+// passRun advances over consecutive ordinary frames that only need forwarding, as nearly all frames
+// do. The loop in run could handle them too, but takes several times as long. passRun stops at
+// anything special: another action, framing extras, an unknown magic, impossible lengths, or an
+// incomplete frame.
 //
-// Nearly all its time goes into waiting for memory, because the place of a header is known only
-// when the one before it has been read. So it touches bytes ahead of it: a little ahead, to have
-// the next short frames in the cache, and once per page far ahead, to have the address translated.
+// Nearly all its time is spent waiting for memory, because the offset of a header is known only
+// once the previous header has been read. So it prefetches: a short way ahead, to bring the next
+// short frames into the cache, and once per page far ahead, to have that page's address translated.
 // That saves a third of the time for frames of 64 bytes to 1 KiB, and costs nothing for longer
 // ones.
 func (w *walk) passRun() {
@@ -172,8 +174,8 @@ func (w *walk) publish() {
 	w.seen, w.controls, w.tallied = 0, 0, 0
 }
 
-// ask has the decider judge the current frame and the asked frames that directly follow it, and
-// carries out the verdicts.
+// ask passes the current frame, and any ActionAsk frames that directly follow it, to the decider,
+// and carries out the verdicts.
 func (w *walk) ask(ctx context.Context) error {
 	if err := w.flush(ctx); err != nil {
 		return err
@@ -197,7 +199,7 @@ func (w *walk) ask(ctx context.Context) error {
 	return nil
 }
 
-// decide has the decider judge the batch.
+// decide passes the batch to the decider and returns its verdicts.
 func (w *walk) decide(ctx context.Context) ([]Verdict, error) {
 	if cap(w.verdicts) < len(w.batch) {
 		w.verdicts = make([]Verdict, len(w.batch))
@@ -211,14 +213,14 @@ func (w *walk) decide(ctx context.Context) ([]Verdict, error) {
 	return verdicts, nil
 }
 
-// isRefusal reports whether a frame is a response whose status says everything; its body is just a
-// text or the cluster map.
+// isRefusal reports whether f is a response of which only the status matters, because its body is
+// just an explanation or the cluster map.
 func isRefusal(f mcbp.Frame) bool {
 	return f.IsResponse() && f.Status() != mcbp.StatusSuccess && f.Status() != mcbp.StatusRollback
 }
 
-// askByHeader has the decider judge only the header of a refusal that is too long to assemble. It
-// returns the action for the whole frame.
+// askByHeader handles a refusal that is too long to assemble, by passing only its header to the
+// decider. It returns the action for the whole frame.
 func (w *walk) askByHeader(ctx context.Context, f mcbp.Frame, action Action) (Action, error) {
 	if err := w.flush(ctx); err != nil {
 		return 0, err
@@ -238,8 +240,8 @@ func (w *walk) askByHeader(ctx context.Context, f mcbp.Frame, action Action) (Ac
 	return ActionPass | action&actionMarks, nil
 }
 
-// collect gathers the batch that begins with the current frame, which is complete. It ends at the
-// first frame that is incomplete or malformed; that one is handled later.
+// collect gathers a batch for the decider, starting with the current frame, which is complete. The
+// batch ends before the first incomplete or malformed frame, which is handled later.
 func (w *walk) collect() {
 	w.batch = w.batch[:0]
 	for rest := w.data[w.pos:]; len(w.batch) < maxBatch; {
@@ -293,9 +295,9 @@ func (w *walk) refuse(ctx context.Context, reason error) error {
 	return &Failure{Side: w.from, Err: reason}
 }
 
-// stream passes on a frame, of which missing bytes have not arrived yet, without assembling it, and
-// then the long frames right behind it. It keeps the turn from the first byte of a frame to the
-// last, so that nothing is injected into it.
+// stream forwards the current frame without assembling it, and then any long frames that directly
+// follow. missing is the number of the frame's bytes that have not arrived yet. stream holds the
+// turn from the first byte of a frame to the last, so that nothing is injected in the middle.
 func (w *walk) stream(ctx context.Context, missing int) error {
 	w.publish()
 	if err := w.out.take(ctx); err != nil {
@@ -310,10 +312,10 @@ func (w *walk) stream(ctx context.Context, missing int) error {
 	return w.moveLongFrames(missing)
 }
 
-// streamNext waits for the frame after a streamed one. If that is long too, it is streamed without
-// reading even its header. Otherwise streamNext returns how many bytes may be read into the buffer:
-// only a header if the frame may still turn out to be long, because its body should bypass the
-// buffer. The buffer must be empty.
+// streamNext waits for the frame that follows a streamed frame. If the new frame is long too, it is
+// streamed without even its header entering the buffer. Otherwise streamNext returns how many bytes
+// may be read into the buffer. If the frame's length is still unknown, that is only a header,
+// because the body of a long frame should bypass the buffer. The buffer must be empty.
 func (d *direction) streamNext(ctx context.Context) (limit int, err error) {
 	h, err := d.splicer.await()
 	switch {
@@ -337,8 +339,8 @@ func (d *direction) streamNext(ctx context.Context) (limit int, err error) {
 // size of the pipe: longer runs make fewer and fuller packets.
 const runLength = 1 << 20
 
-// moveLongFrames moves the rest of a frame and the long frames right behind it as they arrive. The
-// caller has the turn.
+// moveLongFrames moves the rest of the current frame, and any long frames that directly follow it,
+// as they arrive. The caller holds the turn.
 func (w *walk) moveLongFrames(left int) error {
 	for {
 		left += w.extend(left)
@@ -356,8 +358,9 @@ func (w *walk) moveLongFrames(left int) error {
 	}
 }
 
-// extend finds and counts the long frames that have arrived behind the next left bytes, and returns
-// their total length. It stops when injected frames are waiting for the end of the run.
+// extend finds and counts the long frames that have arrived after the current run, and returns
+// their total length. left is the number of bytes that remain in the run. extend stops early if
+// injected frames are waiting for the run to end.
 func (w *walk) extend(left int) (more int) {
 	for left+more < runLength && !w.out.hasInjected() {
 		h := w.splicer.peek(left + more)
@@ -385,7 +388,7 @@ func (w *walk) longFrame(h mcbp.Frame) int {
 	return n
 }
 
-// discard reads and drops the missing rest of a frame.
+// discard reads and drops the remaining bytes of a frame.
 func (w *walk) discard(missing int) error {
 	w.buf.consume(len(w.data))
 	for missing > 0 {

@@ -20,8 +20,8 @@ const IncompleteHeader = "Shearpin-Incomplete"
 // Current can be used in place of an ID to refer to the running rebalance.
 const Current = "current"
 
-// Heartbeat is the longest that a stream stays silent. A client may give up after several
-// heartbeats without any data.
+// Heartbeat is the longest interval between two writes to a streamed response. A client may give up
+// after several heartbeats without any data.
 const Heartbeat = 2 * time.Second
 
 // Longest is the manager's timeout for requests that have to wait for the nodes.
@@ -47,7 +47,7 @@ type RebalanceRequest struct {
 	RebuildOnly bool `json:"rebuild_only,omitempty"`
 }
 
-// Started has the ID of a new rebalance.
+// Started holds the ID of a new rebalance.
 type Started struct {
 	ID string `json:"id"`
 	// Resumes means that if this manager is lost, the next one resumes the rebalance, which can
@@ -55,8 +55,8 @@ type Started struct {
 	Resumes bool `json:"resumes,omitempty"`
 }
 
-// Update is one line in the stream of a rebalance. Every update except the last has the progress.
-// The last has the report, or a problem if the outcome will never be known.
+// Update is one line in the stream of a rebalance. Every update except the last contains the
+// progress. The last contains the report, or a problem if the outcome will never be known.
 type Update struct {
 	Progress *cluster.Progress `json:"progress,omitempty"`
 	Report   *cluster.Report   `json:"report,omitempty"`
@@ -153,9 +153,9 @@ type AddedBack struct {
 	// DiscardDiverged means that the next rebalance may delete copies with data that
 	// their active lacks.
 	DiscardDiverged bool `json:"discard_diverged,omitempty"`
-	// Diverged describes, as text, how many changes only the diverged copies have. It covers the
-	// buckets in which a rebalance has compared the copies. The status has the same numbers as
-	// fields.
+	// Diverged describes, as text, how many changes exist only on the diverged copies. It covers
+	// the buckets in which a rebalance has compared the copies. The status reports the same numbers
+	// in structured form.
 	Diverged string `json:"diverged,omitempty"`
 }
 
@@ -198,7 +198,7 @@ type Status struct {
 // Managers describes the managers of a cluster, and their etcd. The leader checks them
 // every two seconds.
 type Managers struct {
-	// Age is the time since that check began. Older releases leave it out.
+	// Age is the time since the leader's latest check began. Older releases leave it out.
 	Age time.Duration `json:"age_ns,omitempty"`
 
 	Leader   Manager   `json:"leader"`
@@ -206,8 +206,8 @@ type Managers struct {
 	// Missing is the number of configured managers that are neither the leader nor a standby.
 	Missing int          `json:"missing,omitempty"`
 	Etcd    []EtcdMember `json:"etcd"`
-	// EtcdPeers has the peer URL of each member that etcd really has, whereas Etcd has the
-	// configured endpoints. It is empty if etcd doesn't say.
+	// EtcdPeers lists the peer URLs of etcd's actual members, whereas Etcd lists the configured
+	// endpoints. It is empty if etcd doesn't report its members.
 	EtcdPeers []string `json:"etcd_peers,omitempty"`
 	// EmptyStore means that the store has no buckets and all agents reject this manager, so the
 	// cluster may already have another leader.
@@ -225,7 +225,7 @@ type StrayManager struct {
 	Name string `json:"name"`
 	// ClaimedURL is the URL that the manager reports for itself. Don't send a token there.
 	ClaimedURL string `json:"claimed_url,omitempty"`
-	// Reason says why the manager doesn't count.
+	// Reason says why the manager doesn't belong to the cluster.
 	Reason string `json:"reason"`
 }
 
@@ -240,8 +240,8 @@ type Manager struct {
 	// Differs lists the cluster-wide keys, separated by commas, in which a standby's configuration
 	// differs from the leader's. Standbys before 0.8 are not compared.
 	Differs string `json:"differs,omitempty"`
-	// Unverified means that managers have been retired, and that this standby's release is too old
-	// to show that it isn't one of them.
+	// Unverified means that the cluster has retired managers, and this standby's release is too old
+	// to prove that the standby is not one of them.
 	Unverified bool `json:"unverified,omitempty"`
 }
 
@@ -249,8 +249,8 @@ type Manager struct {
 type EtcdMember struct {
 	Endpoint string `json:"endpoint"`
 	Version  string `json:"version,omitempty"`
-	// Problem is why the member can't be used. Full means that etcd has no space left, Outdated
-	// that its version is older than the oldest supported one.
+	// Problem is why the member can't be used. Full means that etcd has no space left. Outdated
+	// means that its version is older than the oldest supported one.
 	Problem  string `json:"problem,omitempty"`
 	Full     bool   `json:"full,omitempty"`
 	Outdated bool   `json:"outdated,omitempty"`
@@ -264,7 +264,8 @@ type Configuration struct {
 	// Errors lists why the last reload rejected the file, or which of the file's settings could not
 	// be applied.
 	Errors []string `json:"errors,omitempty"`
-	// Expiring has a sentence for each certificate that has expired, or will within two weeks.
+	// Expiring contains a message for each certificate that has expired, or will expire
+	// within two weeks.
 	Expiring []string `json:"expiring,omitempty"`
 	// Restart are the keys that have changed since the manager was started and need a restart.
 	Restart []string `json:"restart,omitempty"`
@@ -338,7 +339,7 @@ type Process struct {
 	// Error says why the process's children could not be listed.
 	Error    string    `json:"error,omitempty"`
 	Children []Process `json:"children,omitempty"`
-	// Agents are the trees of the nodes' agents. Only the root has them.
+	// Agents are the supervision trees of the nodes' agents. It is only set on the root process.
 	Agents []Process `json:"agents,omitempty"`
 }
 

@@ -39,7 +39,7 @@ type manager struct {
 	http  *http.Client
 }
 
-// silenceTimeout is the timeout for connecting, and for silence on a stream.
+// silenceTimeout is the timeout for connecting, and the idle timeout of a streamed response.
 const silenceTimeout = 10 * Heartbeat
 
 // maxAnswer bounds an answer, or one line of a stream, in bytes.
@@ -185,9 +185,9 @@ func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
 // livenessTimeout bounds the liveness check of one of several managers.
 const livenessTimeout = 2 * time.Second
 
-// send returns a successful answer. The caller closes its body. With several managers, it skips
-// those that fail a liveness check, and standbys refuse without acting, so no request is carried
-// out twice.
+// send sends a request and returns the response if it is successful. The caller closes its body.
+// With several managers, send only moves on to the next one after a failed liveness check, or a
+// refusal by a standby, which does not act on the request. So no request is carried out twice.
 func (c *Client) send(ctx context.Context, method, path string, in any) (*http.Response, error) {
 	names, _, _ := strings.Cut(path, "?")
 	switch {
@@ -296,8 +296,8 @@ func refusal(answer *http.Response, where string) error {
 // errSilent means that the manager stopped sending.
 var errSilent = errors.New("it stopped answering")
 
-// stream yields the objects of a streamed answer. An error is the last thing it yields; what
-// happened afterwards is unknown.
+// stream yields the objects of a streamed answer. If it yields an error, the sequence ends there,
+// and the rest of the answer is unknown.
 func stream[T any](ctx context.Context, c *Client, path string) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		ctx, cancel := context.WithCancelCause(ctx)
@@ -330,7 +330,7 @@ func stream[T any](ctx context.Context, c *Client, path string) iter.Seq2[T, err
 	}
 }
 
-// activityReader calls onData for every sign of life, including the empty lines of a stream.
+// activityReader calls onData whenever it reads any data, including the empty lines of a stream.
 type activityReader struct {
 	io.Reader
 	onData func()

@@ -91,7 +91,7 @@ func TestASocketOfAnotherUserIsNotReportedAsAMissingManager(t *testing.T) {
 
 var errEnough = errors.New("enough")
 
-func TestAnswersOfOtherServersAreErrors(t *testing.T) {
+func TestResponsesFromNonManagersAreErrors(t *testing.T) {
 	for body, want := range map[string]string{
 		"<html>proxy</html>": "status 404 Not Found: <html>proxy</html>",
 		"{}":                 "status 404 Not Found: {}",
@@ -110,7 +110,7 @@ func TestAnswersOfOtherServersAreErrors(t *testing.T) {
 	require.ErrorContains(t, api.Do(t.Context(), http.MethodGet, "/", nil, nil), "status 302", "the token is for nobody else")
 }
 
-func TestAProxyWithoutAManagerIsLikeNoAnswer(t *testing.T) {
+func TestProxyGatewayErrorsMeanManagerIsUnreachable(t *testing.T) {
 	for _, status := range []int{http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout} {
 		api := answering(t, func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(status)
@@ -155,7 +155,7 @@ func TestATruncatedStreamIsAnError(t *testing.T) {
 }
 
 // A hanging manager is noticed: with a stream open, in the middle of an answer, or before it.
-func TestASilentManagerTimesOut(t *testing.T) {
+func TestUnresponsiveManagerTimesOut(t *testing.T) {
 	follow := func(ctx context.Context, api *client.Client) (last error) {
 		for _, err := range api.Follow(ctx, "abc") {
 			last = err
@@ -222,7 +222,7 @@ func TestASlowReaderDoesNotTimeOutTheStream(t *testing.T) {
 	})
 }
 
-func TestTheManagerThatLeadsIsFound(t *testing.T) {
+func TestClientFindsTheLeadingManager(t *testing.T) {
 	t.Parallel()
 	var asked [3]atomic.Int32
 	times := func() [3]int32 { return [3]int32{asked[0].Load(), asked[1].Load(), asked[2].Load()} }

@@ -33,9 +33,9 @@ func (c *Client) Follow(ctx context.Context, id string) iter.Seq2[Update, error]
 	}
 }
 
-// FollowOn is [Client.Follow] for a rebalance that survives the loss of its manager. If the manager
-// is lost, FollowOn calls waiting, then waits for the next manager to resume the rebalance. Use it
-// instead of Follow if [Started].Resumes is set. waiting may be nil.
+// FollowOn is like [Client.Follow], for a rebalance that survives the loss of its manager. If the
+// manager is lost, FollowOn calls the function waiting, unless it is nil, and then waits for the
+// next manager to resume the rebalance. Use it instead of Follow if [Started].Resumes is set.
 func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error)) iter.Seq2[Update, error] {
 	return func(yield func(Update, error) bool) {
 		answered, notified := time.Now(), false

@@ -90,8 +90,8 @@ func (c *Client) RecordBackup(ctx context.Context, bucket string, attempt cluste
 	return c.Do(ctx, http.MethodPut, Prefix+path("/buckets", bucket, "backup"), attempt, nil)
 }
 
-// SetRestoring marks a restore of a whole cluster as unfinished, so that it may be repeated
-// although there are documents. An empty mark ends that.
+// SetRestoring marks a restore of a whole cluster as unfinished, so that the restore may be
+// repeated even though the cluster has documents. An empty value clears the marker.
 func (c *Client) SetRestoring(ctx context.Context, mark cluster.Restoring) error {
 	return c.Do(ctx, http.MethodPut, Prefix+"/restoring", mark, nil)
 }
@@ -123,7 +123,7 @@ func (c *Client) EndMaintenance(ctx context.Context) (Maintenance, error) {
 	return call[Maintenance](ctx, c, http.MethodDelete, "/maintenance", nil)
 }
 
-// Rebalances. Their id may be [Current].
+// Rebalances. In these methods, id may be [Current].
 
 // Plan returns what a rebalance would do.
 func (c *Client) Plan(ctx context.Context, request RebalanceRequest) (*cluster.Plan, error) {
@@ -182,7 +182,7 @@ func (c *Client) PendingRetry(ctx context.Context) (*cluster.PendingRetry, error
 	return get[*cluster.PendingRetry](ctx, c, "/retry")
 }
 
-// CancelRetry keeps a failed rebalance from starting again.
+// CancelRetry cancels the pending retry of a failed rebalance.
 func (c *Client) CancelRetry(ctx context.Context) error {
 	return c.Do(ctx, http.MethodDelete, Prefix+"/retry", nil, nil)
 }

@@ -23,17 +23,17 @@ type AgentConfig struct {
 	// it instead of Engine, and logs in with SCRAM. It should be one of the engine's system ports,
 	// whose connections applications can't use up.
 	Local string
-	// LocalTLS is a TLS port of the same engine, as a host:port on this machine. If it is set, an
-	// engine that has started only counts as up once it completes a handshake there. Local answers
-	// even if the engine has no certificate yet.
+	// LocalTLS is a TLS port of the same engine, as a host:port on this machine. If it is set, a
+	// newly started engine only counts as up once it completes a handshake on that port. Local
+	// can't show this, because it answers even if the engine has no certificate yet.
 	LocalTLS string
 	// EngineFolder is the engine's working directory on this machine. If it is set, the agent
 	// reports the machine's memory, and the free space of the disks that hold the buckets. That
 	// needs Linux.
 	//
-	// If the folder has a file daemon.lock, the engine's process must hold an exclusive flock on
-	// it, as it does under "shearpin engine". A free lock then proves that its ephemeral copies are
-	// gone.
+	// If the folder contains a file daemon.lock, the engine's process must hold an exclusive flock
+	// on it, as it does under "shearpin engine". A free lock then proves that the engine has exited
+	// and its ephemeral copies are gone.
 	EngineFolder string
 	// Listen is the host:port at which managers reach the agent. Port 0 picks a free one.
 	Listen string
@@ -74,14 +74,15 @@ type AgentConfig struct {
 	// the previous call. Leave SetUsers nil if the engine's users are managed elsewhere.
 	SetUsers func(ctx context.Context, passwords, privileges []byte) error
 	// AfterAdmission is called when the agent has enabled a bucket's traffic, before the manager
-	// learns of it. Until then a restarted engine serves reads, touches and deletions from copies
-	// that may be outdated, so a program that keeps applications out can now let them in. Calls may
-	// overlap, and one is missed if the agent dies at that moment. It may be nil.
+	// learns of it. Until traffic is enabled, a restarted engine serves reads, touches and
+	// deletions from copies that may be outdated. A program that blocks applications for that
+	// reason can admit them in this callback. Calls may overlap, and a call is lost if the agent
+	// dies at that moment. AfterAdmission may be nil.
 	AfterAdmission func(ctx context.Context, bucket string)
 
 	// Release is the version reported to managers, for display only. The default is Shearpin's.
 	Release string
-	// ActorSystem is as in [Config]. Named processes are "shearpin-agent/NODE/…".
+	// ActorSystem is as in [Config]. Process names have the form "shearpin-agent/NODE/…".
 	ActorSystem *actor.ActorSystem
 	// Log gets one line per state change; nil discards them.
 	Log *slog.Logger

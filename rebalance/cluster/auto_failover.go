@@ -9,11 +9,12 @@ import (
 type AutoFailoverMode string
 
 const (
-	// AutoFailoverOff leaves such nodes to the operator.
+	// AutoFailoverOff leaves nodes that are down to the operator.
 	AutoFailoverOff AutoFailoverMode = "off"
-	// AutoFailoverWatch only reports whether they would be failed over.
+	// AutoFailoverWatch only reports whether nodes that are down would be failed over.
 	AutoFailoverWatch AutoFailoverMode = "watch"
-	// AutoFailoverOn fails them over if that is safe, and later rebuilds the replicas.
+	// AutoFailoverOn fails over nodes that are down, if that is safe, and later rebuilds the
+	// replicas.
 	AutoFailoverOn AutoFailoverMode = "on"
 )
 
@@ -62,8 +63,8 @@ type AutoFailover struct {
 	Count int `json:"count,omitempty"`
 	// Rebuild is nil unless replicas are waiting to be rebuilt, or are being rebuilt.
 	Rebuild *Rebuild `json:"rebuild,omitempty"`
-	// Warning has a line for each setting that won't have its expected effect in this cluster. A
-	// [Status] leaves it out.
+	// Warning contains a line for each setting that won't have its expected effect in this cluster.
+	// It is not set in a [Status].
 	Warning string `json:"warning,omitempty"`
 }
 
@@ -79,14 +80,14 @@ type Rebuild struct {
 // Return is the automatic add-back of a node, and the rebalance that follows it.
 type Return struct {
 	Node string `json:"node"`
-	// At is the earliest time at which it can start. It is zero while the node is unhealthy, and
-	// while Running is set.
+	// At is the earliest time at which the add-back can start. It is zero while the node is
+	// unhealthy, and while Running is set.
 	At      time.Time `json:"at,omitzero"`
 	Running bool      `json:"running,omitempty"`
-	// Obstacle says why the node stays out even if it is up.
+	// Obstacle says why the node is not added back even if it is up.
 	Obstacle string `json:"obstacle,omitempty"`
-	// Manual means that the obstacle may not go away by itself. Only then does the status advise
-	// commands for the node.
+	// Manual means that the obstacle may need an operator's action. The status only suggests
+	// commands for the node if Manual is set.
 	Manual bool `json:"manual,omitempty"`
 }
 
@@ -97,7 +98,8 @@ type Incident struct {
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Steps are in chronological order.
 	Steps []IncidentStep `json:"steps"`
-	// The steps that an operator still has to take. Empty if the incident is over.
+	// ToDo describes the steps that an operator still has to take. It is empty if the
+	// incident is over.
 	ToDo string `json:"to_do,omitempty"`
 }
 
@@ -116,8 +118,9 @@ type AutoFailoverDecision struct {
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Reason explains Refused.
 	Reason string `json:"reason,omitempty"`
-	// Waiting names the buckets that can't be failed over safely, and wait for the nodes. The other
-	// buckets are failed over anyway. It is empty if the refusal concerns the whole cluster.
+	// Waiting lists the buckets that can't be failed over safely, and therefore wait for the nodes
+	// to return. The other buckets are failed over anyway. It is empty if the refusal concerns the
+	// whole cluster.
 	Waiting []string  `json:"waiting,omitempty"`
 	At      time.Time `json:"at"`
 }
@@ -187,7 +190,7 @@ func RefusalOf(err error) AutoFailoverRefusal {
 	return RefusedOther
 }
 
-// refusal names the worst of the possible losses.
+// refusal returns the refusal code for the worst of the possible losses.
 func (e *UnsafeFailover) refusal() AutoFailoverRefusal {
 	worst := RefusedDurableMajority
 	for _, losses := range e.Incomplete {

@@ -55,8 +55,8 @@ type BucketSizeError struct {
 	Bucket string
 	// Has is the number of vbuckets on the node, and Needed the number that this cluster needs.
 	Has, Needed int
-	// Documents means that the node's bucket has documents, and could have been taken over with
-	// them if it had the right number of vbuckets.
+	// Documents means that the node's bucket contains documents. With the right number of vbuckets,
+	// the cluster could have taken over the bucket and kept them.
 	Documents bool
 }
 
@@ -107,7 +107,7 @@ func (e *BucketTakenError) Error() string {
 // namedNode returns the node that the error's text names; see [namesNode].
 func (e *BucketTakenError) namedNode() string { return e.Node }
 
-// Unwrap returns the *[NodeTakenError], if the engine says which cluster it belongs to.
+// Unwrap returns the *[NodeTakenError], if the engine reports which cluster it belongs to.
 func (e *BucketTakenError) Unwrap() error {
 	if e.Taken == nil {
 		return nil

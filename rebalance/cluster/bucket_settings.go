@@ -8,8 +8,9 @@ import (
 
 // BucketSettings are a bucket's rules for documents and writes. Since 0.8.
 //
-// An empty field in a new bucket gets the default, or the engines' value if they have the bucket
-// already. In an edit it changes nothing. In a status it means that the store has no value yet.
+// When a bucket is created, an empty field gets the default, or the engines' value if the bucket
+// already exists on them. In an edit, an empty field changes nothing. In a status, it means that
+// the store has no value yet.
 //
 // Values other than the defaults keep older releases from opening the store. So they are refused
 // while a standby manager is older than 0.8.
@@ -17,19 +18,19 @@ type BucketSettings struct {
 	// MaxTTL limits the expiry of documents whose collection has no limit of its own: a duration,
 	// or none (the default). Engines also apply it to older documents when they build a new copy.
 	MaxTTL Lifetime `json:"max_ttl,omitempty"`
-	// MinDurability raises every write to this level: none (the default), majority,
-	// majority_and_persist_active or persist_to_majority. Ephemeral buckets only have the first
-	// two. Plain writes then fail wherever durable writes do.
+	// MinDurability raises every write to at least this level: none (the default), majority,
+	// majority_and_persist_active or persist_to_majority. Ephemeral buckets only support the first
+	// two. With any level but none, plain writes fail whenever durable writes would.
 	MinDurability string `json:"min_durability,omitempty"`
 	// Compression says which values are compressed in memory: those that arrive compressed
 	// (passive, the default), all (active) or none (off).
 	Compression string `json:"compression,omitempty"`
-	// TombstoneAge is how long deletions are remembered: a duration, or default, which is three
-	// days. An ephemeral bucket's default is one day, or less in a full cache; none keeps them for
-	// ever.
+	// TombstoneAge is how long the records of deletions are kept: a duration, or "default", which
+	// is three days. An ephemeral bucket's default is one day, or less in a full cache; "none"
+	// keeps the records for ever.
 	TombstoneAge Lifetime `json:"tombstone_age,omitempty"`
 	// ConflictResolution decides between versions of a document from different clusters: seqno (the
-	// default) or lww. It cannot be changed once the store has it.
+	// default) or lww. It cannot be changed once it is recorded in the store.
 	ConflictResolution string `json:"conflict_resolution,omitempty"`
 }
 
@@ -51,7 +52,8 @@ func (s BucketSettings) describe() (given []string) {
 	return given
 }
 
-// HasMinDurability reports whether plain writes are durable too, and so fail wherever those do.
+// HasMinDurability reports whether plain writes are turned into durable writes, and so fail
+// whenever durable writes would.
 func (s BucketSettings) HasMinDurability() bool {
 	return s.MinDurability != "" && s.MinDurability != "none"
 }

@@ -18,13 +18,13 @@ const (
 
 // Unmet is one reason why a [Condition] doesn't hold.
 type Unmet struct {
-	// Condition is the condition that the reason rules out. It may be Healthy or Balanced even if
-	// the caller asked about Settled, which includes both.
+	// Condition is the condition that doesn't hold. It may be Healthy or Balanced even if the
+	// caller asked about Settled, which includes both.
 	Condition Condition
-	// Node or Bucket is set if the reason concerns only that one.
+	// Node or Bucket is set if the reason concerns a single node or bucket.
 	Node, Bucket string
-	// VBuckets counts the bucket's vbuckets that the reason concerns; 0 if it is not about single
-	// vbuckets.
+	// VBuckets is the number of affected vbuckets in the bucket; 0 if the reason is not about
+	// individual vbuckets.
 	VBuckets int
 	// Reason describes the problem in a sentence, whose wording may change.
 	Reason string
@@ -32,7 +32,7 @@ type Unmet struct {
 
 // UnmetError means that a wait has ended before its conditions held.
 type UnmetError struct {
-	// Unmet has the reasons from the last check.
+	// Unmet lists the reasons found by the last check.
 	Unmet []Unmet
 	// Err is why the wait has ended, such as context.DeadlineExceeded.
 	Err error

@@ -30,9 +30,9 @@ type Config struct {
 	// still lists it, until its entry in Nodes changes. Without KeepRemoved, such nodes are added
 	// again.
 	KeepRemoved bool
-	// NodesOnlySeed ignores Nodes once the store has had a bucket, and in
-	// rebalance.Cluster.Reconfigure. Set it if there are standby managers, whose Nodes may be
-	// outdated by the time that they lead.
+	// NodesOnlySeed uses Nodes only to seed a new cluster: Nodes is ignored if the store has ever
+	// had a bucket, and always by rebalance.Cluster.Reconfigure. Set it if there are standby
+	// managers, whose Nodes may be outdated by the time they become leader.
 	NodesOnlySeed bool
 	// DiskSpace is how many bytes each node has for the files of its buckets, by node name. It is
 	// needed to check for room on real engines whose agents don't measure their disks. If there is
@@ -58,9 +58,9 @@ type Config struct {
 	// Dial opens all connections; nil means a net.Dialer.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 	// LookupHost returns the addresses of a host, as [net.Resolver.LookupHost] does. While it is
-	// slow or fails, the last known addresses are used. A call gets 30 s, and may outlast the
-	// cluster. Nil means the system's resolver, unless Dial is set: Dial then gets names as they
-	// are.
+	// slow or fails, the last known addresses are used. Each call has a timeout of 30 s, and may
+	// still be running after the cluster is closed. Nil means the system's resolver, unless Dial is
+	// set, in which case Dial receives unresolved names.
 	LookupHost func(ctx context.Context, host string) ([]string, error)
 	// Store keeps maps and epochs. The caller closes it. Nil means an in-memory store that is lost
 	// when the cluster is closed. An in-memory store is not enough for nodes with agents, because
@@ -138,9 +138,9 @@ func (c Config) LogValue() slog.Value { return slog.StringValue(c.String()) }
 
 // Limits are the timeouts and concurrency limits of a cluster. A zero field means its default.
 type Limits struct {
-	// Replication has the limits for DCP connections and their streams.
+	// Replication holds the limits for DCP connections and their streams.
 	Replication dcp.Limits
-	// Move has the timeouts for the steps of a move.
+	// Move holds the timeouts for the steps of a move.
 	Move MoveLimits
 	// Schedule bounds how many moves run at once.
 	Schedule schedule.Limits
@@ -153,11 +153,12 @@ type Limits struct {
 	Prepare time.Duration
 	// Query is how long a node may take to report the states of its vbuckets. Default 10 s.
 	Query time.Duration
-	// Apply is how long a node may take for one phase of a repair. Default 5 min. With the default,
-	// saving diverged changes only times out after that long without progress.
+	// Apply is how long a node may take for one phase of a repair. Default 5 min. If Apply is left
+	// at zero, saving diverged changes may take longer, and only times out after 5 min without
+	// progress.
 	Apply time.Duration
-	// Ready is how long a node may take to create a bucket and load it. By default, it only times
-	// out after 60 s without progress.
+	// Ready is how long a node may take to create a bucket and load it. By default there is no
+	// overall limit, and the wait only times out after 60 s without progress.
 	Ready time.Duration
 	// Stop is how long a rebalance that is being stopped may wait for moves that have already begun
 	// to switch to the new chain. Default 8 s.

@@ -17,7 +17,8 @@ import (
 type DivergedCopy struct {
 	VB   uint16 `json:"vb"`
 	Node string `json:"node"`
-	// Changes is how many changes only this copy has, and Missing how many only the active has.
+	// Changes is the number of changes that exist only on this copy. Missing is the number that
+	// exist only on the active.
 	Changes uint64 `json:"changes"`
 	Missing uint64 `json:"missing"`
 }
@@ -25,7 +26,7 @@ type DivergedCopy struct {
 // Divergence lists diverged copies of one bucket, sorted by vbucket.
 type Divergence []DivergedCopy
 
-// On returns the copies on one node.
+// On returns the diverged copies that are on node.
 func (d Divergence) On(node string) Divergence {
 	return slices.DeleteFunc(slices.Clone(d), func(c DivergedCopy) bool { return c.Node != node })
 }
@@ -54,15 +55,15 @@ func (d Divergence) nodes() (nodes []string) {
 	return nodes
 }
 
-// SavedChanges are the changes that only one node's diverged copies of a bucket had. They were
-// saved as a backup, before the copies were deleted.
+// SavedChanges describes changes to a bucket that existed only in one node's diverged copies. They
+// were saved as a backup before the copies were deleted.
 type SavedChanges struct {
 	Bucket string `json:"bucket"`
 	Node   string `json:"node"`
-	// Changes counts the versions of documents, and the deletions.
+	// Changes is the number of saved document versions and deletions.
 	Changes int `json:"changes"`
-	// Machine is the host name of the machine that has the Folder: the node's if it has an agent,
-	// and otherwise the manager's.
+	// Machine is the host name of the machine that Folder is on: the node's machine if the node has
+	// an agent, and otherwise the manager's.
 	Machine string    `json:"machine"`
 	Folder  string    `json:"folder"`
 	At      time.Time `json:"at"`

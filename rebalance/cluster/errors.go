@@ -34,7 +34,7 @@ var (
 	ErrRebalanceRunning = errors.New("a rebalance is running")
 	// ErrFailoverRunning means that a failover has to end first.
 	ErrFailoverRunning = errors.New("a failover is running")
-	// ErrMembersChanging means that a change of members has to end first.
+	// ErrMembersChanging means that a membership change has to finish first.
 	ErrMembersChanging = errors.New("a change of cluster membership is in progress")
 	// ErrNoNodesLeft means that a failover or a removal would leave no node that can hold data.
 	ErrNoNodesLeft = errors.New("no node would be left")
@@ -130,8 +130,8 @@ func (e *NodeError) Error() string {
 	return fmt.Sprintf("node %s: %v", e.Node, e.Err)
 }
 
-// namesNode reports whether the error's text already names the node. Errors of this package say so
-// with a method about, which returns that node.
+// namesNode reports whether err's text already names node. Errors of this package declare the node
+// that they name with a namedNode method.
 func namesNode(err error, node string) bool {
 	switch e := err.(type) { //nolint:errorlint // a wrapped error's node may not be in the text
 	case *kv.ConnectError:
@@ -183,7 +183,7 @@ func (e *AgentRestartedError) namedNode() string { return e.Node }
 // ReplacedError means that the agents now follow another manager. This manager has stopped and
 // makes no more changes.
 type ReplacedError struct {
-	// Node is the node whose agent reported it.
+	// Node is the node whose agent reported the other manager.
 	Node string
 	// Copied means that the other manager works on a copy of this manager's store.
 	Copied bool
@@ -201,7 +201,7 @@ func (e *ReplacedError) Error() string {
 
 // NodesError lists the nodes on which something failed.
 type NodesError struct {
-	// Doing is the operation that the nodes were asked for.
+	// Doing is the operation that the nodes were asked to perform.
 	Doing string
 	// Failed is sorted by node, and is never empty.
 	Failed []*NodeError
@@ -363,9 +363,9 @@ func Causes(err error) []string {
 	return causes
 }
 
-// coversCauses reports whether an error rewords the layers below it but still ends with the root
-// cause's text. Those layers then add nothing: to a person, "connection refused" is one cause,
-// however many layers the standard library wraps it in.
+// coversCauses reports whether err rewords the errors that it wraps, but still ends with the root
+// cause's text. Listing the wrapped errors would then add nothing: to a reader, "connection
+// refused" is one cause, however many layers the standard library wraps it in.
 func coversCauses(err, cause error) bool {
 	if strings.HasSuffix(err.Error(), cause.Error()) {
 		return false
@@ -396,7 +396,8 @@ func firstCause(err error) error {
 	return nil
 }
 
-// ownText cuts the cause's text off the end of err's. It is empty for a layer that adds nothing.
+// ownText returns err's text without the text of cause at its end. The result is empty if err adds
+// no text of its own.
 func ownText(err, cause error) string {
 	text := err.Error()
 	if cause == nil {
@@ -409,7 +410,7 @@ func ownText(err, cause error) string {
 	return strings.TrimRight(before, ": ")
 }
 
-// allProblems lists the failures, then the vbuckets in order.
+// allProblems returns errs, followed by the errors in vbs in vbucket order.
 func allProblems(errs []error, vbs map[uint16]error) []error {
 	all := slices.Clone(errs)
 	for _, vb := range slices.Sorted(maps.Keys(vbs)) {
@@ -418,7 +419,7 @@ func allProblems(errs []error, vbs map[uint16]error) []error {
 	return all
 }
 
-// listProblems spells out the first problems and counts the rest.
+// listProblems formats the first few problems in full, followed by a count of the rest.
 func listProblems[T any](problems []T, text func(T) string) string {
 	var texts []string
 	for _, problem := range problems[:min(len(problems), describedProblems)] {

@@ -37,7 +37,7 @@ func TestCausesListsEachLayerWithoutTheTextThatItWraps(t *testing.T) {
 	require.ErrorAs(t, err, &found)
 }
 
-func TestCausesOfOddErrors(t *testing.T) {
+func TestCausesOfUnusualErrors(t *testing.T) {
 	assert.Empty(t, Causes(nil))
 	assert.Equal(t, []string{"EOF"}, Causes(io.EOF))
 	assert.Equal(t, []string{"EOF"}, Causes(silent{io.EOF}), "a layer that adds nothing")

@@ -12,7 +12,8 @@ import (
 // LoggedEvent is an entry of a cluster's event log. Its JSON is an object on one line, without
 // fields that do not apply. docs/monitoring.md lists the types and their fields.
 type LoggedEvent struct {
-	// Seq numbers the events of this cluster from 1. If a reader sees a gap, it was too slow.
+	// Seq numbers the events of this cluster from 1. A gap means that the reader was too slow and
+	// has missed events.
 	Seq uint64
 	// Type names the kind of event. It is the name that ns_server uses, if ns_server
 	// has such an event.
@@ -168,7 +169,7 @@ type (
 		Reason string
 		At     time.Time
 	}
-	// JanitorEnded is published when the run ends.
+	// JanitorEnded is published when a janitor run ends.
 	JanitorEnded struct{ Report JanitorReport }
 	// MaintenanceStarted is published when a maintenance window begins or is changed, and when a
 	// manager starts during one.
@@ -214,7 +215,8 @@ func (JanitorEnded) clusterEvent() {}
 func (Audit) clusterEvent() {}
 
 type (
-	// RebalanceBegan is published when the buckets and nodes are known, before anything changes.
+	// RebalanceBegan is published once a rebalance has determined its buckets and nodes, before it
+	// changes anything.
 	RebalanceBegan struct {
 		ID      string
 		Buckets []string
@@ -232,7 +234,8 @@ type (
 		Err        error
 		At         time.Time
 	}
-	// MoveStepped is published when a move reaches a step, and without a Step when it ends.
+	// MoveStepped is published when a move reaches a step. It is also published, with an empty
+	// Step, when the move ends.
 	MoveStepped struct {
 		Bucket string
 		VB     uint16

@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// hold is an error that can say why a vbucket is left unchanged, without naming the vbucket.
+// hold is an error that explains why a vbucket is left unchanged. Its cause method returns the
+// reason without naming the vbucket.
 type hold interface {
 	error
 	cause() string
@@ -138,8 +139,8 @@ func (e *OrphanedData) cause() string {
 
 // HalfBuilt means that the only copies left were still receiving their first snapshot. Documents
 // are missing, and it is impossible to tell which. To accept the loss, set
-// [FailoverRequest].AllowUnsafe and fail over the nodes that had the data. If those are up again,
-// use Cluster.Promote.
+// [FailoverRequest].AllowUnsafe and fail over the nodes that had the data. If those nodes are up
+// again, use Cluster.Promote.
 type HalfBuilt struct {
 	VB uint16
 	// Nodes is sorted.

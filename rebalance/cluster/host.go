@@ -7,13 +7,13 @@ type NodeMachine struct {
 	// unknown.
 	MemoryBytes    uint64 `json:"memory_bytes"`
 	AvailableBytes uint64 `json:"available_bytes"`
-	// ClockOffset is how far the machine's clock is ahead of the manager's, at least. It is
-	// negative if the clock is behind.
+	// ClockOffset is the minimum by which the machine's clock differs from the manager's. It is
+	// positive if the machine's clock is ahead, and negative if it is behind.
 	ClockOffset Seconds `json:"clock_offset_s"`
 }
 
-// NodeConnections are the connections to a node's KV engine. System counts those to its system
-// ports, and User all others.
+// NodeConnections counts the connections to a node's KV engine. System counts the connections to
+// the engine's system ports, and User counts all others.
 type NodeConnections struct {
 	User   ConnectionPool `json:"user"`
 	System ConnectionPool `json:"system"`
@@ -30,7 +30,7 @@ type ConnectionPool struct {
 type NodeWarning struct {
 	Node string      `json:"node"`
 	Kind WarningKind `json:"kind"`
-	// Text describes it in a sentence.
+	// Text describes the warning in a sentence.
 	Text string `json:"text"`
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// ClusterIdentity tells clusters apart.
+// ClusterIdentity identifies a cluster.
 type ClusterIdentity struct {
 	UUID string `json:"uuid"`
 	// Name comes from the configuration, or is derived from the UUID.
@@ -22,8 +22,8 @@ type NodeTakenError struct {
 	Node string
 	// Cluster is the other cluster's name, empty if it is not known.
 	Cluster, UUID string
-	// Left means that the other cluster has taken the node over from this one, in a recovery or an
-	// adoption.
+	// Left means that the node used to belong to this cluster, and the other cluster has taken it
+	// over in a recovery or an adoption.
 	Left bool `json:",omitempty"`
 }
 
@@ -94,9 +94,9 @@ func (e *AnotherManagerError) Unwrap() error { return e.Err }
 // state than the store. rebalance.Cluster.Adopt brings the store up to date.
 type StoreOlderError struct {
 	Bucket, Node string
-	// Published is the version of the map on the node, and Stored the version in the store.
-	// Published is zero if it was the node's copy of vbucket VB, rather than a map, that showed the
-	// store to be out of date.
+	// Published is the version of the map on the node, and Stored is the version in the store.
+	// Published is zero if the newer state was found in the node's copy of vbucket VB rather than
+	// in a map.
 	Published, Stored store.Version
 	VB                uint16
 	// Rival means that another manager replicates the bucket.

@@ -21,7 +21,7 @@ type AgentStatus struct {
 // NodeNotReadyError means that a node was not ready in time.
 type NodeNotReadyError struct {
 	Node string
-	// Missing is why it was not ready when it was last checked.
+	// Missing is why the node was not ready at the last check.
 	Missing error
 }
 
@@ -131,8 +131,8 @@ const (
 	// NodeSlow means that the node has answered no request for Limits.Frozen, but still sends data.
 	// It counts as up.
 	NodeSlow NodeProblem = "slow"
-	// NodeWarmingUp means that the node is loading a bucket from disk. It counts as up if it is
-	// about to join or return, and serves its other buckets.
+	// NodeWarmingUp means that the node is loading a bucket from disk. The node still counts as up
+	// if it is about to join or rejoin the cluster and is serving its other buckets.
 	NodeWarmingUp NodeProblem = "warming_up"
 	// NodeNoBucket means that the node lacks a bucket that it should have. This is normal after a
 	// restart, until the manager has created the bucket again.
@@ -143,7 +143,7 @@ const (
 	// NodeWarmupOOM means that the keys of a bucket did not fit its quota when the node loaded them
 	// from disk. The bucket accepts no clients.
 	NodeWarmupOOM NodeProblem = "warmup_oom"
-	// NodeDiskFailing means that reads from the node's disk fail or hang. It counts as up.
+	// NodeDiskFailing means that reads from the node's disk fail or hang. The node counts as up.
 	NodeDiskFailing NodeProblem = "disk"
 	// NodeFlapping means that the node is up, but has gone down repeatedly, not
 	// counting clean stops.
@@ -159,7 +159,7 @@ type NodeStatus struct {
 	// Since is when State began. For a node that stopped responding, it is when the node last sent
 	// something.
 	Since time.Time `json:"since"`
-	// Problem is empty if all is well. Reason describes it in a sentence.
+	// Problem is empty if the node is healthy. Reason describes the problem in a sentence.
 	Problem NodeProblem `json:"problem,omitempty"`
 	Reason  string      `json:"reason,omitempty"`
 	// Version is the KV engine's version, empty if it has not reported one.
@@ -231,9 +231,10 @@ type NodeMemory struct {
 type NodeDisk struct {
 	Used uint64 `json:"used_bytes"`
 	// Free is the free space in the file system, nil if it is unknown. Real engines need an agent
-	// to measure it. If the buckets are on several file systems, it is that with the least room.
+	// to measure it. If the buckets are on several file systems, Free refers to the one with the
+	// least room.
 	Free *uint64 `json:"free_bytes,omitempty"`
-	// Size is the size of that file system, 0 if it is unknown.
+	// Size is the size of the file system that Free refers to, 0 if it is unknown.
 	Size uint64 `json:"size_bytes,omitempty"`
 }
 

@@ -13,7 +13,7 @@ import (
 type Plan struct {
 	// Version is 1. Other versions are refused.
 	Version int `json:"version"`
-	// Made is when the plan was made.
+	// Made is when the plan was created.
 	Made time.Time `json:"made"`
 	// Nodes are the nodes that should hold data afterwards, sorted by name.
 	Nodes []PlannedNode `json:"nodes"`
@@ -47,8 +47,8 @@ type BucketPlan struct {
 	Moves []PlannedMove `json:"moves"`
 	// ByNode counts the copies on each node that holds the bucket now or afterwards.
 	ByNode map[string]NodePlan `json:"by_node"`
-	// Items counts the documents in the copies to be built, nil if a node did not answer. Nodes do
-	// not report the bytes of a vbucket.
+	// Items counts the documents in the copies to be built, nil if a node did not answer. There is
+	// no byte count, because nodes do not report the size of a vbucket.
 	Items *uint64 `json:"items,omitempty"`
 }
 

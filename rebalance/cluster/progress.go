@@ -16,7 +16,8 @@ type Progress struct {
 	// Fraction goes from 0 to 1 and never falls. All buckets have equal weight, as do all moves
 	// within a bucket.
 	Fraction float64 `json:"fraction"`
-	// MovesDone and MovesPlanned count vbuckets. A bucket's moves are planned when its turn comes.
+	// MovesDone and MovesPlanned count vbuckets. A bucket's moves are only planned when the
+	// rebalance reaches that bucket.
 	MovesDone    int `json:"moves_done"`
 	MovesPlanned int `json:"moves_planned"`
 	// Bucket is the bucket being rebalanced, empty before the first one starts. BucketNumber is its
@@ -29,10 +30,11 @@ type Progress struct {
 	Nodes map[string]float64 `json:"nodes,omitempty"`
 	// Items counts the documents to be copied by all moves planned so far.
 	Items Amount `json:"items"`
-	// Bytes is the traffic of the moves so far. Engines do not say how large a vbucket is, so Total
-	// equals Done, and Known is never Counted.
+	// Bytes is the traffic of the moves so far. Engines do not report the size of a vbucket, so
+	// Bytes.Total equals Bytes.Done, and Bytes.Known is never Counted.
 	Bytes Amount `json:"bytes"`
-	// Rate covers the last two minutes, or the last twenty moves if they took longer.
+	// Rate is averaged over the last two minutes, or over the last twenty moves if they
+	// took longer.
 	Rate Rate `json:"rate"`
 	// Remaining is the estimated time until all moves are done. It is the longer of two estimates,
 	// one from the rate of moves and one from the rate of items. It is valid only if RemainingKnown
@@ -55,13 +57,14 @@ type State string
 const (
 	Idle        State = "idle"
 	Rebalancing State = "rebalancing"
-	// Paused is a rebalance that starts no more moves until it is resumed.
+	// Paused means that a rebalance starts no more moves until it is resumed.
 	Paused State = "paused"
-	// Stopping is a rebalance that is being stopped.
+	// Stopping means that a rebalance is being stopped.
 	Stopping State = "stopping"
-	// FailingOver is a failover. It cannot be stopped.
+	// FailingOver means that a failover is running. It cannot be stopped.
 	FailingOver State = "failing over"
-	// ChangingMembers is a membership change, during which nothing else can run.
+	// ChangingMembers means that a membership change is in progress, during which
+	// nothing else can run.
 	ChangingMembers State = "changing members"
 )
 
@@ -83,7 +86,7 @@ const (
 type Amount struct {
 	Done  uint64 `json:"done"`
 	Total uint64 `json:"total"`
-	// Known says how far to trust the numbers.
+	// Known says whether Done and Total come from a complete count.
 	Known Knowledge `json:"known"`
 }
 
@@ -155,8 +158,8 @@ func (s Stuck) String() string {
 // Step is one stage of a vbucket's move.
 type Step string
 
-// The steps, in order. If the active stays, the takeover and state steps are skipped, and activate
-// comes after commit. A vbucket that has no copy yet starts with activate.
+// The steps, in order. If the active stays on its node, StepTakeover and StepState are skipped, and
+// StepActivate comes after StepCommit. A vbucket that has no copy yet starts with StepActivate.
 const (
 	// StepFiles copies the vbucket's file to new copies, in buckets with [CopyFiles]. The later
 	// steps then have only recent writes to stream.

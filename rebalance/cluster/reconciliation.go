@@ -7,8 +7,9 @@ type Reconciliation struct {
 	Converged bool
 	// Waiting says what the cluster is waiting for, in sentences whose wording may change.
 	Waiting []string
-	// Loss says which data may be lost if the cluster continues, and which call gives your consent.
-	// It wraps the refusal if there was one, such as an *[UnsafeFailover]. Don't consent
-	// automatically: if a node returns with the data, the cluster goes on by itself.
+	// Loss describes the data that may be lost if the cluster proceeds, and names the call with
+	// which you can accept that loss. If an operation was refused, Loss wraps its error, such as an
+	// *[UnsafeFailover]. Don't accept losses automatically: if a node returns with the data, the
+	// cluster proceeds by itself.
 	Loss error
 }

@@ -52,7 +52,7 @@ type JanitorBucketReport struct {
 	Errs []error `json:"-"`
 }
 
-// Fixes counts all changes.
+// Fixes returns the total number of changes that the janitor made.
 func (r JanitorReport) Fixes() int {
 	fixes := 0
 	for _, b := range r.Buckets {
@@ -177,8 +177,8 @@ func (b *BucketFailover) Problem() error {
 // FailoverError lists what a failover could not do in a bucket.
 type FailoverError struct {
 	Bucket string
-	// Errs is not empty. It has failures of nodes and steps first, then the vbuckets
-	// that were refused.
+	// Errs is not empty. It lists the failures of nodes and steps first, and then the vbuckets that
+	// were refused.
 	Errs []error
 }
 
@@ -222,19 +222,20 @@ func (e *UnsafeFailover) Losses() string {
 type PossibleLoss struct {
 	// Since is the earliest time at which a missing change may have been made. It is [Unwatched]
 	// (the Unix epoch) if that time is unknown. It is only zero in a loss that an earlier release
-	// has reported, and then stands for the changes made just before the copies were lost, or since
-	// they were cut off.
+	// has reported. Such a loss covers the changes made just before the copies were lost, or since
+	// the copies were cut off.
 	Since time.Time `json:"since,omitzero"`
 	// Found is when the loss was noticed, zero if it can still be avoided.
 	Found time.Time `json:"found,omitzero"`
 	// VBuckets is sorted.
 	VBuckets []uint16 `json:"vbuckets"`
-	// InSync means that a remaining copy is in sync, but the other copies are a majority, and can
-	// have acknowledged durable writes without it. [FailoverRequest.RiskDurable] accepts such a
-	// loss. InSync is only set while the loss can still be avoided.
+	// InSync means that a remaining copy is in sync, but the other copies form a majority, and so
+	// may have acknowledged durable writes that the remaining copy lacks.
+	// [FailoverRequest.RiskDurable] accepts such a loss. InSync is only set while the loss can
+	// still be avoided.
 	InSync bool `json:"in_sync,omitempty"`
-	// Reason explains a loss that the map doesn't, for example if the active may count copies that
-	// its chain no longer names. It is empty otherwise.
+	// Reason explains a loss that is not evident from the map, for example if the active may be
+	// counting acknowledgements from copies that are no longer in its chain. It is empty otherwise.
 	Reason string `json:"reason,omitempty"`
 	// Emptied means that the loss is certain and total: no copy was left, and the vbuckets were
 	// recreated empty.
@@ -267,10 +268,10 @@ func (l PossibleLoss) changes() string {
 	return "changes made since " + l.Since.Local().Format(time.DateTime)
 }
 
-// describedRanges is how many ranges of vbuckets a text lists.
+// describedRanges is the maximum number of vbucket ranges that a message lists.
 const describedRanges = 8
 
-// vbucketList is a text such as "341 vbuckets (0-339, 512)". vbs is sorted.
+// vbucketList formats vbs, which must be sorted, as in "341 vbuckets (0-339, 512)".
 func vbucketList(vbs []uint16) string {
 	if len(vbs) == 1 {
 		return fmt.Sprintf("vb %d", vbs[0])

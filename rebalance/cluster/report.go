@@ -83,7 +83,7 @@ type Report struct {
 	NodesAdded   []string    `json:"nodes_added"`
 	NodesRemoved []string    `json:"nodes_removed"`
 	Nodes        ReportNodes `json:"nodes_info"`
-	// Buckets are the ones that the rebalance reached, in order.
+	// Buckets lists the buckets that the rebalance reached, in order.
 	Buckets []BucketReport `json:"buckets"`
 	// RetryOf is set if this rebalance is an automatic retry, or continues an interrupted one. It
 	// is the ID of the rebalance that failed first.
@@ -119,17 +119,18 @@ type BucketReport struct {
 	Nodes map[string]float64 `json:"nodes,omitempty"`
 	// Discarded are the diverged copies that were deleted, as allowed by rebalance.DiscardDiverged.
 	Discarded Divergence `json:"discarded,omitempty"`
-	// Evicts is about how many documents a cache loses to make room for all planned moves. It is
-	// estimated before them, because engines go on evicting after a rebalance. Since 0.8.
+	// Evicts estimates how many documents a cache bucket evicts to make room for all planned moves.
+	// It is estimated before the moves start, because engines go on evicting after a rebalance.
+	// Since 0.8.
 	Evicts uint64 `json:"evicts,omitempty"`
 	// Leftovers are copies that could not be deleted. The janitor deletes them later.
 	Leftovers []string `json:"leftovers,omitempty"`
 	// Aborted are the vbuckets whose moves were aborted on request, sorted. Their chains are
 	// unchanged, so the nodes in those chains still serve the bucket.
 	Aborted []uint16 `json:"aborted,omitempty"`
-	// Steps sums up each step over all moves, including unfinished ones.
+	// Steps summarises the duration of each step across all moves, including unfinished moves.
 	Steps map[Step]StepSummary `json:"steps,omitempty"`
-	// Move sums up the completed moves.
+	// Move summarises the durations of the completed moves.
 	Move StepSummary `json:"move"`
 	// Items is the number of documents that the new copies need, if they were counted.
 	Items Amount `json:"items"`

@@ -7,8 +7,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// NodeRoom says whether a node has room for the copies that it gets: how much more of a resource it
-// will use, and how much it has left.
+// NodeRoom reports whether a node has room for the copies that a rebalance would give it: how much
+// more of a resource the node will use, and how much it has left.
 type NodeRoom struct {
 	Node     string       `json:"node"`
 	Resource NodeResource `json:"resource"`
@@ -19,7 +19,8 @@ type NodeRoom struct {
 	// Needs and Left are in bytes. Left means nothing if the verdict is [RoomUnknown].
 	Needs uint64 `json:"needs_bytes"`
 	Left  uint64 `json:"left_bytes"`
-	// Evicts is about how many documents a cache loses to make room on this node. Since 0.8.
+	// Evicts estimates how many documents a cache bucket will lose to make room on this
+	// node. Since 0.8.
 	Evicts uint64 `json:"evicts,omitempty"`
 }
 
@@ -45,8 +46,8 @@ const (
 	RoomEjects RoomVerdict = "ejects"
 	// RoomShort means that the copies cannot be built.
 	RoomShort RoomVerdict = "short"
-	// RoomUnknown means that a node does not answer, or does not report its free space. Real
-	// engines need an agent for that.
+	// RoomUnknown means that a node does not answer, or does not report its free space. A node with
+	// a real engine needs an agent to report free space.
 	RoomUnknown RoomVerdict = "unknown"
 )
 
@@ -93,7 +94,8 @@ func (e *NoRoomError) Error() string {
 // are full, and would reject writes that currently succeed. Nothing has changed.
 // [FailoverRequest].Force overrides this check.
 type FullNodesError struct {
-	// Nodes are the working nodes, Full the ones that would take over from them.
+	// Nodes are the working nodes that were to be failed over. Full are the full nodes that would
+	// take over from them.
 	Nodes []string
 	Full  []NodeStatus
 }

@@ -62,25 +62,25 @@ type BucketConfig struct {
 	Eviction Eviction `json:",omitempty"`
 	// Copy is how rebalances build new copies. Empty means [CopyDCP].
 	Copy CopyMethod `json:",omitempty"`
-	// Kind cannot be changed later. Empty means [Persistent], unless engines have the bucket
-	// already: it then keeps their kind.
+	// Kind is the kind of bucket, which cannot be changed later. Empty means [Persistent] or, if
+	// the bucket already exists on the engines, the kind that it has there.
 	Kind BucketKind `json:",omitempty"`
 	// Backend is the storage back end of a persistent bucket, which cannot be changed later. Empty
-	// means Couchstore, unless engines have the bucket already. The only other one is "magma",
-	// which is untested.
+	// means Couchstore, unless the bucket already exists on the engines. The only other back end is
+	// "magma", which is untested.
 	Backend string `json:",omitempty"`
 
 	BucketSettings
 }
 
-// BucketKind says whether a bucket has files.
+// BucketKind specifies whether a bucket stores its documents on disk or only in memory.
 type BucketKind string
 
 const (
 	// Persistent buckets write their documents to disk.
 	Persistent BucketKind = "persistent"
-	// Ephemeral buckets only have their documents in memory. Even after a clean stop, an engine's
-	// copies are empty, and are built again from the others.
+	// Ephemeral buckets keep their documents only in memory. A restarted engine's copies are empty,
+	// even after a clean stop, and are rebuilt from the copies on other nodes.
 	Ephemeral BucketKind = "ephemeral"
 )
 
@@ -122,11 +122,13 @@ type BucketEdit struct {
 	Replicas *int `json:"replicas,omitempty"`
 	// QuotaBytes is the memory that each node may use for the bucket.
 	QuotaBytes *int64 `json:"quota_bytes,omitempty"`
-	// Compaction replaces the bucket's own settings. The zero value means the cluster's settings.
+	// Compaction replaces the bucket's own compaction settings. A zero BucketCompaction selects the
+	// cluster's settings.
 	Compaction *BucketCompaction `json:"compaction,omitempty"`
 	// Copy is how later rebalances build new copies.
 	Copy *CopyMethod `json:"copy,omitempty"`
-	// Eviction chooses between the policies of engines that disagree, while the store has none.
+	// Eviction chooses the bucket's eviction policy if the engines use different policies and the
+	// store has not recorded one yet.
 	Eviction Eviction `json:"eviction,omitempty"`
 
 	BucketSettings
@@ -134,7 +136,7 @@ type BucketEdit struct {
 	Confirm bool `json:"confirm,omitempty"`
 }
 
-// String says what changes.
+// String describes the changes that e makes.
 func (e BucketEdit) String() string {
 	var changes []string
 	if e.Replicas != nil {
@@ -159,12 +161,12 @@ func (e BucketEdit) String() string {
 type BucketChange struct {
 	// Documents is the number of documents that were deleted.
 	Documents uint64 `json:"documents,omitempty"`
-	// Waiting are the nodes that have not answered, sorted. The change is made there
-	// when they return.
+	// Waiting lists the nodes that have not answered, sorted. The change is applied to each of them
+	// when it returns.
 	Waiting []string `json:"waiting,omitempty"`
-	// Serving are those of Waiting that may still serve clients after a flush. Writes that they
-	// acknowledge before they are reached will be erased too, and then reported in
-	// [BucketStatus].Losses.
+	// Serving lists the nodes in Waiting that may still serve clients after a flush. Any writes
+	// that they acknowledge before the manager reaches them will be erased too, and then reported
+	// in [BucketStatus].Losses.
 	Serving []string `json:"serving,omitempty"`
 	// Limits lists the restrictions that follow from the new number of replicas, as in
 	// [BucketStatus]. It also says where the new quota is too low for the bucket's data.
@@ -208,10 +210,11 @@ type Verification string
 const (
 	// VerifyNothing trusts the streams. This is the default.
 	VerifyNothing Verification = ""
-	// VerifySeqnos compares the branch of history and the seqno.
+	// VerifySeqnos checks that the new copy and the active agree on their history branch and seqno.
 	VerifySeqnos Verification = "seqnos"
-	// VerifyData also compares digests of the documents if both nodes offer them. Embedded nodes
-	// do; for other engines it works like VerifySeqnos. Digests can only be compared at the same
-	// seqno. If writes prevent that for a second, only seqnos are compared.
+	// VerifyData also compares digests of the documents if both nodes support digests. Embedded
+	// nodes do; for other engines VerifyData works like VerifySeqnos. Digests can only be compared
+	// while both copies are at the same seqno. If ongoing writes prevent that for one second, only
+	// seqnos are compared.
 	VerifyData Verification = "data"
 )

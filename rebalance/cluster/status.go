@@ -44,13 +44,14 @@ type Status struct {
 	Members []Member `json:"members"`
 	// Nodes has the status of each member, in the same order.
 	Nodes []NodeStatus `json:"nodes"`
-	// Warnings are about nodes that are up, but are running out of something.
+	// Warnings describe nodes that are up, but are running out of a resource.
 	Warnings []NodeWarning `json:"warnings,omitempty"`
 	// Contested are the members that the manager leaves unchanged because of a conflict over their
 	// KV engine. The engine belongs to another cluster, is a member under two names, or has its own
 	// documents in a bucket that it served standalone.
 	Contested []ContestedMember `json:"contested,omitempty"`
-	// UsersBehind is as in [Users].Behind.
+	// UsersBehind lists the nodes that have not confirmed the latest change to the users, as in
+	// [Users].Behind.
 	UsersBehind map[string]string `json:"users_behind,omitempty"`
 	// Erasing are flushes and deletions of buckets that some nodes have not carried out yet.
 	Erasing []Erasing `json:"erasing,omitempty"`
@@ -58,8 +59,9 @@ type Status struct {
 	// covers failed-over nodes and missing or lagging replicas. Each entry is one step; some may be
 	// alternatives.
 	Advice []Remedy `json:"advice,omitempty"`
-	// Unsafe describes the data that would be lost by failing over Unsafe.Nodes, and is nil if none
-	// would be. It lists all affected vbuckets, whereas Advice may name only the first few.
+	// Unsafe describes the data that would be lost by failing over Unsafe.Nodes, and is nil if no
+	// data would be lost. It lists all affected vbuckets, whereas Advice may name only the first
+	// few.
 	Unsafe *UnsafeFailover `json:"unsafe,omitempty"`
 	// Buckets are sorted by name.
 	Buckets []BucketStatus `json:"buckets"`
@@ -84,8 +86,8 @@ type BucketStatus struct {
 	UUID     string `json:"uuid"`
 	VBuckets int    `json:"vbuckets"`
 	Replicas int    `json:"replicas"`
-	// QuotaBytes is the memory that each node may use for the bucket, Directory where nodes keep
-	// its files. Compaction is nil if the bucket uses the cluster's settings.
+	// QuotaBytes is the memory that each node may use for the bucket. Directory is where nodes keep
+	// the bucket's files. Compaction is nil if the bucket uses the cluster's settings.
 	QuotaBytes int64             `json:"quota_bytes,omitempty"`
 	Directory  string            `json:"directory,omitempty"`
 	Compaction *BucketCompaction `json:"compaction,omitempty"`
@@ -120,8 +122,8 @@ type BucketStatus struct {
 	Kept map[uint16][]string `json:"kept,omitempty"`
 	// KeptChanges counts the changes by which the diverged copies diverge from their actives.
 	KeptChanges Divergence `json:"kept_changes,omitempty"`
-	// Losses are acknowledged changes that may be missing, from the last few days. Emptied vbuckets
-	// stay listed until that is acknowledged.
+	// Losses lists the possible losses of acknowledged changes from the last few days. Emptied
+	// vbuckets stay listed until an operator acknowledges the loss.
 	Losses []PossibleLoss `json:"losses,omitempty"`
 	// Backup is what backup commands have reported about this bucket.
 	Backup BackupStatus `json:"backup,omitzero"`
@@ -133,11 +135,11 @@ type MapSummary struct {
 	Epoch uint64 `json:"epoch"`
 	// Nodes counts the copies on each node.
 	Nodes map[string]CopyCount `json:"nodes"`
-	// Lost counts the vbuckets without an active, Short those with too few replicas.
+	// Lost counts the vbuckets without an active. Short counts those with too few replicas.
 	Lost  int `json:"lost"`
 	Short int `json:"short"`
-	// Dead counts the vbuckets that clients can't use although the active's node is up: the copy
-	// there doesn't serve them, usually until a node that is down returns or is failed over.
+	// Dead counts the vbuckets whose active copy doesn't serve clients although its node is up.
+	// This usually lasts until another node that is down returns or is failed over.
 	Dead int `json:"dead,omitempty"`
 	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less
 	// than a majority of their chain is up.
@@ -146,7 +148,7 @@ type MapSummary struct {
 	// node has persisted its replica. That is usual for a moment after a backfill.
 	AwaitingDisk map[string]int `json:"awaiting_disk,omitempty"`
 	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes or
-	// has no fresh proof that it keeps up. The copies are polled every 2 s.
+	// has not recently been confirmed to keep up with its active. The copies are polled every 2 s.
 	OutOfSync int `json:"out_of_sync,omitempty"`
 	// Moving counts the vbuckets that the current rebalance still has to move. If no rebalance is
 	// running, it counts those that a rebalance of all nodes would move. It is 0 while Planning is
@@ -166,8 +168,8 @@ type HeldVBucket struct {
 	VB     uint16   `json:"vb"`
 	Kind   HoldKind `json:"kind"`
 	Reason string   `json:"reason"`
-	// Cause is Reason without the vbucket, so that vbuckets can be grouped by it. It is empty if
-	// the reason is particular to this vbucket.
+	// Cause is the text of Reason without the vbucket's number, so that vbuckets can be grouped by
+	// cause. It is empty if the reason is specific to this vbucket.
 	Cause string `json:"cause,omitempty"`
 }
 

@@ -26,8 +26,8 @@ type User struct {
 // Users are the accounts of applications, sorted by name.
 type Users struct {
 	Users []User `json:"users"`
-	// Behind has the active nodes that have not confirmed the latest change, each with the reason.
-	// They may still accept old passwords and roles.
+	// Behind maps each active node that has not confirmed the latest change to the reason. These
+	// nodes may still accept old passwords and roles.
 	Behind map[string]string `json:"behind,omitempty"`
 }
 

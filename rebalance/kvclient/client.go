@@ -23,15 +23,15 @@ import (
 // Options say how to reach a bucket.
 type Options struct {
 	Bucket string
-	// Seeds are the host:port addresses of some nodes; at least one must answer. If they refuse the
-	// bucket, as after a restart, the client asks the nodes that they list. Like the SDKs, the
-	// client uses the nodes' external addresses if the map has any, unless a seed is a node's
-	// internal address.
+	// Seeds are the host:port addresses of the nodes to contact first; at least one must answer. If
+	// the seeds refuse the bucket, as they do after a restart, the client tries the nodes in their
+	// node lists. Like the SDKs, the client uses the nodes' external addresses if the map has any,
+	// unless a seed is a node's internal address.
 	//
-	// The client first waits up to 2 s for all seeds, and fails if they have different buckets of
-	// that name. From then on it stays with its bucket, even if a seed joins another cluster. It
-	// only follows a new bucket that the same cluster has created, or that has replaced the old one
-	// on most of its nodes.
+	// The client first waits up to 2 s for all seeds, and fails if they have different buckets with
+	// the requested name. From then on it stays with its bucket, even if a seed joins another
+	// cluster. It only switches to a new bucket if the same cluster has created it, or if it has
+	// replaced the old bucket on most of that bucket's nodes.
 	Seeds []string
 	// Credentials, TLS, Mechanisms, AllowPlainAuth and Dial are as in [kv.Endpoint].
 	Credentials    kv.Credentials

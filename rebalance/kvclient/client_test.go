@@ -93,7 +93,7 @@ func TestDocumentsAreFoundAfterTheyHaveMoved(t *testing.T) {
 	}
 }
 
-func TestAClientThatCannotGetAMapSaysWhy(t *testing.T) {
+func TestClientReportsWhyItCannotGetMap(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	node := startNode(t, "n0")

@@ -73,7 +73,7 @@ func TestAFailoverIsNoticedWithoutAnError(t *testing.T) {
 	}
 }
 
-func TestABucketThatWasCreatedAgainHasANewMapAtOnce(t *testing.T) {
+func TestClientGetsNewMapOfRecreatedBucketImmediately(t *testing.T) {
 	inMemory(t, func(t *testing.T, network *memnet.Network, cluster *rebalance.Cluster, client *kvclient.Client) {
 		_, err := cluster.DeleteBucket(t.Context(), "orders", rebalance.DiscardDocuments())
 		require.NoError(t, err)

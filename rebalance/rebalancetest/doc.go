@@ -11,9 +11,10 @@
 //
 // # Real and virtual time
 //
-// The same test works in both. Inside [testing/synctest.Test], the kit opens no socket, because
-// virtual time stands still while a goroutine waits for one. Timeouts then take no real time, but
-// the management port is off, and only [Kit.Client] and the Dial of [Kit.Config] reach the nodes.
+// The same test works in both real and virtual time. Inside [testing/synctest.Test], the kit opens
+// no sockets, because virtual time stands still while a goroutine waits on a socket. Timeouts then
+// take no real time, but the management port is off, and only [Kit.Client] and the Dial of
+// [Kit.Config] reach the nodes.
 //
 // In real time, the nodes also accept TCP connections at their loopback addresses, so that SDKs
 // work. Partitions don't affect those connections.
@@ -21,6 +22,6 @@
 // # The race detector
 //
 // Run tests in virtual time with "go test -race -cpu 1". With more processors, the race detector of
-// Go 1.26 can crash when two timers fire at once (go.dev/issue/78156). It still finds races with
-// one.
+// Go 1.26 can crash when two timers fire at once (go.dev/issue/78156). It still finds races on a
+// single processor.
 package rebalancetest

@@ -10,8 +10,9 @@ import (
 	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
-// Kill crashes a node's engine, which loses the data that is not on disk yet, and stops its agent.
-// Their connections close. For a machine that falls silent instead, call [Kit.Partition] first.
+// Kill crashes a node's engine, which loses the data that is not on disk yet, and stops the node's
+// agent. Their connections are closed. To simulate a machine that just stops responding, call
+// [Kit.Partition] first.
 func (k *Kit) Kill(name string) {
 	k.t.Helper()
 	m := k.machine(name)
@@ -50,10 +51,10 @@ func (m *machine) isAgentDown() bool {
 	}
 }
 
-// Partition cuts a group of machines off from all others, until [Kit.Heal]. A name is a node's, or
-// [Manager]. The group's members still reach each other, and leave any earlier group. Clients stay
-// with the machines that are in no group. Packets are dropped silently: connections stall, and
-// dials hang.
+// Partition cuts a group of machines off from all others, until [Kit.Heal]. Each of names is a
+// node's name or [Manager]. The group's members can still reach each other, and leave any earlier
+// group. Clients stay on the side of the machines that are in no group. Packets are dropped
+// silently: connections stall, and dials hang.
 func (k *Kit) Partition(names ...string) {
 	k.t.Helper()
 	if len(names) == 0 {
@@ -87,7 +88,8 @@ func (k *Kit) Inject(kind fault.Kind) {
 	})
 }
 
-// hooks passes a node's frames to the latest fault, because a running node can't get new hooks.
+// hooks forwards a node's frames to the most recently injected fault, because the hooks of a
+// running node can't be replaced.
 type hooks struct {
 	plan *atomic.Pointer[fault.Plan]
 	node string

@@ -37,7 +37,7 @@ func TestEachInjectedCrashAbortsOneRebalance(t *testing.T) {
 	})
 }
 
-func TestRestartOnlyStartsWhatIsDown(t *testing.T) {
+func TestRestartStartsOnlyStoppedComponents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		starts := 0
 		options := rebalancetest.Options{Nodes: 1, Agents: true, ConfigureAgent: func(*rebalance.AgentConfig) { starts++ }}
@@ -58,7 +58,7 @@ func TestRestartOnlyStartsWhatIsDown(t *testing.T) {
 	})
 }
 
-func TestAPartitionSilencesOldAndNewConnectionsUntilItHeals(t *testing.T) {
+func TestPartitionBlocksOldAndNewConnectionsUntilHealed(t *testing.T) {
 	inEveryMode(t, func(t *testing.T, options rebalancetest.Options) {
 		kit, _ := rebalancetest.Open(t, options, orders)
 		config := kit.Config()

@@ -35,8 +35,9 @@ type Options struct {
 	Agents bool
 	// Log gets the logs of engines, agents and managers; nil discards them.
 	Log *slog.Logger
-	// ConfigureEngine can change the options of each new engine; it may be nil. Partitions need the
-	// kit's Listener and Dial, [Kit.Inject] its Hooks, and [Kit.Write] its User and Password.
+	// ConfigureEngine can change the options of each new engine; it may be nil. Partitions rely on
+	// the Listener and Dial that the kit has set, [Kit.Inject] relies on Hooks, and [Kit.Write] on
+	// User and Password.
 	ConfigureEngine func(*kvnode.Options)
 	// ConfigureAgent can change an agent's configuration before each start; it may be nil.
 	// Partitions need the kit's Listener and Dial.
@@ -46,8 +47,9 @@ type Options struct {
 // Kit has the nodes of one test. Each node keeps its data in a temporary folder. Like a real
 // engine, it has no bucket after a restart until a manager reaches it.
 //
-// [Kit.Write] and [Kit.CheckWrites] may be called from any goroutine. The other methods are for the
-// test's goroutine, because they stop the test if they fail, as with an unknown node's name.
+// [Kit.Write] and [Kit.CheckWrites] may be called from any goroutine. The other methods must be
+// called from the test's goroutine, because they stop the test on failure, for example if a node
+// name is unknown.
 type Kit struct {
 	t        testing.TB
 	options  Options
@@ -109,9 +111,9 @@ func Open(t testing.TB, options Options, buckets ...rebalance.BucketConfig) (*Ki
 }
 
 // Config returns a configuration for [rebalance.Open], with the nodes that the kit started with.
-// Change any field except Dial, and Management in virtual time. All calls return the same in-memory
-// store, so closing a manager and opening another is a restart. Close the manager before the test
-// ends.
+// Any field may be changed except Dial and, in virtual time, Management. All calls return the same
+// in-memory store, so closing a manager and opening another simulates a restart. Close the manager
+// before the test ends.
 func (k *Kit) Config() rebalance.Config {
 	return rebalance.Config{
 		Nodes: slices.Clone(k.initial), Credentials: testbed.Admin, Store: k.store, DivergedFolder: k.diverged, Log: k.options.Log,
@@ -182,7 +184,8 @@ func (k *Kit) machine(name string) *machine {
 	return m
 }
 
-// eventTimeout outlasts the default delay of an automatic failover, but not the timeout of go test.
+// eventTimeout is longer than the default delay of an automatic failover, but shorter than the
+// timeout of go test.
 const eventTimeout = 8 * time.Minute
 
 // Next returns a subscription's next event of the type E, and discards the events before it. It

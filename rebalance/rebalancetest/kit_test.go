@@ -50,7 +50,7 @@ func runRebalance(t *testing.T, manager *rebalance.Cluster) *rebalance.Report {
 	return report
 }
 
-func TestTheManualsExample(t *testing.T) { crashAbortsRebalance(t) }
+func TestExampleFromTheManual(t *testing.T) { crashAbortsRebalance(t) }
 
 func TestTheNextManagerContinuesWithTheSameConfig(t *testing.T) {
 	inEveryMode(t, func(t *testing.T, options rebalancetest.Options) {

@@ -50,12 +50,13 @@ func (k *Kit) Write(ctx context.Context, bucket string, n int) error {
 	return nil
 }
 
-// CheckWrites reads every document whose [Kit.Write] was acknowledged from its active. If any is
-// missing or has another value, the error wraps [ErrLostWrites].
+// CheckWrites reads back, from the active copies, every document whose [Kit.Write] was
+// acknowledged. If any document is missing or has a different value, the error wraps
+// [ErrLostWrites].
 //
-// Any other error means that nothing is proven: no write was acknowledged, or a document could not
-// be read for 30 s. After a failover, the newest writes may be unreadable until they have replicas
-// again.
+// Any other error means that the check was inconclusive: no write was acknowledged, or a document
+// could not be read for 30 s. After a failover, the newest writes may be unreadable until they have
+// replicas again.
 func (k *Kit) CheckWrites(ctx context.Context) error {
 	k.mu.Lock()
 	acknowledged := maps.Clone(k.acknowledged)

@@ -50,7 +50,7 @@ func crashBeforePersisting(t *testing.T, kit *rebalancetest.Kit) {
 	kit.Restart("n0")
 }
 
-func TestCheckWritesFindsWhatACrashWithoutReplicasLoses(t *testing.T) {
+func TestCheckWritesDetectsLossAfterCrashWithoutReplicas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		kit, _ := rebalancetest.Open(t, rebalancetest.Options{Nodes: 1}, unreplicated)
 		require.NoError(t, kit.Write(t.Context(), "orders", 5))
@@ -103,7 +103,7 @@ func TestCheckWritesIgnoresTheOutdatedCopiesOfARestartedEngine(t *testing.T) {
 	})
 }
 
-func TestCheckWritesFailsWithoutProof(t *testing.T) {
+func TestCheckWritesFailsIfWritesCannotBeVerified(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		kit, _ := rebalancetest.Open(t, rebalancetest.Options{Nodes: 2}, unreplicated)
 		require.ErrorContains(t, kit.CheckWrites(t.Context()), "no acknowledged write")

@@ -16,9 +16,8 @@ import "slices"
 // highest.
 func (s *Schedule) Next() []Move { return s.NextFew(s.left) }
 
-// NextFew is like [Schedule.Next], but limits how many moves it starts: it takes the first ones
-// that Next would start, up to the given number. Moves of vbuckets without an active do not count
-// towards that number.
+// NextFew is like [Schedule.Next], but starts only the first of the moves that Next would start, up
+// to the limit in most. Moves of vbuckets without an active do not count towards the limit.
 func (s *Schedule) NextFew(most int) []Move {
 	started := s.startLost()
 	most += len(started)
@@ -68,7 +67,8 @@ func (s *Schedule) startLost() []Move {
 	return started
 }
 
-// collect queues the possible groups of a node, and drops groups without moves left.
+// collect queues those of a node's groups that can start a move, and drops groups that have no
+// moves left.
 func (s *Schedule) collect(number int) {
 	n, emptied := &s.nodes[number], false
 	for i := range n.partners {
@@ -126,7 +126,7 @@ func (s *Schedule) mayMove(number int) bool {
 	return n.moves < s.limits.MovesPerNode && !n.compacting && (s.limits.MovesPerCompaction <= 0 || n.countdown > 0)
 }
 
-// start starts the highest vbucket of a group.
+// start starts the move of the highest-numbered vbucket in the group at index.
 func (s *Schedule) start(index int) Move {
 	g := &s.groups[index]
 	last := len(g.vbuckets) - 1
@@ -158,15 +158,17 @@ func (s *Schedule) start(index int) Move {
 
 // candidate is a group with its score, most important component first; larger is better.
 type candidate struct {
-	// bottleneck is the number of moves waiting for the busiest backfill node of this one.
+	// bottleneck is the number of moves that are waiting for the busiest of this
+	// group's backfill nodes.
 	bottleneck int
-	// connections prefers moves whose connections have few backfills in flight. It is
-	// their number, negated.
+	// connections is the negated number of backfills in flight on the move's connections, which
+	// favours less busy connections.
 	connections int
-	// spread puts moves that change the active first, and among them those to nodes that are
-	// getting few actives at the moment.
+	// spread favours moves that change the active, and among these, moves to nodes that are
+	// currently receiving few actives.
 	spread int
-	// idle prefers moves whose nodes have few backfills in flight. It is their number, negated.
+	// idle is the negated number of backfills in flight on the move's nodes, which favours less
+	// busy nodes.
 	idle int
 	// compaction favours completing a group of moves between two compactions.
 	compaction int

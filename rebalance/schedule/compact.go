@@ -1,10 +1,10 @@
 package schedule
 
-// Compactions returns the nodes to compact now. A node is due when none of its moves is in flight,
-// and it has finished either [Limits.MovesPerCompaction] moves of actives or the last of its moves
-// of actives. Until [Schedule.CompactionDone] is called, moves that have the node as their old or
-// new active do not start. If you want compactions, call Compactions before each Next. If
-// MovesPerCompaction is 0, it returns no nodes.
+// Compactions returns the nodes to compact now. Only moves that change an active count towards a
+// compaction: a node is due when it has finished [Limits.MovesPerCompaction] such moves, or its
+// last such move, and has no moves in flight. Until [Schedule.CompactionDone] is called, moves that
+// have the node as their old or new active do not start. If you want compactions, call Compactions
+// before each Next. If MovesPerCompaction is 0, it returns no nodes.
 func (s *Schedule) Compactions() []string {
 	if s.limits.MovesPerCompaction <= 0 {
 		return nil

@@ -9,12 +9,12 @@
 //		// wait for a move to report, then call s.BackfillDone(vb) or s.MoveDone(vb)
 //	}
 //
-// A move starts by filling its backfill nodes with data: the old active, the new one, and every
-// replica that is new to the chain. [Limits] bounds how many backfills a node takes part in, and
-// how many actives it gives and takes at a time. Among the possible moves, those that the busiest
-// node waits for come first, then those that spread the load.
+// A move starts with a backfill, which involves its "backfill nodes": the old active, the new
+// active, and every replica that is new to the chain. [Limits] bounds how many backfills a node
+// takes part in, and how many actives it hands over or receives at a time. Among the moves that can
+// start, those that involve the busiest node come first, then those that spread the load.
 //
-// The result is exactly that of scoring every move each time, but much cheaper: moves that differ
-// only in their vbucket are scored together, and only if a node was freed since. Scheduling 65 536
-// moves takes well below a second in total.
+// The result is the same as if every move were scored on every call, but much cheaper to compute:
+// moves that differ only in their vbucket are scored together, and only if one of their nodes has
+// been freed since the last call. Scheduling 65 536 moves takes well below a second in total.
 package schedule

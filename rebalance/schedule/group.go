@@ -10,7 +10,7 @@ import (
 type group struct {
 	// vbuckets is ascending; the highest starts first.
 	vbuckets []int
-	// moves has the moves of vbuckets, in the same order.
+	// moves holds the move for each element of vbuckets, in the same order.
 	moves []Move
 	// from and to are the old and the new active.
 	from, to int
@@ -79,27 +79,29 @@ func (s *Schedule) plan(moves []Move) {
 	}
 }
 
-// partner has the groups of a node that also need one other node. Most nodes are at their limit
-// most of the time, so a single check of the other node then rules out all of these groups.
+// partner holds those of a node's groups that all need the same second node. Most nodes are at
+// their limit most of the time, so a single check of the second node usually rules out all of these
+// groups.
 type partner struct {
 	// number is the other node, or the constant nobody.
 	number int32
 	groups []member
 }
 
-// member is a group in the list of one of its nodes, with the data that is needed most next to it
-// in memory.
+// member is a group's entry in the list of one of its nodes. It stores the most frequently needed
+// data inline, for memory locality.
 type member struct {
 	group int32
-	// others are the remaining backfill nodes, or nobody. Chains of up to four members
-	// have no more.
+	// others are the group's remaining backfill nodes, padded with the constant nobody. Three slots
+	// are enough for chains of up to four members.
 	others [3]int32
 }
 
 const nobody = -1
 
-// introduce adds a group to its backfill nodes: to the new active and the replicas with the old
-// active as the partner, and to the old active with one of them.
+// introduce registers the group at index with each of its backfill nodes. For the new active and
+// the replicas, the partner is the old active. For the old active, the partner is one of the other
+// backfill nodes.
 func (s *Schedule) introduce(index int) {
 	g := &s.groups[index]
 	for i, number := range g.backfill {

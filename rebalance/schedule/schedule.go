@@ -66,9 +66,10 @@ type Schedule struct {
 	nodes   []node
 	numbers map[string]int
 	groups  []group
-	// full says, by node, whether it takes part in as many backfills as it may.
+	// full records, by node, whether the node has reached its backfill limit.
 	full []bool
-	// links counts the backfills in flight between two nodes, by number of the pair.
+	// links counts the backfills in flight between each pair of nodes, indexed by the
+	// pair's number.
 	links []int
 	// fresh are the nodes that have been freed since the last call of Next.
 	fresh []int
@@ -86,8 +87,8 @@ type Schedule struct {
 type node struct {
 	// waiting is the number of waiting moves that have this node as a backfill node.
 	waiting int
-	// backfills and moves are in flight. towards counts those moves that make it an active,
-	// including lost vbuckets.
+	// backfills and moves count the node's backfills and moves in flight. towards counts the moves
+	// in flight that make the node an active, including those of lost vbuckets.
 	backfills, moves, towards int
 	// handovers is the number of waiting moves that give this node an active or take one away.
 	handovers int
@@ -99,7 +100,7 @@ type node struct {
 	// partners has the groups that use this node for a backfill, grouped by one other node that
 	// they need.
 	partners []partner
-	// places finds a partner while planning.
+	// places maps another node's number to its index in partners. It is only used during planning.
 	places map[int]int
 	fresh  bool
 }
@@ -215,7 +216,7 @@ func (s *Schedule) flying(vb int) flight {
 	return move
 }
 
-// free marks a node as able to do more.
+// free records that a node has spare capacity again, so that the next round reconsiders its moves.
 func (s *Schedule) free(number int) {
 	if n := &s.nodes[number]; !n.fresh {
 		n.fresh = true

@@ -164,8 +164,8 @@ func readBackup(r io.Reader) (entries []Entry, err error) {
 		return nil, errors.New("store: the reader of the backup is nil")
 	}
 	sum := sha256.New()
-	// Mail, editors and file transfers may have added a byte-order mark, changed the line ends, or
-	// made it UTF-16.
+	// Mail programs, editors and file transfers may have added a byte-order mark, changed the line
+	// endings, or converted the backup to UTF-16.
 	lines := bufio.NewReader(transform.NewReader(r, unicode.BOMOverride(transform.Nop)))
 	for number := 1; ; number++ {
 		line, err := lines.ReadBytes('\n')

@@ -89,7 +89,7 @@ func TestAnIncompleteBackupIsRefused(t *testing.T) {
 	}
 }
 
-func TestABackupIsRestoredHoweverItWasSaved(t *testing.T) {
+func TestBackupIsRestoredRegardlessOfHowItWasSaved(t *testing.T) {
 	_, text := backedUp(t)
 	utf16, err := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().Bytes(text)
 	require.NoError(t, err)
@@ -122,7 +122,7 @@ func (s *fullStore) CompareAndSet(ctx context.Context, key string, value []byte,
 	return s.Store.CompareAndSet(ctx, key, value, expected)
 }
 
-func TestAStoreThatWasRestoredInPartIsNotOpened(t *testing.T) {
+func TestPartiallyRestoredStoreCannotBeOpened(t *testing.T) {
 	_, text := backedUp(t)
 	for writes := 1; ; writes++ {
 		s := store.NewMemory()

@@ -10,9 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The maps with which a bucket was balanced are stored outside its document, because the document
-// is written with every move. They are written once per rebalance, and only help the next one to
-// find a map.
+// A bucket's past balanced maps are stored outside its document, because the document is rewritten
+// for every move. These maps are written once per rebalance, and only serve as hints when the next
+// rebalance plans its map.
 
 const (
 	balancedPrefix = "balanced/"

@@ -95,7 +95,7 @@ func TestAConcurrentlySavedBalancedMapIsNotLost(t *testing.T) {
 	assert.Equal(t, []vbmap.Past{second, first}, past)
 }
 
-func TestBalancedMapsThatCannotBeReadAreNamed(t *testing.T) {
+func TestUnreadableBalancedMapsAreReported(t *testing.T) {
 	for value, message := range map[string]string{
 		`nonsense`:     "cannot be read",
 		`{"schema":9}`: "schema version 9",

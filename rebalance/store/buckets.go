@@ -66,7 +66,7 @@ func SetFilling(ctx context.Context, s Store, filling bool) error {
 	return err
 }
 
-// cutBucket returns the bucket's name in the key of its document.
+// cutBucket extracts the bucket's name from the key of a bucket document.
 func cutBucket(key string) (name string, ok bool) { return strings.CutPrefix(key, bucketPrefix) }
 
 // Create stores a new bucket and returns it with its revision. If the bucket already exists, the
@@ -134,8 +134,8 @@ func (b *Buckets) Update(ctx context.Context, bucket string, edit func(doc *Buck
 	})
 }
 
-// update is like Update, for an edit that replaces maps instead of modifying them, because the
-// document shares them with others.
+// update is like Update, but doesn't copy the document's maps. They are shared with other callers,
+// so edit must replace them instead of modifying them.
 func (b *Buckets) update(ctx context.Context, bucket string, edit func(doc *BucketDoc) error) (BucketDoc, error) {
 	for {
 		doc, err := b.Look(ctx, bucket)

@@ -73,7 +73,7 @@ func TestABucketIsReadBackUnchanged(t *testing.T) {
 	require.ErrorIs(t, err, store.ErrNotFound)
 }
 
-func TestAnyDocumentSurvivesTheStore(t *testing.T) {
+func TestAnyDocumentRoundTripsThroughStore(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		memory := store.NewMemory()
 		defer memory.Close()
@@ -179,7 +179,7 @@ func TestUpdateChainsIsAllOrNothing(t *testing.T) {
 	assert.Equal(t, before, doc)
 }
 
-func TestManyCommitsAtOnceAllArrive(t *testing.T) {
+func TestConcurrentCommitsAreAllStored(t *testing.T) {
 	buckets, memory := openBuckets(t)
 	doc := orders()
 	doc.VBuckets = 64
@@ -267,7 +267,7 @@ func TestASupersededEpochCannotWrite(t *testing.T) {
 	assert.Equal(t, uint64(7), doc.Epoch)
 }
 
-func TestUpdateSeesWhatOthersWrote(t *testing.T) {
+func TestUpdateSeesChangesByOtherWriters(t *testing.T) {
 	buckets, memory := openBuckets(t)
 	created(t, buckets)
 	other, err := store.NewBuckets(t.Context(), memory)
@@ -349,7 +349,7 @@ func TestAStoreOfAnotherVersionIsRefused(t *testing.T) {
 	require.ErrorAs(t, err, &schema)
 }
 
-func TestDocumentsThatCannotBeReadAreNamed(t *testing.T) {
+func TestUnreadableDocumentsAreReported(t *testing.T) {
 	buckets, memory := openBuckets(t)
 	for value, want := range map[string]string{
 		`{`:            `store: "buckets/x" cannot be read: unexpected end of JSON input`,

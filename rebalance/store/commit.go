@@ -10,9 +10,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Each chain is committed with its own compare-and-set, but a rebalance commits many at about the
-// same time, and every write costs the whole document. So commits that arrive while another one is
-// being written, or soon after it, share the next write; each still succeeds or fails on its own.
+// Each chain is committed with its own compare-and-set, but a rebalance commits many chains at
+// about the same time, and every write rewrites the whole document. So commits that arrive during a
+// write, or soon after it, are batched into the next write. Each commit still succeeds or fails on
+// its own.
 
 // ChainChange is a compare-and-set operation on one vbucket's chain.
 type ChainChange struct {
@@ -83,18 +84,18 @@ type commitQueue struct {
 }
 
 const (
-	// pausePerVBucket is the time between two writes of a document, per vbucket: about ten times
-	// what a write costs here, so that commits take at most a tenth of a processor. For a typical
-	// bucket, it is 1 ms.
+	// pausePerVBucket is multiplied by the number of vbuckets to get the pause between two writes
+	// of a document. The pause is about ten times the CPU time of a write, so that commits use at
+	// most a tenth of a processor. For a typical bucket, it is 1 ms.
 	pausePerVBucket = time.Microsecond
 	// maxSharedPause caps the pause between writes for a shared store, because clients of a vbucket
 	// wait for its commit.
 	maxSharedPause = 100 * time.Millisecond
 )
 
-// pauseAfter returns the pause between two writes. A write to a shared store loads several
-// machines, so the pause keeps that store busy for at most a fifth of the time. The slower it is,
-// the more commits share a write.
+// pauseAfter returns the pause between two writes. A write to a shared store puts load on several
+// machines, so the pause is chosen to keep such a store busy for at most a fifth of the time. The
+// slower the store is, the more commits are batched into each write.
 func (b *Buckets) pauseAfter(write time.Duration, vbuckets int) time.Duration {
 	rest := time.Duration(vbuckets) * pausePerVBucket
 	if _, shared := b.store.(Leased); shared {
@@ -155,8 +156,8 @@ func (b *Buckets) takeAll(queue *commitQueue) []*commit {
 	return batch
 }
 
-// writeBatch commits a batch with the writer's context. If that ends first, the batch returns to
-// the queue, because the other callers have their own contexts.
+// writeBatch commits batch, using the current writer's ctx. If ctx ends first, the batch is
+// requeued, because the other callers have their own contexts.
 func (b *Buckets) writeBatch(ctx context.Context, bucket string, queue *commitQueue, batch []*commit) {
 	began := time.Now()
 	doc, err := b.update(ctx, bucket, func(doc *BucketDoc) error {

@@ -60,7 +60,7 @@ func chainsIn(t *testing.T, b *Buckets) vbmap.Map {
 	return doc.Map
 }
 
-func TestWaitingCommitsShareAWrite(t *testing.T) {
+func TestQueuedCommitsAreBatchedIntoOneWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		buckets, gate := openGate(t)
 		first := commitLater(t.Context(), buckets, 0, "b", "a")
@@ -79,7 +79,7 @@ func TestWaitingCommitsShareAWrite(t *testing.T) {
 }
 
 // An invalid commit does not fail the others in the same write.
-func TestABadCommitFailsAlone(t *testing.T) {
+func TestInvalidCommitDoesNotFailItsBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		buckets, gate := openGate(t)
 		first := commitLater(t.Context(), buckets, 0, "b", "a")
@@ -97,7 +97,7 @@ func TestABadCommitFailsAlone(t *testing.T) {
 }
 
 // If a caller gives up while writing for others, their commits still succeed.
-func TestACommitOutlivesTheCallerThatWritesIt(t *testing.T) {
+func TestBatchedCommitsSucceedIfWritingCallerCancels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		buckets, gate := openGate(t)
 		first := commitLater(t.Context(), buckets, 0, "b", "a")

@@ -20,16 +20,17 @@ type Disk interface {
 	Close() error
 }
 
-// diskStore is a [Store] on a disk. Its content is small, so all of it is in memory too: reads
-// never wait for the disk, and a watch only sees what is already on disk. One goroutine commits the
-// writes in the order of their revisions, all waiting ones together.
+// diskStore is a [Store] on a disk. Its content is small, so all of it is cached in memory: reads
+// never wait for the disk, and a watch only sees changes that are already on disk. One goroutine
+// commits the writes in revision order, batching those that are waiting.
 type diskStore struct {
 	disk Disk
 	// cache is a copy of the content on disk. Only the committing goroutine changes it,
 	// after each commit.
 	cache  *Memory
 	writes chan *diskWrite
-	// closing is closed by the first Close, ended when the goroutine has ended.
+	// closing is closed by the first call of Close. ended is closed when the committing goroutine
+	// has exited.
 	closing, ended chan struct{}
 	close          sync.Once
 	closed         error
@@ -155,8 +156,8 @@ func (s *diskStore) commitAll() {
 	}
 }
 
-// nextBatch returns a write and those waiting behind it. A write that doesn't fit into the same
-// commit is returned as next.
+// nextBatch returns first and the writes that are queued behind it. A write that doesn't fit into
+// the same commit is returned as next.
 func (s *diskStore) nextBatch(first *diskWrite) (writes []*diskWrite, next *diskWrite) {
 	writes = []*diskWrite{first}
 	size := first.size()
@@ -176,8 +177,8 @@ func (s *diskStore) nextBatch(first *diskWrite) (writes []*diskWrite, next *disk
 
 func (w *diskWrite) size() int { return len(w.key) + len(w.value) }
 
-// commit checks each write as if the ones before it were done, writes the accepted ones in one
-// transaction, and answers all.
+// commit validates each write as if the preceding ones had been applied, stores the accepted writes
+// in one transaction, and answers all callers.
 func (s *diskStore) commit(writes []*diskWrite) {
 	var changes []Change
 	last := s.cache.revision // only this goroutine writes to it
@@ -211,7 +212,8 @@ func (s *diskStore) commit(writes []*diskWrite) {
 	}
 }
 
-// refuse returns why a write must fail if its key has the revision found, or nil.
+// refuse returns the error with which w must fail, or nil. found is the current
+// revision of w's key.
 func (w *diskWrite) refuse(found uint64) error {
 	switch {
 	case w.ctx.Err() != nil:

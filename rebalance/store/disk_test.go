@@ -24,7 +24,7 @@ func (d slowDisk) Commit(changes []store.Change) error {
 	return nil
 }
 
-func TestACommitIsNotTooLarge(t *testing.T) {
+func TestCommitBatchSizeIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := slowDisk{make(chan []store.Change)}
 		s, err := store.New(d)
@@ -74,7 +74,7 @@ func (d brokenDisk) Close() error {
 	return nil
 }
 
-func TestADiskThatCannotBeReadIsClosed(t *testing.T) {
+func TestNewClosesDiskAfterReadError(t *testing.T) {
 	closed := false
 	_, err := store.New(brokenDisk{closed: &closed})
 	require.ErrorIs(t, err, errBroken)

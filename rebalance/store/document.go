@@ -67,7 +67,7 @@ func (d BucketDoc) Clone() BucketDoc {
 	return d
 }
 
-// validate says why the document must not be stored.
+// validate returns an error if d is invalid and must not be stored.
 func (d BucketDoc) validate() error {
 	switch {
 	case d.Name == "":
@@ -117,8 +117,8 @@ type document struct {
 	Map      [][]int    `json:"map,omitempty"`
 	Target   [][]int    `json:"target,omitempty"`
 	Clients  ClientInfo `json:"clients,omitzero"`
-	// Collections is left out by older programs when they write the document. It is then read from
-	// the nodes again.
+	// Collections is dropped by older programs when they rewrite the document. The manifest is then
+	// read from the nodes again.
 	Collections json.RawMessage `json:"collections,omitempty"`
 }
 
@@ -130,7 +130,8 @@ func encode(d BucketDoc) ([]byte, error) {
 		Schema: SchemaVersion, Name: d.Name, UUID: d.UUID, VBuckets: d.VBuckets, Replicas: d.Replicas, Epoch: d.Epoch,
 		Servers: names.chain(d.Servers), Clients: d.Clients, Collections: d.Collections,
 	}
-	// Each commit writes both maps. Package json would take several times as long for them.
+	// Encode the maps by hand: each commit writes both, and encoding/json would take
+	// several times as long.
 	maps := names.appendMap(make([]byte, 0, (len(d.Map)+len(d.Target))*(len("[0],")+d.Replicas*len("1,"))), "map", d.Map)
 	maps = names.appendMap(maps, "target", d.Target)
 	stored.Nodes = names.list()
@@ -162,7 +163,8 @@ func (ni nodeIndex) add(numbers []int, nodes []string) []int {
 	return numbers
 }
 
-// appendMap appends a map as a further field of an object, unless it is empty.
+// appendMap appends m to the JSON object in text, under the name field. It appends
+// nothing if m is empty.
 func (ni nodeIndex) appendMap(text []byte, field string, m vbmap.Map) []byte {
 	if len(m) == 0 {
 		return text

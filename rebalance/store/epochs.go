@@ -6,9 +6,9 @@ import (
 	"sync"
 )
 
-// epochQueue has the callers of [Buckets.NextEpoch]. A failover takes an epoch for every bucket at
-// once. If each caller incremented the counter by itself, only one of them would succeed per
-// commit.
+// epochQueue batches concurrent calls of [Buckets.NextEpoch]. A failover takes an epoch for every
+// bucket at once. If each caller incremented the counter by itself, only one of them would succeed
+// per commit.
 type epochQueue struct {
 	// writing is a semaphore for the caller that increments the counter, on behalf of
 	// all who are waiting.

@@ -23,8 +23,8 @@ type Erasure struct {
 	Config string `json:"config"`
 	// Nodes are the nodes that have not carried out the erasure yet.
 	Nodes []string `json:"nodes"`
-	// Serving are those of Nodes that may have gone on serving clients after the flush that ended
-	// at Flushed. Older programs drop both fields. They were added in 0.7.
+	// Serving lists the members of Nodes that may have kept serving clients after the flush, and
+	// Flushed is when the flush ended. Both fields were added in 0.7, and older programs drop them.
 	Serving []string  `json:"serving,omitempty"`
 	Flushed time.Time `json:"flushed,omitzero"`
 }

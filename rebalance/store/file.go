@@ -55,8 +55,8 @@ func OpenFile(path string) (Store, error) {
 // unfinished is the infix in the temporary name of a store's file, followed by a number.
 const unfinished = ".new-"
 
-// makeFile creates the file of an empty store, unless there is one. Of several concurrent calls one
-// succeeds, and all use its file.
+// makeFile creates an empty store at path, unless the file already exists. If several calls race,
+// one of them creates the file, and all of them use it.
 func makeFile(path string) error {
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		return nil // if something is wrong with it, opening it will say so
@@ -107,7 +107,7 @@ func removeUnfinished(path string) {
 	}
 }
 
-// readAttempts bounds the copies that [ReadFile] makes of a file that keeps changing.
+// readAttempts limits how many times [ReadFile] copies a file that keeps changing.
 const readAttempts = 10
 
 // ErrNoCopy means that [ReadFile] could not make its temporary copy. The file itself may be fine.
@@ -126,8 +126,8 @@ func ReadFile(path string) (*Memory, error) {
 		if err == nil {
 			return kept, nil
 		}
-		// A copy of a file that is being written may be half old and half new. The
-		// checksums show it.
+		// A copy of a file that is being written may mix old and new content. The
+		// checksums detect this.
 		after, stat := os.Stat(path)
 		if attempt == readAttempts || stat == nil && after.ModTime().Equal(before.ModTime()) && after.Size() == before.Size() {
 			return nil, err

@@ -20,8 +20,8 @@ import (
 //	head       "head": schema version, last revision, sum of the checksums of all entries; 8 bytes each
 //	entries    a key of the store: revision, checksum of key, revision and value; 8 bytes each; then the value
 //
-// bbolt only checks its first pages. The checksums show that each entry is intact; their sum shows
-// that none is missing or outdated.
+// bbolt only verifies the first pages of its file. The per-entry checksums show that each entry is
+// intact, and their sum shows that no entry is missing or outdated.
 var (
 	headBucket    = []byte("shearpin.head")
 	entriesBucket = []byte("shearpin.entries")
@@ -42,10 +42,11 @@ const (
 type fileDisk struct {
 	path string
 	db   *bbolt.DB
-	// handle is db's file, to release it if db cannot.
+	// handle is db's underlying file, which is kept so that it can be released even if
+	// db cannot be closed.
 	handle *os.File
 	sum    uint64
-	// failed is why nothing can be written any more.
+	// failed is the error that prevents all further writes.
 	failed error
 	// stuck means that db has panicked and may hold its own locks.
 	stuck bool
@@ -103,7 +104,8 @@ func (d *fileDisk) open(path string, tuning fileTuning) error {
 
 func (d *fileDisk) corrupt(err error) error { return &CorruptError{Key: d.path, Err: err} }
 
-// guard returns an error if bbolt reacts to a broken page with a panic or a fault in mapped memory.
+// guard calls f, and converts a panic or a fault in mapped memory into an error. bbolt may react to
+// a corrupt page with either.
 func (d *fileDisk) guard(f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -276,7 +278,8 @@ func encodeRecord(change Change) (record []byte, checksum uint64) {
 	return append(record, change.Value...), checksum
 }
 
-// decodeRecord copies its results, because key and record belong to the file.
+// decodeRecord decodes a stored entry. It returns copies, because key and record point into the
+// mapped file.
 func decodeRecord(key, record []byte) (entry Entry, checksum uint64, err error) {
 	if len(record) < recordHead {
 		return Entry{}, 0, fmt.Errorf("%d bytes", len(record))

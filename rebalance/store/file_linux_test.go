@@ -13,7 +13,7 @@ import (
 )
 
 // /dev/null accepts every write and refuses fsync.
-func TestAfterAFailedSyncNothingIsWrittenUntilTheFileIsOpenedAnew(t *testing.T) {
+func TestFailedSyncBlocksWritesUntilFileIsReopened(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store")
 	s := openFile(t, path)
 	first := set(t, s, "key", "1")

@@ -46,7 +46,7 @@ func TestAStoreInUseCanBeRead(t *testing.T) {
 	assert.ErrorAs(t, err, &corrupt)
 }
 
-func TestAStoreThatCannotBeCopiedMayBeFine(t *testing.T) {
+func TestReadFileReturnsErrNoCopyIfStoreCannotBeCopied(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s.db")
 	kept, err := store.OpenFile(path)
 	require.NoError(t, err)

@@ -88,7 +88,7 @@ func namesIn(t *testing.T, dir string) (names []string) {
 	return names
 }
 
-func TestAFileThatIsOpenIsRefusedAtOnce(t *testing.T) {
+func TestFileAlreadyInUseIsRejectedImmediately(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store")
 	s := openFile(t, path)
 	_, err := store.OpenFile(path)
@@ -146,7 +146,7 @@ func TestAnEmptyFileBecomesAStore(t *testing.T) {
 	set(t, s, "key", "value")
 }
 
-func TestAFileThatCannotBeMadeIsNamed(t *testing.T) {
+func TestCreationErrorNamesTheFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "missing", "store")
 	_, err := store.OpenFile(path)
 	require.ErrorIs(t, err, os.ErrNotExist)
@@ -376,7 +376,7 @@ func expect(ctx context.Context, t *rapid.T, s store.Store, key string) uint64 {
 	return uint64(max(0, int(revision)+rapid.SampledFrom([]int{0, 0, 0, 0, -1, 1}).Draw(t, "off by")))
 }
 
-func TestKeysThatAFileCannotHaveAreRefused(t *testing.T) {
+func TestFileStoreRejectsUnsupportedKeys(t *testing.T) {
 	s := openFile(t, filepath.Join(t.TempDir(), "store"))
 	for _, key := range []string{"", strings.Repeat("x", 32769)} {
 		_, err := s.CompareAndSet(t.Context(), key, []byte("value"), 0)

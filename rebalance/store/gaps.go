@@ -5,8 +5,8 @@ import (
 	"errors"
 )
 
-// gapsPrefix is for records of the changes that copies may lack. They are kept outside the bucket's
-// document, because clients need no new map when they change.
+// gapsPrefix is the key prefix for records of the changes that copies may be missing. These records
+// are kept outside the bucket's document, because clients need no new map when a record changes.
 const gapsPrefix = "gaps/"
 
 // Gaps returns the record that [Buckets.KeepGaps] last stored for a bucket, nil if there is none.

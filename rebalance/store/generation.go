@@ -8,8 +8,8 @@ import (
 )
 
 // Clients and nodes identify a map by its version: a generation, and the revision of the bucket's
-// document. Revisions grow as long as a store exists. A restored store may start again from a lower
-// one, so it gets a new, higher generation.
+// document. Revisions only increase during the life of a store. A restored store may resume from a
+// lower revision, so it gets a new, higher generation.
 
 const (
 	generationKey = "generation"
@@ -107,10 +107,11 @@ func (b *Buckets) Renew(ctx context.Context, published uint64) (uint64, error) {
 	return next, raiseCounter(ctx, b.store, generationKey, next)
 }
 
-// firstEpoch is higher than all epochs of earlier generations. An outdated store may not know the
-// latest epochs, which the nodes' agents may have seen.
+// firstEpoch returns the first epoch of generation, which is higher than all epochs of earlier
+// generations. The jump is needed because an outdated store may not know the latest epochs that the
+// agents have seen.
 func firstEpoch(generation uint64) uint64 { return generation * 1000 }
 
-// nextGeneration is the current time, so that two stores restored from one backup differ, but at
-// least last+1.
+// nextGeneration returns the current Unix time, but at least last+1. Using the time gives different
+// generations to two stores that are restored from the same backup.
 func nextGeneration(last uint64) uint64 { return max(last+1, uint64(max(0, time.Now().Unix()))) }

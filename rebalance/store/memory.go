@@ -180,7 +180,7 @@ func newWatch(prefix string) *watch {
 	}
 }
 
-// add never blocks.
+// add queues change for the receiver. It never blocks.
 func (w *watch) add(change Change) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

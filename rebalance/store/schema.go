@@ -10,8 +10,8 @@ import (
 // The schema versions of a whole store. Using a feature raises the version, which locks out
 // programs that would mishandle the feature.
 const (
-	// renewedFormat is the schema version of a store with a later generation. Programs that only
-	// support the first version would publish outdated maps from it.
+	// renewedFormat is the schema version of a store that is past its first generation. Programs
+	// that only support the first schema version would publish outdated maps from such a store.
 	renewedFormat = 2
 	// erasuresFormat is the schema version of a store that has had an erasure. Older programs would
 	// not carry it out.
@@ -19,8 +19,9 @@ const (
 	// agentsFormat is the schema version of a store whose nodes have had agents. Older programs
 	// would replicate into these nodes too.
 	agentsFormat = 4
-	// autoFailoverFormat is the schema version of a store in which automatic failover has been on.
-	// Older programs would only watch, and would drop the count.
+	// autoFailoverFormat is the schema version of a store in which automatic failover has been
+	// enabled. Older programs would only monitor the nodes without failing them over, and would
+	// drop the count of automatic failovers.
 	autoFailoverFormat = 5
 	// fullEvictionFormat is the schema version of a store that has had a bucket with full eviction.
 	// Older programs would create the bucket with value eviction on engines that restart.
@@ -34,7 +35,8 @@ const (
 	bucketSettingsFormat = 7
 )
 
-// isSupported reports whether a store's format is known. The later ones only add to the first.
+// isSupported reports whether format is a known schema version. Later versions only add
+// to the first.
 func isSupported(format uint64) bool {
 	return format >= SchemaVersion && format <= bucketSettingsFormat
 }

@@ -88,9 +88,9 @@ type Leased interface {
 
 // Shared is a [Leased] store that knows which managers are waiting for it.
 //
-// Its manager steps down if it hangs for 10 s, or if a fit standby is waiting and no agent has been
-// reachable for 10 s (a minute if none ever was). The cluster then stops and closes the store,
-// which must release the lease.
+// A manager that uses a Shared store steps down if the manager hangs for 10 s. It also steps down
+// if a fit standby is waiting and no agent has been reachable for 10 s, or for a minute if no agent
+// was ever reached. The cluster then stops and closes the store, which must release the lease.
 type Shared interface {
 	Leased
 	Standbys(ctx context.Context) ([]Standby, error)
@@ -109,7 +109,7 @@ type Standby struct {
 	// summarizes its configuration, for the leader to compare. Both are optional. Since 0.8.
 	ID       string `json:"id,omitempty"`
 	Settings string `json:"settings,omitempty"`
-	// BucketSettings is false if its release is older than 0.8: see
+	// BucketSettings is false if the standby's release is older than 0.8: see
 	// [Buckets.RequireBucketSettings].
 	BucketSettings bool `json:"bucket_settings,omitempty"`
 }

@@ -22,8 +22,8 @@ func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
 // Replaced records that a manager's term has ended, because the agents now follow another manager.
 type Replaced struct {
 	Term Version `json:"term"`
-	// Node is the node whose agent reported it. Copied means that the other manager had
-	// the same term.
+	// Node is the node whose agent reported the replacement. Copied means that the other manager
+	// had the same term.
 	Node   string `json:"node"`
 	Copied bool   `json:"copied,omitempty"`
 }

@@ -31,7 +31,7 @@ func writeCounter(ctx context.Context, s Store, key string, value, expected uint
 	return err
 }
 
-// add adds n to a number in the store, and returns the sum.
+// add adds n to the counter under key, and returns the sum.
 func (b *Buckets) add(ctx context.Context, key string, n uint64) (uint64, error) {
 	for {
 		last, err := readCounter(ctx, b.store, key)
@@ -45,8 +45,8 @@ func (b *Buckets) add(ctx context.Context, key string, n uint64) (uint64, error)
 	}
 }
 
-// readJSON decodes the value of a key. If there is none, it leaves into unchanged, and returns
-// revision 0.
+// readJSON decodes the value of key. If key has no value, it leaves the destination unchanged, and
+// returns revision 0.
 func readJSON(ctx context.Context, s Store, key string, into any) (revision uint64, err error) {
 	value, revision, err := s.Get(ctx, key)
 	if errors.Is(err, ErrNotFound) {
@@ -70,7 +70,7 @@ func writeJSON(ctx context.Context, s Store, key string, value any, expected uin
 	return err
 }
 
-// raiseCounter raises a number to value, unless it is that high already.
+// raiseCounter raises the counter under key to value, unless it is already at least that high.
 func raiseCounter(ctx context.Context, s Store, key string, value uint64) error {
 	for {
 		found, err := readCounter(ctx, s, key)

@@ -2,8 +2,9 @@ package vbmap
 
 import "slices"
 
-// placeActives gives every vbucket an active. Each node gets its share, rounded down or up. Within
-// that, as few copies as possible are built, and then as few actives as possible change.
+// placeActives gives every vbucket an active. Each node gets its share, rounded down or up. Subject
+// to that constraint, it first minimizes the number of copies to build, and then the number of
+// actives that change.
 func (p *plan) placeActives() {
 	vbuckets, nodes := p.params.VBuckets, len(p.nodes)
 	// The vertices are the nodes, the vbuckets, source, sink, and a hub called anywhere, which has
@@ -66,8 +67,8 @@ func (p *plan) placeActives() {
 	}
 }
 
-// activeNodes has, by node, the active nodes that it holds replicas for; nil if replica nodes have
-// not been chosen yet.
+// activeNodes returns, for each node, the active nodes for which it holds replicas. It returns nil
+// if replica nodes have not been chosen yet.
 func (p *plan) activeNodes() [][]int {
 	if p.replicaNodes == nil {
 		return nil
@@ -81,9 +82,10 @@ func (p *plan) activeNodes() [][]int {
 	return activeNodes
 }
 
-// demandActives connects the nodes, the first vertices of the flow, with the sink: each takes its
-// share of actives, rounded down or up. The same goes for each group, through vertices that start
-// at groups, because the number of replicas in other groups depends on it.
+// demandActives connects the nodes, which are the first vertices of f, to sink, so that each takes
+// its share of actives, rounded down or up. Each server group is held to its share too, because its
+// actives determine the number of replicas in other groups. groups is the number of the first
+// group's vertex.
 func (p *plan) demandActives(f *flow, sink, groups int) {
 	for node, share := range p.activeShare {
 		to := sink
@@ -103,9 +105,9 @@ func (p *plan) demandActives(f *flow, sink, groups int) {
 // nobody is a placeholder for a node that has no copy of the vbucket.
 const nobody = -1
 
-// costOfActive is the cost of making a node active. A missing copy has to be built anyway, and is
-// best built where the active will be; otherwise the node that has a copy would have to take part
-// too.
+// costOfActive returns the cost of making node the active of vb. If vb is missing a copy, that copy
+// has to be built anyway, and is best built on the future active; otherwise a node that already has
+// a copy would have to take part in the move too.
 func (p *plan) costOfActive(vb, node int) int64 {
 	cost := seatToBuild * int64(p.copiesToBuild(vb, node)-max(0, p.replicas+1-len(p.held[vb])))
 	if node != p.was[vb] || node == nobody {
@@ -126,9 +128,9 @@ func (p *plan) costOfActive(vb, node int) int64 {
 	return cost
 }
 
-// copiesToBuild is the number of copies to build if a node becomes active: its own, and those of
-// replicas that are missing or cannot stay because they are not on its replica nodes, as far as
-// those are known.
+// copiesToBuild returns the number of copies of vb to build if node becomes its active: node's own
+// copy if it has none, plus the replicas that are missing or cannot stay. Once replica nodes have
+// been chosen, a replica can only stay on one of node's replica nodes.
 func (p *plan) copiesToBuild(vb, node int) int {
 	built, stay := 1, 0
 	for _, held := range p.held[vb] {

@@ -48,8 +48,7 @@ func (c Chain) Equal(other Chain) bool { return slices.Equal(c, other) }
 // Clone returns a copy of c.
 func (c Chain) Clone() Chain { return slices.Clone(c) }
 
-// Aligned returns a copy of the chain whose length is copies, truncated or padded with [Undefined]
-// as needed.
+// Aligned returns a copy of c, truncated or padded with [Undefined] to the length given by copies.
 func (c Chain) Aligned(copies int) Chain {
 	aligned := make(Chain, copies)
 	copy(aligned, c)

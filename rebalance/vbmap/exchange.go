@@ -2,12 +2,13 @@ package vbmap
 
 import "slices"
 
-// exchanges finds changes to a finished plan that make it no worse: two nodes swap copies of the
-// same role in two vbuckets. Counts do not change.
+// exchanges finds swaps that make a finished plan no worse. In a swap, two nodes trade copies of
+// two different vbuckets that have the same role. The number of copies on each node does not
+// change.
 type exchanges struct {
 	*plan
-	// pairs has, by active node, its replica nodes; nil if there is no limit. An exchange never
-	// adds a replica node.
+	// pairs holds the set of replica nodes for each active node, or is nil if their number is
+	// unlimited. An exchange never adds a replica node.
 	pairs []map[int]bool
 }
 
@@ -33,8 +34,8 @@ func newExchanges(p *plan) exchanges {
 	return e
 }
 
-// isAllowed reports whether from can swap its copy of vb for another node's copy of other, without
-// worse separation of groups or new replica nodes.
+// isAllowed reports whether the nodes from and to can swap copies: from's copy of vb for to's copy
+// of other. The swap must not worsen the separation of groups, or add replica nodes.
 func (e *exchanges) isAllowed(vb, other, from, to, role int) bool {
 	if e.groups == 1 && e.pairs == nil {
 		return true
@@ -62,8 +63,8 @@ func (e *exchanges) replaceCopy(vb, from, to, role int) {
 	}
 }
 
-// toBuild is the cost of a node having a copy of a vbucket: slightly less if it still has an old
-// copy to start from.
+// toBuild returns the cost of placing a copy of vb on node. The cost is slightly lower if node
+// still has an old copy to start from.
 func (p *plan) toBuild(vb, node int) int {
 	switch {
 	case slices.Contains(p.held[vb], node):

@@ -1,7 +1,8 @@
 package vbmap
 
-// flow is a network for finding a minimum-cost maximum flow. Both halves of a map are such a
-// problem: vbuckets are the supply, nodes the demand, and costs express the priorities.
+// flow is a network for finding a minimum-cost maximum flow. Placing a map's actives and placing
+// its replicas are both such problems: vbuckets are the supply, nodes are the demand, and costs
+// express the priorities.
 //
 // Costs must not be negative. Vertices are small integers, starting at 0.
 type flow struct {
@@ -11,7 +12,7 @@ type flow struct {
 	// The arcs of vertex v are arcs[begin[v]:begin[v+1]].
 	begin []int32
 	arcs  []arc
-	// place has, by edge, the index of its arc.
+	// place maps each edge's number to the index of its arc.
 	place []int32
 
 	potential []int64
@@ -22,13 +23,14 @@ type flow struct {
 	heap      []reachedVertex
 }
 
-// edge is an edge as it was added.
+// edge holds the arguments of one call of connect.
 type edge struct {
 	from, to, room int32
 	cost           int64
 }
 
-// arc can carry up to room more units to a vertex. Each has a reverse arc, which takes units back.
+// arc is an edge of the residual network, and room is its remaining capacity. Each arc has a
+// reverse arc, through which its flow can be undone.
 type arc struct {
 	to, room, back int32
 	cost           int64
@@ -163,8 +165,8 @@ func (f *flow) layer(source, sink int32) bool {
 	return false
 }
 
-// push sends up to most units from v to sink along the layers, and returns how many. Arcs that lead
-// nowhere are not tried again in this layer.
+// push sends flow from v to sink along the layers, up to the limit in most, and returns the amount
+// sent. Arcs that lead to a dead end are not tried again in this layer.
 func (f *flow) push(v, sink, most int32) int32 {
 	if v == sink {
 		return most

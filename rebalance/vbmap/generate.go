@@ -34,11 +34,11 @@ type Params struct {
 	// Current is the current map, from which the new one should differ as little as possible; nil
 	// if there is none. Its chains may have any length and members.
 	Current Map
-	// Past are earlier maps of the bucket, newest first, used as hints. Generate first replaces the
-	// nodes of a past map that are gone with other nodes. It reuses the result if that is as good
-	// as a new map for these parameters and costs no more to reach. A node that is in a past map
-	// but not in the current one is assumed to have kept its data, and gets the same copies again,
-	// all else being equal. Maps that do not fit are ignored.
+	// Past are earlier maps of the bucket, newest first, used as hints. In each past map, Generate
+	// first substitutes other nodes for those that are gone. It reuses the result if that map is as
+	// good as a new map for these parameters, and costs no more to reach. A node that is in a past
+	// map but not in the current one is assumed to have kept its data, and gets the same copies
+	// again, all else being equal. Maps that do not fit are ignored.
 	Past []Past
 	// Sizes is the amount of data in each vbucket, in bytes or any proportional unit; nil means
 	// that all are equal. If it is set, each node gets roughly its share of the data, as long as
@@ -86,8 +86,8 @@ func Generate(p Params) (Map, error) {
 	}
 	best := p.best()
 	if p.Sizes != nil {
-		// Sizes only decide between maps that are otherwise equal, so the map made without them is
-		// the benchmark.
+		// Sizes only break ties between otherwise equal maps, so a map generated without sizes is
+		// the baseline.
 		without := p
 		without.Sizes = nil
 		blind := without.best()
@@ -179,7 +179,7 @@ func (p Params) check() error {
 // MaxWeight bounds the weight of a node, so that products of weights and vbuckets cannot overflow.
 const MaxWeight = 1 << 20
 
-// replicaNodes is MaxSlaves as a number: at most all other nodes.
+// replicaNodes returns the effective value of MaxSlaves, capped at the number of other nodes.
 func (p Params) replicaNodes() int {
 	others := len(p.Nodes) - 1
 	switch {

@@ -70,7 +70,7 @@ func TestSeedsGiveDifferentMapsOfEqualCost(t *testing.T) {
 
 // There are no unnecessary moves: every new copy replaces one that was removed, or
 // evens out the load.
-func TestFewMoves(t *testing.T) {
+func TestGeneratedMapNeedsNoUnnecessaryMoves(t *testing.T) {
 	tests := []struct {
 		name               string
 		vbuckets, copies   int
@@ -102,7 +102,7 @@ func TestFewMoves(t *testing.T) {
 
 // With a limit on replica nodes, only a few copies are built beyond those that replace removed ones
 // or balance the load.
-func TestFewMovesWithReplicaNodes(t *testing.T) {
+func TestReplicaNodeLimitCausesFewExtraMoves(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	for _, nodes := range []int{15, 20, 30, 60} {
@@ -186,7 +186,7 @@ func TestGenerationAfterFailoverOnlyFillsEmptySlots(t *testing.T) {
 	assert.LessOrEqual(t, cost.ActiveChanges, 2, "failover spread the actives already")
 }
 
-func TestUndefinedMembersOnlyWhereNodesAreMissing(t *testing.T) {
+func TestChainsHaveEmptySlotsOnlyIfNodesAreMissing(t *testing.T) {
 	m := generate(t, Params{VBuckets: 3, Replicas: 3, Nodes: named(0, 2)})
 	for _, chain := range m {
 		assert.Len(t, chain, 4)
@@ -224,7 +224,7 @@ func TestALowerLimitOfReplicaNodesIsObeyedAtOnce(t *testing.T) {
 
 // Seven vbuckets on thirteen nodes with four replica nodes each: any imbalance that the flow leaves
 // is levelled.
-func TestReplicasAreLevelledWhereReplicaNodesDoNotFit(t *testing.T) {
+func TestReplicasAreLevelledDespiteReplicaNodeLimit(t *testing.T) {
 	p := Params{VBuckets: 7, Replicas: 2, Nodes: named(1, 3), Seed: 0x848}
 	p.Current = generate(t, p)
 	p.Nodes, p.MaxSlaves = named(0, 13), 4

@@ -2,7 +2,7 @@ package vbmap
 
 import "slices"
 
-// grade rates a finished plan, most important first; less is better.
+// grade rates a finished plan. Its components are in order of importance, and lower is better.
 type grade [5]int
 
 // The components of a [grade].
@@ -14,9 +14,9 @@ const (
 	gradeSizes         // deviation of nodes from their shares of data
 )
 
-// With groups, saving the last few copies can take two changes of actives each, for vbuckets that
-// could otherwise stay. So with groups, a new copy costs slightly less than two such changes;
-// without groups, it costs more than all such changes together.
+// With server groups, avoiding each of the last few new copies can require two changes of actives,
+// in vbuckets that would otherwise not move. So with groups, a new copy costs slightly less than
+// two changes of actives. Without groups, it costs more than all changes of actives together.
 const (
 	copyInGroups, handoverInGroups = 9, 5
 	copyAlone, handoverAlone       = 1 << 20, 1
@@ -40,9 +40,9 @@ func (p *plan) grade() grade {
 	return grade{sameGroup, p.imbalance(), weighed, whole, p.unevenSizes()}
 }
 
-// visibleGrade is the grade as a user sees it in the counts: the balance is the largest difference
-// between two nodes of a group, relative to their shares, and 1 counts as even. That allows
-// comparing plans that give the remainder to different nodes.
+// visibleGrade is like grade, but measures balance as a user would from the replica counts: as the
+// largest difference between two nodes of a group, relative to their shares. A difference of 1
+// counts as even, so that plans that give the remainder to different nodes can be compared.
 func (p *plan) visibleGrade() grade {
 	g := p.grade()
 	beyond := make([]int, len(p.nodes))
@@ -97,7 +97,8 @@ func (p *plan) loads() []int {
 	return loads
 }
 
-// excess is how far a node with this many replicas is from its share, rounded down or up.
+// excess returns how far load, a number of replicas, is from node's share, which may be rounded
+// down or up.
 func (p *plan) excess(node, load int) int {
 	most := p.share[node] + 1
 	if p.exact[node] {
@@ -116,8 +117,9 @@ func (p *plan) imbalance() int {
 	return sum
 }
 
-// evenEnough reports whether the balance is good enough not to move data for it. Where groups keep
-// the nodes from having equal numbers of replicas, small deviations are accepted too.
+// evenEnough reports whether the plan is so well balanced that improving it isn't worth moving
+// data. Where groups prevent the nodes from having equal numbers of replicas, small deviations are
+// accepted too.
 func (p *plan) evenEnough() bool {
 	if slices.Min(p.share) == slices.Max(p.share) {
 		return p.imbalance() == 0
@@ -140,8 +142,8 @@ func (p *plan) isPerfect() bool {
 	return grade[gradeGroups] == 0 && (grade[gradeEven] == 0 || p.kept && p.evenEnough())
 }
 
-// betterThan compares finished plans. If limits make perfect balance impossible, slightly better
-// balance is no reason to leave the current map.
+// betterThan reports whether p is better than other; both must be finished. If limits make perfect
+// balance impossible, a slightly better balance doesn't justify changing the current map.
 func (p *plan) betterThan(other *plan) bool {
 	a, b := p.grade(), other.grade()
 	if other.kept && a[gradeGroups] == b[gradeGroups] && (4*a[gradeEven] > 3*b[gradeEven] || other.evenEnough()) {
@@ -150,9 +152,9 @@ func (p *plan) betterThan(other *plan) bool {
 	return slices.Compare(a[:], b[:]) < 0
 }
 
-// noDearerThan reports whether a past map can replace a plan made without it: it must be as good,
-// and cost no more copies and changes of actives. Which nodes get the remainder of the actives does
-// not matter.
+// noDearerThan reports whether p, which reuses a past map, can replace other, which doesn't. p must
+// be as good, and need no more new copies or changes of actives. It does not matter which nodes get
+// the remainder of the actives.
 func (p *plan) noDearerThan(other *plan) bool {
 	a, b := p.grade(), other.grade()
 	if a[gradeGroups] > b[gradeGroups] || a[gradeEven] > b[gradeEven] && !p.evenEnough() {
@@ -162,8 +164,8 @@ func (p *plan) noDearerThan(other *plan) bool {
 	return mine.NewCopies <= theirs.NewCopies && mine.ActiveChanges <= theirs.ActiveChanges+p.countRoundedUp()
 }
 
-// countRoundedUp is the number of nodes that get new actives and have one more than their share
-// rounded down.
+// countRoundedUp counts the nodes that get new actives, and end up with one active more than their
+// rounded-down share.
 func (p *plan) countRoundedUp() int {
 	now, then := make([]int, len(p.nodes)), make([]int, len(p.nodes))
 	for vb, active := range p.active {
@@ -181,8 +183,8 @@ func (p *plan) countRoundedUp() int {
 	return n
 }
 
-// sameGroup counts the replicas of a vbucket in a group that already has a copy; twice if it has
-// the active.
+// sameGroup counts the replicas of vb that are in a group that already has a copy of vb. A replica
+// in the active's group counts twice.
 func (p *plan) sameGroup(vb int) int {
 	if p.groups == 1 {
 		return 0

@@ -35,9 +35,9 @@ func (p *plan) keep() bool {
 	return true
 }
 
-// swap puts new nodes in the place of the same number of leaving ones, and changes nothing else. It
-// returns false if that is not the situation, or the current map was not good enough. No plan is
-// cheaper.
+// swap replaces the leaving nodes with the same number of new nodes, and changes nothing else,
+// which is the cheapest possible plan. It returns false if nodes aren't being replaced one for one,
+// or if the current map is not good enough.
 func (p *plan) swap() bool {
 	added := map[string]bool{}
 	for _, node := range p.nodes {
@@ -68,7 +68,8 @@ func (p *plan) swap() bool {
 	return p.keepOf(swapped)
 }
 
-// keepOf is like keep for any map. If that map is not good enough, the plan stays unchanged.
+// keepOf is like keep, but uses m instead of the current map. If m is not good enough, the plan
+// stays unchanged.
 func (p *plan) keepOf(m Map) bool {
 	after := *p
 	after.read(m)

@@ -6,8 +6,8 @@ import "slices"
 // vbuckets, the result is sometimes uneven. It is then corrected by moving single replicas, or all
 // the replicas that a node holds for one active node.
 
-// level evens out the replicas as far as single changes can, within each group and the limit of
-// replica nodes.
+// level evens out the replicas within each group, as far as individual changes can without
+// exceeding the limit on replica nodes.
 func (p *plan) level() {
 	if p.replicas == 0 {
 		return
@@ -39,7 +39,7 @@ type leveller struct {
 	loads []int
 	// uses counts the replicas, by active node and replica node.
 	uses []map[int]int
-	// on has, by node, the vbuckets that it has or had replicas of.
+	// on lists, for each node, the vbuckets of which it has or had a replica.
 	on [][]int
 }
 
@@ -48,9 +48,10 @@ func (l *leveller) gap(from, to int) int {
 	return l.loads[from] - l.share[from] - (l.loads[to] - l.share[to])
 }
 
-// shift moves replicas from one node to another: a single one if the active node may have another
-// replica node or already has this one, otherwise all of that active node's. Every shift reduces
-// the sum of squares, so this ends.
+// shift moves replicas between the nodes from and to. It moves a single replica if the destination
+// is already a replica node of that vbucket's active node, or can be added as one. Otherwise it
+// moves all replicas that the source holds for that active node. Every shift reduces the sum of
+// squared deviations, so levelling terminates.
 func (l *leveller) shift(from, to int) bool {
 	for _, vb := range l.on[from] {
 		activeNode := l.active[vb]

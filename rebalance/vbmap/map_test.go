@@ -185,7 +185,7 @@ func TestCloneSharesNothing(t *testing.T) {
 }
 
 // Applying the diff of two maps to the first one gives the second.
-func TestDiffLeadsFromOneMapToTheOther(t *testing.T) {
+func TestApplyingDiffYieldsTargetMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := drawParams(t)
 		old := drawMap(t, p, named(0, 5))

@@ -31,8 +31,8 @@ func (p Past) groups() map[string]string {
 	return groups
 }
 
-// readPast finds the copies that returning nodes may still have. These are nodes without a copy in
-// the current map; their copies are those of the newest past map that has them.
+// readPast finds the copies that returning nodes may still have. A returning node has no copy in
+// the current map, and is assumed to have its copies from the newest past map that includes it.
 func (p *plan) readPast() {
 	p.left = make([][]int, p.params.VBuckets)
 	present := map[int]bool{}
@@ -61,8 +61,8 @@ func (p *plan) readPast() {
 	}
 }
 
-// reuse uses a past map as the plan, with its nodes replaced by current ones. It returns false if
-// their number differs, or the map is no longer good enough.
+// reuse uses past as the plan, with its nodes replaced by current ones. It returns false if the
+// number of nodes has changed, or if the map is no longer good enough.
 func (p *plan) reuse(past Past) bool {
 	if len(past.Map) != p.params.VBuckets {
 		return false
@@ -122,8 +122,9 @@ func (p *plan) successors(past Past) (map[string]string, bool) {
 // allGroups stands for every group.
 const allGroups = -1
 
-// pairGroups maps former groups to current ones of the same size, those with the most nodes in
-// common first. If groups do not matter or cannot be paired, one entry stands for all groups.
+// pairGroups maps each former group to a current group of the same size, starting with the pairs
+// that have the most nodes in common. If groups do not matter or cannot be paired, one entry stands
+// for all groups.
 func (p *plan) pairGroups(then map[string]string) map[string]int {
 	one := map[string]int{"": allGroups}
 	sizes, now := map[string]int{}, make([]int, p.groups)

@@ -105,7 +105,7 @@ func TestANewNodeTakesTheVBucketsOfARemovedOne(t *testing.T) {
 }
 
 // A rebalance that was stopped at any point continues to the same target.
-func TestARebalanceThatWasStoppedGoesOn(t *testing.T) {
+func TestStoppedRebalanceContinuesToSameTargetMap(t *testing.T) {
 	long.Only(t)
 	for _, nodes := range []int{3, 4, 12} {
 		p := Params{VBuckets: 256, Replicas: 1, Nodes: named(0, nodes)}
@@ -127,7 +127,7 @@ func TestARebalanceThatWasStoppedGoesOn(t *testing.T) {
 }
 
 // Maps that were balanced for other parameters are not used.
-func TestPastMapsThatDoNotFitAreNotUsed(t *testing.T) {
+func TestPastMapsWithDifferentParamsAreIgnored(t *testing.T) {
 	long.Only(t)
 	p := Params{VBuckets: 240, Replicas: 1, Nodes: named(0, 4)}
 	before := generate(t, p)
@@ -184,7 +184,7 @@ func TestALeftoverCopyLowersTheCostOfAMove(t *testing.T) {
 }
 
 // Groups that were only renamed, and a node that has changed its group.
-func TestPastGroups(t *testing.T) {
+func TestPastMapsWithRenamedOrChangedGroups(t *testing.T) {
 	nodes := func(groups ...string) []Node {
 		nodes := named(0, len(groups))
 		for i, group := range groups {
@@ -256,7 +256,7 @@ func cheapestPairs(p Params, before Map, gone, added []string) Cost {
 
 // If several nodes are gone and as many are new, they are paired at the lowest cost, whatever
 // copies exist.
-func TestNewNodesArePairedAsCheaplyAsCanBe(t *testing.T) {
+func TestNewNodesArePairedWithRemovedNodesAtLowestCost(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(2, 8).Draw(t, "nodes")
 		p := Params{
@@ -300,7 +300,7 @@ func TestPastMapsCauseNoExtraMoves(t *testing.T) {
 
 // If a node has changed its group, or was replaced by one of another group, the old map has the old
 // groups and does not help.
-func TestAPastMapOfOtherGroupsIsNoReasonToMove(t *testing.T) {
+func TestPastMapWithDifferentGroupsCausesNoMoves(t *testing.T) {
 	p := Params{VBuckets: 128, Replicas: 1, Nodes: inGroups(9, 2)}
 	p.Current = generate(t, p)
 	past := []Past{{p.Current, slices.Clone(p.Nodes)}}

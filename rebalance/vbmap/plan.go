@@ -6,37 +6,40 @@ import (
 	"slices"
 )
 
-// plan is a map being made. Nodes are numbers, shuffled for each plan so that no name is preferred.
-// A plan is made in three steps: the actives, the replica nodes of each active node, the replicas.
+// plan is a map under construction. Nodes are identified by numbers, which are shuffled for each
+// plan so that no name is preferred. A plan is built in three steps: place the actives, choose the
+// replica nodes of each active node, and place the replicas.
 type plan struct {
 	params Params
 	rng    *rand.Rand
 	// nodes is indexed by number.
 	nodes   []Node
 	numbers map[string]int
-	// group has the group number of each node, groups the number of groups; 1 if groups
-	// do not matter.
+	// group holds each node's group number. groups is the number of groups, or 1 if
+	// groups do not matter.
 	group  []int
 	groups int
 	// replicas is the number of replicas that each vbucket gets; less than requested if there are
 	// too few nodes.
 	replicas int
 
-	// held has, by vbucket, the nodes that have a copy and stay, in the order of the current chain.
-	// was is the current active if it stays, or -1.
+	// held lists, for each vbucket, the nodes that have a copy and are not leaving, in the order of
+	// the current chain. was holds each vbucket's current active, or -1 if there is none or it is
+	// leaving.
 	held [][]int
 	was  []int
-	// left has, by vbucket, nodes without any copy in the current map that may still have an old
-	// one of this vbucket.
+	// left lists, for each vbucket, the returning nodes that may still have an old copy of it.
+	// These nodes don't appear in the current map.
 	left [][]int
 
-	// The result of the steps: the active by vbucket, the replica nodes by node, the
-	// replicas by vbucket.
+	// The results of the three steps: each vbucket's active, each node's replica nodes, and each
+	// vbucket's replicas.
 	active       []int
 	replicaNodes [][]int
 	replica      [][]int
-	// share is the number of replicas that each node should have, rounded down; activeShare the
-	// same for actives, and groupShare for the actives of each group, if groups matter.
+	// share and activeShare are the numbers of replicas and of actives that each node should have,
+	// rounded down. groupShare is the number of actives that each group should have, if groups
+	// matter.
 	share, activeShare, groupShare []int
 	// exact says, by node, whether its share of replicas is a whole number.
 	exact []bool
@@ -117,7 +120,7 @@ func (p *plan) weights() (of []int, sum int) {
 // randomOrder returns the vbuckets in random order.
 func (p *plan) randomOrder() []int { return p.rng.Perm(p.params.VBuckets) }
 
-// byActive has, by node, the vbuckets for which it is active.
+// byActive returns, for each node, the vbuckets for which it is active.
 func (p *plan) byActive() [][]int {
 	vbuckets := make([][]int, len(p.nodes))
 	for vb, node := range p.active {

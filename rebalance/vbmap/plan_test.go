@@ -24,7 +24,7 @@ func (p *plan) activeNames() []string {
 
 // A copy is worth more than any number of changes of actives: actives are passed on along nodes
 // that have copies.
-func TestActivesGoWhereCopiesAre(t *testing.T) {
+func TestActivesArePlacedOnNodesWithExistingCopies(t *testing.T) {
 	for seed := range uint64(20) {
 		p := planFor(t, Params{
 			VBuckets: 3, Replicas: 1, Seed: seed,

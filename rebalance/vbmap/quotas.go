@@ -3,9 +3,9 @@ package vbmap
 import "slices"
 
 // If only a few replica nodes are allowed, or there are many vbuckets, replicas are placed in two
-// steps. First each pair of active node and replica node gets a number of replicas; that does not
-// depend on the number of vbuckets. Then, vbuckets are chosen for one active node at a time, which
-// gives many small flow problems instead of one large one.
+// steps. First, each pair of active node and replica node gets a quota of replicas; the work for
+// this step does not depend on the number of vbuckets. Then vbuckets are chosen for one active node
+// at a time, which gives many small flow problems instead of one large one.
 
 // shareReplicas gives every vbucket its replicas, like [plan.placeReplicas].
 func (p *plan) shareReplicas() {
@@ -16,8 +16,8 @@ func (p *plan) shareReplicas() {
 	}
 }
 
-// quotas returns, by active node and index of the replica node, the number of replicas
-// that it gets.
+// quotas returns how many replicas each replica node gets from each active node. The result is
+// indexed by active node, and then by position in that node's list of replica nodes.
 func (p *plan) quotas(byActive [][]int) [][]int {
 	nodes, pairs := len(p.nodes), 0
 	for _, replicaNodes := range p.replicaNodes {
@@ -53,8 +53,8 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 				gateways[p.group[replicaNode]] = gateway
 				p.addGateway(f, nodes+activeNode, gateway, all, p.group[replicaNode] == p.group[activeNode])
 			}
-			// In order of cost: its current replicas, its old copies, its even share,
-			// and then any others.
+			// The replica node's capacity comes in four tiers, cheapest first: its current
+			// replicas, its old copies, the rest of its even share, and any further replicas.
 			room, even := all, (p.replicas*all+len(replicaNodes)-1)/len(replicaNodes)
 			arcs[activeNode] = append(arcs[activeNode], len(f.edges))
 			for _, part := range [4]struct {
@@ -96,8 +96,8 @@ func (p *plan) addGateway(f *flow, from, gateway, vbuckets int, home bool) {
 	}
 }
 
-// distribute places the replicas of an active node's vbuckets, as many on each replica node as its
-// quota says.
+// distribute places the replicas of activeNode's vbuckets, giving each replica node the
+// number in quotas.
 func (p *plan) distribute(activeNode int, vbuckets, quotas []int) {
 	replicaNodes := p.replicaNodes[activeNode]
 	source, sink := len(replicaNodes), len(replicaNodes)+1

@@ -6,11 +6,12 @@ import (
 )
 
 // The fewer replica nodes an active node has, the fewer connections there are, and the fewer pairs
-// of nodes whose failure loses data. So the replicas of a node's actives are placed only on its
-// replica nodes. These are chosen here, taking existing replicas into account.
+// of nodes whose failure loses data. So the replicas of a node's actives are placed only on a
+// limited set of nodes, its "replica nodes". This file chooses them, taking existing replicas into
+// account.
 
-// mostCandidates bounds vbuckets × replica nodes if there is no limit, and so the work of placing
-// replicas.
+// mostCandidates caps vbuckets × replica nodes when the number of replica nodes is otherwise
+// unlimited. This bounds the work of placing replicas.
 const mostCandidates = 1 << 22
 
 // chooseReplicaNodes chooses each node's replica nodes.
@@ -34,17 +35,17 @@ func (p *plan) chooseReplicaNodes() {
 	r.admit()
 }
 
-// relation is the assignment of replica nodes being made.
+// relation holds the state while replica nodes are being assigned to active nodes.
 type relation struct {
 	*plan
 	limit int
-	// uses counts, by active node and possible replica node, the vbuckets of the first that the
-	// second has a copy of.
+	// uses is a table in which uses[a][r] is the number of vbuckets that are active on node a and
+	// have a copy on node r, a possible replica node.
 	uses []map[int]int
 	// even is, by active node, the number of replicas that each replica node gets in an
 	// even spread.
 	even []int
-	// activeNodes counts, by node, the active nodes that it is a replica node of.
+	// activeNodes counts, for each node, the active nodes that use it as a replica node.
 	activeNodes []int
 	// surplus is, by node, the number of replicas that it can expect beyond its share.
 	surplus []int
@@ -72,8 +73,8 @@ func newRelation(p *plan, limit int) *relation {
 	return r
 }
 
-// uses counts, by active node and other node, the vbuckets of the first that the second
-// has a copy of.
+// uses counts, for each active node and each other node, how many of the active node's vbuckets
+// have a copy on the other node.
 func (p *plan) uses(byActive, copies [][]int) []map[int]int {
 	uses := make([]map[int]int, len(p.nodes))
 	for node, vbuckets := range byActive {
@@ -108,8 +109,8 @@ func (r *relation) replace(activeNode, place, replicaNode int) {
 	r.add(activeNode, replicaNode)
 }
 
-// keep chooses as replica nodes those whose copies can stay, the most useful first. It leaves room
-// for other groups.
+// keep chooses replica nodes among the nodes whose existing copies can stay, the most useful first.
+// It leaves slots free for nodes in other groups.
 func (r *relation) keep() {
 	for activeNode, uses := range r.uses {
 		useful := make([]int, 0, len(uses))
@@ -127,8 +128,8 @@ func (r *relation) keep() {
 	}
 }
 
-// groupsMissing is how many replica nodes in other groups activeNode still needs, besides those it
-// has and next.
+// groupsMissing returns how many more replica nodes in other groups activeNode would still need
+// after adding the node next.
 func (r *relation) groupsMissing(activeNode, next int) int {
 	if r.groups == 1 {
 		return 0
@@ -153,8 +154,8 @@ func (r *relation) admit() {
 	}
 }
 
-// makeRoom makes a node a replica node of one more active node. It returns false if no other
-// replica node can be spared.
+// makeRoom makes node a replica node of one more active node, in place of an existing replica node.
+// It returns false if none can be spared.
 func (r *relation) makeRoom(node int) bool {
 	activeNode, place := r.dispensable(node)
 	if activeNode >= 0 {
@@ -202,8 +203,8 @@ func (r *relation) closer(activeNode, node int) bool {
 	return r.groups > 1 && r.group[activeNode] == r.group[node]
 }
 
-// fill gives every node as many replica nodes as allowed: from other groups first, then those with
-// the fewest active nodes.
+// fill gives every node as many replica nodes as allowed. It prefers nodes in other groups, and
+// then nodes that serve the fewest active nodes.
 func (r *relation) fill() {
 	rank := r.rng.Perm(len(r.nodes))
 	for range r.limit {

@@ -12,9 +12,11 @@ const (
 	replicaWhole = int64(1) << 12
 	// Building a copy.
 	replicaToBuild = int64(1) << 24
-	// Having one replica more than the share, rounded down; twice for the second, and so on.
+	// The cost of the first replica beyond a node's rounded-down share. The second costs twice as
+	// much, and so on.
 	replicaTooMany = int64(1) << 38
-	// Sharing a group with another replica of the vbucket; twice for the active's group.
+	// The cost of sharing a group with another replica of the vbucket. Sharing the active's group
+	// costs twice as much.
 	replicaSameGroup = int64(1) << 56
 )
 
@@ -47,14 +49,15 @@ func (p *plan) placeReplicas() {
 	}
 }
 
-// replicaNet is the flow from vbuckets to nodes. Existing copies go straight to their node; those
-// to build go through a vertex for the pair of active node and replica node, so that they are
-// spread.
+// replicaNet is the flow network from vbuckets to nodes. An existing copy has a direct edge to its
+// node. Copies that must be built pass through a vertex for their pair of active node and replica
+// node, so that they are spread evenly.
 type replicaNet struct {
 	*plan
 	f            *flow
 	source, sink int
-	// pair has the vertex of each such pair, by active node and index of the replica node.
+	// pair holds the vertex for each pair of active node and replica node. It is indexed by active
+	// node, and then by position in that node's list of replica nodes.
 	pair [][]int
 	// offers has the edges that can carry a replica, by vbucket.
 	offers [][]offer
@@ -97,9 +100,10 @@ func newReplicaNet(p *plan) *replicaNet {
 	return n
 }
 
-// steps divides the replicas beyond a node's share into steps, each more expensive than the one
-// before. The first are single replicas; later ones get longer, or there would be too many. Only
-// uneven groups get that far, and are levelled afterwards.
+// steps divides the replicas beyond a node's share into cost tiers, each more expensive than the
+// last, and returns their sizes. The first tiers hold one replica each; later ones grow, to keep
+// the number of tiers small. Only uneven groups reach the later tiers, and they are levelled
+// afterwards.
 func (p *plan) steps() []int {
 	const fine = 16
 	var steps []int

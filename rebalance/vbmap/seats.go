@@ -8,7 +8,7 @@ import (
 // Costs of a unit of flow when all copies are placed together. Each outweighs all the smaller costs
 // that a single change can save.
 const (
-	// Doing several things for one vbucket when fewer would be enough.
+	// The cost of involving more nodes in a vbucket's move than necessary.
 	seatBusy = 1
 	// The cost of building a copy from scratch instead of from an old one.
 	seatWhole = int64(1) << 10
@@ -25,8 +25,9 @@ const (
 	seatSameGroup = int64(1) << 56
 )
 
-// seats is a flow from vbuckets to nodes. Nodes with a copy are connected directly. For copies to
-// build, all nodes of a group are equal, so they share one vertex, and are assigned afterwards.
+// seats is a flow network from vbuckets to nodes. A node that already has a copy is connected
+// directly. For copies that must be built, all nodes of a group are equivalent, so they share one
+// vertex, the group's hub, and the actual nodes are assigned afterwards.
 type seats struct {
 	*plan
 	f            *flow
@@ -37,17 +38,18 @@ type seats struct {
 	size []int
 }
 
-// row is the set of places for one kind of copy on all nodes.
+// row is the part of the network that holds the slots for one kind of copy on all nodes.
 type row struct {
 	// node and hub are the first vertices of the nodes and of the groups.
 	node, hub int
-	// entry has, by node, the edge from its hub.
+	// entry holds, for each node, the edge that leads to it from its group's hub.
 	entry []int
 	// offers has the edges that can carry a copy, by vbucket.
 	offers [][]offer
 }
 
-// offer is an edge to a node, or to the hub of a group; then node is -1 minus the group.
+// offer is an edge to a node or to a group's hub. For a hub, the field node holds -1 minus the
+// group's number.
 type offer struct{ arc, node int }
 
 func newSeats(p *plan, rows, edges int) *seats {
@@ -98,9 +100,9 @@ func (s *seats) costOfCopy(vb, node int) int64 {
 	return seatToBuild + seatWhole
 }
 
-// offer lets a vbucket have up to most copies in a group, at each node's own cost. If most is more
-// than one, all nodes are connected directly, because the same node could otherwise be chosen
-// twice.
+// offer adds edges that let vb place copies in group, at the given cost for each node. most limits
+// the number of copies. If it is greater than 1, all nodes are connected directly, because the same
+// node could otherwise be chosen twice.
 func (s *seats) offer(r *row, vb, from, group, most int, cost func(node int) int64) {
 	if most > 1 {
 		for node, other := range s.group {
@@ -120,8 +122,9 @@ func (s *seats) offer(r *row, vb, from, group, most int, cost func(node int) int
 	r.offers[vb] = append(r.offers[vb], offer{s.f.connect(from, r.hub+group, 1, cost(nobody)), -1 - group})
 }
 
-// chosenNodes returns, by vbucket, the nodes that get the copies of a row. Places taken through a
-// hub are assigned to the vbuckets in the given order, so that neighbours get different nodes.
+// chosenNodes returns, for each vbucket, the nodes that get its copies in r. Slots that were filled
+// through a hub are assigned to the vbuckets in the given order, so that consecutive vbuckets get
+// different nodes.
 func (s *seats) chosenNodes(r *row, order []int) [][]int {
 	free := make([][]int, s.groups)
 	for group := range free {
@@ -144,8 +147,8 @@ func (s *seats) chosenNodes(r *row, order []int) [][]int {
 	return members
 }
 
-// interleave lists the places on the nodes of a group that were taken through its hub, with those
-// of the same node as far apart as possible.
+// interleave lists the slots on group's nodes that were filled through its hub, ordered so that
+// slots on the same node are as far apart as possible.
 func (s *seats) interleave(r *row, group int) []int {
 	type place struct {
 		at   float64

@@ -33,9 +33,9 @@ func (p *plan) replan() bool {
 	return true
 }
 
-// With groups, each vbucket's home group must be known: the server group of its active. Then no
-// node can be chosen for both the active and a replica, and one flow places all copies at the
-// lowest cost.
+// With groups, each vbucket's home group must be known: the server group of its active. Once the
+// home groups are fixed, no node can be chosen for both the active and a replica, so a single flow
+// can place all copies at the lowest cost.
 
 // settleApart places everything from scratch, but keeps each active in its group. Its starting plan
 // is a valid solution, so the result is never worse. It returns false if some replicas have to
@@ -52,7 +52,7 @@ func (p *plan) settleApart() bool {
 }
 
 // take adopts the result of a flow as the plan. It returns false if actives are missing or uneven,
-// because no such map has all of them in these groups.
+// which happens if no balanced map has all actives in the chosen groups.
 func (p *plan) take(active, replica [][]int) bool {
 	counts, chosen := make([]int, len(p.nodes)), make([]int, len(active))
 	for vb, nodes := range active {
@@ -81,14 +81,15 @@ func (p *plan) roomApart() bool {
 	return true
 }
 
-// openRounds is how many rounds may choose the active's group freely. In the second, only the
-// vbuckets that came out wrong have their group fixed. After that all groups are fixed, so that the
-// search ends.
+// openRounds is the number of rounds that may choose an active's group freely. In the second round,
+// the group is fixed only for vbuckets whose first placement was invalid. In later rounds all
+// groups are fixed, so that the search terminates.
 const openRounds = 2
 
-// placeApart also chooses the server group of each vbucket's active. A vbucket without a chosen
-// group may get two actives or none; then a group is chosen for it, and everything is placed again.
-// It returns false if some replicas have to share the group of their active.
+// placeApart is like settleApart, but also chooses the server group of each vbucket's active. A
+// vbucket whose group is not fixed may end up with two actives or none; in that case its group is
+// fixed, and all copies are placed again. It returns false if some replicas have to share the group
+// of their active.
 func (p *plan) placeApart() bool {
 	if !p.roomApart() {
 		return false
@@ -116,13 +117,14 @@ func (p *plan) placeApart() bool {
 	}
 }
 
-// isApart reports whether a vbucket has one active, and no replica in its group.
+// isApart reports whether a vbucket has exactly one active, and no replica in the active's group.
 func (p *plan) isApart(active, replica []int) bool {
 	return len(active) == 1 && !slices.ContainsFunc(replica, func(node int) bool { return p.group[node] == p.group[active[0]] })
 }
 
-// homes returns the group of each active. Where there is no active, or a replica shares its group,
-// a group is chosen, at the lowest cost and so that each group gets its share.
+// homes returns the group of each vbucket's active. wrong lists the vbuckets that don't have
+// exactly one active, or have a replica in the active's group. For these, homes chooses a group at
+// the lowest cost, so that each group gets its share.
 func (p *plan) homes(active, replica [][]int) (homes, wrong []int) {
 	homes = make([]int, len(active))
 	left := slices.Clone(p.groupShare)
@@ -217,8 +219,8 @@ func (s *seats) offerBoth(actives, replicas *row, vb int) {
 		if most > 1 {
 			s.f.connect(here, gateway, most-1, seatSameGroup)
 		}
-		// A change of active has two halves: the old node stops being active, and another one
-		// starts. All costs are half a change higher, so that none is negative.
+		// The cost of changing an active is split into two halves: one for the old node, and one
+		// for the new. Half a change is added to all costs, so that none is negative.
 		s.offer(actives, vb, gateway, group, 1, func(node int) int64 {
 			if node == s.was[vb] && node != nobody {
 				return 0
@@ -235,7 +237,7 @@ func (s *seats) offerActive(r *row, vb, home int) {
 	s.offer(r, vb, here, home, 1, func(node int) int64 { return s.costOfSeat(vb, node) })
 }
 
-// costOfSeat is the cost of making a node active if replicas are paid for separately.
+// costOfSeat returns the cost of making node the active of vb, excluding the cost of the replicas.
 func (s *seats) costOfSeat(vb, node int) int64 {
 	cost := s.costOfCopy(vb, node)
 	if node != s.was[vb] || node == nobody {
@@ -267,8 +269,8 @@ func (s *seats) offerReplicas(r *row, vb, home int) {
 	}
 }
 
-// gateway is a vertex that lets one copy of a vbucket through, if there are several
-// paths into a group.
+// gateway returns a vertex that lets only one copy of vb into group. If there is just one path into
+// the group, no such vertex is needed, and it returns from.
 func (s *seats) gateway(vb, from, group int) int {
 	for _, some := range [2][]int{s.held[vb], s.left[vb]} {
 		for _, node := range some {

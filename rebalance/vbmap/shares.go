@@ -2,9 +2,10 @@ package vbmap
 
 import "math"
 
-// A node's share of copies depends on its weight and, for replicas, on the groups: replicas of a
-// group's actives are all in other groups, so the nodes of a small group get more of them than
-// those of a large one. The groups as a whole limit how even the nodes can be.
+// A node's share of copies depends on its weight and, for replicas, on the groups. The replicas of
+// a group's actives are all in other groups, so the nodes of a small group get more replicas than
+// those of a large group. The layout of the groups therefore limits how evenly the nodes can be
+// loaded.
 
 // setShares computes the actives and replicas that each node should have, rounded down, and the
 // actives of each group.
@@ -28,7 +29,7 @@ func (p *plan) setShares() {
 	}
 }
 
-// roundDown and up round, but ignore floating-point errors of whole numbers.
+// roundDown and roundUp treat a value within floating-point error of a whole number as that number.
 func roundDown(x float64) int { return int(math.Floor(x + 1e-6)) }
 func roundUp(x float64) int   { return int(math.Ceil(x - 1e-6)) }
 
@@ -52,7 +53,8 @@ func (p *plan) groupSums() groupSums {
 	return g
 }
 
-// fewReplicas is the number of replicas per node up to which one more or less matters.
+// fewReplicas is the number of replicas per node up to which a difference of one replica is
+// significant.
 const fewReplicas = 100
 
 // wholeActives rounds each group's share of actives, preferably towards its current number. The
@@ -99,8 +101,8 @@ func extremes(loads []float64, mayBeLeast, mayBeLargest func(group int) bool) (l
 	return least, largest, at
 }
 
-// nearestActives returns, by group, the number of actives that is closest to the current one while
-// each node has its share, and the largest number allowed.
+// nearestActives returns two numbers of actives for each group. whole is the number closest to the
+// current one that still gives each node its share, and most is the largest number allowed.
 func (p *plan) nearestActives(g groupSums) (whole, most []int) {
 	whole, most = make([]int, p.groups), make([]int, p.groups)
 	now, left := make([]int, len(p.nodes)), p.params.VBuckets
@@ -147,9 +149,9 @@ func (g groupSums) loads(replicas int) []float64 {
 	return loads
 }
 
-// apart is the number of replicas in each group if there are enough groups for all copies: a group
-// has at most one of each vbucket. Groups that would get more get one of every vbucket, and the
-// others share the rest.
+// apart returns the number of replicas in each group when there are at least as many groups as
+// copies. A group then has at most one copy of each vbucket. A group whose share would be larger is
+// capped at one copy of every vbucket, and the other groups share the rest.
 func (g groupSums) apart(replicas int) []float64 {
 	total := 0.0
 	for _, actives := range g.actives {
@@ -181,9 +183,9 @@ func (g groupSums) apart(replicas int) []float64 {
 	}
 }
 
-// crowdedLoads is the number of replicas in each group if there are fewer groups than copies, so
-// two or three: each group has at least one copy of a vbucket, and the active's group gets no
-// second one while the others have free nodes.
+// crowdedLoads returns the number of replicas in each group when there are fewer groups than
+// copies, which means two or three groups. Each group has at least one copy of each vbucket, and
+// the active's group gets no second copy while other groups have free nodes.
 func (g groupSums) crowdedLoads(replicas int) []float64 {
 	loads := make([]float64, len(g.size))
 	nodes := 0

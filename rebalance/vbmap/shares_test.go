@@ -57,7 +57,7 @@ func TestReplicasAreEvenInClustersOfAnySize(t *testing.T) {
 }
 
 // The shares of replicas add up, and none exceeds the number of vbuckets.
-func TestSharesAddUp(t *testing.T) {
+func TestReplicaSharesSumToTotal(t *testing.T) {
 	for groups := 2; groups <= 5; groups++ {
 		for nodes := groups; nodes <= 12; nodes++ {
 			for replicas := 1; replicas <= min(MaxReplicas, nodes-1); replicas++ {

@@ -7,8 +7,9 @@ import (
 )
 
 // Nodes with the same number of copies hold equal amounts of data only if all vbuckets are equally
-// large. If not, copies are swapped: a large vbucket on a node with a lot of data for a smaller one
-// on a node with less, if that costs no extra copy or change of an active. Counts do not change.
+// large. Otherwise a fuller node swaps a large vbucket for a smaller one from an emptier node,
+// provided that this costs no extra copy or change of an active. The number of copies on each node
+// does not change.
 
 const (
 	// Copies are only swapped if a node deviates from its share of the data by more than
@@ -22,7 +23,8 @@ const (
 	sizeTakers = 8
 )
 
-// sizeExcess returns, by node, the data beyond its share by weight, and these shares.
+// sizeExcess returns, for each node, the amount of data beyond its weighted share, and
+// the share itself.
 func (p *plan) sizeExcess() (excess, share []int64) {
 	excess, share = make([]int64, len(p.nodes)), make([]int64, len(p.nodes))
 	total := int64(0)
@@ -76,14 +78,15 @@ func (p *plan) evenOutSizes() {
 type sizeLeveller struct {
 	exchanges
 	excess, share []int64
-	// on has, by node and role, the vbuckets of which it has a copy.
+	// on lists, by node and role, the vbuckets of which the node has a copy.
 	on [][2][]int
-	// work is how many copies may still be looked at.
+	// work is the remaining search budget, in copies examined.
 	work int
 }
 
-// step makes one swap, between the fullest node and the emptiest possible one. It returns false if
-// there is none. Every swap reduces the sum of squares, so this ends.
+// step makes one swap, between the fullest node and the emptiest node that can swap with it. It
+// returns false if no swap is possible. Every swap reduces the sum of squared deviations, so
+// levelling terminates.
 func (l *sizeLeveller) step() bool {
 	l.work -= len(l.nodes)
 	order := make([]int, len(l.nodes))
@@ -143,8 +146,8 @@ func (l *sizeLeveller) exchange(from, to int) bool {
 	return true
 }
 
-// candidatesByCost returns the vbuckets of a node that another node can take, grouped by extra
-// cost, ascending by size.
+// candidatesByCost returns the vbuckets whose copies taker can take from node, grouped by extra
+// cost, in ascending order of size.
 func (l *sizeLeveller) candidatesByCost(node, taker, role int) map[int][]int {
 	byCost := map[int][]int{}
 	for _, vb := range l.on[node][role] {
@@ -160,8 +163,8 @@ func (l *sizeLeveller) candidatesByCost(node, taker, role int) map[int][]int {
 	return byCost
 }
 
-// costOf is the extra cost of having a copy on another node: copies to build, which matter more
-// than any change of actives, and such changes.
+// costOf returns the extra cost of reassigning a copy of vb between the nodes from and to. It
+// counts copies to build and changes of actives; a copy to build outweighs any change of actives.
 func (l *sizeLeveller) costOf(vb, from, to, role int) int {
 	cost := l.toBuild(vb, to) - l.toBuild(vb, from)
 	if role == activeRole {

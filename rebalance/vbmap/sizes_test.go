@@ -38,7 +38,7 @@ func skewed(vbuckets int, seed uint64) []int64 {
 }
 
 // Vbuckets that have to move anyway move so that all nodes hold about equal amounts of data.
-func TestSizesAreEven(t *testing.T) {
+func TestMovesBalanceDataSizeAcrossNodes(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ vbuckets, nodes, replicas, replicaNodes int }{
 		{1024, 4, 1, 0}, {1024, 10, 1, 0}, {1024, 10, 2, 0}, {256, 3, 0, 0}, {8192, 10, 1, 0}, {1024, 20, 1, 10},

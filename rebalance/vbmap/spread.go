@@ -19,14 +19,14 @@ const (
 // spreader tracks how much each node has to do.
 type spreader struct {
 	exchanges
-	// source is the current active of each vbucket. Nodes that leave have numbers after all others;
-	// nobody if there is none.
+	// source is the current active of each vbucket, or the constant nobody if there is none.
+	// Leaving nodes are numbered after all other nodes.
 	source []int
 	busy   []int64
-	// on has, by node and role, the vbuckets in which it has kept that role.
+	// on lists, by node and role, the vbuckets in which the node has kept that role.
 	on [][2][]int
-	// kind is, by vbucket, a number for its source and the changes made to it; tried marks the
-	// kinds already looked at.
+	// kind classifies each vbucket by its source and its planned changes. tried marks the kinds
+	// that have already been examined.
 	kind  []int
 	tried []bool
 	work  int
@@ -92,7 +92,7 @@ func (s *spreader) in(vb, role int) []int {
 	return s.replica[vb]
 }
 
-// hadRole reports whether a node already had a role, and so costs nothing in it.
+// hadRole reports whether node already had role for vb, so that giving it that role costs nothing.
 func (s *spreader) hadRole(vb, role, node int) bool {
 	if role == activeRole {
 		return s.was[vb] == node
@@ -162,8 +162,8 @@ func (s *spreader) pass(vb, role int) bool {
 	return false
 }
 
-// exchange finds the best other vbucket to move between these two nodes, so that the planned move
-// of vb can be undone.
+// exchange finds the best vbucket to move between the nodes from and to in place of vb, so that the
+// planned move of vb can be dropped.
 func (s *spreader) exchange(vb, place, role, from, to int) bool {
 	best, least := -1, int64(0)
 	build := s.toBuild(vb, to)

@@ -68,9 +68,9 @@ func (s Stats) spread(of func(Load) int) int {
 	return most - least
 }
 
-// balancedReplicaRange is the largest difference in replicas between two nodes of a map that needs
-// no rebalance. Generation gets within 1 if nothing prevents it, but a smaller difference than this
-// is not worth moving data.
+// balancedReplicaRange is the largest difference between two nodes' replica counts that doesn't
+// call for a rebalance. [Generate] gets the difference down to 1 where possible, but a difference
+// within this range is not worth moving data for.
 const balancedReplicaRange = 5
 
 // Balanced reports whether the map needs no rebalance to serve exactly these nodes, assuming equal

@@ -2,10 +2,11 @@ package vbmap
 
 import "slices"
 
-// Placing the actives first can cost copies: a node may get a vbucket that it has to build,
-// although it is losing the replica of another. The other way round, placing copies first and then
-// choosing the actives among them, builds as few copies as possible, but ignores replica nodes and
-// does not always end up even. So if replica nodes do not matter, both ways are tried.
+// Placing the actives first can cost extra copies: a node may become active for a vbucket that it
+// has to build, while it gives up its replica of another vbucket. The reverse order, placing copies
+// first and then choosing the actives among them, builds as few copies as possible, but ignores the
+// limit on replica nodes and is not always balanced. So if that limit does not matter, both orders
+// are tried.
 
 // mostTogether is the limit, in vbuckets × nodes, for trying both ways.
 const mostTogether = 1 << 18
@@ -68,9 +69,9 @@ func (p *plan) placeCopies() [][]int {
 	return s.chosenNodes(r, order)
 }
 
-// placeCopiesApart is placeCopies with each copy in its own group. Which node can pass an active to
-// which depends on the groups, so actives and replicas are placed separately here, though a vbucket
-// may get more or less than one active.
+// placeCopiesApart is like placeCopies, but puts each copy of a vbucket in a different group. The
+// groups determine which nodes can hand actives to each other, so actives and replicas are placed
+// separately here, even though a vbucket may then get several actives or none.
 func (p *plan) placeCopiesApart() [][]int {
 	open := make([]int, p.params.VBuckets)
 	for vb := range open {
@@ -83,8 +84,8 @@ func (p *plan) placeCopiesApart() [][]int {
 	return members
 }
 
-// chooseActives chooses the actives among the members so that both they and the remaining replicas
-// are even.
+// chooseActives chooses each vbucket's active among its members, so that both the actives and the
+// remaining replicas are evenly spread.
 func (p *plan) chooseActives(members [][]int) bool {
 	vbuckets, nodes := p.params.VBuckets, len(p.nodes)
 	copies := make([]int, nodes)
@@ -134,7 +135,8 @@ func (p *plan) chooseActives(members [][]int) bool {
 	return true
 }
 
-// costAmong is the cost of making one of the nodes that will have a copy the active.
+// costAmong returns the cost of making node the active of vb, where members are the nodes that will
+// have a copy.
 func (p *plan) costAmong(vb, node int, members []int) int64 {
 	if node == p.was[vb] {
 		return 0

@@ -46,7 +46,7 @@ func TestActorsDocShowsCodeThatRuns(t *testing.T) {
 	}
 }
 
-func TestEmbeddingShowsCodeThatRuns(t *testing.T) {
+func TestEmbeddingDocShowsCodeThatRuns(t *testing.T) {
 	sources := readDoc(t, "rebalance/example_protoactor_test.go") + readDoc(t, "rebalance/example_embedding_test.go") +
 		readDoc(t, "test/embedding/reconciler.go") + readDoc(t, "rebalance/rebalancetest/example_test.go")
 	blocks := regexp.MustCompile("(?ms)^```go\n(.*?)^```").FindAllStringSubmatch(readDoc(t, "docs/embedding.md"), -1)
@@ -118,7 +118,7 @@ func otpCases(t *testing.T, dir string) (cases []otpCase) {
 }
 
 // Every case of OTP's gen_server_SUITE and supervisor_SUITE has a test or a reason why not.
-func TestEveryCaseOfOTPHasATestOrAReason(t *testing.T) {
+func TestEveryOTPCaseIsTestedOrExempt(t *testing.T) {
 	tests := map[string]map[string]bool{"actors": {}, "supervisor": {}}
 	for _, s := range goFiles(t) {
 		for _, decl := range s.ast.Decls {

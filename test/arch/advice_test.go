@@ -21,7 +21,7 @@ var notAdvised = []string{"shearpin %s", "shearpin at", "shearpin managers"}
 var plans = regexp.MustCompile(`/layout/(deploy/\w+|history)\.go$`)
 
 // All advice is in one place, where it can be read in one go, and where its test finds it.
-func TestCommandsAreAdvisedInOnePlace(t *testing.T) {
+func TestAllCommandAdviceIsDefinedInOnePlace(t *testing.T) {
 	for _, s := range goFiles(t) {
 		if s.test || !within(s.dir, "rebalance") || s.dir == "rebalance/internal/advice" || plans.MatchString(s.file) {
 			continue

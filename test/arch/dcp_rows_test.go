@@ -118,7 +118,7 @@ func storiesOf(t *testing.T, kind string, rows []referenceRow) []story {
 
 // Every row of the reference has its story, or the list says why not; and where a row differs on
 // purpose a story says how.
-func TestEveryRowOfTheReferenceHasATestOrAReason(t *testing.T) {
+func TestEveryReferenceRowIsTestedOrExempt(t *testing.T) {
 	for kind, rows := range referenceRows(t) {
 		reported, explained := map[string]bool{}, map[string]bool{}
 		for _, s := range storiesOf(t, kind, rows) {

@@ -102,7 +102,7 @@ func TestImportsGoOneWay(t *testing.T) {
 
 // A struct that embeds a part of the manager from another package hands all of that part's fields
 // and methods to its own users.
-func TestNoPackageEmbedsAnother(t *testing.T) {
+func TestNoStructEmbedsManagerPartFromAnotherPackage(t *testing.T) {
 	for _, s := range goFiles(t) {
 		if s.test || !within(s.dir, "rebalance/internal") {
 			continue

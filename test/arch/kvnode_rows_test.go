@@ -30,7 +30,7 @@ func conversations(t *testing.T) []string {
 }
 
 // Every listed behaviour of the node has a test, and every recorded conversation is on the list.
-func TestEverythingThatTheNodeDoesHasATest(t *testing.T) {
+func TestEveryListedNodeBehaviourHasTest(t *testing.T) {
 	tests, present := testFunctions(t, "."), conversations(t)
 	slices.Sort(present)
 	assert.Equal(t, slices.Compact(slices.Clone(present)), present, "a name twice")

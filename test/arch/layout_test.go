@@ -60,7 +60,7 @@ func matchesAny(t *testing.T, patterns []string, name string) bool {
 	return false
 }
 
-func TestEveryPackageSaysWhatItIsFor(t *testing.T) {
+func TestEveryPackageHasDocComment(t *testing.T) {
 	comments := map[string]int{} // by folder
 	for _, s := range goFiles(t) {
 		comments[s.dir] += 0
@@ -81,7 +81,7 @@ func TestEveryPackageSaysWhatItIsFor(t *testing.T) {
 }
 
 // Documents must not refer to files or tests that do not exist.
-func TestDocumentsNameWhatExists(t *testing.T) {
+func TestDocumentsReferOnlyToExistingFilesAndTests(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([^)#\s]+)`)
 	quoted := regexp.MustCompile("`((?:actors|supervisor|dcp|rebalance|test|docs)/[A-Za-z0-9_./-]*)`")
 	code := regexp.MustCompile("(?ms)^```.*?^```|`[^`\n]*`") // may look like a link
@@ -111,7 +111,7 @@ func TestDocumentsNameWhatExists(t *testing.T) {
 }
 
 // Every link to a heading resolves.
-func TestLinksLeadToHeadings(t *testing.T) {
+func TestLinksToHeadingsResolve(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([^):#\s]*)#([^)\s]+)\)`)
 	heading := regexp.MustCompile(`(?m)^#+ (.*)$`)
 	block := regexp.MustCompile("(?ms)^```.*?^```")

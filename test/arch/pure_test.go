@@ -43,7 +43,7 @@ var only = map[string][]string{
 // clocks are the functions of package time that read the real time.
 var clocks = []string{"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker"}
 
-func TestMachinesDecideAndDoNotAct(t *testing.T) {
+func TestStateMachinesHaveNoSideEffects(t *testing.T) {
 	sources := goFiles(t)
 	types := machineTypes(sources)
 	assert.NotEmpty(t, types, "no file is named for a machine")

@@ -26,7 +26,7 @@ import (
 // To create ten times as many buckets costs about ten times as much. It measures allocations,
 // because timings are unreliable on a busy machine, and work that is repeated for each existing
 // bucket shows in both.
-func TestTenTimesAsManyBuckets(t *testing.T) {
+func TestCreationCostIsLinearInBuckets(t *testing.T) {
 	few, many := createBuckets(t, 3), createBuckets(t, 30)
 	assert.Less(t, many, 15*few)
 }

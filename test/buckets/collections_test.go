@@ -139,7 +139,7 @@ func TestABucketIsCreatedAgainWithItsCollections(t *testing.T) {
 
 // Engines up to 7.6 load the manifest of an earlier bucket of the same name from disk. It may have
 // a higher uid, and use the same ids for other collections.
-func TestAnOldManifestNeverWins(t *testing.T) {
+func TestManifestOfEarlierBucketNeverReplacesCurrentManifest(t *testing.T) {
 	long.Only(t)
 	dirs := map[string]string{"n0": t.TempDir(), "n1": t.TempDir(), "n2": t.TempDir()}
 	tune := func(o *kvnode.Options) {

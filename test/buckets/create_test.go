@@ -19,7 +19,7 @@ import (
 
 // A second manager on the same nodes, with a store of its own, is refused before it touches the
 // bucket. The first continues.
-func TestABucketOfAnotherManagerIsNotTaken(t *testing.T) {
+func TestCreateRefusesBucketOfAnotherManager(t *testing.T) {
 	long.Only(t)
 	var nodes []rebalance.Node
 	for i := range 3 {

@@ -46,7 +46,7 @@ func bucketLimits(w *clustertest.World) []string {
 	return status.Buckets[0].Limits
 }
 
-func TestABucketWithThreeReplicasTakesDurableWrites(t *testing.T) {
+func TestBucketWithThreeReplicasAcceptsDurableWrites(t *testing.T) {
 	w := clustertest.NewWith(t, 4, 4, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 3}, clustertest.LikeRealEngines(t))
 	for vb := range uint16(8) {
 		assert.Equal(t, mcbp.StatusSuccess, setDurably(w, vb))

@@ -246,7 +246,7 @@ func checkDocuments(ctx context.Context, t *testing.T, cluster *rebalance.Cluste
 }
 
 // The archive has the store of `shearpin demo --fault kill-node --docs 100 --vbuckets 8 --hold`.
-func TestAStoreKeepsItsAutomaticFailover(t *testing.T) {
+func TestOldStoreKeepsAutomaticFailoverState(t *testing.T) {
 	t.Parallel()
 	kept, err := store.OpenFile(filepath.Join(unpack(t, "testdata/settings/format5.tar.gz"), "store.db"))
 	require.NoError(t, err)
@@ -269,7 +269,7 @@ func TestAStoreKeepsItsAutomaticFailover(t *testing.T) {
 
 // The archive has the store after `shearpin buckets create carts --vbuckets 2 --replicas 0 --kind
 // ephemeral --eviction auto_delete`.
-func TestAStoreKeepsTheKindOfABucket(t *testing.T) {
+func TestOldStoreKeepsBucketKind(t *testing.T) {
 	t.Parallel()
 	kept, err := store.OpenFile(filepath.Join(unpack(t, "testdata/settings/format6.tar.gz"), "store.db"))
 	require.NoError(t, err)
@@ -290,7 +290,7 @@ func TestAStoreKeepsTheKindOfABucket(t *testing.T) {
 
 // The archive has the store after `shearpin buckets create carts --vbuckets 2 --replicas 0`, with a
 // flag for each of the settings.
-func TestAStoreKeepsTheSettingsOfABucket(t *testing.T) {
+func TestOldStoreKeepsBucketSettings(t *testing.T) {
 	t.Parallel()
 	kept, err := store.OpenFile(filepath.Join(unpack(t, "testdata/settings/format7.tar.gz"), "store.db"))
 	require.NoError(t, err)

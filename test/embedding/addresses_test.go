@@ -84,7 +84,7 @@ func TestANodeMovesAwayFromAnUnresponsiveAddress(t *testing.T) {
 	}
 }
 
-func TestAFailedMoveChangesNothing(t *testing.T) {
+func TestFailedAddressChangeHasNoEffect(t *testing.T) {
 	long.Only(t)
 	withAndWithoutAgents(t, func(t *testing.T, e *testEnv) {
 		c := e.openWithData()
@@ -255,7 +255,7 @@ func TestAMembersEngineIsNotDemotedAtAFormerAddress(t *testing.T) {
 
 // The files were closed cleanly, but the old engine may have been started on them again, and taken
 // writes that the manager never saw.
-func TestAMoveCountsAsACrash(t *testing.T) {
+func TestAddressChangeCountsAsCrash(t *testing.T) {
 	long.Only(t)
 	withAndWithoutAgents(t, func(t *testing.T, e *testEnv) {
 		c := e.open(e.config(e.startNew("a", "b")...))
@@ -270,7 +270,7 @@ func TestAMoveCountsAsACrash(t *testing.T) {
 	})
 }
 
-func TestANodeDoesNotMoveWhileItsOldAgentOrEngineMayInterfere(t *testing.T) {
+func TestAddressDoesNotChangeWhileOldAgentOrEngineMayInterfere(t *testing.T) {
 	long.Only(t)
 	t.Run("the engine is the same, and its agent is silent", func(t *testing.T) {
 		withEnv(t, true, func(t *testing.T, e *testEnv) {

@@ -68,7 +68,7 @@ func (e *testEnv) call(receiver any, name string) []reflect.Value {
 	return method.Call(args)
 }
 
-func TestAClosedClusterSaysSoAndChangesNothing(t *testing.T) {
+func TestClosedClusterRejectsCallsWithoutSideEffects(t *testing.T) {
 	withEnv(t, true, func(t *testing.T, e *testEnv) {
 		c := e.cluster("n0", "n1", "n2")
 		require.NoError(t, c.AddUser(e.ctx, cluster.NewUser{
@@ -93,7 +93,7 @@ func TestAClosedClusterSaysSoAndChangesNothing(t *testing.T) {
 	})
 }
 
-func TestCloseEndsTheCallsThatAreUnderWay(t *testing.T) {
+func TestCloseCancelsCallsInFlight(t *testing.T) {
 	withEnv(t, false, func(t *testing.T, e *testEnv) {
 		c := e.cluster("n0", "n1")
 		e.cut("n2", everybody, true)
@@ -107,7 +107,7 @@ func TestCloseEndsTheCallsThatAreUnderWay(t *testing.T) {
 	})
 }
 
-func TestARebalanceThatIsEndedByCloseSaysSo(t *testing.T) {
+func TestRebalanceEndedByCloseReportsTheCause(t *testing.T) {
 	withEnv(t, false, func(t *testing.T, e *testEnv) {
 		c := e.cluster("n0", "n1", "n2")
 		run, err := c.Rebalance(e.ctx, rebalance.Request{Keep: []string{"n0", "n1"}})
@@ -122,7 +122,7 @@ func TestARebalanceThatIsEndedByCloseSaysSo(t *testing.T) {
 	})
 }
 
-func TestAClosedAgentSaysSo(t *testing.T) {
+func TestClosedAgentReportsThatItIsClosed(t *testing.T) {
 	withEnv(t, true, func(t *testing.T, e *testEnv) {
 		m := e.start("n0", "n0", t.TempDir())
 		e.stop(m)

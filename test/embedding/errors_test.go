@@ -17,7 +17,7 @@ import (
 
 // An engine that restarts while its manager is away has no bucket, and says so with the
 // same status.
-func TestAMissingBucketIsNotAMissingDocument(t *testing.T) {
+func TestMissingBucketIsNotReportedAsMissingDocument(t *testing.T) {
 	withEnv(t, false, func(t *testing.T, e *testEnv) {
 		e.closedProd()
 		connected := e.client("n0")
@@ -38,7 +38,7 @@ func TestAMissingBucketIsNotAMissingDocument(t *testing.T) {
 	})
 }
 
-func TestACloseThatRunsOutOfTimeIsNoCrash(t *testing.T) {
+func TestCloseTimeoutDoesNotCountAsCrash(t *testing.T) {
 	withEnv(t, true, func(t *testing.T, e *testEnv) {
 		c, agent := e.cluster("n0", "n1"), e.machines["n0"].agent
 		ended, cancel := context.WithCancel(e.ctx)

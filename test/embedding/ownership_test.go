@@ -116,7 +116,7 @@ func TestResultsShareNoMemoryWithTheCluster(t *testing.T) {
 	})
 }
 
-func TestACallerMayChangeItsArgumentsAfterwards(t *testing.T) {
+func TestCallerMayModifyArgumentsAfterCallReturns(t *testing.T) {
 	for name, test := range map[string]func(t *testing.T, e *testEnv){
 		"Rebalance": func(t *testing.T, e *testEnv) {
 			c := e.cluster("a", "b", "c")

@@ -71,7 +71,7 @@ func (p *program) failOver(request rebalance.FailoverRequest) *rebalance.Failove
 	return report
 }
 
-func TestReconcileFollowsTheNodesThatStillHaveTheirDisks(t *testing.T) {
+func TestReconcileUpdatesAddressesOfNodesThatKeptTheirDisks(t *testing.T) {
 	withProgram(t, func(t *testing.T, p *program) {
 		for _, m := range p.machines {
 			p.stop(m)
@@ -168,7 +168,7 @@ func TestReconcileOnlyDiscardsChangesThatAreSaved(t *testing.T) {
 	})
 }
 
-func TestReconcileBacksOffAfterARebalanceThatCannotSave(t *testing.T) {
+func TestReconcileBacksOffIfDivergedChangesCannotBeSaved(t *testing.T) {
 	withProgram(t, func(t *testing.T, p *program) {
 		p.diverge()
 		actortest.Elapse(10 * time.Second)

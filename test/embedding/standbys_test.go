@@ -41,7 +41,7 @@ func (e *testEnv) shareStore(standby store.Standby) *sharedStore {
 	return shared
 }
 
-func TestALeaderThatIsCutOffStepsDownForAFitStandby(t *testing.T) {
+func TestPartitionedLeaderStepsDownForHealthyStandby(t *testing.T) {
 	withEnv(t, true, func(t *testing.T, e *testEnv) {
 		shared := e.shareStore(store.Standby{Name: "m2"})
 		leader := e.cluster("n0", "n1")

@@ -49,7 +49,7 @@ func (e *testEnv) interruptCommits(key string) func() context.Context {
 	}
 }
 
-func TestAnAddNodeThatEndsDuringItsCommitAddsNothing(t *testing.T) {
+func TestAddNodeCancelledDuringCommitHasNoEffect(t *testing.T) {
 	withEnv(t, false, func(t *testing.T, e *testEnv) {
 		interrupted := e.interruptCommits("cluster")
 		c, node := e.cluster("n0", "n1"), e.startNew("n2")[0]

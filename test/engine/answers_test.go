@@ -61,7 +61,7 @@ func (w writes) Write(b []byte) (int, error) {
 }
 
 // A wait for persistence blocks later requests on the same connection.
-func TestAWaitForPersistenceHoldsUpItsConnection(t *testing.T) {
+func TestPersistenceWaitBlocksLaterRequestsOnConnection(t *testing.T) {
 	b := createServing(t)
 	sent := make(chan struct{}, 100)
 	endpoint := b.node.endpoint
@@ -139,7 +139,7 @@ func TestTheEstimateOfAConnectionWithoutAStreamIsZero(t *testing.T) {
 
 // An ADD_STREAM that arrives before the connection's settings are negotiated is refused, at once or
 // afterwards: the newest engines delay the answer, and put four zero bytes into it.
-func TestAnEarlyStreamIsRefusedSoonerOrLater(t *testing.T) {
+func TestAddStreamBeforeNegotiationIsRefused(t *testing.T) {
 	b := createBucket(t)
 	consumer := b.dcp("replication:early", kv.Consumer)
 	consumer.send(mcbp.AddStream{VBucket: 5, Opaque: mcbp.Opaque{1}}.Append(nil))
@@ -150,7 +150,7 @@ func TestAnEarlyStreamIsRefusedSoonerOrLater(t *testing.T) {
 }
 
 // Opening a second connection with the same name ends the older one and its streams.
-func TestAConnectionNameIsTakenOver(t *testing.T) {
+func TestReusingConnectionNameClosesOlderConnection(t *testing.T) {
 	b := createBucket(t)
 	older := b.dcp("replication:same", kv.Consumer)
 	b.dcp("replication:same", kv.Consumer)

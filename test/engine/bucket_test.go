@@ -22,7 +22,7 @@ func TestABucketIsCreatedOnce(t *testing.T) {
 	assert.Equal(t, kv.BucketReady, details.State)
 }
 
-func TestABucketThatIsNotThereCannotBeSelected(t *testing.T) {
+func TestMissingBucketCannotBeSelected(t *testing.T) {
 	on := theNode(t)
 	admin := connect(t, on.endpoint, "")
 	defer func() { _ = admin.Close() }()

@@ -67,7 +67,7 @@ func (p *peer) has(vb uint16, collection uint32, key string) mcbp.Status {
 }
 
 // A new bucket has manifest 0, with the default collection.
-func TestTheFirstManifest(t *testing.T) {
+func TestNewBucketHasDefaultManifest(t *testing.T) {
 	b := createBucket(t)
 	manifest, err := b.Manifest(t.Context())
 	require.NoError(t, err)
@@ -341,7 +341,7 @@ func TestStatisticsOfCollections(t *testing.T) {
 
 // A client that waits for a durable write in a collection that is dropped gets an answer, and later
 // writes are not held up.
-func TestADurableWriteEndsWithItsCollection(t *testing.T) {
+func TestDroppingCollectionEndsPendingDurableWrite(t *testing.T) {
 	b := createBucket(t)
 	require.NoError(t, b.SetVBucket(t.Context(), 3, mcbp.VBucketActive, [][]string{{b.node.name, "missing"}}))
 	b.admit()

@@ -36,7 +36,7 @@ func TestTheReceivedSeqnoIsNotTheSnapshotEnd(t *testing.T) {
 
 // A copy that is promoted inside a snapshot has only what the last complete one contained: its new
 // branch begins there, and a copy that has more is rolled back to it.
-func TestAPromotedCopyBeginsAtItsLastCompleteSnapshot(t *testing.T) {
+func TestPromotedCopyBranchesAtLastCompleteSnapshot(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)
 	producer := b.dcp("replication:promoted", kv.Consumer)
@@ -105,7 +105,7 @@ func TestASnapshotFromDiskHasNoOldVersions(t *testing.T) {
 // where the client's snapshot does, from memory and from disk. If it began where the client
 // stopped, the client would believe that it has everything up to there, and after a failover it
 // would not roll back far enough.
-func TestTheRestOfASnapshotBeginsWhereTheSnapshotDid(t *testing.T) {
+func TestResumedSnapshotKeepsOriginalStartSeqno(t *testing.T) {
 	b := createServing(t)
 	b.fill(3, 20)
 	markerAfter := func(start, snapStart, snapEnd uint64) (first, last uint64) {

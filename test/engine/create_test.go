@@ -207,7 +207,7 @@ func TestAConfigOnlyBucket(t *testing.T) {
 
 // Files written with an encryption key cannot be opened without it, and a create without the key
 // says so. 7.6 ignores the key, and encrypts nothing.
-func TestABucketIsNotCreatedWithoutItsKey(t *testing.T) {
+func TestEncryptedBucketCannotBeOpenedWithoutKey(t *testing.T) {
 	on := realEngine(t, "encrypted files")
 	on.mustBeOurs(t)
 	name := newName()
@@ -230,7 +230,7 @@ func TestABucketIsNotCreatedWithoutItsKey(t *testing.T) {
 }
 
 // A bucket can be set to refuse writes for a reason that clients are told, such as a full disk.
-func TestWritesCanBeRefusedForWantOfSpace(t *testing.T) {
+func TestBucketCanBeSetToRefuseWritesForLackOfSpace(t *testing.T) {
 	b := createOn(t, realEngine(t, "guard rails"))
 	b.serve()
 	for _, reason := range []mcbp.Status{
@@ -248,7 +248,7 @@ func TestWritesCanBeRefusedForWantOfSpace(t *testing.T) {
 	}
 }
 
-func TestAnEphemeralBucketReportsNothingAsPersistedButNeverWaitsForIt(t *testing.T) {
+func TestEphemeralBucketNeitherReportsNorWaitsForPersistence(t *testing.T) {
 	name := newName()
 	b := createConfigured(t, theNode(t), name, bucketConfig(name, 16, "ephemeral"))
 	b.serve()

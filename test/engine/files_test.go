@@ -66,7 +66,7 @@ func (b *bucket) copyFrom(source *bucket) uint64 {
 	return info.High
 }
 
-func TestDocumentsThatCameAsFilesAreOnlyFoundWithFullEviction(t *testing.T) {
+func TestDocumentsCopiedAsFilesAreFoundOnlyWithFullEviction(t *testing.T) {
 	for eviction, expected := range map[string]error{"full_eviction": nil, "value_only": mcbp.StatusKeyNotFound} {
 		source, target := twoNodes(t, eviction)
 		if refusesFiles(source, target) {
@@ -122,7 +122,7 @@ func TestAFailedDownloadIsNotLoadedAndDoesNotBlockDCP(t *testing.T) {
 	target.become(3, mcbp.VBucketReplica)
 }
 
-func TestAPendingDurableWriteComesWithTheFilesAndEndsOnce(t *testing.T) {
+func TestPendingDurableWriteIsCopiedWithFilesAndDecidedOnce(t *testing.T) {
 	source, target := twoNodes(t, "full_eviction")
 	if refusesFiles(source, target) {
 		return

@@ -72,7 +72,7 @@ func (b *bucket) touch(vb uint16, key string) {
 // The entry that a crash adds to an active's failover log says how far the copy was when it was
 // loaded, whatever has changed since. The changes of an incarnation that was never admitted lie
 // between two entries.
-func TestTheNewestBranchBeginsWhereAnActiveWasLoaded(t *testing.T) {
+func TestNewestBranchStartsAtLoadedSeqnoOfActive(t *testing.T) {
 	b := createRestartable(t)
 	b.fill(3, 10)
 	b.node.stallDisk(b)
@@ -92,7 +92,7 @@ func TestTheNewestBranchBeginsWhereAnActiveWasLoaded(t *testing.T) {
 
 // The first checkpoint says the same, also after a clean stop, and whatever the engine or a client
 // has changed since.
-func TestTheFirstCheckpointStartsWhereAnActiveWasLoaded(t *testing.T) {
+func TestFirstCheckpointStartsAtLoadedSeqnoOfActive(t *testing.T) {
 	b := createRestartable(t)
 	b.fill(3, 10)
 	plain := b.config
@@ -113,7 +113,7 @@ func TestTheFirstCheckpointStartsWhereAnActiveWasLoaded(t *testing.T) {
 
 // An entry is on disk before warm-up ends, so even crashes in quick succession add one each, and
 // push the oldest out.
-func TestEachCrashAddsABranchAndTheLogKeeps25(t *testing.T) {
+func TestEachCrashAddsFailoverLogEntryUpTo25(t *testing.T) {
 	long.Only(t)
 	b := createRestartable(t)
 	b.fill(3, 1)
@@ -184,7 +184,7 @@ func TestUnloadingABucketIsACleanStopUnlessItIsForced(t *testing.T) {
 
 // Warm-up applies the manifest of CREATE_BUCKET to the actives. Its events get a branch of their
 // own, even after a clean stop. 7.6 ignores it.
-func TestANewerManifestTakesSeqnosBeforeAdmission(t *testing.T) {
+func TestNewerManifestConsumesSeqnosBeforeAdmission(t *testing.T) {
 	b := createRestartable(t)
 	b.fill(3, 2)
 	b.config += ";collection_manifest=" + base64.RawURLEncoding.EncodeToString(manifest(1, "orders:8").Text)
@@ -199,7 +199,7 @@ func TestANewerManifestTakesSeqnosBeforeAdmission(t *testing.T) {
 
 // A copy that was promoted inside a snapshot is still inside it on disk, so its new branch begins
 // below what it has.
-func TestAnActiveInsideASnapshotIsLoadedAtItsLastCompleteOne(t *testing.T) {
+func TestActiveLoadedMidSnapshotBranchesAtLastCompleteSnapshot(t *testing.T) {
 	theNode(t).mustBeOurs(t)
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)
@@ -375,7 +375,7 @@ func (b *bucket) loadSlowly() (release func()) {
 
 // The statistics only say whether clients are admitted now. The timings of commands say whether
 // they ever were, in this incarnation.
-func TestABucketTellsWhetherItWasEverAdmitted(t *testing.T) {
+func TestCommandTimingsRevealWhetherBucketWasEverAdmitted(t *testing.T) {
 	realEngine(t, "timings of commands")
 	b := createRestartable(t)
 	ever := func() bool {

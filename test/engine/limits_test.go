@@ -14,7 +14,7 @@ import (
 
 // Above 96 % of a bucket's quota, an engine refuses new streams with a temporary failure. A user is
 // exempt by name, not by privilege.
-func TestAFullBucketOnlyGivesStreamsToNsServer(t *testing.T) {
+func TestFullBucketAcceptsStreamsOnlyFromNsServerUser(t *testing.T) {
 	on := realEngine(t, "memory threshold for streams")
 	on.mustBeOurs(t)
 	name := newName()
@@ -57,7 +57,7 @@ func TestAFullBucketOnlyGivesStreamsToNsServer(t *testing.T) {
 
 // When applications have used up their connections, the port decides who still gets one: the
 // manager's user is refused too, except on a system port.
-func TestSystemPortsHaveTheirOwnConnections(t *testing.T) {
+func TestSystemPortsHaveSeparateConnectionLimit(t *testing.T) {
 	realEngine(t, "system ports").mustBeOurs(t)
 	const all, reserved = 30, 20
 	on, err := startDaemon(t.TempDir(), "n1", map[string]any{"max_connections": all, "system_connections": reserved})

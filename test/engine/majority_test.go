@@ -144,7 +144,7 @@ func (p *peer) awaitAck() uint64 {
 }
 
 // A replica confirms a prepare only when it has the whole snapshot.
-func TestAReplicaOnlyConfirmsWhatItHas(t *testing.T) {
+func TestReplicaConfirmsPrepareOnlyAfterCompleteSnapshot(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)
 	producer := b.dcp("replication:confirms", kv.Consumer)

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-func TestOnlyLWWBucketsTakeForceAcceptAndTheyNeedIt(t *testing.T) {
+func TestForceAcceptIsRequiredByLWWBucketsAndRejectedByOthers(t *testing.T) {
 	const setWithMeta, forceAccept = 0xa2, 2
 	for resolution, c := range map[string]struct {
 		options uint32
@@ -36,7 +36,7 @@ func TestOnlyLWWBucketsTakeForceAcceptAndTheyNeedIt(t *testing.T) {
 	}
 }
 
-func TestSetParamRefusesWhatABucketCannotHave(t *testing.T) {
+func TestSetParamRejectsInvalidBucketSettings(t *testing.T) {
 	name := newName()
 	b := createConfigured(t, theNode(t), name, bucketConfig(name, 16, "ephemeral"))
 	require.NoError(t, b.SetParam(t.Context(), "durability_min_level", "majority"))

@@ -18,7 +18,7 @@ const (
 
 // A range scan only finds persisted documents. To include a recent write, the request must name its
 // seqno, and is refused until that is on disk.
-func TestAScanFindsWhatIsOnDisk(t *testing.T) {
+func TestRangeScanFindsOnlyPersistedDocuments(t *testing.T) {
 	b := createOn(t, realEngine(t, "command to stop its disk"))
 	b.serve()
 	b.fill(3, 5)

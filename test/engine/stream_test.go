@@ -12,7 +12,7 @@ import (
 
 // Backups rely on this: cut off at its end seqno, the stream would lack a document that was written
 // before that seqno, and again after it.
-func TestAStreamFinishesTheSnapshotOfItsEndSeqno(t *testing.T) {
+func TestStreamCompletesSnapshotContainingItsEndSeqno(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketActive)
 	b.admit()

@@ -285,7 +285,7 @@ func TestSubdocLookupsOnAReplica(t *testing.T) {
 
 // In a stream, a value begins with the extended attributes. A consumer takes what a producer sends,
 // also for a deletion.
-func TestExtendedAttributesTravelInFrontOfTheBody(t *testing.T) {
+func TestExtendedAttributesPrecedeBodyInStreams(t *testing.T) {
 	b, c := newParts(t)
 	made := c.request(multi(mcbp.OpSubdocMultiMutation, "k", mcbp.SubdocAdd,
 		part{mcbp.OpSubdocDictUpsert, mcbp.SubdocXattr, "_s", "1"}, part{mcbp.OpSubdocDictUpsert, mcbp.SubdocXattr, "u", "[2]"},

@@ -157,7 +157,7 @@ func TestAPendingCopyServesNoRead(t *testing.T) {
 
 // After an interrupted takeover, the producer's dead copy can be made active again,
 // with everything it had.
-func TestTheProducerOfATakeoverThatWasCutOffCanGoOn(t *testing.T) {
+func TestProducerCanBeReactivatedAfterInterruptedTakeover(t *testing.T) {
 	b := createServing(t)
 	b.fill(3, 10)
 	consumer := b.dcp("replication:taking", kv.Producer)

@@ -63,7 +63,7 @@ func TestAPublishedMapCanBeReadBack(t *testing.T) {
 
 // A map without a bucket is kept separately from those of the buckets, for connections that have
 // selected none.
-func TestAMapWithoutABucket(t *testing.T) {
+func TestMapWithoutBucketIsStoredSeparately(t *testing.T) {
 	on := theNode(t)
 	admin := connect(t, on.endpoint, "")
 	defer func() { _ = admin.Close() }()

@@ -13,7 +13,7 @@ import (
 // An engine 8.0 with fewer reader threads than shards (vbucket modulo 4) loads several shards in
 // one task, and skips the rest of them after one without vbuckets: their documents are "not found".
 // With one task per shard they are there.
-func TestEveryDocumentIsThereAfterARestart(t *testing.T) {
+func TestAllDocumentsAreLoadedAfterRestart(t *testing.T) {
 	on := theNode(t)
 	for vb := range uint16(4) {
 		t.Run(fmt.Sprintf("only vb %d", vb), func(t *testing.T) {
@@ -37,7 +37,7 @@ func TestEveryDocumentIsThereAfterARestart(t *testing.T) {
 
 // Earlier releases asked for four shards. Now the engine chooses, and the number changes with the
 // machine's processors.
-func TestEveryDocumentIsThereWithAnotherNumberOfShards(t *testing.T) {
+func TestAllDocumentsAreLoadedAfterShardCountChanges(t *testing.T) {
 	name, vbuckets := newName(), []uint16{0, 5, 10, 15}
 	config := bucketConfig(name, 16, "persistent") + ";warmup_backfill_task_shard_ratio=1.0"
 	b := createConfigured(t, theNode(t), name, config+";max_num_shards=4")

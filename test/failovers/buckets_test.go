@@ -135,7 +135,7 @@ func (w *twoBuckets) proveExit() {
 	require.NoError(w.T, os.WriteFile(filepath.Join(w.folders["n2"], "daemon.lock"), nil, 0o600))
 }
 
-func TestOnlyTheBucketWithoutReplicasWaits(t *testing.T) {
+func TestFailoverDefersOnlyTheBucketWithoutReplicas(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := newTwoBuckets(t, rebalance.Persistent)
 		w.Kill("n2")

@@ -114,7 +114,7 @@ func (w *unevenBuckets) activeOn(node string) uint16 {
 	return uint16(slices.IndexFunc(w.Map(), func(chain vbmap.Chain) bool { return chain.Active() == node }))
 }
 
-func TestARebuildBeginsWithTheLeastWork(t *testing.T) {
+func TestRebuildStartsWithSmallestBucket(t *testing.T) {
 	withUnevenBuckets(t, func(t *testing.T, w *unevenBuckets) {
 		report := w.loseAndRebuild()
 		require.Len(t, report.Buckets, 2)
@@ -153,7 +153,7 @@ func TestANodeThatReturnsAfterTheRebuildOnlyReceivesChanges(t *testing.T) {
 	}
 }
 
-func TestOldCopiesThatTheTargetDoesNotNameAreDeleted(t *testing.T) {
+func TestOldCopiesMissingFromTargetMapAreDeleted(t *testing.T) {
 	withUnevenBuckets(t, func(t *testing.T, w *unevenBuckets) {
 		w.loseAndRebuild()
 		w.addBack()
@@ -208,7 +208,7 @@ func (w *unevenBuckets) startPaused(request rebalance.Request) *rebalance.Run {
 	return run
 }
 
-func TestAnOldCopyCountsForNothingBeforeItsMove(t *testing.T) {
+func TestFailoverIgnoresOldCopyBeforeItsMove(t *testing.T) {
 	withUnevenBuckets(t, func(t *testing.T, w *unevenBuckets) {
 		vb := w.activeOn("n3")
 		w.loseAndRebuild()
@@ -252,7 +252,7 @@ func TestCopiesRejoinInAllBucketsBeforeTheFirstMove(t *testing.T) {
 	})
 }
 
-func TestASavedPlanRunsExactlyAfterAnAddBack(t *testing.T) {
+func TestSavedPlanRunsUnchangedAfterAddBack(t *testing.T) {
 	withUnevenBuckets(t, func(t *testing.T, w *unevenBuckets) {
 		w.Kill("n3")
 		require.NoError(t, w.FailOver("n3").Err)

@@ -124,7 +124,7 @@ func TestANodeWithAnEmptyDiskWaitsForTheRebuild(t *testing.T) {
 	})
 }
 
-func TestAReturnThatFailsOnlyInterruptsTheRebuildOnce(t *testing.T) {
+func TestFailingNodeReturnInterruptsRebuildOnlyOnce(t *testing.T) {
 	withUnevenBuckets(t, func(t *testing.T, w *unevenBuckets) {
 		vb := w.activeOn("n3")
 		w.cutLinks(true)

@@ -57,7 +57,7 @@ func eachShopDocument(cluster *gocb.Cluster, from, to int, do func(c *gocb.Colle
 	}
 }
 
-func TestALostClusterComesBackFromTheNightlyFolder(t *testing.T) {
+func TestLostClusterIsRestoredFromNightlyBackup(t *testing.T) {
 	const folder, documents = "/var/lib/shearpin-cluster-backup", 300
 	needs.Program(t, "prometheus")
 	c := newCloud(t, 3).followTutorial()

@@ -9,7 +9,7 @@ import (
 
 // The first host has an etcd that the operator installed, and the second host has one
 // that is too old.
-func TestThePackagedEtcdReplacesNoneThatIsInUse(t *testing.T) {
+func TestPackagedEtcdDoesNotReplaceEtcdInUse(t *testing.T) {
 	const running = "readlink /proc/$(systemctl show --value -p MainPID shearpin-etcd)/exe"
 	d := newDeployment(t, 3)
 	own, old := d.hosts[0], d.hosts[1]

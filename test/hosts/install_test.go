@@ -51,7 +51,7 @@ func TestAMachineJoinsAClusterWithOneManager(t *testing.T) {
 	c.write(c.connect())
 }
 
-func TestNoUserGetsTheNameOfTheAgents(t *testing.T) {
+func TestUserCannotBeAddedWithAgentLoginName(t *testing.T) {
 	d := newDeployment(t, 1)
 	d.hosts[0].install()
 	write, start, _ := strings.Cut(strings.Replace(initCommands(t), " --host n1=10.0.0.2 --host n2=10.0.0.3", "", 1), "\n")

@@ -151,7 +151,7 @@ func TestRunbooksThatChangeTheMachines(t *testing.T) {
 	assert.Empty(t, c.hosts[0].run("ps -o args= -u shearpin || true; ls /etc/shearpin"))
 }
 
-func TestTheOnlyManagerIsLostAndThreeTakeItsPlace(t *testing.T) {
+func TestOnlyManagerIsLostAndReplacedByThreeManagers(t *testing.T) {
 	c := newBusy(t, 3, "--host n2=10.0.0.3 --managers 1")
 	c.runbook("The only manager is lost", "", func() {
 		c.spare()

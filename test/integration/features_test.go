@@ -133,7 +133,7 @@ func (l openLog) Handle(_ context.Context, r slog.Record) error {
 }
 
 // If the producer's end was open first, the link restarts once, and says why.
-func TestTwoEndsThatAgreedOnDifferentFeaturesAreNotJoined(t *testing.T) {
+func TestProducerAndConsumerWithDifferentFeaturesAreNotJoined(t *testing.T) {
 	log := newOpenLog()
 	p := newPair(t, healthy, dcp.Limits{}, func(p *pair) { p.tune = func(o *dcp.Options) { o.Log = slog.New(log) } })
 	c, d := new(handshakes), new(handshakes)

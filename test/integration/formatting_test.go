@@ -72,7 +72,7 @@ func requireDiscreetIn(t *testing.T, secret string, value any, verbs []string) {
 
 // Nothing that contains or leads to a password shows it. Running things are checked after they have
 // ended, when nobody modifies them any more.
-func TestNoConfigurationAndNoHandleShowsThePassword(t *testing.T) {
+func TestFormattedConfigsAndHandlesHidePassword(t *testing.T) {
 	long.Only(t)
 	const secret = "pa55w0rd-of-the-manager"
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
@@ -143,7 +143,7 @@ func TestNoConfigurationAndNoHandleShowsThePassword(t *testing.T) {
 }
 
 // A crash reports what happened before it, on connections that started with a login.
-func TestNoCrashShowsThePassword(t *testing.T) {
+func TestCrashReportsHidePassword(t *testing.T) {
 	p := newPair(t, fault.EarlyStreamEnd, dcp.Limits{})
 	require.NoError(t, p.apply(0))
 	flight, err := p.manager.Flight(p.ctx, producer, 0)

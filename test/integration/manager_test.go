@@ -146,7 +146,7 @@ func (*requestDropper) Sending(kvnode.Connection, uint16, mcbp.Frame) kvnode.Act
 }
 
 // A takeover that hangs holds up no other vbucket.
-func TestATakeoverThatHangsHoldsUpNobody(t *testing.T) {
+func TestHangingTakeoverDoesNotBlockOtherVBuckets(t *testing.T) {
 	hook := &requestDropper{to: toTakeovers}
 	p := newPair(t, healthy, dcp.Limits{Add: testTimeout}, func(p *pair) { p.hooks = hook })
 	require.NoError(t, p.apply(5))
@@ -161,7 +161,7 @@ func TestATakeoverThatHangsHoldsUpNobody(t *testing.T) {
 }
 
 // The engine does not answer the closes of a planned stop.
-func TestShutEndsThoughTheConsumerHangs(t *testing.T) {
+func TestShutCompletesEvenIfConsumerHangs(t *testing.T) {
 	long.Only(t)
 	hook := &requestDropper{to: toCloses}
 	p := newPair(t, healthy, dcp.Limits{Close: 500 * time.Millisecond}, func(p *pair) { p.hooks = hook })
@@ -197,7 +197,7 @@ func (p *pair) connections() []string {
 	return names
 }
 
-func TestLeftOverConnectionsAreNukedAndNoOthers(t *testing.T) {
+func TestOnlyLeftoverConnectionsAreNuked(t *testing.T) {
 	p := newPair(t, healthy, dcp.Limits{})
 	p.open(dcp.ConnectionName(producer, consumer, bucket, 3))
 	p.open(dcp.ConnectionName("n7", consumer, bucket, 0))
@@ -321,7 +321,7 @@ func (p *pair) hold(vb uint16) net.Conn {
 	return conn
 }
 
-func TestAWantedStreamThatALeftOverConnectionHolds(t *testing.T) {
+func TestWantedStreamOpensOnceLeftoverConnectionIsClosed(t *testing.T) {
 	long.Only(t)
 	exists := func(p *pair) {
 		p.eventually("the engine says that it exists", func() bool { return !p.status().KeptApart[5].IsZero() })

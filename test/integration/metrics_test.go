@@ -132,7 +132,7 @@ func TestMetricsOfATakeover(t *testing.T) {
 	assert.Zero(t, metricSum(t, registry, "shearpin_replication_restarts_total"))
 }
 
-func TestMetricsOfAPeerThatIsNotThere(t *testing.T) {
+func TestMetricsOfUnreachablePeer(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	p := newPair(t, healthy, dcp.Limits{Join: 50 * time.Millisecond}, measured(registry))
 	require.ErrorIs(t, p.manager.Apply(p.ctx, 1, "", map[uint16]string{0: "n7"}), dcp.ErrUnknownNode)
@@ -145,7 +145,7 @@ func TestMetricsOfAPeerThatIsNotThere(t *testing.T) {
 
 // When a manager ends, under any supervisor, its metrics leave the registerer, and those of other
 // managers stay.
-func TestMetricsEndWithTheirManager(t *testing.T) {
+func TestMetricsAreUnregisteredWhenManagerExits(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	p := newPair(t, healthy, dcp.Limits{})
 	opts := func(node string) dcp.Options {

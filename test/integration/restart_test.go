@@ -152,7 +152,7 @@ func (c *persistentCluster) requireWhole() {
 
 // After a restart an engine lets no clients in until the manager tells it to. Without replicas
 // there is no lost stream to alert the manager.
-func TestANodeThatWasStartedAgainLetsClientsIn(t *testing.T) {
+func TestRestartedNodeAdmitsClients(t *testing.T) {
 	long.Only(t)
 	for _, replicas := range []int{0, 1} {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
@@ -170,7 +170,7 @@ func TestANodeThatWasStartedAgainLetsClientsIn(t *testing.T) {
 }
 
 // A node that comes back with an empty disk gets the bucket again, and its copies from the others.
-func TestANodeThatCameBackEmptyIsFilledAgain(t *testing.T) {
+func TestNodeRestartedWithEmptyDiskIsRebuilt(t *testing.T) {
 	long.Only(t)
 	c := newDisked(t, 1)
 	c.write("before")

@@ -40,7 +40,7 @@ func (w *transcript) String() string {
 }
 
 // Whatever goes wrong, the password is in no log line, crash report, event, status or error.
-func TestThePasswordIsInNoLogNoCrashReportAndNoError(t *testing.T) {
+func TestPasswordNeverAppearsInLogsCrashReportsOrErrors(t *testing.T) {
 	const secret = "pa55w0rd-of-the-manager"
 	start := func(mechanisms ...string) string {
 		node, err := kvnode.Start(kvnode.Options{Name: consumer, User: user, Password: "another", Mechanisms: mechanisms})

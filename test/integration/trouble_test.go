@@ -50,7 +50,7 @@ func TestAnUnexpectedStreamEndIsPublishedAndTheStreamRestored(t *testing.T) {
 	assert.Empty(t, p.crashes())
 }
 
-func TestFenceOpensTheConsumerAgain(t *testing.T) {
+func TestFenceReopensConsumerConnection(t *testing.T) {
 	p := newPair(t, healthy, dcp.Limits{})
 	require.NoError(t, p.apply(7))
 	require.NoError(t, p.manager.Fence(p.ctx, 7, producer))
@@ -79,7 +79,7 @@ func TestShutClosesTheStreamsAtTheConsumer(t *testing.T) {
 	})
 }
 
-func TestACallersContextEndsItsWait(t *testing.T) {
+func TestCallReturnsWhenCallerContextIsDone(t *testing.T) {
 	p := newPair(t, fault.NoAddResponse, dcp.Limits{})
 	p.plan.Arm()
 	ctx, cancel := context.WithCancel(p.ctx)

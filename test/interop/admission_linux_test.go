@@ -109,7 +109,7 @@ func (h *hosts) bucketStatus(login kv.Credentials) int {
 	return answer.StatusCode
 }
 
-func TestTheManagementPortKnowsABucketThatRestartedEnginesRefuse(t *testing.T) {
+func TestManagementPortDescribesBucketThatRestartedEnginesRefuse(t *testing.T) {
 	h := startHosts(t)
 	shop, late := h.user("add", "shop", "--role", "data_reader:orders"), h.user("add", "late", "--role", "data_reader:orders")
 	stranger := h.user("add", "stranger", "--role", "data_reader:other")

@@ -438,7 +438,7 @@ func (bc *backupCluster) onActives(bucket string, request func(node *kv.Client, 
 	}
 }
 
-func TestBackupsSurviveWhatHappensToTheCluster(t *testing.T) {
+func TestBackupsSurviveClusterChanges(t *testing.T) {
 	bc := newBackupCluster(t, 4)
 	bc.complete(firstThree)
 	bc.put(places(defaultCollection, "k", 0, 2000))
@@ -586,7 +586,7 @@ func TestBackupsSurviveKillsAndNoticeDamage(t *testing.T) {
 
 // The commands are those of the runbook. The engine has to look on its disk, both for deletions and
 // for newer documents.
-func TestDocumentsThatWereDeletedByMistakeComeBack(t *testing.T) {
+func TestAccidentallyDeletedDocumentsCanBeRestored(t *testing.T) {
 	for _, eviction := range []string{"value_only", "full_eviction"} {
 		t.Run(eviction, func(t *testing.T) {
 			bc := newBackupCluster(t, 2)

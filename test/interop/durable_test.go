@@ -83,7 +83,7 @@ func TestTheSDKWritesDurablyThroughRebalances(t *testing.T) {
 
 // Acknowledged writes survive the death of their node once the replicas have taken over, whether or
 // not they were committed there.
-func TestDurableWritesOfTheSDKOutliveTheirNode(t *testing.T) {
+func TestSDKDurableWritesSurviveNodeFailure(t *testing.T) {
 	w := newWorld(t, onDisk(t))
 	c := w.durableSDK()
 	var mu sync.Mutex

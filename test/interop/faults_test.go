@@ -51,7 +51,7 @@ func (p *process) endpoint() kv.Endpoint {
 
 // Nodes that are killed and restarted at once, one by one and then all together, serve again
 // without help, and the next rebalance works.
-func TestNodesRestartAtOnce(t *testing.T) {
+func TestNodesRecoverAfterImmediateRestart(t *testing.T) {
 	pc := newProcessCluster(t)
 	pc.idle()
 	work := pc.startDurableWriters()
@@ -119,7 +119,7 @@ func TestANodeHasOlderFiles(t *testing.T) {
 
 // Clients that have not learned of a failover keep writing to a node when it comes back. It accepts
 // nothing that is lost later, and can be added back as it is.
-func TestAFailedOverNodeGetsClientsWithStaleMaps(t *testing.T) {
+func TestFailedOverNodeLosesNoWritesFromClientsWithStaleMaps(t *testing.T) {
 	pc := newProcessCluster(t)
 	pc.idle()
 	pc.complete(firstThree)

@@ -51,7 +51,7 @@ func TestFilesAreCopiedInBothDirectionsAtOnce(t *testing.T) {
 	mc.must("verify", bucketName, "--values")
 }
 
-func TestABucketWithValueEvictionUsesDCPAndSaysWhy(t *testing.T) {
+func TestBucketWithValueEvictionUsesDCPAndReportsReason(t *testing.T) {
 	mc := newFilesCluster(t, false, rebalance.ValueEviction)
 	const why = "the bucket has eviction value_only, and files need full_eviction"
 	assert.Contains(t, mc.must("plan"), "64 will use DCP: "+why)

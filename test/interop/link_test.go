@@ -192,7 +192,7 @@ func (l *link) copy(to io.WriteCloser, from net.Conn, client bool) {
 }
 
 // Connections through a link that hangs stay open, and continue afterwards.
-func TestALinkHangs(t *testing.T) {
+func TestConnectionsSurviveHangingLink(t *testing.T) {
 	server, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = server.Close() })

@@ -201,7 +201,7 @@ func TestBothCodecsEncodeTheSamePackets(t *testing.T) {
 
 // Both codecs cut the same byte stream into the same frames, with both forms of header and requests
 // of servers mixed.
-func TestAStreamIsCutIntoTheSameFrames(t *testing.T) {
+func TestBothCodecsSplitStreamIntoSameFrames(t *testing.T) {
 	r := random(t)
 	var raw []byte
 	var want []*mcbp.Packet

@@ -47,7 +47,7 @@ func throughMemd(t *testing.T, m message) *memd.Packet {
 }
 
 // memd's readers decode our messages to the intended fields.
-func TestMessages(t *testing.T) {
+func TestMemdDecodesOurMessages(t *testing.T) {
 	r := random(t)
 	for range packets / 10 {
 		vb, opaque := uint16(r.Uint32()), mcbp.OpaqueFromUint32(r.Uint32())
@@ -172,7 +172,7 @@ func TestMessages(t *testing.T) {
 }
 
 // Our decoders understand the messages that memd's DCP client builds.
-func TestMessagesOfTheGoClient(t *testing.T) {
+func TestOurDecodersParseMemdMessages(t *testing.T) {
 	r := random(t)
 	write := func(p *memd.Packet) mcbp.Frame {
 		t.Helper()
@@ -250,7 +250,7 @@ func numbers(all ...any) []byte {
 }
 
 // Both codecs use the same protocol constants.
-func TestNumbers(t *testing.T) {
+func TestBothCodecsUseSameProtocolConstants(t *testing.T) {
 	for ours, theirs := range map[mcbp.Opcode]memd.CmdCode{
 		mcbp.OpGet: memd.CmdGet, mcbp.OpSet: memd.CmdSet, mcbp.OpAdd: memd.CmdAdd, mcbp.OpReplace: memd.CmdReplace,
 		mcbp.OpDelete: memd.CmdDelete, mcbp.OpNoop: memd.CmdNoop, mcbp.OpStat: memd.CmdStat, mcbp.OpHello: memd.CmdHello,

@@ -21,7 +21,7 @@ import (
 // One node is lost and comes back in several ways, with a large and an empty bucket. The large one
 // takes about 12 s to rebuild at any -disk.rate, such as 500000. test/failovers has the same
 // stories on embedded nodes.
-func TestReplicasComeBackWithTheLeastWork(t *testing.T) {
+func TestReplicasAreRebuiltWithLeastWork(t *testing.T) {
 	needs.That(t, *engine != "" && *diskRate > 0, "-engine and -disk.rate")
 	const vbuckets, size = 32, 16_000
 	s := &turn{hosts: &hosts{processCluster: newEmptyCluster(t)}}
@@ -131,7 +131,7 @@ func TestReplicasComeBackWithTheLeastWork(t *testing.T) {
 }
 
 // A stream can't deliver deletions whose tombstones are purged, so the old copies must start over.
-func TestAReusedCopyBringsNoDeletedDocumentBack(t *testing.T) {
+func TestReusedCopyDoesNotResurrectDeletedDocuments(t *testing.T) {
 	needs.That(t, *engine != "", "-engine, because embedded nodes purge no tombstones")
 	const documents = 256
 	c := &turn{hosts: initHosts(newEmptyCluster(t), 4, 1, "vbuckets: 1024", "vbuckets: 8", "auto_failover:", "#")}

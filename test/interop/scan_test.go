@@ -12,7 +12,7 @@ import (
 
 // Engines scan what is on disk, so that a scan may miss what was just written. It finds everything
 // if it is given the mutations that it must include.
-func TestAScanFindsWhatItHasToInclude(t *testing.T) {
+func TestRangeScanIncludesRequiredMutations(t *testing.T) {
 	pc := newProcessCluster(t)
 	pc.idle()
 	var seeds []string

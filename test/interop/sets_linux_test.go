@@ -18,11 +18,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-var setsAgent = flag.String("sets.agent", "", "the shearpin of another release, for the agents in TestASetKeepsDurableWrites")
+var setsAgent = flag.String("sets.agent", "", "the shearpin of another release, for the agents in TestMoveSetKeepsDurableWrites")
 
 // Half of the vbuckets are rebuilt as a set while a client writes. Then another node dies, so that
 // some of the new replicas become active.
-func TestASetKeepsDurableWrites(t *testing.T) {
+func TestMoveSetKeepsDurableWrites(t *testing.T) {
 	const vbuckets, documents = 64, 512
 	c := &turn{hosts: initHosts(newEmptyCluster(t), 4, 1, "vbuckets: 1024", fmt.Sprint("vbuckets: ", vbuckets), "auto_failover:", "#")}
 	c.api = control.NewSocketClient(c.path("c.sock"))

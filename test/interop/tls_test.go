@@ -19,7 +19,7 @@ import (
 )
 
 // Nodes, management, replications and clients all use TLS.
-func TestTheSDKWritesThroughRebalancesByTLS(t *testing.T) {
+func TestSDKWritesDuringRebalancesOverTLS(t *testing.T) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
 	template := &x509.Certificate{

@@ -61,7 +61,7 @@ func TestANodeThatIsSlowToConnectCanJoin(t *testing.T) {
 	})
 }
 
-func TestTheManagerShowsTheTreesOfItsAgents(t *testing.T) {
+func TestManagerShowsSupervisionTreesOfItsAgents(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a := clustertest.Agents{}
 		w := clustertest.New(t, 3, 3, clustertest.Orders, a.OnMembers(t))
@@ -117,7 +117,7 @@ func TestReplicationContinuesWithoutAManager(t *testing.T) {
 
 // Nodes get agents one by one, get others, and lose them, while a client writes. No write is lost,
 // and no two agents replicate into the same node.
-func TestNodesMoveToAgentsAndBack(t *testing.T) {
+func TestNodesGainAndLoseAgentsWithoutLosingWrites(t *testing.T) {
 	long.Only(t)
 	a := clustertest.Agents{}
 	w := clustertest.New(t, 2, 2, clustertest.Orders, func(c *rebalance.Config) { c.Store = store.NewMemory() })
@@ -164,7 +164,7 @@ func TestNodesMoveToAgentsAndBack(t *testing.T) {
 }
 
 // Two managers work on copies of one store. The agents refuse the older manager, which then stops.
-func TestAManagerStopsWhenItsAgentsFollowAnother(t *testing.T) {
+func TestManagerStopsWhenAgentsFollowNewerManager(t *testing.T) {
 	long.Only(t)
 	a := clustertest.Agents{}
 	var config rebalance.Config
@@ -256,7 +256,7 @@ func TestANodesAddressAndAgentMustLeadToTheSameEngine(t *testing.T) {
 
 // The next manager's configuration has no agents. It replicates by itself, and releases the agents
 // that still run.
-func TestAManagerTakesAllNodesBackFromTheirAgents(t *testing.T) {
+func TestManagerConfiguredWithoutAgentsReleasesRunningAgents(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a := clustertest.Agents{}
 		var config rebalance.Config

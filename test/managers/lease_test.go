@@ -29,7 +29,7 @@ func (l leased) Lost() <-chan struct{} { return l.lost }
 func (l leased) Err() error            { return errLost }
 
 // Only an agent can keep a replaced manager away from its node.
-func TestAManagerWithALeaseNeedsAgentsAndStopsWhenItIsLost(t *testing.T) {
+func TestLeasedManagerRequiresAgentsAndStopsOnLeaseLoss(t *testing.T) {
 	t.Parallel()
 	kept := leased{store.NewMemory(), make(chan struct{})}
 	defer kept.Close()

@@ -75,7 +75,7 @@ func TestAdoptedCopiesBelongToTheMemberThatHasThem(t *testing.T) {
 }
 
 // Only the engine of n0 has users, from before the store was lost.
-func TestANodeWithoutTheUsersOfTheOthersIsNotHealthy(t *testing.T) {
+func TestNodeMissingUsersThatOtherNodesHaveIsUnhealthy(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := clustertest.New(t, 2, 2, clustertest.Orders, func(c *rebalance.Config) {
 			c.Store = store.NewMemory()

@@ -41,7 +41,7 @@ func waitForNode(w *clustertest.World, events <-chan rebalance.Event, node strin
 	}
 }
 
-func TestStatusSaysWhetherNodesAreUp(t *testing.T) {
+func TestStatusReportsWhetherNodesAreUp(t *testing.T) {
 	long.Only(t)
 	registry := prometheus.NewRegistry()
 	w := clustertest.New(t, 2, 2, rebalance.BucketConfig{Name: "b", VBuckets: 4}, func(c *rebalance.Config) { c.Metrics = registry })
@@ -67,7 +67,7 @@ shearpin_node_up{node="n1"} 0
 `), "shearpin_node_up", "shearpin_node_problem"))
 }
 
-func TestStatusSaysWhatARebalanceWouldMove(t *testing.T) {
+func TestStatusReportsMovesThatRebalanceWouldMake(t *testing.T) {
 	long.Only(t)
 	w := clustertest.New(t, 3, 2, rebalance.BucketConfig{Name: "b", VBuckets: 16, Replicas: 1})
 	toMove := func() int {

@@ -56,7 +56,7 @@ func withAndWithoutAgents(t *testing.T, test func(t *testing.T, option clusterte
 	})
 }
 
-func TestOnlyClientsNeedTheAddressOfANodeWithASystemPort(t *testing.T) {
+func TestOnlyClientsUseRegularAddressOfNodeWithSystemPort(t *testing.T) {
 	withAndWithoutAgents(t, func(t *testing.T, option clustertest.Option, _ func(rebalance.Node) string) {
 		w := clustertest.New(t, 3, 3, clustertest.Orders, option, func(c *rebalance.Config) {
 			for i, node := range c.Nodes { // nothing listens at the addresses

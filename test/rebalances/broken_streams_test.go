@@ -108,7 +108,7 @@ func crashed(events *actors.Subscription[dcp.Event]) bool {
 	}
 }
 
-func TestALateStreamEndOfAnEarlierStreamDisturbsNothing(t *testing.T) {
+func TestLateStreamEndOfEarlierStreamIsIgnored(t *testing.T) {
 	long.Only(t)
 	w, faults := newFaultyWorld(t, fault.StaleStreamEnd)
 	written := w.Write(100, "first ")

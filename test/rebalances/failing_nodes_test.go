@@ -69,7 +69,7 @@ func TestARebalanceFailsIfANodeFreezes(t *testing.T) {
 }
 
 // The first sign of a node's death is a closed connection, which does not say whose fault that is.
-func TestRebalanceNamesADeadNode(t *testing.T) {
+func TestRebalanceErrorNamesDeadNode(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := clustertest.NewWith(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 256, Replicas: 1},
@@ -87,7 +87,7 @@ func TestRebalanceNamesADeadNode(t *testing.T) {
 }
 
 // A full node takes no more from its replications, and says nothing about it.
-func TestRebalanceNamesAFullNode(t *testing.T) {
+func TestRebalanceErrorNamesFullNode(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		onDisk := func(o *kvnode.Options) { o.Dir = t.TempDir() }

@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-func TestABrokenStreamAbortsASetWithItsCause(t *testing.T) {
+func TestBrokenStreamAbortsMoveSetAndReportsCause(t *testing.T) {
 	for kind, cause := range map[fault.Kind]string{
 		fault.EarlyStreamEnd: "unexpected_stream_end", fault.UnknownOpaque: "unknown_opaque", fault.AddError: "not my vbucket",
 	} {

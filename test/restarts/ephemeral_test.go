@@ -65,7 +65,7 @@ func TestAnExistingBucketKeepsItsKind(t *testing.T) {
 	})
 }
 
-func TestABucketIsNotCreatedWithAnotherKindThanItsEnginesHave(t *testing.T) {
+func TestCreateBucketRejectsKindThatDiffersFromEngines(t *testing.T) {
 	withoutBucket(t, 3, time.Millisecond, func(t *testing.T, c *cluster) {
 		c.createByHand("n0", "persistent")
 		err := c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1, Kind: rebalance.Ephemeral})
@@ -120,7 +120,7 @@ func TestTheReplicaOfAnEphemeralBucketOutlastsACleanStop(t *testing.T) {
 	})
 }
 
-func TestAnEphemeralBucketReportsWhatCleanStopsHaveLost(t *testing.T) {
+func TestEphemeralBucketReportsDataLostInCleanStops(t *testing.T) {
 	long.Only(t)
 	for replicas := range 2 {
 		inEphemeralCluster(t, replicas, func(t *testing.T, c *cluster) {
@@ -156,7 +156,7 @@ func TestARestartedEphemeralReplicaCannotReplaceItsActive(t *testing.T) {
 
 // Engines never report such a copy as persisted, which must not date its gap back to
 // the first write.
-func TestAnEphemeralReplicaOnlyLacksWhatItHasMissed(t *testing.T) {
+func TestEphemeralReplicaGapCoversOnlyMissedWrites(t *testing.T) {
 	long.Only(t)
 	inEphemeralCluster(t, 2, func(t *testing.T, c *cluster) {
 		actortest.Elapse(time.Minute)
@@ -193,7 +193,7 @@ func TestAnEphemeralBucketIsFailedOverAndRebalanced(t *testing.T) {
 	})
 }
 
-func TestANodeWithAnEphemeralBucketMayMove(t *testing.T) {
+func TestNodeWithEphemeralBucketCanChangeAddress(t *testing.T) {
 	long.Only(t)
 	inEphemeralCluster(t, 1, func(t *testing.T, c *cluster) {
 		replica := c.chain()[1]
@@ -222,7 +222,7 @@ func (c *cluster) reopenAsRelease06(meanwhile func()) {
 	c.settle()
 }
 
-func TestTheKindThatAnOlderReleaseIgnoredIsLearned(t *testing.T) {
+func TestBucketKindIgnoredByOlderReleaseIsDetected(t *testing.T) {
 	long.Only(t)
 	inEphemeralCluster(t, 1, func(t *testing.T, c *cluster) {
 		c.reopenAsRelease06(func() {})
@@ -233,7 +233,7 @@ func TestTheKindThatAnOlderReleaseIgnoredIsLearned(t *testing.T) {
 	})
 }
 
-func TestEnginesThatDisagreeAboutTheKindAreReported(t *testing.T) {
+func TestEnginesThatDisagreeOnBucketKindAreReported(t *testing.T) {
 	long.Only(t)
 	inEphemeralCluster(t, 1, func(t *testing.T, c *cluster) {
 		c.reopenAsRelease06(func() {

@@ -75,7 +75,7 @@ func (c *cluster) failOverAndRestart(name string) {
 }
 
 // The Node.js SDK crashes on such a list.
-func TestNoEngineGetsAListWithoutNodes(t *testing.T) {
+func TestEmptyNodeListIsNeverPublished(t *testing.T) {
 	long.Only(t)
 	withoutBucket(t, 3, time.Millisecond, func(t *testing.T, c *cluster) {
 		isEmpty := func(f mcbp.Frame) bool {
@@ -108,7 +108,7 @@ func TestARestartedNodeIsNotListedUntilItIsAdmitted(t *testing.T) {
 	})
 }
 
-func TestTheLastNodeIsNeverLeftOut(t *testing.T) {
+func TestAllNodesAreListedIfNoneIsAdmitted(t *testing.T) {
 	inCluster(t, 1, func(_ *testing.T, c *cluster) {
 		c.restartGated("n0")
 		c.requireListed("n1")
@@ -117,7 +117,7 @@ func TestTheLastNodeIsNeverLeftOut(t *testing.T) {
 	})
 }
 
-func TestAFailedOverNodeAlsoLeavesOutARestartedOne(t *testing.T) {
+func TestNodeListOnFailedOverNodeOmitsRestartedNode(t *testing.T) {
 	long.Only(t)
 	inCluster(t, 2, func(_ *testing.T, c *cluster) {
 		c.failOverAndRestart("n2")

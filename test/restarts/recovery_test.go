@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-func TestEnginesThatAreRestartedServeAgainByThemselves(t *testing.T) {
+func TestRestartedEnginesResumeServingAutomatically(t *testing.T) {
 	t.Parallel()
 	for name, nodes := range map[string][]string{"one": {"n1"}, "all": {"n0", "n1", "n2"}} {
 		t.Run(name, func(t *testing.T) {
@@ -24,7 +24,7 @@ func TestEnginesThatAreRestartedServeAgainByThemselves(t *testing.T) {
 	}
 }
 
-func TestARebalanceSucceedsAfterAnEngineRestartedDuringTheLastOne(t *testing.T) {
+func TestRebalanceSucceedsAfterEngineRestartDuringPreviousRebalance(t *testing.T) {
 	w := clustertest.NewWith(t, 4, 3, clustertest.Orders, clustertest.LikeRealEngines(t))
 	written := w.Write(200, "value of ")
 	require.NoError(t, w.Cluster.AddNode(w.Ctx, w.Node("n3")))

@@ -95,7 +95,7 @@ func TestAVBucketIsHeldUntilTheChangesOfItsCrashedActiveCanBeSaved(t *testing.T)
 
 // The files are from a clean stop, so the deletes take the active past its replica on
 // the same branch.
-func TestDeletesOnOlderFilesLoseNoWrite(t *testing.T) {
+func TestDeletesOnActiveWithOutdatedFilesLoseNoWrites(t *testing.T) {
 	long.Only(t)
 	inCluster(t, 1, func(_ *testing.T, c *cluster) {
 		active := c.chain().Active()
@@ -139,7 +139,7 @@ func TestDeletesOnAnActiveThatHasLostNothingAreKept(t *testing.T) {
 }
 
 // Each crash adds an entry to the failover log, which keeps 25.
-func TestCrashesWithoutWritesMakeNoConflict(t *testing.T) {
+func TestCrashesWithoutWritesCauseNoConflict(t *testing.T) {
 	long.Only(t)
 	inCluster(t, 1, func(t *testing.T, c *cluster) {
 		active := c.chain().Active()

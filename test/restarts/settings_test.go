@@ -121,7 +121,7 @@ func TestSettingsThatDifferAreCorrectedOrReported(t *testing.T) {
 	})
 }
 
-func TestANodeThatHasMissedSettingsGetsThemBeforeAnyCopy(t *testing.T) {
+func TestNodeReceivesMissedSettingsBeforeAnyVBucketCopy(t *testing.T) {
 	withSettings(t, rebalance.BucketSettings{MaxTTL: "1m"}, func(t *testing.T, c *cluster) {
 		c.completes(c.manager.Rebalance(t.Context(), rebalance.Request{Keep: []string{"n0"}}))
 		c.edit(rebalance.BucketSettings{MaxTTL: "none"})
@@ -140,7 +140,7 @@ func TestANodeThatHasMissedSettingsGetsThemBeforeAnyCopy(t *testing.T) {
 	})
 }
 
-func TestABucketIsNotTakenOverWithDoubtfulSettings(t *testing.T) {
+func TestBucketWithConflictingSettingsIsNotTakenOver(t *testing.T) {
 	withoutBucket(t, 3, time.Millisecond, func(t *testing.T, c *cluster) {
 		create := func(s rebalance.BucketSettings) error {
 			return c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1, BucketSettings: s})

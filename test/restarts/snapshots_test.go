@@ -66,7 +66,7 @@ func (c *cluster) requireFailover(node string) {
 }
 
 // The crash falls at different times between two polls.
-func TestReplicasInsideASnapshotAllowAFailoverAlthoughTheirDisksLag(t *testing.T) {
+func TestMidSnapshotReplicasAllowFailoverDespiteDiskLag(t *testing.T) {
 	for after := 8 * time.Second; after < 10*time.Second; after += long.Choose(2*time.Second, 300*time.Millisecond) {
 		t.Run(after.String(), func(t *testing.T) {
 			inCluster(t, 1, func(t *testing.T, c *cluster) {
@@ -82,7 +82,7 @@ func TestReplicasInsideASnapshotAllowAFailoverAlthoughTheirDisksLag(t *testing.T
 
 // The promoted copy was judged by what it had in memory. If it crashes before that is on its disk,
 // the other replica has the durable writes, or their loss is reported.
-func TestACrashOfThePromotedCopyBeforeItPersistsLosesNothingInSilence(t *testing.T) {
+func TestCrashOfUnpersistedPromotedCopyCausesNoUnreportedLoss(t *testing.T) {
 	long.Only(t)
 	for _, replicas := range []int{1, 2} {
 		for _, after := range []time.Duration{0, 5 * time.Millisecond, 20 * time.Millisecond, 500 * time.Millisecond, 5 * time.Second} {

@@ -113,7 +113,7 @@ func (w *world) restarts() int {
 
 // The agents have no manager for a long time. Replication continues anyway, and broken streams are
 // restored.
-func TestReplicationGoesOnWithoutAManager(t *testing.T) {
+func TestAgentsKeepReplicatingWithoutManager(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1, true)
 		const away = 10 * time.Minute

@@ -34,7 +34,7 @@ func (m *testManager) run(program string, args ...string) *exec.Cmd {
 	return process
 }
 
-func TestThePageFollowsATakeover(t *testing.T) {
+func TestPageFollowsLeaderChange(t *testing.T) {
 	m := &testManager{T: t, dir: t.TempDir()}
 	member, endpoint := filepath.Join(m.dir, "etcd"), "http://"+freeAddr(t)
 	out, err := exec.Command("go", "-C", "../../rebalance/cmd/shearpin/etcd", "build", "-o", member, ".").CombinedOutput()

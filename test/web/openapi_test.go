@@ -104,7 +104,7 @@ func (m *testManager) checkAnswer(request *openapi3filter.RequestValidationInput
 	}
 }
 
-func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
+func TestRealResponsesMatchOpenAPISpec(t *testing.T) {
 	m := newTestManager(t, "shop")
 	api, ctx := m.validatingClient(), t.Context()
 	ok := func(_ any, err error) { t.Helper(); require.NoError(t, err) }

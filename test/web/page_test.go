@@ -65,7 +65,7 @@ func TestThePageFollowsARebalance(t *testing.T) {
 	p.shows("#vbuckets", "There is no bucket yet")
 }
 
-func TestThePageIsSteeredByKeyboard(t *testing.T) {
+func TestPageCanBeOperatedByKeyboard(t *testing.T) {
 	m := newTestManager(t, "shop")
 	p := open(t, "http://"+m.addr)
 	p.shows("#sign-in", "Sign in")
@@ -128,7 +128,7 @@ func TestThePageExplainsACrash(t *testing.T) {
 	p.readable("crash")
 }
 
-func TestThePageSaysWhatToDoAboutADeadNode(t *testing.T) {
+func TestPageShowsAdviceForDeadNode(t *testing.T) {
 	m := newTestManager(t, "shop")
 	p := m.page(adminToken)
 	require.NoError(t, m.nodes[1].Close())
@@ -167,7 +167,7 @@ func TestThePageShowsABrokenReplication(t *testing.T) {
 }
 
 // Old figures must not look like current ones.
-func TestThePageSaysWhenItsManagerIsGone(t *testing.T) {
+func TestPageReportsUnreachableManager(t *testing.T) {
 	m := newTestManager(t, "shop")
 	p := m.page(adminToken)
 	require.NoError(t, m.manager.Process.Signal(syscall.SIGSTOP))
@@ -185,7 +185,7 @@ func TestThePageSaysWhenItsManagerIsGone(t *testing.T) {
 	p.shows("#findings", "the cluster is not balanced")
 }
 
-func TestThePageHasTheRolesOfTheAPI(t *testing.T) {
+func TestPageEnforcesAPIRoles(t *testing.T) {
 	m := newTestManager(t, "shop")
 	p := m.page(readerToken)
 	p.shows("#viewer", "oncall (read only)")
@@ -230,7 +230,7 @@ func TestThePageShowsNamesAsText(t *testing.T) {
 
 // The operator is signed in, and visits another site in the same tab. That one even
 // knows the token.
-func TestThePageOfAnotherSiteChangesNothing(t *testing.T) {
+func TestCrossSitePageCannotChangeCluster(t *testing.T) {
 	m := newTestManager(t, "shop")
 	m.grow(slowly, "")
 	p := open(t, "http://"+m.addr+"/#token="+url.QueryEscape(adminToken))

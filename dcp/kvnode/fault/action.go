@@ -20,10 +20,10 @@ import (
 // Action is what a rule does to the frames that trigger it. All actions are types of this package.
 type Action interface {
 	fmt.Stringer
-	// check reports whether the action makes sense for the frames of a match.
+	// check returns an error if the action cannot apply to the frames that m selects.
 	check(m Match) error
-	// handleReceived applies the action to a frame that the node has read, sent to one that it is
-	// about to write. An error ends the connection.
+	// handleReceived applies the action to a frame that the node has read. handleSent applies it to
+	// a frame that the node is about to write. An error ends the connection.
 	handleReceived(t *tap, f *Fault, of *observedFrame) error
 	handleSent(t *tap, f *Fault, of *observedFrame) error
 }
@@ -92,7 +92,7 @@ type Duplicate struct {
 	Copies int
 }
 
-// maxCopies keeps one frame from becoming a flood.
+// maxCopies limits how many times Duplicate may repeat a frame.
 const maxCopies = 1000
 
 func (d Duplicate) String() string { return fmt.Sprintf("duplicate %d times", max(d.Copies, 1)) }
@@ -184,7 +184,7 @@ func (StopReading) handleReceived(t *tap, f *Fault, of *observedFrame) error {
 
 func (StopReading) handleSent(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
-// requireDirection rejects a match for the other direction.
+// requireDirection returns an error if m selects the direction opposite to way.
 func requireDirection(m Match, way Direction) error {
 	if m.Direction == way.opposite() {
 		return &RuleError{"Match.Direction", m.Direction, fmt.Sprintf("this action is for frames %v", way)}
@@ -348,7 +348,8 @@ type Garbage struct {
 	Bytes int
 }
 
-// maxGarbage is more than any peer should accept as a frame.
+// maxGarbage is the maximum number of bytes that Garbage sends. It exceeds the largest frame that
+// any peer should accept.
 const maxGarbage = 64 << 20
 
 func (a Garbage) String() string {
@@ -563,7 +564,8 @@ func (f *Fault) cut(t *tap) bool {
 	return true
 }
 
-// connection is the record of a fault that was not caused by a frame.
+// connection returns the record for a fault that affects the whole connection and was not triggered
+// by a frame.
 func (of *observedFrame) connection() Strike {
 	return Strike{
 		Node: of.who.node, Bucket: of.who.bucket, Connection: of.who.name, Peer: of.who.peer, Role: of.who.role, VBucket: -1,
@@ -848,7 +850,7 @@ func (s *Script) DiskError(op kvnode.DiskOp) error {
 	return nil
 }
 
-// strikeDisk decides whether an access to the disk gets the fault, and records it if so.
+// strikeDisk reports whether the fault fires for the disk access op, and records it if so.
 func (f *Fault) strikeDisk(op kvnode.DiskOp) bool {
 	return matchesPattern(f.match.Node, op.Node) && matchesPattern(f.match.Bucket, op.Bucket) &&
 		f.strike(Strike{Node: op.Node, Bucket: op.Bucket, VBucket: -1, Disk: op.Kind.String()}) > 0

@@ -56,16 +56,18 @@ type Plan struct {
 	armed  bool
 	fired  bool
 	record Record
-	// target is the chosen set-up, until the fault is complete.
+	// target is the stream setup that was chosen for the fault. It stays set until the fault is
+	// complete.
 	target *setup
-	// nodes has the node at each end of a connection.
+	// nodes maps each link to the nodes at its two ends.
 	nodes map[link]*ends
 	stale staleEnds
-	// issued marks the opaques of the form ff nnnn ff that managers have used, by nnnn.
+	// issued is a bit set, indexed by nnnn, of the opaques of the form ff nnnn ff that managers
+	// have used.
 	issued [1 << 16 / 64]uint64
 }
 
-// link is a replication: its two connections have the same name.
+// link identifies a replication by the name that its two connections share.
 type link struct {
 	bucket, name string
 }
@@ -78,18 +80,18 @@ type stream struct {
 // ends are the names of a link's nodes, by role.
 type ends [2]string
 
-// setup is the ADD_STREAM that a plan has chosen.
+// setup is the ADD_STREAM that a plan has chosen as the target of its fault.
 type setup struct {
 	stream stream
 	add    mcbp.Opaque
-	// opaque is the stream's, once requested.
+	// opaque is the stream's opaque. It is set once the stream has been requested.
 	opaque    mcbp.Opaque
 	requested bool
 	// answer is the answer to the ADD_STREAM, held back for [LateAnswer].
 	answer mcbp.Frame
 }
 
-// New makes a plan that is not armed yet. It panics if the kind does not exist.
+// New returns a plan that is not armed yet. It panics if opts.Kind is not a valid kind.
 func New(opts Options) *Plan {
 	if opts.Kind < EarlyStreamEnd || opts.Kind > StaleStreamEnd {
 		panic(fmt.Sprintf("fault: no such kind: %d", opts.Kind))
@@ -126,10 +128,11 @@ func (p *Plan) Record() (Record, bool) {
 	return p.record, p.fired
 }
 
-// strikes reports whether the plan is for this vbucket.
+// strikes reports whether the plan applies to vb.
 func (p *Plan) strikes(vb uint16) bool { return p.opts.VB < 0 || int(vb) == p.opts.VB }
 
-// fits reports whether a set-up may be chosen. The caller holds mu.
+// fits reports whether the setup of s, with these flags, may be chosen as the target. The caller
+// holds mu.
 func (p *Plan) fits(s stream, flags uint32) bool {
 	if !p.armed || p.fired || p.target != nil || !p.strikes(s.vb) {
 		return false
@@ -141,7 +144,7 @@ func (p *Plan) fits(s stream, flags uint32) bool {
 	return takeover && p.stale.keeps(s)
 }
 
-// strike records that the fault strikes the target now. The caller holds mu.
+// strike records that the fault is now firing on the target. The caller holds mu.
 func (p *Plan) strike(node string, streamOpaque mcbp.Opaque, requested bool, madeUp mcbp.Opaque) {
 	s := p.target.stream
 	p.fired = true
@@ -169,11 +172,12 @@ func (p *Plan) note(o mcbp.Opaque) {
 	}
 }
 
-// firstMadeUp is where the search for an unused opaque starts, far from the start of a counter.
+// firstMadeUp is where the search for an unused opaque starts. It is far from the first values of a
+// manager's opaque counter.
 const firstMadeUp = 0x7e7e
 
-// makeUp returns an unused opaque of the managers' form. If they have used all of them, it returns
-// one of another form. The caller holds mu.
+// makeUp returns an unused opaque of the form that managers use. If managers have used all such
+// opaques, it returns one of another form. The caller holds mu.
 func (p *Plan) makeUp() mcbp.Opaque {
 	for i := range len(p.issued) * 64 {
 		n := (firstMadeUp + i) & 0xffff
@@ -248,7 +252,7 @@ func ParseKind(name string) (Kind, error) {
 	return 0, fmt.Errorf("fault: unknown kind %q (one of %s)", name, strings.Join(kindNames[1:], ", "))
 }
 
-// interceptor is a plan's connection to one node.
+// interceptor applies a plan to one node.
 type interceptor struct {
 	plan *Plan
 	node string
@@ -297,8 +301,8 @@ func (i *interceptor) Sending(c kvnode.Connection, vb uint16, f mcbp.Frame) kvno
 	return kvnode.Action{}
 }
 
-// handleOpened records which node has which end. A connection that is opened again has lost its
-// streams, so the fault needs another target.
+// handleOpened records that this node is l's producer or consumer. A reopened connection has lost
+// its streams, so a fault that targeted one of them needs a new target.
 func (i *interceptor) handleOpened(l link, role kvnode.Role) {
 	p := i.plan
 	if p.nodes[l] == nil {
@@ -313,7 +317,7 @@ func (i *interceptor) handleOpened(l link, role kvnode.Role) {
 	}
 }
 
-// addStream chooses the target, and strikes at once if the fault only involves the consumer.
+// addStream chooses the target, and fires the fault at once if it only involves the consumer.
 func (i *interceptor) addStream(s stream, f mcbp.Frame) kvnode.Action {
 	p := i.plan
 	p.note(f.Opaque())
@@ -341,7 +345,7 @@ func (i *interceptor) strikeUnrequested() {
 	i.plan.strike(i.node, mcbp.Opaque{}, false, mcbp.Opaque{})
 }
 
-// handleStreamRequested handles the STREAM_REQ that follows, at the producer.
+// handleStreamRequested handles, at the producer, the STREAM_REQ that follows an ADD_STREAM.
 func (i *interceptor) handleStreamRequested(s stream, opaque mcbp.Opaque) kvnode.Action {
 	p := i.plan
 	chosen := p.target != nil && p.target.stream == s && !p.fired
@@ -375,7 +379,8 @@ func (i *interceptor) answeringRequest(s stream, f mcbp.Frame) kvnode.Action {
 	return kvnode.Action{End: true, Reason: mcbp.EndStateChanged}
 }
 
-// endingStream strikes with the end of the target's stream, or holds back the end of a closed one.
+// endingStream handles an outgoing STREAM_END. It fires the fault if the stream is the target's, or
+// holds back the frame if the stream was closed.
 func (i *interceptor) endingStream(s stream, opaque mcbp.Opaque) kvnode.Action {
 	p := i.plan
 	switch p.opts.Kind {
@@ -389,8 +394,8 @@ func (i *interceptor) endingStream(s stream, opaque mcbp.Opaque) kvnode.Action {
 	return kvnode.Action{}
 }
 
-// handleCloseAnswer records, at the producer, that a stream was closed; its end is held
-// back from now on.
+// handleCloseAnswer records, at the producer, that a stream was closed. The stream's STREAM_END is
+// held back from now on.
 func (i *interceptor) handleCloseAnswer(s stream, status mcbp.Status) {
 	p := i.plan
 	if p.opts.Kind == StaleStreamEnd && p.armed && !p.fired && status == mcbp.StatusSuccess && p.strikes(s.vb) {
@@ -398,8 +403,8 @@ func (i *interceptor) handleCloseAnswer(s stream, status mcbp.Status) {
 	}
 }
 
-// answeringAdd holds, drops or fakes the answer to the target's ADD_STREAM. If the set-up failed
-// for another reason, the fault waits for the next one.
+// answeringAdd holds, drops or fakes the answer to the target's ADD_STREAM. If the ADD_STREAM
+// failed for an unrelated reason, the plan waits for the next ADD_STREAM.
 func (i *interceptor) answeringAdd(s stream, f mcbp.Frame) kvnode.Action {
 	p := i.plan
 	t := p.target
@@ -441,14 +446,14 @@ func (i *interceptor) handleStreamEnded(s stream, opaque mcbp.Opaque) kvnode.Act
 }
 
 // staleEnds holds back the STREAM_ENDs of closed streams, and releases each when the vbucket's next
-// stream is requested on the same connection. A producer sends the end some time after the answer
-// to the close. So that it does not matter whether it has been sent yet, the released end is a new
-// frame, and the producer's own is dropped.
+// stream is requested on the same connection. A producer sends its STREAM_END some time after it
+// answers the close, possibly after the release. To make that timing irrelevant, staleEnds always
+// drops the producer's own frame and releases a newly built one.
 type staleEnds struct {
-	// opaques are those of the latest requested streams.
+	// opaques holds the opaque of each vbucket's most recently requested stream.
 	opaques map[stream]mcbp.Opaque
 	kept    map[stream]mcbp.Opaque
-	// due marks ends that were released before the producer sent its own.
+	// due is the set of STREAM_ENDs that were released before the producer sent its own frame.
 	due map[dueEnd]struct{}
 }
 
@@ -461,7 +466,7 @@ func newStaleEnds() staleEnds {
 	return staleEnds{opaques: map[stream]mcbp.Opaque{}, kept: map[stream]mcbp.Opaque{}, due: map[dueEnd]struct{}{}}
 }
 
-// handleClosed starts holding back the end of the vbucket's stream.
+// handleClosed starts holding back the STREAM_END of s.
 func (e *staleEnds) handleClosed(s stream) {
 	if opaque, ok := e.opaques[s]; ok {
 		e.kept[s] = opaque
@@ -469,14 +474,14 @@ func (e *staleEnds) handleClosed(s stream) {
 	}
 }
 
-// keeps reports whether an end of the vbucket is being held back.
+// keeps reports whether a STREAM_END is being held back for s.
 func (e *staleEnds) keeps(s stream) bool {
 	_, ok := e.kept[s]
 	return ok
 }
 
-// handleRequest records the next stream, and releases the end of the previous one if it
-// was held back.
+// handleRequest records the vbucket's next stream, and releases the previous stream's STREAM_END if
+// it was held back.
 func (e *staleEnds) handleRequest(s stream, opaque mcbp.Opaque) (end mcbp.StreamEnd, kept bool) {
 	old, kept := e.kept[s]
 	delete(e.kept, s)
@@ -484,7 +489,7 @@ func (e *staleEnds) handleRequest(s stream, opaque mcbp.Opaque) (end mcbp.Stream
 	return mcbp.StreamEnd{VBucket: s.vb, Opaque: old, Reason: mcbp.EndClosed}, kept
 }
 
-// ending reports whether an end that the producer is about to send is, or was, held back.
+// ending reports whether a STREAM_END that the producer is about to send is, or was, held back.
 func (e *staleEnds) ending(s stream, opaque mcbp.Opaque) bool {
 	_, due := e.due[dueEnd{s, opaque}]
 	delete(e.due, dueEnd{s, opaque})

@@ -50,7 +50,7 @@ func TestAForgedOpaqueIsUnused(t *testing.T) {
 }
 
 // A plan for one vbucket ignores the others; a plan for any takes the first.
-func TestThePlanChoosesItsVBucket(t *testing.T) {
+func TestPlanTargetsConfiguredOrFirstVBucket(t *testing.T) {
 	c := kvnode.Connection{Bucket: "b", Name: "l", Role: kvnode.RoleConsumer}
 	add := func(p *Plan, vb uint16, flags uint32) kvnode.Action {
 		return p.For("n1").Received(c, vb,

@@ -148,7 +148,7 @@ func TestOldStrikesAreDiscarded(t *testing.T) {
 }
 
 // The memory for one connection is bounded too.
-func TestRequestsWithoutAnswersAreForgotten(t *testing.T) {
+func TestTrackingOfUnansweredRequestsIsBounded(t *testing.T) {
 	h := newMemory()
 	for i := range uint32(3 * maxRequests) {
 		f := (&mcbp.Packet{Opcode: mcbp.OpSet, VBucket: 7, Opaque: mcbp.OpaqueFromUint32(i)}).Frame()

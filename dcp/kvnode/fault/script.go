@@ -23,7 +23,7 @@ const maxStrikes = 4096
 // concurrent use, but a [Match.Where] function must not call its methods.
 type Script struct {
 	seed uint64
-	// rules has the faults that may still strike, in the order of Add.
+	// rules holds the faults that may still fire, in the order in which they were added.
 	rules atomic.Pointer[ruleset]
 
 	mu      sync.Mutex
@@ -41,7 +41,7 @@ var (
 	_ kvnode.DiskErrors = (*Script)(nil)
 )
 
-// NewScript makes a script without rules. The seed determines which frames trigger the rules that
+// NewScript returns a script without rules. The seed determines which frames trigger the rules that
 // have a Probability.
 func NewScript(seed uint64) *Script {
 	s := &Script{seed: seed, taps: map[*tap]struct{}{}}
@@ -54,13 +54,14 @@ type Fault struct {
 	script *Script
 	id     uint64
 	rule   Rule
-	// match is the rule's, restricted to the frames that the action applies to.
+	// match is the rule's Match, restricted to the frames that the action applies to.
 	match Match
 	// removed is closed by Remove.
 	removed chan struct{}
 
-	// The script's mu guards the fields below. struck is how often the fault has struck, passed how
-	// many frames have matched a Hold's Until. changed is closed and replaced when either grows.
+	// The script's mu guards the fields below. struck counts how often the fault has fired, and
+	// passed counts the frames that have matched a Hold's Until. changed is closed and replaced
+	// when either count grows.
 	random  *rand.Rand
 	seen    int
 	struck  int
@@ -196,8 +197,8 @@ func (s *Script) retire(f *Fault) {
 	s.rules.Store(&ruleset{kept})
 }
 
-// retireIfExhausted retires a fault that cannot strike again, so that it costs nothing any more.
-// The caller holds mu.
+// retireIfExhausted retires f if it cannot fire again, so that it no longer adds overhead. The
+// caller holds mu.
 func (s *Script) retireIfExhausted(f *Fault) {
 	_, watches := f.rule.Do.(Hold)
 	if f.rule.Times > 0 && f.struck >= f.rule.Times && (!watches || f.passed >= f.struck) {
@@ -238,8 +239,8 @@ func (s *Script) Accepted(session *kvnode.Session) kvnode.Tap {
 	return t
 }
 
-// strike decides whether a matching frame gets the fault, and records it if so. It returns how many
-// times the fault has now fired, or 0 if the frame passes.
+// strike decides whether the fault fires for a matching frame, and records r if so. It returns how
+// many times the fault has now fired, or 0 if the frame passes.
 func (f *Fault) strike(r Strike) int {
 	s := f.script
 	s.mu.Lock()
@@ -264,7 +265,8 @@ func (f *Fault) notify() {
 	f.changed = make(chan struct{})
 }
 
-// wait waits for d, or forever if that is 0; at most until the rule is removed or done is closed.
+// wait waits for d, or indefinitely if d is 0. It returns early if the rule is removed
+// or done is closed.
 func (f *Fault) wait(d time.Duration, done <-chan struct{}) {
 	var over <-chan time.Time
 	if d > 0 {
@@ -416,7 +418,8 @@ func (m *Match) check(field string) error {
 	return nil
 }
 
-// checkNoFrames rejects anything about frames in a match, for actions that do not apply to frames.
+// checkNoFrames returns an error if m has any conditions on frames. It is for actions that do not
+// apply to frames.
 func (m *Match) checkNoFrames(why string) error {
 	switch {
 	case m.Direction != Either:
@@ -435,14 +438,14 @@ func (m *Match) checkNoFrames(why string) error {
 	return nil
 }
 
-// fitsConnection checks the connection.
+// fitsConnection reports whether c meets m's conditions on connections.
 func (m *Match) fitsConnection(c *identity) bool {
 	return (m.Role == AnyRole || m.Role == c.role) && matchesPattern(m.Node, c.node) && matchesPattern(m.Bucket, c.bucket) &&
 		matchesPattern(m.Connection, c.name) && matchesPattern(m.Peer, c.peer)
 }
 
-// fitsKind checks the properties that a table is indexed by: direction, opcode, and whether it is
-// an answer.
+// fitsKind reports whether m matches the frame properties that a table is indexed by: the
+// direction, the opcode, and whether the frame is an answer.
 func (m *Match) fitsKind(way Direction, op mcbp.Opcode, answer bool) bool {
 	switch {
 	case m.Direction != Either && m.Direction != way,
@@ -453,8 +456,8 @@ func (m *Match) fitsKind(way Direction, op mcbp.Opcode, answer bool) bool {
 	return m.Opcodes == nil || slices.Contains(m.Opcodes, op)
 }
 
-// fitsFrame checks everything except the connection. With anyVB, an answer about many vbuckets
-// matches whatever they are.
+// fitsFrame reports whether a frame meets all of m's conditions except those on connections. anyVB
+// skips the vbucket condition, for answers that cover many vbuckets.
 func (m *Match) fitsFrame(of *observedFrame, anyVB bool) bool {
 	f := of.frame
 	if !m.fitsKind(of.way, f.Opcode(), f.IsResponse()) {

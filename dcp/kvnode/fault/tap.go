@@ -23,7 +23,7 @@ func newTap(script *Script, s *kvnode.Session) *tap {
 	return t
 }
 
-// table has the current rules for this connection.
+// table returns the current rules for this connection.
 func (t *tap) table() *table {
 	of, who := t.script.rules.Load(), t.who.Load()
 	cached := t.cache.Load()
@@ -34,8 +34,8 @@ func (t *tap) table() *table {
 	return cached
 }
 
-// maxName is the length of the longest valid name. Nodes refuse longer ones, which would only fill
-// the records.
+// maxName is the maximum length of a valid connection name. Nodes refuse longer names, so keeping
+// them would only bloat the fault records.
 const maxName = mcbp.MaxAgentNameLen
 
 // identify records the peer's identity from a request.
@@ -115,7 +115,8 @@ func (t *tap) Send(b []byte) error {
 	return t.s.Write(b[written:])
 }
 
-// judge returns what to do with a frame to be sent; nil means to just write it.
+// judge returns the function that handles the outgoing frame f, or nil if f should
+// simply be written.
 func (t *tap) judge(table *table, f mcbp.Frame) func() error {
 	if t.memory.filters.Load() && t.isWithheld(f) {
 		return func() error { return nil }
@@ -141,7 +142,7 @@ func (t *tap) Closed() {
 	delete(t.script.taps, t)
 }
 
-// observe collects the context of a frame.
+// observe returns f together with the context that rules match against.
 func (t *tap) observe(table *table, way Direction, f mcbp.Frame) *observedFrame {
 	of := &observedFrame{who: table.who, way: way, frame: f, vb: -1}
 	t.memory.resolveVBucket(of)
@@ -151,10 +152,10 @@ func (t *tap) observe(table *table, way Direction, f mcbp.Frame) *observedFrame 
 	return of
 }
 
-// pass lets a frame continue.
+// pass forwards the observed frame unchanged.
 func (t *tap) pass(of *observedFrame) error { return t.passAs(of, of.frame) }
 
-// passAs lets another frame continue in its place.
+// passAs forwards f in place of the observed frame.
 func (t *tap) passAs(of *observedFrame, f mcbp.Frame) error {
 	var err error
 	if of.way == Received {
@@ -166,8 +167,8 @@ func (t *tap) passAs(of *observedFrame, f mcbp.Frame) error {
 	return err
 }
 
-// isWithheld reports whether a frame must not be sent, because its request is muted or its stream
-// was ended. A producer does not count it as sent.
+// isWithheld reports whether f must not be sent, because its request is muted or its stream was
+// ended. A withheld stream message is subtracted from the producer's flow control count.
 func (t *tap) isWithheld(f mcbp.Frame) bool {
 	if f.IsResponse() {
 		return t.memory.isMuted(f)
@@ -190,11 +191,11 @@ type table struct {
 	of     *ruleset
 	who    *identity
 	faults []*Fault
-	// wants says, by direction and opcode, which frames to look at. idle means that there are none
-	// in a direction.
+	// wants marks the frames that must be inspected, by direction and opcode. idle marks the
+	// directions in which no frame must be inspected.
 	wants [2][256]bool
 	idle  [2]bool
-	// stale means that opaques have to be remembered.
+	// stale means that a StaleOpaque rule needs earlier opaques to be remembered.
 	stale bool
 	// watched means that a Hold waits for passing frames.
 	watched bool
@@ -224,8 +225,8 @@ func newTable(of *ruleset, who *identity) *table {
 	return t
 }
 
-// want marks the frames that a match may select, and the requests that must be seen to know which
-// vbucket their answers are about.
+// want marks the frames that m may select. It also marks the requests that must be tracked in order
+// to determine the vbuckets of their answers.
 func (t *table) want(m *Match) {
 	for op := range 256 {
 		op := mcbp.Opcode(op)
@@ -272,7 +273,7 @@ func (of *observedFrame) record() Strike {
 	}
 }
 
-// strike returns the first fault that is due for a frame, after recording it, or nil.
+// strike records and returns the first fault that fires for a frame. It returns nil if none fires.
 func (t *table) strike(of *observedFrame) *Fault {
 	for _, f := range t.faults {
 		if !f.matches(of) {
@@ -327,7 +328,7 @@ func expectsAnswer(op mcbp.Opcode) bool {
 	return true
 }
 
-// aboutVBucket reports whether the vbucket in the header of such a request has a meaning.
+// aboutVBucket reports whether the vbucket field in the header of request f is meaningful.
 func aboutVBucket(f mcbp.Frame) bool {
 	switch f.Magic() {
 	case mcbp.MagicServerRequest, mcbp.MagicServerResponse:
@@ -358,8 +359,8 @@ type frameHistory struct {
 	filters atomic.Bool
 
 	mu sync.Mutex
-	// requests has the vbuckets of unanswered requests. When it is half full, it replaces the map
-	// older, whose entries are dropped. No request is in both.
+	// requests maps unanswered requests to their vbuckets. When it reaches half its size limit, it
+	// is moved to older, whose previous entries are dropped. No request is in both maps.
 	requests, older map[request]int
 	kinds           map[opaqueKind]opaques
 	mutes           map[request]struct{}
@@ -382,7 +383,7 @@ type opaqueKind struct {
 	vb     int
 }
 
-// opaques are the last opaque, and the last different one before it.
+// opaques holds the most recent opaque, and the latest earlier opaque that differs from it.
 type opaques struct {
 	last, before mcbp.Opaque
 	hasBefore    bool
@@ -429,7 +430,8 @@ func (h *frameHistory) resolveVBucket(of *observedFrame) {
 	}
 }
 
-// opaques records a frame's opaque and finds the stale one.
+// opaques records a frame's opaque, and looks up the earlier opaque that StaleOpaque would
+// substitute.
 func (h *frameHistory) opaques(of *observedFrame) {
 	f := of.frame
 	kind := opaqueKind{way: of.way, op: f.Opcode(), answer: f.IsResponse(), vb: -1}
@@ -464,7 +466,7 @@ func ofStream(f mcbp.Frame) bool {
 	return streamMessage(f.Opcode())
 }
 
-// streamMessage reports whether producers send such requests within a stream.
+// streamMessage reports whether op is a request that producers send as part of a stream.
 func streamMessage(op mcbp.Opcode) bool {
 	switch op {
 	case mcbp.OpDCPStreamEnd, mcbp.OpDCPSnapshotMarker, mcbp.OpDCPMutation, mcbp.OpDCPDeletion, mcbp.OpDCPExpiration,
@@ -486,7 +488,8 @@ func (h *frameHistory) mute(f mcbp.Frame) {
 	h.filters.Store(true)
 }
 
-// isMuted reports whether an answer must be suppressed. A STAT has many, the last without a key.
+// isMuted reports whether the answer f must be suppressed. A STAT has many answers, the last of
+// which has no key.
 func (h *frameHistory) isMuted(f mcbp.Frame) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -499,7 +502,7 @@ func (h *frameHistory) isMuted(f mcbp.Frame) bool {
 	return muted
 }
 
-// end records a stream of which nothing more may be sent.
+// end marks a stream as ended, so that no more of its frames are sent.
 func (h *frameHistory) end(vb uint16, opaque mcbp.Opaque) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

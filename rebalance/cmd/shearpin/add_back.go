@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// longestAddBack is half of what the manager allows for the whole request.
+// longestAddBack is half of the manager's timeout for the whole add-back request.
 const longestAddBack = client.Longest / 2
 
 // addBackCommand adds back a node that was failed over.
@@ -77,7 +77,7 @@ func (c *addBackCommand) addBack(ctx context.Context, api *client.Client, reques
 	}
 }
 
-// addedBack describes the result for people.
+// addedBack returns a human-readable description of the result of adding back node.
 func addedBack(node string, done client.AddedBack) string {
 	text := node + " is active again; the next rebalance reuses its copies"
 	if done.Was == rebalance.Active {

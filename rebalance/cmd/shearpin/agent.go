@@ -45,8 +45,8 @@ type agentStartup struct {
 	Monitoring string `json:"monitoring,omitempty"`
 }
 
-// run replicates until the first signal. A second one, or a shutdown that takes too long, ends the
-// process regardless.
+// run runs the agent until the first signal. A second signal, or a shutdown that takes too long,
+// makes the process exit at once.
 func (c *agentCommand) run(s streams) int {
 	if c.Check {
 		_, warnings, err := config.CheckAgent(c.Config)
@@ -150,8 +150,8 @@ func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, keepe
 	log.Info("configuration_reloaded", "restart", restart)
 }
 
-// keepDaemon keeps the agent's engine up to date, and lets the agent change its users. The keeper
-// is nil if the file has no daemon section.
+// keepDaemon starts a keeper, which keeps the configuration of the agent's engine up to date and
+// lets the agent change the engine's users. The keeper is nil if file has no daemon section.
 func keepDaemon(file *config.Agent, agent *rebalance.AgentConfig) (keeper *daemon.Keeper, stop func(), err error) {
 	if file.Daemon == nil {
 		return nil, func() {}, nil

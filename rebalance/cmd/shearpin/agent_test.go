@@ -25,7 +25,7 @@ import (
 
 // On a loopback port any local user can command the agent, which has the engine's password. On a
 // socket only its owner can, and a manager that runs as the same user needs no other credentials.
-func TestOnlyItsOwnerOpensAnAgentsSocket(t *testing.T) {
+func TestAgentSocketIsAccessibleOnlyToItsOwner(t *testing.T) {
 	node, err := kvnode.Start(kvnode.Options{Name: "n1"})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, node.Close()) })

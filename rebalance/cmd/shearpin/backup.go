@@ -88,7 +88,7 @@ func (f *folderArgument) validate() error {
 	return checkPath("folder", f.Folder)
 }
 
-// transferFlags say how documents travel between a folder and a bucket.
+// transferFlags control how documents are transferred between a backup folder and a bucket.
 type transferFlags struct {
 	accessFlags
 
@@ -108,8 +108,8 @@ func (f *transferFlags) check(bucket string) error {
 	return f.accessFlags.check(bucket, f.Timeout)
 }
 
-// firstMapTimeout is how long the nodes may take to send the bucket's map. A mistyped address
-// shouldn't take the whole timeout.
+// firstMapTimeout is how long the nodes may take to send the bucket's map. It makes a mistyped
+// address fail before the command's full timeout.
 const firstMapTimeout = 30 * time.Second
 
 // transfer runs work on a bucket, and returns the exit status. The first signal cancels it.
@@ -136,8 +136,8 @@ func progressOn(s streams) backup.Progress {
 	return func(text string, total int) backup.Task { return screen.Begin(text, total) }
 }
 
-// conclude prints what a command has done and why it has failed, and returns the exit status. With
-// JSON, both are in one object. The result only counts if the work has begun.
+// conclude prints a command's result and error, and returns the exit status. With asJSON, both are
+// in one object. The result is only printed if begun is true.
 func conclude[T any](s streams, asJSON bool, name string, result T, begun bool, show func(*console.Console, T), err error) int {
 	answer := map[string]any{}
 	if begun {
@@ -194,7 +194,8 @@ func (c *backupCreateCommand) run(s streams) int {
 
 func (c *backupListCommand) run(s streams) int { return c.each(s, backup.List) }
 
-// each prints the backups in the folder of a bucket, or in those of all buckets of a cluster.
+// each prints the backups that list finds in c.Folder. If that folder is the backup of a whole
+// cluster, list is called for each bucket's folder.
 func (c *backupListCommand) each(s streams, list func(ctx context.Context, folder string) ([]backup.Summary, error)) int {
 	ctx, done := interruptible(s)
 	defer done()
@@ -263,7 +264,7 @@ func checkCollection(flag, name string) error {
 	return nil
 }
 
-// warnOn prints warnings on standard error.
+// warnOn returns a function that prints warnings on standard error.
 func warnOn(s streams) func(text string) {
 	return func(text string) { fmt.Fprintln(s.err, "warning:", printable.Line(text)) }
 }
@@ -296,8 +297,8 @@ func (f *sourceFlags) source(s streams) (backup.Source, error) {
 	return from, nil
 }
 
-// readKeys reads a file with a key on each line. Text may have a byte order mark and CRLF; in a
-// file with binary keys, every byte but LF counts.
+// readKeys reads a file with one key per line. A text file may have a byte order mark and CRLF line
+// endings; in a file with binary keys, every byte except LF is part of a key.
 func readKeys(path string) ([]string, error) {
 	content, err := os.ReadFile(path)
 	text := string(content)

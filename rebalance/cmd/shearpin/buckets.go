@@ -121,7 +121,7 @@ type bucketsEditCommand struct {
 	confirmation
 }
 
-// compactionChoice is a flag for a bucket's own compaction.
+// compactionChoice is the flag value for a bucket's own compaction settings.
 type compactionChoice struct{ rebalance.BucketCompaction }
 
 // UnmarshalText implements encoding.TextUnmarshaler.

@@ -90,7 +90,7 @@ func TestCacheIsRestoredOntoFewerNodes(t *testing.T) {
 	assert.Contains(t, rc.successor(2).run("backup restore-cluster %s", rc.backups), "documents were evicted")
 }
 
-func TestCacheThatIsTooSmallForARestoreSaysThatItEvicts(t *testing.T) {
+func TestRestoreIntoUndersizedCacheWarnsOfEviction(t *testing.T) {
 	rc := inCacheDrill(t, 1)
 	all := sortedPlaces(rc.fillCache())
 	rc.run("backup create-cluster %s", rc.backups)
@@ -104,7 +104,7 @@ func TestCacheThatIsTooSmallForARestoreSaysThatItEvicts(t *testing.T) {
 	assert.Contains(t, printed, "documents were evicted")
 }
 
-func TestCacheThatLosesANodeSaysThatItEvicts(t *testing.T) {
+func TestCacheWarnsOfEvictionAfterLosingNode(t *testing.T) {
 	rc := inCacheDrill(t, 3)
 	all := sortedPlaces(rc.fillCache())
 	assert.NotContains(t, rc.run("plan"), "evict")
@@ -214,7 +214,7 @@ func (rc *recoveryCluster) writeNewKeys(bucket string, rate, size int) (stop fun
 	return func() writeCounts { cancel(); writer.Wait(); return counts }
 }
 
-func TestCacheEnduresFaultsBesideAPersistentBucket(t *testing.T) {
+func TestCacheSurvivesFaultsAlongsidePersistentBucket(t *testing.T) {
 	needs.That(t, *cacheDuration > 0, "-cache.for")
 	rc := inCacheDrill(t, 3)
 	rc.startAgents()

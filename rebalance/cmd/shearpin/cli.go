@@ -119,12 +119,13 @@ func checkPositive(flag string, d time.Duration) error {
 	return nil
 }
 
-// hasInvalidUTF8 reports whether the parser has replaced bytes of an argument.
+// hasInvalidUTF8 reports whether an argument contains invalid UTF-8, which the parser replaces.
 func hasInvalidUTF8(args []string) bool {
 	return slices.ContainsFunc(args, func(arg string) bool { return !utf8.ValidString(arg) })
 }
 
-// checkPath catches a forgotten value: "--data --admin" would take --admin for a file.
+// checkPath catches a flag whose value was forgotten: "--data --admin" would treat --admin as a
+// file name.
 func checkPath(flag, value string) error {
 	if strings.HasPrefix(value, "-") {
 		return badFlag(flag, value, "looks like a flag; if it is a file, write ./ in front of it")
@@ -294,7 +295,7 @@ func grammar(cmd any, s streams, exit func(code int), more ...kong.Option) (*kon
 	)...)
 }
 
-// longHelp has the help texts that are too long for a struct tag, which can't be broken into lines.
+// longHelp holds the help texts that are too long for a struct tag, since tags can't span lines.
 var longHelp = kong.Vars{
 	"eviction": "value_only (the default) keeps all keys in memory; full_eviction can evict keys as well as values. " +
 		"If ephemeral: fail_new_data (the default) or auto_delete. Cannot be changed later.",
@@ -307,7 +308,7 @@ var longHelp = kong.Vars{
 	"addresses": "The other addresses of a machine, for its certificates. etcd needs those that the machine sends from.",
 }
 
-// help lists the top-level commands by task, one on each line. The help of a command has its
+// help lists the top-level commands by task, one per line. The help for a single command lists its
 // subcommands and flags.
 func help(options kong.HelpOptions, ctx *kong.Context) error {
 	if ctx.Selected() == nil {
@@ -316,7 +317,8 @@ func help(options kong.HelpOptions, ctx *kong.Context) error {
 	return kong.DefaultHelpPrinter(options, ctx)
 }
 
-// usageError reports a bad command line. The demo's can be reported as JSON.
+// usageError reports an invalid command line. For the demo command, the error can be
+// reported as JSON.
 func usageError(err error, command string, s streams) int {
 	if (command == "" || command == demoName) && wantsJSON(s.args) {
 		printJSON(s.out, demo.Failed(err))
@@ -335,7 +337,8 @@ func wantsJSON(args []string) bool {
 	})
 }
 
-// isTerminal says whether a stream can show a progress bar, or answer a question.
+// isTerminal reports whether stream is a terminal, and so can be used for a progress
+// bar or a prompt.
 func isTerminal(stream any) bool {
 	f, ok := stream.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))

@@ -115,7 +115,7 @@ func TestDefaultsOfTheFlags(t *testing.T) {
 }
 
 // The shortcut must not change the meaning of a command line.
-func TestOneCommandsGrammarParsesLikeTheWholeGrammar(t *testing.T) {
+func TestSingleCommandGrammarParsesLikeFullGrammar(t *testing.T) {
 	long.Only(t)
 	for _, line := range []string{
 		"demo --json --fault none --add-timeout 3s", "status --json", "nodes", "nodes list", "abort-move orders 7", "add-back n1",
@@ -142,7 +142,7 @@ func TestOneCommandsGrammarParsesLikeTheWholeGrammar(t *testing.T) {
 	}
 }
 
-func TestJSONIsFoundOnCommandLinesThatCannotBeParsed(t *testing.T) {
+func TestJSONFlagIsDetectedInInvalidCommandLine(t *testing.T) {
 	for _, args := range [][]string{{"--json"}, {"demo", "--json", "--nodes", "x"}, {"demo", "--bad", "--json"}, {"demo", "--json=true"}} {
 		assert.True(t, wantsJSON(args), "%q", args)
 	}
@@ -193,7 +193,7 @@ func TestNoCommand(t *testing.T) {
 
 // An error offers the help of the command on the line, even if names of other commands occur
 // elsewhere in it.
-func TestTheRightHelpIsOffered(t *testing.T) {
+func TestUsageErrorOffersHelpForInvokedCommand(t *testing.T) {
 	long.Only(t)
 	for want, lines := range map[string][][]string{
 		"--help":      {{"--frob"}, {"frob"}, {"--frob", "kvnode"}},

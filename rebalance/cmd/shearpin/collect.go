@@ -19,8 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 )
 
-// collectCommand makes the archive for a bug report. If the manager doesn't answer, it asks the
-// nodes itself and reads the store.
+// collectCommand creates the archive for a bug report. If the manager doesn't answer, the command
+// queries the nodes directly and reads the store.
 type collectCommand struct {
 	managerFlags
 
@@ -28,7 +28,8 @@ type collectCommand struct {
 }
 
 const (
-	// collectTimeout is for the whole archive, and pingTimeout for the manager's first answer.
+	// collectTimeout is the timeout for the whole archive, and pingTimeout is the timeout for the
+	// manager's first response.
 	collectTimeout = time.Minute
 	pingTimeout    = 15 * time.Second // a lookup may wait for two dead name servers
 )
@@ -141,8 +142,8 @@ func fromLeader(api *client.Client) []collect.Part {
 	}
 }
 
-// managerPart returns a part with the manager's raw response, because the manager may be newer than
-// this command.
+// managerPart returns an archive part that contains the manager's response for path. The response
+// is not decoded, because the manager may be newer than this command.
 func managerPart(api *client.Client, name, path string) collect.Part {
 	return collect.Part{Name: "manager/" + name, Write: func(ctx context.Context, w io.Writer) error { return api.Copy(ctx, path, w) }}
 }
@@ -185,7 +186,7 @@ func withoutManager(file *config.Config) []collect.Part {
 	}
 }
 
-// askNodes asks the nodes of the configuration.
+// askNodes queries the configured nodes directly, and writes their statistics to w.
 func askNodes(ctx context.Context, options rebalance.Config, w io.Writer) error {
 	var nodes []collect.Node
 	for _, node := range options.Nodes {

@@ -38,10 +38,10 @@ func (c *completionCommand) run(s streams) int {
 }
 
 const (
-	// completeName is the command that the scripts call, with the words up to the cursor. Each line
-	// of its answer has a word, a tab and a description.
+	// completeName is the command that the completion scripts call, with the words up to the cursor
+	// as arguments. Each line of its output consists of a word, a tab and a description.
 	completeName = "__complete"
-	// anyFile is the whole answer if the shell should offer files.
+	// anyFile is printed instead of suggestions if the shell should complete file names.
 	anyFile = ":files"
 	// namesTimeout is how long a completion waits for the manager.
 	namesTimeout = time.Second

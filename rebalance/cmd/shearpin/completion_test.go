@@ -12,7 +12,7 @@ import (
 
 // The module packaging tries the scripts in real shells, and the man page with a real formatter.
 
-func TestCompletionOffersWhatMayComeNext(t *testing.T) {
+func TestCompletionOffersValidNextWords(t *testing.T) {
 	long.Only(t)
 	for line, want := range map[string]string{
 		"fa":                          "failover",

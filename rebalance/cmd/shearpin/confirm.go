@@ -37,7 +37,7 @@ func (c *confirmation) ask(ctx context.Context, name string, json bool, s stream
 	return send(true)
 }
 
-// awaitTyped asks for a word, and fails if the answer is anything else.
+// awaitTyped prompts the user to type word, and fails on any other answer.
 func awaitTyped(ctx context.Context, word string, s streams) error {
 	fmt.Fprintf(s.err, "Type %s to go on: ", word)
 	answer := make(chan string, 1)

@@ -18,7 +18,7 @@ import (
 // demoName is the command that can report even a bad command line as JSON.
 const demoName = "demo"
 
-// demoCommand is the demo and how its result is shown.
+// demoCommand runs the demo and shows its result.
 type demoCommand struct {
 	demo.Options
 
@@ -83,8 +83,8 @@ func (c *demoCommand) show(traced io.WriteCloser, s streams) int {
 	return exitComplete
 }
 
-// watch runs d and returns its result. The first signal asks d to stop cleanly. On a second one, or
-// if d does not end in time, it returns without waiting, with done false.
+// watch runs d and returns its result. The first signal asks d to stop cleanly. On a second signal,
+// or if d does not stop in time, watch returns without waiting, and done is false.
 func (c *demoCommand) watch(d *demo.Demo, screen *console.Console, s streams) (result *demo.Result, done bool) {
 	ctx, interrupt := context.WithCancelCause(context.Background())
 	defer interrupt(nil)

@@ -70,7 +70,7 @@ func TestTheDemoHasTheSameResultWithAgents(t *testing.T) {
 // finishes the rebalance, and no replication is restarted. If an agent is killed instead, the
 // rebalance fails with that cause. At full size, that happens nine times each, and the test prints
 // its figures.
-func TestAProcessWithAgentsIsLostInARebalance(t *testing.T) {
+func TestManagerOrAgentFailsDuringRebalance(t *testing.T) {
 	faults, runs, size := []string{demo.KillAgent, demo.KillManager}, 1, []string{"--vbuckets", "128", "--docs", "500"}
 	if *agentsFull {
 		faults, runs, size = append(faults, demo.FreezeManager), 9, nil

@@ -78,7 +78,7 @@ func (c *engineCommand) await(file *config.Agent, s streams) int {
 	return exitComplete
 }
 
-// serve returns why the engine has failed, and the exit status for that.
+// serve runs the engine. If the engine fails, serve returns the exit status to use and the error.
 func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 	engine, err := file.DaemonConfig()
 	if err != nil {
@@ -94,8 +94,8 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 	if err != nil {
 		return exitFailed, err
 	}
-	// The daemon would never learn of a signal that this process has caught, and systemd would wait
-	// for it until the stop timeout.
+	// A signal that this process has already caught would never reach the daemon, and systemd would
+	// wait until its stop timeout for the daemon to exit.
 	if signal.Stop(s.signals); len(s.signals) > 0 {
 		return exitComplete, nil
 	}

@@ -57,7 +57,7 @@ type accessFlags struct {
 	needsConfig bool
 }
 
-// maxValue is the limit of KV engines, in bytes.
+// maxValue is the largest document value that KV engines accept, in bytes.
 const maxValue = 20 << 20
 
 func (f *documentFlags) validate() error { return f.check(f.Bucket, f.Timeout) }
@@ -100,7 +100,7 @@ func (f *accessFlags) options(ctx context.Context, bucket string, timeout time.D
 // configured nodes are nearly always enough.
 const membersTimeout = time.Second
 
-// manager returns the flags that find the same configuration, and its manager.
+// manager returns managerFlags for reaching the manager of f's configuration file.
 func (f *accessFlags) manager() *managerFlags { return &managerFlags{Config: f.Config} }
 
 // configuredOptions returns the options with which the configuration's manager reaches its nodes.
@@ -151,13 +151,13 @@ type documentJSON struct {
 	Node  string `json:"node"`
 	CAS   uint64 `json:"cas,string"`
 	Flags uint32 `json:"flags"`
-	// Text has the value if it is valid UTF-8. Otherwise Bytes has it.
+	// Text holds the value if it is valid UTF-8. Otherwise the value is in Bytes.
 	Text  *string `json:"value,omitempty"`
 	Bytes []byte  `json:"value_base64,omitempty"`
 }
 
-// findBucket fails if the nodes deny having the bucket. The client would wait until somebody
-// creates it, but on a command line a mistyped name is more likely.
+// findBucket fails if the nodes report that the bucket doesn't exist. The client would wait for the
+// bucket to be created, but on a command line a mistyped name is more likely.
 func findBucket(ctx context.Context, bucket *kvclient.Client, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -244,8 +244,8 @@ func (c *setCommand) run(s streams) int {
 	})
 }
 
-// value is the argument, or all of standard input. An empty input is more likely a command that
-// failed than an empty document.
+// value returns the document's value: the argument, or else all of standard input. Empty input more
+// likely comes from a failed command in the pipeline than from an empty document.
 func (c *setCommand) value(ctx context.Context, s streams) ([]byte, error) {
 	if c.Value != nil {
 		return []byte(*c.Value), nil
@@ -276,7 +276,7 @@ func (c *setCommand) value(ctx context.Context, s streams) ([]byte, error) {
 	}
 }
 
-// formatOf returns the flags by which SDKs know how to decode a value.
+// formatOf returns the document flags that tell SDKs how to decode value.
 func formatOf(value []byte) uint32 {
 	const isJSON, isBinary, isText = 2 << 24, 3 << 24, 4 << 24
 	switch {

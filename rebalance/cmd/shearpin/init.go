@@ -126,7 +126,8 @@ func (c *initCommand) text() ([]byte, error) {
 	return []byte(text.String()), err
 }
 
-// write never overwrites a file. An existing token is kept, because it may be in use.
+// write writes the configuration and the token, but never overwrites a file. An existing token is
+// kept, because it may be in use.
 func (c *initCommand) write(text []byte, token string) error {
 	if err := createNew(c.Config, text, 0o644); errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%s exists; move it away, or name another file with --config", c.Config)

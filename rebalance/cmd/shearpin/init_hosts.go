@@ -20,7 +20,8 @@ type hostFlags struct {
 	change hostChange
 }
 
-// legacyFlags are older spellings of the subcommands of machines with --script.
+// legacyFlags are older flags of init that are equivalent to running a "machines" subcommand with
+// --script.
 type legacyFlags struct {
 	Retire         []string `hidden:"" help:"See machines retire and machines replace."`
 	Renew          bool     `hidden:"" help:"See machines renew."`
@@ -29,7 +30,8 @@ type legacyFlags struct {
 	ReplaceSecrets bool     `hidden:"" help:"See machines replace-secrets."`
 }
 
-// script returns the flags of machines that print a plan, as init always does.
+// script converts f to flags for the "machines" command, with --script set, because init always
+// prints its plan.
 func (f *hostFlags) script() planFlags {
 	return planFlags{folderFlags: folderFlags{Folder: cmp.Or(f.Folder, defaultFolder), SSHUser: f.SSHUser}, Script: true}
 }

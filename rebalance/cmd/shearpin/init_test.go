@@ -40,7 +40,7 @@ func TestInitTurnsAutomaticFailoverOnIfAllNodesHaveAgents(t *testing.T) {
 	}
 }
 
-func TestInitReplacesNothing(t *testing.T) {
+func TestInitDoesNotOverwriteExistingFiles(t *testing.T) {
 	dir := t.TempDir()
 	initialise := func(file string, args ...string) (status int, output string) {
 		var errs strings.Builder

@@ -28,7 +28,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
-// passwordVariable holds the password of --user: anybody on the machine can read command lines.
+// passwordVariable is the environment variable with the password of --user. It is not a flag,
+// because anybody on the machine can read command lines.
 const passwordVariable = "SHEARPIN_PASSWORD"
 
 // kvnodeCommand runs one embedded node as a process.
@@ -50,7 +51,7 @@ type kvnodeCommand struct {
 	Hooks      string         `hidden:"" placeholder:"SOCKET" help:"For tests: the process on this socket decides how the node handles each DCP control frame."`
 
 	buckets []standalone.Bucket
-	// limited has the account of --user if --role restricts it.
+	// limited holds the account of --user if --role restricts that account.
 	limited users.List
 }
 
@@ -124,12 +125,12 @@ type nodeStartup struct {
 	Node  string `json:"node"`
 	Addr  string `json:"addr"`
 	Admin string `json:"admin,omitempty"`
-	// Management is for client libraries.
+	// Management is the address of the HTTP API for client libraries.
 	Management string `json:"management,omitempty"`
 }
 
-// run serves until the first signal. A second one, or a shutdown that takes too long, ends the
-// process regardless.
+// run serves until the first signal. A second signal, or a shutdown that takes too long, makes the
+// process exit at once.
 func (c *kvnodeCommand) run(s streams) int {
 	collectGarbageOften()
 	script := fault.NewScript(c.Seed)

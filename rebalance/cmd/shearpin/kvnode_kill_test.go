@@ -23,7 +23,7 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-var nodeKills = flag.Int("kills", 3, "how often TestAKilledNodeHasWhatItPersisted kills its node")
+var nodeKills = flag.Int("kills", 3, "how often TestKilledNodeKeepsPersistedWrites kills its node")
 
 const (
 	killedVBuckets = 8
@@ -153,7 +153,7 @@ func (w *killedWriter) compare(t *testing.T, c *kv.Client) {
 // A node that is killed at random moments, also while it starts, comes back with every write that
 // it acknowledged as persisted: durable ones, those before a SEQNO_PERSISTENCE, and those that
 // OBSERVE_SEQNO called persisted.
-func TestAKilledNodeHasWhatItPersisted(t *testing.T) {
+func TestKilledNodeKeepsPersistedWrites(t *testing.T) {
 	long.Only(t)
 	seed := seeds.First()
 	moments := rand.New(rand.NewPCG(seed, 0))

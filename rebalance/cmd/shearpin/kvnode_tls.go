@@ -30,7 +30,7 @@ func (f *tlsFlags) validate() error {
 	return nil
 }
 
-// maxPEM bounds a file of certificates or a key, in bytes.
+// maxPEM is the maximum size of a certificate or key file, in bytes.
 const maxPEM = 1 << 20
 
 func (f *tlsFlags) pair() (tls.Certificate, error) {
@@ -42,7 +42,7 @@ func (f *tlsFlags) pair() (tls.Certificate, error) {
 	return tls.X509KeyPair(certificate, key)
 }
 
-// config is nil without --tls-cert.
+// config returns the TLS configuration, or nil without --tls-cert.
 func (f *tlsFlags) config() (*tls.Config, error) {
 	if f.Certificate == "" {
 		return nil, nil

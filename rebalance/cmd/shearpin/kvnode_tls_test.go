@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
-func TestANodeUsesTLSAsItsFlagsSay(t *testing.T) {
+func TestNodeHonoursTLSFlags(t *testing.T) {
 	certificate, key, trust := webtest.Certify(t, t.TempDir())
 	for name, c := range map[string]struct {
 		flags []string

@@ -9,8 +9,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 )
 
-// machinesCommand works on the machines of a cluster that init has made. Each subcommand makes a
-// [deploy.Plan], shows it, asks, and runs it.
+// machinesCommand works on the machines of a cluster that init has created. Each subcommand builds
+// a [deploy.Plan], shows it, asks for confirmation, and runs it.
 type machinesCommand struct {
 	Add           machinesAddCommand     `cmd:"" help:"Add machines, and move vbuckets to them."`
 	Replace       machinesReplaceCommand `cmd:"" help:"Replace a machine, dead or alive."`
@@ -87,7 +87,7 @@ func (f *planFlags) execute(plan *deploy.Plan, s streams) int {
 	return exitComplete
 }
 
-// The subcommands that make a [hostChange] or a [keyChange].
+// The subcommands that build a [hostChange] or a [keyChange].
 type (
 	certifyFlags struct {
 		planFlags

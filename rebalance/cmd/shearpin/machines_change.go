@@ -26,7 +26,8 @@ type hostChange struct {
 	addresses map[string][]string
 	retire    []string
 	renew     bool
-	// managers and daemon are zero if they stay as they are.
+	// managers and daemon are new values for the cluster's settings; a zero value leaves a setting
+	// unchanged.
 	managers int
 	daemon   string
 }
@@ -47,7 +48,8 @@ func (c *hostChange) parse(label string, hosts, addresses []string) error {
 			return badFlag("--addresses", printable.Text(text), err.Error())
 		}
 		c.addresses[name] = append(c.addresses[name], others...)
-		// Even if the folder has these addresses, the machine may not have its certificates yet.
+		// Even if the folder already lists these addresses, the machine may not have received the
+		// certificates for them yet.
 		c.renew = c.renew || !slices.Contains(layout.Names(c.hosts), name)
 	}
 	return nil
@@ -72,8 +74,8 @@ func (c *hostChange) runOn(read func() (*layout.Cluster, error), s streams) int 
 	})
 }
 
-// alter changes an existing cluster if the request is for more than new nodes or certificates, and
-// reports whether it is.
+// alter applies the request to an existing cluster if it does more than add nodes or renew
+// certificates. It reports whether that is the case.
 func (c *hostChange) alter(cluster *layout.Cluster) (changes bool, err error) {
 	if len(cluster.Hosts) == 0 {
 		return false, nil
@@ -139,7 +141,8 @@ func (c *hostChange) apply(cluster *layout.Cluster, s streams) int {
 	return c.execute(plan, s)
 }
 
-// startPlan is for a request that only adds nodes or renews the certificates of the running hosts.
+// startPlan returns the plan for a request that only adds nodes or renews the certificates of the
+// running hosts.
 func (c *hostChange) startPlan(cluster *layout.Cluster, added, running []layout.Host, s streams) *deploy.Plan {
 	if c.renew {
 		return deploy.For(cluster, c.Folder).StartPlan(added, running)
@@ -151,8 +154,8 @@ func (c *hostChange) startPlan(cluster *layout.Cluster, added, running []layout.
 	return deploy.For(cluster, c.Folder).StartPlan(added, nil)
 }
 
-// warnOfAutoFailover warns of the limits of automatic failover on these machines, because init
-// turns it on.
+// warnOfAutoFailover warns of the limitations of automatic failover on these machines, because init
+// enables automatic failover.
 func warnOfAutoFailover(c *layout.Cluster, s streams) {
 	shape := settings.Shape{Nodes: len(c.Hosts), Shared: c.Managers > 1}
 	if !shape.Shared {

@@ -18,7 +18,7 @@ type keyChange struct {
 	without []string
 }
 
-// The steps of replace-ca, and the only one of replace-secrets.
+// The steps of replace-ca, and the single step of replace-secrets.
 const (
 	stepTrust   = "trust"
 	stepSwitch  = "switch"

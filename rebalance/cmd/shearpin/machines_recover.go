@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 )
 
-// machinesRecoverCommand is machines replace for a cluster whose etcd has lost its quorum
+// machinesRecoverCommand is like "machines replace", for a cluster whose etcd has lost its quorum
 // permanently.
 type machinesRecoverCommand struct {
 	newMachineFlags

@@ -64,7 +64,7 @@ func TestAMachineIsOnlyRestartedIfTheClusterCanSpareIt(t *testing.T) {
 	}
 }
 
-func TestARollingPlanSaysWhatClientsWillNotice(t *testing.T) {
+func TestRollingPlanDescribesClientImpact(t *testing.T) {
 	cluster, status := settledCluster()
 	shown := func(work deploy.Rolling) string {
 		plan, err := rollingPlan(cluster, "cluster", work, status)

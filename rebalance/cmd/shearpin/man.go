@@ -10,7 +10,7 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// manCommand prints the man page, which it makes from the same grammar as --help.
+// manCommand prints the man page, which it generates from the same grammar as --help.
 type manCommand struct{}
 
 func (*manCommand) validate() error { return nil }
@@ -23,7 +23,8 @@ func (*manCommand) run(s streams) int {
 	return finish(err, s)
 }
 
-// roff escapes text. Without that, man would print hyphens and quotes that no shell understands.
+// roff escapes text for a man page. Otherwise man would print typographic hyphens and quotes, which
+// don't work when pasted into a shell.
 func roff(text string) string {
 	var b strings.Builder
 	if strings.HasPrefix(text, ".") {

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestTheManPageHasEveryCommandAndFlag(t *testing.T) {
+func TestManPageListsEveryCommandAndFlag(t *testing.T) {
 	parser, err := grammar(&commandLine{}, streams{out: io.Discard, err: io.Discard}, func(int) {})
 	require.NoError(t, err)
 	page := manPage(parser.Model, build{})

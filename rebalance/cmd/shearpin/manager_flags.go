@@ -39,7 +39,8 @@ type managerFlags struct {
 	Reason  string `placeholder:"TEXT" help:"The reason for this command. The manager records it in its log, its event log, and its reports."`
 	JSON    bool   `name:"json" help:"Print the answer as JSON on standard output."`
 
-	// typed are the flags on the command line, as opposed to the environment.
+	// typed lists the flags that were given on the command line, rather than through environment
+	// variables.
 	typed []string
 }
 
@@ -114,8 +115,8 @@ func (f *managerFlags) inFolder() string {
 	return filepath.Join(folder, found[0])
 }
 
-// connectRemote connects to the managers of a configuration that is meant for another machine, so
-// its socket is of no use.
+// connectRemote connects to the managers in c, a configuration that is meant for another machine.
+// It ignores the configured unix socket, which is on that machine.
 func connectRemote(c *config.Config, path string) (*client.Client, error) {
 	if len(c.Managers) == 0 {
 		host, _, hostErr := net.SplitHostPort(c.Management.Advertise)
@@ -128,7 +129,8 @@ func connectRemote(c *config.Config, path string) (*client.Client, error) {
 	return connectManagers(c)
 }
 
-// connectConfigured connects to the manager of a configuration, or to the one that leads.
+// connectConfigured connects to the manager that c configures or, if there are several managers, to
+// the leader.
 func connectConfigured(c *config.Config) (*client.Client, error) {
 	local, err := connectLocal(c)
 	if err != nil || len(c.Managers) == 0 {
@@ -137,7 +139,8 @@ func connectConfigured(c *config.Config) (*client.Client, error) {
 	return connectManagers(c, local)
 }
 
-// connectManagers connects to the leader among the configured managers and the clients in all.
+// connectManagers connects to the leader. The candidates are the managers that c lists, and the
+// clients passed as arguments.
 func connectManagers(c *config.Config, all ...*client.Client) (*client.Client, error) {
 	token, err := c.Token()
 	if err != nil {
@@ -247,7 +250,8 @@ func hasCode(err error, code string) bool {
 	return ok && refused.Code == code
 }
 
-// reportError is like [fail], but can print JSON, and gives each cause a line if there are many.
+// reportError is like [fail], but can print JSON, and prints each cause on its own line if there
+// are many.
 func reportError(err error, status int, asJSON bool, s streams) int {
 	switch _, problem := serve.NewProblem(err); {
 	case asJSON:

@@ -22,7 +22,7 @@ import (
 
 // The manager on this machine is down, and another one leads. It has the same certificate and the
 // same token.
-func TestCommandsFindTheLeaderElsewhere(t *testing.T) {
+func TestCommandsFindLeaderOnAnotherMachine(t *testing.T) {
 	dir := t.TempDir()
 	certificate, key, _ := webtest.Certify(t, dir)
 	pair, err := tls.LoadX509KeyPair(certificate, key)

@@ -19,7 +19,7 @@ import (
 
 // Commands encrypt if the manager does: with the authorities of --ca, or with the certificate in
 // its configuration.
-func TestCommandsVerifyTheManager(t *testing.T) {
+func TestCommandsVerifyManagerCertificate(t *testing.T) {
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, `{"id": %q}`, r.Header.Get("Authorization"))
 	}))

@@ -80,7 +80,8 @@ func (c *nodesAddCommand) run(s streams) int {
 // reach a new node.
 const firstContactTimeout = 3 * time.Second
 
-// whyDown returns why the new node is down, or "" if it is up or the manager doesn't know in time.
+// whyDown returns why the new node is down, or "" if it is up or the manager has not determined its
+// state before the timeout.
 func (c *nodesAddCommand) whyDown(ctx context.Context, api *client.Client) string {
 	ctx, cancel := context.WithTimeout(ctx, firstContactTimeout)
 	defer cancel()

@@ -79,7 +79,8 @@ func nextRetirement(status rebalance.Status, names []string, now time.Time) reti
 var errLostVBuckets = errors.New("some vbuckets are lost, " +
 	"and a node that was failed over may have their data: add it back, or remove it yourself to accept the loss")
 
-// warnOfUnknownNames only warns, because an interrupted script repeats the command.
+// warnOfUnknownNames warns about names that are not members. They are not an error, because an
+// interrupted script may repeat the command after the nodes have been retired.
 func (c *nodesRetireCommand) warnOfUnknownNames(members []rebalance.Member, s streams) {
 	for _, name := range c.Names {
 		if !slices.ContainsFunc(members, func(m rebalance.Member) bool { return m.Name == name }) {
@@ -88,15 +89,16 @@ func (c *nodesRetireCommand) warnOfUnknownNames(members []rebalance.Member, s st
 	}
 }
 
-// check also waits while the failover would be refused, because a node may be about to return, or
-// an automatic failover may be running.
+// check checks that the nodes can be retired, without retiring them. If the failover would be
+// refused, it waits instead of failing at once, because a node may be about to return, or an
+// automatic failover may be running.
 func (c *nodesRetireCommand) check(s streams) int {
 	api, err := c.client()
 	if err != nil {
 		return reportError(err, exitUsage, c.JSON, s)
 	}
 	defer api.Close()
-	// so that the wait ends first, and reports the last refusal
+	// Allow an extra second, so that the wait below times out first and reports the last refusal.
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout+time.Second)
 	defer cancel()
 	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: !c.JSON, also: func(status client.Status) []string {

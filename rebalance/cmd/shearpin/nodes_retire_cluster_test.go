@@ -22,7 +22,7 @@ func TestRetiringANodeThatHasJustFrozen(t *testing.T) {
 	c.requireDocuments()
 }
 
-func TestRetiringAnUnknownNodeSaysSo(t *testing.T) {
+func TestRetiringUnknownNodeIsReported(t *testing.T) {
 	t.Parallel()
 	printed, err := newFaultyCluster(t, 1, 1, 0).run("shearpin nodes retire typo")
 	require.NoError(t, err, "the command can be repeated")

@@ -152,7 +152,8 @@ func (f *managerFlags) follow(start func(*client.Client, context.Context) (clien
 	return status
 }
 
-// advise says what to do about nodes that are down: a rebalance cannot empty them.
+// advise prints advice about nodes that are down, because a rebalance cannot move
+// vbuckets off them.
 func (f *managerFlags) advise(api *client.Client, s streams) {
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
@@ -169,7 +170,8 @@ type rebalanceHandle struct {
 	stop func(ctx context.Context) error
 }
 
-// show prints progress until the rebalance ends. The first signal stops it, the second quits.
+// show prints progress until the rebalance ends. The first signal stops the rebalance, and the
+// second quits the command.
 func (f *managerFlags) show(handle rebalanceHandle, s streams) int {
 	human := s.out
 	if f.JSON {
@@ -194,8 +196,8 @@ func (f *managerFlags) show(handle rebalanceHandle, s streams) int {
 	return exitFailed
 }
 
-// stopTimeout is how long stopping may take. The manager's own timeout is shorter, so that its
-// answer, which says why, arrives first.
+// stopTimeout is the timeout for stopping a rebalance. The manager's own timeout is shorter, so
+// that its more informative error arrives first.
 const stopTimeout = 2 * client.Longest
 
 // watch shows progress and returns the report.

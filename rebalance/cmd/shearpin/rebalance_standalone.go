@@ -22,9 +22,9 @@ import (
 const probeTimeout = 5 * time.Second
 
 // checkNoManager fails if the configuration's manager is running, because working without it or
-// creating another store would result in two managers. Being able to open the store proves nothing,
-// because the file may have been moved. That can't happen with etcd, where the manager may also be
-// a standby.
+// creating another store would result in two managers. Being able to open the store doesn't prove
+// that no manager runs, because the store file may have been moved. A store in etcd can't be moved
+// like that, and with etcd the running manager may also be a standby.
 func checkNoManager(file *config.Config) error {
 	if file.Etcd != nil {
 		return nil

@@ -61,7 +61,7 @@ func TestRecoveryOfEmptiedVBucketsUsesTheBackupFromBeforeTheLoss(t *testing.T) {
 	assert.Contains(t, rc.run("backup create-cluster %s --full --keep 1", rc.backups), "deleted old backups: 6 4 2 1\n")
 }
 
-func TestRecoveryFromBeforeALossThatFindsNothingNamesAnEarlierBackup(t *testing.T) {
+func TestEmptyRecoveryFromBeforeLossSuggestsEarlierBackup(t *testing.T) {
 	rc := inDrill(t, 2, "--replicas 0")
 	rc.fill("orders", defaultCollection, "k", 40, 8)
 	rc.run("backup create-cluster %s", rc.backups)
@@ -81,7 +81,7 @@ func merged(a, b map[place]version) map[place]version {
 	return all
 }
 
-func TestRecoveryThatFindsNothingNamesAnEarlierBackup(t *testing.T) {
+func TestRecoveryThatFindsNothingSuggestsEarlierBackup(t *testing.T) {
 	rc := inDrill(t, 1, "--replicas 0")
 	want := rc.fill("orders", defaultCollection, "old", 8, 8)
 	rc.run("backup create-cluster %s", rc.backups)
@@ -172,7 +172,7 @@ func TestRecoveryIsAdvisedIfTheEnginesUseAnotherDirectory(t *testing.T) {
 	rc.requireDocuments("orders", want)
 }
 
-func TestRecoveryOfAnOldStoreLeavesDisputedSettingsToTheOperator(t *testing.T) {
+func TestRecoveryOfOldStoreLeavesConflictingSettingsToOperator(t *testing.T) {
 	rc := inDrill(t, 2, "--max-ttl 1m")
 	rc.run("store backup %s", rc.path("old"))
 	rc.run("buckets edit orders --max-ttl 1h --tombstone-age 1d")
@@ -285,7 +285,7 @@ func TestRecoveryOfAClusterHasADryRun(t *testing.T) {
 	assert.NotContains(t, rc.run("status"), "unfinished")
 }
 
-func TestRecoveryOfAClusterShowsWhileItIsUnfinished(t *testing.T) {
+func TestRecoveryOfClusterIsReportedWhileUnfinished(t *testing.T) {
 	rc := inDrill(t, 1, "--replicas 0")
 	want := rc.fill("orders", defaultCollection, "k", 100, 100_000)
 	rc.run("backup create-cluster %s", rc.backups)

@@ -6,8 +6,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/configs"
 )
 
-// relistCommand is how init's scripts update a configuration on a machine without losing the edits
-// that were made there.
+// relistCommand updates the configuration on a machine without losing local edits. The scripts that
+// init generates use it.
 type relistCommand struct {
 	Managers bool     `help:"Also copy the lists of managers and of etcd's members."`
 	From     string   `arg:"" help:"The file that init wrote."`

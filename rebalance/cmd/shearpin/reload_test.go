@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAHangupMakesTheManagerReadItsConfigurationAgain(t *testing.T) {
+func TestSIGHUPReloadsManagerConfiguration(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "c.yaml")
 	const text = "nodes: [{name: n0, addr: \"127.0.0.1:1\"}]\nstore: s.db\ncontrol: {socket: c.sock}\n"

@@ -33,8 +33,8 @@ type managerStartup struct {
 	Addr   string `json:"addr,omitempty"`
 }
 
-// run runs the manager until the first signal. A second one, or a shutdown that takes too long,
-// ends the process regardless.
+// run runs the manager until the first signal. A second signal, or a shutdown that takes too long,
+// makes the process exit at once.
 func (c *serveCommand) run(s streams) int {
 	if c.Check {
 		_, warnings, err := config.Check(c.Config)
@@ -140,7 +140,8 @@ func closeWithin(limit time.Duration, what string, end func(context.Context) err
 	}
 }
 
-// announce prints up as one line of JSON, and writes it to file if one is given.
+// announce prints the startup message up as one line of JSON, and also writes it to
+// file if one is given.
 func announce(up any, file string, s streams) error {
 	printJSON(s.out, up)
 	if file == "" {

@@ -27,7 +27,7 @@ func newProcesses(t *testing.T, options processes.Options) *processes.Cluster {
 }
 
 // After a manager is killed, the next one continues with its store.
-func TestASecondManagerProcessSucceedsTheFirst(t *testing.T) {
+func TestSecondManagerProcessTakesOverAfterFirstIsKilled(t *testing.T) {
 	long.Only(t)
 	deployment := newProcesses(t, processes.Options{})
 	_, err := deployment.StartNode(t.Context(), "n0")

@@ -68,7 +68,7 @@ func TestAddBackWaitsAgainWhileTheNodeLoads(t *testing.T) {
 }
 
 // The bucket has three vbuckets, and each request only has time for one.
-func TestVerifyContinuesWhileItComparesMoreReplicas(t *testing.T) {
+func TestVerifyContinuesWhileItMakesProgress(t *testing.T) {
 	for unreadable, equal := range map[string]int{"": 3, "2": 2} {
 		flags := scriptedManager(t, func(w http.ResponseWriter, r *http.Request) {
 			vbs := r.URL.Query()["vb"]

@@ -12,7 +12,7 @@ type stopCommand struct{ managerFlags }
 
 func (c *stopCommand) run(s streams) int {
 	return c.ask(s, func(ctx context.Context, api *client.Client) error {
-		// otherwise Stop says what is wrong
+		// An error is ignored here, because Stop below reports the problem.
 		if auto, err := api.AutoFailover(ctx); err == nil && auto.Rebuild != nil && !auto.Rebuild.Running {
 			if auto, err = api.CancelRebuild(ctx); err != nil {
 				return err

@@ -9,9 +9,9 @@ import (
 // process at once.
 const timerSlack = time.Millisecond
 
-// setTimerSlack saves a manager or agent a tenth or more of its CPU time. They work in short
-// bursts, and during each one Go's monitor thread polls every 20 µs. It fails in a program that was
-// built with cgo.
+// setTimerSlack sets the kernel's timer slack to timerSlack, which saves a manager or agent a tenth
+// or more of its CPU time: both work in short bursts, during which Go's monitor thread polls every
+// 20 µs. setTimerSlack fails in a program that was built with cgo.
 func setTimerSlack() error {
 	if _, _, errno := syscall.AllThreadsSyscall(syscall.SYS_PRCTL, syscall.PR_SET_TIMERSLACK, uintptr(timerSlack), 0); errno != 0 {
 		return errno

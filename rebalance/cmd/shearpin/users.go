@@ -70,8 +70,8 @@ func (f *userFlags) validate() error {
 	return f.managerFlags.validate()
 }
 
-// change sends a change. It fails if a node does not have it yet, because a script may be about to
-// rely on it.
+// change sends a change of users to the manager. It fails if the change has not reached every node
+// yet, because a script may be about to rely on the change.
 func (f *userFlags) change(s streams, generated string, send func(context.Context, *client.Client) (cluster.Users, error)) int {
 	changed, status := query(&f.managerFlags, s, func(api *client.Client, ctx context.Context) (changedUsers, error) {
 		users, err := send(ctx, api)

@@ -68,8 +68,8 @@ func (c *verifyCommand) run(s streams) int {
 // verifyAtOnce limits the vbuckets of a follow-up request, because they have to fit into its URL.
 const verifyAtOnce = 1024
 
-// verify continues a comparison for which the manager has run out of time, as long as each request
-// compares more replicas.
+// verify compares the replicas. If the manager runs out of time, verify sends follow-up requests
+// for the remaining vbuckets, as long as each request makes progress.
 func (c *verifyCommand) verify(ctx context.Context, api *client.Client) (*rebalance.VerifyReport, error) {
 	report, err := api.Verify(ctx, c.Bucket, c.request)
 	if err != nil || report.Ended.Sub(report.Started) < client.Longest/2 {

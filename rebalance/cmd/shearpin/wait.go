@@ -31,9 +31,10 @@ type waitCommand struct {
 	Timeout  time.Duration `default:"5m" help:"Give up after this time (${default})."`
 	Verbose  bool          `env:"SHEARPIN_WAIT_VERBOSE" help:"Say every 10 s what is still missing."`
 
-	// also returns further unmet conditions, for other commands that wait.
+	// also is a hook for other commands that wait. It returns additional unmet conditions.
 	also func(client.Status) []string
-	// hasTimedOut tells those commands that the wait was neither interrupted nor refused.
+	// hasTimedOut lets other commands that wait distinguish a timeout from an
+	// interruption or a refusal.
 	hasTimedOut bool
 }
 
@@ -131,8 +132,8 @@ func (c *waitCommand) poll(
 	if c.Healthy {
 		missing = append(missing, unhealthy(status.Status)...)
 		for _, f := range trouble.Managers(status.Managers) {
-			// A rolling upgrade waits for health while a manager is away, so warnings only count
-			// until etcd has been checked.
+			// A rolling upgrade waits for the cluster to be healthy while a manager is down, so
+			// non-critical findings only delay the wait until etcd has been checked.
 			if f.Level == trouble.Critical || len(status.Managers.Etcd) == 0 {
 				missing = append(missing, f.Text)
 			}
@@ -163,10 +164,10 @@ func (c *waitCommand) poll(
 	return status, append(missing, unservedBuckets(status, c.Buckets)...), nil
 }
 
-// The library judges the cluster itself. The functions below add what only the command knows about:
-// the other managers, and the buckets of the configuration.
+// The library evaluates the conditions on the cluster. The functions below add conditions that only
+// the command knows about: those on the other managers, and on the buckets in the configuration.
 
-// whyUnsettled says why no machine should be taken away.
+// whyUnsettled returns the reasons why it is not yet safe to take a machine out of service.
 func whyUnsettled(status client.Status) []string {
 	return slices.Concat(reasons(status.Status, rebalance.Settled),
 		missingBuckets(status), trouble.Texts(trouble.ManagerFailures(status.Managers)))

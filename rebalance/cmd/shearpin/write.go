@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// writeWhole replaces the file that a flag names.
+// writeWhole replaces the file at path, which the user gave as the value of flag.
 func writeWhole(flag, path string, text []byte, mode fs.FileMode) error {
 	if err := atomicfile.Replace(path, text, mode); err != nil {
 		return fmt.Errorf("%s: %w", flag, err)

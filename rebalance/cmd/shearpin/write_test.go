@@ -10,7 +10,7 @@ import (
 )
 
 // In a folder like /tmp, somebody else may have put links where files are about to be written.
-func TestFilesAreNotWrittenThroughLinks(t *testing.T) {
+func TestFileWritesDoNotFollowLinks(t *testing.T) {
 	dir := t.TempDir()
 	victim, plan := filepath.Join(dir, "victim"), filepath.Join(dir, "plan.json")
 	require.NoError(t, os.WriteFile(victim, []byte("mine"), 0o600))

@@ -1,6 +1,6 @@
-// Package advice has every command that the product recommends, with one function for each
-// situation. The command must work in that situation, and lose nothing that the advice does not
-// name.
+// Package advice defines every command that the product recommends, with one function for each
+// situation. The command must work in that situation, and must not cause any loss that the advice
+// does not mention.
 package advice
 
 import (
@@ -49,7 +49,7 @@ func NeededNodesLost(nodes []string) Advice {
 	}
 }
 
-// Silent is for nodes that don't answer, but are needed to decide about a vbucket.
+// Silent is for unresponsive nodes whose answers are needed for a decision about a vbucket.
 func Silent(nodes []string) Advice {
 	return Advice{Text: "Start " + And(nodes) + ", or fix the connection"}
 }
@@ -78,7 +78,8 @@ func failover(nodes []string) string { return command("failover", nodes...) }
 
 // Automatic failover.
 
-// NodesDownWatched is [NodesDown] while automatic failover is on, and hasn't refused.
+// NodesDownWatched replaces [NodesDown] while automatic failover is on and has not refused to fail
+// the nodes over.
 func NodesDownWatched(nodes []string) Advice {
 	return Advice{
 		"Start " + And(nodes) +
@@ -123,7 +124,7 @@ func Conflict(bucket string, vb uint16, kept string, seqno uint64) Advice {
 	}
 }
 
-// Incomplete is for a vbucket whose only copies aren't known to have had a whole snapshot.
+// Incomplete is for a vbucket none of whose copies is known to have received a complete snapshot.
 func Incomplete(bucket string, vb uint16, node string) Advice {
 	return Advice{
 		"Unless you can start a node with the files of a complete copy, go on with the copy on " + node + ", which may lack any document",
@@ -142,8 +143,8 @@ func Saved(folder string) Advice {
 	return Advice{"To see them, run this on that machine", command("backup show", folder)}
 }
 
-// DivergedHasMore is the alternative to [Diverged] if some of these copies have more changes of
-// their own than their actives.
+// DivergedHasMore is the alternative to [Diverged] if some of the node's diverged copies have more
+// unique changes than their actives do.
 func DivergedHasMore(bucket, node string) Advice {
 	return Advice{
 		"Promote the copies on " + node + " that have more changes than their actives; this asks for confirmation",
@@ -159,7 +160,7 @@ func DivergedVBucket(bucket string, vb uint16, node string) Advice {
 	}
 }
 
-// Lost is for a vbucket without any data: a node that was failed over may have it.
+// Lost is for a vbucket that has no data left, if a failed-over node may still have that data.
 func Lost(failedOver string) Advice {
 	return Advice{"Add back a node that was failed over and may have the lost data", command("add-back", failedOver)}
 }
@@ -172,7 +173,8 @@ func GiveUp(failedOver string) Advice {
 	}
 }
 
-// LostReturned is for vbuckets without any data, when nodes have been added back that may have it.
+// LostReturned is for vbuckets that have no data left, if nodes that may still have that data have
+// been added back.
 func LostReturned() Advice {
 	return Advice{
 		"Recover the lost vbuckets from the nodes that were added back; any that are not found are recreated empty", command("rebalance"),
@@ -190,8 +192,8 @@ func Emptied(bucket string, ranges []string) Advice {
 	}
 }
 
-// Restoring is for an unfinished restore of the cluster with a UUID. folder is empty if
-// it is not known.
+// Restoring is for an unfinished restore of the cluster identified by uuid. folder is empty if it
+// is not known.
 func Restoring(folder, uuid string) Advice {
 	return Advice{
 		"Unless it is still running, repeat it on the machine that has the backups",
@@ -207,7 +209,8 @@ func QuotaForRestore(bucket string, bytes int64) Advice {
 	}
 }
 
-// OtherDirectory is for engines that have a bucket in another directory than the store says.
+// OtherDirectory is for engines that keep a bucket in a different directory from the one recorded
+// in the store.
 func OtherDirectory(bucket string) Advice {
 	return Advice{
 		"Restart no engine. Take the directory that most nodes use, and replace any node that still differs",
@@ -231,8 +234,9 @@ func WrongInMaintenance() []Advice {
 // TooFewReplicas is for a replica that no rebalance has built yet.
 func TooFewReplicas() Advice { return Advice{"Build the missing replicas", command("rebalance")} }
 
-// RebuildFirst comes before [TooFewReplicas] if durable writes fail, and a new node may take the
-// place of a lost one. That node's disk would have to write all missing replicas alone.
+// RebuildFirst comes before [TooFewReplicas] if durable writes fail and a new node may replace a
+// lost one. Without a rebuild on the surviving nodes, the new node's disk alone would have to write
+// all missing replicas.
 func RebuildFirst() Advice {
 	return Advice{
 		"To get durable writes back sooner, rebuild the replicas on the surviving nodes before a new node gets data",
@@ -266,8 +270,8 @@ func Paused() Advice { return Advice{"Resume the rebalance", command("resume")} 
 // Unfinished is for a rebalance that ended early.
 func Unfinished() Advice { return Advice{"Continue the rebalance", command("rebalance")} }
 
-// Leaving is for nodes that a rebalance has failed to take out. keep is nil if they were to be
-// removed, and buckets is empty for all buckets.
+// Leaving is for nodes that a rebalance has failed to take out. keep is the list for --keep, or nil
+// to pass nodes to --remove instead. An empty buckets means all buckets.
 func Leaving(nodes, keep, buckets []string) Advice {
 	args := []string{"--remove", strings.Join(nodes, ",")}
 	if keep != nil {
@@ -298,8 +302,9 @@ func StoreUnconfirmed(bucket string, nodes []string) Advice {
 		bucket, "--without", strings.Join(nodes, ","))}
 }
 
-// Exchanged is for nodes whose KV engines have swapped addresses. addrs maps names to addresses,
-// which may be empty. Buckets need not be adopted then.
+// Exchanged is for nodes whose KV engines have swapped addresses. addrs maps node names to their
+// current addresses; an empty address becomes a placeholder. Correcting the addresses makes it
+// unnecessary to adopt the buckets.
 func Exchanged(addrs map[string]string) Advice {
 	line := command("nodes edit")
 	for _, name := range slices.Sorted(maps.Keys(addrs)) {
@@ -318,7 +323,7 @@ func NodeTaken() Advice {
 	return Advice{"If this manager has lost its store, recover the maps from the nodes", command("buckets adopt") + " BUCKET"}
 }
 
-// BucketTaken is for a new bucket that a node has already.
+// BucketTaken is for a new bucket that already exists on a node.
 func BucketTaken(bucket string) Advice {
 	return Advice{"If this manager has lost its store, recover the map from the nodes", command("buckets adopt", bucket, "--standalone")}
 }
@@ -398,8 +403,8 @@ func PartlyFailedOver(node string) Advice {
 // Added is for a node that has just become a member.
 func Added() Advice { return Advice{"Move vbuckets to it", command("rebalance")} }
 
-// TwoNames is for a KV engine that is a member under several names. spare is one that
-// is not needed.
+// TwoNames is for a KV engine that is a member under several names. spare is a name
+// that can be removed.
 func TwoNames(spare string) Advice {
 	return Advice{"Remove one of the names", command("nodes remove", spare)}
 }
@@ -417,7 +422,8 @@ func EtcdUnlisted() Advice {
 	}
 }
 
-// ScriptNotRun is for a folder that was prepared for a script, which has not changed a machine yet.
+// ScriptNotRun is for a folder that was prepared for a script, if the script has not changed any
+// machine yet.
 func ScriptNotRun(folder string) Advice {
 	return Advice{
 		"The folder was prepared for a script that has not changed a machine yet. To undo that",
@@ -468,12 +474,12 @@ func Configured(file string) Advice {
 // Started is for a cluster whose services have just been started.
 func Started() Advice { return Advice{"Wait until the cluster works", command("wait", "--healthy")} }
 
-// NoCertificates is for managers and agents without certificates for each other.
+// NoCertificates is for managers and agents that lack the certificates to authenticate each other.
 func NoCertificates() Advice {
 	return Advice{"Make them", command("certificates") + " FOLDER --manager NAME --agent NODE"}
 }
 
-// And lists nodes in a sentence.
+// And joins the names in nodes for use in a sentence.
 func And(nodes []string) string {
 	if len(nodes) < 2 {
 		return strings.Join(nodes, "")

@@ -2,7 +2,7 @@ package advice
 
 import "strconv"
 
-// Buckets names one or more buckets in a sentence.
+// Buckets formats one or more bucket names for use in a sentence.
 func Buckets(names []string) string {
 	quoted := make([]string, len(names))
 	for i, name := range names {

@@ -8,8 +8,8 @@ import (
 )
 
 // dates translates the stored times of pending work, in Unix nanoseconds, to this manager's
-// monotonic clock. The clock that wrote them may have been fast, so nothing counts as later than
-// the moment at which this manager first saw it.
+// monotonic clock. The clock that wrote them may have been ahead, so each time is capped at the
+// moment when this manager first read it.
 type dates map[int64]time.Time
 
 // next returns the dates for the pending work in h. It doesn't change d.

@@ -11,7 +11,7 @@ import (
 // count as bad.
 const failingShare = 0.6
 
-// disks has the times during which each node's disk has failed, within the last period.
+// disks records when each node's disk was failing during the last DiskPeriod.
 type disks struct {
 	seen     time.Time
 	failures map[string][]span
@@ -19,7 +19,7 @@ type disks struct {
 
 type span struct{ from, until time.Time }
 
-// observe records the disk failures in a snapshot, and sets BadDisk on its nodes.
+// observe records the disk failures in the snapshot f, and sets BadDisk on the nodes in f.
 func (d *disks) observe(f *facts) {
 	if f.Settings.DiskPeriod == cluster.Never {
 		return

@@ -138,7 +138,7 @@ func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.Vi
 }
 
 // replicaWitnesses returns the nodes that replicate from the named node and whose agents are
-// connected. They would notice if its engine were alive.
+// connected. These nodes would notice if the named node's engine were alive.
 func (f *facts) replicaWitnesses(name string) (replicaWitnesses []string) {
 	connected := f.names(func(n node) bool { return n.Connected })
 	for _, doc := range f.Buckets {

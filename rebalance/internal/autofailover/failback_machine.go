@@ -16,15 +16,17 @@ import (
 // failbackOrigin is the origin of a rebalance that gives a crashed engine its actives back.
 const failbackOrigin = "automatic failback"
 
-// failbackMachine decides when an engine that was back before its failover gets the actives again
-// that the janitor has given to its replicas. Its timers restart with each new manager.
+// failbackMachine decides when to move actives back to an engine that crashed and returned before
+// it was failed over. These are the vbuckets whose replicas the janitor has promoted. The machine's
+// timers restart with each new manager.
 type failbackMachine struct {
-	// healthySince has the healthy ones of the nodes that wait for actives.
+	// healthySince records when each node that awaits a failback became healthy. Unhealthy nodes
+	// have no entry.
 	healthySince map[string]time.Time
 	// running are the failbacks of the rebalance that is starting or running.
 	running []catalog.Failback
-	// failures counts the failed rebalances in a row, and retry is the earliest time for the next.
-	// failed is the bucket that was last to blame, and now comes last.
+	// failures counts consecutive failed rebalances, and retry is the earliest time for the next
+	// one. failed is the bucket that most recently caused a failure; it is tried last.
 	failures int
 	retry    time.Time
 	failed   string
@@ -106,7 +108,8 @@ func (m *failbackMachine) handleEnd(r *cluster.Report) (over []catalog.Failback)
 	return over
 }
 
-// endFailbacks returns the edit that drops these failbacks, but none that were recorded since.
+// endFailbacks returns an edit that removes the failbacks in over, but keeps any that have been
+// recorded since.
 func endFailbacks(over []catalog.Failback) func(*catalog.Healing) {
 	return func(h *catalog.Healing) {
 		h.EndFailbacks(func(p catalog.Failback) bool {

@@ -50,8 +50,8 @@ func (m *machine) outageSteps(nodes []string) (steps []cluster.IncidentStep) {
 	return steps
 }
 
-// incidentOf adds the steps in seen to the open refusal for any of the nodes, or else to a new
-// incident. It returns the incident's index.
+// incidentOf adds the steps in seen to the open incident of a refused failover of any of the nodes,
+// or else to a new incident. It returns the incident's index.
 func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep) int {
 	i := len(h.Incidents) - 1
 	if i < 0 || h.Incidents[i].ToDo == "" || len(lists.Intersect(h.Incidents[i].Nodes, nodes)) == 0 {
@@ -98,7 +98,8 @@ func remedy(d *cluster.AutoFailoverDecision) string {
 	return advice.Refused(d.Nodes).String()
 }
 
-// endRefusal closes the open refusal, if any. It adds text as the last step, unless text is empty.
+// endRefusal closes the open incident of a refused failover, if any. It adds text as the last step,
+// unless text is empty.
 func endRefusal(h *catalog.Healing, at time.Time, text string) {
 	last := len(h.Incidents) - 1
 	if last < 0 || h.Incidents[last].ToDo == "" {
@@ -231,7 +232,8 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 	}
 	all, counted := []cluster.Incident{}, doc.Healing.Count > 0 && len(returns)+len(leaving) == 0
 	for _, incident := range slices.Backward(doc.Healing.Incidents) {
-		// buckets are waiting, so a rebalance would be refused
+		// Buckets are still waiting for these nodes, so don't advise a rebalance: it
+		// would be refused.
 		if incident.ToDo != "" && len(lists.Intersect(incident.Nodes, failedOver)) > 0 {
 			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
 		}

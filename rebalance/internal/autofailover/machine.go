@@ -52,8 +52,8 @@ type machine struct {
 	cutOff bool
 	disks  disks
 
-	// checking means that a check is running. checked are the nodes of the last check, next is when
-	// to repeat it, and pause is the next backoff.
+	// checking means that a check is running. checked lists the nodes of the last check, next is
+	// when to repeat that check, and pause is the next backoff interval.
 	checking bool
 	checked  []string
 	next     time.Time
@@ -154,7 +154,8 @@ func (m *machine) follow(f *facts) {
 	m.since, m.down = since, down
 }
 
-// deadline returns when a suspect node has been down for long enough.
+// deadline returns the time at which the named suspect node will have been down for long enough to
+// be failed over.
 func (m *machine) deadline(name string) time.Time {
 	after := m.last.Settings.After.Duration()
 	if n := m.last.member(name); m.last.Settings.AddBackAfter > 0 && (n.Starting() || n.Stopping) {
@@ -185,9 +186,9 @@ func (m *machine) dueAt() time.Time {
 	return all
 }
 
-// awaitedNodes returns the nodes with copies that may have gone down too, and so delay a decision
-// that is due. A killed engine is noticed at once, but a silent one only after a timeout, and
-// witnesses may then have to confirm it.
+// awaitedNodes returns the nodes that hold copies and may have gone down too. They delay a decision
+// that is otherwise due. A killed engine is noticed at once, but an unresponsive one only after a
+// timeout, and witnesses may then have to confirm the outage.
 func (m *machine) awaitedNodes() []string {
 	f, due := &m.last, m.dueAt()
 	if len(m.down) == 0 || f.At.Before(due) || f.At.Sub(due) > 2*f.Frozen {

@@ -15,23 +15,26 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A failover is decided bucket by bucket. A node is failed over if any of its buckets is safe. The
-// other buckets wait for the node: they keep their maps, and are checked again while it is down.
+// A failover is decided bucket by bucket. A node is failed over if that is safe for at least one of
+// its buckets. The other buckets wait for the node: they keep their maps, and are checked again
+// while the node is down.
 //
-// The unit isn't the vbucket, because the node would stay a server of a bucket that is split, and
-// that bucket could be neither rebuilt nor rebalanced.
+// The decision is not made per vbucket, because the node would remain a server of a partly
+// failed-over bucket, and that bucket could be neither rebuilt nor rebalanced.
 
-// plan says what the failover of some nodes does to each bucket.
+// plan describes the effect of a failover on each bucket.
 type plan struct {
-	// nodes are failed over. They lack the nodes that all their buckets have to wait for.
+	// nodes are the nodes to fail over. A node is omitted if all of its buckets have to
+	// wait for it.
 	nodes []string
 	scope failover.Scope
-	// waiting says why the other buckets of the nodes have to wait.
+	// waiting maps each affected bucket that is not in scope to the reason why it has to wait.
 	waiting waitingBuckets
 }
 
-// plan divides the buckets of some nodes. refused has the reasons that querying the copies has
-// found, and is nil before that.
+// plan divides the buckets of the given nodes into those that can be failed over and those that
+// must wait. refused holds, by bucket, the refusals found by querying the copies; it is nil before
+// that query.
 func (f *facts) plan(nodes []string, refused map[string]error) plan {
 	p := plan{scope: failover.Scope{}, waiting: waitingBuckets{}}
 	var left, awaited []string
@@ -62,7 +65,7 @@ func (p plan) refusal() error {
 	return nil
 }
 
-// isWithin reports whether the plan only does what an earlier one would have done.
+// isWithin reports whether p does nothing beyond what the earlier plan would have done.
 func (p plan) isWithin(earlier plan) bool {
 	for bucket, part := range p.scope {
 		if !reflect.DeepEqual(part, earlier.scope[bucket]) {
@@ -72,8 +75,8 @@ func (p plan) isWithin(earlier plan) bool {
 	return true
 }
 
-// otherCopies refuses the failover of a bucket unless each vbucket on the nodes has other copies,
-// and all of them are up.
+// otherCopies refuses the failover of a bucket unless each vbucket on the given nodes also has
+// copies on other nodes, and all of those other nodes are up.
 func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.Part) error {
 	up, gone := f.names(node.up), lists.Union(nodes, lists.Intersect(f.Unfinished, part.Nodes))
 	readable := f.names(func(n node) bool { return n.State == cluster.NodeUp })
@@ -102,7 +105,7 @@ func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.P
 	return nil
 }
 
-// waitingBuckets says why each of some buckets can't be failed over.
+// waitingBuckets maps bucket names to the reason why each bucket can't be failed over.
 type waitingBuckets map[string]error
 
 func (w waitingBuckets) names() []string { return slices.Sorted(maps.Keys(w)) }

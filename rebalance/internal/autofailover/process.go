@@ -31,11 +31,11 @@ type process struct {
 	schedule  schedule
 	returns   returnMachine
 	failbacks failbackMachine
-	// operatorRun is the ID of an operator's last rebalance, and replaced the rebuild that was
-	// pending when it started.
+	// operatorRun is the ID of an operator's last rebalance. replaced is the rebuild that was
+	// pending when that rebalance started.
 	operatorRun string
 	replaced    *catalog.PendingRebuild
-	// abandon ends the attempt to add a node back.
+	// abandon cancels the running attempt to add a node back.
 	abandon context.CancelFunc
 	// edits is the queue of changes to store. Those at the front are being written.
 	edits []func(*catalog.Healing)
@@ -203,7 +203,7 @@ func (p *process) poll(c *actors.Context, now time.Time) {
 	}
 }
 
-// beginFailback gives nodes their actives back if that is due.
+// beginFailback starts a failback, which gives nodes their actives back, if one is due.
 func (p *process) beginFailback(c *actors.Context, f *facts) {
 	if obsolete := f.obsoleteFailbacks(); len(obsolete) > 0 {
 		p.record(c, endFailbacks(obsolete))

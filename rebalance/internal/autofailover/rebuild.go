@@ -41,8 +41,8 @@ func (f *facts) rebuildDue() bool {
 	return !at.IsZero() && !f.At.Before(at) && !f.Rebuilding
 }
 
-// unhealthyNodes returns the nodes that some buckets need, and that are not up or whose agents
-// don't answer.
+// unhealthyNodes returns the nodes that the buckets in docs need, and that are not up or whose
+// agents don't answer.
 func (f *facts) unhealthyNodes(docs ...store.BucketDoc) []string {
 	return f.names(func(n node) bool {
 		return (!n.up() || !n.Connected) && slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Name) })
@@ -75,7 +75,7 @@ func unobstructed(docs []store.BucketDoc, obstacle func(store.BucketDoc) error) 
 	return free, nil
 }
 
-// named and except return the buckets that are among some names, and those that are not.
+// named returns the buckets in docs whose names are in names; except returns the others.
 func named(docs []store.BucketDoc, names []string) []store.BucketDoc {
 	return slices.DeleteFunc(slices.Clone(docs), func(doc store.BucketDoc) bool { return !slices.Contains(names, doc.Name) })
 }
@@ -110,7 +110,8 @@ type failures struct {
 	buckets []string
 }
 
-// roomCheck returns why the nodes have no room to rebuild some buckets together, or nil.
+// roomCheck returns an error if the nodes lack the room to rebuild all the buckets in docs
+// together.
 type roomCheck func(docs []store.BucketDoc, order rebalancer.Order) error
 
 // rebuildOrder returns the next part of the rebuild. It leaves out full nodes, earlier failures,
@@ -152,8 +153,9 @@ func (f *facts) rebuildOrder(members []cluster.Node, failed failures, checkRoom 
 	return order, obstacle
 }
 
-// withRoom returns an order as it is if all its buckets fit, or else reduces it to one that does.
-// The buckets share the disks, so the others are checked again after that one.
+// withRoom returns order unchanged if all its buckets fit, or else restricts it to the first bucket
+// that fits by itself. The buckets share the disks, so the others are checked again after that
+// bucket has been rebuilt.
 func withRoom(docs []store.BucketDoc, order rebalancer.Order, checkRoom roomCheck) (rebalancer.Order, error) {
 	err := checkRoom(docs, order)
 	if err == nil || len(docs) == 1 {
@@ -168,8 +170,8 @@ func withRoom(docs []store.BucketDoc, order rebalancer.Order, checkRoom roomChec
 	return order, err
 }
 
-// failedBucket returns the bucket in which work has failed, or "" if other buckets
-// would fare no better.
+// failedBucket returns the bucket in which err occurred, or "" if the failure would affect other
+// buckets too.
 func failedBucket(err error) string {
 	if short, ok := errors.AsType[*cluster.NoRoomError](err); ok {
 		return short.Short[0].Bucket
@@ -224,7 +226,8 @@ func retryLater(h *catalog.Healing, at time.Time, cause error) {
 	}
 }
 
-// rebalanceBegan cancels the pending work that an operator's rebalance of some buckets replaces.
+// rebalanceBegan cancels the pending work that is superseded by an operator's rebalance, for the
+// buckets that the rebalance covers.
 func rebalanceBegan(h *catalog.Healing, e cluster.RebalanceBegan, docs []store.BucketDoc) {
 	h.EndFailbacks(func(p catalog.Failback) bool { return slices.Contains(e.Buckets, p.Bucket) })
 	if !slices.ContainsFunc(except(docs, e.Buckets), planner.LacksReplicas) {
@@ -241,7 +244,7 @@ func restoreRebuild(h *catalog.Healing, r *cluster.Report, replaced *catalog.Pen
 	}
 }
 
-// rebalanceEnded updates the state after any rebalance. allHealthy means that it has covered all
+// rebalanceEnded updates h after any rebalance. allHealthy means that the rebalance covered all
 // buckets, and that all active members are up. continues is the result of
 // [schedule.handleRebalanceEnd].
 func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allHealthy, continues bool) {

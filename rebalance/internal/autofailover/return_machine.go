@@ -32,11 +32,12 @@ type returnMachine struct {
 	// means that the attempt has no result yet.
 	running   []string
 	preparing bool
-	// basis is the stored state at the start of that attempt, and unhealthy the nodes that were
-	// unhealthy then.
+	// basis is the stored state at the start of the running attempt, and unhealthy lists the nodes
+	// that were unhealthy at that time.
 	basis     catalog.Healing
 	unhealthy []string
-	// buckets are those of the attempt. left has, by node, the buckets that it has to rejoin later.
+	// buckets lists the buckets that the attempt covers. left maps each node to the buckets that it
+	// has to rejoin later.
 	buckets []string
 	left    map[string][]string
 	// statuses has the status of each pending return.
@@ -53,12 +54,12 @@ type pendingReturn struct {
 	failures int
 	cause    error
 	retry    time.Time
-	// postponed are the buckets in which an attempt has failed. They come after all others.
+	// postponed are the buckets in which an attempt has failed. They are tried after all others.
 	postponed []string
 }
 
 // isHealthy reports whether a node is fit to take data: it is neither down, full nor flapping. A
-// lack of memory only concerns its bucket.
+// lack of memory doesn't count, because it only affects the bucket that has run out.
 func (n node) isHealthy() bool {
 	return n.up() && n.Connected && (n.Problem == "" || n.Problem == cluster.NodeFull && n.FullBuckets != "")
 }
@@ -116,7 +117,7 @@ func (m *returnMachine) observe(f *facts) {
 }
 
 // start returns the node to add back now, or "". Call it after observe, unless a failover or
-// rebuild is starting, and pass the attempt's result to tried.
+// rebuild is starting, and pass the attempt's result to handleAttempt.
 func (m *returnMachine) start(f *facts) string {
 	if m.running != nil || m.preparing {
 		return ""
@@ -137,8 +138,9 @@ func (m *returnMachine) start(f *facts) string {
 	return ""
 }
 
-// chooseBuckets chooses the buckets of an attempt. Those that have waited for the node come last:
-// they only need a rebalance if replicas were promoted when it restarted.
+// chooseBuckets chooses the buckets of an attempt. Buckets that have waited for the node instead of
+// failing it over come last: they only need a rebalance if replicas were promoted when the node
+// restarted.
 func (m *returnMachine) chooseBuckets(f *facts) {
 	p, r := f.Return(m.running[0]), m.nodes[m.running[0]]
 	free := slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool { return f.rejoinObstacle(p, doc) != nil })
@@ -200,7 +202,7 @@ func (m *returnMachine) handleRebalanceEnd(r *cluster.Report) (nodes []string) {
 }
 
 // handleFailure schedules a retry for the nodes of the attempt, with the same backoff as a rebuild.
-// If one bucket is to blame, the others go on at once.
+// If a single bucket caused the failure, the other buckets continue without a delay.
 func (m *returnMachine) handleFailure(err error, now time.Time) {
 	bucket := failedBucket(err)
 	for _, name := range m.running {
@@ -249,7 +251,8 @@ func (f *facts) addedBackNodes() []string {
 	return lists.Exclude(f.names(func(n node) bool { return f.Expects(n.Name) }), f.FailedOver...)
 }
 
-// damage returns why a node needs an operator for all buckets that it has yet to rejoin, or nil.
+// damage returns an error if the node's return needs an operator in every bucket that the node has
+// yet to rejoin.
 func (f *facts) damage(p catalog.PendingReturn) error {
 	_, err := unobstructed(except(f.Buckets, p.Without), func(doc store.BucketDoc) error { return f.damageIn(p, doc) })
 	return err
@@ -273,9 +276,9 @@ func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 	return nil
 }
 
-// mayHaveWrites reports whether a node's old copies may have the writes of a loss. Once the node
-// has been added back, changes made after its failover are ignored: its old copies can't have
-// those.
+// mayHaveWrites reports whether the returning node's old copies may contain the possibly lost
+// writes that loss describes. Once the node has been added back, changes made after its failover
+// are ignored, because its old copies can't contain them.
 func (f *facts) mayHaveWrites(p catalog.PendingReturn, loss cluster.PossibleLoss) bool {
 	return p.Precedes(loss.Found) && (slices.Contains(f.FailedOver, p.Node) || !loss.Since.After(f.Dates.of(p.Since)))
 }
@@ -304,8 +307,9 @@ func (f *facts) returnObstacle(p catalog.PendingReturn) error {
 	return cmp.Or(f.rebuildObstacle(), err)
 }
 
-// returnOrder returns the order for the rebalance that moves the vbuckets of some buckets back to
-// nodes. A node's diverged copies may only be discarded in the buckets that it rejoins.
+// returnOrder returns the order for the rebalance that moves the vbuckets of the given buckets back
+// to the given nodes. A node's diverged copies may only be discarded in the buckets that it
+// rejoins.
 func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
 	order := rebalancer.Order{Request: cluster.Request{Who: addBackOrigin, Reason: "to restore the placement", Buckets: buckets}}
 	order.Returning, order.Leaving = map[string][]string{}, map[string][]string{}

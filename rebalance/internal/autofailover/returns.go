@@ -51,8 +51,8 @@ func (s *Service) bringBack(ctx context.Context, basis *facts, nodes, buckets []
 		return err
 	}
 	if isOut {
-		// The orchestrator doesn't cancel the operation when ctx ends. Do that here and wait for
-		// it, so that attempts never overlap.
+		// The orchestrator doesn't cancel the operation when ctx ends. Cancel it here and wait for
+		// it to finish, so that attempts never overlap.
 		err := s.Orchestrator.Exclusively(context.WithoutCancel(ctx), func(running context.Context) error {
 			running, cancel := context.WithCancel(running)
 			defer cancel()
@@ -78,10 +78,10 @@ func (s *Service) bringBack(ctx context.Context, basis *facts, nodes, buckets []
 	return s.Orchestrator.Start(context.WithoutCancel(ctx), s.Orchestrator.NewRun(), order)
 }
 
-// stopRebuild stops a running rebuild for a node that has loaded its buckets, if the node still has
-// at least half of its part of the missing data. Otherwise the survivors' disks together are faster
-// than its own. The node has one chance, so that failing returns can't keep interrupting the
-// rebuild.
+// stopRebuild stops a running rebuild in favour of adding back the named node, which has loaded its
+// buckets. It only does so if the node still has at least half of its share of the missing data;
+// otherwise the rebuild is faster, because it uses the disks of all surviving nodes. Each node gets
+// one chance, so that failing add-backs can't keep interrupting the rebuild.
 func (s *Service) stopRebuild(ctx context.Context, name string, loaded []store.BucketDoc) error {
 	f, err := s.gatherFacts(ctx, time.Now())
 	if err != nil || !f.Rebuilding {
@@ -155,7 +155,8 @@ func (s *Service) addBack(ctx context.Context, nodes []string, planned rebalance
 	return err
 }
 
-// bucketsFor returns the buckets that a node has left, and rejoins in a rebalance.
+// bucketsFor returns the buckets that the named node has left, and that it rejoins in the rebalance
+// described by order.
 func (f *facts) bucketsFor(name string, order rebalancer.Order) []store.BucketDoc {
 	return slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool {
 		return !slices.Contains(order.Returning[doc.Name], name) || f.AwaitedBy(doc, []string{name}) != nil

@@ -31,9 +31,9 @@ type facts struct {
 	Buckets []store.BucketDoc
 	// Ephemeral names the ephemeral buckets. It is only set while an engine has exited.
 	Ephemeral []string
-	// Conflicts are the buckets with vbuckets that an operator has to decide on, and Losses say
-	// when each bucket may have lost durable writes. Both are left out unless a return or failback
-	// is pending or a failover begins.
+	// Conflicts are the buckets with vbuckets that an operator has to decide on, and Losses records
+	// when each bucket may have lost durable writes. Both are only set while a return or failback
+	// is pending, or when a failover begins.
 	Conflicts []string
 	Losses    map[string][]cluster.PossibleLoss
 	// OutOfSync are the buckets with a replica that is not proved to be in sync. It is set with
@@ -54,23 +54,23 @@ type facts struct {
 	// HalfIsEnough means that half of the nodes count as a majority, because etcd elects the leader
 	// and so breaks the tie.
 	HalfIsEnough bool
-	// Frozen is how long a node must be silent before it counts as down.
+	// Frozen is how long a node must be unresponsive before it counts as down.
 	Frozen time.Duration
 }
 
-// node is a member.
+// node is the state of one member in a snapshot.
 type node struct {
 	health.Node
-	// Heard is when it last answered, if it is up.
+	// Heard is when the node last answered, if it is up.
 	Heard time.Time
-	// HasAgent means that it has an agent, and Connected that the agent answers.
+	// HasAgent means that the node has an agent, and Connected that the agent answers.
 	HasAgent, Connected bool
-	// Witnesses are the other nodes whose agents confirm that its engine is silent, if its own
-	// agent doesn't answer.
+	// Witnesses are the other nodes whose agents confirm that this node's engine is unresponsive.
+	// It is only set if this node's own agent doesn't answer.
 	Witnesses []string
-	// BadDisk means that its disk has failed for long enough to count.
+	// BadDisk means that the node's disk has been failing for long enough to count as bad.
 	BadDisk bool
-	// Loading means that it is failed over, and has been loading a bucket for some time.
+	// Loading means that the node is failed over, and has been loading a bucket for some time.
 	Loading bool
 }
 
@@ -80,16 +80,16 @@ func (n node) isSuspect() bool {
 	return n.hasBadDisk() || n.Gone() || n.Starting() || n.State == cluster.NodeDown && n.Problem == cluster.NodeWarmupOOM
 }
 
-// isDown reports whether a suspect node is confirmed down. If its agent is silent, that takes a
-// witness: the fault may be in the manager's network.
+// isDown reports whether a suspect node is confirmed down. If its agent is unresponsive, a witness
+// must confirm the outage, because the fault may be in the manager's network.
 func (n node) isDown() bool {
 	return n.isSuspect() && (n.Problem != cluster.NodeNoAgent || len(n.Witnesses) > 0)
 }
 
 func (n node) up() bool { return n.State == cluster.NodeUp && !n.hasBadDisk() }
 
-// hasBadDisk doesn't need disk_period if the engine has started on a full disk, because it then
-// serves no clients.
+// hasBadDisk reports whether the node's disk counts as bad. An engine that has started on a full
+// disk serves no clients, so its disk counts at once, without waiting for disk_period.
 func (n node) hasBadDisk() bool { return n.BadDisk || n.State == cluster.NodeUp && n.Refuses != "" }
 
 func (f *facts) names(which func(node) bool) (names []string) {
@@ -101,8 +101,9 @@ func (f *facts) names(which func(node) bool) (names []string) {
 	return lists.Union(names)
 }
 
-// suspects returns the suspect nodes that count against the majority. A failed-over node doesn't,
-// or one waiting bucket could prevent the next failover of all others.
+// suspects returns the suspect nodes that count against the majority. Failed-over nodes are
+// excluded; otherwise one bucket that waits for such a node could prevent the next failover in all
+// other buckets.
 func (f *facts) suspects() []string { return lists.Exclude(f.names(node.isSuspect), f.FailedOver...) }
 
 // hasMajority reports whether enough nodes are up. Otherwise it may be the manager that is cut off.

@@ -11,8 +11,8 @@ import (
 // schedule decides when background work starts: probes of engines, and attempts to rebuild the
 // replicas.
 type schedule struct {
-	// probes has an entry for each node whose agent is silent, unless at least two replicating
-	// nodes can serve as witnesses.
+	// probes has an entry for each node whose agent is unresponsive, unless at least two
+	// replicating nodes can serve as witnesses.
 	probes map[string]*probe
 	// nextRebuild is when a rebuild may be tried again. starting means that an attempt is in
 	// progress.
@@ -37,8 +37,8 @@ type probeOrder struct {
 	agents []string
 }
 
-// findWitnesses sets the witnesses of nodes whose agents are silent, and returns the probes to
-// start. Probes begin before such a node counts as down, because they take time.
+// findWitnesses sets the witnesses of nodes whose agents are unresponsive, and returns the probes
+// to start. Probes take time, so they begin before such a node counts as down.
 func (s *schedule) findWitnesses(f *facts) (start []probeOrder) {
 	probes := map[string]*probe{}
 	for i, n := range f.Nodes {
@@ -109,9 +109,9 @@ func (s *schedule) handleRebuildAttempt(err error, now time.Time) {
 // suggest a common cause.
 const maxFailed = 16
 
-// handleRebalanceEnd handles the end of any rebalance in a cluster with that many buckets. It
-// reports whether this was a failed rebuild that should continue at once, skipping the failed copy
-// or bucket.
+// handleRebalanceEnd handles the end of any rebalance; buckets is the number of buckets in the
+// cluster. It reports whether the rebalance was a failed rebuild that should continue at once,
+// skipping the failed copy or bucket.
 func (s *schedule) handleRebalanceEnd(r *cluster.Report, buckets int) (continues bool) {
 	if r.Who != automaticOrigin || r.Outcome != cluster.Failed || hasYielded(r) {
 		return false

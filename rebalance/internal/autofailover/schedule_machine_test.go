@@ -32,7 +32,7 @@ func TestWhichCopyAFailedRebuildLeavesOut(t *testing.T) {
 	}
 }
 
-func TestARebuildPausesIfCopyAfterCopyFails(t *testing.T) {
+func TestRebuildPausesAfterRepeatedCopyFailures(t *testing.T) {
 	var s schedule
 	for vb := range uint16(maxFailed) {
 		assert.True(t, s.handleRebalanceEnd(failedRebuild(vb, errors.New("refused")), 1))

@@ -62,7 +62,7 @@ type Service struct {
 	decision atomic.Pointer[cluster.AutoFailoverDecision]
 	obstacle atomic.Pointer[string]
 	statuses atomic.Pointer[[]cluster.Return]
-	// dates are those of the process's last snapshot.
+	// dates holds the translated times from the process's last snapshot.
 	dates atomic.Pointer[dates]
 }
 
@@ -78,8 +78,8 @@ func (s *Service) Load(ctx context.Context) error {
 	return s.Configured(ctx)
 }
 
-// Configured must be called when the configuration may have changed. If it has, the settings from a
-// command no longer apply.
+// Configured must be called when the configuration may have changed. A changed configuration
+// overrides any settings that were set with a command.
 func (s *Service) Configured(ctx context.Context) error {
 	s.changing.Lock()
 	defer s.changing.Unlock()

@@ -19,7 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 )
 
-func TestAnIncrementHasOnlyTheChangesAndEachBackupCanBeRestored(t *testing.T) {
+func TestIncrementalBackupContainsOnlyChangesAndEveryBackupIsRestorable(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 60, 16)
 		assert.Equal(w, 60, w.create(backup.Schedule{}).Changes)
@@ -83,7 +83,7 @@ func TestARestoreChangesExistingDocumentsOnlyOnRequest(t *testing.T) {
 
 // testdata/format1 was written from an engine 8.0.1, and format1.jsonl is what show printed for it
 // then. Never change either of them.
-func TestTheFirstFormatCanBeRead(t *testing.T) {
+func TestFormat1BackupCanBeRead(t *testing.T) {
 	want, err := os.ReadFile("testdata/format1.jsonl")
 	require.NoError(t, err)
 	var out bytes.Buffer
@@ -140,7 +140,7 @@ func TestEnginesThatCannotChangeAMaxTTLKeepTheDocuments(t *testing.T) {
 	})
 }
 
-func TestARepeatedRestoreNamesTheMaxTTLThatTheFirstHasNotSet(t *testing.T) {
+func TestRepeatedRestoreReportsMaxTTLLeftUnsetByFirstRestore(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.folder = limitedLater
 		ctx, cancel := context.WithCancel(w.Context())

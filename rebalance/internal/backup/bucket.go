@@ -27,7 +27,7 @@ const workers = 4
 
 // Access says how to reach a bucket, and how much load to put on it.
 type Access struct {
-	// Nodes has the bucket, the seeds and the login.
+	// Nodes specifies the bucket, the seed nodes and the credentials.
 	Nodes *route.Options
 	// Timeout is how long one step may keep failing, for example while a vbucket has no active.
 	Timeout time.Duration
@@ -35,7 +35,7 @@ type Access struct {
 	Rate int64
 }
 
-// Progress starts a task of total steps. It may be nil.
+// Progress starts reporting a task with the given total number of steps. It may be nil.
 type Progress func(text string, total int) Task
 
 // Task shows the progress of one task. Calls never overlap.
@@ -81,7 +81,7 @@ func (b *bucket) vbuckets() []uint16 {
 	return vbs
 }
 
-// throttle waits until the rate limit allows some more bytes.
+// throttle waits until the rate limit allows the given number of bytes.
 func (b *bucket) throttle(ctx context.Context, bytes int) error {
 	for b.limiter != nil && bytes > 0 {
 		n := min(bytes, b.limiter.Burst())
@@ -130,8 +130,9 @@ func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, 
 	}
 }
 
-// isForbidden reports whether the user lacks a privilege. A node that refuses the whole bucket,
-// after another has sent its map, is more likely waiting for its admission.
+// isForbidden reports whether err means that the user lacks a privilege. Refused access to the
+// whole bucket doesn't count: since another node has already sent the bucket's map, the refusing
+// node is more likely still waiting to be admitted.
 func isForbidden(err error) bool {
 	return errors.Is(err, mcbp.StatusNoAccess) && !route.IsBucketRefused(err)
 }

@@ -21,7 +21,8 @@ import (
 // This file writes and reads files of changes.
 
 const (
-	// window is how far back the compression looks, and so how much memory a reader needs.
+	// window is the size of the compression window, which determines how much memory a
+	// reader needs.
 	window     = 1 << 20
 	bufferSize = 64 << 10
 )
@@ -93,7 +94,7 @@ func (w *changeWriter) reset(out io.Writer) (err error) {
 	return err
 }
 
-// checkSize finds files that are missing or cut off, without reading them.
+// checkSize detects a missing or truncated file without reading it.
 func checkSize(f locatedFile) error {
 	info, err := os.Stat(f.path)
 	switch {
@@ -117,7 +118,8 @@ func checkContent(f locatedFile) error {
 	return readChecked(f, func(io.Reader) error { return nil })
 }
 
-// readChecked lets read consume any part of a file, and then compares all of it with its checksum.
+// readChecked calls read, which may consume any part of the file, and then verifies the checksum of
+// the whole file.
 func readChecked(f locatedFile, read func(io.Reader) error) error {
 	in, err := os.Open(f.path)
 	if err != nil {
@@ -161,7 +163,7 @@ func (r *changeReader) finalVersions(files []locatedFile, yield func(change) err
 	})
 }
 
-// replay yields all changes in some files, but never more than the index says.
+// replay calls each for every change in files, but never for more changes than the index records.
 func (r *changeReader) replay(files []locatedFile, each func(mcbp.Frame) error) (err error) {
 	if r.decoder == nil { // with a concurrency of 1 it has no goroutine, and needn't be closed
 		if r.decoder, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(window)); err != nil {

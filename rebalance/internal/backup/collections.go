@@ -76,15 +76,15 @@ type destination struct {
 	refused error
 	leftOut atomic.Int64
 	// limit is the collection's maxTTL, and shortened counts the documents that exceed it.
-	// postponed is the maxTTL that it gets at the end.
+	// postponed is the maxTTL to set on the collection at the end of the restore.
 	limit, postponed int64
 	shortened        atomic.Int64
 	// hasOwnLimit means that the bucket's maximum TTL doesn't apply, even if limit is 0.
 	hasOwnLimit bool
 }
 
-// prepareCollections makes the collections ready for the documents, and returns those
-// that it has created.
+// prepareCollections prepares the bucket's collections to receive the documents, and returns the
+// names of the collections that it has created.
 func (r *restoration) prepareCollections(ctx context.Context) (created []string, err error) {
 	var exceeded map[uint32]int64
 	if r.maxTTL == 0 { // otherwise a collection without its limit would get the bucket's, which may be lower
@@ -109,9 +109,9 @@ func (r *restoration) prepareCollections(ctx context.Context) (created []string,
 // mapCollections finds the selected collections in the bucket by name, and creates those that are
 // missing as in the saved manifest.
 //
-// Each new manifest adds one scope or collection. So it has the same uid as a change that is made
-// through the manager at the same time, and nodes refuse whichever comes second. With a higher uid,
-// it would undo that change.
+// Each new manifest adds only one scope or collection. It therefore has the same uid as a
+// concurrent change made through the manager, and nodes refuse whichever arrives second. A manifest
+// with a higher uid would undo the manager's change.
 func (r *restoration) mapCollections(ctx context.Context, saved []byte) (created []string, err error) {
 	r.collections = map[uint32]*destination{}
 	for old, name := range r.source.selected {
@@ -160,8 +160,8 @@ func (r *restoration) mapCollections(ctx context.Context, saved []byte) (created
 	return created, nil
 }
 
-// setManifest stops at the first node that fails. If others have the manifest by then, the manager
-// passes it on.
+// setManifest sends the manifest in text to the nodes, and stops at the first node that fails. If
+// some nodes have already accepted the manifest, the manager propagates it to the rest.
 func (r *restoration) setManifest(ctx context.Context, m *route.Map, text []byte) error {
 	for _, addr := range actives(m) {
 		err := r.bucket.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
@@ -203,8 +203,8 @@ func (r *restoration) match(manifest []byte) (missing []uint32, err error) {
 	return missing, nil
 }
 
-// reportLeftOut names the collections that could not be created. That is an error
-// unless they are empty.
+// reportLeftOut reports the collections that could not be created. It returns an error unless those
+// collections are empty.
 func (r *restoration) reportLeftOut() (err error) {
 	for _, old := range slices.Sorted(maps.Keys(r.collections)) {
 		to, name := r.collections[old], r.source.selected[old]

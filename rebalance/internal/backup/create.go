@@ -31,9 +31,10 @@ type Schedule struct {
 	// Keep is the number of intact full backups to keep, with their increments. Older ones of the
 	// same bucket are deleted afterwards.
 	Keep int
-	// Emptied returns the vbuckets of the bucket with a UUID that have lost all documents, until
-	// that is acknowledged. The backups with those documents are kept too. If known is false, any
-	// vbucket that was recreated may be one of them. A nil function means that there are none.
+	// Emptied returns the vbuckets that have lost all their documents in the bucket identified by
+	// uuid, until the loss is acknowledged. The backups that contain those documents are kept too.
+	// If known is false, any recreated vbucket may have suffered such a loss. A nil function means
+	// that no vbucket has.
 	Emptied func(ctx context.Context, uuid string) (vbs []uint16, known bool)
 }
 
@@ -49,16 +50,16 @@ type Created struct {
 	// Foreign lists the backups that [Schedule].Keep never deletes: they belong to another bucket
 	// with the same name, or their index is damaged.
 	Foreign []int `json:"foreign,omitempty"`
-	// Spared lists the old backups that were not deleted, because they have documents that the
-	// bucket has lost. LossUnknown means that no manager could say so: the bucket may just have
-	// been flushed.
+	// Spared lists the old backups that were not deleted, because they contain documents that the
+	// bucket has lost. LossUnknown means that no manager could confirm the loss: the bucket may
+	// just have been flushed.
 	Spared      []int `json:"spared,omitempty"`
 	LossUnknown bool  `json:"loss_unknown,omitempty"`
 }
 
-// Create adds a backup to a folder. It has every write that was acknowledged before the call,
-// unless the cluster has lost it since. Create checks all files that a restore of the new backup
-// needs.
+// Create adds a backup to a folder. The backup contains every write that was acknowledged before
+// the call, unless the cluster has since lost that write. Create checks all files that a restore of
+// the new backup needs.
 func Create(ctx context.Context, from Access, folder string, when Schedule, progress Progress) (made Created, err error) {
 	started := time.Now().UTC()
 	b, err := connect(ctx, from)
@@ -117,7 +118,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 // creation is a backup that is being written.
 type creation struct {
 	bucket *bucket
-	// mu guards the index's vbuckets, and saved.
+	// mu guards the index's vbuckets and the field saved.
 	mu sync.Mutex
 	entry
 	saved time.Time
@@ -127,8 +128,8 @@ type creation struct {
 	lossUnknown bool
 }
 
-// askForLosses records which vbuckets are emptied. If that isn't known, the index keeps the list of
-// the previous backup.
+// askForLosses records in the index which vbuckets have lost all their documents. If that is
+// unknown, the index keeps the list from the previous backup.
 func (c *creation) askForLosses(ctx context.Context, when Schedule) {
 	var vbs []uint16
 	known := true
@@ -184,8 +185,8 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		if err != nil {
 			return err
 		}
-		// A cache may purge tombstones within seconds. A copy that is built afterwards doesn't know
-		// that, and would stream an increment without those deletions.
+		// A cache may purge tombstones within seconds. A copy that is built afterwards has no
+		// record of the purge, and would stream an increment that lacks those deletions.
 		if cache != nil {
 			pi.base, pi.unfinished = nil, nil
 		}
@@ -295,9 +296,9 @@ func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb 
 	return err
 }
 
-// finish adds the manifest, and completes the backup. The manifest must know every collection that
-// a stream has mentioned, or their documents would count as dropped; an engine that has just been
-// restarted has an empty one.
+// finish adds the manifest, and completes the backup. The manifest must include every collection
+// that a stream has mentioned, or their documents would count as dropped; an engine that has just
+// been restarted has an empty manifest.
 func (c *creation) finish(ctx context.Context) error {
 	x, needed := *c.index, uint64(0)
 	for _, v := range x.VBuckets {
@@ -336,8 +337,8 @@ type producer struct {
 	unwatch func() bool
 }
 
-// connect opens a connection. The context connecting limits the attempt, and ctx the lifetime of
-// the connection.
+// connect opens a connection to addr. The parameter connecting bounds the attempt to connect, and
+// ctx bounds the lifetime of the connection.
 func (p *producer) connect(ctx, connecting context.Context, b *bucket, addr string) error {
 	if p.conn != nil && p.addr == addr {
 		return nil

@@ -63,7 +63,7 @@ func TestTheRateIsLimited(t *testing.T) {
 	})
 }
 
-func TestWritesThatTheClusterHasLostDoNotComeBack(t *testing.T) {
+func TestWritesLostByClusterAreNotRestored(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 30, 16)
 		actortest.Elapse(time.Second)
@@ -84,7 +84,7 @@ func TestWritesThatTheClusterHasLostDoNotComeBack(t *testing.T) {
 
 // The seed still serves its old map and its old actives, and nothing tells the backup that they are
 // out of date.
-func TestANodeThatDoesNotKnowOfItsFailoverIsNotRead(t *testing.T) {
+func TestBackupDoesNotReadFromStaleFailedOverNode(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.network.Forbid("manager", addrOf("n0"), true)
 		w.network.Reset("manager", addrOf("n0"))
@@ -156,7 +156,7 @@ func TestAnInterruptedBackupIsContinuedAndBroughtUpToDate(t *testing.T) {
 	})
 }
 
-func TestABackupWaitsForAnActiveButNotForEver(t *testing.T) {
+func TestBackupWaitsForActiveUntilTimeout(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 30, 16)
 		w.nodes["n2"].Kill()
@@ -198,7 +198,7 @@ func TestUnsuitableFoldersAreRefused(t *testing.T) {
 	})
 }
 
-func TestAFrozenNodeOnlyTakesTheTimeout(t *testing.T) {
+func TestBackupAndRestoreTimeOutOnFrozenNode(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 60, 160<<10)
 		w.create(backup.Schedule{})

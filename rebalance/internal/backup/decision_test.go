@@ -108,7 +108,7 @@ func TestWhichBackupsHaveTheDocumentsOfAnEmptiedVBucket(t *testing.T) {
 	}
 }
 
-func TestFinalVersionsAreTheSameInAnyNumberOfParts(t *testing.T) {
+func TestFinalVersionsDoNotDependOnMemoryLimit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		keys := rapid.SliceOfN(rapid.IntRange(0, 40), 0, 200).Draw(t, "keys")
 		want, got := map[string]uint64{}, map[string]uint64{}
@@ -131,7 +131,7 @@ func TestFinalVersionsAreTheSameInAnyNumberOfParts(t *testing.T) {
 
 // Another client writes the key between any two requests. No request may be one that would replace
 // its document.
-func TestAWriteNeverReplacesADocumentThatAppearsMeanwhile(t *testing.T) {
+func TestRestoreNeverOverwritesConcurrentlyCreatedDocument(t *testing.T) {
 	w := &write{change: change{key: []byte("\x00k"), rev: 3, cas: 100}, step: opAddWithMeta}
 	answer := func(status mcbp.Status, deleted uint32, cas uint64) outcome {
 		extras := binary.BigEndian.AppendUint64(append(binary.BigEndian.AppendUint32(nil, deleted), make([]byte, 8)...), 8)

@@ -18,12 +18,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// DivergedConnection begins the name of the DCP connection of [SaveDiverged].
+// DivergedConnection is the prefix of the name of the DCP connection that [SaveDiverged] opens.
 const DivergedConnection = "shearpin:diverged:"
 
-// SaveDiverged writes the changes that only a node's copies have to a new folder under parent, and
-// returns once they are on disk. The folder has one backup. An empty parent means that there is
-// nowhere to save them.
+// SaveDiverged writes the changes that exist only in a node's copies to a new folder under parent,
+// and returns once they are on disk. The folder contains a single backup. An empty parent means
+// that there is nowhere to save the changes.
 func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what workercmd.Save) (saved workercmd.Saved, err error) {
 	if parent == "" || len(what.Tails) == 0 {
 		return workercmd.Saved{Nowhere: parent == ""}, nil
@@ -47,8 +47,8 @@ func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what wor
 	return saved, nil
 }
 
-// manifestOfTails returns the newest manifest that one of the copies follows. The node's manifest
-// of the bucket may lack their collections.
+// manifestOfTails returns the newest manifest used by any of the copies in what.Tails. The node's
+// bucket-wide manifest may lack the collections of these copies.
 func manifestOfTails(ctx context.Context, node kv.Endpoint, what workercmd.Save) (newest []byte, err error) {
 	client, err := kv.Connect(ctx, node, what.Bucket)
 	if err != nil {

@@ -10,10 +10,10 @@
 //
 // All paths are made of numbers, so nothing in a file can lead outside the folder.
 //
-// A file has the changes of one vbucket after some seqno, up to the end of a snapshot. A full
-// backup begins at seqno 0, and an incremental one where its parent ended. The diverged changes of
-// one node's copies fit the same format: a backup without a parent, whose files begin where the
-// histories part.
+// A file contains the changes of one vbucket from a starting seqno (exclusive) to the end of a
+// snapshot. A full backup begins at seqno 0, and an incremental one where its parent ended. The
+// diverged changes of one node's copies use the same format: a backup without a parent, whose files
+// begin where the histories diverge.
 //
 // The files named *_decision.go decide what to read and write; the others do the I/O.
 package backup

@@ -13,12 +13,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// This file is for documents that only earlier backups have.
+// This file finds documents that exist only in earlier backups.
 
 func rangesOf(vbs []uint16) string { return strings.Join(lists.Ranges(vbs), ",") }
 
-// openBeforeLoss is like [Source.open], but takes each of some vbuckets from the last backup before
-// it was recreated empty.
+// openBeforeLoss is like [Source.open], but reads each vbucket in vbs from the last backup taken
+// before that vbucket was recreated empty.
 func (from Source) openBeforeLoss(ctx context.Context, b *bucket, vbs []uint16, progress Progress) (*source, error) {
 	s := &source{Source: from}
 	entries, err := scanSome(from.Folder)
@@ -69,8 +69,9 @@ func (from Source) openBeforeLoss(ctx context.Context, b *bucket, vbs []uint16, 
 	return s, s.check(ctx, all, progress)
 }
 
-// suggestEarlier warns if an earlier backup has documents where this one has none. wanted is a
-// filter in addition to the [Source]'s, and foundAny says whether any change has passed both.
+// suggestEarlier warns if an earlier backup contains documents where the chosen backup has none.
+// wanted is a filter in addition to the [Source]'s, and foundAny is true if any change has passed
+// both filters.
 func (s *source) suggestEarlier(ctx context.Context, wanted func(change) bool, foundAny bool) {
 	if s.index.Node != "" {
 		return
@@ -97,8 +98,8 @@ func (s *source) suggestEarlier(ctx context.Context, wanted func(change) bool, f
 
 var errFound = errors.New("found")
 
-// search returns the newest earlier backup that has a wanted document in one of some vbuckets,
-// or 0. It passes over damaged backups.
+// search returns the number of the newest earlier backup that contains a wanted document in a
+// vbucket accepted by within, or 0. It skips damaged backups.
 func (s *source) search(ctx context.Context, within func(x *index, vb int) bool, wanted func(change) bool) (number, vb int) {
 	var reader changeReader
 	type reading struct{ path, manifest string }
@@ -136,7 +137,7 @@ func (s *source) search(ctx context.Context, within func(x *index, vb int) bool,
 	return 0, 0
 }
 
-// histories asks the actives of some vbuckets for their failover logs.
+// histories fetches the failover logs of the vbuckets in vbs from their actives.
 func (b *bucket) histories(ctx context.Context, vbs []uint16) (map[uint16][]mcbp.FailoverEntry, error) {
 	logs := map[uint16][]mcbp.FailoverEntry{}
 	return logs, b.retry(ctx, len(vbs), func(ctx context.Context, m *route.Map) (int, error) {
@@ -145,7 +146,8 @@ func (b *bucket) histories(ctx context.Context, vbs []uint16) (map[uint16][]mcbp
 	})
 }
 
-// addHistories asks once for the failover logs that logs lacks.
+// addHistories makes one attempt to fetch the failover logs of vbs that are missing from logs, and
+// adds them.
 func (b *bucket) addHistories(ctx context.Context, m *route.Map, vbs []uint16, logs map[uint16][]mcbp.FailoverEntry) error {
 	var requests []mcbp.Packet
 	for _, vb := range vbs {

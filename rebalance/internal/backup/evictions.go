@@ -16,7 +16,8 @@ import (
 
 // cacheUsage describes the engines of a cache.
 type cacheUsage struct {
-	// evictions has the count of each engine that has evicted documents, by address.
+	// evictions maps the address of each engine that has evicted documents to its number of
+	// evictions.
 	evictions map[string]uint64
 	documents uint64
 	// isEvicting means that an engine is above its high watermark, so that it will
@@ -24,8 +25,8 @@ type cacheUsage struct {
 	isEvicting bool
 }
 
-// readCache asks the actives of some vbuckets. It returns nil once one says that the
-// bucket is no cache.
+// readCache reads the cache statistics from the active nodes of the vbuckets that wants accepts. It
+// returns nil as soon as a node reports that the bucket is not a cache.
 func (b *bucket) readCache(ctx context.Context, wants func(vb uint16) bool) (usage *cacheUsage, err error) {
 	err = b.retry(ctx, 1, func(ctx context.Context, m *route.Map) (_ int, failed error) {
 		usage = &cacheUsage{evictions: map[string]uint64{}}

@@ -13,12 +13,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
 
-// A collection's maxTTL limits the expiry of every write, also of a restored document, and replicas
-// apply it again. Documents that are older than the limit can exceed it. So their collection only
-// gets its limit once all copies have them.
+// A collection's maxTTL caps the expiry of every write, including that of a restored document, and
+// replicas apply the cap again. Documents that were written before the maxTTL was set can exceed
+// it. So their collection only gets its maxTTL once all copies have received them.
 
-// exceededLimits returns those of the backup's limits that a selected change exceeds, by the id of
-// the collection.
+// exceededLimits returns the maxTTL of each collection in the backup in which a selected change
+// exceeds that maxTTL, by collection id.
 func (s *source) exceededLimits(ctx context.Context) (map[uint32]int64, error) {
 	open, found, now := maps.Clone(s.limits), map[uint32]int64{}, time.Now()
 	maps.DeleteFunc(open, func(id uint32, limit int64) bool { return s.selected[id] == "" || limit == 0 })
@@ -45,9 +45,9 @@ func (s *source) exceededLimits(ctx context.Context) (map[uint32]int64, error) {
 	return found, nil
 }
 
-// postponeLimits decides which collections get their maxTTL at the end. Only the restore of a whole
-// manifest changes collections that already existed, and never a limit that differs from the
-// backup's.
+// postponeLimits decides which collections only get their maxTTL at the end of the restore.
+// Collections that already existed are only changed if the whole manifest is restored, and never if
+// they have a maxTTL that differs from the backup's.
 func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]int64, created []string) error {
 	lifted := map[uint32]int64{}
 	for _, old := range slices.Sorted(maps.Keys(r.collections)) {

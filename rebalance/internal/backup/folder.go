@@ -26,12 +26,13 @@ const (
 	lockName       = "lock"
 	indexName      = "index.json"
 	unfinishedName = "unfinished.json"
-	// oldScratchName is an index that an earlier release was writing, and trashName a backup that
-	// is being deleted.
+	// oldScratchName is the name of an index that an earlier release left half written, and
+	// trashName the name of a backup that is being deleted.
 	oldScratchName = "index.new"
 	trashName      = "deleting"
 
-	// maxIndex is far more than the index of 65,536 vbuckets takes.
+	// maxIndex limits the size of an index file, in bytes. An index of 65,536 vbuckets
+	// is far smaller.
 	maxIndex = 256 << 20
 )
 
@@ -64,8 +65,8 @@ func scan(folder string) (entries []entry, err error) {
 
 // load reads the index of a backup. It returns nil if the backup was interrupted before it had one.
 func load(dir string) (*index, error) {
-	// A running backup may rename the unfinished index at any moment, so that is read first. A copy
-	// of the folder may have both.
+	// Read the unfinished index first, because a running backup may rename it at any moment. A copy
+	// of the folder may contain both the unfinished and the finished index.
 	unfinished, unreadable := readIndex(filepath.Join(dir, unfinishedName))
 	path := filepath.Join(dir, indexName)
 	x, err := readIndex(path)
@@ -188,8 +189,8 @@ func discard(dir string) error {
 }
 
 // acquire creates a folder if necessary, and locks it for writing until release is called. It
-// refuses a folder with other files, because backups delete directories that are named like their
-// own.
+// refuses a folder that contains unrelated files, because any directory that is named like a backup
+// might be deleted.
 func acquire(folder string) (release func(), err error) {
 	if err := atomicfile.MkdirAll(folder, 0o700); err != nil {
 		return nil, err

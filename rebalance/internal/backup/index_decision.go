@@ -20,7 +20,8 @@ type index struct {
 	Bucket string `json:"bucket"`
 	// UUID distinguishes the bucket from others of the same name.
 	UUID string `json:"uuid"`
-	// Started is when the run that finished the backup began. Finished is zero until then.
+	// Started is the start time of the run that finished the backup. Finished is zero until the
+	// backup is finished.
 	Started  time.Time `json:"started"`
 	Finished time.Time `json:"finished,omitzero"`
 	// Manifest names the collections that existed at the end. The documents of all
@@ -67,8 +68,8 @@ type identity struct {
 
 func (x *index) identity() identity { return identity{x.UUID, len(x.VBuckets)} }
 
-// request asks for everything that the active has acknowledged since the position. The node ends
-// the stream at the end of a snapshot.
+// request returns a stream request for everything that the active has acknowledged since p. The
+// node ends the stream at the end of a snapshot.
 func (p position) request(vb uint16) mcbp.StreamRequest {
 	return mcbp.StreamRequest{
 		VBucket: vb, Flags: mcbp.StreamFlagToLatest | mcbp.StreamFlagActiveOnly, End: mcbp.EndSeqnoForever,
@@ -114,9 +115,9 @@ func (v vbucket) withFile(end position, f file) vbucket {
 	return v
 }
 
-// fromScratch returns the entry of a vbucket that must be read in full. Every rollback requires
-// that: either the earlier files have changes that the cluster has lost, or they have documents
-// whose deletions were purged, and would come back in a restore.
+// fromScratch returns the entry of a vbucket that must be read in full. Every rollback requires a
+// full read: the earlier files contain either changes that the cluster has lost, or documents whose
+// deletions were purged, which a restore would bring back.
 func fromScratch() vbucket { return vbucket{Full: true} }
 
 // entry is a numbered directory of a folder.
@@ -205,9 +206,9 @@ type planInputs struct {
 	fullAfter  time.Duration
 }
 
-// plan returns the index that the next backup begins with. If it has an ID, it is the unfinished
-// backup. That one keeps its files, but every vbucket is streamed again from where it got to, so
-// that the backup has all writes up to now.
+// plan returns the initial index of the next backup. If the index has an ID, it continues the
+// unfinished backup. A continued backup keeps its files, but streams every vbucket again from the
+// saved position, so that it contains all writes up to now.
 func (pi planInputs) plan() index {
 	incremental := pi.base != nil && !pi.full && pi.base.newest().index.identity() == pi.bucket
 	if incremental && pi.fullAfter > 0 {
@@ -229,10 +230,10 @@ func (pi planInputs) plan() index {
 	return x
 }
 
-// obsoleteBackups returns the backups of a bucket that are older than keep intact full ones. The
-// newest comes first, so that an interrupted deletion leaves no increment without its base. foreign
-// are the backups that are not known to be of that bucket, and must stay. intact is only called if
-// its result matters.
+// obsoleteBackups returns the backups of the bucket identified by uuid that are older than its
+// newest intact full backups, of which keep are retained. They are sorted newest first, so that an
+// interrupted deletion leaves no increment without its base. foreign lists the backups that are not
+// known to belong to that bucket, and must be kept. intact is only called if its result matters.
 func obsoleteBackups(entries []entry, uuid string, keep int, intact func(entry) bool) (old []entry, foreign []int) {
 	var fulls []int // positions in own, the newest first
 	var own []entry

@@ -13,8 +13,8 @@ import (
 // Summary describes a backup.
 type Summary struct {
 	Number int `json:"backup"`
-	// State is complete, unfinished or damaged. A backup is damaged if any file that it needs is,
-	// even one of an earlier backup.
+	// State is complete, unfinished or damaged. A backup is damaged if it needs a damaged file,
+	// even a file of an earlier backup.
 	State string `json:"state"`
 	// Kind is full, incremental or diverged. Kind and the following fields are empty if the index
 	// can't be read.

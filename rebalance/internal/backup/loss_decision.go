@@ -7,13 +7,14 @@ import (
 )
 
 // A vbucket that has lost all copies is recreated empty, with a failover log that shares no entry
-// with the old one. Backups continue meanwhile, so the newest may have none of the lost documents.
-// The failover log tells the two kinds of backups apart without any clock.
+// with the old one. Backups continue meanwhile, so the newest may contain none of the lost
+// documents. The failover log distinguishes backups from before and after the loss, without relying
+// on a clock.
 
-// beforeLoss returns the positions of the backups that have the documents that a vbucket has lost,
-// the oldest first. history is the vbucket's failover log. Usually that is one backup: the newest
-// with another history. But if that was made after an earlier loss that nobody had dealt with, the
-// one before is needed too.
+// beforeLoss returns the positions in entries of the backups that contain the documents that vb has
+// lost, oldest first. history is the vbucket's failover log. Usually one backup is enough: the
+// newest with a different history. But if that backup was taken after an earlier, unacknowledged
+// loss, the backup before it is needed too.
 func beforeLoss(entries []entry, bucket identity, vb uint16, history []mcbp.FailoverEntry) (needed []int) {
 	for at, e := range slices.Backward(entries) {
 		if !e.complete() || e.index.identity() != bucket {

@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// A worker sends its writes once it has batchWrites of them, or batchBytes.
+	// A worker sends its batch of writes once the batch reaches batchWrites writes or
+	// batchBytes bytes.
 	batchWrites = 512
 	batchBytes  = 1 << 20
 	// maxChain is the number of copies of a vbucket with three replicas.
@@ -41,7 +42,7 @@ type Restored struct {
 	Evicted bool `json:"evicted,omitempty"`
 	// Collections are those that the restore has created.
 	Collections []string `json:"created_collections,omitempty"`
-	// DryRun means that nothing was changed: the rest says what a restore would do.
+	// DryRun means that nothing was changed: the other fields describe what a restore would do.
 	DryRun   bool     `json:"dry_run,omitempty"`
 	Warnings []string `json:"warnings,omitempty"`
 }
@@ -147,7 +148,7 @@ func (t *tally) result(s *source, dryRun bool) Restored {
 	}
 }
 
-// foundAny reports whether the backup had any of the selected keys, if only as deleted.
+// foundAny reports whether the backup contained any of the selected keys, even as a deletion.
 func (t *tally) foundAny() bool {
 	for o := range outcomes {
 		if o != undecided && o != dropped && o != unselected && t[o].Load() > 0 {
@@ -162,8 +163,8 @@ type restoration struct {
 	source *source
 	bucket *bucket
 	policy Policy
-	// vbuckets is the policy's list as a set, and collections has an entry for each selected id of
-	// the backup.
+	// vbuckets is the policy's list of vbuckets as a set. collections has an entry for each
+	// selected collection, keyed by its id in the backup.
 	vbuckets    map[uint16]bool
 	collections map[uint32]*destination
 	counts      tally
@@ -177,7 +178,7 @@ type restoration struct {
 	hasEvicted bool
 
 	mu sync.Mutex
-	// receipts has the vbuckets that requests were sent to.
+	// receipts has an entry for each vbucket that requests were sent to.
 	receipts map[uint16]*receipt
 }
 
@@ -241,8 +242,8 @@ func (r *restoration) firstStep(c change, vb uint16, now time.Time) (mcbp.Opcode
 	return step, undecided
 }
 
-// send takes writes through their steps until each has an outcome. A request without an answer is
-// sent again.
+// send sends the successive requests of each write in open until every write has an outcome. An
+// unanswered request is sent again.
 func (r *restoration) send(ctx context.Context, nodes writeConnections, open []*write) error {
 	return r.bucket.retry(ctx, len(open), func(limited context.Context, m *route.Map) (int, error) {
 		if err := r.openReceipts(limited, m, open); err != nil {
@@ -344,8 +345,8 @@ func (r *restoration) confirm(ctx context.Context, progress Progress) error {
 	return nil
 }
 
-// observe asks all copies of some vbuckets once. It returns the vbuckets that have a copy which
-// isn't ready, and one of the reasons.
+// observe polls all copies of the vbuckets in open once. It returns the receipts of the vbuckets
+// with a copy that isn't ready, and the reason for one such copy.
 func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt) (_ []*receipt, reason error) {
 	behind := map[*receipt]bool{}
 	for position := range maxChain {

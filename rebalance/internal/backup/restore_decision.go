@@ -79,8 +79,8 @@ type Policy struct {
 	PlannedMaxTTL *time.Duration
 	// VBuckets limits the restore to these vbuckets of the bucket, unless it is empty.
 	VBuckets []uint16
-	// BeforeLoss takes each of the VBuckets from the last backup before it was recreated empty,
-	// instead of the backup that the [Source] names.
+	// BeforeLoss restores each of the VBuckets from the last backup taken before that vbucket was
+	// recreated empty, instead of from the backup that the [Source] names.
 	BeforeLoss bool
 	// Into is the target collection; by default, the one with the same name. If it is set, the
 	// [Source] must select exactly one collection.
@@ -133,11 +133,11 @@ func (p Policy) outcomeOf(c change, present bool) outcome {
 // collection.
 //
 // To write a key only if it doesn't exist, ADD_WITH_META is sent with conflict resolution. Without
-// that, an engine with full eviction would not look on its disk, and overwrite an evicted document.
-// But with it, a deletion wins because it has more revisions. So after a refusal, GET_META reads
-// the existing version, and a deletion or an expired document is replaced on the condition that its
-// CAS is still the same. A tombstone takes the same steps with DEL_WITH_META, at first with
-// metadata that lose against any version.
+// conflict resolution, an engine with full eviction would not check its disk, and would overwrite
+// an evicted document. With it, however, an existing deletion wins because it has more revisions.
+// So after a refusal, GET_META reads the existing version, and a deletion or an expired document is
+// replaced provided that its CAS is unchanged. A tombstone is restored in the same steps with
+// DEL_WITH_META, at first with metadata that lose against any existing version.
 type write struct {
 	change
 
@@ -165,11 +165,12 @@ var steps = []mcbp.Opcode{opAddWithMeta, opDelWithMeta, mcbp.OpGetMeta, opSetWit
 const (
 	// newCASWithoutResolution are the options of SET_WITH_META.
 	newCASWithoutResolution = 0x0c
-	// forceAccept is the option that lww buckets need unless they choose the CAS. Others refuse it.
+	// forceAccept is an option that lww buckets require unless the engine generates the CAS. Other
+	// buckets reject the option.
 	forceAccept = 0x02
-	// casOffset makes the CAS differ from the old one where the engine can't be asked for a new
-	// one, so that clients that still hold the old one fail. It adds half the range of the CAS's
-	// logical counter, which is about 33 µs.
+	// casOffset is added to a restored document's CAS where the engine can't be asked to generate a
+	// new one, so that clients that still hold the old CAS fail. It is half the range of the CAS's
+	// logical counter, or about 33 µs.
 	casOffset = 1 << 15
 )
 
@@ -262,7 +263,7 @@ type receipt struct {
 	vb uint16
 	// uuid is the vbucket's UUID before the first write.
 	uuid uint64
-	// goal is the active's seqno after the last write, once known is set.
+	// goal is the active's seqno after the last write. It is only valid if known is set.
 	goal  uint64
 	known bool
 }

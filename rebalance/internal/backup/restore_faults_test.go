@@ -21,7 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 )
 
-func TestARestoreSucceedsOnlyOnceTheReplicasHaveIt(t *testing.T) {
+func TestRestoreSucceedsOnlyAfterDocumentsReachReplicas(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 30, 16)
 		w.create(backup.Schedule{})
@@ -73,7 +73,7 @@ func TestARestoreWaitsForMemoryAndFollowsARebalance(t *testing.T) {
 	})
 }
 
-func TestDamageIsNamedAndNothingIsRestoredFromIt(t *testing.T) {
+func TestDamagedBackupIsReportedAndNotRestored(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 60, 16)
 		w.create(backup.Schedule{})

@@ -127,7 +127,7 @@ func TestBackupsOfAnotherBucketAreNeverDeleted(t *testing.T) {
 	})
 }
 
-func TestADamagedFullBackupDoesNotCountAsKept(t *testing.T) {
+func TestDamagedFullBackupDoesNotCountTowardsRetention(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 30, 16)
 		when := backup.Schedule{Full: true, Keep: 2}
@@ -226,7 +226,7 @@ func TestTheBucketOfDivergedChangesNamesTheirUnknownCollections(t *testing.T) {
 	})
 }
 
-func TestADryRunCountsLikeTheRestoreAndChangesNothing(t *testing.T) {
+func TestDryRunReportsSameCountsAsRestoreWithoutWriting(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	for _, policy := range []backup.Policy{
@@ -267,7 +267,7 @@ func TestARestoreIsLimitedToVBucketsOfTheTarget(t *testing.T) {
 	})
 }
 
-func TestASeedOfAnotherClusterIsNeitherSavedNorOverwritten(t *testing.T) {
+func TestSeedNodeOfAnotherClusterIsNeitherBackedUpNorOverwritten(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 20, 8)
 		w.create(backup.Schedule{})

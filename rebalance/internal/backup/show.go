@@ -79,7 +79,8 @@ func Show(ctx context.Context, from Source, w io.Writer) error {
 	return cmp.Or(err, s.skippedError(), s.missingKeys())
 }
 
-// maxInflated is more than the largest value with its attributes.
+// maxInflated limits the size of a decompressed value. It exceeds the largest possible value with
+// its attributes.
 const maxInflated = 32 << 20
 
 var errMalformed = errors.New("its value is malformed")
@@ -123,8 +124,9 @@ func documentOf(c change) (d Document, err error) {
 	return d, nil
 }
 
-// takeXattrs returns the body of a value that begins with extended attributes. Their section and
-// each of them begin with a length, and a NUL ends each name and each value.
+// takeXattrs returns the body of a value that begins with extended attributes. The attribute
+// section and each attribute are prefixed with their length, and each attribute's name and value
+// are terminated by a NUL.
 func (d *Document) takeXattrs(value []byte) (body []byte, err error) {
 	cut := func(b []byte) (part, rest []byte, ok bool) {
 		if len(b) < 4 || uint64(binary.BigEndian.Uint32(b)) > uint64(len(b)-4) {

@@ -21,8 +21,9 @@ type Source struct {
 	Backup int
 	// Collections are names such as shop.orders; none means all.
 	Collections []string
-	// A document must have one of the Keys or begin with one of the Prefixes, unless both are
-	// empty. If the backup lacks one of the Keys, the others are used, and the result is an error.
+	// Unless both are empty, Keys and Prefixes select the documents whose key is in Keys or begins
+	// with one of the Prefixes. If the backup lacks one of the Keys, the others are still
+	// processed, but an error is returned.
 	Keys     map[string]bool
 	Prefixes []string
 	// SkipDamaged leaves out the vbuckets that have a damaged file, instead of refusing to begin.
@@ -36,11 +37,11 @@ type Source struct {
 type source struct {
 	Source
 	entry
-	// entries are the folder's backups up to this one, and chain those that it builds on. chain is
-	// nil if vbuckets come from different backups.
+	// entries are the folder's backups up to the chosen backup, and chain those that it builds on.
+	// chain is nil if vbuckets come from different backups.
 	entries []entry
 	chain   chain
-	// lacking names the vbuckets that no backup has.
+	// lacking is an error that lists the vbuckets that are in no backup.
 	lacking error
 	// vbuckets lists the vbuckets that have files, all of them intact. damage names the damaged
 	// files of the other vbuckets.
@@ -48,8 +49,8 @@ type source struct {
 	damage   error
 	// empty has the vbuckets that have no files.
 	empty map[int]bool
-	// names has the collections that existed at the end of the backup, and selected those to use,
-	// by id. All others were dropped.
+	// names maps the id of each collection that existed at the end of the backup to its name; any
+	// other collection had been dropped. selected is the subset to use.
 	names, selected map[uint32]string
 	// limits has the maxTTL of the collections that had one.
 	limits map[uint32]int64
@@ -101,7 +102,7 @@ func (s *source) selectCollections() {
 	})
 }
 
-// check verifies the files of some vbuckets, and makes them the ones to read.
+// check verifies the files of the given vbuckets, and selects those vbuckets for reading.
 func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progress) error {
 	if err := s.readManifest(); err != nil {
 		return err
@@ -147,12 +148,13 @@ func (s *source) warnf(format string, args ...any) {
 	}
 }
 
-// unknownScope begins the name of a collection that the backup's manifest lacks. The
-// hexadecimal id follows.
+// unknownScope is the name prefix for a collection that the backup's manifest lacks. The
+// collection's hexadecimal id follows it.
 const unknownScope = "_unknown."
 
-// nameUnknown names the collections of diverged changes that the manifest lacks. They need not have
-// been dropped: older releases saved the manifest of an engine that had forgotten its collections.
+// nameUnknown assigns names to collections that occur in diverged changes but are missing from the
+// manifest. Such collections were not necessarily dropped: older releases saved the manifest of an
+// engine that had forgotten its collections.
 func (s *source) nameUnknown(ctx context.Context) error {
 	if s.index.Node == "" {
 		return nil

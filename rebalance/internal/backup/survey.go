@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
 
-// Buckets lists the buckets of all seeds that answer, with repetitions. It fails if none does, or
-// if they belong to different clusters.
+// Buckets lists the buckets of all seed nodes that answer; the list may contain duplicates. It
+// fails if no seed answers, or if the seeds belong to different clusters.
 func Buckets(ctx context.Context, a Access) (names []string, err error) {
 	routes := route.New(*a.Nodes)
 	defer routes.Close()

@@ -18,9 +18,9 @@ const keysInMemory = 200_000
 // keyHash is long enough to rule out collisions.
 type keyHash [16]byte
 
-// finalVersions yields the last change of each key of a vbucket. It calls replay twice, which must
-// yield the same changes each time, the oldest first; count is their number. If that is more than
-// inMemory, the keys are divided by hash into parts, which wait in a temporary file.
+// finalVersions yields the last change of each key of a vbucket. It calls replay twice, and replay
+// must yield the same changes each time, oldest first; count is their number. If count exceeds
+// inMemory, the keys are partitioned by hash, and the parts are spilled to a temporary file.
 func finalVersions(replay func(each func(mcbp.Frame) error) error, count, inMemory int, yield func(mcbp.Frame) error) error {
 	last, outdated := make(map[keyHash]int, min(count, inMemory)), make([]byte, count/8+1) // a bit for each change
 	note := func(key keyHash, at int) error {
@@ -55,8 +55,8 @@ func finalVersions(replay func(each func(mcbp.Frame) error) error, count, inMemo
 }
 
 const (
-	// recordSize is the size of a key's hash and the number of its change. A block has records of
-	// one part.
+	// recordSize is the size of a record, which consists of a key's hash and the number of its
+	// change. All records in a block belong to the same part.
 	recordSize = len(keyHash{}) + 8
 	blockSize  = 512 * recordSize
 )

@@ -49,9 +49,9 @@ func (c writeConnections) connect(ctx context.Context, b *bucket, m *route.Map, 
 	if err != nil {
 		return err
 	}
-	// Attempt fails if the node can't grant the features, or if its own connection leads to another
-	// bucket than m. Deleting a bucket closes its connections, so an answer on that one proves that
-	// the new connection leads to the same bucket.
+	// Attempt fails if the node can't grant the features, or if the router's own connection,
+	// checked, is to a different bucket than m describes. Deleting a bucket closes its connections,
+	// so an answer on checked proves that the new connection is to the same bucket.
 	err = b.routes.Attempt(ctx, m, addr, func(ctx context.Context, checked *kv.Client) error {
 		if _, err := checked.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpNoop}); err != nil {
 			return err
@@ -74,8 +74,8 @@ func (c writeConnections) connect(ctx context.Context, b *bucket, m *route.Map, 
 // connection.
 func (b *bucket) stallLimit() time.Duration { return b.timeout / 2 }
 
-// awaitAnswers waits for answers as long as the connection transfers anything. It gives up early on
-// a silent node that has been failed over.
+// awaitAnswers waits for answers as long as the connection transfers any data. It gives up early on
+// an unresponsive node that has been failed over.
 func (b *bucket) awaitAnswers(ctx context.Context, addr string, node *kv.Client, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watcher sync.WaitGroup

@@ -9,12 +9,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// After a restart, an engine's copies are back in the states that they have on disk: one may lack
-// writes, and an outdated one may be active again. So a command must only reach the incarnation of
-// the bucket that its sender has checked. A repair names that incarnation in its commands. Moves
-// only use loads that admit clients, because it takes a repair to admit them.
+// After a restart, an engine's copies revert to their states on disk: a copy may lack writes, and
+// an outdated copy may be active again. So a command must only reach the incarnation of the bucket
+// that its sender has checked. A repair names that incarnation in its commands. Moves only use
+// incarnations that admit clients, because clients are only admitted by a repair.
 
-// connector returns the connection for one command, which doesn't reconnect.
+// connector returns the connection to use for one command. That connection doesn't reconnect.
 type connector func(context.Context) (engineconn.KV, error)
 
 // repairConnector is the connector for the commands of a repair.
@@ -38,17 +38,18 @@ func (w *worker) moveConnector(ctx context.Context) (engineconn.KV, error) {
 	return node, err
 }
 
-// firstReading replaces the incarnation ID if the manager or the engine has none. It remembers the
-// connection of the epoch's first reading, by the channel that is closed when it breaks. It is safe
-// for concurrent use.
+// firstReading substitutes for the incarnation ID if the manager or the engine has none. It
+// remembers the connection on which the copies were first read in this epoch, by storing the
+// channel that is closed when that connection breaks. It is safe for concurrent use.
 type firstReading struct {
 	lost atomic.Pointer[<-chan struct{}]
 }
 
-// forget must be called when an epoch begins.
+// forget clears the remembered connection. It must be called when an epoch begins.
 func (r *firstReading) forget() { r.lost.Store(nil) }
 
-// note must be called before the copies are read.
+// note remembers the current connection to node, unless one is remembered already. It must be
+// called before the copies are read.
 func (r *firstReading) note(ctx context.Context, node engineconn.KV) error {
 	lost, err := node.Connected(ctx)
 	if err == nil {

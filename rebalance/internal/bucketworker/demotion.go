@@ -15,11 +15,12 @@ import (
 )
 
 // A node that was failed over while it hung still has active copies. They must be demoted as soon
-// as it responds, before clients write much to them. So its agent keeps trying.
+// as the node responds, before clients write much to them, so the node's agent keeps retrying the
+// demotion.
 
 // Demotion is the progress of [Pool.Demote].
 type Demotion struct {
-	// Active are the copies that were active before.
+	// Active lists the copies that were active before the demotion.
 	Active []uint16
 	// Trying means that some copies may still be active, and the attempts continue.
 	Trying bool
@@ -86,7 +87,7 @@ func (p *Pool) endDemotion(ctx context.Context, bucket, node string) error {
 	return err
 }
 
-// demotion is the process that keeps trying.
+// demotion is the process that retries a demotion in the background.
 type demotion struct {
 	actors.Base
 	pool         *Pool

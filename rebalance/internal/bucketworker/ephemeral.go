@@ -10,12 +10,12 @@ import (
 )
 
 // An engine reports the copies of an ephemeral bucket as if their disk had stalled at seqno 0. The
-// worker counts all that such a copy has as persisted, as the engine's own SEQNO_PERSISTENCE does.
-// A restart never takes only the newest changes: it takes the whole copy, and a missing copy counts
-// as having lost everything.
+// worker treats all changes in such a copy as persisted, as the engine's own SEQNO_PERSISTENCE
+// does. This is safe because a restart never loses only the newest changes: it loses the whole
+// copy, and a missing copy counts as having lost everything.
 
-// bucketKind says whether the bucket on a connection is ephemeral. A restart of the engine ends the
-// connection.
+// bucketKind caches whether the bucket on a connection is ephemeral. The value can't become stale,
+// because a restart of the engine closes the connection.
 type bucketKind struct {
 	client    *kv.Client
 	ephemeral bool
@@ -55,8 +55,9 @@ func (e *ephemeralCopies) isEphemeral(ctx context.Context, client *kv.Client) (b
 	return kind.ephemeral, nil
 }
 
-// noteBuilt reads an ephemeral copy that has just reached a seqno in a move. The copy may enter the
-// map and lose its active before the next poll, and snapshots.go then needs an earlier reading.
+// noteBuilt records a reading of an ephemeral copy that a move has just built up to the seqno
+// reached. The copy may enter the map and lose its active before the next poll, and the tracker in
+// snapshots.go then needs an earlier reading to prove how complete the copy is.
 func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, w.Limits.Query)
 	defer cancel()
@@ -70,14 +71,15 @@ func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error
 	reading := w.snapshots.begin(client, dcp.Status{})
 	info, err := client.VBucketSeqno(ctx, vb)
 	if err == nil && info.SnapshotEnd == 0 && info.High >= reached {
-		// High itself proves nothing, because the next snapshot may begin while the engine answers.
+		// Use reached as the complete seqno. info.High proves nothing, because the next snapshot
+		// may begin while the engine answers.
 		w.snapshots.finishBuilt(reading, vb, kv.VBucketInfo{UUID: info.UUID, HighSeqno: info.High, CompleteSeqno: reached})
 	}
 	return err
 }
 
-// nothingPersisted reports whether there are changes, and none is on disk. Other buckets needn't be
-// asked for their kind.
+// nothingPersisted reports whether the copies have changes, none of which is on disk. Only in that
+// case does the engine need to be asked whether the bucket is ephemeral.
 func nothingPersisted(copies map[uint16]kv.VBucketInfo) (changed bool) {
 	for _, info := range copies {
 		if info.PersistedSeqno > 0 {

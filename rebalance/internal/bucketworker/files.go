@@ -27,7 +27,7 @@ type downloads struct {
 	// starting is a lock that is held from counting the running downloads until one
 	// more has been started.
 	starting chan struct{}
-	// ended wakes the holder of that lock.
+	// ended wakes the holder of the starting lock.
 	ended chan struct{}
 
 	mu sync.Mutex
@@ -39,13 +39,13 @@ func newDownloads(conn engineconn.KV) *downloads {
 	return &downloads{conn: conn, starting: make(chan struct{}, 1), ended: make(chan struct{}, 1)}
 }
 
-// stallTimeout is how long downloads wait behind others that receive nothing.
+// stallTimeout is how long a queued download waits while the running downloads receive no data.
 const stallTimeout = 10 * time.Second
 
 var errStalled = errors.New("other downloads to the node make no progress; if that lasts, only a restart of the engine ends them")
 
-// recordQueued records the engine's count for a download that has to wait, and returns an error if
-// waiting is pointless.
+// recordQueued is called for a download that has to wait. It records received, the engine's count
+// of downloaded bytes, and returns errStalled if that count has not changed for stallTimeout.
 func (d *downloads) recordQueued(received uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -65,8 +65,8 @@ const (
 // longPoll is how long a command waits for a download before it answers anyway.
 func (w *worker) longPoll() time.Duration { return min(time.Second, w.Limits.Query/2) }
 
-// withClient calls f with the client of a connection, whichever load the engine has, unless fence
-// has ended by the time it is connected.
+// withClient calls f with the client of conn, whichever incarnation of the bucket the engine has.
+// It doesn't call f if fence has ended by the time conn is connected.
 func (w *worker) withClient(
 	ctx, fence context.Context, conn engineconn.KV, c workercmd.Command, f func(context.Context, *kv.Client) error,
 ) error {
@@ -92,8 +92,8 @@ func (w *worker) onFiles(ctx, fence context.Context, c workercmd.Command, f func
 
 var errStillDownloading = errors.New("an earlier download of the vbucket is still running")
 
-// release never releases a running download: it would go on unseen, and a second one would write
-// into the same file.
+// release releases the file snapshot of vb, but fails if its download is still running. A released
+// download would continue undetected, and a second one would write into the same file.
 func release(ctx context.Context, engine *kv.Client, vb uint16) error {
 	switch status, err := engine.SnapshotStatus(ctx, vb); {
 	case err != nil || status == kv.SnapshotNone:
@@ -164,7 +164,8 @@ func (w *worker) downloadFiles(ctx, fence context.Context, r workercmd.DownloadF
 	return answer, err
 }
 
-// start starts a download as soon as the engine can take another one, unless waiting ends first.
+// start starts a download as soon as the engine can accept another one, unless the context waiting
+// ends first.
 func (d *downloads) start(ctx, waiting context.Context, engine *kv.Client, vb uint16, source kv.Endpoint) (started bool, err error) {
 	select {
 	case d.starting <- struct{}{}:
@@ -239,8 +240,9 @@ func receivedBytes(ctx context.Context, engine *kv.Client) (bytes uint64, err er
 // loadGrace is how long a load may continue after its epoch or its worker has ended.
 const loadGrace = 5 * time.Second
 
-// loadFiles has a connection of its own, which outlives the worker. If that connection closes
-// during the load, engine 8.0 refuses to change the vbucket's state until it is restarted.
+// loadFiles makes the engine load the downloaded files. It uses a dedicated connection, which
+// outlives the worker: if the connection closes during the load, engine 8.0 refuses to change the
+// vbucket's state until the engine is restarted.
 func (w *worker) loadFiles(ctx, fence context.Context, r workercmd.LoadFiles) error {
 	conn, err := w.Dial(w.node, w.bucket)
 	if err != nil {

@@ -13,12 +13,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// Reading the copies of a bucket costs its engine more than a dozen statistics for each vbucket,
-// and managers ask every two seconds. Listing their seqnos costs ten bytes each. So while a bucket
-// is idle, the worker lists the seqnos, and repeats its last reading if they still match.
+// A full reading of a bucket's copies costs the engine more than a dozen statistics per vbucket,
+// and managers ask for one every two seconds. Listing only the seqnos costs ten bytes per vbucket.
+// So while a bucket is idle, the worker lists the seqnos, and reuses its last reading if they still
+// match.
 //
-// That answer is as fresh as a new reading, because everything else that changes a copy
-// is ruled out:
+// The reused reading is as fresh as a new one, because everything else that changes a
+// copy is ruled out:
 //
 //	what changes                 cause                       how the worker knows
 //	seqnos, state                a write, a demotion         the list differs
@@ -30,11 +31,12 @@ import (
 // A topology that another program sets is found by a full reading every [rereadInterval].
 
 const (
-	// idleAfter is how long a bucket's readings must have been the same. A busy bucket thus never
-	// pays for the extra lists.
+	// idleAfter is how long a bucket's readings must be unchanged before it counts as idle. A busy
+	// bucket thus never pays for the extra seqno queries.
 	idleAfter      = time.Second
 	rereadInterval = time.Minute
-	// sharedFor is how long health checks may rely on a poll. They are due just after it.
+	// sharedFor is how long health checks may rely on the result of a poll. The checks are
+	// scheduled just after each poll.
 	sharedFor = time.Second
 )
 
@@ -94,9 +96,10 @@ type idleDetector struct {
 	mu       sync.Mutex
 	commands commandCount
 	last     reading
-	// since is when the engine first gave the same answer as in last.
+	// since is when the engine first gave the answer that is stored in the field last.
 	since time.Time
-	// confirmed is the start of the latest poll that found the same copies as in last.
+	// confirmed is the start time of the latest poll that found the same copies as the
+	// last reading.
 	confirmed time.Time
 }
 
@@ -130,7 +133,8 @@ func (d *idleDetector) isIdle() bool {
 	return d.commands == d.last.commands && d.last.asked.Sub(d.since) >= idleAfter
 }
 
-// confirm records that the engine still had the copies of a reading when it was asked.
+// confirm records that the engine's copies still matched r when the engine was queried; asked is
+// the time of that query.
 func (d *idleDetector) confirm(r reading, asked time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -149,8 +153,8 @@ func (d *idleDetector) idleSince(now time.Time) time.Time {
 	return d.since
 }
 
-// record stores a complete reading, and returns its copies. If the bucket is idle, they are the
-// same map as before.
+// record stores a complete reading, and returns its copies. If the bucket is idle, it returns the
+// same map as for the previous reading.
 func (d *idleDetector) record(now time.Time, r reading) map[uint16]kv.VBucketInfo {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -126,7 +126,7 @@ func TestAnIdleBucketIsReadOnceAMinute(t *testing.T) {
 	})
 }
 
-func TestTheAnswersOfAnIdleBucketShareTheirMaps(t *testing.T) {
+func TestIdleBucketResponsesAreReusedUntilStateChanges(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := watchNode(t)

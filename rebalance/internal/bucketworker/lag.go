@@ -28,14 +28,14 @@ const lagOffset = 750 * time.Millisecond
 // replicas keep up.
 const minLag = lagInterval + time.Second
 
-// position says that an active had no changes beyond seqno at some time.
+// position records that an active had no changes beyond seqno at a given time.
 type position struct {
 	at    time.Time
 	seqno uint64
 }
 
-// positions has the last two positions of each vbucket's active, the newer one first. They outlast
-// the stream, because a failover ends that before it compares the copies.
+// positions holds the last two positions of each vbucket's active, the newer one first. They are
+// kept after the stream ends, because a failover ends the stream before it compares the copies.
 type positions struct {
 	mu sync.Mutex
 	of map[uint16][2]position
@@ -50,7 +50,8 @@ func (p *positions) add(vb uint16, newest position) {
 	p.of[vb] = [2]position{newest, p.of[vb][0]}
 }
 
-// lag returns [workercmd.Copy].Lag for a replica that is complete up to a seqno.
+// lag returns [workercmd.Copy].Lag for the replica of vb. complete is the seqno up to which the
+// replica is complete.
 func (p *positions) lag(now time.Time, vb uint16, complete uint64) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -62,8 +63,8 @@ func (p *positions) lag(now time.Time, vb uint16, complete uint64) time.Duration
 	return 0
 }
 
-// pollProducers runs until ctx ends. It ignores errors: a failed poll proves nothing, and the
-// replication reports why a node can't be reached.
+// pollProducers polls the seqnos of the producers until ctx ends. It ignores errors: a failed poll
+// proves nothing, and the replication reports why a node can't be reached.
 func (w *worker) pollProducers(ctx context.Context) {
 	producers := map[string]*producer{}
 	defer w.connectProducers(producers, nil)
@@ -97,8 +98,8 @@ func (w *worker) pollOnce(ctx context.Context, producers map[string]*producer) {
 	})
 }
 
-// connectProducers updates the map, so that it has exactly the producers of these streams, at their
-// current addresses.
+// connectProducers updates producers so that it contains exactly the nodes named in streams, at
+// their current addresses.
 func (w *worker) connectProducers(producers map[string]*producer, streams map[uint16]string) {
 	wanted := map[string]string{} // addresses
 	for _, node := range streams {
@@ -134,15 +135,16 @@ type producer struct {
 	timedOut bool
 }
 
-// poll returns the seqnos of the node's actives, which were read after the time asked.
+// poll returns the seqnos of the node's actives. asked is a time just before they were read.
 func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBSeqno, err error) {
 	client, err := p.Client(ctx)
 	if err != nil {
 		return asked, nil, err
 	}
 	defer func() {
-		// The connection may hang permanently. But a new one has no backlog, and would hide a slow
-		// link before the manager has seen the lag.
+		// Reset the connection after two timeouts in a row, because it may hang permanently. Don't
+		// reset it after the first: a new connection has no backlog, and would hide a slow link
+		// before the manager has seen the lag.
 		timedOut := err != nil && ctx.Err() != nil
 		if timedOut && p.timedOut {
 			p.Reset()

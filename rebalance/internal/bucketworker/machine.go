@@ -19,7 +19,7 @@ type machine struct {
 	// suspended means that the manager that prepared the epoch is gone. Another one
 	// must prepare it again.
 	suspended bool
-	// replaced means that this manager will not come back.
+	// replaced means that the manager that prepared the epoch will not come back.
 	replaced bool
 
 	// queue has the accepted commands by caller ID.
@@ -103,7 +103,8 @@ func (m *machine) suspend() (effects []effect) {
 	return append(effects, m.answerWaiting(dcp.ErrSuspended)...)
 }
 
-// replace requires a new preparation, even for the epoch that is already prepared.
+// replace records that the manager will not come back. A new preparation is then required, even for
+// the epoch that is already prepared.
 func (m *machine) replace() { m.suspended, m.replaced = true, true }
 
 // resume lets the manager that prepared the epoch continue.

@@ -33,14 +33,14 @@ func stale(id int, got, current uint64) effect {
 	return answerCaller{ID: id, Err: &dcp.StaleEpoch{Got: got, Current: current}}
 }
 
-func TestAWorkerThatWasNeverPreparedRunsNoChange(t *testing.T) {
+func TestUnpreparedWorkerRejectsChanges(t *testing.T) {
 	m := &machine{}
 	assert.Equal(t, []effect{stale(1, 0, 0)}, m.submit(1, changeOf(0, 7)))
 	assert.Equal(t, []effect{stale(2, 4, 0)}, m.submit(2, changeOf(4, 7)))
 	assert.Equal(t, []effect{stale(3, 0, 0)}, m.prepare(3, 0))
 }
 
-func TestAWorkerRunsAChangeOnlyInItsEpoch(t *testing.T) {
+func TestWorkerRunsOnlyChangesOfPreparedEpoch(t *testing.T) {
 	m := preparedWorker(t, 5)
 	assert.Equal(t, []effect{stale(1, 4, 5)}, m.submit(1, changeOf(4, 7)))
 	assert.Equal(t, []effect{stale(2, 6, 5)}, m.submit(2, changeOf(6, 7)))
@@ -77,7 +77,7 @@ func TestPrepareWaitsForRunningCommandsAndRefusesQueuedOnes(t *testing.T) {
 	assert.Equal(t, []effect{runCommand{7, changeOf(6, 8)}}, m.submit(7, changeOf(6, 8)))
 }
 
-func TestPrepareResetsTheNodeOnlyAfterTheGraceAndOnlyIfSomethingRuns(t *testing.T) {
+func TestPrepareResetsNodeOnlyIfCommandsOutlastGracePeriod(t *testing.T) {
 	m := preparedWorker(t, 5)
 	m.submit(1, changeOf(5, 7))
 	m.prepare(2, 6)

@@ -18,8 +18,8 @@ type Options struct {
 	System    *actors.System
 	Dial      engineconn.Dial
 	Replicate Replicate
-	// Endpoint returns how to connect to a node, for engines that download files from it, and to
-	// notice that it has moved.
+	// Endpoint returns a node's endpoint. It is passed to engines that download files from the
+	// node, and is used to detect a change of the node's address.
 	Endpoint func(node string) (kv.Endpoint, bool)
 	// PollsProducers makes workers measure the lag of their replicas. It is for agents, whose
 	// workers outlive a manager.

@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Pool has a supervision tree for each bucket on each of its nodes: the replications into the node,
-// and the worker that commands them. Its methods may be called from any goroutine.
+// Pool runs one supervision tree per bucket and node. A tree consists of the replications into the
+// node, and the worker that controls them. The methods of Pool may be called from any goroutine.
 type Pool struct {
 	Options
 
@@ -54,11 +54,11 @@ func (p *Pool) Child() supervisor.ChildSpec {
 	return supervisor.Sub(poolName, supervisor.Spec{Name: poolName, Log: p.Log, Events: p.SupervisorEvents}, actors.WithName(poolName))
 }
 
-// treeName names a tree, in the log too.
+// treeName returns the name of a tree, which also appears in the log.
 func treeName(bucket, node string) string { return bucket + " on " + node }
 
-// workerName is the registered name of a worker. Released programs know workers as "agent" in the
-// tree, in logs and in events.
+// workerName returns the registered name of a worker. It begins with "agent", because released
+// versions use that name for workers in the tree, in logs and in events.
 func workerName(bucket, node string) string { return "agent/" + bucket + "/" + node }
 
 // Worker returns the process that answers commands with a [workercmd.Answer]. Commands that change
@@ -75,15 +75,15 @@ func (p *Pool) IdleSince(ctx context.Context, bucket, node string) time.Time {
 	return since
 }
 
-// Start starts a tree unless it runs.
+// Start starts the tree of bucket on node, unless it is already running.
 func (p *Pool) Start(ctx context.Context, bucket, node string) error {
 	_, err := p.StartWith(ctx, bucket, node, p.Settings)
 	return err
 }
 
-// StartWith is Start with its own settings, and reports whether the tree was already running. A
-// running tree keeps its settings. If a worker from before a supervisor restart is still shutting
-// down, StartWith waits for it.
+// StartWith is like Start, but uses the settings s, and reports whether the tree was already
+// running. A running tree keeps its settings. If a worker from before a supervisor restart is still
+// shutting down, StartWith waits for it.
 func (p *Pool) StartWith(ctx context.Context, bucket, node string, s Settings) (running bool, err error) {
 	if err := p.awaitStop(ctx, bucket, node); err != nil {
 		return false, err
@@ -102,7 +102,7 @@ func (p *Pool) StartWith(ctx context.Context, bucket, node string, s Settings) (
 			return true, nil
 		}
 		if errors.Is(err, supervisor.ErrAlreadyPresent) {
-			// A Stop was interrupted between terminating and deleting it.
+			// A Stop was interrupted between terminating the tree and deleting it.
 			if err := supervisor.DeleteChild(ctx, p.System.Whereis(poolName), spec.ID); err != nil &&
 				!errors.Is(err, supervisor.ErrNotFound) {
 				return false, err
@@ -143,7 +143,8 @@ func (p *Pool) tree(bucket, node string, s Settings) (supervisor.ChildSpec, erro
 	}), nil
 }
 
-// stopTimeout is far more than a tree needs to close its connections.
+// stopTimeout is the timeout for stopping a tree. It is far more than a tree needs to close its
+// connections.
 const stopTimeout = 10 * time.Second
 
 // Stop ends a tree if it exists, and returns the seqnos that the node has confirmed. It closes the
@@ -266,13 +267,14 @@ func (p *Pool) Count(bucket, node string, vbs []uint16) {
 // CountNothing stops counting move traffic.
 func (p *Pool) CountNothing() { p.each(func(_ bucketOnNode, r Replications) { r.TrackTraffic(nil) }) }
 
-// Silent says that a node no longer answers. Replications with it are closed and retried.
+// Silent notifies the pool that node is unresponsive. Replications with that node are
+// closed and retried.
 func (p *Pool) Silent(node string, reason error) {
 	p.each(func(_ bucketOnNode, r Replications) { r.Silent(node, reason) })
 }
 
-// Returned says that a node can be reached again. Replications waiting to reconnect to
-// it try at once.
+// Returned notifies the pool that node is reachable again. Replications that are waiting to
+// reconnect to it retry at once.
 func (p *Pool) Returned(node string) {
 	p.each(func(_ bucketOnNode, r Replications) { r.Returned(node) })
 }
@@ -311,8 +313,8 @@ func (p *Pool) ExpectFrom(bucket, node string, producers []string) {
 	}
 }
 
-// Suspend says that the manager is gone. Requests not yet sent to a KV node fail with
-// [dcp.ErrSuspended]. Lost streams are still restored.
+// Suspend notifies the workers that the manager is gone. Requests not yet sent to a KV node fail
+// with [dcp.ErrSuspended]. Lost streams are still restored.
 func (p *Pool) Suspend() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -336,12 +338,13 @@ func (p *Pool) Drop(bucket, node string) {
 	}
 }
 
-// Replace says that the last manager will not come back. The next one must prepare the workers.
+// Replace notifies the workers that the last manager will not come back. The next manager must
+// prepare them.
 func (p *Pool) Replace() {
 	p.each(func(at bucketOnNode, _ Replications) { p.Worker(at.bucket, at.node).Cast(replaced{}) })
 }
 
-// Continue says that the last manager is back.
+// Continue notifies the workers that the last manager is back.
 func (p *Pool) Continue() {
 	p.each(func(at bucketOnNode, r Replications) {
 		p.Worker(at.bucket, at.node).Cast(continued{})

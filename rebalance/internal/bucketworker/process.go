@@ -167,8 +167,9 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 			p.log.Debug("agent_preparing", "epoch", e.Epoch)
 			c.Go(func(ctx context.Context) any {
 				defer p.idle.noteCommand()() // so that repairs and failovers always begin with a full reading
-				// Callers from older epochs have gone or will ask again. A persistence wait that
-				// the node never answers would block all others.
+				// Cancel the persistence waits: one that the node never answers would block all
+				// others. Their callers belong to older epochs, and have either gone or will ask
+				// again.
 				p.nodes.persistence.reset()
 				return replicationsSettled{e.Epoch, p.replications.Prepare(ctx, e.Epoch)}
 			})

@@ -46,9 +46,9 @@ func (w *worker) query(ctx context.Context, items bool) (any, error) {
 	return answer, err
 }
 
-// lastAnswer makes an answer share its unchanged maps with the one before. The agent and the
-// manager can then skip a repeated answer: see [workercmd.Copies.Repeats]. It is safe for
-// concurrent use.
+// lastAnswer remembers the previous answer, so that the next one can share its unchanged maps. The
+// agent and the manager can then skip a repeated answer: see [workercmd.Copies.Repeats]. It is safe
+// for concurrent use.
 type lastAnswer struct {
 	mu     sync.Mutex
 	infos  map[uint16]kv.VBucketInfo
@@ -56,7 +56,8 @@ type lastAnswer struct {
 	answer workercmd.Copies
 }
 
-// lagFunc returns [workercmd.Copy].Lag for a replica that is complete up to a seqno.
+// lagFunc returns [workercmd.Copy].Lag for the replica of vb. complete is the seqno up to which the
+// replica is complete.
 type lagFunc func(vb uint16, complete uint64) time.Duration
 
 // next returns the copies and streams of an answer.
@@ -132,7 +133,8 @@ func (w *worker) readCopies(
 	return w.idle.record(time.Now(), next), status, nil
 }
 
-// readStates makes a full reading, and corrects it as ephemeral.go and snapshots.go say.
+// readStates takes a full reading of the copies, and applies the corrections described in
+// ephemeral.go and snapshots.go.
 func (w *worker) readStates(
 	ctx context.Context, node engineconn.KV, client *kv.Client,
 ) (copies map[uint16]kv.VBucketInfo, status dcp.Status, err error) {
@@ -171,7 +173,8 @@ func liveStreams(status dcp.Status) map[uint16]string {
 	return streams
 }
 
-// minutesSince rounds up, so that answers stay the same while replications are live.
+// minutesSince returns the age of each time in last. It rounds up to whole minutes, so that answers
+// stay the same while replications are live.
 func minutesSince(last map[string]time.Time, now time.Time) map[string]time.Duration {
 	ago := make(map[string]time.Duration, len(last))
 	for node, at := range last {
@@ -180,7 +183,8 @@ func minutesSince(last map[string]time.Time, now time.Time) map[string]time.Dura
 	return ago
 }
 
-// silentSince leaves out nodes whose NOOPs arrive, which is every second.
+// silentSince returns how long each node in last has sent nothing. It omits nodes that were heard
+// within two seconds, because a responsive node sends a NOOP every second.
 func silentSince(last map[string]time.Time, now time.Time) (ago map[string]time.Duration) {
 	ago = map[string]time.Duration{}
 	for node, at := range last {

@@ -66,7 +66,8 @@ func (w *worker) read(ctx context.Context, r workercmd.Command) (any, error) {
 	return nil, fmt.Errorf("%w: %T", errUnknownCommand, r)
 }
 
-// expel reads the copies' states last, when nothing changes them any more.
+// expel executes a [workercmd.Expel], and returns the dead copies. It reads the copies' states
+// last, when they can no longer change.
 func (w *worker) expel(ctx context.Context, r workercmd.Expel) (any, error) {
 	if err := w.replications.Expel(ctx, r.Consumers); err != nil {
 		return workercmd.Expelled{}, err
@@ -81,7 +82,8 @@ func (w *worker) expel(ctx context.Context, r workercmd.Expel) (any, error) {
 	return answer, err
 }
 
-// readHistory reads the log first, so that the seqnos belong to this log or a newer one.
+// readHistory answers a [workercmd.ReadHistory]. It reads the failover log before the seqnos, so
+// that the seqnos belong to that log or a newer one.
 func (w *worker) readHistory(ctx context.Context, r workercmd.ReadHistory) (any, error) {
 	node, incarnation, err := w.nodes.main.Pin(ctx)
 	if err != nil {
@@ -111,7 +113,7 @@ func (w *worker) readDigest(ctx context.Context, r workercmd.ReadDigest) (any, e
 
 var errNoDigest = errors.New("no digest")
 
-// digestOfCopy reads the node's statistic.
+// digestOfCopy reads the digest of vb from the node's vbucket-digest statistics.
 func digestOfCopy(ctx context.Context, node engineconn.KV, vb uint16) (workercmd.Digest, error) {
 	stats, prefix := map[string]string{}, fmt.Sprintf("vb_%d:", vb)
 	err := node.Stats(ctx, fmt.Sprintf("vbucket-digest %d", vb), func(key, value string) { stats[strings.TrimPrefix(key, prefix)] = value })

@@ -20,8 +20,9 @@ type Record struct {
 	Err     error
 }
 
-// Records returns a record for each bucket on each of its nodes, sorted. All are queried in
-// parallel, so hanging ones cost no more than one query timeout, if there is one.
+// Records returns a record for each bucket on each of its nodes, sorted. The replications are
+// queried in parallel, so any that hang delay the result by at most one query timeout, if a timeout
+// is set.
 func (p *Pool) Records(ctx context.Context, flights bool) []Record {
 	var records []Record
 	var handles []Replications

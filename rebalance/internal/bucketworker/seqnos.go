@@ -22,7 +22,7 @@ type seqnoLister struct {
 // vbucket. For a replica, engines report the end of the snapshot that it is receiving.
 type seqnos struct{ active, replica []mcbp.VBSeqno }
 
-// list returns the seqnos of the copies in each of some states, in one round trip.
+// list returns the seqnos of the copies in each of the given states, in one round trip.
 func (l *seqnoLister) list(ctx context.Context, client *kv.Client, states ...mcbp.VBucketState) ([][]mcbp.VBSeqno, error) {
 	if l.negotiated.Load() != client {
 		if err := enableCollections(ctx, client); err != nil {
@@ -50,8 +50,8 @@ func (l *seqnoLister) list(ctx context.Context, client *kv.Client, states ...mcb
 	return lists, nil
 }
 
-// enableCollections also asks for JSON again: a HELLO replaces all features of a connection, and
-// topologies are sent as JSON.
+// enableCollections enables collections on client. It also requests JSON again, because a HELLO
+// replaces all features of a connection, and topologies are sent as JSON.
 func enableCollections(ctx context.Context, client *kv.Client) error {
 	want := mcbp.AppendFeatures(nil, []mcbp.Feature{mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureCollections})
 	answer, err := client.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte("shearpin"), Value: want})

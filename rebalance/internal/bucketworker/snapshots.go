@@ -10,11 +10,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A replica is only complete at the end of a snapshot, and its engine doesn't say where the last
-// whole snapshot in memory ended. So by one reading, a replica inside a snapshot is only as
-// complete as its disk, which may be many seconds behind. The previous reading proves more, if it
-// was made on the same connection, and so of the same incarnation, and no command since may have
-// deleted the copy or rolled it back:
+// A replica is only complete at the end of a snapshot, and its engine doesn't report where the last
+// complete snapshot in memory ended. So for a replica in the middle of a snapshot, a single reading
+// only proves what is on its disk, which may be many seconds behind. The previous reading proves
+// more, provided that it was taken on the same connection (and so from the same incarnation), and
+// that no command since may have deleted the copy or rolled it back:
 //
 //  1. The replica is still complete where it was then.
 //  2. It is complete at the end of the snapshot that it was receiving then, if it has reached that
@@ -22,8 +22,8 @@ import (
 //     leaves out overwritten changes. And until its first marker arrives, the engine still reports
 //     the old end. So an end only counts if its marker arrived while the current stream was live.
 //
-// Both rely on the changes that the engine has applied. Frames that the relay has forwarded may
-// still be in a socket's buffer.
+// Both proofs rely only on the changes that the engine has applied, because frames that the relay
+// has forwarded may still be in a socket's buffer.
 //
 // Each vbucket has its own proof, because a rebalance keeps deleting other copies and opening their
 // streams. An ephemeral replica has no disk to fall back on: without the proof it counts as empty.
@@ -31,11 +31,12 @@ import (
 // snapshotReading is a reading of some copies, with the state of their streams.
 type snapshotReading struct {
 	client *kv.Client
-	// resets and requests are the counts of ended resets and of each vbucket's stream requests,
-	// from before the engine was asked.
+	// resets counts the finished resets, and requests counts the stream requests of each vbucket.
+	// Both are taken before the engine is queried.
 	resets   uint64
 	requests map[uint16]uint64
-	// live are the vbuckets that had a live stream then, and no pending request for another one.
+	// live are the vbuckets that had a live stream when the reading began, and no pending request
+	// for another stream.
 	live     map[uint16]bool
 	previous *snapshotReading
 	copies   map[uint16]kv.VBucketInfo
@@ -46,9 +47,11 @@ type snapshotReading struct {
 // copyResets tracks the resets of one copy: the commands that may delete it or roll it back.
 type copyResets struct {
 	running int
-	// last is the tracker's count of ended resets, including the copy's last one.
+	// last is the value that the tracker's count of finished resets had just after this copy's
+	// latest reset.
 	last uint64
-	// failed means that one has failed, and may yet take effect unless the copy has a live stream.
+	// failed means that a reset has failed. That reset may still take effect, unless the copy has a
+	// live stream.
 	failed bool
 }
 
@@ -80,8 +83,8 @@ func resetBy(command workercmd.Change) []uint16 {
 	return nil
 }
 
-// reset must be called before a command that may delete or roll back some copies. Call the returned
-// function with its result.
+// reset must be called before a command that may delete or roll back the copies in vbs. Call the
+// returned function with the command's result.
 func (t *snapshotTracker) reset(vbs ...uint16) (ended func(error)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -155,8 +158,8 @@ func (t *snapshotTracker) finishBuilt(r *snapshotReading, vb uint16, info kv.VBu
 	t.built[vb] = &snapshotReading{client: r.client, resets: r.resets, copies: map[uint16]kv.VBucketInfo{vb: info}}
 }
 
-// hasOnlyGrown reports whether a copy still has all that it had at an earlier reading,
-// which may be nil.
+// hasOnlyGrown reports whether the copy of vb still contains every change that it had at the
+// earlier reading, which may be nil.
 func (t *snapshotTracker) hasOnlyGrown(vb uint16, earlier, later *snapshotReading) bool {
 	if earlier == nil || later.client == nil || earlier.client != later.client {
 		return false

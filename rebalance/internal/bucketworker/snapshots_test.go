@@ -50,7 +50,7 @@ func newReplicaReader() *replicaReader {
 
 // The replica was complete at 10, and then inside a snapshot up to 15. Now it is at 17, inside the
 // next one.
-func TestWhatEarlierReadingsProveAboutAReplicaInsideASnapshot(t *testing.T) {
+func TestEarlierReadingsDetermineCompleteSeqnoOfMidSnapshotReplica(t *testing.T) {
 	for name, test := range map[string]struct {
 		between  func(r *replicaReader)
 		complete uint64
@@ -90,7 +90,7 @@ func TestASnapshotEndProvesNothingWhileAStreamRequestIsPending(t *testing.T) {
 	assert.EqualValues(t, 10, r.read(17, 20))
 }
 
-func TestTheReadingOfANewCopyCountsUntilItIsReset(t *testing.T) {
+func TestCompleteSeqnoOfNewCopyIsRememberedUntilReset(t *testing.T) {
 	r := newReplicaReader()
 	r.finishBuilt(r.begin(r.client, dcp.Status{}), 7, kv.VBucketInfo{UUID: 1, HighSeqno: 11, CompleteSeqno: 10})
 	assert.EqualValues(t, 10, r.read(12, 15))

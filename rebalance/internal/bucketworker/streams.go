@@ -60,9 +60,9 @@ func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 	return w.replications.ResumeLater(ctx, r.Epoch, quarantined)
 }
 
-// resume opens streams, within the command's ConnectTimeout. Streams that have a connection by then
-// are still waited for: if they were left to the background, the next epoch would reset a
-// connection that is only slow.
+// resume opens streams within the command's ConnectTimeout. After that timeout it still waits for
+// the streams that have a connection: if they were left to finish in the background, the next epoch
+// would reset a connection that is merely slow.
 func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams map[uint16]string) error {
 	if r.ConnectTimeout == 0 {
 		return w.replications.Resume(ctx, r.Epoch, r.Owner, streams)
@@ -123,9 +123,9 @@ const (
 	closeAttempts = 3
 )
 
-// endStreams closes the connections first, because closing a stream needs both nodes and a
-// failed-over producer may not respond. Streams that a live producer has restored meanwhile are
-// closed properly.
+// endStreams executes a [workercmd.EndStreams]. It closes the connections first, because closing a
+// stream needs both nodes, and a failed-over producer may not respond. Streams that a live producer
+// has restored meanwhile are closed properly.
 func (w *worker) endStreams(ctx, fence context.Context, r workercmd.EndStreams) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, w.Limit(r))
 	defer cancel()
@@ -179,9 +179,10 @@ func (w *worker) breakLinks(ctx context.Context, links []dcp.ReplicationStatus) 
 // a closed connection.
 const confirmTimeout = time.Second
 
-// breakLink doesn't insist on that confirmation, because it needs a new DCP connection, and those
-// may hang while the engine answers everything else. Without it, the engine may still apply frames
-// that it has received. But it can't acknowledge them, so no durable write depends on them.
+// breakLink closes the connection of one replication. It doesn't require the consumer's engine to
+// confirm that the streams have ended, because that takes a new DCP connection, which may hang even
+// while the engine answers everything else. Without the confirmation, the engine may still apply
+// frames that it has received. But it can't acknowledge them, so no durable write depends on them.
 func (w *worker) breakLink(ctx context.Context, l dcp.ReplicationStatus) error {
 	for {
 		waiting, cancel := context.WithTimeout(ctx, confirmTimeout)

@@ -20,7 +20,8 @@ type persistenceWaits struct {
 	all  []engineconn.KV
 	free chan engineconn.KV
 	same singleflight.Group
-	// resets separates the waits before a reset from those after it.
+	// resets counts the calls of reset, to distinguish the waits before a reset from
+	// those after it.
 	resets atomic.Int64
 }
 
@@ -33,8 +34,8 @@ func newPersistenceWaits(connections []engineconn.KV) *persistenceWaits {
 }
 
 // wait returns when the node has persisted the vbucket up to seqno, or has given up waiting. A
-// caller that lost the answer asks again: equal waits are sent to the node once and share its
-// answer. ctx is the worker's.
+// caller that has lost the answer asks again, so identical waits are sent to the node once and
+// share its answer. ctx is the worker's context.
 func (w *persistenceWaits) wait(ctx context.Context, vb uint16, seqno uint64) error {
 	_, err, _ := w.same.Do(fmt.Sprint(w.resets.Load(), vb, seqno), func() (any, error) { return nil, w.ask(ctx, vb, seqno) })
 	return err

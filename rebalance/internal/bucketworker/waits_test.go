@@ -34,7 +34,7 @@ func (k *waitingKV) SeqnoPersistence(ctx context.Context, vb uint16, _ uint64) e
 func (k *waitingKV) Reset() { k.resets++ }
 
 // A node that waits for its disk answers nothing else on that connection.
-func TestAPersistenceWaitBlocksNoOther(t *testing.T) {
+func TestPersistenceWaitsDoNotBlockEachOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow, quick := &waitingKV{answer: make(chan error)}, &waitingKV{answer: make(chan error)}
 		w := newPersistenceWaits([]engineconn.KV{slow, quick})

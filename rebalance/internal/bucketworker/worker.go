@@ -31,8 +31,8 @@ type worker struct {
 	first        firstReading
 }
 
-// nodeConnections are a worker's connections to its node. Persistence waits have their own, because
-// nodes answer in order.
+// nodeConnections are a worker's connections to its node. Persistence waits use separate
+// connections, because a node answers the requests on a connection in order.
 type nodeConnections struct {
 	main        engineconn.KV
 	persistence *persistenceWaits
@@ -96,7 +96,7 @@ func ofVBucket(err error, vb uint16) error {
 	return err
 }
 
-// until returns a context that also ends with another one, for the same reason.
+// until returns a child of ctx that is also cancelled when other ends, with the same cause.
 func until(ctx, other context.Context) (both context.Context, cancel func()) {
 	both, end := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(other, func() { end(context.Cause(other)) })
@@ -137,7 +137,7 @@ func (w *worker) setState(ctx, fence context.Context, connect connector, s worke
 	return err
 }
 
-// deleteCopy never deletes an active copy, no matter who asks.
+// deleteCopy deletes the copy of vb. It refuses to delete an active copy, no matter who asks.
 func (w *worker) deleteCopy(ctx, fence context.Context, connect connector, vb uint16) error {
 	err := sendFenced(ctx, fence, connect, w.Limits.State, func(ctx context.Context, node engineconn.KV) error {
 		state, err := node.VBucketState(ctx, vb)
@@ -158,7 +158,8 @@ func (w *worker) deleteCopy(ctx, fence context.Context, connect connector, vb ui
 	return err
 }
 
-// applyStates is the janitor's first phase. It tries all states and returns the failures.
+// applyStates is the janitor's first phase. It tries to set every requested vbucket state, and
+// returns the failures.
 func (w *worker) applyStates(ctx, fence context.Context, r workercmd.ApplyStates) error {
 	if err := w.replications.Retain(ctx, r.Epoch, r.Owner, r.Retain); err != nil {
 		return err
@@ -173,7 +174,7 @@ func (w *worker) applyStates(ctx, fence context.Context, r workercmd.ApplyStates
 	return enginecmd.EachVBucket(fence, r.Delete, func(vb uint16) (uint16, error) { return vb, w.deleteCopy(ctx, fence, node, vb) })
 }
 
-// ActiveCopy refuses to delete a copy because it is active.
+// ActiveCopy is the error for an attempt to delete an active copy.
 type ActiveCopy struct{ VB uint16 }
 
 func (e *ActiveCopy) Error() string {

@@ -46,7 +46,7 @@ func (s *askedStreams) ResumeLater(_ context.Context, _ uint64, streams map[uint
 }
 
 // Managers are only sent what has changed.
-func TestLiveReplicationsChangeNoAnswer(t *testing.T) {
+func TestIdleTimeOfLiveReplicationIsStableBetweenPolls(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	before := minutesSince(map[string]time.Time{"n1": now, "n2": now.Add(-90 * time.Second)}, now)
@@ -59,7 +59,7 @@ func TestLiveReplicationsChangeNoAnswer(t *testing.T) {
 
 // Quarantined vbuckets (2 and 3) are not waited for. But if the last answer was a refused rollback
 // (3), the janitor has to learn of it.
-func TestStreamsThatAreResumedRollNothingBack(t *testing.T) {
+func TestResumedStreamsDoNotRollBackReplicas(t *testing.T) {
 	streams := map[uint16]string{1: "n1", 2: "n1", 3: "n1"}
 	for _, test := range []struct {
 		name    string

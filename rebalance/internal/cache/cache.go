@@ -1,28 +1,32 @@
 // Package cache keeps caches working when they are full. A cache is an ephemeral bucket that
-// deletes documents to make room. Engines can't free two kinds of its memory by themselves.
+// deletes documents to make room. Engines can't free two kinds of a cache's memory by themselves:
+// tombstones and replicas.
 //
 // # Tombstones
 //
-// Each evicted document leaves a tombstone. The more of the quota they take, the sooner they are
-// purged, unless the user has set their age. A replica or a backup that has missed a purged
-// tombstone starts again from zero.
+// Each evicted document leaves a tombstone. The more of the quota tombstones use, the sooner they
+// are purged, unless the user has set the purge age. A replica or a backup that has missed a purged
+// tombstone starts again from seqno 0.
 //
-// At the shortest age, a tombstone lasts up to 4 s, and takes about 200 bytes with a key of 100. So
-// 200 new keys a second fill 16 % of one MiB.
+// At the shortest purge age, a tombstone lasts up to 4 s. With a 100-byte key it uses about 200
+// bytes, so 200 new keys a second fill 16 % of one MiB.
 //
-// Only the age is changed. An engine runs its purger whenever a write exceeds the high watermark,
-// but after a change of the purger's interval it can't do that until the old interval has passed.
+// Only the purge age is changed, not the purger's interval. An engine runs its purger whenever a
+// write exceeds the high watermark, but after a change of the interval it can't do so until the old
+// interval has passed.
 //
 // # Replicas
 //
-// An engine only evicts from its actives, and only for its own sake. So a node is crowded if it has
-// more replicas than fit, as after a crash that has cost it all actives. The nodes that have those
-// actives then get lower watermarks until the replicas fit.
+// An engine only evicts from its actives, and only when it is short of memory itself. A node is
+// called crowded if its replicas don't fit, for example after a crash in which it has lost all its
+// actives. The nodes that hold the actives of those replicas then get lower watermarks until the
+// replicas fit.
 //
-// A full engine pauses its replications, so that the deletions never arrive. Its quota is therefore
-// raised by a quarter, and set back a moment later. The engine applies the lower watermarks at
-// once, but keeps the higher limit until its usage is below them, which needs no manager. A node
-// whose replicas exceed even that limit stays full until an operator raises the quota.
+// A full engine pauses its replications, so the deletions that would free its memory never arrive.
+// Its quota is therefore raised by a quarter, and restored a moment later. The engine then applies
+// the lower watermarks at once, but keeps the higher limit until its usage is below them; no
+// manager is needed for that step. A node whose replicas exceed even the higher limit stays full
+// until an operator raises the quota.
 package cache
 
 import (

@@ -9,8 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// tombstoneAges says how long tombstones last once they take a percentage of the quota. The
-// shorter ages aren't whole minutes, so that an adoption can tell them from a user's choice.
+// tombstoneAges maps the percentage of the quota that tombstones use to their purge age. The
+// shorter ages aren't whole minutes, so that they can be distinguished from a user's setting when a
+// bucket is adopted.
 var tombstoneAges = []struct {
 	percent uint64
 	age     time.Duration
@@ -26,15 +27,16 @@ const (
 )
 
 const (
-	// lengthenAfter is how long tombstones must stay few before their age rises by one step. A
-	// short age must outlast the purge that it causes, so that the cache keeps working without a
-	// manager.
+	// lengthenAfter is how long tombstone usage must stay low before the purge age rises by one
+	// step. A short age must stay in force beyond the purge that it causes, so that the cache keeps
+	// working without a manager.
 	lengthenAfter = 10 * time.Minute
-	// crowdedAfter spans two health checks, because replicas shrink a little later than
-	// their actives.
+	// crowdedAfter is how long a node that isn't full must be crowded before its producers are made
+	// to evict. It spans two health checks, because replicas shrink a little later than their
+	// actives.
 	crowdedAfter = 3 * time.Second
-	// reactionTime is enough for an engine, which checks its watermarks every 5 s, and
-	// a health check.
+	// reactionTime is how long to wait for the effect of a change. It allows for the engine, which
+	// checks its watermarks every 5 s, plus one health check.
 	reactionTime = 8 * time.Second
 	// raiseAfter is the time without a crowded replica after which watermarks rise by one step.
 	raiseAfter = 30 * time.Second
@@ -43,7 +45,8 @@ const (
 // facts describe a cache at one time.
 type facts struct {
 	at time.Time
-	// quota is the stored one. hasOwnAge means that the user has set the age of tombstones.
+	// quota is the bucket's quota in the store. hasOwnAge means that the user has set the purge age
+	// of tombstones.
 	quota     uint64
 	hasOwnAge bool
 	// target is nil unless a rebalance has begun.
@@ -68,7 +71,8 @@ type change struct {
 	age       time.Duration
 	low, high int
 	quota     uint64
-	// restoresQuota sets the stored quota. It is repeated until [machine.handleRestored] is called.
+	// restoresQuota resets the engine's quota to the stored value. The change is repeated until
+	// [machine.handleRestored] is called.
 	restoresQuota bool
 }
 
@@ -79,14 +83,17 @@ type machine map[string]*nodeState
 type nodeState struct {
 	// last is the previous change, which the health checks may not show yet.
 	last change
-	// ageNeeded and watermarksNeeded are the last times at which these settings couldn't be raised.
+	// ageNeeded and watermarksNeeded are the last times at which the current purge age and the
+	// current watermarks were still needed, and so couldn't be raised.
 	ageNeeded, watermarksNeeded time.Time
 	// roomy is the last time at which the node wasn't crowded.
 	roomy time.Time
-	// relieved is when its producers were last made to evict, and items is its document count then.
+	// relieved is when the node's producers were last made to evict, and items is the node's
+	// document count at that time.
 	relieved time.Time
 	items    uint64
-	// extended is when its quota was last extended, and isExtended holds until that is taken back.
+	// extended is when the node's quota was last raised. isExtended is true until the quota has
+	// been restored.
 	extended   time.Time
 	isExtended bool
 }
@@ -132,13 +139,15 @@ func (m machine) decide(f facts) map[string]change {
 
 func (m machine) handleRestored(node string) { m[node].isExtended = false }
 
-// isCrowded reports whether a node needs other nodes to evict. That is no cure for tombstones.
+// isCrowded reports whether a node needs its producers to evict documents. A node that is full of
+// tombstones doesn't count, because evictions wouldn't help it.
 func (f facts) isCrowded(memory health.Memory) bool {
 	return memory.Ephemeral.Unevictable > f.quota/100*defaultHigh && !memory.IsFullOfTombstones()
 }
 
-// requestEviction reports whether the producers of a crowded node should evict now. They don't if
-// their last eviction hasn't reached the node, or a broken replication would empty the cache.
+// requestEviction reports whether the producers of a crowded node should evict now. It returns
+// false if their last eviction hasn't reached the node; otherwise a broken replication would make
+// them empty the cache.
 func (n *nodeState) requestEviction(now time.Time, memory health.Memory) bool {
 	mayPass := now.Sub(n.roomy) < crowdedAfter && memory.Used <= memory.Full
 	if mayPass || now.Sub(n.relieved) < reactionTime || memory.Items == n.items {
@@ -174,7 +183,8 @@ func (n *nodeState) nextAge(f facts, memory health.Memory) time.Duration {
 	return 0
 }
 
-// nextWatermarks takes the percentage of the quota that the node must free for others, if any.
+// nextWatermarks returns the node's new watermarks, or zeros if they don't change. cut is the
+// percentage of the quota that the node must free to relieve other nodes, or 0.
 func (n *nodeState) nextWatermarks(f facts, memory health.Memory, cut int) (low, high int) {
 	high = memory.Ephemeral.HighWatermark
 	switch {

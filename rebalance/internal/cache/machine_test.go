@@ -70,7 +70,7 @@ func TestTheAgeOfTombstonesFallsAtOnceAndRisesSlowly(t *testing.T) {
 	assert.Equal(t, 24*time.Hour, c.nodes["n0"].Ephemeral.TombstoneAge)
 }
 
-func TestNothingIsEvictedForTombstonesThatTheUserKeeps(t *testing.T) {
+func TestTombstonesCauseNoEvictionIfUserSetTheirAge(t *testing.T) {
 	c := newTestCache()
 	c.hasOwnAge = true
 	c.fillReplicas(97)
@@ -90,7 +90,7 @@ func TestProducersEvictUntilTheirReplicasFit(t *testing.T) {
 	assert.Equal(t, []change{{low: 70, high: 80}, {low: 75, high: 85}}, c.run(time.Hour)["n2"])
 }
 
-func TestAQuotaIsExtendedOnceAndRestoredUntilThatSucceeds(t *testing.T) {
+func TestQuotaIsRaisedOnceAndRestoringItIsRetried(t *testing.T) {
 	c := newTestCache()
 	c.fillReplicas(97)
 	assert.Equal(t, []change{{quota: 125}, {restoresQuota: true}, {restoresQuota: true}}, c.run(4 * time.Second)["n1"])

@@ -16,7 +16,7 @@ import (
 // Bucket describes one bucket, before and after a rebalance.
 type Bucket struct {
 	Name string
-	// Quota is the memory that a node gives the bucket when it creates it.
+	// Quota is the memory quota with which the bucket is created on a node.
 	Quota uint64
 	// Map is the current map, and Target the map after the rebalance.
 	Map, Target vbmap.Map
@@ -167,8 +167,9 @@ func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, gr
 	return r, max(needs, g.memory) > 0 || !g.known
 }
 
-// evictions estimates the documents that a cache deletes to bring a node down to its low watermark.
-// All copies of a vbucket shrink together, so each counts for its part of the vbucket's documents.
+// evictions estimates how many documents a cache deletes to bring a node down to its low watermark.
+// All copies of a vbucket shrink together, so the vbucket's documents are divided equally among its
+// copies, to count each only once.
 func (b *Bucket) evictions(node string, m health.Memory, needed uint64) uint64 {
 	var documents float64
 	for vb, chain := range b.Target {
@@ -180,7 +181,8 @@ func (b *Bucket) evictions(node string, m health.Memory, needed uint64) uint64 {
 	return uint64(math.Ceil(documents * float64(needed-low) / float64(needed)))
 }
 
-// newMemory describes the bucket on a new node, which will make room as the other nodes do.
+// newMemory returns the expected memory figures of the bucket on a new node, which will free memory
+// in the same way as the other nodes.
 func (b *Bucket) newMemory() health.Memory {
 	m := health.Memory{Quota: b.Quota, Full: b.Quota}
 	for _, n := range b.Nodes {
@@ -191,7 +193,7 @@ func (b *Bucket) newMemory() health.Memory {
 	return m
 }
 
-// perItem is the average that a document takes in memory after its value has been ejected.
+// perItem returns the average memory that a document uses after its value has been ejected.
 func (b *Bucket) perItem() float64 {
 	var bytes, items uint64
 	for _, n := range b.Nodes {
@@ -256,10 +258,10 @@ func QuotaWarning(m health.Memory, quota uint64) string {
 // checkpoints and values.
 const keysShare = 50
 
-// QuotaForReplicas returns 0 if that many nodes have the memory for all replicas of a bucket, or
-// else a quota in whole MiB that leaves a fifth to spare. Unlike [Judge], it needs neither a plan
-// nor a query, because it assumes that all copies have the same size. Diverged copies take room
-// too.
+// QuotaForReplicas returns 0 if the given number of nodes have enough memory for all replicas of b.
+// Otherwise it returns a quota, rounded to whole MiB, that leaves a fifth to spare. Unlike [Judge],
+// it needs neither a plan nor a query, because it assumes that all copies have the same size.
+// Diverged copies count towards the memory too.
 func QuotaForReplicas(b cluster.BucketStatus, nodes int, memoryOn func(node string) health.Memory) int64 {
 	diverged, mostDiverged := map[string]int{}, 0
 	for _, c := range b.KeptChanges {

@@ -117,7 +117,7 @@ func TestBucketsShareTheDisk(t *testing.T) {
 
 // That includes the verdicts for the nodes that get its copies. A shortage that is certain is still
 // reported.
-func TestANodeThatDoesNotAnswerMakesVerdictsUnknown(t *testing.T) {
+func TestUnresponsiveNodeMakesCapacityVerdictsUnknown(t *testing.T) {
 	b := moving(has(200, bytes(100), health.EjectsNothing, 2), has(200, bytes(100), health.EjectsNothing, 3))
 	delete(b.Nodes, "a")
 	for _, room := range Judge([]Bucket{b}) {
@@ -174,7 +174,7 @@ func TestAQuotaBeyondPhysicalMemoryAddsNoCapacity(t *testing.T) {
 	}
 }
 
-func TestBucketsOnlyShareTheRoomOfTheirOwnFileSystem(t *testing.T) {
+func TestBucketsShareDiskSpaceOnlyWithinFileSystem(t *testing.T) {
 	on := func(device uint64) Bucket {
 		b := has(1000, bytes(size), health.EjectsNothing, 2)
 		b.Usage.Disk.Device = device

@@ -16,7 +16,8 @@ type CommandedAutoFailover struct {
 	Instead cluster.AutoFailoverSettings `json:"instead,omitzero"`
 }
 
-// KeepAutoFailover returns the stored document for settings from a command.
+// KeepAutoFailover returns a handle for the stored document that holds the settings set
+// by a command.
 func KeepAutoFailover(s store.Store) *Cached[CommandedAutoFailover] {
 	return Keep[CommandedAutoFailover](s, "auto_failover")
 }
@@ -28,13 +29,13 @@ type Healing struct {
 	Count int `json:"count,omitempty"`
 	// Rebuild is nil unless replicas are still to be rebuilt.
 	Rebuild *PendingRebuild `json:"rebuild,omitempty"`
-	// Returns are the nodes that may be added back automatically, and Past the failovers of the
+	// Returns lists the nodes that may be added back automatically. Past lists the failovers of the
 	// last day.
 	Returns []PendingReturn `json:"returns,omitempty"`
 	Past    []pastFailover  `json:"past,omitempty"`
 	Leaving Leaving         `json:"leaving,omitzero"`
-	// Failbacks are the actives that crashed engines should get back, and Crashes those engines'
-	// crashes of the last day.
+	// Failbacks lists the actives that crashed engines should get back. Crashes lists the crashes
+	// of those engines during the last day.
 	Failbacks []Failback     `json:"failbacks,omitempty"`
 	Crashes   []pastFailover `json:"crashes,omitempty"`
 	// Incidents are the most recent incidents, oldest first.
@@ -58,8 +59,9 @@ const (
 // ByTime orders steps by time. Only use it for steps that were recorded by the same manager.
 func ByTime(a, b cluster.IncidentStep) int { return a.At.Compare(b.At) }
 
-// AddStep appends a step to an incident, regardless of its time, because another clock may have
-// dated the earlier steps. It changes no slice in place, because documents share them.
+// AddStep appends a step to an incident. It doesn't sort by time, because the earlier steps may
+// have timestamps from another clock. It changes no slice in place, because documents share their
+// slices.
 func (h *Healing) AddStep(incident int, at time.Time, text string) {
 	h.Incidents = slices.Clone(h.Incidents)
 	steps := append(slices.Clone(h.Incidents[incident].Steps), cluster.IncidentStep{At: at.UTC().Round(0), Text: text})

@@ -14,7 +14,7 @@ import (
 // were probably written by applications.
 const restoreRetention = 7 * 24 * time.Hour
 
-// UnfinishedRestore returns the mark of an unfinished restore, unless it has expired.
+// UnfinishedRestore returns the marker of an unfinished restore, unless the marker has expired.
 func (d *ClusterDocument) UnfinishedRestore(now time.Time) (mark cluster.Restoring) {
 	if now.Sub(d.RestoreBegan) < restoreRetention {
 		mark = cluster.Restoring{From: d.Restoring.From, Folder: d.Restoring.Folder, Buckets: slices.Clone(d.Restoring.Buckets)}
@@ -22,8 +22,8 @@ func (d *ClusterDocument) UnfinishedRestore(now time.Time) (mark cluster.Restori
 	return mark
 }
 
-// RecordBackup records an attempt to back up the bucket with a UUID, and forgets the buckets that
-// are not among docs.
+// RecordBackup records an attempt to back up the bucket identified by uuid, and drops the backup
+// status of buckets that are not in docs.
 func (ms *Members) RecordBackup(ctx context.Context, docs []store.BucketDoc, uuid string, attempt cluster.BackupAttempt) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		status, now := cluster.BackupStatus{Completed: doc.Backups[uuid].Completed, Error: attempt.Error}, time.Now().UTC()

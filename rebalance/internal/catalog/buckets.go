@@ -17,8 +17,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Buckets gives access to the buckets' documents. It publishes chain changes as events, and has new
-// maps sent to the nodes.
+// Buckets gives access to the buckets' documents. It publishes chain changes as events, and makes
+// the publisher send new maps to the nodes.
 type Buckets struct {
 	*store.Buckets
 	Events    *actors.Bus[cluster.Event]

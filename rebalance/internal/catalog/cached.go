@@ -103,8 +103,8 @@ func KeepMaintenance(s store.Store) *MaintenanceWindow {
 	return &MaintenanceWindow{kept: Keep[cluster.Maintenance](s, "maintenance")}
 }
 
-// Load reads the window. If it starts in the future, it was written by a faster clock, and is
-// shifted to start now.
+// Load reads the window. A window that starts in the future was written by a manager whose clock
+// was ahead, and is shifted to start now.
 func (m *MaintenanceWindow) Load(ctx context.Context) error {
 	err := m.kept.Load(ctx)
 	if last, now := m.kept.Last(), time.Now().UTC(); last != nil && last.Since.After(now) {

@@ -32,16 +32,17 @@ type ClusterDocument struct {
 	Members []cluster.Member `json:"members"`
 	// Failover is nil if there is none to resume.
 	Failover *cluster.FailoverRequest `json:"failover,omitempty"`
-	// Configured are the nodes of the last configuration that had any.
+	// Configured lists the nodes of the most recent configuration that listed any nodes.
 	Configured []cluster.Node `json:"configured,omitempty"`
 	// Moved lists the members whose new addresses have not been published to clients yet.
 	Moved []string `json:"moved,omitempty"`
-	// Discarded are buckets whose diverged copies on a member have been deleted, while the
-	// permission still applies to other buckets.
+	// Discarded lists the buckets whose diverged copies on a member have been deleted, while the
+	// permission to delete that member's diverged copies still applies to other buckets.
 	Discarded []discarded `json:"discarded,omitempty"`
 	// FormerAgents have not been notified yet that their node no longer uses them.
 	FormerAgents []FormerAgent `json:"former_agents,omitempty"`
-	// FormerEngines may still serve clients. OldStreams, by bucket, may still confirm their writes.
+	// FormerEngines lists the engines at the nodes' old addresses, which may still serve clients.
+	// OldStreams lists, by bucket, the streams that may still confirm writes to those engines.
 	FormerEngines []FormerEngine        `json:"former_engines,omitempty"`
 	OldStreams    map[string]OldStreams `json:"old_streams,omitempty"`
 	// Throttle is nil unless a command has set one.
@@ -72,10 +73,10 @@ func (d *ClusterDocument) SetNode(i int, node cluster.Node) {
 	d.Members[i].Node = node
 }
 
-// Diff returns the nodes of a configuration that are not members, and those that differ from the
-// member. Whichever changed last wins: if the configuration has the same entry as last time, a
-// command has changed the member since, and that change is kept. With keepRemoved, so is the
-// removal of a node.
+// Diff returns the configured nodes that are not members, and those that differ from their member.
+// The most recent change wins: if a node's configuration is the same as last time, a command must
+// have changed the member since, and that change is kept. With keepRemoved, the removal of a node
+// by a command is kept too.
 func (d *ClusterDocument) Diff(configured []cluster.Node, keepRemoved bool) (missing, changed []cluster.Node) {
 	for _, node := range configured {
 		i, asBefore := d.index(node.Name), slices.Contains(d.Configured, node)
@@ -113,8 +114,8 @@ func (d *ClusterDocument) clone() *ClusterDocument {
 	return &copied
 }
 
-// Read returns the document and its revision. Without one it returns an empty document and
-// revision 0.
+// Read returns the cluster document and its revision. If the store has no such document, it returns
+// an empty one and revision 0.
 func (ms *Members) Read(ctx context.Context) (doc *ClusterDocument, revision uint64, err error) {
 	doc = &ClusterDocument{Schema: clusterSchema}
 	if revision, err = ReadJSON(ctx, ms.store, ClusterKey, doc); err != nil {
@@ -126,8 +127,8 @@ func (ms *Members) Read(ctx context.Context) (doc *ClusterDocument, revision uin
 	return doc, revision, nil
 }
 
-// Change edits the document. If it is changed concurrently, edit is called again with the newer
-// one. If edit fails, nothing changes. The directory is updated to match.
+// Change edits the cluster document. After a concurrent change, edit is called again with the newer
+// document. If edit fails, nothing changes. The directory is updated to match.
 func (ms *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) error) error {
 	for {
 		doc, revision, err := ms.Read(ctx)

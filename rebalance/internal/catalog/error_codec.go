@@ -13,14 +13,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Errors convert the errors that the store keeps. The errors of the janitor have no codec; their
-// text and causes are kept.
+// Errors holds the codecs for the errors that are kept in the store. The errors of the janitor have
+// no codec; their text and causes are kept.
 var Errors = errdata.Codecs{
 	Known:   slices.Concat(ownCodecs(), errdata.Common()), // sentinels come first, because they are compared by identity
 	Unknown: func(text string, causes []error) error { return &cluster.RemoteError{Text: text, Causes: causes} },
 }
 
-// PeerErrors convert the errors that managers and agents send each other.
+// PeerErrors holds the codecs for the errors that managers and agents send each other.
 var PeerErrors = errdata.Codecs{
 	Known: slices.Concat(Errors.Known, wire.Refusals(), engine.Errors(), []errdata.Codec{
 		errdata.Plain[*bucketworker.ActiveCopy]("agent_active_copy"),

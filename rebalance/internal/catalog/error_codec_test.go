@@ -98,7 +98,7 @@ func TestErrorsWithoutACodecKeepTheirTextAndCauses(t *testing.T) {
 }
 
 // An error that its codec can't decode is still returned, with the remaining details.
-func TestErrorDataThatCannotBeReadIsStillAnError(t *testing.T) {
+func TestUndecodableErrorDataStillYieldsAnError(t *testing.T) {
 	for _, text := range []string{
 		`{}`,
 		`{"code":"link"}`,

@@ -13,8 +13,9 @@ type Failback struct {
 	VBuckets []uint16 `json:"vbuckets"`
 }
 
-// ExpectFailback records demoted actives, except those that the node only had in place of another
-// node. It counts a crash, unless the node was waiting for actives already.
+// ExpectFailback records a failback for the demoted actives, except for vbuckets that an earlier
+// failback already owes to a node. It counts a crash, unless the node was already waiting for a
+// failback.
 func (h *Healing) ExpectFailback(demoted Failback, at time.Time) {
 	for _, earlier := range h.Failbacks {
 		if earlier.Bucket == demoted.Bucket {
@@ -31,7 +32,7 @@ func (h *Healing) ExpectFailback(demoted Failback, at time.Time) {
 	h.Failbacks = append(slices.Clip(h.Failbacks), demoted)
 }
 
-// FailbackNodes returns the nodes that wait for actives.
+// FailbackNodes returns the nodes that have a pending failback.
 func (h *Healing) FailbackNodes() (nodes []string) {
 	for _, f := range h.Failbacks {
 		nodes = append(nodes, f.Node)
@@ -40,14 +41,14 @@ func (h *Healing) FailbackNodes() (nodes []string) {
 	return slices.Compact(nodes)
 }
 
-// EndFailbacks drops some of the pending failbacks.
+// EndFailbacks removes the pending failbacks for which ends returns true.
 func (h *Healing) EndFailbacks(ends func(Failback) bool) {
 	if slices.ContainsFunc(h.Failbacks, ends) {
 		h.Failbacks = slices.DeleteFunc(slices.Clone(h.Failbacks), ends)
 	}
 }
 
-// CountCrash records a crash, and forgets those that are more than a day older.
+// CountCrash records a crash, and drops the crashes that happened more than a day before it.
 func (h *Healing) CountCrash(node string, at time.Time) {
 	h.Crashes = slices.DeleteFunc(slices.Clone(h.Crashes), func(p pastFailover) bool { return at.Sub(p.At) > 24*time.Hour })
 	h.Crashes = append(h.Crashes[max(0, len(h.Crashes)-maxFailovers+1):], pastFailover{node, at.UTC().Round(0)})

@@ -8,8 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// The limits for former agents, and likewise for former engines. Addresses that stay silent
-// permanently would otherwise pile up.
+// These limits apply to the number of former agents, and likewise of former engines. Addresses that
+// never respond again would otherwise pile up.
 const maxFormersPerNode, maxFormers = 4, 256
 
 // FormerAgent is an agent that may not have been notified yet that its node no longer uses it.

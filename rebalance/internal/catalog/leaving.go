@@ -8,8 +8,9 @@ import (
 )
 
 // Leaving records the nodes that an operator's rebalance is taking out, so that the manager doesn't
-// fill them again by itself. It outlives a failure of that rebalance. It ends when the rebalance
-// completes, or when an operator stops it or starts another one.
+// automatically move data back to them. The record survives a failure of that rebalance. It is
+// removed when the rebalance completes, or when an operator stops the rebalance or starts another
+// one.
 type Leaving struct {
 	Rebalance string   `json:"rebalance_id"`
 	Nodes     []string `json:"nodes"`
@@ -29,8 +30,8 @@ func (l Leaving) Emptying() []string {
 	return l.Nodes
 }
 
-// From returns the nodes that a bucket with these servers should drop. None may be dropped until
-// all nodes that should take their data are servers.
+// From returns the nodes that should leave the bucket, given its current servers. It returns nil
+// until all the nodes that are to receive their data are among servers.
 func (l Leaving) From(bucket string, servers []string) []string {
 	if len(l.Buckets) > 0 && !slices.Contains(l.Buckets, bucket) || len(lists.Exclude(l.Keep, servers...)) > 0 {
 		return nil

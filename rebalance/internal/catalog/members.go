@@ -154,8 +154,8 @@ func (ms *Members) FailedOver() []cluster.Node {
 	return ms.nodes(func(m cluster.Member) bool { return m.Membership == cluster.FailedOver })
 }
 
-// ByMembership returns the active and the failed-over nodes at one moment. With two calls, a node
-// could be among both, or neither.
+// ByMembership returns a consistent snapshot of the active and the failed-over nodes. With two
+// separate calls, a node could appear in both lists, or in neither.
 func (ms *Members) ByMembership() (active, failedOver []cluster.Node) {
 	ms.mu.RLock()
 	defer ms.mu.RUnlock()
@@ -243,8 +243,8 @@ func (ms *Members) TargetNodes(names []string) ([]cluster.Node, error) {
 	return ms.Named(names)
 }
 
-// Try makes a node reachable until done is called. If the node has a temporary name, own is its
-// real one.
+// Try makes a node reachable through the directory until done is called. If the node has a
+// temporary name, own is its real name.
 func (ms *Members) Try(node cluster.Node, own string) (done func()) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
@@ -290,7 +290,7 @@ func (ms *Members) EndpointSource(name string) (func() kv.Endpoint, bool) {
 }
 
 // RecordFailover marks the nodes as failed over, and records the failover so that it can be
-// resumed. also is nil, or makes another change in the same write.
+// resumed. If the function also is not nil, its change is stored in the same write.
 func (ms *Members) RecordFailover(ctx context.Context, request cluster.FailoverRequest, also func(*Healing)) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		if also != nil {
@@ -317,8 +317,8 @@ func (ms *Members) AwaitedBy(doc store.BucketDoc) []string {
 	return ms.Latest().Healing.AwaitedBy(doc, settings.NamesOf(ms.FailedOver()))
 }
 
-// AddBack makes a member active. It withdraws the member from a failover that could not be resumed,
-// which the next manager would try again.
+// AddBack makes member i active. It also removes the member from a recorded failover that could not
+// be resumed, because the next manager would retry that failover.
 func (d *ClusterDocument) AddBack(i int) {
 	d.Members[i].Membership = cluster.Active
 	if d.Failover == nil {
@@ -357,8 +357,8 @@ func (ms *Members) EndDiscard(ctx context.Context, nodes, buckets, others []stri
 	})
 }
 
-// WithdrawDiscard withdraws the permission for all buckets, because the copies have changed since
-// it was given.
+// WithdrawDiscard withdraws the permission to delete the nodes' diverged copies in all buckets,
+// because the copies have changed since the permission was given.
 func (ms *Members) WithdrawDiscard(ctx context.Context, nodes []string) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		for i, m := range doc.Members {
@@ -466,8 +466,9 @@ func (ms *Members) AnnounceMoves(ctx context.Context, buckets *store.Buckets) er
 // ErrNoNodes means that the cluster has no nodes.
 var ErrNoNodes = errors.New("rebalance: Config.Nodes is empty, and the store knows no nodes")
 
-// CheckNewName refuses names with blanks or invisible characters. Names are part of connection
-// names, and engines split requests about connections at blanks. Older stores may have such nodes.
+// CheckNewName rejects node names that contain spaces or invisible characters. Node names are part
+// of connection names, and engines split requests about connections at spaces. Older stores may
+// already contain such names.
 func CheckNewName(name string) error {
 	switch {
 	case strings.ContainsFunc(name, unicode.IsSpace):

@@ -27,16 +27,17 @@ type PendingReturn struct {
 	Without []string `json:"without,omitempty"`
 	// Emptied lists the ephemeral buckets whose copies on the node were proved gone.
 	Emptied []string `json:"emptied,omitempty"`
-	// AwaitsRebuild means that the node may not stop the rebuild: it has done so once,
-	// or lacks the data.
+	// AwaitsRebuild means that the rebuild must not be stopped for this node, because it has
+	// already been stopped for the node once, or because the node lacks the data.
 	AwaitsRebuild bool `json:"awaits_rebuild,omitempty"`
 	// Known has the times of the losses and saved changes that were on record before the failover.
 	// They only serve as identifiers.
 	Known []time.Time `json:"known,omitempty"`
 }
 
-// Precedes reports whether the failover came before the loss or the saved changes dated at. Times
-// aren't compared by order, because clocks may differ.
+// Precedes reports whether the failover happened before the loss or the saved changes with the
+// timestamp at. It looks the timestamp up in Known instead of comparing times, because clocks may
+// differ.
 func (p PendingReturn) Precedes(at time.Time) bool { return !slices.ContainsFunc(p.Known, at.Equal) }
 
 // pastFailover is an automatic failover or a crash of a node.
@@ -67,9 +68,9 @@ func (h *Healing) SetReturn(pending PendingReturn) {
 	h.Returns = append(slices.Clip(h.Returns), pending)
 }
 
-// AwaitedBy returns those of the failed-over nodes that a bucket is waiting for. Their failover has
-// skipped the bucket, so they serve it whenever they are up. A node whose copies were proved gone
-// counts too until it has left the bucket, because it has no outdated copy to serve.
+// AwaitedBy returns the nodes in failedOver that the bucket is waiting for. Their failover has
+// skipped the bucket, so they still serve it whenever they are up. A node whose copies were proved
+// gone is also included until it has left the bucket, because it has no outdated copy to serve.
 func (h *Healing) AwaitedBy(doc store.BucketDoc, failedOver []string) []string {
 	return lists.Keep(failedOver, func(node string) bool {
 		p := h.Return(node)
@@ -97,7 +98,7 @@ func (h *Healing) EndReturn(node string) {
 }
 
 // CancelReturn ends a node's pending return after an operator's command, unless one of the buckets
-// is waiting for the node. The return is the only record of that.
+// is waiting for the node: the pending return is the only record that the bucket is waiting.
 func (d *ClusterDocument) CancelReturn(node string, buckets ...store.BucketDoc) {
 	waits := func(doc store.BucketDoc) bool { return d.Healing.AwaitedBy(doc, []string{node}) != nil }
 	if i := d.index(node); i < 0 || d.Members[i].Membership == cluster.Active || !slices.ContainsFunc(buckets, waits) {
@@ -105,16 +106,16 @@ func (d *ClusterDocument) CancelReturn(node string, buckets ...store.BucketDoc) 
 	}
 }
 
-// AddReturnStep adds a step to the last incident in which a node was failed over, unless that is
-// its last step already.
+// AddReturnStep adds a step to the last incident in which node was failed over, unless the incident
+// already ends with the same step.
 func (h *Healing) AddReturnStep(node string, at time.Time, text string) {
 	if i, steps := h.lastFailover(node); steps != nil && steps[len(steps)-1].Text != text {
 		h.AddStep(i, at, text)
 	}
 }
 
-// SortReturn sorts the incident's steps since a node came back, because some are only recorded when
-// it is added back. No step is moved before the failover.
+// SortReturn sorts by time the incident steps since node came back, because some of them are only
+// recorded later, when the node is added back. No step is moved before the failover.
 func (h *Healing) SortReturn(node string, back, now time.Time) {
 	i, steps := h.lastFailover(node)
 	for last, step := range slices.Backward(steps) {

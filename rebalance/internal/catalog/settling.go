@@ -30,7 +30,8 @@ import (
 //
 // Repeating the write instead would carry out a command long after it was reported as failed.
 //
-// A manager that dies in between leaves either value, as it does if it dies during the write.
+// If the manager dies before it has settled a failed write, the key may have the old or the new
+// value, just as if the manager had died during the write.
 
 // SettlingStore is a store whose failed writes have no effect. Its watches may still report them,
 // so read the key after each change.
@@ -46,13 +47,15 @@ type SettlingStore interface {
 
 const (
 	settleInterval = time.Second
-	// lateWriteLimit is how long a key that has no value is checked after a failed write.
+	// lateWriteLimit is how long a key without a value keeps being checked after a failed write, in
+	// case the write is applied late.
 	lateWriteLimit = 5 * time.Minute
 	// maxFailedValues bounds the values that are remembered for a key whose writes keep failing.
 	maxFailedValues = 8
 )
 
-// counters must never decrease, and skipping a number does no harm, so their writes aren't undone.
+// counters lists the keys whose failed writes aren't undone: their values must never decrease, and
+// skipping a number does no harm.
 var counters = []string{"epoch", "term", "schema"}
 
 // Settling wraps a store, unless it is wrapped already. The result is a [store.Leased] if s is.
@@ -81,7 +84,8 @@ type leasedSettlingStore struct {
 type settlingStore struct {
 	store.Store
 	wake chan struct{}
-	// undone counts settled writes. A read that overlaps a change of it may have seen such a write.
+	// undone counts the settled writes. If it changes during a read, the read may have seen a write
+	// that has since been undone.
 	undone atomic.Uint64
 
 	// locks has the keys that are being written or settled.
@@ -96,11 +100,13 @@ type settlingStore struct {
 // has a nil value and revision 0.
 type attempt struct {
 	before store.Entry
-	// values may replace before. There are none once the writes are settled.
+	// values are the values of the writes, any of which may replace the entry in the field before.
+	// It is empty once the writes are settled.
 	values [][]byte
 	// restored is the revision that settling has given to the old value.
 	restored uint64
-	// flushed is when the store was found to have dealt with the writes; zero until then.
+	// flushed is when the store was found to have processed the writes, or zero if that hasn't
+	// happened yet.
 	flushed time.Time
 }
 
@@ -110,8 +116,8 @@ func (a attempt) hasWritten(e store.Entry) bool {
 
 func isSameValue(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }
 
-// isRefusal reports whether a failed write needs no settling. After a FileError, the stores in a
-// file and in etcd have either written nothing, or accept no more writes.
+// isRefusal reports whether a failed write needs no settling. After a FileError, both the file
+// store and the etcd store have either written nothing, or accept no more writes.
 func isRefusal(err error) bool {
 	return isMismatch(err) || errors.Is(err, store.ErrTooLarge) || errors.Is(err, store.ErrClosed) || errors.As(err, new(*store.FileError))
 }
@@ -181,7 +187,8 @@ func (s *settlingStore) allVisible(prefix string, entries []store.Entry) []store
 	return slices.DeleteFunc(entries, func(e store.Entry) bool { return e.Revision == 0 })
 }
 
-// Watch holds each change back until its write has returned, because reads don't see it earlier.
+// Watch delays each change until the write that caused it has returned, because reads don't see the
+// change before then.
 func (s *settlingStore) Watch(ctx context.Context, prefix string) (<-chan store.Change, error) {
 	changes, err := s.Store.Watch(ctx, prefix)
 	if err != nil {

@@ -124,7 +124,7 @@ func TestAWriteThatArrivesAfterItWasSettledHasNoEffect(t *testing.T) {
 	}
 }
 
-func TestAFullStoreStillTakesTheWritesThatFit(t *testing.T) {
+func TestFullStoreAcceptsWritesThatFit(t *testing.T) {
 	raw, s := newFaultyStore()
 	require.NoError(t, ReplaceJSON(t.Context(), s, "large", 1000))
 	raw.fault = func(value []byte, apply func() error) error {

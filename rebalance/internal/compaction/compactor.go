@@ -27,8 +27,8 @@ const (
 	// compactTimeout is how long a compaction may go without progress. It may have to wait for
 	// those of other buckets.
 	compactTimeout = 30 * time.Minute
-	// listTimeout is how long a node may take to list its files. Its progress can't be
-	// distinguished from the reads of clients, so it needs a fixed timeout.
+	// listTimeout is how long a node may take to list its files. The listing needs a fixed timeout,
+	// because its progress can't be distinguished from the reads of clients.
 	listTimeout = 10 * time.Minute
 )
 
@@ -238,7 +238,7 @@ func (p *process) findFiles(ctx context.Context, before purges) filesListed {
 	return all
 }
 
-// listFiles asks a node for the sizes of its files. It has to open each of them for that.
+// listFiles asks a node for the sizes of its files, which requires the node to open each file.
 func (p *process) listFiles(ctx context.Context, at bucketOnNode) (files map[uint16]kv.FileSize, err error) {
 	err = stall.Limit{After: p.Limit}.Run(ctx, p.counters(at, "ep_io_total_read_bytes"), func(ctx context.Context) (err error) {
 		files, err = enginecmd.Ask(ctx, p.Send, listTimeout, at.Node, at.Bucket, enginecmd.ReadFiles{})
@@ -292,9 +292,9 @@ type vbucket struct {
 	vb     uint16
 }
 
-// Hold keeps compactions of a vbucket from starting until ctx ends. They would compete with its
-// move for the disk, and rewrite a file that may be about to be deleted. A compaction that has
-// already started continues: engines allow that.
+// Hold prevents compactions of a vbucket from starting until ctx ends. They would compete with the
+// vbucket's move for the disk, and rewrite a file that may be about to be deleted. A compaction
+// that has already started continues, because engines allow one during a move.
 func (c *Compactor) Hold(ctx context.Context, bucket string, vb uint16) {
 	at := vbucket{bucket, vb}
 	c.holds.add(at, 1)

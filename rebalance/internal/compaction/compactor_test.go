@@ -93,7 +93,7 @@ func TestACompactionDuringARebalancePurgesNothing(t *testing.T) {
 	})
 }
 
-func TestACopyThatHasMovedAwayIsNoFailure(t *testing.T) {
+func TestMovedCopyDoesNotCountAsCompactionFailure(t *testing.T) {
 	withEngine(t, &slowEngine{err: mcbp.StatusNotMyVBucket}, func(t *testing.T, p *process) {
 		assert.Equal(t, ended{file: onlyFile, skipped: true}, p.compact(t.Context(), onlyFile, nil))
 	})

@@ -10,11 +10,12 @@ import (
 // machine decides which files are compacted, and when: those with the most unused space first, and
 // a few at a time per node.
 type machine struct {
-	// threshold is the percentage of a file that must be unused, perNode the limit per node.
+	// threshold is the percentage of a file that must be unused before it is compacted. perNode
+	// limits the concurrent compactions on each node.
 	threshold, perNode int
 
 	waves map[bucketOnNode]*wave
-	// free is the free disk space of the places that have reported it.
+	// free is the free disk space for each bucket and node, where it has been reported.
 	free map[bucketOnNode]uint64
 	// failed are the files that could not be compacted last time. They are tried last.
 	failed map[compactFile]bool
@@ -71,11 +72,11 @@ func isFragmented(f kv.FileSize, threshold int) bool {
 // clients keep writing meanwhile.
 func roomFor(f kv.FileSize) uint64 { return 2 * f.Data }
 
-// isIdle reports whether a place has no wave.
+// isIdle reports whether no wave is running for the given bucket and node.
 func (m *machine) isIdle(at bucketOnNode) bool { return m.waves[at] == nil }
 
-// handleFilesListed starts a wave for the files of an idle place. threshold is the
-// bucket's own, or 0.
+// handleFilesListed starts a wave for the files of a bucket on a node where no wave is running.
+// threshold is the bucket's own threshold, or 0.
 func (m *machine) handleFilesListed(at bucketOnNode, files map[uint16]kv.FileSize, threshold int) []effect {
 	if !m.isIdle(at) {
 		return nil

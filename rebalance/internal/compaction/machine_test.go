@@ -22,7 +22,7 @@ func compactionOf(bucket, node string, vbs ...uint16) (effects []effect) {
 	return effects
 }
 
-func TestFragmentedFilesAreCompactedAFewAtATimeTheWorstFirst(t *testing.T) {
+func TestMostFragmentedFilesAreCompactedFirstWithLimitedConcurrency(t *testing.T) {
 	m := newMachine(30, 2)
 	at := bucketOnNode{"orders", "n0"}
 	files := map[uint16]kv.FileSize{

@@ -8,21 +8,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// longestRebalance is how long a target holds the purge back. An interrupted rebalance may leave it
-// for ever.
+// longestRebalance limits how long a rebalance's target map prevents tombstones from being purged.
+// An interrupted rebalance may leave its target map in place indefinitely.
 const longestRebalance = 3 * 24 * time.Hour
 
 // purgeNothing is a time before all tombstones. It can't be 0, for which an engine uses
 // its own default.
 var purgeNothing = time.Unix(1, 0)
 
-// A stream that resumes below a purged tombstone rolls back to zero, and a copy that is being built
-// resumes among the oldest changes. So nothing is purged during a rebalance, and after a rebalance
-// or failover the purge doesn't advance for as long as tombstones last.
+// A stream that resumes below a purged tombstone rolls back to zero, and the stream of a copy that
+// is being built resumes among the oldest changes. So nothing is purged during a rebalance, and
+// after a rebalance or failover the purge cutoff doesn't advance for one tombstone lifetime.
 
-// purges has the last change of each bucket's map, by name. A manager doesn't know what happened
-// before its start, so that counts as a change. The map is never modified, so that goroutines can
-// share it.
+// purges records the last change of each bucket's map, by bucket name. The manager's start counts
+// as a change, because it doesn't know what happened earlier. A purges value is never modified, so
+// that goroutines can share it.
 type purges map[string]mapChange
 
 type mapChange struct {
@@ -31,7 +31,7 @@ type mapChange struct {
 	at          time.Time
 }
 
-// after returns a copy that includes the buckets' current maps.
+// after returns a copy of p, updated with the current maps of the buckets in docs.
 func (p purges) after(docs []store.BucketDoc, now time.Time) purges {
 	next := purges{}
 	for _, doc := range docs {

@@ -11,13 +11,14 @@ import (
 const (
 	// Interval is the time between two checks.
 	Interval = 200 * time.Millisecond
-	// settledFor is long enough to rule out stale status: a killed standby is still listed for 5 s,
-	// and the copies must have been polled twice.
+	// settledFor is how long the conditions must hold before the cluster counts as settled. It is
+	// long enough to rule out a stale status: a killed standby is still listed for 5 s, and the
+	// copies must have been polled twice.
 	settledFor = 6 * time.Second
 )
 
-// Await calls check until it finds nothing unmet, and if settled is set, until it has found nothing
-// for 6 s. An error from check ends the wait. If ctx ends first, the error is a
+// Await calls check until it reports no unmet conditions. If settled is set, check must keep
+// reporting none for 6 s. An error from check ends the wait. If ctx ends first, the error is a
 // *[cluster.UnmetError].
 func Await(ctx context.Context, settled bool, check func(context.Context) ([]cluster.Unmet, error)) error {
 	ticker := time.NewTicker(Interval)

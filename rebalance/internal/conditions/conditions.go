@@ -57,7 +57,7 @@ func unsettled(s cluster.Status) (unmet []cluster.Unmet) {
 	return unmet
 }
 
-// Busy says which operation is running.
+// Busy returns the running operation, if any, as an unmet condition.
 func Busy(s cluster.Status) []cluster.Unmet {
 	if s.State != cluster.Idle {
 		return []cluster.Unmet{{Condition: cluster.Balanced, Reason: fmt.Sprintf("the manager is %s", s.State)}}
@@ -192,8 +192,8 @@ func Unserving(s cluster.Status, b cluster.BucketStatus) []cluster.Unmet {
 	return nil
 }
 
-// Unreachable counts the vbuckets of a bucket whose active is on a node that does not
-// run, or is dead.
+// Unreachable counts the vbuckets of b whose active copy is dead, or is on a node that
+// is not running.
 func Unreachable(s cluster.Status, b cluster.BucketStatus) (vbuckets int) {
 	for _, n := range s.Nodes {
 		if n.Gone() {
@@ -220,7 +220,8 @@ func unbalanced(s cluster.Status) []cluster.Unmet {
 	return unmet
 }
 
-// DurableWrites names the writes to a bucket that need a majority of the copies.
+// DurableWrites returns a phrase for messages that describes which writes to b need a majority of
+// the copies.
 func DurableWrites(b cluster.BucketStatus) string {
 	if b.HasMinDurability() {
 		return "any writes (the bucket has a minimum durability)"

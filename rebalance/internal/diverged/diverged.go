@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Saver writes diverged changes to files, and keeps the marks.
+// Saver writes diverged changes to files, and stores a [Mark] for each such copy.
 type Saver interface {
 	Marks(ctx context.Context, bucket string) ([]Mark, error)
 	KeepMarks(ctx context.Context, bucket string, marks []Mark) error
@@ -30,8 +30,8 @@ type Saver interface {
 // ErrCannotSave means that a node's changes can't be saved until its setup changes.
 var ErrCannotSave = errors.New("saving is not set up")
 
-// Mark is a diverged copy whose changes are being saved, or have been. It only applies while the
-// copy's high seqno is High.
+// Mark is the marker for a diverged copy whose changes are being saved, or have been saved. It only
+// applies while the copy's high seqno equals High.
 type Mark struct {
 	Node string `json:"node"`
 	workercmd.Tail
@@ -69,7 +69,7 @@ func CountAsDead(ctx context.Context, s Saver, doc store.BucketDoc, answers map[
 type Node struct {
 	Name   string
 	Copies map[uint16]workercmd.Copy
-	// SetState changes the state of some copies, and ends any streams into them.
+	// SetState changes the state of the copies in tails, and ends any streams into them.
 	SetState func(ctx context.Context, tails []workercmd.Tail, state mcbp.VBucketState) error
 }
 

@@ -37,8 +37,8 @@ type Order struct {
 	// Name identifies the command to agents. Answer is a pointer that receives the answer.
 	Name            string
 	Command, Answer any
-	// Exclusive means that the command waits for the previous such command on the bucket, even if
-	// that one's caller has gone.
+	// Exclusive means that the command waits for the previous exclusive command on the bucket, even
+	// if the caller of that command has gone.
 	Exclusive bool
 	// Do executes the command in this process.
 	Do func(ctx context.Context, at Engine) error

@@ -34,8 +34,8 @@ type Created struct {
 	// State is set if the bucket cannot be used. It is the engine's name for the bucket's state,
 	// such as paused.
 	State string `json:"state,omitempty"`
-	// VBuckets is the maximum number of vbuckets of an existing bucket, 0 if the engine doesn't
-	// say. Map is its last published map.
+	// VBuckets is the maximum number of vbuckets of an existing bucket, or 0 if the engine doesn't
+	// report it. Map is the bucket's last published map.
 	VBuckets int    `json:"vbuckets,omitempty"`
 	Map      []byte `json:"map,omitempty"`
 }
@@ -80,7 +80,8 @@ func (c Create) Do(ctx context.Context, at Engine) (created Created, err error) 
 	}
 	began := time.Now()
 	until := began.Add(createTimeout)
-	// Each attempt has its own ID, because the engine may have restarted since the last one.
+	// Each attempt uses a new incarnation ID, because the engine may have restarted since the
+	// previous attempt.
 	err = retryTemporary(ctx, until, func() error { return server.CreateBucket(ctx, c.Bucket, engineconn.NewIncarnationID()+c.Config) })
 	if created.Found = errors.Is(err, mcbp.StatusKeyExists); err != nil && !created.Found {
 		if refused, ok := errors.AsType[*kv.StatusError](err); ok && refused.Status == mcbp.StatusNotStored && refused.Message == "" {
@@ -205,9 +206,9 @@ func (c DeleteEmpty) Do(ctx context.Context, at Engine) (none None, err error) {
 // Unload ends an incarnation that has refused admission, and keeps its files. It succeeds if that
 // incarnation has ended already.
 //
-// The deletion is forced, so that it counts as a crash. After a clean stop, the next incarnation
-// would continue the branches from before the last crash, because this one couldn't write its new
-// ones.
+// The deletion is forced, so that the engine treats it as a crash. After a clean stop, the next
+// incarnation would continue the failover log branches from before the last crash, because the
+// unloaded incarnation couldn't write its new branches to disk.
 type Unload struct {
 	Bucket string `json:"bucket"`
 	Load   string `json:"load"`
@@ -222,7 +223,8 @@ func (c Unload) Do(ctx context.Context, at Engine) (none None, err error) {
 		return none, err
 	}
 	defer at.Reset() // the connection is left without a bucket
-	// Only the incarnation's own connection can't reach a later incarnation.
+	// Delete the bucket over the pinned connection: any other connection could reach a later
+	// incarnation.
 	return none, pinned.DeleteBucket(ctx, c.Bucket)
 }
 

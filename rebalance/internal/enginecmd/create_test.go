@@ -115,7 +115,7 @@ func TestCreateBucket(t *testing.T) {
 }
 
 // A connection that selects the bucket before it exists is refused, and would then back off.
-func TestABucketThatWasJustCreatedIsUsedAtOnce(t *testing.T) {
+func TestNewBucketIsUsableWithoutBackoff(t *testing.T) {
 	for want, create := range map[int]error{1: nil, 0: mcbp.StatusKeyExists} {
 		resets := 0
 		node := fakeNode{create: func() error { return create }, warm: func() (bool, error) { return true, nil }, resets: &resets}

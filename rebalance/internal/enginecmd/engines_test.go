@@ -109,7 +109,7 @@ func TestCommandsReconnectAfterAnEngineWasLost(t *testing.T) {
 }
 
 // A command for a node that is back doesn't wait for a dial that began during the outage.
-func TestANodeThatIsBackIsAskedAtOnce(t *testing.T) {
+func TestCommandToRecoveredNodeDoesNotWaitForOldDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		away := true
 		endpoint := func() kv.Endpoint {

@@ -17,8 +17,9 @@ type ReadFileSupport struct {
 	Bucket bool `json:"bucket,omitempty"`
 }
 
-// FileSupport is the answer to [ReadFileSupport]: why the engine can't take part at all, and why it
-// can't download. Empty means that it can.
+// FileSupport is the answer to [ReadFileSupport]. It gives the reason why the engine can't take
+// part in file copies at all, and the reason why it can't download files. An empty reason means
+// that the engine can.
 type FileSupport struct {
 	NoFiles     string `json:"no_files,omitempty"`
 	NoDownloads string `json:"no_downloads,omitempty"`
@@ -74,8 +75,8 @@ func (CountDownloads) Do(ctx context.Context, at Engine) (int, error) {
 	return n, unlessNotOffered(err)
 }
 
-// ReleaseSnapshots deletes the bucket's file snapshots, except for running downloads. It is
-// answered with their number.
+// ReleaseSnapshots deletes the bucket's file snapshots, except for running downloads. The answer is
+// the number of deleted snapshots.
 type ReleaseSnapshots struct{}
 
 // Do implements [Command].

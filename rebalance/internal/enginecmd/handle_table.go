@@ -17,7 +17,7 @@ const idleTime = 30 * time.Second
 // HandleTable holds resources that a manager may use again in its next request. Unused ones are
 // discarded after a while, since managers can disappear without releasing them.
 type HandleTable[T any] struct {
-	// Most is the maximum number of entries.
+	// Limit is the maximum number of entries.
 	Limit   int
 	Discard func(T)
 

@@ -34,7 +34,8 @@ type idleConn struct {
 	engineconn.KV
 	bucket   string
 	renewals int64
-	// failed means that the connection could not be made. It is kept for its retry delay.
+	// failed means that connecting has failed. The entry is kept so that its retry
+	// delay still applies.
 	failed bool
 }
 
@@ -97,7 +98,8 @@ func (p *Pool) Do(ctx context.Context, bucket string, exclusive bool, do func(ct
 	return do(ctx, Engine{KV: selected, Server: func() (engineconn.KV, error) { return take("") }})
 }
 
-// take returns an idle connection. With failed, it returns one that could not connect.
+// take returns an idle connection. If failed is set, it returns one whose attempt to
+// connect has failed.
 func (p *Pool) take(bucket string, failed bool) (conn idleConn, found bool) {
 	renewals := p.renewals.Load()
 	return p.idle.Take(func(i idleConn) bool { return i.bucket == bucket && i.renewals == renewals && i.failed == failed })
@@ -123,7 +125,8 @@ func (p *Pool) put(conn idleConn, err error) {
 	_, _ = p.idle.Put(conn)
 }
 
-// Connect opens a connection that only serves to notice when it breaks. lost is closed then.
+// Connect opens a connection whose only purpose is to detect a disconnect. lost is closed when the
+// connection breaks.
 func (p *Pool) Connect(ctx context.Context, bucket string) (conn engineconn.KV, lost <-chan struct{}, err error) {
 	fresh, err := p.takeNew(bucket)
 	if err != nil {

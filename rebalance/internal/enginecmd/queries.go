@@ -37,8 +37,8 @@ func (c ReadStats) Do(ctx context.Context, at Engine) (all []Stat, err error) {
 	return all, err
 }
 
-// Counters returns a function that reads the wanted statistics of a group, as a text that changes
-// when they do. It is for [stall.Limit.Run].
+// Counters returns a function that reads the wanted statistics of a group, and encodes them as a
+// string that changes whenever they change. It is for [stall.Limit.Run].
 func Counters(send Send, node, bucket, group string, wanted func(name string) bool) func(context.Context) (string, error) {
 	return func(ctx context.Context) (string, error) {
 		all, err := Ask(ctx, send, countersLimit, node, bucket, ReadStats{Group: group})
@@ -46,7 +46,8 @@ func Counters(send Send, node, bucket, group string, wanted func(name string) bo
 	}
 }
 
-// countersLimit keeps one lost answer from hiding all later progress.
+// countersLimit is the timeout for reading the counters once, so that one lost answer doesn't hide
+// all later progress.
 const countersLimit = 2 * stall.Interval
 
 // ReadCopies asks for all copies of the bucket, by vbucket. With Items, the engine also counts
@@ -99,8 +100,8 @@ type ReadPosition struct {
 	VB uint16 `json:"vb"`
 }
 
-// Position is the answer to [ReadPosition]: its high seqno, and the highest seqno of a purged
-// tombstone.
+// Position is the answer to [ReadPosition]: the copy's high seqno, and the highest seqno of a
+// purged tombstone.
 type Position struct {
 	High   uint64 `json:"high"`
 	Purged uint64 `json:"purged,omitempty"`
@@ -140,7 +141,7 @@ type ReadGuest struct {
 }
 
 // Guest is the answer to [ReadGuest]. State is as in BucketState of [engineconn.KV]. Map is the
-// published map if the node has nothing else of the bucket.
+// published map, and is set if the node has only the bucket's map.
 type Guest struct {
 	State string `json:"state,omitempty"`
 	Map   []byte `json:"map,omitempty"`
@@ -174,7 +175,7 @@ func (c ReadFeatures) Do(ctx context.Context, at Engine) ([]mcbp.Feature, error)
 	return at.Features(ctx, c.Want)
 }
 
-// ReadManifest asks for the bucket's collections manifest, and for the uid of the one that an
+// ReadManifest asks for the bucket's collections manifest, and for the uid of the manifest that an
 // active copy uses.
 type ReadManifest struct {
 	// Active is the vbucket of an active copy, nil if there is none.
@@ -207,7 +208,7 @@ func (c ReadManifest) Do(ctx context.Context, at Engine) (m Manifest, err error)
 // Survey asks for the bucket's copies and its memory and disk usage.
 type Survey struct{}
 
-// Surveyed is the answer to [Survey]. Usage is zero if the engine doesn't say.
+// Surveyed is the answer to [Survey]. Usage is zero if the engine doesn't report it.
 type Surveyed struct {
 	Copies map[uint16]kv.VBucketInfo `json:"copies"`
 	Usage  health.Usage              `json:"usage"`
@@ -244,7 +245,7 @@ type Admission struct {
 	// Load is the ID of the bucket's incarnation, if it has one.
 	Load string `json:"load,omitempty"`
 	// DurableReplicas is the maximum number of replicas with which the engine accepts durable
-	// writes, 0 if it doesn't say.
+	// writes, or 0 if the engine doesn't report it.
 	DurableReplicas int `json:"durable_replicas,omitempty"`
 }
 
@@ -267,8 +268,8 @@ func (ReadAdmission) Do(ctx context.Context, at Engine) (admission Admission, er
 	return admission, unlessNotOffered(err)
 }
 
-// unlessNotOffered ignores that an engine lacks a statistic. Any other error must not be mistaken
-// for a figure of 0.
+// unlessNotOffered returns nil if err means that the engine lacks a statistic. It returns any other
+// error, which must not be mistaken for a value of 0.
 func unlessNotOffered(err error) error {
 	if engineconn.NotOffered(err) {
 		return nil

@@ -72,11 +72,11 @@ func EachVBucket[T any](fence context.Context, items []T, f func(T) (uint16, err
 }
 
 // Shut disables traffic: the engine refuses writes, though not reads, deletes and touches. It has
-// no effect on an engine that already does, as after a restart.
+// no effect if traffic is already disabled, as it is after a restart.
 type Shut struct{}
 
-// HasShut is the answer to [Shut]: whether clients were admitted before, and the incarnation and
-// its copies if so.
+// HasShut is the answer to [Shut]. It reports whether clients were admitted before the command and,
+// if they were, the bucket's incarnation and copies.
 type HasShut struct {
 	Load     string                    `json:"load,omitempty"`
 	Admitted bool                      `json:"admitted,omitempty"`
@@ -100,12 +100,12 @@ func (Shut) Do(ctx context.Context, at Engine) (result HasShut, err error) {
 
 // Admit enables traffic, which admits clients.
 type Admit struct {
-	// Own are the only vbuckets that clients may write to here, nil for any.
+	// Own lists the only vbuckets that clients may write to on this node; nil allows all.
 	Own []uint16 `json:"own"`
 	// Load is the ID of the incarnation that had admitted clients before.
 	Load string `json:"load,omitempty"`
-	// UUIDs are the expected UUIDs of some of these vbuckets. They reveal a crash if the agent or
-	// the engine has no incarnation ID.
+	// UUIDs holds the expected UUIDs for some of the vbuckets in Own. A mismatch reveals a crash
+	// even if the agent or the engine has no incarnation ID.
 	UUIDs map[uint16]uint64 `json:"uuids,omitempty"`
 }
 
@@ -135,7 +135,7 @@ func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
 }
 
 // Erase deletes the documents of a bucket that was flushed or deleted. The bucket must be loaded.
-// Clients are not let in afterwards.
+// Clients are not admitted afterwards.
 type Erase struct {
 	Bucket string `json:"bucket"`
 	// Delete means that the bucket is also removed from this engine, Deleted that it was deleted
@@ -189,7 +189,7 @@ func (c Erase) empty(ctx context.Context, at Engine) (result Erased, err error) 
 	if err != nil {
 		return result, err
 	}
-	// without the privilege, no snapshots can have been made
+	// Ignore a missing privilege: without it, no snapshots can have been created.
 	if _, err := (ReleaseSnapshots{}).Do(ctx, at); err != nil && !errors.Is(err, mcbp.StatusNoAccess) {
 		return result, err
 	}

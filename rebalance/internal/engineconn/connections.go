@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Connections keeps track of open connections, so that those to a node that is back can
-// retry at once.
+// Connections tracks open connections, so that they can reconnect at once when their
+// node comes back.
 type Connections struct {
 	// AfterAdmission is called when a connection has enabled a bucket's traffic. It may be nil.
 	AfterAdmission func(ctx context.Context, bucket string)
@@ -56,7 +56,7 @@ func (c *Connections) forget(s *kv.Session) {
 	delete(c.open, s)
 }
 
-// Returned says that a node can be reached again, or has its buckets again. Connections that are
+// Returned signals that node is reachable again, or has its buckets again. Connections that are
 // waiting to retry do so now.
 func (c *Connections) Returned(node string) {
 	c.mu.Lock()

@@ -12,8 +12,8 @@ import (
 // ErrLoading means that a bucket cannot be used yet.
 var ErrLoading = fmt.Errorf("the bucket is still being read from disk: %w", mcbp.StatusTemporaryFailure)
 
-// ErrWarmupOOM means that a bucket could not load all its keys, so clients must stay out; see
-// [kv.Warmup].OutOfMemory.
+// ErrWarmupOOM means that a bucket could not load all its keys, so clients must not be admitted;
+// see [kv.Warmup].OutOfMemory.
 var ErrWarmupOOM = errors.New("the bucket's keys did not fit in its memory quota when it was loaded from disk")
 
 // WarmedUp returns nil if a bucket has been loaded from disk, and a temporary failure otherwise.

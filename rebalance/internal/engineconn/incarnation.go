@@ -26,7 +26,7 @@ func NewIncarnationID() string { return "uuid=" + incarnationPrefix + rand.Text(
 // ErrRestarted means that a command relies on an earlier incarnation of the bucket.
 var ErrRestarted = errors.New("the engine may have restarted, so its copies must be compared with their replicas first")
 
-// knownIncarnation is the ID that was read over a connection.
+// knownIncarnation caches the incarnation ID that was read over a connection.
 type knownIncarnation struct {
 	client *kv.Client
 	id     string
@@ -51,8 +51,9 @@ func (s sessionKV) Pin(ctx context.Context) (_ KV, incarnation string, err error
 	return s, incarnation, nil
 }
 
-// PinIncarnation is [KV].Pin for a command that relies on an incarnation. It fails with
-// [ErrRestarted] if the engine has another one. An empty ID matches any incarnation.
+// PinIncarnation is like [KV].Pin, for a command that relies on the incarnation with the ID wanted.
+// It fails with [ErrRestarted] if the engine has a different incarnation. An empty ID matches any
+// incarnation.
 func PinIncarnation(ctx context.Context, bucket KV, wanted string) (KV, error) {
 	pinned, incarnation, err := bucket.Pin(ctx)
 	if err == nil && wanted != "" && incarnation != wanted {
@@ -61,9 +62,10 @@ func PinIncarnation(ctx context.Context, bucket KV, wanted string) (KV, error) {
 	return pinned, err
 }
 
-// LoadedSeqnos returns the seqno that each active copy had in its file: the start of its first
-// checkpoint. The seqno is 0 if so much has changed since that this checkpoint is gone. It returns
-// nil if the engine doesn't list its checkpoints. copies is an earlier reading.
+// LoadedSeqnos returns the seqno that each active copy had when it was loaded from its file, which
+// is the start of its first checkpoint. The seqno is 0 if later changes have displaced that
+// checkpoint. LoadedSeqnos returns nil if the engine doesn't list its checkpoints. copies is an
+// earlier reading.
 func LoadedSeqnos(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo) (loaded map[uint16]uint64, err error) {
 	err = bucket.Stats(ctx, "checkpoint", func(key, value string) {
 		number, name, _ := strings.Cut(strings.TrimPrefix(key, "vb_"), ":")
@@ -89,10 +91,10 @@ func LoadedSeqnos(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketIn
 	return loaded, err
 }
 
-// correctInsideSnapshots is for copies that were promoted inside a snapshot, and have taken no
-// write since. Their first checkpoint starts where that snapshot does, which would look like a
-// loss. An active's first write to disk ends the snapshot, so until then its file is as it was
-// loaded.
+// correctInsideSnapshots corrects loaded for copies that were promoted in the middle of a snapshot,
+// and have taken no write since. Their first checkpoint begins at the start of that snapshot, which
+// would look like data loss. Their persisted seqno is used instead: an active's first write to disk
+// ends the snapshot, so until then its file is as it was loaded.
 func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
 	suspects := map[string]uint16{}
 	for vb, seqno := range loaded {

@@ -55,8 +55,8 @@ type KV interface {
 	Manifest(ctx context.Context) (kv.Manifest, error)
 	SetManifest(ctx context.Context, m kv.Manifest) error
 	// Pin returns a view of the current connection whose calls fail instead of reconnecting, and
-	// the ID of the bucket's incarnation behind it. The ID is empty if the incarnation has none.
-	// The view needs no closing.
+	// the ID of the bucket's incarnation on that connection. The ID is empty if the incarnation has
+	// none. The view need not be closed.
 	Pin(ctx context.Context) (pinned KV, incarnation string, err error)
 	// Client returns the current connection.
 	Client(ctx context.Context) (*kv.Client, error)

@@ -30,7 +30,7 @@ type Options struct {
 	EndReplications func(ctx context.Context, bucket, node string) error
 	// Emptied is called when a flush has emptied the copies of a node that refuses clients.
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
-	// Losing must store a loss that an erasure is about to cause.
+	// Losing is called before an erasure causes a possible loss, and must store that loss.
 	Losing func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
 	Log    *slog.Logger
 }
@@ -39,7 +39,8 @@ type Options struct {
 // they must not be used. Its methods may be called from any goroutine.
 type Eraser struct {
 	Options
-	// writing is held while the list in the store is changed, mu for the copy in memory.
+	// writing is held while the list of erasures in the store is changed. mu guards the
+	// copy in memory.
 	writing sync.Mutex
 	mu      sync.Mutex
 	left    []store.Erasure
@@ -77,8 +78,8 @@ func (e *Eraser) Begin(ctx context.Context, erasure store.Erasure) error {
 	return e.change(ctx, func(left []store.Erasure) []store.Erasure { return withErasure(left, erasure) })
 }
 
-// Flushed must be called before a flush is reported as done. It stores which of the nodes that have
-// missed the flush may be serving clients.
+// Flushed must be called before a flush is reported as done. Of the nodes that have missed the
+// flush, it records those that may be serving clients, as given in mayServe.
 func (e *Eraser) Flushed(ctx context.Context, bucket string, mayServe []string) error {
 	missed := func(x store.Erasure) bool { return x.Bucket == bucket && !x.Deleted }
 	if !slices.ContainsFunc(e.Left(), missed) {
@@ -201,8 +202,8 @@ func (e *Eraser) OnLocked(ctx context.Context, bucket, node string) error {
 	}
 }
 
-// attemptTimeout is the timeout of one attempt on one node. The next one continues
-// where it stopped.
+// attemptTimeout is the timeout of one attempt on one node. The next attempt continues where the
+// previous one stopped.
 const attemptTimeout = 10 * time.Second
 
 // Try runs the outstanding erasures of all nodes that answer.
@@ -294,7 +295,7 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 			if chain.Active() == node {
 				order.Actives = append(order.Actives, uint16(vb))
 			}
-			// a replica too, because the active may never return
+			// Erasing a replica counts as a loss too, because the active may never return.
 			if chain.Contains(node) && slices.Contains(erasure.Serving, chain.Active()) {
 				loss.VBuckets = append(loss.VBuckets, uint16(vb))
 			}

@@ -70,9 +70,9 @@ func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest,
 	return report, nil
 }
 
-// CheckEach is the check before an automatic failover. It returns why some buckets of the scope
-// can't be failed over, and fails if none may be. Unless forecast is set, it records the state of
-// the copies for [Failovers.Execute].
+// CheckEach is the check before an automatic failover. It returns a reason for each bucket in scope
+// that can't be failed over, and an error if something rules out the failover as a whole. Unless
+// forecast is set, it records the state of the copies for [Failovers.Execute].
 func (f *Failovers) CheckEach(ctx context.Context, request cluster.FailoverRequest, scope Scope, forecast bool) (map[string]error, error) {
 	known, err := f.knownFacts(ctx, request)
 	if err != nil {
@@ -118,8 +118,8 @@ func (f *Failovers) dryRuns(ctx context.Context, known *facts, scope Scope, fore
 	}), ctx.Err()
 }
 
-// storedFacts returns the facts that the store has. An operator's request covers all buckets of its
-// own nodes, but not the buckets that wait for other nodes.
+// storedFacts returns the facts that come from the store. An operator's request covers all buckets
+// of the nodes that it names, but not the buckets that are waiting for other nodes.
 func (f *Failovers) storedFacts(request cluster.FailoverRequest, docs []store.BucketDoc) *facts {
 	known := &facts{
 		request: request, docs: docs, active: settings.NamesOf(f.Members.Active()), failedOver: settings.NamesOf(f.Members.FailedOver()),
@@ -172,8 +172,8 @@ func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nod
 
 func (f *Failovers) up(node string) bool { return f.Health.Node(node).State != cluster.NodeDown }
 
-// servingNodes returns those of nodes that may keep serving clients after a failover, because their
-// agents can't be reached.
+// servingNodes returns the subset of nodes that may keep serving clients after a failover, because
+// their agents can't be reached.
 func (f *Failovers) servingNodes(ctx context.Context, nodes []string) (serving []string, err error) {
 	err = f.poll(ctx, func() (sure bool) {
 		serving, sure = nil, true
@@ -189,8 +189,8 @@ func (f *Failovers) servingNodes(ctx context.Context, nodes []string) (serving [
 
 const pollInterval = 100 * time.Millisecond
 
-// poll calls sure until it returns true, for at most twice the time after which a silent node
-// counts as down. It only fails if ctx ends.
+// poll calls sure until it returns true, for at most twice the time after which an unresponsive
+// node counts as down. It only fails if ctx ends.
 func (f *Failovers) poll(ctx context.Context, sure func() bool) error {
 	for deadline := time.Now().Add(2 * f.Limits.Frozen); !sure() && !time.Now().After(deadline); {
 		if !timing.Sleep(ctx, pollInterval) {

@@ -38,9 +38,9 @@ type Scope map[string]Part
 
 // Part is the failover of one bucket.
 type Part struct {
-	// Nodes leave the bucket.
+	// Nodes are the nodes that leave the bucket.
 	Nodes []string
-	// Emptied means that their copies are proved gone.
+	// Emptied means that the copies on Nodes are proved to be gone.
 	Emptied bool
 }
 

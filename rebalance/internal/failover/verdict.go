@@ -31,13 +31,14 @@ type facts struct {
 	serving []string
 }
 
-// leavingNodes returns the nodes that the failover removes from a bucket. These include the nodes
-// of incomplete earlier failovers, which this one completes.
+// leavingNodes returns the nodes that the failover removes from a bucket. They include the nodes of
+// incomplete earlier failovers, which the current failover completes.
 func (f *facts) leavingNodes(bucket string) []string {
 	return lists.Exclude(lists.Union(f.request.Nodes, f.failedOver), f.spared[bucket]...)
 }
 
-// scope covers the buckets that lose one of the request's nodes.
+// scope returns the scope of the failover: the buckets that lose at least one of the
+// request's nodes.
 func (f *facts) scope() Scope {
 	scope := Scope{}
 	for _, doc := range f.docs {
@@ -110,8 +111,8 @@ func (f *facts) unacceptedLosses() *cluster.UnsafeFailover {
 	return unsafe
 }
 
-// checkSuccessors returns a *[cluster.FullNodesError] if a failover would make vbuckets read-only
-// that can be written to now.
+// checkSuccessors returns a *[cluster.FullNodesError] if a failover would make currently writable
+// vbuckets read-only.
 func checkSuccessors(docs []store.BucketDoc, leaving []string, status func(node string) cluster.NodeStatus) error {
 	refused := &cluster.FullNodesError{}
 	full := map[string]cluster.NodeStatus{}

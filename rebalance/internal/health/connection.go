@@ -27,7 +27,8 @@ type Endpoint func(node string) (endpoint kv.Endpoint, ok bool)
 var errGone = errors.New("the node is gone")
 
 // Connector returns an [Options].Connect for KV nodes. If a node accepts connections but does not
-// answer, it keeps waiting, so that the node counts as up as soon as it responds. idle may be nil.
+// answer, the returned function keeps waiting, so that the node counts as up as soon as it
+// responds. idle may be nil.
 func Connector(find Endpoint, frozen time.Duration, idle IdleSince) func(ctx context.Context, node string) (Connection, error) {
 	return func(ctx context.Context, node string) (Connection, error) {
 		endpoint, ok := find(node)
@@ -39,8 +40,8 @@ func Connector(find Endpoint, frozen time.Duration, idle IdleSince) func(ctx con
 			dial = new(net.Dialer).DialContext
 		}
 		endpoint.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
-			// This must time out first, so that an unreachable address is not taken for
-			// a frozen node.
+			// Time out before the node would count as frozen, so that an unreachable address is not
+			// mistaken for a frozen node.
 			ctx, cancel := context.WithTimeout(ctx, frozen*4/5)
 			defer cancel()
 			return dial(ctx, network, addr)
@@ -61,24 +62,24 @@ func Connector(find Endpoint, frozen time.Duration, idle IdleSince) func(ctx con
 type connection struct {
 	*kv.Client
 	endpoint kv.Endpoint
-	// current reports whether the node still has the address.
+	// current reports whether the node still has the address that this connection was opened to.
 	current func() bool
 	node    string
 	idle    IdleSince
 
-	// Only one goroutine at a time checks the buckets, and uses these. loaded has the idle buckets
-	// that the node was seen to serve, and since when each has been idle.
+	// These fields are only used to check the buckets, by one goroutine at a time. loaded maps each
+	// idle bucket that the node was seen to serve to the time since which it has been idle.
 	usage  usageReader
 	loaded map[string]time.Time
 
 	mu     sync.Mutex
 	closed bool
-	// buckets is a second connection, for requests about one bucket after another,
-	// which may take a while.
+	// buckets is a second connection, which queries the buckets one after another. These requests
+	// may be slow.
 	buckets *kv.Client
 }
 
-// Format shows the node for every verb, and keeps fmt away from the password.
+// Format prints the node for every verb, so that fmt never prints the password.
 func (c *connection) Format(f fmt.State, _ rune) {
 	fmt.Fprintf(f, "health connection to %v", c.endpoint)
 }
@@ -287,8 +288,8 @@ func Diagnose(err error) Trouble {
 	return Trouble{Problem: cluster.NodeOther, Reason: fmt.Sprintf("%s: %v", at, err)}
 }
 
-// greeting returns the text that a program other than a KV engine has sent, empty if it
-// is not text.
+// greeting returns the data that a program other than a KV engine has sent, or "" if the data is
+// not text.
 func greeting(e *mcbp.MalformedError) string {
 	text, _, _ := strings.Cut(string(e.Header[:]), "\r")
 	if text = strings.TrimRight(text, "\x00\n"); len(text) < 4 || printableText([]byte(text)) != text {

@@ -8,7 +8,7 @@ import (
 
 // Ephemeral is the part of [Memory] that only ephemeral buckets have. Since 0.8.
 type Ephemeral struct {
-	// Tombstones is an estimate of their memory, and TombstoneAge is how long the
+	// Tombstones is the estimated memory used by tombstones, and TombstoneAge is how long the
 	// engine keeps them.
 	Tombstones   uint64
 	TombstoneAge time.Duration
@@ -53,7 +53,8 @@ func (s statistics) ephemeral(m Memory, number func(key string) uint64) (e Ephem
 	return e
 }
 
-// percentage converts a fraction. It returns 0 if the engine doesn't report a number.
+// percentage converts the statistic key from a fraction to a percentage. It returns 0 if the engine
+// doesn't report a number.
 func (s statistics) percentage(key string) int {
 	fraction, _ := strconv.ParseFloat(s[key], 64)
 	return int(math.Round(100 * fraction))

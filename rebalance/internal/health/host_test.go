@@ -109,7 +109,7 @@ func TestAShutdownIsRememberedUntilTheNodeIsUp(t *testing.T) {
 	}
 }
 
-func TestBothPoolsOfConnectionsAreRead(t *testing.T) {
+func TestUsageIncludesUserAndSystemConnections(t *testing.T) {
 	u, err := ReadUsage(t.Context(), engine(map[string]string{
 		"curr_connections": "30", "system_connections": "12", "max_user_connections": "60000", "max_system_connections": "5000",
 	}))
@@ -121,7 +121,7 @@ func TestBothPoolsOfConnectionsAreRead(t *testing.T) {
 }
 
 // A restarted engine gets no buckets while its node is failed over, so no write fails there.
-func TestANodeWithoutBucketsIsFullIfItsDiskIs(t *testing.T) {
+func TestFullDiskIsDetectedOnNodeWithoutBuckets(t *testing.T) {
 	m, now := newMachine(5*time.Second), time.Unix(1000, 0)
 	m.tick([]string{"n1"}, now)
 	m.handleOpened("n1", "8.0.1", now)

@@ -9,8 +9,8 @@ import (
 )
 
 // An engine visits every vbucket to report a bucket's usage, and sends about a thousand statistics.
-// So a check reads the busy buckets and one idle bucket, in turn. It repeats the last usage of the
-// other idle buckets, unless there is a sign of a change:
+// So each check reads only the busy buckets and one idle bucket, chosen round-robin. It reuses the
+// last usage of the other idle buckets, unless there is a sign of a change:
 //
 //	what changes                        how the check knows
 //	failed reads or writes              it asks for these two counters
@@ -18,9 +18,9 @@ import (
 //	operations, refused writes          the engine has counted more requests than the buckets that were read
 //	a hanging disk, open connections    every bucket's statistics have these for the whole engine
 //
-// The remaining statistics, such as the quota or the size of the files after a compaction, follow
-// at the bucket's next reading. Embedded nodes don't count requests, so none of their buckets is
-// ever idle.
+// The remaining statistics, such as the quota or the size of the files after a compaction, are
+// updated at the bucket's next reading. Embedded nodes don't count requests, so none of their
+// buckets is ever idle.
 
 // IdleSince returns since when the copies of a bucket on a node have been unchanged and on disk, or
 // zero if no recent poll has shown that.
@@ -40,8 +40,8 @@ type usageReader struct {
 	last map[string]usageReading
 	// count is the number of readings so far.
 	count uint64
-	// others is the number of requests that the engine has counted beyond those in last: for
-	// deleted buckets, for example.
+	// others is the part of the engine's total request count that the buckets' last readings don't
+	// account for, such as the requests to deleted buckets.
 	others uint64
 }
 
@@ -88,8 +88,9 @@ func (u *usageReader) read(ctx context.Context, engine bucketReader, buckets []s
 	return all, nil
 }
 
-// due returns the buckets that must be read, and the other idle ones. The busy buckets come last,
-// so that as few requests as possible arrive between their readings and the engine's total.
+// due returns the buckets that must be read, and the remaining idle ones. The busy buckets come
+// last, so that as few requests as possible arrive between reading their counts and reading the
+// engine's total.
 func (u *usageReader) due(buckets []string) (due, idle []string) {
 	for _, name := range buckets {
 		if u.last[name].idle {
@@ -110,14 +111,15 @@ func (u *usageReader) requests() (sum uint64) {
 	return sum
 }
 
-// update reads a bucket, unless it has had no requests, and its copies and its counters of failures
-// are unchanged.
+// update reads a bucket's usage. It skips the reading if the bucket has had no requests
+// (unrequested), and its copies and failure counters are unchanged.
 func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket string, unrequested bool) error {
 	was, known := u.last[bucket]
 	reading := usageReading{since: engine.idleSince(ctx, bucket)}
 	if unrequested && reading.since.Equal(was.since) {
-		// Backups and other DCP clients also read from disk, but the engine doesn't count their
-		// requests. otherwise the reading reports any error
+		// Check the failure counters even without requests: backups and other DCP clients also read
+		// from disk, but the engine doesn't count their requests. If this query fails, the full
+		// reading below reports any error.
 		if stats, err := engine.failures(ctx, bucket); err == nil && stats.failures() == was.failures {
 			return nil
 		}

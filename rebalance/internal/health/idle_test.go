@@ -87,7 +87,7 @@ func (e *countingEngine) check() []string {
 	return read
 }
 
-func TestIdleBucketsAreReadInTurn(t *testing.T) {
+func TestIdleBucketsAreReadRoundRobin(t *testing.T) {
 	e := newCountingEngine(t)
 	for _, name := range append(e.names, "a") {
 		assert.Equal(t, []string{name}, e.check())

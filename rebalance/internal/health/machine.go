@@ -30,8 +30,8 @@ const (
 	// many start at once in large clusters.
 	bucketInterval  = 2 * time.Second
 	maxBucketChecks = 16
-	// bucketDelay puts these checks just after the polls of the copies, which have the same
-	// interval and show which buckets are idle.
+	// bucketDelay schedules the bucket checks just after the polls of the copies, which have the
+	// same interval and show which buckets are idle.
 	bucketDelay = 100 * time.Millisecond
 	// loadTime is how long a bucket may be missing before the node counts as down. New buckets take
 	// a moment to load.
@@ -62,8 +62,8 @@ type node struct {
 	// connected means that there is a connection for health checks. since is when it was opened.
 	connected bool
 	since     time.Time
-	// asking means that a check, or an attempt to connect, is in progress. asked is the start of
-	// the first one since the last answer.
+	// asking means that a check, or an attempt to connect, is in progress. asked is when the first
+	// check or attempt since the node's last answer began.
 	asking bool
 	asked  time.Time
 	// heard is when the node last sent a byte on any connection.
@@ -88,7 +88,8 @@ type bucketCheck struct {
 	// done means that the buckets were checked at least once on this connection.
 	done bool
 	next time.Time
-	// unready has the buckets that the node does not serve, and when that began.
+	// unready has an entry for each bucket that the node does not serve, with the time since which
+	// it hasn't served the bucket.
 	unready map[string]unready
 	// unloadable is set if a bucket could not be loaded completely.
 	unloadable Trouble
@@ -101,7 +102,7 @@ type unready struct {
 	since   time.Time
 }
 
-// isSilent reports whether the problem is a lack of answers, so that the node may still be running.
+// isSilent reports whether the node is merely unresponsive, and so may still be running.
 func (e Trouble) isSilent() bool {
 	return e.Problem == cluster.NodeUnreachable || e.Problem == cluster.NodeFrozen || e.Problem == cluster.NodeNoAgent
 }
@@ -181,8 +182,8 @@ func (m *machine) checkNow(names []string, now time.Time) []effect {
 	return m.ask(now)
 }
 
-// inspect returns the nodes whose buckets to check now. Buckets that are being loaded are always
-// checked in time.
+// inspect returns the bucket checks to start now. Nodes that are loading buckets are exempt from
+// maxBucketChecks, so their checks are never delayed.
 func (m *machine) inspect(now time.Time) (effects []effect) {
 	begun := 0
 	for _, name := range m.order {
@@ -275,8 +276,8 @@ func (m *machine) handleAnswer(name string, now time.Time) []effect {
 	return m.updateState(n, now)
 }
 
-// handleDisconnect handles the end of a connection. Only the next attempt to connect shows the
-// cause. It starts at once, unless the connection was very short.
+// handleDisconnect handles the end of a connection. Only the next attempt to connect reveals the
+// cause. That attempt starts at once, unless the connection was very short-lived.
 func (m *machine) handleDisconnect(name string, now time.Time) {
 	n := m.nodes[name]
 	if n == nil || !n.connected {
@@ -311,8 +312,8 @@ func (m *machine) handleConnectFailure(name string, f Trouble, now time.Time) []
 	return m.updateState(n, now)
 }
 
-// handleInspection handles the result of a check of the buckets. found has the buckets that the
-// node does not serve, and whether it is loading them. usage is nil if it was not requested.
+// handleInspection handles the result of a check of the buckets. found maps each bucket that the
+// node does not serve to whether the node is loading it. usage is nil if it was not requested.
 func (m *machine) handleInspection(name string, found map[string]bool, usage map[string]Usage, err error, now time.Time) []effect {
 	m.discountSuspension(now)
 	n := m.nodes[name]
@@ -403,8 +404,8 @@ func (m *machine) updateState(n *node, now time.Time) []effect {
 	return []effect{changed{Change{before, n.Node}}}
 }
 
-// silentSince returns when a node's silence began: when it last sent something or, if that was long
-// before the current check, when the check began.
+// silentSince returns when a node became unresponsive: the time at which it last sent something or,
+// if that was long before the current check, the start of the check.
 func (m *machine) silentSince(n *node) time.Time {
 	if n.heard.After(n.asked.Add(-2 * m.interval)) {
 		return n.heard
@@ -412,8 +413,8 @@ func (m *machine) silentSince(n *node) time.Time {
 	return n.asked
 }
 
-// untilTick returns the time until the next tick. It is shorter if a node may count as frozen
-// before that.
+// untilTick returns the time until the next tick. The tick comes early if a node may count as
+// frozen before the regular one.
 func (m *machine) untilTick(now time.Time) time.Duration {
 	if len(m.nodes) == 0 {
 		return maxInterval
@@ -478,7 +479,7 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	if reason := strings.Trim(cmp.Or(n.Refuses, n.Full)+"; "+n.Machine.Unwritable, "; "); reason != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: reason, Since: now}
 	}
-	// without a bucket, no write can fail
+	// Without a bucket there are no failed writes to reveal a full disk, so check the free space.
 	if disk := n.Machine.Disk; len(n.buckets.signs) == 0 && disk.Size > 0 && disk.Free < minFreeDisk {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: "its disk is full", Since: now}
 	}

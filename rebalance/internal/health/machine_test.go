@@ -110,7 +110,7 @@ func TestNodeThatAnswersIsUp(t *testing.T) {
 	assert.InDelta(t, 55, c.asked["n1"], 6, "about once a second")
 }
 
-func TestSilentNodeIsFrozenAfterTheLimit(t *testing.T) {
+func TestUnresponsiveNodeCountsAsFrozenAfterTimeout(t *testing.T) {
 	c := newClinic()
 	c.pass(10*time.Second, c.answers)
 	last := c.nodes["n1"].heard
@@ -132,7 +132,7 @@ func TestNodeThatStillSendsIsNotFrozen(t *testing.T) {
 	c.expect(t, cluster.NodeDown, cluster.NodeFrozen)
 }
 
-func TestKilledNodeIsDownWhenItRefuses(t *testing.T) {
+func TestKilledNodeCountsAsDownWhenItRefusesConnections(t *testing.T) {
 	c := newClinic()
 	c.pass(10*time.Second, c.answers)
 	c.handleDisconnect("n1", c.now)
@@ -147,7 +147,7 @@ func TestKilledNodeIsDownWhenItRefuses(t *testing.T) {
 	c.expect(t, cluster.NodeUp, "")
 }
 
-func TestSilenceWhileTheManagerIsPausedIsIgnored(t *testing.T) {
+func TestMissingResponsesDuringManagerPauseAreIgnored(t *testing.T) {
 	c := newClinic()
 	c.pass(10*time.Second, c.answers)
 	c.pass(2*time.Second, nil) // a question is in flight
@@ -188,7 +188,7 @@ func TestNodeThatFreezesAfterAPauseOfTheManagerIsNoticed(t *testing.T) {
 	c.expect(t, cluster.NodeDown, cluster.NodeFrozen)
 }
 
-func TestShortPausesOfTheManagerAreIgnoredEvenIfTheLimitIsShort(t *testing.T) {
+func TestShortManagerPausesAreIgnoredEvenWithShortTimeout(t *testing.T) {
 	c := newClinic()
 	c.machine = newMachine(time.Second)
 	c.pass(10*time.Second, c.answers)
@@ -224,7 +224,7 @@ func TestNodeThatRestartsIsDownUntilItsBucketsAreLoaded(t *testing.T) {
 	c.expect(t, cluster.NodeUp, "")
 }
 
-func TestNewBucketHasTimeToBeCreated(t *testing.T) {
+func TestNewBucketGetsGracePeriodForCreation(t *testing.T) {
 	c := newClinic()
 	c.pass(10*time.Second, c.answers)
 	c.unready = map[string]bool{"new": true}
@@ -237,7 +237,7 @@ func TestNewBucketHasTimeToBeCreated(t *testing.T) {
 	c.expect(t, cluster.NodeDown, cluster.NodeWarmingUp)
 }
 
-func TestFullNodeIsUpAndSaysSo(t *testing.T) {
+func TestFullNodeIsReportedAsUpAndFull(t *testing.T) {
 	c := newClinic()
 	c.memory = Memory{Used: 101, Quota: 100, Full: 100}
 	c.pass(bucketInterval+time.Second, c.answers)
@@ -245,7 +245,7 @@ func TestFullNodeIsUpAndSaysSo(t *testing.T) {
 	assert.Contains(t, c.nodes["n1"].Reason, `bucket "b" has used up its memory`)
 }
 
-func TestNodeThatFreezesWhileItStartsIsFrozen(t *testing.T) {
+func TestFreezeDuringNodeStartupIsDetected(t *testing.T) {
 	c := newClinic()
 	c.pass(time.Second, c.refuses)
 	c.expect(t, cluster.NodeDown, cluster.NodeRefused)

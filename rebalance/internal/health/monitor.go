@@ -42,10 +42,10 @@ type Options struct {
 	// Former returns the buckets that a node may still have although it was failed over. Only their
 	// statistics show whether its disk works. Former may be nil.
 	Former func(node string) []string
-	// Connect connects to a node. The address may have changed since the last call. If it is nil,
-	// no node is checked.
+	// Connect connects to a node, whose address may have changed since the last call. If Connect is
+	// nil, no node is checked.
 	Connect func(ctx context.Context, node string) (Connection, error)
-	// Lookups describes any problem with the lookups of a node's name, if anything. It must not
+	// Lookups describes any problem with resolving a node's host name. It must not
 	// block, and may be nil.
 	Lookups func(ctx context.Context, node string) string
 	// Heard returns when nodes last sent something over connections that do not go through
@@ -324,7 +324,7 @@ func (p *process) forget(names []string) {
 	maps.DeleteFunc(p.requests, func(name string, _ requestScope) bool { return !present[name] })
 }
 
-// collectLastHeard passes to the machine when each node last sent something.
+// collectLastHeard passes each node's last-heard time to the machine.
 func (p *process) collectLastHeard() {
 	for name, at := range p.Heard() {
 		p.machine.recordTraffic(name, at)
@@ -409,8 +409,8 @@ func (p *process) inspect(c *actors.Context, e inspect) {
 	})
 }
 
-// formerUsage returns the usage of those buckets that a failed-over node still has. Its memory
-// never counts as full, because only the rebalance that brings the node back frees any.
+// formerUsage returns the usage of the buckets that a failed-over node still has. The node's memory
+// never counts as full, because only the rebalance that brings the node back can free memory there.
 func formerUsage(ctx context.Context, connection Connection, buckets []string) (map[string]Usage, error) {
 	unready, err := connection.Unready(ctx, buckets)
 	if err != nil {
@@ -424,7 +424,8 @@ func formerUsage(ctx context.Context, connection Connection, buckets []string) (
 	return usage, err
 }
 
-// measure returns nil if there is no report. A node's health doesn't depend on one.
+// measure fetches the agent's report about the node's machine, or returns nil if there is none. A
+// node's health doesn't depend on getting a report.
 func (p *process) measure(ctx context.Context, name string, connection Connection) *reading {
 	asked := time.Now()
 	report, err := connection.Machine(ctx)
@@ -464,8 +465,8 @@ type requestScope struct {
 	end context.CancelCauseFunc
 }
 
-// While returns a context for a request to a node. It ends, with the error from [Options].Silent,
-// as soon as the node counts as silent, which may be immediately.
+// While returns a context for a request to a node. The context is cancelled, with the error from
+// [Options].Silent, as soon as the node counts as unresponsive, which may be immediately.
 func (m *Monitor) While(ctx context.Context, node string) (context.Context, context.CancelFunc) {
 	answering := m.requestsTo(node)
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -494,8 +495,8 @@ func (m *Monitor) requestsTo(node string) requestScope {
 	return p
 }
 
-// noteSilence ends the requests to a node that has become silent. Requests after its return get a
-// new context. m.mu must be held.
+// noteSilence cancels the requests to a node that has become unresponsive. Requests after the
+// node's return get a new context. m.mu must be held.
 func (m *Monitor) noteSilence(n Node) {
 	p, waited := m.requests[n.Name]
 	switch {

@@ -243,7 +243,7 @@ func TestFailuresOfRealConnectionsAreDiagnosed(t *testing.T) {
 	assert.NotZero(t, m.Node("fine").DiskFree)
 }
 
-func TestAConnectionThatBreaksDuringLoginIsNoLoginProblem(t *testing.T) {
+func TestDisconnectDuringLoginIsNotReportedAsLoginFailure(t *testing.T) {
 	for _, cause := range []error{syscall.EPIPE, syscall.ECONNRESET} {
 		assert.Equal(t, cluster.NodeRefused, Diagnose(&kv.ConnectError{Step: kv.StepSASL, Err: cause}).Problem, cause)
 	}

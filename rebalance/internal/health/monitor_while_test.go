@@ -10,7 +10,7 @@ import (
 )
 
 // Later requests end at once, whether or not a request was waiting when the node fell silent.
-func TestRequestsToASilentNodeEndAtOnce(t *testing.T) {
+func TestRequestsToUnresponsiveNodeFailImmediately(t *testing.T) {
 	silent := errors.New("silent")
 	monitor := New(Options{Silent: func(Node) error { return silent }})
 	p := process{Monitor: monitor}

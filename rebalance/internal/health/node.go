@@ -13,8 +13,8 @@ import (
 type Node struct {
 	Name  string
 	State cluster.NodeState
-	// Since is when State began. For a node that stopped responding, it is when it last sent
-	// something.
+	// Since is when the node entered State. For an unresponsive node, this is when the node last
+	// sent something.
 	Since time.Time
 	// LastHeard is when the node last sent something, if it is [Node.Gone] and was up before.
 	LastHeard time.Time
@@ -30,13 +30,13 @@ type Node struct {
 	// Exited means that the node is down, and that its agent has proof that the engine's process
 	// has ended.
 	Exited bool
-	// FullBuckets names the buckets that lack memory, separated by blanks, if that is the only
-	// problem of a node that is full. It is a string so that nodes can be compared.
+	// FullBuckets is a space-separated list of the buckets that lack memory, if lack of memory is
+	// the only problem of a full node. It is a string so that Node values are comparable.
 	FullBuckets string
 	// DiskWasFull means that writes to the node's disk failed when it last had a bucket, and that
 	// no agent has measured the disk since.
 	DiskWasFull bool
-	// Refuses says why a bucket can't admit clients until it is loaded again, or is empty.
+	// Refuses is the reason why a bucket can't admit clients until it is reloaded, or "".
 	Refuses string
 	// lookups is the last result of [Options].Lookups.
 	lookups string

@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// SetRefusing records which buckets refuse clients because they were loaded on a full disk, by
-// node. The checks can't find that out: an engine only says so when it is told to admit clients.
+// SetRefusing records, by node, which buckets refuse clients because they were loaded on a full
+// disk. Health checks can't detect this, because an engine only reports it when asked to admit
+// clients.
 func (m *Monitor) SetRefusing(buckets map[string][]string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

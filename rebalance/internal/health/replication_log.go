@@ -16,7 +16,7 @@ func ReplicationLog(log *slog.Logger, gone func(node string) bool) *slog.Logger 
 type replicationLog struct {
 	slog.Handler
 	gone func(node string) bool
-	// with are the logger's own attributes.
+	// with holds the attributes that have been added to the logger.
 	with []slog.Attr
 }
 

@@ -104,7 +104,7 @@ type Disk struct {
 	Free *uint64
 	// Size and Device are as in [hoststat.Space].
 	Size, Device uint64 `json:",omitempty"`
-	// directory has the bucket's files.
+	// directory is the directory that contains the bucket's files.
 	directory string
 	// Failures counts the failed writes since the bucket was loaded. It grows every second while
 	// the disk is full.
@@ -208,7 +208,7 @@ func (s statistics) usage() (u Usage, err error) {
 		u.Active = new(number("curr_items"))
 	}
 	u.Operations = number("cmd_get") + number("cmd_set") + number("delete_hits")
-	// The first two only count a write once it is on disk.
+	// The first two statistics only count a write once it is on disk.
 	u.Memory.Accepted = number("vb_active_ops_create") + number("vb_active_ops_update") + number("vb_active_queue_fill")
 	if _, reported := s["cmd_mutation"]; reported {
 		u.Memory.Attempted = new(number("cmd_mutation"))
@@ -234,8 +234,8 @@ func (s statistics) failures() [2]string {
 	return [2]string{s["ep_data_read_failed"], s["ep_data_write_failed"]}
 }
 
-// requests returns how many reads and writes of clients the engine has counted for the bucket, and
-// for all buckets. ok is false if it doesn't say.
+// requests returns how many client reads and writes the engine has counted for the bucket, and for
+// all buckets. ok is false if the engine doesn't report these counts.
 func (s statistics) requests() (bucket, all uint64, ok bool) {
 	reads, noReads := strconv.ParseUint(s["cmd_lookup"], 10, 64)
 	writes, noWrites := strconv.ParseUint(s["cmd_mutation"], 10, 64)

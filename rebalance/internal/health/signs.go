@@ -34,7 +34,7 @@ type failureCounters struct {
 	rate    float64
 }
 
-// after returns the signs, updated with the result of a new check.
+// after returns a copy of c, updated with the usage u from a new check.
 func (c failureCounters) after(u Usage, now time.Time) failureCounters {
 	if u.Disk.Failures > c.Disk.Failures {
 		c.writeFailed = now
@@ -60,8 +60,9 @@ func (c failureCounters) after(u Usage, now time.Time) failureCounters {
 
 func (m Memory) aboveLimit() bool { return m.Full > 0 && m.Used > m.Full }
 
-// isOutOfMemory reports whether the bucket has no memory for writes. One that ejects documents
-// often exceeds its limit for a moment, even under reads alone.
+// isOutOfMemory reports whether the bucket has no memory for writes. Being above the limit is not
+// enough for a bucket that ejects documents, which often exceeds its limit briefly, even under a
+// read-only load.
 func (c failureCounters) isOutOfMemory() bool {
 	return c.staysAbove || c.Memory.aboveLimit() && (c.Memory.Ejects == EjectsNothing || c.Memory.Documents > c.Memory.Full)
 }
@@ -95,8 +96,8 @@ func outOfMemory(all map[string]failureCounters) string {
 	return strings.Join(buckets, " ")
 }
 
-// readSigns evaluates the usage of all buckets. It returns their updated signs, why the node takes
-// no more data, and why it can't read its disk.
+// readSigns evaluates the usage of all buckets. It returns their updated failure counters, why the
+// node takes no more data, and why the node can't read its disk.
 func readSigns(
 	before map[string]failureCounters, usage map[string]Usage, now time.Time,
 ) (all map[string]failureCounters, full, unreadable string) {
@@ -159,8 +160,8 @@ type outages [3]time.Time
 
 func (o *outages) add(at time.Time) { *o = outages{o[1], o[2], at} }
 
-// dropCurrent drops the current outage, which began at since, because the engine was stopped on
-// purpose. It takes another crash for the node to be flapping again.
+// dropCurrent removes the current outage from o, because the engine was stopped on purpose; since
+// is when that outage began. The node only counts as flapping again after another crash.
 func (o *outages) dropCurrent(since time.Time) {
 	if !o[2].Before(since) {
 		*o = outages{{}, o[0], o[1]}

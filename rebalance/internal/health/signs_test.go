@@ -51,7 +51,7 @@ func TestFailureCountersRevealAnUnhealthyNode(t *testing.T) {
 
 // Engines count a refused read from disk, or a refused change from a replication, like
 // a refused write.
-func TestFullMeansThatWritesAreRefused(t *testing.T) {
+func TestNodeCountsAsFullOnlyIfWritesAreRefused(t *testing.T) {
 	for name, test := range map[string]struct {
 		// grow lists the statistics that grow from one check to the next, and used is the memory at
 		// each check.

@@ -64,7 +64,8 @@ func adviceForNodesDown(
 }
 
 // adviceForSwappedAgents returns the command that corrects the addresses of nodes whose agents
-// answer at those of other members. Such nodes count as down, but starting them wouldn't help.
+// answer at the addresses of other members. Such nodes count as down, but starting them wouldn't
+// help.
 func adviceForSwappedAgents(
 	members []cluster.Member, statuses []cluster.NodeStatus, answers func(other, node string) bool,
 ) []cluster.Remedy {
@@ -109,9 +110,9 @@ func allowForFailover(status *cluster.Status, docs []store.BucketDoc) {
 	}
 }
 
-// startOrFailOver doesn't advise failing over a node that may still serve clients, if its
-// successors don't answer in time. The failover could stop halfway, and take working vbuckets
-// offline.
+// startOrFailOver advises starting the nodes in down, or failing them over. It doesn't suggest a
+// failover if a node may still serve clients and the nodes that would take over are in unpolled:
+// the failover could stop halfway, and take working vbuckets offline.
 func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down, unpolled []string) cluster.Remedy {
 	var mayServe, slow []string
 	for _, n := range statuses {
@@ -241,12 +242,13 @@ func adviceForMissingCopies(
 // plans describes the work that the manager or an operator has already decided on. Advice must not
 // cancel it.
 type plans struct {
-	// awaited are the nodes that the manager will add back, and unhealthy those of them that need a
+	// awaited are the nodes that the manager will add back. unhealthy is the subset that needs a
 	// repair first.
 	awaited, unhealthy []string
 	// imminent means that the manager is about to start a rebalance.
 	imminent bool
-	// halfBack means that a node was added back, but needs an operator for its other buckets.
+	// halfBack means that a node was added back, but needs an operator to rejoin its
+	// remaining buckets.
 	halfBack bool
 	// finish is the advice that completes the removal of the nodes in leaving. Both are nil while
 	// the cluster may need these nodes.
@@ -289,8 +291,8 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	return p
 }
 
-// isRebuildStuck reports whether the rebuild has failed while copies are diverged. No
-// retry deletes those.
+// isRebuildStuck reports whether the rebuild has failed while there are diverged copies, which no
+// retry will delete.
 func (in *Inspector) isRebuildStuck(docs []store.BucketDoc) bool {
 	pending, repairs := in.Members.Latest().Healing.Rebuild, in.Snapshot().Repairs
 	return pending != nil && pending.Failures > 0 &&

@@ -76,7 +76,7 @@ func TestAFailoverIsOnlyAdvisedIfAnotherNodeHasACopy(t *testing.T) {
 	}
 }
 
-func TestNoFailoverIsAdvisedFromANodeThatMayServeToASlowOne(t *testing.T) {
+func TestFailoverFromPossiblyServingNodeToSlowNodeIsNotAdvised(t *testing.T) {
 	docs := []store.BucketDoc{{Name: "orders", Map: vbmap.Map{{"n0", "n1"}, {"n2", "n0"}}}}
 	advised := func(problem cluster.NodeProblem, unpolled string) cluster.Remedy {
 		return startOrFailOver(docs, []cluster.NodeStatus{{Node: "n0", State: cluster.NodeDown, Problem: problem}},

@@ -46,8 +46,8 @@ var (
 // collectTimeout bounds a scrape. It may have to read from the store.
 const collectTimeout = 5 * time.Second
 
-// collectBuckets fails the scrape if the store can't be read, because missing series
-// would resolve alerts.
+// collectBuckets collects the metrics of the buckets. It fails the scrape if the store can't be
+// read, because missing series would resolve alerts.
 func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), collectTimeout)
 	defer cancel()

@@ -202,7 +202,7 @@ func loggedMove(event cluster.Event) []cluster.LoggedEvent {
 	return nil
 }
 
-// loggedSteps returns the phases that end and begin with a step.
+// loggedSteps returns the log entries for the phases that end and begin with a step of a move.
 func loggedSteps(e cluster.MoveStepped) (entries []cluster.LoggedEvent) {
 	phase := func(what string, step cluster.Step) {
 		var name string
@@ -229,7 +229,8 @@ func loggedSteps(e cluster.MoveStepped) (entries []cluster.LoggedEvent) {
 	return entries
 }
 
-// loggedJanitor leaves out periodic runs that have found nothing.
+// loggedJanitor returns the log entries for a janitor run. Periodic runs that have found nothing
+// are not logged.
 func loggedJanitor(r cluster.JanitorReport) []cluster.LoggedEvent {
 	problem := r.Problem()
 	if problem == nil && r.Fixes() == 0 && r.Reason == janitor.ReasonPeriodic {

@@ -133,7 +133,7 @@ func TestTheMemoryOfTheEventLogIsBounded(t *testing.T) {
 }
 
 // Every type of event that the log has is in the table of docs/monitoring.md, and no other.
-func TestTheDocumentedEventTypes(t *testing.T) {
+func TestDocumentedEventTypesMatchTheCode(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/monitoring.md")
 	require.NoError(t, err)
 	_, section, _ := strings.Cut(string(page), "\n## The event log\n")
@@ -165,7 +165,7 @@ func TestTheDocumentedEventTypes(t *testing.T) {
 
 // For any order of writes and reads, the log has the last events, without a gap, and no more than
 // it has room for.
-func TestTheEventLogIsARing(t *testing.T) {
+func TestEventLogIsRingBuffer(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		size := rapid.IntRange(1, 9).Draw(t, "size")
 		l := newEventLog(size)

@@ -132,8 +132,8 @@ func roleIn(chain vbmap.Chain, node string) string {
 	return roleReplica
 }
 
-// vbucketFacts is everything known about one vbucket. The findings are derived from that, without
-// asking any node.
+// vbucketFacts is everything known about one vbucket. The findings are derived from these facts,
+// without querying any node.
 type vbucketFacts struct {
 	doc store.BucketDoc
 	vb  uint16
@@ -141,7 +141,7 @@ type vbucketFacts struct {
 	copies []cluster.ExplainedCopy
 	// active and failedOver are the names of the active and the failed-over members.
 	active, failedOver []string
-	// unsafe reports whether a failover of nodes would lose anything, in any bucket.
+	// unsafe reports whether failing over the given nodes would lose data in any bucket.
 	unsafe func(nodes []string) bool
 	// hold is why the manager refuses to change the whole bucket.
 	hold    error
@@ -150,8 +150,8 @@ type vbucketFacts struct {
 	maintenance bool
 }
 
-// targetOf returns the chain that a rebalance wants for a vbucket, or nil if the map
-// has it already.
+// targetOf returns a rebalance's target chain for vb, or nil if the current map already
+// has that chain.
 func targetOf(doc store.BucketDoc, vb uint16) vbmap.Chain {
 	if int(vb) >= len(doc.Target) || doc.Target[vb].Equal(doc.Map[vb]) {
 		return nil
@@ -195,7 +195,7 @@ func copyExists(c cluster.ExplainedCopy) bool {
 	return c.State != "" && c.State != mcbp.VBucketMissing.String()
 }
 
-// copyOn returns the copy of a node.
+// copyOn returns the vbucket's copy on node.
 func (f *vbucketFacts) copyOn(node string) *cluster.ExplainedCopy {
 	i := slices.IndexFunc(f.copies, func(c cluster.ExplainedCopy) bool { return c.Node == node })
 	if i < 0 {
@@ -293,7 +293,7 @@ func (f *vbucketFacts) chooseAmong(nodes []string) (ways []cluster.Remedy) {
 	return ways
 }
 
-// fullestFirst returns the copies on some nodes, by descending seqno.
+// fullestFirst returns the copies on the given nodes, sorted by descending seqno.
 func (f *vbucketFacts) fullestFirst(nodes []string) []cluster.ExplainedCopy {
 	copies := slices.DeleteFunc(slices.Clone(f.copies), func(c cluster.ExplainedCopy) bool { return !slices.Contains(nodes, c.Node) })
 	slices.SortStableFunc(copies, func(a, b cluster.ExplainedCopy) int { return cmp.Compare(b.Seqno, a.Seqno) })
@@ -518,7 +518,7 @@ func (f *vbucketFacts) explainWaiting(e *cluster.Explanation, p cluster.Progress
 	return finding
 }
 
-// explainUnmoved explains why a rebalance has left the vbucket behind.
+// explainUnmoved explains why a rebalance did not move the vbucket.
 func (f *vbucketFacts) explainUnmoved(e *cluster.Explanation) cluster.Finding {
 	finding := cluster.Finding{
 		Code: cluster.FoundUnmoved, Text: fmt.Sprintf("An earlier rebalance planned to move it to %v", e.Target),

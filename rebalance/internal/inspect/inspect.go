@@ -64,10 +64,11 @@ type Parts struct {
 	Access       func(node string, certificate bool) (engine.Access, bool)
 	Identity     func() cluster.ClusterIdentity
 	NodeStatuses func() []cluster.NodeStatus
-	// AgentAnswers reports whether the agent of other answers at the address of node's agent.
+	// AgentAnswers reports whether the agent that answers at node's agent address belongs to the
+	// node named other.
 	AgentAnswers func(other, node string) bool
 	UsersBehind  func() map[string]string
-	// Differences names the engines that run a bucket with other settings than the store has.
+	// Differences lists the engines whose settings for a bucket differ from those in the store.
 	Differences func(config cluster.BucketConfig, servers []string) []string
 	// Erasures are the flushes and deletions that some nodes have yet to carry out.
 	Erasures func() []store.Erasure
@@ -98,7 +99,7 @@ type Inspector struct {
 	Log        *eventLog
 }
 
-// New returns an inspector whose log keeps the last events, up to the given number.
+// New returns an inspector. events is the number of recent events that its log retains.
 func New(p Parts, events int) *Inspector {
 	in := &Inspector{Parts: p, Forecaster: planner.NewForecaster(p.System), Log: newEventLog(events)}
 	in.Meter = newMeter(in.collectGauges)

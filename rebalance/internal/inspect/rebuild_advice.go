@@ -13,9 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// offerRebuild puts a rebuild before the advice to rebalance, if the survivors can restore durable
-// writes, and a replacement has been added or may be. A node that returns with its copies is
-// faster.
+// offerRebuild inserts advice to rebuild before the advice to rebalance, if the surviving nodes can
+// restore durable writes, and a replacement node has been or may be added. It doesn't if a node has
+// been added back, because reusing that node's copies is faster.
 func (in *Inspector) offerRebuild(ctx context.Context, docs []store.BucketDoc, ways []cluster.Remedy) []cluster.Remedy {
 	i := slices.Index(ways, cluster.Remedy(advice.TooFewReplicas()))
 	if i < 0 || in.AutoFailover.Status().Rebuild != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 )
 
-// adviceForRoom returns the steps that must come before an advised rebalance, if that would be
+// adviceForRoom returns the steps to take before an advised rebalance, if the rebalance would be
 // refused because the missing replicas don't fit into their bucket's quota.
 func (in *Inspector) adviceForRoom(status cluster.Status) (ways []cluster.Remedy) {
 	if !slices.ContainsFunc(status.Advice, func(r cluster.Remedy) bool { return r.Command == advice.TooFewReplicas().Command }) {

@@ -92,8 +92,8 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	for _, doc := range docs {
 		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil
 		for _, why := range now.Repairs[doc.Name].Bucket.Held {
-			// The nodes that the janitor waited for are up or failed over by now, and the map shows
-			// lost vbuckets.
+			// Two kinds of hold don't count: the nodes that the janitor was waiting for are up or
+			// failed over by now, and lost vbuckets already show in the map.
 			kind := cluster.KindOfHold(why)
 			held = held || kind != cluster.HeldWaiting && kind != cluster.HeldLost
 		}

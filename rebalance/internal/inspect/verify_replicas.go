@@ -33,7 +33,7 @@ const (
 	// documentRounds is how many times the documents of a vbucket are compared before differences
 	// count as real.
 	documentRounds = 3
-	// namedDocuments is how many keys a difference names.
+	// namedDocuments is how many keys are listed in the description of a difference.
 	namedDocuments = 3
 )
 
@@ -83,7 +83,8 @@ func (in *Inspector) VerifyReplicas(ctx context.Context, bucket string, request 
 }
 
 // awaitCatchUp polls all copies until each replica has reached the seqno that its active had at the
-// first poll, or clearly won't. It also returns the chains that were compared, nil for the others.
+// first poll, or clearly won't reach it. It also returns a map with the chains of the compared
+// vbuckets; the other chains are nil.
 func (in *Inspector) awaitCatchUp(ctx context.Context, bucket string, vbs []uint16) ([]verify.Verdict, vbmap.Map, error) {
 	progress, pause, began := verify.NewProgress(catchUpStall), minPollInterval, time.Now()
 	for {

@@ -1,6 +1,7 @@
-// Package insync knows which copies of a bucket's vbuckets may have confirmed a durable write, and
-// which have every acknowledged change. From that it derives what a failover would lose. It does no
-// I/O: package repair feeds a [Tracker] with the nodes' answers, and stores its record.
+// Package insync tracks which copies of a bucket's vbuckets may have confirmed a durable write, and
+// which have every acknowledged change. From these facts it derives what a failover would lose. It
+// does no I/O: package repair feeds a [Tracker] with the nodes' answers, and stores the tracker's
+// record.
 //
 // # Terms
 //
@@ -10,29 +11,30 @@
 // confirmed it. A majority is ⌊N/2⌋+1 copies, however many slots are empty.
 //
 // The map and the topology are changed one after the other, and anything can fail in between. So
-// the map doesn't show which copies the engine counts. This package calls those copies voters, and
-// tracks them by one rule:
+// the map doesn't show which copies the engine counts towards a majority. This package calls those
+// copies voters, and tracks them by one rule:
 //
 //	A copy is a voter from the moment that a topology with its name may have been sent, until it is provably out of that topology and
 //	the other voters have all that it confirmed.
 //
-// So a member of the chain is a voter unless it is excluded: proved to be out of the topology,
-// although the map still names it. A copy that has left the chain stays a voter until there is the
-// same proof.
+// So a member of the chain is a voter unless it is excluded, that is, proved to be out of the
+// topology although the map still names it. A copy that has left the chain stays a voter until it
+// too is proved to be out of the topology.
 //
 // An incarnation is one lifetime of a bucket in an engine, and has an ID. An incarnation is
 // admitted once it has been told to admit clients. Before that it refuses writes, but serves reads,
 // deletes and touches, and lets documents expire.
 //
 // A copy is in sync if it has every acknowledged change, except those of the last few seconds.
-// Those may be durable writes, so a failover needs both a survivor that is in sync and enough
-// voters.
+// These recent changes may include durable writes, so a failover needs both a surviving copy that
+// is in sync and enough surviving voters.
 //
 // # Why a failover loses no durable write
 //
-// Steps 1 to 4 keep two things true. An active needs ⌊N/2⌋+1 voters to acknowledge a durable write.
-// And every acknowledged durable write has reached ⌊N/2⌋+1 voters, or else every voter that is in
-// sync. The second case arises when a voter leaves or forgets.
+// Steps 1 to 4 maintain two invariants. First, an active needs ⌊N/2⌋+1 voters to acknowledge a
+// durable write. Second, every acknowledged durable write has reached either ⌊N/2⌋+1 voters, or
+// every voter that is in sync. The latter case arises when a voter leaves, or forgets writes that
+// it has confirmed.
 //
 //  1. A copy is a voter before it can confirm anything. Topologies only name members of a stored
 //     chain, and an excluded replica is reinstated in the store first: [Tracker.Reinstate], and
@@ -80,30 +82,31 @@
 //     record departures, so after one has led, [Tracker.CheckEpoch] assumes unknown voters until
 //     step 3 has ruled them out.
 //
-// An operator's promotion needs no step: it makes all other copies dead before it changes the
-// chain, and the operator accepts losing their data.
+// An operator's promotion needs no step in this argument: it makes all other copies dead before it
+// changes the chain, and the operator accepts losing their data.
 //
-// The argument assumes that only the manager sets topologies and admits clients after a restart,
-// that no command of an earlier epoch takes effect on a node once it is prepared for a new one, and
-// that the store neither loses a write nor applies one after reporting its failure. It doesn't
-// cover a failover that is allowed to lose data. Nor does it cover older files that are put back
-// under an engine, unless the manager or a replica has seen a later seqno.
+// The argument makes three assumptions. Only the manager sets topologies, and admits clients after
+// a restart. Once a node is prepared for a new epoch, no command of an earlier epoch takes effect
+// there. And the store neither loses a write, nor applies one after reporting that it failed. The
+// argument doesn't cover a failover that is allowed to lose data. Nor does it cover an engine whose
+// files are replaced with older ones, unless the manager or a replica has seen a later seqno.
 //
-// A copy of an ephemeral bucket is missing after any restart. That never counts as a clean stop,
-// and the copy has forgotten everything until it has been built again. So its worker may report all
-// that it has as persisted, because it can't lose only a part of it.
+// A copy of an ephemeral bucket is missing after any restart. Such a restart never counts as a
+// clean stop, and the copy counts as having forgotten everything until it has been rebuilt. Since
+// the copy can't lose only some of its changes, its worker may report all of them as persisted.
 //
-// Incarnations have no ID if their agent is of release 0.6, or was when they began. Such an
-// incarnation counts as the same while it admits clients, and as a new one at each poll that finds
-// it refusing them. Its copies are never called unadmitted.
+// An incarnation has no ID if its agent runs release 0.6, or did when the incarnation began. Such
+// an incarnation counts as unchanged while it admits clients, and as a new one at each poll that
+// finds it refusing them. Its copies are never classed as unadmitted.
 //
 // # What engines do
 //
 // These tests in test/engine show on a real engine what the argument assumes:
 //
 //   - A durable write needs a majority of each chain: TestADurableWriteNeedsAMajorityOfEachChain.
-//   - A replica confirms only what it has: TestAReplicaOnlyConfirmsWhatItHas. But it may have
-//     durable writes that it hasn't confirmed: TestAReplicaConfirmsNothingUntilItsBackfillIsOnDisk.
+//   - A replica confirms only what it has: TestReplicaConfirmsPrepareOnlyAfterCompleteSnapshot. But
+//     it may have durable writes that it hasn't confirmed:
+//     TestAReplicaConfirmsNothingUntilItsBackfillIsOnDisk.
 //   - Only an active without replicas acknowledges alone:
 //     TestAnActiveWithoutReplicasAcknowledgesAloneUnlessItsChainHasEmptySlots,
 //     TestAnActiveWithoutATopologyRefusesDurableWrites and
@@ -117,14 +120,14 @@
 //     TestACrashOnlyAddsBranchesToActives and TestACleanStopAddsNoBranch.
 //   - A stop leaves nothing of an ephemeral bucket: TestAnEphemeralBucketIsEmptyAfterARestart.
 //   - The first checkpoint shows what an active had in its file:
-//     TestTheFirstCheckpointStartsWhereAnActiveWasLoaded. If the copy was promoted inside a
+//     TestFirstCheckpointStartsAtLoadedSeqnoOfActive. If the copy was promoted inside a
 //     snapshot, it shows less, and the disk shows the rest until the next write:
-//     TestAnActiveInsideASnapshotIsLoadedAtItsLastCompleteOne.
+//     TestActiveLoadedMidSnapshotBranchesAtLastCompleteSnapshot.
 //   - A new active commits what it inherits while it has a majority:
 //     TestAPromotedCopyCommitsTheWritesThatItInherits and
 //     TestAnInheritedWriteIsLostIfTheTopologyLosesItsMajority.
-//   - The streams of an earlier epoch can be ended: TestAConnectionNameIsTakenOver and
-//     TestClosingTheConnectionStopsATakeover.
+//   - The streams of an earlier epoch can be ended: TestReusingConnectionNameClosesOlderConnection
+//     and TestClosingTheConnectionStopsATakeover.
 //
 // # Plain writes
 //

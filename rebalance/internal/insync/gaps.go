@@ -11,26 +11,26 @@ import (
 )
 
 // A copy is in sync if it has every acknowledged change, except those of the last [maxLag]. A
-// copy's own state doesn't show this, and if all remaining copies have missed a change, neither
-// does comparing them. So a gap is recorded while some copy still has everything. Each poll finds
-// at most one event for each copy:
+// copy's own state doesn't show whether it is in sync. Nor does comparing the remaining copies, if
+// all of them have missed the same change. So a gap is recorded early, while some copy still has
+// every change. Each poll finds at most one event for each copy:
 //
 //	state \ event   fell behind   lost data   caught up
 //	in sync         behind        forgot      in sync
 //	behind          behind        forgot      in sync
 //	forgot          forgot        forgot      in sync
 //
-// A copy that is only suspected of having lost data leaves "forgot" once it is cleared: see
-// unchanged.go.
+// A copy that is only suspected of having lost data leaves the state "forgot" once the suspicion is
+// disproved: see unchanged.go.
 //
-// Between polls, a copy that joins a chain or may be rolled back goes to "forgot". A copy that a
-// move has built goes to "in sync", and so does one that is made active: what it lacks is recorded
-// as a loss.
+// Between polls, a copy that joins a chain or may be rolled back enters the state "forgot". A copy
+// that a move has built enters "in sync". So does a copy that is made active: any changes that it
+// lacks are recorded as a loss.
 
 // Gap says that a copy may lack acknowledged changes.
 type Gap struct {
-	// Since is when the first of these changes may have been made. It is zero if no manager was
-	// watching then.
+	// Since is when the first of the missing changes may have been made. It is zero if no manager
+	// was watching at that time.
 	Since time.Time
 	// Forgot means that the copy may even lack durable writes that it has confirmed: its engine was
 	// killed or given older files, or it is new.
@@ -38,8 +38,8 @@ type Gap struct {
 	// Undecided means that Forgot only holds until the other copies have answered: see
 	// unchanged.go.
 	Undecided bool
-	// Excluded means that the replica is not a voter. A failover needn't wait for it, and may lose
-	// changes that only it has.
+	// Excluded means that the replica is not a voter. A failover needn't wait for this replica, and
+	// may lose changes that no other copy has.
 	Excluded bool
 }
 
@@ -79,7 +79,8 @@ func (t *Tracker) closeGap(key Key) {
 	delete(t.goals, key)
 }
 
-// MayRollBack must be called before a copy is allowed to lose what it has confirmed.
+// MayRollBack gives a copy a gap with Forgot set. It must be called before the copy is allowed to
+// lose writes that it has confirmed.
 func (t *Tracker) MayRollBack(key Key) {
 	t.setGap(key, Gap{Since: t.gaps[key].Since, Forgot: true})
 	delete(t.goals, key)
@@ -91,10 +92,10 @@ type Poll struct {
 	At      time.Time
 	Map     vbmap.Map
 	Answers map[string]workercmd.Copies
-	// Successors has the vbuckets that have a [SoleSuccessor].
+	// Successors maps each vbucket that has a [SoleSuccessor] to that node.
 	Successors map[uint16]string
-	// Heard are the nodes that haven't answered, but may serve clients because other nodes get
-	// traffic from their engines.
+	// Heard lists the nodes that haven't answered, but may still be serving clients, because other
+	// nodes receive traffic from their engines.
 	Heard []string
 	// Newest has, for each node from [Tracker.Suspects] that could be queried, the time of the
 	// newest change in its files. The time is zero if the files are not the ones that the node last
@@ -178,7 +179,8 @@ func (t *Tracker) Observe(in Poll) {
 	}
 }
 
-// judge updates the gaps and proofs of all copies, and returns what their disks lack.
+// judge updates the gaps and proofs of all copies, and returns the changes that each node has yet
+// to persist.
 func (t *Tracker) judge(p *poll) disks {
 	goals, disks := map[Key]uint64{}, disks{}
 	t.gaps = make(map[Key]Gap, len(p.before))
@@ -263,7 +265,8 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	case p.successorForgot(c):
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
 	case restart != intact:
-		// The other copies can't close a gap that has another cause.
+		// Only mark the gap as undecided if it has no cause other than this restart: the answers of
+		// the other copies couldn't close it otherwise.
 		waits := restart == undecided && (!behind || gap.Undecided || !gap.Forgot && c.Node != c.active)
 		return Gap{Since: since, Forgot: true, Undecided: waits, Excluded: gap.Excluded}, true
 	case gap.Undecided && p.hasAnswered(c.Node): // a replica still has to show that it has caught up
@@ -275,8 +278,9 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 }
 
 // hasCaughtUp reports whether a replica has reached its active's seqno from this poll or the
-// previous one. Under load, it may always trail this poll. A replica on a restarted node only
-// counts once the node admits clients, because an agent of release 0.6 restores its stream earlier.
+// previous one. The previous poll counts because, under load, the replica may always trail the
+// current one. A replica on a restarted node only counts once the node admits clients, because an
+// agent of release 0.6 restores the stream before admission.
 func (t *Tracker) hasCaughtUp(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]

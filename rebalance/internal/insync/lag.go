@@ -9,12 +9,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A stream that is up proves nothing: its link may hang, or be too slow. And once an active is
-// lost, nothing shows how much its replicas have missed. So a replica only stays in sync with proof
-// that it kept up until the active's last sign of life. The proof is a snapshot of the active's
-// seqnos, taken by this manager or by the replica's agent, that the replica has reached. A replica
-// has reached a seqno if it is complete there, in memory: bucketworker/snapshots.go says how that
-// is known while it receives a DCP snapshot.
+// An open stream doesn't prove that a replica keeps up: its link may hang, or be too slow. And once
+// an active is lost, nothing shows how much its replicas have missed. So a replica only stays in
+// sync with proof that it kept up until the active's last sign of life. For this proof, the manager
+// or the replica's agent takes a snapshot of the active's seqnos, and the replica must reach them.
+// A replica has reached a seqno if it is complete up to that seqno in memory.
+// bucketworker/snapshots.go explains how that is determined while the replica is receiving a DCP
+// snapshot.
 
 const (
 	// WatchInterval is how often [Tracker.Watch] must get a poll.
@@ -33,7 +34,7 @@ const (
 // link is the replication from one node to another.
 type link struct{ producer, consumer string }
 
-// snapshot is a node's copies at one time.
+// snapshot is the state of a node's copies at one point in time.
 type snapshot struct {
 	at     time.Time
 	copies map[uint16]workercmd.Copy
@@ -83,8 +84,8 @@ func (t *Tracker) LastHeard(name string, at time.Time) {
 	}
 }
 
-// MayServe records that a silent node, which is not known to be down, may be serving clients now.
-// It does nothing if an earlier time is known.
+// MayServe records that an unresponsive node, which is not known to be down, may be serving clients
+// now. It does nothing if an earlier time is already recorded.
 func (t *Tracker) MayServe(name string, now time.Time) {
 	if n := t.node(name); n.serving.IsZero() && !n.goneAtHandover {
 		t.LastHeard(name, now)
@@ -142,7 +143,7 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 		return p.isStreaming(c) &&
 			(silence(p.Answers[c.Node], c.active) > maxLag || slices.ContainsFunc(t.node(c.active).snapshots, overdue))
 	}
-	// The active is silent, or has been restarted.
+	// The active is unresponsive, or has been restarted.
 	lastState := active.State
 	if copies := t.latest(c.active).copies; copies != nil {
 		lastState = copies[c.VB].State
@@ -181,13 +182,13 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 	return until
 }
 
-// lostAt returns when a replica's active stopped serving clients. If this manager has never seen it
-// serve, the time must come from a third node's agent, because the link to the replica may have
-// hung earlier. Without such a witness, lostAt assumes now.
+// lostAt returns when a replica's active stopped serving clients. If this manager has never seen
+// the active serve, the time must come from a third node's agent, because the link to the replica
+// may have hung earlier. Without such a witness, lostAt assumes that the active served until now.
 //
 // judged means that the stored gaps are complete: the previous manager saw the active go down while
-// the replica was answering, and nobody has heard from the active since. They are also complete if
-// the active has refused admission.
+// the replica was answering, and nobody has heard from the active since. The gaps are also complete
+// if the active has refused admission.
 func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
 	if serving := t.node(c.active).serving; !serving.IsZero() {
 		return earlier(serving, now), false

@@ -18,9 +18,9 @@ import (
 // Lacks returns which acknowledged changes may be missing from all survivors of a chain, or nil.
 // The loss lists no vbuckets.
 //
-// Nothing is missing if a survivor is in sync, and the other voters are not a majority. If they
-// are, they may merely be cut off, and may have acknowledged writes since the survivors were last
-// known to be complete.
+// Nothing is missing if a survivor is in sync, and the other voters are not a majority. If the
+// other voters are a majority, they may merely be cut off, and may have acknowledged writes since
+// the survivors were last known to be complete.
 func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	others, departed := t.otherVoters(vb, chain, survivors)
 	loss := &cluster.PossibleLoss{}
@@ -46,7 +46,8 @@ func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *clust
 	return loss
 }
 
-// otherVoters counts a vbucket's voters, except the survivors that have all that they confirmed.
+// otherVoters counts the voters of vb, excluding the survivors that still have every write that
+// they have confirmed.
 func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) (count int, departed []string) {
 	count, departed = t.voters(vb, chain)
 	for _, node := range survivors {
@@ -57,8 +58,9 @@ func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) 
 	return count, departed
 }
 
-// ReplicasSuffice reports whether no copy outside a chain can make up for a loss of its active.
-// Either the replicas lack nothing, or they are merely behind, and the active has fed no other
+// ReplicasSuffice reports whether the chain's replicas are the only copies worth considering if its
+// active is lost, because no copy outside the chain can make up for the loss. That is the case if
+// the replicas lack nothing, or if they are merely behind and the active has replicated to no other
 // copy.
 func (t *Tracker) ReplicasSuffice(vb uint16, chain vbmap.Chain) bool {
 	others, departed := t.otherVoters(vb, chain, chain.Replicas())
@@ -66,9 +68,9 @@ func (t *Tracker) ReplicasSuffice(vb uint16, chain vbmap.Chain) bool {
 	return onlyBehind || t.Lacks(vb, chain, chain.Replicas()) == nil
 }
 
-// WithoutNodes returns what may be lost if some nodes are failed over although other copies are
-// left. It skips vbuckets with a voter on another node that is down, because that copy may have
-// everything.
+// WithoutNodes returns the possible losses from failing over the given nodes, in vbuckets that have
+// other copies left. It skips vbuckets with a voter on another node that is down, because that copy
+// may have every change.
 func (t *Tracker) WithoutNodes(nodes []string, chains vbmap.Map, up func(node string) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range chains {
 		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
@@ -102,9 +104,10 @@ func mergeLosses(a, b *cluster.PossibleLoss) *cluster.PossibleLoss {
 	return &cluster.PossibleLoss{Since: earlier(a.Since, b.Since)}
 }
 
-// Decided must be called before a decision that changes a vbucket's chain from before to after is
-// carried out. answers are the copies that were compared. The new chain's active then counts as in
-// sync. If it may lack acknowledged changes, the loss is recorded and returned.
+// Decided records a decision to change a vbucket's chain, and must be called before the decision is
+// carried out. before and after are the old and the new chain, and answers are the copies that were
+// compared. The new chain's active then counts as in sync. If it may lack acknowledged changes, the
+// loss is recorded and returned.
 func (t *Tracker) Decided(
 	now time.Time, vb uint16, before, after vbmap.Chain, answers map[string]workercmd.Copies,
 ) (loss *cluster.PossibleLoss) {
@@ -136,9 +139,10 @@ func (t *Tracker) Decided(
 	return loss
 }
 
-// A copy that becomes active inherits durable writes whose commit it never got. They may have been
-// acknowledged, and are committed again once a majority has them. If the topology loses its
-// majority before that, engine 8.0.1 may abort them instead of its clients' pending writes.
+// A copy that becomes active inherits the durable writes whose commit it never received. These
+// writes may have been acknowledged, and are committed again once a majority has them. If the
+// topology loses its majority before then, engine 8.0.1 may abort the inherited writes instead of
+// its clients' pending writes.
 
 // inheritance says that an active may have uncommitted writes up to Seqno, which may have been
 // acknowledged after Since.
@@ -147,8 +151,8 @@ type inheritance struct {
 	Since time.Time `json:"since,omitzero"`
 }
 
-// Endangered returns the inherited writes that may be lost if only some members of a chain are
-// left, or nil.
+// Endangered returns the inherited writes that may be lost if survivors are the only members left
+// of chain, or nil.
 func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
 	inheritance, inherits := t.inherited[vb]
 	if !inherits || !slices.Contains(survivors, chain.Active()) || !Durable(chain) || Majority(len(survivors), len(chain)) {
@@ -157,7 +161,8 @@ func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *
 	return &cluster.PossibleLoss{Since: later(inheritance.Since, cluster.Unwatched)}
 }
 
-// inherit records what an active inherits from its predecessor, if it is new or was restarted.
+// inherit records the uncommitted durable writes that a new or restarted active may inherit from
+// its predecessor.
 func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies) {
 	active := answer.Copies[vb]
 	if answer.Admits && active.State == mcbp.VBucketActive || active.LastDurable() == 0 {
@@ -195,8 +200,8 @@ func hasConfirmed(replica workercmd.Copy, seqno uint64) bool {
 	return replica.HighPrepared >= seqno || replica.Complete >= seqno && replica.Persisted >= replica.Complete
 }
 
-// SoleSuccessor returns the node that an unfinished rebalance is to make the only copy of a
-// vbucket, in place of another active. It is [vbmap.Undefined] if there is none.
+// SoleSuccessor returns the node to which an unfinished rebalance is moving the active of vb, if
+// that node is to hold the only copy. Otherwise it returns [vbmap.Undefined].
 func SoleSuccessor(doc store.BucketDoc, vb uint16) string {
 	if doc.Target == nil || len(doc.Target[vb]) != 1 || doc.Target[vb].Active() == doc.Map[vb].Active() {
 		return vbmap.Undefined
@@ -205,8 +210,8 @@ func SoleSuccessor(doc store.BucketDoc, vb uint16) string {
 }
 
 // TakenOver returns what may be lost if a [SoleSuccessor] is failed over. A move makes the
-// successor active before the map says so, and it then acknowledges writes without a replica.
-// Nothing is lost if the old active still serves clients.
+// successor active before the map is updated, and the successor then acknowledges writes without a
+// replica. Nothing is lost if the old active still serves clients.
 func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (losses []cluster.PossibleLoss) {
 	for i, chain := range doc.Map {
 		vb, survivors := uint16(i), lists.Exclude(chain, nodes...)
@@ -219,8 +224,8 @@ func TakenOver(doc store.BucketDoc, nodes []string, serves func(Key) bool) (loss
 	return losses
 }
 
-// AddLoss adds vb to the entry of losses that matches like, appending an entry if there is none.
-// Vbuckets must be added in order.
+// AddLoss adds vb to the entry of losses that matches the template like, appending an entry if
+// there is none. Vbuckets must be added in order.
 func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16) []cluster.PossibleLoss {
 	like.Since = like.Since.UTC()
 	i := slices.IndexFunc(losses, func(l cluster.PossibleLoss) bool {
@@ -257,8 +262,8 @@ func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 	}
 }
 
-// Recreating must be called before a rebalance gives new, empty copies to the vbuckets
-// that have no chain.
+// Recreating records the loss of the vbuckets that have no chain. It must be called before a
+// rebalance gives them new, empty copies.
 func (t *Tracker) Recreating(now time.Time, chains, target vbmap.Map) {
 	for vb, chain := range chains {
 		if t.tracking && len(chain.Members()) == 0 && target[vb].Active() != vbmap.Undefined {
@@ -267,9 +272,9 @@ func (t *Tracker) Recreating(now time.Time, chains, target vbmap.Map) {
 	}
 }
 
-// Distrust is for facts that may be out of date, because the nodes that had the majority of the
-// store are lost. No replica counts as in sync or excluded any more. Even a surviving active may
-// lack changes: the lost nodes may have failed it over without its knowledge.
+// Distrust is called when the stored facts may be out of date, because the nodes that held a
+// majority of the store are lost. Afterwards no replica counts as in sync or excluded. Even a
+// surviving active may lack changes: the lost nodes may have failed it over without its knowledge.
 func (t *Tracker) Distrust(now time.Time, doc store.BucketDoc) {
 	fresh := New()
 	fresh.losses, fresh.inherited, fresh.traces = t.losses, t.inherited, t.traces

@@ -38,7 +38,7 @@ func TestWhenAJoiningNodeMayHaveWritesThatNoOtherNodeHas(t *testing.T) {
 
 // b is promoted before its backfill is on disk, so it has confirmed nothing. But it may have a
 // write that c has confirmed, without the commit.
-func TestAReplicaThatWaitsForItsDiskInheritsWritesToo(t *testing.T) {
+func TestUnpersistedReplicaInheritsWritesOnPromotion(t *testing.T) {
 	before, after := vbmap.Chain{"a", "b", "c"}, vbmap.Chain{"b", "c", vbmap.Undefined}
 	for completed, inherits := range map[uint64]bool{0: false, 7: true} {
 		tracker := New()

@@ -46,7 +46,7 @@ type group struct {
 	Node   string    `json:"node"`
 	Since  time.Time `json:"since,omitzero"`
 	Forgot bool      `json:"forgot,omitempty"`
-	// Older releases drop Undecided, which leaves Forgot.
+	// Older releases drop Undecided, so that only Forgot remains set.
 	Undecided bool `json:"undecided,omitempty"`
 	// Early releases wrote "covered" and "sealed" instead, which prove nothing and are ignored.
 	Excluded bool `json:"fenced,omitempty"`
@@ -54,8 +54,8 @@ type group struct {
 	VBuckets [][2]uint16 `json:"vbuckets"`
 }
 
-// untracked marks the UUID in the record of a bucket that isn't tracked yet. Other releases then
-// ignore the record, instead of missing its copies.
+// untracked is appended to the UUID in the record of a bucket that isn't tracked yet. Other
+// releases then ignore the record, instead of treating the bucket's copies as missing.
 const untracked = "/untracked"
 
 // TakeRecord returns the record to store for a bucket, or nil if nothing has changed. If storing it
@@ -92,8 +92,8 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 }
 
 // NotStored records that the last record may be missing from the store, so that the next call of
-// [Tracker.TakeRecord] returns one. The tracker stays valid: it is in the same state as if the
-// write had succeeded, and the step that needed it had failed.
+// [Tracker.TakeRecord] returns a record again. The tracker stays valid: its state is the same as if
+// the write had succeeded, but the step that needed the write had then failed.
 func (t *Tracker) NotStored() { t.dirty = true }
 
 func grouped(gaps map[Key]Gap) (groups []group) {
@@ -178,8 +178,8 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 	return t, nil
 }
 
-// SetClock moves the times of a loaded record to the monotonic clock of now. A time in the future
-// is from a faster clock, and becomes unknown.
+// SetClock converts the times of a loaded record to the monotonic clock that now was read from. A
+// time in the future was written by a clock that was ahead, and is treated as unknown.
 func (t *Tracker) SetClock(now time.Time) {
 	local := func(stored time.Time) time.Time {
 		if stored.IsZero() || stored.After(now) {

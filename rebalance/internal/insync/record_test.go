@@ -15,7 +15,7 @@ import (
 
 // Managers wrote these records in epoch 7, half a minute after n0 was killed. Don't adapt them to a
 // change: clusters have such records.
-func TestAnExclusionByAnOlderReleaseProvesNothing(t *testing.T) {
+func TestExclusionRecordedByOlderReleaseIsNotTrusted(t *testing.T) {
 	full, short := vbmap.Chain{"n2", "n1", "n0"}, vbmap.Chain{"n2", "n1", vbmap.Undefined}
 	for name, c := range map[string]struct {
 		record string
@@ -53,7 +53,7 @@ func TestAnExclusionByAnOlderReleaseProvesNothing(t *testing.T) {
 }
 
 // Otherwise the next manager would take the epoch for that of an older release.
-func TestAClaimIsStoredIfItMatters(t *testing.T) {
+func TestEpochClaimIsStoredWhenNextManagerNeedsIt(t *testing.T) {
 	for chain, matters := range map[*vbmap.Chain]bool{{"n0", "n1", "n2"}: false, {"n0", "n1", vbmap.Undefined}: true} {
 		tracker := New()
 		tracker.tracking = true

@@ -1,10 +1,11 @@
 package insync
 
-// An engine that can't write to its disk during a warm-up refuses admission for that whole
-// incarnation, even once there is room. Such an incarnation has acknowledged no write and has had
-// no stream. So its replicas miss nothing however long it runs, and ending it loses nothing.
+// An engine that can't write to its disk during warm-up refuses to admit clients for that whole
+// incarnation, even once the disk has room again. Such an incarnation has acknowledged no write and
+// has had no stream. So its replicas miss nothing, however long the incarnation runs, and ending it
+// loses nothing.
 
-// AdmissionRefused takes back [Tracker.Admitting], because the node's incarnation can never be
+// AdmissionRefused undoes [Tracker.Admitting], because the node's incarnation can never be
 // admitted.
 func (t *Tracker) AdmissionRefused(name string) {
 	id := t.incarnations[name].ID
@@ -29,8 +30,8 @@ func (t *Tracker) RefusedIncarnations() map[string]string {
 	return ids
 }
 
-// ForgetRefusal is for a node that has been admitted, or has left the bucket and ended its
-// incarnation.
+// ForgetRefusal clears the record that a node has refused admission. Call it once the node has been
+// admitted, or has left the bucket and ended its incarnation.
 func (t *Tracker) ForgetRefusal(name string) {
 	if last := t.incarnations[name]; last.Refused != "" {
 		last.Refused = ""
@@ -38,7 +39,7 @@ func (t *Tracker) ForgetRefusal(name string) {
 	}
 }
 
-// isShutSinceRefusal reports whether a node has provably let no client in since it refused
+// isShutSinceRefusal reports whether a node has provably admitted no clients since it refused
 // admission.
 func (t *Tracker) isShutSinceRefusal(name string) bool {
 	return t.incarnations[name].Refused != "" && t.wasNeverAdmitted(name)

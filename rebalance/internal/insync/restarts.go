@@ -9,9 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// An engine that is restarted has only what is in its files. The ID of its incarnation shows the
-// restart. This file decides whether the stop before it is proved to have been clean, and otherwise
-// since when changes may be missing.
+// A restarted engine has only the data in its files. A new incarnation ID reveals the restart. This
+// file decides whether the preceding stop is proved to have been clean and, if not, since when
+// changes may be missing.
 
 // incarnation describes one lifetime of the bucket in a node's engine.
 type incarnation struct {
@@ -19,38 +19,39 @@ type incarnation struct {
 	ID string `json:"id,omitempty"`
 	// Admitted means that the incarnation may have admitted clients.
 	Admitted bool `json:"admitted,omitempty"`
-	// Emptied means that a flush has emptied the node's copies while it refused clients, so that
-	// its next incarnation has nothing to forget.
+	// Emptied means that a flush has emptied the node's copies while the node refused clients, so
+	// that its next incarnation can't have lost any changes.
 	Emptied bool `json:"emptied,omitempty"`
 	// Refused is the ID of the last incarnation that has refused admission, until another one is
 	// admitted.
 	Refused string `json:"refused,omitempty"`
 }
 
-// branchSummary sums up a node's copies. After a crash, an engine begins a new branch in each
-// active, so unchanged branches prove a clean stop. The sums of seqnos prove nothing: they can only
-// reveal that the engine was then given older files.
+// branchSummary summarises a node's copies; it is also called the node's trace. After a crash, an
+// engine begins a new failover log branch in each active, so unchanged branches prove a clean stop.
+// The sums of seqnos can't prove a clean stop: they can only reveal that the engine was given older
+// files afterwards.
 type branchSummary struct {
 	// Branches is the sum of the actives' branch UUIDs, Seqnos the sum of all high seqnos, and
 	// OnDisk that of all persisted seqnos.
 	Branches uint64 `json:"branches"`
 	Seqnos   uint64 `json:"seqnos"`
 	OnDisk   uint64 `json:"on_disk,omitempty"`
-	// Written is the sum of the actives' high seqnos, and Saved the sum of those on disk. Started
-	// is Written at the engine's last start.
+	// Written is the sum of the actives' high seqnos, and Saved the sum of their persisted seqnos.
+	// Started is the value that Written had at the engine's last start.
 	Written uint64 `json:"written,omitempty"`
 	Saved   uint64 `json:"saved,omitempty"`
 	Started uint64 `json:"started,omitempty"`
 	Sample  Branch `json:"sample,omitzero"`
 	// Branched is how much Branches has changed since the engine's last start.
 	Branched uint64 `json:"branched,omitempty"`
-	// Addr is the node's address. At another one, the files may be a copy, and the old engine may
-	// have run on since it was made.
+	// Addr is the node's address. If the address has changed, the files may have been copied, and
+	// the old engine may have kept running after they were.
 	Addr string `json:"addr,omitempty"`
 }
 
-// Branch is an entry in the failover log of a copy. If a restarted node lacks it, the node was
-// given other files, regardless of their seqnos.
+// Branch is an entry in the failover log of a copy. If a restarted node lacks the entry, its files
+// have been replaced, regardless of their seqnos.
 type Branch struct {
 	VB   uint16 `json:"vb"`
 	UUID uint64 `json:"uuid"`
@@ -67,7 +68,7 @@ func traceOf(answer workercmd.Copies) (s branchSummary) {
 	return s
 }
 
-// next returns the trace for a later answer of the same incarnation.
+// next returns s updated with a later answer from the same incarnation.
 func (s branchSummary) next(answer workercmd.Copies) branchSummary {
 	now := traceOf(answer)
 	now.Started, now.Sample, now.Branched = s.Started, sampleOf(answer), s.Branched+now.Branches-s.Branches
@@ -119,14 +120,14 @@ const (
 	// killed means that a clean stop isn't proved, or that the engine was given older files.
 	killed
 	// stillRefusing is the fallback for an incarnation without an ID that has refused clients since
-	// the last poll. It may have been killed again. But its actives have acknowledged nothing
-	// meanwhile, so only its replicas may have forgotten something.
+	// the last poll. The engine may have been killed again. But its actives have acknowledged
+	// nothing meanwhile, so only the replicas on that node may have lost changes.
 	stillRefusing
 )
 
-// isSameIncarnation reports whether an answer is from the incarnation that was judged last. If one
-// of them has no ID, the only evidence is whether the node admits clients: if it does, some manager
-// has judged the incarnation.
+// isSameIncarnation reports whether answer comes from the incarnation that was judged last. If
+// either incarnation has no ID, the only evidence is whether the node admits clients: if it does,
+// some manager has already judged its incarnation.
 func (t *Tracker) isSameIncarnation(name string, answer workercmd.Copies) bool {
 	if was := t.incarnations[name].ID; was != "" && answer.Load != "" {
 		return was == answer.Load
@@ -183,7 +184,8 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 // a clean stop.
 func (r restart) mayBeCrash() bool { return r == killed || r == unproved }
 
-// setTrace has a trace stored if the next manager would misjudge a restart by the previous one.
+// setTrace sets a node's trace. It marks the tracker as dirty if the previous trace would make the
+// next manager misjudge a restart.
 func (t *Tracker) setTrace(name string, now branchSummary) {
 	was := t.traces[name]
 	firstWrite := was.Written == was.Started && now.Written != now.Started
@@ -193,8 +195,8 @@ func (t *Tracker) setTrace(name string, now branchSummary) {
 	t.traces[name] = now
 }
 
-// refreshTraces follows the admitted incarnations between the janitor's runs. Otherwise a clean
-// stop during or just after a rebalance would look like a crash.
+// refreshTraces updates the traces of admitted incarnations between the janitor's runs. Otherwise a
+// clean stop during or just after a rebalance would look like a crash.
 func (t *Tracker) refreshTraces(p *poll) {
 	for name, answer := range p.Answers {
 		if answer.Admits && answer.Load != "" && answer.Load == t.incarnations[name].ID && !p.At.Before(t.latest(name).at) {
@@ -203,7 +205,8 @@ func (t *Tracker) refreshTraces(p *poll) {
 	}
 }
 
-// Admitting must be called before a node is ordered to admit clients.
+// Admitting records that the node's incarnation may admit clients. It must be called before the
+// node is ordered to admit them.
 func (t *Tracker) Admitting(name string) {
 	was := t.incarnations[name]
 	t.incarnations[name], t.dirty = incarnation{ID: was.ID, Admitted: true, Refused: was.Refused}, t.dirty || !was.Admitted
@@ -214,13 +217,13 @@ func (t *Tracker) Emptied(name string) {
 	t.incarnations[name], t.dirty = incarnation{Emptied: true}, true
 }
 
-// successorForgot reports whether a vbucket's [SoleSuccessor] may have acknowledged writes and
-// forgotten them. No copy in the chain has those.
+// successorForgot reports whether a vbucket's [SoleSuccessor] may have acknowledged writes and then
+// lost them. No copy in the chain has those writes.
 func (p *poll) successorForgot(c member) bool {
 	return p.restarts[p.Successors[c.VB]].mayBeCrash() && !p.serves(c.VB, c.active)
 }
 
-// hasOlderFiles reports whether a node has less than was on its disk before.
+// hasOlderFiles reports whether a node now has less data than it had persisted earlier.
 func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	summary, was, n := traceOf(answer), t.traces[name], t.node(name)
 	answer = asLoaded(answer)
@@ -276,7 +279,7 @@ func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copie
 }
 
 // inSyncUntil returns the time up to which a node's copies have every acknowledged change, even
-// after a crash. One time serves for all vbuckets.
+// after a crash. A single time applies to all of the node's vbuckets.
 func (t *Tracker) inSyncUntil(name string) time.Time {
 	if until, known := t.savedUntil[name]; known {
 		return until
@@ -284,8 +287,8 @@ func (t *Tracker) inSyncUntil(name string) time.Time {
 	return t.noted
 }
 
-// persistGoal has the seqnos that a node must persist to have every change on disk that was
-// acknowledged before began.
+// persistGoal holds the seqnos that a node must persist so that its disk has every change that was
+// acknowledged before the time in the field began.
 type persistGoal struct {
 	began  time.Time
 	seqnos map[uint16]uint64
@@ -295,18 +298,20 @@ type persistGoal struct {
 type disks map[string]*disk
 
 type disk struct {
-	// unsaved are the seqnos for the next [persistGoal]. late means that the last one
-	// has not been reached.
+	// unsaved holds the seqnos for the next [persistGoal]. late means that the previous goal has
+	// not been reached.
 	unsaved map[uint16]uint64
 	late    bool
-	// reopens has the start times of gaps that have just been closed, but only in memory.
+	// reopens holds the start times of gaps that have just been closed by changes that aren't on
+	// disk yet, so that a crash would reopen them.
 	reopens []time.Time
 }
 
 // noteUnsaved adds a copy that is in sync to disks, if it would lose something in a crash.
 func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	vbCopy := p.copy(c.VB, c.Node)
-	// the disk may be inside a snapshot, so a loss may be dated one snapshot late
+	// The persisted seqno may be in the middle of a snapshot, so the start of a loss may be dated
+	// one snapshot too late.
 	saved, wanted := min(vbCopy.Complete, vbCopy.Persisted), vbCopy.HighSeqno
 	if p.isStreaming(c) {
 		wanted = p.copy(c.VB, c.active).HighSeqno

@@ -75,7 +75,7 @@ func TestAReplicaMayHaveLostWritesUnlessItStoppedCleanly(t *testing.T) {
 }
 
 // The manager never learns that A has admitted clients, and B dies later.
-func TestACrashShowsAlthoughTheAnswerToAnAdmissionWasLost(t *testing.T) {
+func TestCrashIsDetectedEvenIfAdmissionResponseWasLost(t *testing.T) {
 	healthy := answers{"A": serving(0, "1"), "B": serving(1, "1")}
 	restarted := answers{"A": loadedAgain(0, "2", 2, 100), "B": serving(1, "1")}
 	tracker := observeAll(New(), healthy, restarted)
@@ -114,7 +114,7 @@ func TestTheNextManagerKnowsIncarnationsAndUnadmittedCopies(t *testing.T) {
 	}
 }
 
-func TestARefusalShowsBeforeTheNextPoll(t *testing.T) {
+func TestNodeRefusingClientsIsReportedBeforeNextPoll(t *testing.T) {
 	healthy, up := answers{"A": serving(0, "1"), "B": serving(1, "1")}, func(string) bool { return true }
 	tracker := observeAll(New(), healthy)
 	tracker.Refused("A", time.Unix(1, 0))

@@ -8,9 +8,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// An idle bucket gives the same poll again and again. If judging its copies has once found nothing
-// to do, and the passing of time can't change that, the tracker doesn't judge them again. Each poll
-// still counts as fresh evidence: only the loop over the vbuckets is left out.
+// Every poll of an idle bucket has the same result. Once judging its copies has found nothing to
+// do, and the passing of time can't change that verdict, the tracker doesn't judge them again. Each
+// poll still counts as fresh evidence: only the loop over the vbuckets is skipped.
 
 // Repeats reports whether a poll is known to have the same map and answers as an earlier one, which
 // may be nil.
@@ -18,13 +18,13 @@ func (p *Poll) Repeats(earlier *Poll) bool {
 	return earlier != nil && maps.EqualFunc(p.Answers, earlier.Answers, workercmd.Copies.Repeats) && p.Map.Equal(earlier.Map)
 }
 
-// Keep returns a copy for [Poll.Repeats], which later changes of the map or the set of answers
-// don't affect.
+// Keep returns a copy of p for use with [Poll.Repeats]. Later changes to the map or to the set of
+// answers don't affect the copy.
 func (p *Poll) Keep() *Poll { return &Poll{Map: p.Map.Clone(), Answers: maps.Clone(p.Answers)} }
 
 // timeIndependent reports whether the verdict on the nodes that have answered is independent of the
-// time of the poll. That is so if they serve clients, no proof is pending, and all their snapshots
-// equal the answers, including one that is old enough to show a lag.
+// time of the poll. That is the case if these nodes serve clients, no proof is pending, and all
+// their snapshots equal their answers. One of the snapshots must be old enough to reveal a lag.
 func (t *Tracker) timeIndependent(p *poll) bool {
 	for name, answer := range p.Answers {
 		snapshots := t.node(name).snapshots

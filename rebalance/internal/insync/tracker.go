@@ -25,12 +25,12 @@ type Key struct {
 	Node string
 }
 
-// facts are stored, and hold for the next manager too.
+// facts are the part of the tracker's state that is stored, and remains valid for the next manager.
 type facts struct {
 	// tracking means that clients may have written to the bucket. Until then a missing copy has
 	// lost nothing.
 	tracking bool
-	// epoch is the last one that was claimed by a manager that keeps these facts.
+	// epoch is the last epoch claimed by a manager that maintains these facts.
 	epoch uint64
 	// noted is the time of the last poll whose results were stored.
 	noted time.Time
@@ -43,7 +43,7 @@ type facts struct {
 	// in place.
 	departed  map[uint16][]string
 	inherited map[uint16]inheritance
-	// losses may be missing from all copies. The oldest comes first.
+	// losses lists the changes that may be missing from all copies, oldest first.
 	losses []cluster.PossibleLoss
 
 	// incarnations has each node's incarnation as of the last poll, and traces a
@@ -56,8 +56,8 @@ type facts struct {
 	silent map[string]bool
 }
 
-// evidence holds this manager's own observations. It would be out of date for the next one, which
-// starts over.
+// evidence holds this manager's own observations. They would be out of date for the next manager,
+// which gathers its own.
 type evidence struct {
 	nodes map[string]*node
 	// heard is when the consumer of each link last heard from its producer.
@@ -80,23 +80,23 @@ type evidence struct {
 type node struct {
 	// lastAdmitting is the node's last answer while it admitted clients.
 	lastAdmitting workercmd.Copies
-	// stoppedCleanly means that its incarnation began after a clean stop.
+	// stoppedCleanly means that the node's incarnation began after a clean stop.
 	stoppedCleanly bool
-	// refused is the last time at which it was found to refuse clients, outside of a poll.
+	// refused is when the node was last found to refuse clients, outside of a poll.
 	refused time.Time
-	// unanswered is when it stopped answering, and serving the last time at which it is known to
-	// have admitted clients. Either may be zero.
+	// unanswered is when the node stopped answering, and serving is the last time at which it is
+	// known to have admitted clients. Either may be zero.
 	unanswered, serving time.Time
-	// goneAtHandover means that the previous manager saw it go down.
+	// goneAtHandover means that the previous manager saw the node go down.
 	goneAtHandover bool
-	// storedUntil is its entry in savedUntil as the previous manager left it.
+	// storedUntil is the node's entry in savedUntil, as stored by the previous manager.
 	storedUntil time.Time
-	// snapshots has its copies at the last polls, oldest first. The slice is never
-	// changed in place.
+	// snapshots holds the state of the node's copies at the last polls, oldest first. The slice is
+	// never changed in place.
 	snapshots  []snapshot
 	persisting persistGoal
-	// confirmed has the seqnos that its agent has reported since the node last answered. They are
-	// kept because an agent reports them only once.
+	// confirmed holds the seqnos that the node's agent has reported since the node last answered.
+	// They are kept because an agent reports them only once.
 	confirmed workercmd.Confirmed
 }
 

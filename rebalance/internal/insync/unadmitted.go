@@ -8,10 +8,10 @@ import (
 )
 
 // A restarted engine changes its actives before it admits clients: it serves deletes and touches,
-// and lets documents expire. These changes may build on a state that is out of date, and they hide
-// how much the copy had in its file. So the tracker remembers that seqno until a repair has
-// compared the copy with the others. Until then the copy is called unadmitted, even if it has been
-// made dead and its node admits clients.
+// and lets documents expire. These changes may build on an outdated state, and they hide the seqno
+// that a copy had in its file. So the tracker remembers that seqno until a repair has compared the
+// copy with the vbucket's other copies. Until then the copy is called unadmitted, even if it has
+// been set to dead and its node admits clients.
 
 // Unadmitted returns the seqno that an unadmitted copy had in its file.
 func (t *Tracker) Unadmitted(key Key) (loaded uint64, ok bool) {
@@ -19,7 +19,8 @@ func (t *Tracker) Unadmitted(key Key) (loaded uint64, ok bool) {
 	return loaded, ok
 }
 
-// Compared must be called before a copy is chosen as the active, or gets a stream.
+// Compared records that a copy is no longer unadmitted. It must be called before the copy is chosen
+// as the active, or gets a stream.
 func (t *Tracker) Compared(key Key) {
 	_, was := t.unadmitted[key]
 	t.dirty = t.dirty || was
@@ -52,8 +53,9 @@ func (t *Tracker) pruneUnadmitted(p *poll) {
 	}
 }
 
-// isOvertaken reports whether another copy has more of an unadmitted copy's branch than that had in
-// its file, which must then be an older one.
+// isOvertaken reports whether key is an unadmitted copy, and another copy on the same branch has a
+// higher seqno than key's file had. If so, the unadmitted copy must have been loaded from an
+// outdated file.
 func (t *Tracker) isOvertaken(p *poll, key Key, chain vbmap.Chain) bool {
 	loaded, ok := t.unadmitted[key]
 	return ok && slices.ContainsFunc(chain, func(other string) bool {

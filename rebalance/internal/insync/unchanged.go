@@ -7,20 +7,23 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// After a clean stop, an engine may have the same data as at its previous start. Usually nobody has
-// written to it. But its files may also have been put back, and then the other copies have the
-// later writes. Machines don't boot together, so the verdict waits for those copies. Meanwhile the
-// copy counts as having forgotten, so that going on without them is reported as a possible loss.
+// After a clean stop, an engine may have the same data as at its previous start. Usually that means
+// that nobody has written to it. But its files may also have been replaced with older ones, in
+// which case the copies on other nodes have the later writes. Machines don't all boot at once, so
+// the verdict waits until those copies have answered. Meanwhile the restarted copy counts as having
+// forgotten writes, so that continuing without the other copies is reported as a possible loss.
 //
 // The other copies may be missing, or unable to prove their own clean stop. So a repair avoids the
-// doubt where it can: it gives one active a new branch, which the files of that start lack.
+// ambiguity where it can: after a start, it gives one active a new branch, which the files that the
+// engine started from don't contain.
 
 // NeedsBranch reports whether a node's actives still have the branches of its last clean stop.
 func (t *Tracker) NeedsBranch(name string) bool {
 	return t.node(name).stoppedCleanly && t.traces[name].Branched == 0 && t.wasNeverAdmitted(name) && !t.HasRefused(name)
 }
 
-// NoteBranch records a node's answer after a new branch, which would otherwise look like a crash.
+// NoteBranch records a node's answer after a repair has given it a new branch. The new branch would
+// otherwise look like the result of a crash.
 func (t *Tracker) NoteBranch(name string, answer workercmd.Copies) {
 	if t.isSameIncarnation(name, answer) {
 		t.setTrace(name, t.traces[name].next(answer))
@@ -72,8 +75,9 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	case restart == stillRefusing:
 		return now.State != mcbp.VBucketActive
 	case restart == unproved:
-		// A copy that has been waiting for the others since an earlier start has taken no writes.
-		// An operator's promotion doesn't wait, but leaves a chain with one member.
+		// A copy that has been waiting for the other copies since an earlier start has taken no
+		// writes. The exception is an operator's promotion, which doesn't wait; it leaves a chain
+		// with only one member.
 		loaded, unadmitted := t.unadmitted[key]
 		waiting := p.before[key].Undecided || unadmitted && now.HighSeqno >= loaded
 		return !waiting || len(chain.Members()) == 1

@@ -23,7 +23,7 @@ func awaitingB() *Tracker {
 	)
 }
 
-func TestAnUnchangedCopyIsJudgedWhenItsPeerAnswers(t *testing.T) {
+func TestSyncStateOfUnchangedCopyIsDecidedWhenPeerResponds(t *testing.T) {
 	stopped, ahead, wiped := loadedAgain(1, "3", 1, 100), loadedAgain(1, "3", 1, 100), workercmd.Copies{Load: "3"}
 	ahead.Copies[0] = workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 101, Complete: 101, Persisted: 101, UUID: 1}
 	for name, c := range map[string]struct {
@@ -71,7 +71,7 @@ func TestTheNextManagerKnowsUndecidedGapsAndRefusedIncarnations(t *testing.T) {
 	}
 }
 
-func TestANewBranchDistinguishesAnIdleNodeFromOlderFiles(t *testing.T) {
+func TestNewBranchDistinguishesCleanRestartFromRestoredOldFiles(t *testing.T) {
 	tracker := observeAll(New(), answers{"A": serving(0, "1"), "B": serving(1, "1")}, answers{"A": loadedAgain(0, "2", 1, 100)})
 	require.True(t, tracker.NeedsBranch("A"))
 	tracker.NoteBranch("A", loadedAgain(0, "2", 7, 100))

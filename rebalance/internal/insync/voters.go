@@ -14,7 +14,8 @@ import (
 
 // This file implements the rule in doc.go: how a copy becomes a voter, and how it stops being one.
 
-// Majority reports whether some copies are a majority of a chain's slots.
+// Majority reports whether the given number of copies is a majority of a chain with the given
+// number of slots.
 func Majority(copies, slots int) bool { return copies > slots/2 }
 
 // Durable reports whether a topology allows durable writes.
@@ -23,7 +24,7 @@ func Durable(topology ...[]string) bool {
 		!slices.ContainsFunc(topology, func(chain []string) bool { return !Majority(len(vbmap.Chain(chain).Members()), len(chain)) })
 }
 
-// Names reports whether a topology has a node in one of its chains.
+// Names reports whether any chain of topology contains node.
 func Names(topology [][]string, node string) bool {
 	return slices.ContainsFunc(topology, func(chain []string) bool { return slices.Contains(chain, node) })
 }
@@ -58,9 +59,10 @@ func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []st
 	return count, departed
 }
 
-// vacatedSlots counts the slots of a chain that the topology may still give to another copy. These
-// are the empty ones, and those of new replicas that haven't caught up: every release sets the
-// topology before it opens their streams.
+// vacatedSlots counts the slots of chain that the topology may still assign to another copy. These
+// are the empty slots, and those of new replicas that haven't caught up. A replica that has caught
+// up must be in the topology, because every release sets the topology before it opens a new
+// replica's stream.
 func (t *Tracker) vacatedSlots(vb uint16, chain vbmap.Chain) int {
 	return len(lists.Keep(chain[min(1, len(chain)):], func(node string) bool {
 		return node == vbmap.Undefined || t.gaps[Key{vb, node}].Forgot
@@ -103,7 +105,8 @@ func (t *Tracker) BeforeMoves(epoch uint64) {
 	t.reinstateAll()
 }
 
-// reinstateAll also makes undecided gaps final, because any chain may change.
+// reinstateAll makes all excluded replicas voters again, and discards the pending proofs. It also
+// makes undecided gaps final, because any chain may change.
 func (t *Tracker) reinstateAll() {
 	clear(t.proofs)
 	for key, gap := range t.gaps {
@@ -112,7 +115,8 @@ func (t *Tracker) reinstateAll() {
 	}
 }
 
-// Reinstate must be called before a topology is sent. It makes the nodes in it voters again.
+// Reinstate makes the nodes in topology voters again. It must be called before the
+// topology is sent.
 func (t *Tracker) Reinstate(vb uint16, topology [][]string) {
 	for _, node := range lists.Exclude(slices.Concat(topology...)) {
 		if t.proofs[vb].excludes == node {
@@ -148,8 +152,8 @@ func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 	}
 }
 
-// Moved records that a move has put a chain into the map. All its copies are up to date, and no
-// others are needed.
+// Moved records that a move has put chain into the map. All copies in the chain are up to date, and
+// no copy outside it is needed.
 func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
 	for _, node := range chain {
 		t.closeGap(Key{vb, node})
@@ -161,15 +165,15 @@ func (t *Tracker) Moved(vb uint16, chain vbmap.Chain) {
 	delete(t.proofs, vb)
 }
 
-// proof tracks the progress in proving that a vbucket's departed voters, and at most one silent
-// replica, are out of its topology.
+// proof tracks the progress in proving that a vbucket's departed voters, and at most one
+// unresponsive replica, are out of its topology.
 type proof struct {
 	// excludes is the replica being excluded, if any. sent is when the active accepted a topology
 	// without it.
 	excludes string
 	sent     time.Time
-	// active is the node that has reported a topology without these copies, or "" if none has yet.
-	// seqno was its high seqno then.
+	// active is the node that has reported a topology without the departed and excluded copies, or
+	// "" if none has yet. seqno is the active's high seqno in that report.
 	active string
 	seqno  uint64
 }
@@ -228,12 +232,13 @@ func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies)
 	return false
 }
 
-// excludeAfter is how long a replica must be silent before it is excluded. Until then a failover
-// needs it, because it may go on confirming writes.
+// excludeAfter is how long a replica must be unresponsive before it is excluded. Until then a
+// failover needs the replica, because it may still be confirming writes.
 const excludeAfter = 10 * time.Second
 
 // NextTopology returns the topology for an active that serves clients while one of its replicas is
-// silent, and the replica that it newly leaves out, if any. ok is false if nothing has to be sent.
+// unresponsive. It also returns the replica that this topology newly omits, if any. ok is false if
+// no topology has to be sent.
 func (t *Tracker) NextTopology(
 	now time.Time, vb uint16, chain vbmap.Chain, answers map[string]workercmd.Copies,
 ) (topology vbmap.Chain, excludes string, ok bool) {
@@ -268,10 +273,10 @@ func (p *poll) staysExcluded(c member) bool {
 	return !p.isStreaming(c) && (active.State != mcbp.VBucketActive || !Names(active.Topology, c.Node))
 }
 
-// Dismiss excludes silent replicas during the failover of the nodes in lost, whose topologies can
-// no longer be changed. confirmed comes from the replicas' agents, which have ended their streams
-// and report how much each replica has confirmed. The replicas are only excluded if an in-sync copy
-// has all of that.
+// Dismiss excludes unresponsive replicas during the failover of the nodes in lost, whose topologies
+// can no longer be changed. confirmed comes from the replicas' agents, which have ended their
+// streams and report the seqno that each replica has confirmed. The replicas are only excluded if
+// an in-sync copy has every write that they have confirmed.
 func (t *Tracker) Dismiss(chains vbmap.Map, lost []string, answers map[string]workercmd.Copies, confirmed map[string]workercmd.Confirmed) {
 	for name, seqnos := range confirmed {
 		most := workercmd.Confirmed{}

@@ -12,10 +12,12 @@ import (
 )
 
 // The janitor doesn't run during a rebalance or a maintenance window, and a run may wait a long
-// time for a silent node. But proof that a replica keeps up expires within seconds. So the copies
-// are also polled at a fixed interval, whatever else is running. The status uses these polls too.
+// time for an unresponsive node. But proof that a replica keeps up expires within seconds. So the
+// copies are also polled at a fixed interval, whatever else is running. The status uses these polls
+// too.
 
-// watched is the result of the last of these polls. Its maps are never changed in place.
+// watched is the result of the last poll passed to [Tracker.Watch]. Its maps are never
+// changed in place.
 type watched struct {
 	at time.Time
 	// missed are the nodes that didn't answer in time.
@@ -124,7 +126,8 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 	case gap.Excluded && !Names(active.Topology, c.Node): // the janitor has to put it back into the topology first
 	case keepsUp && t.hasCaughtUp(p, c) && t.inSync(Key{c.VB, c.active}):
 		t.closeGap(c.Key)
-		// a crash would reopen the gap
+		// If the replica has only caught up in memory, a crash would reopen the gap, so move
+		// savedUntil back.
 		if vbCopy, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); vbCopy.Persisted < vbCopy.Complete {
 			t.savedUntil[c.Node], t.node(c.Node).persisting = until, persistGoal{began: until}
 		}
@@ -139,20 +142,20 @@ func (t *Tracker) MissedPoll(node string) bool {
 	return slices.Contains(t.watched.missed, node) && !t.latest(node).at.After(t.watched.at)
 }
 
-// Refused records that a node was found to refuse clients at a time, so that the status needn't
-// wait for the next poll.
+// Refused records that node was found to refuse clients at the given time, so that the status
+// needn't wait for the next poll.
 func (t *Tracker) Refused(node string, at time.Time) { t.node(node).refused = at }
 
 // refuses reports whether a node has refused clients since it was last seen to admit them.
 func (t *Tracker) refuses(node string) bool { return t.latest(node).at.Before(t.node(node).refused) }
 
-// Served reports whether a copy was active when its node last let clients in.
+// Served reports whether a copy was active when its node last admitted clients.
 func (t *Tracker) Served(key Key) bool {
 	return t.latest(key.Node).copies[key.VB].State == mcbp.VBucketActive
 }
 
-// Seqnos returns the high seqnos of a chain's copies when each last served. It leaves out those
-// that this manager has never seen.
+// Seqnos returns the high seqno that each copy in chain had when its node last served clients. It
+// omits the copies that this manager has never seen.
 func (t *Tracker) Seqnos(vb uint16, chain vbmap.Chain) map[string]uint64 {
 	seqnos := map[string]uint64{}
 	for _, node := range chain.Members() {
@@ -165,7 +168,7 @@ func (t *Tracker) Seqnos(vb uint16, chain vbmap.Chain) map[string]uint64 {
 
 // Safety summarises the last polls of a bucket's copies.
 type Safety struct {
-	// Losses may be missing from all copies, oldest first.
+	// Losses lists the changes that may be missing from all copies, oldest first.
 	Losses []cluster.PossibleLoss
 	// OutOfSync counts the vbuckets with a replica that is not in sync, or lacks fresh proof that
 	// it keeps up. Lag counts the changes that replicas had yet to receive.
@@ -268,9 +271,10 @@ func (t *Tracker) isActiveDown(key Key) bool {
 	}
 }
 
-// awaitsDisk reports whether a replica has received a durable write that its active had already
-// decided at an earlier poll, but has neither confirmed nor persisted it. The replica then confirms
-// no later write either. That is usual after a backfill, until the backfill is on disk.
+// awaitsDisk reports whether a replica has received a durable write, but has neither confirmed nor
+// persisted it, although its active had already decided that write at an earlier poll. Such a
+// replica confirms no later write either. This is normal after a backfill, until the backfill is on
+// disk.
 func (t *Tracker) awaitsDisk(c member) bool {
 	latest := t.latest(c.Node)
 	vbCopy := latest.copies[c.VB]

@@ -3,10 +3,10 @@
 // a vbucket becomes active.
 //
 // The janitor runs every 5 s, after a lost connection, and after a rebalance that failed or was
-// stopped. A periodic run checks all buckets at once. Repairs start one after the other, but wait
-// at most a second for the previous one, so that a hung link doesn't keep clients out of other
-// buckets. A replication that hasn't connected within 3 s, or 13 s if the run was requested by a
-// command, is reported, and keeps trying in the background.
+// stopped. A periodic run checks all buckets at once. Their repairs start one after the other, but
+// each waits at most a second for the previous one, so that a hung link doesn't keep clients out of
+// other buckets. If a replication hasn't connected within 3 s (13 s if a command requested the
+// run), the run reports it, and the replication keeps trying in the background.
 //
 // # Rules
 //
@@ -28,9 +28,10 @@
 // copy is built from scratch. Chains keep their length: a missing copy leaves an empty slot, which
 // the next rebalance fills.
 //
-// A vbucket is only repaired once every node of both its chains has answered, or all nodes if none
-// of those has the active copy. Failed-over nodes don't count, and replicas that have everything
-// replace a restarted active without the others.
+// A vbucket is only repaired once every node of its current and target chains has answered. If none
+// of those nodes has the active copy, all nodes must answer. Failed-over nodes don't count, and
+// replicas that have every change replace a restarted active without waiting for the remaining
+// nodes.
 //
 // The map is written first. Then unwanted streams are closed, states are set, surplus copies whose
 // data is on the active are deleted, and streams are opened. So even an interrupted repair never

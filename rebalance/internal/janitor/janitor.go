@@ -52,7 +52,7 @@ type Parts struct {
 
 	Publisher *publish.Publisher
 	Events    *actors.Bus[cluster.Event]
-	// Maintenance keeps buckets from being loaded again.
+	// Maintenance prevents buckets from being reloaded while a maintenance window is open.
 	Maintenance *catalog.MaintenanceWindow
 	// Polls means that copies are also polled between runs.
 	Polls bool
@@ -65,7 +65,7 @@ type Janitor struct {
 	*Parts
 	*repair.Repairer
 	Standalone *standaloneBuckets
-	// Demotions announces the actives that a run has given to their replicas.
+	// Demotions publishes the actives that a run has demoted in favour of their replicas.
 	Demotions actors.Bus[catalog.Failback]
 	runs      atomic.Int64
 }
@@ -103,7 +103,7 @@ type process struct {
 	// cancel ends the current run, and interrupts are the callers waiting for it to end.
 	cancel     context.CancelFunc
 	interrupts []actors.From
-	// skipWait ends the current run's wait for failed-over nodes that are silent.
+	// skipWait ends the current run's wait for unresponsive failed-over nodes.
 	skipWait context.CancelFunc
 }
 
@@ -122,7 +122,7 @@ const (
 	ReasonOutdated = "outdated copies"
 )
 
-// isRoutine reports whether runs for a reason may come every few seconds, so that they log less.
+// isRoutine reports whether runs with this reason may occur every few seconds. Such runs log less.
 func isRoutine(reason string) bool { return reason == ReasonPeriodic || reason == ReasonOutdated }
 
 // Request asks for a run. The answer is its report.
@@ -249,11 +249,12 @@ func (p *process) next(c *actors.Context) {
 	})
 }
 
-// run does the work of one run. It stops waiting for silent failed-over nodes when waiting ends.
+// run does the work of one run. When the context waiting ends, it stops waiting for unresponsive
+// failed-over nodes.
 func (p *process) run(ctx, waiting context.Context, request Request) (reports []cluster.JanitorBucketReport) {
 	p.Retirer.DismissAgents(ctx)
-	// An agent backs off before it tries a stopped engine again, which would delay each
-	// bucket's rebuild.
+	// Skip failed-over nodes whose engines have stopped: their agents back off before trying the
+	// engine again, which would delay each bucket's rebuild.
 	isStopped := func(node string) bool { return p.Health.Node(node).Problem == cluster.NodeRefused }
 	p.Engines.IdentifyAll(ctx, lists.Keep(settings.NamesOf(p.Members.FailedOver()), isStopped)...)
 	if docs, err := p.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
@@ -264,8 +265,8 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 	demoting.Go(func() {
 		p.Eraser.Try(ctx)
 		p.Demoter.DemoteFailedOver(ctx, false)
-		// The request may still reach a silent node's agent, but a rebalance must not wait for the
-		// timeout in each bucket.
+		// The request may still reach the agent of an unresponsive node, but a rebalance must not
+		// wait for the timeout in each bucket.
 		if request.Buckets == nil && waiting.Err() == nil {
 			p.Demoter.DemoteFailedOver(waiting, true)
 		}
@@ -339,8 +340,9 @@ func (p *process) resume(ctx context.Context, _ Request, bucket string, awaitTur
 // Name is the name of the process.
 const Name = "janitor"
 
-// handleRival reacts to errors that show that another manager is replicating the bucket. It has the
-// nodes' maps checked again, and stops this manager's workers if the other manager has a newer map.
+// handleRival handles errors that show that another manager is replicating the bucket. It triggers
+// a new check of the nodes' maps, and stops this manager's workers if the other manager has a newer
+// map.
 func (p *process) handleRival(ctx context.Context, doc store.BucketDoc, errs []error) {
 	for _, err := range errs {
 		var another *cluster.AnotherManagerError
@@ -356,8 +358,8 @@ func (p *process) handleRival(ctx context.Context, doc store.BucketDoc, errs []e
 	}
 }
 
-// Join adds servers to a bucket. With readmit, their old copies take free slots as far as their
-// histories allow. The other copies are reserved for moves.
+// Join adds the named nodes to a bucket's servers. With readmit, their old copies fill empty slots
+// in the chains, where their histories allow. Their remaining copies are reserved for moves.
 func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readmit bool) error {
 	doc, err := j.Buckets.Get(ctx, bucket)
 	if err != nil {
@@ -411,7 +413,8 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 }
 
 // shareManifest sends the collections manifest to servers. It only fails if a joining node doesn't
-// get it, because that node's own manifest would count once it has joined.
+// receive the manifest, because the manifest that the node already has would count once the node
+// has joined.
 func (j *Janitor) shareManifest(ctx context.Context, bucket string, servers, joining []string) error {
 	err := j.Publisher.ShareManifest(ctx, bucket, servers)
 	if err == nil {

@@ -80,7 +80,7 @@ func (j *Janitor) PromoteKept(ctx context.Context, bucket string, request cluste
 	return chosen, err
 }
 
-// promote makes the copies on a node active, each in a chain of its own.
+// promote makes node's copies of vbs active. Each becomes the only member of its chain.
 func (j *Janitor) promote(ctx context.Context, bucket, node string, vbs ...uint16) error {
 	epoch, err := j.Buckets.NextEpoch(ctx)
 	if err != nil {
@@ -97,8 +97,8 @@ func (j *Janitor) promote(ctx context.Context, bucket, node string, vbs ...uint1
 		return err
 	}
 	token := workercmd.Token{Epoch: epoch, Owner: "promotion"}
-	// Withdraw any consent to discard the other copies: it was given before this promotion changed
-	// what they would lose.
+	// Withdraw any consent to discard the copies on other nodes: this promotion changes which data
+	// would be lost with them.
 	if err := j.Members.WithdrawDiscard(ctx, lists.Exclude(doc.Servers, node)); err != nil {
 		return err
 	}

@@ -13,19 +13,20 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// A bucket that was loaded on a full disk refuses clients until it is loaded again. So the janitor
-// unloads it once there is room. The rest is as after a restart: the watcher loads it at once, or,
-// on a node that was failed over, its return does.
+// A bucket that was loaded on a full disk refuses clients until it is reloaded. So the janitor
+// unloads the bucket once the disk has room. It is then loaded as after a restart: at once by the
+// watcher or, on a failed-over node, as part of the node's return.
 
 const (
-	// reloadInterval is the time between two attempts. The engine doesn't repeat its failed writes,
-	// so only an attempt shows whether the disk works again.
+	// reloadInterval is the time between two attempts to reload a bucket. The engine doesn't retry
+	// its failed writes, so only a reload shows whether the disk works again.
 	reloadInterval = 30 * time.Second
 	// roomPerVBucket is about how many bytes a warm-up appends to each file.
 	roomPerVBucket = 8 << 10
 )
 
-// reloadRefused runs until ctx ends. It is independent of the janitor's runs, which may be rare.
+// reloadRefused periodically unloads the incarnations that have refused admission, until ctx ends.
+// It is independent of the janitor's runs, which may be rare.
 func (p *process) reloadRefused(ctx context.Context) {
 	var due map[[2]string]time.Time // the next attempt, by bucket and node
 	for timing.Sleep(ctx, time.Until(timing.NextTick(time.Now(), insync.WatchInterval, 0))) {

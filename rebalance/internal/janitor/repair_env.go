@@ -58,7 +58,8 @@ func (w repairWorkers) Renew(ctx context.Context, bucket, node string) (workercm
 func (w repairWorkers) Heard(node string) bool { return !w.parts.Health.Node(node).Gone() }
 
 func (w repairWorkers) LastHeard(node string) time.Time {
-	// it doesn't answer, but other nodes get traffic from it, so it may still take writes
+	// A slow node doesn't answer the manager, but other nodes receive traffic from it, so it may
+	// still accept writes.
 	if w.parts.Health.Node(node).Problem == cluster.NodeSlow {
 		return time.Now()
 	}

@@ -76,7 +76,7 @@ func (s saver) Save(ctx context.Context, node string, request workercmd.Save) er
 	})
 }
 
-// Load makes a failed-over node load its copies of some buckets. It lets no clients in.
+// Load makes a failed-over node load its copies of the buckets in docs, without admitting clients.
 func (j *Janitor) Load(ctx context.Context, node string, docs []store.BucketDoc) error {
 	for _, doc := range docs {
 		config, err := j.Creator.Config(ctx, doc.Name)

@@ -16,7 +16,7 @@ import (
 
 // The files in testdata are the first formats, with every field set. Never change them.
 
-func TestStoredMarksCanBeRead(t *testing.T) {
+func TestStoredDivergenceMarkersCanBeRead(t *testing.T) {
 	text, err := os.ReadFile("testdata/diverged.json")
 	require.NoError(t, err)
 	kept := store.NewMemory()
@@ -29,7 +29,7 @@ func TestStoredMarksCanBeRead(t *testing.T) {
 	assert.Equal(t, []diverged.Mark{{Node: "n1", Tail: tail, High: 13, Saved: true}}, marks)
 }
 
-func TestStoredReturnsAndSavedChangesCanBeRead(t *testing.T) {
+func TestStoredNodeReturnsAndSavedChangesRoundTrip(t *testing.T) {
 	text, err := os.ReadFile("testdata/cluster.json")
 	require.NoError(t, err)
 	var doc catalog.ClusterDocument

@@ -16,9 +16,9 @@ import (
 const headStart = time.Second
 
 // repairStaggered repairs one bucket after the other, but lets slow repairs overlap. It calls
-// repair for all buckets at once, so that their checks share the messages to each node. repair must
-// call awaitTurn before it takes an epoch. Panics are passed on to the caller, so that they crash
-// the janitor and not the program.
+// repair for all buckets at once, so that their checks can be batched into the same messages to
+// each node. repair must call awaitTurn before it takes an epoch. Panics are propagated to the
+// caller, so that they crash the janitor and not the program.
 func repairStaggered(
 	buckets []string, repair func(bucket string, awaitTurn func()) cluster.JanitorBucketReport,
 ) []cluster.JanitorBucketReport {

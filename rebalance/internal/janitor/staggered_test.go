@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-func TestOnlySlowRepairsOverlap(t *testing.T) {
+func TestBucketRepairsRunSeriallyUnlessSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		takes := map[string]time.Duration{"quick": time.Millisecond, "slow": time.Minute}

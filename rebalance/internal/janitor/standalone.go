@@ -39,7 +39,7 @@ type standaloneBuckets struct {
 	// mu is held during a take-over. logged has the last refusal for each bucket.
 	mu     sync.Mutex
 	logged map[string]string
-	// separate are the buckets with documents on members that cannot be taken over, by name.
+	// separate holds, by name, the buckets that have documents on members but cannot be taken over.
 	separate atomic.Pointer[map[string]*cluster.SeparateBucketsError]
 }
 
@@ -155,7 +155,8 @@ func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 	return true, b.Workers.Start(ctx, doc.Name, doc.Servers)
 }
 
-// checkTakeOver refuses settings that a standalone bucket can't get, or only with consent.
+// checkTakeOver rejects settings that can't be applied to a standalone bucket, or that can only be
+// applied with consent.
 func checkTakeOver(config cluster.BucketConfig) error {
 	if config.Kind == cluster.Ephemeral || config.Backend != "" ||
 		settings.WithoutDefaults(config.BucketSettings).ConflictResolution != "" {

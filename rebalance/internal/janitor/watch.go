@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Besides its runs, the janitor's process polls all copies at a fixed interval, even when nothing
-// may be repaired.
+// In addition to its repair runs, the janitor's process polls all copies at a fixed interval, even
+// while repairs are not allowed.
 
 type (
 	watchDue struct{}
@@ -53,8 +53,8 @@ func (p *process) handlePollMessage(c *actors.Context, msg any) bool {
 	return true
 }
 
-// watch polls all buckets at once, so that a silent node costs only one timeout. It skips held
-// buckets, whose maps may be wrong.
+// watch polls all buckets in parallel, so that an unresponsive node costs only one timeout. It
+// skips held buckets, whose maps may be wrong.
 func (j *Janitor) watch(ctx context.Context) error {
 	docs, err := j.Buckets.List(ctx)
 	if err != nil {

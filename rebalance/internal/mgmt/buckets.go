@@ -13,9 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// bucketInfo is a bucket as clients expect it. Every field without omitempty must be present and
-// not null: if one is missing, the C++ SDK, on which those for Node.js, Python, PHP and Ruby are
-// built, aborts the application.
+// bucketInfo describes a bucket in the format that clients expect. Every field without omitempty
+// must be present and not null: if one is missing, the C++ SDK aborts the application. The SDKs for
+// Node.js, Python, PHP and Ruby are built on that SDK.
 type bucketInfo struct {
 	Name     string `json:"name"`
 	UUID     string `json:"uuid"`
@@ -34,7 +34,8 @@ type bucketInfo struct {
 	MaxTTL      uint64 `json:"maxTTL,omitempty"`
 	// PurgeDays is how long tombstones last.
 	PurgeDays float64 `json:"purgeInterval,omitempty"`
-	// Controllers would have the path for flushing the bucket, which we don't offer.
+	// Controllers is always empty. It would contain the URL path for flushing the bucket, which
+	// this API doesn't offer.
 	Controllers  struct{}   `json:"controllers"`
 	Capabilities []string   `json:"bucketCapabilities,omitempty"`
 	Nodes        []nodeInfo `json:"nodes"`
@@ -142,8 +143,8 @@ func (s *Server) buckets(ctx context.Context, w http.ResponseWriter, r *http.Req
 			}
 		}
 		asking.Wait()
-		// Any other error fails the request: a list without the bucket would say that
-		// it doesn't exist.
+		// Any other error fails the request: omitting the bucket from the list would imply that it
+		// doesn't exist.
 		errs = slices.DeleteFunc(errs, func(err error) bool { return errors.Is(err, ErrNoAccess) || errors.Is(err, store.ErrNotFound) })
 		if err := errors.Join(errs...); err != nil {
 			return nil, err

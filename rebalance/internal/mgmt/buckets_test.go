@@ -21,7 +21,7 @@ func engine(addr, stats string) mgmt.Engine {
 	return e
 }
 
-func TestABucketHasAllThatSDKsRequire(t *testing.T) {
+func TestBucketDescriptionContainsAllFieldsThatSDKsRequire(t *testing.T) {
 	k := &keeper{}
 	request := serve(t, k)
 	node := func(addr, status, version string) string {

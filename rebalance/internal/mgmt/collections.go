@@ -16,10 +16,11 @@ type Collections interface {
 	// Manifest returns the newest manifest of a bucket. If there is no bucket, the error wraps
 	// store.ErrNotFound.
 	Manifest(ctx context.Context, bucket string) ([]byte, error)
-	// SetManifest changes the manifest on all nodes. Setting the same one again sends it to nodes
-	// that lack it. It fails with [ErrManifestChanged] if there is a different one with this uid or
-	// a higher one, and with [ErrIncomplete] if the change is stored but not all nodes have it yet.
-	// If a node refuses it, the error is a *[RefusedError], and the collections stay as they were.
+	// SetManifest changes the manifest on all nodes. Setting the same manifest again sends it to
+	// nodes that lack it. SetManifest fails with [ErrManifestChanged] if a different manifest has
+	// the same or a higher uid, and with [ErrIncomplete] if the change is stored but not all nodes
+	// have it yet. If a node refuses the manifest, the error is a *[RefusedError], and the
+	// collections are unchanged.
 	SetManifest(ctx context.Context, bucket string, manifest []byte) error
 	// MayChange checks that the user, who may read the bucket, may also change its collections. It
 	// fails with [ErrNoAccess], or another error if no node could check.
@@ -145,8 +146,8 @@ func (s *Server) change(
 	}{uid})
 }
 
-// edit makes one change at a time, and repeats it if another manager has changed the manifest
-// meanwhile.
+// edit applies change to the bucket's manifest, and retries if another manager has changed the
+// manifest meanwhile. Edits run one at a time.
 func (s *Server) edit(ctx context.Context, bucket string, change func(m *manifest, id string) error) (uid string, err error) {
 	select {
 	case s.editing <- struct{}{}:
@@ -176,7 +177,7 @@ func (s *Server) edit(ctx context.Context, bucket string, change func(m *manifes
 	return "", ErrManifestChanged
 }
 
-// ensure answers once all nodes have the manifest with this uid, or a newer one.
+// ensure responds once all nodes have the manifest with the requested uid, or a newer one.
 func (s *Server) ensure(ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string) {
 	wanted, err := strconv.ParseUint(r.PathValue("what"), 16, 64)
 	if err != nil {
@@ -200,7 +201,7 @@ func (s *Server) ensure(ctx context.Context, w http.ResponseWriter, r *http.Requ
 	writeJSON(w, struct{}{})
 }
 
-// explain sends the error of a failed request about collections.
+// explain sends the error response for a failed collections request.
 func (s *Server) explain(w http.ResponseWriter, r *http.Request, err error) {
 	var wrong *problem
 	if refused, ok := errors.AsType[*RefusedError](err); ok {

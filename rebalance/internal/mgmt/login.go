@@ -16,10 +16,11 @@ import (
 const (
 	// maxChecks is the maximum number of logins being checked with the nodes at a time.
 	maxChecks = 8
-	// maxUnverified is the maximum number of requests whose login isn't known yet. The remaining
-	// slots are reserved for users that have logged in.
+	// maxUnverified is the maximum number of requests whose login hasn't been verified yet. The
+	// remaining request slots are reserved for users that have logged in.
 	maxUnverified = maxRequests / 2
-	// refusalDelay is how long a wrong password occupies one of these slots, to slow down guessing.
+	// refusalDelay is how long a request with a wrong password keeps its slots under maxChecks and
+	// maxUnverified, to slow down guessing.
 	refusalDelay = time.Second
 	// loginLifetime is how long a successful login is cached, maxLogins the size of the cache.
 	loginLifetime = time.Minute
@@ -34,8 +35,8 @@ type logins struct {
 	// unverified has an entry for each request that waits for the check of its login.
 	unverified chan struct{}
 	salt       [16]byte
-	// generation is part of each key, so that a check that began before the users changed is not
-	// remembered after that.
+	// generation is part of each cache key, so that a change of the users also invalidates the
+	// results of checks that are still in progress.
 	generation atomic.Uint64
 
 	mu   sync.Mutex

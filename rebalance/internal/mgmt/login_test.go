@@ -22,7 +22,7 @@ func (slowLogins) Login(ctx context.Context, _, password, _ string) error {
 	return mgmt.ErrUnknownUser
 }
 
-func TestWrongPasswordsDoNotLockOutThoseWhoHaveLoggedIn(t *testing.T) {
+func TestWrongPasswordsDoNotLockOutAuthenticatedUsers(t *testing.T) {
 	request := serve(t, slowLogins{})
 	ask := func(ctx context.Context, password string) int {
 		status, _ := request(ctx, "user", password, http.MethodGet, "/whoami", "")

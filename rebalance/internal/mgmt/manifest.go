@@ -42,8 +42,8 @@ const (
 	maxNameLen     = 251
 )
 
-// problem is an error that clients recognise by its text. field is the form's invalid
-// field, or "_".
+// problem is an error that clients recognise by its text. field names the invalid form
+// field, or is "_".
 type problem struct {
 	status      int
 	field, text string
@@ -58,8 +58,8 @@ func parseManifest(text []byte) (m manifest, uid uint64, err error) {
 	return m, uid, err
 }
 
-// forClients converts a manifest for clients. For nodes, a maxTTL of 0 means that documents never
-// expire. For clients that is -1, and 0 means the bucket's setting.
+// forClients converts a manifest from the nodes' format to the clients'. For nodes, a maxTTL of 0
+// means that documents never expire. Clients use -1 for that, and 0 for the bucket's setting.
 func forClients(text []byte) ([]byte, error) {
 	m, _, err := parseManifest(text)
 	if err != nil {
@@ -244,9 +244,10 @@ func CollectionNames(text []byte) (map[uint32]string, error) {
 	return names, nil
 }
 
-// CopyCollection adds a collection with the name in as to the manifest to, and returns the result.
-// It copies the maximum TTL from the collection called name in the manifest from, if that exists.
-// If the scope is missing, CopyCollection only adds the scope.
+// CopyCollection adds a collection to the manifest in the parameter to, and returns the result. The
+// parameter as is the new collection's name. Its maximum TTL is copied from the source collection,
+// if that exists: from is the source manifest, and name is the collection's name there. If the new
+// collection's scope is missing, CopyCollection only adds the scope.
 func CopyCollection(to, from []byte, name, as string) ([]byte, error) {
 	source, _, err := parseManifest(from)
 	if err != nil {
@@ -273,8 +274,8 @@ func CopyCollection(to, from []byte, name, as string) ([]byte, error) {
 	return json.Marshal(m)
 }
 
-// MaxTTLs returns the maximum TTLs of the collections that have one, in seconds, by id. With 0, not
-// even the limit of the bucket applies.
+// MaxTTLs returns the maximum TTLs of the collections that have one, in seconds, by collection id.
+// A value of 0 means that no limit applies, not even the bucket's.
 func MaxTTLs(text []byte) (map[uint32]int64, error) {
 	m, _, err := parseManifest(text)
 	limits := map[uint32]int64{}
@@ -286,8 +287,9 @@ func MaxTTLs(text []byte) (map[uint32]int64, error) {
 	return limits, err
 }
 
-// WithMaxTTLs changes the maximum TTLs of collections by id; 0 removes one. With advance, the
-// result is the manifest's next version. If nothing changes, the result is the same text.
+// WithMaxTTLs returns the manifest with the maximum TTLs in limits, which is keyed by collection
+// id; 0 removes a collection's limit. If advance is set, the result is the manifest's next version.
+// If nothing changes, it returns text as it is.
 func WithMaxTTLs(text []byte, limits map[uint32]int64, advance bool) ([]byte, error) {
 	m, uid, err := parseManifest(text)
 	changed := false

@@ -24,12 +24,12 @@ import (
 
 const (
 	// maxConns limits connections, because the manager needs file descriptors for the nodes.
-	// maxRequests limits concurrent short requests, maxStreams streams.
+	// maxRequests limits concurrent short requests, and maxStreams limits concurrent streams.
 	maxConns    = 1024
 	maxRequests = 64
 	maxStreams  = 512
-	// answerLimit is the timeout for preparing an answer, writeLimit that for sending it, or each
-	// map of a stream.
+	// answerLimit is the timeout for preparing a response. writeLimit is the timeout for sending a
+	// response, or each map of a stream.
 	answerLimit = 10 * time.Second
 	writeLimit  = 30 * time.Second
 	// streamLimit is how long a stream lasts. Clients then reconnect, and have to log in again.
@@ -99,7 +99,8 @@ func (s *Server) Close() error {
 	return err
 }
 
-// begin reports whether a new request may start; the caller then calls s.work.Done at its end.
+// begin reports whether a new request may start. If so, the caller must call s.work.Done when the
+// request ends.
 func (s *Server) begin() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -175,7 +176,7 @@ func refuse(w http.ResponseWriter, status int, why string) {
 	http.Error(w, why, status)
 }
 
-// admit reports whether the user may access the bucket. If not, it has sent the error.
+// admit reports whether the user may access the bucket. If not, it sends the error response.
 func (s *Server) admit(w http.ResponseWriter, r *http.Request, bucket string) bool {
 	user, password, _ := r.BasicAuth()
 	ctx, cancel := context.WithTimeout(r.Context(), answerLimit)
@@ -197,7 +198,8 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, bucket string) bo
 	return false
 }
 
-// acquireSlot reserves a slot for a request. If none is free, it has sent the error.
+// acquireSlot reserves a slot in the semaphore room for a request. If none is free, it sends the
+// error response.
 func acquireSlot(w http.ResponseWriter, room chan struct{}) (leave func(), entered bool) {
 	select {
 	case room <- struct{}{}:
@@ -208,8 +210,8 @@ func acquireSlot(w http.ResponseWriter, room chan struct{}) (leave func(), enter
 	}
 }
 
-// withAdmission returns a handler that checks the login, and applies the limits on
-// requests and time.
+// withAdmission returns a handler that checks the login, limits concurrent requests and applies the
+// timeouts.
 func (s *Server) withAdmission(answer func(ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		leave, entered := acquireSlot(w, s.requests)
@@ -247,8 +249,8 @@ func (s *Server) answer(ctx context.Context, w http.ResponseWriter, bucket strin
 	}
 }
 
-// feed has the configuration of one bucket for all streams that follow it, so that each change is
-// read only once.
+// feed shares the configuration of one bucket among all streams that follow it, so that each change
+// is read only once.
 type feed struct {
 	followers int
 	end       context.CancelFunc
@@ -259,8 +261,8 @@ type feed struct {
 	ended bool
 }
 
-// feedInterval is the minimum time between two maps: moves cause many, and only the
-// last one matters.
+// feedInterval is the minimum interval between two maps in a feed: moves produce many maps, and
+// only the latest matters.
 const feedInterval = 250 * time.Millisecond
 
 // stream sends the configuration of a bucket now and after each change, each followed
@@ -314,7 +316,7 @@ func (s *Server) stream(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// follow joins a bucket's feed and starts it for the first follower.
+// follow subscribes to a bucket's feed. The first follower starts the feed.
 func (s *Server) follow(bucket string) *feed {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -330,7 +332,7 @@ func (s *Server) follow(bucket string) *feed {
 	return f
 }
 
-// unfollow leaves a feed and ends it with the last follower.
+// unfollow unsubscribes from a feed. The feed ends when its last follower leaves.
 func (s *Server) unfollow(bucket string, f *feed) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -366,7 +368,7 @@ func (s *Server) feed(ctx context.Context, bucket string, f *feed) {
 	}
 }
 
-// update gives text to the followers; nil ends the feed.
+// update publishes text to the feed's followers. A nil text ends the feed.
 func (s *Server) update(bucket string, f *feed, text []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

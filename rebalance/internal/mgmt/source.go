@@ -7,7 +7,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Source provides the answers. Its methods must be safe for concurrent use.
+// Source provides the data that the server sends to clients. Its methods must be safe for
+// concurrent use.
 type Source interface {
 	// ClientMap returns the configuration for clients of a bucket or, for an empty name, the list
 	// of nodes. If there is none, the error wraps store.ErrNotFound.
@@ -23,11 +24,11 @@ type Source interface {
 	Login(ctx context.Context, user, password, bucket string) error
 }
 
-// Engine is a node and what it reports.
+// Engine is a node and the statistics that it reports.
 type Engine struct {
 	Addr string
-	// Stats are the statistics of the engine and the bucket, nil if the node doesn't answer.
-	// Without a bucket they have at least the version.
+	// Stats are the statistics of the engine and the bucket, or nil if the node doesn't answer. If
+	// no bucket was named, they include at least the version.
 	Stats map[string]string
 }
 

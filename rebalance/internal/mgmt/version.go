@@ -11,8 +11,8 @@ import (
 
 // Connectors request the engines' version before they open a stream, and fail if they don't get it.
 
-// errSilent means that no engine has answered. Clients must ask again, because a guess
-// could be wrong.
+// errSilent means that no engine has answered. Clients must retry, because a guessed version could
+// be wrong.
 var errSilent = errors.New("no node answers")
 
 // version returns the version of the oldest engine, since clients use the same features

@@ -28,8 +28,8 @@ type (
 		ID    int
 		Plans []Plan
 	}
-	// OfMove is an effect of one move of a [Set], other than a request. Each move reports its own
-	// outcome, so the set's [Finished] is empty.
+	// OfMove wraps an effect, other than a request, of one move in a [Set]. Each move reports its
+	// own outcome, so the set's [Finished] is empty.
 	OfMove struct {
 		VB     uint16
 		Effect Effect
@@ -45,7 +45,8 @@ type (
 	}
 	// BackfillDone reports that the new copies have their data, so that another backfill may start.
 	BackfillDone struct{}
-	// SetTimer sets a timer for [Machine.Fired]. It replaces one of the same kind and node.
+	// SetTimer starts a timer, whose expiry is reported to [Machine.Fired]. It replaces any timer
+	// with the same kind and node.
 	SetTimer struct {
 		Timer Timer
 		After time.Duration
@@ -100,9 +101,9 @@ const (
 	Watchdog TimerKind = iota
 	// Poll repeats a query.
 	Poll
-	// Probe asks the nodes that a step waits for about their progress.
+	// Probe queries the progress of the nodes that a step is waiting for.
 	Probe
-	// Repeat asks again for a stream that was refused.
+	// Repeat retries a stream request that was refused.
 	Repeat
 )
 
@@ -146,7 +147,8 @@ const (
 	NoBackfill
 	// Different means that the copy on Node differs from the active.
 	Different
-	// Stopped means that the rebalance was stopped, Aborted that only this move was.
+	// Stopped means that the whole rebalance was stopped. Aborted means that only this
+	// move was aborted.
 	Stopped
 	Aborted
 	// NoMemory means that Node kept refusing a stream because its bucket is near its quota.

@@ -14,9 +14,9 @@ import (
 //  2. Each target downloads a fresh one, loads it as a replica, and releases it.
 //  3. The source releases the snapshot when all targets are done, because they share it.
 //
-// Nothing in this step fails the move. The later steps are the same for all copies: they create
-// those that are missing, and stream whatever the copies lack. The janitor releases any snapshots
-// that are left.
+// No error in this step fails the move. The later steps treat all copies alike: they create the
+// missing copies, and stream whatever data the copies lack. The janitor releases any leftover
+// snapshots.
 
 // MaxFileBytes is the size of the largest file that is copied. The source can't persist a vbucket
 // while it hashes its file, and a download of more than 2 GiB never ends.
@@ -26,7 +26,7 @@ const MaxFileBytes = 512 << 20
 type download struct {
 	// received is the node's counter from its last answer, and bytes the size of the files.
 	received, bytes uint64
-	// reported means that its [Copied] has been returned.
+	// reported means that the [Copied] effect for this target has been returned.
 	reported bool
 }
 

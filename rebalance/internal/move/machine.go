@@ -15,16 +15,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// stepsOf lists the steps of a move. If the active doesn't move, it gets its topology after the
-// commit. A new active gets it before: as soon as clients find it in the map, its durable writes
-// must wait for the right nodes.
+// stepsOf lists the steps of a move. If the active doesn't move, its topology is set after the
+// commit. A new active's topology is set before the commit: as soon as clients find that active in
+// the map, its durable writes must wait for the right nodes.
 func stepsOf(p Plan, v Verify) []cluster.Step {
 	if p.Creates() {
 		return []cluster.Step{cluster.StepActivate, cluster.StepCommit, cluster.StepState, cluster.StepOpen}
 	}
 	steps := []cluster.Step{cluster.StepFiles, cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist}
-	// An old chain without a majority, as after a failover, acknowledges no durable write. So the
-	// new copies have persisted all of them by now.
+	// An old chain without a majority, as after a failover, acknowledges no further durable writes.
+	// So in that case the new copies have already persisted every acknowledged durable write.
 	if p.hasOldMajority() || p.MovesActive() {
 		steps = append(steps, cluster.StepTopology, cluster.StepBarrier)
 	}
@@ -101,8 +101,8 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 			return each(vbmap.Chain{p.From}, replica)
 		}
 	case cluster.StepOpen:
-		// No owner: from now on the replication manager reopens these streams if they are lost.
-		// Open streams stay as they are.
+		// The token has no owner, so from now on the replication manager reopens these streams if
+		// they are lost. Streams that are already open are not affected.
 		return each(p.Follow, workercmd.SetStream{Token: workercmd.Token{Epoch: m.token.Epoch}, VB: vb, Producer: p.To})
 	case cluster.StepDelete:
 		return each(p.Drop, workercmd.DeleteCopy{Token: m.token, VB: vb})
@@ -120,7 +120,7 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 	return all
 }
 
-// ahead has, for each step, the later steps that a node can begin as soon as it has done its own
+// ahead maps each step to the later steps that a node can begin as soon as it has done its own
 // part, without waiting for the other nodes.
 var ahead = map[cluster.Step][]cluster.Step{
 	cluster.StepReplica:  {cluster.StepStream},
@@ -159,10 +159,10 @@ type Machine struct {
 	comparison comparison
 	// downloads are keyed by target node.
 	downloads map[string]*download
-	// lost has the streams that ended before the answer to their setup arrived, by consumer.
+	// lost records, by consumer, the streams that ended before their setup request was answered.
 	lost map[string]error
-	// reopen are the consumers whose stream ended before the step that opens it: they may have
-	// opened it early.
+	// reopen is the set of consumers whose stream ended before the move reached the step that opens
+	// it: a consumer may have opened its stream early.
 	reopen map[string]bool
 	// leftovers are copies that could not be deleted.
 	leftovers []Failure
@@ -260,8 +260,8 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 	case m.step() == cluster.StepDelete:
 		m.leave(Failure{Why: Refused, Node: r.node, Err: err})
 	case errors.Is(err, context.DeadlineExceeded):
-		// The query may be behind a command that waits for a slow disk. The health checks notice a
-		// dead node, and the watchdog a hang.
+		// The query may be queued behind a command that waits for a slow disk. The health checks
+		// detect a dead node, and the watchdog detects a hang.
 		if query, ok := r.command.(workercmd.ReadBackfill); ok {
 			return []Effect{m.timer(Poll, query.Consumer, lastPoll)}
 		}
@@ -347,11 +347,11 @@ func (m *Machine) handleDigest(node string, d workercmd.Digest) (more []Effect, 
 	return more, nil
 }
 
-// suspended is how late a watchdog may fire. If it is later, this process was suspended, and
-// answers from the nodes may still be in its mailbox.
+// suspended is the longest delay with which a watchdog timer may fire. A longer delay means that
+// this process was suspended, so answers from the nodes may still be in its mailbox.
 const suspended = 5 * time.Second
 
-// Fired handles a timer that has run out. late is how late it fired.
+// Fired handles an expired timer. late is how long after its deadline it fired.
 func (m *Machine) Fired(t Timer, late time.Duration) []Effect {
 	switch {
 	case m.over || t.Step != m.step():
@@ -370,7 +370,7 @@ func (m *Machine) Fired(t Timer, late time.Duration) []Effect {
 	return m.handleStall()
 }
 
-// probe asks all nodes that the step waits for about their progress.
+// probe queries the progress of all nodes that the step is waiting for.
 func (m *Machine) probe() []Effect {
 	effects := []Effect{m.timer(Probe, "", probePause)}
 	for _, node := range m.waits.nodes() {
@@ -381,8 +381,9 @@ func (m *Machine) probe() []Effect {
 	return effects
 }
 
-// handleStall fails the move because a step makes no progress. The move continues if DCP can
-// replace files, or if only copies are left to delete; it reports those as leftovers.
+// handleStall handles a step that makes no progress, usually by failing the move. The move
+// continues if it can fall back from files to DCP, or if all that remains is to delete copies,
+// which are then reported as leftovers.
 func (m *Machine) handleStall() []Effect {
 	after := m.limits.of(m.step())
 	if m.step() == cluster.StepFiles {
@@ -407,8 +408,9 @@ func (m *Machine) leave(f Failure) {
 	m.leftovers = append(m.leftovers, f)
 }
 
-// StreamEnded handles the unexpected end of a stream of this vbucket. It is fatal while copies are
-// being built. From the takeover on, it is ignored, because the commands themselves fail.
+// StreamEnded handles the unexpected end of a stream of this vbucket. While copies are being built,
+// that fails the move. From the takeover on, the event is ignored, because the commands themselves
+// fail.
 func (m *Machine) StreamEnded(producer, consumer string, cause error) []Effect {
 	if m.over || producer != m.plan.From || !m.plan.Build.Contains(consumer) {
 		return nil
@@ -455,7 +457,8 @@ func (m *Machine) Abort() ([]Effect, bool) {
 	}
 	m.aborted, m.abortedAt = true, m.step()
 	m.steps, m.at = steps, -1
-	// Workers keep the order of commands, so earlier ones complete before these.
+	// Workers run commands in order, so the move's earlier commands complete before
+	// those that undo it.
 	return m.advance(), true
 }
 
@@ -481,7 +484,7 @@ func (m *Machine) timer(kind TimerKind, node string, after time.Duration) Effect
 	return SetTimer{Timer{Step: m.step(), Kind: kind, Node: node}, after}
 }
 
-// WaitsFor says which nodes the step waits for, and for what.
+// WaitsFor describes which nodes the step is waiting for, and what it needs from them.
 func (m *Machine) WaitsFor() string { return m.waits.String() }
 
 // Missing returns how many documents the new copies still need, as last reported by their producer.

@@ -260,7 +260,7 @@ func scanAnswer(t *testing.T, d *datadriven.TestData) (value any, err error) {
 }
 
 // An answer that the stream is up may be overtaken by the event that it has ended.
-func TestAStreamThatEndsBeforeItsSetUpIsAnsweredFailsTheMove(t *testing.T) {
+func TestStreamEndBeforeSetupResponseFailsTheMove(t *testing.T) {
 	m := newMachine(t, vbmap.Chain{"n0"}, vbmap.Chain{"n3"})
 	effects := runUntil(m, m.Begin(), cluster.StepStream)
 	require.Empty(t, m.StreamEnded("n0", "n3", errors.New("state changed")))
@@ -285,7 +285,7 @@ func TestStalledPersistenceIsNotProgress(t *testing.T) {
 
 // After an abort, streams to replicas that stay have no owner: the replication manager looks after
 // them again. Those that are closed still belong to the rebalance, so that nobody opens them.
-func TestAnAbortedMoveHandsItsStreamsBack(t *testing.T) {
+func TestAbortedMoveReleasesOwnershipOfRemainingStreams(t *testing.T) {
 	m := newMachine(t, vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n3", "n1"})
 	runUntil(m, m.Begin(), cluster.StepPersist)
 	effects, possible := m.Abort()

@@ -10,8 +10,8 @@ import (
 )
 
 // While a bucket uses more than 96 % of its quota, an engine refuses new streams to all users but
-// @ns_server: with "temporary failure" up to the quota, and with "no memory" above it. That usually
-// passes, so a move repeats the request until the step's watchdog fires.
+// @ns_server: with "temporary failure" up to the quota, and with "no memory" above it. The shortage
+// is usually temporary, so a move retries the request until the step's watchdog fires.
 
 // refusal is a producer's last refusal of a stream. The request stays open under its ID until it is
 // repeated.
@@ -22,15 +22,16 @@ type refusal struct {
 	pause    time.Duration
 }
 
-// The pauses before a refused request is repeated double from firstRepeat to lastRepeat.
+// The delay before a refused request is retried starts at firstRepeat, and doubles up to
+// lastRepeat.
 const (
 	firstRepeat = 100 * time.Millisecond
 	lastRepeat  = 2 * time.Second
 )
 
-// shortOfMemory returns the producer that has refused a command's stream for now, or "" for any
-// other result. The consumer passes the refusal on in its answer to ADD_STREAM. A takeover that
-// fails at any later message has begun, and must not be repeated.
+// shortOfMemory returns the producer's name if err is its temporary refusal of the command's
+// stream, and "" otherwise. The consumer forwards the refusal in its answer to ADD_STREAM. A
+// takeover that fails at any later message has already begun, and must not be retried.
 func shortOfMemory(command workercmd.Command, err error) string {
 	var refused *dcp.StreamStatusError
 	if !errors.As(err, &refused) || refused.Op != mcbp.OpDCPAddStream ||

@@ -11,7 +11,7 @@ import (
 
 // Mover decides which moves of a bucket run together. The first failure ends them all, and is
 // reported as the cause. Mover does not wait for the moves in progress to end, because the next
-// epoch does.
+// epoch waits for them.
 type Mover struct {
 	schedule *schedule.Schedule
 	limits   schedule.Limits
@@ -29,10 +29,10 @@ type Mover struct {
 
 	done    int
 	aborted []uint16
-	// aborting has the callers that wait for the end of a move, by vbucket.
+	// aborting lists, by vbucket, the callers that are waiting for a move to abort.
 	aborting map[uint16][]int
 
-	// bytes delays backfills while there is too much traffic. backfills are the moves with a
+	// bytes delays backfills while there is too much traffic. backfills is the set of moves with a
 	// running backfill. checking means that a [CheckLater] is pending.
 	bytes     byteLimit
 	backfills map[uint16]bool
@@ -47,7 +47,7 @@ type Mover struct {
 	began, now time.Time
 }
 
-// NewMover takes one plan per vbucket.
+// NewMover returns a Mover for plans, which must contain one plan per moving vbucket.
 func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 	m := &Mover{plans: map[uint16]Plan{}, inFlight: map[uint16]Plan{}, aborting: map[uint16][]int{}, backfills: map[uint16]bool{}}
 	moves, nodes := make([]schedule.Move, len(plans)), []string(nil)
@@ -85,12 +85,12 @@ type (
 		// Cause is why the moves have ended, if Answer is [MoverOver].
 		Cause error
 	}
-	// CheckLater calls [Mover.Check] after a time.
+	// CheckLater schedules a call of [Mover.Check] after the delay in After.
 	CheckLater struct{ After time.Duration }
 	// Progress reports the progress of the bucket.
 	Progress struct {
 		Done, Aborted int
-		// Nodes is how much of each node's moves is done, from 0 to 1.
+		// Nodes maps each node to the completed fraction of its moves, from 0 to 1.
 		Nodes map[string]float64
 	}
 	// Over is the last effect. Err is nil if every move is done or aborted.
@@ -112,7 +112,7 @@ type AbortAnswer uint8
 const (
 	// MoveAborted means that the vbucket is back in its original state.
 	MoveAborted AbortAnswer = iota
-	// NotMoving means that the vbucket has no move, or that it is done.
+	// NotMoving means that the vbucket has no move, or that its move is done.
 	NotMoving
 	// TooLate means that the switch has begun.
 	TooLate
@@ -129,7 +129,7 @@ func (m *Mover) Begin(paused bool) []MoverEffect {
 // Next starts all moves that may start now.
 func (m *Mover) Next() []MoverEffect { return m.next() }
 
-// next starts all moves that may start now, and ends if none are left.
+// next starts all moves that may start now, and ends the mover if no moves are left.
 func (m *Mover) next(effects ...MoverEffect) []MoverEffect {
 	switch {
 	case m.over:
@@ -205,8 +205,8 @@ func (m *Mover) choose() (starts []schedule.Move) {
 	}
 }
 
-// chooseSmall returns the moves that start beyond the default limit on backfills, because the
-// vbuckets are nearly empty. A limit that the user has set always holds.
+// chooseSmall returns additional moves that may exceed the default limit on backfills, because the
+// vbuckets are nearly empty. A limit that the user has set is never exceeded.
 func (m *Mover) chooseSmall() []schedule.Move {
 	room := m.mostSmall - len(m.backfills)
 	if !m.sizes.small || m.limits.BackfillsPerNode > 0 || room <= 0 {
@@ -238,7 +238,7 @@ func (m *Mover) endBackfill(vb uint16) {
 	}
 }
 
-// checkLater schedules another check if the byte limit is all that moves wait for.
+// checkLater schedules another check if only the byte limit keeps moves from starting.
 func (m *Mover) checkLater(effects []MoverEffect) []MoverEffect {
 	if m.checking || m.paused || m.bytes.allows() || m.schedule.Remaining() == len(m.inFlight) {
 		return effects
@@ -381,9 +381,9 @@ func (m *Mover) InFlight(vb uint16) (p Plan, ok bool) {
 // AbortedMoves returns the vbuckets whose moves were aborted, in the order in which that happened.
 func (m *Mover) AbortedMoves() []uint16 { return slices.Clone(m.aborted) }
 
-// Blame returns the move that a replication crash is attributed to: one of the named vbuckets, or
-// any that depends on the replication if none is named. The crash ends the moves even if there is
-// no such move.
+// Blame returns the move to which a replication's crash is attributed: a move in flight that
+// depends on the replication. If named is not empty, only those vbuckets are considered. The crash
+// ends all moves even if there is no such move.
 func (m *Mover) Blame(producer, consumer string, named []uint16) (p Plan, ok bool) {
 	if len(named) == 0 {
 		named = slices.Sorted(maps.Keys(m.inFlight))

@@ -10,8 +10,9 @@ import (
 // in the schedule as if they were waiting, and are cancelled there when they end.
 
 const (
-	// setMovesPerNode and setBytesPerNode bound a node's part in a set, and setMoves the whole. A
-	// pause waits for the set, and its data is ahead of other vbuckets' writes on the connections.
+	// setMovesPerNode and setBytesPerNode limit each node's share of a set, and setMoves limits the
+	// whole set. Sets are limited because a pause has to wait for the running set, and because
+	// writes to other vbuckets queue behind the set's data on the connections.
 	setMoves        = 1024
 	setMovesPerNode = 512
 	setBytesPerNode = 8 << 20
@@ -21,8 +22,8 @@ const (
 	sizesValidFor = time.Minute
 )
 
-// FitsSet reports whether the move may be part of a [Set] if its vbucket is small: it only adds
-// replicas, to a chain that acknowledges no durable write meanwhile.
+// FitsSet reports whether the move may be part of a [Set], provided that its vbucket is small. Such
+// a move only adds replicas, to a chain that acknowledges no durable write during the move.
 func (p Plan) FitsSet() bool {
 	return !p.MovesActive() && !p.hasOldMajority() && len(p.NewCopies()) > 0 && len(p.Drop)+len(p.Files) == 0
 }
@@ -32,16 +33,16 @@ func (p *Plan) SetSize(items, bytes uint64, l Limits) {
 	p.bytes, p.small = bytes, items < l.CaughtUp && bytes < smallVBucket
 }
 
-// mayStartSet reports whether the next moves may be a set. An operator's limits on the number of
-// moves leave too few for that.
+// mayStartSet reports whether the next moves may run as a set. They may not if an operator has
+// limited the number of moves, because too few could then run together.
 func (m *Mover) mayStartSet() bool {
 	return len(m.inFlight) == 0 && m.now.Sub(m.began) < sizesValidFor &&
 		m.limits.MovesPerNode <= 0 && m.limits.BackfillsPerNode <= 0 &&
 		(m.bytes.rate == 0 || m.bytes.rate >= slowestSetRate && m.bytes.allows())
 }
 
-// chooseSet returns the moves of the set that starts now, if any. With a throttle, it has at most
-// one second's worth of data.
+// chooseSet returns the moves of the set that starts now, if any. With a throttle, a set contains
+// at most one second's worth of data.
 func (m *Mover) chooseSet() (set []Plan) {
 	if !m.mayStartSet() {
 		return nil

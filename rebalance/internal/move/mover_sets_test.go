@@ -43,7 +43,7 @@ func finishSet(t *testing.T, m *Mover, set []Plan) (effects []MoverEffect) {
 	return effects
 }
 
-func TestWhichMovesFitASet(t *testing.T) {
+func TestWhichMovesAreEligibleForMoveSet(t *testing.T) {
 	for _, test := range []struct {
 		old, new vbmap.Chain
 		fits     bool
@@ -61,7 +61,7 @@ func TestWhichMovesFitASet(t *testing.T) {
 	}
 }
 
-func TestTheSizeOfASet(t *testing.T) {
+func TestMoveSetSize(t *testing.T) {
 	lost, _ := NewPlan(100, vbmap.Chain{"", ""}, vbmap.Chain{"n0", "n1"})
 	for name, test := range map[string]struct {
 		plans  []Plan
@@ -86,7 +86,7 @@ func TestTheSizeOfASet(t *testing.T) {
 	}
 }
 
-func TestSetsRunAloneAndBeforeSingleMoves(t *testing.T) {
+func TestMoveSetsRunExclusivelyAndBeforeSingleMoves(t *testing.T) {
 	plans := rebuilds(100, 128<<10)
 	plans[0].SetSize(testLimits.CaughtUp, 0, testLimits)
 	m := NewMover(plans, schedule.Limits{})
@@ -98,7 +98,7 @@ func TestSetsRunAloneAndBeforeSingleMoves(t *testing.T) {
 	assert.Equal(t, []MoverEffect{Progress{Done: 99, Aborted: 1, Nodes: map[string]float64{"n0": 1}}, Over{}}, m.Done(0))
 }
 
-func TestTheNextSetWaitsForTheThrottle(t *testing.T) {
+func TestNextMoveSetWaitsForThrottle(t *testing.T) {
 	m, now := NewMover(rebuilds(100, 128<<10), schedule.Limits{}), time.Unix(0, 0)
 	m.Throttle(schedule.Limits{}, 4<<20, now)
 	set, _ := startsIn(m.Begin(false))
@@ -110,7 +110,7 @@ func TestTheNextSetWaitsForTheThrottle(t *testing.T) {
 	assert.Len(t, set, 32)
 }
 
-func TestVBucketsMayHaveGrownDuringALongPause(t *testing.T) {
+func TestLongPauseInvalidatesVBucketSizesForMoveSets(t *testing.T) {
 	for pause, want := range map[time.Duration]int{time.Second: 36, sizesValidFor: 0} {
 		m, now := NewMover(rebuilds(100, 128<<10), schedule.Limits{}), time.Unix(0, 0)
 		m.Carried(0, now)

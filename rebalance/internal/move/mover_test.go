@@ -60,7 +60,7 @@ func TestAStopLetsTakeoversFinish(t *testing.T) {
 }
 
 // All of them could be at their switch when the store stops answering.
-func TestFewMovesWaitForTheStore(t *testing.T) {
+func TestNumberOfMovesWaitingForStoreIsBounded(t *testing.T) {
 	plans := make([]Plan, 100)
 	for vb := range plans {
 		plans[vb], _ = NewPlan(uint16(vb), vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n2", "n1"})

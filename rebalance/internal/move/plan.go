@@ -21,8 +21,8 @@ type Plan struct {
 	Follow vbmap.Chain
 	// Drop are the nodes that lose their copy.
 	Drop vbmap.Chain
-	// Files are the new copies that start from the old active's file. If the bucket asks for files,
-	// NoFiles says why each of the others doesn't.
+	// Files are the new copies that start from the old active's file. If the bucket is configured
+	// to copy files, NoFiles gives the reason for each new copy that is not in Files.
 	Files   []string
 	NoFiles map[string]string
 
@@ -31,8 +31,9 @@ type Plan struct {
 	small bool
 }
 
-// NewPlan returns false if there would be no active, or if there are copies but none is active:
-// nothing may become active while another node has the data.
+// NewPlan plans the move of vb from the old chain to the new one. It returns false if the new chain
+// has no active, or if the old chain has copies but no active: no copy may become active while
+// another node has the data.
 func NewPlan(vb uint16, old, new vbmap.Chain) (p Plan, ok bool) {
 	p = Plan{VB: vb, Old: old, New: new, From: old.Active(), To: new.Active()}
 	if p.To == "" || (p.From == "" && len(old.Members()) > 0) {
@@ -54,7 +55,7 @@ func NewPlan(vb uint16, old, new vbmap.Chain) (p Plan, ok bool) {
 // MovesActive reports whether the vbucket gets another active. If not, only its replicas change.
 func (p Plan) MovesActive() bool { return p.From != p.To }
 
-// Creates reports whether there is no data to move.
+// Creates reports whether the move creates the vbucket, so that there is no data to move.
 func (p Plan) Creates() bool { return p.From == "" }
 
 func (p Plan) hasOldMajority() bool { return len(p.Old.Members()) > len(p.Old)/2 }

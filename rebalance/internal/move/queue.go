@@ -9,11 +9,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A copy may stand still for a long time although nothing is wrong. An engine runs at most 64
+// A copy may make no progress for a long time although nothing is wrong. An engine runs at most 64
 // backfills for a connection and queues the rest, and a disk persists one vbucket after another.
-// After an add-back, hundreds of replicas may be ahead of a move. So their progress counts as the
-// move's, but only up to the seqnos that the producer had when the move began to wait: otherwise
-// the writes of clients would hide a hang for ever.
+// After an add-back, hundreds of replicas may be queued ahead of a move. So their progress counts
+// as progress of the move, but only up to the seqnos that the producer had when the move began to
+// wait: otherwise client writes would hide a hang forever.
 
 // queue is the data from the move's producer that one consumer had yet to persist.
 type queue struct {
@@ -42,7 +42,7 @@ func (q *queue) hasAdvanced(consumer map[uint16]workercmd.Copy) bool {
 }
 
 // WantsCopies returns the nodes whose copies would show whether the step is queued behind other
-// vbuckets. They go to [Machine.CopiesRead].
+// vbuckets. The caller reads those copies, and passes them to [Machine.CopiesRead].
 func (m *Machine) WantsCopies() []string {
 	switch step := m.step(); {
 	case m.over, step != cluster.StepBackfill && step != cluster.StepPersist && step != cluster.StepBarrier:
@@ -53,7 +53,7 @@ func (m *Machine) WantsCopies() []string {
 	return m.waits.nodes()
 }
 
-// CopiesRead handles a reading of all copies on a node. It doesn't modify them.
+// CopiesRead handles the state of all copies on a node. It doesn't modify the copies map.
 func (m *Machine) CopiesRead(node string, copies map[uint16]workercmd.Copy) []Effect {
 	w := &m.waits
 	switch {

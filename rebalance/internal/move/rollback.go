@@ -9,12 +9,14 @@ import (
 )
 
 // A node that returns may still have an old copy, from which its move continues. That copy often
-// has to roll back first: a crash has given it a branch that the active doesn't know, or the active
-// has purged tombstones since. Nothing is lost, because the repair before the moves has found all
-// its data on the active, so it could even have been deleted. A member of the old chain is never
-// rolled back: it may have confirmed durable writes.
+// has to roll back first: a crash has given it a history branch that the active doesn't know, or
+// the active has purged tombstones since. The rollback loses nothing: the repair that precedes the
+// moves has found all of the copy's data on the active, so even deleting the copy would be safe. A
+// member of the old chain is never rolled back: it may have confirmed durable writes.
 
-// rollback returns the command that allows a rollback which a request has refused, or nil.
+// rollback handles a stream request r that failed because the copy has to roll back. It returns a
+// command that opens the stream and allows the rollback, or nil if err is another error or the copy
+// must not be rolled back.
 func (m *Machine) rollback(r request, err error) workercmd.Command {
 	_, first := r.command.(workercmd.SetStream)
 	if !first || m.step() != cluster.StepStream || m.plan.Old.Contains(r.node) || !errors.As(err, new(*dcp.RollbackRefused)) {

@@ -14,9 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Set rebuilds the replicas of many small vbuckets together, because their cost is in the number of
-// messages. Each vbucket has an ordinary [Machine], with its own steps, watchdog and outcome. The
-// set only combines their requests:
+// Set rebuilds the replicas of many small vbuckets together, because the cost of such moves is
+// dominated by the number of messages. Each vbucket has an ordinary [Machine], with its own steps,
+// watchdog and outcome. The set only combines their requests:
 //
 //	the moves ask for            the set sends
 //	SetState                     one ApplyStates for each node
@@ -25,17 +25,17 @@ import (
 //	ReadSeqno, AwaitPersisted    one Query for each node, until all are answered
 //	Commit                       one Commit for all that are ready
 //
-// So the safety argument of a single move holds, given two rules. A read is only answered from a
-// Query that was sent after it. And all readings and states of a node concern one incarnation,
-// which admits clients.
+// So a set is as safe as a single move, given two rules. A move's read is only answered from a
+// Query that was sent after that read. And all readings and states of a node refer to the same
+// incarnation of it, which admits clients.
 //
 // ApplyStates closes the streams that it doesn't list, so nothing else may move in the bucket
 // while a set runs.
 type Set struct {
 	moves map[uint16]*Machine
 	nodes map[string]*setNode
-	// running counts the moves that haven't finished. hasFailure means that one has failed, which
-	// is about to end the others.
+	// running counts the moves that haven't finished. hasFailure means that a move has failed, so
+	// the others are about to be ended.
 	running    int
 	hasFailure bool
 
@@ -43,10 +43,11 @@ type Set struct {
 	limits Limits
 	lastID int
 	sent   map[int]batch
-	// commits haven't been sent yet. commitDue means that they no longer wait for other moves.
+	// commits are the commits that haven't been sent yet. commitDue means that they no longer wait
+	// for other moves.
 	commits   []call
 	commitDue bool
-	// effects are those of the current event.
+	// effects collects the effects of the event that is being handled.
 	effects []Effect
 }
 
@@ -64,7 +65,7 @@ func (c call) isObsolete() bool {
 	return c.move.over || !open && !probe
 }
 
-// batch is a request of the set, and the calls that it serves.
+// batch is one combined request of the set, together with the moves' calls that it serves.
 type batch struct {
 	request
 	calls []call
@@ -72,15 +73,17 @@ type batch struct {
 
 // setNode is the state of a node that takes part in a set.
 type setNode struct {
-	// changes and reads haven't been sent yet. Changes wait for the node's first reading.
+	// changes and reads are the calls that haven't been sent yet. Changes wait until the node's
+	// copies have been read once.
 	changes, reads []call
 	hasReading     bool
 	load           string
-	// retain has the streams into the node, including those that the set will open.
+	// retain lists the streams into the node, including those that the set will open.
 	retain map[uint16]string
 	// restoring means that the node may be reopening a lost stream. ApplyStates would cancel that.
 	restoring bool
-	// polling means that a Query is in progress, or the interval after one.
+	// polling means that a Query is in progress, or that the interval after one has not
+	// elapsed yet.
 	polling  bool
 	interval time.Duration
 	// streamless is how long each new copy has been seen without its stream.
@@ -88,11 +91,12 @@ type setNode struct {
 }
 
 const (
-	// The intervals between a node's readings double from firstReading to lastReading. They are
-	// longer than those of a single move, because a reading covers all copies of the bucket.
+	// The interval between two readings of a node starts at firstReading, and doubles up to
+	// lastReading. It is longer than for a single move, because a reading covers all copies of the
+	// bucket.
 	firstReading = 40 * time.Millisecond
 	lastReading  = 320 * time.Millisecond
-	// commitDelay is how long vbuckets that are ready wait for the others.
+	// commitDelay is how long a vbucket that is ready to commit waits for the other vbuckets.
 	commitDelay = 500 * time.Millisecond
 )
 
@@ -233,9 +237,11 @@ func (s *Set) send(node string, command workercmd.Command, calls ...call) {
 	s.effects = append(s.effects, Ask{ID: s.lastID, Node: node, Command: command})
 }
 
-// sendChanges may reorder the changes, because a move has only one at a time for each node.
+// sendChanges sends a node's queued changes. It may reorder them, because a move has only one
+// change at a time for each node.
 func (s *Set) sendChanges(name string, n *setNode) {
-	// An owner would take over all retained streams, which the node would then no longer restore.
+	// The token has no owner, because an owner would take over all retained streams, and the node
+	// would then no longer restore them.
 	apply := workercmd.ApplyStates{Token: workercmd.Token{Epoch: s.epoch, Load: n.load}, Retain: n.retain}
 	var states []call
 	streams := map[string][]call{} // by owner
@@ -307,14 +313,15 @@ func (s *Set) Answered(id int, value any, err error) []Effect {
 	return s.flush()
 }
 
-// handleReading answers the calls that a Query has settled, and schedules another for the rest.
+// handleReading answers the calls that the result of a Query settles, and schedules another Query
+// for the rest.
 func (s *Set) handleReading(b batch, value any, err error) {
 	n := s.nodes[b.node]
 	reading, ok := value.(workercmd.Copies)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		// The query may be behind a command that waits for a slow disk. The watchdogs
-		// notice a hang.
+		// The query may be queued behind a command that waits for a slow disk. The
+		// watchdogs detect a hang.
 		s.pollLater(b.node, b.calls)
 		return
 	case err != nil:
@@ -343,7 +350,8 @@ func (s *Set) handleReading(b batch, value any, err error) {
 	}
 }
 
-// settle answers a read from a node's reading, or returns false if the move has to wait on.
+// settle answers the read call c from the state of a node's copies. It returns false if the move
+// has to keep waiting.
 func (s *Set) settle(c call, name string, reading workercmd.Copies) bool {
 	n, plan := s.nodes[name], c.move.plan
 	found, exists := reading.Copies[plan.VB]
@@ -354,8 +362,8 @@ func (s *Set) settle(c call, name string, reading workercmd.Copies) bool {
 	case !isWait:
 		s.answer(c, workercmd.Seqnos{High: found.HighSeqno, Persisted: found.Persisted}, nil)
 	case reading.Streams[plan.VB] != plan.From:
-		// Usually an event with the cause ends the move first. An agent that has
-		// restarted sends none.
+		// Usually an event that reports why the stream was lost ends the move first. But an agent
+		// that has restarted sends no such event.
 		if n.streamless[plan.VB] += n.interval; n.streamless[plan.VB] < s.limits.Missing {
 			return false
 		}

@@ -16,7 +16,8 @@ type byteLimit struct {
 	reserved float64
 	at       time.Time
 
-	// carried is all traffic so far. The estimate leaves out the traffic up to the last set.
+	// carried is the total traffic so far. afterSet is the traffic up to the last set of moves,
+	// which the estimate excludes.
 	carried, afterSet uint64
 	done, running     int // number of backfills that have ended, and that are running
 }
@@ -41,7 +42,8 @@ func (l *byteLimit) recordTraffic(carried uint64, now time.Time) {
 	l.at = now
 }
 
-// size is how much one backfill is expected to transfer, known once the first has ended.
+// size returns how many bytes a backfill is expected to transfer. The size is unknown until the
+// first backfill has ended.
 func (l *byteLimit) size() (bytes float64, known bool) {
 	if l.done == 0 {
 		return 0, false

@@ -18,12 +18,11 @@ type waits struct {
 	// open are the requests without an answer, by ID.
 	open      map[int]request
 	backfills []*backfill
-	// probes are the nodes that were asked about their progress, by ID; seqnos has
-	// their last answers.
+	// probes maps the ID of each progress query to its node. seqnos holds each node's last answer.
 	probes map[int]string
 	seqnos map[string]stall.Watch[workercmd.Seqnos]
-	// produced are the producer's copies when the step began to stand still. queues are keyed by
-	// consumer.
+	// produced is the state of the producer's copies when the step stopped making progress. queues
+	// is keyed by consumer.
 	produced map[uint16]workercmd.Copy
 	queues   map[string]*queue
 	// refusals are keyed by consumer.
@@ -155,7 +154,8 @@ type backfill struct {
 	unknown time.Duration
 }
 
-// The pauses between two queries double from firstPoll to lastPoll: most vbuckets are small.
+// The interval between two queries starts at firstPoll, because most vbuckets are small, and
+// doubles up to lastPoll.
 const (
 	firstPoll = 5 * time.Millisecond
 	lastPoll  = 100 * time.Millisecond
@@ -172,7 +172,7 @@ func (b *backfill) hasCount() bool {
 }
 
 // observe handles an answer, and reports whether it differs from the previous one. Items is also 0
-// while the producer has not counted yet, which must not be mistaken for the end.
+// until the producer has counted the items, which must not be mistaken for the end of the backfill.
 func (b *backfill) observe(answer workercmd.Backfill, l Limits) (progressed bool, failure *Failure) {
 	progressed = !b.asked || answer != b.last
 	b.asked, b.last = true, answer

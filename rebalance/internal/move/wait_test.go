@@ -61,7 +61,7 @@ func TestABackfillUnknownToTheProducerFails(t *testing.T) {
 }
 
 // The timeout for an unknown stream starts again once the producer has reported the stream.
-func TestABackfillThatReappearsStartsAgain(t *testing.T) {
+func TestReappearingBackfillResetsUnknownStreamTimeout(t *testing.T) {
 	b := &backfill{consumer: "n3"}
 	for range 10 * int(testLimits.Missing/lastPoll) {
 		for _, status := range []string{"stream_does_not_exist", "calculating-item-count"} {

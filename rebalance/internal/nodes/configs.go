@@ -31,8 +31,8 @@ type StoredConfig struct {
 	TakenOver bool `json:",omitempty"`
 	// Compaction is nil if the bucket uses the cluster's settings.
 	Compaction *cluster.BucketCompaction `json:",omitempty"`
-	// Deleted is the UUID of the last bucket with this name if there is none now. The other fields
-	// are empty then.
+	// Deleted is set if no bucket has this name now: it is the UUID of the last one that did. In
+	// that case the other fields are empty.
 	Deleted string `json:",omitempty"`
 }
 
@@ -143,7 +143,8 @@ func (c *Configs) requireFormat(ctx context.Context, before, config cluster.Buck
 	return nil
 }
 
-// checkStandbys refuses settings after which a standby's release could no longer open the store.
+// checkStandbys refuses settings that would keep a standby with an older release from
+// opening the store.
 func (c *Configs) checkStandbys(ctx context.Context, config cluster.BucketConfig) error {
 	if c.standbys == nil {
 		return nil

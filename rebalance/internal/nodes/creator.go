@@ -21,9 +21,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A restarted engine has no buckets until they are created again. The vbuckets then have their
-// states from disk, so some may be active although another node has taken over. So creating a
-// bucket does not admit clients. The janitor does that once it has checked the states.
+// A restarted engine has no buckets until they are recreated. The vbuckets then load their states
+// from disk, so some may be active although another node has taken over. For that reason, creating
+// a bucket does not admit clients. The janitor admits them once it has checked the states.
 
 // Creator creates buckets on nodes, with the settings in Configs.
 type Creator struct {
@@ -103,7 +103,8 @@ func (c *Creator) TryOnAll(ctx context.Context, nodes []string, config cluster.B
 	return made, err
 }
 
-// stillLoading reports whether a node had not failed, but was not ready yet when the wait ended.
+// stillLoading reports whether e only means that the node was not ready yet when the wait ended,
+// not that it failed.
 func stillLoading(e *cluster.NodeError) bool {
 	return errors.Is(e, mcbp.StatusTemporaryFailure) || errors.Is(e, context.Canceled)
 }
@@ -132,8 +133,8 @@ func (c *Creator) withLock(ctx context.Context, bucket, node string, f func(ctx 
 	})
 }
 
-// create reports whether the bucket is new on the node. After an error, the bucket may or may not
-// exist. The caller must hold the bucket's lock for the node.
+// create creates the bucket on the node, and reports whether it is new there. After an error, the
+// bucket may or may not exist. The caller must hold the bucket's lock for the node.
 func (c *Creator) create(ctx context.Context, node string, config cluster.BucketConfig) (made bool, err error) {
 	if err := c.checkOwner(ctx, node, config.Name); err != nil {
 		return false, err
@@ -195,7 +196,7 @@ func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 }
 
 // collections returns the parameter for CREATE_BUCKET that lists the bucket's collections. Engines
-// from 8.0 on don't store the list on disk, and older ones ignore ours.
+// from 8.0 on don't store the list on disk, and older engines ignore the parameter.
 func (c *Creator) collections(ctx context.Context, bucket string) (string, error) {
 	doc, err := c.buckets.Get(ctx, bucket)
 	if err != nil || len(doc.Collections) == 0 {
@@ -244,7 +245,7 @@ func (c *Creator) SetQuota(ctx context.Context, bucket, node string) error {
 	return enginecmd.Exec(ctx, c.send, c.limits.Query, node, bucket, enginecmd.SetQuota{Bytes: config.QuotaBytes})
 }
 
-// QuotaOn returns a bucket's quota on a node, 0 if the node doesn't say.
+// QuotaOn returns a bucket's quota on a node, or 0 if the node doesn't report it.
 func (c *Creator) QuotaOn(ctx context.Context, node, bucket string) (quota int64, err error) {
 	stats, err := StatsOn(ctx, c.send, c.limits.Query, node, bucket, "")
 	quota, _ = strconv.ParseInt(stats["ep_max_size"], 10, 64)
@@ -279,9 +280,9 @@ func (c *Creator) checkOwner(ctx context.Context, node, bucket string) error {
 	return taken
 }
 
-// checkPublisher refuses an existing bucket whose map has another UUID: one published by a manager
-// that gives engines no identity, or by the node itself. A bucket left by our own earlier attempt
-// has no map.
+// checkPublisher refuses an existing bucket whose map has a different UUID. Such a map was
+// published by a manager that assigns no identities to engines, or by the node itself. A bucket
+// left by our own earlier attempt has no map.
 func (c *Creator) checkPublisher(ctx context.Context, published publish.Published, node, bucket string) error {
 	uuid := published.UUID
 	if uuid == "" {

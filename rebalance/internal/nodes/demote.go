@@ -24,11 +24,11 @@ import (
 )
 
 // A failed-over node may still be running with active copies. It is in no current map, but clients
-// with an old map would still use it. So its copies are set to dead, once before another copy
-// becomes active and later whenever the node answers. Then clients are admitted, so that
-// NOT_MY_VBUCKET makes them fetch the new map; after a temporary failure they would only retry.
-// Nothing else is changed: the node keeps its data, and a bucket lost in a restart is not created
-// again.
+// with an old map would still use it. So its copies are set to dead: once before another copy
+// becomes active, and later whenever the node answers. Clients are then admitted, so that they get
+// NOT_MY_VBUCKET and fetch the new map; a "temporary failure" status would only make them retry.
+// Nothing else is changed: the node keeps its data, and a bucket lost in a restart is not
+// recreated.
 
 // Demoter sets copies to the dead state after other nodes have taken over their vbuckets.
 type Demoter struct {
@@ -45,7 +45,7 @@ type Demoter struct {
 // depend on the answer.
 const demoteTimeout = 2 * time.Second
 
-// Demote sets a node's active copies to dead if they are among the lost vbuckets.
+// Demote sets a node's active copies to dead, in those vbuckets for which lost returns true.
 func (d *Demoter) Demote(ctx context.Context, bucket, node string, lost func(vb uint16) bool) error {
 	return d.DemoteWithin(ctx, demoteTimeout, bucket, node, lost)
 }
@@ -83,7 +83,8 @@ func lostOf(doc store.BucketDoc, lost func(vb uint16) bool) (vbs []uint16) {
 	return vbs
 }
 
-// errDemoting means that the agent keeps trying.
+// errDemoting means that the engine has not answered yet, and that the agent is still trying to
+// demote its copies.
 var errDemoting = errors.New("the node's engine is not answering yet")
 
 // MayBeWarmingUp reports whether a demotion may have failed only because the engine is still
@@ -114,9 +115,10 @@ func (d *Demoter) demoteByAgent(
 // quiesceInterval is the time between two checks of a quiesced node's copies.
 const quiesceInterval = 10 * time.Millisecond
 
-// Quiesce stops writes on a node that is about to be failed over, and polls its copies until enough
-// returns true or the time is up. A node that lets no clients in, because it was restarted, is left
-// as it is. The result is for [Demoter.Admit], and nil unless writes were stopped.
+// Quiesce stops writes on a node that is about to be failed over, and polls its copies until the
+// function enough returns true or the timeout expires. A node that admits no clients, because it
+// was restarted, is left unchanged. Pass the result to [Demoter.Admit]; it is nil unless writes
+// were stopped.
 func (d *Demoter) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
 ) (*workercmd.Block, error) {
@@ -160,7 +162,8 @@ func (d *Demoter) Admit(ctx context.Context, bucket, node string, block workercm
 	return enginecmd.Exec(ctx, d.send, demoteTimeout, node, bucket, admit)
 }
 
-// LostBy reports which vbuckets have no copy on a node any more, according to the map.
+// LostBy returns a function that reports whether a vbucket no longer has a copy on node, according
+// to the map.
 func LostBy(doc store.BucketDoc, node string) func(vb uint16) bool {
 	return func(vb uint16) bool { return int(vb) >= len(doc.Map) || !doc.Map[vb].Contains(node) }
 }
@@ -181,8 +184,8 @@ func (d *Demoter) DemoteBeforeAddBack(ctx context.Context, name string, docs []s
 }
 
 // DemoteFailedOver demotes the failed-over members in all buckets: the unresponsive ones if silent
-// is set, otherwise the rest. It skips engines that don't run, because they let no clients in when
-// they start.
+// is set, otherwise the rest. It skips engines that are not running, because they admit no clients
+// when they start.
 func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	nodes := slices.DeleteFunc(settings.NamesOf(d.members.FailedOver()), func(node string) bool {
 		nodeHealth := d.health.Node(node)
@@ -197,7 +200,8 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	}
 	var buckets sync.WaitGroup // in parallel, because a frozen engine delays each bucket
 	for _, doc := range docs {
-		// In a bucket that has waited for it, a node's copies are up to the janitor and to moves.
+		// Skip the nodes that the bucket has waited for: the janitor and the moves take care of
+		// their copies.
 		buckets.Go(func() { d.demoteIn(ctx, doc, lists.Exclude(nodes, d.members.AwaitedBy(doc)...)) })
 	}
 	buckets.Wait()

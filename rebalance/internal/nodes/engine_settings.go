@@ -12,10 +12,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// This file learns a bucket's settings from the engines, and corrects them there, as package
-// settings decides.
+// This file reads a bucket's settings from the engines, and corrects them on the engines. The
+// decisions are made by package settings.
 
-// ReportsOf returns the statistics of the engines, except those with another kind of bucket.
+// ReportsOf returns the engines' statistics. It omits engines on which the bucket's kind differs
+// from that in config.
 func ReportsOf(running map[string]Running, config cluster.BucketConfig) settings.Reports {
 	reports := settings.Reports{}
 	for node, engine := range running {
@@ -30,7 +31,8 @@ func (r Running) hasKindOf(config cluster.BucketConfig) bool {
 	return r.storage.kind == "" || r.storage.kind == storageOf(config).kind
 }
 
-// KeepSettings returns the complete settings for a new bucket that some nodes may have already.
+// KeepSettings completes asked, the settings of a new bucket, with the settings of any nodes on
+// which the bucket already exists.
 func (c *Creator) KeepSettings(ctx context.Context, nodes []string, asked cluster.BucketConfig) (cluster.BucketConfig, error) {
 	running, err := engineconn.OnNodes(nodes, "asking for the settings", func(node string) (Running, error) {
 		engine, err := RunningOn(ctx, c.send, c.limits.Query, node, asked.Name)
@@ -60,7 +62,7 @@ func (c *Creator) KeepSettings(ctx context.Context, nodes []string, asked cluste
 	return config, nil
 }
 
-// learn stores the settings that the store lacks, once all servers have reported them.
+// learn saves the settings that are missing from the store, once all servers have reported them.
 func (c *Creator) learn(ctx context.Context, bucket, node string) error {
 	stored, err := c.Config(ctx, bucket)
 	if err != nil {
@@ -105,9 +107,9 @@ func (c *Creator) CheckChoice(before, after cluster.BucketConfig, servers []stri
 	return settings.CheckChoice(before, after, ReportsOf(c.reported.on(after.Name, servers), after))
 }
 
-// Correct gives a node the stored settings, except for the quota. edited has those that have just
-// been changed. Like [Creator.SetQuota], it reads the store while it holds the bucket's lock for
-// the node.
+// Correct applies the stored settings to a node, except for the quota. edited contains the settings
+// that have just been changed. Like [Creator.SetQuota], it reads the store while it holds the
+// bucket's lock for the node.
 func (c *Creator) Correct(ctx context.Context, bucket, node string, edited cluster.BucketSettings) error {
 	ctx, cancel := context.WithTimeout(ctx, c.limits.Query)
 	defer cancel()
@@ -139,7 +141,7 @@ func (c *Creator) Correct(ctx context.Context, bucket, node string, edited clust
 	return cmp.Or(refusal, err)
 }
 
-// correctIfNeeded corrects an engine that has reported other settings than the store has.
+// correctIfNeeded corrects an engine whose reported settings differ from the stored ones.
 func (c *Creator) correctIfNeeded(ctx context.Context, at bucketOn, engine Running) error {
 	config, err := c.Config(ctx, at.bucket)
 	if err != nil || !engine.hasKindOf(config) || len(settings.Corrections(config, engine.stats, cluster.BucketSettings{})) == 0 {
@@ -155,9 +157,9 @@ func (c *Creator) correctIfNeeded(ctx context.Context, at bucketOn, engine Runni
 	return nil
 }
 
-// Join creates a bucket on nodes that are about to get copies. A node that has kept the bucket may
-// have missed edits, and is corrected first: an old maximum TTL would apply to all that it
-// receives.
+// Join creates a bucket on nodes that are about to get copies. A node that still has the bucket may
+// have missed edits, so its settings are corrected first: an outdated maximum TTL would apply to
+// every document that it receives.
 func (c *Creator) Join(ctx context.Context, nodes []string, config cluster.BucketConfig) error {
 	made, err := c.TryOnAll(ctx, nodes, config)
 	if err != nil {

@@ -24,9 +24,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Several addresses can lead to one KV engine, and several managers can use it. To notice that,
-// each engine is given an identity. It is stored with the list of nodes that the engine gives to
-// clients without a bucket. It is lost when the engine restarts, which then gets a new one.
+// Several addresses can lead to the same KV engine, and several managers might use the same engine.
+// To detect both cases, each engine is given an identity, which is stored with the list of nodes
+// that the engine sends to clients that have selected no bucket. An engine loses its identity when
+// it restarts, and is then given a new one.
 
 // identityKey is the store's key for the cluster's identity.
 const identityKey = "identity"
@@ -35,8 +36,9 @@ const identityKey = "identity"
 type knownIdentity struct {
 	cluster.ClusterIdentity
 	// Former are the UUIDs of clusters whose engines were taken over by an adoption, and
-	// FormerNodes the members at that time. A member that did not answer then still has its old
-	// UUID. On any other node, such a UUID means that the old cluster is still in use.
+	// FormerNodes are the members at that time. A member that did not answer during the adoption
+	// still has its old UUID. On any other node, such a UUID means that the old cluster is still in
+	// use.
 	Former      []string `json:"former,omitempty"`
 	FormerNodes []string `json:"former_nodes,omitempty"`
 }
@@ -56,17 +58,17 @@ type Engines struct {
 	send      enginecmd.Send
 	log       *slog.Logger
 
-	// Identity is the cluster's own.
+	// Identity is this cluster's identity.
 	Identity atomic.Pointer[knownIdentity]
 
 	mu   sync.Mutex
 	seen map[string]SeenEngine
-	// leaving has, by node, the cluster that its remote agent may leave to join ours. It is kept
-	// until the adoption is complete.
+	// leaving maps a node to the cluster that its remote agent may leave in order to join ours. An
+	// entry is kept until the adoption is complete.
 	leaving map[string]string
 }
 
-// SeenEngine is the last answer of the engine at a member's address.
+// SeenEngine is what the engine at a member's address last reported about its identity.
 type SeenEngine struct {
 	addr, Engine string
 	Taken        *cluster.NodeTakenError
@@ -76,7 +78,7 @@ type SeenEngine struct {
 	standalone []string
 }
 
-// Forget drops the last answer of a former member and closes its connections.
+// Forget drops the cached identity of a former member's engine, and closes the connections to it.
 func (e *Engines) Forget(name string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -85,8 +87,8 @@ func (e *Engines) Forget(name string) {
 }
 
 // Readdress calls save, which changes the addresses of nodes, and then forgets their old engines.
-// No list is edited meanwhile: an identity that was read at an old address would be written at the
-// new one, and two engines would share it.
+// Their lists of nodes can't be edited meanwhile: otherwise an identity that was read at an old
+// address could be written at the new one, and two engines would share it.
 func (e *Engines) Readdress(ctx context.Context, nodes []string, save func() error) error {
 	for _, node := range slices.Compact(slices.Sorted(slices.Values(nodes))) {
 		unlock, err := e.listLocks.Take(ctx, publish.NodeList, node)
@@ -131,7 +133,8 @@ func (e *Engines) IdentifyAll(ctx context.Context, except ...string) {
 	e.identifyEach(ctx, given) // if two names lead to one engine, it was given two identities and kept the last
 }
 
-// identifyEach asks several engines at once, and returns those that were given an identity.
+// identifyEach identifies the engines of nodes in parallel, and returns the nodes whose engines
+// were given a new identity.
 func (e *Engines) identifyEach(ctx context.Context, nodes []cluster.Node) []cluster.Node {
 	names := settings.NamesOf(nodes)
 	given, _ := engineconn.Each(names, func(name string) (bool, error) { return e.Identify(ctx, nodes[slices.Index(names, name)]) })
@@ -139,8 +142,8 @@ func (e *Engines) identifyEach(ctx context.Context, nodes []cluster.Node) []clus
 }
 
 // Identify asks one engine for its identity, and records the answer for [Engines.problem]. given
-// means that the engine had none, and has got one. It returns an error if the engine did not
-// answer.
+// means that the engine had no identity, and was assigned one. Identify returns an error if the
+// engine did not answer.
 func (e *Engines) Identify(ctx context.Context, node cluster.Node) (given bool, err error) {
 	return e.identify(ctx, node, false)
 }
@@ -169,8 +172,8 @@ func (e *Engines) identify(ctx context.Context, node cluster.Node, claim bool) (
 	return given, err
 }
 
-// editList reads an engine's list of nodes, which has its identity, and calls edit while it holds
-// the lock for that list.
+// editList reads an engine's list of nodes, which includes the engine's identity, and calls edit
+// while holding the lock for that list.
 func (e *Engines) editList(ctx context.Context, node string, edit func(context.Context, *publish.List) error) error {
 	ctx, cancel := context.WithTimeout(ctx, IdentifyTimeout)
 	defer cancel()
@@ -356,7 +359,8 @@ func (e *Engines) Former(node string) (clusters []string) {
 }
 
 // CheckNew refuses a new node if its engine is already a member, or belongs to another cluster. If
-// the engine does not answer, this is checked later. also is a further check for nodes that pass.
+// the engine does not answer, that is checked later. The function also is an additional check,
+// called for a node that passes these.
 func (e *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx context.Context, node cluster.Node) error) error {
 	members := slices.Concat(e.members.ByMembership())
 	for _, known := range members {
@@ -375,8 +379,8 @@ func (e *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 	seen, _ := e.LastSeen(node)
 	var err error
 	if seen.Taken != nil {
-		// A manager that has lost its store needs all nodes of the old cluster to adopt a bucket.
-		// Until then they are left alone.
+		// A manager that has lost its store needs all nodes of the old cluster as members before it
+		// can adopt a bucket. Until the adoption, those nodes are left unchanged.
 		if slices.ContainsFunc(members, func(known cluster.Node) bool {
 			engine, ok := e.LastSeen(known)
 			return ok && engine.Taken != nil && engine.Taken.UUID == seen.Taken.UUID

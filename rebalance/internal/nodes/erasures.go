@@ -10,8 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A flush or deletion of a bucket takes effect once it is in the store. From then on, every node
-// that may have copies deletes them before they are used for anything else.
+// A flush or deletion of a bucket takes effect once it is recorded in the store. From then on,
+// every node that may have copies of the bucket must delete them before they are used for anything
+// else.
 
 // DropBucket removes a deleted bucket from the store, if it is still there.
 func (c *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
@@ -37,8 +38,9 @@ func (c *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 	return nil
 }
 
-// bucketRecords are the prefixes of keys that continue with a bucket's name, and are deleted with
-// that bucket. Its settings are not among them: see [Configs.NewDirectory].
+// bucketRecords are the prefixes of the store keys that are deleted with a bucket. In a key, the
+// bucket's name follows the prefix. The key of the bucket's settings is not among them: see
+// [Configs.NewDirectory].
 var bucketRecords = []string{"balanced/", "diverged/", "gaps/"}
 
 // Sweep deletes the records of buckets that no longer exist. A failure is only logged, because the

@@ -6,13 +6,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Some nodes must be left alone: they are down, their KV engine belongs to another cluster, they
-// have a newer map than the store, they still have flushed documents, or they have served another
-// bucket of the same name. Whether that matters depends on the purpose. It is decided here, and
-// only here.
+// A node may have to be left alone because it is down, its KV engine belongs to another cluster, it
+// has a newer map than the store, it still has flushed documents, or it has served another bucket
+// of the same name. Which of these matter depends on the purpose for which the node is used. This
+// file is the only place that decides it.
 
-// Purpose is a reason to use a node, or all nodes of a bucket, with the checks that it needs first.
-// testdata/gate has all results.
+// Purpose is a reason to use a node, or all nodes of a bucket, together with the checks that must
+// pass first. testdata/gate lists the results for every purpose.
 type Purpose struct {
 	// up means that the node must not be down.
 	up     bool
@@ -36,9 +36,9 @@ var (
 	// Publish is for the publisher, which checks each map and list itself: see
 	// [Guard.ForPublisher].
 	Publish = Purpose{}
-	// Compact has an engine compact its files, or delete those that it no longer needs.
+	// Compact makes an engine compact its files, or delete those that it no longer needs.
 	Compact = Purpose{engine: unlessForeign}
-	// Adjust changes when a cache frees memory, and so may delete documents.
+	// Adjust changes the point at which a cache frees memory, and so may delete documents.
 	Adjust = Erase
 	// await waits until a node is fully in service.
 	await = Purpose{engine: ifStillOurs}
@@ -60,7 +60,7 @@ var (
 	// Leave removes our identity from the engine of a former member.
 	Leave = Purpose{engine: unlessForeign}
 
-	// restoreQuota sets the stored quota on a node without being asked to.
+	// restoreQuota applies the stored quota to a node automatically, rather than on request.
 	restoreQuota = Purpose{store: unlessNewer}
 
 	startAgent = Purpose{engine: unlessForeign}
@@ -110,13 +110,13 @@ const (
 	erasedUnderLock
 )
 
-// nodeFacts is the information about a node, and about a bucket on it.
+// nodeFacts is what the manager knows about a node, and about one bucket on that node.
 type nodeFacts struct {
 	// down is why the node can't be expected to answer.
 	down error
-	// engine is why the KV engine is not exclusively ours, store why the store can't be trusted,
-	// left the outstanding erasure, and stranger which other bucket with the same name the node has
-	// served.
+	// engine is why the KV engine is not exclusively ours. store is why the store can't be trusted.
+	// left is the outstanding erasure. stranger identifies another bucket of the same name that the
+	// node has served.
 	engine, store, left, stranger fact
 }
 

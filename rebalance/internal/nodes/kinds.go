@@ -15,14 +15,14 @@ import (
 )
 
 // An engine doesn't remember a bucket's kind or storage back end: the manager passes both at each
-// start. So if another program has created the bucket, both are read from the engines and stored,
-// before one of them restarts.
+// start. So if another program has created the bucket, both must be read from the engines and
+// stored before any engine restarts.
 
 // couchstore is the engines' name for the default back end.
 const couchstore = "couchdb"
 
-// storage is a bucket's kind and back end. The kind is empty if it is unknown, and the back end if
-// it is Couchstore or if there is none.
+// storage is a bucket's kind and back end. The kind is empty if it is unknown. The back end is
+// empty for Couchstore, or if the bucket has none.
 type storage struct {
 	kind    cluster.BucketKind
 	backend string
@@ -32,8 +32,8 @@ func storageOf(b cluster.BucketConfig) storage {
 	return storage{cmp.Or(b.Kind, cluster.Persistent), b.Backend}
 }
 
-// isDefault reports whether this is what a bucket gets if its settings name no kind and
-// no back end.
+// isDefault reports whether s is the storage that a bucket gets if its settings name no kind and no
+// back end.
 func (s storage) isDefault() bool { return s.kind != cluster.Ephemeral && s.backend == "" }
 
 func (s storage) String() string {
@@ -66,9 +66,9 @@ func byStorage(running map[string]Running) (groups []storageGroup) {
 	return groups
 }
 
-// WithKindOf returns settings with the kind and back end that engines report. If that changes them,
-// they also get the engines' eviction policy, and lose the rules for documents, which depend on the
-// kind. It fails if the engines disagree.
+// WithKindOf returns config with the kind and back end that the engines report. If those differ
+// from config's, the result also takes the engines' eviction policy, and its BucketSettings are
+// cleared, because they depend on the kind. WithKindOf fails if the engines disagree.
 func WithKindOf(running map[string]Running, config cluster.BucketConfig) (cluster.BucketConfig, error) {
 	groups := byStorage(running)
 	if len(groups) > 1 {
@@ -116,9 +116,9 @@ func (c *Creator) CheckAgents(config cluster.BucketConfig) error {
 		cluster.ErrInvalidSetting, config.Name, strings.Join(older, ", "))
 }
 
-// learnKind completes the settings of a bucket that an older release has taken from the engines. It
-// needs the same report from all servers: servers that have restarted since have a persistent
-// bucket, and would lose their files.
+// learnKind fills in the kind and back end of a bucket that an older release took over from the
+// engines. All servers must report the same values: a server that has restarted since then runs a
+// persistent bucket, and would lose its files.
 func learnKind(running map[string]Running, servers int, stored cluster.BucketConfig) cluster.BucketConfig {
 	groups := byStorage(running)
 	if stored.Kind != "" || len(groups) != 1 || len(groups[0].nodes) < servers || groups[0].storage.isDefault() {

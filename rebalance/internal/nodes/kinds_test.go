@@ -22,7 +22,7 @@ func reporting(t *testing.T, stats string) Running {
 	return running
 }
 
-func TestANewBucketKeepsTheStorageOfItsEngines(t *testing.T) {
+func TestNewBucketAdoptsStorageSettingsFromEngines(t *testing.T) {
 	const (
 		usual     = `[["ep_bucket_type","persistent"],["ep_backend","couchdb"],["ep_item_eviction_policy","value_only"]]`
 		magma     = `[["ep_bucket_type","persistent"],["ep_backend","magma"],["ep_item_eviction_policy","full_eviction"]]`

@@ -31,11 +31,12 @@ type Leadership struct {
 	term   atomic.Pointer[wire.Term]
 
 	mu sync.Mutex
-	// root is the process to stop when another manager takes over, and replaced is its exit reason.
+	// root is the process to stop when another manager takes over. The field replaced holds its
+	// exit reason.
 	root     *actors.PID
 	replaced *cluster.ReplacedError
-	// PendingWrites tracks the goroutine that stores the reason, so that the store stays open until
-	// it has ended.
+	// PendingWrites tracks the goroutine that records why this manager was replaced, so that the
+	// store stays open until the goroutine has ended.
 	PendingWrites sync.WaitGroup
 	Log           *slog.Logger
 }
@@ -44,7 +45,7 @@ type Leadership struct {
 // command them.
 var errVolatileStore = errors.New("rebalance: nodes with agents need a Config.Store")
 
-// Take takes the next term unless this manager already has one.
+// Take acquires the next term, unless this manager already has a term.
 func (l *Leadership) Take(ctx context.Context) error {
 	if l.Volatile {
 		return errVolatileStore

@@ -11,7 +11,7 @@ import (
 )
 
 // That includes a manager whose store was restored from a backup.
-func TestEveryManagerHasALaterTerm(t *testing.T) {
+func TestEachNewManagerGetsHigherTerm(t *testing.T) {
 	kept := store.NewMemory()
 	defer kept.Close()
 	last := wire.Term{}

@@ -22,9 +22,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// When a node dies, a rebalance first sees a closed connection. That does not show which end
-// failed, or why. When a node freezes, it sees nothing at all. So it also uses the results of the
-// health checks.
+// When a node dies, a rebalance first sees a closed connection, which does not show which end
+// failed, or why. When a node freezes, the rebalance sees nothing at all. So rebalances also use
+// the results of the health checks.
 
 // NeededNodes checks the nodes that a rebalance needs.
 type NeededNodes struct {
@@ -81,7 +81,7 @@ func (n *NeededNodes) Judge(name string, moving bool) (Verdict, error) {
 // which node is down.
 const explainTimeout = 3 * time.Second
 
-// Explain annotates an error with the node that is down, if that is the cause. If the cause is not
+// Explain annotates err with the node that is down, if that node caused it. If the cause is not
 // known yet, Explain returns a function, wait, that returns the annotated error within 3 s.
 func (n *NeededNodes) Explain(err error) (wait func(ctx context.Context) error, explained error) {
 	changes := n.changed.Subscribe(1)
@@ -139,8 +139,8 @@ func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolin
 	return err, final
 }
 
-// areAlive reports whether all nodes in an error accept a new connection. If so none of them is
-// down, even if the last connection broke.
+// areAlive reports whether all nodes named in err accept a new connection. If so, none of them is
+// down, even if its last connection broke.
 func (n *NeededNodes) areAlive(ctx context.Context, err error) bool {
 	for _, name := range nodesIn(err) {
 		if enginecmd.Exec(ctx, n.send, explainTimeout, name, "", enginecmd.Reach{}) != nil {
@@ -168,10 +168,11 @@ func (n *NeededNodes) Full(name string) bool {
 	return n.health.Node(name).Problem == cluster.NodeFull
 }
 
-// FullTimeout returns how long a full node may persist nothing. It gets longer if it has
-// unpersisted data and its disk reports no errors: then it is only slowing its producers down, and
-// engines report seqnos after each batch, which may be half of the quota. The timeout is still
-// shorter than that of the moves, whose error would not name the cause.
+// FullTimeout returns how long a full node may go without persisting anything. The timeout is
+// longer if the node has unpersisted data and its disk reports no errors: such a node is only
+// slowing its producers down, and engines report seqnos only after each batch, which may be half of
+// the quota. The timeout is still shorter than that of the moves, whose error would not name the
+// cause.
 func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
 	if node, limits := n.health.Node(name), n.limits.Move; full.unpersisted && !node.DiskFails {
 		return max(n.DownTimeout, min(limits.Backfill, limits.Persistence)/2)
@@ -181,16 +182,17 @@ func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
 
 // FullNode tracks whether a full node still makes progress.
 type FullNode struct {
-	// persisted is the sum of its persisted seqnos, and unpersisted means that it has
-	// more in memory.
+	// persisted is the sum of the node's persisted seqnos. unpersisted means that the node has
+	// further changes in memory only.
 	persisted   uint64
 	unpersisted bool
 	watch       stall.Watch[string]
 }
 
-// StuckFor takes the vbuckets that the node is receiving, and its copies, nil if it has not
-// answered. It returns how long no move has ended and nothing has been persisted. Data that is not
-// on disk does not count as progress: it uses memory that the node can't free.
+// StuckFor returns the time since a move to the node last ended or the node last persisted
+// anything. receiving lists the vbuckets that the node is receiving, and copies is nil if the node
+// has not answered. Data that is not on disk does not count as progress: it uses memory that the
+// node can't free.
 func (f *FullNode) StuckFor(receiving []uint16, copies map[uint16]workercmd.Copy, now time.Time) time.Duration {
 	if copies != nil {
 		f.persisted, f.unpersisted = 0, false
@@ -212,7 +214,8 @@ func lostConnection(err error) bool {
 	return errors.Is(err, dcp.ErrSocketClosed) || errors.Is(err, kv.ErrClosed) || errors.As(err, &refused)
 }
 
-// lackOfRoom reports whether an error may come from a full node. Engines have no status for it.
+// lackOfRoom reports whether err may come from a full node. Engines have no status code for that
+// condition.
 func lackOfRoom(err error) bool {
 	for _, status := range []mcbp.Status{mcbp.StatusNoMemory, mcbp.StatusTemporaryFailure, mcbp.StatusInternalError} {
 		if errors.Is(err, status) {

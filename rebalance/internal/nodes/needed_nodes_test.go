@@ -48,7 +48,7 @@ func TestNodesInListsTheNodesOfAllWrappedErrors(t *testing.T) {
 }
 
 // A deadline alone does not say what to fix.
-func TestAnUnansweredNodeIsExplained(t *testing.T) {
+func TestTimeoutErrorIncludesNodeStatus(t *testing.T) {
 	late := context.DeadlineExceeded
 	for want, status := range map[string]cluster.NodeStatus{
 		"node n1 is down: nothing listens": {Node: "n1", State: cluster.NodeDown, Reason: "nothing listens"},

@@ -58,8 +58,8 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 	for i, node := range nodes {
 		nodeHealth := n.Health.Node(node.Name)
 		if nodeHealth.DiskWasFull && nodeHealth.State == cluster.NodeUp && nodeHealth.Problem != cluster.NodeFull {
-			// Only a bucket could show that the disk has room again, so the warning ends when the
-			// node is added back.
+			// Only a bucket on the node could show that its disk has room again, so the warning is
+			// dropped when the node is added back.
 			if member, _ := n.Members.Member(node.Name); member.Membership == cluster.FailedOver {
 				nodeHealth.Problem, nodeHealth.Reason = cluster.NodeFull,
 					"its disk was full before its engine restarted, and no agent has measured it since; "+
@@ -109,7 +109,7 @@ func (n *Nodes) AwaitNode(ctx context.Context, closed <-chan struct{}, name stri
 	}
 }
 
-// timeoutCause replaces a timeout by the reason for it, if the node's state has one.
+// timeoutCause replaces a timeout error with its underlying cause, if the node's status shows one.
 func timeoutCause(status cluster.NodeStatus, err error) error {
 	switch {
 	case !errors.Is(err, context.DeadlineExceeded):
@@ -147,8 +147,8 @@ func (n *Nodes) notReady(ctx context.Context, name string) error {
 	return nil
 }
 
-// copiesOf returns a node's copies according to the map: by vbucket, the producer of a replica, or
-// "" for an active.
+// copiesOf returns the copies that the map assigns to node, keyed by vbucket. The value is a
+// replica's producer, or "" for an active.
 func copiesOf(doc store.BucketDoc, node string) map[uint16]string {
 	wanted := map[uint16]string{}
 	for vb, chain := range doc.Map {
@@ -190,7 +190,7 @@ func (n *Nodes) Replications(ctx context.Context, flights bool) (records []clust
 	return records
 }
 
-// Stats calls each for every statistic of a group on a node.
+// Stats reads a group of statistics from a node, and calls the function each for every one.
 func (n *Nodes) Stats(ctx context.Context, node, bucket, group string, each func(key, value string)) error {
 	all, err := enginecmd.Ask(ctx, n.send, n.Limits.Query, node, bucket, enginecmd.ReadStats{Group: group})
 	for _, stat := range all {

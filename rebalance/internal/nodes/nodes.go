@@ -1,8 +1,8 @@
 // Package nodes decides whether a KV node may be used, and manages the engines, buckets and agents
 // of all nodes.
 //
-// [New] assembles these parts. Each has fields for only what it uses, and other packages are
-// likewise given single parts.
+// [New] assembles these parts. Each part holds only the dependencies that it uses, and other
+// packages likewise receive only the parts that they need.
 //
 //	Guard            refuses nodes that must not be read or changed; gate.go has its decision
 //	Engines          knows which engine is behind each name, and which cluster it belongs to
@@ -91,10 +91,10 @@ type Nodes struct {
 
 // New assembles the parts. send sends commands to the engines.
 //
-// There are two cycles, because the guard gathers the facts that it lacks, and that work has to
-// pass the guard too. Staleness may have to create a bucket, so that the engine loads its copies;
-// and the eraser ends replications through Workers. So the guard is allocated first and filled in
-// last.
+// There are two dependency cycles, because the guard gathers the facts that it lacks, and that work
+// has to pass the guard too. Staleness may have to create a bucket, so that the engine loads its
+// copies; and the eraser ends replications through Workers. So the guard is allocated first and
+// filled in last.
 func New(o Options, send enginecmd.Send) *Nodes {
 	n := &Nodes{Options: o, Guard: new(Guard), Reported: Reported{known: map[bucketOn]*report{}}, send: send}
 	bucketLocks := new(enginecmd.KeyedLock)

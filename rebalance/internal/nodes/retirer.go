@@ -21,9 +21,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A remote agent keeps replicating into its node even without a manager. So it must be notified
-// when the node no longer uses it: two agents that replicate into one node would keep breaking each
-// other's connections.
+// A remote agent keeps replicating into its node even without a manager. So an agent must be
+// notified when its node no longer uses it: two agents that replicate into one node would keep
+// breaking each other's connections.
 
 // Retirer dismisses the agents, and demotes the engines, that nodes no longer use.
 type Retirer struct {
@@ -42,8 +42,8 @@ type Retirer struct {
 	round chan struct{}
 
 	mu sync.Mutex
-	// tried has the agents that have not answered this manager. They are only retried in the
-	// background, because their machines may be permanently gone.
+	// tried is the set of former agents that have failed to answer this manager. They are only
+	// retried in the background, because their machines may be permanently gone.
 	tried map[catalog.FormerAgent]bool
 }
 
@@ -161,8 +161,8 @@ func (r *Retirer) dismiss(ctx context.Context, former catalog.FormerAgent) error
 	return errors.Join(notDemoted, err)
 }
 
-// listens reports whether a process accepts connections at an address. It returns an error if the
-// address is silent, which proves nothing.
+// listens reports whether a process accepts connections at addr. It returns an error if there is no
+// response, because that proves nothing either way.
 func (r *Retirer) listens(ctx context.Context, addr string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, DismissTimeout)
 	defer cancel()
@@ -177,9 +177,10 @@ func (r *Retirer) listens(ctx context.Context, addr string) (bool, error) {
 	return true, nil
 }
 
-// When a node moves, its old address is often silent. That doesn't prove that the old engine has
-// stopped, so two things limit the harm that it can do. Its replicas stop confirming its writes
-// before the new engine gets clients. And if it is ever reached, its copies are set to dead.
+// When a node changes its address, the old address is often unresponsive. That doesn't prove that
+// the old engine has stopped, so two things limit the harm that the old engine can do. Its replicas
+// stop confirming its writes before the new engine admits clients. And if it is ever reached, its
+// copies are set to dead.
 
 // demoteAt demotes a former engine over a connection from the manager. It returns nil once no
 // engine at that address needs to be demoted.
@@ -203,9 +204,9 @@ func (r *Retirer) demoteAt(ctx context.Context, former catalog.FormerEngine) err
 	return err
 }
 
-// demote sets all active copies to dead if the engine that is reached under the name trial is a
-// former engine: one that this cluster has used, and that no member has now. For any other engine
-// it does nothing, and returns nil.
+// demote sets all active copies on a former engine to dead. trial is the temporary node name under
+// which the engine is reached. A former engine is one that this cluster has used, and that no
+// member uses now; for any other engine, demote does nothing and returns nil.
 func (r *Retirer) demote(ctx context.Context, trial, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, r.limits.Query)
 	defer cancel()

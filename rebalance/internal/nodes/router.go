@@ -62,7 +62,7 @@ func (r *Router) AgentUnreachable(ctx context.Context, node string) bool {
 	return r.Remote.Call(ctx, node, wire.DirectoryRequest, "", r.Members.Directory(), nil) != nil
 }
 
-// Start starts the worker of a bucket on a node unless it runs.
+// Start starts the worker of a bucket on a node unless it is already running.
 func (r *Router) Start(ctx context.Context, bucket, node string) error {
 	return r.hostOf(node).Start(ctx, bucket, node)
 }
@@ -221,8 +221,8 @@ type Commands struct {
 	// Call sends a request to a remote agent.
 	Call     engine.Caller
 	Directly *enginecmd.Engines
-	// While returns the context of a command, which ends when the node cannot be
-	// expected to answer.
+	// While returns the context for a command. The context is cancelled when the node can no longer
+	// be expected to answer.
 	While func(ctx context.Context, node string) (context.Context, context.CancelFunc)
 }
 

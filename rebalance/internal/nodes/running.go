@@ -33,8 +33,8 @@ func byName(all []enginecmd.Stat, err error) (map[string]string, error) {
 	return stats, err
 }
 
-// Running has the settings with which a bucket runs on an engine. Those that the engine doesn't
-// report are zero.
+// Running holds the settings with which an engine is running a bucket. Settings that the engine
+// doesn't report are zero.
 type Running struct {
 	// Path is the directory with the bucket's files: the configured directory, followed by the
 	// bucket's name.
@@ -69,8 +69,8 @@ func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, 
 }
 
 // Reported tracks the settings with which connected engines run their buckets. A restarted engine
-// gets the stored settings instead, and finds none of its documents if they name another directory
-// or back end.
+// gets the stored settings instead, and finds none of its documents if those settings name another
+// directory or back end.
 type Reported struct {
 	mu    sync.Mutex
 	known map[bucketOn]*report
@@ -90,8 +90,8 @@ func (r *Reported) note(at bucketOn, engine Running) {
 	r.known[at].Running = engine
 }
 
-// visit calls f with a report, under the lock, if there is one.
-// Only a watch may add one, because it also removes it.
+// visit calls f, under the lock, with the report for the given bucket and node, if there is one. It
+// never adds a report: only a watch may do that, because the watch also removes it.
 func (r *Reported) visit(at bucketOn, f func(*report)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -106,7 +106,7 @@ func (r *Reported) forget(at bucketOn) {
 	delete(r.known, at)
 }
 
-// on returns what some nodes have reported about a bucket.
+// on returns the settings that the given nodes have reported for bucket.
 func (r *Reported) on(bucket string, nodes []string) map[string]Running {
 	running := map[string]Running{}
 	for _, node := range nodes {
@@ -152,13 +152,13 @@ func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (p
 // writes. It is fixed when the bucket is created on the engine: we set it to three, but older
 // managers left it at two.
 type DurableReplicas struct {
-	// limits has the maximum for each bucketOn, if it is below the number of replicas that a bucket
-	// can have.
+	// limits maps each bucketOn to its engine's maximum, if that is lower than the most replicas
+	// that a bucket can have.
 	limits sync.Map
 }
 
-// note records the maximum of a KV engine, which may have changed in a restart. 0 means that the
-// engine doesn't say, and counts as no limit.
+// note records an engine's maximum number of replicas, which may have changed in a restart. 0 means
+// that the engine doesn't report one, and counts as no limit.
 func (d *DurableReplicas) note(at bucketOn, most int) {
 	if most > 0 && most < settings.MaxReplicas {
 		d.limits.Store(at, most)

@@ -24,10 +24,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A manager may be started with an outdated copy of its store. With the old map it would create
-// second active copies, and clients would not notice, because they have a newer map. So before it
-// changes a bucket, it asks the nodes for their last published map. Engines lose it in a restart.
-// If no node has a map, the active copies show where the vbuckets are.
+// A manager may be started with an outdated copy of its store. With the old map it would give
+// vbuckets a second active copy, and clients would not notice, because they have a newer map. So
+// before it changes a bucket, the manager asks the nodes for their last published map. Engines lose
+// that map in a restart. If no node has a map, the active copies show where the vbuckets are.
 
 // Staleness finds out whether the nodes have something newer than the store. Its methods may be
 // called from any goroutine.
@@ -57,8 +57,8 @@ type Staleness struct {
 
 // bucketStaleness summarises the nodes' answers about one bucket.
 type bucketStaleness struct {
-	// answered has the nodes that have reported nothing newer than the store. compared means that
-	// one of them has a map, or that the copies match the store.
+	// answered is the set of nodes that have reported nothing newer than the store. compared means
+	// that one of those nodes has a map, or that the copies match the store.
 	answered map[string]bool
 	compared bool
 	hold     error
@@ -82,8 +82,8 @@ func (s *Staleness) CopiesOn(ctx context.Context, node, bucket string) (map[uint
 	return enginecmd.Ask(ctx, s.send, s.limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 }
 
-// fact returns why a bucket must not be changed, as far as is known. Before a node gets our map, it
-// must have reported its own.
+// fact returns why a bucket must not be changed, according to the cached answers. getsMap means
+// that node is about to be sent our map, in which case it must have reported its own map first.
 func (s *Staleness) fact(bucket, node string, getsMap bool) fact {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -144,8 +144,8 @@ func (s *Staleness) Check(ctx context.Context, bucket string) error {
 }
 
 // snapshot returns a copy of what is known about a bucket, without the last verdict. If that
-// verdict was that a node has newer state, it is returned in before, and that node must be asked
-// again.
+// verdict was that a node has newer state, it is returned as the second result, and that node must
+// be asked again.
 func (s *Staleness) snapshot(bucket string) (staleness *bucketStaleness, before *cluster.StoreOlderError) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -208,10 +208,11 @@ func (s *bucketStaleness) problem() error {
 	}
 }
 
-// Compare searches for active copies on nodes where neither the map nor the last target has the
-// vbucket, if no node has a map. It runs once, before the janitor's first decision.
+// Compare checks the store against the copies if no node has a map. It looks for active copies on
+// nodes to which neither the stored map nor the last target map assigns the vbucket. This
+// comparison runs once, before the janitor's first decision.
 //
-// It checks for engines with swapped addresses every time, because any restart can swap them.
+// Every call also checks for engines with swapped addresses, because any restart can swap them.
 func (s *Staleness) Compare(ctx context.Context, doc store.BucketDoc, answers map[string]workercmd.Copies) error {
 	if hold := checkSwappedAddresses(doc, s.members.All(), answers); hold != nil {
 		s.mu.Lock()
@@ -253,10 +254,10 @@ func (s *Staleness) Compare(ctx context.Context, doc store.BucketDoc, answers ma
 	return staleness.hold
 }
 
-// activeElsewhere returns the high seqnos of active copies on members that are not servers of the
-// bucket, by node: they may have become servers after the store was copied. An engine only shows
-// the files of buckets that it has, so this creates the bucket there, and deletes it again if there
-// are no copies.
+// activeElsewhere returns, by node, the high seqnos of active copies on members that are not
+// servers of the bucket: those members may have become servers after the store was copied. An
+// engine only reports the files of buckets that it has loaded, so activeElsewhere creates the
+// bucket on each such member, and deletes it again if there are no copies.
 func (s *Staleness) activeElsewhere(ctx context.Context, doc store.BucketDoc) (map[string]map[uint16]uint64, error) {
 	config, err := s.creator.Config(ctx, doc.Name)
 	if err != nil {
@@ -280,8 +281,8 @@ func (s *Staleness) activeElsewhere(ctx context.Context, doc store.BucketDoc) (m
 }
 
 // copiesLeftOn returns the copies of a bucket that are left on a node that is not one of its
-// servers. It has to open the bucket to see them, and deletes it again if there are none. If that
-// is interrupted, the next call deletes it.
+// servers. It has to open the bucket to see them, and deletes the bucket again if there are none.
+// If the call is interrupted, the next call deletes the bucket.
 func (s *Staleness) copiesLeftOn(ctx context.Context, node string, config cluster.BucketConfig) (map[uint16]kv.VBucketInfo, error) {
 	at := bucketOn{config.Name, node}
 	made, err := workercmd.WithTimeout(ctx, s.limits.Ready, func(ctx context.Context) (bool, error) {

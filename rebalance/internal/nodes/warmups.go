@@ -21,7 +21,8 @@ import (
 // can't do that: they only query the buckets that a node should serve, and a node that returns
 // loads its buckets before it serves any.
 type Warmups struct {
-	// Total means that the user has set Limits.Ready, which then limits the whole warm-up.
+	// Total means that the user has set Limits.Ready, which then limits the total
+	// duration of a warm-up.
 	Total bool
 
 	send   enginecmd.Send
@@ -37,11 +38,11 @@ type warmup struct {
 	at   time.Time
 }
 
-// warmupShown is how long a reading is shown if no other follows.
+// warmupShown is how long a warm-up's last reported progress is displayed if no update follows.
 const warmupShown = 3 * stall.Interval
 
-// Await calls work, which waits for a node to load some buckets. It cancels work when the node has
-// made no progress for Limits.Ready.
+// Await calls work, which waits for node to load the given buckets. It cancels work when the node
+// has made no progress for Limits.Ready.
 func (w *Warmups) Await(ctx context.Context, node string, buckets []string, work func(context.Context) error) error {
 	err := stall.Limit{After: w.limits.Ready, Total: w.Total}.Run(ctx, func(ctx context.Context) (all string, err error) {
 		for _, bucket := range buckets {

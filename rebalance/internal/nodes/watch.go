@@ -52,8 +52,8 @@ func (n *Nodes) Watcher(
 	}
 }
 
-// watcher has a goroutine for each bucket on each of its nodes. After a crash, the next run of the
-// janitor starts them again.
+// watcher runs a goroutine for each bucket on each of the bucket's nodes. If the watcher crashes,
+// the janitor's next run starts the goroutines again.
 type watcher struct {
 	actors.Base
 	buckets   *store.Buckets
@@ -70,7 +70,7 @@ type watcher struct {
 	limits    *cluster.Limits
 	log       *slog.Logger
 	publisher *publish.Publisher
-	// maintenance stops buckets from being created again.
+	// maintenance keeps lost buckets from being recreated while a maintenance window is open.
 	maintenance *catalog.MaintenanceWindow
 	// back cancels the backoff of all attempts to reach a node.
 	back     func(node string)
@@ -260,15 +260,17 @@ func (w *nodeWatch) awaitAdmission(ctx context.Context) {
 const (
 	// settingsInterval is the time between two comparisons of an engine's settings with the store.
 	settingsInterval = time.Minute
-	// settingsRetry is the time after which a failure to read, learn or set them is retried.
+	// settingsRetry is the delay before a failed attempt to read, store or correct the
+	// settings is retried.
 	settingsRetry = 5 * time.Second
 )
 
 // whileConnected blocks until the connection to a node is lost. Until then it keeps the bucket's
 // settings there up to date: the node may have missed an edit, and other programs can change them.
 //
-// The quota is only sent at first and after an edit. An engine reports its old quota until it has
-// freed enough memory, and each repeat would shrink its checkpoints further.
+// The quota is only sent at the start and after an edit. An engine reports its old quota until it
+// has freed enough memory, and each time the quota was sent again, the engine would shrink its
+// checkpoints further.
 func (w *nodeWatch) whileConnected(ctx context.Context, lost <-chan struct{}) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -317,8 +319,8 @@ func (w *nodeWatch) whileConnected(ctx context.Context, lost <-chan struct{}) {
 	}
 }
 
-// setQuota keeps the node's quota while the store is known to be outdated, because an adoption
-// reads the quota from the node.
+// setQuota applies the stored quota to the node. It leaves the node's quota unchanged while the
+// store is known to be outdated, because an adoption reads the quota from the node.
 func (w *nodeWatch) setQuota(ctx context.Context) error {
 	if err := w.guard.Pass(ctx, restoreQuota, w.bucket, w.node); err != nil {
 		return err
@@ -362,7 +364,7 @@ func (w *nodeWatch) createAgain(ctx context.Context) error {
 // NodeReturned reports to the orchestrator that a node can be reached again.
 type NodeReturned struct {
 	Node string
-	// Restarted means that its KV engine was restarted and the janitor has not handled that yet. It
-	// lets no clients in, and may have lost data that was not on disk.
+	// Restarted means that the node's KV engine was restarted and the janitor has not handled that
+	// yet. The engine admits no clients, and may have lost data that was not on disk.
 	Restarted bool
 }

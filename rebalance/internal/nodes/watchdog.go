@@ -11,14 +11,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// Watchdog notices a leader that isn't doing its work. The lease doesn't prove that it is, because
-// renewals would continue while everything else hangs.
+// Watchdog detects a leader that isn't doing its work. Holding the lease is no proof of work,
+// because renewals would continue while everything else hangs.
 type Watchdog struct {
 	State func(context.Context) (cluster.State, error)
 	Nodes func() []cluster.NodeStatus
 	// Fitness returns why this manager can't do a leader's work.
 	Fitness func() error
-	// HasFitStandby reports whether another manager could.
+	// HasFitStandby reports whether a standby could do a leader's work.
 	HasFitStandby func(context.Context) bool
 }
 
@@ -29,7 +29,8 @@ const (
 	// knows of no fault of its own. The agents may all be down, and then leadership should not keep
 	// passing from one manager to the next.
 	firstContactTimeout = time.Minute
-	// StepDownTimeout is how long a manager may take to stop once another should lead.
+	// StepDownTimeout is how long a manager may take to stop once it has to hand over the
+	// leadership.
 	StepDownTimeout = time.Second
 )
 

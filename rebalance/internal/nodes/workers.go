@@ -121,7 +121,8 @@ func (w *Workers) Drop(ctx context.Context, bucket, node string) error {
 }
 
 // answerMargin is how much longer the caller's timeout is than the worker's. If a node does not
-// respond, the worker's error says more than the caller's timeout, so it must come first.
+// respond, the worker's error is more informative than the caller's timeout, so it must arrive
+// first.
 const answerMargin = 2 * time.Second
 
 // Ask sends a command to a worker and waits for the answer. The worker's own timeout applies if it
@@ -180,7 +181,8 @@ func PublicError(err error) error {
 	return &dcp.ApplyError{ByVB: byVB}
 }
 
-// Prepare makes workers accept an epoch. The result has an entry for each that does.
+// Prepare makes the bucket's workers on nodes accept an epoch. It returns the set of nodes whose
+// workers have accepted it.
 func (w *Workers) Prepare(ctx context.Context, bucket string, nodes []string, epoch uint64) (map[string]struct{}, error) {
 	return engineconn.OnNodes(nodes, "preparing", func(node string) (struct{}, error) {
 		_, err := w.Ask(ctx, w.limits.Prepare, bucket, node, workercmd.Prepare{Epoch: epoch})
@@ -256,8 +258,8 @@ func (w *Workers) FurthestBehind(ctx context.Context, bucket string, wanted map[
 }
 
 // endOldStreams makes a worker that has just accepted an epoch end its streams from former engines,
-// unless it has done so. Until then the worker doesn't count as prepared, and the janitor lets no
-// clients use the vbuckets that it has copies of.
+// unless it has already done so. Until then the worker doesn't count as prepared, and the janitor
+// admits no clients to the vbuckets of which the worker's node has copies.
 func (w *Workers) endOldStreams(ctx context.Context, bucket, node string, epoch uint64) error {
 	before := w.members.Latest()
 	old := before.OldStreams[bucket]

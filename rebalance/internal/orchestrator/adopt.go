@@ -26,17 +26,17 @@ type adoption struct {
 	*Control
 	bucket  string
 	without []string
-	// disaster means that the nodes in without may have run the cluster since the store
-	// was written.
+	// disaster means that the lost nodes, listed in the field without, may have run the cluster
+	// since the store was written.
 	disaster bool
-	// newest is the newest map on any node, and from is that node.
+	// newest is the newest map on any node. The field from names that node.
 	newest publish.Published
 	from   string
 	// holders are the nodes that have a map of the same bucket from the same store.
 	holders []string
 }
 
-// Adopt implements Cluster.Adopt. without are nodes that are permanently gone.
+// Adopt implements Cluster.Adopt. The parameter without lists nodes that are permanently gone.
 func (c *Control) Adopt(ctx context.Context, bucket string, without []string, disaster bool) error {
 	a := &adoption{Control: c, bucket: bucket, without: without, disaster: disaster}
 	return c.Exclusively(ctx, a.run)
@@ -78,7 +78,7 @@ func (a *adoption) run(ctx context.Context) error {
 	}
 	a.Staleness.Trust(a.bucket, settings.NamesOf(a.Members.All())...)
 	a.Snapshot.forgetJanitor(a.bucket)
-	// a running manager tries again
+	// A failure is only logged, because a running manager tries again.
 	if err := a.Publisher.ShareManifest(ctx, a.bucket, lists.Exclude(doc.Servers, a.without...)); err != nil {
 		a.log.Warn("collections_not_shared", "bucket", a.bucket, "err", err)
 	}
@@ -183,9 +183,9 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 	return doc, nil
 }
 
-// configure stores the settings that the bucket has on the nodes with its map. The stored settings
-// may predate an edit, or belong to an earlier bucket with this name, whose directory a restarted
-// engine would open. Settings that only the manager uses stay as they are.
+// configure stores the bucket's settings as reported by the nodes that have its map. The previously
+// stored settings may predate an edit, or belong to an earlier bucket with this name, whose
+// directory a restarted engine would open. Settings that only the manager uses are kept.
 func (a *adoption) configure(ctx context.Context) error {
 	stored, err := a.Creator.Stored(ctx, a.bucket)
 	known := err == nil

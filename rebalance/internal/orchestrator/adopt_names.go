@@ -15,8 +15,8 @@ import (
 )
 
 // memberAt returns the member that an address in the newest map stands for. A member that is gone
-// may have a successor at its address, and the map may be from before or after that change. Maps
-// have no names, but the topologies of the active copies do.
+// may have a successor at its address, and the map may be from before or after that change.
+// Published maps contain no node names, but the topologies of the active copies do.
 func (a *adoption) memberAt(ctx context.Context, addr string) (string, error) {
 	names := settings.NamesOf(slices.DeleteFunc(a.Members.All(), func(n cluster.Node) bool { return n.Addr != addr }))
 	if len(names) == 0 {

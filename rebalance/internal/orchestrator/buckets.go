@@ -159,8 +159,8 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 	if err != nil {
 		return change, err
 	}
-	// A change on the engines also gives the map a new revision. A manager with an older store then
-	// holds the bucket, instead of setting the old value again.
+	// An edit that affects the engines also gives the map a new revision. A manager with an older
+	// store then treats the bucket as held, instead of restoring the old value.
 	if nodes.EngineConfig(before) != nodes.EngineConfig(after) || edit.Replicas != nil && *edit.Replicas != doc.Replicas {
 		doc, err = c.Buckets.Update(ctx, bucket, func(doc *store.BucketDoc) error {
 			doc.Replicas = *cmp.Or(edit.Replicas, &doc.Replicas)
@@ -211,8 +211,8 @@ func (c *Control) checkEdit(ctx context.Context, doc store.BucketDoc, edit clust
 		"it expires within %s; %w", doc.Name, after.MaxTTL, cluster.ErrExpiryNotConfirmed)
 }
 
-// sendEdit changes a bucket on its servers. It returns those that have not answered, and the
-// reasons of those that have refused. The watcher keeps trying on both.
+// sendEdit applies an edit on the bucket's servers. It returns the servers that have not answered,
+// and the reasons given by those that have refused. The watcher keeps retrying in both cases.
 func (c *Control) sendEdit(ctx context.Context, doc store.BucketDoc, edit cluster.BucketEdit) (waiting, refusals []string) {
 	_, err := engineconn.OnNodes(doc.Servers, "changing the settings", func(node string) (none struct{}, err error) {
 		if edit.QuotaBytes != nil {
@@ -243,7 +243,7 @@ func (c *Control) sendEdit(ctx context.Context, doc store.BucketDoc, edit cluste
 	return waiting, refusals
 }
 
-// quotaWarnings says on which nodes a quota is too low for the data. It leaves out
+// quotaWarnings returns warnings about the nodes on which quota is too low for the data. It skips
 // nodes that don't answer.
 func (c *Control) quotaWarnings(ctx context.Context, doc store.BucketDoc, quota uint64) (warnings []string) {
 	answers, _ := engineconn.Each(doc.Servers, func(node string) (enginecmd.Surveyed, error) {
@@ -257,8 +257,8 @@ func (c *Control) quotaWarnings(ctx context.Context, doc store.BucketDoc, quota 
 	return warnings
 }
 
-// oversizedQuotas says on which servers of a bucket the quotas of all buckets don't fit
-// the machine.
+// oversizedQuotas returns warnings about those servers of a bucket on which the quotas of all
+// buckets together are too large for the machine.
 func (c *Control) oversizedQuotas(ctx context.Context, doc store.BucketDoc) (warnings []string, err error) {
 	memory := map[string]uint64{}
 	for _, n := range c.NodeStatuses() {
@@ -333,8 +333,8 @@ func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, er
 	return slices.Concat(limits, settings.DurabilityLimits(config.BucketSettings, doc.Replicas), oversized), err
 }
 
-// LimitsOf is like [Control.BucketLimits], but takes the bucket's document. It omits the kind and
-// warnings about quotas, which the status has elsewhere.
+// LimitsOf is like [Control.BucketLimits], but takes the bucket's document. It omits the bucket's
+// kind and the warnings about quotas, which the status reports elsewhere.
 func (c *Control) LimitsOf(doc store.BucketDoc) []string {
 	return limitsOf(doc.VBuckets, doc.Replicas, c.Durable.Refusing(doc))
 }
@@ -457,8 +457,8 @@ func (e *erasure) erase(ctx context.Context) error {
 	return errors.Join(e.Eraser.Flushed(ctx, e.bucket, e.mayServe()), e.Workers.Start(ctx, e.bucket, e.doc.Servers))
 }
 
-// mayServe returns the nodes with actives, except those whose engines don't run: they erase their
-// copies before they admit clients again.
+// mayServe returns the nodes that have active copies of the bucket. It omits nodes whose engines
+// are not running, because those erase their copies before they admit clients again.
 func (e *erasure) mayServe() (names []string) {
 	for _, n := range e.NodeStatuses() {
 		if n.Problem != cluster.NodeRefused && slices.ContainsFunc(e.doc.Map, func(c vbmap.Chain) bool { return c.Active() == n.Node }) {

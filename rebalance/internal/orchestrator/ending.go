@@ -11,12 +11,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A rebalance ends in up to four steps: ended receives the report; nodes are failed over or
-// removed, if the request says so; finish saves the report; and announceEnd announces it. Only then
-// can anything else start.
+// A rebalance ends in up to four steps: handleRebalanceEnd receives the report; nodes are failed
+// over or removed, if the request asks for that; finish saves the report; and announceEnd announces
+// it. Only then can another operation start.
 
-// endStep is the message that continues with the next of these steps, after work
-// outside the mailbox.
+// endStep is the message that starts the next step in ending a rebalance, once work outside the
+// mailbox is done.
 type endStep struct {
 	step   func(c *actors.Context, report cluster.Report)
 	report cluster.Report
@@ -43,8 +43,9 @@ func (o *orchestrator) handleRebalanceEnd(c *actors.Context, report cluster.Repo
 	}
 }
 
-// beginFailover starts the failover at the end of a graceful failover's rebalance, unless that was
-// stopped in the meantime. The end of the failover is an operationEnded, and leads to finish.
+// beginFailover starts the failover at the end of a graceful failover's rebalance, unless the
+// rebalance was stopped in the meantime. When the failover ends, an operationEnded message arrives,
+// and finish is called.
 func (o *orchestrator) beginFailover(c *actors.Context, report cluster.Report) {
 	id := o.callers.newID()
 	effects, ok := o.machine.failoverAfter(id, report.ID)
@@ -75,10 +76,10 @@ func (o *orchestrator) removeNodes(ctx context.Context, nodes []string) {
 	}
 }
 
-// finish saves the report. Success is announced only after that. Otherwise, if the manager crashed
-// in between, a rebalance that was announced as complete would then be reported as interrupted. The
-// same goes for a stop, if the next manager would continue the rebalance. Everything else is
-// announced at once.
+// finish saves the report. Success is announced only after the save: otherwise, if the manager
+// crashed in between, a rebalance that was announced as complete would later be reported as
+// interrupted. The same goes for a stop, if the next manager would continue the rebalance. All
+// other outcomes are announced at once.
 func (o *orchestrator) finish(c *actors.Context, report cluster.Report) {
 	report.RetryOf = o.run.retryOf
 	if report.Outcome == cluster.Stopped && o.run.stopped != nil {

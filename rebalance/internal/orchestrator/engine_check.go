@@ -118,9 +118,9 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 const probeTimeout = time.Second
 
 // checkPorts checks that a node's other ports lead to the engine that has answered. The manager
-// reaches an engine through its agent or its system port, but clients use its address, and the
-// other nodes its system port. why describes a port that leads to another engine, or is "". silent
-// has the errors of the addresses that did not answer.
+// reaches an engine through its agent or its system port, but clients use the node's address, and
+// other nodes use its system port. The result why describes a port that leads to another engine, or
+// is "". silent maps each unresponsive address to its error.
 func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string, silent map[string]error) {
 	var addrs []string
 	if node.Agent != "" || node.SystemAddr() != node.Addr {
@@ -177,8 +177,8 @@ func (c *Control) engineAt(ctx context.Context, timeout time.Duration, node clus
 }
 
 // checkAdded checks a new node that has answered. It accepts a node that can't be reached at its
-// address: it may be started later. But if only the system port is silent, the node would count as
-// up although nothing can replicate from it.
+// address, since the node may be started later. But it refuses a node of which only the system port
+// is unresponsive: that node would count as up although nothing can replicate from it.
 func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
 	if err := c.Janitor.Standalone.Check(ctx, node); err != nil {
 		return err
@@ -193,9 +193,10 @@ func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
 	return nil
 }
 
-// lacksCopies returns why the copies on the engine named at are not those of the member name, or
-// "". It waits for a restarted engine's warm-up. If the engine could also belong to one of others,
-// it is assigned to the member whose states in the map fit its copies best.
+// lacksCopies returns why an engine's copies are not those of the member called name, or "". The
+// parameter at is the node name under which the engine is reached. lacksCopies waits for a
+// restarted engine's warm-up. If the engine could also belong to a member listed in others, it is
+// assigned to the member whose states in the map best match its copies.
 func (c *Control) lacksCopies(ctx context.Context, name, at string, others []string) (why string, err error) {
 	docs, err := c.Buckets.List(ctx)
 	if err != nil {

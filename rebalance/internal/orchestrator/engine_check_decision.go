@@ -8,8 +8,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// addressFacts decide whether the engine at a node's new address, system port or agent is the
-// node's own. An engine's ID is lost when it restarts, so a different ID alone proves nothing.
+// addressFacts are the inputs for deciding whether the engine at a node's new address, system port
+// or agent is the node's own. An engine loses its ID when it restarts, so a different ID alone
+// proves nothing.
 type addressFacts struct {
 	from, to cluster.Node
 	// oldID is the last known ID of the node's engine, and newID that of the engine that was found.
@@ -17,13 +18,13 @@ type addressFacts struct {
 	oldID, newID string
 	// oldAnswers means that the node's engine still answers on the old route.
 	oldAnswers bool
-	// exchanged means that the node takes the address of another node, or gives up its own to one,
-	// in the same edit.
+	// exchanged means that, in the same edit, the node takes another node's address, or another
+	// node takes this node's address.
 	exchanged bool
 	// usedAsMember means that the engine that was found has served as a member since it started.
 	usedAsMember bool
-	// taken is set if that engine belongs to another cluster, and sameAsMember if it is that of a
-	// member whose address stays.
+	// taken is set if the engine that was found belongs to another cluster. sameAsMember is set if
+	// it belongs to a member whose address doesn't change.
 	taken        *cluster.NodeTakenError
 	sameAsMember error
 	// mismatch and unreachable are the results of [Control.checkPorts].
@@ -38,12 +39,12 @@ type addressFacts struct {
 type addressVerdict int
 
 const (
-	// refuseAddress comes with an error.
+	// refuseAddress rejects the address. It is returned together with an error.
 	refuseAddress addressVerdict = iota
 	// sameEngine accepts the address: the engine there has the node's ID.
 	sameEngine
-	// probeOldAddress asks for probed and oldRuns, and then for another decision. It takes time, so
-	// it is left out if it can't matter.
+	// probeOldAddress asks the caller to probe the old address, set probed and oldRuns, and call
+	// decide again. The probe takes time, so it is skipped if it can't affect the verdict.
 	probeOldAddress
 	// compareCopies means that the engine may be the node's own after a restart. Only its copies
 	// can show that.
@@ -81,8 +82,9 @@ func (f *addressFacts) decide() (addressVerdict, error) {
 	return compareCopies, nil
 }
 
-// newPortError returns why an address or system port that the edit changes can't be reached. One
-// that stays may be unreachable, for example because applications have used up its connections.
+// newPortError returns why an address or system port that the edit changes can't be reached. An
+// unchanged address or port is allowed to be unreachable, for example because applications have
+// used up its connections.
 func (f *addressFacts) newPortError() error {
 	var addr, system error
 	if f.to.Addr != f.from.Addr {

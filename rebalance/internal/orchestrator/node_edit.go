@@ -73,14 +73,14 @@ type addressChange struct {
 	// sameEngine and sameAgent mean that the old processes answer at the new addresses. gaveID
 	// means that the engine there had no ID, and was given one.
 	sameEngine, sameAgent, gaveID bool
-	// isFollowed means that the change comes from a list of all wanted nodes, and isVacated that
-	// this list has another node at the old address. isDisplaced means that the new address leads
-	// nowhere.
+	// isFollowed means that the change comes from a list of all wanted nodes. isVacated means that
+	// this list assigns the old address to another node. isDisplaced means that the new address is
+	// a placeholder that leads nowhere.
 	isFollowed, isVacated, isDisplaced bool
 }
 
-// leavesEngine reports whether the node may leave a running engine behind. The caller vouches that
-// it has stopped, together with its agent.
+// leavesEngine reports whether the node may leave a running engine behind at its old address. The
+// caller vouches that the old engine and its agent have stopped.
 func (ac addressChange) leavesEngine() bool { return ac.from.Addr != ac.to.Addr && !ac.sameEngine }
 
 // trial returns the node at its new addresses under a temporary name, because its own name still
@@ -162,7 +162,8 @@ func (c *Control) changeAddresses(ctx context.Context, changes addressChanges, e
 	return c.applyAddresses(ctx, docs, changes, edits)
 }
 
-// leadAgents takes a term if the changes involve agents, which answer no manager without one.
+// leadAgents acquires a leadership term if the changes involve agents, because agents only answer a
+// manager that has a term.
 func (c *Control) leadAgents(ctx context.Context, changes addressChanges) error {
 	if slices.ContainsFunc(changes, func(ac addressChange) bool { return ac.to.Agent != "" }) {
 		return c.Leadership.Take(ctx)

@@ -13,9 +13,9 @@ import (
 )
 
 // When machines get their addresses from a pool, a node may turn up at the address of a member that
-// is dead or has lost its disk. That member can't be failed over without the node's copies, and two
-// members can't share an address. So the member is displaced: it gets an address that leads
-// nowhere.
+// is dead or has lost its disk. That member can't be failed over without the copies on the node
+// that has moved, and two members can't share an address. So the member is displaced: it gets a
+// placeholder address that leads nowhere.
 
 // FollowNodes gives as many members as possible the addresses that they have in wanted. It returns
 // why the others were refused.
@@ -74,9 +74,9 @@ func displace(from cluster.Node) addressChange {
 	return addressChange{from: from, to: to, isDisplaced: true}
 }
 
-// possible returns the changes that weren't refused, and displaces the members in their way. Only
-// its copies prove that a node has taken an address, so a node without data can't displace one with
-// data, and is added to refused.
+// possible returns the changes that weren't refused, and displaces the members whose addresses they
+// take. Only a node's copies can prove that it has taken an address, so a node without data can't
+// displace a member with data; such a node is added to refused.
 func (ac addressChanges) possible(refused map[string]error, withData []string, inUse func(cluster.Node, string) error) addressChanges {
 	isAccepted := func(c addressChange) bool { return !c.isDisplaced && refused[c.from.Name] == nil }
 	var possible addressChanges

@@ -161,7 +161,7 @@ func (c *Control) Failover(ctx context.Context, request cluster.FailoverRequest)
 	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), c.failoverCall(request))
 }
 
-// AsFailover stops any running operation, and then does work as the failover of some nodes.
+// AsFailover stops any running operation, and then runs work as a failover of the given nodes.
 func (c *Control) AsFailover(ctx context.Context, nodes []string, work func(context.Context) (any, error)) (any, error) {
 	return c.orchestrator().Call(ctx, operationCall{failing: nodes, work: work})
 }

@@ -24,7 +24,7 @@ type orchestrator struct {
 	machine *orchestratorMachine
 	callers *callers
 	run     *runningRebalance
-	// deferred are the calls that wait for run to yield.
+	// deferred are the calls that are waiting for the running rebalance to yield.
 	deferred []deferredCall
 
 	// janitorReport is the janitor's last report, and janitorTimer starts its next periodic run.
@@ -63,7 +63,8 @@ type (
 		order rebalancer.Order
 	}
 	stateCall struct{}
-	// pendingRetryCall returns the *[cluster.PendingRetry], cancelRetryCall cancels it.
+	// pendingRetryCall asks for the *[cluster.PendingRetry]. cancelRetryCall cancels
+	// the pending retry.
 	pendingRetryCall struct{}
 	cancelRetryCall  struct{}
 	// idleCall fails if an operation is running, and names that operation.
@@ -266,7 +267,7 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 	case endStep:
 		m.step(c, m.report)
 	case commandRecorded:
-		// otherwise the rebalance has ended
+		// ErrNotFound and ErrConflict only mean that the rebalance has ended.
 		if m.err != nil && !errors.Is(m.err, store.ErrNotFound) && !errors.Is(m.err, store.ErrConflict) {
 			o.log.Warn("order_not_recorded", "rebalance_id", m.call.run, "err", m.err)
 		}
@@ -418,7 +419,7 @@ func (o *orchestrator) publishState() {
 	}
 }
 
-// Every request needs a timeout, but these should never expire.
+// Every request needs a timeout, but the following ones are backstops that should never expire.
 const (
 	// controlBackstop bounds the wait for an aborted move, which has watchdogs of its own.
 	controlBackstop = time.Hour

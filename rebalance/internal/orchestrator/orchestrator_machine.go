@@ -21,22 +21,22 @@ type orchestratorMachine struct {
 	janitorRunning bool
 	// thisRunFor and nextRunFor are the callers that wait for the janitor's current and next run.
 	thisRunFor, nextRunFor []int
-	// rerun is why the janitor has to run once more, or empty. rerunOf are the buckets for that
+	// rerun is why the janitor has to run once more, or empty. rerunOf lists the buckets for that
 	// run; nil means all.
 	rerun   string
 	rerunOf []string
 	// outdated means that a run for [janitor.ReasonOutdated] is queued. It is the only kind of run
 	// that doesn't wait for a rebalance to end.
 	outdated bool
-	// retries is how many more failed janitor runs are repeated before the usual interval, because
-	// a restarted engine may still refuse clients.
+	// retries is how many more times a failed janitor run is retried early, without waiting for the
+	// usual interval, because a restarted engine may still be refusing clients.
 	retries int
 	// inMaintenance means that a maintenance window is open, so the janitor does not run
 	// automatically.
 	inMaintenance bool
 
 	// operation is the current failover or change of members. begun means that the janitor has
-	// stopped for it, and it has started.
+	// stopped and the operation has started.
 	operation operation
 	begun     bool
 	// waiting is the failover that starts next. Its ID is 0 if there is none.
@@ -67,8 +67,8 @@ type (
 	// cancelJanitor cancels the current run so that the next one can start. Its end is still
 	// reported to orchestratorMachine.handleJanitorDone.
 	cancelJanitor struct{}
-	// answerCaller answers a caller. If the caller asked for the janitor, the answer is
-	// its last report.
+	// answerCaller answers a caller. If the caller asked for a janitor run, the answer is the
+	// janitor's last report.
 	answerCaller struct {
 		ID  int
 		Err error
@@ -173,7 +173,7 @@ func (m *orchestratorMachine) handleRebalanceEnd(run string, outcome cluster.Out
 	return m.next()
 }
 
-// whyBusy returns why something cannot be done now, or nil in [cluster.Idle].
+// whyBusy returns why a new operation cannot start now, or nil if the state is [cluster.Idle].
 func (m *orchestratorMachine) whyBusy() error {
 	switch m.state {
 	case cluster.Idle:
@@ -186,9 +186,9 @@ func (m *orchestratorMachine) whyBusy() error {
 	return cluster.ErrRebalanceRunning
 }
 
-// wantJanitor asks for a janitor run. caller is 0 if no caller waits. buckets are the only ones to
-// check; none means all. If the janitor is running, it runs once more afterwards, because buckets
-// that it has already checked may have changed.
+// wantJanitor requests a janitor run. caller is 0 if no caller waits. buckets limits the run to
+// those buckets; empty means all. If the janitor is already running, it runs once more afterwards,
+// because buckets that it has already checked may have changed.
 func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...string) []orchestratorEffect {
 	if caller == 0 && m.inMaintenance && isAutomatic(reason) {
 		return nil
@@ -202,7 +202,7 @@ func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...
 	}
 	if m.state != cluster.Idle {
 		if caller == 0 {
-			// no later run is guaranteed to cover these
+			// Queue a run for these reasons, because no later run is guaranteed to cover them.
 			if reason == janitor.ReasonReturned || reason == reasonMaintenance || reason == janitor.ReasonOutdated {
 				m.runOnceMore(reason, nil)
 			}
@@ -220,7 +220,8 @@ func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...
 	return m.next()
 }
 
-// runOnceMore adds a reason for the next run, which then covers the buckets of all reasons.
+// runOnceMore queues another janitor run. That run covers the buckets of all requests that were
+// queued for it.
 func (m *orchestratorMachine) runOnceMore(reason string, buckets []string) {
 	switch {
 	case m.rerun == "":
@@ -233,7 +234,8 @@ func (m *orchestratorMachine) runOnceMore(reason string, buckets []string) {
 }
 
 // handleNodeReturn handles the return of a node. If its KV engine was restarted, clients are
-// waiting, so a current janitor run is cancelled. Its callers get the report of the next one.
+// waiting, so any janitor run in progress is cancelled. The callers of that run get the report of
+// the next one.
 func (m *orchestratorMachine) handleNodeReturn(restarted bool) []orchestratorEffect {
 	if restarted {
 		m.retries = restartRetries
@@ -250,8 +252,8 @@ func (m *orchestratorMachine) handleNodeReturn(restarted bool) []orchestratorEff
 // cluster is not healthy until they are known to have done so.
 const catchUpInterval = 2 * time.Second
 
-// restartRetries limits the early runs after a restart, because the janitor may be failing for a
-// lasting reason.
+// restartRetries limits the janitor's early retries after an engine's restart, because the failure
+// may be permanent.
 const restartRetries = 3
 
 // handleJanitorReported handles the report of a janitor run. interval is the usual time
@@ -297,14 +299,14 @@ func (m *orchestratorMachine) next() []orchestratorEffect {
 }
 
 // A failover has priority: it stops a rebalance and interrupts the janitor, which may be waiting
-// for the very nodes that are being failed over. A change of members only happens when nothing else
-// does.
+// for the very nodes that are being failed over. A change of members only starts when no other
+// operation is running.
 
 // operation is a failover or a change of members, with the ID of its caller.
 type operation struct {
 	ID    int
 	State cluster.State // FailingOver or ChangingMembers
-	// Run is the graceful failover that this one completes, if any.
+	// Run is the ID of the graceful failover that this operation completes, if any.
 	Run string
 }
 
@@ -346,7 +348,7 @@ func (m *orchestratorMachine) failoverAfter(caller int, run string) ([]orchestra
 	return m.begin(operation{ID: caller, State: cluster.FailingOver, Run: run}), true
 }
 
-// change handles a request for a change of members, which stands for any work that must run
+// change handles a request for a change of members. The term covers any work that must run
 // exclusively, such as a flush or an adoption.
 func (m *orchestratorMachine) change(caller int) []orchestratorEffect {
 	if m.state != cluster.Idle {
@@ -401,7 +403,7 @@ func (m *orchestratorMachine) handleOperationEnded(id int) []orchestratorEffect 
 // passed on to the rebalancer, which runs the moves. A paused rebalance still counts as running: no
 // other can start, and the janitor repairs nothing.
 
-// controlRebalance passes a command to the rebalance and the answer to the caller.
+// controlRebalance forwards a command to the rebalance, and returns the answer to the caller.
 type controlRebalance struct {
 	ID      int
 	Command rebalancer.Command
@@ -414,7 +416,7 @@ func (m *orchestratorMachine) isMoving() bool {
 	return m.state == cluster.Rebalancing || m.state == cluster.Paused
 }
 
-// control passes a command to a rebalance, unless that is being stopped.
+// control forwards a command to a rebalance, unless the rebalance is being stopped.
 func (m *orchestratorMachine) control(caller int, run string, command rebalancer.Command) []orchestratorEffect {
 	if !m.isMoving() || m.run != run {
 		return []orchestratorEffect{answerCaller{ID: caller, Err: cluster.ErrNotRunning}}

@@ -76,7 +76,7 @@ func TestTheJanitorRunsSoonerWhileReplicasCatchUp(t *testing.T) {
 
 // The run for a new bucket skips the others. Otherwise creating a hundred buckets would take five
 // thousand checks.
-func TestTheJanitorChecksOnlyTheBucketsThatAReasonConcerns(t *testing.T) {
+func TestJanitorChecksOnlyAffectedBuckets(t *testing.T) {
 	m := newOrchestratorMachine()
 	assert.Equal(t, []orchestratorEffect{runJanitor{reasonCreated, []string{"a"}}}, m.wantJanitor(1, reasonCreated, "a"))
 	m.wantJanitor(2, reasonCreated, "b")
@@ -259,7 +259,7 @@ func TestOrchestratorTransitions(t *testing.T) {
 	}.check(t, "testdata/transitions/orchestrator")
 }
 
-func TestOutdatedCopiesDoNotWaitForARebalance(t *testing.T) {
+func TestJanitorHandlesOutdatedCopiesDuringRebalance(t *testing.T) {
 	want := []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}
 	m := newOrchestratorMachine()
 	m.start(1, "r1")

@@ -13,7 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// rebuildRoomTimeout is how long the check for room may delay an operator's rebuild.
+// rebuildRoomTimeout is how long the check for free memory and disk space may delay an
+// operator's rebuild.
 const rebuildRoomTimeout = 5 * time.Second
 
 // rebuild starts a rebuild that an operator has asked for.
@@ -32,7 +33,8 @@ func (c *Control) rebuild(ctx context.Context, request cluster.Request) (*Run, e
 	}
 	checking, cancel := context.WithTimeout(ctx, rebuildRoomTimeout)
 	defer cancel()
-	// As for any rebalance, only a certain shortage is refused here. The run reports silent nodes.
+	// As for any rebalance, the request is only refused here if a shortage is certain. The run
+	// itself reports unresponsive nodes.
 	if err := c.Planner.CheckRebuildRoom(checking, docs, order.Rebuild, order.Avoid); errors.As(err, new(*cluster.NoRoomError)) {
 		return nil, err
 	}

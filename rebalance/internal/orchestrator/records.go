@@ -34,7 +34,7 @@ const (
 	recordSchema = 1
 )
 
-// storedReport is a report together with its error, which its JSON lacks.
+// storedReport is a report together with its error, which the report's own JSON omits.
 type storedReport struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`
@@ -50,13 +50,14 @@ type runningRecord struct {
 	Unfinished *unfinishedRebalance `json:"unfinished,omitempty"`
 }
 
-// reportKey sorts by the time at which the rebalance began, as earlier releases expect.
+// reportKey returns the store key of a report. Keys sort by the time at which the rebalance began,
+// as earlier releases expect.
 func reportKey(r cluster.Report) string {
 	return fmt.Sprintf("%s%020d-%s", reportPrefix, r.Started.UnixNano(), r.ID)
 }
 
-// records are the reports and the running rebalance in the store. Reports are saved in the
-// background, so that no process waits for a disk, and saving continues if a process ends.
+// records manages the stored reports and the record of the running rebalance. Reports are saved in
+// the background, so that no process waits for a disk, and saving continues if a process ends.
 type records struct {
 	*Parts
 	saving sync.WaitGroup
@@ -87,8 +88,8 @@ func (r *records) saveEnd(ctx context.Context, report cluster.Report) error {
 	return r.clearRunning(ctx, report.ID)
 }
 
-// saveReport leaves out the individual moves if there are too many for the store. Without a report,
-// the next manager would assume that the rebalance was interrupted.
+// saveReport stores a report, omitting the individual moves if there are too many for the store.
+// Without a report, the next manager would assume that the rebalance was interrupted.
 func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 	put := func(report cluster.Report) error {
 		value, err := json.Marshal(storedReport{Schema: recordSchema, Report: report, Err: catalog.Errors.Encode(report.Err)})
@@ -116,8 +117,8 @@ func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 	return nil
 }
 
-// storedReports lists the reports in the order in which they were written. Their times may be from
-// different clocks.
+// storedReports lists the reports in the order in which they were written, because their timestamps
+// may come from different clocks.
 func (r *records) storedReports(ctx context.Context) ([]store.Entry, error) {
 	entries, err := r.Store.List(ctx, reportPrefix)
 	slices.SortStableFunc(entries, func(a, b store.Entry) int { return cmp.Compare(a.Revision, b.Revision) })
@@ -170,8 +171,8 @@ func (r *records) saveRunning(ctx context.Context, report cluster.Report, next *
 	return r.put(ctx, runningKey, value)
 }
 
-// Begin records that a rebalance runs. If the next manager would continue it, it also records the
-// state needed for that.
+// Begin records that a rebalance is running. If the next manager would continue the rebalance,
+// Begin also records the state needed to do so.
 func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cluster.Report) (err error) {
 	if request.Automatic() { // the next manager restarts automatic rebalances from the cluster document
 		return r.saveRunning(ctx, report, nil)
@@ -375,8 +376,8 @@ func (r *records) chainsLeft(ctx context.Context, bucket string) (target vbmap.M
 
 // unfinishedRebalance has the state that the next manager needs to restart a rebalance.
 type unfinishedRebalance struct {
-	// Keep, Buckets, Graceful and Remove are as in [rebalancer.Order]. Keep names the nodes,
-	// because others may have been added since.
+	// Keep, Buckets, Graceful and Remove are as in [rebalancer.Order]. Keep lists the nodes
+	// explicitly, because other nodes may have been added since the rebalance began.
 	Keep     []string `json:"keep,omitempty"`
 	Buckets  []string `json:"buckets,omitempty"`
 	Graceful []string `json:"graceful,omitempty"`
@@ -389,11 +390,11 @@ type unfinishedRebalance struct {
 	Targets map[string]vbmap.Map `json:"targets,omitempty"`
 	// First is the ID of the first rebalance that this one continues or retries.
 	First string `json:"first,omitempty"`
-	// Fruitless counts the managers in a row that were lost before a single move was done.
+	// Fruitless counts the consecutive managers that were lost before they completed a single move.
 	Fruitless int `json:"fruitless,omitempty"`
 	// Stopping means that the rebalance was told to stop.
 	Stopping bool `json:"stopping,omitempty"`
-	// Throttle was set by a command; nil means the configured one.
+	// Throttle is the throttle that a command has set; nil means the configured one.
 	Throttle *cluster.Throttle `json:"throttle,omitempty"`
 	// Paused means that no move begins until the rebalance is resumed.
 	Paused bool `json:"paused,omitempty"`

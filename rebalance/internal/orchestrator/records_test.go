@@ -96,7 +96,7 @@ func (s smallStore) CompareAndSet(ctx context.Context, key string, value []byte,
 	return s.Store.CompareAndSet(ctx, key, value, expected)
 }
 
-func TestAReportThatIsTooLargeIsKeptWithoutItsMoves(t *testing.T) {
+func TestOversizedReportIsStoredWithoutMoves(t *testing.T) {
 	r := recordsIn(t)
 	r.Store = smallStore{r.Store}
 	report := cluster.Report{

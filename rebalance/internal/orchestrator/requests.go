@@ -66,7 +66,7 @@ type Parts struct {
 	Snapshot      *Snapshot
 	// Resumes reports whether the next manager continues a rebalance that this one leaves behind.
 	Resumes func() bool
-	// Seed decides between equally good maps.
+	// Seed breaks ties between equally good maps.
 	Seed uint64
 	// ClosedError adds [cluster.ErrClosed] to an error if the cluster has been closed.
 	ClosedError func(error) error
@@ -105,8 +105,8 @@ func (c *Control) call(ctx context.Context, msg any) error {
 	return err
 }
 
-// Exclusively makes a change while no other operation runs. It fails if one is running. The change
-// continues if ctx ends.
+// Exclusively calls change while no other operation runs. It fails if another operation is running.
+// The change continues even if ctx ends.
 func (c *Control) Exclusively(ctx context.Context, change func(ctx context.Context) error) error {
 	return c.call(ctx, operationCall{work: func(ctx context.Context) (any, error) { return nil, change(ctx) }})
 }
@@ -187,8 +187,8 @@ func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error)
 		return nil, err
 	}
 	if c.Resumes() {
-		// Once this call has returned, the next manager must be able to continue the rebalance. If
-		// the wait fails, it has started anyway.
+		// Wait until the rebalance is recorded, so that the next manager can continue it once this
+		// call has returned. Ignore a failed wait: the rebalance has started anyway.
 		_, _ = run.await(ctx, true)
 	}
 	return run, nil
@@ -197,7 +197,7 @@ func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error)
 // NewRun returns the handle on a rebalance that has not been started.
 func (c *Control) NewRun() *Run { return newRun(c.orchestrator(), c.Parts) }
 
-// Start starts a rebalance without checking whether there is room for it.
+// Start starts a rebalance without checking whether the nodes have enough memory and disk space.
 func (c *Control) Start(ctx context.Context, run *Run, order rebalancer.Order) error {
 	return c.call(ctx, startCall{run: run, order: order})
 }
@@ -207,7 +207,7 @@ func (c *Control) Repair(ctx context.Context) (cluster.JanitorReport, error) {
 	return c.repair(ctx, janitor.ReasonDemand)
 }
 
-// repair runs the janitor on some buckets, or on all if none are given.
+// repair runs the janitor on the given buckets, or on all buckets if none are given.
 func (c *Control) repair(ctx context.Context, reason string, buckets ...string) (cluster.JanitorReport, error) {
 	return actors.Call[cluster.JanitorReport](ctx, c.orchestrator(), janitor.Request{Reason: reason, Buckets: buckets})
 }

@@ -8,8 +8,8 @@ import (
 )
 
 // retryMachine decides whether and when a failed rebalance is retried: after a delay, and only if
-// the cluster has not changed since. Only one can be pending. The machine has no goroutine, clock
-// or logger.
+// the cluster has not changed since. Only one retry can be pending. The machine has no goroutine,
+// clock or logger.
 type retryMachine struct {
 	config cluster.RetryConfig
 	state  cluster.RetryState
@@ -35,11 +35,12 @@ type retryOperation struct {
 	Interrupted bool
 }
 
-// retryCheck is what must not change between a failure and the retry, as text.
+// retryCheck holds, as text, the parts of the cluster's state that must not change between a
+// failure and its retry.
 type retryCheck struct {
-	// Failed are the failed-over members, Groups the server groups of the nodes that stay, Buckets
-	// the names, UUIDs and replica counts of all buckets. Members are all members, and only count
-	// for a graceful failover.
+	// Failed lists the failed-over members. Groups lists the server groups of the nodes that stay.
+	// Buckets lists the names, UUIDs and replica counts of all buckets. Members lists all members,
+	// and only matters for a graceful failover.
 	Failed  string `json:"failed,omitempty"`
 	Groups  string `json:"groups,omitempty"`
 	Buckets string `json:"buckets,omitempty"`
@@ -66,7 +67,7 @@ type (
 		Timer int
 	}
 	// startRetry starts the rebalance again. The process calls retryMachine.recordRetry, and then
-	// started or refused.
+	// handleStarted or handleRefusal.
 	startRetry struct{ Operation retryOperation }
 	// retryGivenUp reports that there will be no further retry.
 	retryGivenUp struct {
@@ -116,8 +117,9 @@ func (m *retryMachine) handleRebalanceEnd(
 	return m.schedule()
 }
 
-// handleInterrupted handles a rebalance that the last manager left behind. It restarts at once,
-// even if failed rebalances are not retried. This does not count as an attempt.
+// handleInterrupted handles a rebalance that the previous manager left unfinished. The rebalance is
+// restarted at once, even if failed rebalances are not retried. The restart does not count as an
+// attempt.
 func (m *retryMachine) handleInterrupted(o retryOperation) []retryEffect {
 	m.wanted, m.state = o, cluster.RetryPending
 	m.wanted.Interrupted = true
@@ -169,7 +171,8 @@ func (m *retryMachine) recordRetry(run string) { m.state, m.run = cluster.RetryI
 // handleRefusal handles a retry that could not start.
 func (m *retryMachine) handleRefusal() []retryEffect { return m.drop(retryRefused) }
 
-// handleStarted handles the start of a rebalance. Any but the retry itself cancels the retry.
+// handleStarted handles the start of a rebalance. Any rebalance other than the retry itself cancels
+// the retry.
 func (m *retryMachine) handleStarted(run string) []retryEffect {
 	if m.state == cluster.RetryInProgress && run == m.run {
 		return nil
@@ -177,8 +180,8 @@ func (m *retryMachine) handleStarted(run string) []retryEffect {
 	return m.cancel()
 }
 
-// configure takes a new configuration. If that turns retries off, a pending one is dropped;
-// otherwise it keeps its time.
+// configure applies a new configuration. If it turns retries off, a pending retry is dropped;
+// otherwise that retry stays scheduled for the same time.
 func (m *retryMachine) configure(config cluster.RetryConfig) []retryEffect {
 	m.config = config
 	if config.Enabled || m.wanted.Interrupted {

@@ -60,8 +60,8 @@ func (r *Run) Progress() iter.Seq[cluster.Progress] {
 	}
 }
 
-// Wait returns the report once the rebalance has ended, no matter how. It fails only if ctx ends,
-// or with the orchestrator's exit reason if that died.
+// Wait returns the report once the rebalance has ended, whatever the outcome. It fails only if ctx
+// ends or the orchestrator dies; in the latter case, the error is the orchestrator's exit reason.
 func (r *Run) Wait(ctx context.Context) (*cluster.Report, error) {
 	return r.await(ctx, false)
 }
@@ -131,9 +131,9 @@ type runningRebalance struct {
 	*Run
 	order rebalancer.Order
 	pid   *actors.PID
-	// over means that it has ended and its report is being saved.
+	// over means that the rebalance has ended and its report is being saved.
 	over bool
-	// stopped is why it was stopped, if not by [Run.Stop].
+	// stopped is why the rebalance was stopped, if not by [Run.Stop].
 	stopped error
 	// report is the report of a graceful failover's rebalance, kept while its nodes are being
 	// failed over.

@@ -87,7 +87,7 @@ func TestWaitAndStopFailIfTheOrchestratorDies(t *testing.T) {
 	})
 }
 
-func TestACommandJustAfterTheEndFailsWithErrNotRunning(t *testing.T) {
+func TestCommandAfterRebalanceEndsFailsWithErrNotRunning(t *testing.T) {
 	system := actortest.NewSystem(t, actors.Options{})
 	parent := &actortest.Probe{Trap: true}
 	actortest.Do(t, parent.Start(t, system), func(c *actors.Context) error {

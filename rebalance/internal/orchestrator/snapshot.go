@@ -82,8 +82,8 @@ func (s *Snapshot) reset() {
 	s.current, s.retry = nil, nil
 }
 
-// JanitorEnded records the result of a janitor run. Buckets that were not part of it
-// stay as they are.
+// JanitorEnded records the result of a janitor run. Buckets that the run did not cover keep their
+// previous results.
 func (s *Snapshot) JanitorEnded(report cluster.JanitorReport) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

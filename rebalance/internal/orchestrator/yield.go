@@ -13,9 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// An automatic rebuild or failback yields to an add-back and to an operator's rebalance. It is
-// stopped, and the request is handled as soon as it has ended. Its work stays pending, so it starts
-// again unless the request cancels it.
+// An automatic rebuild or failback yields to an add-back and to an operator's rebalance. The
+// automatic run is stopped, and the request is handled as soon as the run has ended. The run's work
+// stays pending, so it starts again later unless the request cancels that work.
 
 // ErrYielded is the error in the report of a rebalance that has yielded.
 var ErrYielded = fmt.Errorf("%w, to make way for an add-back or another rebalance", cluster.ErrStopped)
@@ -46,8 +46,8 @@ func (o *orchestrator) handleUrgent(c *actors.Context, from actors.From, call an
 	return nil
 }
 
-// handleDeferred is called when a rebalance has ended. If a failover was waiting too, it has begun
-// by now, and the calls are refused.
+// handleDeferred handles the deferred calls once a rebalance has ended. If a failover was waiting
+// too, it has begun by now, and the calls are refused.
 func (o *orchestrator) handleDeferred(c *actors.Context) {
 	deferred := o.deferred
 	o.deferred = nil

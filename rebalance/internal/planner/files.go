@@ -15,8 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// ChooseFiles sets Files and NoFiles in the moves of a bucket that asks for files. If a fact can't
-// be determined, the copy uses DCP.
+// ChooseFiles sets Files and NoFiles in the plans of a bucket that is configured to copy files. If
+// a precondition can't be checked, the copy uses DCP.
 func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.Plan) {
 	config, err := p.Creator.Config(ctx, bucket)
 	if err == nil && config.Copy != cluster.CopyFiles {
@@ -76,7 +76,8 @@ func (p *Planner) fileSupport(ctx context.Context, node, bucket string, others [
 	return support
 }
 
-// fileFacts decide which new copies of a bucket are built from files. The maps are by node.
+// fileFacts are the inputs for deciding which new copies of a bucket are built from files. The maps
+// are keyed by node.
 type fileFacts struct {
 	// unread is why the buckets or their settings could not be read.
 	unread   error

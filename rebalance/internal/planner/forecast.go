@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Forecaster predicts how many vbuckets a rebalance would move. Making the map takes a moment, or
+// Forecaster predicts how many vbuckets a rebalance would move. Computing the target map can take
 // seconds for very large buckets, so a separate process does it. Document counts are not used: they
 // affect which node gets which vbucket, but not how many move.
 type Forecaster struct {
@@ -30,7 +30,7 @@ type forecast struct {
 	nodes []cluster.Node
 	// basis is a hash of the map and the nodes.
 	basis uint64
-	// done is closed when moves is known. moves is 0 if no map can be made.
+	// done is closed once moves is set. moves is 0 if no target map can be computed.
 	done  chan struct{}
 	moves int
 }
@@ -40,8 +40,8 @@ func NewForecaster(system *actors.System) *Forecaster {
 	return &Forecaster{system: system, forecasts: map[string]*forecast{}}
 }
 
-// Moves returns how many vbuckets of a bucket have to move to be spread over the nodes. known is
-// false if that is not known before ctx ends.
+// Moves returns how many vbuckets must move to spread a bucket over nodes. known is false if ctx
+// ends before the forecast is ready.
 func (fc *Forecaster) Moves(ctx context.Context, doc store.BucketDoc, nodes []cluster.Node) (n int, known bool) {
 	f := fc.forecast(doc, nodes)
 	select {
@@ -65,7 +65,7 @@ func (fc *Forecaster) forecast(doc store.BucketDoc, nodes []cluster.Node) *forec
 	return f
 }
 
-// Keep drops the forecasts of all buckets but these.
+// Keep drops the forecasts of all buckets that are not in docs.
 func (fc *Forecaster) Keep(docs []store.BucketDoc) {
 	present := map[string]*forecast{}
 	fc.mu.Lock()
@@ -169,5 +169,5 @@ func (p *ForecastProcess) isNeeded(f *forecast) bool {
 	return p.forecasts[f.doc.Name] == f
 }
 
-// ForecastTimeout is how long a status waits for maps that are being made.
+// ForecastTimeout is how long a status request waits for forecasts that are still being computed.
 const ForecastTimeout = time.Second

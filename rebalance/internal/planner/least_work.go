@@ -41,7 +41,8 @@ type rebuildWork struct {
 	bytes uint64
 }
 
-// leastCopyBytes stands for the round trips that even an empty copy needs.
+// leastCopyBytes is the minimum cost of a copy, in bytes. It accounts for the round trips that even
+// an empty copy needs.
 const leastCopyBytes = 256 << 10
 
 func bytesToCopy(size capacity.Size) uint64 {

@@ -1,4 +1,5 @@
-// Package planner says what a rebalance would do, and whether the nodes have room for it.
+// Package planner computes what a rebalance would do, and whether the nodes have enough memory and
+// disk space for it.
 package planner
 
 import (
@@ -23,9 +24,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Past maps are worth keeping: a failed-over node that comes back finds its old copies, and a
-// rebalance that was stopped continues towards the same map. Without them everything works, with
-// more moves.
+// Past maps are kept so that a failed-over node that returns can reuse its old copies, and so that
+// a stopped rebalance continues towards the same map. They are an optimization: without them, a
+// rebalance only needs more moves.
 
 // Planner decides which map a bucket should have.
 type Planner struct {
@@ -50,8 +51,9 @@ func (p *Planner) pastMaps(ctx context.Context, doc store.BucketDoc) []vbmap.Pas
 	return past
 }
 
-// HasReturning reports whether any of nodes has left a bucket, and so may have old copies of it.
-// If the bucket has no past maps, that goes for any node that isn't one of its servers.
+// HasReturning reports whether any of nodes once left the bucket, and so may have old copies of it.
+// If the bucket has no past maps, every node that isn't one of its servers is assumed to have left
+// it.
 func (p *Planner) HasReturning(ctx context.Context, doc store.BucketDoc, nodes []string) bool {
 	joining := lists.Exclude(nodes, doc.Servers...)
 	if len(joining) == 0 {
@@ -92,7 +94,7 @@ func sizesOf(doc store.BucketDoc, items map[uint16]uint64) []int64 {
 	return sizes
 }
 
-// maxItems is more than any vbucket has.
+// maxItems is an upper bound on the number of documents in a vbucket.
 const maxItems = 1 << 40
 
 // Make returns the plan for a rebalance.
@@ -158,7 +160,8 @@ func (p *Planner) draft(ctx context.Context, request cluster.Request) (draft, er
 	return draft{kept, buckets, capacity.Judge(judged)}, nil
 }
 
-// roomTimeout is how long the check for room may delay the start of a rebalance.
+// roomTimeout is how long the check for free memory and disk space may delay the start of a
+// rebalance.
 const roomTimeout = 5 * time.Second
 
 // CheckRoom returns a *[cluster.NoRoomError] if nodes certainly lack memory or disk for a
@@ -192,8 +195,8 @@ func (p *Planner) CheckRoom(ctx context.Context, request cluster.Request) error 
 	return shortage(capacity.Judge(judged))
 }
 
-// Target returns the map for a bucket on these nodes. If all document counts are known, each node
-// gets about as many documents.
+// Target returns the map that spreads a bucket over the nodes in kept. If all document counts are
+// known, each node gets about the same number of documents.
 func (p *Planner) Target(ctx context.Context, doc store.BucketDoc, kept []cluster.Node, items map[uint16]uint64) (vbmap.Map, error) {
 	return vbmap.Generate(vbmap.Params{
 		VBuckets: doc.VBuckets, Replicas: doc.Replicas, Nodes: Places(kept), Seed: p.Seed,
@@ -203,7 +206,7 @@ func (p *Planner) Target(ctx context.Context, doc store.BucketDoc, kept []cluste
 
 // CountItems returns the document count of each active whose node answers.
 func (p *Planner) CountItems(ctx context.Context, doc store.BucketDoc) map[uint16]uint64 {
-	// A silent node only makes the estimate incomplete.
+	// Ignore errors: an unresponsive node only makes the estimate incomplete.
 	answers, _ := p.Workers.QueryWithItems(ctx, doc.Name, doc.Servers)
 	return itemsOf(doc, func(node string, vb uint16) (uint64, bool) {
 		copied, ok := answers[node].Copies[vb]
@@ -211,7 +214,8 @@ func (p *Planner) CountItems(ctx context.Context, doc store.BucketDoc) map[uint1
 	})
 }
 
-// itemsOf picks the document counts of the actives. Vbuckets that are not counted are missing.
+// itemsOf returns the document count of each vbucket's active. Vbuckets without a count
+// are omitted.
 func itemsOf(doc store.BucketDoc, counted func(node string, vb uint16) (uint64, bool)) map[uint16]uint64 {
 	items := map[uint16]uint64{}
 	for vb, chain := range doc.Map {
@@ -275,8 +279,8 @@ func (p *Planner) NodesOf(plan *cluster.Plan) ([]cluster.Node, error) {
 	return nodes, nil
 }
 
-// GracefulTarget returns the map for a graceful failover: the same copies, with the nodes last. It
-// fails if a node would have to stay active.
+// GracefulTarget returns the map for a graceful failover: the same copies, with the given nodes
+// moved to the end of each chain. It fails if one of those nodes would have to stay active.
 func GracefulTarget(doc store.BucketDoc, nodes []string) (vbmap.Map, error) {
 	target := vbmap.GracefulFailover(doc.Map, nodes...)
 	unsafe := &cluster.UnsafeFailover{Nodes: nodes, Lost: map[string][]uint16{}}

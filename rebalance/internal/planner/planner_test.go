@@ -27,7 +27,7 @@ func TestFreeDiskIsTheLowerOfMeasuredAndConfigured(t *testing.T) {
 	}
 }
 
-func TestPlanRefusesWhatWouldLoseData(t *testing.T) {
+func TestPlanRejectsRequestsThatWouldLoseData(t *testing.T) {
 	_, err := OfMove(3, vbmap.Chain{"", "n1"}, vbmap.Chain{"n2", "n1"})
 	var refused *cluster.NoActive
 	require.ErrorAs(t, err, &refused)

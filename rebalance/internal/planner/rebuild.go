@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Rebuild says which chains a rebuild fills.
+// Rebuild selects which chains a rebuild fills.
 type Rebuild uint8
 
 const (
@@ -34,7 +34,7 @@ type Copy struct {
 
 // Avoid says where a rebuild must not put replicas.
 type Avoid struct {
-	// Nodes are listed by bucket.
+	// Nodes lists the nodes to avoid, by bucket.
 	Nodes  map[string][]string
 	Copies []Copy
 	// Leaving are nodes that only get a replica if no other node can take it.
@@ -48,8 +48,8 @@ func (a Avoid) has(c Copy) bool {
 // Fill returns a map with as many empty replica slots filled as the nodes allow. Nothing else
 // changes, and only the bucket's servers get copies. Each slot goes to a server group that the
 // chain lacks, if possible, and within that group to the node with the fewest copies for its
-// weight. Ties go to the node that is in most of the later short chains, because it can't take
-// their slots.
+// weight. A tie goes to the node that is already in the most chains that remain to be filled,
+// because it can't take a slot in those chains.
 func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoid) vbmap.Map {
 	copies, inShort, groups := map[string]int{}, map[string]int{}, map[string]string{}
 	for _, chain := range doc.Map {

@@ -49,14 +49,14 @@ func TestFillOnlyAddsReplicas(t *testing.T) {
 	}
 }
 
-func TestFillBeginsWithChainsThatTakeNoDurableWrites(t *testing.T) {
+func TestFillPrioritizesChainsThatCannotAcceptDurableWrites(t *testing.T) {
 	members := []cluster.Node{{Name: "a"}, {Name: "b"}, {Name: "c", Weight: 9}, {Name: "d"}}
 	m := vbmap.Map{{"a", "", ""}, {"b", "c", ""}, {"", "", ""}, {"d", "c", "b"}}
 	assert.Equal(t, vbmap.Map{{"a", "c", "d"}, {"b", "c", ""}, {"", "", ""}, {"d", "c", "b"}},
 		Fill(store.BucketDoc{Map: m}, members, RebuildDurable, Avoid{}))
 }
 
-func TestALeavingNodeOnlyGetsReplicasThatNoOtherCanTake(t *testing.T) {
+func TestLeavingNodeGetsReplicasOnlyAsLastResort(t *testing.T) {
 	doc := store.BucketDoc{Map: vbmap.Map{{"n0", ""}, {"n1", "n0"}, {"n1", "n2"}}}
 	replica := func(avoid Avoid) string {
 		return Fill(doc, []cluster.Node{{Name: "n0"}, {Name: "n1"}, {Name: "n2"}}, RebuildAll, avoid)[0][1]
@@ -72,7 +72,7 @@ func TestARebuildLeavesRoomForItsLastReplica(t *testing.T) {
 	assert.Equal(t, vbmap.Map{{"c", "d"}, {"a", "c"}, {"d", "b"}, {"b", "a"}}, filled, "each node has two copies")
 }
 
-func TestARebuildUsesAnEmptyServerButNoNewNode(t *testing.T) {
+func TestRebuildUsesEmptyBucketServerButNotNewlyAddedNode(t *testing.T) {
 	doc := store.BucketDoc{Map: vbmap.Map{{"a", ""}, {"b", "a"}}, Servers: []string{"a", "b", "empty"}}
 	filled := Fill(doc, []cluster.Node{{Name: "new"}, {Name: "a"}, {Name: "b"}, {Name: "empty"}}, RebuildAll, Avoid{})
 	assert.Equal(t, vbmap.Chain{"a", "empty"}, filled[0])

@@ -35,8 +35,8 @@ func (p *Planner) ShareOfRebuild(ctx context.Context, docs []store.BucketDoc, no
 	return present / max(missing, 1)
 }
 
-// FailbackTarget returns a bucket's map with the same copies, in which nodes have their
-// actives again.
+// FailbackTarget returns a bucket's map with the same copies, in which the node of each failback is
+// active again for that failback's vbuckets.
 func FailbackTarget(doc store.BucketDoc, failbacks ...catalog.Failback) vbmap.Map {
 	target := doc.Map.Clone()
 	for _, f := range failbacks {

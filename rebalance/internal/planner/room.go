@@ -79,8 +79,8 @@ func (p *Planner) futureDisk(ctx context.Context, bucket, node string) health.Di
 }
 
 // freeDisk returns a node's free disk space for a bucket: the lower of the measured and the
-// configured figure, or nil if neither is known. bucket is the disk usage that the node has just
-// reported.
+// configured figure, or nil if neither is known. The parameter bucket is the disk usage that the
+// node has just reported.
 func (p *Planner) freeDisk(node string, bucket health.Disk) *uint64 {
 	nodeHealth, free := p.Health.Node(node), bucket.Free
 	if free == nil && nodeHealth.DiskFreeKnown { // fall back to the figure for another bucket

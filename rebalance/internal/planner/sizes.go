@@ -11,7 +11,7 @@ import (
 )
 
 // SetSizes measures the vbuckets whose moves may be part of a set. A vbucket whose size can't be
-// determined gets a single move.
+// determined is moved on its own.
 func (p *Planner) SetSizes(ctx context.Context, bucket string, plans []move.Plan, limits move.Limits) {
 	var sources []string
 	for _, plan := range plans {

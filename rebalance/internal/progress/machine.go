@@ -21,8 +21,8 @@ type Machine struct {
 	paused, stopping bool
 	// buckets is the number of buckets, 0 until it is known.
 	buckets int
-	// number is the number of the current bucket, from 1. before has the totals of the
-	// earlier buckets.
+	// number is the position of the current bucket, starting at 1. The field before holds the
+	// totals of the earlier buckets.
 	number int
 	bucketProgress
 	before progressTotals
@@ -135,7 +135,7 @@ func (m *Machine) Began(vb uint16, now time.Time) {
 	m.advanced = now
 }
 
-// Stepped handles the start of a step, and what it waits for.
+// Stepped records that a move has begun a step, and what the step is waiting for.
 func (m *Machine) Stepped(vb uint16, step cluster.Step, waiting string, now time.Time) {
 	if p := m.inFlight[vb]; p != nil {
 		m.change(p, func() { p.enter(step, now) })
@@ -180,8 +180,8 @@ func (m *Machine) Copied(vb uint16, e move.Copied) {
 	}
 }
 
-// Seqnos records the lowest seqno among the new copies of each vbucket. Growth is progress. If it
-// fell, the copy was started again.
+// Seqnos records the lowest seqno among the new copies of each vbucket. A higher seqno counts as
+// progress. A lower one means that the copy was restarted.
 func (m *Machine) Seqnos(found map[uint16]workercmd.Seqnos, now time.Time) {
 	for vb, seqnos := range found {
 		p := m.inFlight[vb]
@@ -236,7 +236,7 @@ func (m *Machine) change(p *moveProgress, f func()) {
 	m.items = m.items.minus(before).plus(p.items())
 }
 
-// work records how much of a move is done, if that is more than before.
+// work records the completed fraction of a move, if it has grown.
 func (m *Machine) work(p *moveProgress, now time.Time) {
 	if more := p.fraction() - p.furthest; more > 0 {
 		p.furthest += more
@@ -245,8 +245,8 @@ func (m *Machine) work(p *moveProgress, now time.Time) {
 	}
 }
 
-// Summary returns the progress without the moves in progress. The state comes from the
-// orchestrator.
+// Summary returns the progress without the list of running moves. The State field is left for the
+// orchestrator to set.
 func (m *Machine) Summary(now time.Time) cluster.Progress {
 	all := m.totals()
 	m.highest = max(m.highest, m.fraction())
@@ -319,7 +319,7 @@ func (m *Machine) totals() progressTotals {
 	return progressTotals{m.before.done + m.done, m.before.planned + m.planned, m.before.items.plus(m.items)}
 }
 
-// fraction is how much of the rebalance is done. All buckets count the same.
+// fraction returns the completed fraction of the rebalance. All buckets have equal weight.
 func (m *Machine) fraction() float64 {
 	if m.buckets == 0 || m.number == 0 {
 		return 0

@@ -240,7 +240,7 @@ func TestThereIsNoEstimateWithoutData(t *testing.T) {
 }
 
 // An aborted move counts as finished work, even if nothing else has been done yet.
-func TestAnAbortedMoveLeavesAnEstimate(t *testing.T) {
+func TestEstimateIsAvailableAfterAbortedMove(t *testing.T) {
 	h := harnessOf(4)
 	h.Began(0, h.at)
 	h.wait(10 * time.Second)
@@ -307,7 +307,7 @@ func TestItemsAreUncountedPartlyCountedOrCounted(t *testing.T) {
 	assert.Equal(t, cluster.Amount{Done: 130, Total: 250, Known: cluster.PartlyCounted}, items())
 }
 
-func TestACopyNeedsTheActivesDocumentsMinusItsOwn(t *testing.T) {
+func TestDocumentsToCopyExcludeThoseAlreadyOnTarget(t *testing.T) {
 	plans := plansOf(2)
 	copies := func(items ...uint64) workercmd.Copies {
 		a := workercmd.Copies{Copies: map[uint16]workercmd.Copy{}}
@@ -467,7 +467,7 @@ func TestAReportIsBounded(t *testing.T) {
 
 // The moves that started before the throttle's limit was reached are much faster than
 // the later ones.
-func TestAThrottledRebalanceTakesAsLongAsItsThrottleSays(t *testing.T) {
+func TestEstimateOfThrottledRebalanceFollowsRateLimit(t *testing.T) {
 	h := harnessOf(10)
 	h.Throttle = cluster.Throttle{BytesPerSecond: 100}
 	for vb := range uint16(5) {

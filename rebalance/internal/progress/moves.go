@@ -24,7 +24,7 @@ type moveProgress struct {
 	copies  []copyProgress
 	// behind has the seqnos of the copy that is furthest behind.
 	behind workercmd.Seqnos
-	// furthest is the part of the move that is done, from 0 to 1. It never falls.
+	// furthest is the completed fraction of the move, from 0 to 1. It never decreases.
 	furthest float64
 }
 
@@ -33,7 +33,7 @@ type copyProgress struct {
 	node  string
 	items itemCount
 	// least is the lowest number of missing documents that the producer has reported. heard means
-	// that it has reported any.
+	// that the producer has reported a number at all.
 	least uint64
 	heard bool
 	// by, fileBytes and noFiles are as in [cluster.CopyReport].
@@ -130,9 +130,9 @@ func (p *moveProgress) setTotal(node string, items uint64) {
 	}
 }
 
-// setMissing records how many documents the producer still has to send. Writes can raise that
-// number, but they don't lower the count of documents done. It reports whether the number is lower
-// than ever before.
+// setMissing records how many documents the producer still has to send to node, and reports whether
+// that number is lower than ever before. Client writes can raise the number, but they don't lower
+// the count of documents done.
 func (p *moveProgress) setMissing(node string, left uint64) (advanced bool) {
 	c := p.copy(node)
 	if c == nil || p.isBackfilled() {
@@ -147,8 +147,8 @@ func (p *moveProgress) setMissing(node string, left uint64) (advanced bool) {
 	return advanced
 }
 
-// fraction returns how much of the move is done, from 0 to 1. Most of it is the backfill, if its
-// documents are counted.
+// fraction returns the completed fraction of the move, from 0 to 1. If the documents have been
+// counted, the backfill accounts for most of the move.
 func (p *moveProgress) fraction() float64 {
 	const backfill = 0.8
 	if p.isBackfilled() {
@@ -160,7 +160,7 @@ func (p *moveProgress) fraction() float64 {
 	return 0
 }
 
-// items are the documents for all new copies.
+// items returns the sum of the document counts of all new copies.
 func (p *moveProgress) items() (all itemCount) {
 	for _, c := range p.copies {
 		all = all.plus(c.items)
@@ -217,8 +217,8 @@ func (p *moveProgress) outcome(cause error) cluster.MoveOutcome {
 // itemCount counts the documents for new copies.
 type itemCount struct {
 	total, done uint64
-	// copies is the number of copies, counted the number of those whose documents have
-	// been counted.
+	// copies is the number of copies. counted is the number of copies whose documents
+	// have been counted.
 	copies, counted int
 }
 

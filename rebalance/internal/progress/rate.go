@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// rateWindow is the time span for rates and estimates, or the time of the last rateMoves moves
-	// if that is longer.
+	// rateWindow is the period over which rates and estimates are computed. The period is extended
+	// if necessary to cover the last rateMoves moves.
 	rateWindow = 2 * time.Minute
 	rateMoves  = 20
 	// minSpan is how long the moves must have run before there is a rate.
@@ -25,8 +25,8 @@ const (
 type progressSample struct {
 	at            time.Time
 	planned, done int
-	// work counts the moves that are over, including the parts done of those in progress. worked is
-	// when it last grew.
+	// work is the number of moves that are over, plus the completed fractions of those in progress.
+	// worked is when work last grew.
 	work   float64
 	worked time.Time
 	items  itemCount
@@ -71,7 +71,7 @@ func (rs rateSamples) estimate(now progressSample) (rate cluster.Rate, remaining
 	if work <= 0 || work < min(1, planned/100) {
 		return rate, 0, false // too little data for an estimate
 	}
-	// The time since the last progress is only a lower bound for the current step.
+	// The time since the last progress is only a lower bound for the duration of the current step.
 	left, idle := planned-now.work, now.at.Sub(now.worked).Seconds()
 	seconds := max(left*(span-idle)/work-idle, min(left, 1)*idle)
 	if items := now.items.amount(); items.Known == cluster.Counted && rate.Items > 0 {

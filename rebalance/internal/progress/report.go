@@ -47,7 +47,7 @@ func sumUp(b *cluster.BucketReport, moves []cluster.VBucketReport) {
 	b.VBuckets = moves
 }
 
-// listedMoves is how many moves a report lists, of all buckets together.
+// listedMoves is the maximum number of moves that a report lists, across all buckets.
 const listedMoves = 4096
 
 // shortenReport keeps the most informative moves if there are too many.
@@ -77,7 +77,7 @@ func shortenReport(r *cluster.Report) {
 	}
 }
 
-// WithoutMoves returns a copy of a report that only counts its moves.
+// WithoutMoves returns a copy of r that keeps the counts of moves, but not the lists of them.
 func WithoutMoves(r cluster.Report) cluster.Report {
 	r.Buckets = append([]cluster.BucketReport{}, r.Buckets...) // never null in JSON
 	for i := range r.Buckets {
@@ -165,8 +165,8 @@ func RebalanceType(added, removed int) cluster.RebalanceType {
 	return cluster.NormalRebalance
 }
 
-// DescribeNodes fills in which nodes take part: servers hold data now, keep should hold it
-// afterwards.
+// DescribeNodes records in r which nodes take part. servers are the nodes that hold data now, and
+// keep are those that should hold it afterwards.
 func DescribeNodes(r *cluster.Report, servers, keep []string) {
 	active, kept := lists.Union(servers), lists.Union(keep)
 	slices.Sort(active)

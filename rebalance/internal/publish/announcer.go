@@ -41,9 +41,10 @@ type (
 	listChanged struct{}
 )
 
-// refusedInterval is the time between two attempts to check a bucket whose node has returned. If
-// all its engines have restarted, the bucket is held until the janitor has compared the copies, and
-// collections that the store lacks are missing until the check.
+// refusedInterval is the interval at which the check of a bucket is retried after one of its nodes
+// has returned. If all of the bucket's engines have restarted, the bucket is held until the janitor
+// has compared the copies, and any collections that the store lacks are missing until the check
+// runs.
 const refusedInterval = 250 * time.Millisecond
 
 func (a *announcer) Init(c *actors.Context) error {
@@ -100,7 +101,8 @@ func (p *Publisher) announceAll(ctx context.Context) {
 	}
 }
 
-// announceOne returns false if the guard refuses the bucket.
+// announceOne updates one bucket's collections and its other information for clients. It returns
+// false if the guard refuses the bucket.
 func (p *Publisher) announceOne(ctx context.Context, bucket string) (allowed bool) {
 	if p.Guard.Bucket(ctx, bucket) != nil {
 		return false // the janitor logs why
@@ -144,8 +146,9 @@ func (p *Publisher) announce(ctx context.Context, doc store.BucketDoc) error {
 	return nil
 }
 
-// Clients asks the servers of a bucket for their capabilities, and returns what clients should get
-// besides the map. Servers that don't answer are assumed to have the earlier capabilities.
+// Clients asks the servers of a bucket for their capabilities, and returns the information that is
+// published to clients with the map. Servers that don't answer are assumed to have the capabilities
+// listed in earlier.
 func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers []string) store.ClientInfo {
 	answers, failed := engineconn.Each(servers, func(node string) ([]string, error) {
 		agreed, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.ReadFeatures{Want: capabilityFeatures()})
@@ -158,9 +161,10 @@ func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers
 }
 
 // sendToOtherMembers sends the map of a bucket, or the list of nodes, to active members that do not
-// serve it, because clients may connect to any node first. Very old engines refuse it. An outdated
-// map does no harm on such a node, because the nodes with the data have the newer one. An outdated
-// list may name a node that refuses clients, so failed-over members get the list too.
+// serve the bucket, because clients may connect to any node first. Very old engines refuse the
+// request. An outdated map does no harm on such a member, because the nodes with the data have the
+// newer one. An outdated list may name a node that refuses clients, so failed-over members get the
+// list too.
 func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 	ready, err := p.read(ctx, bucket)
 	if err != nil || ready.revision == 0 {
@@ -186,9 +190,9 @@ func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 	}
 }
 
-// sendToGuest updates a guest: a member that does not serve the bucket. It must not overlap with a
-// regular delivery, which starts as soon as the node becomes a server of the bucket, because nodes
-// also accept an older map.
+// sendToGuest updates a guest: a member that does not serve the bucket. Nodes accept even a map
+// older than their own, so the call must not overlap with a regular delivery, which starts as soon
+// as the node becomes a server of the bucket.
 func (p *Publisher) sendToGuest(ctx context.Context, at target) error {
 	done, err := p.Locks.Take(ctx, at.bucket, at.node)
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 // support for each.
 //
 // Range scans have no feature of their own, but were introduced together with lookups on replicas.
-// querySystemCollection and mobileSystemCollection are missing because they promise system
-// collections that we don't create, couchapi because there are no views.
+// querySystemCollection and mobileSystemCollection are omitted because they promise system
+// collections that we don't create. couchapi is omitted because there are no views.
 var capabilities = []struct {
 	name  string
 	needs []mcbp.Feature
@@ -69,8 +69,8 @@ func capabilitiesOf(agreed []mcbp.Feature) (names []string) {
 }
 
 // commonCapabilities returns the capabilities that all servers of a bucket support. Servers that
-// don't answer are assumed to have the earlier capabilities. If those are nil, no server has been
-// asked before, and the result is nil until all have answered.
+// don't answer are assumed to have the capabilities listed in earlier. If earlier is nil, no server
+// has been asked before, and the result is nil until all have answered.
 func commonCapabilities(earlier []string, servers []string, answers map[string][]string) []string {
 	var common []string
 	if len(answers) < len(servers) {

@@ -18,7 +18,7 @@ var (
 	agreed80 = append(slices.Clone(agreed76), mcbp.FeatureAccessDeleted)
 )
 
-func TestTheMapHasTheCapabilitiesThatTheNodesHave(t *testing.T) {
+func TestMapAdvertisesNodeCapabilities(t *testing.T) {
 	embedded := []string{"cbhello", "cccp", "collections", "dcp", "durableWrite", "nodesExt", "touch"}
 	with72 := []string{
 		"cbhello", "cccp", "collections", "dcp", "dcp.IgnorePurgedTombstones", "durableWrite", "nodesExt", "preserveExpiry",
@@ -33,7 +33,7 @@ func TestTheMapHasTheCapabilitiesThatTheNodesHave(t *testing.T) {
 }
 
 // Clients that see one of these without the other write transactions that change nothing.
-func TestTransactionsAreOfferedWholeOrNotAtAll(t *testing.T) {
+func TestTransactionCapabilitiesAreAdvertisedAllOrNothing(t *testing.T) {
 	for i := range 1 << len(agreed80) {
 		var agreed []mcbp.Feature
 		for bit, f := range agreed80 {
@@ -48,7 +48,7 @@ func TestTransactionsAreOfferedWholeOrNotAtAll(t *testing.T) {
 	}
 }
 
-func TestABucketHasOnlyTheCapabilitiesOfAllItsServers(t *testing.T) {
+func TestBucketAdvertisesOnlyCapabilitiesCommonToAllServers(t *testing.T) {
 	servers := []string{"n0", "n1"}
 	for _, c := range []struct {
 		why     string

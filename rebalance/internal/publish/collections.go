@@ -20,10 +20,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The manifest of a bucket's collections is in the store, and the nodes get it from there. Engines
-// lose their manifest in a restart, and those up to 7.6 may have that of an earlier bucket on disk.
-// If a client sets a newer manifest on a server of the bucket, it is copied to the store. Manifests
-// on nodes that are not servers yet are ignored.
+// The manifest of a bucket's collections is kept in the store, and sent to the nodes from there.
+// Engines lose their manifest in a restart, and versions up to 7.6 may have an earlier bucket's
+// manifest on disk. If a client sets a newer manifest on a server of the bucket, that manifest is
+// copied to the store. Manifests on nodes that are not servers yet are ignored.
 
 // ManifestRefusedError means that a node refuses the manifest of a bucket's collections.
 type ManifestRefusedError struct {
@@ -44,8 +44,9 @@ var (
 	errAlreadyStored = errors.New("the store already has this manifest or a newer one")
 )
 
-// shareRounds is the maximum number of rounds. Another one is needed if a node has got a newer
-// manifest, or one from another bucket was replaced.
+// shareRounds is the maximum number of rounds in which a manifest is shared. Another round is
+// needed if a node has received a newer manifest, or if a manifest from another bucket was
+// replaced.
 const shareRounds = 3
 
 // DefaultManifest returns a manifest with only the default collection.
@@ -106,8 +107,8 @@ func (p *Publisher) storedManifest(doc store.BucketDoc) (m kv.Manifest) {
 	return m
 }
 
-// Manifest returns the newest manifest of a bucket's collections. While the store has none, all
-// servers must answer, since any of them may have it.
+// Manifest returns the newest manifest of a bucket's collections. If the store has no manifest, all
+// servers must answer, since any of them may have the newest.
 func (p *Publisher) Manifest(ctx context.Context, doc store.BucketDoc) (kv.Manifest, error) {
 	found, unread := p.manifests(ctx, doc, doc.Servers)
 	newest, _ := newestOf(p.storedManifest(doc), found, doc.Servers)
@@ -117,8 +118,9 @@ func (p *Publisher) Manifest(ctx context.Context, doc store.BucketDoc) (kv.Manif
 	return newest, nil
 }
 
-// newestOf returns the newest manifest of the store and the servers. ahead is a server whose
-// vbuckets refer to an even newer manifest, which no node has any more; empty if there is none.
+// newestOf returns the newest manifest among the store's and the servers'. ahead names a server
+// whose vbuckets refer to an even newer manifest, which no node has any more; it is empty if there
+// is no such server.
 func newestOf(newest kv.Manifest, found map[string]enginecmd.Manifest, servers []string) (_ kv.Manifest, ahead string) {
 	for _, node := range slices.Sorted(slices.Values(servers)) {
 		if m, answered := found[node]; answered && (m.UID > newest.UID || newest.Text == nil) {
@@ -134,8 +136,9 @@ func newestOf(newest kv.Manifest, found map[string]enginecmd.Manifest, servers [
 	return newest, ahead
 }
 
-// FirstManifest returns the manifest of a new bucket. If a node still has one from an earlier
-// bucket, it replaces that on all nodes and returns the new one, otherwise nil.
+// FirstManifest returns the initial manifest of a new bucket. If any node still has a manifest from
+// an earlier bucket, FirstManifest sets a default manifest with a higher uid on all nodes, and
+// returns it. Otherwise it returns nil.
 func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes []string) ([]byte, error) {
 	found, unread := p.manifests(ctx, store.BucketDoc{Name: bucket}, nodes)
 	if unread != nil {
@@ -157,9 +160,9 @@ func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes []st
 }
 
 // ShareManifest finds the newest manifest in the store and on the bucket's servers, stores it, and
-// sends it to all nodes. Clients look up collection IDs on any node, and a node only serves
-// collections in its manifest, so a new node needs it before its first stream. If a node refuses
-// it, the error wraps a *[ManifestRefusedError].
+// sends it to all nodes. Clients look up collection IDs on any node, and a node only serves the
+// collections in its manifest, so a new node needs the manifest before its first stream. If a node
+// refuses the manifest, the error wraps a *[ManifestRefusedError].
 func (p *Publisher) ShareManifest(ctx context.Context, bucket string, nodes []string) error {
 	for round := 1; ; round++ {
 		again, err := p.shareManifest(ctx, bucket, nodes)
@@ -294,9 +297,10 @@ func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, our
 	return err
 }
 
-// rebuildIfLost returns the manifest that a copy refers to. The copy may only have been ahead
-// because the collections changed while the nodes were being asked. In that case the store has the
-// manifest, because it is written before the nodes are.
+// rebuildIfLost returns the manifest that a copy refers to, rebuilt from the copy unless the store
+// has it. The copy may have seemed ahead only because the collections changed while the nodes were
+// being queried. In that case the store has the manifest, because the store is written before the
+// nodes are.
 func (p *Publisher) rebuildIfLost(ctx context.Context, bucket, node string, vb uint16) (kv.Manifest, error) {
 	recalled, err := p.rebuildManifest(ctx, bucket, node, vb)
 	if err != nil {

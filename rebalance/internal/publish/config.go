@@ -36,8 +36,8 @@ type bucketMap struct {
 	Clients store.ClientInfo
 }
 
-// The management ports to list if the manager does not serve clients. Without one, clients reject
-// the configuration.
+// The management ports to advertise if the manager does not serve clients. Clients reject a
+// configuration without a management port.
 const (
 	managementPort    = 8091
 	managementPortTLS = 18091
@@ -54,7 +54,7 @@ type configJSON struct {
 	Nodes        []configNode    `json:"nodes"`
 	NodesExt     []configNodeExt `json:"nodesExt"`
 	VBuckets     vbucketTable    `json:"vBucketServerMap"`
-	// Standalone means that no manager uses the bucket. Clients ignore it.
+	// Standalone means that no manager uses the bucket. Clients ignore this field.
 	Standalone bool `json:"alone,omitempty"`
 }
 
@@ -66,7 +66,7 @@ type configNode struct {
 type configNodeExt struct {
 	Hostname string         `json:"hostname,omitempty"`
 	Services map[string]int `json:"services"`
-	// Alternate has the addresses for other networks, by their names.
+	// Alternate holds the addresses for other networks, keyed by network name.
 	Alternate map[string]alternate `json:"alternateAddresses,omitempty"`
 }
 
@@ -75,12 +75,13 @@ type alternate struct {
 	Ports    map[string]int `json:"ports"`
 }
 
-// manager is where the manager serves clients: zero if it does not. external may be empty.
+// manager holds the addresses at which the manager serves clients. It is zero if the manager serves
+// none. external may be empty.
 type manager struct{ addr, external string }
 
 func managerOf(c store.ClientInfo) manager { return manager{c.Management, c.External} }
 
-// nodeListJSON is the configuration for clients without a bucket.
+// nodeListJSON is the configuration for clients that have not selected a bucket.
 type nodeListJSON struct {
 	Revision int64           `json:"rev"`
 	Epoch    int64           `json:"revEpoch"`
@@ -148,8 +149,8 @@ func (m bucketMap) config() (configJSON, error) {
 }
 
 // configNodesExt returns the list of nodes with their external addresses, if there are any. If any
-// node has one, all get one, which defaults to their own address: clients skip nodes that have
-// none, and the indices in the map would then refer to the wrong nodes.
+// node has an external address, every node gets one, by default its ordinary address: clients skip
+// nodes that have none, and the indices in the map would then refer to the wrong nodes.
 func configNodesExt(nodes []Node, tls bool, m manager) ([]configNodeExt, error) {
 	list, err := listNodes(nodes, tls, m.addr)
 	if err != nil || m.external == "" && !slices.ContainsFunc(nodes, func(n Node) bool { return n.External != "" }) {
@@ -172,9 +173,10 @@ func configNodesExt(nodes []Node, tls bool, m manager) ([]configNodeExt, error) 
 // listNodes returns the list of nodes, followed by an entry for the manager, if it serves clients.
 // The manager has no data, so it is in no other list.
 //
-// The Java SDK identifies nodes by host and management port, and rejects lists where a node has
-// none. If the manager answers for all nodes, each node's data port is also listed as its
-// management port, of the kind (plain or TLS) that clients of this cluster do not use.
+// The Java SDK identifies nodes by host and management port, and rejects a list in which a node has
+// no management port. So if the manager answers on behalf of all nodes, each node's data port is
+// also listed as its management port, under the variant (plain or TLS) that clients of this cluster
+// do not use.
 func listNodes(nodes []Node, tls bool, management string) ([]configNodeExt, error) {
 	data, answering, naming := "kv", "mgmt", "mgmtSSL"
 	if tls {
@@ -214,7 +216,7 @@ func hostAndPort(addr string) (host string, port int, err error) {
 	return host, port, err
 }
 
-// encodeNodeList returns the configuration without a bucket.
+// encodeNodeList returns the configuration for clients that have not selected a bucket.
 func encodeNodeList(revision int64, nodes []Node, tls bool, m manager) ([]byte, error) {
 	list, err := configNodesExt(nodes, tls, m)
 	if err != nil {
@@ -258,7 +260,7 @@ type Published struct {
 	Revision uint64       `json:"rev"`
 	Epoch    uint64       `json:"revEpoch"`
 	VBuckets vbucketTable `json:"vBucketServerMap"`
-	// Standalone means that the node made the map itself, because no manager uses the bucket.
+	// Standalone means that the node generated the map itself, because no manager uses the bucket.
 	Standalone bool `json:"alone"`
 }
 
@@ -321,8 +323,8 @@ type Node struct {
 	Active bool
 }
 
-// NodeList takes the place of a bucket's name for the list of nodes, which clients
-// without a bucket get.
+// NodeList is passed in place of a bucket name to refer to the list of nodes, which clients get
+// before they select a bucket.
 const NodeList = ""
 
 // config is a configuration ready to be sent.
@@ -337,7 +339,7 @@ type config struct {
 
 	// byBucket has the servers of each bucket.
 	byBucket map[string][]string
-	// unlisted are the servers that the list leaves out. They are sent the list, but may be down.
+	// unlisted are the servers that the list omits. They are sent the list, but may be down.
 	unlisted []string
 	// stored and partial are as in [nodeListJSON].
 	stored  int64

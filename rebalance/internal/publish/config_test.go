@@ -19,7 +19,7 @@ func someConfig() bucketMap {
 	}
 }
 
-func TestClusterConfigIsWhatClientsNeed(t *testing.T) {
+func TestClusterConfigContainsFieldsThatClientsNeed(t *testing.T) {
 	text, err := someConfig().encode()
 	require.NoError(t, err)
 	assert.JSONEq(t, `{
@@ -70,7 +70,7 @@ func TestAllEntriesGetAnExternalAddressIfOneHasIt(t *testing.T) {
 	assert.Equal(t, []string{"127.0.0.1:5001", "[::1]:5000"}, config.VBuckets.Servers, "a lost store is made from these")
 }
 
-func TestClusterConfigHasTheFastForwardMap(t *testing.T) {
+func TestClusterConfigIncludesFastForwardMap(t *testing.T) {
 	m := someConfig()
 	m.Target = vbmap.Map{{"n1", "n0"}, {"n1", "n0"}, {"n0", "n1"}}
 	text, err := m.encode()
@@ -95,7 +95,7 @@ func TestClusterConfigRefusesUnknownNodes(t *testing.T) {
 	require.ErrorContains(t, err, "node n1: ")
 }
 
-func TestTheListOfNodesIsWhatClientsNeed(t *testing.T) {
+func TestNodeListContainsFieldsThatClientsNeed(t *testing.T) {
 	text, err := encodeNodeList(7, someConfig().Servers, false, manager{})
 	require.NoError(t, err)
 	assert.JSONEq(t, `{"rev": 7, "revEpoch": 1, "nodesExt": [

@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 )
 
-// Identity says which cluster a KV engine belongs to. The engine keeps it with its list of nodes
-// until it restarts. The two fields of the cluster are also published by other cluster managers.
+// Identity records which cluster a KV engine belongs to. The engine keeps it with its list of nodes
+// until it restarts. Other cluster managers also publish ClusterUUID and ClusterName.
 type Identity struct {
 	ClusterUUID string `json:"clusterUUID,omitempty"`
 	ClusterName string `json:"clusterName,omitempty"`
@@ -49,7 +49,7 @@ func ReadList(ctx context.Context, send enginecmd.Send, node string) (list List,
 	return list, nil
 }
 
-// provisionalRevision marks a list that only came with an identity. Engines accept no lower
+// provisionalRevision marks a list that was only sent to carry an identity. Engines accept no lower
 // revision, and the publisher's lists have higher ones.
 const provisionalRevision = 1
 
@@ -58,9 +58,9 @@ func (l *List) IsPublished() bool {
 	return len(l.NodesExt) > 0 && (l.Epoch != firstGeneration || l.Revision != provisionalRevision)
 }
 
-// Introduce makes the engine part of a cluster. The engine keeps its own UUID, or gets the given
-// one if it has none. An identity needs a list, and an empty list crashes some SDKs, so an engine
-// without one gets the result of current.
+// Introduce makes the engine part of a cluster. The engine keeps its own UUID, or gets as.Engine if
+// it has none. An identity can only be stored with a list of nodes, and an empty list crashes some
+// SDKs, so an engine without a list gets the one that current returns.
 func (l *List) Introduce(ctx context.Context, as Identity, current func(context.Context) ([]byte, error)) (given bool, err error) {
 	if l.Engine != "" && l.ClusterUUID == as.ClusterUUID && l.ClusterName == as.ClusterName && len(l.NodesExt) > 0 {
 		return false, nil

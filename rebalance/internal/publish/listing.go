@@ -12,18 +12,18 @@ import (
 // This file decides which nodes are in the list that clients get before they select a bucket.
 //
 // SDKs with the C++ core open a bucket on a random node of that list. They give up if the node
-// refuses the bucket, as a restarted one does until it is admitted. They crash if the node is
-// missing from the bucket's map, or if the list is empty. So the list has the nodes that serve the
-// most buckets, which normally means all buckets. Clients find the other nodes in the buckets'
+// refuses the bucket, as a restarted node does until it admits clients. They crash if the node is
+// missing from the bucket's map, or if the list is empty. So the list contains the nodes that serve
+// the most buckets, which normally means all buckets. Clients find the other nodes in the buckets'
 // maps.
 
-// listing is the state behind the list. It isn't stored, so the list also changes while the store
-// takes no writes.
+// listing is the state from which the list of nodes is built. It is kept in memory only, so the
+// list can change even while the store accepts no writes.
 type listing struct {
 	mu sync.Mutex
 	// admits says whether a bucket on a node admits clients. It has no entry if that is unknown.
 	admits map[target]bool
-	// nodes are the nodes in last, the newest list.
+	// nodes are the nodes in the newest list, which is in the field last.
 	nodes []Node
 	last  config
 }
@@ -122,7 +122,7 @@ func (l *listing) update(docs []store.BucketDoc, members []Node, tls bool) (next
 }
 
 // isOpen reports whether clients can select a bucket on one of its servers. While that is unknown,
-// the node stays in or out of the list.
+// a listed node stays in the list, and an unlisted node stays out.
 func (l *listing) isOpen(at target) bool {
 	if admits, known := l.admits[at]; known {
 		return admits

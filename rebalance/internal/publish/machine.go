@@ -13,8 +13,8 @@ import (
 // machine decides which configuration is sent to which node, and when, and when waiting callers are
 // answered. It has no goroutine, clock or logger.
 //
-// Nodes also accept a configuration that is older than their own, so there is only one attempt at a
-// time per node. A cancelled attempt may still arrive after the next one, so the next one is
+// Nodes accept even a configuration that is older than their own, so only one attempt runs at a
+// time per node. A cancelled attempt may still arrive after its successor, so the successor is
 // repeated later.
 type machine struct {
 	// minBatchDelay is the minimum interval between two maps of a bucket.
@@ -27,8 +27,8 @@ type machine struct {
 
 // publication is the state of one bucket.
 type publication struct {
-	// reading means that the map is being read from the store, again that another read must follow,
-	// and rereading that a retry is scheduled.
+	// reading means that the map is being read from the store. again means that another read must
+	// follow. rereading means that a retry is scheduled.
 	reading, again, rereading bool
 	// batching means that the last map was sent a moment ago, so the next one is delayed unless a
 	// caller is waiting for it.
@@ -47,7 +47,7 @@ type publication struct {
 // target identifies a delivery.
 type target struct{ bucket, node string }
 
-// delivery is the state of one node.
+// delivery is the state of sending a configuration to one node.
 type delivery struct {
 	latest  config
 	sent    int64
@@ -71,7 +71,8 @@ type waiter struct {
 	failed   engineconn.Failed
 }
 
-// pendingAnswer is sent to a caller when everything it waits for has ended.
+// pendingAnswer is an answer that is sent to a caller once everything that the caller
+// waits for has ended.
 type pendingAnswer struct {
 	id, open int
 	err      error
@@ -83,9 +84,9 @@ const RetryPause = time.Second
 // AttemptLimit is the timeout of one attempt to send a node something.
 const AttemptLimit = 10 * time.Second
 
-// publishTimeout is the timeout for callers that wait for a map to be published: first for an
-// attempt in progress, then for their own. The extra time lets the answer arrive first, because it
-// says more than a timeout.
+// publishTimeout is the timeout for callers that wait for a map to be published. It covers an
+// attempt that is already in progress, and then the caller's own. The extra time lets the answer
+// arrive first, because it is more informative than a timeout.
 const publishTimeout = 2*AttemptLimit + 2*time.Second
 
 // effect is an action that a [machine] asks its process to carry out.
@@ -94,7 +95,7 @@ type effect interface{ isEffect() }
 type (
 	// readMap reads the configuration. The result is reported to machine.mapRead.
 	readMap struct{ Bucket string }
-	// arm makes the process handle a message after a time: a rereadDue, batchDue, deferredDue or
+	// arm schedules a message to the process after a delay: a rereadDue, batchDue, deferredDue or
 	// deliveryDue.
 	arm struct {
 		After time.Duration
@@ -150,8 +151,8 @@ func (m *machine) handleMapChange(bucket string) []effect {
 	return m.takeEffects()
 }
 
-// handleAdmissionChanged updates the list of nodes, but never publishes the first one: until
-// somebody asks for that, the store may be an outdated copy.
+// handleAdmissionChanged updates the list of nodes, but never publishes the first list: until a
+// caller asks for one to be published, the store may be an outdated copy.
 func (m *machine) handleAdmissionChanged() []effect {
 	if pub := m.publication(NodeList); pub.reading || pub.newest.revision > 0 {
 		m.read(NodeList)
@@ -172,7 +173,8 @@ func (m *machine) handleReplicaAdded(bucket string) []effect {
 	return m.takeEffects()
 }
 
-// handleDeferredDue publishes the new replicas, unless another map has done so.
+// handleDeferredDue publishes the new replicas, unless a map that includes them has been published
+// meanwhile.
 func (m *machine) handleDeferredDue(bucket string) []effect {
 	if m.publication(bucket).deferred {
 		m.read(bucket)
@@ -245,9 +247,9 @@ func (m *machine) mapRead(bucket string, ready config, err error) []effect {
 }
 
 const (
-	// delayPerByte is how much each byte that is encoded or sent to a node adds to the delay before
-	// the next map. It is about ten times the CPU time that this takes, so publishing uses at most
-	// a tenth of a core.
+	// delayPerByte is added to the delay before the next map for each byte that is encoded or sent
+	// to a node. It is about ten times the CPU time per byte, so publishing uses at most a tenth of
+	// a core.
 	delayPerByte = 20 * time.Nanosecond
 	// minBatchDelay is the delay for small maps, whose cost is mostly that of the
 	// request to an agent.
@@ -308,10 +310,10 @@ func (m *machine) handleBucketDeleted(bucket string, pub *publication) {
 
 // distribute sends a newly read configuration to all servers.
 //
-// A former server keeps the last map that lists it, which also shows where the vbuckets are. If
-// gocbcore got a map without the node itself in a NOT_MY_VBUCKET answer, it would close that
+// A former server keeps the last map that lists it, which also shows where the vbuckets are. If a
+// node answered NOT_MY_VBUCKET with a map that omits the node itself, gocbcore would close that
 // connection and never recover. The list of nodes is not sent in such answers, so a former server
-// still gets it one more time.
+// is sent the list one more time.
 func (m *machine) distribute(bucket string, pub *publication, ready config) {
 	pub.newest = ready
 	for _, node := range ready.servers {

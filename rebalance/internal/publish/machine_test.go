@@ -59,7 +59,7 @@ func TestFailedReadsShareOneRetry(t *testing.T) {
 }
 
 // Otherwise every move of a vbucket would cost a whole map, which may have a megabyte.
-func TestChangesSoonAfterALargeMapGoOutTogether(t *testing.T) {
+func TestChangesSoonAfterLargeMapAreBatched(t *testing.T) {
 	m := publishing(t)
 	large := func(revision int64) config {
 		ready := mapOf(revision, "a", "b")
@@ -80,7 +80,7 @@ func TestChangesSoonAfterALargeMapGoOutTogether(t *testing.T) {
 }
 
 // Each map costs a request to every node, however small it is.
-func TestChangesSoonAfterASmallMapGoOutTogether(t *testing.T) {
+func TestChangesSoonAfterSmallMapAreBatched(t *testing.T) {
 	m := newMachine(minBatchDelay)
 	m.handleMapChange("orders")
 	assert.Contains(t, m.mapRead("orders", mapOf(1, "a"), nil), arm{minBatchDelay, batchDue{"orders"}})
@@ -104,7 +104,7 @@ func TestNewReplicasWaitForALargerBatch(t *testing.T) {
 }
 
 // An engine that is restarted has forgotten its maps, however new they were.
-func TestANodeThatHasLostItsMapIsSentItAgain(t *testing.T) {
+func TestMapIsResentToRestartedNode(t *testing.T) {
 	a, b := target{"orders", "a"}, target{"orders", "b"}
 	m := publishing(t)
 	m.handleMapSent(a, 1, nil)
@@ -170,7 +170,7 @@ func TestTheNodeListIsReadAgainIfItDisagreesWithABucket(t *testing.T) {
 
 // For any order of changes, failures and crashes, every caller gets exactly one correct answer, and
 // every server ends up with the newest map, even if abandoned attempts arrive late.
-func TestPublisherMachineInAnyOrder(t *testing.T) {
+func TestPublisherMachineWithRandomEventOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := &publisherHistory{t: t, open: map[int]question{}, held: map[target]int64{}, taken: map[target]int64{}}
 		h.change()

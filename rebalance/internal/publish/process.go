@@ -178,8 +178,8 @@ func (p *process) answer(id int, err error) {
 
 func (p *process) stillDead(node string) bool { return p.dead[node] != nil && p.publisher.Gone(node) }
 
-// send starts an attempt. A dead node is only tried again if a caller is waiting, because the
-// caller may know that it is back before the health checks do.
+// send starts an attempt. A dead node is only retried if a caller is waiting, because the caller
+// may know before the health checks do that the node is back.
 func (p *process) send(c *actors.Context, to target, ready config) {
 	if p.stillDead(to.node) && len(p.callers) == 0 {
 		p.perform(c, p.machine.handleMapSent(to, ready.revision, p.dead[to.node]))

@@ -1,6 +1,6 @@
-// Package publish sends KV nodes everything that they give to clients: the map of each bucket, the
-// list of nodes, and the capabilities that clients may use. Nodes also accept an older map, so the
-// package makes sure that one never replaces a newer one permanently.
+// Package publish sends KV nodes everything that they pass on to clients: the map of each bucket,
+// the list of nodes, and the capabilities that clients may use. Nodes accept even a map older than
+// their own, so the package makes sure that an older map never permanently replaces a newer one.
 package publish
 
 import (
@@ -35,8 +35,8 @@ type Options struct {
 	Limit time.Duration
 	// TLS means that nodes, and so clients, use TLS.
 	TLS bool
-	// Management is the host:port where the manager serves clients, empty if it does not. External
-	// is the same from another network.
+	// Management is the host:port at which the manager serves clients, or empty if it serves none.
+	// External is the corresponding address for clients in another network.
 	Management, External string
 	Log                  *slog.Logger
 }
@@ -78,7 +78,8 @@ func (p *Publisher) log(part string, args ...any) *slog.Logger {
 
 // Messages from the [Publisher].
 type (
-	// changed is cast to publish a map soon, or called to wait for it.
+	// changed requests that a bucket's map be published. Sent as a cast, it schedules the
+	// publication; sent as a call, it also waits for it.
 	changed          struct{ bucket string }
 	replicaAdded     struct{ bucket string }
 	returned         struct{ bucket, node string }
@@ -91,8 +92,8 @@ func (p *Publisher) Changed(bucket string) {
 	p.System.Whereis(processName).Cast(changed{bucket})
 }
 
-// ReplicaAdded is [Publisher.Changed] for a map that has only gained a replica. Clients work
-// without it, so it waits for a larger batch.
+// ReplicaAdded is like [Publisher.Changed], for a map that has only gained a replica. Clients work
+// without knowing the replica, so the change waits for a larger batch.
 func (p *Publisher) ReplicaAdded(bucket string) {
 	p.System.Whereis(processName).Cast(replicaAdded{bucket})
 }
@@ -119,7 +120,7 @@ func (p *Publisher) Publish(ctx context.Context, bucket string) error {
 	return err
 }
 
-// Config returns the current configuration of a bucket, or with [NodeList] the list of nodes.
+// Config returns the current configuration of bucket, or the list of nodes if bucket is [NodeList].
 func (p *Publisher) Config(ctx context.Context, bucket string) ([]byte, error) {
 	ready, err := p.read(ctx, bucket)
 	return ready.config, err
@@ -163,8 +164,8 @@ func (p *Publisher) read(ctx context.Context, bucket string) (config, error) {
 	if err != nil {
 		return config{}, err
 	}
-	// The map lists all servers, also nodes that are leaving, and nodes without copies, which
-	// direct clients to the others.
+	// The map lists all servers, including nodes that are leaving and nodes without copies, which
+	// redirect clients to the others.
 	servers := make([]Node, len(doc.Servers))
 	known := p.Nodes()
 	for i, name := range doc.Servers {

@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// StandaloneNode is a standalone node: it has no manager, and makes the cluster map for
-// its clients itself.
+// StandaloneNode describes a node without a manager, which generates the cluster map for its
+// clients itself.
 type StandaloneNode struct {
 	Name string
 	// Port is for data, Management for HTTP. TLS means that both use TLS.
@@ -29,8 +29,8 @@ type StandaloneNode struct {
 // so that any of its addresses works.
 const thisHost = "$HOST"
 
-// services returns the node's entry in the list of nodes. It has no hostname, which means the node
-// that sent the list.
+// services returns the node's entry in the list of nodes. The entry has no hostname, which clients
+// take to mean the node that sent the list.
 func (n StandaloneNode) services() []configNodeExt {
 	if n.TLS {
 		return []configNodeExt{{Services: map[string]int{"kvSSL": n.Port, "mgmtSSL": n.Management}}}
@@ -54,8 +54,8 @@ func (n StandaloneNode) Bucket(name, uuid string, vbuckets int) ([]byte, error) 
 	return json.Marshal(out)
 }
 
-// List returns the configuration for clients without a bucket. It also has the names of the
-// buckets, for managers.
+// List returns the configuration for clients that have not selected a bucket. It also includes the
+// names of the buckets, for managers.
 func (n StandaloneNode) List(buckets []string) ([]byte, error) {
 	return json.Marshal(nodeListJSON{Revision: n.Revision, NodesExt: n.services(), Standalone: buckets})
 }

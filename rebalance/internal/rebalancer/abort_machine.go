@@ -22,8 +22,8 @@ type abortMachine struct {
 	stopping bool
 	// blaming means that the rebalance has failed, and is finding out which node is to blame.
 	blaming bool
-	// restarted is a node that was restarted since the last preparation began. restarts counts how
-	// often in a row that happened to this bucket.
+	// restarted names a node that has restarted since the last preparation began. restarts counts
+	// the consecutive preparations of this bucket during which a node restarted.
 	restarted string
 	restarts  int
 }
@@ -114,10 +114,10 @@ func (m *abortMachine) outcome(err error) (cluster.Outcome, error) {
 	return cluster.Failed, &cluster.RebalanceError{Bucket: m.bucket, Err: err}
 }
 
-// crashVerdict decides whether the crash of any bucket's replication aborts the moves of bucket
-// among servers. A crash on a node that was failed over does no harm: its agent only reports it
-// when the node is back. Crashes before and after the moves are ignored too, because the connection
-// is restarted.
+// crashVerdict decides whether the crash of a replication, in any bucket, aborts the moves of the
+// given bucket, whose nodes are listed in servers. A crash on a failed-over node does no harm: the
+// node's agent only reports the crash once the node is back. Crashes before and after the moves are
+// ignored too, because the connection is restarted.
 func crashVerdict(moves *move.Mover, bucket string, servers []string, e dcp.ReplicationCrashed) verdict {
 	if moves.Stopping() || e.Bucket != bucket || !slices.Contains(servers, e.Consumer) {
 		return verdict{}

@@ -29,7 +29,7 @@ type bucketWork struct {
 	// name is the bucket's name, and run the ID of the rebalance.
 	name, run string
 	// repairAll makes the janitor check all buckets first, because a restarted node admits no
-	// clients before that.
+	// clients until the janitor has checked it.
 	repairAll bool
 
 	// kept are the nodes that should hold the bucket. They are chosen when the work begins, so
@@ -145,9 +145,9 @@ func (w *bucketWork) join(ctx context.Context) error {
 	return w.Janitor.Join(ctx, w.name, settings.NamesOf(w.kept), w.order.readmits())
 }
 
-// narrowReservation chooses the target early if nodes have joined, so that the repair deletes their
-// old copies unless a move needs them. The target isn't stored yet, or diverged copies would look
-// like the leftovers of moves.
+// narrowReservation chooses the target map early if nodes have joined, so that the repair deletes
+// their old copies unless a move needs them. It doesn't store the target yet, because diverged
+// copies would then look like the leftovers of moves.
 func (w *bucketWork) narrowReservation(ctx context.Context) error {
 	if !w.Janitor.HasReservation(w.name) {
 		return nil
@@ -273,16 +273,16 @@ func (w *bucketWork) setTarget(ctx context.Context) (store.BucketDoc, error) {
 	})
 }
 
-// After the moves, a bucket has verifyTimeout to match its map. That is plenty: even streams that
-// were just opened show at once.
+// After the moves, a bucket's copies and streams must match its map within verifyTimeout. That is
+// ample, because even streams that were just opened are reported at once.
 const (
 	verifyTimeout  = 5 * time.Second
 	verifyInterval = 50 * time.Millisecond
 )
 
-// LastMapPause separates the last map of a rebalance from the one before. Moves produce many maps
-// at once. If gocbcore gets two at the same time it may keep the older one until the next, so no
-// other map may arrive together with the last one.
+// LastMapPause is the delay between the last two maps of a rebalance. Moves produce many maps in
+// quick succession. If gocbcore gets two at the same time, it may keep the older one until the next
+// map arrives, so the last map must arrive on its own.
 const LastMapPause = 250 * time.Millisecond
 
 // finish releases the bucket, checks that copies and streams match the map, and removes nodes that
@@ -294,7 +294,8 @@ func (w *bucketWork) finish(ctx context.Context) error {
 	}
 	names := w.remaining(doc)
 	leaving := lists.Exclude(doc.Servers, names...)
-	// Release first, so that the replication manager reopens a stream that is lost now.
+	// Release the streams first, so that the replication manager reopens any stream that is lost
+	// from now on.
 	if err := w.Workers.Release(ctx, w.name, doc.Servers, w.token); err != nil {
 		return err
 	}

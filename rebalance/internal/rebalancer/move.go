@@ -34,7 +34,8 @@ type moveEnv struct {
 	parent *actors.PID
 }
 
-// runningMove keeps the timers of one move and reports its progress, in its own process or a set's.
+// runningMove keeps the timers of one move and reports its progress. It runs in the move's own
+// process, or in the process of a set.
 type runningMove struct {
 	moveEnv
 	plan    move.Plan
@@ -78,8 +79,8 @@ const waitReportInterval = time.Second
 
 // The messages between a rebalancer and its moves.
 type (
-	// toMove addresses an event for [runningMove.handleEvent], because a process may
-	// have many moves.
+	// toMove wraps an event for [runningMove.handleEvent] with the move that it is for, because one
+	// process may run many moves.
 	toMove struct {
 		vb    uint16
 		event any
@@ -298,7 +299,7 @@ func (m *runningMove) finish(c *actors.Context, e move.Finished) {
 
 // Progress messages from moves.
 type (
-	// moveStepped is sent by a move at each step, moveWaits regularly while it waits.
+	// moveStepped is sent by a move at each step. moveWaits is sent regularly while the move waits.
 	moveStepped struct {
 		vb      uint16
 		step    cluster.Step

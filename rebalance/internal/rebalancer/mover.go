@@ -39,7 +39,8 @@ type Mover struct {
 
 	machine *move.Mover
 	planned int
-	// moves has the process of each move, and vbs the reverse. set is the running set, if any.
+	// moves maps each vbucket to its move's process, and vbs is the reverse mapping. set is the
+	// running set, if any.
 	moves map[uint16]*actors.PID
 	vbs   map[*actors.PID][]uint16
 	set   *actors.PID
@@ -205,8 +206,8 @@ func (m *Mover) handleReplicationChanged(c *actors.Context, event dcp.Event) {
 	}
 }
 
-// handleMoveDied handles the exit of a move or a set. A move that ended properly has reported its
-// end before.
+// handleMoveDied handles the exit of the process of a move or a set. A move that ended normally has
+// already reported its end.
 func (m *Mover) handleMoveDied(c *actors.Context, exit actors.Exit) (effects []move.MoverEffect) {
 	for _, vb := range m.vbs[exit.PID] {
 		delete(m.moves, vb)
@@ -219,9 +220,9 @@ func (m *Mover) handleMoveDied(c *actors.Context, exit actors.Exit) (effects []m
 	return effects
 }
 
-// handleMoveEnd handles the end of a move. MoveEnded is published before any consequence, such as
-// the final report. The exception is a failure that ends all moves: perform publishes that one,
-// when they are over.
+// handleMoveEnd handles the end of a move. MoveEnded is published before anything that results from
+// it, such as the final report. The exception is a failure that ends all moves: perform publishes
+// its event once the moves are over.
 func (m *Mover) handleMoveEnd(c *actors.Context, e moveEnded) []move.MoverEffect {
 	m.Leftovers = append(m.Leftovers, e.leftovers...)
 	aborted := errors.Is(e.err, cluster.ErrMoveAborted)

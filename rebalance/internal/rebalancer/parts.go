@@ -76,23 +76,23 @@ type Order struct {
 	// put replicas.
 	Rebuild planner.Rebuild
 	Avoid   planner.Avoid
-	// Returning makes this the rebalance after an automatic add-back. It lists, by bucket, the
-	// nodes that get their vbuckets back; no other node joins. Their diverged copies are deleted
-	// once they are saved. Leaving lists the nodes to empty, because an operator had begun to do
-	// that.
+	// Returning marks the rebalance that follows an automatic add-back. It lists, by bucket, the
+	// nodes that get their vbuckets back; no other node joins. Their diverged copies are saved, and
+	// then deleted. Leaving lists the nodes to empty because an operator had already begun to empty
+	// them.
 	Returning, Leaving map[string][]string
-	// Reconciles makes this a step of a reconciliation. It recreates no lost vbucket, and is
-	// neither retried nor resumed, because other nodes may be wanted by then. Discard are the nodes
-	// whose diverged copies it deletes once they are saved.
+	// Reconciles marks the rebalance as a step of a reconciliation. Such a rebalance recreates no
+	// lost vbucket, and is neither retried nor resumed, because the wanted nodes may have changed
+	// by then. Discard lists the nodes whose diverged copies are deleted once they have been saved.
 	Reconciles bool
 	Discard    []string
 	// Failbacks restricts the rebalance to making these replicas active again.
 	Failbacks []catalog.Failback
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
 	Targets map[string]vbmap.Map
-	// First, Fruitless and Paused are set if this continues another rebalance. First is the ID of
-	// the first one, and Fruitless counts how many managers in a row were lost without any
-	// progress.
+	// First, Fruitless and Paused are set if this rebalance continues an earlier one. First is the
+	// ID of the original rebalance, and Fruitless counts the consecutive managers that were lost
+	// without any progress.
 	First     string
 	Fruitless int
 	Paused    bool
@@ -140,7 +140,8 @@ type (
 	Stop struct{}
 	// ThrottleChanged means that the cluster has a new throttle.
 	ThrottleChanged struct{}
-	// Ended has the report. The parent announces it, and then stops the rebalancer's process.
+	// Ended carries the final report. The parent announces the report, and then stops the
+	// rebalancer's process.
 	Ended struct {
 		Report cluster.Report
 		PID    *actors.PID

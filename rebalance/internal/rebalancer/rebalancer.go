@@ -26,7 +26,7 @@ type rebalancer struct {
 	// pending are the buckets that have not begun, and current is the one in progress.
 	pending []string
 	current *bucketWork
-	// discarded has the copies that were deleted in pending buckets when nodes rejoined them. It is
+	// discarded holds the copies that were deleted when nodes rejoined the pending buckets. It is
 	// nil until the first preparation has ended.
 	discarded map[string]cluster.Divergence
 	// mover moves the vbuckets of the current bucket. It may already have finished.
@@ -61,14 +61,14 @@ type (
 	discardEnded struct{ err error }
 	// nodeDue means that a node that was down has had time to return.
 	nodeDue struct{ node string }
-	// fullDue means that it is time to poll a full node. fullPolled has its copies, or nil if it
-	// has not answered.
+	// fullDue means that it is time to poll a full node. fullPolled carries the node's copies, or
+	// nil if the node has not answered.
 	fullDue    struct{ node string }
 	fullPolled struct {
 		node   string
 		copies map[uint16]workercmd.Copy
 	}
-	// explained has the root cause of the rebalance's failure.
+	// explained carries the root cause of the rebalance's failure.
 	explained struct{ err error }
 )
 

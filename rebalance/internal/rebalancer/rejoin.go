@@ -12,13 +12,14 @@ import (
 // Balancing a bucket can take hours, and durable writes to the later buckets may depend on copies
 // that a returning node already has. So those copies rejoin their chains before the first move.
 
-// readmits reports whether old copies may take free slots without a move. A plan has to start from
-// the map that it was made for.
+// readmits reports whether old copies may fill empty replica slots without a move. They may not if
+// the order has a plan, because a plan has to start from the map for which it was computed.
 func (o *Order) readmits() bool { return o.Plan == nil && o.Rebuild == planner.NoRebuild }
 
-// rejoinAll lets returning nodes rejoin this bucket and the later ones. It works on all at once, so
-// that a small bucket doesn't wait for the warm-up of a large one. It returns the copies that it
-// has discarded in the later buckets, and only this bucket's error: the others get their own turn.
+// rejoinAll lets returning nodes rejoin this bucket and the buckets in later. It handles them in
+// parallel, so that a small bucket doesn't wait for the warm-up of a large one. It returns the
+// copies that it has discarded in the later buckets. Only this bucket's error is returned, because
+// the other buckets are prepared when their turn comes.
 func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]cluster.Divergence, error) {
 	discarded := map[string]cluster.Divergence{}
 	if len(later) == 0 || !w.order.readmits() {
@@ -43,7 +44,8 @@ func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]
 	return discarded, err
 }
 
-// rejoin does nothing unless the bucket has a free slot, and a node that has held it comes back.
+// rejoin lets returning nodes rejoin the bucket. It does nothing unless the bucket has an empty
+// replica slot, and a node that once held the bucket is returning.
 func (w *bucketWork) rejoin(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
 	if err != nil || !planner.LacksReplicas(doc) {

@@ -61,7 +61,8 @@ type Tracker struct {
 	asking bool
 }
 
-// NewTracker returns the tracker of the rebalance with this ID. It publishes in state.
+// NewTracker returns the tracker of the rebalance with the given id. The tracker publishes the
+// progress to state.
 func NewTracker(parts *Parts, id string, state *RunState) *Tracker {
 	return &Tracker{
 		Parts: parts, log: parts.Log.With("part", "rebalancer", "rebalance_id", id), state: state, report: cluster.Report{ID: id},

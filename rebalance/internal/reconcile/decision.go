@@ -12,7 +12,7 @@ import (
 )
 
 // decision proposes all steps that are safe now, most urgent first, and picks the first that hasn't
-// failed recently. So a step that keeps failing only holds up those that depend on it.
+// failed recently. So a step that keeps failing only blocks the steps that depend on it.
 type decision struct {
 	Facts
 	memory  *Machine
@@ -75,7 +75,8 @@ func (d *decision) proposeSteps() {
 	}
 }
 
-// needsFailover leaves out a wanted node that is merely down: that is up to automatic failover.
+// needsFailover reports whether m has to be failed over. It returns false for a wanted node that is
+// merely down, which is left to automatic failover.
 func (d *decision) needsFailover(m member) bool {
 	switch {
 	case !m.isActive && !m.isNeeded:
@@ -95,14 +96,14 @@ func (d *decision) isReplaced(m member) bool {
 	if !errors.As(err, new(*cluster.AnotherEngineError)) && !errors.As(err, new(*cluster.SameEngineError)) {
 		return false
 	}
-	// Without an agent, the engine that has taken the old address passes for the member. But if the
-	// new address belongs to a member with data, the caller may just have mixed up two working
-	// nodes.
+	// Without an agent, an engine that has taken over the member's old address is mistaken for the
+	// member. But if the new address belongs to a member with data, the caller may just have mixed
+	// up two working nodes.
 	return m.isDead() || m.isInTheWay && conditions.BucketsOn(d.Status, d.memberAt(m.wanted.Addr)) == nil
 }
 
-// proposeAddBack also adds back an unwanted node that still has vbuckets, so that they
-// can be moved.
+// proposeAddBack proposes to add m back, if appropriate. Even an unwanted node is added back if it
+// still has vbuckets, so that they can be moved.
 func (d *decision) proposeAddBack(m member) {
 	switch {
 	case m.hasNewAddress(), !m.isUp():
@@ -122,8 +123,9 @@ func (d *decision) mayDiscard(m member) bool {
 	return d.memory.rejoining[m.Name] && d.memory.missingWrites(d.Buckets, m.Name) == ""
 }
 
-// proposeRebalance waits for all wanted nodes, so that the cluster doesn't shrink while a
-// replacement is late. It reports whether the data is where it should be.
+// proposeRebalance proposes a rebalance if one is needed, but only once all wanted nodes are
+// present, so that the cluster doesn't shrink while a replacement is late. It reports whether the
+// data is already where it should be.
 func (d *decision) proposeRebalance() (isBalanced bool) {
 	isUsable := func(m member) bool { return m.isActive && m.isUp() }
 	if d.has(func(m member) bool { return m.isNeeded && !isUsable(m) }) || slices.ContainsFunc(d.Buckets, isBlocked) {
@@ -189,8 +191,8 @@ func (d *decision) reportDamage() {
 	}
 }
 
-// propose reports a step's last failure even while it is retried, so that the result
-// doesn't flicker.
+// propose selects step, unless another step has been selected or step has failed recently. It
+// reports the step's last failure even during a retry, so that the result doesn't flicker.
 func (d *decision) propose(step Step) {
 	last := d.memory.failures[step.key()]
 	if d.step == nil && !d.Now.Before(last.retry) {
@@ -208,7 +210,8 @@ func (d *decision) propose(step Step) {
 	}
 }
 
-// consentFor returns the call that overrides a refusal, or "" if the error doesn't protect data.
+// consentFor returns the call with which an operator can override the refusal in err, or "" if err
+// is not a refusal that protects data.
 func consentFor(kind Kind, err error) string {
 	isDiverged := errors.Is(err, diverged.ErrCannotSave) || errors.As(err, new(*cluster.DivergedCopies))
 	unsafe := []cluster.AutoFailoverRefusal{

@@ -127,7 +127,7 @@ func TestDecisions(t *testing.T) {
 	}
 }
 
-func TestThePauseAfterAFailureDoublesUpToALimit(t *testing.T) {
+func TestBackoffAfterFailureDoublesUpToLimit(t *testing.T) {
 	for given, expected := range map[string][]int{"a b,new": {0, 2, 6, 14, 30, 62, 94, 126}, "a unbalanced": {0, 2, 6, 14, 30, 62, 126}} {
 		var m Machine
 		var attempts []int

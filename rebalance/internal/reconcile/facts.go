@@ -12,10 +12,10 @@ type Facts struct {
 	cluster.Status
 	// Now is a time just before the status was read.
 	Now time.Time
-	// Wanted has no name or address twice.
+	// Wanted lists the nodes that the cluster should have. No name or address appears twice.
 	Wanted []cluster.Node
-	// Needed are the members that a bucket depends on. Awaited are the failed-over ones among them
-	// that a bucket is waiting for, because their automatic failover has skipped it.
+	// Needed are the members that a bucket depends on. Awaited are the failed-over members among
+	// them that a bucket is waiting for, because their automatic failover skipped that bucket.
 	Needed, Awaited []string
 	// Unannounced means that the maps don't advertise the latest addresses yet.
 	Unannounced bool
@@ -65,7 +65,8 @@ func (m member) isUp() bool {
 	return m.health.State == cluster.NodeUp && (m.health.Agent == nil || m.health.Agent.State == cluster.AgentConnected)
 }
 
-// isDead reports whether the member is down, and neither time nor a corrected login will help.
+// isDead reports whether the member is down in a way that neither waiting nor correcting its
+// credentials will fix.
 func (m member) isDead() bool {
 	isBroken := m.hasBadDisk() || m.health.Problem == cluster.NodeForeign || m.health.Problem == cluster.NodeWarmupOOM
 	return m.health.Gone() || m.health.State == cluster.NodeDown && isBroken

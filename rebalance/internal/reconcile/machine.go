@@ -1,9 +1,9 @@
 // Package reconcile decides which step brings a cluster closer to its wanted nodes.
 //
-// The steps are the operations that an operator has, with all their checks, and never with an
-// option that accepts a loss. Nothing is stored: a new [Machine] can take over at any time. It then
-// retries failed steps at once, and may ask for consent where its predecessor knew that none was
-// needed.
+// The steps are the same operations that an operator can run, with all their checks, and never use
+// an option that accepts data loss. Nothing is stored, so a new [Machine] can take over at any
+// time. The new machine retries failed steps at once, and may ask for consent where its predecessor
+// knew that none was needed.
 package reconcile
 
 import (
@@ -39,8 +39,8 @@ type Step struct {
 	Nodes []string
 	// Leaving are the nodes that a rebalance empties and removes.
 	Leaving []string
-	// Save are the nodes whose diverged changes must be saved first. A rebalance then
-	// discards them.
+	// Save lists the nodes whose diverged changes must be saved first. A rebalance then discards
+	// those changes.
 	Save []string
 }
 
@@ -55,16 +55,17 @@ func (s Step) key() string { return fmt.Sprint(s.Kind, s.Nodes, s.Leaving, s.Sav
 
 // Machine keeps the state that a status doesn't show. The zero value is ready to use.
 type Machine struct {
-	// situation sums up the nodes. When it changes, earlier failures say nothing about
-	// a new attempt.
+	// situation summarizes the state of the nodes. When it changes, earlier failures no longer
+	// predict the result of a new attempt.
 	situation string
 	failures  map[string]failure
 	// refused says why nodes could not be given their wanted addresses.
 	refused map[string]error
-	// unrelated records for each reported loss whether a member is known not to have
-	// the missing writes.
+	// unrelated records, for each reported data loss and member, whether the member is known not to
+	// have the lost writes.
 	unrelated map[lossOn]bool
-	// rejoining are the members that were outside a map, and may still have copies from before.
+	// rejoining is the set of members that were absent from a bucket's map, and may still have
+	// copies from before they left it.
 	rejoining map[string]bool
 }
 
@@ -80,8 +81,8 @@ type lossOn struct {
 	found        int64
 }
 
-// The pause after a failure doubles up to 32 s. A rebalance is expensive and leaves a report, so
-// its pause grows to about 8 min.
+// The backoff after a failure doubles up to 32 s. A rebalance is expensive and leaves a report, so
+// its backoff grows to about 8 min.
 const (
 	firstPause         = 2 * time.Second
 	doublings          = 4
@@ -125,8 +126,8 @@ func (m *Machine) HandleResult(step Step, err error, now time.Time) {
 // HandleRefusals records which nodes a [Move] has left out, and why.
 func (m *Machine) HandleRefusals(refused map[string]error) { m.refused = refused }
 
-// hasFailed ignores an operator's stop and a lack of room, because a failover would
-// help with neither.
+// hasFailed reports whether a step of the given kind has failed. It ignores an operator's stop and
+// a lack of memory or disk space, because a failover would help with neither.
 func (m *Machine) hasFailed(kind Kind) bool {
 	for _, f := range m.failures {
 		if f.kind == kind && !errors.Is(f.err, cluster.ErrStopped) && !errors.As(f.err, new(*cluster.NoRoomError)) {
@@ -150,9 +151,10 @@ func (m *Machine) observeSituation(wanted []cluster.Node, members []member) {
 	}
 }
 
-// observeCopies follows the rule of the automatic return: a node may have the writes of any loss,
-// unless the loss was reported before the node left the map. A node is also cleared once it has
-// rejoined the map, and the janitor has found no diverged copy on it.
+// observeCopies tracks which members may still hold writes that the cluster has lost. It applies
+// the same rule as the automatic return: a node may have the writes of any data loss, unless that
+// loss was reported before the node left the map. A node is also ruled out once it has rejoined the
+// map and the janitor has found no diverged copy on it.
 func (m *Machine) observeCopies(f *Facts, members []member) {
 	unrelated, rejoining := map[lossOn]bool{}, map[string]bool{}
 	for _, n := range members {

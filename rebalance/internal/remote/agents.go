@@ -24,10 +24,10 @@ type Agents struct {
 
 	mu    sync.Mutex
 	peers map[string]*peer
-	// silent has the nodes that no longer answer, with the reason.
+	// silent maps each unresponsive node to the reason.
 	silent map[string]error
-	// opened is when this manager started. The previous one may have had sessions with the agents
-	// until then.
+	// opened is when this manager started. The previous manager may have had sessions with the
+	// agents until then.
 	opened time.Time
 }
 
@@ -104,10 +104,11 @@ func (ag *Agents) Start(ctx context.Context, bucket, node string) error {
 	return err
 }
 
-// Stop records that the node no longer serves a bucket, and makes the agent end its replications.
-// It returns the seqnos that the node has confirmed, unless the agent's release is too old to say.
-// If the agent cannot be reached, Stop fails, and the request is repeated once it can. The error
-// wraps ECONNREFUSED if no agent runs at the address, and so no replications either.
+// Stop records that the node no longer serves a bucket, and makes the agent end the bucket's
+// replications. It returns the seqnos that the node has confirmed, unless the agent's release is
+// too old to report them. If the agent cannot be reached, Stop fails, and the request is repeated
+// once the agent is reachable. The error wraps ECONNREFUSED if no agent runs at the address, in
+// which case no replications run there either.
 func (ag *Agents) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	p := ag.peer(node)
 	if p == nil {
@@ -188,7 +189,8 @@ func (ag *Agents) Peer(node string) (Peer, bool) {
 	return p.status(), true
 }
 
-// Answers reports whether the address of node's agent leads to the agent of other.
+// Answers reports whether the agent of the node named other answers at the address that is
+// configured for node's agent.
 func (ag *Agents) Answers(other, node string) bool {
 	p := ag.peer(node)
 	if p == nil {
@@ -201,10 +203,10 @@ func (ag *Agents) Answers(other, node string) bool {
 		errors.As(err, &certificate) && slices.Contains(certificate.Is, transport.Agent(other))
 }
 
-// Release makes a node's agent drop requests that it has not started, even if it can't be reached:
-// the session is no longer renewed, and ends. It returns the time by which that has certainly
-// happened. No new session is opened before then. Requests from the previous manager are covered
-// too.
+// Release makes a node's agent drop the requests that it has not started, even if the agent can't
+// be reached: the session is no longer renewed, and so expires. Release returns the time by which
+// the session has certainly expired. No new session is opened before then. Requests from the
+// previous manager are covered too.
 func (ag *Agents) Release(node string) time.Time {
 	ag.mu.Lock()
 	p := ag.peers[node]

@@ -40,7 +40,7 @@ func TestCommandsReachTheAgent(t *testing.T) {
 }
 
 // The agent may have ended the bucket by itself, for example to demote its copies.
-func TestCommandsWaitForANewStart(t *testing.T) {
+func TestCommandsWaitForBucketRestart(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1, starts := w.agents["n1"], make(chan struct{}, 1)
 		n1.on(wire.StartRequest, func(wire.Request) (any, error) {
@@ -61,7 +61,7 @@ func TestCommandsWaitForANewStart(t *testing.T) {
 }
 
 // A janitor run can be interrupted at any point, and the polls of the copies must continue.
-func TestCommandsDoNotWaitForACancelledStart(t *testing.T) {
+func TestCommandsDoNotWaitForCancelledBucketStart(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
 		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
@@ -92,7 +92,7 @@ func TestAnUnchangedAnswerIsNotSentAgain(t *testing.T) {
 	})
 }
 
-func TestAnOlderAgentLacksAFeature(t *testing.T) {
+func TestLacksReportsFeatureMissingFromOlderAgent(t *testing.T) {
 	for want, features := range map[bool][]string{false: wire.Features, true: {wire.ExchangeRequest}} {
 		withFeatures(t, features, func(t *testing.T, w *world) {
 			require.NoError(t, w.Start(t.Context(), "orders", "n1"))
@@ -254,7 +254,7 @@ func TestChangesOfAVBucketKeepTheirOrder(t *testing.T) {
 }
 
 // A broken connection is not a failure: the request is repeated with the same id.
-func TestABrokenConnectionEndsNoCommand(t *testing.T) {
+func TestCommandsSurviveBrokenConnection(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		ids, lost := map[string]int{}, make(chan struct{})
@@ -296,7 +296,7 @@ func TestACommandOutlivesAFailedConnectionAttempt(t *testing.T) {
 	})
 }
 
-func TestCommandsThatAnAgentsRestartEndsFailWithThatCause(t *testing.T) {
+func TestCommandsInterruptedByAgentRestartReportTheRestart(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		stuck := make(chan struct{})
@@ -405,7 +405,7 @@ func TestAReplacedManagerIsRefused(t *testing.T) {
 	})
 }
 
-func TestAnAgentEndsBucketsThatItsNodeDoesNotServe(t *testing.T) {
+func TestAgentStopsBucketsThatItsNodeDoesNotServe(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		w.Serves = func(_ context.Context, bucket, node string) (bool, error) { return bucket == "orders", nil }
@@ -461,7 +461,7 @@ func TestAgentsOnlyGetTheNewestUpdate(t *testing.T) {
 	})
 }
 
-func TestANodeWithoutItsAgentIsForgotten(t *testing.T) {
+func TestRemovingAgentDropsWorkersOfItsNode(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
 		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
@@ -494,7 +494,7 @@ func TestStopReturnsTheSeqnosThatTheNodeHasConfirmed(t *testing.T) {
 }
 
 // The agent would treat an order with a known ID as a repetition, and answer without executing it.
-func TestANodeThatReturnsGetsNewIDs(t *testing.T) {
+func TestRequestIDsAreNotReusedForReturningNode(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		ids := make(chan string, 100)
@@ -531,7 +531,7 @@ func TestANodeThatReturnsGetsNewIDs(t *testing.T) {
 
 // A heartbeat that is held up on its way must not prolong the session: a failover
 // counts on its end.
-func TestASessionEndsByTheTimeThatItsManagerExpects(t *testing.T) {
+func TestDelayedHeartbeatDoesNotProlongSession(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		assert.Equal(t, time.Now().Add(lease+clockMargin), w.Release("n1"), "the manager before may have reached it until now")
@@ -581,7 +581,7 @@ func TestAReleasedAgentGetsNoRequestsUntilItsSessionHasEnded(t *testing.T) {
 	})
 }
 
-func TestAClusterMayGetAnotherUUID(t *testing.T) {
+func TestAgentsFollowClusterUUIDChange(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
@@ -610,7 +610,7 @@ func TestAnUnreadableEventCountsAsLost(t *testing.T) {
 	})
 }
 
-func TestAnAgentThatGoesOnRefusingIsNotFlooded(t *testing.T) {
+func TestAgentThatKeepsRefusingIsNotFlooded(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		n1.on("set_stream", func(r wire.Request) (any, error) { return nil, &wire.NoSession{Session: r.Session} })

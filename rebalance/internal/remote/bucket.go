@@ -21,12 +21,12 @@ type bucket struct {
 	// [Agents.Start] was called since the last start. The agent may have stopped the bucket by
 	// itself, so commands wait for the new start.
 	wanted, startRequested bool
-	// instance is the agent process in which the bucket runs, empty while it is being started. err
-	// is why it could not be started.
+	// instance is the agent process in which the bucket runs, or empty while the bucket is being
+	// started. err is why the bucket could not be started.
 	instance string
 	err      error
-	// lock is a lock that is held while the bucket is being started or stopped, because HTTP
-	// requests may overtake each other.
+	// lock is held while the bucket is being started or stopped, because HTTP requests may overtake
+	// each other.
 	lock chan struct{}
 }
 
@@ -127,8 +127,8 @@ func (p *peer) canSend(key updateKey) bool {
 
 func (b *bucket) runsIn(s *session) bool { return b.err == nil && b.instance == s.Instance }
 
-// endUnserved makes the agent end buckets that its node no longer serves: they were removed while
-// the agent could not be reached.
+// endUnserved makes the agent stop the buckets that its node stopped serving while the agent could
+// not be reached.
 func (p *peer) endUnserved(ctx context.Context, s *session) {
 	for _, name := range s.Buckets {
 		p.mu.Lock()
@@ -163,9 +163,9 @@ type workerProxy struct {
 	pipelined sync.Map
 	// copies is the last answer to a [workercmd.Query] without document counts.
 	copies atomic.Pointer[knownAnswer]
-	// steady means that the last query got the same answer as the one before, and that none has
-	// been sent since. Only then may a query use the exchange. Queries there can't be cancelled, so
-	// they must not pile up for a frozen engine.
+	// steady means that the last query got the same answer as the one before, and that no query has
+	// been sent since. Only then may a query be sent over the exchange. Queries on the exchange
+	// can't be cancelled, so they must not pile up for a frozen engine.
 	steady atomic.Bool
 }
 
@@ -247,7 +247,7 @@ func (p *workerProxy) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// send sends the changes that don't have to wait for others.
+// send sends the queued changes that don't have to wait for other changes.
 func (p *workerProxy) send(c *actors.Context) {
 	for _, next := range p.queue.Next() {
 		asked := p.pending[next.ID]
@@ -265,8 +265,8 @@ func (p *workerProxy) answer(ctx context.Context, command workercmd.Command, ask
 	asked.from.Reply(workercmd.Answer{Value: value, Err: p.publicError(err)})
 }
 
-// takePipelined reuses the ID and answer if the command was already sent ahead. Any other command
-// that was sent ahead for the vbucket is forgotten.
+// takePipelined copies the request ID and any answer into r if command was already pipelined with
+// its predecessor. Any other pipelined command for the vbucket is forgotten.
 func (p *workerProxy) takePipelined(command workercmd.Command, r *request) {
 	scope, vb := workercmd.ScopeOf(command)
 	if scope == workercmd.WholeBucket {
@@ -330,8 +330,8 @@ func (p *workerProxy) command(ctx context.Context, command workercmd.Command, as
 	return wire.DecodeValue(command, value)
 }
 
-// decodeCopies decodes the answer to a query only once, because an idle bucket gives the same
-// answer every time.
+// decodeCopies decodes the answer to a query, and caches the result, because an idle bucket gives
+// the same answer every time.
 func (p *workerProxy) decodeCopies(answer *knownAnswer) (_ any, err error) {
 	p.steady.Store(answer.decoded != nil)
 	if answer.decoded == nil {

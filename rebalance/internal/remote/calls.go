@@ -33,7 +33,7 @@ func (ag *Agents) callOptional(ctx context.Context, node, request string, args, 
 	return p.publicError(p.call(ctx, request, "", args, answer))
 }
 
-// Lacks reports whether a node's agent is connected, and is of a release without a feature.
+// Lacks reports whether a node's agent is connected, and runs a release that lacks feature.
 func (ag *Agents) Lacks(node, feature string) bool {
 	p := ag.peer(node)
 	if p == nil {
@@ -43,8 +43,8 @@ func (ag *Agents) Lacks(node, feature string) bool {
 	return s != nil && !slices.Contains(s.Features, feature)
 }
 
-// Probe has the agent of witness connect to the engine of another node, and reports whether that
-// engine is gone.
+// Probe asks the agent of witness to connect to the engine of node, and reports whether
+// that engine is gone.
 func (ag *Agents) Probe(ctx context.Context, witness, node string) (gone bool, err error) {
 	var answer wire.Probed
 	err = ag.callOptional(ctx, witness, wire.ProbeRequest, wire.Probe{Node: node}, &answer)
@@ -74,14 +74,14 @@ func (ag *Agents) EngineLog(ctx context.Context, node string, size int) (tail wi
 	return tail, err
 }
 
-// Save has the agent of a node write the changes of diverged copies to files on its machine.
+// Save asks a node's agent to write the changes of diverged copies to files on its machine.
 func (ag *Agents) Save(ctx context.Context, node string, what workercmd.Save) (saved workercmd.Saved, err error) {
 	err = ag.callOptional(ctx, node, wire.SaveRequest, what, &saved)
 	return saved, err
 }
 
-// treeLimit is short, because a user is waiting. It is twice the agent's timeout for its
-// supervisors.
+// treeLimit is the timeout for fetching an agent's supervision tree. It is short, because a user is
+// waiting, but twice the agent's timeout for its supervisors.
 const treeLimit = 2 * time.Second
 
 var (

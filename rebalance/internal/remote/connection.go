@@ -11,20 +11,20 @@ import (
 )
 
 const (
-	// lease is how long a session lasts without a heartbeat (heartbeat), at most. The agent ends it
-	// by its own clock.
+	// lease is the longest that a session lasts without a heartbeat. The agent ends the session by
+	// its own clock.
 	lease = 5 * time.Second
-	// heartbeatInterval is the time between two beats.
+	// heartbeatInterval is the time between two heartbeats.
 	heartbeatInterval = time.Second
-	// heartbeatTimeout is the timeout of a heartbeat, helloTimeout of a hello, which may have to
-	// wait for a disk.
+	// heartbeatTimeout is the timeout of a heartbeat. helloTimeout is the timeout of a hello
+	// request, which may have to wait for a disk.
 	heartbeatTimeout, helloTimeout = 2 * time.Second, 5 * time.Second
 	// refusedInterval is the time between two attempts after the agent has refused this manager.
 	refusedInterval = 2 * time.Second
 )
 
-// connection is the process that maintains the session with an agent: it opens it, sends beats, and
-// reads the agent's events.
+// connection is the process that maintains the session with an agent: it opens the session, sends
+// heartbeats, and reads the agent's events.
 type connection struct {
 	actors.Base
 	peer *peer
@@ -117,7 +117,8 @@ func (p *peer) hello(ctx context.Context) (*session, error) {
 	return s, nil
 }
 
-// keepAlive sends beats until the session is over. A broken connection does not end it.
+// keepAlive sends heartbeats until the session is over. A broken connection does not
+// end the session.
 func (p *peer) keepAlive(ctx context.Context, s *session) {
 	ctx, cancel := context.WithCancel(ctx)
 	var others sync.WaitGroup
@@ -170,7 +171,7 @@ func (p *peer) heartbeat(ctx context.Context, s *session, d time.Duration) error
 // not started.
 var errReleased = errors.New("no new session can be opened until the agent has dropped its queued commands")
 
-// errStoreLost means that another manager may have the store by now.
+// errStoreLost means that another manager may have taken over the store by now.
 var errStoreLost = errors.New("the manager has lost access to its store")
 
 // maxLease returns how long a session may last from now. It must not outlast the manager's lease on
@@ -203,8 +204,8 @@ func (p *peer) untilReleased() time.Duration {
 // clockMargin is how far two machines' clocks may drift apart during a lease.
 const clockMargin = time.Second
 
-// agentClock estimates the time on the agent's clock. It is slightly behind, by the time that the
-// answer took.
+// agentClock estimates the time on the agent's clock. The estimate lags by the time that the
+// agent's answer took to arrive.
 type agentClock struct {
 	ms int64
 	at time.Time
@@ -289,8 +290,8 @@ type report struct {
 	// traffic is the total traffic of moves since the agent was first reached, over all of its
 	// processes.
 	traffic uint64
-	// counted is the part of the current process's traffic that is already in traffic, or from
-	// before the agent was first reached.
+	// counted is the part of the current process's traffic counter that must not be added to
+	// traffic: it has already been added, or predates the first contact with the agent.
 	counted uint64
 }
 
@@ -309,7 +310,7 @@ func (p *peer) recordReport(instance string, r wire.Report) {
 	p.report.count(instance, r.Carried)
 }
 
-// count adds the growth of an agent process's traffic of moves.
+// count adds the increase in an agent process's counter of move traffic to the total.
 func (r *report) count(instance string, carried uint64) {
 	if instance == r.instance && carried > r.counted {
 		r.traffic += carried - r.counted
@@ -323,7 +324,8 @@ func (p *peer) transferredBytes() uint64 {
 	return p.report.traffic
 }
 
-// heardFrom calls each with the time when each other node's engine last sent something to this one.
+// heardFrom calls the function each for every other node, with the time at which that node's engine
+// last sent something to p's node.
 func (p *peer) heardFrom(each func(node string, at time.Time)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

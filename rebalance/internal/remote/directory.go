@@ -59,7 +59,7 @@ func (d *directory) HandleInfo(c *actors.Context, msg any) error {
 // connectionName is the name of the process that has the connection to a node's agent.
 func connectionName(node string) string { return "agent of " + node }
 
-// follow starts and ends connections, and returns the agents that have one by now.
+// follow starts and ends connections, and returns the agents that have a connection afterwards.
 func (ag *Agents) follow(ctx context.Context, before map[string]*peer) map[string]*peer {
 	now := map[string]*peer{}
 	for _, p := range ag.all() {

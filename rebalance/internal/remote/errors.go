@@ -57,8 +57,8 @@ func sessionEnded(err error) bool {
 	return false
 }
 
-// interruptionError returns the error for a call whose context has ended. It prefers an unreachable
-// agent to a mere timeout as the cause.
+// interruptionError returns the error for a call whose context has ended. If the agent is
+// unreachable, it reports that as the cause, rather than a bare timeout.
 func interruptionError(ctx context.Context, node string, why error) error {
 	cause := context.Cause(ctx)
 	if why != nil && errors.Is(cause, context.DeadlineExceeded) {

@@ -17,22 +17,24 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// eventStream delivers an agent's events in order, and holds back answers until the events before
-// them have been delivered: a rebalance must see a crash before the errors that it has caused.
+// eventStream delivers an agent's events in order, and holds back each answer until the events that
+// preceded it have been delivered: a rebalance must see a crash before it sees the errors caused by
+// that crash.
 type eventStream struct {
 	peer *peer
 
 	mu sync.Mutex
-	// instance is the agent process that the events come from, last the number of the last
+	// instance is the agent process that the events come from. last is the number of the last
 	// delivered event.
 	instance string
 	last     uint64
 	waiting  []heldAnswer
-	// up has the incarnations of the replications that are connected according to the events.
+	// up maps each replication that is connected, according to the events, to its incarnation.
 	up map[dcp.Replication]uint64
 }
 
-// heldAnswer is an answer that waits for an event. ready is closed once that has been delivered.
+// heldAnswer is an answer that waits for an event. ready is closed once the event has been
+// delivered.
 type heldAnswer struct {
 	number uint64
 	ready  chan struct{}
@@ -207,8 +209,8 @@ func (es *eventStream) deliver(event any) {
 	}
 }
 
-// publish passes on an event of a replication. instance is the agent process that it comes from, or
-// "" if the manager has inferred it.
+// publish forwards an event of a replication. instance is the agent process that sent the event, or
+// "" if the manager has inferred the event itself.
 func (es *eventStream) publish(instance string, e dcp.Event) {
 	if es.peer.Announce != nil {
 		es.peer.Announce(instance, e)
@@ -245,8 +247,8 @@ func (es *eventStream) reportCrashes(reason error) {
 	for link := range up {
 		known[link.Bucket] = true
 	}
-	// There were no events for replications from before the first session, but the agent reports
-	// which producers have sent something.
+	// Replications that started before the first session have produced no events, so infer them
+	// from the producers that the agent has heard from.
 	for _, bucket := range es.peer.wantedBuckets() {
 		if !known[bucket] {
 			es.peer.heardFrom(func(producer string, _ time.Time) {

@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// linger is how long an order waits for others to share its write. Waking the agent and its
-	// engine costs more than executing an order, and moves that were answered together send their
-	// next orders within this time.
+	// linger is how long an order waits to be batched with other orders into one write. Waking the
+	// agent and its engine costs more than executing an order, and moves that were answered
+	// together send their next orders within this time.
 	linger = time.Millisecond
 	// maxQueued is the maximum number of orders in one write. Further callers wait.
 	maxQueued = 256
@@ -26,10 +26,11 @@ type exchange struct {
 	// ended is closed when no more answers will arrive. Calling end also closes it.
 	ended <-chan struct{}
 	end   context.CancelFunc
-	// queued has the encoded orders, and batch those that are being written.
+	// queued holds the encoded orders that are waiting to be written. batch holds those that are
+	// being written.
 	queued chan []byte
 	batch  bytes.Buffer
-	// answers has a chan []byte for each order without an answer, by ID.
+	// answers maps the ID of each unanswered order to a chan []byte for its answer.
 	answers sync.Map
 }
 
@@ -63,7 +64,7 @@ func (e *exchange) Read(p []byte) (int, error) {
 	return e.batch.Read(p)
 }
 
-// Close ends Read, and fails the orders without an answer.
+// Close unblocks Read, and fails all unanswered orders.
 func (e *exchange) Close() error {
 	e.end()
 	return nil

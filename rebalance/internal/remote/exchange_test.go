@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-func TestNearbyCommandsShareAWrite(t *testing.T) {
+func TestCommandsSentCloseTogetherShareOneWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newExchange(t.Context(), []byte("first"))
 		var callers sync.WaitGroup

@@ -43,9 +43,9 @@ type Options struct {
 	Term    func() wire.Term
 	Manager string
 	// Until returns the earliest time at which another manager may take over the store. If Until is
-	// nil, that never happens.
+	// nil, no other manager ever takes over.
 	Until func() time.Time
-	// Directory has the addresses of all nodes' engines.
+	// Directory returns the addresses of all nodes' engines.
 	Directory func() wire.Directory
 	// Serves reports whether a node is a server of a bucket. Agents end buckets that their node no
 	// longer serves.
@@ -63,8 +63,8 @@ type Options struct {
 	// copy's state has changed.
 	Events           *actors.Bus[dcp.Event]
 	SupervisorEvents *actors.Bus[supervisor.Event]
-	// Announce gets each event before Events does, with the agent process that has sent it, if any.
-	// It may be nil.
+	// Announce receives each event before Events does, together with the agent process that sent
+	// the event, if any. Announce may be nil.
 	Announce func(instance string, e dcp.Event)
 	StateSet func(bucket, node string, s workercmd.CopyState)
 	// Changed is called when an agent has connected, disconnected, restarted or refused this
@@ -102,7 +102,7 @@ type Peer struct {
 	State      PeerState
 	// Release and Instance identify the agent process that was last reached.
 	Release, Instance string
-	// User is the name with which that process logs in to engines, if it has said so.
+	// User is the name with which the agent logs in to engines, if the agent has reported it.
 	User string
 	// Since is when State began.
 	Since time.Time

@@ -26,14 +26,14 @@ const (
 	// retryTimeout is how long a request is repeated if its answer got lost, and how long it waits
 	// for an agent that can't be reached.
 	retryTimeout = 30 * time.Second
-	// minBackoff is the time between two attempts. It doubles up to maxBackoff.
+	// minBackoff is the initial delay between two attempts. The delay doubles up to maxBackoff.
 	minBackoff = 50 * time.Millisecond
 	maxBackoff = time.Second
 	// maxAnswer limits the size of an answer. 64 MB is several times the size of the states of 65
 	// 536 vbuckets.
 	maxAnswer = 64 << 20
-	// maxShortValue limits the size of an answer in an exchange, where beats and events may have to
-	// wait behind it. It is enough for 1,024 copies.
+	// maxShortValue limits the size of an answer in an exchange, where heartbeats and events may
+	// have to wait behind it. It is enough for 1,024 copies.
 	maxShortValue = 64 << 10
 )
 
@@ -41,8 +41,8 @@ const (
 type peer struct {
 	*Options
 	node string
-	// control is the connection for the session and the events, and orders for everything else, so
-	// that a large answer does not delay a heartbeat.
+	// control is the connection for the session and the events. orders is a separate connection for
+	// everything else, so that a large answer does not delay a heartbeat.
 	control, orders *http.Client
 	events          *eventStream
 	updates         updates
@@ -54,8 +54,8 @@ type peer struct {
 	// left means that the agent was told to leave. It may belong to another cluster by now, so no
 	// new session is opened.
 	left atomic.Bool
-	// closed means that the [connection] has ended. Nobody would close a connection that a late
-	// request opens.
+	// closed means that the [connection] process has ended, so a network connection opened by a
+	// late request would never be closed.
 	closed atomic.Bool
 
 	mu sync.Mutex
@@ -84,14 +84,15 @@ type session struct {
 	clock agentClock
 	// orders is the current exchange with the agent, nil if there is none.
 	orders atomic.Pointer[exchange]
-	// life ends with the session. end ends it for this manager, and sends the agent nothing.
+	// life is cancelled when the session ends. Calling end ends the session on the manager's side,
+	// without notifying the agent.
 	life context.Context
 	end  context.CancelFunc
 }
 
 func (s *session) hasEnded() bool { return s.life.Err() != nil }
 
-// currentSession returns nil if there is no session.
+// currentSession returns the current session, or nil if there is none.
 func (p *peer) currentSession() *session {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -143,25 +144,26 @@ type request struct {
 	// awaitTimeout is how long the request waits for an unreachable agent. 0 means retryTimeout,
 	// which is also the maximum.
 	awaitTimeout time.Duration
-	// instance is the agent process that the request is for. If empty, it is set to the
-	// first one reached.
+	// instance is the agent process that the request is for. If empty, it is set to the first
+	// process that the request reaches.
 	instance string
 	// needsBucket makes the request wait until the bucket runs at the agent.
 	needsBucket bool
 	// onlyStops means that the request only stops something, so it is unnecessary if no
 	// agent is running.
 	onlyStops bool
-	// short means that the request and its answer are small enough for others to queue behind them.
+	// short means that the request and its answer are so small that other requests can afford to
+	// queue behind them.
 	short bool
 	// known is the last answer to the same request, nil if answers are not kept. It is replaced by
 	// the new answer.
 	known *knownAnswer
-	// steady means that the answer is expected to be the known one.
+	// steady means that the answer is expected to be the same as known.
 	steady bool
 	// next is the command that the agent may start as soon as this one has succeeded.
 	next *wire.Next
-	// id is set if the request was already sent ahead. earlyAnswer is then its answer,
-	// if there is one.
+	// id is set if the request was already pipelined with its predecessor. earlyAnswer is then its
+	// answer, if one has arrived.
 	id          string
 	earlyAnswer *wire.Answer
 }
@@ -174,7 +176,7 @@ type knownAnswer struct {
 	decoded any
 }
 
-// do repeats a request until there is an answer. The agent executes it once, however
+// do repeats a request until there is an answer. The agent executes the request only once, however
 // often it arrives.
 func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 	if r.id == "" {
@@ -275,8 +277,8 @@ func (p *peer) await(ctx context.Context, r *request) (*session, error) {
 	}
 }
 
-// ready returns the session if the request can be sent, or why not, if known. final means that
-// waiting does not help. p.mu must be held.
+// ready returns the session if r can be sent now. Otherwise it returns the reason, if that is
+// known; final means that waiting will not help. p.mu must be held.
 func (p *peer) ready(r *request) (s *session, final bool, why error) {
 	switch s = p.session; {
 	case p.info.State == Refused:

@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-// updates are settings and state that an agent must have. Only the newest update of each kind is
-// sent, and all of them again in each session.
+// updates holds the settings and state that must be delivered to an agent. Only the newest update
+// of each kind is sent, and each new session resends all kinds.
 type updates struct {
 	// due signals that there may be updates to send.
 	due chan struct{}
@@ -90,7 +90,7 @@ func (u *updates) requeue(key updateKey) {
 	}
 }
 
-// next takes the first update that can be sent now from the queue.
+// next dequeues the first update for which possible returns true.
 func (u *updates) next(possible func(updateKey) bool) (key updateKey, value any, ok bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

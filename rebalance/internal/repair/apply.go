@@ -31,7 +31,7 @@ type phases struct {
 	opened []string
 	// streamTimeout is how long to wait for streams to open, as in [workercmd.OpenStreams].
 	streamTimeout time.Duration
-	// closeOnlyIfNeeded saves the round trip to nodes that have no stream to close.
+	// closeOnlyIfNeeded skips nodes that have no stream to close, which saves a round trip.
 	closeOnlyIfNeeded bool
 }
 
@@ -39,8 +39,9 @@ func (p *poll) phases(decisions []Decision) *phases {
 	return &phases{poll: p, decisions: decisions, retained: map[string]map[uint16]string{}, broken: engineconn.Failed{}}
 }
 
-// closeStreams runs first: an engine that has lost its copy is about to get an empty one, and a
-// stream restored from the empty copy would roll its consumer back to zero.
+// closeStreams closes the unwanted streams. It must be the first phase: an engine that has lost its
+// copy is about to get an empty one, and a stream restored from the empty copy would roll its
+// consumer back to zero.
 func (p *phases) closeStreams(ctx context.Context) {
 	for _, node := range p.ready {
 		p.retained[node] = map[uint16]string{}
@@ -68,8 +69,8 @@ func (p *phases) retainsAll(node string) bool {
 	return answered
 }
 
-// retain keeps the wanted streams. If a vbucket is on hold, it keeps the streams that are up or
-// being restored.
+// retain marks the streams that d asks for as retained. If the vbucket is held, it marks the
+// streams that are up or being restored.
 func (p *phases) retain(d Decision) {
 	if d.Hold == nil {
 		for _, s := range d.Streams {
@@ -126,8 +127,8 @@ func (p *phases) setStates(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// newStatesFirst moves topology-only changes to the end. After a failover they are half of the
-// work, and those copies already serve clients.
+// newStatesFirst reorders states so that topology-only changes come last. After a failover such
+// changes are half of the work, and their copies already serve clients.
 func (p *phases) newStatesFirst(node string, states []workercmd.CopyState) {
 	rank := func(s workercmd.CopyState) int {
 		if s.State == p.answers[node].Copies[s.VB].State {
@@ -138,9 +139,9 @@ func (p *phases) newStatesFirst(node string, states []workercmd.CopyState) {
 	slices.SortStableFunc(states, func(a, b workercmd.CopyState) int { return rank(a) - rank(b) })
 }
 
-// rememberPromotions records how much data each new active had if some of it was not on disk. If a
-// copy has less by now, its engine was restarted and only has its persisted data, so the engine's
-// own failover log is right.
+// rememberPromotions records the seqno at which each copy was promoted, if some of its data was not
+// yet on disk. It skips a copy that has less data by now: its engine has restarted with only the
+// persisted data, so the engine's own failover log is correct.
 func (p *phases) rememberPromotions(ctx context.Context, node string, states []workercmd.CopyState) {
 	copies := p.answers[node].Copies
 	var promoted []uint16
@@ -157,8 +158,9 @@ func (p *phases) rememberPromotions(ctx context.Context, node string, states []w
 	}
 }
 
-// openStreams skips vbuckets that involve a broken node: its copy may still be active, and must not
-// get a stream.
+// openStreams opens the streams that the decisions ask for. It skips vbuckets that involve a node
+// on which an earlier phase has failed: that node's copy may still be active, and must not get a
+// stream.
 //
 // An active may have been killed since the copies were compared, and have come back with less data
 // than its replicas. So the first attempt rolls no copy back. openStreams reports whether a stream
@@ -220,9 +222,9 @@ func (p *phases) mayConnect(node string) bool {
 	return slices.Contains(p.ready, node) && (answer.Admits || slices.Contains(p.opened, node) || !answered)
 }
 
-// streamsOf returns the streams to open for a vbucket. If the vbucket is waiting for a silent
-// replica, these are the streams of the other replicas whose workers are new. Existing workers
-// restore their streams by themselves.
+// streamsOf returns the streams to open for a vbucket. If the vbucket is held for an unresponsive
+// replica, it returns the streams of the other replicas, but only of those with a newly started
+// worker. Existing workers restore their streams by themselves.
 func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 	if !p.awaitsReplica(d) {
 		return d.Streams
@@ -236,7 +238,7 @@ func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 	return streams
 }
 
-// streams are the streams that one node should have, as vbucket to producer.
+// streams holds the streams that one node should have, as maps from vbucket to producer.
 type streams struct {
 	// Streams in resume must not roll a copy back. Those in open may, if the producer has been up
 	// since before the copies were compared.
@@ -262,8 +264,8 @@ func (p *phases) openOn(ctx context.Context, node string, s *streams) error {
 	return errors.Join(errs...)
 }
 
-// rollbacks separates the streams that were refused because they would roll a copy back from other
-// failures.
+// rollbacks splits err into the vbuckets whose streams were refused because they would roll a copy
+// back, and all other failures.
 func rollbacks(err error) (refused []uint16, rest error) {
 	var apply *dcp.ApplyError
 	if !errors.As(err, &apply) {
@@ -289,8 +291,8 @@ func (p *phases) involvesBroken(d Decision) bool {
 		slices.ContainsFunc(d.Actions, func(a Action) bool { return p.broken[a.Node] != nil })
 }
 
-// mayStream reports whether a broken node may still have a stream of the vbucket, or is part of the
-// decision.
+// mayStream reports whether a node that has failed in an earlier phase may still have a stream of
+// d's vbucket, or is involved in d.
 func (p *phases) mayStream(d Decision) bool {
 	for node := range p.broken {
 		_, up := p.answers[node].Streams[d.VB]
@@ -302,10 +304,10 @@ func (p *phases) mayStream(d Decision) bool {
 	return p.involvesBroken(d)
 }
 
-// admit lets clients back in on restarted servers, which refuse them at first. If a vbucket could
-// not be decided or repaired, its active copy there is made dead first: it may be outdated, and
-// writes to it would be lost. Its data stays, and a later decision makes that copy or another one
-// active.
+// admit admits clients on restarted servers, which refuse them at first. If such a server has the
+// active copy of a vbucket that could not be decided or repaired, that copy is first set to dead:
+// it may be outdated, and writes to it would be lost. Its data is kept, and a later decision makes
+// that copy or another one active.
 func (p *phases) admit(ctx context.Context) {
 	refusing := map[string][]uint16{} // servers that refuse clients, with the copies to make dead
 	for node, answer := range p.answers {

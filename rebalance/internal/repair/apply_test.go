@@ -27,7 +27,7 @@ func TestAHeldVBucketKeepsItsWantedStreams(t *testing.T) {
 }
 
 // Its replication would end, and with it the metric that shows that it is down.
-func TestANodeThatDoesNotAnswerKeepsTheStreamsOfTheMap(t *testing.T) {
+func TestStreamsOfUnresponsiveNodeStayWanted(t *testing.T) {
 	r := begun(nil, vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n1", "n0"}, vbmap.Chain{"n0", "n2"})
 	p := (&poll{run: r, answers: map[string]workercmd.Copies{"n0": {}, "n2": {}}}).phases(nil)
 	p.retained["n1"], p.retained["n2"] = map[uint16]string{}, map[uint16]string{}
@@ -112,7 +112,7 @@ func TestAPromotionIsRememberedOnlyIfTheCopyStillHasItsUnpersistedChanges(t *tes
 	}
 }
 
-func TestANodeThatFreezesAfterItsPromotionIsAskedOnce(t *testing.T) {
+func TestNodeThatFreezesAfterPromotionIsQueriedOnlyOnce(t *testing.T) {
 	asked := 0
 	r := begun(func(string, workercmd.Command) (any, error) { asked++; return nil, context.DeadlineExceeded })
 	was := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 90}
@@ -154,7 +154,7 @@ func TestOnlyTheReplicaThatWasRefusedMayRollBack(t *testing.T) {
 
 // The active was killed after the copies were compared for the second time, and was back before the
 // stream was asked for.
-func TestARollbackThatIsRefusedAgainIsComparedAgain(t *testing.T) {
+func TestCopiesAreComparedAgainAfterSecondRefusedRollback(t *testing.T) {
 	asked := []bool{}
 	r := begun(func(node string, c workercmd.Command) (any, error) {
 		switch c := c.(type) {

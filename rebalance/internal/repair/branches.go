@@ -10,9 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// beginBranches gives one active a new branch on each node that is about to be admitted after a
-// clean stop. Otherwise, if nobody wrote to the node, its next start would look as if today's files
-// had been put back: see insync/unchanged.go.
+// beginBranches starts a new history branch in one active copy on each node that is about to be
+// admitted after a clean stop. Otherwise, if nobody wrote to the node, its next start could not be
+// told apart from a restore of its current files: see insync/unchanged.go.
 func (p *phases) beginBranches(ctx context.Context) {
 	chosen := map[string]uint16{}
 	for _, d := range p.decisions {
@@ -26,9 +26,9 @@ func (p *phases) beginBranches(ctx context.Context) {
 	maps.Copy(p.broken, failed)
 }
 
-// mayBranch reports whether a vbucket needs no repair, and its active's node needs a branch.
-// Engines begin one at the last complete snapshot on disk, so any later change would roll replicas
-// back.
+// mayBranch reports whether d's vbucket needs no repair, and its active's node needs a new history
+// branch. Engines start a branch at the last complete snapshot on disk, so the active must have no
+// changes after that snapshot, or its replicas would be rolled back.
 func (p *phases) mayBranch(d Decision) bool {
 	node := d.Chain.Active()
 	answer := p.answers[node]

@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Options are for one run.
+// Options configures a single repair run.
 type Options struct {
 	// OnlyIfNeeded takes no epoch and writes nothing if there is nothing to repair.
 	OnlyIfNeeded bool
@@ -28,7 +28,8 @@ type Options struct {
 	// Discard lists nodes whose copies may be deleted even if they have data that the active lacks.
 	// That data is saved first.
 	Discard []string
-	// MustSave keeps these copies even if saving is not set up for their node.
+	// MustSave keeps the copies on the nodes in Discard if saving is not set up for their node.
+	// Without it, such copies are deleted unsaved.
 	MustSave bool
 	// Replaced is as in [Case].
 	Replaced []string
@@ -36,9 +37,9 @@ type Options struct {
 	ConnectTimeout time.Duration
 }
 
-// maxRounds limits the rounds of a run. Two are normal when a second active has to be demoted, or a
-// new one promoted, before the rest is repaired. Saving, deleting and recreating a restarted
-// active's copy take one more each.
+// maxRounds limits the rounds of a run. Two rounds are normal when a second active has to be
+// demoted, or a new active promoted, before the rest is repaired. Saving, deleting and recreating a
+// restarted active's copy each take one more round.
 const maxRounds = 7
 
 var errNotSettled = errors.New("the vbuckets are still changing after several rounds of repair")
@@ -214,7 +215,7 @@ func (p *poll) decideAll(ctx context.Context) []Decision {
 	return decisions
 }
 
-// divergence compares the copies on some nodes with the active.
+// divergence returns how far the copy on each of nodes has diverged from the active.
 func (p *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 	copies := p.caseOf(d.VB).Copies
 	active := copies[d.Chain.Active()]
@@ -227,8 +228,8 @@ func (p *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
 	return all
 }
 
-// end releases the bucket. If nothing is left to repair, the target of the last rebalance and the
-// marks of discarded copies no longer matter.
+// end releases the bucket. If nothing is left to repair, it also clears the last rebalance's target
+// map and the markers of discarded copies.
 func (r *run) end(ctx context.Context) {
 	// Poll again after a change. Unless the tracker has seen the new actives, a clean shutdown of
 	// their engine would look like a crash. And once clients are admitted, a replica without a

@@ -1,6 +1,6 @@
 // Package repair carries out janitor runs and failovers on one bucket. It polls the nodes, asks
-// package insync which copies may lack what, lets [Decide] or [DecideFailover] choose each
-// vbucket's chain, and changes the store and the copies accordingly.
+// package insync which changes each copy may be missing, lets [Decide] or [DecideFailover] choose
+// each vbucket's chain, and changes the store and the copies accordingly.
 package repair
 
 import (
@@ -14,8 +14,8 @@ import (
 // Decision is what to do with one vbucket.
 type Decision struct {
 	VB uint16
-	// Hold is why the vbucket must not be changed, or nil. With a hold, Chain is the current chain,
-	// the fields below it are empty, and streams that are up stay up.
+	// Hold is the reason why the vbucket must not be changed, or nil. If it is set, Chain is the
+	// current chain, the fields after Chain are empty, and open streams stay open.
 	Hold *Hold
 	// Chain must be stored in the map before any action is carried out. It is as long as the
 	// current chain.
@@ -31,8 +31,8 @@ type Decision struct {
 	Again bool
 	// Kept lists nodes whose copies are not needed but have data that the active lacks.
 	Kept []string
-	// Discarded lists nodes whose copies are deleted although they have such data: the caller has
-	// allowed it, or the data is from before the node's admission.
+	// Discarded lists nodes whose copies are deleted although they have data that the active lacks:
+	// either the caller has allowed this, or the data was written before the node was admitted.
 	Discarded []string
 }
 
@@ -52,15 +52,15 @@ type Action struct {
 	Topology [][]string
 }
 
-// Decide says how to bring the copies in line with the map. An active copy overrides the map,
-// because a completed takeover must not be undone; the map overrides everything else. If that could
-// lose data, the vbucket is held.
+// Decide returns the changes that bring the copies in line with the map. An active copy overrides
+// the map, because a completed takeover must not be undone; the map overrides everything else. If
+// the changes could lose data, the vbucket is held.
 //
-// If only some of the actions are carried out, there is still at most one active, unless there were
-// several before. A copy with data that the active lacks is deleted only if that data is plain
-// writes that the active itself had and lost, or durable writes that never succeeded, or if the
-// copy may be discarded. Once everything has been carried out and Again is not set, deciding again
-// gives the same chain and no actions.
+// Even if only some of the actions are carried out, there is at most one active, unless there were
+// several before. A copy with data that the active lacks is deleted in only three cases: the data
+// consists of plain writes that the active itself had and lost, it consists of durable writes that
+// never succeeded, or the copy may be discarded. Once everything has been carried out and Again is
+// not set, deciding again gives the same chain and no actions.
 func Decide(c Case) Decision {
 	v := newView(c)
 	decision, hold := v.decide(c.Unfenced)
@@ -126,10 +126,10 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	case hold != nil:
 		return Decision{}, hold
 	case best == vbmap.Undefined:
-		// No copy has the data of all others, so the map's active wins, and replicas lose plain
-		// writes that it lacks. But it must have the data of dead copies: they may have been active
-		// and acknowledged writes. It also must have the durable writes that replicas have
-		// confirmed, because they may have been acknowledged.
+		// No copy has the data of all others, so the map's active wins, and replicas lose any plain
+		// writes that it lacks. But the winner must have the data of dead copies, which may have
+		// acknowledged writes while they were active. It must also have the durable writes that
+		// replicas have confirmed, because those writes may have been acknowledged.
 		best = v.chain.Active()
 		if !slices.Contains(candidates, best) {
 			return Decision{}, v.conflict(candidates...)
@@ -182,10 +182,10 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 	return v.apply(node, chain)
 }
 
-// betterThan returns a copy that has everything the only active has, and more. There is one if the
-// active's engine was killed or given older files: it then comes back with less than its replicas
-// have. If the active has been admitted and taken new writes since, no copy is better, but durable
-// writes that it lacks are a conflict.
+// betterThan returns a node whose copy has all the data of the sole active, and more. Such a copy
+// exists if the active's engine was killed or given older files, and came back with less data than
+// its replicas. If the active has since been admitted and accepted new writes, no copy is better,
+// but any durable writes that it lacks cause a conflict.
 func (v *view) betterThan(active string) (string, *Hold) {
 	members := v.members()
 	if half := v.halfBuiltNodes(); !v.copies[active].hasData() && len(half) > 0 && len(v.withData(members)) == 0 {
@@ -197,7 +197,7 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	rivals := members
 	if v.copies[active].hasData() {
 		// A copy outside the chains may be one that a move was building. But if the active is
-		// empty, it could be any old leftover.
+		// empty, such a copy could just as well be a stale leftover.
 		rivals = v.servers
 	}
 	var ahead, named []string
@@ -243,9 +243,9 @@ func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 	})
 }
 
-// decideSeveralActive keeps the active that has the data of all others. The others are only demoted
-// for now: the next query shows what clients have written to them since. A failover is not undone
-// for the writes of a node that was cut off.
+// decideSeveralActive keeps the active that has the data of all others. The other actives are only
+// demoted for now: the next query shows what clients have written to them in the meantime. A
+// failover is never undone to preserve the writes of a node that was cut off.
 func (v *view) decideSeveralActive(actives []string) (Decision, *Hold) {
 	if outdated := lists.Exclude(lists.Intersect(actives, v.replaced), v.members()...); len(outdated) > 0 &&
 		actives[0] == v.chain.Active() {
@@ -278,7 +278,7 @@ func (v *view) decideSeveralActive(actives []string) (Decision, *Hold) {
 	return decision, nil
 }
 
-// chainFor is the chain that fits the only active.
+// chainFor returns the chain to use when node has the only active copy.
 func (v *view) chainFor(node string) vbmap.Chain {
 	copies := len(v.chain)
 	switch position := slices.Index(v.chain, node); {
@@ -302,8 +302,8 @@ func (v *view) fastForwardReady() bool {
 	})
 }
 
-// chainWithActive returns the chain with a new active. The other members keep a place if there are
-// enough places; copies with data come first.
+// chainWithActive returns the chain with node as its active. The other members stay in the chain as
+// far as there are slots for them; copies with data come first.
 func (v *view) chainWithActive(node string) vbmap.Chain {
 	switch {
 	case node == v.chain.Active():
@@ -315,9 +315,9 @@ func (v *view) chainWithActive(node string) vbmap.Chain {
 	return vbmap.Chain(lists.Union([]string{node}, v.withData(members), members)).Aligned(len(v.chain))
 }
 
-// apply works out what to do on each node. It deletes copies outside the chain only if the new
-// active is in active state already: until then it may still fail, and they would be all that is
-// left.
+// apply computes the action for each node. It deletes copies outside the chain only if the new
+// active is already in the active state: until then the new active may still fail, and those copies
+// would be the only ones left.
 func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 	decision := Decision{Chain: chain.Clone()}
 	confirmed := v.copies[active].State == mcbp.VBucketActive

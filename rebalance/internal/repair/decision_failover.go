@@ -18,12 +18,12 @@ type FailoverCase struct {
 	AllowUnsafe bool
 	// RiskDurable accepts the loss of durable writes, if a survivor is in sync.
 	RiskDurable bool
-	// Emptied means that the failed-over nodes' copies are proved gone, so that waiting saves
-	// nothing. The best survivor takes over, even if it lacks data. If there is none, the vbucket
-	// is recreated.
+	// Emptied means that the failed-over nodes are proven to have lost their copies, so waiting for
+	// them can't save any data. The best survivor takes over, even if it lacks data. If there is no
+	// survivor, the vbucket is recreated.
 	Emptied bool
-	// Fed maps each survivor that still replicates the vbucket from a failed-over node
-	// to that node.
+	// Fed lists the survivors that still replicate the vbucket from a failed-over node, as a map
+	// from survivor to producer.
 	Fed map[string]string
 	// Lacks describes the writes that the surviving copies may be missing, and Endangered those
 	// that the active may abort if it loses its majority. Both may be nil.
@@ -37,17 +37,17 @@ type FailoverDecision struct {
 	Promoted bool
 	// Overruled means that no copy has the data of all others, and one was chosen anyway.
 	Overruled bool
-	// HalfBuilt means that the new active was still receiving its first snapshot, because no copy
-	// has more.
+	// HalfBuilt means that the new active was still receiving its first snapshot, and was promoted
+	// because no copy has more data.
 	HalfBuilt bool
 	// Lost means that no copy is left. The chain is empty.
 	Lost bool
 }
 
-// DecideFailover follows the rules of [Decide] and three more. Unless AllowUnsafe is set, it
-// changes nothing if every survivor may lack something, or if no survivor has the data of all
-// others. And it never deletes a copy. A changed chain no longer names the failed-over nodes, and
-// keeps its length.
+// DecideFailover is like [Decide], with three more rules. It changes nothing if every survivor may
+// be missing changes, and nothing if no survivor has the data of all others; AllowUnsafe lifts
+// these two rules. It also never deletes a copy. A changed chain no longer includes the failed-over
+// nodes, and keeps its length.
 func DecideFailover(c FailoverCase) FailoverDecision {
 	decision, hold := decideFailover(c)
 	if hold != nil {
@@ -100,7 +100,8 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 // isAffected reports whether the chain names a node that is failed over.
 func (c FailoverCase) isAffected() bool { return slices.ContainsFunc(c.FailedOver, c.Chain.Contains) }
 
-// isServing reports whether the active has everything and is not failed over.
+// isServing reports whether the chain's active is in the active state, has no known gap, and is not
+// being failed over.
 func (c FailoverCase) isServing() bool {
 	active := c.Chain.Active()
 	_, incomplete := c.Gaps[active]
@@ -194,8 +195,8 @@ func (v *view) mostAdvanced(nodes []string) string {
 	})
 }
 
-// ReadmitCase describes one vbucket when nodes join the bucket that may still have old copies, such
-// as nodes that were failed over and are added back.
+// ReadmitCase describes one vbucket when the bucket is joined by nodes that may still have old
+// copies, such as nodes that are added back after a failover.
 type ReadmitCase struct {
 	Chain vbmap.Chain
 	// Joining are the nodes that join, in order of preference.
@@ -204,9 +205,10 @@ type ReadmitCase struct {
 	Copies map[string]Copy
 }
 
-// Readmit gives free slots in the chain to copies whose data the active has: as replicas they
-// continue where they left off. Call it before the next [Decide], which deletes copies that no
-// chain names. If the chain is empty, a copy that has the data of all others becomes its active.
+// Readmit fills free slots in the chain with old copies that have no data beyond the active's: as
+// replicas they resume where they left off. Call it before the next [Decide], which deletes copies
+// that are in no chain. If the chain is empty, a copy that has the data of all others becomes its
+// active.
 func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 	v := &view{chain: c.Chain, servers: c.Joining, copies: c.Copies}
 	returning := v.withData(lists.Exclude(c.Joining, c.Chain...))
@@ -239,9 +241,9 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 	return vbmap.Chain(members).Aligned(len(c.Chain)), nil
 }
 
-// canFollow reports whether an old copy whose data the active has may become its replica. It is
-// compared as that replica: only on a dead copy are uncommitted durable writes known to have
-// failed.
+// canFollow reports whether old, whose data is contained in active, may become active's replica. It
+// compares old as if it were a replica already, because uncommitted durable writes are only known
+// to have failed on a dead copy.
 func canFollow(active, old Copy) bool {
 	old.State = mcbp.VBucketReplica
 	return !lacksDurable(active, old)

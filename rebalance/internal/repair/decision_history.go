@@ -20,7 +20,7 @@ type Copy struct {
 	Unfinished bool
 	Complete   uint64
 	// HighPrepared is the seqno of the last durable write that the copy has confirmed, or accepted
-	// if it is active. While a replica waits for its disk, it is an upper bound: see
+	// if the copy is active. While a replica waits for its disk, the value is an upper bound: see
 	// [workercmd.Copy.LastDurable].
 	HighPrepared uint64
 	// Visible is the seqno of the last change that clients can read, or 0 if unknown.
@@ -34,14 +34,14 @@ type Copy struct {
 	// Serves means that the copy is active, and that its node admits clients.
 	Serves bool
 	// Unadmitted means that the copy came back from a restart as an active, and hasn't been
-	// compared with the others since. It had Loaded in its file. Any later changes were made
-	// without admission.
+	// compared with the others since. Loaded is the last seqno that it loaded from its file. Any
+	// later changes were made while the node was not admitted.
 	Unadmitted bool
 	Loaded     uint64
 }
 
-// sharable limits a seqno to the part of the copy's history that another copy can have. A node has
-// no streams before it is admitted.
+// sharable caps seqno at the last change that another copy can have received from c. A node has no
+// streams before it is admitted, so an unadmitted copy has shared nothing beyond Loaded.
 func (c Copy) sharable(seqno uint64) uint64 {
 	if c.Unadmitted {
 		return min(seqno, c.Loaded)
@@ -133,8 +133,8 @@ func commonSeqno(whole, part Copy) (seqno uint64, shared bool) {
 	if whole.UUID == part.UUID && whole.UUID != 0 {
 		return part.sharable(whole.sharable(whole.completeSeqno())), true
 	}
-	// The empty branches that follow the written one prove as much. After many crashes they are all
-	// that is left of a log.
+	// The empty branches after the newest non-empty one are equally good proof of a shared history.
+	// After many crashes they are the only entries left in a failover log.
 	for _, entry := range part.FailoverLog {
 		if end, has := branchEnd(whole, entry.UUID); has {
 			seqno, shared = part.sharable(whole.sharable(end)), true
@@ -161,8 +161,8 @@ func forkSeqno(a, b Copy) uint64 {
 	return 0
 }
 
-// branchEnd returns the last seqno that a copy has of a branch: where the next branch began, or the
-// end of the copy's content.
+// branchEnd returns c's last seqno on the branch uuid: the start of the next branch, or else the
+// end of c's data.
 func branchEnd(c Copy, uuid uint64) (seqno uint64, ok bool) {
 	i := slices.IndexFunc(c.FailoverLog, func(entry kv.FailoverEntry) bool { return entry.UUID == uuid })
 	switch {
@@ -197,9 +197,9 @@ func lostTail(active, part Copy) bool {
 // that it did not commit, as after a failover while clients write. No client was told that they
 // succeeded. The failover logs that matter must have been read.
 //
-// On other copies, uncommitted durable writes may have succeeded. A replica gets the commit later.
-// An active that was killed may have lost a commit that was only in memory; such a copy has a new
-// branch that begins at the end of what it had.
+// On other copies, uncommitted durable writes may have succeeded. A replica only receives the
+// commit after the fact. An active that was killed may have lost a commit that was only in memory;
+// such a copy has a new branch that begins at the end of its data.
 func isUncommitted(active, part Copy) bool {
 	upper, shared := commonSeqno(active, part)
 	killed := len(part.FailoverLog) == 0 || part.FailoverLog[0].Seqno >= part.completeSeqno()

@@ -10,10 +10,10 @@ type Hold struct {
 	Why Reason
 	// Nodes are the nodes concerned, sorted. In a conflict the preferred one comes first.
 	Nodes []string
-	// Copies are the sides of a conflict.
+	// Copies holds the conflicting copies, by node.
 	Copies map[string]Copy
-	// Since is when the copies of an [Incomplete] vbucket began to lack something, or the Unix
-	// epoch if that is unknown.
+	// Since is the time from which the copies of an [Incomplete] vbucket may be missing changes, or
+	// the Unix epoch if that time is unknown.
 	Since time.Time
 }
 

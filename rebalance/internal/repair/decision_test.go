@@ -210,7 +210,7 @@ func copyOf(state mcbp.VBucketState, high uint64, log []kv.FailoverEntry) Copy {
 	return Copy{State: state, HighSeqno: high, UUID: log[0].UUID, FailoverLog: log}
 }
 
-func TestJanitorDecisionSharesNothingWithItsCase(t *testing.T) {
+func TestJanitorDecisionDoesNotAliasItsInput(t *testing.T) {
 	c := Case{
 		Chain: vbmap.Chain{"A", "B"}, Servers: []string{"A", "B", "C"},
 		Copies: map[string]Copy{"A": copyOf(mcbp.VBucketActive, 100, first), "B": copyOf(mcbp.VBucketReplica, 100, first), "C": {}},

@@ -7,16 +7,18 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A restarted engine changes its actives before it is admitted: it serves deletes and touches, and
-// lets documents expire. If a copy has come back with less than its replicas have, these changes
-// give it a history of its own, and neither side has the data of the other.
+// A restarted engine modifies its active copies before it is admitted: it serves deletes and
+// touches, and expires documents. If a copy has come back with less data than its replicas, these
+// changes make its history diverge, so that the copy and its replicas each have data that the other
+// side lacks.
 //
-// That is settled like a failover with an immediate return. The copy is made dead, its changes are
-// saved, and the best of the others becomes the active. Then the copy is deleted and built from
-// scratch. A rollback wouldn't do: after a clean stop the engine begins no new branch, so no stream
-// would notice the difference.
+// This is resolved as if the node were failed over and added back at once. The diverged copy is set
+// to dead, its changes are saved, and the best of the other copies becomes the active. Then the
+// diverged copy is deleted and rebuilt from scratch. A rollback wouldn't work: after a clean stop
+// the engine starts no new branch, so no stream would detect the divergence.
 
-// decideUnadmitted reports whether a node's copy has diverged in that way, and then decides.
+// decideUnadmitted reports whether node's copy has diverged before its admission. If so, it also
+// returns the decision or the hold.
 func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool) {
 	own := v.copies[node]
 	if !own.Unadmitted || !own.hasData() {
@@ -46,8 +48,8 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 	case slices.Contains(v.unsaved, node):
 		return Decision{}, v.conflict(heir, node), true
 	case !slices.Contains(v.replaceable, node) && (!other.Serves || heirBehind) && !hasFileOf(other, own):
-		// The others may lack durable writes that the copy has. On one branch, the usual rules
-		// would let a stream mix the two histories.
+		// The other copies may lack durable writes that the unadmitted copy has. If it is on the
+		// same branch as heir, the usual rules would let a stream mix the two histories.
 		return Decision{}, v.conflict(heir, node), own.UUID == other.UUID
 	case own.State == mcbp.VBucketActive:
 		return Decision{Chain: v.chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil, true
@@ -56,8 +58,9 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 	return decision, nil, true
 }
 
-// hasFileOf reports whether heir has all that an unadmitted copy had in its file. If heir lacks an
-// acknowledged durable write, so does that copy, and a conflict would protect nothing.
+// hasFileOf reports whether heir has all the data that unadmitted loaded from its file. If so, any
+// acknowledged durable write that heir lacks is missing from unadmitted too, and reporting a
+// conflict would protect nothing.
 func hasFileOf(heir, unadmitted Copy) bool {
 	return forkSeqno(heir, unadmitted) >= max(unadmitted.Loaded, unadmitted.HighPrepared)
 }

@@ -12,7 +12,7 @@ import (
 
 // The copy on a had 90 changes in its file, and has 95 now. The one on b has a history of its own
 // from 90 on.
-func TestAnUnadmittedCopyOnlyGivesWayToOneThatHasAllDurableWrites(t *testing.T) {
+func TestUnadmittedCopyIsReplacedOnlyByCopyWithAllDurableWrites(t *testing.T) {
 	log := []kv.FailoverEntry{{UUID: 2, Seqno: 90}, {UUID: 1}}
 	own := Copy{State: mcbp.VBucketDead, HighSeqno: 95, HighPrepared: 95, UUID: 2, FailoverLog: log, Unadmitted: true, Loaded: 90}
 	for name, c := range map[string]struct {
@@ -45,7 +45,7 @@ func TestAnUnadmittedCopyOnlyGivesWayToOneThatHasAllDurableWrites(t *testing.T) 
 }
 
 // Neither copy is known to be in sync. The one on a had 90 changes in its file, and has 95 now.
-func TestAnUnadmittedCopyGivesWayToOneThatHasItsWholeFile(t *testing.T) {
+func TestUnadmittedCopyIsReplacedByCopyWithAllItsLoadedChanges(t *testing.T) {
 	log := []kv.FailoverEntry{{UUID: 2, Seqno: 90}, {UUID: 1}}
 	own := Copy{State: mcbp.VBucketDead, HighSeqno: 95, HighPrepared: 80, UUID: 2, FailoverLog: log, Unadmitted: true, Loaded: 90}
 	decide := func(history ...kv.FailoverEntry) Decision {

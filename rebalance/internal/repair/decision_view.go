@@ -27,7 +27,8 @@ type Case struct {
 	// Replaced are nodes that were failed over earlier. They may still be servers, but don't get
 	// back a vbucket that another node has taken over.
 	Replaced []string
-	// Reserved are nodes whose copies stay outside the chain for a move, unless they have diverged.
+	// Reserved are nodes whose copies are kept outside the chain for a move to reuse, unless they
+	// have diverged.
 	Reserved []string
 	// Unfenced are the nodes on which an abandoned takeover of this vbucket could not be fenced:
 	// their copies may still become active on their own.
@@ -35,7 +36,7 @@ type Case struct {
 	// Unneeded are nodes that need not answer, because other copies are known to have
 	// all their data.
 	Unneeded []string
-	// Gaps are the gaps of the copies in the chain, by node.
+	// Gaps describes, by node, the changes that the copies in the chain may be missing.
 	Gaps map[string]insync.Gap
 	// Replaceable are the nodes with an unadmitted copy whose failover would lose nothing. Unsaved
 	// are nodes whose changes can't be saved now.
@@ -44,8 +45,9 @@ type Case struct {
 	Copies map[string]Copy
 }
 
-// view is a case prepared for a decision: without the failed-over nodes, and with the servers in
-// order of preference. That is the chain, the fast-forward chain, then the others by name.
+// view is a [Case] prepared for a decision: the failed-over nodes are removed, and the servers are
+// sorted by preference. Members of the chain come first, then those of the fast-forward chain, then
+// the others by name.
 type view struct {
 	vb          uint16
 	chain       vbmap.Chain
@@ -98,7 +100,7 @@ func (v *view) silentNodes(nodes []string) []string {
 	}))
 }
 
-// inState returns the servers whose copy is in a state, in order of preference.
+// inState returns the servers whose copy is in the given state, in order of preference.
 func (v *view) inState(state mcbp.VBucketState) []string {
 	return lists.Keep(v.servers, func(node string) bool { c, answered := v.copies[node]; return answered && c.State == state })
 }
@@ -130,9 +132,9 @@ func (v *view) inSync(node string) bool {
 	return !incomplete && v.chain.Contains(node) && len(v.fastForward) == 0
 }
 
-// isExcluded reports whether a node's replica is out of the topology. The in-sync copies then have
-// every durable write that it helped to acknowledge, and any extra data on it is plain writes from
-// a lost active.
+// isExcluded reports whether node's replica is excluded from the topology. If so, the in-sync
+// copies have every durable write that the replica helped to acknowledge, and any extra data on the
+// replica consists of plain writes from a lost active.
 func (v *view) isExcluded(node string) bool {
 	return v.gaps[node].Excluded && v.copies[node].isReplicatedOnly()
 }
@@ -169,8 +171,8 @@ func (v *view) pick(candidates, others []string) (string, *Hold) {
 	return "", nil
 }
 
-// containsAll reports whether node has the data of all others. A single no decides, even if other
-// answers still depend on failover logs.
+// containsAll reports whether node has the data of every node in others. One definite no settles
+// the verdict, even if other comparisons still need failover logs.
 func (v *view) containsAll(node string, others []string) verdict {
 	result := yes
 	for _, other := range others {
@@ -202,7 +204,8 @@ func (v *view) mustContain(node string, others ...string) *Hold {
 	return nil
 }
 
-// needHistory asks for the failover logs of the nodes that have data, or may have some by now.
+// needHistory returns a hold that requests the failover logs of the nodes that have data, or may
+// have received some since the poll.
 func (v *view) needHistory(nodes []string) *Hold {
 	return &Hold{Why: HistoryNeeded, Nodes: lists.Keep(lists.Union(nodes), func(node string) bool {
 		c := v.copies[node]

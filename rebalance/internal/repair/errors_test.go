@@ -10,7 +10,7 @@ import (
 )
 
 // These are the messages that users read.
-func TestEachHoldHasAnErrorMessage(t *testing.T) {
+func TestEachHoldReasonHasErrorMessage(t *testing.T) {
 	log := []kv.FailoverEntry{{UUID: 2, Seqno: 50}, {UUID: 1, Seqno: 0}}
 	for want, hold := range map[string]Hold{
 		"vb 7 is left alone: no answer from B, C": {Why: NoAnswer, Nodes: []string{"B", "C"}},

@@ -11,9 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// exclude takes silent replicas out of their actives' topologies and reinstates others, as
-// [insync.Tracker.NextTopology] decides. It only handles vbuckets that are held for a silent
-// replica; the others get their topology when they are repaired.
+// exclude removes unresponsive replicas from their actives' topologies and reinstates other
+// replicas, as [insync.Tracker.NextTopology] decides. It only handles vbuckets that are held for an
+// unresponsive replica; other vbuckets get their topology when they are repaired.
 func (p *phases) exclude(ctx context.Context) {
 	states, excluded := map[string][]workercmd.CopyState{}, map[string][]insync.Key{}
 	if !p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
@@ -48,9 +48,9 @@ func (p *phases) exclude(ctx context.Context) {
 	}
 }
 
-// awaitsReplica reports whether a vbucket is held only because a replica is silent. It is false if
-// the vbucket may have been moving: a takeover could still make the active dead, and setting its
-// topology would revive it.
+// awaitsReplica reports whether a vbucket is held only because a replica is unresponsive. It
+// returns false if the vbucket may have been moving: a takeover could still set the active to dead,
+// and setting that copy's topology would reactivate it.
 func (p *phases) awaitsReplica(d Decision) bool {
 	active := d.Chain.Active()
 	if d.Hold == nil || d.Hold.Why != NoAnswer || p.doc.Target != nil && !p.doc.Target[d.VB].Equal(d.Chain) {

@@ -611,7 +611,7 @@ func TestTheFirstWritesToABucketAreNotLostWithoutAWarning(t *testing.T) {
 }
 
 // Without durable writes to recommit, the janitor has no other reason to query the streams again.
-func TestAMissingStreamShowsAsSoonAsClientsAreLetIn(t *testing.T) {
+func TestMissingStreamIsReportedOnceClientsAreAdmitted(t *testing.T) {
 	t.Parallel()
 	(&story{model: emptyModel(1)}).checkAll(t, []string{"hang the links into b", "kill a", "start a", "wait"})
 }

@@ -17,8 +17,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// FailoverResult is what a failover did to one bucket. Held has the vbuckets whose chains still
-// name the nodes.
+// FailoverResult is the outcome of a failover for one bucket. Held lists the vbuckets whose chains
+// still include the failed-over nodes.
 type FailoverResult struct {
 	Result
 	// Promoted has the new active of every vbucket whose active was failed over. Overruled and
@@ -40,13 +40,14 @@ const (
 	RiskNothing Risk = iota
 	// RiskDurable may also lose durable writes that only the failed-over nodes have confirmed.
 	RiskDurable
-	// RiskEmptied is for nodes whose copies are proved gone. It accepts that loss, and no other.
+	// RiskEmptied is for nodes that are proven to have lost their copies. It accepts the loss of
+	// those copies, but no other loss.
 	RiskEmptied
 	// RiskAll may lose anything.
 	RiskAll
 )
 
-// RiskOf returns what a request allows.
+// RiskOf returns the risk that r accepts.
 func RiskOf(r cluster.FailoverRequest) Risk {
 	switch {
 	case r.AllowUnsafe:
@@ -68,8 +69,8 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 		f.end(ctx)
 		f.confirm(ctx, f.responsive, checkTimeout, false)
 	}
-	// Nodes that keep copies need their workers back. Otherwise they aren't polled until a janitor
-	// may run, and the status would miss their crash.
+	// Restart the workers of the nodes that are still in the map. Otherwise these nodes wouldn't be
+	// polled until the janitor may run, and the status wouldn't show if one of them crashed.
 	_ = f.start(ctx, lists.Intersect(nodes, f.doc.Map.Nodes())) // start records the failures
 	f.result.Result = f.run.result
 	return f.result
@@ -110,7 +111,8 @@ type failover struct {
 	result FailoverResult
 	// blocked has the nodes on which this failover has blocked writes.
 	blocked map[string]*workercmd.Block
-	// silent nodes don't answer, and slow ones are not asked: see findSlow.
+	// silent lists the unresponsive nodes, and slow the nodes that are too slow to be asked: see
+	// findSlow.
 	silent, slow []string
 	// responsive are the survivors that have answered the poll.
 	responsive []string
@@ -149,7 +151,7 @@ func (f *failover) begin(ctx context.Context) bool {
 
 // expel ends takeovers by the nodes in f.unreachable, whose copies could otherwise become active
 // after the survivors were queried. Only moves take over vbuckets, so there is nothing to end if
-// the bucket has no target map. A survivor on which this fails counts as not answering.
+// the bucket has no target map. A survivor on which this step fails is treated as unresponsive.
 func (f *failover) expel(ctx context.Context) bool {
 	if len(f.unreachable) == 0 || f.doc.Target == nil {
 		return true
@@ -204,9 +206,9 @@ func (f *failover) replace(ctx context.Context) {
 // served by then, and a link that hangs must not make the failover slow or incomplete.
 const streamTimeout = time.Second
 
-// dismiss excludes silent survivors whose confirmed writes are all on an in-sync copy, so that the
-// failover need not wait for them. It does nothing if a move may have been running, which could
-// have given them more than they have confirmed.
+// dismiss excludes unresponsive survivors whose confirmed writes are all on an in-sync copy, so
+// that the failover need not wait for them. It does nothing if a move may have been running,
+// because the move could have sent them more data than they have confirmed.
 func (f *failover) dismiss(ctx context.Context, p *poll) error {
 	if f.doc.Target != nil {
 		return nil
@@ -246,8 +248,8 @@ func (f *failover) recordTakenOver(ctx context.Context, p *poll) error {
 	})
 }
 
-// serves reports whether clients can write to a copy. The state by itself proves nothing: a
-// restarted engine may not have saved its last change.
+// serves reports whether clients can write to a copy. The copy's state alone is no proof: a
+// restarted engine may not have persisted its last state change.
 func (p *poll) serves(key insync.Key) bool {
 	return p.answers[key.Node].Admits && p.answers[key.Node].Copies[key.VB].State == mcbp.VBucketActive
 }
@@ -262,8 +264,8 @@ func (f *failover) decideAll(ctx context.Context, p *poll) []FailoverDecision {
 }
 
 func (f *failover) decide(p *poll, vb uint16) FailoverDecision {
-	// Most chains of a large cluster don't name the nodes, and collecting their copies from every
-	// answer would be wasted.
+	// In a large cluster, most chains don't include the failed-over nodes. Avoid collecting the
+	// copies of those vbuckets from every answer.
 	if c := (FailoverCase{Case: Case{VB: vb, Chain: p.doc.Map[vb], FailedOver: f.nodes}}); !c.isAffected() {
 		return DecideFailover(c)
 	}
@@ -302,10 +304,10 @@ func (f *failover) addToResult(d FailoverDecision) {
 	}
 }
 
-// demote makes the active copies on the failed-over nodes dead. It runs after all streams from them
-// have ended, and before other copies become active. It skips silent nodes and doesn't wait for
-// slow ones: the janitor demotes those later. A node that could not be demoted keeps refusing
-// clients if it was quiesced.
+// demote sets the active copies on the failed-over nodes to dead. It runs after all streams from
+// these nodes have ended, and before other copies become active. It skips unresponsive nodes and
+// doesn't wait for slow ones: the janitor demotes those later. A quiesced node that could not be
+// demoted keeps refusing clients.
 func (f *failover) demote(ctx context.Context, p *phases) {
 	_, failed := engineconn.Each(lists.Exclude(f.nodes, f.silent...), func(node string) (struct{}, error) {
 		var lost []uint16
@@ -342,7 +344,7 @@ const checkTimeout = 2 * time.Second
 // recognised at the next poll.
 const maxCheckPolls = 3
 
-// pollSurvivors repeats its poll while it finds a possible loss.
+// pollSurvivors polls survivors, and polls them again while the result shows a possible loss.
 func (f *failover) pollSurvivors(ctx context.Context, survivors []string) (p *poll, err error) {
 	f.checking = true
 	for attempt := 1; ; attempt++ {

@@ -15,8 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Failover logs are only read where a decision needs them. After a crash that is every vbucket of
-// the node, and clients are waiting, so the logs are read together.
+// Failover logs are only read when a decision needs them. After a crash they are needed for every
+// vbucket of the node, while clients are waiting, so they are read in batches.
 
 // decideEach calls decide for each vbucket. It reads the failover logs that the holds ask for, and
 // decides those vbuckets again, until no new logs are needed.
@@ -40,8 +40,8 @@ func (p *poll) decideEach(ctx context.Context, decide func(vb uint16) *Hold) {
 	}
 }
 
-// unreadLogs returns the nodes whose failover logs a hold asks for, and that haven't been asked for
-// them yet.
+// unreadLogs returns the nodes whose failover logs for vb are needed by hold, and haven't been
+// requested yet.
 func (p *poll) unreadLogs(vb uint16, hold *Hold) []string {
 	if !hold.NeedsHistory() {
 		return nil
@@ -49,8 +49,8 @@ func (p *poll) unreadLogs(vb uint16, hold *Hold) []string {
 	return lists.Keep(hold.Nodes, func(node string) bool { _, known := p.histories[insync.Key{VB: vb, Node: node}]; return !known })
 }
 
-// addHistories reads the failover logs of some vbuckets on each node. A log that can't
-// be read is empty.
+// addHistories reads the failover logs of the vbuckets that needed lists for each node. A log that
+// can't be read is recorded as empty.
 func (p *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
 	read, silent := engineconn.Each(slices.Sorted(maps.Keys(needed)), func(node string) ([]workercmd.History, error) {
 		return p.readHistories(ctx, node, needed[node])
@@ -66,12 +66,13 @@ func (p *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
 	}
 }
 
-// addHistory also updates the seqnos of an active copy: clients may have written to it while the
-// nodes were queried, so that other copies seem to be ahead.
+// addHistory records the failover log of a copy. For an active copy it also updates the seqnos:
+// clients may have written to it while the nodes were queried, which would make other copies seem
+// to be ahead.
 func (p *poll) addHistory(key insync.Key, history workercmd.History) {
 	own := p.answers[key.Node]
 	vbCopy := own.Copies[key.VB]
-	// for incarnations without an ID
+	// A new branch reveals a restart even if the incarnation has no ID.
 	newBranch := vbCopy.State == mcbp.VBucketActive && len(history.Entries) > 0 && history.Entries[0].UUID != vbCopy.UUID
 	if history.Load != own.Load || newBranch {
 		p.silent[key.Node] = engineconn.ErrRestarted
@@ -91,9 +92,10 @@ func (p *poll) addHistory(key insync.Key, history workercmd.History) {
 // parallelHistories is how many failover logs a node is asked for at once.
 const parallelHistories = 256
 
-// readHistories returns one history for each vbucket, which has no entries if the node has refused.
-// If the node stops answering, the error says so and the remaining histories are empty. The first
-// is read before the others, so that a node that hangs isn't sent hundreds of requests.
+// readHistories returns one history for each of vbs. A history has no entries if the node has
+// refused the request. If the node stops answering, an error is returned and the remaining
+// histories are empty. The first history is read on its own, so that a hung node isn't sent
+// hundreds of requests.
 func (r *run) readHistories(ctx context.Context, node string, vbs []uint16) ([]workercmd.History, error) {
 	histories := make([]workercmd.History, len(vbs))
 	group, answering := errgroup.WithContext(context.WithoutCancel(ctx))

@@ -50,8 +50,8 @@ func (r *run) update(ctx context.Context, f func(*insync.Tracker)) error {
 	return nil
 }
 
-// observe passes the answers to a query to the tracker, along with the last signs of life of nodes
-// that are silent or restarted.
+// observe passes the answers of a poll to the tracker, along with the times at which unresponsive
+// or restarted nodes were last heard from.
 func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]workercmd.Copies) (err error) {
 	in := insync.Poll{At: asked, Map: r.doc.Map, Answers: answers, Successors: map[uint16]string{}}
 	for vb := range r.doc.Target {
@@ -114,8 +114,9 @@ func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copie
 var confirmDelays = []time.Duration{0, 0, 0, 20 * time.Millisecond, 200 * time.Millisecond}
 
 // confirm polls again after a change, because the next failover may be refused until the tracker
-// has seen its effects. It only waits between polls if a proof is about to complete, and leaves the
-// rest to the next janitor run. A node that doesn't answer is not asked again.
+// has seen the effects of the change. It only waits between polls if a replica is about to be
+// proven in sync, and leaves other replicas to the next janitor run. A node that doesn't answer is
+// not polled again.
 func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration, changed bool) {
 	var answers map[string]workercmd.Copies
 	err := r.update(ctx, func(*insync.Tracker) {}) // r.known is from before the change

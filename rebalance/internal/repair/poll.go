@@ -25,8 +25,9 @@ type poll struct {
 	asked     time.Time
 	answers   map[string]workercmd.Copies
 	histories map[insync.Key][]kv.FailoverEntry
-	// silent are nodes that have stopped answering since. They are not queried again, and count as
-	// if they had never answered: if one was active, its answer may be outdated.
+	// silent lists the nodes that have stopped responding since the poll. They are not queried
+	// again, and are treated as if they had never answered, because their reports on active copies
+	// may be outdated.
 	silent engineconn.Failed
 	// cloned are the nodes whose Copies map has been cloned and may be modified. The other maps are
 	// shared with the tracker.
@@ -124,7 +125,7 @@ func isUnanswered(err error) bool {
 	return err != nil && (!errors.As(err, &status) || errors.As(err, &connecting))
 }
 
-// Readmit returns the changes that take copies of joining nodes into the chains of a bucket, as
+// Readmit returns the changes that add the copies on the joining nodes to a bucket's chains, as
 // decided by the function [Readmit]. The workers of these nodes must be running.
 func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []string) ([]store.ChainChange, error) {
 	run := r.begin(doc.Name)
@@ -163,8 +164,8 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	})
 }
 
-// Differences lists where the copies differ from a map. Copies that no chain names count only on
-// leaving nodes: elsewhere the next repair deletes them.
+// Differences lists how the copies in answers differ from wanted. A copy that is in no chain only
+// counts if its node is leaving: on other nodes the next repair deletes it.
 func Differences(wanted vbmap.Map, answers map[string]workercmd.Copies, leaving []string) []string {
 	var problems []string
 	for vb, chain := range wanted {

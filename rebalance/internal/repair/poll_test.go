@@ -34,7 +34,7 @@ func silentOnHistory(silent string, asked *atomic.Int32) askWorkers {
 	}
 }
 
-func TestANodeThatFreezesBetweenTwoQueriesIsAskedOnce(t *testing.T) {
+func TestNodeThatFreezesBetweenQueriesIsNotRetried(t *testing.T) {
 	for _, silent := range []string{"n1", "n2"} {
 		var asked atomic.Int32
 		chain := vbmap.Chain{"n1", "n2"}
@@ -85,7 +85,7 @@ func TestDurableWritesThatAReplicaHasNotConfirmedAreNotRolledBack(t *testing.T) 
 }
 
 // The tracker keeps the answers, and other goroutines read them there.
-func TestReadingAHistoryLeavesTheAnswersUnchanged(t *testing.T) {
+func TestReadingHistoryDoesNotModifyPollResults(t *testing.T) {
 	r := begun(silentOnHistory("", nil), vbmap.Chain{"n1", "n2"})
 	p := r.poll(t.Context(), r.ready)
 	shared := p.answers["n1"].Copies
@@ -96,7 +96,7 @@ func TestReadingAHistoryLeavesTheAnswersUnchanged(t *testing.T) {
 
 // The promotion of n1 was not on disk yet. Compared by its old failover log, n1 would seem to have
 // all that the diverged copy on n2 has.
-func TestAHistoryFromAfterACrashIsNotMixedWithTheCopyFromBefore(t *testing.T) {
+func TestPostCrashHistoryIsNotMixedWithPreCrashCopyState(t *testing.T) {
 	r := begun(func(node string, c workercmd.Command) (any, error) {
 		if _, history := c.(workercmd.ReadHistory); history {
 			return workercmd.History{Entries: []kv.FailoverEntry{{UUID: 1}}}, nil

@@ -7,12 +7,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// Promotions remembers how much data copies had when they became active. An engine begins the new
-// branch at the last seqno on disk, even if the copy has more in memory. According to that failover
-// log, a node that is added back seems to have writes that no other node has. The manager remembers
-// the real seqno as long as it runs. A later manager doesn't know it, and keeps such copies.
+// Promotions remembers the seqnos at which copies became active. An engine starts the new branch at
+// the last seqno on disk, even if the copy has more data in memory. Judging by such a failover log,
+// a node that is added back seems to have writes that no other node has. The real seqno is only
+// kept in the manager's memory. A later manager doesn't know it, and therefore keeps the seemingly
+// diverged copies.
 type Promotions struct {
-	// branches has a kv.FailoverEntry for each [bucketVB]: the last branch that began too early.
+	// branches maps each [bucketVB] to a kv.FailoverEntry: the latest branch for which the engine
+	// has logged too low a start seqno.
 	branches sync.Map
 }
 

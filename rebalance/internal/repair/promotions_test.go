@@ -11,7 +11,7 @@ import (
 
 // A copy at seqno 12, of which the disk had 4, was promoted. Its former active had reached seqno 8,
 // and is added back.
-func TestAPromotedCopyContainsWhatItHadInMemory(t *testing.T) {
+func TestPromotedCopyHistoryIncludesUnpersistedChanges(t *testing.T) {
 	log := []kv.FailoverEntry{{UUID: 2, Seqno: 4}, {UUID: 1, Seqno: 0}}
 	active := Copy{State: mcbp.VBucketActive, HighSeqno: 20, UUID: 2, FailoverLog: log}
 	returned := Copy{State: mcbp.VBucketDead, HighSeqno: 8, UUID: 1, FailoverLog: log[1:]}

@@ -22,9 +22,10 @@ import (
 // still serves deletes and touches, which may then be lost, like the writes of a node that is cut
 // off.
 
-// findSlow finds the nodes that must not be quiesced. A slow node might block clients without
-// confirming that it has, and would then stop serving vbuckets that are held for a silent survivor.
-// Call findSlow before stopping the nodes' workers, after which they miss every poll.
+// findSlow finds the nodes that are too slow to be quiesced. A slow node might block clients
+// without confirming the block, and would then stop serving vbuckets that are held for an
+// unresponsive survivor. Call findSlow before stopping the nodes' workers, because the nodes miss
+// every poll after that.
 func (f *failover) findSlow() {
 	if slices.ContainsFunc(lists.Exclude(f.doc.Servers, f.nodes...), f.known.MissedPoll) {
 		f.slow = lists.Keep(f.nodes, f.known.MissedPoll)
@@ -54,9 +55,9 @@ func (f *failover) quiesce(ctx context.Context) {
 	f.silent = append(f.silent, lists.Keep(serving, func(node string) bool { return errors.Is(failed[node], context.DeadlineExceeded) })...)
 }
 
-// admit lets clients back in on the quiesced nodes, which either serve vbuckets that got no new
-// active, or redirect clients. It publishes the new map first, because a node gets no more maps
-// once it is removed from the bucket's servers.
+// admit readmits clients on the quiesced nodes, so that these nodes can serve the vbuckets that got
+// no new active, and redirect clients for the rest. It publishes the new map first, because a node
+// gets no more maps once it is removed from the bucket's servers.
 func (f *failover) admit(ctx context.Context) {
 	if len(f.blocked) == 0 {
 		return
@@ -101,9 +102,8 @@ func countUnreplicated(
 	return count
 }
 
-// hasUndecidedWrites reports whether an active may still commit a durable write. A write that has
-// to be on disk does not count as prepared until it is there. Ephemeral buckets have nothing on
-// disk.
+// hasUndecidedWrites reports whether active may still commit a durable write. A write that requires
+// persistence does not count as prepared until it is on disk. Ephemeral buckets persist nothing.
 func hasUndecidedWrites(active kv.VBucketInfo) bool {
 	durable := active.HighPreparedSeqno > 0
 	return active.HighPreparedSeqno > active.HighCompletedSeqno ||

@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-func TestQuiescingCountsTheChangesThatNoReplicaHas(t *testing.T) {
+func TestQuiescingCountsUnreplicatedChanges(t *testing.T) {
 	active := func(high, prepared, completed, persisted uint64) kv.VBucketInfo {
 		return kv.VBucketInfo{
 			State: mcbp.VBucketActive, HighSeqno: high, HighPreparedSeqno: prepared,

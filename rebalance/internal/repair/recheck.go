@@ -14,8 +14,8 @@ import (
 // replicas may already report that their streams are gone. They would seem to be missing the writes
 // of a live active, could never catch up, and so would block its failover.
 
-// recheckTimeout only has to cover a refused connection. A node that is slow may be alive, so its
-// answer stands.
+// recheckTimeout only needs to be long enough to detect a refused connection. A node that is merely
+// slow may be alive, so its earlier answer remains valid.
 const recheckTimeout = time.Second
 
 // recheck queries the producers of newly lost streams again. It removes those that fail from
@@ -36,8 +36,8 @@ func (r *run) recheck(ctx context.Context, answers map[string]workercmd.Copies) 
 	return failed
 }
 
-// lostProducers returns the nodes that admit clients, but from which a replica without a known gap
-// lacks a stream.
+// lostProducers returns the producers of newly lost streams: nodes that admit clients, but no
+// longer stream to a replica that has no known gap.
 func (r *run) lostProducers(answers map[string]workercmd.Copies) (producers []string) {
 	for node, answer := range answers {
 		for vb, producer := range answer.Wanted {

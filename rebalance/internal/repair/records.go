@@ -19,7 +19,7 @@ type record struct {
 	mu      sync.Mutex
 	uuid    string          // of the bucket
 	tracker *insync.Tracker // nil until it has been read
-	// version counts the attempts to store the facts.
+	// version counts the attempts to store the tracker's facts.
 	version uint64
 	// matched is the last poll in which the copies and topologies matched the map. It saves
 	// comparing them again while the bucket is idle.
@@ -31,8 +31,8 @@ func (r *Repairer) record(bucket string) *record {
 	return found.(*record)
 }
 
-// unreadableSuffix ends the key under which an unreadable record is kept for diagnosis. No bucket
-// name contains a slash.
+// unreadableSuffix is the suffix of the key under which an unreadable record is kept for diagnosis.
+// The key can't collide with another, because bucket names contain no slash.
 const unreadableSuffix = "/unreadable"
 
 // withRecord calls f with the locked record of a bucket, after reading its tracker from the store
@@ -68,7 +68,7 @@ func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insyn
 	})
 }
 
-// peek calls f with the tracker of a bucket, and stores nothing, so that the status stays true
+// peek calls f with the tracker of a bucket, but stores nothing, so that the status stays accurate
 // while the store refuses writes. No change to a node or the map may rely on the facts that f sees.
 func (r *Repairer) peek(ctx context.Context, doc store.BucketDoc, f func(*insync.Tracker)) error {
 	return r.withRecord(ctx, doc, func(record *record) error { f(record.tracker); return nil })
@@ -128,7 +128,7 @@ func (r *Repairer) Recreating(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Recreating(r.now(), doc.Map, doc.Target) })
 }
 
-// Lose records a loss that no repair causes.
+// Lose records a possible loss that was caused by something other than a repair.
 func (r *Repairer) Lose(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error {
 	loss.Found = r.now()
 	return r.track(ctx, doc, func(t *insync.Tracker) {

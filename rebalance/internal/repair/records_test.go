@@ -43,7 +43,7 @@ func (g storedGaps) KeepGaps(_ context.Context, bucket string, value []byte) err
 
 // A record that cannot be read holds up neither janitor nor failovers. It is kept, and no copy
 // counts as in sync because of it.
-func TestUnreadableGapsBlockNothing(t *testing.T) {
+func TestUnreadableGapRecordBlocksNeitherJanitorNorFailover(t *testing.T) {
 	doc := store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"n1", "n2"}}, Servers: []string{"n1", "n2"}}
 	for _, text := range []string{"", "{", "null", `{"schema":1,"uuid":"u","gaps":[{"vbuckets":[[0,70000]]}]}`} {
 		t.Run(text, func(t *testing.T) {
@@ -151,7 +151,7 @@ func (s fullStore) KeepGaps(ctx context.Context, bucket string, value []byte) er
 	return s.storedMaps.KeepGaps(ctx, bucket, value)
 }
 
-func TestAFailedWriteKeepsThePollsAndIsRepeated(t *testing.T) {
+func TestFailedStoreWriteKeepsPollResultsAndIsRetried(t *testing.T) {
 	doc, full := store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"n1"}}, Servers: []string{"n1"}}, true
 	maps := fullStore{storedMaps{storedGaps{of: map[string]string{}}, claimedMaps{doc: doc}}, &full}
 	r := New(Env{Maps: maps, Workers: askWorkers(func(string, workercmd.Command) (any, error) {

@@ -11,21 +11,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// This file is about incarnations that refuse admission because their warm-up couldn't
-// write to disk.
+// This file handles incarnations of a bucket that refuse to admit clients because their warm-up
+// couldn't write to disk.
 
 var errAdmissionRefused = errors.New("the engine couldn't write to its disk when it loaded the bucket; " +
 	"the manager loads the bucket again once there is room")
 
-// isFinalRefusal reports whether an engine has refused admission for its whole incarnation. The
-// status alone might have another cause, which wouldn't prove that the incarnation has never served
-// clients.
+// isFinalRefusal reports whether err means that an engine refuses to admit clients for the whole
+// incarnation. It checks the message too, because the status code alone might have another cause,
+// which wouldn't prove that the incarnation has never served clients.
 func isFinalRefusal(err error) bool {
 	e, ok := errors.AsType[*kv.StatusError](err)
 	return ok && e.Op == mcbp.OpEnableTraffic && e.Status == mcbp.StatusInternalError && strings.Contains(e.Message, "write failures")
 }
 
-// RefusedIncarnation is the last incarnation of a bucket on a node that has refused admission.
+// RefusedIncarnation identifies, for one bucket and node, the latest incarnation that has refused
+// to admit clients.
 type RefusedIncarnation struct{ Bucket, Node, ID string }
 
 // RefusedIncarnations is [insync.Tracker.RefusedIncarnations] for all buckets that have

@@ -33,19 +33,20 @@ type Env struct {
 type Workers interface {
 	// Start starts the worker of a bucket on a node unless it is running.
 	Start(ctx context.Context, bucket, node string) error
-	// Stop stops that worker and closes its connections. It does not contact the node.
+	// Stop stops the worker of a bucket on a node, and closes its connections. It does not contact
+	// the node.
 	Stop(ctx context.Context, bucket, node string) error
 	// Renew replaces the worker of a bucket on a node that does not answer. All streams into the
 	// node end, and the new worker has none. Renew returns the seqnos that the node had confirmed
 	// by then.
 	Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error)
-	// Heard reports whether a node that does not answer may still serve clients, because others
-	// still hear from its engine.
+	// Heard reports whether an unresponsive node may still serve clients, because other nodes still
+	// receive messages from its engine.
 	Heard(node string) bool
 	// LastHeard returns when a node last sent something, zero if that is unknown.
 	LastHeard(node string) time.Time
-	// Interrupted returns when a node that answers again last sent something before its outage,
-	// zero if that is unknown.
+	// Interrupted returns when a node that has recovered from an outage was last heard from before
+	// that outage, or the zero time if that is unknown.
 	Interrupted(node string) time.Time
 	// Dropped takes the error from a failed Stop, and returns the time by which the node's agent
 	// will have discarded its queued commands. The time is zero if the agent isn't running, and ok
@@ -63,20 +64,20 @@ type Workers interface {
 	) bool) (*workercmd.Block, error)
 	// Admit undoes Quiesce, unless the engine has restarted since.
 	Admit(ctx context.Context, bucket, node string, block workercmd.Block) error
-	// Newest returns when the newest change in a node's active copies was made, zero if it has
-	// none. The node has to open every file for that.
+	// Newest returns the time of the newest change in a node's active copies, or the zero time if
+	// there is none. The node has to open every data file to answer.
 	Newest(ctx context.Context, bucket, node string) (time.Time, error)
 	// Ask sends a command to a worker and returns the answer. It waits at least for timeout.
 	Ask(ctx context.Context, timeout time.Duration, bucket, node string, c workercmd.Command) (any, error)
 }
 
-// Maps gives access to the documents of the buckets.
+// Maps gives access to the buckets' documents in the store, which contain their maps.
 type Maps interface {
 	Get(ctx context.Context, bucket string) (store.BucketDoc, error)
 	NextEpoch(ctx context.Context) (uint64, error)
 	Claim(ctx context.Context, bucket string, epoch uint64) error
-	// Check returns an error if the map is older than the nodes' maps. It is called once before
-	// anything is done, without copies, and then with the copies of each round.
+	// Check returns an error if the map in doc is older than the nodes' maps. It is called once at
+	// the start, without copies, and then in each round with the polled copies.
 	Check(ctx context.Context, doc store.BucketDoc, copies map[string]workercmd.Copies) error
 	UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...store.ChainChange) error
 	UpdateClaimed(ctx context.Context, bucket string, epoch uint64, edit func(d *store.BucketDoc) error) (store.BucketDoc, error)
@@ -120,7 +121,8 @@ type Result struct {
 	CatchingUp int
 	// Held has the vbuckets that could not be changed safely, and why.
 	Held map[uint16]*Hold
-	// Kept and Discarded have the nodes for each vbucket, as in [Decision].
+	// Kept and Discarded list, by vbucket, the nodes whose diverged copies were kept or deleted, as
+	// in [Decision].
 	Kept, Discarded map[uint16][]string
 	// KeptChanges and DiscardedChanges say how far those copies have diverged from their actives.
 	KeptChanges, DiscardedChanges cluster.Divergence
@@ -146,8 +148,8 @@ type run struct {
 	ready []string
 	// unfenced are the nodes on which an abandoned takeover may still complete, by vbucket.
 	unfenced map[uint16][]string
-	// rollBack are the streams that may roll their copy back: this was refused before, and the
-	// copies have been compared again since.
+	// rollBack is the set of streams that are allowed to roll back their consumer's copy: an
+	// earlier rollback was refused, and the copies have been compared again since.
 	rollBack map[vbmap.Stream]bool
 	// unsaved are the nodes whose changes from before their admission couldn't be saved.
 	unsaved []string
@@ -157,8 +159,8 @@ type run struct {
 	// checking means that this is the check before a failover: no streams have been ended yet, so
 	// all links should work.
 	checking bool
-	// reinstating means that the run has had its one extra round for reinstating excluded replicas.
-	// The rest wait for the next run.
+	// reinstating means that the run has used its one extra round for reinstating excluded
+	// replicas. Replicas that are still excluded wait for the next run.
 	reinstating bool
 	// admitted means that the run has admitted clients on a node.
 	admitted bool
@@ -178,7 +180,7 @@ func (r *Repairer) begin(bucket string) *run {
 
 func (r *run) recordFailure(err error) { r.result.Problems = append(r.result.Problems, err) }
 
-// check records an error as a problem, and reports whether there was none.
+// check records a non-nil err as a problem, and reports whether err is nil.
 func (r *run) check(err error) bool {
 	if err != nil {
 		r.recordFailure(err)
@@ -247,8 +249,8 @@ func (r *run) start(ctx context.Context, servers []string) engineconn.Failed {
 	return failed
 }
 
-// prepare brings servers into the epoch. Where that fails, nothing is changed on the server, and
-// vbuckets that depend on it are held.
+// prepare prepares the workers on servers for the run's epoch. A server on which this fails is left
+// unchanged, and vbuckets that depend on it are held.
 func (r *run) prepare(ctx context.Context, servers []string) {
 	ready, failed := r.sendAll(ctx, r.Limits.Prepare, servers, "preparing", workercmd.Prepare{Epoch: r.token.Epoch})
 	r.ready, r.unfenced = ready, map[uint16][]string{}

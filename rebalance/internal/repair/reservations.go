@@ -8,9 +8,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// reservations keep repairs from deleting the old copies of nodes that join a bucket, so that moves
-// can continue from those copies. They apply to every run, because a run may be in progress when a
-// node joins. They are not stored: without them, the copies are only built from scratch.
+// reservations keep repairs from deleting the old copies on nodes that join a bucket, so that moves
+// can resume from those copies. Reservations apply to every run, because a run may be in progress
+// when a node joins. They are not persisted: losing them only means that the copies are rebuilt
+// from scratch.
 type reservations struct {
 	mu       sync.Mutex
 	byBucket map[string]reservation
@@ -22,8 +23,9 @@ type reservation struct {
 	target vbmap.Map
 }
 
-// Reserve keeps the reusable copies on nodes that are about to join a bucket, and on those that
-// were reserved before, until EndReservations. A target limits that to the copies that it names.
+// Reserve protects the reusable copies on the joining nodes, and on nodes that were reserved
+// earlier, until EndReservations is called. If target is not nil, only the copies that appear in
+// target are protected.
 func (r *reservations) Reserve(bucket string, joining []string, target vbmap.Map) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -17,8 +17,8 @@ import (
 
 // This file finds the changes that package diverged has to save.
 
-// appendTail appends the part of a copy that its active lacks, unless clients could
-// read none of it.
+// appendTail appends to tails the changes of c that active lacks, unless none of them were visible
+// to clients.
 func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.Tail {
 	tail := workercmd.Tail{VB: vb, UUID: c.UUID, From: forkSeqno(active, c), To: c.HighSeqno}
 	if c.Visible > 0 {
@@ -30,8 +30,8 @@ func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.T
 	return append(tails, tail)
 }
 
-// saveDiscarded saves the copies that some decisions would discard. If it reports true, the poll or
-// the decisions are out of date.
+// saveDiscarded saves the diverged changes of the copies that decisions would discard. If it
+// returns true, the poll or the decisions are out of date.
 func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved bool, err error) {
 	tails := map[string][]workercmd.Tail{}
 	for _, d := range decisions {

@@ -25,9 +25,9 @@ import (
 const (
 	// attemptLimit is how long a request may stay unanswered before its connection is closed.
 	attemptLimit = 10 * time.Second
-	// defaultTimeout outlasts a few such attempts.
+	// defaultTimeout is long enough for a few attempts that each run into attemptLimit.
 	defaultTimeout = 30 * time.Second
-	// maxKey is the limit of KV engines, in bytes.
+	// maxKey is the maximum key length that KV engines accept, in bytes.
 	maxKey = 250
 )
 
@@ -54,22 +54,24 @@ type Client struct {
 	opts *Options // has the password; a pointer, because formatting does not follow it
 	// errTimeout is the error of an operation that has timed out.
 	errTimeout error
-	// features are negotiated on each connection, in place of those of package kv; nil keeps those.
+	// features are the features to negotiate on each connection; nil means the defaults
+	// of package kv.
 	features []mcbp.Feature
 
 	// mu guards the fields below. It is never held while waiting for a node.
 	mu sync.Mutex
-	// newest is the newest map seen, raw its text; nil before the first.
+	// newest is the newest map seen, and raw is its unparsed text. Both are nil until
+	// the first map arrives.
 	newest *Map
 	raw    []byte
 	nodes  map[string]*session
 	closed bool
-	// disputed means that a node of the map has sent a map of another bucket. No survey about that
-	// begins before nextSurvey.
+	// disputed means that one of the map's nodes has sent the map of a different bucket. nextSurvey
+	// is the earliest time at which all nodes may be asked to resolve the dispute.
 	disputed   bool
 	nextSurvey time.Time
 
-	// fetching admits one goroutine at a time to fetch a map.
+	// fetching is a semaphore that lets one goroutine at a time fetch a map.
 	fetching chan struct{}
 	// closing stops the polling for maps, which begins once the first map has arrived.
 	closing chan struct{}
@@ -83,8 +85,8 @@ type session struct {
 	checked atomic.Pointer[checkedConnection]
 }
 
-// checkedConnection says which bucket a connection leads to. That can't change, because deleting a
-// bucket closes its connections.
+// checkedConnection records which bucket a connection is bound to. The bucket can't change, because
+// deleting a bucket closes its connections.
 type checkedConnection struct {
 	node   *kv.Client
 	bucket identity
@@ -115,8 +117,9 @@ func CheckKey(length int) error {
 	return nil
 }
 
-// New makes a client that connects on first use. From then on it fetches the map every 2.5 s, until
-// [Client.Close]. Features, if any, replace those that package kv negotiates.
+// New returns a client that connects on first use. From then on it fetches the map every 2.5 s,
+// until [Client.Close]. If features are given, they replace the ones that package kv negotiates by
+// default.
 func New(o Options, features ...mcbp.Feature) *Client {
 	o.Seeds, o.Mechanisms, o.Timeout = slices.Clone(o.Seeds), slices.Clone(o.Mechanisms), cmp.Or(o.Timeout, defaultTimeout)
 	o.Dial = resolve.New(o.Dial, nil).Dial
@@ -142,8 +145,8 @@ func (c *Client) Close() {
 	c.polling.Wait()
 }
 
-// Follow runs op on the active node of the key's vbucket, and again on the new one if the map has
-// changed. With repeat, an unanswered op is retried.
+// Follow runs op on the active node of key's vbucket, and runs it again on the new active if the
+// map has changed. If repeat is true, an op that got no answer is retried too.
 //
 // If the active refuses and no newer map is known, the next attempt goes to the node that the
 // vbucket is moving to. That node may have taken over just before the manager was lost, so that the
@@ -211,9 +214,9 @@ func gaveUp(ctx context.Context, what string, last error) error {
 	return fmt.Errorf("%s: %w; the last answer: %w", what, context.Cause(ctx), hideNotFound(last))
 }
 
-// Attempt runs op on a node. If op fails without an answer, the error is an *[UnansweredError].
-// routed is the map that chose the node, or nil. Unless it is nil, op only runs if the node has the
-// bucket that routed describes.
+// Attempt runs op on the node at addr. If op fails without an answer, the error is an
+// *[UnansweredError]. routed is the map from which addr was chosen, or nil. If routed is not nil,
+// op only runs if the node has the same bucket that routed describes.
 func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(context.Context, *kv.Client) error) error {
 	session, err := c.session(addr)
 	if err != nil {
@@ -245,9 +248,9 @@ func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(
 	return &UnansweredError{Err: err}
 }
 
-// checkBucket returns an error unless a connection leads to the bucket of the map that routed a
-// request. If a bucket was deleted and created again, nothing else may show that its keys now
-// belong to other vbuckets. The node is asked once for each connection, unless it disagrees.
+// checkBucket returns an error unless the connection is bound to the bucket that routed describes.
+// If a bucket was deleted and recreated, this may be the only sign that its keys now belong to
+// other vbuckets. The node is asked only once per connection, unless its bucket doesn't match.
 func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Client, addr string, routed *Map) error {
 	if known := session.checked.Load(); known != nil && *known == (checkedConnection{node, routed.identity()}) {
 		return nil
@@ -279,8 +282,9 @@ func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Cli
 	return nil
 }
 
-// negotiate asks for the client's features. A node that lacks one refuses the requests that need
-// it, except for collections: without those, it would take a collection id for part of the key.
+// negotiate requests the client's features from node. A node that lacks a feature refuses the
+// requests that need it. The exception is collections: a node without that feature would mistake a
+// collection id for part of the key.
 func (c *Client) negotiate(ctx context.Context, node *kv.Client) error {
 	if c.features == nil {
 		return nil
@@ -298,7 +302,8 @@ func (c *Client) negotiate(ctx context.Context, node *kv.Client) error {
 	return nil
 }
 
-// Endpoint says how to connect to a node, for connections other than the client's own.
+// Endpoint returns the settings for connecting to addr, for callers that open their own
+// connections.
 func (c *Client) Endpoint(addr string) kv.Endpoint {
 	o := c.opts
 	return kv.Endpoint{
@@ -319,9 +324,10 @@ func (c *Client) session(addr string) (*session, error) {
 	return c.nodes[addr], nil
 }
 
-// Send sends requests of the same command, each to a copy of its vbucket in m: position 0 of the
-// chain is the active, 1 the first replica. The answers have the same order. Nothing is retried: an
-// answer may be NOT_MY_VBUCKET, or nil, and then err says why.
+// Send sends requests, which must all have the same command, each to the copy at position in its
+// vbucket's chain in m: 0 is the active, 1 the first replica. The answers are in the order of
+// requests. Nothing is retried: an answer may be NOT_MY_VBUCKET, or it may be nil, in which case
+// the error gives the reason.
 func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) (answers []mcbp.Frame, err error) {
 		err = c.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) (err error) {

@@ -103,7 +103,7 @@ func TestNothingIsSentToABucketThatHasNoMapYet(t *testing.T) {
 	assert.False(t, n.sends(n.first), "it is another bucket")
 }
 
-func TestANewerMapOfTheSameBucketStopsNoRequest(t *testing.T) {
+func TestNewerMapOfSameBucketDoesNotAbortRequests(t *testing.T) {
 	n := startOneNode(t)
 	n.publish(2, "old", "[0],[0]")
 	newest, err := n.client.Newest(t.Context())

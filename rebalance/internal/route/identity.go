@@ -9,15 +9,15 @@ import (
 	"time"
 )
 
-// An address proves nothing: a seed may have left the cluster and joined another, which has the
-// same login and a bucket of the same name. So the seeds have to agree at the start, and from then
-// on the client only takes maps that are [Map.isRelated] to its own. The exception is a cluster
-// that has started over with a new store, and so with a new UUID. Only the nodes of the old map can
-// confirm that.
+// An address doesn't identify a bucket: a seed may have left the cluster and joined another one
+// with the same credentials and a bucket of the same name. So the seeds have to agree at the start,
+// and from then on the client only accepts maps that are related to its own (see [Map.isRelated]).
+// The exception is a cluster that has started over with a new store, and therefore a new UUID. Only
+// the nodes of the old map can confirm that this has happened.
 
-// bootstrap asks all seeds, and keeps the newest of their maps. failed has the errors of the seeds
-// that have sent none, and hopeless means that all of them are permanent. err means that they
-// disagree.
+// bootstrap asks all seeds for their maps, and keeps the newest. failed holds the errors of the
+// seeds that sent no map, and hopeless means that all of these errors are permanent. err is non-nil
+// if the seeds have different buckets.
 func (c *Client) bootstrap(ctx context.Context) (failed []error, hopeless bool, err error) {
 	select {
 	case c.fetching <- struct{}{}:
@@ -60,8 +60,8 @@ func (c *Client) bootstrap(ctx context.Context) (failed []error, hopeless bool, 
 	return failed, hopeless, nil
 }
 
-// Disagreement lists the seeds by the UUIDs that they have reported. It returns "" if they agree.
-// Empty UUIDs don't count.
+// Disagreement describes which of seeds have reported which of uuids. It returns "" if all seeds
+// agree. Empty UUIDs are ignored.
 func Disagreement(seeds, uuids []string) string {
 	var groups []string
 	for i, uuid := range uuids {
@@ -82,13 +82,13 @@ func Disagreement(seeds, uuids []string) string {
 	return strings.Join(groups, "; ")
 }
 
-// surveyInterval is the least time between the beginnings of two surveys, because every request to
-// the node in dispute asks for one.
+// surveyInterval is the minimum time between the starts of two surveys. Without it, every request
+// to the disputed node would trigger a survey.
 const surveyInterval = time.Second
 
-// resolveDispute does nothing unless a node of the map has sent a map of another bucket. Then it
-// asks all nodes, and switches to that bucket if most nodes of the map have it, and none has the
-// old one.
+// resolveDispute does nothing unless one of the map's nodes has sent the map of a different bucket.
+// In that case it asks all nodes, and switches to the new bucket if a majority of the map's nodes
+// have it, and none still has the old bucket.
 func (c *Client) resolveDispute(ctx context.Context) {
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < fetchLimit {
 		return // nodes would have too little time to answer, so leave it to the next poll

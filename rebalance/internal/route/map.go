@@ -38,7 +38,8 @@ type clusterConfig struct {
 	RevEpoch int64  `json:"revEpoch"`
 	UUID     string `json:"uuid"`
 	Cluster  string `json:"clusterUUID"`
-	// Partial is set in a list of nodes that may not have admitted all buckets.
+	// Partial is only set in a node list. It means that the listed nodes may not admit clients to
+	// all buckets yet.
 	Partial  bool `json:"partial"`
 	NodesExt []struct {
 		Hostname  string         `json:"hostname"`
@@ -81,9 +82,9 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 	return m, nil
 }
 
-// addrs lists the nodes' addresses. It uses the external ones if a seed is an external address, or
-// if no seed is an internal address in the first map. The choice is remembered, because the seeds'
-// nodes may leave the cluster.
+// addrs lists the nodes' addresses. It uses the external addresses if one of the seeds is an
+// external address, or if none of the seeds appears as an internal address in the first map. The
+// choice is remembered, because the seed nodes may leave the cluster.
 func (o *Options) addrs(doc *clusterConfig, from string, before *Map) (addrs []string, outside bool) {
 	outside = before != nil && before.outside
 	service := "kv"
@@ -120,8 +121,8 @@ func (m *Map) NewerThan(old *Map) bool {
 	return old == nil || cmp.Or(cmp.Compare(m.Epoch, old.Epoch), cmp.Compare(m.Rev, old.Rev)) > 0
 }
 
-// isRelated reports whether two maps are of the same bucket, or of buckets that the same cluster
-// has had under that name. Only then can their versions be compared.
+// isRelated reports whether m and other describe the same bucket, or successive buckets with the
+// same name in the same cluster. Only the versions of related maps can be compared.
 func (m *Map) isRelated(other *Map) bool {
 	return m.uuid == other.uuid || m.cluster != "" && m.cluster == other.cluster
 }
@@ -147,7 +148,8 @@ func (m *Map) VBucketOf(key string) uint16 { return vbmap.VBucketOf(key, len(m.c
 // currently has no active.
 func (m *Map) Active(vb uint16) (addr string, ok bool) { return m.at(m.chains, vb, 0) }
 
-// next is the address of the node that a rebalance will make active for vb; false if none runs.
+// next returns the address of the node that a rebalance will make active for vb. ok is false if no
+// rebalance is running.
 func (m *Map) next(vb uint16) (addr string, ok bool) { return m.at(m.forward, vb, 0) }
 
 // Has reports whether the chain of vb has a node at this position: 0 for the active, 1 for the

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAMapCountsNodesAsNodesExtDoes(t *testing.T) {
+func TestMapIndexesNodesInNodesExtOrder(t *testing.T) {
 	c, err := new(Options).parse([]byte(`{"rev":7,"revEpoch":2,"nodeLocator":"vbucket",
 		"vBucketServerMap":{"serverList":["b:2","a:1"],"vBucketMap":[[0,1],[1,0],[-1,1],[2,0],[]]},
 		"nodesExt":[{"hostname":"a","services":{"kv":1,"mgmt":9}},{"services":{"kv":3,"mgmt":9}},{"hostname":"c","services":{"mgmt":9}}]}`),
@@ -43,7 +43,7 @@ func TestMapsAreOrderedByEpochAndRevision(t *testing.T) {
 	assert.False(t, at(1, 1).NewerThan(at(1, 1)))
 }
 
-func TestTheSeedsDecideWhichAddressesCount(t *testing.T) {
+func TestSeedsSelectInternalOrExternalAddresses(t *testing.T) {
 	const config = `{"vBucketServerMap":{"vBucketMap":[[0,1]]},"nodesExt":[
 		{"hostname":"a","services":{"kv":1,"kvSSL":2},"alternateAddresses":{"external":{"hostname":"gate","ports":{"kv":11,"kvSSL":12}}}},
 		{"hostname":"b","services":{"kv":1,"kvSSL":2},"alternateAddresses":{"external":{"hostname":"b","ports":{"kv":1,"kvSSL":2}}}}]}`

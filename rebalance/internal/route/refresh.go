@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// fetchLimit is how long a node may take for its map before another one is asked. Connecting to
-	// it continues meanwhile.
+	// fetchLimit is how long to wait for a node's map before asking another node. The connection
+	// attempt to the first node continues in the background.
 	fetchLimit = 2 * time.Second
 	// pollInterval is the same as in Couchbase's SDKs.
 	pollInterval = 2500 * time.Millisecond
@@ -154,9 +154,9 @@ func (c *Client) adopt(raw []byte, addr string) error {
 	return nil
 }
 
-// poll fetches the map until the client is closed. Errors alone would not reveal every change: a
-// node that only the manager can't reach goes on accepting writes after its failover. Each round
-// asks two nodes, because one of them may be that node.
+// poll fetches the map periodically until the client is closed. Errors alone would not reveal every
+// change: a node that is cut off only from the manager goes on accepting writes after its failover.
+// Each round asks two nodes, in case one of them is such a node.
 func (c *Client) poll() {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
@@ -188,8 +188,8 @@ func (c *Client) Newest(ctx context.Context) (*Map, error) {
 	return c.Map(ctx)
 }
 
-// ask fetches the maps of some nodes at the same time, and returns the answers. It ignores nodes
-// that don't answer.
+// ask fetches the maps of the nodes at addrs concurrently, and returns the answers. It ignores
+// nodes that don't answer.
 func (c *Client) ask(ctx context.Context, addrs []string) []answer {
 	return c.survey(ctx, fetchLimit, addrs, c.adoptAnswer) // one by one, so that a frozen node doesn't delay the map that replaces it
 }
@@ -200,7 +200,7 @@ func (c *Client) adoptAnswer(a answer) {
 	}
 }
 
-// answer is a node's map, or why the node has sent none.
+// answer holds a node's map, or the error from fetching it.
 type answer struct {
 	addr string
 	raw  []byte
@@ -208,8 +208,8 @@ type answer struct {
 	err  error
 }
 
-// survey asks some nodes for their maps at the same time. It calls arrived with each answer at
-// once, possibly concurrently.
+// survey asks the nodes at addrs for their maps concurrently. It calls arrived as soon as each
+// answer comes in, possibly from several goroutines at once.
 func (c *Client) survey(ctx context.Context, timeout time.Duration, addrs []string, arrived func(answer)) []answer {
 	answers := make([]answer, len(addrs))
 	c.mu.Lock()

@@ -11,8 +11,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// IsBucketRefused reports whether a node didn't let the user select the bucket. Either the user has
-// no role for it, or the node has restarted and isn't admitted yet. The answer is the same.
+// IsBucketRefused reports whether err means that a node didn't let the user select the bucket.
+// Either the user has no role for the bucket, or the node has restarted and isn't admitted yet.
+// Engines give the same response in both cases.
 func IsBucketRefused(err error) bool {
 	failed, ok := errors.AsType[*kv.ConnectError](err)
 	return ok && failed.Step == kv.StepSelectBucket && errors.Is(failed, mcbp.StatusNoAccess)
@@ -34,7 +35,8 @@ func (c *Client) askListedNodes(ctx context.Context, timeout time.Duration, seed
 	return !list.Partial && len(answers) > 0 && !slices.ContainsFunc(answers, func(a answer) bool { return !isPermanent(a.err) })
 }
 
-// nodeList returns the configuration that a node gives to clients without a bucket.
+// nodeList returns the configuration that the node at addr serves to clients that haven't selected
+// a bucket.
 func (c *Client) nodeList(ctx context.Context, timeout time.Duration, addr string) (list clusterConfig, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

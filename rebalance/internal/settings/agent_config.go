@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
-// AgentEndpoint returns how the agent reaches a node.
+// AgentEndpoint returns the settings with which the agent connects to node at addr.
 func AgentEndpoint(c *cluster.AgentConfig, node, addr string) kv.Endpoint {
 	return kv.Endpoint{
 		Node: node, Addr: addr, TLS: c.TLS, TLSSource: c.TLSSource, Credentials: c.Credentials,
@@ -22,12 +22,12 @@ func AgentEndpoint(c *cluster.AgentConfig, node, addr string) kv.Endpoint {
 	}
 }
 
-// OwnEndpoint returns how the agent reaches its own node.
+// OwnEndpoint returns the settings with which the agent connects to its own node.
 func OwnEndpoint(c *cluster.AgentConfig) kv.Endpoint {
 	own := AgentEndpoint(c, c.Node, cmp.Or(c.Local, c.Engine))
 	if c.Local != "" {
-		// Never PLAIN: any user of the machine can listen on the port while the engine is down.
-		// Once SCRAM has proved that the listener is the engine, a request for a download may carry
+		// Never use PLAIN: while the engine is down, any user of the machine can listen on its
+		// port. Once SCRAM has proved that the listener is the engine, a download request may carry
 		// the password, provided that the engine can encrypt the download.
 		own.TLS, own.TLSSource, own.AllowPlainAuth = nil, nil, c.AllowPlainAuth || c.EngineTLS.CA != ""
 		own.Mechanisms = slices.DeleteFunc(kv.DefaultMechanisms(), func(m kv.Mechanism) bool { return m == kv.Plain })
@@ -70,8 +70,8 @@ func AgentHasCertificate(c *cluster.AgentConfig) bool {
 	return HasClientCertificate(&nodes)
 }
 
-// FixedAgentFields lists the fields that are different in another configuration but cannot change
-// while the agent is open.
+// FixedAgentFields lists the fields that differ between c and other, but cannot change while the
+// agent is open.
 func FixedAgentFields(c *cluster.AgentConfig, other *cluster.AgentConfig) (fields []string) {
 	for _, field := range []struct {
 		name string

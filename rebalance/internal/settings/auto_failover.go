@@ -46,8 +46,8 @@ func CheckAutoFailover(s cluster.AutoFailoverSettings) error {
 	return invalidSetting("automatic failover " + wrong)
 }
 
-// ErrNoWitness refuses automatic failover without agents: only they can tell a dead node from one
-// that the manager alone can't reach.
+// ErrNoWitness is the error for enabling automatic failover without agents. Only agents can
+// distinguish a dead node from one that is merely cut off from the manager.
 var ErrNoWitness error = invalidSetting("automatic failover needs an agent on every node")
 
 func checkAutoFailover(c *cluster.Config) error {

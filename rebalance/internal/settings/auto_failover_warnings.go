@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Valid settings for automatic failover may still promise more than a cluster allows. They are
-// accepted, because the cluster may grow, but with a warning.
+// Settings for automatic failover may be valid, and yet unable to take full effect in the current
+// cluster. Such settings are accepted with a warning, because the cluster may grow.
 
 // Shape has the properties of a cluster that limit automatic failover.
 type Shape struct {

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-func TestSettingsWithoutTheirIntendedEffectGetAWarning(t *testing.T) {
+func TestIneffectiveSettingsCauseWarning(t *testing.T) {
 	type given = cluster.AutoFailoverSettings
 	replicas := func(a, b int) map[string]int { return map[string]int{"a": a, "b": b} }
 	for name, c := range map[string]struct {

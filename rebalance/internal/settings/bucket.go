@@ -12,11 +12,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// This file reads, copies and checks the settings of a bucket. The store, the API, the file and the
-// flags each have a struct of their own, because each is a promise of its own. A "carrier" is any
-// of these structs, or a pointer to one. It has a setting if it has the field that the table names.
+// This file reads, copies and checks the settings of a bucket. The store, the API, the
+// configuration file and the flags each have their own struct for these settings, because each has
+// its own compatibility promise. A "carrier" is any of these structs, or a pointer to one. A
+// carrier supports a setting if it has the field that is named in the settings table.
 
-// fieldIn returns the zero Value if the carrier lacks the setting.
+// fieldIn returns the setting's field in carrier, or the zero Value if carrier has no such field.
 func (s Setting) fieldIn(carrier any) reflect.Value {
 	all := reflect.Indirect(reflect.ValueOf(carrier))
 	if field := all.FieldByName(s.field); field.IsValid() {
@@ -37,7 +38,7 @@ func (s Setting) lookup(carrier any) (value string, given bool) {
 	return field.String(), true
 }
 
-// In returns the setting's value in a carrier, in its usual spelling, or "" if it isn't given.
+// In returns the setting's value in carrier, in its canonical spelling, or "" if it isn't set.
 func (s Setting) In(carrier any) string {
 	value, _ := s.lookup(carrier)
 	value, _ = s.values.check(value)
@@ -47,11 +48,11 @@ func (s Setting) In(carrier any) string {
 // OrDefault is like [Setting.In], but returns the default if the setting isn't given.
 func (s Setting) OrDefault(carrier any) string { return cmp.Or(s.In(carrier), s.initial) }
 
-// IsDefault reports whether a carrier has the default, or no value.
+// IsDefault reports whether the setting is unset in carrier, or set to its default.
 func (s Setting) IsDefault(carrier any) bool { return s.OrDefault(carrier) == s.initial }
 
-// Set changes the setting in a carrier, which must be a pointer. It ignores one without
-// the setting.
+// Set assigns value to the setting in carrier, which must be a pointer. It does nothing if carrier
+// has no field for the setting.
 func (s Setting) Set(carrier any, value string) {
 	field := s.fieldIn(carrier)
 	if field.Kind() == reflect.Pointer {
@@ -66,7 +67,7 @@ func (s Setting) Set(carrier any, value string) {
 	}
 }
 
-// Merge returns base with the settings that are given in another carrier.
+// Merge returns base, overridden with every setting that is set in the carrier from.
 func Merge[Carrier any](base Carrier, from any) Carrier {
 	for _, s := range table {
 		if _, given := s.lookup(from); given {
@@ -80,7 +81,8 @@ func named(name string, kind cluster.BucketKind) Setting {
 	return Table(kind)[slices.IndexFunc(table, func(s Setting) bool { return s.Name == name })]
 }
 
-// WrongBucketKeys lists the settings in a carrier whose values a kind of bucket can't have.
+// WrongBucketKeys lists the settings in carrier whose values are invalid for a bucket
+// of the given kind.
 func WrongBucketKeys(kind cluster.BucketKind, carrier any) (all []WrongKey) {
 	for _, s := range Table(kind) {
 		if value, given := s.lookup(carrier); given {
@@ -93,8 +95,8 @@ func WrongBucketKeys(kind cluster.BucketKind, carrier any) (all []WrongKey) {
 	return all
 }
 
-// CheckBucket checks the settings of a bucket. It fills in the size, quota and directory. The
-// others stay empty, because they may still be learned from the engines.
+// CheckBucket checks the settings of a bucket, and fills in defaults for the size, quota and
+// directory. Other unset settings stay empty, because they may still be learned from the engines.
 func CheckBucket(b cluster.BucketConfig) (cluster.BucketConfig, error) {
 	usual := WithDefaults(b)
 	b.VBuckets, b.QuotaBytes, b.Directory = usual.VBuckets, usual.QuotaBytes, usual.Directory
@@ -115,7 +117,8 @@ func WithDefaults(b cluster.BucketConfig) cluster.BucketConfig {
 	return b
 }
 
-// WithoutDefaults leaves only the values that releases before 0.8 would lose.
+// WithoutDefaults clears every setting that has its default value. The remaining values are those
+// that releases before 0.8 would lose.
 func WithoutDefaults(b cluster.BucketSettings) cluster.BucketSettings {
 	for _, s := range table {
 		if s.IsDefault(b) {
@@ -125,12 +128,14 @@ func WithoutDefaults(b cluster.BucketSettings) cluster.BucketSettings {
 	return b
 }
 
-// Unusual describes the values other than the defaults, as in "max_ttl 1h". It is "" without any.
+// Unusual describes the settings that differ from their defaults, as in "max_ttl 1h". It returns ""
+// if there are none.
 func Unusual(b cluster.BucketSettings) string {
 	return cluster.BucketEdit{BucketSettings: WithoutDefaults(b)}.String()
 }
 
-// CheckEdit refuses invalid values, and changes to settings that are fixed once the store has them.
+// CheckEdit rejects invalid values, and changes to settings that are immutable once
+// they have been stored.
 func CheckEdit(stored cluster.BucketConfig, e cluster.BucketEdit) error {
 	if wrong := WrongBucketKeys(stored.Kind, e); len(wrong) > 0 {
 		return wrong[0].in(stored)

@@ -32,7 +32,7 @@ const (
 	fallbackStat = "ep_durability_impossible_fallback"
 )
 
-// StatNames lists the statistics that have a bucket's settings.
+// StatNames lists the engine statistics that report a bucket's settings.
 func StatNames() []string {
 	names := []string{pathStat, fallbackStat}
 	for _, s := range append(Table(cluster.Persistent), Table(cluster.Ephemeral)...) {
@@ -47,7 +47,7 @@ func tracked(kind cluster.BucketKind) []Setting {
 	return slices.DeleteFunc(Table(kind), func(s Setting) bool { return !s.Tracked })
 }
 
-// Parameter returns the setting of a bucket in the engines' spelling.
+// Parameter returns the setting's name and its value in b, both as engines spell them.
 func (s Setting) Parameter(b cluster.BucketConfig) (key, value string) {
 	return s.key, s.values.toEngine(s.OrDefault(b))
 }
@@ -63,17 +63,17 @@ func EngineParameters(b cluster.BucketConfig) string {
 	return text.String()
 }
 
-// cacheAge returns the tombstones' age on an engine, in seconds, if the bucket is a cache and the
-// age is below the default. The manager lowers it while a cache is full, but never to whole
-// minutes.
+// cacheAge returns an engine's tombstone age in seconds, and reports whether the bucket is a cache
+// whose age is below the default. The manager lowers the age while a cache is full, but never to a
+// whole number of minutes.
 func (s Setting) cacheAge(stats Stats) (seconds int, lowered bool) {
 	seconds, err := strconv.Atoi(stats["ep_"+s.key])
 	isCache := stats["ep_bucket_type"] == string(cluster.Ephemeral) && stats["ep_ephemeral_full_policy"] == string(cluster.AutoDelete)
 	return seconds, s.Name == tombstoneAge && isCache && err == nil && seconds >= 0 && seconds < secondsPerDay
 }
 
-// reportedValue returns an engine's value, or "" if it reports none. If that is equivalent to the
-// bucket's value, as 3d is to default, the result has the bucket's spelling.
+// reportedValue returns the value that an engine reports in stats, or "" if it reports none. If the
+// value is equivalent to b's, as "3d" is to "default", the result uses b's spelling.
 func (s Setting) reportedValue(b cluster.BucketConfig, stats Stats) string {
 	key, value := s.Parameter(b)
 	if stats["ep_"+key] == value {
@@ -97,7 +97,7 @@ func (s Setting) isMetBy(b cluster.BucketConfig, stats Stats) bool {
 	return value == s.OrDefault(b) || value == "" && s.IsDefault(b)
 }
 
-// tally has the nodes that report each value of a setting.
+// tally maps each value of a setting to the nodes that report it.
 type tally map[string][]string
 
 func (s Setting) tally(b cluster.BucketConfig, reports Reports) tally {
@@ -120,7 +120,8 @@ func (t tally) String() string {
 	return strings.Join(parts, ", but ")
 }
 
-// consensus returns the value on which engines agree, or "" if they differ or it is not allowed.
+// consensus returns the value on which all engines in t agree, or "" if they disagree or the value
+// is invalid.
 func (s Setting) consensus(t tally) string {
 	if len(t) == 0 {
 		return s.initial
@@ -141,8 +142,9 @@ func Learn(b cluster.BucketConfig, reports Reports) cluster.BucketConfig {
 	return b
 }
 
-// TakeOver returns the complete settings of a new bucket. reports are from the engines that have it
-// already, if any. A setting that is asked for wins, if it can change.
+// TakeOver returns the complete settings of a new bucket. reports come from the engines that
+// already have the bucket, if any. A value in asked overrides the engines' value, unless the
+// setting is immutable.
 func TakeOver(asked cluster.BucketConfig, reports Reports) (cluster.BucketConfig, error) {
 	b := Learn(asked, reports)
 	for _, s := range tracked(b.Kind) {
@@ -157,7 +159,8 @@ func TakeOver(asked cluster.BucketConfig, reports Reports) (cluster.BucketConfig
 	return b, CheckChoice(cluster.BucketConfig{}, asked, reports)
 }
 
-// CheckChoice refuses the first value of a setting that can't change, unless some engine has it.
+// CheckChoice checks the immutable settings that after sets for the first time. It returns an error
+// unless some engine already uses the chosen value.
 func CheckChoice(before, after cluster.BucketConfig, reports Reports) error {
 	for _, s := range tracked(after.Kind) {
 		if !s.Changes && s.In(before) != s.In(after) && !s.isMetByAny(after, reports) {
@@ -171,8 +174,9 @@ func (s Setting) isMetByAny(b cluster.BucketConfig, reports Reports) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(reports)), func(stats Stats) bool { return s.isMetBy(b, stats) })
 }
 
-// Adopt replaces the settings of an outdated store by the engines'. If those disagree, one has
-// missed an edit, and nothing says which: the setting is then left to the operator.
+// Adopt replaces the settings in b, which come from an outdated store, with those that the engines
+// report. If the engines disagree on a setting, one of them has missed an edit, and there is no way
+// to tell which: the setting is then left for the operator to choose.
 func Adopt(b cluster.BucketConfig, reports Reports) cluster.BucketConfig {
 	for _, s := range tracked(b.Kind) {
 		t := s.tally(b, reports)
@@ -191,8 +195,8 @@ func Corrections(b cluster.BucketConfig, stats Stats, edited cluster.BucketSetti
 	})
 }
 
-// Differences describes what is wrong with the settings on a bucket's servers. failures says, by
-// node, why the last attempt to learn or correct them has failed.
+// Differences describes what is wrong with the settings on a bucket's servers. failures holds, by
+// node, the error of the last attempt to learn or correct the settings.
 func Differences(b cluster.BucketConfig, servers []string, reports Reports, failures map[string]error) (problems []string) {
 	answered := slices.Sorted(maps.Keys(reports))
 	because := func(nodes []string) string {
@@ -245,7 +249,7 @@ func (s Setting) describeUnlearned(b cluster.BucketConfig, reports Reports, sile
 	return []string{text}
 }
 
-// describeUncorrected describes engines that have another value than the store.
+// describeUncorrected describes the engines whose value differs from the stored one.
 func (s Setting) describeUncorrected(b cluster.BucketConfig, value string, nodes []string, because string) string {
 	where := strings.Join(nodes, ", ")
 	if value == "" {
@@ -261,7 +265,8 @@ func (s Setting) describeUncorrected(b cluster.BucketConfig, value string, nodes
 	return text + ", and has not been corrected yet"
 }
 
-// DurabilityLimits warns of a minimum durability with which one node's outage stops all writes.
+// DurabilityLimits returns a warning if b's minimum durability would let the outage of a single
+// node stop all writes.
 func DurabilityLimits(b cluster.BucketSettings, replicas int) []string {
 	if !b.HasMinDurability() || replicas != 1 {
 		return nil

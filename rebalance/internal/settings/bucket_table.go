@@ -10,7 +10,8 @@ import "github.com/shearpin/shearpin/rebalance/cluster"
 
 // Setting is one setting of a bucket. Its values are handled as text, in which "" means not given.
 type Setting struct {
-	// Name is the key in the configuration file, and with hyphens the flag.
+	// Name is the setting's key in the configuration file. With hyphens in place of underscores, it
+	// is also the name of the flag.
 	Name string
 	// Changes means that the setting can change after the bucket has been created.
 	Changes bool
@@ -24,9 +25,10 @@ type Setting struct {
 	values  values
 	// key is the engines' name for the setting, if they have it. Its statistic is "ep_" + key.
 	key string
-	// implied means that engines have the same default, which is therefore not sent.
+	// implied means that engines have the same default, so the default value is not sent to them.
 	implied bool
-	// ephemeral has the initial, values and key of an ephemeral bucket, if any of them differs.
+	// ephemeral overrides the fields initial, values and key for ephemeral buckets. It is nil if
+	// none of them differ.
 	ephemeral *Setting
 }
 
@@ -63,8 +65,8 @@ var table = []Setting{
 	{
 		Name: tombstoneAge, field: "TombstoneAge", initial: "default", key: "persistent_metadata_purge_age", implied: true,
 		Changes: true, Tracked: true, values: lifetime{60, choice{"default=259200"}},
-		// Engines would purge after a minute. A replica or a backup that is older would
-		// start from zero.
+		// By default, engines would purge tombstones after a minute. A replica or a backup that is
+		// further behind would have to start from scratch.
 		ephemeral: &Setting{
 			initial: "default", key: "ephemeral_metadata_purge_age", values: lifetime{0, choice{"default=86400", "none=-1"}},
 		},

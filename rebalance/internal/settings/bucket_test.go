@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-func TestBucketSettingsAreCheckedAndGetTheirUsualSpelling(t *testing.T) {
+func TestBucketSettingsAreValidatedAndNormalized(t *testing.T) {
 	for _, c := range []struct {
 		kind              cluster.BucketKind
 		name, given, want string // want is empty if the value is refused
@@ -59,7 +59,7 @@ func TestTheTombstoneAgeOfAFullCacheIsNeitherAdoptedNorCorrected(t *testing.T) {
 	assert.Len(t, Corrections(cache, engine("59"), cluster.BucketSettings{}), 1)
 }
 
-func TestAnEngineThatLacksASettingIsOnlyReportedIfItIsUsed(t *testing.T) {
+func TestUnsupportedEngineSettingIsReportedOnlyIfUsed(t *testing.T) {
 	b, reports := WithDefaults(cluster.BucketConfig{}), Reports{"n0": {}}
 	assert.Empty(t, Differences(b, []string{"n0"}, reports, nil))
 	b.MinDurability = "majority"

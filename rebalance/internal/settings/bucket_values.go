@@ -12,7 +12,8 @@ import (
 
 // values is the set of values that a setting can have.
 type values interface {
-	// check returns the usual spelling of a value, or why it is not allowed, without a Key.
+	// check returns the canonical spelling of value. If value is invalid, it returns a WrongKey
+	// whose Key is left empty.
 	check(value string) (string, *WrongKey)
 	// toEngine and fromEngine translate to and from the engines' spelling. Unknown
 	// values pass through.
@@ -27,7 +28,8 @@ func (anyText) check(value string) (string, *WrongKey) { return value, nil }
 func (anyText) toEngine(value string) string           { return value }
 func (anyText) fromEngine(value string) string         { return value }
 
-// count is a number from least to most. Existing buckets may have up to tolerated.
+// count allows the integers in the range [least, most]. For existing buckets, the upper bound is
+// the field tolerated.
 type count struct{ least, most, tolerated int }
 
 func (c count) check(value string) (string, *WrongKey) {
@@ -50,7 +52,8 @@ func (size) check(value string) (string, *WrongKey) {
 	return value, nil
 }
 
-// choice is a list of words. One that engines spell differently is written as "ours=theirs".
+// choice allows one of a list of words. A word that engines spell differently is listed as
+// "ours=theirs".
 type choice []string
 
 func (c choice) check(value string) (string, *WrongKey) {
@@ -87,7 +90,8 @@ func (c choice) fromEngine(value string) string {
 	return value
 }
 
-// lifetime is a duration of at least some seconds, or one of some words. Engines take seconds.
+// lifetime allows a duration, whose minimum in seconds is the field least, or one of the keywords
+// in words. Engines take the value in seconds.
 type lifetime struct {
 	least int64
 	words choice

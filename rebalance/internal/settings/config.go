@@ -50,8 +50,8 @@ func CheckNode(n cluster.Node) error {
 // Encrypted reports whether connections to nodes are encrypted.
 func Encrypted(c *cluster.Config) bool { return c.TLS != nil || c.TLSSource != nil }
 
-// MinFrozen is the minimum for Limits.Frozen. It gives a healthy node time to answer; what agents
-// report about it may be two seconds old.
+// MinFrozen returns the minimum for Limits.Frozen, which gives a healthy node time to answer. It is
+// higher with agents, because their reports on a node may be two seconds old.
 func MinFrozen(agents bool) time.Duration {
 	if agents {
 		return 3 * time.Second
@@ -86,7 +86,7 @@ func limitsWithDefaults(l cluster.Limits) cluster.Limits {
 	return l
 }
 
-// Endpoint returns how to reach a node.
+// Endpoint returns the settings for connecting to node.
 func Endpoint(c *cluster.Config, node cluster.Node) kv.Endpoint {
 	return kv.Endpoint{
 		Node: node.Name, Addr: node.SystemAddr(), TLS: c.TLS, TLSSource: c.TLSSource, Credentials: c.Credentials,
@@ -153,16 +153,16 @@ func Check(c cluster.Config) (cluster.Config, error) {
 }
 
 const (
-	// MaxVBuckets is the most that engines accept. Embedded nodes accept one more, so a bucket of
-	// that size may exist already.
+	// MaxVBuckets is the largest number of vbuckets that engines accept. Embedded nodes accept one
+	// more, so a bucket of that larger size may already exist.
 	MaxVBuckets      = 65535
 	existingVBuckets = MaxVBuckets + 1
 
 	MaxReplicas = 3
 )
 
-// WrongKey is a setting of a bucket whose value is not allowed. Key is its name in a configuration
-// file, and Allowed completes "must be".
+// WrongKey describes a bucket setting with an invalid value. Key is the setting's name in a
+// configuration file, and Allowed is the text that follows "must be" in the error message.
 type WrongKey struct {
 	Key, Value, Allowed string
 	// counts means that the value is a count, as in "4 replicas".
@@ -185,8 +185,8 @@ func WrongBucketSize(b cluster.BucketConfig) error {
 	return wrongCount("vbuckets", b.VBuckets, 1, MaxVBuckets).in(b)
 }
 
-// CheckNewBucket refuses a name that engines don't accept. Embedded nodes may accept it, and have
-// such a bucket already.
+// CheckNewBucket rejects a bucket name that engines don't accept. Embedded nodes may accept such a
+// name, so an existing bucket may have one.
 func CheckNewBucket(b cluster.BucketConfig) error {
 	if err := kv.CheckBucketName(b.Name); err != nil {
 		return invalidSetting(fmt.Sprintf("bucket %q: %v", b.Name, err))
@@ -216,7 +216,7 @@ func CheckThrottle(t cluster.Throttle) error {
 	return nil
 }
 
-// ThrottledLimits returns the limits of the schedule, lowered by a throttle.
+// ThrottledLimits returns the given schedule limits, lowered to comply with t.
 func ThrottledLimits(t cluster.Throttle, of schedule.Limits) schedule.Limits {
 	if t.MovesPerNode == 0 {
 		return of
@@ -300,8 +300,8 @@ func checkAdvertised(addr string) error {
 // ErrNoCertificate means that clients could not be served over TLS.
 var ErrNoCertificate = errors.New("there is no TLS certificate to present to clients")
 
-// ManagementTLS returns the configuration for answering clients, nil for plain TCP. Its certificate
-// may change at any time, like the one for the nodes.
+// ManagementTLS returns the TLS configuration for serving clients, or nil for plain TCP. Its
+// certificate may change at any time, like the certificate for connections to nodes.
 func ManagementTLS(c *cluster.Config) (*tls.Config, error) {
 	if !Encrypted(c) {
 		return nil, nil
@@ -328,7 +328,8 @@ func ManagementTLS(c *cluster.Config) (*tls.Config, error) {
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: certificate}, nil
 }
 
-// Encryption returns the configuration for each new connection to a node.
+// Encryption returns a function that provides the TLS configuration for each new
+// connection to a node.
 func Encryption(c *cluster.Config) func() (*tls.Config, error) {
 	if c.TLSSource != nil {
 		return c.TLSSource
@@ -343,8 +344,8 @@ func HasClientCertificate(c *cluster.Config) bool {
 	return err != nil || config != nil && (len(config.Certificates) > 0 || config.GetClientCertificate != nil)
 }
 
-// defaultEventLog is how many events are kept: enough for a rebalance that moves all vbuckets of a
-// bucket of 1024.
+// defaultEventLog is the default number of events to keep: enough for a rebalance that moves all
+// 1024 vbuckets of a bucket.
 const (
 	defaultEventLog = 20_000
 	maxEventLog     = 1_000_000
@@ -366,14 +367,14 @@ type Live struct {
 	Retry           cluster.RetryConfig
 	Verify          cluster.Verification
 	Compaction      cluster.Compaction
-	// Throttle is the configured one; a command may have set another since.
+	// Throttle is the throttle from the configuration; a command may have overridden it since.
 	Throttle  cluster.Throttle
 	DiskSpace map[string]int64
 	// AutoFailover is as configured, with defaults; a command may have set other settings since.
 	AutoFailover cluster.AutoFailoverSettings
 }
 
-// Commanded returns the throttle if a command has set it, else nil.
+// Commanded returns throttle if a command has set it, or nil if it equals the configured throttle.
 func (l *Live) Commanded(throttle *cluster.Throttle) *cluster.Throttle {
 	if *throttle == l.Throttle {
 		return nil
@@ -381,7 +382,7 @@ func (l *Live) Commanded(throttle *cluster.Throttle) *cluster.Throttle {
 	return throttle
 }
 
-// Of returns the settings of a configuration.
+// Of extracts the [Live] settings from c.
 func Of(c *cluster.Config) *Live {
 	return &Live{
 		JanitorInterval: c.JanitorInterval, Retry: c.Retry, Verify: c.Verify, Compaction: c.Compaction, Throttle: c.Throttle,

@@ -12,16 +12,17 @@ import (
 type Limit struct {
 	// After is how long the work may go without progress.
 	After time.Duration
-	// Total makes After the limit for the whole work, however it progresses.
+	// Total makes After a limit on the total duration, regardless of progress.
 	Total bool
 }
 
-// Interval is the longest time between two readings. No reading is taken of work that ends before
-// the first one is due.
+// Interval is the longest time between two progress readings. If the work ends before the first
+// reading is due, none is taken.
 const Interval = 5 * time.Second
 
-// Run calls work, and cancels it when it exceeds the limit. Unless work has a better error then,
-// Run returns one that is a [context.DeadlineExceeded]. read is called from another goroutine.
+// Run calls work, and cancels it if it exceeds the limit. The error then matches
+// [context.DeadlineExceeded], unless work returns a more specific one. read takes a progress
+// reading, and is called from another goroutine.
 func (l Limit) Run(ctx context.Context, read func(context.Context) (string, error), work func(context.Context) error) error {
 	var reader sync.WaitGroup
 	defer reader.Wait()

@@ -57,7 +57,7 @@ func takesAnHour(ctx context.Context) error {
 	}
 }
 
-func TestWorkThatItsCallerCancelsHasNotStalled(t *testing.T) {
+func TestCancelledWorkDoesNotCountAsStalled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	assert.Equal(t, context.Canceled, Limit{After: time.Minute}.Run(ctx, nil, takesAnHour))

@@ -1,6 +1,6 @@
-// Package stall has the rule by which work whose length depends on the data times out: it has
-// stalled when a reading of its progress has stayed the same for too long. The first reading is no
-// progress, and neither is one that fails.
+// Package stall implements timeouts for work whose duration depends on the amount of data. Such
+// work has stalled when a reading of its progress has stayed the same for too long. Neither the
+// first reading nor a failed one counts as progress.
 //
 // A reading must stop changing when the work hangs. So it must not count anything that goes on
 // regardless, such as the writes of clients.
@@ -13,19 +13,19 @@ import "time"
 type Watch[T comparable] struct {
 	last T
 	read bool
-	// since is when [Watch.Idle] first got the last reading.
+	// since is when [Watch.Idle] first saw the current value of the reading.
 	since time.Time
 }
 
-// Advanced takes a reading, and reports whether it shows progress. It is for callers
-// that restart a timer.
+// Advanced records reading, and reports whether it shows progress. It is for callers that run their
+// own timer, and restart it on progress.
 func (w *Watch[T]) Advanced(reading T) bool {
 	advanced := w.read && reading != w.last
 	w.last, w.read = reading, true
 	return advanced
 }
 
-// Idle takes a reading, and returns how long there has been no progress.
+// Idle records reading, and returns how long there has been no progress.
 func (w *Watch[T]) Idle(reading T, now time.Time) time.Duration {
 	if w.Advanced(reading) || w.since.IsZero() {
 		w.since = now

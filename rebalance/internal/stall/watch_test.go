@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestWorkIsIdleWhileItsReadingStaysTheSame(t *testing.T) {
+func TestWorkIsIdleWhileProgressValueIsUnchanged(t *testing.T) {
 	var watch Watch[int]
 	for _, poll := range []struct{ second, reading, idle int }{{100, 0, 0}, {109, 0, 9}, {111, 5, 0}, {120, 6, 0}, {130, 6, 10}} {
 		assert.Equal(t, time.Duration(poll.idle)*time.Second,
@@ -15,7 +15,7 @@ func TestWorkIsIdleWhileItsReadingStaysTheSame(t *testing.T) {
 	}
 }
 
-func TestTheFirstReadingIsNoProgress(t *testing.T) {
+func TestFirstReadingDoesNotCountAsProgress(t *testing.T) {
 	var watch Watch[int]
 	assert.False(t, watch.Advanced(7))
 	assert.False(t, watch.Advanced(7))

@@ -35,19 +35,19 @@ type scramKeys struct {
 	Server []byte `json:"server_key"`
 }
 
-// iterations is the number that Couchbase's own manager uses, and that the engine reports for
-// unknown users. The engine does this work again for each login with PLAIN.
+// iterations is the hash iteration count that Couchbase's own manager uses, and that the engine
+// reports for unknown users. The engine repeats these iterations for each login with PLAIN.
 const iterations = 15_000
 
 const plainAlgorithm = "pbkdf2-hmac-sha512"
 
-// Seeded returns an entry without passwords, whose salts are derived from a secret seed. So the
-// same passwords give the same entry. Each kind needs its own salt, or the hash for PLAIN would be
-// enough to log in with SCRAM.
+// Seeded returns an entry without passwords, whose salts are derived from the secret seed, so that
+// the same passwords always give the same entry. Each kind of hash needs its own salt, or the hash
+// for PLAIN would be enough to log in with SCRAM.
 //
-// SCRAM shows the salt and the iterations to anybody who names a user. For an unknown user, the
-// engine invents a salt as long as the digest, so ours must have that length too, or they would
-// reveal which users exist.
+// SCRAM reveals the salt and the iteration count to anybody who sends a user name. For an unknown
+// user, the engine invents a salt of the same length as the digest. Real salts must have that
+// length too, or they would reveal which users exist.
 func Seeded(seed string) (h Hashes) {
 	salt := func(kind string, size int) []byte {
 		mac := hmac.New(sha512.New, []byte(seed))

@@ -51,7 +51,7 @@ func (l List) checkNew(name string) error {
 	return nil
 }
 
-// merge returns the list with other accounts, which replace those of the same names.
+// merge returns l with the accounts in others added. They replace any accounts with the same names.
 func (l List) merge(others List) (_ List, err error) {
 	for name, a := range others {
 		l = maps.Clone(l)

@@ -67,7 +67,7 @@ func TestInvalidUsersAreRefused(t *testing.T) {
 	}
 }
 
-func TestSaltsLookLikeThoseOfUnknownUsers(t *testing.T) {
+func TestSaltsOfKnownAndUnknownUsersLookAlike(t *testing.T) {
 	h := Seeded("seed")
 	for size, kind := range map[int]saltedHashes[scramKeys]{64: h.SHA512, 32: h.SHA256, 20: h.SHA1} {
 		assert.Len(t, kind.Salt, size)
@@ -81,7 +81,7 @@ func TestSaltsLookLikeThoseOfUnknownUsers(t *testing.T) {
 	assert.Equal(t, h, Seeded("seed"))
 }
 
-func TestTheListFitsIntoEtcd(t *testing.T) {
+func TestUserListFitsInEtcd(t *testing.T) {
 	l, err := List{}.Add(cluster.NewUser{Name: "shop", Roles: reader, Password: password})
 	require.NoError(t, err)
 	l, err = l.edit("shop", cluster.UserEdit{Password: password, KeepOld: true})

@@ -12,15 +12,15 @@ import (
 
 const (
 	allBuckets = "*"
-	// scopeAdmin is checked by the management port. Engines only allow changes to collections by
-	// users who may also delete buckets.
+	// scopeAdmin is a role that the management port enforces. Engines can't, because they only let
+	// a user change collections if that user may also delete buckets.
 	scopeAdmin = "scope_admin"
 )
 
 // grant lists privileges, by the names that engines use.
 type grant struct{ node, bucket []string }
 
-// roles are those of Couchbase's own manager.
+// roles maps each role to its privileges. The roles match those of Couchbase's own manager.
 var roles = map[string]grant{
 	"data_reader": {bucket: []string{"Read", "RangeScan", "SystemCollectionLookup"}},
 	"data_writer": {bucket: []string{"Insert", "Upsert", "Delete"}},

@@ -32,7 +32,7 @@ type Service struct {
 	Members *catalog.Members
 	Agents  *remote.Agents
 	Health  *health.Monitor
-	// Manager identifies this start of the manager.
+	// Manager is an ID that changes each time the manager starts.
 	Manager string
 	// Delivered is called when an engine has received a new list.
 	Delivered func()
@@ -67,7 +67,7 @@ func (s *Service) list() List {
 	return nil
 }
 
-// publish makes a list the one to deliver.
+// publish sets l as the list to deliver to the nodes.
 func (s *Service) publish(l List) (err error) {
 	next := wire.Users{Sender: s.Manager, Revision: 1}
 	if last := s.latest.Load(); last != nil {
@@ -160,7 +160,7 @@ func (s *Service) Users() cluster.Users {
 }
 
 // MayChangeCollections reports whether a user may change a bucket's collections. It checks the
-// password itself, because a node that is behind may have accepted an old one.
+// password itself, because a node with an outdated user list may have accepted an old password.
 func (s *Service) MayChangeCollections(user, password, bucket string) bool {
 	a := s.list()[user]
 	return MayChangeCollections(a.Roles, bucket) && a.Hashes.accepts(password)
@@ -214,14 +214,15 @@ func (s *Service) behindLostList() (behind map[string]string) {
 	return behind
 }
 
-// isUnmanaged reports whether an engine can't get users from us until its agent is replaced or
-// reconfigured.
+// isUnmanaged reports whether err means that users can't be delivered to an engine until its agent
+// is replaced or reconfigured.
 func isUnmanaged(err error) bool {
 	return errors.Is(err, remote.ErrUsersUnmanaged) || errors.Is(err, remote.ErrOldAgent) || errors.Is(err, remote.ErrNoAgent)
 }
 
-// BeforeClients must succeed before a node admits clients, so that a node that was down accepts no
-// removed user. It always sends the list, because the engine may have come back with older files.
+// BeforeClients delivers the list to node. It must succeed before the node admits clients, so that
+// the node rejects users who were removed while it was down. It always sends the list, because the
+// engine may have come back with older files.
 func (s *Service) BeforeClients(ctx context.Context, node string) error {
 	if err := s.deliver(ctx, node); err != nil && !isUnmanaged(err) {
 		return fmt.Errorf("updating its users: %w", err)

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// bufferSize is how much a node may send ahead, in bytes.
+	// bufferSize is the flow control window: how many unacknowledged bytes a node may send.
 	bufferSize = 1 << 20
 	// maxFrameBody is the longest body of a frame that is accepted. Engines allow
 	// documents of 20 MiB.
@@ -45,7 +45,7 @@ var ErrStalled = errors.New("the stream makes no progress")
 
 // Reader reads streams from one connection. It is not safe for concurrent use.
 type Reader struct {
-	// Timeout is how long a stream may take for its next frame: 5 min unless it is changed. An
+	// Timeout is how long to wait for a stream's next frame. The default is 5 min, because an
 	// engine may queue a backfill behind others.
 	Timeout time.Duration
 
@@ -56,11 +56,11 @@ type Reader struct {
 	ready bool
 	// busy means that frames of the last request may still arrive.
 	busy bool
-	// unacknowledged are the bytes that the producer still counts as in progress.
+	// unacknowledged counts the received bytes that have not been acknowledged to the producer yet.
 	unacknowledged uint32
 }
 
-// NewReader reads from a DCP connection to a producer. The caller closes it.
+// NewReader returns a reader for conn, a DCP connection to a producer. The caller must close conn.
 func NewReader(conn net.Conn) *Reader {
 	r := &Reader{Timeout: 5 * time.Minute, conn: conn}
 	r.in = bufio.NewReaderSize(largeFrames{r}, readSize)
@@ -79,11 +79,11 @@ func (f largeFrames) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Stream requests a stream, and yields the successful answer and then the stream's frames, without
-// the STREAM_END. A frame is valid until the next one. If the node refuses the request, the error
-// wraps its [mcbp.Status].
+// Stream requests a stream, and yields the successful response and then the stream's frames,
+// without the STREAM_END. Each frame is only valid until the next is yielded. If the node refuses
+// the request, the error wraps its [mcbp.Status].
 //
-// Stream may only be called again if the reader is [Reader.Idle].
+// Stream may only be called again if [Reader.Idle] returns true.
 func (r *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error] {
 	return func(yield func(mcbp.Frame, error) bool) {
 		var frames []byte

@@ -19,11 +19,13 @@ type Document struct {
 	// Rev is only read for managers of earlier releases, which compare it.
 	CAS, Rev          uint64
 	Flags, Expiration uint32
-	// Value is a hash of the value, or of nothing if values are not compared.
+	// Value is a hash of the document's value, or the hash of an empty value if values are not
+	// compared.
 	Value uint64
 }
 
-// same ignores two differences that healthy copies can have.
+// same reports whether d and other are equal, ignoring two differences that healthy
+// copies can have.
 //
 // When an engine prepares a durable delete, it raises the revision of the existing document in the
 // active's memory, and an abort doesn't undo that. Backfills read from memory, so new replicas may
@@ -42,8 +44,8 @@ func (d Document) same(other Document) bool {
 // Difference is a document that is not the same in both copies.
 type Difference struct {
 	Key string
-	// Active and Replica are the seqnos of its versions, 0 for a copy that has none. If the seqnos
-	// are equal, the content or metadata differs.
+	// Active and Replica are the document's seqnos in the two copies, or 0 for a copy that lacks
+	// the document. If the seqnos are equal, the content or metadata differs.
 	Active, Replica uint64
 }
 
@@ -58,7 +60,8 @@ type Documents struct {
 	Purged uint64
 }
 
-// maxOpen is how many documents may be waiting for their counterpart. It bounds the memory.
+// maxOpen limits how many documents from one copy may be waiting for their counterpart in the
+// other, to bound memory use.
 const maxOpen = 200_000
 
 // ErrTooMany means that too many documents differed at the same time to tell which
@@ -78,9 +81,9 @@ func (u unmatched) difference() Difference {
 	return Difference{Key: u.Key, Active: u.Seqno}
 }
 
-// Compare compares two copies, document by document, and returns how many it has seen. While
-// clients write, some differences are only due to the copies being read at different moments: those
-// that remain in a second comparison are real.
+// Compare compares two copies, document by document, and returns the differences and the number of
+// documents seen. While clients write, some differences arise only because the copies are read at
+// different moments: those that remain in a second comparison are real.
 func Compare(active, replica Documents) (found []Difference, count int, err error) {
 	nextActive, stopActive := iter.Pull2(active.All)
 	defer stopActive()

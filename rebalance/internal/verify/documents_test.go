@@ -43,7 +43,7 @@ func streamOf(history []Document, disk, purged uint64) (sent []Document) {
 
 // Copies of one history are equal, however much each has deduplicated or purged. A missing,
 // different or extra document is found.
-func TestDeduplicationAndPurgingAreNoDifference(t *testing.T) {
+func TestComparisonIgnoresDeduplicationAndPurging(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var history []Document
 		for i := range rapid.IntRange(1, 40).Draw(t, "writes") {
@@ -87,7 +87,7 @@ func TestDeduplicationAndPurgingAreNoDifference(t *testing.T) {
 	})
 }
 
-func TestADocumentThatOnlyTheActiveHasDeletedIsFound(t *testing.T) {
+func TestDeletionMissingFromReplicaIsDetected(t *testing.T) {
 	active := []Document{{Key: "k", Seqno: 2, Deleted: true}}
 	replica := []Document{{Key: "k", Seqno: 1}}
 	found, _, err := Compare(Documents{listed(active), 2, 0}, Documents{listed(replica), 2, 0})
@@ -102,7 +102,7 @@ func TestADocumentThatOnlyTheActiveHasDeletedIsFound(t *testing.T) {
 	assert.Empty(t, found, "the replica is only behind")
 }
 
-func TestAStreamThatBreaksOffProvesNothing(t *testing.T) {
+func TestInterruptedStreamIsInconclusive(t *testing.T) {
 	broken := func(yield func(Document, error) bool) { yield(Document{}, errors.New("cut")) }
 	_, _, err := Compare(Documents{All: listed(nil)}, Documents{All: broken})
 	require.ErrorContains(t, err, "cut")
@@ -121,7 +121,7 @@ func TestExpiryTimesMayDifferByASecond(t *testing.T) {
 	}
 }
 
-func TestARevisionRaisedByAnAbortedDurableDeleteIsNoDifference(t *testing.T) {
+func TestComparisonIgnoresRevisionRaisedByAbortedDurableDelete(t *testing.T) {
 	copyWith := func(d Document) Documents {
 		d.Key, d.Seqno = "k", 1
 		return Documents{All: listed([]Document{d}), End: 3}

@@ -28,7 +28,7 @@ type Verdict struct {
 	// Streaming means that it is receiving changes.
 	Behind    uint64
 	Streaming bool
-	// Silent is the node that could not be asked, and Err why.
+	// Silent is the node that could not be queried, and Err is the reason.
 	Silent string
 	Err    error
 }
@@ -75,13 +75,13 @@ type Progress struct {
 // replica holds the observations of one replica.
 type replica struct {
 	verdict Verdict
-	// goal is the active's seqno when it was first seen. high is the replica's last seqno, and
-	// since is when it got there.
+	// goal is the active's seqno when it was first polled. high is the replica's latest seqno, and
+	// since is when the replica reached it.
 	begun      bool
 	goal, high uint64
 	since      time.Time
-	// ahead is the replica's seqno when it was ahead of its active. That may only be because the
-	// active was asked earlier.
+	// ahead is the replica's seqno from a poll in which it was ahead of its active. The cause may
+	// simply be that the active was queried first.
 	ahead uint64
 }
 
@@ -111,7 +111,7 @@ func (p *Progress) Add(l Poll, now time.Time) (again bool) {
 	return again
 }
 
-// judge reports whether the verdict is final.
+// judge updates the replica's verdict from the poll l, and reports whether the verdict is final.
 func (r *replica) judge(l Poll, now time.Time, stallTimeout time.Duration) (final bool) {
 	v := &r.verdict
 	for _, node := range []string{v.Active, v.Node} {

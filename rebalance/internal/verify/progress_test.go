@@ -82,7 +82,7 @@ func TestReplicasAreComparedWhileOthersWrite(t *testing.T) {
 	}
 }
 
-func TestAReplicaThatHasMovedIsJudgedAnew(t *testing.T) {
+func TestMovedReplicaGetsFreshVerdict(t *testing.T) {
 	p := NewProgress(time.Second)
 	assert.True(t, p.Add(seen(activeAt(10), replicaAt(7)), time.Time{}))
 	moved := seen(activeAt(10), replicaAt(10))

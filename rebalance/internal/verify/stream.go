@@ -14,8 +14,8 @@ import (
 // different processes may read the two copies.
 var values = crc64.MakeTable(crc64.ECMA)
 
-// ReadDocuments yields the documents of a vbucket up to a seqno. conn is a DCP connection to a
-// producer, which must be closed afterwards.
+// ReadDocuments yields the documents of vb up to the seqno end. conn is a DCP connection to a
+// producer, and must be closed afterwards.
 func ReadDocuments(conn net.Conn, vb uint16, end uint64) iter.Seq2[Document, error] {
 	return func(yield func(Document, error) bool) {
 		if end == 0 {

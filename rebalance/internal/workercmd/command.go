@@ -20,16 +20,16 @@ type Command interface {
 	String() string
 }
 
-// Change is a [Command] that changes something. A worker executes it only in the epoch that it was
-// prepared for, and changes to the same vbucket in the order they arrived.
+// Change is a [Command] that modifies state. A worker only executes changes of the epoch that the
+// worker is prepared for. It executes changes to the same vbucket in the order of their arrival.
 type Change interface {
 	Command
 	UnderEpoch() uint64
 }
 
-// Ahead is a command together with the next one for the same vbucket. A remote agent may start the
-// second as soon as the first has succeeded, which saves a round trip. The caller still has to send
-// the next one to get its answer.
+// Ahead pairs a command with the next command for the same vbucket. A remote agent may start the
+// second command as soon as the first has succeeded, which saves a round trip. The caller still has
+// to send the second command to get its answer.
 type Ahead struct {
 	Command
 	Next Command
@@ -42,12 +42,13 @@ type Token struct {
 	// Owner controls the vbucket's stream until it is released. If empty, the
 	// replication manager does.
 	Owner string `json:"owner"`
-	// Load, if set, is the [Copies].Load on which the command relies. The worker sets no state and
-	// admits no clients on another incarnation.
+	// Load, if set, identifies the incarnation of the bucket that the command relies on, as in
+	// [Copies].Load. On any other incarnation, the worker refuses to set states or admit clients.
 	Load string `json:"load,omitempty"`
 }
 
-// UnderEpoch makes every command with a token a [Change] of its epoch.
+// UnderEpoch returns the token's epoch. Through this method, every command that embeds a Token
+// implements [Change].
 func (t Token) UnderEpoch() uint64 { return t.Epoch }
 
 // SetState makes a copy active, replica or dead, and creates it if there is none.
@@ -59,10 +60,10 @@ type SetState struct {
 	Topology [][]string `json:"topology,omitempty"`
 }
 
-// SetStream makes a copy replicate from Producer, or closes its stream if that is empty. The answer
-// comes when the stream is up, or closed. A stream that would roll the copy back is refused with a
-// *dcp.RollbackRefused, because a producer that was killed may come back with less data than its
-// replicas.
+// SetStream makes a copy replicate from Producer, or closes the copy's stream if Producer is empty.
+// It is answered once the stream is up, or closed. A stream that would roll the copy back is
+// refused with a *dcp.RollbackRefused, because a producer that was killed may come back with less
+// data than its replicas.
 type SetStream struct {
 	Token
 	VB       uint16 `json:"vb"`
@@ -99,26 +100,26 @@ type CopyState struct {
 	Topology [][]string        `json:"topology,omitempty"`
 }
 
-// OpenStreams opens streams that are not up yet: vbucket to producer.
+// OpenStreams opens the given streams, a map from vbucket to producer, unless they are already up.
 type OpenStreams struct {
 	Token
 	Streams map[uint16]string `json:"streams"`
-	// Resume refuses streams that would roll a copy back, with a *dcp.RollbackRefused. Without it,
-	// rollbacks are allowed on connections that have refused one before, because the copies have
-	// been compared since.
+	// Resume refuses streams that would roll a copy back, with a *dcp.RollbackRefused. If Resume is
+	// false, rollbacks are allowed on connections that have already refused a rollback, because the
+	// copies have been compared since.
 	Resume bool `json:"resume,omitempty"`
 	// Patience, unless 0, is how long to wait for resumed streams. Those that are not up by then
 	// are opened in the background, and don't count as a failure. Agents of earlier releases ignore
 	// it.
 	Patience time.Duration `json:"patience,omitempty"`
-	// ConnectTimeout, unless 0, is how long resumed streams wait for their connection. Those
-	// without one then fail with a *dcp.NotConnectedError, and are opened in the background. Agents
-	// of earlier releases ignore it.
+	// ConnectTimeout, unless 0, is how long resumed streams wait for their connection. Streams that
+	// are still not connected then fail with a *dcp.NotConnectedError, and are opened in the
+	// background. Agents of earlier releases ignore this field.
 	ConnectTimeout time.Duration `json:"connect_timeout,omitempty"`
 }
 
-// EndStreams ends all streams from some producers, even if these hang, and does not restore them.
-// Once it has succeeded, no more data arrives from them.
+// EndStreams ends all streams from the given producers, even hung ones, and does not restore the
+// streams. Once it has succeeded, no more data arrives from these producers.
 type EndStreams struct {
 	Token
 	Producers []string `json:"producers"`
@@ -179,16 +180,16 @@ type Prepare struct {
 // epoch, since such a node is not prepared again.
 type EndReplications struct{}
 
-// Expel closes, on the node's own engine, the streams to consumers whose agents can't be reached: a
-// takeover by one of them could still change the state of a copy here. Ordinary replications
-// reconnect by themselves. It needs no epoch, and is answered with [Expelled] once no takeover by
-// these consumers can change anything here.
+// Expel makes the node's own engine close its streams to consumers whose agents can't be reached,
+// because a takeover by such a consumer could still change the state of a copy on this node.
+// Ordinary replications reconnect by themselves. Expel needs no epoch, and is answered with
+// [Expelled] once no takeover by these consumers can change anything on this node.
 type Expel struct {
 	Consumers []string `json:"consumers"`
 }
 
-// Expelled has the copies that a takeover has left dead. One of the consumers has become active
-// instead, or will when the last message reaches it.
+// Expelled lists the vbuckets whose copies a takeover has set to dead. For each of them, one of the
+// consumers has become active instead, or will when the takeover's last message reaches it.
 type Expelled struct {
 	Dead []uint16 `json:"dead,omitempty"`
 }
@@ -230,8 +231,8 @@ type (
 	ReadReplication struct {
 		VB uint16 `json:"vb"`
 	}
-	// Query asks for all copies and streams, and is answered with [Copies]. To count Items, an
-	// engine opens every copy's file, so don't request them often.
+	// Query asks for all copies and streams, and is answered with [Copies]. Set Items sparingly: to
+	// count items, an engine opens every copy's file.
 	Query struct {
 		Items bool `json:"items,omitempty"`
 	}
@@ -302,29 +303,32 @@ type Replication struct {
 // maps, so clone a map to change it.
 type Copies struct {
 	Copies map[uint16]Copy `json:"copies"`
-	// Streams has the streams that are up, Wanted those that should be: vbucket to producer.
+	// Streams lists the streams that are up, and Wanted those that should be up. Both map a vbucket
+	// to its producer.
 	Streams map[uint16]string `json:"streams"`
 	Wanted  map[uint16]string `json:"wanted"`
-	// Heard is how long ago other nodes last sent something over a replication into this one. It is
-	// in whole minutes, so that answers stay the same unless something has changed.
+	// Heard is, for each other node, the time since it last sent anything over a replication into
+	// this node. It is in whole minutes, so that answers stay the same unless something has
+	// changed.
 	Heard map[string]time.Duration `json:"heard,omitempty"`
-	// Silent is Heard in seconds, for nodes that have been silent for longer than a working
-	// replication ever is.
+	// Silent is like Heard, but in whole seconds. It only lists nodes that have sent nothing for
+	// longer than a healthy replication would.
 	Silent map[string]time.Duration `json:"silent,omitempty"`
 	// Admits means that clients are admitted.
 	Admits bool `json:"admits"`
-	// Load is the ID that the engine got when it loaded the bucket. It is empty if the agent is of
-	// release 0.6, or the incarnation is from that time.
+	// Load identifies the bucket's incarnation: it is the ID that the engine was given when it
+	// loaded the bucket. It is empty if the agent runs release 0.6, or if the bucket was loaded
+	// under that release.
 	Load string `json:"load,omitempty"`
-	// Loaded has the seqnos that the actives had in their files, as far as the engine says. It is
-	// only set until clients are admitted.
+	// Loaded holds the seqno that each active copy had in its file, where the engine reports it. It
+	// is only set until clients are admitted.
 	Loaded map[uint16]uint64 `json:"loaded,omitempty"`
 	// Addr is the node's address at the time of the query. The manager sets it.
 	Addr string `json:"-"`
 }
 
-// Repeats reports whether an answer is known to equal an earlier one, without comparing their
-// copies. Equal answers that don't share their maps count as different.
+// Repeats reports whether c is known to equal earlier, without comparing the individual copies. It
+// returns false for equal answers that don't share their maps.
 func (c Copies) Repeats(earlier Copies) bool {
 	return lists.Shared(c.Copies, earlier.Copies) && lists.Shared(c.Streams, earlier.Streams) && lists.Shared(c.Wanted, earlier.Wanted) &&
 		maps.Equal(c.Heard, earlier.Heard) && maps.Equal(c.Silent, earlier.Silent) &&
@@ -341,22 +345,25 @@ type Copy struct {
 	HighSeqno    uint64 `json:"high_seqno"`
 	Complete     uint64 `json:"complete"`
 	HighPrepared uint64 `json:"high_prepared"`
-	// Completed is the last durable write that was committed or aborted, 0 if there is none or the
-	// agent doesn't say.
+	// Completed is the seqno of the last durable write that was committed or aborted, or 0 if there
+	// is none or the agent doesn't report it.
 	Completed uint64 `json:"completed,omitempty"`
-	// Visible is the last change that clients can read, 0 if the node doesn't say.
+	// Visible is the seqno of the last change that clients can read, or 0 if the node doesn't
+	// report it.
 	Visible   uint64 `json:"visible,omitempty"`
 	Persisted uint64 `json:"persisted"`
 	UUID      uint64 `json:"uuid"`
 	Items     uint64 `json:"items"`
-	// Lag means that a replica has every change that its active had this long ago. It is 0 if that
-	// is unknown: workers in a manager and agents of earlier releases don't measure it.
+	// Lag is the replication lag: the replica has every change that its active had this long ago.
+	// It is 0 if unknown. Neither workers that run inside a manager nor agents of earlier releases
+	// measure it.
 	Lag time.Duration `json:"lag,omitempty"`
 }
 
-// LastDurable returns the seqno up to which the copy may have durable writes. That is HighPrepared,
-// unless the copy has seen a write decided that it hasn't confirmed: then it is waiting for its
-// disk, as a replica does after a backfill, and any of its changes may be durable.
+// LastDurable returns the seqno up to which the copy may have durable writes. This is normally
+// HighPrepared. The exception is a copy that has seen the commit or abort of a write that it hasn't
+// confirmed. Such a copy is waiting for its disk, as a replica does after a backfill, and any of
+// its changes may be durable.
 func (c Copy) LastDurable() uint64 {
 	if c.Completed > c.HighPrepared && c.Persisted < c.Complete {
 		return max(c.HighPrepared, c.Complete)

@@ -2,9 +2,9 @@ package workercmd
 
 import "slices"
 
-// Queue orders changes: those to the same vbucket run one at a time, in the order they arrived,
-// others in parallel. A change that may affect any vbucket runs exclusively. The zero value is
-// empty.
+// Queue orders changes. Changes to the same vbucket run one at a time, in the order of their
+// arrival, and changes to different vbuckets run in parallel. A change that may affect any vbucket
+// runs exclusively. The zero value is an empty queue.
 type Queue struct {
 	waiting []Queued
 	running map[int]reach

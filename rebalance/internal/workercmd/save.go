@@ -1,7 +1,8 @@
 package workercmd
 
-// Save writes the diverged changes of one node's copies to files. The copies must be replicas
-// without a stream into them. Without Tails, it only asks whether there is a folder for such files.
+// Save writes the diverged changes of one node's copies to files. The copies must be replicas with
+// no incoming stream. If Tails is empty, the command only checks whether a folder is configured for
+// such files.
 type Save struct {
 	Bucket string `json:"bucket"`
 	// UUID and VBuckets describe the bucket.

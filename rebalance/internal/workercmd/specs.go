@@ -62,7 +62,7 @@ var Specs = []Spec{
 	{"query", Query{}, Copies{}, read, Unordered, queryTimeout},
 }
 
-// SpecOf returns the row of a command. Its Name is empty if there is none.
+// SpecOf returns the entry for c in [Specs]. If there is none, the result's Name is empty.
 func SpecOf(c Command) Spec {
 	for _, spec := range Specs {
 		if reflect.TypeOf(spec.Command) == reflect.TypeOf(c) {
@@ -72,7 +72,7 @@ func SpecOf(c Command) Spec {
 	return Spec{}
 }
 
-// ScopeOf returns the scope of a command, and its vbucket if that is [OneVBucket].
+// ScopeOf returns the scope of c and, if the scope is [OneVBucket], its vbucket.
 func ScopeOf(c Command) (scope Scope, vb uint16) {
 	if scope = SpecOf(c).Scope; scope == OneVBucket {
 		vb = uint16(reflect.ValueOf(c).FieldByName("VB").Uint())
@@ -90,8 +90,8 @@ type Limits struct {
 	Replication dcp.Limits
 }
 
-// Timeout returns a worker's timeout for a command. It is 0 if the replication or the engine has
-// one of its own.
+// Timeout returns a worker's timeout for c. It returns 0 if the replication or the engine enforces
+// its own timeout.
 func (l Limits) Timeout(c Command) time.Duration {
 	if timeout := SpecOf(c).timeout; timeout != nil {
 		return timeout(l, c)

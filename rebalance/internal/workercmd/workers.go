@@ -33,12 +33,12 @@ type Workers interface {
 	Carried() uint64
 }
 
-// Confirmed is, by vbucket, the highest seqno up to which a node can have acknowledged durable
-// writes to the active. Missing ones are unknown.
+// Confirmed maps each vbucket to the highest seqno up to which a node may have acknowledged durable
+// writes to the active. For a vbucket without an entry, that seqno is unknown.
 type Confirmed map[uint16]uint64
 
-// Block identifies the copies on which a failover has blocked writes: by the ID of their
-// incarnation, and by their UUIDs in case it has none.
+// Block identifies the copies on which a failover has blocked writes. It uses the ID of the
+// bucket's incarnation, and the copies' UUIDs as a fallback if the incarnation has no ID.
 type Block struct {
 	Load  string
 	UUIDs map[uint16]uint64
@@ -57,8 +57,8 @@ func WithTimeout[T any](ctx context.Context, timeout time.Duration, f func(conte
 	return f(ctx)
 }
 
-// Go runs f in a goroutine of a process. Its context ends with the process, or when
-// cancel is called.
+// Go runs f in a goroutine that belongs to c's process. f's context is cancelled when the process
+// ends, or when cancel is called.
 func Go(c *actors.Context, f func(ctx context.Context) any) (cancel context.CancelFunc) {
 	stopped, cancel := context.WithCancel(context.Background())
 	c.Go(func(ctx context.Context) any {

@@ -26,7 +26,7 @@ type calls interface {
 	Agree(ctx context.Context) error
 	// Members queries the health of each endpoint.
 	Members(ctx context.Context) []Member
-	// Peers returns the peer URL of each member that etcd has.
+	// Peers returns the peer URL of each member of the etcd cluster.
 	Peers(ctx context.Context) ([]string, error)
 	// Read returns up to limit keys in the range [from, before). It sees all earlier writes.
 	Read(ctx context.Context, from, before string, limit int) ([]pair, error)
@@ -49,8 +49,8 @@ type change struct {
 	lease  int64
 }
 
-// client implements calls. It sticks to one member until a call fails. etcd's own client uses the
-// members in turn, and would keep returning to a hanging one for ten seconds.
+// client implements the calls interface. It sticks to one member until a call fails. etcd's own
+// client uses the members round-robin, and would keep returning to a hung member for ten seconds.
 type client struct {
 	members  []*member
 	failures atomic.Int64
@@ -58,8 +58,8 @@ type client struct {
 	cluster atomic.Uint64
 
 	life context.Context //nolint:containedctx // ends when the client is closed
-	// asking counts the goroutines that ask several members at once. Their caller may not wait for
-	// the slowest.
+	// asking tracks the goroutines that query several members at once, because their caller might
+	// return before the slowest has finished.
 	asking sync.WaitGroup
 }
 
@@ -97,9 +97,9 @@ func (c *client) do(request call) error {
 	return err
 }
 
-// each asks all members at once, and yields their answers as they come, until ctx ends. The
-// requests don't end with ctx but after callTimeout, so a member that is only a little slower than
-// the others keeps its stream.
+// each queries all members concurrently, and yields their answers as they arrive, until ctx ends.
+// The requests are not cancelled with ctx, but time out after callTimeout, so that a member that is
+// only a little slower than the others doesn't lose its renewal stream.
 func each[T any](ctx context.Context, c *client, ask func(context.Context, *member) T) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		answers := make(chan T, len(c.members))
@@ -123,9 +123,9 @@ func each[T any](ctx context.Context, c *client, ask func(context.Context, *memb
 	}
 }
 
-// KeepAliveOnce asks all members, because trying one after the other takes too long if etcd's
-// leader hangs: the others pass the renewal on to it, and hang too until they have elected a new
-// one.
+// KeepAliveOnce sends the renewal to all members at once. Trying them in turn would take too long
+// if etcd's leader hangs: the other members forward the renewal to the leader, and so hang too
+// until they have elected a new one.
 func (c *client) KeepAliveOnce(ctx context.Context, lease int64) error {
 	var failure error
 	for err := range each(ctx, c, func(ctx context.Context, m *member) error {
@@ -222,8 +222,8 @@ func (c *client) Revoke(ctx context.Context, lease int64) error {
 	})
 }
 
-// refusal returns why etcd would reject a repeated write, or nil if that isn't known. The write
-// that fills etcd is applied despite its error.
+// refusal returns an error if err shows that etcd would also reject a retry of the write, and nil
+// otherwise. Note that the write that exhausts etcd's space is applied despite its error.
 func refusal(err error) error {
 	switch {
 	case errors.Is(err, rpctypes.ErrNoSpace):

@@ -2,8 +2,8 @@ package etcd
 
 // attempt is a transaction that has been sent at least once.
 type attempt struct {
-	// leader is our value of the leader key. last is the head that we last loaded or wrote, and
-	// next the head that this transaction writes.
+	// leader is our value of the leader key. last is the value of the head key that we last loaded
+	// or wrote, and next is the value that this transaction writes.
 	leader, last, next string
 	// unanswered means that an earlier try had no answer, so it may have been applied,
 	// or may still be.

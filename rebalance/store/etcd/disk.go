@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Under the prefix are:
+// These keys are stored under the prefix:
 //
 //	leader        the manager that has the store, in JSON; it has a lease
 //	standbys/ID   a standby, in JSON; it has a lease
@@ -42,7 +42,8 @@ const (
 	largeValue = 4 << 10
 	// hugeValue is the size above which values need stronger compression to fit into a request.
 	hugeValue = 1 << 20
-	// pageSize bounds the entries in an answer, which has to arrive in time.
+	// pageSize limits the number of entries per read, so that the response arrives
+	// within the timeout.
 	pageSize = 32
 )
 

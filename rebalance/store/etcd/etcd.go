@@ -1,5 +1,5 @@
-// Package etcd keeps a manager's store in etcd, for clusters with several managers. The leader is
-// the manager that has the store open, and [Open] waits until no other manager has.
+// Package etcd keeps a manager's store in etcd, for clusters with several managers. The manager
+// that has the store open is the leader. [Open] waits until no other manager has the store open.
 package etcd
 
 import (
@@ -113,7 +113,8 @@ type waiter struct {
 	announcement announcement
 }
 
-// candidate is the last lease with which we have tried to lead. The answer may have been lost.
+// candidate describes our last attempt to become the leader, and its lease. It is kept because
+// etcd's answer may have been lost.
 type candidate struct {
 	id     int64
 	leader string
@@ -147,8 +148,7 @@ func (w *waiter) open(ctx context.Context) (*Store, error) {
 	}
 }
 
-// try opens the store if no other manager holds it. It returns neither store nor error
-// if we have to wait.
+// try opens the store if no other manager holds it. It returns nil, nil if we have to keep waiting.
 func (w *waiter) try(ctx context.Context) (*Store, error) {
 	unfit, profile := w.Fitness(), w.Profile()
 	leader, err := w.elect(ctx, profile, unfit != nil)
@@ -211,8 +211,8 @@ func (w *waiter) report(now Wait) {
 	}
 }
 
-// elect returns the leader. If there is none, we try to become it, unless we are unfit and other
-// standbys may still do so.
+// elect returns the current leader. If there is none, it tries to make this manager the leader,
+// unless this manager is unfit and other standbys still have time to go first.
 func (w *waiter) elect(ctx context.Context, profile Profile, unfit bool) (leader string, err error) {
 	fresh := w.calls == nil
 	if fresh {
@@ -298,7 +298,7 @@ func (w *waiter) lead(ctx context.Context) (*Store, error) {
 	return nil, err
 }
 
-// leaderDocument is the value of the key leader.
+// leaderDocument is the value stored under the leader key.
 type leaderDocument struct {
 	ID   string `json:"id"`
 	Name string `json:"name"`

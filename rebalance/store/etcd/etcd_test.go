@@ -218,7 +218,7 @@ func TestAWriteSurvivesALostAnswer(t *testing.T) {
 
 // A manager stands still for a minute, in the middle of a write or between two. When it resumes,
 // another manager leads, and none of its writes succeeds.
-func TestAManagerThatWakesUpWritesNothing(t *testing.T) {
+func TestFrozenManagerCannotWriteAfterLosingLeadership(t *testing.T) {
 	for _, during := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			etcd := newFakeEtcd()
@@ -252,7 +252,7 @@ func TestAManagerThatWakesUpWritesNothing(t *testing.T) {
 	}
 }
 
-func TestAChangeToEtcdFromOutsideLosesTheStore(t *testing.T) {
+func TestExternalEtcdChangeMarksStoreAsLost(t *testing.T) {
 	for what, c := range map[string]struct {
 		change  func(values, older map[string]string)
 		because string
@@ -278,7 +278,7 @@ func TestAChangeToEtcdFromOutsideLosesTheStore(t *testing.T) {
 	}
 }
 
-func TestALostLeaseLosesTheStore(t *testing.T) {
+func TestLeaseLossMarksStoreAsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		etcd := newFakeEtcd()
 		s := lead(t, &link{fakeEtcd: etcd}, "m1")
@@ -388,7 +388,7 @@ func (l slowLink) Read(ctx context.Context, from, before string, limit int) ([]p
 	return l.link.Read(ctx, from, before, limit)
 }
 
-func TestAStoreThatCannotBeLoadedNowIsTriedAgain(t *testing.T) {
+func TestTemporaryStoreLoadFailureIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := slowLink{&link{fakeEtcd: newFakeEtcd()}, time.Now().Add(time.Minute)}
 		m := start(t, l, "m1", false)
@@ -410,7 +410,7 @@ func TestAStoreThatCannotBeLoadedNowIsTriedAgain(t *testing.T) {
 }
 
 // An etcd that renews leases and writes nothing isn't waited for either.
-func TestAWriteThatIsNeverAnsweredLosesTheStore(t *testing.T) {
+func TestUnansweredWriteMarksStoreAsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &link{fakeEtcd: newFakeEtcd(), outcome: func(write int) callOutcome { return min(callOutcome(write-1), unheard) }}
 		s := lead(t, l, "m1")
@@ -465,7 +465,7 @@ func TestACorruptStoreIsReportedAndItsLeaseReleased(t *testing.T) {
 	}
 }
 
-func TestATooLargeValueHasItsOwnError(t *testing.T) {
+func TestOversizedValueReturnsDistinctError(t *testing.T) {
 	require.ErrorIs(t, refusal(rpctypes.ErrRequestTooLarge), store.ErrTooLarge)
 	require.ErrorIs(t, refusal(status.Error(codes.ResourceExhausted, "larger than max")), store.ErrTooLarge)
 	require.NotErrorIs(t, refusal(rpctypes.ErrNoSpace), store.ErrTooLarge)

@@ -52,7 +52,7 @@ func (c *client) Members(ctx context.Context) []Member {
 	return all
 }
 
-// Peers returns the sorted peer URLs of the members that etcd really has, including learners. They
+// Peers returns the sorted peer URLs of the etcd cluster's actual members, including learners. They
 // may differ from the configured endpoints.
 func (s *Store) Peers(ctx context.Context) ([]string, error) { return s.calls.Peers(ctx) }
 
@@ -65,8 +65,8 @@ func (c *client) Peers(ctx context.Context) ([]string, error) {
 	return nil, cmp.Or(ctx.Err(), errors.New("no endpoint of etcd lists its members"))
 }
 
-// listPeers returns nil unless a member of the agreed cluster answers. The request is linearizable,
-// so a member that was removed doesn't answer it.
+// listPeers asks m for the peer URLs. It returns nil if m doesn't answer, or doesn't belong to the
+// agreed cluster. The request is linearizable, so a member that has been removed doesn't answer it.
 func (c *client) listPeers(ctx context.Context, m *member) (urls []string) {
 	cluster, err := m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
 		list, err := pb.NewClusterClient(c.ActiveConnection()).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
@@ -104,8 +104,8 @@ func (c *client) examine(ctx context.Context, m *member) Member {
 	return member
 }
 
-// tryWrite sends a write whose condition never holds. A full etcd refuses it before it looks at the
-// condition.
+// tryWrite checks whether etcd accepts writes, by sending a write whose condition never holds. If
+// etcd is out of space, it refuses the write before evaluating the condition.
 func (m *member) tryWrite(ctx context.Context) error {
 	key := m.options.Prefix + leaderKey
 	_, err := m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {

@@ -15,12 +15,12 @@ import (
 
 const (
 	// leaseTime is how long etcd waits for a renewal. We give the lease up earlier, after ownTime.
-	// etcd counts from when a renewal arrives, and we count from when it was sent.
+	// etcd measures from the arrival of a renewal, whereas we measure from when it was sent.
 	leaseTime     = 5 * time.Second
 	ownTime       = 4 * time.Second
 	renewInterval = time.Second
-	// requestTimeout is how long etcd may fail other requests, while still renewing the lease,
-	// before we give the lease up.
+	// requestTimeout is how long requests may keep failing before we give the lease up, even if its
+	// renewals still succeed.
 	requestTimeout = 10 * time.Second
 	// callTimeout is the timeout of a call. After a timeout, the client tries the next endpoint.
 	callTimeout = time.Second
@@ -78,8 +78,8 @@ func (l *lease) keepAlive() {
 	}
 }
 
-// retry calls f until it reports that it is done. If our deadline for the lease passes first, or
-// requestTimeout does, the lease is lost.
+// retry calls f until f reports that it is done. The lease is lost if our deadline for it passes
+// first, or if requestTimeout expires.
 func (l *lease) retry(f func(ctx context.Context) (done bool, err error)) error {
 	limit := timing.BootTime().Add(requestTimeout)
 	left := func() time.Duration {
@@ -106,8 +106,8 @@ func (l *lease) retry(f func(ctx context.Context) (done bool, err error)) error 
 	}
 }
 
-// extend moves our deadline for the lease after a successful renewal, counting from
-// when that was sent.
+// extend moves our deadline for the lease after a successful renewal, counting from sent, the time
+// at which the renewal was sent.
 func (l *lease) extend(sent time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -18,8 +18,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
-// member is the connection to one endpoint. It is made on first use, and again after it has failed,
-// each time with the current certificates and password.
+// member is the connection to one endpoint. It connects on first use and reconnects after a
+// failure, each time with the current certificates and password.
 type member struct {
 	options  *Options
 	endpoint string
@@ -29,8 +29,8 @@ type member struct {
 	mu     sync.Mutex
 	client *clientv3.Client
 
-	// renewing guards the stream of renewals. It stays open, because etcd's client logs in again
-	// for every stream.
+	// renewing guards the stream for lease renewals. The stream is kept open, because etcd's client
+	// logs in again for every new stream.
 	renewing    sync.Mutex
 	renewals    pb.Lease_LeaseKeepAliveClient
 	endRenewals context.CancelFunc
@@ -121,7 +121,8 @@ func (m *member) renew(ctx context.Context, lease int64) (cluster uint64, alive 
 		}
 		stop := context.AfterFunc(ctx, m.endRenewals)
 		defer func() {
-			// After a failure, a late answer could pass for that of the next renewal.
+			// Close the stream after a failure, or a late response could be mistaken for the
+			// response to the next renewal.
 			if !stop() || err != nil {
 				m.endRenewals()
 				m.renewals = nil

@@ -9,11 +9,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// The manager of a replaced machine still has a valid login for etcd, and an outdated
-// configuration. So the other managers record its ID in etcd, where it finds out that it must not
-// lead. This guards against a machine that starts by accident, not against a stolen key.
+// The manager on a replaced machine still has valid etcd credentials, but an outdated
+// configuration. So the other managers record its ID in etcd as retired, and a manager that finds
+// its own ID there refuses to lead. This guards against a machine that is started by accident, not
+// against a stolen key.
 
-// Profile is what a manager tells the other managers.
+// Profile is the information that a manager advertises to the other managers.
 type Profile struct {
 	// ID distinguishes the manager from a successor with the same name and address. It must stay
 	// the same when the manager restarts. A manager without an ID can't be retired.
@@ -40,8 +41,8 @@ func (s *Store) RetiredManagers(ctx context.Context) ([]Standby, error) {
 	return s.readAnnouncements(ctx, straysKey, afterStrays)
 }
 
-// syncRetired returns [ErrRetired] if this manager is retired. Otherwise it records the retired IDs
-// that etcd lacks, as it does after it has lost its data.
+// syncRetired returns [ErrRetired] if this manager is retired. Otherwise it records any retired IDs
+// that are missing from etcd, for example because etcd has lost its data.
 func (o *Options) syncRetired(ctx context.Context, c calls, profile Profile) error {
 	if profile.ID == "" && len(profile.Retired) == 0 {
 		return nil
@@ -56,7 +57,8 @@ func (o *Options) syncRetired(ctx context.Context, c calls, profile Profile) err
 			return ErrRetired
 		}
 		for _, id := range profile.Retired {
-			// If the managers share an ID, recording it would leave none that could lead.
+			// Never record our own ID as retired: if all managers share that ID, none
+			// of them could lead.
 			if id == "" || id == profile.ID || slices.Contains(recorded, record(id)) {
 				continue
 			}
@@ -69,8 +71,8 @@ func (o *Options) syncRetired(ctx context.Context, c calls, profile Profile) err
 	})
 }
 
-// watchRetirement gives up the store if this manager is retired while it leads. The lease's
-// renewals deal with any failure of etcd.
+// watchRetirement gives up the store if this manager is retired while it leads. It leaves the
+// handling of etcd failures to the lease renewal.
 func (s *Store) watchRetirement() {
 	for timing.Sleep(s.ctx, retirementInterval) {
 		if err := s.options.syncRetired(s.ctx, s.calls, s.options.Profile()); errors.Is(err, ErrRetired) {

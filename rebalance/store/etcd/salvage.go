@@ -43,7 +43,7 @@ type salvagedDisk struct{ path, prefix string }
 func (salvagedDisk) Commit([]store.Change) error { return nil }
 func (salvagedDisk) Close() error                { return nil }
 
-// Load replays the database's bucket "key", which has the changes in order. A deletion is a change
+// Load replays the bbolt bucket "key", which lists etcd's changes in order. A deletion is a change
 // without a value.
 func (s salvagedDisk) Load() (entries []store.Entry, revision uint64, err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))

@@ -21,7 +21,8 @@ var _ store.Shared = (*Store)(nil)
 const (
 	// maxStandbys bounds the answer of [Store.Standbys].
 	maxStandbys = 32
-	// unfitDelay is how long an unfit standby lets the others go first.
+	// unfitDelay is how long an unfit standby waits for another standby to become the leader,
+	// before it tries itself.
 	unfitDelay = 3 * time.Second
 )
 
@@ -56,8 +57,8 @@ type announcement struct {
 	stored *Standby // nil until it is stored in etcd
 }
 
-// announce tells the leader about this manager, under standbysKey or straysKey. Until that
-// succeeds, the leader reports a standby as missing.
+// announce registers this manager under standbysKey or straysKey, so that the leader can see it.
+// Until this succeeds, the leader reports the standby as missing.
 func (w *waiter) announce(ctx context.Context, under string, profile Profile, unfit error) {
 	a, standby := &w.announcement, Standby{Name: w.Name, URL: w.URL, BucketKinds: true, BucketSettings: true}
 	standby.ID, standby.Settings = profile.ID, profile.Settings

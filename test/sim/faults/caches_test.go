@@ -109,7 +109,7 @@ func (w *cacheWorld) requireEqualCopies() {
 	require.True(w.t, report.Equal, "%+v", report.Differences)
 }
 
-func TestACacheTakesNewKeysForEver(t *testing.T) {
+func TestCacheAcceptsNewKeysIndefinitely(t *testing.T) {
 	withCache(t, 2, rebalance.BucketConfig{}, func(t *testing.T, w *cacheWorld) {
 		assert.Less(t, w.writeFor(50*time.Second, smallValue), 0.02)
 		assert.Greater(t, 2*w.statistic("n0", "curr_items")*(keyLength+smallValue), w.quota/5)
@@ -120,7 +120,7 @@ func TestACacheTakesNewKeysForEver(t *testing.T) {
 	})
 }
 
-func TestACacheKeepsTheUsersTombstoneAgeAndSaysWhenTheyFillIt(t *testing.T) {
+func TestCacheKeepsConfiguredTombstoneAgeAndWarnsWhenFullOfTombstones(t *testing.T) {
 	var config rebalance.BucketConfig
 	config.TombstoneAge = "2h"
 	withCache(t, 1, config, func(t *testing.T, w *cacheWorld) {
@@ -182,7 +182,7 @@ func TestAFullCacheCanBeRebalancedAfterACrash(t *testing.T) {
 
 // A new copy doesn't know which tombstones its producer had purged, but an older
 // replica still has them.
-func TestACachesCopiesAreEqualWhateverTheyHavePurged(t *testing.T) {
+func TestCacheCopiesCompareEqualRegardlessOfPurgedTombstones(t *testing.T) {
 	withCache(t, 3, rebalance.BucketConfig{}, func(t *testing.T, w *cacheWorld) {
 		w.rebalanceOnto("n0", "n1")
 		client := w.connect("n0")

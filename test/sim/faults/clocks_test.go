@@ -37,7 +37,7 @@ func (w *world) reports() []rebalance.Report {
 	return reports
 }
 
-func TestClocksAReturnTakesOneRebalance(t *testing.T) {
+func TestClockSkewNodeReturnNeedsOnlyOneRebalance(t *testing.T) {
 	withWrongClocks(t, func(w *world, handOver func()) {
 		w.diverge()
 		handOver()
@@ -53,7 +53,7 @@ func TestClocksAReturnTakesOneRebalance(t *testing.T) {
 	})
 }
 
-func TestClocksTheRebuildIsNotDelayed(t *testing.T) {
+func TestClockSkewDoesNotDelayRebuild(t *testing.T) {
 	withWrongClocks(t, func(w *world, handOver func()) {
 		w.tell("auto after_s=1 rebuild_after_s=10", "kill n1", "wait 3s")
 		require.NotNil(w.t, w.status().AutoFailover.Rebuild)
@@ -75,7 +75,7 @@ func (w *world) loseWrites() {
 	require.NotEqual(w.t, "vbuckets with a possible loss: 0", w.possibleLosses())
 }
 
-func TestClocksALossBeforeTheFailoverKeepsNoNodeOut(t *testing.T) {
+func TestClockSkewLossBeforeFailoverDoesNotBlockAddBack(t *testing.T) {
 	withWrongClocks(t, func(w *world, handOver func()) {
 		w.loseWrites()
 		handOver()
@@ -85,7 +85,7 @@ func TestClocksALossBeforeTheFailoverKeepsNoNodeOut(t *testing.T) {
 	})
 }
 
-func TestClocksALossAfterTheFailoverKeepsTheNodeOut(t *testing.T) {
+func TestClockSkewLossAfterFailoverStillBlocksAddBack(t *testing.T) {
 	withWrongClocks(t, func(w *world, handOver func()) {
 		w.diverge()
 		handOver()
@@ -99,7 +99,7 @@ func TestClocksALossAfterTheFailoverKeepsTheNodeOut(t *testing.T) {
 }
 
 // While no manager runs, the replicas of n1 fall behind, and then n1 dies.
-func TestClocksAStoredTimeProvesNoReplicaInSync(t *testing.T) {
+func TestClockSkewDoesNotMakeLaggingReplicaCountAsInSync(t *testing.T) {
 	withWrongClocks(t, func(w *world, handOver func()) {
 		defer w.startWriters()()
 		w.tell("hang n0", "wait 12s", "unhang n0", "wait 12s") // so that this manager stores its times
@@ -111,7 +111,7 @@ func TestClocksAStoredTimeProvesNoReplicaInSync(t *testing.T) {
 	}, "20s") // too little for the next leader to notice
 }
 
-func TestClocksMaintenanceStaysOver(t *testing.T) {
+func TestClockSkewDoesNotReopenMaintenanceWindow(t *testing.T) {
 	t.Parallel()
 	for name, steps := range map[string][]string{"ended": {"maintenance off"}, "expired": {"wait 4s"}} {
 		t.Run(name, func(t *testing.T) {
@@ -126,7 +126,7 @@ func TestClocksMaintenanceStaysOver(t *testing.T) {
 	}
 }
 
-func TestClocksMaintenanceIsNotProlonged(t *testing.T) {
+func TestClockSkewDoesNotProlongMaintenanceWindow(t *testing.T) {
 	withWrongClocks(t, func(w *world, handOver func()) {
 		_, err := w.manager.StartMaintenance(w.t.Context(), 3*time.Second, "")
 		require.NoError(w.t, err)
@@ -136,7 +136,7 @@ func TestClocksMaintenanceIsNotProlonged(t *testing.T) {
 	})
 }
 
-func TestClocksTheLastReportIsKeptAndComesFirst(t *testing.T) {
+func TestClockSkewDoesNotDropOrReorderLatestReport(t *testing.T) {
 	withWrongClocks(t, func(w *world, handOver func()) {
 		for range 5 {
 			require.NoError(w.t, w.rebalance(w.t.Context()))

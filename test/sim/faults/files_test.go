@@ -93,7 +93,7 @@ var loading = fault.Match{
 	Opcodes: []mcbp.Opcode{mcbp.OpSetVBucket}, Where: func(f mcbp.Frame) bool { return bytes.Contains(f.Value(), []byte("use_snapshot")) },
 }
 
-func TestACopyWhoseFilesFailIsBuiltByDCP(t *testing.T) {
+func TestFailedFileCopyFallsBackToDCP(t *testing.T) {
 	t.Parallel()
 	fragments := frames(mcbp.OpGetFileFragment, fault.Sent)
 	for name, test := range map[string]struct {
@@ -225,7 +225,7 @@ func TestOldSnapshotsAreNotCopied(t *testing.T) {
 	})
 }
 
-func TestAnEngineThatHangsOnAReleaseIsNamed(t *testing.T) {
+func TestEngineHangingOnSnapshotReleaseIsReported(t *testing.T) {
 	t.Parallel()
 	withFiles(t, false, func(w *world) {
 		run, _ := w.leaveOldSnapshots()
@@ -369,7 +369,7 @@ func TestTheLastReleaseDoesNotOpenAStoreWithFullEviction(t *testing.T) {
 
 // Engine 8.0 answers like this until it is restarted, if a connection was closed while
 // it loaded files.
-func TestAVBucketThatAnInterruptedLoadBlocksIsExplained(t *testing.T) {
+func TestVBucketBlockedByInterruptedFileLoadIsExplained(t *testing.T) {
 	t.Parallel()
 	withFiles(t, true, func(w *world) {
 		_, target := w.firstCopy()
@@ -384,7 +384,7 @@ func TestAVBucketThatAnInterruptedLoadBlocksIsExplained(t *testing.T) {
 	})
 }
 
-func TestAManagerThatShutsDownWaitsForALoad(t *testing.T) {
+func TestManagerShutdownWaitsForFileLoad(t *testing.T) {
 	t.Parallel()
 	withFiles(t, false, func(w *world) {
 		_, target := w.firstCopy()

@@ -258,7 +258,7 @@ func (c *chaos) account() {
 }
 
 // Stopping a rebalance for a failover takes time, in which anything may happen.
-func TestTheRulesAreCheckedAgainWhenTheRebalanceHasStopped(t *testing.T) {
+func TestFailoverRulesAreRecheckedAfterRebalanceStops(t *testing.T) {
 	t.Parallel()
 	inTime(t, func(t *testing.T) {
 		w := newWorld(t, shape{nodes: 4, replicas: 1, agents: true}, 1, new(counts))

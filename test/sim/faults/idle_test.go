@@ -127,7 +127,7 @@ func threeNodes(bucket string) shape {
 
 // One move hangs, so that the rebalance is still running when the others have given n1 new
 // replicas.
-func TestAnEphemeralActiveCrashesDuringARebalanceWithAWriteOnItsWay(t *testing.T) {
+func TestEphemeralActiveCrashesDuringRebalanceWithWriteInFlight(t *testing.T) {
 	runIdleStory(t, threeNodes("orders:ephemeral"), `
 		write, idle 6s, drop n1 n2, await-poll, start-rebalance n2, idle 1s
 		withhold n1, crash n1, deliver, mend-network, start n1, idle 25s, buckets -> `+allWell)
@@ -192,21 +192,21 @@ func TestCleanStopsRaiseNoAlarm(t *testing.T) {
 }
 
 // No manager has seen the writes that the older files lack, so only the late peers can reveal them.
-func TestOlderFilesAreFoundAlthoughThePeersBootLater(t *testing.T) {
+func TestOutdatedFilesAreDetectedEvenIfPeersBootLater(t *testing.T) {
 	runIdleStory(t, threeNodes("orders"), `
 		write, idle 12s, stop n0, save n0, start n0, idle 12s, stop-manager, write, idle 6s, halt n0, halt n1, halt n2, restore n0
 		boot n0, start-manager, idle 12s, boot n1, boot n2, idle 15s, usable -> true`)
 }
 
 // Neither a manager nor a replica has seen the writes that the older files lack.
-func TestOlderFilesAreFoundWithoutReplicas(t *testing.T) {
+func TestOutdatedFilesAreDetectedWithoutReplicas(t *testing.T) {
 	runIdleStory(t, threeNodes("orders"), `
 		write, idle 12s, shearpin failover n1 -> ok
 		idle 12s, stop n0, save n0, start n0, idle 12s, stop-manager, write, idle 6s, stop n0, restore n0
 		start n0, start-manager, idle 15s, buckets -> a possible loss`)
 }
 
-func TestAMachineStaysDeadAfterAPowerFailure(t *testing.T) {
+func TestMachineLostInPowerFailureNeedsUnsafeFailover(t *testing.T) {
 	t.Parallel()
 	for replicas := 1; replicas <= 2; replicas++ {
 		t.Run(fmt.Sprint(replicas, " replicas"), func(t *testing.T) {

@@ -34,7 +34,7 @@ func selfHealing(t *testing.T, name string, nodes int, test func(*testing.T, *wo
 	})
 }
 
-func TestANodeThatWasLeavingDoesNotReturn(t *testing.T) {
+func TestLeavingNodeIsNotAddedBackAutomatically(t *testing.T) {
 	t.Parallel()
 	const remove = "shearpin rebalance --remove n3"
 	for story, advised := range map[string]string{
@@ -121,7 +121,7 @@ func TestNoCommandIsAdvisedForANodeThatReturnsByItself(t *testing.T) {
 	}
 }
 
-func TestAdviceToFailOverAllowsForTheAutomaticFailover(t *testing.T) {
+func TestFailoverAdviceAccountsForAutomaticFailover(t *testing.T) {
 	t.Parallel()
 	selfHealing(t, "an engine stops", 4, func(t *testing.T, w *world) {
 		w.tell("stop n1", "wait 2s")

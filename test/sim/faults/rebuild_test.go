@@ -152,7 +152,7 @@ func TestTheRebuildIgnoresTheNodeThatWasFailedOver(t *testing.T) {
 
 // Durable writes fail until the rebuild is complete. Time is virtual here, so a janitor run only
 // takes long if it waits for something.
-func TestTheRebuildWaitsForNoNodeThatIsFailedOver(t *testing.T) {
+func TestRebuildDoesNotWaitForFailedOverNode(t *testing.T) {
 	t.Parallel()
 	for _, fault := range []string{"cut n3", "freeze n3", "kill n3, kill-agent n3", "kill n3"} {
 		selfHealing(t, fault, 4, func(t *testing.T, w *world) {

@@ -154,7 +154,7 @@ func (w *world) requireOnlySaved(keys map[vbucket][]string) {
 	require.Empty(w.t, w.check())
 }
 
-func TestANodeThatWasCutOffReturns(t *testing.T) {
+func TestPartitionedNodeIsAddedBack(t *testing.T) {
 	t.Parallel()
 	for name, story := range map[string]string{
 		"as it is":           "join n1",
@@ -194,7 +194,7 @@ func TestANodeThatWasCutOffReturns(t *testing.T) {
 
 // systemd stops the manager, the engine and the agent in this order. The next manager can only
 // learn of the shutdown from the agent.
-func TestAMachineThatShutsDownWithTheManagerGetsTwoMinutes(t *testing.T) {
+func TestMachineShutDownWithManagerGetsTwoMinuteGracePeriod(t *testing.T) {
 	t.Parallel()
 	inTime(t, func(t *testing.T) {
 		// two nodes must replicate from n1, to prove when it stopped
@@ -224,7 +224,7 @@ func TestAMachineThatShutsDownWithTheManagerGetsTwoMinutes(t *testing.T) {
 	})
 }
 
-func TestANodeWithAnEmptyDiskReturns(t *testing.T) {
+func TestNodeWithEmptyDiskIsAddedBack(t *testing.T) {
 	t.Parallel()
 	inTime(t, func(t *testing.T) {
 		w := newWorld(t, shape{nodes: 3, replicas: 1, agents: true}, 1, new(counts))
@@ -237,7 +237,7 @@ func TestANodeWithAnEmptyDiskReturns(t *testing.T) {
 	})
 }
 
-func TestANodeStaysOutUntilItsChangesAreSaved(t *testing.T) {
+func TestNodeIsNotAddedBackUntilDivergedChangesAreSaved(t *testing.T) {
 	t.Parallel()
 	inTime(t, func(t *testing.T) {
 		w := newWorld(t, shape{nodes: 3, replicas: 1, agents: true}, 1, new(counts))
@@ -254,7 +254,7 @@ func TestANodeStaysOutUntilItsChangesAreSaved(t *testing.T) {
 	})
 }
 
-func TestACommandAboutANodeCancelsItsReturn(t *testing.T) {
+func TestOperatorCommandOnNodeCancelsAutomaticAddBack(t *testing.T) {
 	t.Parallel()
 	for name, command := range map[string]func(*world) error{
 		"failover": func(w *world) error {
@@ -284,7 +284,7 @@ func TestACommandAboutANodeCancelsItsReturn(t *testing.T) {
 
 // The return is interrupted while the diverged copies are replicas. Then an operator takes over,
 // who doesn't agree to delete anything at first.
-func TestSavingIsInterrupted(t *testing.T) {
+func TestDivergedChangesSurviveInterruptedSaving(t *testing.T) {
 	t.Parallel()
 	for _, fault := range []string{"stop-manager, start-manager", "kill-agent n1, start-agent n1", "stop n1, start n1"} {
 		t.Run(fault, func(t *testing.T) {
@@ -327,7 +327,7 @@ func TestSavingIsInterrupted(t *testing.T) {
 }
 
 // No operator intervenes, unless the rules keep a node out. Faults also strike while nodes return.
-func TestNodesReturnByThemselves(t *testing.T) {
+func TestNodesAreAddedBackAutomatically(t *testing.T) {
 	t.Parallel()
 	all := &tally{of: map[string]int{}}
 	t.Cleanup(func() { t.Log(all) })

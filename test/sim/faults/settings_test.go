@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-func TestACommandOverridesTheConfigurationUntilThatChanges(t *testing.T) {
+func TestCommandOverridesConfigurationUntilConfigurationChanges(t *testing.T) {
 	t.Parallel()
 	inTime(t, func(t *testing.T) {
 		w := newWorld(t, shape{nodes: 2, replicas: 1, agents: true, onlyDCP: true}, 1, new(counts))

@@ -76,7 +76,7 @@ func TestAnotherEndpointIsAskedIfOneFails(t *testing.T) {
 	assert.Equal(t, []string{"/test/entries/key", "/test/head"}, server.Keys())
 }
 
-func TestAWipedMemberIsNamedAndNotUsed(t *testing.T) {
+func TestWipedEtcdMemberIsReportedAndNotUsed(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	good, wiped := start(t), start(t)
@@ -99,7 +99,7 @@ func TestAWipedMemberIsNamedAndNotUsed(t *testing.T) {
 	assert.Empty(t, wiped.Keys())
 }
 
-func TestAMemberThatKeepsItsStatusSecretMayBeFull(t *testing.T) {
+func TestFullEtcdMemberIsDetectedEvenIfStatusIsDenied(t *testing.T) {
 	server := start(t)
 	s, err := etcd.OpenNow(t.Context(), etcd.Options{Endpoints: []string{server.URL()}, Prefix: "/test"})
 	require.NoError(t, err)

@@ -35,7 +35,7 @@ func add(t *testing.T, sup *actors.PID, id string, w workers.Worker) *actors.PID
 
 // Each way to end a worker gives its reason, and the supervisor has learned of it when
 // Terminate returns.
-func TestEnds(t *testing.T) {
+func TestWorkerExitReasons(t *testing.T) {
 	_, parent := newParent(t)
 	sup := parent.Supervisor(t, supervisor.Spec{})
 	child := workers.Worker{}.Child("a")
@@ -114,7 +114,7 @@ func TestGate(t *testing.T) {
 }
 
 // Delays follow the clock.
-func TestTimes(t *testing.T) {
+func TestWorkerDelaysFollowTheClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys, parent := newParent(t)
 		sup := parent.Supervisor(t, supervisor.Spec{Intensity: supervisor.Never})

@@ -19,9 +19,10 @@ import (
 // Dir is the directory of a node: one file per bucket, and a lock file that keeps other
 // processes out.
 //
-// There is one file per bucket, not per vbucket, so that all of its vbuckets share transactions and
-// fsyncs. One goroutine flushes a bucket anyway, so separate files would cost a thousand times as
-// many and save nothing. Buckets do not wait for each other.
+// There is one file per bucket, not per vbucket, so that all of a bucket's vbuckets share
+// transactions and fsyncs. One goroutine flushes a bucket anyway, so a file per vbucket would need
+// a thousand times as many transactions and fsyncs, for no gain. Buckets do not wait for each
+// other.
 type Dir struct {
 	dir    string
 	noSync bool
@@ -37,7 +38,8 @@ const (
 
 // Errors to test for with errors.Is.
 var (
-	// ErrInUse means that another running node, in this process or another, has the directory.
+	// ErrInUse means that another running node, in this process or another, has locked the
+	// directory.
 	ErrInUse = errors.New("the directory is in use by another node")
 	// ErrEmpty means that the creation of a bucket was interrupted. Its file can be deleted.
 	ErrEmpty = errors.New("the file is empty")
@@ -52,8 +54,8 @@ type CorruptError struct {
 func (e *CorruptError) Error() string { return fmt.Sprintf("%s is corrupt: %v", e.File, e.Cause) }
 func (e *CorruptError) Unwrap() error { return e.Cause }
 
-// Open locks a directory, and creates it if necessary. With noSync, files survive the end of the
-// process but not of the machine.
+// Open locks dir, creating it if necessary. With noSync, written data survives a crash of the
+// process, but not a crash of the machine.
 func Open(dir string, noSync bool) (*Dir, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
@@ -71,9 +73,10 @@ func (d *Dir) Close() error { return d.lock.Close() }
 // openFile opens a database file. Except in read-only mode, it creates the file if it
 // doesn't exist.
 //
-// To open a file for writing, bbolt reads all of its pages, in a goroutine of its own whose panics
-// we can't catch. So a bucket is read completely first. In return, no transaction has to write the
-// list of free pages, which would dominate small transactions.
+// To open a file for writing, bbolt reads all of its pages, in a goroutine whose panics we can't
+// recover. So we read a bucket's file completely before opening it for writing. The benefit of
+// bbolt's scan is that transactions don't have to write the list of free pages, which would
+// dominate the cost of small transactions.
 func openFile(path string, noSync, readOnly bool) (db *bbolt.DB, err error) {
 	var file *os.File
 	opts := *bbolt.DefaultOptions
@@ -105,8 +108,8 @@ func openFile(path string, noSync, readOnly bool) (db *bbolt.DB, err error) {
 	return db, nil
 }
 
-// guard turns bbolt's reactions to a broken page, a panic or a fault in mapped memory,
-// into an error.
+// guard runs f, and returns an error if a corrupt page makes bbolt panic or causes a fault in
+// mapped memory.
 func guard(path string, f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -144,7 +147,7 @@ func (d *Dir) Path(bucket string) string {
 	return filepath.Join(d.dir, bucket+bucketSuffix)
 }
 
-// Files lists the files with buckets.
+// Files lists the bucket files in the directory.
 func (d *Dir) Files() ([]string, error) {
 	entries, err := os.ReadDir(d.dir)
 	if err != nil {
@@ -159,8 +162,8 @@ func (d *Dir) Files() ([]string, error) {
 	return files, nil
 }
 
-// Remove deletes the file of a closed bucket. A replacement that was not finished is deleted first,
-// because on its own it would become the bucket.
+// Remove deletes the file of a closed bucket. It first deletes any unfinished replacement file,
+// which would otherwise be left behind and become the bucket's file.
 func (d *Dir) Remove(path string) error {
 	if err := os.RemoveAll(path + replacementSuffix); err != nil {
 		return err
@@ -177,8 +180,8 @@ func (d *Dir) Wipe() error {
 	return errors.Join(err, os.RemoveAll(filepath.Join(d.dir, snapshotsFolder)))
 }
 
-// Finish completes or cleans up the operations that a process exit interrupted. A replacement is
-// complete if the damaged file has been renamed.
+// Finish completes or cleans up the file operations that a process exit interrupted. A replacement
+// file is put in place if the damaged file has already been renamed, and is deleted otherwise.
 func (d *Dir) Finish() error {
 	entries, err := os.ReadDir(d.dir)
 	for _, e := range entries {

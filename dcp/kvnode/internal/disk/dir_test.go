@@ -18,7 +18,7 @@ func TestBucketNamesThatAFileSystemWouldMisread(t *testing.T) {
 	assert.NotEqual(t, d.Path("=2f"), d.Path("/"))
 }
 
-func TestDamagedSettingsAreNamedOnce(t *testing.T) {
+func TestDamagedSettingsAreReportedOnce(t *testing.T) {
 	d := &Dir{dir: t.TempDir(), noSync: true}
 	f, err := d.Create("orders", map[string]string{"name": "orders"}, nil)
 	require.NoError(t, err)

@@ -15,13 +15,12 @@ import (
 	bbolterrors "go.etcd.io/bbolt/errors"
 )
 
-// File is a bucket on disk: its settings, its state, and for each vbucket a header and the places
-// of its items.
+// File is a bucket on disk: its settings, its state, and each vbucket's header and items.
 type File struct {
 	path   string
 	noSync bool
-	// swap is held for reading during transactions, and for writing while another file takes this
-	// one's place.
+	// swap is read-locked during transactions, and write-locked while the underlying file is being
+	// replaced.
 	swap sync.RWMutex
 	db   *bbolt.DB
 }
@@ -36,8 +35,9 @@ const (
 	stateKey    = "state"
 	headerKey   = "header"
 	manifestKey = "manifest"
-	// oldCleanKey is where releases without State store their clean mark. They ignore ours, and
-	// assume an unclean stop. Their mark means that the list of vbuckets may be outdated.
+	// oldCleanKey is the key under which releases that predate State store their clean-shutdown
+	// marker. Those releases ignore our marker, and assume an unclean stop. If their marker is
+	// present, the list of vbuckets may be outdated.
 	oldCleanKey = "clean"
 )
 
@@ -52,8 +52,8 @@ type State struct {
 
 var errNotABucket = errors.New("it contains no bucket")
 
-// Create makes the file of a new bucket. It must not exist yet. Settings become JSON, in which
-// "name" is the bucket. The manifest may be nil.
+// Create creates the file of a new bucket. The file must not exist yet. settings is stored as JSON,
+// whose "name" field is the bucket's name. manifest may be nil.
 func (d *Dir) Create(bucket string, settings any, manifest []byte) (*File, error) {
 	path := d.Path(bucket)
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
@@ -82,8 +82,8 @@ func (d *Dir) Create(bucket string, settings any, manifest []byte) (*File, error
 	return f, nil
 }
 
-// createFile makes a bucket's file without vbuckets; fill adds what belongs to the bucket itself.
-// If it fails, nothing is left.
+// createFile creates a bucket's file without vbuckets, and calls fill to add the bucket-level data.
+// On failure, no file is left behind.
 func createFile(path string, noSync bool, fill func(root *bbolt.Bucket) error) (*File, error) {
 	db, err := openFile(path, noSync, false)
 	if err != nil {
@@ -146,7 +146,8 @@ func (d *Dir) Open(path string, settings any) (f *File, err error) {
 // Path is the file's name.
 func (f *File) Path() string { return f.path }
 
-// Reopen opens the file again. For writing, it must have been read completely.
+// Reopen closes the file and opens it again. The file must have been read completely before it is
+// opened for writing.
 func (f *File) Reopen(readOnly bool) error {
 	err := f.Close()
 	if err == nil {
@@ -181,7 +182,7 @@ func (f *File) SetClean(clean bool) error {
 	return f.update(func(tx *bbolt.Tx) error { return writeState(tx, clean) })
 }
 
-// writeState records the state, with the vbuckets that are there now.
+// writeState records the bucket's State, listing the vbuckets that are currently in the file.
 func writeState(tx *bbolt.Tx, clean bool) error {
 	s := State{Clean: clean, VBuckets: []uint16{}}
 	err := tx.Bucket(vbucketsName).ForEachBucket(func(name []byte) error {
@@ -199,7 +200,7 @@ func writeState(tx *bbolt.Tx, clean bool) error {
 	return errors.Join(root.Put([]byte(stateKey), record), root.Delete([]byte(oldCleanKey)))
 }
 
-// State returns the recorded state. Without one, the list of vbuckets is nil.
+// State returns the recorded state. If no state was recorded, the list of vbuckets is nil.
 func (f *File) State() (s State, err error) {
 	err = f.view(func(tx *bbolt.Tx) error {
 		root := tx.Bucket(rootName)
@@ -231,8 +232,8 @@ func sealManifest(text []byte) []byte {
 	return Seal(manifestKey, append(make([]byte, Prefix), text...))
 }
 
-// Manifest returns what was stored with [File.SetManifest] or the file's creation; nil
-// if nothing was.
+// Manifest returns the manifest that was stored by [File.SetManifest] or when the file was created,
+// or nil if there is none.
 func (f *File) Manifest() (text []byte, err error) {
 	err = f.view(func(tx *bbolt.Tx) error {
 		record := tx.Bucket(rootName).Get([]byte(manifestKey))
@@ -272,24 +273,26 @@ type Change struct {
 	// Drop removes the vbucket; all other fields are then empty. Fresh first deletes the vbucket's
 	// existing data.
 	Drop, Fresh bool
-	// Empty has the key prefixes of collections whose items are all deleted.
+	// Empty lists the key prefixes of the collections whose items must all be deleted.
 	Empty []string
-	// Remove are documents to delete. Settle are keys without a prepare or abort mark any more;
-	// writing a document settles its key too.
+	// Remove lists the documents to delete. Settle lists the keys whose prepare or abort marker
+	// must be deleted; writing a document also settles its key.
 	Remove, Settle []string
 	Write          iter.Seq[Item]
 	// Header is stored as JSON.
 	Header any
 }
 
-// Item is a sealed record, of a document or of the prepare or abort mark beside it.
+// Item is a sealed record that holds either a document, or the prepare or abort marker for a
+// document's key.
 type Item struct {
 	Key    string
 	Mark   bool
 	Record []byte
 }
 
-// Write applies changes atomically. proceed is asked just before the commit, and can prevent it.
+// Write applies changes atomically. It calls proceed just before the commit, and aborts if proceed
+// returns an error.
 func (f *File) Write(changes []Change, proceed func() error) error {
 	return f.update(func(tx *bbolt.Tx) error {
 		vbs, others := tx.Bucket(vbucketsName), false
@@ -342,8 +345,9 @@ func (c *Change) apply(vbs *bbolt.Bucket) error {
 
 func vbucketName(vb uint16) []byte { return binary.BigEndian.AppendUint16(nil, vb) }
 
-// place is where a vbucket keeps a kind of items by key. Keys of the default collection are stored
-// without its id, so that files from before there were others stay as they are.
+// place identifies the bbolt bucket in which a vbucket stores one kind of item, by key. Keys of the
+// default collection are stored without the collection id, for compatibility with files that
+// predate collections.
 type place int
 
 const (
@@ -359,7 +363,7 @@ var placeNames = [placeCount][]byte{
 	collectionDocsPlace: []byte("collection documents"), collectionPreparesPlace: []byte("collection prepares"),
 }
 
-// defaultCollection is the id of the default collection, as keys begin with it.
+// defaultCollection is the id of the default collection, encoded as a key prefix.
 const defaultCollection = "\x00"
 
 // placeOf returns where an item is stored, and under which key.
@@ -382,20 +386,20 @@ func (p place) prefix() string {
 	return ""
 }
 
-// vbucketPlaces are the places of a vbucket in a transaction. Most vbuckets have only the first:
-// the others are made when there is something to put there.
+// vbucketPlaces holds the places of a vbucket during a transaction. Most vbuckets have only the
+// first place; the others are created on demand.
 type vbucketPlaces struct {
 	vb     *bbolt.Bucket
 	opened [placeCount]*bbolt.Bucket
 	looked [placeCount]bool
 }
 
-// pageFill is how much of a page remains used when it is split. Keys arrive in any order, mostly
-// many at once. With less, the file would be a quarter larger after a bulk load; with more, pages
-// would be split too often later.
+// pageFill is the fraction of a page that remains used when the page is split. Keys arrive in any
+// order, usually in large batches. A lower value would make the file a quarter larger after a bulk
+// load; a higher one would cause too many splits later.
 const pageFill = 0.75
 
-// find returns a place, or nil if there is none.
+// find returns the bbolt bucket for p, or nil if it does not exist.
 func (vp *vbucketPlaces) find(p place) *bbolt.Bucket {
 	if !vp.looked[p] {
 		vp.looked[p] = true
@@ -482,8 +486,8 @@ func (vp *vbucketPlaces) write(c *Change) error {
 	return nil
 }
 
-// VBuckets lists the stored vbuckets below a limit in ascending order. With an error, the list may
-// be incomplete.
+// VBuckets lists the ids of the stored vbuckets that are below limit, in ascending order. If there
+// is an error, the list may be incomplete.
 func (f *File) VBuckets(limit int) (ids []uint16, err error) {
 	err = f.view(func(tx *bbolt.Tx) error {
 		return tx.Bucket(vbucketsName).ForEachBucket(func(name []byte) error {
@@ -561,8 +565,8 @@ func (f *File) Read(id uint16, h Header, item func(key string, record []byte) er
 	})
 }
 
-// Limit makes writes fail that would let the file grow beyond this size, 0 for none. It is for
-// tests, like Transactions.
+// Limit sets the maximum size of the file, so that writes that would exceed it fail; 0 means no
+// limit. Like Transactions, it is for tests.
 func (f *File) Limit(bytes int) error {
 	return f.update(func(tx *bbolt.Tx) error {
 		tx.DB().MaxSize = bytes

@@ -12,9 +12,9 @@ import (
 // and a checksum of the rest.
 const (
 	recordVersion = 1
-	// recordWithCollections is the version of the header of a vbucket that has more than the
-	// default collection. The layout is the same, but release 0.1 would overlook the others, and
-	// must not open it.
+	// recordWithCollections is the record version for the header of a vbucket that has collections
+	// besides the default one. The layout is unchanged, but release 0.1 would ignore the additional
+	// collections, and so must not open the vbucket.
 	recordWithCollections = 2
 	// Prefix is the number of bytes that [Seal] fills in.
 	Prefix = 1 + crc32.Size
@@ -30,8 +30,8 @@ var (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Seal fills in the first [Prefix] bytes of a record. The checksum includes the key, so that a
-// record is not accepted under another one.
+// Seal fills in the first [Prefix] bytes of a record. The checksum covers the key, so that the
+// record is not accepted under a different key.
 func Seal(key string, b []byte) []byte {
 	b[0] = recordVersion
 	binary.BigEndian.PutUint32(b[1:], checksum(key, b[Prefix:]))
@@ -55,7 +55,7 @@ func Unseal(key string, b []byte) ([]byte, error) {
 	return b[Prefix:], nil
 }
 
-// encodeJSON makes a record of any small value.
+// encodeJSON encodes a small value as a sealed JSON record.
 func encodeJSON(key string, v any) ([]byte, error) {
 	content, err := json.Marshal(v)
 	if err != nil {

@@ -18,12 +18,12 @@ import (
 // good file; [Dir.Finish] tidies up.
 
 const (
-	// unfinishedSuffix marks a file that is being created. So a damaged file is never mistaken for
-	// an interrupted creation, which would be deleted.
+	// unfinishedSuffix marks a file that is being created. It ensures that a damaged file is never
+	// mistaken for a half-created one and deleted.
 	unfinishedSuffix = ".unfinished"
 	// replacementSuffix marks a file that will replace a damaged one.
 	replacementSuffix = ".replacement"
-	// damagedSuffix is followed by a number.
+	// damagedSuffix, followed by a number, marks a damaged file that has been set aside.
 	damagedSuffix = ".damaged-"
 )
 
@@ -58,8 +58,8 @@ func (f *File) syncDirectory() error {
 // minUnused is the amount of unused space, in bytes, below which a compaction is not worth it.
 const minUnused = 1 << 20
 
-// Unused is the size of the unused part in bytes, or 0 if a compaction is not worth it: the next
-// documents need room too.
+// Unused returns the file's unused space in bytes, or 0 if there is too little to justify a
+// compaction, given that future documents will need space too.
 func (f *File) Unused() uint64 {
 	if bytes, size := f.Pages(); bytes >= max(minUnused, size/2) {
 		return bytes
@@ -80,7 +80,7 @@ func (f *File) Pages() (unused, size uint64) {
 // compactionStep is how many bytes a transaction of a compaction copies.
 const compactionStep = 4 << 20
 
-// Shrink puts a copy without unused pages in the file's place.
+// Shrink replaces the file with a copy that has no unused pages.
 func (f *File) Shrink() error {
 	f.swap.Lock()
 	defer f.swap.Unlock()
@@ -115,9 +115,9 @@ func (f *File) Shrink() error {
 // written in it.
 var errLostTransaction = errors.New("the meta page of its newest transaction is damaged; the newest writes may be missing")
 
-// CheckEnds returns errLostTransaction if one of bbolt's two meta pages is damaged. bbolt then
-// silently uses the other one. A crash does not cause that: the part of these pages that changes
-// fits into one sector.
+// CheckEnds returns errLostTransaction if one of bbolt's two meta pages is damaged, in which case
+// bbolt silently uses the other page. A crash cannot cause such damage, because the part of a meta
+// page that changes fits into one sector.
 func (f *File) CheckEnds() error {
 	const (
 		header = 16 // size of a page's header
@@ -142,7 +142,7 @@ func (f *File) CheckEnds() error {
 	return nil
 }
 
-// SetAsideAs is the name that the damaged file will have: the first that is free.
+// SetAsideAs returns the first unused name under which the damaged file can be set aside.
 func (f *File) SetAsideAs() string {
 	for i := 1; ; i++ {
 		path := fmt.Sprint(f.path, damagedSuffix, i)
@@ -152,8 +152,7 @@ func (f *File) SetAsideAs() string {
 	}
 }
 
-// Replacement makes the file that will replace this one, with everything that belongs
-// to the bucket itself.
+// Replacement creates the file that will replace f, with a copy of f's bucket-level data.
 func (f *File) Replacement() (*File, error) {
 	path := f.path + replacementSuffix
 	if err := os.RemoveAll(path); err != nil {
@@ -181,7 +180,8 @@ func (f *File) Replacement() (*File, error) {
 	})
 }
 
-// ReplaceBy renames another file to this file's name, and uses that file from then on.
+// ReplaceBy renames f's file to setAside, moves other's file into its place, and uses that file
+// from then on.
 func (f *File) ReplaceBy(other *File, setAside string) error {
 	err := f.Close()
 	if err == nil {

@@ -45,7 +45,8 @@ func WriteSnapshot(to io.Writer, h Header, items iter.Seq[Item]) error {
 	return w.Flush()
 }
 
-// ReadSnapshot is the reverse of [WriteSnapshot]. The records are parts of content.
+// ReadSnapshot decodes the output of [WriteSnapshot]. The records passed to item are
+// subslices of content.
 func ReadSnapshot(content []byte, h Header, item func(key string, record []byte) error) error {
 	rest, ours := bytes.CutPrefix(content, []byte(snapshotMagic))
 	if !ours {

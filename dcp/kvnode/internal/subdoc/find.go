@@ -6,7 +6,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// place is where a path leads in a document.
+// place is the location in a document that a path resolves to.
 type place struct {
 	// missing are the path steps that don't exist in the document; it is empty if the
 	// path names a value.
@@ -14,7 +14,8 @@ type place struct {
 	// start and end enclose the value. If steps are missing, they enclose the innermost container
 	// that exists.
 	start, end int
-	// entry is where the value's entry in its container begins: at the key in an object.
+	// entry is the offset at which the value's entry in its container begins. In an object, that is
+	// the offset of the key.
 	entry int
 	// entries is the number of entries before the value or, if steps are missing, in the container.
 	entries int
@@ -22,7 +23,7 @@ type place struct {
 
 func (p place) exists() bool { return len(p.missing) == 0 }
 
-// find follows the steps through a document as far as they lead.
+// find resolves steps in doc, stopping at the first step that does not exist.
 func find(doc []byte, steps []step) (place, mcbp.Status) {
 	p := place{start: skipSpace(doc, 0)}
 	if p.start == len(doc) || doc[p.start] == '"' { // a string alone is not JSON enough for real engines either
@@ -61,7 +62,7 @@ func find(doc []byte, steps []step) (place, mcbp.Status) {
 	return p, mcbp.StatusSuccess
 }
 
-// names reports whether the step leads to the current entry.
+// names reports whether s refers to c's current entry.
 func (s step) names(c *cursor) bool {
 	if s.inArray {
 		return s.index == c.count

@@ -195,7 +195,7 @@ func TestMutationsMatchAModelOnDecodedValues(t *testing.T) {
 }
 
 // Invalid JSON from a peer does no harm.
-func TestBrokenDocumentsDoNoHarm(t *testing.T) {
+func TestInvalidJSONDocumentsAreHandledSafely(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		text := rapid.StringOfN(rapid.RuneFrom([]rune("{}[],:\"\\ a1")), 0, 20, -1)
 		doc, path, value := text.Draw(t, "document"), text.Draw(t, "path"), text.Draw(t, "value")

@@ -54,8 +54,8 @@ type mutation struct {
 	place
 }
 
-// check checks value and path without the document. levels is the nesting depth that remains below
-// the path.
+// check validates the value and the path without looking at the document. levels is the nesting
+// depth that is still allowed below the path.
 func (m *mutation) check(op mcbp.Opcode, levels int) mcbp.Status {
 	if m.create && (op == mcbp.OpSubdocReplace || op == mcbp.OpSubdocArrayInsert) {
 		return mcbp.StatusInternalError // engines report this as an unknown command
@@ -88,9 +88,9 @@ func (m *mutation) check(op mcbp.Opcode, levels int) mcbp.Status {
 	return status
 }
 
-// fits checks whether value can stand between these brackets and has no more levels than allowed.
-// In real engines that may be several values with commas between them, and in an object also
-// further entries.
+// fits checks that value is valid JSON when placed between before and after, and is nested at most
+// levels deep. As in real engines, value may thus be several comma-separated values or, in an
+// object, include further entries.
 func fits(before string, value []byte, after string, levels int) mcbp.Status {
 	container := slices.Concat([]byte(before), value, []byte(after))
 	if skipSpace(value, 0) == len(value) || !json.Valid(container) {
@@ -127,8 +127,8 @@ func (m *mutation) store(onlyNew bool) ([]byte, mcbp.Status) {
 	return m.replace()
 }
 
-// extend adds the missing keys, the last one with this value. Only the last one may be missing,
-// unless create is set.
+// extend adds the path's missing keys, and sets the last of them to value. Unless create is set,
+// only the path's last key may be missing.
 func (m *mutation) extend(value ...[]byte) ([]byte, mcbp.Status) {
 	inArray := func(s step) bool { return s.inArray }
 	if len(m.missing) > 1 && !m.create || slices.ContainsFunc(m.missing, inArray) {
@@ -162,8 +162,8 @@ func (m *mutation) remove() ([]byte, mcbp.Status) {
 	return m.splice(from, to)
 }
 
-// insert puts values before the element that the path names, or at the end of the array if it is
-// the next one there.
+// insert inserts the values before the element that the path names. If the path's index equals the
+// array's length, it appends them.
 func (m *mutation) insert() ([]byte, mcbp.Status) {
 	switch {
 	case m.exists():
@@ -174,8 +174,8 @@ func (m *mutation) insert() ([]byte, mcbp.Status) {
 	return m.append()
 }
 
-// append puts values at the end of the array that the place encloses and that has this
-// many entries.
+// append adds the values to the end of the array that spans m.start to m.end and has m.entries
+// elements.
 func (m *mutation) append() ([]byte, mcbp.Status) {
 	if m.entries == 0 {
 		return m.splice(m.start+1, m.end-1, m.value)
@@ -206,16 +206,16 @@ func (m *mutation) push(op mcbp.Opcode) ([]byte, mcbp.Status) {
 	return m.append()
 }
 
-// isPrimitive reports whether text, which fits into an array, is one string, number,
-// true, false or null.
+// isPrimitive reports whether text, which must be valid inside an array, is a single string,
+// number, true, false or null.
 func isPrimitive(text []byte) bool {
 	i := skipSpace(text, 0)
 	end, _ := skipValue(text, i)
 	return text[i] != '[' && text[i] != '{' && skipSpace(text, end) == len(text)
 }
 
-// isNew checks that the array lacks the value. Like engines, it refuses an array that contains
-// containers.
+// isNew checks that the array does not contain the value yet. Like real engines, it rejects an
+// array that contains objects or arrays.
 func (m *mutation) isNew() mcbp.Status {
 	for c := enter(m.doc, m.start); c.next(); {
 		end, _ := skipValue(m.doc, c.value)
@@ -240,7 +240,7 @@ func parseDelta(text []byte) (int64, mcbp.Status) {
 	return delta, mcbp.StatusSuccess
 }
 
-// count adds to an integer. A missing value counts as 0.
+// count adds the delta to the integer at the path. A missing value counts as 0.
 func (m *mutation) count() (changed, number []byte, status mcbp.Status) {
 	delta, _ := parseDelta(m.value)
 	if !m.exists() {

@@ -10,7 +10,7 @@ import (
 const (
 	// maxSteps is the length of the longest path.
 	maxSteps = 31
-	// maxLevels is the depth of the deepest document: 1 is the outermost value.
+	// maxLevels is the maximum nesting depth of a document. The outermost value has depth 1.
 	maxLevels = 32
 )
 
@@ -55,7 +55,8 @@ func parsePath(path string) ([]step, mcbp.Status) {
 	return steps, mcbp.StatusSuccess
 }
 
-// parseIndex parses what follows an opening bracket. No digits mean 0, as in real engines.
+// parseIndex parses the array index that follows an opening bracket. An empty index means 0, as in
+// real engines.
 func parseIndex(path string) (s step, rest string, ok bool) {
 	digits, rest, closed := strings.Cut(path, "]")
 	s.inArray = true

@@ -1,7 +1,7 @@
 package subdoc
 
-// These functions walk through valid JSON. On anything else they stay inside the document and
-// terminate.
+// These functions scan valid JSON. On invalid input, they still terminate and never
+// read out of bounds.
 
 // skipSpace returns the index of the first byte from i on that is not white space.
 func skipSpace(doc []byte, i int) int {
@@ -68,11 +68,11 @@ func skipWord(doc []byte, i int) int {
 // cursor goes through the entries of an object or array.
 type cursor struct {
 	doc []byte
-	// entry is where the current entry begins, value where its value does: in an object, the key
-	// comes first.
+	// entry and value are the offsets of the current entry and of its value. They differ in an
+	// object, where the entry begins with its key.
 	entry, value int
-	// count is the number of entries before the current one, levels how deep the deepest of their
-	// values is.
+	// count is the number of entries before the current one. levels is the greatest nesting depth
+	// among their values.
 	count, levels int
 	// end is the index just after the container once next has returned false, or 0 if the JSON is
 	// invalid. The last entry is then still the current one.

@@ -8,9 +8,9 @@ import (
 	"slices"
 )
 
-// A value with extended attributes begins with a section that holds them: its length, and for each
-// attribute a length, the key, a zero byte, the value as JSON, and another zero byte. A length has
-// four bytes, which it does not count.
+// A value with extended attributes begins with a section that holds them. The section consists of
+// its length and then, for each attribute, a length, the key, a zero byte, the value as JSON, and
+// another zero byte. Each length field is four bytes long and does not count itself.
 
 const lengthSize = 4
 
@@ -77,7 +77,7 @@ func XattrKeys(section []byte) []string {
 	return keys
 }
 
-// XattrObject turns a section into a JSON object, in which paths lead to the attributes.
+// XattrObject converts a section to a JSON object, so that the attributes can be addressed by path.
 func XattrObject(section []byte) []byte {
 	object := []byte("{")
 	for i, x := range parseSection(section) {
@@ -90,8 +90,8 @@ func XattrObject(section []byte) []byte {
 	return append(object, '}')
 }
 
-// XattrSection turns such an object back into a section. As in real engines, keys are then sorted,
-// at every level.
+// XattrSection converts an object from XattrObject back into a section. As in real engines, it
+// sorts the keys at every level.
 func XattrSection(object []byte) (section []byte, ok bool) {
 	decoder := json.NewDecoder(bytes.NewReader(object))
 	decoder.UseNumber()

@@ -10,7 +10,7 @@ import (
 // attributes are a section of extended attributes as an engine encodes it.
 const attributes = "\x00\x00\x00\x1b" + "\x00\x00\x00\x0b_s\x00{\"a\":1}\x00" + "\x00\x00\x00\x08user\x00[]\x00"
 
-func TestXattrsAreASectionOrAnObject(t *testing.T) {
+func TestXattrsConvertBetweenSectionAndJSONObject(t *testing.T) {
 	section, body, ok := SplitXattrs([]byte(attributes + "body"))
 	require.True(t, ok)
 	assert.Equal(t, attributes, string(section))
@@ -33,7 +33,7 @@ func TestXattrsAreASectionOrAnObject(t *testing.T) {
 	assert.Equal(t, "{}", string(XattrObject(nil)))
 }
 
-func TestADamagedSection(t *testing.T) {
+func TestDamagedXattrSection(t *testing.T) {
 	for _, value := range []string{"", "\x00\x00\x00", "\x00\x00\x00\x01", "\xff\xff\xff\xffabc"} {
 		_, _, ok := SplitXattrs([]byte(value))
 		assert.False(t, ok, "%q", value)

@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-func TestAMemberKeepsItsData(t *testing.T) {
+func TestEtcdMemberKeepsItsData(t *testing.T) {
 	data := t.TempDir()
 	for _, found := range []int64{0, 1} {
 		ctx, stop := context.WithCancel(t.Context())

@@ -90,7 +90,7 @@ func TestRequestsThatEtcdRefuses(t *testing.T) {
 }
 
 // Members may refuse to tell their status to a user who is no administrator.
-func TestAFullEtcdRefusesAWriteThatWouldChangeNothing(t *testing.T) {
+func TestFullEtcdRejectsNoOpWrite(t *testing.T) {
 	url := member(t, "--quota-backend-bytes", "1000000")
 	admin, err := clientv3.New(clientv3.Config{Endpoints: []string{url}})
 	require.NoError(t, err)
@@ -109,7 +109,7 @@ func TestAFullEtcdRefusesAWriteThatWouldChangeNothing(t *testing.T) {
 
 // A leader with a password must not log in for each renewal, and must continue when the
 // password is changed.
-func TestLoginsAreRareAndThePasswordMayChange(t *testing.T) {
+func TestEtcdLoginIsReusedAndSurvivesPasswordChange(t *testing.T) {
 	url := member(t)
 	admin, err := clientv3.New(clientv3.Config{Endpoints: []string{url}})
 	require.NoError(t, err)

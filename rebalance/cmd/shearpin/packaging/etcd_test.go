@@ -24,7 +24,7 @@ func etcdPackage(t *testing.T) string {
 	return deb
 }
 
-func TestThePackageOfEtcdHasItsServerAndLicencesAndNothingElse(t *testing.T) {
+func TestEtcdPackageContainsOnlyServerAndLicences(t *testing.T) {
 	deb, program := etcdPackage(t), filepath.Join(scratch, "usr/lib/shearpin/etcd")
 	version, _, _ := strings.Cut(run(t, "dpkg-deb", "--field", deb, "Version"), "+")
 	assert.Contains(t, run(t, program, "--version"), "etcd Version: "+version+"\n")

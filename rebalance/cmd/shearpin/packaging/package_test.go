@@ -172,7 +172,7 @@ func TestLintianFindsNoError(t *testing.T) {
 	run(t, "lintian", "--fail-on", "error", "--suppress-tags", "bogus-mail-host,bogus-mail-host-in-debian-changelog", deb, etcdPackage(t))
 }
 
-func TestThePackageHasTheLicencesOfItsModules(t *testing.T) {
+func TestPackageContainsModuleLicences(t *testing.T) {
 	hasLicences(t, packaged(t, "usr/share/doc/shearpin"), packaged(t, "usr/bin/shearpin"))
 	assert.Contains(t, run(t, "zgrep", "^==> ", packaged(t, "usr/share/doc/shearpin/third-party-licences.gz")),
 		"/zstd/internal/xxhash: ", "a package with its own")

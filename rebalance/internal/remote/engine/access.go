@@ -18,9 +18,9 @@ import (
 
 // Access provides the operations that a manager needs from a node's engine besides commands.
 type Access interface {
-	// Login checks a client's user and password, and whether it may read the bucket, unless that is
-	// empty. It fails with mgmt.ErrUnknownUser, mgmt.ErrNoAccess, or another error if the node
-	// could not check. If the engine has no authentication, all logins are accepted.
+	// Login checks a client's user name and password and, unless bucket is empty, whether the user
+	// may read the bucket. It fails with mgmt.ErrUnknownUser, mgmt.ErrNoAccess, or another error if
+	// the node could not check. If the engine has no authentication, all logins are accepted.
 	Login(ctx context.Context, user kv.Credentials, bucket string) error
 	// MayChange is like Login, but checks whether a user may change a bucket's collections.
 	MayChange(ctx context.Context, user kv.Credentials, bucket string) error

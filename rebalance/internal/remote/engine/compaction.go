@@ -10,13 +10,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 )
 
-// compactionStall is how long a compaction may go without progress. The agent needs a limit of its
-// own, because a manager can't cancel a change. It is shorter than the manager's, which would
-// otherwise start the next file, whose progress would keep the hanging request alive.
+// compactionStall is how long a compaction may go without progress. The agent needs a timeout of
+// its own, because a manager can't cancel a change. It is shorter than the manager's timeout.
+// Otherwise the manager would start on the next file, and that file's progress would keep the
+// hanging request alive.
 const compactionStall = 29 * time.Minute
 
-// compaction returns the handler for [enginecmd.Compact], which run executes. It takes as long as
-// it makes progress, unless the manager sets a timeout.
+// compaction returns the handler for [enginecmd.Compact], which calls run. A compaction may
+// continue for as long as it makes progress, unless the manager sets a timeout.
 func (e *Engine) compaction(run func(context.Context, string, order[json.RawMessage]) (any, error)) Handler {
 	local := func(ctx context.Context, _, bucket string, o enginecmd.Order) error {
 		return e.connections.Do(ctx, bucket, false, o.Do)

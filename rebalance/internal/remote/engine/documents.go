@@ -17,7 +17,7 @@ const (
 )
 
 // page is a part of a copy's documents. Reader identifies the reader in the request for the next
-// page. It is 0 if this is the last one.
+// page, and is 0 on the last page.
 type page struct {
 	Reader    uint64     `json:"reader,omitempty"`
 	Documents []document `json:"documents,omitempty"`

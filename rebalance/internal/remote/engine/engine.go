@@ -1,6 +1,6 @@
-// Package engine has both ends of the requests that a manager sends to a KV engine through the
-// node's agent. Only the agent needs the engine's password, and it never lets an older map replace
-// a newer one.
+// Package engine implements both ends of the requests that a manager sends to a KV engine through
+// the node's agent. Only the agent needs the engine's password. The agent never lets an older map
+// replace a newer one.
 package engine
 
 import (
@@ -25,10 +25,10 @@ type Caller func(ctx context.Context, node, request, bucket string, args, answer
 
 // Handler handles one kind of request at the agent.
 type Handler struct {
-	// Changes means that only the leading manager may send the request. Its context ends when that
-	// manager's session ends or another manager takes over, but not with the connection: the same
-	// request may arrive again, and gets the same answer. The context of other requests also ends
-	// with the connection.
+	// Changes marks a request that only the leading manager may send. The request's context ends
+	// when that manager's session ends or another manager takes over, but not when the connection
+	// closes: the same request may arrive again, and gets the same answer. The context of any other
+	// request also ends when the connection closes.
 	Changes bool
 	// Do returns the answer, which is sent as JSON. Errors keep their types.
 	Do func(ctx context.Context, bucket string, args json.RawMessage) (any, error)
@@ -51,7 +51,7 @@ type Options struct {
 	Certificate bool
 	// Dial opens the connections for requests.
 	Dial engineconn.Dial
-	// AddProblems adds the agent's own problems to a report on the machine. It may be nil.
+	// AddProblems adds the agent's own problems to a report about the host. It may be nil.
 	AddProblems func(context.Context, *hoststat.Report)
 	// IdleSince lets health checks skip idle buckets. It may be nil.
 	IdleSince health.IdleSince

@@ -19,9 +19,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
-// healthChecker is the connection for health checks of the engine, shared by all managers. While
-// the engine is frozen, the attempt to connect stays open, so that the engine counts as up as soon
-// as it responds.
+// healthChecker holds the connection for health checks of the engine, which all managers share.
+// While the engine is frozen, the connection attempt stays pending, so that the engine counts as up
+// as soon as it responds.
 type healthChecker struct {
 	life    context.Context //nolint:containedctx // the parent of all attempts
 	connect func(ctx context.Context) (health.Connection, error)
@@ -45,8 +45,8 @@ type attempt struct {
 	bucketLock chan struct{}
 }
 
-// state is the engine's answer. Waiting means that there is none yet, and the manager
-// should ask again.
+// state is the engine's answer to a health check. Waiting means that there is no answer yet, and
+// that the manager should ask again.
 type state struct {
 	Waiting    bool   `json:"waiting,omitempty"`
 	Connection uint64 `json:"connection,omitempty"`
@@ -106,7 +106,7 @@ func (a *attempt) hasEnded() bool {
 	}
 }
 
-// connection returns the connection with a number, nil if it has ended.
+// connection returns the connection with the given number, or nil if it has ended.
 func (c *healthChecker) connection(number uint64) *attempt {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -121,8 +121,8 @@ func (c *healthChecker) close() {
 	c.current.close()
 }
 
-// An engine that has just started has certificateTimeout to get its certificate, before the lack of
-// one counts as a problem.
+// An engine that has just started may take up to certificateTimeout to get its certificate. After
+// that, a missing certificate counts as a problem.
 const (
 	certificateTimeout = 2 * time.Second
 	handshakeInterval  = 100 * time.Millisecond
@@ -137,7 +137,7 @@ func (e *Engine) openHealth(ctx context.Context) (health.Connection, error) {
 	waiting, cancel := context.WithTimeout(ctx, certificateTimeout)
 	defer cancel()
 	for {
-		// a silent resolver says nothing about the engine
+		// A failed name lookup is no evidence of a problem with the engine.
 		if err = e.handshake(waiting); err == nil || errors.Is(err, resolve.ErrUnresolved) {
 			return engine, nil
 		}
@@ -250,8 +250,8 @@ func (e *Engine) healthMachine(ctx context.Context, _ string, _ Question) (any, 
 	return report, nil
 }
 
-// checkBuckets calls check on the connection that q names, once no other request uses
-// it for its buckets.
+// checkBuckets calls check on the connection that q names, once no other request is checking
+// buckets over that connection.
 func checkBuckets[T any](
 	ctx context.Context, e *Engine, q Question, check func(health.Connection, context.Context, []string) (T, error),
 ) (none T, _ error) {
@@ -268,8 +268,8 @@ func checkBuckets[T any](
 	}
 }
 
-// Health is [health.Connector] for engines with remote agents. If an agent does not answer within a
-// quarter of frozen, the node's problem is cluster.NodeNoAgent.
+// Health is like [health.Connector], for engines with remote agents. If an agent does not answer
+// within frozen/4, the node's problem is cluster.NodeNoAgent.
 func Health(call Caller, frozen time.Duration) func(ctx context.Context, node string) (health.Connection, error) {
 	return func(ctx context.Context, node string) (health.Connection, error) { //nolint:contextcheck // the connection outlives the call
 		h := &remoteHealth{call: call, node: node, timeout: frozen / 4, done: make(chan struct{})}
@@ -303,8 +303,8 @@ type remoteHealth struct {
 	oldAgent atomic.Bool
 }
 
-// connect waits until the engine has answered. The agent may offer a connection that it opened
-// before the engine froze, which proves nothing.
+// connect waits until the engine has answered. An open connection alone proves nothing, because the
+// agent may have opened it before the engine froze.
 func (h *remoteHealth) connect(ctx context.Context) error {
 	state, err := h.ask(ctx, "health_connect")
 	if err != nil {

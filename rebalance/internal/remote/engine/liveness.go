@@ -30,8 +30,8 @@ func NewLivenessConn(call Caller, node, bucket string) *LivenessConn {
 	return l
 }
 
-// Connected makes the agent open a dedicated connection to the engine, unless there is one. lost is
-// closed when it breaks, or when the agent no longer answers.
+// Connected makes the agent open a dedicated connection to the engine, unless one is already open.
+// lost is closed when that connection breaks, or when the agent no longer answers.
 func (l *LivenessConn) Connected(ctx context.Context) (lost <-chan struct{}, err error) {
 	l.mu.Lock()
 	lost = l.lost
@@ -78,10 +78,11 @@ func (l *LivenessConn) Close() error {
 	return nil
 }
 
-// maxWatched is the maximum number of connections that only serve to notice when they break.
+// maxWatched is the maximum number of connections that are kept open only to detect
+// when they break.
 const maxWatched = 1024
 
-// watchedConn is a connection that only serves to notice when it breaks.
+// watchedConn is a connection that is kept open only to detect when it breaks.
 type watchedConn struct {
 	engineconn.KV
 	lost <-chan struct{}

@@ -7,7 +7,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 )
 
-// order is a command in a request to an agent, encoded or not.
+// order wraps a command in a request to an agent. C is the command's own type, or its encoded form.
 type order[C any] struct {
 	// LimitMS is the agent's timeout, 0 if the caller has none.
 	LimitMS int64 `json:"limit_ms,omitempty"`
@@ -44,7 +44,8 @@ func (e *Engine) publish(config []byte) Handler {
 	})
 }
 
-// Question has the arguments of all requests that are not commands. Each kind uses some of them.
+// Question holds the arguments of all requests that are not commands. Each kind of request uses
+// only some of the fields.
 type Question struct {
 	LimitMS int64 `json:"limit_ms,omitempty"`
 	// Connection is the ID of a connection or reader from an earlier answer.

@@ -22,7 +22,8 @@ func digest(value []byte) string {
 	return base64.RawStdEncoding.EncodeToString(hash[:])
 }
 
-// shorten removes a value that the manager already has, or that is larger than it accepts.
+// shorten removes the value from answer if the manager already has that value, or if it is larger
+// than the manager accepts.
 func shorten(answer *wire.Answer, r *wire.Request) {
 	tooLarge := r.MaxValue > 0 && len(answer.Value) > r.MaxValue
 	if answer.Digest == "" && (tooLarge || len(answer.Value) >= minDigested) {
@@ -40,15 +41,15 @@ type encodedAnswer struct {
 	digest string
 }
 
-// encodings has the last answer for each bucket. It is safe for concurrent use, and the zero value
-// is empty.
+// encodings caches the last encoded answer for each bucket. It is safe for concurrent use, and the
+// zero value is empty.
 type encodings struct {
 	mu   sync.Mutex
 	last map[string]encodedAnswer
 }
 
-// of returns an answer in packed form. After a change, it also forgets the buckets that are no
-// longer running.
+// of returns copies in packed form, from the cache if they are unchanged. If they have changed, it
+// also evicts the buckets that are no longer running.
 func (e *encodings) of(bucket string, copies workercmd.Copies, running func() []string) (encodedAnswer, error) {
 	e.mu.Lock()
 	last, known := e.last[bucket]

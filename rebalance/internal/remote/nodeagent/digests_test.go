@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-func TestALargeValueIsLeftOutIfItIsKnown(t *testing.T) {
+func TestLargeValueIsOmittedIfManagerAlreadyHasIt(t *testing.T) {
 	answer := func(size int) *wire.Answer { return &wire.Answer{Value: make(json.RawMessage, size)} }
 	first, again, other, small := answer(minDigested), answer(minDigested), answer(minDigested+1), answer(minDigested-1)
 	shorten(first, &wire.Request{})
@@ -26,7 +26,7 @@ func TestALargeValueIsLeftOutIfItIsKnown(t *testing.T) {
 	assert.Equal(t, answer(minDigested-1), small)
 }
 
-func TestAValueThatIsTooLargeIsLeftOut(t *testing.T) {
+func TestOversizedValueIsOmitted(t *testing.T) {
 	fits, tooLarge := &wire.Answer{Value: json.RawMessage("12")}, &wire.Answer{Value: json.RawMessage("123")}
 	shorten(fits, &wire.Request{MaxValue: 2})
 	shorten(tooLarge, &wire.Request{MaxValue: 2})

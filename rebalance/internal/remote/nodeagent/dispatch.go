@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// maxBody is the maximum size of one request, maxBodies of all requests being read. The states
-	// of 65,536 vbuckets take about 10 MB.
+	// maxBody is the maximum size of one request. maxBodies is the maximum total size of all
+	// requests being read. The states of 65,536 vbuckets take about 10 MB.
 	maxBody   = 32 << 20
 	maxBodies = 2 * maxBody
 	// bodyTimeout is how long a request may take to arrive.
@@ -182,8 +182,8 @@ func (s *server) answer(ctx context.Context, name string, r *wire.Request, addr 
 	}
 }
 
-// beginNext starts the request that was sent ahead with a successful one. If that fails, the
-// manager gets the error when it sends the request itself.
+// beginNext starts the request that was pipelined with r, which has succeeded. If that fails, the
+// manager gets the error when it sends the pipelined request on its own.
 func (s *server) beginNext(r *wire.Request) {
 	if r.Next == nil || r.ID == "" {
 		return
@@ -198,8 +198,8 @@ func (s *server) beginNext(r *wire.Request) {
 // nextTimeout is how long an answer waits for the next request's answer, to save a round trip.
 const nextTimeout = 50 * time.Millisecond
 
-// withNext appends the answer to the next request, if that was started and takes no longer than
-// nextTimeout.
+// withNext appends the answer to the pipelined request, if that request was started and completes
+// within nextTimeout.
 func (s *server) withNext(ctx context.Context, r *wire.Request, answer []byte) []byte {
 	if r.Next == nil || answer == nil {
 		return answer
@@ -219,7 +219,8 @@ func (s *server) withNext(ctx context.Context, r *wire.Request, answer []byte) [
 	return answer
 }
 
-// runQuery executes a request that changes nothing. It ends with the connection.
+// runQuery executes a request that changes nothing. The request is cancelled when its
+// connection closes.
 func (s *server) runQuery(ctx context.Context, r *wire.Request, w work) []byte {
 	s.mu.Lock()
 	err := s.leadership.admit(r, false, time.Time{})
@@ -239,7 +240,7 @@ func (s *server) runQuery(ctx context.Context, r *wire.Request, w work) []byte {
 	return s.text(answer)
 }
 
-// order starts a request for a change, unless it has already arrived before.
+// order starts a request for a change, unless the same request has arrived before.
 func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) (*order, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -265,8 +266,8 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	if err != nil {
 		return nil, err
 	}
-	// The work starts under the lock, so that it is ordered before the end of the session, also in
-	// the bucket worker's mailbox.
+	// Start the work under the lock, so that it is ordered before the end of the session, both here
+	// and in the bucket worker's mailbox.
 	outcome, led := w.begin(), s.sessionCtx
 	s.running.Go(func() {
 		stack.Grow()
@@ -313,7 +314,8 @@ func (s *server) runRecovering(ctx context.Context, f func(context.Context) (any
 	return f(ctx)
 }
 
-// encode returns an answer as JSON, with the number of the last event before it.
+// encode returns an answer as JSON, including the number of the last event that
+// preceded the answer.
 func (s *server) encode(value any, err error) []byte { return s.text(s.result(value, err)) }
 
 func (s *server) result(value any, err error) wire.Answer {
@@ -345,8 +347,9 @@ const (
 	writeTimeout = 30 * time.Second
 )
 
-// stream sends all events after a number, then new ones as they occur, and answers. It ends when
-// another manager leads, or the reader is too slow.
+// stream sends all events after the event number in r, and then new events as they occur, together
+// with the contents of answers. It ends when another manager becomes the leader, or if the reader
+// is too slow.
 func (s *server) stream(ctx context.Context, w http.ResponseWriter, r *wire.Request, answers *outbox) {
 	var from wire.Events
 	malformed := unmarshal(r.Args, &from)

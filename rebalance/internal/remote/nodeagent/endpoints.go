@@ -53,16 +53,17 @@ func (n *nodes) find(node string) (endpoint kv.Endpoint, ok bool) {
 	return n.endpoint(node, addr), true
 }
 
-// loadGuard keeps an agent without a manager away from an engine that it doesn't know. Its node may
-// have moved to another engine and agent, and the address that this agent has for its engine may
-// have followed. Managers only move a node once the old agent's session has expired.
+// loadGuard keeps an agent that has no manager from connecting to an engine that it doesn't know.
+// The agent's node may have moved to another engine and agent, and the engine address that this
+// agent uses may now lead to the new engine. Managers only move a node once the old agent's session
+// has expired.
 type loadGuard struct {
 	nodes     *nodes
 	hasLeader func() bool
 
 	mu sync.Mutex
-	// known is the incarnation of the bucket that the agent last connected to under a manager.
-	// unknown means that it has found another one since.
+	// known is the incarnation of the bucket that the agent last connected to while it had a
+	// manager. unknown means that the agent has since found a different incarnation.
 	known   string
 	unknown bool
 }

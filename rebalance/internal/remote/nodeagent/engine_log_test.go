@@ -14,7 +14,7 @@ import (
 
 const logTime = "2025-01-02T03:04:05.678+00:00 "
 
-func TestUserDataIsHidden(t *testing.T) {
+func TestUserDataIsRedactedFromEngineLog(t *testing.T) {
 	for text, want := range map[string]string{
 		"@plain\n  more\n":                  "@plain\n  more\n",
 		"@a <ud>key</ud> b\n@c\n":           "@a (hidden) b\n@c\n",

@@ -22,7 +22,7 @@ type eventLog struct {
 	// more is closed and replaced when there are new events, or readers have to check
 	// the leader again.
 	more chan struct{}
-	// unflushed counts the events that were added since more was last closed.
+	// unflushed counts the events that were added since the channel more was last closed.
 	unflushed int
 }
 
@@ -34,8 +34,9 @@ const eventsAtOnce = 256
 
 func newEventLog() *eventLog { return &eventLog{max: maxEventBytes, more: make(chan struct{})} }
 
-// add gives an event the next number. It does not block. Events about the states of copies are many
-// and not urgent, so they wait for the answer to the command that has caused them.
+// add appends an event with the next number. It does not block. Events about the states of copies
+// are frequent and not urgent, so they are held back until the command that caused them is
+// answered.
 func (l *eventLog) add(e wire.Event) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -58,7 +59,7 @@ func (l *eventLog) add(e wire.Event) {
 	}
 }
 
-// flush makes readers send the events that are waiting for an answer.
+// flush makes readers send the events that add has held back.
 func (l *eventLog) flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -86,8 +87,8 @@ func (l *eventLog) number() uint64 {
 	return l.last
 }
 
-// after returns the first lines after a number, if there are any, and a channel that is closed when
-// there are more.
+// after returns the first batch of lines that follow the given event number, if there are any, and
+// a channel that is closed when there are more.
 func (l *eventLog) after(number uint64) (lines [][]byte, more <-chan struct{}, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -16,17 +16,19 @@ import (
 )
 
 const (
-	// maxOrder is the maximum size of an order in an exchange: others wait behind it.
+	// maxOrder is the maximum size of an order in an exchange, where other orders have to wait
+	// behind it.
 	maxOrder = 64 << 10
-	// ordersAtOnce is the maximum number of orders without an answer in an exchange. Further ones
-	// are not read, so that all of them together take no more memory than other requests may.
+	// ordersAtOnce is the maximum number of unanswered orders in an exchange. No further orders are
+	// read at that limit, so that together they use no more memory than maxBodies allows for other
+	// requests.
 	ordersAtOnce = maxBodies / maxOrder
 	// linger is how long an answer waits to be batched with other answers.
 	linger = 5 * time.Millisecond
 )
 
-// takeover is the order whose answer never waits, because clients can't use the vbucket until the
-// manager has published its new active.
+// takeover names the order whose answer is never delayed for batching, because clients can't use
+// the vbucket until the manager has published its new active.
 var takeover = workercmd.SpecOf(workercmd.Takeover{}).Name
 
 // exchange answers a [wire.ExchangeRequest].
@@ -68,8 +70,9 @@ func (s *server) exchange(ctx context.Context, w http.ResponseWriter, r *http.Re
 	_ = orders.Wait() // the manager repeats orders without an answer
 }
 
-// outbox collects the answers of an exchange, so that they share a write. Moves that are answered
-// together also send their next orders together. The zero value is always empty.
+// outbox collects the answers of an exchange, so that they are sent in one write. Moves that are
+// answered together also send their next orders together. The zero value is an outbox that always
+// stays empty.
 type outbox struct {
 	answers chan []byte
 	// due is signalled when the answers should be sent.
@@ -86,7 +89,7 @@ func newOutbox() *outbox {
 	return &outbox{answers: make(chan []byte, ordersAtOnce), due: make(chan struct{}, 1)}
 }
 
-// expect announces a call of add.
+// expect registers a pending answer, which add queues later.
 func (o *outbox) expect() {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -67,7 +67,7 @@ func (e *openExchange) takeWrites() (writes []string) {
 	return writes
 }
 
-func TestAnswersShareAWriteUnlessTheyAreUrgent(t *testing.T) {
+func TestResponsesAreBatchedUnlessUrgent(t *testing.T) {
 	withAgent(t, "", func(t *testing.T, a *testAgent) {
 		m := a.manager("m1", 1)
 		m.leads(3)
@@ -101,7 +101,7 @@ func TestAnswersShareAWriteUnlessTheyAreUrgent(t *testing.T) {
 
 // The agent only keeps its latest events, so a command that sets many states must not hold all of
 // them back.
-func TestManyEventsDoNotWaitForAnAnswer(t *testing.T) {
+func TestEventBacklogIsFlushedBeforeCommandCompletes(t *testing.T) {
 	withAgent(t, "", func(t *testing.T, a *testAgent) {
 		m := a.manager("m1", 1)
 		m.leads(3)

@@ -42,11 +42,11 @@ import (
 type Options struct {
 	// Node is the node's name, Engine the host:port of its engine as seen from this machine.
 	Node, Engine string
-	// Own returns how to connect to that engine, and Endpoint to a node at this address. They are
-	// called for each connection.
+	// Own returns the endpoint of the node's own engine, and Endpoint returns the endpoint of the
+	// node at a given address. They are called for each connection.
 	Own      func() kv.Endpoint
 	Endpoint func(node, addr string) kv.Endpoint
-	// Dialer is the one in those endpoints. It may be nil.
+	// Dialer is the dialer used by the endpoints that Own and Endpoint return. It may be nil.
 	Dialer *resolve.Dialer
 	// Certificate means that engines may authenticate us by our client certificate.
 	Certificate bool
@@ -91,7 +91,7 @@ type Host struct {
 	http     *http.Server
 	serving  sync.WaitGroup
 	metrics  []prometheus.Collector
-	// These are the steps that a second Close skips.
+	// stopping and unregister guard the steps that a second Close skips.
 	stopping, unregister sync.Once
 }
 
@@ -160,8 +160,9 @@ func (h *Host) start(ctx context.Context) error {
 	return nil
 }
 
-// tree is the supervision tree. If the pool restarts, it has lost its replications, so the server
-// restarts too: managers then treat it like a new process and restore them.
+// tree returns the supervision tree. If the pool restarts, it has lost its replications, so the
+// server restarts too: managers then treat the agent as a new process, and restore the
+// replications.
 func (h *Host) tree() supervisor.Spec {
 	return supervisor.Spec{
 		Name: "agent of " + h.Node, Strategy: supervisor.RestForOne, Intensity: 3, Log: h.Log, Events: h.supervisorEvents,
@@ -240,8 +241,8 @@ func (h *Host) Close(ctx context.Context) error {
 		}
 	}
 	if h.http != nil {
-		// Managers whose requests are cut off repeat them at the next process, as after a crash. A
-		// graceful HTTP/2 shutdown would take a second.
+		// Managers whose requests are cut off resend them to the next agent process, as after a
+		// crash. A graceful HTTP/2 shutdown would take a second.
 		_ = h.http.Close()
 		h.serving.Wait()
 	} else if h.listener != nil {
@@ -357,9 +358,9 @@ func (s *serverProcess) logNoManager() {
 // stoppingTimeout leaves time for a standby to take over from a manager on the same machine.
 const stoppingTimeout = 10 * time.Second
 
-// reportStopping does nothing unless the engine was shut down. In that case it waits until a
-// manager knows, because otherwise a reboot would look like a crash, and the node would be failed
-// over early.
+// reportStopping waits until a manager knows that the engine was shut down, because otherwise a
+// reboot would look like a crash, and the node would be failed over early. It does nothing unless
+// the engine was shut down.
 func (h *Host) reportStopping(ctx context.Context) {
 	if !hoststat.New(h.EngineFolder).Stopping() || h.Status().Cluster == "" { //nolint:contextcheck // Status has its own timeout
 		return

@@ -85,7 +85,7 @@ func TestOneAgentPerNode(t *testing.T) {
 	})
 }
 
-func TestAnAgentWithoutAManagerLogsThatOnceAMinute(t *testing.T) {
+func TestAgentLogsMissingManagerOncePerMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var output bytes.Buffer
 		h, err := open(t, "", slog.New(slog.NewTextHandler(&output, nil)))

@@ -11,13 +11,13 @@ import (
 
 // leader is the manager with the highest term so far. It may be gone.
 type leader struct {
-	// Cluster is empty if the agent belongs to none.
+	// Cluster is empty if the agent belongs to no cluster.
 	Cluster string    `json:"cluster,omitempty"`
 	Term    wire.Term `json:"term,omitzero"`
 	Manager string    `json:"manager,omitempty"`
-	// Left has the abbreviated UUIDs of the clusters from which the node was taken over, with
-	// spaces between them. One recovery changes the UUID once for each bucket. Agents before 0.7
-	// drop this field.
+	// Left is a space-separated list of the abbreviated UUIDs of the clusters from which the node
+	// was taken over. A single recovery changes the cluster's UUID once for each bucket. Agents
+	// before 0.7 drop this field.
 	Left string `json:"left,omitempty"`
 }
 
@@ -26,16 +26,17 @@ const maxLeft = 64
 
 func abbreviated(uuid string) string { return uuid[:min(len(uuid), 8)] }
 
-// leadership decides which manager's requests are accepted. It is pure.
+// leadership decides which manager's requests are accepted. It does no I/O.
 //
 // Only the leader may make changes, and only during its session, which it has to renew regularly. A
 // manager that froze and was replaced can do no harm when it resumes, because its session has
 // expired.
 type leadership struct {
 	node, instance string
-	// leader is stored on disk before it may change anything.
+	// leader is recorded on disk before that manager may change anything.
 	leader
-	// session is the current session's ID, empty if there is none. It ends at until.
+	// session is the current session's ID, or empty if there is none. until is when the
+	// session expires.
 	session string
 	until   time.Time
 	// lastSessionEnd is when the last session ended.
@@ -106,7 +107,8 @@ func (l *leadership) begin(next leader, session string, arrived time.Time, lease
 	l.heartbeat(arrived, lease)
 }
 
-// heartbeat extends the session to lease after the heartbeat's arrival. It never shortens it.
+// heartbeat extends the session so that it expires at arrived plus lease. It never
+// shortens the session.
 func (l *leadership) heartbeat(arrived time.Time, lease time.Duration) {
 	if until := arrived.Add(min(max(lease, 0), longestLease)); until.After(l.until) {
 		l.until = until

@@ -42,7 +42,7 @@ const (
 
 func newOrders() orders { return orders{byID: map[orderID]*order{}} }
 
-// find returns the order with an ID, or nil. Requests without an ID are not stored.
+// find returns the order with the given id, or nil. Requests without an ID are not stored.
 func (o *orders) find(id orderID) *order { return o.byID[id] }
 
 // begin adds a new order.

@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// hello opens a session, after storing the new leader on disk. If that fails, a manager of the
-// agent's cluster still gets a session, in which it learns of the failed disk.
+// hello stores the new leader on disk, and then opens a session. If the write fails, a manager of
+// the agent's cluster still gets a session, through which it learns that the disk has failed.
 func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrived time.Time) (any, error) {
 	var h wire.Hello
 	if err := unmarshal(r.Args, &h); err != nil {
@@ -63,7 +63,7 @@ func (s *server) record(l leader) *wire.Unrecorded {
 	return &wire.Unrecorded{Reason: err.Error()}
 }
 
-// recordAgain tries again to store the leader, if that has failed.
+// recordAgain retries storing the leader if an earlier attempt has failed.
 func (s *server) recordAgain(ctx context.Context) {
 	if s.unrecorded.Load() == nil {
 		return
@@ -88,8 +88,8 @@ func (s *server) lockLeader(ctx context.Context) (done func(), err error) {
 }
 
 // begin opens a session. If the same manager already has one, its requests continue, but the new
-// session does not last longer than the old one: if this answer gets lost, the manager still counts
-// from the last answered beat.
+// session expires no later than the old one: if this answer gets lost, the manager still computes
+// the expiry from the last heartbeat that was answered.
 func (s *server) begin(next leader, unrecorded *wire.Unrecorded, arrived time.Time, lease time.Duration) (session string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -227,7 +227,7 @@ func query[T any](do func(ctx context.Context, bucket string, args T) (any, erro
 	}}
 }
 
-// unmarshal leaves value as it is if there are no arguments.
+// unmarshal decodes args into value. It leaves value unchanged if there are no arguments.
 func unmarshal(args json.RawMessage, value any) error {
 	if len(args) == 0 {
 		return nil

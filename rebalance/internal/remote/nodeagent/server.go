@@ -32,7 +32,7 @@ type serverOptions struct {
 	Release, Engine string
 	// User returns the name with which the agent logs in to engines.
 	User func() string
-	// Workers has the trees of this node's buckets only.
+	// Workers runs the supervision trees of this node's buckets only.
 	Workers *bucketworker.Pool
 	// Directory is called when the nodes' addresses have changed, and Returned when another node
 	// can be reached again. They must not block.
@@ -63,7 +63,7 @@ type server struct {
 	file        *stateFile
 	events      *eventLog
 	unsubscribe []func()
-	// encodings saves work while buckets are idle.
+	// encodings caches encoded answers, which saves work while buckets are idle.
 	encodings encodings
 	// bodies limits the memory for requests that are being read.
 	bodies *semaphore.Weighted
@@ -76,8 +76,8 @@ type server struct {
 	changing chan struct{}
 	// refused is the last refusal of a manager. It is guarded by changing.
 	refused refusal
-	// unrecorded is the answer to all changes while the leader is not on disk: after a restart, the
-	// agent would obey the previous leader again.
+	// unrecorded is the error returned for all changes while the current leader is not recorded on
+	// disk: after a restart, the agent would obey the previous leader again.
 	unrecorded atomic.Pointer[wire.Unrecorded]
 
 	mu         sync.Mutex
@@ -209,7 +209,7 @@ func (s *server) tick() {
 }
 
 // schedule sets the timer for the next tick, if one is needed. Timers stop while the machine is
-// suspended, so it is always short. s.mu must be held.
+// suspended, so the delay is always short. s.mu must be held.
 func (s *server) schedule(now time.Time) {
 	if s.timer != nil || s.closed || s.leadership.session == "" && len(s.orders.answered) == 0 {
 		return

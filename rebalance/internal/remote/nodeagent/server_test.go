@@ -486,7 +486,7 @@ func TestAManagerWhoseFirstSessionExpiredStillHasToPrepare(t *testing.T) {
 
 // After an end request, the agent of a failed-over node must start no command, even if the request
 // has to wait for another bucket.
-func TestABucketThatIsEndingStartsNoCommand(t *testing.T) {
+func TestStoppingBucketStartsNoCommands(t *testing.T) {
 	withAgent(t, "", func(t *testing.T, a *testAgent) {
 		m := a.manager("m1", 1)
 		m.leads(3)
@@ -559,7 +559,7 @@ func (m *manager) exchange(ctx context.Context, name string, after uint64, order
 	return lines
 }
 
-func TestEventsComeBeforeTheAnswersThatTheyExplain(t *testing.T) {
+func TestEventsPrecedeRelatedResponses(t *testing.T) {
 	withAgent(t, "", func(t *testing.T, a *testAgent) {
 		m := a.manager("m1", 1)
 		m.leads(3)
@@ -699,7 +699,7 @@ func TestMalformedHTTPRequestsAreRefused(t *testing.T) {
 	})
 }
 
-func TestATermThatIsNotOnDiskAllowsNoChange(t *testing.T) {
+func TestChangesAreRejectedUntilTermIsPersisted(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state")
 	withAgent(t, path, func(t *testing.T, a *testAgent) {
 		first, second := a.manager("first", 1), a.manager("second", 2)

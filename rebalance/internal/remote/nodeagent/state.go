@@ -97,8 +97,8 @@ func openState(path, node string) (*stateFile, error) {
 }
 
 func (s *stateFile) open() error {
-	// Without locks, the only sign of a second agent is that nodes close the first one's
-	// connections.
+	// If file locks are unavailable, the only sign of a second agent is that nodes close the first
+	// agent's connections.
 	if err := filelock.Try(s.file, ErrStateInUse); err != nil && !errors.Is(err, filelock.ErrNoLocks) {
 		return err
 	}

@@ -23,7 +23,7 @@ func opened(t *testing.T, path string) *stateFile {
 	return s
 }
 
-func TestAnAgentRemembersWhoLeads(t *testing.T) {
+func TestAgentRemembersTheLeader(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "agent.state")
 	s := opened(t, path)
 	assert.Zero(t, s.slot.leader)
@@ -74,7 +74,7 @@ func TestAnInterruptedWriteOfTheStateLosesNothing(t *testing.T) {
 	}
 }
 
-func TestEveryFormatCanBeRead(t *testing.T) {
+func TestEveryStateFileFormatCanBeRead(t *testing.T) {
 	for format := 1; format <= stateFormat; format++ {
 		text, err := os.ReadFile(fmt.Sprintf("testdata/format-%d.state", format))
 		require.NoError(t, err)

@@ -9,9 +9,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 )
 
-// newWatch returns a monitor for the nodes that this one replicates from, which only works while no
-// manager leads. If such a node freezes or loses its network, its connections would otherwise look
-// alive for minutes.
+// newWatch returns a monitor for the nodes that this node replicates from. The monitor is only
+// active while no manager leads. Without it, the connections to a node that freezes or loses its
+// network would look alive for minutes.
 func (h *Host) newWatch() *health.Monitor {
 	return health.New(health.Options{
 		Nodes: func() []string {

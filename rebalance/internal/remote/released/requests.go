@@ -13,12 +13,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 )
 
-// question has the arguments of all requests. Each kind uses some of them.
+// question holds the arguments of all requests. Each kind of request uses only some of the fields.
 type question struct {
 	engine.Question
 	State    mcbp.VBucketState `json:"state,omitempty"`
 	Topology [][]string        `json:"topology,omitempty"`
-	// Config is a bucket's configuration, or its map with this epoch and revision.
+	// Config is either a bucket's configuration, or its map, whose epoch and revision are given in
+	// the same question.
 	Config   []byte         `json:"config,omitempty"`
 	Epoch    int64          `json:"epoch,omitempty"`
 	Revision int64          `json:"revision,omitempty"`

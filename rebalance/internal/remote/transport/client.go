@@ -17,9 +17,9 @@ import (
 // URL is the address of a request, such as hello, for a client from [Client].
 func URL(request string) string { return "http://agent/v1/" + request }
 
-// Client returns a client for the agent of a node. It has one connection, which dial opens when
-// needed, and again after it was lost. The URL's host is ignored. Requests have no timeouts except
-// those of their contexts.
+// Client returns a client for the agent of a node. The client uses a single connection, which dial
+// opens on demand and reopens if it is lost. The URL's host is ignored. Requests have no timeouts
+// except those of their contexts.
 //
 // CloseIdleConnections closes the connection as soon as it has no more requests.
 func Client(node string, dial func(ctx context.Context) (net.Conn, error), peers func() (*tls.Config, error)) *http.Client {
@@ -78,8 +78,8 @@ type connection struct {
 	// handshake.
 	refused atomic.Pointer[RefusedError]
 
-	// waiting counts the requests without an answer. retired means that no new ones are sent.
-	// roundTripper.mu guards both.
+	// waiting counts the unanswered requests. retired means that no new requests are sent on this
+	// connection. roundTripper.mu guards both.
 	waiting int
 	retired bool
 }
@@ -196,7 +196,7 @@ func (rt *roundTripper) CloseIdleConnections() {
 	}
 }
 
-// open opens a secure connection: with TLS, or without it on this machine.
+// open opens a secure connection: one that uses TLS, or a plain one that stays on this machine.
 func (rt *roundTripper) open(ctx context.Context, c *connection) (net.Conn, error) {
 	if rt.peers == nil {
 		conn, err := rt.dial(ctx)
@@ -233,10 +233,11 @@ func withLikelyCause(err error) error {
 }
 
 // alertTimeout is how long to wait for a message that the other end sent before it closed the
-// connection. It has already arrived, or is lost.
+// connection. It is short, because the message has either arrived already or been lost.
 const alertTimeout = 100 * time.Millisecond
 
-// refusalWatcher is a connection that records in refused if the agent of node sends a TLS alert.
+// refusalWatcher wraps a connection to node's agent, and sets refused if the agent
+// sends a TLS alert.
 type refusalWatcher struct {
 	net.Conn
 	node    string

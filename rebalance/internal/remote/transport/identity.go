@@ -22,7 +22,7 @@ func Agent(node string) Identity { return Identity("shearpin:agent:" + url.PathE
 // IdentityError means that the other end's certificate, or our own, has the wrong identity.
 type IdentityError struct {
 	Wanted Identity
-	// Is has all identities in the certificate; it may be empty.
+	// Is lists all identities in the certificate; it may be empty.
 	Is []Identity
 }
 
@@ -80,8 +80,8 @@ func (id Identity) Check(peers func() (*tls.Config, error)) error {
 	return verifyChain(chain, own.RootCAs, x509.ExtKeyUsageAny, chain[0].NotBefore)
 }
 
-// verifyChain returns an error unless the first certificate is valid for a purpose at a time, and
-// the chain leads to one of the authorities.
+// verifyChain returns an error unless the first certificate in chain is valid for purpose at the
+// given time, and the chain leads to one of the authorities.
 func verifyChain(chain []*x509.Certificate, authorities *x509.CertPool, purpose x509.ExtKeyUsage, at time.Time) error {
 	options := x509.VerifyOptions{
 		Roots: authorities, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{purpose}, CurrentTime: at,

@@ -23,15 +23,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// Pairs says which certificates [Issue] creates.
+// Pairs specifies the certificate and key pairs that [Issue] creates.
 type Pairs struct {
-	// Managers are only used in file names, because all managers have the same identity. Agents are
-	// names of nodes.
+	// Managers and Agents list the names to issue certificates for. An agent's name is that of its
+	// node. A manager's name is only used in file names, because all managers have the same
+	// identity.
 	Managers, Agents []string
-	// Servers are certificates for host names and addresses, by the name of their files. They carry
-	// no manager or agent identity.
+	// Servers maps the file name of each server certificate to its host names and addresses. These
+	// certificates carry no manager or agent identity.
 	Servers map[string][]string
-	// Mutual lets those servers also use their certificates as clients.
+	// Mutual makes the certificates in Servers valid as client certificates too.
 	Mutual bool
 	// Valid is how long the certificates are valid, but never longer than the CA.
 	Valid time.Duration
@@ -71,7 +72,7 @@ func Issue(dir string, pairs Pairs) (written []string, err error) {
 	return i.written, err
 }
 
-// issuer is a CA in a folder.
+// issuer issues certificates with a CA that is stored in a folder.
 type issuer struct {
 	dir   string
 	now   time.Time
@@ -153,8 +154,8 @@ func (i *issuer) issueServer(name string, hosts []string) error {
 	return i.issue(url.PathEscape(name), template)
 }
 
-// issue creates a certificate and its key, or a new certificate for the old one's key. It completes
-// the template.
+// issue creates a certificate and its key, or renews an existing certificate with the same key. It
+// fills in the remaining fields of template.
 func (i *issuer) issue(file string, template *x509.Certificate) error {
 	template.NotBefore, template.NotAfter = i.now.Add(-clockSkew), i.now.Add(i.pairs.Valid)
 	template.KeyUsage, template.BasicConstraintsValid = x509.KeyUsageDigitalSignature, true

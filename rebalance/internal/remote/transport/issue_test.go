@@ -79,7 +79,7 @@ func TestCertificatesAreIssuedOnceAndRenewedForTheSameKeys(t *testing.T) {
 	}
 }
 
-func TestACertificateEndsWithItsAuthority(t *testing.T) {
+func TestCertificateExpiresNoLaterThanItsCA(t *testing.T) {
 	dir := t.TempDir()
 	_, err := Issue(dir, Pairs{Managers: []string{"m1"}, Valid: 2 * authorityLifetime})
 	require.NoError(t, err)
@@ -92,7 +92,7 @@ func TestACertificateEndsWithItsAuthority(t *testing.T) {
 }
 
 // An unusable existing file is left unchanged, and the error names it.
-func TestNoKeyIsReplaced(t *testing.T) {
+func TestExistingKeyFileIsNeverOverwritten(t *testing.T) {
 	for name, c := range map[string]struct {
 		file, text, want string
 	}{

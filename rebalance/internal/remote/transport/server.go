@@ -1,10 +1,10 @@
 // Package transport connects managers and agents: by HTTP/2 with mutual TLS, or without TLS on
 // loopback.
 //
-// Certificates have the identity in a URI: shearpin:manager or shearpin:agent:n1. They are signed
-// by the cluster's own CA; host names are not checked. Both ends get them from a function that is
-// called for each connection, such as the Config of [github.com/shearpin/shearpin/dcp/kv.TLSFiles].
-// A nil function means no TLS.
+// A certificate carries its identity in a URI: shearpin:manager or shearpin:agent:n1. Certificates
+// are signed by the cluster's own CA; host names are not checked. Both ends get their certificates
+// from a function that is called for each connection, such as the Config of
+// [github.com/shearpin/shearpin/dcp/kv.TLSFiles]. A nil function means no TLS.
 package transport
 
 import (

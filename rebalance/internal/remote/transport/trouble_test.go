@@ -114,7 +114,7 @@ func later(f func() (string, error)) <-chan error {
 	return done
 }
 
-func TestARequestMayTakeAnHour(t *testing.T) {
+func TestHourLongRequestDoesNotTimeOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWire()
 		defer w.serve(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -133,7 +133,7 @@ func TestARequestMayTakeAnHour(t *testing.T) {
 }
 
 // On loopback nobody has to show a certificate, and a connection may be silent for ever.
-func TestSilentConnectionsDoNotLockOutManagers(t *testing.T) {
+func TestIdleConnectionsDoNotLockOutManagers(t *testing.T) {
 	peers := issued(t, []string{"m1"}, []string{"n1"})
 	for name, c := range map[string]struct{ manager, agent func() (*tls.Config, error) }{
 		"with TLS": {peers("manager-m1"), peers("agent-n1")}, "on loopback": {},
@@ -193,7 +193,7 @@ func TestADeadConnectionIsNoticedAtBothEnds(t *testing.T) {
 	})
 }
 
-func TestManyRequestsAtOnceShareAConnection(t *testing.T) {
+func TestConcurrentRequestsShareConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const all = 300 // more than most servers allow by themselves
 		w := newWire()
@@ -248,7 +248,7 @@ func TestACancelledRequestDoesNotEndTheDialForOthers(t *testing.T) {
 	})
 }
 
-func TestARequestToASilentAgentTimesOut(t *testing.T) {
+func TestRequestToUnresponsiveAgentTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWire()
 		go func() {
@@ -287,7 +287,7 @@ func TestClosingAConnectionWaitsForItsRequests(t *testing.T) {
 	})
 }
 
-func TestOtherMachinesNeedTLS(t *testing.T) {
+func TestRemoteConnectionsRequireTLS(t *testing.T) {
 	for _, addr := range []string{":0", "0.0.0.0:0", "[::]:0", "192.0.2.1:0"} {
 		_, err := Listen(t.Context(), addr, nil)
 		var plain *PlainError
@@ -309,7 +309,7 @@ type farAway struct{ net.Conn }
 func (farAway) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 11299} }
 
 // An agent that is shutting down takes no new requests, but finishes the running ones.
-func TestAnAgentThatStopsDoesNotHoldUpTheNextOne(t *testing.T) {
+func TestStoppingAgentDoesNotBlockItsSuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		old, next := newWire(), newWire()
 		at := old

@@ -46,7 +46,7 @@ func DecodeValue(c workercmd.Command, value json.RawMessage) (any, error) {
 	return nil, nil //nolint:nilnil // the command has no answer
 }
 
-// decodeAs decodes a value of the same type as like.
+// decodeAs decodes text into a new value with the same type as the parameter like.
 func decodeAs(like any, text json.RawMessage) (any, error) {
 	value := reflect.New(reflect.TypeOf(like))
 	if len(text) > 0 {

@@ -13,7 +13,7 @@ import (
 
 // Event is an event from an agent: about a replication, a process, or a copy whose state was set.
 type Event struct {
-	// Number counts the events since the start of the agent, from 1.
+	// Number is the event's sequence number, which starts at 1 whenever the agent starts.
 	Number uint64    `json:"number"`
 	Kind   string    `json:"kind"`
 	At     time.Time `json:"at"`
@@ -32,12 +32,12 @@ type Event struct {
 	Reason      *errdata.Data        `json:"reason,omitempty"`
 	Copy        *workercmd.CopyState `json:"copy,omitempty"`
 	Process     *Process             `json:"process,omitempty"`
-	// Flight is the end of the flight recorder of the [dcp.CrashError] in Reason.
+	// Flight holds the last entries in the flight recorder of the [dcp.CrashError] in Reason.
 	Flight []dcp.FlightEvent `json:"flight,omitempty"`
 }
 
-// maxFlight keeps the event of a crash at about 10 KB: when a node is lost, hundreds of
-// replications crash at once.
+// maxFlight limits the flight recorder entries in a crash event, to keep the event at about 10 KB:
+// when a node is lost, hundreds of replications crash at once.
 const maxFlight = 48
 
 // Process is a change in one of the agent's supervisors.
@@ -78,8 +78,8 @@ func (e *Event) replication() dcp.Replication {
 	return dcp.Replication{Bucket: e.Bucket, Producer: e.Producer, Consumer: e.Consumer, Conn: e.Conn}
 }
 
-// EncodeEvent turns a [dcp.Event], a [supervisor.Event] or a [StateSet] into a line, without a
-// number. ok is false for other values.
+// EncodeEvent converts a [dcp.Event], a [supervisor.Event] or a [StateSet] to its wire form,
+// leaving Number unset. ok is false for other values.
 func EncodeEvent(event any, errs *errdata.Codecs) (line Event, ok bool) {
 	switch e := event.(type) {
 	case dcp.ConsumerStarted:

@@ -12,13 +12,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// packedCopies is a [workercmd.Copies] whose copies and streams are columns of varints. Every
-// bucket's copies are polled every two seconds, and several times in a failover; as JSON objects
-// they are ten times as large. Without Columns, the embedded value is complete.
+// packedCopies is a [workercmd.Copies] whose copies and streams are encoded as columns of varints.
+// Every bucket's copies are polled every two seconds, and several times in a failover; as JSON
+// objects they are ten times as large. If Columns is absent, nothing is packed and the embedded
+// value holds all the data.
 type packedCopies struct {
 	workercmd.Copies
-	// Columns have one number per row. As with fields, unknown columns are ignored, and a missing
-	// one is all zeros.
+	// Columns maps each column's name to its varints, one per row. As with JSON fields, unknown
+	// columns are ignored, and a missing column is all zeros.
 	Columns map[string][]byte `json:"columns,omitempty"`
 	// Nodes and Topologies are tables that rows refer to, by their index plus 1. 0 means none.
 	Nodes      []string     `json:"nodes,omitempty"`
@@ -101,7 +102,8 @@ func Pack(answer any) any {
 	return p
 }
 
-// intern returns the number of a value in a list, and appends the value if its key is new.
+// intern returns the number by which rows refer to value in list. It appends value if key is not in
+// numbers yet.
 func intern[T any](list *[]T, numbers map[string]uint64, key string, value T) uint64 {
 	if numbers[key] == 0 {
 		*list = append(*list, value)
@@ -110,7 +112,8 @@ func intern[T any](list *[]T, numbers map[string]uint64, key string, value T) ui
 	return numbers[key]
 }
 
-// topologyKey is unambiguous, because the names of nodes have no white space.
+// topologyKey joins chains into a map key. The key is unambiguous, because node names contain no
+// white space.
 func topologyKey(chains [][]string) (key string) {
 	for _, chain := range chains {
 		key += strings.Join(chain, " ") + "\n"
@@ -120,8 +123,8 @@ func topologyKey(chains [][]string) (key string) {
 
 var errColumns = errors.New("the agent's list of copies is malformed")
 
-// rows fails unless all columns have the same number of rows, and no more than the maximum number
-// of vbuckets.
+// rows decodes the columns into rows. It fails if the columns differ in length, or have more rows
+// than the maximum number of vbuckets.
 func (p packedCopies) rows() ([]row, error) {
 	count := 0
 	for _, b := range p.Columns["vb"] {

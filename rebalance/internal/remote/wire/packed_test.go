@@ -24,7 +24,7 @@ func someCopies() (all workercmd.Copies) {
 	return all
 }
 
-func TestCopiesAreReadPackedOrNot(t *testing.T) {
+func TestCopiesDecodeFromPackedAndUnpackedForms(t *testing.T) {
 	none := workercmd.Copies{Copies: map[uint16]workercmd.Copy{}, Streams: map[uint16]string{}, Wanted: map[uint16]string{}}
 	for _, want := range []workercmd.Copies{someCopies(), none} {
 		for _, form := range []any{want, Pack(want)} {

@@ -16,12 +16,13 @@ type Records struct {
 // Record is the status of a bucket's replications into an agent's node.
 type Record struct {
 	Bucket string `json:"bucket"`
-	// Status has no errors. Errors has the last error of each of Status.Links, nil for none.
+	// Status is the status with its errors removed. Errors holds the last error of each entry in
+	// Status.Links, or nil if that link has none.
 	Status dcp.Status      `json:"status"`
 	Errors []*errdata.Data `json:"errors,omitempty"`
 	// Flights has the flight recorder of each of Status.Links.
 	Flights [][]dcp.FlightEvent `json:"flights,omitempty"`
-	// Error is why the rest is missing.
+	// Error is the reason why the other fields are missing.
 	Error *errdata.Data `json:"error,omitempty"`
 }
 

@@ -8,8 +8,8 @@ import (
 
 // The reasons why an agent refuses a request.
 type (
-	// WrongCluster means that the agent belongs to another cluster. Left means that it has left the
-	// cluster that asks.
+	// WrongCluster means that the agent belongs to another cluster. Left means that the agent has
+	// left the sender's cluster.
 	WrongCluster struct {
 		Node, Cluster string
 		Left          bool `json:",omitempty"`

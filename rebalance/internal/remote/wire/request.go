@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Request is the body of every request. Hello has neither session nor instance.
+// Request is the body of every request. A Hello request leaves Session and Instance empty.
 type Request struct {
 	// Cluster is the cluster's UUID.
 	Cluster string `json:"cluster,omitempty"`
@@ -31,24 +31,27 @@ type Request struct {
 	Known string `json:"known,omitempty"`
 	// Packed allows the agent to answer a command in the form of [Pack].
 	Packed bool `json:"packed,omitempty"`
-	// MaxValue, unless 0, is the largest value in bytes that the answer to a read may have. A
-	// larger one is left out, and only has its digest. It needs [MaxValueFeature].
+	// MaxValue, unless 0, limits the size in bytes of the value in the answer to a read. A larger
+	// value is omitted, and only its digest is returned. The agent must support [MaxValueFeature].
 	MaxValue int `json:"max_value,omitempty"`
 	// Bucket is the bucket that a command is for.
 	Bucket string          `json:"bucket,omitempty"`
 	Args   json.RawMessage `json:"args,omitempty"`
-	// Next is started if this request succeeds, as if it had been sent with [NextID]. If its answer
-	// comes soon, it is appended to this one's.
+	// Next is a follow-up command that the agent starts if this request succeeds, as if it had been
+	// sent with [NextID]. If the follow-up finishes quickly, its answer is appended to the answer
+	// to this request.
 	Next *Next `json:"next,omitempty"`
 	// Attachment follows the JSON and an [AttachmentMark]. See [Detachable].
 	Attachment []byte `json:"-"`
 }
 
-// AttachmentMark ends the JSON of a request with an attachment. JSON never contains it.
+// AttachmentMark is the byte that separates a request's JSON from its attachment. It
+// never occurs in JSON.
 const AttachmentMark = 0
 
-// Detachable arguments have a large part that the agent only passes on. An agent with
-// [AttachmentsFeature] gets that part as an attachment, which nobody has to encode or parse.
+// Detachable is implemented by arguments with a large payload that the agent only forwards. An
+// agent with [AttachmentsFeature] receives the payload as an attachment, so that neither end has to
+// encode or parse it.
 type Detachable interface {
 	Detach() (rest any, attachment []byte)
 }
@@ -60,7 +63,7 @@ type Order struct {
 	Request
 }
 
-// Next is a command that is sent ahead with the [Request] before it.
+// Next is a follow-up command that is sent in advance, as part of the preceding [Request].
 type Next struct {
 	Name string          `json:"name"`
 	Args json.RawMessage `json:"args,omitempty"`
@@ -78,11 +81,11 @@ type Answer struct {
 	// requested every few seconds.
 	Digest    string `json:"digest,omitempty"`
 	Unchanged bool   `json:"unchanged,omitempty"`
-	// Event is the number of the last [Event] before the answer. The manager must
-	// deliver that first.
+	// Event is the number of the last [Event] that preceded the answer. The manager must deliver
+	// that event before the answer.
 	Event uint64 `json:"event,omitempty"`
-	// Carried is as in [Report]. Managers limit the rate of that traffic, so they need it more
-	// often than once per beat.
+	// Carried is the move traffic, as in [Report]. Managers rate-limit this traffic, so they need
+	// the figure more often than once per heartbeat.
 	Carried uint64 `json:"carried,omitempty"`
 	// Next is the answer to [Request].Next, if it has arrived.
 	Next *Answer `json:"-"`
@@ -108,8 +111,8 @@ const (
 	HelloRequest  = "hello"  // Hello, Welcome
 	BeatRequest   = "beat"   // Beat, Report
 	EventsRequest = "events" // Events; the answer is a stream of lines, each an Event
-	// Events, then an Order on each line; the answer is as for events, with lines of an order's ID
-	// and answer
+	// The request is an Events value followed by one Order per line. The response is the event
+	// stream, with additional lines that each hold an order's ID and its answer.
 	ExchangeRequest  = "exchange"
 	DirectoryRequest = "directory" // Directory
 	StartRequest     = "start"     // Start, Started
@@ -147,15 +150,16 @@ type Log struct {
 	Bytes int `json:"bytes"`
 }
 
-// LogTail is the answer to [Log], without what the engine has marked as user data. Absent says why
-// there is no log.
+// LogTail is the answer to [Log]. It omits any text that the engine has marked as user data. If
+// there is no log, Absent gives the reason.
 type LogTail struct {
 	Text   string `json:"text,omitempty"`
 	Absent string `json:"absent,omitempty"`
 }
 
-// Users gives an engine the accounts of applications, in the formats of its two files. A request
-// may be delayed, so an agent ignores one with a lower Revision than the last from the same Sender.
+// Users delivers the application accounts to an engine, in the formats of its password file and
+// RBAC file. Requests may be delayed, so an agent ignores a request whose Revision is lower than
+// the last one from the same Sender.
 type Users struct {
 	Sender     string          `json:"sender"`
 	Revision   uint64          `json:"revision"`
@@ -169,7 +173,7 @@ type UsersSet struct {
 	Unmanaged bool `json:"unmanaged,omitempty"`
 }
 
-// Probe asks an agent to try the engine of another node.
+// Probe asks an agent to check whether it can reach the engine of another node.
 type Probe struct {
 	Node string `json:"node"`
 }
@@ -189,8 +193,9 @@ type Hello struct {
 	Protocols []int    `json:"protocols"`
 	Features  []string `json:"features,omitempty"`
 	LeaseMS   int64    `json:"lease_ms"`
-	// Former are the UUIDs of clusters that this one has taken the node over from. An agent that
-	// belongs to one of them joins this cluster, and ignores the old one's terms.
+	// Former lists the UUIDs of the clusters from which the sender's cluster has taken over the
+	// node. An agent that belongs to one of them joins the sender's cluster, and ignores the terms
+	// of its old cluster.
 	Former []string `json:"former,omitempty"`
 }
 
@@ -214,14 +219,14 @@ type Welcome struct {
 	ClockMS int64 `json:"clock_ms,omitempty"`
 }
 
-// InstanceID is the ID under which an agent process is registered in its program's Proto.Actor
-// system. A manager that finds it there knows that the agent's events are already on the
-// EventStream.
+// InstanceID returns the ID under which an agent process is registered in its program's Proto.Actor
+// system. A manager that finds this ID in its own system knows that the agent's events are already
+// on the EventStream.
 func InstanceID(instance string) string { return "shearpin-agent-instance/" + instance }
 
-// Beat is the heartbeat that renews a session: it ends LeaseMS after the last heartbeat has
-// arrived, or at UntilMS on the agent's clock if that is earlier and not 0. So a delayed heartbeat
-// can't extend a session that has already ended for the manager.
+// Beat is the heartbeat that renews a session. The session expires LeaseMS after the last heartbeat
+// has arrived, or at UntilMS on the agent's clock if that is earlier and not 0. UntilMS keeps a
+// delayed heartbeat from extending a session that the manager already considers expired.
 type Beat struct {
 	LeaseMS int64 `json:"lease_ms"`
 	UntilMS int64 `json:"until_ms,omitempty"`
@@ -240,7 +245,7 @@ type Report struct {
 	ClockMS int64 `json:"clock_ms,omitempty"`
 }
 
-// Events asks for all events after a number.
+// Events requests all events that follow a given event number.
 type Events struct {
 	After uint64 `json:"after"`
 }
@@ -288,8 +293,8 @@ type Count struct {
 	VBuckets []uint16 `json:"vbuckets,omitempty"`
 }
 
-// NodeChange says that another node no longer answers, with the reason in Silent, or that it can be
-// reached again.
+// NodeChange notifies an agent that another node has become unresponsive, with the reason in
+// Silent, or is reachable again.
 type NodeChange struct {
 	Node   string        `json:"node"`
 	Silent *errdata.Data `json:"silent,omitempty"`
@@ -310,8 +315,8 @@ type Demote struct {
 	Wait time.Duration `json:"wait,omitempty"`
 }
 
-// Demoted is the answer to [Demote]: the copies that were active, or Trying if the engine has not
-// answered in time.
+// Demoted is the answer to [Demote]. It lists the copies that were active, or sets Trying if the
+// engine has not answered in time.
 type Demoted struct {
 	Active []uint16 `json:"active,omitempty"`
 	Trying bool     `json:"trying,omitempty"`

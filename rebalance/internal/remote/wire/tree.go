@@ -21,7 +21,7 @@ type Branch struct {
 	Restarts   int           `json:"restarts,omitempty"`
 	Mailbox    int           `json:"mailbox,omitempty"`
 	LastExit   *errdata.Data `json:"last_exit,omitempty"`
-	// Error is why nothing is known about its children.
+	// Error is the reason why the process's children could not be listed.
 	Error *errdata.Data `json:"error,omitempty"`
 }
 

@@ -25,7 +25,7 @@ var errs = &errdata.Codecs{
 	},
 }
 
-func TestCommandsCrossTheWire(t *testing.T) {
+func TestCommandsRoundTrip(t *testing.T) {
 	names := map[string]bool{}
 	for _, known := range workercmd.Specs {
 		sent := wiretest.Of(known.Name, known.Command).Example.(workercmd.Command)
@@ -50,7 +50,7 @@ func TestCommandsCrossTheWire(t *testing.T) {
 	assert.False(t, ok)
 }
 
-func TestEventsCrossTheWire(t *testing.T) {
+func TestEventsRoundTrip(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
 	link := dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: "n1", Conn: 2}
 	crash := &dcp.CrashError{Role: dcp.RoleConsumer, Err: &dcp.UnexpectedStreamEnd{VB: 17, Reason: mcbp.EndStateChanged}}
@@ -79,7 +79,7 @@ func TestEventsCrossTheWire(t *testing.T) {
 	assert.Nil(t, (&Event{Kind: "from the future"}).Decode(errs))
 }
 
-func TestTheEndOfAFlightRecorderCrossesTheWire(t *testing.T) {
+func TestFlightRecorderTailRoundTrips(t *testing.T) {
 	crash := &dcp.CrashError{Role: dcp.RoleConsumer, Err: &dcp.UnexpectedStreamEnd{VB: 17}}
 	for vb := range 256 {
 		crash.Flight = append(crash.Flight, dcp.FlightEvent{VB: vb})
@@ -90,7 +90,7 @@ func TestTheEndOfAFlightRecorderCrossesTheWire(t *testing.T) {
 	assert.Equal(t, crash.Flight[256-maxFlight:], got.Flight)
 }
 
-func TestTreesCrossTheWire(t *testing.T) {
+func TestSupervisionTreesRoundTrip(t *testing.T) {
 	worker := func(id string) supervisor.Node {
 		return supervisor.Node{
 			ChildInfo: supervisor.ChildInfo{ID: id, Kind: "k", State: "running", Restarts: 2, MailboxLen: 3, LastExit: context.Canceled},
@@ -112,7 +112,7 @@ func TestLaterTermsAreHigher(t *testing.T) {
 	assert.Zero(t, Term{2, 2}.Compare(Term{2, 2}))
 }
 
-func TestRecordsCrossTheWire(t *testing.T) {
+func TestRecordsRoundTrip(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
 	status := dcp.Status{
 		Bucket: "orders", Consumer: "n1", Epoch: 1 << 60, Desired: map[uint16]string{7: "n0"}, KeptApart: map[uint16]time.Time{9: at},

@@ -64,7 +64,7 @@ func Replace(path string, content []byte, mode fs.FileMode, options ...Option) e
 	return SyncDir(filepath.Dir(path))
 }
 
-// withPath makes an error name the file that the caller knows, instead of the scratch file.
+// withPath rewrites err to refer to path, which the caller knows, instead of the scratch file.
 func withPath(path string, err error) error {
 	if renaming, ok := errors.AsType[*os.LinkError](err); ok {
 		return &fs.PathError{Op: "replace", Path: path, Err: renaming.Err}
@@ -75,8 +75,8 @@ func withPath(path string, err error) error {
 	return err
 }
 
-// IsScratch reports whether a directory entry may have been left by an interrupted [Replace] of the
-// file with the name base.
+// IsScratch reports whether name may be a scratch file that an interrupted [Replace] of the file
+// named base has left behind.
 func IsScratch(name, base string) bool {
 	suffix, found := strings.CutPrefix(name, base+scratchMark)
 	return found && len(suffix) >= 26 && strings.Trim(suffix, "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567") == "" // see rand.Text
@@ -122,9 +122,9 @@ func MkdirAll(dir string, mode fs.FileMode) error {
 	return SyncDir(filepath.Dir(dir))
 }
 
-// SyncDir writes the names in a directory to the disk, after files were created or removed. It does
-// nothing where that is impossible: on Windows, on some network file systems, and in a directory
-// that we may write to but not read.
+// SyncDir flushes dir's entries to disk, after files were created or removed. It does nothing where
+// that is impossible: on Windows, on some network file systems, and in a directory that is writable
+// but not readable.
 func SyncDir(dir string) error {
 	if runtime.GOOS == "windows" {
 		return nil

@@ -28,15 +28,15 @@ type limit struct {
 	quietUntil time.Time
 }
 
-// connState is a connection's state, and the number of its last change. Go calls a connection
-// active once it has read the header of a request.
+// connState is a connection's state, and the sequence number of its last state change. net/http
+// considers a connection active once it has read the header of a request.
 type connState struct {
 	state http.ConnState
 	since uint64
 }
 
-// before reports whether a connection is closed before another: first those that have never sent a
-// request, then the one that has been idle longest.
+// before reports whether s's connection should be closed before other's. Connections that have
+// never sent a request go first, then those that have been idle longest.
 func (s connState) before(other connState) bool {
 	if s.state != other.state {
 		return s.state == http.StateNew

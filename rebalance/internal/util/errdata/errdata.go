@@ -25,7 +25,7 @@ type Data struct {
 // Codec converts one kind of error.
 type Codec struct {
 	Code string
-	// Encode reports whether err is of that kind, and returns its fields, which may be nil.
+	// Encode reports whether err is of this codec's kind, and returns its fields, which may be nil.
 	Encode func(err error) (fields any, ok bool)
 	// Decode restores the error.
 	Decode func(fields json.RawMessage, causes []error) (error, error)
@@ -47,7 +47,7 @@ var ErrMalformed = errors.New("malformed error data")
 // code need it.
 const maxText = 1 << 10
 
-// Encode returns nil for nil.
+// Encode converts err to plain data. It returns nil if err is nil.
 func (c *Codecs) Encode(err error) *Data {
 	if err == nil {
 		return nil
@@ -109,7 +109,7 @@ func Causes(err error) []error {
 	return nil
 }
 
-// Sentinel converts an error that is compared by identity and has no cause.
+// Sentinel returns a codec for an error that is compared by identity and has no cause.
 func Sentinel(code string, value error) Codec {
 	return Codec{
 		Code:   code,
@@ -118,7 +118,7 @@ func Sentinel(code string, value error) Codec {
 	}
 }
 
-// Plain converts an error that consists of its exported fields.
+// Plain returns a codec for an error type that is fully described by its exported fields.
 func Plain[E error](code string) Codec {
 	return Codec{
 		Code: code,
@@ -139,8 +139,9 @@ func Plain[E error](code string) Codec {
 	}
 }
 
-// Layer converts an error with some fields and one cause, which is its only field of the type
-// error. Other fields are not kept. A single field is stored without its name.
+// Layer returns a codec for an error type that wraps one cause, in its only field of type error.
+// The codec keeps the cause and the named fields, and drops all other fields. If only one field is
+// named, it is stored without its name.
 func Layer[E error](code string, fields ...string) Codec { return layer[E](code, 1, fields) }
 
 // MaybeLayer is [Layer] for an error that can also be without a cause.

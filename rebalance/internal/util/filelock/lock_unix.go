@@ -8,8 +8,8 @@ import (
 	"syscall"
 )
 
-// Try locks a file, or returns taken if the file is already locked. Closing the file releases the
-// lock, and so does a crash.
+// Try locks f. If f is already locked, it returns the error passed as taken. Closing the file
+// releases the lock, and so does a crash.
 func Try(f *os.File, taken error) error {
 	err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {

@@ -2,7 +2,8 @@ package hoststat
 
 import "syscall"
 
-// fileSystem leaves out the blocks that are reserved for root, as df does in its percentage.
+// fileSystem measures the file system that contains dir. It excludes the blocks that are reserved
+// for root, as df does in its percentage.
 func fileSystem(dir string) (Space, error) {
 	var fs syscall.Statfs_t
 	var file syscall.Stat_t

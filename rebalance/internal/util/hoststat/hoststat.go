@@ -57,12 +57,12 @@ type Report struct {
 	Stopped time.Time `json:"stopped,omitzero"`
 	// Problem is the content of [ProblemFile].
 	Problem string `json:"problem,omitempty"`
-	// HasUsers and LacksUsers say whether [UsersFile] has an account. Both are false if that is
-	// unknown, as it is before 0.8.
+	// HasUsers and LacksUsers report whether [UsersFile] contains any account. Both are false if
+	// that is unknown, as with agents older than 0.8.
 	HasUsers   bool `json:"has_users,omitempty"`
 	LacksUsers bool `json:"lacks_users,omitempty"`
-	// Lookups describes any problem with the agent's name lookups, and Unwritable why it can't
-	// record its manager's term. The agent adds both.
+	// Lookups describes any problem with the agent's DNS lookups. Unwritable is the reason why the
+	// agent can't record its manager's term. The agent fills in both fields.
 	Lookups    string `json:"lookups,omitempty"`
 	Unwritable string `json:"unwritable,omitempty"`
 }
@@ -98,8 +98,8 @@ func (m *Meter) measure(f func()) {
 	}
 }
 
-// Disk measures the file system that has a directory of the engine, or will have it once the engine
-// creates it.
+// Disk measures the file system that contains the engine's directory dir, or that will contain it
+// once the engine creates it.
 func (m *Meter) Disk(dir string) (space Space) {
 	m.measure(func() {
 		if !filepath.IsAbs(dir) {
@@ -148,8 +148,8 @@ func (m *Meter) HasExited() (exited bool) {
 	return exited
 }
 
-// recent is how long an error counts as the reason why the engine is down. An engine that keeps
-// exiting repeats its error more often.
+// recent is how long an error counts as the reason why the engine is down. An engine in a crash
+// loop repeats its error within this time.
 const recent = time.Minute
 
 // LastError returns the error that the engine has printed recently, or "".
@@ -159,8 +159,8 @@ func (m *Meter) LastError() string { return m.readTextSince(LastErrorFile, time.
 // updates them at each tick.
 const fileClockLag = 20 * time.Millisecond
 
-// CreateError returns the reason for not creating a bucket that the engine has printed since a
-// time, or "".
+// CreateError returns the engine's reason for failing to create a bucket, if the engine has printed
+// one after since. Otherwise it returns "".
 func (m *Meter) CreateError(since time.Time) string {
 	return m.readTextSince(CreateErrorFile, since.Add(-fileClockLag))
 }

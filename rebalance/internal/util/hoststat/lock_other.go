@@ -2,5 +2,6 @@
 
 package hoststat
 
-// isUnlocked has no proof on an operating system without flock.
+// isUnlocked always returns false, because without flock there is no way to prove that a file is
+// unlocked.
 func isUnlocked(string) bool { return false }

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// hierarchy has the names that a version of cgroups uses for one kind of limit.
+// hierarchy holds the file and key names that one cgroup version uses for one kind of memory limit.
 type hierarchy struct {
 	// controller is as in /proc/self/cgroup.
 	controller, mount, limit, usage string
@@ -18,8 +18,8 @@ type hierarchy struct {
 
 var hierarchies = []hierarchy{
 	{"", "sys/fs/cgroup", "memory.max", "memory.current", [2]string{"active_file", "inactive_file"}},
-	// Above memory.high, which systemd calls MemoryHigh, the kernel slows a process down until it
-	// is of no use.
+	// Above memory.high, which systemd calls MemoryHigh, the kernel throttles a process so heavily
+	// that it becomes unusable.
 	{"", "sys/fs/cgroup", "memory.high", "memory.current", [2]string{"active_file", "inactive_file"}},
 	{
 		"memory", "sys/fs/cgroup/memory", "memory.limit_in_bytes",
@@ -28,12 +28,14 @@ var hierarchies = []hierarchy{
 	},
 }
 
-// unlimited is less than the number that cgroups v1 shows if there is no limit.
+// unlimited is the threshold for treating a limit as absent. cgroups v1 shows an even larger number
+// if there is no limit.
 const unlimited = 1 << 60
 
-// memory returns the memory of a Linux machine, narrowed by the limits of a process's cgroup and of
-// all above it. The page cache counts as free. cgroups is the process's /proc/self/cgroup. Files
-// that can't be read, such as /proc/meminfo under ProcSubset=pid, are left out.
+// memory returns the memory of a Linux machine, capped by the limits of a process's cgroup and of
+// all its ancestors. The page cache counts as free. cgroups is the content of the process's
+// /proc/self/cgroup. Files that can't be read, such as /proc/meminfo under ProcSubset=pid, are
+// skipped.
 func memory(root fs.FS, cgroups string) (space Space) {
 	narrow := func(size, free uint64) {
 		if space.Size > 0 {

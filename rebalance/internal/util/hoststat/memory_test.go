@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestMemoryIsThatOfTheMachineOrOfTheTightestCgroup(t *testing.T) {
+func TestMemoryLimitIsMinimumOfMachineAndCgroups(t *testing.T) {
 	const (
 		meminfo = "MemTotal:  8 kB\nMemFree:  1 kB\nMemAvailable:  6 kB\n"
 		slice   = "sys/fs/cgroup/system.slice/"

@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// Exclude returns list without the names in some and without empty names. It keeps the order.
+// Exclude returns list without the given names and without empty names. It keeps the order.
 func Exclude(list []string, some ...string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(member string) bool { return member == "" || slices.Contains(some, member) })
 }
@@ -25,13 +25,13 @@ func Union(lists ...[]string) []string {
 	return all
 }
 
-// Shared reports whether two values refer to the same map. If nobody changes that map, it is the
-// cheapest way to know that they are equal.
+// Shared reports whether a and b refer to the same map. For maps that are never modified, this is
+// the cheapest proof that they are equal.
 func Shared[M ~map[K]V, K comparable, V any](a, b M) bool {
 	return reflect.ValueOf(a).UnsafePointer() == reflect.ValueOf(b).UnsafePointer()
 }
 
-// Intersect returns the names that are also in others, in their order.
+// Intersect returns the elements of names that are also in others, in their original order.
 func Intersect(names, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !slices.Contains(others, name) })
 }

@@ -37,8 +37,8 @@ func escape(text string, spell func(rune) string) string {
 	return b.String()
 }
 
-// Line is [Text] for one line: line breaks and tabs are escaped too, so the text can't pass for
-// more output.
+// Line is like [Text], but also escapes line breaks and tabs, so that text can't fake additional
+// lines of output.
 func Line(text string) string { return Text(strings.NewReplacer("\n", `\n`, "\t", `\t`).Replace(text)) }
 
 // Size formats a number of bytes with a unit.

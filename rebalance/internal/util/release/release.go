@@ -1,8 +1,8 @@
 // Package release names the release that this source belongs to.
 package release
 
-// Version is defined nowhere else: the command, the agents and the Debian package all take it from
-// here. A new version needs a row in docs/upgrading.md.
+// Version is the release number. This is its only definition: the command, the agents and the
+// Debian package all take it from here. A new version needs a row in docs/upgrading.md.
 const Version = "0.8"
 
 // Name is how managers and agents report their release.

@@ -1,6 +1,6 @@
 // Package resolve connects to hosts by name, even if the name server is slow or dead. A lookup has
-// its own timeout, and continues when the connection that needed it has timed out. Meanwhile, the
-// last known addresses are used.
+// its own timeout, and keeps running after the dial that started it has timed out. Until it
+// finishes, the last known addresses are used.
 package resolve
 
 import (
@@ -20,10 +20,10 @@ import (
 const (
 	// lookupTimeout allows for two dead name servers, and a few search domains.
 	lookupTimeout = 30 * time.Second
-	// headStart is how long a lookup may take before the last known addresses are used, and an
-	// address before the next one is tried too.
+	// headStart is how long to wait for a lookup before using the last known addresses. It is also
+	// how long to wait for a connection to one address before trying the next in parallel.
 	headStart = 250 * time.Millisecond
-	// slow is the duration from which a lookup is reported.
+	// slow is the threshold at which a lookup is reported as slow.
 	slow = 2 * time.Second
 	// [Dialer.Check] repeats a lookup after checkInterval, or after retryInterval if it was slow or
 	// has failed.
@@ -46,8 +46,8 @@ type Dialer struct {
 // host is the state of a name's lookups.
 type host struct {
 	name string
-	// ips are from the last lookup that has succeeded. err, took and ended describe the last one
-	// that has ended.
+	// ips is the result of the last successful lookup. err, took and ended describe the last
+	// finished lookup, successful or not.
 	ips   []string
 	err   error
 	took  time.Duration
@@ -56,12 +56,12 @@ type host struct {
 	running chan struct{}
 }
 
-// System uses the system's network and resolver. It is shared, so that a new leader knows the
-// addresses that it has used as a standby.
+// System uses the system's network and resolver. It is shared within the process, so that a manager
+// that becomes the leader still knows the addresses that it resolved as a standby.
 var System = &Dialer{dial: new(net.Dialer).DialContext, lookupHost: net.DefaultResolver.LookupHost, hosts: map[string]host{}}
 
-// New returns the dialer for a configuration, whose functions may be nil. Without lookupHost, dial
-// gets names as they are.
+// New returns a dialer that uses dial and lookupHost, either of which may be nil. If only dial is
+// set, it receives host names unresolved.
 func New(dial func(context.Context, string, string) (net.Conn, error), lookupHost func(context.Context, string) ([]string, error)) *Dialer {
 	if dial == nil && lookupHost == nil {
 		return System
@@ -179,8 +179,8 @@ func (d *Dialer) dialAny(ctx context.Context, ips []string, port string) (net.Co
 	return first, err
 }
 
-// ForGRPC returns the dialer for an endpoint of etcd. It is nil for those that gRPC must reach by
-// itself, such as through a proxy.
+// ForGRPC returns the dial function for an etcd endpoint. It returns nil if gRPC must dial the
+// endpoint itself, for example through a proxy.
 func (d *Dialer) ForGRPC(endpoint string) func(context.Context, string) (net.Conn, error) {
 	name := d.nameIn(endpoint)
 	if proxy, err := http.ProxyFromEnvironment(&http.Request{URL: &url.URL{Scheme: "https", Host: name}}); name == "" ||
@@ -203,8 +203,8 @@ func (h host) lookupError() error {
 	return fmt.Errorf("%w for %s yet", ErrUnresolved, h.name)
 }
 
-// Check describes the first problem with the last lookups for some addresses, or returns "". It
-// starts those that are due, and doesn't wait.
+// Check describes the first problem with the latest lookups for addrs, or returns "". It also
+// starts any lookups that are due, without waiting for them.
 func (d *Dialer) Check(ctx context.Context, addrs ...string) (problem string) {
 	for _, addr := range addrs {
 		name := d.nameIn(addr)

@@ -78,7 +78,7 @@ func (n *fakeNetwork) reach() string {
 	return c.(conn).addr
 }
 
-func TestALookupOutlastsItsConnection(t *testing.T) {
+func TestLookupContinuesAfterDialTimesOut(t *testing.T) {
 	withFakeNetwork(t, func(n *fakeNetwork) {
 		assert.Equal(n.t, "dial tcp: no answer from the name server for host yet", n.reach())
 		require.ErrorIs(n.t, n.Unresolved("host:2"), ErrUnresolved)
@@ -98,7 +98,7 @@ func TestALookupOutlastsItsConnection(t *testing.T) {
 	})
 }
 
-func TestAnUnknownNameIsNotTheNameServersFault(t *testing.T) {
+func TestUnknownHostIsNotReportedAsNameServerFailure(t *testing.T) {
 	withFakeNetwork(t, func(n *fakeNetwork) {
 		n.answer("", &net.DNSError{Name: "host", Err: "no such host", IsNotFound: true})
 		assert.Equal(n.t, "dial tcp: lookup host: no such host", n.reach())
@@ -127,7 +127,7 @@ func TestAllAddressesAreTried(t *testing.T) {
 	}
 }
 
-func TestOnlyNamesAreLookedUp(t *testing.T) {
+func TestOnlyHostNamesAreLookedUp(t *testing.T) {
 	for addr, name := range map[string]string{
 		"host:1": "host", "https://host:1": "host", "10.0.0.1:1": "", "[fe80::1%eth0]:1": "", "http://[::1]:1": "", ":1": "",
 		"unix:/run/a.sock": "", "unixs://localhost:1": "", "/run/a.sock": "",

@@ -11,15 +11,15 @@ import (
 var suspended atomic.Int64
 
 // BootTime reads a clock that keeps running while the machine is suspended. Go's monotonic clock
-// stops then, so a lease would last longer for its holder than for everybody else. Only compare the
-// result with other results of BootTime.
+// stops during a suspension, so a lease would last longer for its holder than for everybody else.
+// Only compare the result with other results of BootTime.
 func BootTime() time.Time {
 	var sinceBoot, awake unix.Timespec
 	if unix.ClockGettime(unix.CLOCK_BOOTTIME, &sinceBoot) != nil || unix.ClockGettime(unix.CLOCK_MONOTONIC, &awake) != nil {
 		return time.Now()
 	}
-	// Time that passes between the two calls makes the difference too small. The true difference
-	// never shrinks.
+	// Any delay between the two clock readings makes their difference too small. The true
+	// difference never shrinks, so keep the largest one seen.
 	found := int64(time.Duration(sinceBoot.Nano() - awake.Nano()).Round(time.Millisecond))
 	known := suspended.Load()
 	for found > known && !suspended.CompareAndSwap(known, found) {

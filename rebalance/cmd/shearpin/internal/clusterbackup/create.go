@@ -29,8 +29,8 @@ const requestTimeout = 30 * time.Second
 // optionalTimeout is the timeout of requests that a backup can do without.
 const optionalTimeout = 10 * time.Second
 
-// Create saves the users and settings, and backs up every bucket. It does all that it can, even
-// without a manager; the error says what is missing. config is the path of the manager's
+// Create saves the users and settings, and backs up every bucket. It backs up as much as it can,
+// even without a manager; the error describes what is missing. config is the path of the manager's
 // configuration.
 func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (made Result[backup.Created], err error) {
 	var names []string
@@ -72,8 +72,8 @@ func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (
 	return made, errors.Join(unsaved, err)
 }
 
-// CreateOne backs up one bucket into the job's folder. The manager is only asked about the bucket,
-// and need not answer.
+// CreateOne backs up one bucket into the job's folder. It only uses the manager for information
+// about the bucket, and works even if the manager doesn't answer.
 func (j *Job) CreateOne(ctx context.Context, name string, when backup.Schedule) (backup.Created, error) {
 	var s *settings
 	if status, err := j.status(ctx); err == nil {
@@ -84,8 +84,8 @@ func (j *Job) CreateOne(ctx context.Context, name string, when backup.Schedule) 
 
 var errDeleted = errors.New("the bucket was deleted during the backup")
 
-// watchInterval is how often a backup asks whether its bucket still exists. The nodes can't confirm
-// that, because a restarted engine has no buckets either.
+// watchInterval is how often a backup asks the manager whether its bucket still exists. The nodes
+// can't confirm a deletion, because a restarted engine also lacks the bucket.
 const watchInterval = 2 * time.Second
 
 // create backs up a bucket. It fails with errDeleted if the bucket is in s, but is gone by now. s
@@ -163,8 +163,8 @@ func Report(ctx context.Context, manager *client.Client, bucket string, made bac
 	}
 }
 
-// fetchSettings gets the settings and a backup of the store from the manager. If only a later
-// request fails, s still has the buckets.
+// fetchSettings gets the settings and a backup of the store from the manager. If the first request
+// succeeds and a later one fails, s still lists the buckets.
 func (j *Job) fetchSettings(ctx context.Context) (s *settings, storeBackup []byte, err error) {
 	if j.Manager == nil {
 		return nil, nil, j.NoManager
@@ -190,7 +190,7 @@ func (j *Job) fetchSettings(ctx context.Context) (s *settings, storeBackup []byt
 	return s, text.Bytes(), err
 }
 
-// settingsIn returns the part of the settings that the status has.
+// settingsIn extracts the settings that are available in status.
 func settingsIn(status client.Status) *settings {
 	s := &settings{Cluster: status.Cluster, Saved: time.Now().UTC()}
 	for _, b := range status.Buckets {
@@ -219,7 +219,8 @@ func usersIn(ctx context.Context, storeBackup []byte) (accounts []byte, err erro
 	return accounts, err
 }
 
-// save writes the files of a cluster.
+// save writes the cluster's settings, the backup of its store and the manager's configuration into
+// the job's folder.
 func (j *Job) save(s *settings, storeBackup []byte, config string) error {
 	if kv.CheckBucketName(s.Cluster.UUID) != nil {
 		return fmt.Errorf("the manager names its cluster %q, which is not a UUID", s.Cluster.UUID)
@@ -241,8 +242,8 @@ func (j *Job) save(s *settings, storeBackup []byte, config string) error {
 	return err
 }
 
-// bucketsOnNodes lists the buckets without a manager. An engine that has restarted has none, so it
-// is an error if a bucket is missing that the last backup had.
+// bucketsOnNodes lists the buckets by asking the nodes instead of the manager. A restarted engine
+// reports no buckets, so it is an error if a bucket from the last backup is missing.
 func (j *Job) bucketsOnNodes(ctx context.Context) (names []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

@@ -36,7 +36,7 @@ const (
 	configName   = "cluster.yaml"
 )
 
-// settings is the content of settings.json. It has nothing about nodes.
+// settings is the content of settings.json. It contains no information about nodes.
 type settings struct {
 	Cluster      cluster.ClusterIdentity      `json:"cluster"`
 	Saved        time.Time                    `json:"saved"`
@@ -152,10 +152,10 @@ func noSettings(folder string) error {
 // Job is a backup or restore of a cluster.
 type Job struct {
 	Folder string
-	// Manager is nil if it can't be reached, and NoManager says why.
+	// Manager is nil if the manager can't be reached; NoManager is then the reason.
 	Manager   *client.Client
 	NoManager error
-	// Access says how to reach the nodes. The bucket doesn't matter.
+	// Access specifies how to reach the nodes. Its bucket name is ignored.
 	Access   backup.Access
 	Progress backup.Progress
 	Warn     func(text string)
@@ -180,9 +180,10 @@ type Result[T any] struct {
 	// Settings is when the users and settings were saved; zero if they were not saved, or not
 	// restored.
 	Settings time.Time `json:"settings,omitzero"`
-	// Config is the saved configuration of the manager, which a restore leaves to the operator.
+	// Config is the manager's saved configuration. A restore doesn't apply it; that is left to the
+	// operator.
 	Config string `json:"config,omitempty"`
-	// DryRun means that nothing was changed: the rest says what a restore would do.
+	// DryRun means that nothing was changed: the other fields describe what a restore would do.
 	DryRun bool `json:"dry_run,omitempty"`
 }
 

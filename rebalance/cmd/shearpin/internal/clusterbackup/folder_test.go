@@ -12,7 +12,7 @@ import (
 )
 
 // testdata/format1 has the first format of the settings. Never change it.
-func TestTheFirstFormatIsReadWithoutLoss(t *testing.T) {
+func TestFormat1SettingsAreReadWithoutLoss(t *testing.T) {
 	all, err := loadSettings("testdata/format1")
 	require.NoError(t, err)
 	require.Len(t, all, 1)

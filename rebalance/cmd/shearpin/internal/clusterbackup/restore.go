@@ -20,12 +20,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Restore fills a cluster that has no documents, or only those of an unfinished restore from the
-// same cluster. from is the name or UUID of the cluster that was backed up; it may be empty if the
-// folder has only one. A bucket that fails doesn't stop the rest. The users come last, so that
-// applications can't log in while documents are still being written. After that, a repeat only
-// restores failed and empty buckets: restoring the rest again would undo the applications'
-// deletions and any new passwords. A dry run changes nothing.
+// Restore restores a backup into a cluster that has no documents, or only those of an unfinished
+// restore from the same source cluster. from is the name or UUID of the source cluster; it may be
+// empty if the folder contains only one cluster. A bucket that fails doesn't stop the others. The
+// users are restored last, so that applications can't log in while documents are still being
+// written. Once the users are restored, another call only restores failed and empty buckets:
+// restoring the rest again would undo the applications' deletions and any new passwords. A dry run
+// changes nothing.
 func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Result[backup.Restored], err error) {
 	all, unreadable := loadSettings(j.Folder)
 	s, err := choose(all, from, j.Folder)
@@ -120,8 +121,8 @@ func (j *Job) source(b plannedBucket) backup.Source {
 	return backup.Source{Folder: filepath.Join(j.Folder, bucketsDir, b.Name), Backup: b.number, Warn: j.Warn}
 }
 
-// checkRoom measures the backups, and fails if a quota is too low. It creates such a bucket, so
-// that its quota can be raised.
+// checkRoom measures the backups, and fails if a bucket's quota is too low. Except in a dry run, it
+// creates that bucket if necessary, so that the operator can raise its quota.
 func (j *Job) checkRoom(ctx context.Context, buckets []plannedBucket, status cluster.Status, dryRun bool) (err error) {
 	for i := range buckets {
 		b := &buckets[i]
@@ -193,24 +194,25 @@ func choose(all []*settings, from, folder string) (*settings, error) {
 	return nil, errors.New(text)
 }
 
-// plannedBucket is a bucket to restore, and the number of its backup. missing is set if there is
-// none, or if it is damaged.
+// plannedBucket is a bucket to restore, and the number of its backup. missing is set if there is no
+// backup, or if the backup is damaged.
 type plannedBucket struct {
 	bucket
 
 	number   int
 	missing  error
 	contents backup.Contents
-	// existing is the cluster's bucket of this name, if any. replaces means that it is empty, and
-	// must be deleted because its settings can't be edited.
+	// existing is the cluster's bucket of this name, if any. replaces means that the existing
+	// bucket is empty, and must be deleted because its settings can't be edited to match the
+	// backup.
 	existing *cluster.BucketStatus
 	replaces bool
-	// edits has the saved settings that the existing bucket lacks.
+	// edits holds the saved settings that still have to be applied to the existing bucket.
 	edits cluster.BucketSettings
 }
 
-// config has the settings that the bucket will have, including the defaults for a bucket whose
-// settings were not saved.
+// config returns the settings that the bucket will have, using the defaults if its settings were
+// not saved.
 func (b *plannedBucket) config() cluster.BucketConfig {
 	config := cluster.BucketConfig{Name: b.Name, VBuckets: b.VBuckets, QuotaBytes: b.QuotaBytes}
 	if b.existing != nil && !b.replaces {
@@ -277,8 +279,8 @@ func (j *Job) withDocuments(ctx context.Context, buckets []cluster.BucketStatus)
 	return names, nil
 }
 
-// afterDeletion is what the manager appends to the directory of a bucket whose name was
-// used before.
+// afterDeletion matches the suffix that the manager appends to the directory of a bucket whose name
+// was used before.
 var afterDeletion = regexp.MustCompile(`(/after-[0-9a-f]+)+$`)
 
 func active(status cluster.Status) []cluster.Member {
@@ -325,7 +327,7 @@ func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 	b.Directory = afterDeletion.ReplaceAllString(b.Directory, "")
 }
 
-// createBucket gives the cluster a bucket with the planned settings.
+// createBucket ensures that the bucket b exists with the planned settings.
 func (j *Job) createBucket(ctx context.Context, b plannedBucket) (err error) {
 	if b.replaces {
 		_, err = j.Manager.DeleteBucket(ctx, b.Name, client.Erase{Confirm: true})
@@ -342,9 +344,9 @@ func (j *Job) createBucket(ctx context.Context, b plannedBucket) (err error) {
 	return err
 }
 
-// restoreSettings only applies the settings that differ, because a setting from a command overrides
-// the configuration. loginsWork means that the manager has stored the users, even if something else
-// has failed.
+// restoreSettings applies only those saved settings that differ from the current ones, because a
+// setting made by a command overrides the configuration file. loginsWork means that the manager has
+// stored the users, even if another step has failed.
 func (j *Job) restoreSettings(ctx context.Context, s *settings) (loginsWork bool, err error) {
 	note := func(what string, failed error) {
 		if failed != nil {

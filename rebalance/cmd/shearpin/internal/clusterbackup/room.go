@@ -42,8 +42,8 @@ func (b *plannedBucket) copiesOn(status cluster.Status) map[string]int {
 	return copies
 }
 
-// neededQuota returns a quota that leaves room to spare if the planned one is too low for some
-// node, and 0 otherwise.
+// neededQuota returns 0 if the planned quota is enough for every node. Otherwise it returns a
+// sufficient quota, with some headroom.
 func (b *plannedBucket) neededQuota(status cluster.Status) (needed int64) {
 	if b.Eviction == cluster.AutoDelete { // a cache makes room, and the restore reports that
 		return 0
@@ -64,13 +64,13 @@ func (b *plannedBucket) neededQuota(status cluster.Status) (needed int64) {
 	return needed
 }
 
-// partOf returns the part of a bucket's bytes that some of its vbuckets have.
+// partOf returns the share of a bucket's total size, bytes, that the given number of vbuckets hold.
 func (b *plannedBucket) partOf(bytes int64, vbuckets int) int64 {
 	return int64(float64(bytes) * float64(vbuckets) / float64(b.vbuckets()))
 }
 
-// diskWarnings names the nodes with less free space than their documents take. That is no reason to
-// refuse, because engines compress them.
+// diskWarnings warns of nodes whose free disk space is less than the size of the documents that
+// they will receive. This is not an error, because engines compress documents.
 func diskWarnings(buckets []plannedBucket, status cluster.Status) (warnings []string) {
 	needs := map[string]int64{}
 	for _, b := range buckets {

@@ -1,4 +1,4 @@
-// Package collect makes the archive for a bug report: a zip file with everything that can be
+// Package collect creates the archive for a bug report: a zip file with everything that can be
 // collected in time, without secrets, and a list of what is missing.
 package collect
 

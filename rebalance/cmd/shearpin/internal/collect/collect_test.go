@@ -48,7 +48,7 @@ func says(text string, err error) func(context.Context, io.Writer) error {
 }
 
 // A part that hangs, even one that ignores its timeout, only delays the archive.
-func TestTheArchiveHasThePartsThatArriveInTime(t *testing.T) {
+func TestArchiveContainsPartsCollectedBeforeTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -96,7 +96,7 @@ func TestTheArchiveHasThePartsThatArriveInTime(t *testing.T) {
 	})
 }
 
-func TestSecretsAreHiddenHoweverTheyAreWritten(t *testing.T) {
+func TestSecretsAreRedactedInEveryNotation(t *testing.T) {
 	const secret = `pä"ss<w/o rd>`
 	hide := collect.Hider([]string{secret, "tiny", "another-secret"})
 	for _, text := range []string{
@@ -108,7 +108,7 @@ func TestSecretsAreHiddenHoweverTheyAreWritten(t *testing.T) {
 }
 
 // A node that hangs does not prevent collecting from the others.
-func TestNodesThatHangAreNamed(t *testing.T) {
+func TestHangingNodesAreReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := func(name string, stats func(ctx context.Context, bucket, group string, each func(key, value string)) error) collect.Node {
 			return collect.Node{

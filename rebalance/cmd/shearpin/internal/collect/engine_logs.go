@@ -8,9 +8,9 @@ import (
 	"sync"
 )
 
-// EngineLogs writes the end of each engine's log under a heading, or why there is none. read works
-// like rebalance.Cluster.EngineLog. Nodes are asked at the same time, and the error names those
-// that did not answer.
+// EngineLogs writes the tail of each engine's log, or the reason why there is no log, under a
+// heading. read works like rebalance.Cluster.EngineLog. Nodes are queried concurrently, and the
+// error names those that did not answer.
 func EngineLogs(ctx context.Context, nodes []string, read func(
 	ctx context.Context, node string, size int,
 ) (text, absent string, err error), w io.Writer,

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestOnlyAnAgentThatFailsMakesTheLogsIncomplete(t *testing.T) {
+func TestOnlyAgentFailureMarksLogsIncomplete(t *testing.T) {
 	var all strings.Builder
 	err := EngineLogs(t.Context(), []string{"n0", "n1", "n2"},
 		func(_ context.Context, node string, _ int) (text, absent string, err error) {

@@ -13,9 +13,9 @@ import (
 // ordinary words.
 const minSecret = 6
 
-// Hider returns a function that replaces secrets in a text, in all the ways in which logs and JSON
-// write them. Our code never writes secrets; this catches those that people type in the wrong
-// place, such as a password in the reason for a change.
+// Hider returns a function that redacts secrets from a text, including the escaped forms that
+// appear in logs and JSON. Our code never writes secrets; this catches those that people type in
+// the wrong place, such as a password in the reason for a change.
 func Hider(secrets []string) func(text []byte) []byte {
 	var pairs []string
 	// The longest come first, because one secret may be a prefix of another.

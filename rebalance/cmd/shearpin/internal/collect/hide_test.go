@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestASecretThatBeginsWithAnotherIsHiddenAsAWhole(t *testing.T) {
+func TestSecretWithAnotherSecretAsPrefixIsFullyRedacted(t *testing.T) {
 	hide := Hider([]string{"battery", "battery-staple", "batter"})
 	assert.Equal(t, "(hidden), (hidden) and a staple", string(hide([]byte("battery-staple, battery and a staple"))))
 }

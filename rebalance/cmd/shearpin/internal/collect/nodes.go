@@ -45,15 +45,15 @@ func Direct(endpoint kv.Endpoint) Node {
 	}
 }
 
-// groups are the statistics that are collected. None of them has keys or values of documents, or
-// passwords.
+// groups are the statistics groups that are collected. None of them contains document keys,
+// document values or passwords.
 var groups = []string{"", "vbucket-details", "dcp", "warmup", "diskinfo"}
 
 // nodeTimeout is the timeout for one node. It is shorter than the manager's timeout for
 // the whole answer.
 const nodeTimeout = 8 * time.Second
 
-// stats is a line of the answer.
+// stats is one line of the output of [Nodes].
 type stats struct {
 	Node   string            `json:"node"`
 	Bucket string            `json:"bucket"`
@@ -62,8 +62,9 @@ type stats struct {
 	Error  string            `json:"error,omitempty"`
 }
 
-// Nodes writes the statistics of all nodes, a JSON object per line. Nodes are asked at the same
-// time, and one that hangs holds up no other. The error names those that did not answer.
+// Nodes writes the statistics of all nodes, one JSON object per line. Nodes are queried
+// concurrently, so a node that hangs doesn't delay the others. The error names the nodes that did
+// not answer.
 func Nodes(ctx context.Context, nodes []Node, w io.Writer) error {
 	texts, errs := make([]bytes.Buffer, len(nodes)), make([]error, len(nodes))
 	var all sync.WaitGroup

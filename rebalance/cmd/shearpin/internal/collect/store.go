@@ -13,12 +13,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// maxStore bounds a store that is copied, in bytes.
+// maxStore is the size of the largest store file that is copied, in bytes.
 const maxStore = 256 << 20
 
-// Store writes the content of a manager's store, an entry per line: maps, members, reports. It
-// reads a copy, so it neither waits for a manager that hangs nor keeps one from starting. A copy
-// that was made during a write may be unreadable.
+// Store writes the content of a manager's store, one entry per line: maps, members, reports. It
+// reads a copy of the file, so it neither waits for a hung manager nor keeps a manager from
+// starting. A copy that was made during a write may be unreadable.
 func Store(ctx context.Context, path string, w io.Writer) (err error) {
 	dir, err := os.MkdirTemp("", "shearpin-collect-")
 	if err != nil {

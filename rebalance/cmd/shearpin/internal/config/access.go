@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
-// This file has the settings that say who may use the control API over TCP.
+// This file contains the settings that control who may use the control API over TCP.
 
 // Role defines the permissions of a token.
 type Role string
@@ -42,14 +42,14 @@ type Token struct {
 	File string `yaml:"file"`
 }
 
-// ControlTLS has the PEM files of the control API's TCP listener.
+// ControlTLS names the PEM files of the control API's TCP listener.
 type ControlTLS struct {
 	Certificate string `yaml:"certificate"`
 	Key         string `yaml:"key"`
 }
 
-// isWord reports whether a name stays one word in a log. A regular expression for this would cost
-// every command some milliseconds and 2 MB to compile.
+// isWord reports whether name would appear as a single word in a log. Compiling a regular
+// expression for this would cost every command a few milliseconds and 2 MB.
 func isWord(name string) bool {
 	inside := func(r rune) bool {
 		return unicode.IsLetter(r) || unicode.IsNumber(r) || strings.ContainsRune("._@-", r)
@@ -188,8 +188,8 @@ func (c *Config) ControlTLS(log *slog.Logger) (*tls.Config, error) {
 	return config, nil
 }
 
-// serverTLS returns a server's TLS configuration, which follows changes of the certificate's files.
-// It returns nil if t is nil.
+// serverTLS returns a server's TLS configuration, which reloads the certificate when its files
+// change. It returns nil if t is nil.
 func (c *Config) serverTLS(t *ControlTLS, log *slog.Logger) (*tls.Config, error) {
 	if t == nil {
 		return nil, nil

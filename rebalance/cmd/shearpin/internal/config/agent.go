@@ -14,12 +14,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
-// Agent is the content of an agent's file. Keys that also exist in a manager's file
+// Agent is the content of an agent's configuration file. Keys that also exist in a manager's file
 // have the same meaning.
 type Agent struct {
 	// Path is the path of the file itself.
 	Path string `yaml:"-"`
-	// at has the position of each field.
+	// at maps each field to its position in the file.
 	at map[string]*token.Position `yaml:"-"`
 	// invalid means that the file itself has errors.
 	invalid bool `yaml:"-"`

@@ -113,7 +113,7 @@ F:1:1: listen: is missing`},
 	}
 }
 
-func TestAnAgentThatEveryUserCanCommandIsWorthAWarning(t *testing.T) {
+func TestAgentOpenToAllUsersCausesWarning(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "agent.yaml")
 	check := func(listen string) (config.Errors, error) {
 		require.NoError(t, os.WriteFile(path, []byte("node: n1\nengine: 127.0.0.1:11210\nstate: s\nlisten: "+listen+"\n"), 0o600))
@@ -130,7 +130,7 @@ func TestAnAgentThatEveryUserCanCommandIsWorthAWarning(t *testing.T) {
 	require.ErrorContains(t, err, "absolute path")
 }
 
-func TestSecretsThatEverybodyCanReadAreWorthAWarning(t *testing.T) {
+func TestWorldReadableSecretsCauseWarning(t *testing.T) {
 	dir := agentFolder(t)
 	path := filepath.Join(dir, "agent.yaml")
 	require.NoError(t, os.WriteFile(path, []byte(`

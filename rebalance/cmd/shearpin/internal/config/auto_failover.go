@@ -39,7 +39,7 @@ func (p *Period) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Settings converts the section.
+// Settings converts the auto_failover section to the cluster's settings type.
 func (a AutoFailover) Settings() cluster.AutoFailoverSettings {
 	return cluster.AutoFailoverSettings{
 		Mode: cluster.AutoFailoverMode(a.Mode), After: cluster.Seconds(a.After.Of().Seconds()), MaxNodes: a.MaxNodes,

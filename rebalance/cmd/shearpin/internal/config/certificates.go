@@ -31,8 +31,8 @@ func (e Expiry) Warning() string {
 	return ""
 }
 
-// Expiries reads all certificates that the file names, those of authorities too. It leaves out
-// files that can't be read.
+// Expiries returns the expiry dates of all certificates that the configuration names, including CA
+// certificates. It skips files that can't be read.
 func (c *Config) Expiries() (all []Expiry) {
 	add := func(section, authorities, own string) {
 		var last time.Time // an authority that is being replaced stays in the file for a while
@@ -114,7 +114,8 @@ func (ck *checker) expiries(all []Expiry) {
 	}
 }
 
-// hostNames warns of a certificate for the control API that commands and browsers would refuse.
+// hostNames warns if the control API's certificate lists no host name or address, because commands
+// and browsers would refuse it.
 func (ck *checker) hostNames(name string) {
 	if chain := ck.c.certificates(name); len(chain) > 0 && len(chain[0].DNSNames)+len(chain[0].IPAddresses) == 0 {
 		ck.warnf("control.tls.certificate", "has no host name or address in its subjectAltName, so commands and browsers refuse it")

@@ -19,8 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// checker checks values, and the files that they name. Values of fields with the wrong structure
-// are empty.
+// checker validates a configuration's values, and the files that they name. A field whose YAML had
+// the wrong structure appears to it as empty.
 type checker struct {
 	c *Config
 	// warnings are about settings that work, but are probably not intended.
@@ -41,7 +41,8 @@ func (ck *checker) errorf(field, format string, args ...any) {
 	ck.errors = append(ck.errors, ck.c.validationError(field, fmt.Sprintf(format, args...)))
 }
 
-// accept records why as a validation error, unless it is empty. It reports whether it was empty.
+// accept reports whether the message why is empty. If not, it records the message as a validation
+// error for field.
 func (ck *checker) accept(field, why string) bool {
 	if why != "" {
 		ck.errorf(field, "%s", why)
@@ -83,10 +84,10 @@ func (c *Config) validationError(field, why string) *Error {
 	}
 }
 
-// parent is the path of the object that has the field.
+// parent returns the path of the object that contains field.
 func parent(field string) string { return field[:max(strings.LastIndexAny(field, ".["), 0)] }
 
-// checkRange checks a number, if it is given.
+// checkRange checks that n, if it is set, is between low and high.
 func (ck *checker) checkRange(field string, n, low, high int) {
 	if _, given := ck.c.at[field]; !given || low <= n && n <= high {
 		return
@@ -192,7 +193,8 @@ func (ck *checker) nodes() {
 	}
 }
 
-// once checks that a list entry has a value for a key, and that the value is unique in the list.
+// checkUnique checks that entry i of list has a value for key, and that the value is
+// unique in the list.
 func (ck *checker) checkUnique(seen map[string]int, list string, i int, key, what, value string) {
 	field := fmt.Sprintf("%s[%d].%s", list, i, key)
 	if value == "" {
@@ -204,7 +206,8 @@ func (ck *checker) checkUnique(seen map[string]int, list string, i int, key, wha
 	}
 }
 
-// AddrProblem describes any problem with an address to connect to, or "".
+// AddrProblem describes why addr is not a valid address to connect to. It returns "" if
+// addr is valid.
 func AddrProblem(addr string) string {
 	if addr == "" {
 		return "is missing"
@@ -267,8 +270,8 @@ func (ck *checker) buckets() {
 	}
 }
 
-// checkAdvertised checks an address that is advertised to clients, and reports whether there is a
-// valid one.
+// checkAdvertised checks an address that is advertised to clients, and reports whether it is set
+// and valid.
 func (ck *checker) checkAdvertised(field, addr string) bool {
 	return addr != "" && ck.accept(field, AddrProblem(addr))
 }
@@ -311,7 +314,8 @@ type listener struct {
 	port        int
 }
 
-// checkAddress checks an address to listen on, also against those that were checked before.
+// checkAddress checks that addr is a valid listening address, and doesn't conflict with the
+// addresses that were checked before.
 func (ck *checker) checkAddress(field, addr string) bool {
 	host, service, err := net.SplitHostPort(addr)
 	port, portErr := net.LookupPort("tcp", service) //nolint:noctx // as net.Listen reads it, without the network
@@ -334,5 +338,5 @@ func (ck *checker) checkAddress(field, addr string) bool {
 	return false
 }
 
-// allInterfaces reports whether a listener on this host takes its port on all interfaces.
+// allInterfaces reports whether a listener on host binds to all interfaces.
 func allInterfaces(host string) bool { return host == "" || net.ParseIP(host).IsUnspecified() }

@@ -76,8 +76,8 @@ func (ck *checker) password() {
 	}
 }
 
-// bucketNames warns of names with which a bucket can't be created. Such a bucket may exist, on
-// embedded nodes of earlier releases.
+// bucketNames warns of names that are invalid for a new bucket. They are not errors, because such a
+// bucket may already exist on embedded nodes of earlier releases.
 func (ck *checker) bucketNames() {
 	for i, b := range ck.c.Buckets {
 		if err := kv.CheckBucketName(b.Name); err != nil && b.Name != "" {
@@ -132,7 +132,8 @@ func (ck *checker) checkIdentity(id transport.Identity) {
 	}
 }
 
-// checkReadable reports whether a file can be opened, and records why not.
+// checkReadable reports whether the file at path can be opened, and records a
+// validation error if not.
 func (ck *checker) checkReadable(field, path string) bool {
 	info, err := os.Stat(path)
 	if err == nil && !info.Mode().IsRegular() { // opening a FIFO or a device could block for ever
@@ -217,8 +218,8 @@ func (ck *checker) store() {
 	}
 }
 
-// newNames refuses the names that the manager would refuse. It accepts any name for a node that the
-// store already has.
+// newNames rejects the node names that the manager would reject. It accepts any name for a node
+// that is already in the store.
 func (ck *checker) newNames(kept store.Store) {
 	doc, _, err := catalog.NewMembers(rebalance.Config{Store: kept}).Read(context.Background())
 	if !ck.noError("store", err) {
@@ -271,8 +272,8 @@ func (ck *checker) checkFolder(field, path string) bool {
 }
 
 // maxSocketFolder is the longest path of a folder in which the manager can create a socket, in
-// bytes: Linux allows 107 for a socket's path, and the control socket is first created under a
-// temporary name of up to 15.
+// bytes: Linux allows 107 bytes for a socket's path, and the control socket is first created under
+// a temporary name of up to 15 bytes.
 const maxSocketFolder = 92
 
 // socketFolder reports whether the path of the control socket's folder is short enough.
@@ -284,7 +285,7 @@ func (ck *checker) socketFolder() bool {
 	return len(folder) <= maxSocketFolder
 }
 
-// socketFile checks that a socket can be created at a path, unless that is empty.
+// socketFile checks that a socket can be created at path. An empty path is ignored.
 func (ck *checker) socketFile(field, path string) {
 	if path == "" {
 		return

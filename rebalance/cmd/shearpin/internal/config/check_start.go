@@ -7,9 +7,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
-// These checks call the code that a manager or an agent runs at its start, so that --check can't
-// accept what the start refuses. They come last, and only if nothing else is wrong, because the
-// other checks can name the line of an error.
+// These checks call the startup code of a manager or an agent, so that --check can't accept a
+// configuration that would fail at startup. They run last, and only if nothing else is wrong,
+// because the other checks can report the line of an error.
 
 func (ck *checker) managerStart() {
 	if ck.c.invalid || len(ck.errors) > 0 {

@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-func TestCheckRefusesWhatAManagerRefusesAtItsStart(t *testing.T) {
+func TestCheckRejectsConfigThatFailsManagerStartup(t *testing.T) {
 	const file = "nodes: [{name: n0, addr: '127.0.0.1:1'}]\nstore: shearpin.db\n"
 	const socket, token = "control: {socket: s}\n", ", token_file: token}\n"
 	dir := agentFolder(t)
@@ -56,7 +56,7 @@ func TestCheckRefusesAStoreOfAnotherCluster(t *testing.T) {
 	require.ErrorContains(t, err, "belongs to another cluster")
 }
 
-func TestCheckRefusesWhatAnAgentRefusesAtItsStart(t *testing.T) {
+func TestCheckRejectsConfigThatFailsAgentStartup(t *testing.T) {
 	const file = "node: n1\nengine: 127.0.0.1:1\nstate: agent.state\n"
 	const listen, engine = "listen: 127.0.0.1:2\n", "credentials: {user: a, password: b}\ndaemon: {command: embedded, folder: ., "
 	dir := t.TempDir()
@@ -84,7 +84,7 @@ func TestCheckRefusesWhatAnAgentRefusesAtItsStart(t *testing.T) {
 	}
 }
 
-func TestCheckOnlyWarnsOfABlankInTheNameOfAMember(t *testing.T) {
+func TestCheckOnlyWarnsOfSpaceInExistingMemberName(t *testing.T) {
 	dir := t.TempDir()
 	kept, err := store.OpenFile(filepath.Join(dir, "shearpin.db"))
 	require.NoError(t, err)

@@ -120,7 +120,7 @@ func (c *Config) limits() rebalance.Limits {
 	}
 }
 
-// BucketConfigs are the buckets of the file, as they are created.
+// BucketConfigs returns the settings with which the configured buckets are created.
 func (c *Config) BucketConfigs() []rebalance.BucketConfig {
 	buckets := make([]rebalance.BucketConfig, len(c.Buckets))
 	for i, b := range c.Buckets {

@@ -38,8 +38,8 @@ type comparison struct {
 	found []client.Difference
 }
 
-// add records a difference. The message is name followed by what, which describes the difference
-// and gives advice.
+// add records a difference. Its message consists of name and the argument what, which describes the
+// difference and gives advice.
 func (c *comparison) add(field, name, configured, current, what string) {
 	c.found = append(c.found, client.Difference{
 		Field: field, Line: c.c.validationError(field, what).Line, Name: name,

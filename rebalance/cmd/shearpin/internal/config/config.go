@@ -15,12 +15,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// Config is the content of a file. Paths are as written; [Config.Resolve] makes them relative to
-// the file.
+// Config is the content of a manager's configuration file. Paths are kept as written;
+// [Config.Resolve] resolves them relative to the file.
 type Config struct {
 	// Path is the path of the file itself.
 	Path string `yaml:"-"`
-	// at has the position of each field.
+	// at maps each field to its position in the file.
 	at map[string]*token.Position `yaml:"-"`
 	// invalid means that the file itself has errors.
 	invalid bool `yaml:"-"`
@@ -36,8 +36,8 @@ type Config struct {
 
 	// Store is the file for maps, epochs and reports. Only one manager can have it open.
 	Store string `yaml:"store"`
-	// Etcd replaces Store if there are several managers. Managers are the URLs where commands look
-	// for the one that leads.
+	// Etcd replaces Store if there are several managers. Managers are the URLs at which commands
+	// look for the leader.
 	Etcd     *Etcd    `yaml:"etcd"`
 	Managers []string `yaml:"managers"`
 	// Buckets are created if they do not exist.
@@ -58,8 +58,8 @@ type Config struct {
 	Compaction Compaction `yaml:"compaction"`
 	Log        Log        `yaml:"log"`
 
-	// Name identifies the cluster in the error that another manager gets when it asks for this
-	// one's nodes.
+	// Name identifies the cluster in the error that another cluster's manager gets when it tries to
+	// use this cluster's nodes.
 	Name string `yaml:"name"`
 }
 
@@ -73,14 +73,14 @@ type Node struct {
 	Agent string `yaml:"agent"`
 	// External is the node's host:port for clients that cannot reach Addr.
 	External string `yaml:"external"`
-	// SystemPort is its port for managers, agents and replication, on the host of Addr;
-	// 0 if it has none.
+	// SystemPort is the node's port for managers, agents and replication, on the host of Addr; 0 if
+	// there is none.
 	SystemPort int `yaml:"system_port"`
 	// Disk is the disk space for the node's buckets; 0 if it is not configured.
 	Disk Bytes `yaml:"disk"`
 }
 
-// TLS has the PEM files for connections to nodes.
+// TLS names the PEM files for connections to nodes.
 type TLS struct {
 	CA          string `yaml:"ca"`
 	Certificate string `yaml:"certificate"`
@@ -88,8 +88,8 @@ type TLS struct {
 	ServerName  string `yaml:"server_name"`
 }
 
-// PeerTLS has the PEM files with which managers and agents authenticate each other. All
-// three are needed.
+// PeerTLS names the PEM files with which managers and agents authenticate each other. All three
+// files are required.
 type PeerTLS struct {
 	CA          string `yaml:"ca"`
 	Certificate string `yaml:"certificate"`
@@ -105,7 +105,7 @@ type Bucket struct {
 	Replicas  *int   `yaml:"replicas"`
 	Quota     Bytes  `yaml:"quota"`
 	Directory string `yaml:"directory"`
-	// The other settings are empty if the key is missing.
+	// Each of the following settings is empty if its key is missing.
 	Kind     rebalance.BucketKind `yaml:"kind"`
 	Eviction rebalance.Eviction   `yaml:"eviction"`
 	Copy     rebalance.CopyMethod `yaml:"copy"`
@@ -150,7 +150,8 @@ type Limits struct {
 	Replication      ReplicationLimits `yaml:"replication"`
 }
 
-// MoveLimits are the timeouts that fail a move whose step makes no progress for that long.
+// MoveLimits are the timeouts for the steps of a move. A move fails if a step makes no progress
+// within its timeout.
 type MoveLimits struct {
 	Backfill    Duration `yaml:"backfill"`
 	Persistence Duration `yaml:"persistence"`
@@ -159,8 +160,8 @@ type MoveLimits struct {
 	Stream      Duration `yaml:"stream"`
 }
 
-// ReplicationLimits are the timeouts that fail a replication whose step makes no
-// progress for that long.
+// ReplicationLimits are the timeouts for the steps of a replication. A replication fails if a step
+// makes no progress within its timeout.
 type ReplicationLimits struct {
 	Add              Duration `yaml:"add"`
 	AddAfterRollback Duration `yaml:"add_after_rollback"`
@@ -183,8 +184,7 @@ type Control struct {
 	Tokens    []Token `yaml:"tokens"`
 	// TLS encrypts the connections to Listen.
 	TLS *ControlTLS `yaml:"tls"`
-	// Anywhere allows Listen to be an address that other machines can reach although it isn't
-	// encrypted.
+	// Anywhere allows Listen to be reachable from other machines even without TLS.
 	Anywhere bool `yaml:"anywhere"`
 }
 
@@ -219,7 +219,8 @@ const (
 	FormatJSON = "json"
 )
 
-// Resolve makes a path relative to the folder of the file. Empty stays empty.
+// Resolve resolves path relative to the folder of the configuration file. An empty path
+// stays empty.
 func (c *Config) Resolve(path string) string {
 	if path == "" || filepath.IsAbs(path) {
 		return path

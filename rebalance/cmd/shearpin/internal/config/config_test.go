@@ -290,7 +290,7 @@ func TestAllValidationErrorsAreReportedInFileOrder(t *testing.T) {
 	assert.Equal(t, "stor", first.Field)
 }
 
-func TestAnywhereAllowsAPublicAddressWithoutTLS(t *testing.T) {
+func TestAnywhereOptionAllowsPublicAddressWithoutTLS(t *testing.T) {
 	_, err := config.Parse("c.yaml",
 		[]byte(strings.Replace(small, "socket: c.sock", "listen: \"0.0.0.0:1\", token_file: f, anywhere: true", 1)))
 	require.NoError(t, err)
@@ -491,7 +491,7 @@ func TestEncodingAndWhitespaceDoNotChangeAConfiguration(t *testing.T) {
 	}
 }
 
-func TestNoBreakSpacesWithinAValueStay(t *testing.T) {
+func TestNoBreakSpacesInsideValuesArePreserved(t *testing.T) {
 	for _, name := range []string{"\"a:\u00a0b\"", "'- \u00a0'", "a\u00a0b"} {
 		c, err := config.Parse("c.yaml", []byte(small+"buckets: [{name: "+name+"}]\n"))
 		if assert.NoError(t, err, name) {
@@ -501,7 +501,7 @@ func TestNoBreakSpacesWithinAValueStay(t *testing.T) {
 }
 
 // Two spellings would count as two groups, and a replica could then go to the rack of its active.
-func TestAGroupIsTheSameWithNoBreakSpaces(t *testing.T) {
+func TestNoBreakSpacesInGroupNamesAreNormalized(t *testing.T) {
 	c, err := config.Parse("c.yaml", []byte(strings.Replace(small, "store:", "    group: rack\u00a0a\nstore:", 1)))
 	require.NoError(t, err)
 	cluster, err := c.Cluster(slog.New(slog.DiscardHandler))
@@ -509,7 +509,7 @@ func TestAGroupIsTheSameWithNoBreakSpaces(t *testing.T) {
 	assert.Equal(t, "rack a", cluster.Nodes[0].Group)
 }
 
-func TestATextInAnotherEncodingIsRefused(t *testing.T) {
+func TestUnsupportedTextEncodingIsRejected(t *testing.T) {
 	_, err := config.Parse("c.yaml", []byte(small+"buckets: [{name: caf\xe9}]\n"))
 	assert.EqualError(t, err, "c.yaml:6:21: byte 0xe9 is not UTF-8: save the file as UTF-8")
 	_, err = config.Parse("c.yaml", []byte(strings.Replace(small, "    addr", "\taddr", 1)))
@@ -658,7 +658,7 @@ throttle: {bytes_per_second: 20}
 	}
 }
 
-func TestASystemPortReachesTheCluster(t *testing.T) {
+func TestSystemPortIsPassedToClusterConfig(t *testing.T) {
 	c, err := config.Parse("c.yaml",
 		[]byte(strings.Replace(small, "store:", "  - {name: n1, addr: \"[::1]:11210\", system_port: 11209}\nstore:", 1)))
 	require.NoError(t, err)

@@ -10,8 +10,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
-// Credentials are the manager's account on the nodes. The password comes from one place: a file, an
-// environment variable, or the configuration itself. No way of formatting them shows the password.
+// Credentials are the manager's account on the nodes. The password comes from one source: a file,
+// an environment variable, or the configuration itself. Formatting a Credentials value never shows
+// the password.
 type Credentials struct {
 	User         string `yaml:"user"`
 	Password     string `yaml:"password"`
@@ -25,7 +26,7 @@ func (c Credentials) String() string { return c.User }
 // Format is [Credentials.String] for every verb.
 func (c Credentials) Format(f fmt.State, _ rune) { fmt.Fprint(f, c.String()) }
 
-// maxSecret bounds a file with a password or a token, in bytes.
+// maxSecret is the maximum size of a password or token file, in bytes.
 const maxSecret = 4096
 
 // ReadSecret reads a file with one line. Its errors never quote the content.

@@ -22,10 +22,10 @@ type Daemon struct {
 	// Certificate and Key turn on TLS for Listen and System.
 	Certificate string `yaml:"certificate"`
 	Key         string `yaml:"key"`
-	// SecondFile has another password that the engine accepts for the user in the credentials,
-	// during a rotation.
+	// SecondFile contains a second password that the engine accepts for the configured user during
+	// a password rotation.
 	SecondFile string `yaml:"second_password_file"`
-	// SettingsFile has further keys for the daemon's own configuration, as JSON.
+	// SettingsFile contains additional keys for the daemon's own configuration, as JSON.
 	SettingsFile string `yaml:"settings_file"`
 }
 
@@ -60,8 +60,8 @@ func (a *Agent) checkDaemon(ck *checker) {
 	}
 }
 
-// enginePort checks an address that the engine listens on. Unlike our own, it can't have the name
-// of a service as its port.
+// enginePort checks an address that the engine listens on. Unlike in Shearpin's own addresses, the
+// port can't be a service name.
 func enginePort(ck *checker, field, addr string) {
 	if ck.checkAddress(field, addr) {
 		_, _, err := daemon.SplitAddr(addr)

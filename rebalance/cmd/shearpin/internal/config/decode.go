@@ -32,8 +32,8 @@ type decoder struct {
 	errors Errors
 }
 
-// read fills to, a pointer to a struct, from the content of a file. It reports whether there was
-// anything to read, with or without errors.
+// read decodes the file content in data into the struct pointer to. It reports whether there was a
+// YAML document to decode, even one with validation errors.
 func (d *decoder) read(data []byte, to any) bool {
 	text, err := textfile.Decode(data)
 	if at, ok := errors.AsType[*textfile.Error](err); ok {
@@ -155,7 +155,7 @@ func position(n ast.Node) *token.Position {
 	return nil
 }
 
-// value fills one field from one node.
+// value decodes the syntax node n into one field.
 func (d *decoder) value(field string, n ast.Node, to reflect.Value) {
 	d.at[field] = position(n)
 	if to.Kind() == reflect.Pointer {
@@ -310,9 +310,9 @@ func allKeys(t reflect.Type) []string {
 	return keys
 }
 
-// normaliseSpaces replaces no-break and other odd spaces, which come with text copied from a web
-// page or a chat, by ordinary ones where YAML expects a space: between the parts of a line. Those
-// inside a value or quotes stay.
+// normaliseSpaces replaces no-break and other unusual spaces with ordinary ones where YAML expects
+// a space: between the parts of a line. Such spaces come with text copied from a web page or a
+// chat. Spaces inside a value or quotes are left unchanged.
 func normaliseSpaces(text []byte) []byte {
 	lines := bytes.SplitAfter(text, []byte("\n"))
 	for i, line := range lines {

@@ -30,7 +30,7 @@ func (e *Error) Error() string {
 	return where + ": " + e.Why
 }
 
-// Errors are all errors in a file, in its order.
+// Errors lists all errors in a file, ordered by position.
 type Errors []*Error
 
 func (e Errors) Error() string {
@@ -50,8 +50,8 @@ func (e Errors) Unwrap() []error {
 	return errs
 }
 
-// without omits errors that merely follow from others: those in the same field as one of others, or
-// in a field above or below it.
+// without returns e without the errors that merely follow from an error in others: those in the
+// same field, or in an enclosing or nested field.
 func (e Errors) without(others Errors) (rest Errors) {
 	within := func(inner, outer string) bool {
 		after, found := strings.CutPrefix(inner, outer)

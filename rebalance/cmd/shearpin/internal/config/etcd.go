@@ -17,7 +17,8 @@ import (
 // Etcd is the store that several managers share. One of them is the leader, and the others are
 // standbys.
 type Etcd struct {
-	// Endpoints are the URLs of its members. Prefix starts all keys of this cluster.
+	// Endpoints are the URLs of the etcd members. Prefix is the prefix of all of this
+	// cluster's keys.
 	Endpoints   []string `yaml:"endpoints"`
 	Prefix      string   `yaml:"prefix"`
 	CA          string   `yaml:"ca"`

@@ -27,8 +27,8 @@ const maxFile = 1 << 20
 // and certificates are not read yet.
 func Load(path string) (*Config, error) { return ifValid(read(path, adviceManager, parse)) }
 
-// LoadControl is [Load] for commands, which only need to know where the manager is. Errors
-// elsewhere in the file don't keep them from working.
+// LoadControl is like [Load], for commands that only need to find the manager. It ignores errors
+// elsewhere in the file.
 func LoadControl(path string) (*Config, error) {
 	c, wrong, err := read(path, adviceClient, parse)
 	if c != nil {

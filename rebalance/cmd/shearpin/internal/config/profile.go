@@ -13,11 +13,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// This file has what managers tell each other about their configurations.
+// This file contains the information that managers exchange about their configurations.
 
-// RetiredManagersFile lies next to a manager's configuration, and has the peer_tls certificates of
-// the managers that must never lead again. No key names it, because after a rollback the older
-// release would refuse that key.
+// RetiredManagersFile is a file next to a manager's configuration that contains the peer_tls
+// certificates of the managers that must never lead again. There is no configuration key for it,
+// because after a rollback the older release would refuse that key.
 const RetiredManagersFile = "retired-managers.pem"
 
 // Profile reads the IDs of this manager and of the retired ones. It leaves Settings empty.
@@ -38,7 +38,8 @@ func managerID(certificate *x509.Certificate) string {
 	return fmt.Sprintf("%x", sha256.Sum256(certificate.RawSubjectPublicKeyInfo))
 }
 
-// retiredManagers warns of a file that doesn't have the intended effect.
+// retiredManagers warns if [RetiredManagersFile] contains no readable certificate, or lists this
+// manager's own key.
 func (ck *checker) retiredManagers() {
 	profile := ck.c.Profile()
 	if _, err := os.Stat(ck.c.Resolve(RetiredManagersFile)); err == nil && len(profile.Retired) == 0 {
@@ -49,22 +50,24 @@ func (ck *checker) retiredManagers() {
 	}
 }
 
-// localKeys may differ between managers: they have a machine's addresses, paths and logins, or only
-// matter for a new cluster. Every other key is cluster-wide.
+// localKeys are the keys that may differ between managers: they hold a machine's addresses, paths
+// and logins, or only matter for a new cluster. Every other key is cluster-wide.
 var localKeys = []string{
 	"nodes", "buckets", "credentials", "tls", "peer_tls", "store", "etcd", "managers", "control", "log",
 	"management.listen", "management.advertise", "management.external", "management.certificate", "management.key",
 }
 
 // SharedSettings returns KEY=DIGEST for each cluster-wide setting that is in force, separated by
-// spaces. The manager has started with c, has last reloaded latest, and accepts these callers.
+// spaces. c is the configuration that the manager started with, latest is the one that it last
+// reloaded, and callers are the token holders that it accepts.
 func (c *Config) SharedSettings(latest *Config, callers []Caller) string {
 	var tokens []string
 	for _, caller := range callers {
 		tokens = append(tokens, fmt.Sprintf("%s %s %x", caller.Name, caller.Role, caller.Digest))
 	}
 	slices.Sort(tokens)
-	// Two bytes for all tokens together reveal a difference, but are too few to confirm a guess.
+	// A two-byte digest of all tokens is enough to reveal a difference, but too short to confirm a
+	// guessed token.
 	digests := []string{fmt.Sprintf("control.tokens=%.2x", sha256.Sum256(fmt.Append(nil, tokens)))}
 	return strings.Join(append(digests, digestSettings("", reflect.ValueOf(*c), reflect.ValueOf(*latest))...), " ")
 }

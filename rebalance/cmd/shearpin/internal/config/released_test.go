@@ -12,7 +12,7 @@ import (
 
 // Every key that a release accepted still exists. Add the keys of a new release to the file, and
 // never remove one.
-func TestReleasedKeysAreKept(t *testing.T) {
+func TestReleasedConfigKeysAreStillAccepted(t *testing.T) {
 	released, err := os.ReadFile("testdata/released_keys.txt")
 	require.NoError(t, err)
 	now := append(keyPaths("manager", reflect.TypeFor[Config]()), keyPaths("agent", reflect.TypeFor[Agent]())...)

@@ -15,8 +15,8 @@ var reloadable = []string{
 	"control.token_file", "control.tokens", "control.tls.", "log.level",
 }
 
-// Changes returns the keys whose values differ in another configuration; a list counts as one
-// value. restart has those that cannot change while the manager runs.
+// Changes returns the keys whose values differ between c and other; a list counts as one value.
+// live lists the keys that can change while the manager runs, and restart those that cannot.
 func (c *Config) Changes(other *Config) (live, restart []string) { return sortChanges(*c, *other) }
 
 func sortChanges(one, other any) (live, restart []string) {

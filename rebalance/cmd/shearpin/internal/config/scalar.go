@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// Values with a text format of their own, in files and flags. Their errors say what the
-// text must be.
+// This file defines values with their own text format, for files and flags. Their parse errors
+// describe the expected format.
 
 // Duration is written as in Go: 500ms, 5s, 2m30s. It must be more than 0; leave the key
 // out for the default.
@@ -41,13 +41,13 @@ func (b *Bytes) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Quota is the memory of a bucket on each node, as a flag.
+// Quota is a flag value for a bucket's memory quota on each node.
 type Quota Bytes
 
 // MinQuota is far below what any bucket needs. A smaller value almost certainly lacks its unit.
 const MinQuota = 1 << 20
 
-// UnmarshalText parses a size that is large enough.
+// UnmarshalText parses a size, and rejects one that is too small for a quota.
 func (q *Quota) UnmarshalText(text []byte) error {
 	var size Bytes
 	if err := size.UnmarshalText(text); err != nil {
@@ -63,8 +63,8 @@ func (q *Quota) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// byteUnits are the units of [Bytes], in lower case. The empty one is last: every text
-// ends with it.
+// byteUnits are the units of [Bytes], in lower case. The empty unit is last, because it is a suffix
+// of every text.
 var byteUnits = []struct {
 	name  string
 	bytes float64
@@ -94,7 +94,8 @@ func bytesOf(text string) (int64, bool) {
 		}
 		amount, err := strconv.ParseFloat(number, 64)
 		bytes := amount * unit.bytes
-		// Reject 1e3, NaN and 0x10, which only Go takes for numbers, and fractions of a byte.
+		// Reject fractions of a byte, and forms such as 1e3, NaN and 0x10, which Go
+		// would parse as numbers.
 		plain := strings.Trim(number, "0123456789.") == ""
 		return int64(bytes), err == nil && plain && bytes < math.MaxInt64 && (unit.bytes > 1 || bytes == math.Trunc(bytes))
 	}
@@ -127,7 +128,8 @@ func (b Bytes) String() string {
 // Level is the lowest level that is logged.
 type Level slog.Level
 
-// UnmarshalText parses one of the four names, and none of the levels between them that slog knows.
+// UnmarshalText parses one of the four level names. It rejects the intermediate levels
+// that slog accepts.
 func (l *Level) UnmarshalText(text []byte) error {
 	if err := (*slog.Level)(l).UnmarshalText(text); err != nil || bytes.ContainsAny(text, "+-") {
 		return errors.New("must be debug, info, warn or error")

@@ -10,9 +10,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
-// TrustManagers is [Config.TrustControl] for all managers. They share one key, except while it is
-// being replaced. So it also trusts a certificate with the same subject from the CA of peer_tls,
-// unless that is an agent's: a node may have any name.
+// TrustManagers is like [Config.TrustControl], but trusts all managers. They share one key, except
+// while that key is being replaced, so the result also trusts any certificate with the same subject
+// from the CA of peer_tls. Agents' certificates are excluded, because a node may have any name,
+// including the managers' subject.
 func (c *Config) TrustManagers() (*tls.Config, error) {
 	trusted, err := c.TrustControl()
 	if trusted == nil || err != nil {
@@ -38,8 +39,8 @@ func (c *Config) TrustManagers() (*tls.Config, error) {
 	return trusted, nil
 }
 
-// TrustEngine returns a configuration that only accepts the certificate in the agent's daemon
-// section, or nil if that has none.
+// TrustEngine returns a TLS configuration that only accepts the certificate in the agent's daemon
+// section, or nil if the section names no certificate.
 func (a *Agent) TrustEngine() (*tls.Config, error) {
 	if a.Daemon == nil || a.Daemon.Certificate == "" {
 		return nil, nil
@@ -59,12 +60,13 @@ func (a *Agent) TrustEngine() (*tls.Config, error) {
 	}, nil
 }
 
-// maxCertificate bounds a file with certificates, in bytes.
+// maxCertificate is the maximum size of a certificate file, in bytes.
 const maxCertificate = 1 << 20
 
-// TrustControl is for commands that find the manager through its configuration: they know its
-// certificate, so they trust exactly that key, under any host name. Another manager may have a
-// newer or older certificate for the key. It returns nil if the listener has no TLS.
+// TrustControl returns the TLS configuration for commands that find the manager through its
+// configuration file. They know the manager's certificate, so they trust exactly its key, under any
+// host name. Another manager may have a newer or older certificate for the same key. TrustControl
+// returns nil if the listener has no TLS.
 func (c *Config) TrustControl() (*tls.Config, error) {
 	if c.Control.TLS == nil {
 		return nil, nil
@@ -96,8 +98,8 @@ func (c *Config) TrustControl() (*tls.Config, error) {
 	return trusted, nil
 }
 
-// hasKeyOf accepts a server whose certificate has not expired, and is for the same key
-// as a known one.
+// hasKeyOf returns a check that accepts a server whose certificate has not expired, and has the
+// same public key as known.
 func hasKeyOf(known *x509.Certificate) func(tls.ConnectionState) error {
 	return func(server tls.ConnectionState) error {
 		leaf, roots := server.PeerCertificates[0], x509.NewCertPool()

@@ -4,8 +4,8 @@ package config
 
 import "syscall"
 
-// checkWritable returns why this user can't write a file, or create files in a folder, without
-// trying it.
+// checkWritable returns an error if this user can't write the file at path or, for a folder, create
+// files in it. It writes nothing.
 func checkWritable(path string) error {
 	const write = 2
 	return syscall.Access(path, write)

@@ -1,5 +1,5 @@
-// Package console prints for people: tables, summaries, and progress as a bar on a terminal or as
-// plain lines elsewhere.
+// Package console prints human-readable output: tables, summaries, and progress as a bar on a
+// terminal or as plain lines elsewhere.
 package console
 
 import (
@@ -35,7 +35,7 @@ func New(out io.Writer, terminal bool) *Console {
 	return &Console{out: out, terminal: terminal, columns: func() int { return columnsOf(out) }}
 }
 
-// defaultColumns is for terminals that do not say how wide they are.
+// defaultColumns is the width assumed for terminals that do not report theirs.
 const defaultColumns = 80
 
 func columnsOf(out io.Writer) int {
@@ -49,15 +49,15 @@ func columnsOf(out io.Writer) int {
 
 const (
 	widestBar, narrowestBar = 30, 4
-	// barFrameWidth is the width of a line's percentage, frame and spaces. countWidth is the width
-	// of a large count and the times.
+	// barFrameWidth is the width that a progress line needs for its percentage, frame and spaces.
+	// countWidth is the width that it needs for a large item count and the timings.
 	barFrameWidth, countWidth = 12, 32
 )
 
 // Step writes one line.
 func (c *Console) Step(text string) { c.write(text + "\n") }
 
-// write escapes terminal control characters.
+// write prints text with terminal control characters escaped.
 func (c *Console) write(text string) {
 	c.withoutBar(func() { fmt.Fprint(c.out, printable.Text(text)) })
 }
@@ -139,7 +139,7 @@ func (c *Console) endBar() {
 	c.bar = nil
 }
 
-// linesEvery is the progress, in percent, between two lines.
+// linesEvery is the interval, in percent, at which progress lines are printed when there is no bar.
 const linesEvery = 20
 
 // task is shown as a progress bar, or as lines if the output cannot be redrawn.

@@ -64,7 +64,7 @@ func TestBarIsRedrawnAndLeavesOneLine(t *testing.T) {
 	assert.Contains(t, end[strings.LastIndex(end, "\r"):], "loading: 10 of 10 in 0.")
 }
 
-func TestSummaryShowsEachCauseBelowTheOther(t *testing.T) {
+func TestSummaryShowsOneCausePerLine(t *testing.T) {
 	var out bytes.Buffer
 	ms := demo.Decimal(0.8)
 	reason := "a node did not start"
@@ -120,7 +120,7 @@ func TestControlCharactersAreEscaped(t *testing.T) {
 	assert.EqualError(t, &client.Problem{Text: "node " + name}, "node "+shown)
 }
 
-func TestStatusCountsTheMembersThatEtcdReallyHas(t *testing.T) {
+func TestStatusCountsActualEtcdMembers(t *testing.T) {
 	for peers, want := range map[int]string{0: "3 of 3 members work", 3: "3 of 3 members work", 4: "3 of 4 members are known to work"} {
 		var out bytes.Buffer
 		console.New(&out, false).Status(client.Status{

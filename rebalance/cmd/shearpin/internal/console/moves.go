@@ -13,12 +13,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Moves shows the progress of a rebalance: a bar on a terminal; elsewhere a line for each new
-// phase, and some in between.
+// Moves shows the progress of a rebalance. On a terminal it draws a bar; elsewhere it prints a line
+// for each new phase, and occasional lines in between.
 type Moves struct {
 	console *Console
 	bar     *progressbar.ProgressBar
-	// shown is the phase of the last line, next the percentage at which another line is due.
+	// shown is the phase in the last line that was printed. next is the percentage at which another
+	// line is due.
 	shown string
 	next  int
 }
@@ -97,7 +98,7 @@ func roughDuration(d time.Duration) string {
 	return d.Round(time.Second).String()
 }
 
-// describe is the progress in a few words.
+// describe summarises the progress in a few words.
 func describe(p rebalance.Progress) string {
 	var b strings.Builder
 	if p.Bucket == "" {
@@ -138,7 +139,7 @@ func describe(p rebalance.Progress) string {
 	return b.String()
 }
 
-// stepOf says where a move is, and what it waits for.
+// stepOf describes a move's current step, and what the move is waiting for.
 func stepOf(m rebalance.MoveStatus) string {
 	switch {
 	case m.Step == "":

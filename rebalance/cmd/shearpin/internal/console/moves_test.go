@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 )
 
-func TestARebalanceInPlainLines(t *testing.T) {
+func TestRebalanceProgressInPlainText(t *testing.T) {
 	var out bytes.Buffer
 	since := time.Date(2026, 1, 2, 3, 4, 5, 0, time.Local)
 	moves := console.New(&out, false).Moves()
@@ -55,7 +55,7 @@ func TestARebalanceInPlainLines(t *testing.T) {
 `, out.String())
 }
 
-func TestARebalanceOnATerminalLeavesNoBar(t *testing.T) {
+func TestRebalanceClearsProgressBarFromTerminal(t *testing.T) {
 	var out bytes.Buffer
 	c := console.New(&out, true)
 	moves := c.Moves()
@@ -73,7 +73,7 @@ func TestARebalanceOnATerminalLeavesNoBar(t *testing.T) {
 }
 
 // A move that has just begun has no step yet, and not every step waits for a node.
-func TestAMoveIsShownAsFarAsItIsKnown(t *testing.T) {
+func TestMoveDisplayOmitsUnknownFields(t *testing.T) {
 	move := rebalance.MoveStatus{Bucket: "orders", VB: 59, From: "n0", To: "n4"}
 	for _, c := range []struct {
 		step          rebalance.Step

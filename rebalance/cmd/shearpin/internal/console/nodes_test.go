@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-func TestStatusSaysWhatIsWrong(t *testing.T) {
+func TestStatusDescribesProblems(t *testing.T) {
 	free := uint64(3 << 30)
 	s := rebalance.Status{
 		State: rebalance.Idle,
@@ -73,7 +73,7 @@ func TestAnUnreachableAgentIsReportedOnce(t *testing.T) {
 }
 
 // The command that helps is next to the problem.
-func TestStatusSaysWhatToDoAboutNodesThatAreDown(t *testing.T) {
+func TestStatusGivesAdviceForDownNodes(t *testing.T) {
 	var s rebalance.Status
 	copies := map[string]rebalance.CopyCount{}
 	for i, problem := range []rebalance.NodeProblem{
@@ -94,7 +94,7 @@ func TestStatusSaysWhatToDoAboutNodesThatAreDown(t *testing.T) {
 		"Start n1\nMake replicas active:  shearpin failover n3\n", out.String())
 }
 
-func TestAdviceToRebalanceNamesWhyAnEngineRefusedABucket(t *testing.T) {
+func TestRebalanceAdviceExplainsWhyEngineRefusedBucket(t *testing.T) {
 	refused := &kv.StatusError{Op: mcbp.OpCreateBucket, Status: mcbp.StatusNotStored, Message: "the files are too new"}
 	var out strings.Builder
 	New(&out, false).Down(rebalance.Status{
@@ -108,7 +108,7 @@ func TestAdviceToRebalanceNamesWhyAnEngineRefusedABucket(t *testing.T) {
 
 // A rebalance of some buckets does not empty a node. An operator who believes that it did may
 // switch the node off.
-func TestANodeThatHasDataOfOtherBucketsHasNotLeft(t *testing.T) {
+func TestNodeHoldingOtherBucketsIsNotReportedAsRemoved(t *testing.T) {
 	var out strings.Builder
 	New(&out, false).Removed([]string{"n1", "n2"}, []rebalance.BucketStatus{
 		{Name: "orders", Map: rebalance.MapSummary{Nodes: map[string]rebalance.CopyCount{"n3": {Active: 1}}}},
@@ -119,7 +119,7 @@ n2: holds no data any more and has left the cluster. Remove it from the configur
 `, out.String())
 }
 
-func TestVBucketsWithTheSameProblemAreOneLine(t *testing.T) {
+func TestVBucketsWithSameProblemShareOneLine(t *testing.T) {
 	held := cluster.DescribeHolds(map[uint16]error{
 		0: &cluster.WaitingForNodes{VB: 0, Nodes: []string{"n2"}},
 		3: &cluster.WaitingForNodes{VB: 3, Nodes: []string{"n1"}},
@@ -163,7 +163,7 @@ func TestProgressFitsOnALine(t *testing.T) {
 	}
 }
 
-func TestNodesWithTheSameTroubleAreOneLine(t *testing.T) {
+func TestNodesWithSameProblemShareOneLine(t *testing.T) {
 	taken := func(node string) string { return "node " + node + " belongs to another cluster: remove it there" }
 	s := client.Status{Configuration: client.Configuration{Missing: []client.MissingBucket{
 		{Name: "b", Reason: "creating the bucket failed: " + taken("n1"), Node: "n1"}, {Name: "c", Reason: "there is a maintenance"},

@@ -32,8 +32,8 @@ func (c *Console) Plan(p *rebalance.Plan) {
 	c.printCapacity(p.Room)
 }
 
-// printFiles says how many new copies of a bucket will be files, and why the others won't. It
-// prints nothing unless the bucket asks for files.
+// printFiles prints how many of a bucket's new copies will be built by copying files, and why the
+// others won't. It prints nothing unless the bucket's copy method is "files".
 func (c *Console) printFiles(b rebalance.BucketPlan) {
 	files, others, reasons := 0, 0, map[string]int{}
 	for _, move := range b.Moves {
@@ -113,8 +113,8 @@ func (c *Console) WholeReport(r rebalance.Report) {
 	}
 }
 
-// printCapacity prints the resources that nodes lack for their new copies, and those
-// that are unknown.
+// printCapacity prints the resources that nodes lack for their new copies, and the resources whose
+// free amount is unknown.
 func (c *Console) printCapacity(rooms []rebalance.NodeRoom) {
 	short, unknown := false, []string{}
 	for _, r := range rooms {

@@ -19,7 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
-// shownMoves keeps the hundreds of moves of a set from burying the rest of the status.
+// shownMoves limits how many moves are listed, so that hundreds of concurrent moves don't bury the
+// rest of the status.
 const shownMoves = 40
 
 // Status prints what the manager is doing, the state of its nodes and buckets, and any problems
@@ -208,7 +209,7 @@ func process(w io.Writer, p client.Process, indent string) {
 	}
 }
 
-// ManagerBuckets prints the buckets, and those that do not exist yet.
+// ManagerBuckets prints the existing buckets, and the configured buckets that do not exist yet.
 func (c *Console) ManagerBuckets(s client.Status) {
 	c.Buckets(s.Status)
 	for _, outage := range trouble.Outage(s.Status) {

@@ -50,7 +50,7 @@ func (c *Console) printFittedTable(rows [][]string, optional ...string) {
 	})
 }
 
-// orDash fills an empty cell.
+// orDash returns text, or "-" if it is empty.
 func orDash(text string) string { return cmp.Or(text, "-") }
 
 // quoteIfNeeded quotes a text that could pass for more than one field, or that a terminal would
@@ -63,7 +63,7 @@ func quoteIfNeeded(text string) string {
 }
 
 // formatSize formats a number of bytes in the largest unit that fits: 512 B, 1.5 GiB. Flags and
-// configuration accept it.
+// configuration files accept this format.
 func formatSize[N ~int64 | ~uint64](bytes N) string {
 	if bytes < 1024 {
 		return fmt.Sprintf("%d B", bytes)

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Explanation prints where a vbucket is, what its nodes say, and what to do.
+// Explanation prints where a vbucket is, what its nodes report, and what to do.
 func (c *Console) Explanation(e rebalance.Explanation) {
 	c.table(func(w io.Writer) {
 		what := fmt.Sprintf("vb %d of %s", e.VB, e.Bucket)
@@ -79,7 +79,7 @@ func stream(s *rebalance.ExplainedStream) string {
 	return fmt.Sprintf("not %s, again at %s", s.From, trouble.Stamp(s.RetryAt))
 }
 
-// formatHistory is the newest branch of a copy, as in a failover log.
+// formatHistory formats the newest branch of a copy's history, as in a failover log.
 func formatHistory(log []rebalance.HistoryBranch) string {
 	if len(log) == 0 {
 		return "-"

@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 )
 
-// versions returns the manager's version, followed by those of the agents that differ. An agent
-// that isn't connected is left out, because it may have been upgraded since it last reported.
+// versions returns the manager's version, followed by any agent versions that differ from it. An
+// agent that isn't connected is omitted, because it may have been upgraded since it last reported.
 func versions(s client.Status) string {
 	text := versionOf(s.Release)
 	others := map[string][]string{}
@@ -33,8 +33,8 @@ func versions(s client.Status) string {
 	return text
 }
 
-// versionOf shortens a reported release. Before 0.8, managers reported nothing, and agents the
-// placeholder or pseudo-version that the go command had recorded.
+// versionOf shortens a reported release. Before 0.8, managers reported no release, and agents
+// reported the placeholder or pseudo-version that the go command had recorded.
 func versionOf(release string) string {
 	version, isOurs := strings.CutPrefix(release, "shearpin ")
 	if version == "" || isOurs && (strings.HasPrefix(version, "(") || strings.HasPrefix(version, "v0.0.0-")) {

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 )
 
-func TestStatusNamesTheAgentsOfAnotherVersion(t *testing.T) {
+func TestStatusListsAgentsWithDifferentVersion(t *testing.T) {
 	connected := func(release string) *rebalance.NodeAgent {
 		return &rebalance.NodeAgent{State: rebalance.AgentConnected, Release: release}
 	}

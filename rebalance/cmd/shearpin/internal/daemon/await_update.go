@@ -12,9 +12,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// AwaitUpdate waits until the running daemon accepts all of its passwords, and rejects a former one
-// unless that is empty. trusted must only accept the daemon's current certificate; it is nil
-// without TLS. If ctx ends first, the error says what was missing.
+// AwaitUpdate waits until the running daemon accepts all configured passwords and, if former is not
+// empty, rejects that old password. trusted must only accept the daemon's current certificate; it
+// is nil without TLS. If ctx ends first, the error says which condition was not met.
 func (c *Config) AwaitUpdate(ctx context.Context, trusted *tls.Config, former string) error {
 	var missing error
 	for {

@@ -1,8 +1,8 @@
 // Package daemon runs the daemon of a real KV engine, which the user has installed. It writes the
 // daemon's files, replaces this process with it, and keeps a running daemon up to date.
 //
-// The agent is never the daemon's parent. The service manager is, so nothing that happens to an
-// agent stops its engine.
+// The daemon's parent process is the service manager, never the agent, so nothing that happens to
+// an agent stops its engine.
 package daemon
 
 import (
@@ -23,14 +23,15 @@ import (
 
 // Config describes a daemon. All paths are absolute.
 type Config struct {
-	// Command is the daemon's program or [Embedded], and Folder has its settings, logs and buckets.
+	// Command is the daemon's executable, or [Embedded]. Folder contains the daemon's settings,
+	// logs and buckets.
 	Command, Folder string
 	// Listen is the host:port for clients. System is an optional address for managers and other
 	// nodes, with a connection limit that clients can't exhaust. Both use TLS if there is a
 	// Certificate.
 	Listen, System string
-	// Local is the agent's port, on the loopback interface and without TLS. It is also how the
-	// daemon gets its certificate.
+	// Local is the daemon's port for the agent, on the loopback interface and without TLS. The
+	// agent also uses this port to give the daemon its certificate.
 	Local                string
 	CA, Certificate, Key string
 	// Settings are further keys for the daemon's configuration, as a JSON object, or nil.
@@ -52,13 +53,14 @@ func (c *Config) root() string {
 	return filepath.Dir(filepath.Dir(command))
 }
 
-// oldest is the first version whose password file we can write.
+// oldest is the earliest engine version whose password file format we can write.
 var oldest = []int{7, 6}
 
-// versionLine need not come first: libnuma prints a complaint if it may not set the memory policy.
+// versionLine matches the line with the daemon's version. That line need not come first: libnuma
+// prints a warning if it isn't permitted to set the memory policy.
 var versionLine = regexp.MustCompile(`(?m)^\S+ (\d+)\.(\d+)\.`)
 
-// Check returns why the program can't be used.
+// Check returns an error if the daemon's executable can't be used.
 func (c *Config) Check(ctx context.Context) error {
 	if c.Command == Embedded {
 		return nil
@@ -111,8 +113,8 @@ func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 	return running, nil
 }
 
-// lockFolder tries for a second, because the agent takes the lock for a moment to see whether an
-// engine is running.
+// lockFolder locks the daemon's folder. It retries for a second, because the agent briefly takes
+// the lock to see whether an engine is running.
 func (c *Config) lockFolder(ctx context.Context) (*os.File, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -124,9 +126,9 @@ func (c *Config) lockFolder(ctx context.Context) (*os.File, error) {
 	}
 }
 
-// recordCgroup records the engine's cgroup, from which the agent reads its memory limit. Without
-// the file, the agent reports the memory of the whole machine, so a failure, as on a full disk or
-// without cgroups, is no reason not to start.
+// recordCgroup writes the engine's cgroup to a file, so that the agent can read the engine's memory
+// limit. A failure, as on a full disk or without cgroups, doesn't prevent the start: the agent then
+// reports the memory of the whole machine.
 func (c *Config) recordCgroup() {
 	if own, err := os.ReadFile("/proc/self/cgroup"); err == nil {
 		_ = replace(c.path(hoststat.CgroupFile), own)

@@ -65,7 +65,8 @@ type acceptance struct {
 	err  error
 }
 
-// alsoListen adds another address to a listener. If that fails, it closes the listener.
+// alsoListen returns a listener that accepts connections both from first and on addr. If it can't
+// listen on addr, it closes first.
 func alsoListen(ctx context.Context, first net.Listener, addr string) (net.Listener, error) {
 	second, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
 	if err != nil {

@@ -28,14 +28,14 @@ const (
 	filesLock      = "files.lock"
 )
 
-// keeperUser is how the agent logs in on the local port. Its password never changes, so that no
-// mistake in the configuration can lock it out.
+// keeperUser is the account with which the agent logs in on the local port. Its password never
+// changes, so that no mistake in the configuration can lock the agent out.
 const keeperUser = "@shearpin-keeper"
 
 type object = map[string]any
 
-// write writes the daemon's files. Both the engine's command and the agent call it. received
-// replaces usersFile, unless it is nil.
+// write writes the daemon's files. Both the engine command and the agent call it. If received is
+// not nil, it becomes the new content of usersFile.
 func (c *Config) write(ctx context.Context, received []byte) error {
 	writing, err := lock(c.path(filesLock), true)
 	if err != nil {
@@ -84,8 +84,8 @@ type keeperEntry struct {
 	Gate gate `json:"gate,omitzero"`
 }
 
-// writePrivileges writes the entries of applications, which it modifies, and those of our own
-// users. The caller holds the lock.
+// writePrivileges writes privilegesFile with the applications' entries, restricted by g, and the
+// entries of Shearpin's own users. It modifies entries. The caller holds the lock.
 func (c *Config) writePrivileges(entries object, g gate) error {
 	for _, entry := range entries {
 		g.restrict(entry)
@@ -123,7 +123,8 @@ func (c *Config) readUsers() (accounts, error) {
 	return all, nil
 }
 
-// keeperPassword makes the password if there is none. The caller holds the lock.
+// keeperPassword returns the password of keeperUser, and generates it on first use. The caller
+// holds the lock.
 func (c *Config) keeperPassword() (string, error) {
 	text, err := os.ReadFile(c.path(keeperFile))
 	if errors.Is(err, fs.ErrNotExist) || err == nil && len(text) == 0 {
@@ -143,8 +144,8 @@ func replace(path string, text []byte) error {
 	return atomicfile.Replace(path, text, 0o600)
 }
 
-// deleteOldLogs does for engine 7.6 what 8.0 does itself: it deletes the oldest logs once all
-// together exceed logger.max_aggregated_size.
+// deleteOldLogs deletes the oldest logs once the total size of the logs exceeds
+// logger.max_aggregated_size. Engine 8.0 does this itself, but 7.6 doesn't.
 func (c *Config) deleteOldLogs() error {
 	var settings struct {
 		Logger struct {

@@ -16,16 +16,16 @@ import (
 
 // A restarted engine serves reads, touches and deletions as soon as it has loaded a bucket,
 // although its copies may be outdated until a manager has checked them and admitted clients. So
-// each start of the engine closes its buckets to applications, by leaving them out of their
-// privileges, and the agent opens each bucket once it is admitted. An SDK that can't select a
-// bucket connects again, but one that loses a privilege fails its requests. That is why only a
-// start closes a bucket: no connection is open then.
+// each start of the engine closes its buckets to applications, by removing the buckets from the
+// applications' privileges, and the agent reopens each bucket once it admits clients. Buckets are
+// only closed at a start, when no connection is open: an SDK that can't select a bucket reconnects,
+// but one that loses a privilege on an open connection fails its requests.
 
-// gate says which buckets applications may select. It is kept in the keeper's entry of
-// privilegesFile, where the engine ignores it, so that it always describes that file. Release 0.6
-// drops it when it writes the file, and opens all buckets.
+// gate records which buckets applications may select. It is stored in the keeper's entry of
+// privilegesFile, where the engine ignores it, so that the gate and the privileges are always
+// consistent. Release 0.6 drops the gate when it writes the file, and opens all buckets.
 type gate struct {
-	// Start differs for each start of the engine that closed buckets.
+	// Start uniquely identifies the engine start that closed the buckets.
 	Start string `json:"start,omitempty"`
 	// Closed are the buckets that the engine had before that start, and that haven't been admitted
 	// since. Open are its other buckets.
@@ -57,7 +57,7 @@ func (c *Config) changeGate(change func(gate) gate) error {
 	return c.writePrivileges(all.Privileges, change(c.readGate()))
 }
 
-// afterRestart is the gate at a start of the engine.
+// afterRestart returns the gate to use when the engine starts.
 func (g gate) afterRestart() gate {
 	if len(g.Closed)+len(g.Open) == 0 {
 		return g
@@ -67,8 +67,8 @@ func (g gate) afterRestart() gate {
 
 func sortedUnion(a, b []string) []string { return slices.Sorted(slices.Values(lists.Union(a, b))) }
 
-// restrict removes the closed buckets from an application's entry. An entry can't make exceptions
-// from *, so the open buckets replace it.
+// restrict removes the closed buckets from an application's privileges entry. The wildcard * can't
+// have exceptions, so it is replaced with the list of open buckets.
 func (g gate) restrict(entry any) {
 	fields, _ := entry.(object)
 	buckets, _ := fields["buckets"].(object)
@@ -142,7 +142,8 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 	return nil
 }
 
-// noBucket deselects the bucket, whose deletion would close the connection.
+// noBucket is the name that deselects a connection's bucket. If a bucket stayed selected, deleting
+// it would close the connection.
 const noBucket = "@no bucket@"
 
 // admitsClients reports whether a bucket admits clients. A config-only bucket doesn't: the engine

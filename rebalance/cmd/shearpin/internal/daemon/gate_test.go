@@ -136,7 +136,7 @@ func (g *gatedNode) selectable(user string) (buckets []string) {
 	return buckets
 }
 
-func TestApplicationsAreKeptOutFromEachStartUntilTheirBucketIsAdmitted(t *testing.T) {
+func TestApplicationsAreBlockedAfterEngineStartUntilBucketIsAdmitted(t *testing.T) {
 	g := startGated(t)
 	g.addUser("late", "data_reader:*")
 	g.check()
@@ -160,7 +160,7 @@ func TestApplicationsAreKeptOutFromEachStartUntilTheirBucketIsAdmitted(t *testin
 	assert.Equal(t, []string{"orders"}, g.selectable("shop"))
 }
 
-func TestABucketIsOpenedIfTheAgentDiedAtItsAdmission(t *testing.T) {
+func TestBucketIsOpenedEvenIfAgentDiedDuringAdmission(t *testing.T) {
 	g := startGated(t)
 	require.NoError(t, g.manager("orders").EnableTraffic(t.Context()))
 	g.restartAgent()
@@ -199,7 +199,7 @@ func TestBucketsThatAnOlderAgentHasOpenedStayOpen(t *testing.T) {
 
 // The engine dies after it has said that a bucket is admitted, and its next start has written the
 // files before the agent does.
-func TestAnAdmissionBeforeARestartOpensNoBucketAfterIt(t *testing.T) {
+func TestStaleAdmissionDoesNotOpenBucketAfterEngineRestart(t *testing.T) {
 	g := startGated(t)
 	g.check()
 	g.prepareStart()

@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	// keepInterval is the time between two checks for changes, and retryInterval the time between
-	// two attempts to reach a daemon that is down. A restarted daemon serves no TLS until it has
-	// been reached.
+	// keepInterval is the interval between checks for changes, and retryInterval is the interval
+	// between attempts to reach a daemon that is down. A restarted daemon can't serve TLS until the
+	// keeper has reached it.
 	keepInterval  = time.Second
 	retryInterval = 200 * time.Millisecond
 	// refusedInterval is the time between two attempts if the daemon refuses something. Each
@@ -34,7 +34,7 @@ const (
 	logInterval = time.Minute
 )
 
-// The daemon's commands that make it read its files.
+// The commands that make the daemon reload its files.
 const (
 	opConfigValidate   mcbp.Opcode = 0x25
 	opConfigReload     mcbp.Opcode = 0x26
@@ -43,7 +43,8 @@ const (
 	opRefreshRBAC      mcbp.Opcode = 0xf7
 )
 
-// Keeper keeps a running daemon up to date. Its methods may be called from any goroutine.
+// Keeper keeps the users, settings and certificate of a running daemon up to date. Its methods may
+// be called from any goroutine.
 type Keeper struct {
 	config atomic.Pointer[Config]
 	// refusal is why the agent has not applied its latest configuration, or nil.
@@ -79,14 +80,14 @@ func (k *Keeper) Reconfigure(config *Config) {
 	k.refusal.Store(nil)
 }
 
-// Refuse reports that the configuration file is invalid, until the next call of Reconfigure. The
-// daemon would fail at its next start.
+// Refuse makes the keeper report that the configuration file is invalid, until the next call of
+// Reconfigure. With that file, the daemon would fail at its next start.
 func (k *Keeper) Refuse(err error) {
 	k.refusal.Store(new("its engine and agent would not start again, because their configuration has errors: " + err.Error()))
 }
 
-// publish writes the current problem to the file that the agent reports from, and returns it. last
-// is the file's current content.
+// publish writes the current problem to the file from which the agent reports it, and returns the
+// problem. last is the file's current content.
 func (k *Keeper) publish(failure, last string, log *slog.Logger) string {
 	problem := failure
 	if refusal := k.refusal.Load(); refusal != nil {

@@ -18,8 +18,8 @@ func NoteError(folder, reason string) error {
 	return writeNote(filepath.Join(folder, hoststat.LastErrorFile), reason)
 }
 
-// writeNote replaces a file that the agent may be reading. Unlike [replace], it doesn't wait for
-// the disk, and it renews the file's time.
+// writeNote replaces a file that the agent may be reading. Unlike [replace], it doesn't sync to
+// disk, and it always updates the file's modification time.
 func writeNote(path, text string) error {
 	if atomicfile.Replace(path, []byte(text), 0o600, atomicfile.NoSync) == nil {
 		return nil
@@ -31,7 +31,7 @@ var (
 	// logPrefix is the time and the level of a line in the daemon's log.
 	logPrefix = regexp.MustCompile(`^\d{4}-\S+ ([A-Za-z]+) `)
 	// noise matches the lines around an error: stack traces, their headings, and the empty context
-	// of a log line. jemalloc only warns.
+	// of a log line. It also matches jemalloc's messages, which are only warnings.
 	noise = regexp.MustCompile(
 		`^(\s|$|#\d|\*\*\*|\{\}|Call stack|Exception thrown from|Stack backtrace|Breakpad|terminate called|<jemalloc>)`)
 	// failure matches the daemon's output before it has a log, and fatal messages from the loader
@@ -54,8 +54,9 @@ func errorIn(line string) string {
 	return strings.TrimSpace(text)
 }
 
-// record notes an error of a running daemon. The daemon also logs its answers to CREATE_BUCKET as
-// errors, but they don't explain why it exits later.
+// record saves an error of a running daemon in folder. The daemon also logs its responses to
+// CREATE_BUCKET as errors, but they don't explain a later exit, so they are not saved as its last
+// error.
 func record(folder, text string) error {
 	switch {
 	case strings.Contains(text, "Create bucket"): // the answer's status says the same: usually that the bucket exists
@@ -66,8 +67,9 @@ func record(folder, text string) error {
 	return NoteError(folder, text)
 }
 
-// RecordErrors copies the daemon's standard error from in to out until the daemon exits, and notes
-// each error in the folder. It keeps reading if it can't write, because the daemon would block.
+// RecordErrors copies the daemon's standard error from in to out until the daemon exits, and
+// records each error in folder. It keeps reading even if it can't write, because the daemon would
+// otherwise block.
 func RecordErrors(folder string, in io.Reader, out io.Writer) error {
 	var failed error
 	for lines, continued := bufio.NewReader(in), false; ; {

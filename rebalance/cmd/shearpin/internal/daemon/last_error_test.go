@@ -43,7 +43,7 @@ terminate called after throwing an instance of 'std::system_error'
 }
 
 // An engine logs its answers to CREATE_BUCKET as errors, even the usual one that the bucket exists.
-func TestARefusedBucketIsNotTheLastError(t *testing.T) {
+func TestRefusedBucketIsNotRecordedAsLastError(t *testing.T) {
 	const (
 		prefix = "2026-01-02T03:04:05.6+00:00 ERROR "
 		exists = `Create bucket failed {"conn_id":29,"bucket":"orders","error":"key already exists"}`
@@ -75,7 +75,7 @@ func TestANoteFileIsReplacedAtomically(t *testing.T) {
 }
 
 // As on a full disk, no second file can be made: its name would be too long.
-func TestANoteIsOverwrittenIfItCannotBeReplaced(t *testing.T) {
+func TestNoteFileIsOverwrittenInPlaceIfAtomicReplaceFails(t *testing.T) {
 	path := filepath.Join(t.TempDir(), strings.Repeat("n", 250))
 	require.NoError(t, writeNote(path, "first"))
 	require.NoError(t, writeNote(path, "second"))

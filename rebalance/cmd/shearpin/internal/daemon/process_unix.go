@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lock locks a file until it is closed.
+// lock opens and locks the file at path. Closing the file releases the lock.
 func lock(path string, wait bool) (*os.File, error) {
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -33,8 +33,8 @@ func lock(path string, wait bool) (*os.File, error) {
 	return file, nil
 }
 
-// replaceProcess runs a command in place of this process, with a file still open, and its standard
-// error piped into reader.
+// replaceProcess executes command in place of this process. The file keep stays open, and the
+// command's standard error is piped into reader.
 func replaceProcess(command, env []string, keep *os.File, reader *exec.Cmd) error {
 	from, to, err := os.Pipe()
 	if err != nil {

@@ -73,7 +73,7 @@ func isCountOrWord(value any) bool {
 	return isCount(value) || ok && !isCount(json.Number(word))
 }
 
-// CheckSettings returns why a text can't be used as [Config].Settings.
+// CheckSettings returns an error if text can't be used as [Config].Settings.
 func CheckSettings(text []byte) error {
 	_, err := parseSettings(text)
 	return err
@@ -154,8 +154,9 @@ func merge(defaults, given object) object {
 }
 
 // fallbackSalt returns the secret from which the daemon derives salts for users that don't exist.
-// To pass for real salts, they must survive restarts and be the same on all nodes. But anybody can
-// ask for one and test guesses against it, so the cluster's password is only used if it is long.
+// To look real, these salts must survive restarts and be the same on all nodes. But anybody can
+// request such a salt and use it to test guesses of the secret, so the secret is only based on the
+// cluster's password if that password is long.
 func (c *Config) fallbackSalt(keeperPassword string) []byte {
 	secret := keeperPassword
 	if len(c.Passwords[0]) >= len(keeperPassword) {

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestASettingOfTheWrongTypeIsNamed(t *testing.T) {
+func TestErrorNamesSettingWithWrongType(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"max_connections": "70000"}`:    "max_connections must be a whole number",
 		`{"max_connections": -1}`:         "max_connections must be a whole number",
@@ -37,7 +37,7 @@ func TestSettingsAreMergedKeyByKey(t *testing.T) {
 	assert.Equal(t, object{"filename": c.path("log/memcached.log"), "cyclesize": json.Number("1000")}, settings["logger"])
 }
 
-func TestAPortOnAllInterfacesHasBothFamilies(t *testing.T) {
+func TestWildcardPortListensOnIPv4AndIPv6(t *testing.T) {
 	for addr, want := range map[string]string{
 		":1": "* required optional", "0.0.0.0:1": "* required optional", "[::]:1": "* optional required",
 		"127.0.0.1:1": "127.0.0.1 required off", "[::1]:1": "::1 off required",

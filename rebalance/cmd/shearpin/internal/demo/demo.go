@@ -22,8 +22,8 @@ const bucket = "demo"
 // closeTimeout bounds the clean-up of a cancelled run: stopping the rebalance, closing the cluster.
 const closeTimeout = 15 * time.Second
 
-// Demo is one run. Create it with [New] and call Run once; if Run keeps the cluster running, call
-// Held and then Close. Calls must not overlap.
+// Demo is one run of the demo. Create it with [New] and call Run once; if Run keeps the cluster
+// running, call Held and then Close. Calls must not overlap.
 type Demo struct {
 	opts   Options
 	log    *slog.Logger
@@ -96,8 +96,8 @@ func (d *Demo) Run(ctx context.Context, hold bool) *Result {
 	return r
 }
 
-// explain adds what the run was doing when it failed. The reason for an early end comes first, then
-// its consequences.
+// explain annotates err with what the run was doing when it failed. If the run ended early, the
+// reason comes first, followed by the errors that it caused.
 func (d *Demo) explain(ctx context.Context, err error) error {
 	cause := context.Cause(ctx)
 	switch {
@@ -166,7 +166,7 @@ func (d *Demo) run(ctx context.Context, seen *observations) error {
 	return d.verify(ctx, seen)
 }
 
-// showPage prints the link to the page of the manager that leads, if it has one.
+// showPage prints the link to the leader's web page, if there is one.
 func (d *Demo) showPage() {
 	if mp, ok := d.deployment.(*multiProcess); ok && mp.manager.Page != "" {
 		d.report.Step("watch it at " + mp.manager.Page)
@@ -247,7 +247,7 @@ type Reporter interface {
 
 // Task is work that takes long enough for people to want to see progress.
 type Task interface {
-	// Set says how many units are done.
+	// Set reports how many units are done.
 	Set(done int)
 	// End ends the task, finished or not.
 	End()
@@ -261,8 +261,8 @@ type deployment interface {
 	// open starts the manager.
 	open(ctx context.Context) error
 	createBucket(ctx context.Context, config rebalance.BucketConfig) error
-	// rebalance returns the report of a rebalance, and when it came. If ctx ends, the
-	// rebalance is stopped.
+	// rebalance runs a rebalance, and returns its report and the time at which the report arrived.
+	// If ctx ends, the rebalance is stopped.
 	rebalance(ctx context.Context, keep []string, progressed func(rebalance.Progress)) (*rebalance.Report, time.Time, error)
 	// janitor runs the janitor, and reports whether there was nothing left to do.
 	janitor(ctx context.Context) (clean bool, err error)

@@ -91,7 +91,7 @@ func (p *inProcess) rebalance(
 	return report, reported, nil
 }
 
-// stop stops a run whose time is up.
+// stop stops a rebalance that has run out of time.
 func stop(ctx context.Context, run *rebalance.Run) (*rebalance.Report, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()

@@ -15,7 +15,7 @@ import (
 // events until ctx ends.
 type events func(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error]
 
-// maxExits bounds the recorded exits; only the first matter.
+// maxExits limits how many exits are recorded; only the earliest ones matter.
 const maxExits = 64
 
 // logReader collects the replication events from the manager's event log. Its fields are complete
@@ -25,12 +25,12 @@ type logReader struct {
 	stop   context.CancelFunc
 	done   chan struct{}
 
-	// last is the number of the last event, missed counts events that were gone before
+	// last is the number of the last event read. missed counts the events that were dropped before
 	// they could be read.
 	last, missed uint64
 	// restarts is how often consumer connections were restarted.
 	restarts int
-	// ended has the connections that have ended and have not started again.
+	// ended is the set of connections that have exited and have not restarted.
 	ended map[string]bool
 	// exits are oldest first.
 	exits []exit

@@ -24,12 +24,12 @@ type observations struct {
 	fault   *fault.Record
 	// reported is when the report of the faulty rebalance arrived.
 	reported time.Time
-	// replaced is how the manager was replaced; nil unless it was.
+	// replaced describes how the manager was replaced; it is nil if the manager wasn't replaced.
 	replaced *replacement
 	// healing is nil unless a node was killed, and the cluster has recovered.
 	healing *Healing
-	// twoActives are the vbuckets that had two actives. Only runs that lose processes
-	// look for them.
+	// twoActives are the vbuckets that had two actives. They are only checked for in runs that kill
+	// or freeze a process.
 	twoActives []workload.TwoActives
 	// abort is the time from the fault to the failed rebalance; nil unless both were seen.
 	abort *time.Duration
@@ -46,7 +46,8 @@ type observations struct {
 	// writers is the error of the first writer that failed.
 	writers error
 	acked   int
-	// documents and replicas mean that these checks ran to their end.
+	// documents and replicas report whether the document check and the replica check ran to
+	// completion.
 	documents, replicas bool
 	losses              []workload.Loss
 	mismatches          []workload.Mismatch
@@ -56,7 +57,8 @@ type observations struct {
 
 // expectation is the expected outcome of one kind of fault.
 type expectation struct {
-	// firstExit is the role of the connection process that must end first; empty if none may.
+	// firstExit is the role of the connection process that must exit first; empty if no connection
+	// may exit.
 	firstExit string
 	// cause returns the texts that must appear in the reasons for the first exit and for the failed
 	// rebalance.
@@ -64,15 +66,16 @@ type expectation struct {
 	// fails means that the first rebalance must fail, the janitor must repair the cluster, and a
 	// second rebalance must complete.
 	fails bool
-	// restarts means that consumer connections must restart at least once although their exits
-	// aren't seen. A firstExit requires a restart too. With neither, there must be none.
+	// restarts means that consumer connections must restart at least once, even though their exits
+	// aren't observed. Setting firstExit also requires a restart. If neither field is set, there
+	// must be no restarts.
 	restarts bool
 }
 
-// lostAgent stands for [KillAgent], which no node can inject.
+// lostAgent is a placeholder kind for [KillAgent], which is not a fault that a node can inject.
 const lostAgent fault.Kind = 0
 
-// expectations has an entry for every kind.
+// expectations maps every kind of fault to its expected outcome.
 var expectations = map[fault.Kind]expectation{
 	fault.EarlyStreamEnd: {firstExit: dcp.RoleConsumer, cause: unexpectedEnd, fails: true},
 	fault.LateAnswer:     {firstExit: dcp.RoleConsumer, cause: unexpectedEnd, fails: true},

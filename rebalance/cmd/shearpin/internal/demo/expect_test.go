@@ -105,7 +105,7 @@ func TestRunWithoutFault(t *testing.T) {
 	assert.Empty(t, o.failures())
 }
 
-func TestEveryUnmetExpectationIsNamed(t *testing.T) {
+func TestEveryUnmetExpectationIsReported(t *testing.T) {
 	other := errors.New("something else")
 	for want, tc := range map[string]struct {
 		kind   fault.Kind

@@ -21,18 +21,18 @@ type Held struct {
 	Bucket   string     `json:"bucket"`
 	// Map has one chain of node names per vbucket, the active first.
 	Map vbmap.Map `json:"map"`
-	// Acked is a file with a line for every document: its key, the value acknowledged last, and the
-	// values of later writes that were never answered, one of which may be found instead. It is
-	// removed at the end.
+	// Acked is the path of a file with a line for every document: its key, its last acknowledged
+	// value, and the values of later unanswered writes, any of which a read may return instead. The
+	// file is removed when the demo ends.
 	Acked string `json:"acked"`
-	// Control is the socket at which the manager takes commands, as in shearpin status --control
-	// SOCKET; empty if it is not a process of its own.
+	// Control is the manager's control socket, as in shearpin status --control SOCKET; empty if the
+	// manager is not a separate process.
 	Control string `json:"control,omitempty"`
 	// Page is a link to the manager's page, with the token; empty without --page.
 	Page string `json:"page,omitempty"`
 }
 
-// Format shows the user and the nodes, never the password, which only the JSON has.
+// Format prints the user and the nodes. The password appears only in the JSON form.
 func (h Held) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "held for %s: %v", h.User, h.Nodes) }
 
 // HeldNode is a node of the held cluster.

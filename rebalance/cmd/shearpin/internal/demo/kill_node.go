@@ -17,7 +17,8 @@ import (
 // automatic failover.
 const KillNode = "kill-node"
 
-// healing are the demo's settings, which are much shorter than the defaults.
+// healing holds the demo's automatic failover settings, whose delays are much shorter than the
+// defaults.
 var healing = rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 1, RebuildAfter: 2, AddBackAfter: 1}
 
 // lossWindow is how long before the kill a plain write may have been acknowledged, and

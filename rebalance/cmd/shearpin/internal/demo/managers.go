@@ -48,7 +48,8 @@ func (d *Demo) startEtcd(ctx context.Context, deployment *processes.Cluster) err
 	return deployment.StartEtcd(ctx, program, 1)
 }
 
-// findSource looks for the source of etcd's server in the checkout that we are in.
+// findSource looks for the source of the etcd server in the checkout that contains the working
+// directory.
 func findSource() (string, error) {
 	dir, err := os.Getwd()
 	for err == nil {

@@ -42,7 +42,7 @@ type multiProcess struct {
 	frozen *processes.Manager
 }
 
-// prepare makes the folder of the processes.
+// prepare creates the folder for the processes' files.
 func (mp *multiProcess) prepare(ctx context.Context) (err error) {
 	options := processes.Options{
 		Agents: true, Page: mp.opts.Page, Credentials: mp.credentials, Debug: mp.trace.Enabled(ctx, slog.LevelDebug),
@@ -77,7 +77,7 @@ func (mp *multiProcess) start(ctx context.Context, name string) error {
 	if _, err = mp.client.AddNode(ctx, node.Member); err != nil || !mp.opts.Page || mp.managers != nil {
 		return err
 	}
-	// Otherwise the page would ask for the node to be added to the file.
+	// Add the node to the configuration file too, or the web page would ask the operator to do so.
 	if _, err = mp.processes.ConfigureManager(mp.manager.Name, processes.DefaultStore); err == nil {
 		_, err = mp.client.Reload(ctx)
 	}
@@ -123,7 +123,7 @@ func (mp *multiProcess) rebalance(
 	return report, time.Now(), err
 }
 
-// follow shows the progress of a rebalance until it is reported.
+// follow shows the progress of a rebalance until its report arrives.
 func (mp *multiProcess) follow(ctx context.Context, id string, progressed func(rebalance.Progress)) (*rebalance.Report, error) {
 	for update, err := range mp.client.Follow(ctx, id) {
 		switch {
@@ -208,7 +208,7 @@ func (mp *multiProcess) collect(ctx context.Context) {
 	}
 }
 
-// record reads a line of a log: JSON, or the text of an engine.
+// record parses a log line, which is either JSON or an engine's plain text.
 func record(process string, line []byte) slog.Record {
 	fields := map[string]any{}
 	if json.Unmarshal(line, &fields) != nil {

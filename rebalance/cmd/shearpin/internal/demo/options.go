@@ -51,7 +51,8 @@ const (
 
 // FlagError is a bad value of a flag.
 type FlagError struct {
-	// Flag is the name with its dashes, Value the text that was given, Why what is wrong with it.
+	// Flag is the flag's name, including its dashes. Value is the text that was given, and Why says
+	// what is wrong with that text.
 	Flag, Value, Why string
 }
 
@@ -184,8 +185,8 @@ func (o *Options) nodeNames() []string {
 	return names
 }
 
-// keptNodes returns the nodes that hold data after the rebalance. The last Remove of the initial
-// nodes are left out.
+// keptNodes returns the nodes that hold data after the rebalance: all except the last o.Remove
+// initial nodes.
 func (o *Options) keptNodes() []string {
 	return slices.Delete(o.nodeNames(), o.Nodes-o.Remove, o.Nodes)
 }
@@ -193,9 +194,9 @@ func (o *Options) keptNodes() []string {
 // minQuota is the smallest memory quota of the bucket on each node, in bytes.
 const minQuota = 256 << 20
 
-// quota is the bucket's memory quota on each node, in bytes. No node has a vbucket twice, so there
-// is always room if each could hold all documents, however many nodes leave and whatever a
-// rebalance moves.
+// quota returns the bucket's memory quota on each node, in bytes. The quota is large enough for all
+// documents. No node holds two copies of a vbucket, so that is always enough, however many nodes
+// leave and whatever a rebalance moves.
 func (o *Options) quota() int64 {
 	key := workload.Content{}.Key(o.Docs)
 	return max(minQuota, kvnode.QuotaFor(o.Docs, len(key)+o.ValueSize))

@@ -18,7 +18,7 @@ func defaults() Options {
 	}
 }
 
-func TestCheckAcceptsWhatCanRun(t *testing.T) {
+func TestCheckAcceptsValidOptions(t *testing.T) {
 	for name, change := range map[string]func(*Options){
 		"the defaults":               func(*Options) {},
 		"every fault":                func(o *Options) { o.Fault = "stale-stream-end" },
@@ -46,7 +46,7 @@ func TestCheckAcceptsWhatCanRun(t *testing.T) {
 	}
 }
 
-func TestCheckNamesFlagAndValue(t *testing.T) {
+func TestCheckErrorNamesFlagAndValue(t *testing.T) {
 	for want, change := range map[string]func(*Options){
 		"--nodes 0: must be between 1 and 64":                                func(o *Options) { o.Nodes = 0 },
 		"--nodes 65: must be between 1 and 64":                               func(o *Options) { o.Nodes = 65 },

@@ -22,11 +22,12 @@ import (
 const (
 	// KillAgent kills the agent of a node in the middle of the rebalance, and starts it again.
 	KillAgent = "kill-agent"
-	// KillManager kills the manager in the middle of the rebalance. A second one on its store
-	// finishes it.
+	// KillManager kills the manager in the middle of the rebalance. A second manager opens the same
+	// store and finishes the rebalance.
 	KillManager = "kill-manager"
-	// FreezeManager freezes the manager instead, and the second one gets a copy of its store. Once
-	// the second is working, the first wakes up, and still believes that it leads.
+	// FreezeManager is like KillManager, but freezes the first manager, and gives the second a copy
+	// of the store. Once the second is working, the first wakes up, and still believes that it is
+	// the leader.
 	FreezeManager = "freeze-manager"
 )
 
@@ -44,19 +45,21 @@ const (
 
 // replacement describes how the second manager took over.
 type replacement struct {
-	// gap is the time from the loss of the first manager to the second one's rebalance.
+	// gap is the time from the loss of the first manager until the second manager resumed the
+	// rebalance.
 	gap time.Duration
 	// steppedDown means that a frozen manager exited by itself after it had woken up.
 	steppedDown bool
-	// restarts is how often replications were restarted, as their agents count it.
+	// restarts is the number of replication restarts that the agents have counted.
 	restarts int
-	// leaders are the managers that led before and after, and leaderless is how long nobody did.
+	// leaders are the leaders before and after the fault. leaderless is how long there
+	// was no leader.
 	leaders    []string
 	leaderless time.Duration
 }
 
-// replaceManager begins a rebalance, replaces the manager in the middle of it, and waits until the
-// second one has finished it.
+// replaceManager begins a rebalance, replaces the manager midway, and waits until the new manager
+// has finished the rebalance.
 func (d *Demo) replaceManager(ctx context.Context, seen *observations, mp *multiProcess) error {
 	id, at, err := d.rebalanceUntilFault(ctx, mp)
 	if err != nil {
@@ -105,8 +108,8 @@ func (d *Demo) replaceManager(ctx context.Context, seen *observations, mp *multi
 	return err
 }
 
-// killAgent begins a rebalance, kills the agent of one of its nodes in the middle of it, and
-// returns when the rebalance was reported.
+// killAgent begins a rebalance, kills the agent of one of its nodes midway, and returns once the
+// rebalance's report has arrived.
 func (d *Demo) killAgent(ctx context.Context, seen *observations, mp *multiProcess) error {
 	id, at, err := d.rebalanceUntilFault(ctx, mp)
 	if err != nil {
@@ -144,7 +147,7 @@ func (d *Demo) rebalanceUntilFault(ctx context.Context, mp *multiProcess) (id st
 	return id, at, err
 }
 
-// followUntil shows the progress of a rebalance until this share of its moves are done.
+// followUntil shows the progress of a rebalance until the given fraction of its moves is done.
 func (mp *multiProcess) followUntil(
 	ctx context.Context, id string, share float64, progressed func(rebalance.Progress),
 ) (at rebalance.Progress, err error) {

@@ -55,13 +55,14 @@ type Rebalance struct {
 // Fault is the injected fault.
 type Fault struct {
 	Kind string `json:"kind"`
-	// VB is -1 if a process was hit: the agent of Consumer, or the manager if there is no node.
+	// VB is -1 if the fault hit a process rather than a vbucket. That process is the agent of
+	// Consumer, or the manager if no node is named.
 	VB       int    `json:"vb"`
 	Producer string `json:"producer"`
 	Consumer string `json:"consumer"`
-	// AbortMS is the time in milliseconds from the faulty frame on the wire, or from the deadline
-	// that has to catch the fault, to the rebalance being reported as failed; null if it did not
-	// fail.
+	// AbortMS is the time in milliseconds from the fault until the rebalance was reported as
+	// failed; null if it did not fail. It is measured from when the faulty frame was sent or, if
+	// only a timeout can detect the fault, from when that timeout expired.
 	AbortMS *Decimal `json:"abort_ms"`
 	// ResumeMS is the time in milliseconds from the loss of a manager until a second one resumed
 	// its rebalance; null if none was lost.
@@ -75,8 +76,8 @@ type Fault struct {
 	TwoActives int `json:"two_actives"`
 }
 
-// Decimal is printed with a decimal point even if it is whole, so that typed readers always see a
-// fraction.
+// Decimal is a number that is printed with a decimal point even if it is whole, so that typed JSON
+// parsers always see a floating-point value.
 type Decimal float64
 
 // MarshalJSON prints six decimals.
@@ -102,7 +103,7 @@ func (r *Result) Fail(failure string) {
 	r.Failures = append(r.Failures, failure)
 }
 
-// result judges the observations.
+// result checks the observations against the expectations, and returns the run's result.
 func result(seen *observations, took time.Duration) *Result {
 	r := &Result{
 		Status:             StatusComplete,

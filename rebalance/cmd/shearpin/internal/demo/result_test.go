@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 )
 
-func TestResultOfACommandLineThatCannotBeUsed(t *testing.T) {
+func TestResultOfInvalidCommandLine(t *testing.T) {
 	line, err := json.Marshal(Failed(errors.New("--nodes 0: must be between 1 and 64")))
 	require.NoError(t, err)
 	assert.JSONEq(t, `{"status":"failed","failures":[],"error":"--nodes 0: must be between 1 and 64","rebalances":[],"fault":null,`+
@@ -20,7 +20,7 @@ func TestResultOfACommandLineThatCannotBeUsed(t *testing.T) {
 	assert.Contains(t, string(line), `"seconds":0.000000`, "seconds always have a fraction")
 }
 
-func TestResultOfAFailureThatWasExpected(t *testing.T) {
+func TestResultOfExpectedFailure(t *testing.T) {
 	o := expectedObservations(fault.EarlyStreamEnd)
 	*o.abort = 1500 * time.Microsecond
 	o.acked, o.janitorRuns = 42, 3

@@ -20,7 +20,8 @@ const (
 	catchUpTimeout = 30 * time.Second
 )
 
-// rebalances runs the first rebalance and, if it failed as expected, the repair and the second one.
+// rebalances runs the first rebalance and, if it failed as expected, the repair and a second
+// rebalance.
 func (d *Demo) rebalances(ctx context.Context, seen *observations) error {
 	mp, _ := d.deployment.(*multiProcess)
 	if d.opts.Fault == KillAgent || isManagerFault(d.opts.Fault) {
@@ -53,8 +54,8 @@ func (d *Demo) rebalances(ctx context.Context, seen *observations) error {
 	return err
 }
 
-// rebalance runs one rebalance and returns when its end was reported. If ctx ends, the rebalance is
-// stopped; its report is kept.
+// rebalance runs one rebalance, and returns the time at which its end was reported. If ctx ends,
+// the rebalance is stopped; its report is kept.
 func (d *Demo) rebalance(ctx context.Context, seen *observations, text string) (reported time.Time, err error) {
 	d.step("rebalancing to %s", advice.And(d.opts.keptNodes()))
 	moves := d.moves(text)

@@ -55,7 +55,7 @@ func (n *number) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// status converts the number; the empty one is success.
+// status converts n to a status code. An empty n means success.
 func (n number) status(field string) (mcbp.Status, error) {
 	if n == "" {
 		return mcbp.StatusSuccess, nil
@@ -158,7 +158,7 @@ func (m *matchJSON) parse(field string) (fault.Match, error) {
 	return out, nil
 }
 
-// valueByName finds a value by its name. The empty name means the first.
+// valueByName returns the value in all with the given name. An empty name selects the first value.
 func valueByName[T fmt.Stringer](field, name string, all ...T) (T, error) {
 	if name == "" {
 		return all[0], nil
@@ -182,7 +182,7 @@ func opcodeNamed(name string) (mcbp.Opcode, bool) {
 	return mcbp.Opcode(n), err == nil
 }
 
-// actions decodes the fields of each action, by the action's name.
+// actions maps each action's name to the decoder for its fields.
 var actions = map[string]func(fields []byte) (fault.Action, error){
 	"delay": decoderOf(func(a struct{ For string }) (fault.Action, error) {
 		d, err := duration("do.for", a.For)

@@ -73,7 +73,7 @@ func TestEveryFieldOfARuleIsParsed(t *testing.T) {
 	}, r)
 }
 
-func TestWrongRulesNameFieldAndValue(t *testing.T) {
+func TestInvalidRuleErrorNamesFieldAndValue(t *testing.T) {
 	for text, want := range map[string][2]string{
 		`{}`:                                    {"do", "nothing"},
 		`{"do": 7}`:                             {"do", "number"},

@@ -16,9 +16,10 @@
 //	{"match": {"role": "producer", "opcodes": ["DCP_MUTATION"], "vbuckets": [7]}, "after": 100, "times": 1,
 //	 "do": {"action": "end-stream", "reason": 2}}
 //
-// Access to the server only allows injecting faults into the node. It refuses requests that a web
-// page could trick a browser into: those that change something must be sent as JSON, and all must
-// be addressed to this machine, unless the server is meant for other machines too.
+// Access to the server only allows injecting faults into the node. The server refuses requests that
+// a web page could trick a browser into sending: requests that change something must be sent as
+// JSON, and all requests must be addressed to this machine, unless the server is meant for other
+// machines too.
 package faulthttp
 
 import (
@@ -38,11 +39,11 @@ import (
 )
 
 const (
-	// maxBody bounds a rule, in bytes.
+	// maxBody is the maximum size of a rule's JSON, in bytes.
 	maxBody = 64 << 10
 	// maxRules bounds the number of rules at a time.
 	maxRules = 1000
-	// maxWait is the longest that a request waits for a fault, and the default.
+	// maxWait is both the default and the maximum time that a request waits for a fault.
 	maxWait = time.Minute
 )
 
@@ -57,8 +58,9 @@ type handler struct {
 	faults map[uint64]*fault.Fault
 }
 
-// NewServer makes the server for a node that was started with the script. restart brings the node
-// up again. anywhere means that other machines may reach the server. Close it when done.
+// NewServer returns the server for node, which must have been started with script. restart brings
+// the node up again. anywhere means that other machines may reach the server. Close the server when
+// done.
 func NewServer(script *fault.Script, node *kvnode.Node, restart func() error, anywhere bool) *http.Server {
 	h := &handler{script: script, node: node, anyHost: anywhere, faults: map[uint64]*fault.Fault{}}
 	mux := http.NewServeMux()
@@ -100,7 +102,7 @@ func (h *handler) guard(next http.Handler) http.Handler {
 	})
 }
 
-// faultJSON is a rule in an answer.
+// faultJSON is the form of a rule in a response.
 type faultJSON struct {
 	ID       uint64 `json:"id"`
 	Name     string `json:"name,omitempty"`
@@ -147,7 +149,8 @@ func (h *handler) list(w http.ResponseWriter, _ *http.Request) {
 	web.Answer(w, http.StatusOK, all)
 }
 
-// find returns the rule that the path names, or answers that there is none and returns nil.
+// find returns the rule that the request's path names. If there is no such rule, it sends an error
+// response and returns nil.
 func (h *handler) find(w http.ResponseWriter, r *http.Request) *fault.Fault {
 	id, err := strconv.ParseUint(r.PathValue("id"), 10, 64)
 	h.mu.Lock()

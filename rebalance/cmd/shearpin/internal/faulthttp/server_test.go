@@ -115,7 +115,7 @@ func TestRulesOverHTTP(t *testing.T) {
 }
 
 // A caller that waits for a rule is notified if the rule is removed.
-func TestWaitingForARuleThatIsRemoved(t *testing.T) {
+func TestRemovingRuleNotifiesItsWaiters(t *testing.T) {
 	script := fault.NewScript(1)
 	f, err := script.Add(fault.Rule{Do: fault.Drop{}})
 	require.NoError(t, err)
@@ -221,7 +221,7 @@ func TestRequestsThatAreRefused(t *testing.T) {
 	assert.Equal(t, http.StatusOK, code, "if it may be reached from anywhere")
 }
 
-func TestThereIsALimitOfRules(t *testing.T) {
+func TestNumberOfRulesIsLimited(t *testing.T) {
 	s := newTestServer(t, false)
 	for range maxRules {
 		code, _ := s.raw("POST", "/faults", `{"do": {"action": "drop"}, "match": {"node": "none"}}`)

@@ -1,4 +1,4 @@
-// Package hooks lets nodes in other processes ask this one what to do with a frame, so that one
+// Package hooks lets nodes in other processes ask this process what to do with a frame, so that one
 // fault can involve several nodes.
 //
 // Requests and answers are lines of JSON on a unix socket. Nodes only ask about control frames, so
@@ -32,7 +32,8 @@ type Server struct {
 	group      sync.WaitGroup
 }
 
-// Serve answers at the path of a unix socket, for each node with its own interceptor.
+// Serve listens on the unix socket at path, and answers each node with the interceptor that hooks
+// returns for that node.
 func Serve(ctx context.Context, path string, hooks func(node string) kvnode.Interceptor) (*Server, error) {
 	listener, err := (&net.ListenConfig{}).Listen(ctx, "unix", path)
 	if err != nil {
@@ -87,8 +88,8 @@ type client struct {
 	lost     bool
 }
 
-// Dial returns an interceptor that asks the server at the path of a unix socket, and changes
-// nothing once that is gone.
+// Dial returns an interceptor that consults the server on the unix socket at path. Once the server
+// is gone, the interceptor passes all frames on unchanged.
 func Dial(ctx context.Context, path string) (kvnode.Interceptor, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", path)
 	if err != nil {

@@ -28,7 +28,7 @@ func (echo) Sending(kvnode.Connection, uint16, mcbp.Frame) kvnode.Action {
 	return kvnode.Action{Close: true}
 }
 
-func TestANodeInAnotherProcessGetsTheInterceptorsActions(t *testing.T) {
+func TestInterceptorActionsReachNodeInAnotherProcess(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	server, err := hooks.Serve(t.Context(), path, func(node string) kvnode.Interceptor { return echo{node} })
 	require.NoError(t, err)

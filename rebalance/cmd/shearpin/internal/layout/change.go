@@ -46,7 +46,7 @@ type Leaving struct {
 const (
 	// Finished is the file to which a script writes its ID when it is done.
 	Finished = "finished"
-	// Retired has the folders of retired hosts, which may have the operator's edits.
+	// Retired contains the folders of retired hosts, which may include the operator's edits.
 	Retired = "retired"
 )
 
@@ -64,7 +64,7 @@ func (c *Cluster) readFinished(dir string) error {
 func (c *Cluster) IsUnfinished() bool { return c.unfinished }
 
 // ChangedLists returns the nodes whose entries in existing configurations are out of date, and
-// whether the lists of managers are.
+// reports whether the lists of managers are out of date too.
 func (c *Cluster) ChangedLists() (nodes []string, managers bool) {
 	switch {
 	case !c.stored:
@@ -89,7 +89,7 @@ func FinishFirst(command string) error {
 	return errors.New("machines are being replaced: finish that first, with: " + command)
 }
 
-// ChangeCommand returns the command line that asks for all of the change.
+// ChangeCommand returns the command line that requests the whole change.
 func (c *Cluster) ChangeCommand() string {
 	leaving := lists.Union(Texts(c.Change.Leaving, Leaving.name))
 	joining := Arguments(c.Named(c.Change.Joining))
@@ -106,9 +106,10 @@ func (c *Cluster) ChangeCommand() string {
 	return CommandLine("add", joining...)
 }
 
-// checkIntent refuses a request that would also carry out a recovery or a retirement that it
-// doesn't ask for. The exception is a request that retires a machine whose failure keeps that
-// change from finishing: one that was joining, or one that the plan then finds to be down.
+// checkIntent refuses a request that would, as a side effect, carry out an unfinished recovery or
+// retirement that it doesn't ask for. The exception is a request to retire a machine whose failure
+// blocks the unfinished change: either a machine that was joining, or one that the plan later finds
+// to be down.
 func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	if !c.unfinished || c.recovering || len(c.Change.Leaving) == 0 {
 		return nil

@@ -12,17 +12,17 @@ import (
 )
 
 const (
-	// PrometheusFolder has everything that Prometheus needs. No host can have its name.
+	// PrometheusFolder contains everything that Prometheus needs. No host can have the same name.
 	PrometheusFolder = "_prometheus"
 	// ReadToken lets Prometheus read the metrics of managers and agents.
 	ReadToken = "read.token"
-	// SoleMember, in the private folder, has the configurations for the part of a [Recovery] in
-	// which the survivor is the only member of etcd. It was added in 0.6.
+	// SoleMember, in the private folder, contains the configurations for the phase of a [Recovery]
+	// in which the surviving machine is the only etcd member. It was added in 0.6.
 	SoleMember = "alone"
 )
 
-// AccessFolder has the files that clients and operators need. Unlike a host's folder, it stays when
-// machines are retired.
+// AccessFolder contains the files that clients and operators need. Unlike a host's folder, it stays
+// when machines are retired.
 const AccessFolder = "_access"
 
 // Access returns the permanent path of ca.pem or admin.token.
@@ -53,11 +53,11 @@ const (
 	// Replacement is the folder that contains the other paths. It exists from the first step until
 	// the last step's script has finished.
 	Replacement = "replacement"
-	// NextCAs has the new CAs with their keys, until the switch moves them into the private folder.
-	// Until then, the old CAs issue certificates.
+	// NextCAs contains the new CAs and their keys, until the switch step moves them into the
+	// private folder. Until then, the old CAs issue certificates.
 	NextCAs = Replacement + "/next"
-	// BothCAs and NewCAs have the files that machines trust after the first step, and after the
-	// last one.
+	// BothCAs contains the CA files that machines trust after the first step, and NewCAs those that
+	// they trust after the last step.
 	BothCAs = Replacement + "/both"
 	NewCAs  = Replacement + "/new"
 	// Switched is written when the switch script finishes. It lists the [AgentKey] of each host
@@ -97,7 +97,7 @@ func AgentKey(privateDir, name string) (string, error) {
 	return fmt.Sprintf("%x", sha256.Sum256(key)), err
 }
 
-// Folders names the folders that have copies of CAs and secrets.
+// Folders returns the names of the folders that contain copies of CAs and secrets.
 func (c *Cluster) Folders() []string { return append(Names(c.Hosts), PrometheusFolder, AccessFolder) }
 
 // CopyFile copies a file atomically.
@@ -109,15 +109,15 @@ func CopyFile(from, to string, mode fs.FileMode) error {
 	return WriteFile(to, text, mode)
 }
 
-// ProgressFolder is the folder, inside the private one, in which unfinished rolling work leaves
-// files as marks. It was added in 0.6, and its file "command" in 0.7.
+// ProgressFolder is the subfolder of the private folder in which unfinished rolling work keeps its
+// marker files. It was added in 0.6, and its file "command" in 0.7.
 const ProgressFolder = "rolling"
 
-// Progress returns the folder with the marks of unfinished rolling work.
+// Progress returns the folder with the marker files of unfinished rolling work.
 func Progress(dir string) string { return filepath.Join(dir, Private, ProgressFolder) }
 
-// NextSecrets has the new password and tokens, below the private folder, until their script has
-// finished.
+// NextSecrets, in the private folder, holds the new password and tokens until the script that
+// installs them has finished.
 const NextSecrets = "secrets"
 
 // Secrets are the files with the engines' password and the tokens.

@@ -5,22 +5,22 @@ import (
 	"strings"
 )
 
-// Several operators may have copies of a folder, so the machines record which is current. A plan
-// adds a line with a random ID to the folder's history before it changes the first machine, and
-// another when it has finished. Each time it gives the history to all machines that are up. A
-// folder descends from the cluster's last change if it has the last line of each machine. None of
-// this needs a leader or a quorum. Releases before 0.7 keep no history, either in the folder or in
-// /var/lib/shearpin-machines.
+// Several operators may have copies of a folder, so the machines record which copy is current. A
+// plan adds a line with a random ID to the folder's history before it changes the first machine,
+// and another line when it has finished. Both times it sends the history to all machines that are
+// up. A folder descends from the cluster's last change if its history contains the last line of
+// each machine's history. None of this needs a leader or a quorum. Releases before 0.7 keep no
+// history, either in the folder or in /var/lib/shearpin-machines.
 const (
 	History = "history"
-	// Rebuilt marks a private folder that was rebuilt from the machines' files. It takes their
-	// history, instead of being compared with it.
+	// Rebuilt marks a private folder that was rebuilt from the machines' files. Such a folder
+	// adopts the machines' history instead of being checked against it.
 	Rebuilt = "rebuilt"
-	// Outgoing has the files that a plan is giving to the machines.
+	// Outgoing contains the files that a plan is sending to the machines.
 	Outgoing = "outgoing"
 )
 
-// CommandLine returns a subcommand of machines, as the history records it.
+// CommandLine formats a "machines" subcommand as the history records it.
 func CommandLine(verb string, args ...string) string {
 	return strings.Join(append([]string{"shearpin machines", verb}, args...), " ")
 }
@@ -52,8 +52,8 @@ func (c Changes) DescendsFrom(other Changes) bool {
 	return len(other) == 0 || slices.Contains(c, other.Last())
 }
 
-// Unadded returns those hosts, as NAME=ADDRESS, that a command has begun to add, and that no later
-// one has finished adding.
+// Unadded returns the hosts, as NAME=ADDRESS, that a command began to add and that no later command
+// has finished adding.
 func (c Changes) Unadded(hosts []Host) (pending []string) {
 	for _, host := range Arguments(hosts) {
 		for _, line := range slices.Backward(c) {

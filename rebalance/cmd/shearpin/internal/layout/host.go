@@ -117,7 +117,7 @@ func lazyRegexp(pattern string) func() *regexp.Regexp {
 	return sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(pattern) })
 }
 
-// ParseAddresses parses NAME=ADDRESS,..., whose list may be empty.
+// ParseAddresses parses NAME=ADDRESS,... into a name and a list of addresses, which may be empty.
 func ParseAddresses(text string) (name string, addresses []string, err error) {
 	name, list, found := strings.Cut(text, "=")
 	if !found {
@@ -173,7 +173,8 @@ func (c *Cluster) setAddresses(name string, others []string) {
 	c.Format, c.Addresses[name] = format, others // an earlier release would issue certificates without them
 }
 
-// AllAddresses returns all addresses that a host's certificates are for, its own first.
+// AllAddresses returns all addresses that the certificates of h cover, starting with
+// its main address.
 func (c *Cluster) AllAddresses(h Host) []string {
 	return append([]string{h.Address}, c.Addresses[h.Name]...)
 }

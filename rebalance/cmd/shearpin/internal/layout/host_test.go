@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAnAddressThatNoMachineCanHaveIsRefused(t *testing.T) {
+func TestInvalidHostAddressIsRejected(t *testing.T) {
 	known := []Host{{"a", "fd00::1", ""}, {"b", "db1.example.com", ""}, {"c", "10.0.0.1", ""}, {"old", "10.0.0", ""}}
 	add := func(text string) error {
 		h, err := ParseHost(text)

@@ -21,12 +21,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
 )
 
-// Cluster describes all machines. It is kept in the folder, for later calls.
+// Cluster describes all machines. It is stored in the folder for later commands.
 type Cluster struct {
 	Format int    `json:"format"`
 	Hosts  []Host `json:"hosts"`
-	// Managers is how many of the first hosts also run a manager: 1, or 3 with etcd. Retiring hosts
-	// may leave fewer hosts than that.
+	// Managers is the number of hosts, from the start of Hosts, that also run a manager: 1, or 3
+	// with etcd. Retiring hosts may leave fewer hosts than that.
 	Managers int `json:"managers"`
 	// Daemon is the path of the engine's executable on the machines, and Bucket the name of the
 	// first bucket.
@@ -39,7 +39,7 @@ type Cluster struct {
 	User string `json:"user"`
 	// SystemPort is the engines' port for managers and replication, 0 if they have none.
 	SystemPort int `json:"system_port,omitempty"`
-	// Addresses has the hosts' additional addresses, by host name. Only certificates use them.
+	// Addresses maps host names to their additional addresses, which are only used in certificates.
 	Addresses map[string][]string `json:"addresses,omitempty"`
 	// AddsBack means that managers are configured to add nodes back automatically. It is false in
 	// folders from earlier releases, so that adding a manager doesn't change how an existing
@@ -49,7 +49,7 @@ type Cluster struct {
 	// Change is the latest change other than simply adding nodes, or nil.
 	Change *Change `json:"change,omitempty"`
 
-	// stored means that the cluster was read from a folder, and unfinished that the script for
+	// stored means that the cluster was read from a folder. unfinished means that the script for
 	// Change has not finished.
 	stored, unfinished bool
 	// recovering lets [Cluster.Alter] retire the machines of several managers at once.
@@ -64,9 +64,9 @@ type Request struct {
 	Added []string
 	// Resumes means that an earlier change was unfinished.
 	Resumes bool
-	// Extends is the command line of that change, if this command adds to it.
+	// Extends is the command line of the unfinished change, if this command adds work to it.
 	Extends string
-	// PresumedDown has the hosts that may only be retired now if they have failed.
+	// PresumedDown lists the hosts that this command may only retire if they turn out to be down.
 	PresumedDown []Host
 }
 
@@ -78,14 +78,14 @@ func New(managers int, daemon, bucket string) *Cluster {
 	}
 }
 
-// Private is the folder with everything that stays on the operator's machine. No host
-// can have its name.
+// Private is the folder with everything that stays on the operator's machine. No host can have the
+// same name.
 const (
 	Private     = "_private"
 	Description = "cluster.json"
-	// format 1 has neither User nor SystemPort. Such a folder keeps its format, so that the release
-	// that made it can still use it, until it needs Addresses or a Change, which came with
-	// format 3.
+	// format is the newest version of the folder's format. Format 1 has neither User nor
+	// SystemPort. A folder in that format keeps it, so that the release that created the folder can
+	// still use it, until the folder needs Addresses or a Change, which require format 3.
 	format = 3
 )
 

@@ -86,7 +86,7 @@ func (c *Cluster) recoverManagers(file *config.Config, address string) error {
 	return nil
 }
 
-// hostOf returns the host of an address that has been checked.
+// hostOf returns the host part of addr, which must already have been validated.
 func hostOf(addr string) string {
 	host, _, _ := net.SplitHostPort(addr)
 	return host

@@ -11,18 +11,19 @@ import (
 // machine starts a new etcd by itself, and takes the lost nodes out of the cluster. The rest is an
 // ordinary replacement.
 //
-// Three things lock the lost machines out. The engines get a new password, which stops their agents
-// and streams. etcd gets a new CA, which stops their members, and keeps their managers from the
-// store. And the cluster gets a new identity, so that agents refuse their managers.
+// Three things lock the lost machines out. The engines get a new password, which stops the lost
+// machines' agents and streams. etcd gets a new CA, which stops the lost etcd members, and keeps
+// the lost managers from the store. And the cluster gets a new identity, so that agents refuse the
+// lost managers.
 type Recovery struct {
 	// ID names the files that record the progress on the surviving manager's machine.
 	ID string `json:"id"`
-	// Backup is the path of a backup of the store on that machine, or empty.
+	// Backup is the path of a store backup on the surviving manager's machine, or empty.
 	Backup string `json:"backup,omitempty"`
 	// Rekeyed means that the folder has the new password and CA.
 	Rekeyed bool `json:"rekeyed,omitempty"`
-	// Lost is how many hosts were leaving when the recovery began. It takes their nodes out, but
-	// not those of hosts that are retired later.
+	// Lost is the number of hosts that were leaving when the recovery began. The recovery removes
+	// their nodes, but not the nodes of hosts that are retired later.
 	Lost int `json:"lost,omitempty"`
 }
 
@@ -30,13 +31,13 @@ type Recovery struct {
 // to be retired.
 func (ch *Change) AllLost() bool { return ch.Recovery != nil && ch.Recovery.Lost == len(ch.Leaving) }
 
-// DeclareLost is [Cluster.Alter] for machines that have taken etcd's quorum with them. It reports
-// whether this begins a recovery, rather than repeating one.
+// DeclareLost is like [Cluster.Alter], for machines whose loss has cost etcd its quorum. It reports
+// whether the call begins a new recovery, rather than repeating one.
 func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup string) (begins bool, err error) {
 	if c.Managers == 1 || c.unfinished && c.Change.IntoEtcd {
 		return false, errors.New(`this cluster has only one manager: see the runbook "The only manager is lost"`)
 	}
-	// A new machine may take the quorum with it again before the change is finished.
+	// etcd may lose its quorum again if a new machine fails before the change is finished.
 	again := !c.repeats(lost, hosts, 0) && Exists(dir, Private, SoleMember, Finished)
 	c.recovering = true
 	if _, err := c.Alter(dir, lost, hosts, 0); err != nil {
@@ -54,7 +55,8 @@ func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup st
 	return begins, nil
 }
 
-// Survivors returns the hosts that are neither lost nor new. The first has the manager.
+// Survivors returns the hosts that are neither lost nor new. The first of them runs the
+// surviving manager.
 func (c *Cluster) Survivors() []Host {
 	return slices.DeleteFunc(slices.Clone(c.Hosts), func(h Host) bool { return slices.Contains(c.Change.Joining, h.Name) })
 }

@@ -9,17 +9,18 @@ import (
 	"sync"
 )
 
-// board has the latest version of each part of the page. All viewers read the same one, each at its
-// own rate: a slow one skips versions, and costs no memory.
+// board holds the latest version of each part of the page. All viewers read the same board, each at
+// its own rate: a slow viewer skips versions, and costs no memory.
 type board struct {
 	mu    sync.Mutex
 	parts map[slot]part
-	// version counts the changes. changed is closed at the next one.
+	// version counts the changes. changed is closed at the next change.
 	version uint64
 	changed chan struct{}
 }
 
-// slot identifies a part: the name of its event, and a bucket if there is one part for each.
+// slot identifies a part of the page by the name of its event and, for per-bucket
+// parts, by its bucket.
 type slot struct{ event, bucket string }
 
 type part struct {
@@ -30,7 +31,7 @@ type part struct {
 
 func newBoard() *board { return &board{parts: map[slot]part{}, changed: make(chan struct{})} }
 
-// post replaces a part, unless it is the same.
+// post stores value as the part in the given slot, unless the part is unchanged.
 func (b *board) post(at slot, value any) {
 	data := encode(value)
 	b.mu.Lock()
@@ -44,7 +45,7 @@ func (b *board) post(at slot, value any) {
 	b.changed = make(chan struct{})
 }
 
-// keep removes the parts of all other buckets.
+// keep removes the parts of all buckets that are not in buckets.
 func (b *board) keep(buckets map[string]bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -64,7 +65,8 @@ func (b *board) since(version uint64) (newer []part, changed <-chan struct{}) {
 	return newer, b.changed
 }
 
-// encode returns one line of JSON, so no name can end an event early.
+// encode returns value as a single line of JSON, so that a newline in a name can't end a
+// server-sent event early.
 func encode(value any) []byte {
 	data, err := json.Marshal(value)
 	if err != nil {

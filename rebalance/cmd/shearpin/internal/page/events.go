@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// notableEvents keeps the latest events, except the twenty or so of each successful move, which
-// would push out all others within a second.
+// notableEvents keeps the latest events, but skips the twenty or so events of each successful move,
+// which would push out all others within a second.
 type notableEvents struct {
 	last   uint64
 	events []sentence
@@ -24,7 +24,7 @@ type sentence struct {
 	At    time.Time `json:"at"`
 	Text  string    `json:"text"`
 	Cause []string  `json:"cause,omitempty"`
-	// More counts the later events of the same type that it stands for.
+	// More counts the later events of the same type that were merged into this sentence.
 	More int `json:"more,omitempty"`
 	kind string
 }
@@ -44,8 +44,8 @@ func (n *notableEvents) add(events []cluster.LoggedEvent) []sentence {
 	return slices.Clone(n.events)
 }
 
-// fold counts an event of a replication under a recent one of its type. One dead node causes
-// hundreds of them.
+// fold merges a replication event into a recent event of the same type, and reports whether it did.
+// One dead node causes hundreds of such events.
 func (n *notableEvents) fold(e cluster.LoggedEvent) bool {
 	if !strings.HasPrefix(e.Type, "dcp") {
 		return false
@@ -62,8 +62,8 @@ func (n *notableEvents) fold(e cluster.LoggedEvent) bool {
 	return false
 }
 
-// sentences has a template for each type of event. A part in brackets is left out if
-// its field is empty.
+// sentences maps each event type to a template. A part in brackets is omitted if its
+// field is empty.
 var sentences = map[string]string{
 	"agentStateChanged":      "The agent of {node} is {state}[: {reason}]",
 	"audit":                  "{who} asked for {what}[: {reason}]",

@@ -28,8 +28,8 @@ type History struct {
 	marks   []mark
 }
 
-// sample has the highest figures within sampleInterval, so that short outages show. At is in
-// milliseconds since 1970.
+// sample holds the peak values within one sampleInterval, so that short outages are visible. At is
+// in milliseconds since 1970.
 type sample struct {
 	At       int64  `json:"at"`
 	Ops      uint64 `json:"ops"`
@@ -37,7 +37,7 @@ type sample struct {
 	Missing  int    `json:"missing"`
 }
 
-// mark is an event that the graphs point out.
+// mark is an event that is shown as a marker on the graphs.
 type mark struct {
 	At   int64  `json:"at"`
 	Text string `json:"text"`
@@ -119,8 +119,8 @@ func (h *History) Record(ctx context.Context, status func(context.Context) (clus
 	}
 }
 
-// shortfall counts the vbuckets without an active that runs, and the replicas that are missing or
-// on nodes that don't run.
+// shortfall counts the vbuckets that have no active on a running node, and the replicas that are
+// missing or on nodes that aren't running.
 func shortfall(s cluster.Status) (noActive, missing int) {
 	for _, b := range s.Buckets {
 		noActive += b.Map.Lost + conditions.Unreachable(s, b)
@@ -146,7 +146,7 @@ func (h *History) add(s sample) {
 	h.samples = tail(append(h.samples, s), int(historyLength/sampleInterval))
 }
 
-// graphs is the part for the page. All times are in milliseconds.
+// graphs is the data for the page's graphs. All times are in milliseconds.
 type graphs struct {
 	From    int64    `json:"from"`
 	Until   int64    `json:"until"`

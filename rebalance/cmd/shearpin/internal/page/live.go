@@ -45,7 +45,7 @@ type session struct {
 	polls   sync.WaitGroup
 }
 
-// NewLive makes a Live without viewers.
+// NewLive returns a Live without viewers.
 func NewLive(source Source) *Live { return &Live{source: source, History: newHistory()} }
 
 // Viewer is a user who has opened the page.
@@ -84,8 +84,8 @@ func (l *Live) Stream(w http.ResponseWriter, r *http.Request, viewer Viewer) {
 	}
 }
 
-// send writes parts as events. Without any it writes a comment, which shows that the
-// stream is alive.
+// send writes parts as server-sent events. If there are no parts, it writes a comment as a
+// keep-alive.
 func send(w http.ResponseWriter, parts []part) (err error) {
 	web.Extend(w, 0)
 	if len(parts) == 0 {

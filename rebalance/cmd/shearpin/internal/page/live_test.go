@@ -79,7 +79,7 @@ func watch(ctx context.Context, l *Live, stalled chan struct{}) *browser {
 	return b
 }
 
-func TestOnlyWhatChangesIsSentAgain(t *testing.T) {
+func TestUnchangedDataIsNotResent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var m manager
 		b := watch(t.Context(), m.live(), nil)
@@ -116,7 +116,7 @@ func TestViewersShareTheirPolls(t *testing.T) {
 	})
 }
 
-func TestASlowViewerHoldsUpNobodyAndSkipsAhead(t *testing.T) {
+func TestSlowViewerSkipsUpdatesWithoutBlockingOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var m manager
 		live, stalled := m.live(), make(chan struct{})
@@ -134,7 +134,7 @@ func TestASlowViewerHoldsUpNobodyAndSkipsAhead(t *testing.T) {
 	})
 }
 
-func TestAReplicationThatIsJustStartingIsNotBroken(t *testing.T) {
+func TestStartingReplicationIsNotShownAsBroken(t *testing.T) {
 	var links brokenLinks
 	poll := func(state string, err error) int {
 		links.update([]cluster.ReplicationRecord{{Status: dcp.ReplicationStatus{State: state, LastError: err}}})

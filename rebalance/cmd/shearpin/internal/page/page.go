@@ -18,7 +18,7 @@ import (
 //go:embed static
 var static embed.FS
 
-// Patterns are those of an [http.ServeMux] for [Files].
+// Patterns are the [http.ServeMux] patterns that [Files] handles.
 var Patterns = []string{"GET /{$}", "GET /page/{file}"}
 
 // policy is the content security policy. The page may only access its own files and the cluster's
@@ -34,8 +34,8 @@ var mediaTypes = map[string]string{
 	".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
 }
 
-// Files serves the page and its assets. The page may ask whether the managers run, to follow a
-// takeover.
+// Files serves the page and its assets. The page is allowed to probe the URLs in managers, so that
+// it can follow a change of leader.
 func Files(managers []string, w http.ResponseWriter, r *http.Request) {
 	others := ""
 	for _, manager := range managers {

@@ -14,7 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file has the payloads of the stream's events. Only the page of the same release reads them.
+// This file defines the payloads of the stream's events. Only the page of the same
+// release reads them.
 
 // failure replaces a part that could not be fetched.
 type failure struct {
@@ -75,9 +76,9 @@ func overviewOf(s client.Status, broken []cluster.ReplicationRecord) overview {
 	return o
 }
 
-// brokenLinks are the replications that have failed, or were not up at the last two polls. The
-// status only knows of them after a run of the janitor, which may take a minute, and which doesn't
-// run in a maintenance window.
+// brokenLinks tracks the replications that have failed, or were not up at the last two polls. The
+// status only reports them after a janitor run, which may take a minute, and the janitor doesn't
+// run during a maintenance window.
 type brokenLinks struct {
 	notUp  map[dcp.Replication]bool
 	broken atomic.Pointer[[]cluster.ReplicationRecord]
@@ -111,7 +112,8 @@ func (l *brokenLinks) latest() []cluster.ReplicationRecord {
 type grid struct {
 	Bucket string   `json:"bucket"`
 	Nodes  []string `json:"nodes"`
-	// Copies has Width indices into Nodes for each vbucket, the active first; -1 is a missing copy.
+	// Copies holds Width entries for each vbucket, the active first. Each entry is an index into
+	// Nodes, or -1 for a missing copy.
 	Width  int   `json:"width"`
 	Copies []int `json:"copies"`
 	// Held are the vbuckets that the janitor leaves to an operator.
@@ -145,5 +147,5 @@ func gridOf(bucket cluster.BucketStatus, chains vbmap.Map) grid {
 	return g
 }
 
-// tail returns the last n of a list.
+// tail returns the last n elements of all.
 func tail[T any](all []T, n int) []T { return all[max(0, len(all)-n):] }

@@ -23,7 +23,7 @@ type Recent struct {
 	crashes []dcp.ReplicationCrashed
 }
 
-// How many of each the page shows.
+// How many running moves, finished moves and crashes the page shows.
 const (
 	shownMoving  = 24
 	shownMoved   = 12
@@ -41,7 +41,8 @@ type move struct {
 	From  string `json:"from"`
 	To    string `json:"to"`
 	Steps []step `json:"steps"`
-	// Ended is 0 while it is in progress. Unfinished means that it failed or was stopped.
+	// Ended is 0 while the move is in progress. Unfinished means that the move failed
+	// or was stopped.
 	Ended      float64 `json:"ended"`
 	Unfinished bool    `json:"unfinished"`
 }
@@ -106,11 +107,12 @@ func (r *Recent) RecordReplication(event dcp.Event) {
 	}
 }
 
-// timeline has moves in the order in which they began. Among the moves in flight it prefers the
-// oldest, because the rebalance is waiting for those.
+// timeline lists moves in the order in which they began. If too many moves are in flight, it keeps
+// the oldest, because the rebalance is waiting for those.
 type timeline struct {
 	Moves []move `json:"moves"`
-	// Until is now, on the manager's clock, or the end of the last move.
+	// Until is where the timeline ends: the current time on the manager's clock, or the end of the
+	// last move.
 	Until float64 `json:"until"`
 	// More is how many moves in progress are left out.
 	More int `json:"more"`
@@ -137,7 +139,7 @@ func (r *Recent) timeline(now time.Time) timeline {
 	return t
 }
 
-// crash is the end of a replication's connections.
+// crash describes a crash of a replication's connections.
 type crash struct {
 	At       time.Time `json:"at"`
 	Bucket   string    `json:"bucket"`
@@ -147,7 +149,7 @@ type crash struct {
 	Flight   []string  `json:"flight"`
 }
 
-// lastCrashes are newest first.
+// lastCrashes returns the recent crashes, newest first.
 func (r *Recent) lastCrashes() []crash {
 	r.mu.Lock()
 	events := slices.Clone(r.crashes)

@@ -32,24 +32,24 @@ type Options struct {
 	Agents bool
 	// Credentials are the login of managers and agents on the engines; nil disables authentication.
 	Credentials *kv.Credentials
-	// Engine has further flags for each engine.
+	// Engine lists additional flags for each engine.
 	Engine []string
 	// Faults gives each engine a disk, and an address at which faults can be injected.
 	Faults bool
-	// Manager has further keys for the configuration of each manager.
+	// Manager holds additional keys for the configuration of each manager.
 	Manager map[string]any
-	// Etcd has further flags for each member of etcd.
+	// Etcd lists additional flags for each etcd member.
 	Etcd []string
 	// Debug makes managers and agents log details.
 	Debug bool
 	// Page makes each manager listen on a loopback address too, for browsers.
 	Page bool
-	// Program is the command shearpin; empty if it is this program.
+	// Program is the shearpin executable; empty means the running program.
 	Program string
 }
 
 // Cluster is a cluster of processes, and the folder with their configurations, logs and store. Its
-// methods must not be called at the same time, except those of its processes.
+// methods must not be called concurrently, but the methods of its processes may be.
 type Cluster struct {
 	opts    Options
 	program string
@@ -67,7 +67,7 @@ type Cluster struct {
 // managers.
 const passwordVariable = "SHEARPIN_PASSWORD" //nolint:gosec // its name
 
-// New makes a cluster without processes. Close it when done.
+// New returns a cluster without processes. Close it when done.
 func New(opts Options) (*Cluster, error) {
 	program, err := os.Executable()
 	if err != nil {
@@ -131,7 +131,7 @@ type Node struct {
 	// Member is the node's entry in the managers' configuration.
 	Member rebalance.Node
 	Engine *Process
-	// Agent is nil if the cluster has none. Monitoring is where its metrics are.
+	// Agent is nil if the cluster has no agents. Monitoring is the address of the agent's metrics.
 	Agent      *Process
 	Monitoring string
 	// Faults is the address of the engine's fault injection API, if the options enable it.
@@ -168,11 +168,12 @@ func (c *Cluster) StartNode(ctx context.Context, name string) (*Node, error) {
 	return n, nil
 }
 
-// usedAddresses has the addresses that were handed out. Nothing may be listening on them yet.
+// usedAddresses records the addresses that were handed out, because their processes might not be
+// listening yet.
 var usedAddresses sync.Map
 
-// FreeAddress returns a free local address at which a process can be started again: the system
-// gives no such port to outgoing connections.
+// FreeAddress returns a free local address at which a process can also be restarted: its port is
+// outside the range that the system assigns to outgoing connections.
 func FreeAddress(ctx context.Context) (addr string, err error) {
 	for range 100 {
 		addr = fmt.Sprintf("127.0.0.1:%d", 10_000+rand.IntN(20_000))
@@ -225,16 +226,17 @@ func (c *Cluster) Nodes() []*Node { return c.nodes }
 type Manager struct {
 	*Process
 
-	// Socket is where it takes commands.
+	// Socket is the manager's control socket.
 	Socket string
-	// Page is a link to its page, with the token; empty unless the options ask for one.
+	// Page is a link to the manager's web page, with the token; empty unless the
+	// options enable the page.
 	Page string
 }
 
 // Client returns a client for the manager. The caller must close it.
 func (m *Manager) Client() *client.Client { return client.NewSocketClient(m.Socket) }
 
-// DefaultStore is the store of managers for which no other is named.
+// DefaultStore is the store file that managers use by default.
 const DefaultStore = "store.db"
 
 // StartManager starts a manager on a store: a file in the folder of the cluster, or [InEtcd]. With
@@ -302,7 +304,7 @@ func (c *Cluster) ConfigureManager(name, store string) (path string, err error) 
 // certificateLifetime is how long the certificates are valid.
 const certificateLifetime = 30 * 24 * time.Hour
 
-// trust makes the certificates of a manager or an agent, and returns the part of its configuration
+// trust creates the certificates of a manager or an agent, and returns the configuration section
 // that names them.
 func (c *Cluster) trust(pair string, pairs transport.Pairs) (map[string]any, error) {
 	pairs.Valid = certificateLifetime
@@ -322,7 +324,7 @@ func (c *Cluster) common(file map[string]any) map[string]any {
 	return file
 }
 
-// write writes a configuration. JSON is YAML too.
+// write writes a configuration file as JSON, which is also valid YAML.
 func (c *Cluster) write(name string, file map[string]any) (path string, err error) {
 	text, err := json.Marshal(file)
 	if err != nil {

@@ -27,7 +27,7 @@ func TestTheFolderMayBeRelative(t *testing.T) {
 	assert.NoDirExists(t, deployment.Dir())
 }
 
-func TestAFolderTooLongForASocketIsRefused(t *testing.T) {
+func TestFolderPathTooLongForSocketIsRejected(t *testing.T) {
 	long := filepath.Join(t.TempDir(), strings.Repeat("x", 100))
 	require.NoError(t, os.Mkdir(long, 0o700))
 	t.Setenv("TMPDIR", long)

@@ -1,5 +1,5 @@
-// Package processes runs a cluster on this machine the way operators do: each KV engine, each agent
-// and each manager is a process of this program, and can be killed and frozen like one.
+// Package processes runs a cluster on this machine the way operators do: each KV engine, agent and
+// manager is a separate process of this program, which can be killed or frozen.
 //
 //	site, err := processes.New(processes.Options{Agents: true, Credentials: login})
 //	defer site.Close()

@@ -12,9 +12,9 @@ import (
 type Member struct {
 	*Process
 
-	// Client is its URL for clients.
+	// Client is the member's client URL.
 	Client string
-	// Args are its arguments, also for its next start.
+	// Args are the member's command-line arguments, which are reused when it is restarted.
 	Args    []string
 	program string
 }

@@ -6,8 +6,8 @@ import "syscall"
 
 const terminate = syscall.SIGTERM
 
-// Freeze stops the process until [Process.Thaw], as a machine that swaps or is paused does. The
-// system goes on accepting connections and data for it.
+// Freeze suspends the process until [Process.Thaw], to simulate a machine that is swapping or
+// paused. The kernel keeps accepting connections and data for the process.
 func (p *Process) Freeze() error { return p.cmd.Process.Signal(syscall.SIGSTOP) }
 
 // Thaw lets a frozen process continue.

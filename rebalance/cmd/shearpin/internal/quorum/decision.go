@@ -39,8 +39,8 @@ type Step struct {
 // an interrupted change can be repeated.
 type Goal func(members []Member) (Step, error)
 
-// Join makes the machine at a URL a member, as a learner, which doesn't count toward the quorum.
-// hasData says whether etcd has run there.
+// Join adds the machine at url as a learner, which is a member that doesn't count toward the
+// quorum. hasData is whether etcd has run on that machine before.
 func Join(url string, hasData bool) Goal {
 	return func(members []Member) (Step, error) {
 		own, known := find(members, url)
@@ -60,7 +60,8 @@ func Join(url string, hasData bool) Goal {
 	}
 }
 
-// Promote gives a learner its vote. etcd refuses that until the learner has caught up.
+// Promote makes the learner at url a voting member. etcd refuses that until the learner
+// has caught up.
 func Promote(url string) Goal {
 	return func(members []Member) (Step, error) {
 		own, known := find(members, url)
@@ -76,8 +77,8 @@ func Promote(url string) Goal {
 	}
 }
 
-// Remove removes the members at some URLs, beginning with those that the quorum doesn't depend on.
-// With onlyDown, the others stay.
+// Remove removes the members at urls, beginning with those that aren't working voters, because the
+// quorum doesn't depend on them. With onlyDown, working voters are kept.
 func Remove(urls []string, onlyDown bool) Goal {
 	return func(members []Member) (Step, error) {
 		i := slices.IndexFunc(members, func(m Member) bool { return slices.Contains(urls, m.URL) && !m.Works })

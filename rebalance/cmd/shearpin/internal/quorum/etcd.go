@@ -21,13 +21,13 @@ import (
 const (
 	// callTimeout bounds each request to a member.
 	callTimeout = 3 * time.Second
-	// retryInterval separates two attempts at a step.
+	// retryInterval is the delay between attempts at a step.
 	retryInterval = 500 * time.Millisecond
 )
 
-// Reach takes steps until a goal is reached, reports each, and returns the members. It retries
-// until ctx ends, because members may still be starting, and etcd refuses changes for a few seconds
-// after any of them has connected.
+// Reach takes steps until goal is reached, passes each step to report, and returns the members. It
+// retries until ctx ends, because members may still be starting, and etcd refuses changes for a few
+// seconds after any member has connected.
 func Reach(ctx context.Context, o etcd.Options, goal Goal, report func(Step)) ([]Member, error) {
 	var failure error
 	for {
@@ -56,7 +56,7 @@ func Reach(ctx context.Context, o etcd.Options, goal Goal, report func(Step)) ([
 	}
 }
 
-// take sends a step to any of the endpoints.
+// take executes step through one of the endpoints.
 func take(ctx context.Context, o etcd.Options, endpoints map[uint64]string, step Step) error {
 	for _, endpoint := range endpoints {
 		return call(ctx, o, endpoint, func(ctx context.Context, c *clientv3.Client) (err error) {

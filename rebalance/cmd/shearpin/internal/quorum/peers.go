@@ -21,9 +21,9 @@ type peerMember struct {
 	ClientURLs []string `json:"clientURLs"`
 }
 
-// HasRun reports whether any peer knows that a member has run at a URL. It asks on the peers' port,
-// as a new member of etcd does, because that works without a quorum. Peers that don't answer are
-// ignored: before the first start, none does.
+// HasRun reports whether any peer knows that a member has run at url. It queries the peer port, as
+// a new etcd member does, because that works without a quorum. Unresponsive peers are ignored,
+// because no peer responds before the cluster's first start.
 func HasRun(ctx context.Context, encryption *tls.Config, peers []string, url string) bool {
 	resolve.System.Await(ctx, peers...)
 	client := &http.Client{Transport: &http.Transport{

@@ -59,8 +59,8 @@ func (b Bucket) Lines() (lines []string) {
 	return lines
 }
 
-// Forecast returns what is left of the buckets that the old store or a survivor knows, by name. It
-// changes no node.
+// Forecast returns the surviving copies of each bucket that the old store or a surviving node
+// knows, by bucket name. It changes no node.
 func Forecast(ctx context.Context, config rebalance.Config, old store.Store, survivors []string) (map[string]Bucket, error) {
 	stored, err := store.NewBuckets(ctx, old)
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package recovery makes a cluster of the nodes that survive when most managers' machines are
-// permanently lost. It forecasts the data loss, and notices lost machines that come back. Package
+// Package recovery forms a cluster from the surviving nodes when most of the managers' machines are
+// permanently lost. It forecasts the data loss, and detects lost machines that come back. Package
 // layout prepares the machines.
 package recovery
 
@@ -25,8 +25,8 @@ import (
 // failed over. Releases before 0.6 ignore it.
 type Lost struct {
 	Nodes []rebalance.Node `json:"nodes"`
-	// WatchUntil is when managers stop probing their addresses, because other machines
-	// may get them.
+	// WatchUntil is when managers stop probing the lost nodes' addresses, which may be reassigned
+	// to other machines.
 	WatchUntil time.Time `json:"watch_until"`
 }
 
@@ -43,8 +43,8 @@ func ReadLost(ctx context.Context, s store.Store) (*Lost, error) {
 	return record.Last(), err
 }
 
-// Answering returns the nodes whose addresses accept connections, unless a member has that address.
-// It doesn't log in, because a lost machine must not learn the new password.
+// Answering returns the nodes in lost whose addresses accept connections, except for addresses that
+// now belong to members. It doesn't log in, because a lost machine must not learn the new password.
 func Answering(ctx context.Context, dialer *resolve.Dialer, lost, members []rebalance.Node) []rebalance.Node {
 	var addrs []string
 	for _, node := range lost {
@@ -65,10 +65,10 @@ func Answering(ctx context.Context, dialer *resolve.Dialer, lost, members []reba
 	return slices.DeleteFunc(slices.Clone(lost), func(n rebalance.Node) bool { return !answers[n.Addr] })
 }
 
-// Run fills the new store in config from the old one, unless an earlier call has. It then corrects
-// the maps from the survivors, fails all other nodes over, and removes them. It can be repeated
-// until a manager has used the new store. The next rebalance recreates the vbuckets that have no
-// copy left.
+// Run copies the old store into the new store in config, unless an earlier call has done so. It
+// then corrects the maps from the survivors, fails all other nodes over, and removes them. It can
+// be repeated until a manager has used the new store. The next rebalance recreates the vbuckets
+// that have no copy left.
 func Run(ctx context.Context, config rebalance.Config, old store.Store, survivors []string) (err error) {
 	buckets, err := Forecast(ctx, config, old, survivors)
 	if err != nil {
@@ -108,8 +108,8 @@ func Run(ctx context.Context, config rebalance.Config, old store.Store, survivor
 	return nil
 }
 
-// whenIdle repeats a change that is refused because the manager has resumed a rebalance or a
-// failover, or is rebuilding replicas.
+// whenIdle retries change for as long as it is refused because the manager has resumed a rebalance
+// or a failover, or is rebuilding replicas.
 func whenIdle(ctx context.Context, cluster *rebalance.Cluster, change func() error) error {
 	for {
 		err := change()
@@ -135,9 +135,9 @@ type identity struct {
 	FormerNodes []string `json:"former_nodes"`
 }
 
-// changeUUID makes the store that of a new cluster, which takes the survivors over. Agents only
-// compare terms within a cluster, and may have seen a term that neither an outdated store nor this
-// machine's clock reaches.
+// changeUUID gives the store a new cluster UUID, and lets the new cluster take over the survivors.
+// Agents may have seen a higher leadership term than an outdated store or this machine's clock
+// would produce, but they only compare terms within one cluster.
 func changeUUID(ctx context.Context, s store.Store, survivors []string) error {
 	kept := catalog.Keep[identity](s, "identity")
 	if err := kept.Load(ctx); err != nil || kept.Last() == nil {

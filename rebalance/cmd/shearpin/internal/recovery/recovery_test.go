@@ -171,7 +171,7 @@ func (c *testCluster) forecast() map[string]Bucket {
 	return forecast
 }
 
-func TestARecoveryLosesOnlyTheForecastData(t *testing.T) {
+func TestRecoveryLosesNoMoreDataThanForecast(t *testing.T) {
 	long.Only(t)
 	for name, story := range map[string]struct {
 		nodes, replicas, emptied int
@@ -221,7 +221,7 @@ func TestARecoveryLosesOnlyTheForecastData(t *testing.T) {
 
 // Since the backup, a manager with a fast clock has begun a generation, and so a term and epochs,
 // that neither the backup nor our clock reaches.
-func TestASurvivorHasSeenALaterTerm(t *testing.T) {
+func TestRecoverySucceedsIfSurvivorHasSeenLaterTerm(t *testing.T) {
 	long.Only(t)
 	for _, restarts := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -247,7 +247,7 @@ func TestASurvivorHasSeenALaterTerm(t *testing.T) {
 
 // The operator names other new machines before the first ones have joined, which begins another
 // recovery.
-func TestASecondRecoveryFollowsBeforeAnyRebalance(t *testing.T) {
+func TestSecondRecoveryCanStartBeforeAnyRebalance(t *testing.T) {
 	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newTestCluster(t, 3, 1)
@@ -295,7 +295,7 @@ func TestARecoveryIsInterruptedAtAnyPointAndRepeated(t *testing.T) {
 	}
 }
 
-func TestALostNodeAnswersUnlessAMemberHasItsAddress(t *testing.T) {
+func TestAnsweringIgnoresLostNodeWhoseAddressWasReused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := memnet.New(1, 0)
 		listener := network.Listen("10.0.0.2:11207")
@@ -315,7 +315,7 @@ func TestALostNodeAnswersUnlessAMemberHasItsAddress(t *testing.T) {
 	})
 }
 
-func TestTheFirstFormatOfTheRecordOpens(t *testing.T) {
+func TestFormat1RecoveryRecordCanBeOpened(t *testing.T) {
 	kept := store.NewMemory()
 	_, err := kept.CompareAndSet(t.Context(),
 		"lost-machines", []byte(`{"nodes":[{"name":"n1","addr":"db1:11207"}],"watch_until":"2027-01-27T11:00:00Z"}`), 0)

@@ -36,10 +36,10 @@ func (r role) String() string { return [...]string{"admin", "read", "none"}[r] }
 type caller struct {
 	// who is the name of a token, or the user of a process on this machine. Empty if unknown.
 	who string
-	// from is an address, or the process.
+	// from is the caller's network address or, for a local caller, its process.
 	from string
 	role role
-	// by is the set of tokens that authenticated the caller; nil on the unix socket.
+	// tokens is the set of tokens that authenticated the caller; nil on the unix socket.
 	tokens *access
 }
 
@@ -61,7 +61,7 @@ func withCaller(ctx context.Context, c caller) context.Context {
 }
 
 // identifyPeer identifies the process at the other end of a unix socket. Only the socket's owner
-// and root get that far.
+// and root can connect.
 func identifyPeer(ctx context.Context, conn net.Conn) context.Context {
 	c, isUnix := conn.(*net.UnixConn)
 	if !isUnix {
@@ -74,7 +74,7 @@ func identifyPeer(ctx context.Context, conn net.Conn) context.Context {
 	return withCaller(ctx, from)
 }
 
-// access has the tokens and the TLS configuration of the TCP listener. It is replaced as a whole.
+// access holds the tokens and the TLS configuration of the TCP listener. It is replaced as a whole.
 type access struct {
 	callers []config.Caller
 	tls     *tls.Config // nil without TLS
@@ -113,7 +113,8 @@ func (a *access) caller(r *http.Request) (found caller, known bool) {
 	return found, known
 }
 
-// withTLS adds TLS to a listener if the configuration wants it, always with the latest certificate.
+// withTLS wraps listener in TLS if TLS is configured. New connections always get the latest
+// certificate.
 func (m *Manager) withTLS(listener net.Listener) net.Listener {
 	if m.access.Load().tls == nil {
 		return listener

@@ -34,8 +34,8 @@ type route struct {
 	pattern string
 	// role is the role that callers need.
 	role role
-	// json has timeout for its answer, which is sent with status. Routes that don't answer with one
-	// JSON value set serve instead.
+	// json is the route's handler. It must finish within timeout, and its result is sent with the
+	// HTTP code in status. Routes that don't respond with one JSON value set serve instead.
 	json    jsonHandler
 	timeout time.Duration
 	status  int
@@ -48,7 +48,7 @@ func (m *Manager) routes() []route {
 	api := func(method, path string, needed role, timeout time.Duration, status int, w jsonHandler) route {
 		return route{pattern: method + " " + client.Prefix + path, role: needed, json: w, timeout: timeout, status: status}
 	}
-	// ask is for read-only requests that have a body, or take long.
+	// ask builds a route for a read-only request that has a body, or takes a long time.
 	ask := func(method, path string, timeout time.Duration, w jsonHandler) route {
 		return api(method, path, reader, timeout, http.StatusOK, w)
 	}
@@ -257,7 +257,7 @@ func read[T any](r *http.Request) (in T, err error) {
 	return in, nil
 }
 
-// decodeError says why a body could not be decoded.
+// decodeError converts err to an error that explains why a request's body could not be decoded.
 func decodeError(err error) error {
 	if as[*http.MaxBytesError](err) {
 		return err
@@ -269,7 +269,7 @@ func decodeError(err error) error {
 	return p
 }
 
-// queryBool sets value to a query parameter, if that is given.
+// queryBool parses the named query parameter into value, if the parameter is present.
 func queryBool(r *http.Request, name string, value *bool) (err error) {
 	if text := r.URL.Query().Get(name); text != "" {
 		if *value, err = strconv.ParseBool(text); err != nil {

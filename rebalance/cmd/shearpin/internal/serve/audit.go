@@ -14,9 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
-// withAudit wraps the handler of a request that changes something: afterwards the log and the event
-// log say who sent the request, why, and how it ended. The reports of rebalances and failovers that
-// follow from it say who and why too.
+// withAudit wraps the handler of a request that changes state. Afterwards, it records in the log
+// and the event log who sent the request, why, and with what outcome. The reports of any rebalances
+// and failovers that the request starts also record the sender and the reason.
 func (m *Manager) withAudit(w jsonHandler) jsonHandler {
 	do := w.do
 	w.do = func(ctx context.Context, r *http.Request) (any, error) {
@@ -38,7 +38,7 @@ func (m *Manager) withAudit(w jsonHandler) jsonHandler {
 // maxAudited bounds the reason and the request's body in an audit entry, in bytes.
 const maxAudited = 1000
 
-// audit writes one entry of the audit.
+// audit writes one entry to the audit log.
 func (m *Manager) audit(c caller, what, reason string, err error) {
 	entry := rebalance.Audit{Who: c.who, From: c.from, What: what, Reason: truncate(reason, maxAudited), Err: err, At: time.Now()}
 	fields := []any{"who", entry.Who, "from", entry.From, "what", entry.What, "reason", entry.Reason}

@@ -43,7 +43,7 @@ func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b client.Bu
 	return client.NewBucket{Bucket: b, Limits: limits}, nil
 }
 
-// checkQuota refuses a quota whose unit was forgotten.
+// checkQuota refuses a quota that is so small that its unit was probably forgotten.
 func checkQuota(bytes int64) error {
 	if bytes > 0 && bytes < config.MinQuota {
 		return &web.FieldError{Field: "quota_bytes", Value: bytes, Why: "is too small for a bucket: it needs 1 MiB or more"}
@@ -87,8 +87,8 @@ func (m *Manager) adopt(ctx context.Context, r *http.Request, in client.Adopt) (
 	return Adopt(ctx, m.cluster, r.PathValue("name"), in.Without)
 }
 
-// Adopt adopts the newest map that any node has of a bucket, without asking the nodes in without,
-// and returns the bucket's new status.
+// Adopt adopts the newest map of bucket that any node has, and returns the bucket's new status. The
+// argument without lists nodes that are not queried.
 func Adopt(ctx context.Context, cluster *rebalance.Cluster, bucket string, without []string) (rebalance.BucketStatus, error) {
 	if err := cluster.Adopt(ctx, bucket, rebalance.AdoptWithout(without...)); err != nil {
 		return rebalance.BucketStatus{}, err
@@ -101,7 +101,7 @@ func Adopt(ctx context.Context, cluster *rebalance.Cluster, bucket string, witho
 	return status.Buckets[i], nil
 }
 
-// promote chooses one of the copies of a vbucket.
+// promote makes the requested copy of a vbucket the active.
 func (m *Manager) promote(ctx context.Context, r *http.Request, in client.Promotion) (client.Promotion, error) {
 	return in, m.cluster.Promote(ctx, r.PathValue("name"), in.VB, in.Node)
 }
@@ -127,7 +127,8 @@ func (m *Manager) janitor(ctx context.Context, _ *http.Request) (client.Janitor,
 	return out, err
 }
 
-// addProblems adds a bucket's errors and held vbuckets to the two maps of an answer.
+// addProblems adds a bucket's errors and held vbuckets to problems and held, which are part of a
+// response.
 func addProblems(
 	problems map[string][]string, held map[string][]rebalance.HeldVBucket, bucket string, errs []error, byVB map[uint16]error,
 ) {
@@ -164,7 +165,8 @@ func (m *Manager) explain(ctx context.Context, r *http.Request) (*rebalance.Expl
 	return m.cluster.Explain(ctx, bucket, vb)
 }
 
-// verifyTimeout leaves time to send a report, even if not everything was compared.
+// verifyTimeout is shorter than the request's timeout, to leave time to send a report even if the
+// comparison is incomplete.
 const verifyTimeout = long - 30*time.Second
 
 var errVerifyTimeout = fmt.Errorf("timed out after %v: compare fewer vbuckets at a time", verifyTimeout)

@@ -114,7 +114,8 @@ func (m *Manager) reloadFile(ctx context.Context) (client.Reloaded, error) {
 // errNotReloaded is reported for changes that a reload ignores.
 var errNotReloaded = errors.New("a reload does not change nodes or buckets when the store is in etcd; use the commands nodes and buckets")
 
-// apply applies as much of a configuration as possible, and returns what was refused.
+// apply applies as much of the configuration in file as possible, and returns a message for each
+// change that was refused.
 func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs []string) {
 	note := func(err error) {
 		if err != nil {
@@ -164,8 +165,9 @@ func (m *Manager) hasNodesOf(ctx context.Context, file *config.Config) bool {
 		})
 }
 
-// newBuckets returns the buckets to create after a reload. A missing bucket that the previous
-// configuration also had was deleted by a command, unless its creation is still in progress.
+// newBuckets returns the buckets to create after a reload. Unless buckets are still being created,
+// it omits those that the previous configuration also listed: if such a bucket is missing, a
+// command has deleted it.
 func (m *Manager) newBuckets(before, file *config.Config) []rebalance.BucketConfig {
 	creating := m.isCreating()
 	return slices.DeleteFunc(file.BucketConfigs(), func(b rebalance.BucketConfig) bool {

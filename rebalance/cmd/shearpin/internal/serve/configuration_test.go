@@ -21,7 +21,7 @@ import (
 	testlong "github.com/shearpin/shearpin/test/long"
 )
 
-func TestTheConfigurationIsReadAgain(t *testing.T) {
+func TestConfigurationReload(t *testing.T) {
 	testlong.Only(t)
 	m := newTestManager(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
 	m.ready()

@@ -86,8 +86,8 @@ func missingOf(file *config.Config, buckets []rebalance.BucketStatus, reason str
 	return missing
 }
 
-// checkBucketsExist refuses a rebalance, or a plan, that would be complete only because its buckets
-// do not exist yet.
+// checkBucketsExist refuses a rebalance or a plan that would have nothing to do only because its
+// buckets have not been created yet.
 func (m *Manager) checkBucketsExist(ctx context.Context, in client.RebalanceRequest) error {
 	status, err := m.cluster.Status(ctx)
 	if err != nil {
@@ -129,8 +129,8 @@ const (
 // window is open.
 var errMaintenance = errors.New("there is a maintenance")
 
-// createConfigured creates a configured bucket. Reasons against creating it don't count if the
-// bucket exists already.
+// createConfigured creates a configured bucket. A maintenance window or an invalid quota prevents
+// that, but is not an error if the bucket already exists.
 func (m *Manager) createConfigured(ctx context.Context, bucket rebalance.BucketConfig) error {
 	obstacle := checkQuota(bucket.QuotaBytes)
 	if m.cluster.Maintenance() != nil {

@@ -29,7 +29,8 @@ import (
 
 // This file serves the data for bug reports, which shearpin collect requests.
 
-// diagnostics returns the function that writes each part, by the last element of its path.
+// diagnostics returns the functions that write the parts of a bug report, keyed by the last element
+// of each part's URL path.
 func (m *Manager) diagnostics() map[string]func(ctx context.Context, w io.Writer) error {
 	return map[string]func(ctx context.Context, w io.Writer) error{
 		"version":       func(_ context.Context, w io.Writer) error { return Version(w) },
@@ -164,7 +165,7 @@ func (m *Manager) tree(ctx context.Context, _ *http.Request) (client.Process, er
 	return tree, err
 }
 
-// process converts a node of the tree for an answer.
+// process converts a node of the supervision tree to its API form.
 func process(n supervisor.Node) client.Process {
 	p := client.Process{
 		ID: n.ID, Kind: n.Kind, Supervisor: n.Type == supervisor.TypeSupervisor, State: n.State, Since: n.Since,
@@ -205,7 +206,7 @@ func keepTail(ctx context.Context, log *slog.Logger) (*slog.Logger, *tail) {
 	return slog.New(slog.NewMultiHandler(log.Handler(), slog.NewJSONHandler(t, &slog.HandlerOptions{Level: level}))), t
 }
 
-// Write takes one line.
+// Write stores one log line.
 func (t *tail) Write(line []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

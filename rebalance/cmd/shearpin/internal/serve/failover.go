@@ -49,8 +49,8 @@ func failoverAnswer(report *rebalance.FailoverReport) client.Failover {
 	return out
 }
 
-// nodesShortOfRoom returns the nodes that lack room for the next rebalance. It only waits briefly
-// for them.
+// nodesShortOfRoom returns the nodes that lack memory or disk space for the next rebalance. It
+// waits only briefly for the nodes to respond.
 func (m *Manager) nodesShortOfRoom(ctx context.Context) (short []rebalance.NodeRoom) {
 	ctx, cancel := context.WithTimeout(ctx, roomCheckTimeout)
 	defer cancel()
@@ -66,7 +66,7 @@ func (m *Manager) nodesShortOfRoom(ctx context.Context) (short []rebalance.NodeR
 	return short
 }
 
-// roomCheckTimeout is how long the check for room may delay the answer to a failover.
+// roomCheckTimeout is how long the capacity check may delay the response to a failover request.
 const roomCheckTimeout = 2 * time.Second
 
 // setAutoFailover changes the conditions for automatic failovers.

@@ -28,8 +28,8 @@ const (
 type guard struct {
 	listener net.Listener
 	next     http.Handler
-	// access has the tokens for TCP. It is nil on the unix socket, where the connection identifies
-	// the caller.
+	// access holds the tokens for TCP. It is nil on the unix socket, where the connection
+	// identifies the caller.
 	access *atomic.Pointer[access]
 	// anyHost accepts requests whose Host header names another machine.
 	anyHost bool
@@ -82,9 +82,9 @@ func (g *guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	g.next.ServeHTTP(w, r)
 }
 
-// check says why a request is refused, or nil. Over the unix socket the Host header does not
-// matter, unless a browser has sent the request: ssh may have forwarded a port to the socket, where
-// nobody needs a token, and any site can point its name at that port.
+// check returns the reason for refusing r, or nil. On the unix socket, the Host header is only
+// checked for requests from browsers: ssh may have forwarded a port to the socket, which requires
+// no token, and any web site can point its domain name at that port.
 func (g *guard) check(r *http.Request) *client.Problem {
 	if status, err := web.Check(r, web.Callers{AnyHost: g.anyHost || g.access == nil && !fromBrowser(r), OwnPage: true}); err != nil {
 		p := &client.Problem{Code: client.CodeForbidden, Text: err.Error(), Field: err.Field, Value: fmt.Sprint(err.Value)}
@@ -99,9 +99,9 @@ func (g *guard) check(r *http.Request) *client.Problem {
 	return nil
 }
 
-// fromBrowser reports whether a request over the unix socket may be a browser's. A script can
-// change the User-Agent header, but not the port in Host, nor Connection. Programs have no reason
-// to name a port.
+// fromBrowser reports whether a request on the unix socket may come from a browser. A page's script
+// can change the User-Agent header, but not the Connection header or the port in the Host header.
+// Other clients have no reason to put a port in Host.
 func fromBrowser(r *http.Request) bool {
 	_, port, _ := net.SplitHostPort(r.Host)
 	return r.Header.Get("Origin") != "" || strings.HasPrefix(r.UserAgent(), "Mozilla/") ||

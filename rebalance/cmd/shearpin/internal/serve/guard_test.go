@@ -26,7 +26,7 @@ func TestAStalledRequestBodyTimesOut(t *testing.T) {
 	})
 }
 
-func TestOpenPagesLeaveRoomForOtherRequests(t *testing.T) {
+func TestOpenWebPagesDoNotStarveOtherRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newGuard(nil, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == client.Prefix+"/live" {
@@ -47,7 +47,7 @@ func TestOpenPagesLeaveRoomForOtherRequests(t *testing.T) {
 	})
 }
 
-func TestARefusedHostHeaderMentionsControlAnywhere(t *testing.T) {
+func TestRejectedHostHeaderErrorSuggestsAnywhereOption(t *testing.T) {
 	d := newGuard(nil, nil)
 	d.access = new(atomic.Pointer[access])
 	assert.ErrorContains(t,

@@ -64,13 +64,14 @@ func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
 type obstacle struct {
 	text  string
 	since time.Time
-	// err has details for those who may read the status; nil if there are none.
+	// err gives details for callers that may read the status; nil if there are none.
 	err error
 	// leader is the URL of the manager that leads, if that is known.
 	leader string
 }
 
-// lead waits for the store, and then opens the cluster. It returns an error if that fails.
+// lead waits until this manager holds the store's lease, and then opens the cluster. It returns an
+// error if that fails.
 func (m *Manager) lead(o etcd.Options, log *slog.Logger) error {
 	etcdStore, err := etcd.Open(m.life, o)
 	if err != nil {
@@ -166,8 +167,8 @@ func (m *Manager) onlyLeader(next http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// notLeader says why this manager does not lead. Details may contain addresses, so they are only
-// for callers with a token.
+// notLeader returns an error that explains why this manager is not the leader. Details may contain
+// addresses, so they are only for callers with a token.
 func (m *Manager) notLeader(details bool) error {
 	text, leader := "this manager is about to lead the cluster", ""
 	if h := m.obstacle.Load(); h != nil {
@@ -178,7 +179,8 @@ func (m *Manager) notLeader(details bool) error {
 		if details && h.err != nil {
 			text += ": " + h.err.Error()
 		}
-		// only configured URLs, because the page sends its token there
+		// only reveal the leader's URL if it is a configured one, because the page
+		// sends its token there
 		if details && slices.Contains(m.configuration.current().Managers, h.leader) {
 			leader = h.leader
 		}

@@ -150,7 +150,7 @@ func TestOneOfSeveralManagersLeads(t *testing.T) {
 }
 
 // The first leader has created only one of the buckets. The next one continues with the other.
-func TestTheNextLeaderCreatesTheBucketsThatAreLeft(t *testing.T) {
+func TestNextLeaderCreatesRemainingBuckets(t *testing.T) {
 	g := newSeveral(t)
 	require.NoError(t, g.node.CreateBucket("returns", 2)) // it is too small
 	missing := func(c *client.Client) string {
@@ -230,7 +230,7 @@ func TestTheStoreOfAnotherClusterIsRefused(t *testing.T) {
 	other.close(stranger)
 }
 
-func TestAQuotaWithoutItsUnitCreatesNoBucket(t *testing.T) {
+func TestBucketIsNotCreatedIfQuotaLacksUnit(t *testing.T) {
 	g := newSeveral(t)
 	manager, api := g.start("m1", "orders", "carts, quota: 256")
 	require.Eventually(t, func() bool {

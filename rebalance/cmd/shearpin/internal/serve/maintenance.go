@@ -26,7 +26,7 @@ func (m *Manager) startMaintenance(ctx context.Context, r *http.Request, in clie
 	return m.maintenance(ctx, r)
 }
 
-// longestMaintenance is the cluster's own limit.
+// longestMaintenance is the longest maintenance window, the same limit that the cluster enforces.
 const longestMaintenance = 7 * 24 * time.Hour
 
 func (m *Manager) endMaintenance(ctx context.Context, r *http.Request) (client.Maintenance, error) {

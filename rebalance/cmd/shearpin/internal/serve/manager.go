@@ -41,28 +41,31 @@ type Manager struct {
 	// may access cluster, store and live.
 	leads   chan struct{}
 	leading sync.WaitGroup
-	// obstacle is why this manager does not lead; nil if it is about to.
+	// obstacle is the reason why this manager is not the leader; nil if it is about to
+	// become the leader.
 	obstacle atomic.Pointer[obstacle]
 	// steppingDown means that another manager leads or should lead.
 	steppingDown atomic.Bool
 	// seeded means that an earlier leader has populated the store in etcd, so the configuration's
 	// nodes and buckets are ignored.
 	seeded bool
-	// managers is nil unless this manager leads, with its store in etcd.
+	// managers is the latest survey of the standbys and etcd. It is nil unless this manager is the
+	// leader and its store is in etcd.
 	managers atomic.Pointer[surveyResult]
 	files    ownFiles
 	// lostButAnswering is as in client.Managers, or nil.
 	lostButAnswering atomic.Pointer[[]rebalance.Node]
 
-	// diagnosing has an entry for each part of a bug report that is being written.
+	// diagnosing is a semaphore that holds an entry for each part of a bug report that
+	// is being written.
 	diagnosing chan struct{}
-	// access is for callers over TCP.
+	// access holds the tokens and the TLS configuration for callers over TCP.
 	access      atomic.Pointer[access]
 	wrongTokens wrongTokenLog
 	servers     []*http.Server
 	// addr is the address of the TCP listener, if there is one.
 	addr string
-	// life ends when the manager closes, and with it every request.
+	// life is cancelled when the manager closes, which also cancels every request.
 	life       context.Context //nolint:containedctx // of the background work and of all requests
 	end        context.CancelFunc
 	background sync.WaitGroup
@@ -163,7 +166,7 @@ func (m *Manager) fail(err error) {
 	}
 }
 
-// Failed delivers an error if the manager cannot continue. It still has to be closed.
+// Failed delivers an error if the manager cannot continue. The caller must still close the manager.
 func (m *Manager) Failed() <-chan error { return m.failed }
 
 // Socket is the absolute path of the unix socket; empty if there is none.

@@ -14,9 +14,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 )
 
-// ownURL returns this manager's entry in the list of managers, to which the pages of other managers
-// link. That entry has the port of the control API, and an address of this machine or the host of
-// management.advertise. If there is none, ownURL logs why and returns "".
+// ownURL returns this manager's entry in the configured list of managers; the web pages of other
+// managers link to that URL. An entry matches if its port is that of the control API, and its host
+// is an address of this machine or the host of management.advertise. If no entry matches, ownURL
+// logs why and returns "".
 func ownURL(ctx context.Context, c *config.Config, interfaces func() ([]net.Addr, error), log *slog.Logger) string {
 	if len(c.Managers) == 0 {
 		return ""

@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 )
 
-func TestAManagerFindsItsURLOrSaysWhyNot(t *testing.T) {
+func TestManagerDeterminesItsURLOrReportsWhyItCannot(t *testing.T) {
 	const first, second = "https://192.0.2.1:8092", "https://192.0.2.2:8092"
 	for _, c := range []struct {
 		name, listen, advertise, own string

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// kinds maps errors to codes; the first match counts.
+// kinds maps errors to codes; the first match wins.
 var kinds = []struct {
 	fits   func(error) bool
 	status int
@@ -73,7 +73,7 @@ func as[E error](err error) bool {
 	return ok
 }
 
-// NewProblem converts an error for an answer, with its HTTP status.
+// NewProblem converts err to the HTTP status and body of an error response.
 func NewProblem(err error) (status int, p *client.Problem) {
 	if errors.As(err, &p) {
 		return statusOf(p.Code), p

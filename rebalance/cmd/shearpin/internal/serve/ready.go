@@ -15,8 +15,9 @@ import (
 )
 
 // readyz reports the manager as ready once the configured buckets exist and its nodes have accepted
-// its login. Nodes that are down are listed, but don't affect readiness: that is when the manager
-// is needed most. No token is required, so the answer contains no addresses or user names.
+// its login. Nodes that are down are listed, but don't affect readiness, because the manager is
+// needed most while nodes are down. No token is required, so the response contains no addresses or
+// user names.
 func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness, error) {
 	switch {
 	case isClosed(m.closing):

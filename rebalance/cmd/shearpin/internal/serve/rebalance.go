@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
-// requestOf converts a request for the cluster.
+// requestOf validates an API request, and converts it to a [rebalance.Request].
 func requestOf(in client.RebalanceRequest) (rebalance.Request, error) {
 	request := rebalance.Request{Keep: in.Keep, Buckets: in.Buckets, Plan: in.Plan, Force: in.Force, Remove: in.Remove}
 	request.RebuildOnly = in.RebuildOnly
@@ -30,7 +30,7 @@ func requestOf(in client.RebalanceRequest) (rebalance.Request, error) {
 	return request, nil
 }
 
-// blameRemove turns [rebalance.ErrNoNodesLeft] into an error about the request's field remove.
+// blameRemove turns [rebalance.ErrNoNodesLeft] into an error about the request's "remove" field.
 func blameRemove(in client.RebalanceRequest, err error) error {
 	if errors.Is(err, rebalance.ErrNoNodesLeft) {
 		return &web.FieldError{Field: "remove", Value: strings.Join(in.Remove, ", "), Why: "would leave no nodes"}
@@ -93,7 +93,7 @@ func Begin(ctx context.Context, cluster *rebalance.Cluster, in client.RebalanceR
 	return run, blameRemove(in, err)
 }
 
-// findRun returns the rebalance that the path names.
+// findRun returns the rebalance that the request's URL path names.
 func (m *Manager) findRun(r *http.Request) (*rebalance.Run, error) {
 	id := r.PathValue("id")
 	if id == client.Current {

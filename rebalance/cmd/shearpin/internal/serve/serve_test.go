@@ -274,7 +274,7 @@ func TestBadRequestsAreRefusedWithACode(t *testing.T) {
 	}
 }
 
-func TestReadyOnceTheBucketsAreThere(t *testing.T) {
+func TestManagerIsReadyOnceBucketsExist(t *testing.T) {
 	m := newTestManager(t, "")
 	m.ready()
 	assert.NoError(t, m.client.Do(t.Context(), http.MethodGet, "/readyz", nil, nil))
@@ -438,7 +438,7 @@ func TestASecondManagerIsRefused(t *testing.T) {
 	require.ErrorIs(t, err, store.ErrNotFound)
 }
 
-func TestAManagerWhoseClusterHasDiedSaysSo(t *testing.T) {
+func TestManagerReportsThatItsClusterDied(t *testing.T) {
 	m := newTestManager(t, "")
 	m.ready()
 	tree, err := m.manager.Cluster().Tree(t.Context())
@@ -480,7 +480,7 @@ func TestAStaleSocketIsReplaced(t *testing.T) {
 	assert.NoError(t, m.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil))
 }
 
-func TestADeletedSocketComesBack(t *testing.T) {
+func TestDeletedSocketIsRecreated(t *testing.T) {
 	m := newTestManager(t, "")
 	require.NoError(t, m.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil))
 	path := m.manager.Socket()
@@ -510,7 +510,7 @@ func TestAnotherProgramsSocketIsNotRemoved(t *testing.T) {
 	assert.ErrorContains(t, err, "exists and is not a socket")
 }
 
-func TestMetricsAreThoseOfTheCluster(t *testing.T) {
+func TestManagerServesClusterMetrics(t *testing.T) {
 	m := newTestManager(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
 	m.ready()
 	status, answer := m.send(http.MethodGet, "/metrics", "", nil)

@@ -52,8 +52,8 @@ func listenSocket(ctx context.Context, path string) (*socket, error) {
 	return &socket{path: path, open: open}, nil
 }
 
-// newSocketFile creates a socket that nobody else can open, not even for a moment: it is created in
-// a private folder, and put then moves or links it to its path.
+// newSocketFile creates a socket that other users can't open, not even briefly. It creates the
+// socket in a private folder, and then calls put to move or link it to path.
 func newSocketFile(ctx context.Context, path string, put func(from, to string) error) (*socketFile, error) {
 	folder, err := os.MkdirTemp(filepath.Dir(path), ".s")
 	if err != nil {
@@ -89,7 +89,7 @@ func newSocketFile(ctx context.Context, path string, put func(from, to string) e
 	return f, nil
 }
 
-// errReplaced means that something else has the path of the socket.
+// errReplaced means that another file has replaced the socket at its path.
 var errReplaced = errors.New("the file has been replaced, perhaps by another manager's socket")
 
 // restore creates the path again if somebody has deleted it. If another file is at the path,
@@ -168,7 +168,7 @@ func ListenOwner(ctx context.Context, path string, log *slog.Logger) (net.Listen
 	return s, nil
 }
 
-// keep restores the socket whenever somebody deletes its path, until life ends.
+// keep restores the socket whenever its path is deleted, until the context life is cancelled.
 func (s *socket) keep(life context.Context, log *slog.Logger) {
 	logged := ""
 	for timing.Sleep(life, socketCheckInterval) {

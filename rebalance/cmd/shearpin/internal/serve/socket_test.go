@@ -12,7 +12,7 @@ import (
 )
 
 // The folder in which a socket is created needs a longer path than the socket.
-func TestASocketCanHaveTheLongestPath(t *testing.T) {
+func TestSocketPathOfMaximumLengthWorks(t *testing.T) {
 	dir, err := os.MkdirTemp("", "s") //nolint:usetesting // its path must be short
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })

@@ -9,7 +9,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// roster has the managers that are running, and the facts that decide which of them count.
+// roster lists the running managers, along with the information that determines which of them
+// belong to the cluster.
 type roster struct {
 	// leader is the profile of this manager, and leaderURL its entry in listed, or "".
 	leader    etcd.Profile

@@ -84,7 +84,7 @@ func (m *machine) awaitFindings(pattern string) {
 	}, within, 50*time.Millisecond)
 }
 
-func TestARetiredManagerIsNamedAndDoesNotCount(t *testing.T) {
+func TestRetiredManagerIsListedButNotCounted(t *testing.T) {
 	testlong.Only(t)
 	t.Parallel()
 	g := newSeveral(t)
@@ -120,7 +120,7 @@ func TestARetiredManagerOfAnOlderReleaseIsReported(t *testing.T) {
 	leader.awaitFindings("^manager elsewhere .* is not listed.*; manager predecessor .* also has.*; manager unknown has an older release")
 }
 
-func TestStatusNamesManagersWithOtherSettings(t *testing.T) {
+func TestStatusListsManagersWithDifferentSettings(t *testing.T) {
 	testlong.Only(t)
 	t.Parallel()
 	g := newSeveral(t)

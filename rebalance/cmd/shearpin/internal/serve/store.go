@@ -67,8 +67,9 @@ func openStore(ctx context.Context, c *config.Config, log *slog.Logger) (options
 	return options, nil
 }
 
-// checkStore refuses a store that belongs to another cluster. The configuration only seeds a store
-// in etcd: once that is done, checkStore removes the nodes from options.
+// checkStore refuses a store that belongs to another cluster. With etcd, the configured nodes are
+// only used to seed a new store, so checkStore removes them from options if the store is already
+// seeded.
 func checkStore(ctx context.Context, c *config.Config, options *rebalance.Config) (seeded bool, err error) {
 	if err := nodes.CheckOwner(ctx, options.Store, options.Name, options.Nodes); err != nil || c.Etcd == nil {
 		return false, err

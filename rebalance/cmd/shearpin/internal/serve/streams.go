@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
-// lines is a streamed answer, a JSON object per line. Each line has its own write deadline.
+// lines is a streamed response with one JSON object per line. Each line has its own write deadline.
 type lines struct {
 	w          http.ResponseWriter
 	controller *http.ResponseController
@@ -106,8 +106,8 @@ func (f *follower) latest() (last client.Update, changed <-chan struct{}) {
 // isLastUpdate reports whether u is the last update.
 func isLastUpdate(u client.Update) bool { return u.Report != nil || u.Problem != nil }
 
-// stream writes updates until the rebalance has ended or the client has left. When nothing is new
-// it repeats the last one, so that the stream is never silent.
+// stream writes updates until the rebalance has ended or the client has disconnected. When there is
+// no new update, it repeats the last one as a keep-alive.
 func (f *follower) stream(w http.ResponseWriter, r *http.Request) {
 	lines := newLines(w)
 	pulse := time.NewTicker(client.Heartbeat)
@@ -128,7 +128,7 @@ func (f *follower) stream(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// eventsAhead is how many events may wait for a slow client.
+// eventsAhead is how many events are buffered for a slow client.
 const eventsAhead = 256
 
 // events writes the event log after a given event, one object per line. With follow it continues

@@ -120,14 +120,16 @@ func (m *Manager) watchLostMachines(etcdStore *etcd.Store) {
 	}
 }
 
-// allRefuse reports whether some agents answer, and all of those refuse this manager.
+// allRefuse reports whether at least one agent responds, and all agents that respond
+// refuse this manager.
 func allRefuse(all []rebalance.NodeStatus) bool {
 	return !nodes.ReachesAgent(all) && slices.ContainsFunc(all, func(n rebalance.NodeStatus) bool {
 		return n.Agent != nil && n.Agent.State == rebalance.AgentRefused
 	})
 }
 
-// managerMetrics are 0 unless this manager leads, with its store in etcd.
+// managerMetrics returns the metrics about the managers. They are 0 unless this manager is the
+// leader and its store is in etcd.
 func (m *Manager) managerMetrics() (all []prometheus.Collector) {
 	gauge := func(name, help string, count func(*client.Managers) int) {
 		all = append(all, prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 {
@@ -180,7 +182,7 @@ func (m *Manager) checkOwnFiles() ([]config.Expiry, error) {
 	f.profile.Settings = m.config.SharedSettings(file, callers)
 	_, f.unfit = file.Cluster(slog.New(slog.DiscardHandler))
 	for _, e := range f.expiries {
-		// A leader needs these to reach agents and engines.
+		// A leader needs the peer_tls and tls certificates to reach agents and engines.
 		if needed := strings.HasPrefix(e.Key, "peer_tls.") ||
 			strings.HasPrefix(e.Key, "tls."); needed && f.unfit == nil && f.read.After(e.At) {
 			f.unfit = errors.New(e.Key + " " + e.Warning())
@@ -189,7 +191,7 @@ func (m *Manager) checkOwnFiles() ([]config.Expiry, error) {
 	return f.expiries, f.unfit
 }
 
-// checkFitness returns why this manager could not do a leader's work.
+// checkFitness returns an error if this manager would be unable to work as the leader.
 func (m *Manager) checkFitness() error {
 	_, unfit := m.checkOwnFiles()
 	return unfit
@@ -208,7 +210,7 @@ func (m *Manager) expiries() []config.Expiry {
 	return expiries
 }
 
-// expiryWarnings has a sentence for each certificate that has expired, or soon will.
+// expiryWarnings returns a warning for each certificate that has expired, or soon will.
 func (m *Manager) expiryWarnings() (warnings []string) {
 	for _, e := range m.expiries() {
 		if warning := e.Warning(); warning != "" {

@@ -7,7 +7,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Each change is answered with all users, and the nodes that don't have it yet.
+// The response to each change lists all users, and the nodes that haven't received the change yet.
 
 func (m *Manager) addUser(ctx context.Context, _ *http.Request, user cluster.NewUser) (cluster.Users, error) {
 	err := m.cluster.AddUser(ctx, user)

@@ -31,9 +31,10 @@ type Options struct {
 	Listen string
 	// TLS is the node's TLS configuration.
 	TLS *tls.Config
-	// Accepts reports whether the node would let a user in.
+	// Accepts reports whether the node would accept a login.
 	Accepts func(user, password string) bool
-	// Forbids reports whether that user may not change the collections of a bucket.
+	// Forbids reports whether the authenticated user is forbidden to change the
+	// collections of bucket.
 	Forbids func(bucket string) bool
 	Log     *slog.Logger
 }
@@ -72,7 +73,7 @@ func (s *Server) Addr() string { return s.addr.String() }
 // Close ends all requests.
 func (s *Server) Close() error { return s.http.Close() }
 
-// Serve creates the buckets and publishes their maps. It is needed after each start of the node. It
+// Serve creates the buckets and publishes their maps. Call it after each start of the node. It
 // returns the buckets that were skipped because a manager uses them.
 func (s *Server) Serve(ctx context.Context) (managed []string, err error) {
 	node := s.options.Node
@@ -127,8 +128,8 @@ func (s *Server) serve(ctx context.Context, advertised publish.StandaloneNode, b
 	return s.options.Node.TellAlone(b.Name, advertised.Revision, text)
 }
 
-// source serves the maps that the node has. It keeps doing so after a manager has taken over,
-// because clients may still ask here.
+// source serves the node's current maps. It keeps doing so after a manager has taken over, because
+// clients may still use this server.
 type source struct{ Options }
 
 func (s source) ClientMap(_ context.Context, bucket string) ([]byte, error) {

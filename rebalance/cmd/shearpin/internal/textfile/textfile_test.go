@@ -60,7 +60,7 @@ func TestInvalidTextIsRefusedWithItsPosition(t *testing.T) {
 	}
 }
 
-func TestReadHasALimit(t *testing.T) {
+func TestReadEnforcesSizeLimit(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "f")
 	require.NoError(t, os.WriteFile(path, []byte("12345"), 0o600))
 	text, err := textfile.Read(path, 5)
@@ -72,7 +72,7 @@ func TestReadHasALimit(t *testing.T) {
 	assert.ErrorIs(t, err, os.ErrNotExist)
 }
 
-func TestErrorsInJSONHaveTheirPosition(t *testing.T) {
+func TestJSONErrorsIncludePosition(t *testing.T) {
 	for text, want := range map[string]string{
 		"{\n  \"a\":\u00a01}": `line 2, character 7: unexpected character '\u00a0'`,
 		"{\n  \"a\": x}":      `line 2, character 8: invalid character 'x' looking for beginning of value`,

@@ -1,9 +1,10 @@
 // Package trace writes what happened, and exactly when, as JSON lines: one per log record.
 //
-// Every line has t_ns, the monotonic nanoseconds since the trace began, level and event; the other
-// keys are the record's attributes. Stamps of one trace can be subtracted from each other, whatever
-// the wall clock did meanwhile. A record is stamped when it is made and written a moment later, so
-// lines of different goroutines may be out of order: sort by t_ns before drawing conclusions.
+// Every line has the keys t_ns (the monotonic nanoseconds since the trace began), level and event;
+// the other keys are the record's attributes. Timestamps within one trace can be subtracted from
+// each other, even if the wall clock has changed. A record is timestamped when it is created and
+// written a moment later, so lines of different goroutines may be out of order: sort by t_ns before
+// drawing conclusions.
 package trace
 
 import (
@@ -64,8 +65,8 @@ func (h *handler) WithGroup(name string) slog.Handler {
 	return &handler{start: h.start, Handler: h.Handler.WithGroup(name)}
 }
 
-// rename gives the JSON handler's own keys their names in the trace, and prints values that have a
-// String method, such as opaques and end reasons, as that text instead of as numbers.
+// rename replaces the JSON handler's built-in keys with the trace's names for them. It also prints
+// values that have a String method, such as opaques and end reasons, as text instead of as numbers.
 func rename(groups []string, a slog.Attr) slog.Attr {
 	if len(groups) == 0 {
 		switch {
@@ -90,8 +91,8 @@ func rename(groups []string, a slog.Attr) slog.Attr {
 const (
 	// bufferSize bounds the text waiting to be written, in bytes.
 	bufferSize = 256 << 10
-	// flushAfter bounds the age of a buffered line, so that whoever follows the file, or finds it
-	// after a kill, misses only the last moment.
+	// flushAfter is the longest that a line stays buffered, so that only the latest lines are
+	// missing for someone who tails the file, or reads it after the process was killed.
 	flushAfter = 200 * time.Millisecond
 )
 

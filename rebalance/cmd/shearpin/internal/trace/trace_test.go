@@ -85,7 +85,7 @@ func TestALineHasTimestampComponentEventAndAttributes(t *testing.T) {
 	})
 }
 
-func TestStampStartsTheLine(t *testing.T) {
+func TestLineStartsWithTimestamp(t *testing.T) {
 	var b syncBuffer
 	tr := trace.New(&b, time.Now())
 	slog.New(tr.Handler()).Debug("step")
@@ -93,7 +93,7 @@ func TestStampStartsTheLine(t *testing.T) {
 	assert.Regexp(t, `^\{"t_ns":\d+,"level":"DEBUG","event":"step"\}\n$`, b.buf.String())
 }
 
-func TestAttributesThatLookLikeTheEncodersOwnKeysStay(t *testing.T) {
+func TestAttributesNamedLikeBuiltInKeysArePreserved(t *testing.T) {
 	var b syncBuffer
 	tr := trace.New(&b, time.Now())
 	slog.New(tr.Handler()).WithGroup("g").Info("event", "time", "noon", "msg", "hello")

@@ -43,7 +43,7 @@ func unusualSettings(s cluster.AutoFailoverSettings) (text string) {
 	return text
 }
 
-// AutoFailoverActivity says what automatic failover is doing, or why not.
+// AutoFailoverActivity describes what automatic failover is doing, or why it isn't acting.
 func AutoFailoverActivity(s cluster.Status) (found []Finding) {
 	a := s.AutoFailover
 	if a == nil {

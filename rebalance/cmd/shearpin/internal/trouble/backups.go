@@ -9,7 +9,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// backupTooOld is the limit of the alert ShearpinBackupTooOld: one night has been missed.
+// backupTooOld is the threshold of the alert ShearpinBackupTooOld. At that age, one nightly backup
+// has been missed.
 const backupTooOld = 36 * time.Hour
 
 // Backups says when each bucket was last backed up, and what has gone wrong since.

@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-func TestOnlyOldOrFailedBackupsAreWarnings(t *testing.T) {
+func TestOnlyOldOrFailedBackupsCauseWarnings(t *testing.T) {
 	now := time.Now()
 	levelOf := func(status cluster.BackupStatus) Level {
 		return Backups([]cluster.BucketStatus{{Backup: status}}, now)[0].Level

@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
-// Nodes has a finding for each problem of nodes and agents. Those that differ only in their node
-// share one.
+// Nodes returns a finding for each problem of a node or agent. Problems that differ only in their
+// node are merged into one finding.
 func Nodes(statuses []cluster.NodeStatus) (found []Finding) {
 	var names, lines []string
 	add := func(node, line string) { names, lines = append(names, node), append(lines, line) }
@@ -36,7 +36,7 @@ func Nodes(statuses []cluster.NodeStatus) (found []Finding) {
 	return each(Warning, advice.Once(names, lines))
 }
 
-// Warnings says what nodes are running out of.
+// Warnings returns findings about the resources that nodes are running out of.
 func Warnings(all []cluster.NodeWarning) []Finding {
 	names, lines := make([]string, len(all)), make([]string, len(all))
 	for i, w := range all {
@@ -45,7 +45,7 @@ func Warnings(all []cluster.NodeWarning) []Finding {
 	return each(Warning, advice.Once(names, lines))
 }
 
-// Contested says why the manager doesn't change some members.
+// Contested returns findings that explain why the manager leaves the contested members unchanged.
 func Contested(members []cluster.ContestedMember) []Finding {
 	names, reasons := make([]string, len(members)), make([]string, len(members))
 	for i, m := range members {
@@ -108,7 +108,7 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 	return found
 }
 
-// Replicas says what missing replicas, and those that are not in sync, mean for clients.
+// Replicas describes how missing and out-of-sync replicas affect clients.
 func Replicas(b cluster.BucketStatus) (found []Finding) {
 	if n := b.Map.NotDurable; n > 0 {
 		found = append(found,
@@ -132,7 +132,7 @@ func IsTemporary(kind cluster.HoldKind) bool {
 // shownReasons limits how many reasons for held vbuckets are shown.
 const shownReasons = 10
 
-// heldFindings has a finding for each reason why vbuckets are left alone.
+// heldFindings returns a finding for each reason why vbuckets of b are held.
 func heldFindings(b cluster.BucketStatus) (found []Finding) {
 	type reason struct {
 		kind cluster.HoldKind
@@ -165,7 +165,7 @@ func heldFindings(b cluster.BucketStatus) (found []Finding) {
 	return found
 }
 
-// Erasing says which nodes still have documents that were deleted.
+// Erasing reports the nodes that still hold documents of a flushed or deleted bucket.
 func Erasing(all []cluster.Erasing) (found []Finding) {
 	for _, e := range all {
 		what := "documents from before the flush"
@@ -218,7 +218,8 @@ func hasFinding(s cluster.Status, node string) bool {
 		slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool { return n.Node == node && n.Agent != nil && n.Agent.Reason != "" })
 }
 
-// WorstFirst returns the members with those that are down first, then those that have a problem.
+// WorstFirst returns members sorted by severity: first those that are down, then those
+// that have a problem.
 func WorstFirst(members []cluster.Member, statuses []cluster.NodeStatus) []cluster.Member {
 	rank := map[string]int{}
 	for _, n := range statuses {

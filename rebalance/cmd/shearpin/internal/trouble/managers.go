@@ -60,12 +60,12 @@ func unwantedLeaders(m *client.Managers) (found []Finding) {
 	return found
 }
 
-// EtcdSize returns how many members etcd has. If it doesn't say, that is the number of configured
-// endpoints.
+// EtcdSize returns the number of etcd members. If etcd hasn't reported its members, it returns the
+// number of configured endpoints.
 func EtcdSize(m *client.Managers) int { return cmp.Or(len(m.EtcdPeers), len(m.Etcd)) }
 
-// ManagerFailures is like [Managers], but leaves out risks that exist while all managers and
-// members work.
+// ManagerFailures is like [Managers], but omits the risks that exist even when all managers and
+// etcd members are working.
 func ManagerFailures(m *client.Managers) (found []Finding) {
 	if m == nil {
 		return nil
@@ -99,8 +99,8 @@ func ManagerFailures(m *client.Managers) (found []Finding) {
 	return found
 }
 
-// ManagerAdvice says how to get back to three managers. It names a machine after the node at the
-// address of its member of etcd.
+// ManagerAdvice returns advice on how to get back to three managers. It refers to a machine by the
+// name of the node that shares a host with the machine's etcd member.
 func ManagerAdvice(m *client.Managers, members []cluster.Member) (all []advice.Advice) {
 	if m == nil {
 		return nil

@@ -26,8 +26,8 @@ func Outage(s cluster.Status) []Finding {
 	return []Finding{f}
 }
 
-// goneWithCopies returns the nodes that don't run, but are in a map. That may include one that was
-// failed over, if that was refused for some vbuckets.
+// goneWithCopies returns the nodes that aren't running, but are still in a map. They may include a
+// failed-over node whose failover was refused for some vbuckets.
 func goneWithCopies(s cluster.Status) (names []string) {
 	for _, n := range s.Nodes {
 		if n.Gone() &&
@@ -74,7 +74,7 @@ func split(b cluster.BucketStatus, down []string) (explained, rest cluster.Bucke
 // bucket by bucket.
 const namedBuckets = 2
 
-// consequences describes the effects on the buckets of nodes that are down.
+// consequences describes how the buckets are affected by the nodes that are down.
 func consequences(s cluster.Status, down []string) (lines []string, example *VBucket) {
 	var buckets, notDurable, notWritable, held int
 	for _, b := range s.Buckets {

@@ -1,5 +1,5 @@
-// Package trouble reads a status and says what is wrong, in the same sentences for the terminal and
-// the page.
+// Package trouble analyses a status and describes what is wrong, in the same words for the terminal
+// and the web page.
 package trouble
 
 import (
@@ -35,14 +35,15 @@ var mostUrgentFirst = []Level{Critical, Warning, Note}
 type Finding struct {
 	Level Level  `json:"level"`
 	Text  string `json:"text"`
-	// Cause has the layers of an error, outermost first. Details are a list that Text introduces.
+	// Cause lists the layers of an error, outermost first. Details are the items of a list that
+	// Text introduces.
 	Cause   []string `json:"cause,omitempty"`
 	Details []string `json:"details,omitempty"`
 	// Example is one of the affected vbuckets. Its explanation says what to do.
 	Example *VBucket `json:"example,omitempty"`
 
-	// vbuckets and condition are set if Text only counts vbuckets of a bucket, so that it can be
-	// added to those of other buckets.
+	// vbuckets and condition are set if Text only gives the number of a bucket's vbuckets in some
+	// condition. They allow the finding to be merged with those of other buckets.
 	vbuckets  int
 	condition string
 }
@@ -57,7 +58,8 @@ func findingf(level Level, format string, args ...any) Finding {
 	return Finding{Level: level, Text: fmt.Sprintf(format, args...)}
 }
 
-// vbucketFinding is a finding about some vbuckets of a bucket.
+// vbucketFinding returns a finding that the given number of vbuckets in bucket are in the given
+// condition.
 func vbucketFinding(level Level, bucket string, vbuckets int, condition string) Finding {
 	f := findingf(level, "%s: %s %s", bucket, Count(vbuckets, "vbucket"), condition)
 	f.vbuckets, f.condition = vbuckets, condition
@@ -112,8 +114,8 @@ type Report struct {
 	Advice   []cluster.Remedy `json:"advice"`
 }
 
-// Of reads a whole status, and the replications that are not up. It also puts into sentences what
-// the terminal shows in tables.
+// Of builds a report from the status s and from broken, the replications that are not up. It also
+// includes, as sentences, the information that the terminal shows in tables.
 func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	r := Report{Findings: []Finding{}, Advice: append([]cluster.Remedy{}, Advice(s.Status)...)}
 	down, others := goneWithCopies(s.Status), s.Status
@@ -155,8 +157,8 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	return r
 }
 
-// Advice returns the manager's advice. If that is a rebalance, it begins with what must
-// be fixed first.
+// Advice returns the manager's advice. If the advice is to rebalance, Advice prepends anything that
+// must be fixed first.
 func Advice(s cluster.Status) []cluster.Remedy {
 	if slices.ContainsFunc(s.Advice, func(r cluster.Remedy) bool { return strings.HasPrefix(r.Command, advice.Unfinished().Command) }) {
 		return append(fixEngineFirst(s.LastReport), s.Advice...)
@@ -165,7 +167,8 @@ func Advice(s cluster.Status) []cluster.Remedy {
 }
 
 // fixEngineFirst returns advice if a rebalance has failed because an engine refused to load a
-// bucket, as 7.6 does with the files of 8.0. Reports only have the texts of their causes.
+// bucket, as engine 7.6 does with the files of 8.0. It has to match on text, because reports store
+// their causes only as strings.
 func fixEngineFirst(last *cluster.Report) []cluster.Remedy {
 	if last == nil {
 		return nil
@@ -245,7 +248,7 @@ func (r *Report) replications(s cluster.Status, broken []cluster.ReplicationReco
 	}
 }
 
-// rebalance says why vbuckets are not moving.
+// rebalance adds findings that explain why vbuckets are not moving.
 func (r *Report) rebalance(s cluster.Status) {
 	if s.Progress != nil && s.Progress.Stuck != nil {
 		r.add(findingf(Warning, "the rebalance has made no progress since %s: %s", Stamp(s.Progress.Stuck.Since), s.Progress.Stuck))
@@ -265,9 +268,9 @@ func (r *Report) rebalance(s cluster.Status) {
 	mayAdvise := len(r.Advice) == 0 && s.Retry == nil && !rebalancePending(s) &&
 		!slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
 	last := s.LastReport
-	// Nodes that the last rebalance should have emptied would get vbuckets again from a rebalance
-	// that doesn't name them. After a graceful failover they are only active if somebody has added
-	// them back.
+	// The advice must name the nodes that the last rebalance should have emptied, or a new
+	// rebalance would give them vbuckets again. A graceful failover is an exception: its nodes are
+	// only active if an operator has added them back.
 	var leaving []string
 	for _, m := range s.Members {
 		if last != nil && last.Failover == nil && m.Membership == cluster.Active && slices.Contains(last.Nodes.Eject, m.Name) {

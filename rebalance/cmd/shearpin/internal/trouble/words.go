@@ -26,10 +26,10 @@ func Count(n int, what string) string {
 	return fmt.Sprintf("%d %ss", n, what)
 }
 
-// shownVBuckets bounds the vbuckets in a sentence.
+// shownVBuckets is the maximum number of vbuckets that a sentence lists.
 const shownVBuckets = 8
 
-// FirstOf lists the first vbuckets.
+// FirstOf formats the first few of vbs as a list, with an ellipsis if there are more.
 func FirstOf(vbs []string) string {
 	list := strings.Join(vbs[:min(len(vbs), shownVBuckets)], ", ")
 	if len(vbs) > shownVBuckets {

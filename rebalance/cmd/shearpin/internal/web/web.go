@@ -1,5 +1,5 @@
-// Package web has the code that the HTTP servers of this command share: which requests they accept,
-// and how they answer.
+// Package web contains the code that this command's HTTP servers share: which requests they accept,
+// and how they respond.
 package web
 
 import (
@@ -31,8 +31,8 @@ const (
 // peer has shown a token.
 const maxConns = 256
 
-// NewServer makes a server with limits, so that slow or many clients cannot tie it up. A TLS
-// handshake has the same timeout as a request's header.
+// NewServer returns a server with timeouts and limits, so that slow or numerous clients cannot tie
+// it up. A TLS handshake has the same timeout as a request's header.
 func NewServer(handler http.Handler) *http.Server {
 	server := &http.Server{
 		Handler: handler, ReadHeaderTimeout: 5 * time.Second, ReadTimeout: readTimeout, WriteTimeout: writeTimeout,

@@ -20,7 +20,7 @@ import (
 )
 
 // Connections are limited in number, and idle ones time out.
-func TestSilentConnectionsAreLimited(t *testing.T) {
+func TestConnectionsAreLimitedAndTimeOutWhenIdle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conns, end := webtest.Connect(t, web.NewServer(http.NotFoundHandler()), 300)
 		defer end()

@@ -16,14 +16,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Bulk work sends requests in batches, because a request by itself costs more in system calls and
-// waking goroutines than in the node. A batch is for as few vbuckets as possible, like those of
-// backup tools: then a replication sends many documents of a snapshot together, too. It is tried
-// once. Documents that fail are then sent one by one, with retries that follow the map.
+// Bulk work sends requests in batches, because a single request spends more time on system calls
+// and goroutine wake-ups than in the node. Like the batches of backup tools, a batch covers as few
+// vbuckets as possible, so that replication also sends many documents of a snapshot together. Each
+// batch is tried once. Documents that fail are then sent one by one, with retries that follow the
+// map.
 
 const (
-	// batchDocs and batchBytes bound the documents of a batch, and so the memory for
-	// requests and answers.
+	// batchDocs and batchBytes limit the number and total size of the documents in a batch, and so
+	// the memory for requests and responses.
 	batchDocs  = 256
 	batchBytes = 256 << 10
 	// batchesInFlight is how many batches each client works on at once, so that no node
@@ -31,8 +32,8 @@ const (
 	batchesInFlight = 4
 )
 
-// bulk runs do for all documents, a batch of their numbers at a time, several at once on each
-// client. Calls of progress do not overlap.
+// bulk calls do with batches of document numbers until all documents are covered. Each client works
+// on several batches at once. Calls of progress do not overlap.
 func bulk(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, progress func(done int),
 	do func(ctx context.Context, client *kvclient.Client, docs []int32) error,
 ) error {
@@ -79,7 +80,8 @@ func bulk(ctx context.Context, clients []*kvclient.Client, corpus *Corpus, progr
 // byVBucket lists the numbers of all documents, grouped by vbucket. With millions of documents that
 // takes seconds.
 func (c *Corpus) byVBucket(ctx context.Context, vbuckets int) ([]int32, error) {
-	// Neighbours often have the same active node, so this jumps from one vbucket to a distant one.
+	// Adjacent vbuckets often have the same active node, so the order jumps from each vbucket to a
+	// distant one.
 	const jump = 619
 	place := func(doc int) int { return int(vbmap.VBucketOf(c.Content.Key(doc), vbuckets)) * jump % vbuckets }
 	next := make([]int32, vbuckets+1) // where the next document of each place goes

@@ -230,7 +230,7 @@ func TestClientWaitsForAnActiveToAppear(t *testing.T) {
 	require.NoError(t, <-done, "only b knows the new map: a refused client asks other nodes too")
 }
 
-func TestClientGivesUpWithTheLastAnswer(t *testing.T) {
+func TestClientReturnsLastResponseWhenGivingUp(t *testing.T) {
 	long.Only(t)
 	c := newCluster(t)
 	client := c.client()
@@ -246,7 +246,7 @@ func TestClientGivesUpWithTheLastAnswer(t *testing.T) {
 	assert.ErrorIs(t, err, mcbp.StatusNotMyVBucket)
 }
 
-func TestClosedClientRefuses(t *testing.T) {
+func TestClosedClientRejectsRequests(t *testing.T) {
 	c := newCluster(t)
 	client := c.client()
 	client.Close()
@@ -305,7 +305,7 @@ func TestVerifyFindsEveryKindOfLoss(t *testing.T) {
 }
 
 // A loss that a later write has covered up is still a loss: each write checks its predecessor.
-func TestAWriterReportsALossThatItOverwrites(t *testing.T) {
+func TestWriterDetectsLostWriteWhenOverwritingIt(t *testing.T) {
 	c := newCluster(t)
 	clients := []*kvclient.Client{c.client()}
 	corpus := corpusOf(1)

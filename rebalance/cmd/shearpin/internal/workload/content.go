@@ -9,7 +9,8 @@ import (
 	"strconv"
 )
 
-// MinValueSize is the size of the smallest value, in bytes, that has room for document and version.
+// MinValueSize is the smallest value size, in bytes, that can identify both the
+// document and its version.
 const MinValueSize = 16
 
 // versionDigits is how many hexadecimal digits at the start of a value are its version.
@@ -22,7 +23,7 @@ type Content struct {
 	size int
 }
 
-// NewContent makes values of size bytes, at least [MinValueSize].
+// NewContent returns a Content whose values are size bytes long, at least [MinValueSize].
 func NewContent(seed uint64, size int) Content {
 	if size < MinValueSize {
 		panic(fmt.Sprintf("workload: value of %d bytes; at least %d are needed", size, MinValueSize))
@@ -68,7 +69,8 @@ func streamOf(doc int, version uint32) uint64 {
 	return hash
 }
 
-// Version is the version that a value of document doc has; false if we never wrote that value.
+// Version returns the version of document doc that value represents. It returns false if the
+// workload never wrote that value.
 func (c Content) Version(doc int, value []byte) (uint32, bool) {
 	if len(value) < versionDigits {
 		return 0, false

@@ -23,11 +23,11 @@ type Corpus struct {
 	Ledger  *Ledger
 
 	mu sync.Mutex
-	// lost has the losses that writers noticed, the first of each document.
+	// lost holds, for each document, the first loss that a writer noticed.
 	lost map[int]Loss
 }
 
-// NewCorpus makes a corpus of docs unwritten documents.
+// NewCorpus returns a corpus with the given number of documents, none of them written yet.
 func NewCorpus(content Content, docs int) *Corpus {
 	return &Corpus{Content: content, Ledger: NewLedger(docs), lost: make(map[int]Loss)}
 }

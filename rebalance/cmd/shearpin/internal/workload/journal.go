@@ -17,9 +17,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
-// Journal writes new documents, plainly or durably, and remembers those that were acknowledged.
-// Unlike [Writers] it goes on through the loss of a node: no key is written twice, so a write
-// without an answer does no harm. The zero value is ready, and may be used from any goroutine.
+// Journal writes new documents, with plain or durable writes, and records those that were
+// acknowledged. Unlike [Writers], it keeps going when a node is lost: no key is written twice, so
+// an unanswered write does no harm. The zero value is ready to use, from any goroutine.
 type Journal struct {
 	keys atomic.Int64
 
@@ -36,7 +36,7 @@ type Entry struct {
 
 func (j *Journal) newKey() string { return fmt.Sprint("journal-", j.keys.Add(1)) }
 
-// attemptTimeout bounds one write, so that a frozen node holds up no writer for long.
+// attemptTimeout is the timeout for one write, so that a frozen node can't block a writer for long.
 const attemptTimeout = time.Second
 
 func (j *Journal) write(ctx context.Context, client *kvclient.Client, key string, durable bool) error {

@@ -19,14 +19,14 @@ type entry struct {
 	acked, sent uint32
 }
 
-// NewLedger makes the ledger of docs unwritten documents.
+// NewLedger returns a ledger for the given number of documents, none of them written yet.
 func NewLedger(docs int) *Ledger { return &Ledger{docs: make([]entry, docs)} }
 
 // Docs is the number of documents.
 func (l *Ledger) Docs() int { return len(l.docs) }
 
-// Begin records that a new version of doc is being sent. It returns the version and the CAS that
-// the predecessor must still have; 0 means that the document must not exist.
+// Begin records that a new version of doc is being sent. It returns the new version, and the CAS
+// that the stored document must still have; a CAS of 0 means that the document must not exist.
 func (l *Ledger) Begin(doc int) (version uint32, cas uint64) {
 	e := &l.docs[doc]
 	e.sent++

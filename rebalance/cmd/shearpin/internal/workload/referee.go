@@ -59,8 +59,8 @@ func StartReferee(ctx context.Context, nodes []Node, credentials kv.Credentials,
 	return r
 }
 
-// poll polls all nodes twice. A vbucket has two actives if one node reports it as active between
-// two such reports from another node.
+// poll polls all nodes twice. A vbucket has two actives if one node reports it as active both
+// before and after another node does.
 func (r *Referee) poll(ctx context.Context) {
 	before := make([]map[uint16]bool, len(r.nodes))
 	for i, node := range r.nodes {

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 )
 
-func TestTheRefereeSeesTwoActives(t *testing.T) {
+func TestRefereeDetectsTwoActives(t *testing.T) {
 	c := newCluster(t)
 	nodes := []workload.Node{
 		{Name: "a", Addr: c.nodes[0].Addr()}, {Name: "b", Addr: c.nodes[1].Addr()}, {Name: "gone", Addr: "127.0.0.1:1"},

@@ -24,9 +24,10 @@ type Node struct{ Name, Addr string }
 // Mismatch is a copy that doesn't match the map.
 type Mismatch struct {
 	VB uint16
-	// Active and Replica are node names; if the active itself is wrong, both name it.
+	// Active and Replica are node names. If the mismatch is in the active copy itself, both are the
+	// active's node.
 	Active, Replica string
-	// Why says how they differ.
+	// Why describes the mismatch.
 	Why string
 }
 
@@ -141,7 +142,7 @@ func statesOf(ctx context.Context, client *kv.Client) (map[uint16]kv.VBucketInfo
 	return client.VBuckets(ctx)
 }
 
-// compare says how a replica differs from its active; "" if they are equal.
+// compare describes how a replica differs from its active. It returns "" if they are equal.
 func compare(ctx context.Context, clients map[string]*kv.Client, p pair) (string, error) {
 	active, err := digestOf(ctx, clients[p.active], p.vb)
 	if err != nil {

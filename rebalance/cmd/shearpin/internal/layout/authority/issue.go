@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
 
-// valid is the lifetime of certificates. The one that browsers see gets validInBrowsers, because
-// Apple's systems refuse more than 825 days.
+// valid is the lifetime of certificates. The certificate that browsers see has the lifetime
+// validInBrowsers, because Apple's systems refuse more than 825 days.
 const (
 	valid           = 5 * 365 * 24 * time.Hour
 	validInBrowsers = 820 * 24 * time.Hour

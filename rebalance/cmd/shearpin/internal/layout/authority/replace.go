@@ -20,8 +20,8 @@ import (
 
 // authority is one of a cluster's CAs.
 type authority struct {
-	// folder, inside the private folder, has the CA's key and the certificates that it has issued.
-	// file is the name of its certificate on the machines.
+	// folder, inside the private folder, contains the CA's key and the certificates that the CA has
+	// issued. file is the name of the CA's certificate on the machines.
 	folder, file string
 }
 
@@ -32,8 +32,8 @@ func authorities(c *layout.Cluster) []authority {
 	return []authority{{".", "ca.pem"}, {"etcd", "etcd-ca.pem"}}
 }
 
-// Trusted returns the source of a machine's CA file, relative to the private folder. It returns the
-// path in usual unless the CAs are being replaced.
+// Trusted returns the path, relative to the private folder, from which a machine's CA file is
+// copied. That path is the argument usual, except while the CAs are being replaced.
 func Trusted(privateDir, file, usual string) string {
 	if layout.Exists(privateDir, layout.Replacement) {
 		return filepath.Join(layout.BothCAs, file)
@@ -142,8 +142,8 @@ func makeAuthorities(c *layout.Cluster, dir string) error {
 	return os.Remove(draft)
 }
 
-// bundle concatenates the certificates in some files, without duplicates. The files differ if the
-// private folder was lost during a replacement.
+// bundle concatenates the certificates in the files at paths, without duplicates. The files differ
+// if the private folder was lost during a replacement.
 func bundle(paths []string) (all []byte, err error) {
 	for _, path := range paths {
 		rest, err := os.ReadFile(path)
@@ -169,8 +169,8 @@ func Expired(c *layout.Cluster, dir string) bool {
 	})
 }
 
-// Install deletes the old CAs and all that they have issued, and copies in the new CAs. It removes
-// NextCAs last, so that it can be repeated.
+// Install deletes the old CAs and all certificates that they have issued, and copies in the new
+// CAs. It removes NextCAs last, so that an interrupted call can be repeated.
 func Install(c *layout.Cluster, dir string) error {
 	privateDir := filepath.Join(dir, layout.Private)
 	for _, a := range authorities(c) {

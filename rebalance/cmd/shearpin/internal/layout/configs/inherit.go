@@ -16,9 +16,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Operators edit configurations on the machines, so neither the templates nor any folder know a
-// running cluster's settings. A host that joins, the heir, therefore starts from the text of a
-// running machine, the donor. Keys that this release doesn't know are inherited too.
+// Operators edit configurations on the machines, so neither the templates nor any folder reflect a
+// running cluster's settings. A host that joins, the heir, therefore starts from the configuration
+// files of a running machine, the donor. Keys that this release doesn't know are inherited too.
 
 // ownKeys describe one machine, and are not inherited.
 var ownKeys = []string{
@@ -27,26 +27,26 @@ var ownKeys = []string{
 	"peer_tls.certificate", "peer_tls.key", "etcd.certificate", "etcd.key", "monitoring.tls.certificate", "monitoring.tls.key",
 }
 
-// ownEtcdKeys are the same for etcd.yaml.
+// ownEtcdKeys are the keys of etcd.yaml that describe one machine, and are not inherited.
 var ownEtcdKeys = []string{
 	"name", "data-dir", "wal-dir", "force-new-cluster", "initial-advertise-peer-urls", "advertise-client-urls",
 	"client-transport-security.cert-file", "client-transport-security.key-file",
 	"peer-transport-security.cert-file", "peer-transport-security.key-file",
 }
 
-// addressKeys have addresses of one machine: see [Inheritance.translate].
+// addressKeys are the keys whose values are addresses of one machine: see [Inheritance.translate].
 var addressKeys = []string{
 	"listen", "daemon.listen", "daemon.system", "monitoring.listen", "control.listen", "management.listen", "management.advertise",
 	"listen-peer-urls", "listen-client-urls", "listen-metrics-urls",
 }
 
-// listKeys follow the description of the cluster: see [Relist].
+// listKeys are the keys whose values come from the cluster's description: see [Relist].
 var listKeys = []string{"nodes", "managers", "etcd.endpoints", initialCluster, initialState}
 
-// Inheritance makes the configurations of a host that joins a running cluster.
+// Inheritance builds the configurations of a host that joins a running cluster.
 type Inheritance struct {
-	// Files maps the paths that the inherited settings name on the donor to their places in the
-	// heir's /etc/shearpin.
+	// Files maps the donor's path of each file that an inherited setting refers to, to that file's
+	// path in the heir's /etc/shearpin.
 	Files map[string]string
 	// Notes tell the operator where the heir differs from the donor.
 	Notes []string
@@ -55,7 +55,8 @@ type Inheritance struct {
 	donor, heir layout.Host
 }
 
-// NewInheritance identifies the donor by its agent.yaml.
+// NewInheritance returns the Inheritance for heir. agent is the donor's agent.yaml, which
+// identifies the donor.
 func NewInheritance(c *layout.Cluster, heir layout.Host, agent []byte) (*Inheritance, error) {
 	var file struct{ Node string }
 	if err := yaml.Unmarshal(agent, &file); err != nil {
@@ -74,8 +75,9 @@ func NewInheritance(c *layout.Cluster, heir layout.Host, agent []byte) (*Inherit
 	return &Inheritance{Files: map[string]string{}, cluster: c, donor: known[at], heir: heir}, nil
 }
 
-// Merge returns the heir's configuration with this name. inherited is the donor's file. own is the
-// one in the heir's folder, in which the operator may have changed settings for this machine.
+// Merge returns the content of the heir's configuration file called name. inherited is the donor's
+// version of the file. own is the version in the heir's folder, in which the operator may have
+// changed settings for this machine.
 func (in *Inheritance) Merge(name string, inherited, own []byte) ([]byte, error) {
 	if inherited == nil {
 		if name == "cluster.yaml" {
@@ -109,8 +111,8 @@ func parse(text []byte, into *yaml.MapSlice) error {
 // firstLine returns the comment in which a template names its host.
 func firstLine(text []byte) []byte { return text[:bytes.IndexByte(text, '\n')+1] }
 
-// versions has one section of a configuration on both machines, as it is and as the
-// template has it.
+// versions holds four versions of one configuration section: the actual and the template version,
+// for both the donor and the heir.
 type versions struct{ donor, donorDefault, heir, heirDefault yaml.MapSlice }
 
 func (v versions) section(key string) versions {
@@ -159,8 +161,8 @@ func (in *Inheritance) mergeKey(file, prefix, key string, v versions) any {
 	return own
 }
 
-// translate puts the heir's address in place of the donor's, in HOST:PORT or a list of URLs. It
-// fails for any other address that only one machine can have.
+// translate replaces the donor's address with the heir's, in a HOST:PORT or a list of URLs. It
+// fails for any other machine-specific address.
 func (in *Inheritance) translate(addresses any) (translated any, ok bool) {
 	text, isText := addresses.(string)
 	if !isText {
@@ -180,7 +182,8 @@ func (in *Inheritance) translate(addresses any) (translated any, ok bool) {
 	return strings.Join(parts, ","), true
 }
 
-// adoptFiles adds the files that a setting names to in.Files, and returns it with the heir's paths.
+// adoptFiles adds the files that setting names to in.Files, and returns the setting
+// with the heir's paths.
 func (in *Inheritance) adoptFiles(key string, setting any) any {
 	switch setting := setting.(type) {
 	case []any:
@@ -203,8 +206,9 @@ func (in *Inheritance) adoptFiles(key string, setting any) any {
 	return setting
 }
 
-// adoptFile moves a file from elsewhere into /etc/shearpin. So the configuration can be checked
-// before anything is installed, and a donor can't make root write to other places.
+// adoptFile returns the heir's path for one of the donor's files. A file from outside /etc/shearpin
+// is placed inside that directory, so that the configuration can be checked before anything is
+// installed, and a donor can't make root write to other places.
 func (in *Inheritance) adoptFile(name string) string {
 	const home = "/etc/shearpin/"
 	absolute := path.Clean(name)

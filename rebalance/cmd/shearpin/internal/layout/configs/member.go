@@ -20,7 +20,7 @@ type Member struct {
 	Name string `yaml:"name"`
 	URL  string `yaml:"initial-advertise-peer-urls"`
 	Data string `yaml:"data-dir"`
-	// Cluster lists the members at its first start, as NAME=URL.
+	// Cluster lists all etcd members as of this member's first start, as NAME=URL.
 	Cluster string `yaml:"initial-cluster"`
 
 	path string

@@ -58,7 +58,7 @@ func mergeNodes(has, want any, names []string) (merged []any) {
 }
 
 // edit replaces top-level keys of a YAML file, and removes those whose new value is nil. It only
-// writes the result if it parses as intended.
+// writes the file if the new text parses to the intended values.
 func edit(path string, changes func(has yaml.MapSlice) yaml.MapSlice) error {
 	old, err := os.ReadFile(path)
 	if err != nil {

@@ -15,9 +15,9 @@ import (
 
 // The decisions for which a running plan calls back into this program: see operator/decide.sh.
 
-// CheckNodes fails if a machine knows of a node with none of these names, or none of these
-// addresses unless that list is empty. The answer is the output of nodes --json, or a manager's
-// configuration, in which only the addresses count.
+// CheckNodes fails if a machine knows of a node whose name is not in names, or whose host is not in
+// addresses. An empty addresses list is not checked. answer is either the output of nodes --json,
+// or a manager's configuration, in which only the addresses are checked.
 func CheckNodes(answer []byte, names, addresses []string) error {
 	const stale = "The folder is out of date, or the machine belongs to another cluster. Get a copy from whoever made the last change"
 	var listed struct{ Nodes []struct{ Name, Addr string } }

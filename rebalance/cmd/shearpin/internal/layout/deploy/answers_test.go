@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAMissingAnswerDecidesNothing(t *testing.T) {
+func TestMissingOrTruncatedResponseIsAnError(t *testing.T) {
 	for _, answer := range []string{"", `[{"name": "n0"`} {
 		require.Error(t, CheckNodes([]byte(answer), []string{"n0"}, nil), answer)
 	}

@@ -103,15 +103,15 @@ func (pl Planner) requireTrust(p *Plan, reason string, hosts []layout.Host) {
 	}
 }
 
-// requireNodes stops the plan if the cluster has a node that the plan doesn't know, and
-// would lock out.
+// requireNodes stops the plan if the cluster has a node that the folder doesn't list, because the
+// plan would lock that node out.
 func (pl Planner) requireNodes(p *Plan) {
 	p.require("Check that the folder has all nodes", locally("require_nodes", strings.Join(layout.Names(pl.Hosts), " ")),
 		"The cluster is not ready. No machine has been changed.")
 }
 
-// replaceCAs installs the files with the CAs. It marks units for a restart, and also etcd, which
-// only reads its CAs when it starts.
+// replaceCAs returns the command that installs the CA files on h. The command marks the given
+// systemd units for a restart, and also etcd, which only reads its CAs when it starts.
 func (pl Planner) replaceCAs(h layout.Host, units ...string) Command {
 	if pl.HasEtcd(h) {
 		units = append(units, "shearpin-etcd")
@@ -137,8 +137,8 @@ func (pl Planner) restartEtcd(p *Plan, out, managers []layout.Host, awaitOthers 
 	}
 }
 
-// updateCopies replaces the copies of the files in source, a part of the private folder, in
-// [layout.Cluster.Folders].
+// updateCopies returns the command that updates every copy in [layout.Cluster.Folders] of the files
+// in source, which is a path in the private folder.
 func (pl Planner) updateCopies(source string) Command {
 	words := []string{"update_copies", privatePath(pl.dir, source)}
 	for _, folder := range pl.Folders() {

@@ -8,8 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// ChangePlan makes the machines match the description, after [layout.Cluster.Alter]. Each step
-// leaves a working cluster.
+// ChangePlan returns the plan that makes the machines match the cluster's description after
+// [layout.Cluster.Alter]. Each step leaves a working cluster.
 func (pl Planner) ChangePlan() *Plan {
 	change, p := pl.Change, &Plan{command: pl.ChangeCommand(), resumes: pl.Request.Resumes}
 	arriving := pl.Named(slices.Concat(change.Joining, change.Promoted))
@@ -103,8 +103,8 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 	for _, h := range pl.ManagerHosts() {
 		p.check("Check the release on "+h.Name, on(h, `can_relist || fail "upgrade Shearpin first"`), isUp(h))
 	}
-	// A repeat isn't checked, because successors may have the old names by then. Release 0.6 has no
-	// such check.
+	// Only the first attempt runs this check, because by a later attempt successors may have taken
+	// over the old names. Release 0.6 has no such check.
 	if pl.IsUnfinished() && pl.Change.Recovery == nil && len(pl.Change.Leaving) > 0 && len(pl.StayingManagers()) > 0 {
 		old := leavingNames(pl.Change.Leaving)
 		p.check("Check that the cluster can take out "+old,
@@ -117,7 +117,7 @@ func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 }
 
 // removeReplaced removes the retired hosts whose name or address is reused. The steps are skipped
-// once the successor has its files, or they would remove it.
+// once the successor has its files, because they would then remove the successor.
 func (pl Planner) removeReplaced(p *Plan) {
 	var later Plan
 	for _, l := range pl.Change.Leaving {
@@ -167,9 +167,9 @@ func (pl Planner) retiredManagers() []layout.Leaving {
 	return slices.DeleteFunc(slices.Clone(pl.Change.Leaving), func(l layout.Leaving) bool { return !l.Manager || !pl.IsUnfinished() })
 }
 
-// moveTimers gives the backup timers of retired hosts to the first manager. A machine that is gone
-// can't be asked, so it is assumed to have had the timer if the cluster has been backed up, but no
-// other machine has one.
+// moveTimers moves the backup timers of retired hosts to the first manager. A machine that is gone
+// can't be queried, so it is assumed to have had a timer if the cluster has backups and no other
+// machine has a timer.
 func (pl Planner) moveTimers(p *Plan) {
 	first := pl.Hosts[0]
 	var asked []string
@@ -204,7 +204,8 @@ func (pl Planner) backupNotes() (notes []string) {
 	return notes
 }
 
-// moveOnlyManager adds a single step, because no manager runs between its parts.
+// moveOnlyManager moves the cluster's only manager to another host. It does so in a single step,
+// because no manager runs until the move is complete.
 func (pl Planner) moveOnlyManager(p *Plan) {
 	const hasStore = "test -e /var/lib/shearpin/shearpin.db"
 	var parts []string
@@ -229,8 +230,8 @@ func removeMembers(args ...string) Command {
 	return onManager("lock; ! uses_etcd || shearpin etcd remove", strings.Join(args, " "))
 }
 
-// changeEtcd removes dead members before it adds new ones, and working members afterwards, to keep
-// as many members working as possible.
+// changeEtcd removes dead etcd members first, then adds the new members, and removes working
+// members last, to keep as many members working as possible.
 func (pl Planner) changeEtcd(p *Plan) {
 	if pl.Change.IntoEtcd { // until the store has moved, etcd is unused, and each attempt starts with an empty one
 		inFile := Condition{on(pl.Hosts[0], "! uses_etcd"), "the store is still in a file"}
@@ -283,5 +284,6 @@ func leavingNames(leaving []layout.Leaving) string {
 	return strings.Join(layout.Texts(leaving, func(l layout.Leaving) string { return l.Name }), " ")
 }
 
-// peerURL is quoted, because of the brackets of an IPv6 address.
+// peerURL returns the etcd peer URL of h. It is quoted for the shell, because an IPv6 address
+// contains brackets.
 func peerURL(h layout.Host) string { return `"https://` + h.At(layout.PeerPort) + `"` }

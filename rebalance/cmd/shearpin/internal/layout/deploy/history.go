@@ -50,8 +50,9 @@ func (pl Planner) compare(first string, joining []layout.Host, leaving []layout.
 		pl.compareUnrecorded(joining, known))
 }
 
-// compareUnrecorded is for a cluster that no command has given a history yet. It compares what the
-// managers' machines know, and all machines' secrets.
+// compareUnrecorded returns the shell code that checks the folder of a cluster with no recorded
+// history. The code compares the folder with what the managers' machines know, and with the secrets
+// on all machines.
 func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
 	managers, cas := pl.ManagerHosts(), "ca.pem etcd-ca.pem"
 	if pl.IsUnfinished() {
@@ -87,8 +88,9 @@ func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
 	return text.String()
 }
 
-// begin adds the step that separates a plan's checks from its changes. Machines that leave get the
-// history too, because an outdated folder may know no others.
+// begin adds the step that records the start of the change in the history, and so separates a
+// plan's checks from its changes. Machines that are leaving get the history too, because they may
+// be the only machines that an outdated folder lists.
 func (pl Planner) begin(p *Plan) {
 	words := append([]string{"begin", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts)...)
 	if pl.IsUnfinished() && !pl.IsRecovering() {
@@ -99,7 +101,8 @@ func (pl Planner) begin(p *Plan) {
 	p.add("Record that the change has begun", locally(words...))
 }
 
-// conclude adds the last step. first is the shell that marks the change as finished in the folder.
+// conclude adds the last step. first is the shell code that marks the change as
+// finished in the folder.
 func (pl Planner) conclude(p *Plan, first ...string) {
 	p.add("Record that the change is finished",
 		locally(slices.Concat(first, []string{"conclude", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts))...))
@@ -139,8 +142,8 @@ func (p *Plan) Remind(dir string) {
 	}
 }
 
-// FetchPlan copies the history and the encrypted folder of each machine that is up into the
-// directory to, for folder.Update.
+// FetchPlan returns a plan that fetches the history and the encrypted folder from each machine that
+// is up, for folder.Update. The argument to is the destination directory.
 func (pl Planner) FetchPlan(to string) *Plan {
 	p := &Plan{}
 	for _, h := range pl.Hosts {

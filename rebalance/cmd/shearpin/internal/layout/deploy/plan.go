@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// Planner makes the plans for one cluster.
+// Planner builds the plans for one cluster.
 type Planner struct {
 	*layout.Cluster
 
@@ -28,8 +28,8 @@ type Planner struct {
 // For returns the planner for a cluster and its folder.
 func For(c *layout.Cluster, dir string) Planner { return Planner{c, dir} }
 
-// Plan is an operation on a cluster's machines. Making a plan touches neither files nor machines. A
-// plan that has stopped, even in the middle of a step, must be safe to run again from its
+// Plan is an operation on a cluster's machines. Building a plan touches neither files nor machines.
+// A plan that has stopped, even in the middle of a step, must be safe to run again from its
 // beginning.
 type Plan struct {
 	// Notes are what the operator should know before agreeing, such as the effect on clients.
@@ -38,20 +38,20 @@ type Plan struct {
 	// Operator is set by the caller that runs or prints the plan.
 	Operator Operator
 
-	// command is the command line that repeats the plan, as the history has it. resumes means that
-	// the plan includes an unfinished earlier one.
+	// command is the command line that repeats the plan, as recorded in the history. resumes means
+	// that the plan includes the work of an unfinished earlier plan.
 	command string
 	resumes bool
 }
 
 // Operator says how a plan is run.
 type Operator struct {
-	// User logs in on the machines. Any other than root, the default, needs sudo without a
-	// password.
+	// User is the ssh login on the machines. The default is root; any other user needs
+	// passwordless sudo.
 	User string
 	// Program is the path of this program.
 	Program string
-	// Down has the addresses that count as down without being asked.
+	// Down lists the addresses that are treated as down without being probed.
 	Down []string
 }
 
@@ -60,7 +60,8 @@ type Step struct {
 	Command
 
 	Name string
-	// If has the conditions, which are evaluated in order. The step is skipped unless all are true.
+	// If lists the step's conditions, which are evaluated in order. The step is skipped unless all
+	// are true.
 	If []Condition
 	// Failure is printed if the step fails.
 	Failure string
@@ -75,7 +76,7 @@ type Condition struct {
 	Name string
 }
 
-// Command is a line of shell, and the place where it runs.
+// Command is a shell command line, and the machine on which it runs.
 type Command struct {
 	// On is the address of a machine, or [anyManager]. There, Run starts in /etc/shearpin as root,
 	// and may call the functions in machine/. If On is empty, Run runs on the operator's machine,
@@ -84,11 +85,12 @@ type Command struct {
 	// Files is a folder on the operator's machine, quoted for the shell. Run finds a temporary copy
 	// in $files.
 	Files string
-	// Heir is the name of a host. It is like Files for that host's folder, but the copy has the
-	// settings of the machine that [Planner.chooseDonor] has picked.
+	// Heir is the name of a joining host. Setting it is like setting Files to that host's folder,
+	// except that the copy inherits the settings of the machine that [Planner.chooseDonor] has
+	// picked.
 	Heir string
-	// Input has commands whose output is piped into Run, which must fail if that is incomplete. It
-	// is not for conditions, [anyManager], or together with Files.
+	// Input lists commands whose output is piped into Run. Run must fail if its input is
+	// incomplete. Input can't be used in a condition, with [anyManager], or together with Files.
 	Input []Command
 }
 
@@ -98,7 +100,7 @@ const anyManager = "$manager"
 //go:embed operator machine
 var scripts embed.FS
 
-// functions joins the files in a folder of scripts, beginning with base.sh.
+// functions concatenates the shell scripts in the folder named by side, beginning with base.sh.
 func functions(side string) string {
 	names, _ := fs.Glob(scripts, side+"/*.sh") // the pattern is valid
 	return strings.Join(layout.Texts(names, func(name string) string {
@@ -158,7 +160,7 @@ func (p *Plan) Run(ctx context.Context, stdout, stderr io.Writer) error {
 	}
 }
 
-// guardedShell returns the shell for the step's command and its conditions.
+// guardedShell returns shell code that runs the step's command if its conditions hold.
 func (s Step) guardedShell() string {
 	if len(s.If) == 0 {
 		return s.shell()
@@ -166,7 +168,7 @@ func (s Step) guardedShell() string {
 	return fmt.Sprintf("if %s; then %s; else skip; fi", allTrue(s.If), s.shell())
 }
 
-// allTrue returns the shell that tests the conditions.
+// allTrue returns shell code that tests whether all conditions hold.
 func allTrue(conditions []Condition) string {
 	var tests []string
 	for _, c := range conditions {

@@ -137,7 +137,7 @@ func TestAPlanStopsAtTheFirstFailure(t *testing.T) {
 	}
 }
 
-func TestCAsAndSecretsAreNotReplacedWithoutAMachine(t *testing.T) {
+func TestCAsAndSecretsAreNotReplacedWhileMachineIsDown(t *testing.T) {
 	c, dir := fourHosts(), t.TempDir()
 	for _, folder := range []string{layout.Replacement, layout.NextSecrets} {
 		require.NoError(t, os.MkdirAll(filepath.Join(dir, layout.Private, folder), 0o700))

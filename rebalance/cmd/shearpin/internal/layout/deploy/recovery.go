@@ -37,7 +37,7 @@ func (pl Planner) ForecastPlan() *Plan {
 	return p
 }
 
-// requireGone stops the plan if a machine that was declared lost answers.
+// requireGone stops the plan if a machine still responds although it was declared lost.
 func (pl Planner) requireGone(p *Plan, conditions ...Condition) {
 	for _, l := range pl.Change.Leaving {
 		p.require("Check that the old "+l.Name+" is gone", on(l.Host(), "! has_key", l.Key),
@@ -80,7 +80,8 @@ func (pl Planner) recoverFirst(p *Plan) {
 	p.add("Record that the cluster has a leader again", locally("touch", privatePath(pl.dir, layout.SoleMember+"/"+layout.Finished)))
 }
 
-// concludeRecovery replaces the notes of an ordinary replacement, and shows the loss at the end.
+// concludeRecovery adds a step that shows what was lost, and replaces the plan's usual notes with
+// those for a recovery.
 func (pl Planner) concludeRecovery(p *Plan) {
 	p.add("Show what was lost", onManager("shearpin status"))
 	p.Notes = []string{

@@ -30,7 +30,7 @@ func runShell(t *testing.T, user, shell string) (string, error) {
 	return runPlan(t, &Plan{Operator: Operator{User: user}, Steps: []Step{{Command: locally(shell)}}})
 }
 
-func TestANoisyShellChangesNothing(t *testing.T) {
+func TestExtraShellOutputIsIgnored(t *testing.T) {
 	inDirectories(t)
 	a, b := layout.Host{Address: "a"}, layout.Host{Address: "b"}
 	for _, user := range []string{"root", "admin"} {
@@ -76,7 +76,7 @@ func script(t *testing.T, name, shell string) {
 
 const lockA = "use_folder .; new_run; claim a true; "
 
-func TestOnlyOneRunHasTheLock(t *testing.T) {
+func TestOnlyOneRunHoldsTheLock(t *testing.T) {
 	inDirectories(t)
 	script(t, "other.sh", lockA+"echo the other has run")
 	output, err := runShell(t, "root", lockA+"! sh other.sh; on a 'echo carries on'")

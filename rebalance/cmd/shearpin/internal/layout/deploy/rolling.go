@@ -16,7 +16,7 @@ import (
 type Rolling struct {
 	// Package is the path of a Debian package, and Digest a hash of its contents.
 	Package, Digest string
-	// Force installs a release that may be unable to read the store.
+	// Force installs the package even if its release may be unable to read the store.
 	Force bool
 	// StoreTooNew means that no manager leads, because the installed release can't read the store.
 	StoreTooNew bool
@@ -24,18 +24,18 @@ type Rolling struct {
 	Command string
 	// Reboot restarts the whole machine. InPlace keeps the node in the map meanwhile.
 	Reboot, InPlace bool
-	// Abandon ends unfinished work instead: see [Planner.AbandonPlan].
+	// Abandon cancels unfinished work instead of continuing it: see [Planner.AbandonPlan].
 	Abandon bool
 
-	// Program is the path of this program, which talks to the managers, because the machines may
-	// have an earlier release.
+	// Program is the path of this program. The plan uses it to talk to the managers, because the
+	// machines may have an earlier release.
 	Program string
-	// Timeout bounds each wait for the cluster or a machine, and AddBackTimeout the wait for a
-	// restarted engine that makes no progress.
+	// Timeout limits each wait for the cluster or a machine. AddBackTimeout is how long to wait for
+	// a restarted engine that makes no progress.
 	Timeout, AddBackTimeout time.Duration
 	// Leader is the name of the leading manager's host, if it is known.
 	Leader string
-	// Marks are the names of the files in the [layout.Progress] folder, after
+	// Marks are the names of the marker files in the [layout.Progress] folder, as fetched by
 	// [Planner.ProgressPlan].
 	Marks []string
 }
@@ -61,17 +61,18 @@ func (r *Rolling) repeatCommand() string {
 	return layout.CommandLine("restart", flags...)
 }
 
-// mark returns the file name of a mark. It includes a hash of the work, so that a different package
-// or command starts over with all machines.
+// mark returns the name of a progress marker file. The name includes a hash of the work, so that a
+// different package or command starts over with all machines.
 func (r *Rolling) mark(what string) string {
 	return fmt.Sprintf("%s.%.4x", what, sha256.Sum256(fmt.Appendf(nil, "%q %q %t", r.Digest, r.Command, r.Reboot)))
 }
 
-// begunMarker returns the file name that marks a host as possibly out of the map. It is the same
-// for any work, so that a mistyped command can be corrected.
+// begunMarker returns the name of the file that marks h as possibly out of the map. The name
+// doesn't depend on the package or command, so that a mistyped command can be corrected.
 func begunMarker(h layout.Host) string { return h.Name + ".begun" }
 
-// remaining puts the host that was interrupted first, and the leader last, so that the leader
+// remaining splits hosts into those that still need the work and those that are done. In todo, the
+// host whose work was interrupted comes first, and the leader comes last, so that the leader
 // changes only once.
 func (r *Rolling) remaining(hosts []layout.Host) (todo, done []layout.Host) {
 	var first, last []layout.Host
@@ -136,15 +137,16 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 	return &r.Plan
 }
 
-// ProgressPlan checks that the folder is up to date, and copies the machines' marks into it.
+// ProgressPlan checks that the folder is up to date, and copies the machines' progress
+// markers into it.
 func (pl Planner) ProgressPlan() *Plan {
 	p := pl.CheckPlan()
 	p.Steps[0].Run += "; " + pl.fetchMarks().Run
 	return p
 }
 
-// AbandonPlan brings back the node that unfinished work has taken out, and forgets that work. It
-// undoes nothing on the machines that are done.
+// AbandonPlan brings back the node that unfinished rolling work has taken out of the map, and
+// discards the record of that work. It undoes nothing on the machines that are done.
 func (pl Planner) AbandonPlan(work Rolling) *Plan {
 	r := &roller{Rolling: work, dir: pl.dir}
 	pl.claim(&r.Plan, nil, nil)
@@ -167,8 +169,8 @@ func (pl Planner) clearMarks() string {
 	return "clear_marks " + strings.Join(layout.Texts(pl.Hosts, func(h layout.Host) string { return h.Address }), " ")
 }
 
-// checkOrder stops a plan that was made from outdated marks. It would leave out a machine, or wait
-// for a node that only a later step brings back.
+// checkOrder stops a plan that was built from outdated progress markers. Such a plan would skip a
+// machine, or wait for a node that only a later step brings back.
 func (r *roller) checkOrder(todo, done []layout.Host) {
 	isDone := func(h layout.Host) string { return "test -e " + r.path(r.mark(h.Name+".done")) }
 	tests := layout.Texts(done, isDone)
@@ -198,8 +200,8 @@ func (r *roller) restart(h layout.Host) {
 	before, after := r.lacks(restarted), r.lacks(done)
 	begin := r.forget(h) + "; " + r.set(h, begunMarker(h))
 	r.settle(before, r.lacks(begunMarker(h)))
-	// A repeated run skips that wait, because this node may be out. So the next step checks the
-	// cluster again.
+	// A resumed run doesn't wait for the cluster to settle, because this node may be out of the
+	// map. So the next step checks the cluster again.
 	if r.InPlace {
 		r.add(h.Name+": check the cluster again", locally(r.wait("--healthy --managers")+";", begin),
 			before, Condition{Command: on(h, "systemctl --quiet is-active shearpin-engine")})
@@ -250,8 +252,8 @@ func (r *roller) set(h layout.Host, mark string) string {
 	return "mark " + h.Name + " " + h.Address + " " + mark
 }
 
-// forget removes the marks that other work has left for a host, because this work may undo it, as a
-// rollback does.
+// forget removes the markers that other rolling work has left for h, because the current work may
+// undo that work, as a rollback does.
 func (r *roller) forget(h layout.Host) string {
 	return "rm -f " + r.path(h.Name+".done.*") + " " + r.path(h.Name+".restarted.*")
 }

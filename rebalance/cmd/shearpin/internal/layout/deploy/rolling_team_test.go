@@ -85,7 +85,7 @@ func TestAnotherOperatorAbandonsARollingRestart(t *testing.T) {
 }
 
 // Before 0.8, the machines kept no marks.
-func TestMarksThatOnlyTheFolderHasStillCount(t *testing.T) {
+func TestMarkersStoredOnlyInFolderAreHonoured(t *testing.T) {
 	m := newTeam(t)
 	for _, machine := range []string{"a", "b"} {
 		require.NoError(t, os.Remove(machine+"/var/lib/shearpin-machines/rolling"))

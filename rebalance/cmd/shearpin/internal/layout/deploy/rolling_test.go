@@ -17,7 +17,7 @@ import (
 )
 
 // Each call of ssh or shearpin fails in turn. The leader changes before the work is repeated.
-func TestARollingRestartContinuesWhereItHasStopped(t *testing.T) {
+func TestRollingRestartResumesAfterFailure(t *testing.T) {
 	long.Only(t)
 	const call = `echo >> calls; [ $(wc -l < calls) -ne $FAIL_AT ] || exit 1; `
 	fakePrograms(t, map[string]string{"shearpin": call + `echo "$*" >&2`, "ssh": echoingSSH(call)})
@@ -74,7 +74,7 @@ func TestARollingRestartStopsWhenItHasLostItsLock(t *testing.T) {
 	}
 }
 
-func TestUnfinishedRollingWorkIsNamedWithItsCommand(t *testing.T) {
+func TestUnfinishedRollingWorkIsReportedWithCommandToFinishIt(t *testing.T) {
 	inDirectories(t)
 	fakePrograms(t, map[string]string{"shearpin": ""})
 	c := fourHosts()

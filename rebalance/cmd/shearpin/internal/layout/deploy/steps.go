@@ -56,14 +56,15 @@ func hostFolder(h layout.Host, dir string) string { return shellPath(dir) + "/" 
 // privatePath returns a path in the private folder, quoted for the shell.
 func privatePath(dir, name string) string { return shellPath(dir) + "/" + layout.Private + "/" + name }
 
-// isUp skips a machine that is down. The plan then ends by asking the operator to repeat it.
+// isUp returns a condition that skips a step if h is down. The plan then ends by asking the
+// operator to run the plan again.
 func isUp(h layout.Host) Condition { return Condition{locally("up_or_skipped", h.Address), "it is up"} }
 
 func (p *Plan) add(name string, command Command, conditions ...Condition) {
 	p.Steps = append(p.Steps, Step{Name: name, Command: command, If: conditions})
 }
 
-// require adds a step that explains its failure.
+// require adds a step that prints the message failure if it fails.
 func (p *Plan) require(name string, command Command, failure string, conditions ...Condition) {
 	p.Steps = append(p.Steps, Step{Name: name, Command: command, Failure: failure, If: conditions})
 }
@@ -83,7 +84,8 @@ func (p *Plan) requireUp(reason string, hosts ...layout.Host) {
 	}
 }
 
-// chooseManager picks the machine for [onManager]: the first on which the command test succeeds.
+// chooseManager picks the machine for [onManager]: the first of managers on which the shell command
+// in test succeeds.
 func (p *Plan) chooseManager(test string, managers []layout.Host) {
 	p.add("Find a manager", locally("choose_manager", advice.Word(test), strings.Join(layout.AddressesOf(managers), " ")))
 }
@@ -129,13 +131,13 @@ func (pl Planner) join(p *Plan, hosts []layout.Host) {
 	}
 }
 
-// awaitAgents doesn't wait for health, because a cluster may need the following steps to rebuild
-// its replicas.
+// awaitAgents waits until the manager is idle and the nodes are up. It doesn't wait for the cluster
+// to be healthy, because rebuilding replicas may depend on the steps that follow.
 const awaitAgents = "shearpin wait --idle --up > /dev/null"
 
 func (p *Plan) rebalance() { p.add("Rebalance", onManager(awaitAgents+"; shearpin rebalance")) }
 
-// listNodes updates the entries of some nodes in the managers' configurations.
+// listNodes updates the entries of the given nodes in the managers' configurations.
 func (pl Planner) listNodes(p *Plan, nodes []string) {
 	for _, h := range pl.ManagerHosts() {
 		p.add("Update the list of nodes on "+h.Name, withFiles(pl.dir, h, "list_nodes", strings.Join(nodes, " ")), isUp(h))
@@ -169,7 +171,8 @@ func (pl Planner) StartPlan(added, renewed []layout.Host) *Plan {
 		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(pl.dir, layout.Replacement)),
 			"The CAs are being replaced, which renews all certificates: finish that instead.")
 	}
-	// an unused machine answers too, but can't show that the folder is up to date
+	// Require a manager's machine: a new, unused machine also responds, but can't confirm that the
+	// folder is up to date.
 	if len(added) > 0 && !slices.Contains(added, pl.Hosts[0]) {
 		p.chooseManager("true", pl.ManagerHosts())
 	}

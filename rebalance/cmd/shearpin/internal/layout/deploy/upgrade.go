@@ -6,7 +6,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// checkRelease stops an upgrade, or rather a downgrade, after which no manager could lead.
+// checkRelease stops the plan if the package's release can't read the store, as can happen in a
+// downgrade. No manager could lead with that release.
 func (r *roller) checkRelease(manager layout.Host) {
 	if r.Force {
 		r.Notes = append(r.Notes, "warning: if this release can't read the store, no manager will lead, and this command won't notice.")
@@ -17,7 +18,8 @@ func (r *roller) checkRelease(manager layout.Host) {
 		"This run has changed no machine.")
 }
 
-// StoreTooNewPlan only succeeds if the store's format keeps the managers from leading.
+// StoreTooNewPlan returns a plan that succeeds only if the managers can't lead because the store's
+// format is too new for them.
 func (pl Planner) StoreTooNewPlan() *Plan {
 	p := &Plan{}
 	tests := layout.Texts(pl.ManagerHosts(), func(h layout.Host) string { return on(h, "is_store_too_new").shell() })

@@ -11,11 +11,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/configs"
 )
 
-// retiredManagers has the certificates of replaced managers. No setting names this file.
+// retiredManagers is the file with the certificates of replaced managers. No setting
+// names this file.
 const retiredManagers = "retired-managers.pem"
 
-// Heir has the files for a host that joins a running cluster: those in its folder, with the
-// settings of a running machine.
+// Heir holds the files for a host that joins a running cluster: the files in the host's folder,
+// merged with the settings of a running machine.
 type Heir struct {
 	*configs.Inheritance
 
@@ -61,7 +62,8 @@ func Inherit(c *layout.Cluster, dir, name string, archive []byte) (*Heir, error)
 	return h, nil
 }
 
-// Pack returns all files as an archive. The one that was given to [Inherit] must have h.Files.
+// Pack returns all of the heir's files as an archive. The archive that was passed to [Inherit] must
+// contain the files listed in h.Files.
 func (h *Heir) Pack() ([]byte, error) {
 	for source, target := range h.Files {
 		e, found := h.donor[path.Clean(source)]

@@ -51,8 +51,8 @@ func Switch(c *layout.Cluster, dir string, out []layout.Host) (outKeys []string,
 	return outKeys, nil
 }
 
-// rekey replaces the engines' password and etcd's CA in the folder, once for each recovery. [Write]
-// then creates the files that it deletes.
+// rekey replaces the engines' password and etcd's CA in the folder, once for each recovery. It
+// deletes the files that depend on them, and [Write] then recreates those files.
 func rekey(c *layout.Cluster, dir string) error {
 	if c.Change == nil || c.Change.Recovery == nil || c.Change.Recovery.Rekeyed {
 		return nil

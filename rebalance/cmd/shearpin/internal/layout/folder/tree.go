@@ -19,8 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// tree has the files and directories that describe a cluster, by their slash-separated
-// paths in its folder.
+// tree holds the files and directories that describe a cluster, keyed by their slash-separated
+// paths in the cluster's folder.
 type tree map[string]entry
 
 type entry struct {
@@ -31,11 +31,12 @@ type entry struct {
 	content  []byte
 }
 
-// largestFile keeps backups and the like out of a tree.
+// largestFile is the size limit for files in a tree, which excludes backups and similar
+// large files.
 const largestFile = 1 << 20
 
-// readTree reads the folders of hosts, and those that init writes for other purposes. It leaves out
-// all else that the operator keeps next to them.
+// readTree reads the hosts' folders, and the private, access and Prometheus folders. It skips
+// anything else that the operator keeps in dir.
 func readTree(dir string) (tree, error) {
 	files, t := os.DirFS(dir), tree{}
 	tops, _ := fs.Glob(files, "*/agent.yaml") // the pattern is valid
@@ -128,8 +129,8 @@ func readArchive(packed []byte) (tree, error) {
 	}
 }
 
-// replace changes a folder that has the files in old, so that it has those in t. The history comes
-// last, so that an interruption leaves a folder that still counts as outdated.
+// replace changes the contents of dir from old to t. It writes the history last, so that after an
+// interruption the folder still counts as outdated.
 func (t tree) replace(dir string, old tree) error {
 	at := func(name string) string { return filepath.Join(dir, filepath.FromSlash(name)) }
 	const last = layout.Private + "/" + layout.History

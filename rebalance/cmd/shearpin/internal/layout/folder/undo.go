@@ -13,26 +13,26 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-// undo, in the private folder, has copies of the folder from before it was prepared for a plan. The
-// plan deletes them before it changes a machine. The copies are tar archives, and were added in
-// 0.7.
+// undo, in the private folder, contains snapshots of the cluster's folder from before it was
+// prepared for a plan. The plan deletes them before it changes a machine. The snapshots are tar
+// archives, and were added in 0.7.
 const undo = "undo"
 
-// Snapshot names such a copy.
+// Snapshot names a copy of the cluster's folder in the undo directory.
 type Snapshot string
 
 const (
-	// BeforeCommand is restored as soon as its command has ended, or by the next command if that
-	// one was killed.
+	// BeforeCommand is the folder as it was before a command. It is restored as soon as the command
+	// has ended or, if the command was killed, by the next command.
 	BeforeCommand Snapshot = "command.tar"
-	// BeforeScripts is from before all scripts that were printed, but have not changed a machine.
-	// It is only restored on request.
+	// BeforeScripts is the folder as it was before the earliest printed script that has not changed
+	// a machine yet. It is only restored on request.
 	BeforeScripts Snapshot = "scripts.tar"
 )
 
 func (s Snapshot) path(dir string) string { return filepath.Join(dir, layout.Private, undo, string(s)) }
 
-// Exists reports whether the folder can be put back to this snapshot.
+// Exists reports whether dir can be restored to this snapshot.
 func (s Snapshot) Exists(dir string) bool {
 	_, err := os.Stat(s.path(dir))
 	return err == nil
@@ -52,7 +52,8 @@ func TakeSnapshot(dir string) error {
 		layout.WriteFile(BeforeCommand.path(dir), packed, 0o600))
 }
 
-// KeepForScript makes a command's changes to the folder outlast it.
+// KeepForScript keeps a command's changes to the folder after the command has ended, because its
+// printed script needs them.
 func KeepForScript(dir string) error {
 	switch {
 	case !BeforeCommand.Exists(dir):
@@ -63,7 +64,7 @@ func KeepForScript(dir string) error {
 	return atomicfile.Rename(BeforeCommand.path(dir), BeforeScripts.path(dir))
 }
 
-// Restore puts the folder back, and reports whether the snapshot existed.
+// Restore restores dir to the snapshot, and reports whether the snapshot existed.
 func (s Snapshot) Restore(dir string) (bool, error) {
 	if !s.Exists(dir) {
 		return false, nil
@@ -91,9 +92,10 @@ func (s Snapshot) Restore(dir string) (bool, error) {
 	return true, err
 }
 
-// keepHistory is for a plan that has stopped while it recorded its beginning. Some machines may
-// have that line, so the folder must keep it. The line before it is repeated, because the last one
-// says whether a change is unfinished.
+// keepHistory copies new history lines from now into the snapshot t. It handles a plan that stopped
+// while recording its start: some machines may already have that line, so the folder must keep it.
+// The snapshot's last line is then appended again, because the last line determines whether a
+// change is unfinished.
 func (t tree) keepHistory(now tree) {
 	const name = layout.Private + "/" + layout.History
 	if _, had := t[layout.Private]; had && len(now[name].content) > len(t[name].content) {

@@ -19,15 +19,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// With its history, each machine keeps a copy of the folder, from which an outdated folder is
-// updated. The copy is encrypted with a key that is derived from the CA's key and the engines'
-// password. So it is useless to the machine, and to a folder whose secrets have been replaced.
+// Along with its history, each machine keeps a copy of the folder, from which an outdated folder
+// can be updated. The copy is encrypted with a key that is derived from the CA's key and the
+// engines' password. So it can't be decrypted by the machine itself, or with a folder whose secrets
+// have since been replaced.
 
-// outdated, in the private folder, has the files that an update has replaced, which may have the
-// operator's edits, or a machine's only keys.
+// outdated, in the private folder, keeps the files that an update has replaced, because they may
+// contain the operator's edits, or the only copy of a machine's keys.
 const outdated = "outdated"
 
-// sealFormat begins an encrypted copy, and names its format.
+// sealFormat is the header of an encrypted copy, and identifies its format.
 const sealFormat = "Shearpin folder 1\n"
 
 func (t tree) cipher() (cipher.AEAD, error) {
@@ -96,9 +97,9 @@ func readRecords(c *layout.Cluster, fetched string) (records []record, err error
 	return records, nil
 }
 
-// Update brings a folder up to the newest record that has been fetched from the machines. It
-// returns that change, or "" if the folder has all changes. If the machines' histories have
-// diverged, from must name the machine to follow.
+// Update updates the folder dir to the newest record that has been fetched from the machines. It
+// returns a description of that record's change, or "" if the folder is already up to date. If the
+// machines' histories have diverged, from must name the machine to follow.
 func Update(c *layout.Cluster, dir, fetched, from string) (change string, err error) {
 	records, err := readRecords(c, fetched)
 	if err != nil {
@@ -126,8 +127,8 @@ func Update(c *layout.Cluster, dir, fetched, from string) (change string, err er
 	if err != nil {
 		return "", err
 	}
-	// The other machines' changes are overruled. They come first, because the last line says
-	// whether a change is unfinished.
+	// The other machines' changes are overruled. Their lines go at the start of the history,
+	// because the last line determines whether a change is unfinished.
 	lines := layout.ParseHistory(fresh[layout.Private+"/"+layout.History].content)
 	for _, r := range records {
 		lines = append(slices.DeleteFunc(slices.Clone(r.lines), func(line string) bool { return slices.Contains(lines, line) }), lines...)

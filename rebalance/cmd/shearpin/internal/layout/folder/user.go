@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// sshUser, in the private folder, has the name of the user who logs in on the machines. It is not
-// part of cluster.json, because each operator may have a login of their own.
+// sshUser is the file in the private folder that stores the user name for logging in on the
+// machines. It is not part of cluster.json, because each operator may have a login of their own.
 const sshUser = "ssh-user"
 
 var userName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9._@-]*$`)
@@ -26,7 +26,7 @@ func CheckUser(name string) error {
 	return nil
 }
 
-// ReadUser returns the user that a folder remembers, or "".
+// ReadUser returns the ssh user that is stored in the folder dir, or "".
 func ReadUser(dir string) (string, error) {
 	path := filepath.Join(dir, layout.Private, sshUser)
 	text, err := os.ReadFile(path)

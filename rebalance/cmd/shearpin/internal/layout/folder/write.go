@@ -1,6 +1,6 @@
-// Package folder maintains the operator's folder, which has the configurations, certificates and
-// secrets of each machine. It can undo a command's changes, and catch up with those of other
-// operators. It never contacts a machine.
+// Package folder maintains the operator's folder, which contains the configurations, certificates
+// and secrets of each machine. It can undo a command's changes, and catch up with other operators'
+// changes. It never contacts a machine.
 package folder
 
 import (
@@ -172,8 +172,8 @@ func writeHost(c *layout.Cluster, dir, privateDir string, h layout.Host) error {
 	return nil
 }
 
-// ProtectTokens takes the managers' tokens away from other users. A copy of the folder may have
-// lost its modes, and commands refuse a token that everybody can read.
+// ProtectTokens makes the managers' token files unreadable to other users. A copy of the folder may
+// have lost its file permissions, and commands refuse a world-readable token.
 func ProtectTokens(c *layout.Cluster, dir string) (err error) {
 	for _, h := range c.ManagerHosts() {
 		token := filepath.Join(dir, h.Name, "admin.token")

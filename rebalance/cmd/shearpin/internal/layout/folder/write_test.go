@@ -47,7 +47,7 @@ func TestAHostThatJoinsInheritsTheUserAndPortsOfItsCluster(t *testing.T) {
 	}
 }
 
-func TestAppleAcceptsTheLifetimeOfThePagesCertificate(t *testing.T) {
+func TestPageCertificateLifetimeIsWithinAppleLimit(t *testing.T) {
 	dir, c := t.TempDir(), layout.New(1, "embedded", "orders")
 	c.Hosts = []layout.Host{{Name: "n0", Address: "10.0.0.1"}}
 	require.NoError(t, Write(c, dir, false))
@@ -56,7 +56,7 @@ func TestAppleAcceptsTheLifetimeOfThePagesCertificate(t *testing.T) {
 	assert.LessOrEqual(t, pair.Leaf.NotAfter.Sub(pair.Leaf.NotBefore), 825*24*time.Hour)
 }
 
-func TestNoConfigurationIsWrittenThatWouldBeRefused(t *testing.T) {
+func TestInvalidConfigurationIsNeverWritten(t *testing.T) {
 	dir, c := t.TempDir(), layout.New(1, "embedded", "orders")
 	_, err := c.Add([]layout.Host{{Name: "n0", Address: "10.0.0.1"}})
 	require.NoError(t, err)
@@ -65,7 +65,7 @@ func TestNoConfigurationIsWrittenThatWouldBeRefused(t *testing.T) {
 	assert.NoFileExists(t, dir+"/n0/agent.yaml")
 }
 
-func TestCertificatesHaveAllAddressesOfTheirHost(t *testing.T) {
+func TestCertificatesListAllHostAddresses(t *testing.T) {
 	long.Only(t)
 	dir, c := t.TempDir(), layout.New(3, "embedded", "orders")
 	_, err := c.Add([]layout.Host{{Name: "n0", Address: "10.0.0.1"}, {Name: "n1", Address: "10.0.0.2"}, {Name: "n2", Address: "10.0.0.3"}})
@@ -156,7 +156,7 @@ func TestAReplacementKeepsTheOperatorsEdits(t *testing.T) {
 	require.ErrorContains(t, replace(t, dir, "n1", layout.Host{Name: "n3", Address: "10.0.0.4"}), "cannot be updated")
 }
 
-func TestAnUnfinishedChangeOfFormat3Opens(t *testing.T) {
+func TestUnfinishedChangeInFormat3CanBeOpened(t *testing.T) {
 	long.Only(t)
 	dir, _ := threeHosts(t)
 	require.NoError(t, os.Remove(filepath.Join(dir, layout.Private, layout.Description)))
@@ -168,7 +168,7 @@ func TestAnUnfinishedChangeOfFormat3Opens(t *testing.T) {
 		deploy.For(c, dir).ChangePlan().Script())
 }
 
-func TestANewManagerOnlyAddsNodesBackIfItsClusterDoes(t *testing.T) {
+func TestNewManagerInheritsClusterAddBackSetting(t *testing.T) {
 	long.Only(t)
 	for addsBack, want := range map[bool]string{true: "rebuild_after: 1s, add_back_after: 30s}", false: `{mode: "on", after: 2m}`} {
 		dir, c := t.TempDir(), layout.New(3, "embedded", "orders")

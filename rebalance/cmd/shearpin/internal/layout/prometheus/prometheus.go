@@ -55,8 +55,8 @@ func writeTargets(path string, hosts []layout.Host, port int) error {
 	return layout.WriteFile(path, append(text, '\n'), layout.SharedMode)
 }
 
-// WithoutReadToken returns the configurations in a written folder that don't let Prometheus in,
-// such as those of an earlier release.
+// WithoutReadToken returns the paths of the configurations in dir that don't grant Prometheus
+// access, such as those from an earlier release.
 func WithoutReadToken(c *layout.Cluster, dir string) (paths []string, err error) {
 	for _, h := range c.Hosts {
 		names := []string{"agent.yaml"}
