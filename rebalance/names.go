@@ -97,7 +97,8 @@ type BucketFailover = cluster.BucketFailover
 // answer. See [cluster.BucketFlushed].
 type BucketFlushed = cluster.BucketFlushed
 
-// BucketKind says whether a bucket has files. See [cluster.BucketKind].
+// BucketKind specifies whether a bucket stores its documents on disk or only in memory. See
+// [cluster.BucketKind].
 type BucketKind = cluster.BucketKind
 
 // BucketPlan describes what happens to one bucket. See [cluster.BucketPlan].
@@ -132,7 +133,7 @@ type BucketTakenError = cluster.BucketTakenError
 // [cluster.ChainChanged].
 type ChainChanged = cluster.ChainChanged
 
-// ClusterIdentity tells clusters apart. See [cluster.ClusterIdentity].
+// ClusterIdentity identifies a cluster. See [cluster.ClusterIdentity].
 type ClusterIdentity = cluster.ClusterIdentity
 
 // Compaction says when nodes compact vbucket files. See [cluster.Compaction].
@@ -249,7 +250,7 @@ type IncompleteCopies = cluster.IncompleteCopies
 // See [cluster.JanitorBucketReport].
 type JanitorBucketReport = cluster.JanitorBucketReport
 
-// JanitorEnded is published when the run ends. See [cluster.JanitorEnded].
+// JanitorEnded is published when a janitor run ends. See [cluster.JanitorEnded].
 type JanitorEnded = cluster.JanitorEnded
 
 // JanitorError lists what the janitor could not repair in a bucket. See [cluster.JanitorError].
@@ -325,8 +326,7 @@ type MoveStarted = cluster.MoveStarted
 // MoveStatus is a move in progress. See [cluster.MoveStatus].
 type MoveStatus = cluster.MoveStatus
 
-// MoveStepped is published when a move reaches a step, and without a Step when it ends. See
-// [cluster.MoveStepped].
+// MoveStepped is published when a move reaches a step. See [cluster.MoveStepped].
 type MoveStepped = cluster.MoveStepped
 
 // MovesAborted is the error of a rebalance that ended as [Partial]. See [cluster.MovesAborted].
@@ -397,8 +397,8 @@ type NodeResource = cluster.NodeResource
 // [cluster.NodeRestartedError].
 type NodeRestartedError = cluster.NodeRestartedError
 
-// NodeRoom says whether a node has room for the copies that it gets: how much more of a resource it
-// will use, and how much it has left. See [cluster.NodeRoom].
+// NodeRoom reports whether a node has room for the copies that a rebalance would give it: how much
+// more of a resource the node will use, and how much it has left. See [cluster.NodeRoom].
 type NodeRoom = cluster.NodeRoom
 
 // NodeState says whether a node is working. See [cluster.NodeState].
@@ -441,8 +441,8 @@ type PromotionNotConfirmedError = cluster.PromotionNotConfirmedError
 // Rate is the speed of a rebalance, per second; 0 while unknown. See [cluster.Rate].
 type Rate = cluster.Rate
 
-// RebalanceBegan is published when the buckets and nodes are known, before anything changes.
-// See [cluster.RebalanceBegan].
+// RebalanceBegan is published once a rebalance has determined its buckets and nodes, before it
+// changes anything. See [cluster.RebalanceBegan].
 type RebalanceBegan = cluster.RebalanceBegan
 
 // RebalanceError says which bucket a rebalance failed in. See [cluster.RebalanceError].

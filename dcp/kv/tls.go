@@ -175,7 +175,7 @@ func (f *TLSFiles) read() (*tls.Config, tlsDigest, error) {
 	var contents [3][]byte
 	if (f.paths.Certificate == "") != (f.paths.Key == "") {
 		return nil, digest, &TLSFileError{
-			File: f.paths.Certificate + f.paths.Key, Err: errors.New("certificate and key are needed together"),
+			File: f.paths.Certificate + f.paths.Key, Err: errors.New("certificate and key must be set together"),
 		}
 	}
 	for i, path := range []string{f.paths.CA, f.paths.Certificate, f.paths.Key} {

@@ -62,7 +62,8 @@ type BucketSizeError struct {
 
 func (e *BucketSizeError) Error() string {
 	if e.Documents {
-		return fmt.Sprintf("its bucket %q has documents in %d vbuckets, not %d: create it with %d", e.Bucket, e.Has, e.Needed, e.Has)
+		return fmt.Sprintf("its bucket %q has documents in %d vbuckets, not %d: create the bucket with %d",
+			e.Bucket, e.Has, e.Needed, e.Has)
 	}
 	return fmt.Sprintf("its bucket %q has %d vbuckets, but %d are needed: "+
 		"delete the bucket there if nobody needs its data, or leave the node out",
@@ -128,9 +129,9 @@ type SeparateBucketsError struct {
 func (e *SeparateBucketsError) Error() string {
 	if e.Exists {
 		return fmt.Sprintf("the cluster has a bucket %q, and %s has served a standalone bucket of the same name: "+
-			"copy its documents and start it with an empty --data, or leave the node out", e.Bucket, strings.Join(e.Nodes, ", "))
+			"copy its documents and start the node with an empty --data, or leave the node out", e.Bucket, strings.Join(e.Nodes, ", "))
 	}
-	return fmt.Sprintf("%s have served different buckets %q without a manager: "+
+	return fmt.Sprintf("%s have each served a separate bucket %q without a manager: "+
 		"copy the documents to one of them and start the others with an empty --data, or leave the others out", strings.Join(e.Nodes,
 		" and "), e.Bucket)
 }

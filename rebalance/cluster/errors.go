@@ -302,7 +302,7 @@ var (
 	ErrNotMoving = errors.New("it is not being moved")
 	// ErrSwitchBegun means that the move is already switching to the new chain, so the new copy may
 	// be active. The move has to finish, which will not take long.
-	ErrSwitchBegun = errors.New("its switch has begun")
+	ErrSwitchBegun = errors.New("its switch to the new chain has begun")
 )
 
 // AbortRefused is returned by rebalance.Run.AbortMove if it did not abort the move.

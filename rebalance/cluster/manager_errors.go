@@ -130,7 +130,7 @@ type StoreUnconfirmedError struct {
 
 func (e *StoreUnconfirmedError) Error() string {
 	return fmt.Sprintf("the store was restored, and %s may have a newer map of %q: "+
-		"the bucket is left alone until they answer, or until you run %s",
+		"the bucket is left alone until those nodes answer, or until you run %s",
 		strings.Join(e.Nodes, ", "), e.Bucket, advice.StoreUnconfirmed(e.Bucket, e.Nodes).Command)
 }
 
@@ -143,6 +143,6 @@ type ExchangedNodesError struct {
 }
 
 func (e *ExchangedNodesError) Error() string {
-	return fmt.Sprintf("the addresses of %s are wrong: another node's copies of %q are there; the bucket is left alone until you run %s",
+	return fmt.Sprintf("the addresses of %s are wrong: they lead to another node's copies of %q; the bucket is left alone until you run %s",
 		advice.And(slices.Sorted(maps.Keys(e.Addrs))), e.Bucket, advice.Exchanged(e.Addrs).Command)
 }

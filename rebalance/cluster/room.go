@@ -69,7 +69,7 @@ func (r NodeRoom) String() string {
 		return fmt.Sprintf("%s will not keep all documents of %q in memory: it will receive %s more and has %s left",
 			r.Node, r.Bucket, needs, left)
 	case RoomUnknown:
-		return fmt.Sprintf("%s needs %s more %s; how much it has left is unknown", r.Node, needs, what)
+		return fmt.Sprintf("%s needs %s more %s; its free space is unknown", r.Node, needs, what)
 	}
 	return fmt.Sprintf("%s needs %s more %s and has %s left", r.Node, needs, what, left)
 }

@@ -171,7 +171,7 @@ func readBackup(r io.Reader) (entries []Entry, err error) {
 		line, err := lines.ReadBytes('\n')
 		// The last line needs no line end: its checksum shows that the backup is complete.
 		if errors.Is(err, io.EOF) && !json.Valid(line) {
-			return nil, &BackupError{fmt.Sprintf("it ends in line %d", number)}
+			return nil, &BackupError{fmt.Sprintf("it is truncated at line %d", number)}
 		}
 		if err != nil && !errors.Is(err, io.EOF) {
 			return nil, err

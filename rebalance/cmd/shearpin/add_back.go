@@ -85,7 +85,7 @@ func addedBack(node string, done client.AddedBack) string {
 	}
 	if done.DiscardDiverged {
 		text += "; the next rebalance deletes its copies that hold data missing on the active; " +
-			cmp.Or(done.Diverged, "none are known yet, and its report will say how much it has deleted")
+			cmp.Or(done.Diverged, "none are known yet, and the rebalance report will show how much was deleted")
 	}
 	return text
 }

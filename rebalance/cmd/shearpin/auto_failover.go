@@ -13,7 +13,7 @@ import (
 type (
 	autoFailoverCommand struct {
 		Show  autoFailoverShowCommand  `cmd:"" help:"Show the settings, and whether nodes that are down now will be failed over."`
-		Set   autoFailoverSetCommand   `cmd:"" default:"withargs" help:"Change settings, but leave automatic failover on or off. Without settings, this is the same as show."`
+		Set   autoFailoverSetCommand   `cmd:"" default:"withargs" help:"Change settings without turning automatic failover on or off. Without settings, this is the same as show."`
 		On    autoFailoverOnCommand    `cmd:"" help:"Fail over nodes that stay down when it is safe, and rebuild their replicas. Settings that you omit keep their values."`
 		Watch autoFailoverWatchCommand `cmd:"" help:"Dry run: fail nothing over, but report each decision and its reason in the status, events and metrics."`
 		Off   autoFailoverOffCommand   `cmd:"" help:"Turn off automatic failover."`

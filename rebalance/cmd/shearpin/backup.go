@@ -55,11 +55,11 @@ type (
 		sourceFlags
 
 		Bucket     string  `arg:"" help:"The bucket to write to. It must exist, and may have any name and number of vbuckets."`
-		Overwrite  bool    `help:"Replace documents that exist, even by older versions."`
+		Overwrite  bool    `help:"Replace existing documents, even with older versions."`
 		Delete     bool    `help:"Delete the documents that the backup has as deleted, even if they were written again since."`
 		DryRun     bool    `help:"Count what would be written, skipped and deleted, and change nothing."`
 		VBuckets   *string `name:"vbuckets" placeholder:"RANGES" help:"Only documents that belong to these vbuckets of the bucket, such as 0-99,512."`
-		BeforeLoss bool    `help:"Take each of the --vbuckets from the last backup before it lost all documents and was recreated empty."`
+		BeforeLoss bool    `help:"Take each of the --vbuckets from the last backup before that vbucket lost all documents and was recreated empty."`
 		Into       *string `placeholder:"SCOPE.COLLECTION" help:"Write the one selected collection into this collection, and create it if necessary."`
 		transferFlags
 
@@ -92,7 +92,7 @@ func (f *folderArgument) validate() error {
 type transferFlags struct {
 	accessFlags
 
-	Rate    config.Rate   `placeholder:"RATE" help:"Limit on the documents transferred, such as 20MiB/s. Default: none."`
+	Rate    config.Rate   `placeholder:"RATE" help:"Limit on the transfer rate of documents, such as 20MiB/s. Default: none."`
 	Timeout time.Duration `default:"5m" help:"Give up if a vbucket is unavailable or makes no progress for this long (${default})."`
 	JSON    bool          `name:"json" help:"Print the result as JSON on standard output."`
 }

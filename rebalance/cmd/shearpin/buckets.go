@@ -61,7 +61,7 @@ type bucketsCreateCommand struct {
 	VBuckets  int          `name:"vbuckets" default:"1024" help:"Number of vbuckets; cannot be changed later (${default})."`
 	Replicas  int          `default:"1" help:"Number of replicas, 0 to 3 (${default})."`
 	Quota     config.Quota `placeholder:"SIZE" help:"Memory quota per node, such as 512MiB or 2GiB (256MiB)."`
-	QuotaMiB  int64        `name:"quota-mib" hidden:"" help:"The same in MiB."`
+	QuotaMiB  int64        `name:"quota-mib" hidden:"" help:"Like --quota, but in MiB."`
 	Directory string       `placeholder:"DIR" help:"Where each node stores the bucket, as a path on that node."`
 
 	Kind     rebalance.BucketKind `placeholder:"KIND" help:"persistent (default), or ephemeral: only in memory, so a restart empties a node's copies. Cannot be changed later."`
@@ -74,7 +74,7 @@ type bucketsCreateCommand struct {
 
 // bucketSettingFlags are the flags for [rebalance.BucketSettings].
 type bucketSettingFlags struct {
-	MaxTTL             string `name:"max-ttl" placeholder:"TIME" help:"Longest life of a document, such as 90m or 30d, or none (default)."`
+	MaxTTL             string `name:"max-ttl" placeholder:"TIME" help:"Maximum lifetime of a document, such as 90m or 30d, or none (default)."`
 	MinDurability      string `placeholder:"LEVEL" help:"Make all writes durable: majority, majority_and_persist_active, persist_to_majority, or none (default)."`
 	Compression        string `placeholder:"MODE" help:"Compression in memory: off, passive (default) or active."`
 	TombstoneAge       string `placeholder:"TIME" help:"How long deletions are remembered, or default: 3d, and up to 1d if ephemeral."`
@@ -115,7 +115,7 @@ type bucketsEditCommand struct {
 	Compaction *compactionChoice `placeholder:"PERCENT" help:"Compact a file when this percentage of it is unused; off for never, or default for the cluster's setting."`
 
 	Copy     *rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp streams documents; files copies data files, and needs full_eviction."`
-	Eviction rebalance.Eviction    `placeholder:"POLICY" help:"Choose between the eviction policies of engines that disagree."`
+	Eviction rebalance.Eviction    `placeholder:"POLICY" help:"The eviction policy to keep if the engines have different ones."`
 
 	bucketSettingFlags
 	confirmation
@@ -268,7 +268,7 @@ func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketSt
 	}
 	screen.Buckets(rebalance.Status{Buckets: []rebalance.BucketStatus{b}})
 	screen.Step("the settings for compaction and copying come from the store, " +
-		"and so do the others if all engines had restarted; check them")
+		"and so do the other settings if all engines had restarted; check them")
 }
 
 // standalone adopts the bucket into the store of --config.

@@ -39,7 +39,7 @@ type (
 	etcdJoinCommand    struct {
 		etcdFlags
 
-		Check bool `help:"Change nothing, but fail if another member knows that this machine was one and has lost its data."`
+		Check bool `help:"Change nothing, but fail if another member knows that this machine was a member and has lost its data."`
 	}
 	etcdRemoveCommand struct {
 		etcdFlags

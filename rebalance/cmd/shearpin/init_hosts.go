@@ -14,7 +14,7 @@ type hostFlags struct {
 	Addresses []string `sep:"none" placeholder:"NAME=ADDRESS,..." help:"${addresses}"`
 	Folder    string   `placeholder:"DIR" help:"The folder for the files of all machines. Default: ./cluster."`
 	SSHUser   string   `name:"ssh-user" placeholder:"NAME" help:"Log in as this user with sudo, instead of root. The folder remembers it."`
-	Managers  int      `placeholder:"N" help:"Number of managers, on the first machines: 1, or 3 with etcd. Default: 3 if there are enough machines. 1 can grow to 3 later."`
+	Managers  int      `placeholder:"N" help:"Number of managers, on the first machines: 1, or 3 with etcd. Default: 3 if there are enough machines. You can go from 1 to 3 later."`
 	Daemon    string   `placeholder:"PATH" help:"Path of the engine on the machines (/opt/couchbase/bin/memcached). For a trial, --daemon=embedded runs Shearpin's own KV node."`
 
 	change hostChange
@@ -100,7 +100,7 @@ func (c *initCommand) validateReplacement() error {
 		return err
 	case others, c.bucketFlags != (bucketFlags{}), c.ReplaceCA != "" && c.ReplaceSecrets:
 		return errors.New("--replace-ca and --replace-secrets cannot be combined with each other, " +
-			"or with other flags than --folder and --ssh-user")
+			"or with flags other than --folder and --ssh-user")
 	}
 	flags := c.script()
 	return flags.validate()

@@ -22,7 +22,7 @@ type machinesCommand struct {
 	Renew         machinesRenewCommand   `cmd:"" help:"Renew the certificates of all machines."`
 	ReplaceCA     machinesCACommand      `cmd:"" name:"replace-ca" help:"Replace the CAs and all keys, in three steps. See the runbook."`
 	ReplaceLogins machinesSecretsCommand `cmd:"" name:"replace-secrets" help:"Replace the engines' password and the tokens."`
-	Update        machinesUpdateCommand  `cmd:"" help:"Bring the folder up to date with the changes that were made from other copies."`
+	Update        machinesUpdateCommand  `cmd:"" help:"Bring the folder up to date with the changes that were made from other copies of it."`
 	Cancel        machinesCancelCommand  `cmd:"" help:"Put the folder back as it was before --script, if the script has not changed a machine."`
 	Seal          machinesSealCommand    `cmd:"" hidden:"" help:"Print the encrypted copy of the folder that the machines keep."`
 	Step          machinesStepCommand    `cmd:"" hidden:"" help:"Make a decision for a running plan."`
@@ -108,7 +108,7 @@ type (
 	machinesReplaceCommand struct {
 		newMachineFlags
 
-		Old string   `arg:"" help:"The name of the old machine, or several names with commas."`
+		Old string   `arg:"" help:"The name of the old machine, or several comma-separated names."`
 		New []string `arg:"" sep:"none" help:"The new machines, each as NAME=ADDRESS or NAME=ADDRESS,GROUP. They may reuse old names and addresses."`
 	}
 	machinesRetireCommand struct {

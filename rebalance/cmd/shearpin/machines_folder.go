@@ -111,7 +111,7 @@ type (
 	machinesUpdateCommand struct {
 		folderFlags
 
-		From string `placeholder:"NAME" help:"The machine to follow, if the machines disagree about the last change."`
+		From string `placeholder:"NAME" help:"The machine to update from, if the machines disagree about the last change."`
 	}
 	machinesCancelCommand struct {
 		Folder string `default:"cluster" placeholder:"DIR" help:"The folder that init wrote (${default})."`
@@ -153,7 +153,7 @@ func (c *machinesUpdateCommand) update(s streams) (updated bool, exit int) {
 	case change == "":
 		fmt.Fprintf(s.out, "%s is up to date with the machines that answer.\n", c.Folder)
 	default:
-		fmt.Fprintf(s.out, "Fetched from %s\nThe files that this has replaced are in %s.\n", change, folder.Outdated(c.Folder))
+		fmt.Fprintf(s.out, "Fetched from %s\nThe replaced files are in %s.\n", change, folder.Outdated(c.Folder))
 	}
 	return change != "", exitComplete
 }

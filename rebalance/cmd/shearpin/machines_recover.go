@@ -15,7 +15,7 @@ import (
 type machinesRecoverCommand struct {
 	newMachineFlags
 
-	Lost   string   `arg:"" help:"The names of all lost machines, with commas."`
+	Lost   string   `arg:"" help:"The names of all lost machines, comma-separated."`
 	New    []string `arg:"" optional:"" sep:"none" help:"The new machines, each as NAME=ADDRESS or NAME=ADDRESS,GROUP. They may reuse old names and addresses."`
 	Backup string   `placeholder:"FILE" help:"A backup of the store on the surviving manager's machine. Default: its etcd, or else its nightly backup, or else the nodes."`
 }

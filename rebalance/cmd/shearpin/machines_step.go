@@ -17,7 +17,7 @@ import (
 // standard input.
 type (
 	machinesStepCommand struct {
-		CheckNodes checkNodesCommand `cmd:"" help:"Fail if the cluster has other nodes."`
+		CheckNodes checkNodesCommand `cmd:"" help:"Fail if the cluster has unexpected nodes."`
 		HadBackups hadBackupsCommand `cmd:"" help:"Print whether a bucket has been backed up: yes or no."`
 		Inherit    inheritCommand    `cmd:"" help:"Print an archive of a host's files, with the settings of a running machine."`
 	}
@@ -30,7 +30,7 @@ type (
 		folderFlags
 
 		Name string `arg:"" help:"The host."`
-		List bool   `help:"Only print the files that the settings name, quoted for the shell."`
+		List bool   `help:"Only print the files that the settings refer to, quoted for the shell."`
 	}
 )
 

@@ -117,7 +117,7 @@ func (c *nodesRetireCommand) check(s streams) int {
 	_, exit := wait.await(s)
 	if exit == exitComplete {
 		printAnswer(&c.managerFlags, s, map[string][]string{"can_retire": c.Names},
-			fixedText[map[string][]string]("%s can be taken out", advice.And(c.Names)))
+			fixedText[map[string][]string]("%s can be removed", advice.And(c.Names)))
 	}
 	return exit
 }

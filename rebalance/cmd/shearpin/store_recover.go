@@ -114,7 +114,7 @@ func (c *storeRecoverCommand) oldStore(ctx context.Context, prefix, nightly stri
 	}
 	old := store.NewMemory()
 	if err := store.Restore(ctx, bytes.NewReader(text), old); err != nil {
-		return nil, fmt.Errorf("%s: %w. Name another backup with --backup; a nightly one is skipped if you rename it", path, err)
+		return nil, fmt.Errorf("%s: %w. Choose another backup with --backup; to skip a nightly backup, rename it", path, err)
 	}
 	fmt.Fprintf(s.out, "The store is taken from %s. Later changes to users and settings are lost.\n", path)
 	return old, nil

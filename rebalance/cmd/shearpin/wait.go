@@ -29,7 +29,7 @@ type waitCommand struct {
 	Settled  bool          `help:"Wait until a machine can be spared: healthy and balanced for 6 s, with all managers, no failed-over node and no maintenance window."`
 	Buckets  []string      `placeholder:"BUCKET" help:"Wait until these buckets exist and serve clients."`
 	Timeout  time.Duration `default:"5m" help:"Give up after this time (${default})."`
-	Verbose  bool          `env:"SHEARPIN_WAIT_VERBOSE" help:"Say every 10 s what is still missing."`
+	Verbose  bool          `env:"SHEARPIN_WAIT_VERBOSE" help:"Print the unmet conditions every 10 s."`
 
 	// also is a hook for other commands that wait. It returns additional unmet conditions.
 	also func(client.Status) []string

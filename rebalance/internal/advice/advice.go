@@ -44,7 +44,7 @@ func NeededNodesDown(nodes []string, losses string) Advice {
 // NeededNodesLost is the alternative to [NeededNodesDown]. Its command changes nothing.
 func NeededNodesLost(nodes []string) Advice {
 	return Advice{
-		"If you have to go on without " + And(nodes) + ", see what that may lose. To accept the loss, repeat the command without --check",
+		"If you have to go on without " + And(nodes) + ", check what may be lost. To accept the loss, repeat the command without --check",
 		failover(nodes) + " --allow-unsafe --check",
 	}
 }
@@ -140,7 +140,7 @@ func Diverged(node string) Advice {
 
 // Saved is for the changes of diverged copies that were saved in a folder.
 func Saved(folder string) Advice {
-	return Advice{"To see them, run this on that machine", command("backup show", folder)}
+	return Advice{"To see the saved changes, run this on that machine", command("backup show", folder)}
 }
 
 // DivergedHasMore is the alternative to [Diverged] if some of the node's diverged copies have more
@@ -213,7 +213,7 @@ func QuotaForRestore(bucket string, bytes int64) Advice {
 // in the store.
 func OtherDirectory(bucket string) Advice {
 	return Advice{
-		"Restart no engine. Take the directory that most nodes use, and replace any node that still differs",
+		"Don't restart any engine. Adopt the directory that most nodes use, and replace any node that still differs",
 		command("buckets adopt", bucket),
 	}
 }
@@ -280,7 +280,7 @@ func Leaving(nodes, keep, buckets []string) Advice {
 	if len(buckets) > 0 {
 		args = append(args, "--bucket", strings.Join(buckets, ","))
 	}
-	return Advice{"Finish taking " + And(nodes) + " out; any other rebalance cancels that", command("rebalance", args...)}
+	return Advice{"Finish taking " + And(nodes) + " out; any other rebalance cancels the removal", command("rebalance", args...)}
 }
 
 // NotEmptied is for a node that should be empty but isn't, after a rebalance of some buckets only.
@@ -464,7 +464,7 @@ func TooFewManagers() Advice {
 func NoManager() Advice { return Advice{"Start a manager", command("serve")} }
 
 // NoConfiguration is for a manager whose configuration file is missing.
-func NoConfiguration() Advice { return Advice{"Write one to start from", command("init")} }
+func NoConfiguration() Advice { return Advice{"Write an initial configuration", command("init")} }
 
 // Configured is for a configuration file that has just been written.
 func Configured(file string) Advice {

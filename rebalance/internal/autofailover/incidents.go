@@ -87,7 +87,7 @@ func recordRefusal(h *catalog.Healing, d *cluster.AutoFailoverDecision, seen []c
 func remedy(d *cluster.AutoFailoverDecision) string {
 	switch d.Refused {
 	case cluster.RefusedMaintenance:
-		return "Start " + advice.And(d.Nodes) + ", or end the maintenance"
+		return "Start " + advice.And(d.Nodes) + ", or end the maintenance window"
 	case cluster.RefusedMaxNodes:
 		return "Start " + advice.And(d.Nodes) + ", fail over by hand, or raise max_nodes or reset the count"
 	case cluster.RefusedNoMajority:
@@ -162,7 +162,7 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 		}
 		h.EndReturn(name)
 		h.AddStep(i, f.At,
-			fmt.Sprintf("%s will not be added back automatically, because rebalance %s was taking it out", name, h.Leaving.Rebalance))
+			fmt.Sprintf("%s will not be added back automatically, because rebalance %s was removing it", name, h.Leaving.Rebalance))
 	}
 }
 

@@ -309,7 +309,7 @@ func (c *creation) finish(ctx context.Context) error {
 		if x.Manifest = newest.Text; newest.Text != nil && newest.UID >= needed {
 			return 0, nil
 		}
-		return 1, cmp.Or(err, fmt.Errorf("the nodes have version %d, but the vbuckets have seen %d", newest.UID, needed))
+		return 1, cmp.Or(err, fmt.Errorf("the nodes have manifest version %d, but the vbuckets have seen version %d", newest.UID, needed))
 	})
 	if err != nil {
 		return fmt.Errorf("the collections manifest: %w", err)

@@ -75,7 +75,7 @@ func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what
 	const mostVBuckets = 1 << 16
 	for _, tail := range what.Tails {
 		if int(tail.VB) >= what.VBuckets || what.VBuckets > mostVBuckets {
-			return fmt.Errorf("a bucket can't have %d vbuckets and a vbucket %d", what.VBuckets, tail.VB)
+			return fmt.Errorf("a bucket with %d vbuckets can't have vbucket %d", what.VBuckets, tail.VB)
 		}
 	}
 	x.VBuckets = make([]vbucket, what.VBuckets)

@@ -79,7 +79,7 @@ func (s *source) suggestEarlier(ctx context.Context, wanted func(change) bool, f
 	if lost := s.index.Emptied; len(lost) > 0 && s.chain != nil {
 		if before := beforeLoss(s.entries, s.index.identity(), lost[0], nil); len(before) > 1 {
 			s.warnf("backup %d was made after the vbuckets %s had lost all documents; "+
-				"unless those had been restored by then, also restore --backup %d --vbuckets %[2]s",
+				"unless those documents had been restored by then, also restore --backup %d --vbuckets %[2]s",
 				s.number, rangesOf(lost), s.entries[before[0]].number)
 		}
 	}
@@ -90,9 +90,10 @@ func (s *source) suggestEarlier(ctx context.Context, wanted func(change) bool, f
 	switch number, vb := s.search(ctx, empty, wanted); {
 	case number == 0:
 	case foundAny:
-		s.warnf("backup %d has no documents in some vbuckets, such as %d, but backup %d has; --backup chooses it", s.number, vb, number)
+		s.warnf("backup %d has no documents in some vbuckets, such as %d, but backup %d does; select it with --backup",
+			s.number, vb, number)
 	default:
-		s.warnf("backup %d has none of the selected documents, but backup %d has some; --backup chooses it", s.number, number)
+		s.warnf("backup %d has none of the selected documents, but backup %d has some; select it with --backup", s.number, number)
 	}
 }
 

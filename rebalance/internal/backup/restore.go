@@ -128,7 +128,7 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 	done = r.counts.result(s, policy.DryRun)
 	done.Collections, done.Evicted = created, r.hasEvicted
 	if key := r.tooBig.Load(); key != nil && err == nil {
-		err = fmt.Errorf("documents are too big for the bucket, such as %q", *key)
+		err = fmt.Errorf("some documents, such as %q, are too big for the bucket", *key)
 	}
 	return done, errors.Join(err, s.skippedError())
 }

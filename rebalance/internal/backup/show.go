@@ -74,7 +74,7 @@ func Show(ctx context.Context, from Source, w io.Writer) error {
 	}
 	err = out.Flush()
 	if skipped[dropped] > 0 {
-		s.warnf("skipped %d whose collection was dropped before the backup", skipped[dropped])
+		s.warnf("skipped %d documents whose collection was dropped before the backup", skipped[dropped])
 	}
 	return cmp.Or(err, s.skippedError(), s.missingKeys())
 }

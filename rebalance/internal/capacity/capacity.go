@@ -247,7 +247,7 @@ func QuotaWarning(m health.Memory, quota uint64) string {
 	percent := 100 * m.Documents / max(quota, 1)
 	switch {
 	case m.Ejects == health.EjectsValues && percent > keysShare:
-		return fmt.Sprintf("its keys alone take %d%% of it, and if they don't fit after a restart, clients are refused", percent)
+		return fmt.Sprintf("its keys alone take %d%% of the quota, and if they don't fit after a restart, clients are refused", percent)
 	case m.Documents > quota:
 		return fmt.Sprintf("its documents take %d%% of it, so it refuses writes", percent)
 	}

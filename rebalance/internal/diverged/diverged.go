@@ -28,7 +28,7 @@ type Saver interface {
 }
 
 // ErrCannotSave means that a node's changes can't be saved until its setup changes.
-var ErrCannotSave = errors.New("saving is not set up")
+var ErrCannotSave = errors.New("saving diverged changes is not set up")
 
 // Mark is the marker for a diverged copy whose changes are being saved, or have been saved. It only
 // applies while the copy's high seqno equals High.

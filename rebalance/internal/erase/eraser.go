@@ -289,7 +289,7 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 			return result, err
 		}
 		loss := cluster.PossibleLoss{
-			Since: erasure.Flushed, Reason: "the active was out of reach during the flush, and was only erased later",
+			Since: erasure.Flushed, Reason: "the active was unreachable during the flush, and was only erased later",
 		}
 		for vb, chain := range doc.Map {
 			if chain.Active() == node {

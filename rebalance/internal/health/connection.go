@@ -270,7 +270,7 @@ func Diagnose(err error) Trouble {
 		return Trouble{Problem: cluster.NodeFrozen} // the state machine adds the time
 	case errors.As(cause, &malformed) && greeting(malformed) != "":
 		return Trouble{
-			Problem: cluster.NodeForeign, Reason: fmt.Sprintf("the service on %s is not a KV engine: it says %q", at, greeting(malformed)),
+			Problem: cluster.NodeForeign, Reason: fmt.Sprintf("the service on %s is not a KV engine: it sent %q", at, greeting(malformed)),
 		}
 	case errors.As(cause, &malformed), errors.As(cause, &protocol):
 		return Trouble{Problem: cluster.NodeForeign, Reason: fmt.Sprintf("the service on %s is not a KV engine: %v", at, cause)}
@@ -279,11 +279,11 @@ func Diagnose(err error) Trouble {
 			Problem: cluster.NodeRefused, Reason: fmt.Sprintf("%s closes connections: the engine is starting or shutting down", at),
 		}
 	case refused.Step == kv.StepTLS:
-		return Trouble{Problem: cluster.NodeTLS, Reason: fmt.Sprintf("no TLS with %s: %v", at, cause)}
+		return Trouble{Problem: cluster.NodeTLS, Reason: fmt.Sprintf("TLS with %s failed: %v", at, cause)}
 	case errors.As(cause, &login) && errors.Is(cause, mcbp.StatusAuthError):
 		return Trouble{Problem: cluster.NodeLogin, Reason: fmt.Sprintf("%s refuses the user %q or its password", at, login.User)}
 	case refused.Step == kv.StepSASL:
-		return Trouble{Problem: cluster.NodeLogin, Reason: fmt.Sprintf("no login at %s: %v", at, cause)}
+		return Trouble{Problem: cluster.NodeLogin, Reason: fmt.Sprintf("login at %s failed: %v", at, cause)}
 	}
 	return Trouble{Problem: cluster.NodeOther, Reason: fmt.Sprintf("%s: %v", at, err)}
 }

@@ -472,7 +472,7 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 			f.Reason = "its buckets can't be created again, because " + n.Machine.Unwritable
 		}
 		if disk := n.Machine.Disk; f.Problem == cluster.NodeWarmingUp && disk.Size > 0 && disk.Free < minFreeDisk {
-			f.Reason += "; its disk is full, and after a clean stop the warm-up waits for room"
+			f.Reason += "; its disk is full, and after a clean stop the warm-up waits for free space"
 		}
 		return down(f, now)
 	}

@@ -26,5 +26,5 @@ func (m *Monitor) refusal(node string) string {
 	if len(buckets) > 1 {
 		which = fmt.Sprintf("%d buckets", len(buckets))
 	}
-	return "its disk took no writes during the warm-up of " + which + ", so it refuses clients until there is room for another warm-up"
+	return "its disk accepted no writes during the warm-up of " + which + ", so it refuses clients until there is room for another warm-up"
 }

@@ -127,7 +127,7 @@ func logEntries(event cluster.Event) []cluster.LoggedEvent {
 	case cluster.FilesCompacted:
 		return one(cluster.LoggedEvent{
 			Type: "filesCompacted", At: e.At, Bucket: e.Bucket, Node: e.Node, Count: e.Files,
-			Reason: fmt.Sprintf("%d bytes became %d, %d files failed", e.Before, e.After, e.Failed),
+			Reason: fmt.Sprintf("%d bytes compacted to %d, %d files failed", e.Before, e.After, e.Failed),
 		})
 	case cluster.NodeChanged:
 		return one(cluster.LoggedEvent{

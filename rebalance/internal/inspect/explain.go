@@ -239,7 +239,7 @@ func (f *vbucketFacts) explainHeld(e *cluster.Explanation) (found []cluster.Find
 		found = append(found, cluster.Finding{Code: cluster.FoundHeld, Text: sentence(why.Error()), Remedies: f.releaseAdvice(why)})
 	case e.Chain.Active() == vbmap.Undefined:
 		found = append(found, cluster.Finding{
-			Code: cluster.FoundLost, Text: "The map has no active for it: clients can neither read nor write it.",
+			Code: cluster.FoundLost, Text: "The map has no active for this vbucket: clients can neither read nor write it.",
 			Remedies: f.recoveryAdvice(),
 		})
 	}
@@ -339,7 +339,7 @@ func (f *vbucketFacts) explainSilent(e *cluster.Explanation) (found []cluster.Fi
 		case others:
 			finding.Text += " It has the active, so clients can neither read nor write this vbucket."
 		default:
-			finding.Text += " No other copy answers: without this node, its documents are lost."
+			finding.Text += " No other copy answers: without this node, the vbucket's documents are lost."
 		}
 		finding.Remedies = f.startOrFailOver(silent)
 		found = append(found, finding)
@@ -494,7 +494,9 @@ func (f *vbucketFacts) explainWaiting(e *cluster.Explanation, p cluster.Progress
 		}
 		return cluster.Finding{Code: cluster.FoundInPlace, Text: text}
 	case e.Target == nil:
-		return cluster.Finding{Code: cluster.FoundInPlace, Text: "The running rebalance leaves it where it is, or has moved it already."}
+		return cluster.Finding{
+			Code: cluster.FoundInPlace, Text: "The running rebalance leaves this vbucket where it is, or has moved it already.",
+		}
 	}
 	text := fmt.Sprintf("It will move to %v, but its turn has not come: %d of %d moves are done", e.Target, p.MovesDone, p.MovesPlanned)
 	finding := cluster.Finding{Code: cluster.FoundWaiting, Text: text}
@@ -513,7 +515,7 @@ func (f *vbucketFacts) explainWaiting(e *cluster.Explanation, p cluster.Progress
 		finding.Text += " The rebalance is paused."
 		finding.Remedies = remedies(advice.Paused())
 	case cluster.Stopping:
-		finding.Text += " The rebalance is being stopped, so it will stay."
+		finding.Text += " The rebalance is being stopped, so the vbucket will not move."
 	}
 	return finding
 }

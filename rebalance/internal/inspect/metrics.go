@@ -247,13 +247,13 @@ var (
 	machineMemoryDesc = newDesc("shearpin_node_machine_memory_bytes",
 		"Memory of the node's machine, or the limit of its engine's cgroup.", "node")
 	machineAvailableDesc = newDesc("shearpin_node_machine_memory_available_bytes",
-		"Memory that the node's engine can still get.", "node")
+		"Memory still available to the node's engine.", "node")
 	clockOffsetDesc = newDesc("shearpin_node_clock_offset_seconds",
 		"How far the clock of the node's machine is ahead of the manager's, at least.", "node")
 	connectionsDesc = newDesc("shearpin_node_connections",
 		"Connections to the node's engine, by pool: user, system.", "node", "pool")
 	connectionsLimitDesc = newDesc("shearpin_node_connections_limit",
-		"Connections that the node's engine accepts, by pool: user, system.", "node", "pool")
+		"Connection limit of the node's engine, by pool: user, system.", "node", "pool")
 	agentConnectedDesc = newDesc("shearpin_node_agent_connected",
 		"Whether the node's agent accepts commands. It is missing if the node has none.", "node")
 )
@@ -305,7 +305,7 @@ var (
 	autoFailoverDesc = newDesc("shearpin_auto_failover_nodes",
 		"Nodes that have been down for too long, by the decision: fail_over, or the reason why not.", "decision")
 	refusedDesc = newDesc("shearpin_auto_failover_refused",
-		"1 while an automatic failover is refused; missing otherwise, and in the mode watch.", "reason")
+		"1 while an automatic failover is refused; missing otherwise, and in watch mode.", "reason")
 	waitingDesc = newDesc("shearpin_auto_failover_waiting",
 		"1 for each bucket whose automatic failover is refused for a reason of its own.", "bucket")
 	countDesc = newDesc("shearpin_auto_failover_count",

@@ -62,7 +62,7 @@ func (s saver) Save(ctx context.Context, node string, request workercmd.Save) er
 	case errors.Is(err, remote.ErrOldAgent):
 		return fmt.Errorf("%w: %w", diverged.ErrCannotSave, err)
 	case saved.Nowhere && hasAgent:
-		return fmt.Errorf("%w: the agent has no state file, and so no folder to save them in", diverged.ErrCannotSave)
+		return fmt.Errorf("%w: the agent has no state file, and so no folder to save the changes in", diverged.ErrCannotSave)
 	case saved.Nowhere:
 		return fmt.Errorf("%w: Config.DivergedFolder is empty", diverged.ErrCannotSave)
 	case err != nil || saved.Folder == "":

@@ -164,7 +164,7 @@ func checkTakeOver(config cluster.BucketConfig) error {
 			cluster.ErrInvalidSetting, config.Name)
 	}
 	if settings.MaxTTL(config.BucketSettings) > 0 {
-		return fmt.Errorf("%w: a node has documents in bucket %q: create it without max_ttl, and then edit it",
+		return fmt.Errorf("%w: a node has documents in bucket %q: create the bucket without max_ttl, and then edit it",
 			cluster.ErrInvalidSetting, config.Name)
 	}
 	return nil

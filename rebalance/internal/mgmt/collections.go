@@ -29,7 +29,7 @@ type Collections interface {
 
 var (
 	// ErrManifestChanged means that the manifest was changed concurrently.
-	ErrManifestChanged = errors.New("the collections were changed meanwhile")
+	ErrManifestChanged = errors.New("the collections were changed concurrently")
 	// ErrIncomplete means that some nodes don't have the manifest yet. They get it later.
 	ErrIncomplete = errors.New("not all nodes have the collections manifest yet")
 )

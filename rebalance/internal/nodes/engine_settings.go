@@ -55,7 +55,7 @@ func (c *Creator) KeepSettings(ctx context.Context, nodes []string, asked cluste
 		}
 		if used, err := c.Used(ctx, node, config.Name); err != nil || used {
 			return asked, cmp.Or(err,
-				fmt.Errorf("%w: %s has documents in bucket %q, with max_ttl %s: create it with that value, and then edit it",
+				fmt.Errorf("%w: %s has documents in bucket %q, with max_ttl %s: create the bucket with that value, and then edit it",
 					cluster.ErrInvalidSetting, node, config.Name, theirs.MaxTTL))
 		}
 	}

@@ -62,7 +62,7 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 			// dropped when the node is added back.
 			if member, _ := n.Members.Member(node.Name); member.Membership == cluster.FailedOver {
 				nodeHealth.Problem, nodeHealth.Reason = cluster.NodeFull,
-					"its disk was full before its engine restarted, and no agent has measured it since; "+
+					"its disk was full before its engine restarted, and no agent has measured the disk since; "+
 						"add the node back once there is room"
 			}
 		}

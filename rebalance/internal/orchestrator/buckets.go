@@ -207,7 +207,7 @@ func (c *Control) checkEdit(ctx context.Context, doc store.BucketDoc, edit clust
 	if documents, uncounted := c.countDocuments(ctx, doc); documents == 0 && uncounted == 0 {
 		return nil
 	}
-	return fmt.Errorf("max_ttl also applies to the documents that %q has already: once a rebalance or repair has copied one, "+
+	return fmt.Errorf("max_ttl also applies to the existing documents in %q: once a rebalance or repair has copied a document, "+
 		"it expires within %s; %w", doc.Name, after.MaxTTL, cluster.ErrExpiryNotConfirmed)
 }
 
@@ -325,7 +325,7 @@ func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, er
 	limits := c.LimitsOf(doc)
 	config, err := c.Creator.Config(ctx, bucket)
 	if config.Kind == cluster.Ephemeral { // the user may not have asked for that, if the engines already had the bucket
-		limits = append(limits, "it is ephemeral: a vbucket loses its documents if the engines with its copies all stop, even cleanly")
+		limits = append(limits, "it is ephemeral: a vbucket loses its documents if all engines that hold its copies stop, even cleanly")
 	} else if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return nil, err
 	}

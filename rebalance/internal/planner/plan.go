@@ -103,7 +103,7 @@ func checkSameMap(p *cluster.BucketPlan, doc store.BucketDoc, nodes []string) er
 	case doc.UUID != p.UUID:
 		return changed("it has UUID %s, had %s", doc.UUID, p.UUID)
 	case len(p.Target) != doc.VBuckets:
-		return changed("it has %d vbuckets, the plan %d", doc.VBuckets, len(p.Target))
+		return changed("it has %d vbuckets, but the plan has %d", doc.VBuckets, len(p.Target))
 	}
 	moves := vbmap.Diff(doc.Map, p.Target)
 	if digestOf(doc) != p.Digest {

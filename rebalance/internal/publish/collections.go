@@ -32,7 +32,7 @@ type ManifestRefusedError struct {
 }
 
 func (e *ManifestRefusedError) Error() string {
-	return fmt.Sprintf("node %s refuses the collections: %v", e.Node, e.Err)
+	return fmt.Sprintf("node %s refuses the collections manifest: %v", e.Node, e.Err)
 }
 
 // Unwrap returns the node's answer.
@@ -40,7 +40,7 @@ func (e *ManifestRefusedError) Unwrap() error { return e.Err }
 
 var (
 	// errNewerManifest means that a node has got a newer manifest meanwhile.
-	errNewerManifest = errors.New("the node has newer collections")
+	errNewerManifest = errors.New("the node has a newer collections manifest")
 	errAlreadyStored = errors.New("the store already has this manifest or a newer one")
 )
 

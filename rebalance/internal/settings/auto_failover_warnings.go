@@ -77,7 +77,7 @@ func AutoFailoverWarnings(s cluster.AutoFailoverSettings, c Shape) (all []Warnin
 		fewest = slices.Min(replicas)
 	}
 	if s.RebuildAfter == cluster.Never && !c.Grouped && fewest < most { // the nodes of one group share no vbucket
-		most, why = fewest, "replicas are not rebuilt, and further nodes would have the last copies of some vbuckets"
+		most, why = fewest, "replicas are not rebuilt, and further failovers would remove the last copies of some vbuckets"
 	}
 	if s.MaxNodes > most {
 		warn("max_nodes", "max_nodes is %d, but no more than %d can be failed over automatically: %s", s.MaxNodes, most, why)

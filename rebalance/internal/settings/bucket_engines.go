@@ -149,7 +149,7 @@ func TakeOver(asked cluster.BucketConfig, reports Reports) (cluster.BucketConfig
 	b := Learn(asked, reports)
 	for _, s := range tracked(b.Kind) {
 		if s.In(b) == "" {
-			return b, invalidSetting(fmt.Sprintf("bucket %q already has %s %v: say which value it should have",
+			return b, invalidSetting(fmt.Sprintf("bucket %q already has %s %v: specify which value it should have",
 				b.Name, s.Name, s.tally(b, reports)))
 		}
 	}

@@ -30,9 +30,9 @@ func Run(t *testing.T, open func(t *testing.T) store.Store) {
 		"values are copies":                      testCopies,
 		"delete":                                 testDelete,
 		"list":                                   testList,
-		"of several writers one wins":            testWriters,
+		"only one of several writers wins":       testWriters,
 		"watch sees changes in order":            testWatch,
-		"a slow watcher sees the last":           testSlowWatch,
+		"a slow watcher sees the last value":     testSlowWatch,
 		"a watch ends with its context":          testWatchEnds,
 		"a context that has ended stops work":    testContext,
 		"a closed store refuses work":            testClosed,
@@ -231,12 +231,12 @@ func testWatch(t *testing.T, s store.Store) {
 	require.NoError(t, s.Delete(t.Context(), "dir/old", old))
 	last := put(t, s, "dir/b", "", 0)
 
-	assert.Equal(t, store.Change{Key: "dir/a", Value: []byte("1"), Revision: first}, next(t, changes), "not what was there before")
+	assert.Equal(t, store.Change{Key: "dir/a", Value: []byte("1"), Revision: first}, next(t, changes), "existing entries are not reported")
 	gone := next(t, changes)
 	assert.Equal(t, "dir/old", gone.Key)
 	assert.Nil(t, gone.Value)
 	assert.Greater(t, gone.Revision, aside)
-	assert.Equal(t, store.Change{Key: "dir/b", Value: []byte{}, Revision: last}, next(t, changes), "empty is not deleted")
+	assert.Equal(t, store.Change{Key: "dir/b", Value: []byte{}, Revision: last}, next(t, changes), "an empty value is not a deletion")
 	for _, key := range []string{"dir/a", "other", "dir/old", "dir/b"} {
 		assert.Equal(t, key, next(t, all).Key)
 	}

@@ -69,7 +69,7 @@ var (
 	errUnreadable = errors.New("the file is damaged, or is not an agent's state file; " +
 		"make sure that all managers that used to be the leader have stopped, then remove the file")
 	errStateNewer  = errors.New("the file was written by a newer release")
-	errStateTooBig = errors.New("the names are too long")
+	errStateTooBig = errors.New("the names are too long for the state file")
 )
 
 // openState opens the file of a node's agent, and creates it if there is none. With an empty path

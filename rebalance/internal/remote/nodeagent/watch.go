@@ -26,7 +26,9 @@ func (h *Host) newWatch() *health.Monitor {
 	})
 }
 
-func silent(n health.Node) error { return fmt.Errorf("node %s is silent (%s)", n.Name, n.Problem) }
+func silent(n health.Node) error {
+	return fmt.Errorf("node %s is unresponsive (%s)", n.Name, n.Problem)
+}
 
 func (h *Host) handleNodeChanged(change health.Change) {
 	switch {

@@ -100,7 +100,7 @@ func Server(h http.Handler, peers func() (*tls.Config, error)) *http.Server {
 type PlainError struct{ Addr string }
 
 func (e *PlainError) Error() string {
-	return fmt.Sprintf("%s can be reached from other machines: managers and agents need certificates there", e.Addr)
+	return fmt.Sprintf("%s can be reached from other machines: managers and agents need certificates on such an address", e.Addr)
 }
 
 // isLocal reports whether only this machine can connect to or from an address.

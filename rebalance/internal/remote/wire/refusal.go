@@ -46,7 +46,7 @@ func (e *WrongNode) Error() string {
 }
 
 func (e *OldTerm) Error() string {
-	return fmt.Sprintf("another manager has taken over: this one has term %v, the agent follows %v", e.Got, e.Current)
+	return fmt.Sprintf("another manager has taken over: this manager has term %v, the agent follows term %v", e.Got, e.Current)
 }
 
 func (e *TermTaken) Error() string {

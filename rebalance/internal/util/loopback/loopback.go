@@ -30,5 +30,5 @@ func SocketProblem(path string) string {
 	if len(path) <= maxSocketPath {
 		return ""
 	}
-	return fmt.Sprintf("%q has %d bytes; the path of a unix socket can have %d", path, len(path), maxSocketPath)
+	return fmt.Sprintf("%q has %d bytes; the path of a unix socket can have at most %d", path, len(path), maxSocketPath)
 }

@@ -223,7 +223,7 @@ func usersIn(ctx context.Context, storeBackup []byte) (accounts []byte, err erro
 // the job's folder.
 func (j *Job) save(s *settings, storeBackup []byte, config string) error {
 	if kv.CheckBucketName(s.Cluster.UUID) != nil {
-		return fmt.Errorf("the manager names its cluster %q, which is not a UUID", s.Cluster.UUID)
+		return fmt.Errorf("the manager identifies its cluster as %q, which is not a UUID", s.Cluster.UUID)
 	}
 	dir := filepath.Join(j.Folder, clustersDir, s.Cluster.UUID)
 	sealed, err := backup.Seal(s)

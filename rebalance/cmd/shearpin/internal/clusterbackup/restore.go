@@ -46,7 +46,8 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 	}
 	filled, err := j.withDocuments(ctx, status.Buckets)
 	if err == nil && len(filled) > 0 && status.Restoring.From != s.Cluster.UUID {
-		err = fmt.Errorf("the cluster has documents in %s, so nothing was restored; backup restore writes into a bucket that is in use",
+		err = fmt.Errorf("the cluster has documents in %s, so nothing was restored; "+
+			"use backup restore to write into a bucket that is in use",
 			strings.Join(filled, ", "))
 	}
 	if err != nil {

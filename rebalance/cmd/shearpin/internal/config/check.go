@@ -229,7 +229,7 @@ func AgentProblem(addr string) string {
 		return AddrProblem(addr)
 	}
 	if !filepath.IsAbs(path) || strings.Contains(path, ":") {
-		return fmt.Sprintf("%q must be unix: and an absolute path without colons", addr)
+		return fmt.Sprintf("%q must be unix: followed by an absolute path without colons", addr)
 	}
 	return loopback.SocketProblem(path)
 }

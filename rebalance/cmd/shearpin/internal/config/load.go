@@ -17,7 +17,7 @@ import (
 var (
 	adviceManager = "name your configuration with --config FILE, or write one to start from: " + advice.NoConfiguration().Command
 	adviceClient  = "say where the manager is, with --config FILE or --control SOCKET"
-	adviceAgent   = "name the agent's configuration with --config FILE; docs/examples/agent.yaml is one"
+	adviceAgent   = "name the agent's configuration with --config FILE; for an example, see docs/examples/agent.yaml"
 )
 
 // maxFile bounds the size of the file, in bytes.

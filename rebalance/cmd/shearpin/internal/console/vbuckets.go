@@ -76,7 +76,7 @@ func stream(s *rebalance.ExplainedStream) string {
 	case s.RetryAt.IsZero():
 		return "not " + s.From
 	}
-	return fmt.Sprintf("not %s, again at %s", s.From, trouble.Stamp(s.RetryAt))
+	return fmt.Sprintf("not %s, retry at %s", s.From, trouble.Stamp(s.RetryAt))
 }
 
 // formatHistory formats the newest branch of a copy's history, as in a failover log.

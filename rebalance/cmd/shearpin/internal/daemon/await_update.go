@@ -54,7 +54,7 @@ func (c *Config) checkUpdated(ctx context.Context, trusted *tls.Config, former s
 		return nil
 	}
 	if err := logIn(former); !errors.Is(err, mcbp.StatusAuthError) {
-		return cmp.Or(err, errors.New("it still accepts the former password"))
+		return cmp.Or(err, errors.New("the engine still accepts the old password"))
 	}
 	return nil
 }

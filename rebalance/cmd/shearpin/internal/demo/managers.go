@@ -87,7 +87,7 @@ func (mp *multiProcess) killLeader(ctx context.Context) error {
 
 // awaitLeader finds the leader, which is the only manager that accepts commands.
 func (mp *multiProcess) awaitLeader(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, electionTimeout, fmt.Errorf("no manager led within %v", electionTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, electionTimeout, fmt.Errorf("no manager became leader within %v", electionTimeout))
 	defer cancel()
 	for {
 		for _, m := range mp.managers {

@@ -22,7 +22,7 @@ type Options struct {
 	ValueSize  int           `default:"256" placeholder:"BYTES" help:"Size of each value (${default})."`
 	Writers    int           `default:"2" placeholder:"N" help:"Clients that keep updating documents (${default})."`
 	Seed       uint64        `default:"1" placeholder:"N" help:"Random seed for the values, the write order and the vbucket map (${default})."`
-	Fault      string        `default:"none" placeholder:"KIND" help:"Fault in the first rebalance: none, ${faults} (${default}). kill-node follows it, and implies --agents."`
+	Fault      string        `default:"none" placeholder:"KIND" help:"Fault in the first rebalance: none, ${faults} (${default}). kill-node happens after the rebalance, and implies --agents."`
 	FaultVB    int           `name:"fault-vb" default:"-1" placeholder:"VB" help:"The vbucket to inject the fault into; -1 picks the first suitable one (${default})."`
 	AddTimeout time.Duration `default:"2s" placeholder:"T" help:"Timeout for a DCP ADD_STREAM that makes no progress (${default})."`
 	Agents     bool          `help:"Run the engines, their agents and the manager as separate processes. Default: run everything in this process."`

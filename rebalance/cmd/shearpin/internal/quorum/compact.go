@@ -67,7 +67,7 @@ func shrink(ctx context.Context, c *clientv3.Client, report func(text string)) e
 	if err != nil {
 		return err
 	}
-	report(fmt.Sprintf("%s had %d MiB, and now has %d of at most %d MiB",
+	report(fmt.Sprintf("%s used %d MiB, and now uses %d of at most %d MiB",
 		endpoint, before.DbSize>>20, after.DbSize>>20, after.DbSizeQuota>>20))
 	if after.DbSizeQuota > 0 && after.DbSize >= after.DbSizeQuota {
 		return errors.New("it is still full: raise quota-backend-bytes in each member's etcd.yaml, " +

@@ -194,7 +194,7 @@ func isClosed(c <-chan struct{}) bool {
 }
 
 // errClosing refuses requests that come during Close.
-var errClosing = &client.Problem{Code: client.CodeClosing, Text: "the manager is closing"}
+var errClosing = &client.Problem{Code: client.CodeClosing, Text: "the manager is shutting down"}
 
 // answer runs a handler with a timeout, and sends its result.
 func answer(timeout time.Duration, status int, job jsonHandler) http.HandlerFunc {

@@ -29,7 +29,7 @@ func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness
 	case !isClosed(m.ready):
 		text := "some nodes have not answered yet"
 		if now := m.creating.Load(); now != nil {
-			text = fmt.Sprintf("some buckets of the configuration do not exist yet: %q is next", now.bucket)
+			text = fmt.Sprintf("some configured buckets do not exist yet: %q is next", now.bucket)
 		}
 		return client.Readiness{}, unready(text, downNodes(m.cluster.NodeStatuses()))
 	}

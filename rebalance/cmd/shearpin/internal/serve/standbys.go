@@ -33,7 +33,7 @@ func (r roster) classify() (standbys []client.Manager, strays []client.StrayMana
 		isListed, isUnverified := slices.Contains(r.listed, s.URL), s.ID == "" && len(r.leader.Retired) > 0
 		switch {
 		case s.URL != "" && len(r.listed) > 0 && !isListed:
-			stray(s, "it is not listed under the leader's key managers, yet it could become the leader")
+			stray(s, "it is not listed under managers in the leader's configuration, yet it could become the leader")
 		case isListed && isUnverified && r.isTaken(s.URL):
 			stray(s, "a manager of a newer release also has its URL, yet it could become the leader")
 		default:

@@ -184,7 +184,7 @@ func Erasing(all []cluster.Erasing) (found []Finding) {
 // Unflushed warns of nodes that have missed a flush.
 func Unflushed(nodes []string) string {
 	return advice.And(nodes) +
-		" may still serve clients. Writes that are acknowledged there will be erased as soon as the manager gets through"
+		" may still serve clients. Writes that are acknowledged there will be erased as soon as the manager regains contact"
 }
 
 // Configuration says where the cluster differs from its configuration file.

@@ -218,7 +218,7 @@ func (in *Inheritance) adoptFile(name string) string {
 	local, isInside := strings.CutPrefix(absolute, home)
 	if !isInside {
 		local = "inherited" + absolute
-		in.notef("%s gets %s of %s as %s", in.heir.Name, absolute, in.donor.Name, home+local)
+		in.notef("%s gets the file %s from %s, saved as %s", in.heir.Name, absolute, in.donor.Name, home+local)
 	}
 	issued := slices.Concat(in.cluster.KeyPairs(in.heir), []string{"ca", "etcd-ca"})
 	if !slices.ContainsFunc(issued, func(pair string) bool { return local == pair+".pem" || local == pair+".key" }) {

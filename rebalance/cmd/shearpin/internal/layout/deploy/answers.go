@@ -46,7 +46,7 @@ func HadBackups(answer []byte) (bool, error) {
 		Buckets []struct{ Backup struct{ Completed time.Time } }
 	}
 	if err := json.Unmarshal(answer, &status); err != nil || status.Error != nil {
-		return false, errors.Join(errors.New("no manager says whether there were backups"), err)
+		return false, errors.Join(errors.New("no manager reports whether there were backups"), err)
 	}
 	for _, b := range status.Buckets {
 		if !b.Backup.Completed.IsZero() {

@@ -25,7 +25,7 @@ func (pl Planner) TrustPlan(out, hosts []layout.Host, expired bool) *Plan {
 	p := pl.caPlan("trust", "1", out, "Clients keep working.")
 	managers, both := pl.ManagersAmong(hosts), privatePath(pl.dir, layout.BothCAs)
 	if pl.Managers > 1 {
-		p.requireUp("restarting another member of etcd would stop the managers for a few seconds, which --without NAME accepts",
+		p.requireUp("restarting another member of etcd would stop the managers for a few seconds; use --without NAME to accept this",
 			managers...)
 	}
 	for _, h := range hosts {
@@ -50,7 +50,7 @@ func (pl Planner) TrustPlan(out, hosts []layout.Host, expired bool) *Plan {
 // SwitchPlan is the plan to run after folder.Switch, which returns outKeys.
 func (pl Planner) SwitchPlan(out, hosts []layout.Host, outKeys []string) *Plan {
 	p := pl.caPlan("switch", "1", out, "Nothing restarts. Clients that don't trust the new CA yet can't connect any more.")
-	pl.requireTrust(p, "it may lack the new CAs, and would then be locked out, which --without NAME accepts", hosts)
+	pl.requireTrust(p, "it may lack the new CAs, and would then be locked out; use --without NAME to accept this", hosts)
 	pl.begin(p)
 	for _, h := range hosts {
 		p.add("Replace the keys and certificates of "+h.Name, withFiles(pl.dir, h, `replace ""`, pl.keyFiles(h)+"; await_engine"))

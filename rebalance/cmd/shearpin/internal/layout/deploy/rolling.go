@@ -156,7 +156,7 @@ func (pl Planner) AbandonPlan(work Rolling) *Plan {
 		r.add(h.Name+": start the engine, add it back, and rebalance", locally(start+";", r.addBack(h)+";", r.rebalanceWhenUp()),
 			Condition{locally("test -e", r.path(begunMarker(h))), "its restart was interrupted"}, isUp(h))
 	}
-	r.add("Forget which machines are done", locally(pl.clearMarks()))
+	r.add("Clear the record of which machines are done", locally(pl.clearMarks()))
 	return &r.Plan
 }
 

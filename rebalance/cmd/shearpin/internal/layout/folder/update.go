@@ -149,7 +149,7 @@ func (r record) open(with tree) (tree, error) {
 	const getCopy = "get a new copy of the folder from whoever made the last change, as recorded on %s"
 	sealed, known := bytes.CutPrefix(r.sealed, []byte(sealFormat))
 	if !known {
-		return nil, fmt.Errorf("the machine has no copy that this release can read: "+getCopy, r)
+		return nil, fmt.Errorf("the machine has no copy of the folder that this release can read: "+getCopy, r)
 	}
 	packed, err := aead.Open(nil, nil, sealed, nil)
 	if err != nil {
