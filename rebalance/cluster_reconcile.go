@@ -71,7 +71,7 @@ func (c *Cluster) Reconcile(ctx context.Context, wanted []Node) (Reconciliation,
 
 // reconciler is the state between calls of [Cluster.Reconcile].
 type reconciler struct {
-	// turn is a semaphore that serializes calls of Reconcile.
+	// turn is a semaphore that serialises calls of Reconcile.
 	turn    chan struct{}
 	machine reconcile.Machine
 	// run is the rebalance that step started. It is kept until its result has been

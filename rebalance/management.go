@@ -228,7 +228,7 @@ func (p *clientPort) SetManifest(ctx context.Context, bucket string, manifest []
 	if err != nil {
 		return err
 	}
-	// A newer manifest would delete collections that only some nodes have, so first synchronize the
+	// A newer manifest would delete collections that only some nodes have, so first synchronise the
 	// current manifest across the nodes. This also picks up a manifest that a client has set
 	// directly on a node.
 	if err := refusedBy(p.share(ctx, bucket)); err != nil {

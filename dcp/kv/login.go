@@ -155,7 +155,7 @@ const (
 
 var scramHashes = map[Mechanism]scram.HashGeneratorFcn{ScramSHA512: scram.SHA512, ScramSHA256: scram.SHA256, ScramSHA1: scram.SHA1}
 
-// errScramClient should never occur: the SCRAM library can only fail while normalizing names, a
+// errScramClient should never occur: the SCRAM library can only fail while normalising names, a
 // step that we skip.
 var errScramClient = errors.New("SCRAM client failed to start")
 
@@ -230,8 +230,8 @@ func (s *scramClients) recordSalt(client *scramClient, salt string) {
 }
 
 // newScramConversation starts a conversation, and returns it with the client's first message. Names
-// and passwords are used as given, without the normalization that RFC 5802 §5.1 asks for, because
-// engines do not normalize them either.
+// and passwords are used as given, without the normalisation that RFC 5802 §5.1 asks for, because
+// engines do not normalise them either.
 func newScramConversation(m Mechanism, who Credentials) (c *scramConversation, first string, err error) {
 	client, err := scramClientsInUse.get(m, who)
 	if err != nil {

@@ -148,7 +148,11 @@ func (s *activeStream) advance() (again bool) {
 		return false
 	}
 	if len(s.queue) == 0 && (s.captured >= s.request.End || !s.capture()) {
-		return s.ending() || s.handleCaughtUp()
+		if s.ending() {
+			return true
+		}
+		s.handleCaughtUp() // a stream that ends queues itself again
+		return false
 	}
 	s.sendItems()
 	return true
@@ -346,21 +350,17 @@ func (p *producer) visibleValue(it *item) ([]byte, mcbp.Datatype) {
 }
 
 // handleCaughtUp decides what a stream does when it has sent everything.
-func (s *activeStream) handleCaughtUp() (again bool) {
+func (s *activeStream) handleCaughtUp() {
 	switch {
 	case s.captured >= s.request.End:
 		s.vb.removeStream(s)
 		s.end(mcbp.EndOK)
-		return false // end has queued the stream
 	case s.filter.empty():
 		s.vb.removeStream(s)
 		s.end(mcbp.EndFilterEmpty)
-		return false
-	}
-	if s.isTakeover() {
+	case s.isTakeover():
 		s.takeover.step(s)
 	}
-	return false
 }
 
 // finish sends the STREAM_END, unless the stream was abandoned, and forgets the stream.

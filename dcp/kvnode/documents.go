@@ -253,7 +253,7 @@ func (c *conn) mutationResponse(f mcbp.Frame, it *item, uuid uint64) *mcbp.Packe
 	return p
 }
 
-// stamp is a callback that finalizes a new version after its CAS and seqno have been assigned, but
+// stamp is a callback that finalises a new version after its CAS and seqno have been assigned, but
 // before it becomes visible. It may only change bytes of the value. It is called with the vbucket
 // locked.
 type stamp func(it *item)

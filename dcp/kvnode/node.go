@@ -204,7 +204,7 @@ func (n *Node) unmanage(name string) {
 }
 
 // addBucket adds b to the node or, if a bucket of that name exists on disk, opens that bucket
-// instead. The status summarizes the outcome, including any error.
+// instead. The status summarises the outcome, including any error.
 func (n *Node) addBucket(b *bucket) (mcbp.Status, error) {
 	if !n.reserveBucketName(b.name) {
 		return mcbp.StatusTemporaryFailure, nil

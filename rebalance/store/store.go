@@ -106,7 +106,7 @@ type Standby struct {
 	// ephemeral or Magma bucket.
 	BucketKinds bool `json:"bucket_kinds,omitempty"`
 	// ID distinguishes the standby from a predecessor with the same name and address. Settings
-	// summarizes its configuration, for the leader to compare. Both are optional. Since 0.8.
+	// summarises its configuration, for the leader to compare. Both are optional. Since 0.8.
 	ID       string `json:"id,omitempty"`
 	Settings string `json:"settings,omitempty"`
 	// BucketSettings is false if the standby's release is older than 0.8: see

@@ -3,7 +3,7 @@ package vbmap
 import "slices"
 
 // placeActives gives every vbucket an active. Each node gets its share, rounded down or up. Subject
-// to that constraint, it first minimizes the number of copies to build, and then the number of
+// to that constraint, it first minimises the number of copies to build, and then the number of
 // actives that change.
 func (p *plan) placeActives() {
 	vbuckets, nodes := p.params.VBuckets, len(p.nodes)

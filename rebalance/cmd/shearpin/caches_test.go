@@ -186,7 +186,9 @@ func (rc *recoveryCluster) writeNewKeys(bucket string, rate, size int) (stop fun
 	writer.Go(func() {
 		client := kvclient.New(options)
 		defer client.Close()
-		for now := range time.Tick(time.Second / 10) {
+		ticker := time.NewTicker(time.Second / 10)
+		defer ticker.Stop()
+		for now := range ticker.C {
 			requests := make([]mcbp.Packet, rate/10)
 			for i := range requests {
 				key := fmt.Appendf(nil, "session-%d-%d", now.UnixNano(), i)
@@ -246,11 +248,12 @@ func TestCacheSurvivesFaultsAlongsidePersistentBucket(t *testing.T) {
 		},
 	}
 	stopCache, stopOrders := rc.writeNewKeys("cache", *cacheRate, 1000), rc.writeNewKeys("orders", 10, 100)
-	rounds := time.Tick(min(time.Minute, *cacheDuration/time.Duration(len(faults))))
+	rounds := time.NewTicker(min(time.Minute, *cacheDuration/time.Duration(len(faults))))
+	defer rounds.Stop()
 	for round, end := 0, time.Now().Add(*cacheDuration); round < len(faults) || time.Now().Before(end); round++ {
 		rc.run("backup create-cluster %s", rc.backups)
 		faults[round%len(faults)](rc.nodes[round%len(rc.nodes)])
-		<-rounds
+		<-rounds.C
 		rc.run("wait --healthy --balanced --idle --timeout 10m")
 		rc.requireDocuments("orders", orders)
 		t.Logf("round %d: documents %v, memory %v, tombstone ages %v",

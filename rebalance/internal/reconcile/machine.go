@@ -55,7 +55,7 @@ func (s Step) key() string { return fmt.Sprint(s.Kind, s.Nodes, s.Leaving, s.Sav
 
 // Machine keeps the state that a status doesn't show. The zero value is ready to use.
 type Machine struct {
-	// situation summarizes the state of the nodes. When it changes, earlier failures no longer
+	// situation summarises the state of the nodes. When it changes, earlier failures no longer
 	// predict the result of a new attempt.
 	situation string
 	failures  map[string]failure

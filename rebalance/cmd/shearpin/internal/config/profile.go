@@ -78,7 +78,7 @@ func digestSettings(path string, started, latest reflect.Value) (digests []strin
 		if canChange(path) {
 			inForce = latest
 		}
-		text, _ := json.Marshal(inForce.Interface()) // encoding scalars and lists of them can't fail
+		text, _ := json.Marshal(inForce.Interface()) //nolint:errchkjson // scalars and lists of them
 		return []string{fmt.Sprintf("%s=%.4x", path, sha256.Sum256(text))}
 	}
 	for i := range started.NumField() {
