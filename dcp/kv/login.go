@@ -277,7 +277,7 @@ func badChallenge(challenge, nonce string) (why string) {
 	}
 	iterations, err := strconv.ParseUint(fields[2][len("i="):], 10, 32)
 	if err != nil {
-		return "the challenge has no iteration count"
+		return "the challenge has no number of iterations"
 	}
 	if iterations < minIterations || iterations > maxIterations {
 		return fmt.Sprintf("the challenge asks for %d iterations, must be %d to %d", iterations, minIterations, maxIterations)
