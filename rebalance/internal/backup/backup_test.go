@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 )
 
@@ -150,5 +151,18 @@ func TestRepeatedRestoreReportsMaxTTLLeftUnsetByFirstRestore(t *testing.T) {
 		require.ErrorIs(w, err, context.Canceled)
 		assert.Equal(w, []string{"_default.carts has no maxTTL, but the backup has one of 3600 seconds"},
 			w.restore(backup.Source{}, "orders", backup.Policy{}).Warnings)
+	})
+}
+
+func TestBackupIsFullIfThePreviousOneIsOlderThanTombstones(t *testing.T) {
+	inWorld(t, func(w *world) {
+		_, err := w.cluster.EditBucket(w.Context(), "orders", cluster.BucketEdit{BucketSettings: cluster.BucketSettings{TombstoneAge: "1m"}})
+		require.NoError(w, err)
+		w.put(0, 10, 16)
+		w.create(backup.Schedule{})
+		actortest.Elapse(50 * time.Second)
+		assert.Equal(w, "incremental", w.create(backup.Schedule{}).Kind)
+		actortest.Elapse(time.Minute)
+		assert.Equal(w, "full", w.create(backup.Schedule{}).Kind)
 	})
 }

@@ -181,14 +181,17 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		}
 	}
 	if pi.base != nil || pi.unfinished != nil {
-		cache, err := c.bucket.readCache(ctx, func(uint16) bool { return true })
+		config, err := c.bucket.readConfig(ctx)
 		if err != nil {
 			return err
 		}
-		// A cache may purge tombstones within seconds. A copy that is built afterwards has no
-		// record of the purge, and would stream an increment that lacks those deletions.
-		if cache != nil {
-			pi.base, pi.unfinished = nil, nil
+		// A copy that is built after a purge has no record of it, and would stream an increment
+		// that lacks those deletions.
+		if pi.base != nil && config.mayPurgeWithin(now.Sub(pi.base.newest().index.Started)) {
+			pi.base = nil
+		}
+		if pi.unfinished != nil && config.mayPurgeWithin(now.Sub(pi.unfinished.Started)) {
+			pi.unfinished = nil
 		}
 	}
 	x := pi.plan()

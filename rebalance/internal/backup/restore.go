@@ -13,7 +13,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -370,21 +369,9 @@ func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt
 	return slices.DeleteFunc(open, func(v *receipt) bool { return !behind[v] }), reason
 }
 
-// readSettings asks the first node that answers for the settings that a restore depends on.
+// readSettings reads the settings that a restore depends on.
 func (r *restoration) readSettings(ctx context.Context) error {
-	stats := map[string]string{}
-	err := r.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
-		err := errors.New("no vbucket has an active")
-		for _, addr := range actives(m) {
-			err = r.bucket.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
-				return node.Stats(ctx, "config", func(key, value string) { stats[key] = value })
-			})
-			if err == nil {
-				break
-			}
-		}
-		return 1, err
-	})
+	stats, err := r.bucket.readConfig(ctx)
 	r.diskless, r.lww = stats["ep_bucket_type"] == "ephemeral", stats["ep_conflict_resolution_type"] == "lww"
 	r.maxTTL, _ = strconv.ParseInt(stats["ep_max_ttl"], 10, 64) // 0 if it isn't reported
 	if planned := r.policy.PlannedMaxTTL; planned != nil {

@@ -1,0 +1,43 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strconv"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/route"
+)
+
+// engineConfig is a bucket's configuration, as an engine reports it in its statistics.
+type engineConfig map[string]string
+
+// readConfig returns the configuration of the first node that answers.
+func (b *bucket) readConfig(ctx context.Context) (engineConfig, error) {
+	stats := engineConfig{}
+	err := b.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
+		err := errors.New("no vbucket has an active")
+		for _, addr := range actives(m) {
+			err = b.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
+				return node.Stats(ctx, "config", func(key, value string) { stats[key] = value })
+			})
+			if err == nil {
+				break
+			}
+		}
+		return 1, err
+	})
+	return stats, err
+}
+
+// mayPurgeWithin reports whether a tombstone may be gone once it has reached age.
+func (c engineConfig) mayPurgeWithin(age time.Duration) bool {
+	kind := cmp.Or(c["ep_bucket_type"], "persistent")
+	if kind == "ephemeral" && c["ep_ephemeral_full_policy"] == "auto_delete" {
+		return true // under pressure, a cache purges within seconds
+	}
+	seconds, err := strconv.ParseFloat(c["ep_"+kind+"_metadata_purge_age"], 64)
+	return err == nil && seconds >= 0 && age.Seconds() >= seconds
+}
