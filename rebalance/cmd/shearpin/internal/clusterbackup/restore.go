@@ -306,12 +306,18 @@ func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 		b.existing, b.Directory = has, has.Directory
 		var fixed []string
 		for _, s := range defaults.Table(b.Kind) {
-			switch saved, actual := s.OrDefault(b.Bucket), s.OrDefault(has); {
+			saved, actual := s.OrDefault(b.Bucket), s.OrDefault(has)
+			switch {
 			case b.UUID == "" || saved == actual:
+				continue
 			case s.Changes:
 				s.Set(&b.edits, saved)
 			default:
 				fixed = append(fixed, s.Name)
+			}
+			// Backups omit defaults, and before 0.8 they omitted these settings altogether.
+			if s.Tracked && s.In(b.Bucket) == "" && (s.Changes || !slices.Contains(filled, b.Name)) {
+				j.Warn(fmt.Sprintf("%q gets %s %s instead of %s, because the backup has no other value", b.Name, s.Name, saved, actual))
 			}
 		}
 		b.replaces = b.UUID != "" && !slices.Contains(filled, b.Name) && (len(fixed) > 0 || has.Replicas != replicas)

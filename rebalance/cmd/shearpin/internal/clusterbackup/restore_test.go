@@ -44,3 +44,12 @@ func TestARestoreKeepsTheStorageBackEnd(t *testing.T) {
 		assert.Equal(t, c.want, strings.Join(warnings, "\n"), name)
 	}
 }
+
+func TestARestoreNamesTheSettingsThatItResets(t *testing.T) {
+	var warnings []string
+	job := Job{Warn: func(text string) { warnings = append(warnings, text) }}
+	b := plannedBucket{bucket: bucket{UUID: "1", Bucket: client.Bucket{Name: "orders", Replicas: new(0)}}}
+	existing := cluster.BucketStatus{Name: "orders", BucketSettings: cluster.BucketSettings{ConflictResolution: "lww"}}
+	job.adapt(&b, cluster.Status{Members: []cluster.Member{{Membership: cluster.Active}}, Buckets: []cluster.BucketStatus{existing}}, nil)
+	assert.Equal(t, []string{`"orders" gets conflict_resolution seqno instead of lww, because the backup has no other value`}, warnings)
+}
