@@ -46,12 +46,18 @@ func (c *Cluster) watchOwnWork(ctx context.Context) {
 	}
 }
 
-// standbys lists the standby managers. There are none unless the store is shared.
+// standbys lists the standby managers. There are none unless the store is shared. If the store
+// knows the number of managers, each one that isn't running is listed as a zero Standby.
 func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {
-	if shared, ok := c.store.Unwrap().(store.Shared); ok {
-		return shared.Standbys(ctx)
+	shared, ok := c.store.Unwrap().(store.Shared)
+	if !ok {
+		return nil, nil
 	}
-	return nil, nil
+	standbys, err := shared.Standbys(ctx)
+	if counted, ok := shared.(interface{ Managers() int }); ok {
+		standbys = append(standbys, make([]store.Standby, max(0, counted.Managers()-1-len(standbys)))...)
+	}
+	return standbys, err
 }
 
 // checkStandbys refuses a new bucket if creating it would leave a standby with an older release

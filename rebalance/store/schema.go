@@ -60,8 +60,15 @@ func (b *Buckets) RequireBucketKinds(ctx context.Context) error {
 }
 
 // RequireBucketSettings prevents programs older than 0.8, which would drop some settings of
-// buckets, from opening the store.
-func (b *Buckets) RequireBucketSettings(ctx context.Context) error {
+// buckets, from opening the store. If they still can, it first calls check, which may refuse.
+func (b *Buckets) RequireBucketSettings(ctx context.Context, check func() error) error {
+	found, err := readCounter(ctx, b.store, schemaKey)
+	if err != nil || found.value >= bucketSettingsFormat {
+		return err
+	}
+	if err := check(); err != nil {
+		return err
+	}
 	return raiseCounter(ctx, b.store, schemaKey, bucketSettingsFormat)
 }
 

@@ -19,6 +19,8 @@ type sharedStore struct {
 	store.Store
 	standby  atomic.Pointer[store.Standby]
 	released atomic.Bool
+	// down counts further managers, which are not running.
+	down atomic.Int32
 }
 
 func (*sharedStore) Until() time.Time      { return time.Now().Add(4 * time.Second) }
@@ -28,6 +30,8 @@ func (*sharedStore) Err() error            { return nil }
 func (s *sharedStore) Standbys(context.Context) ([]store.Standby, error) {
 	return []store.Standby{*s.standby.Load()}, nil
 }
+
+func (s *sharedStore) Managers() int { return 2 + int(s.down.Load()) }
 
 func (s *sharedStore) Close() error {
 	s.released.Store(true)
@@ -95,8 +99,16 @@ func TestSettingsThatWouldLockAStandbyOutAreRefused(t *testing.T) {
 		require.ErrorContains(t, err, refusal)
 
 		shared.standby.Store(&store.Standby{Name: "new", BucketKinds: true, BucketSettings: true})
+		shared.down.Store(1)
+		_, err = c.EditBucket(e.ctx, "a", rebalance.BucketEdit{BucketSettings: limited})
+		require.ErrorContains(t, err, "until all managers are running")
+
+		shared.down.Store(0)
 		change, err := c.EditBucket(e.ctx, "a", rebalance.BucketEdit{BucketSettings: limited})
 		require.NoError(t, err)
 		assert.Zero(t, change, "both agents have made the change")
+
+		shared.down.Store(1) // that no longer matters, because the store has the new format
+		assert.NoError(t, c.CreateBucket(e.ctx, rebalance.BucketConfig{Name: "c", VBuckets: 2, BucketSettings: limited}))
 	})
 }

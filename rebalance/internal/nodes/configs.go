@@ -131,10 +131,7 @@ func (c *Configs) requireFormat(ctx context.Context, before, config cluster.Buck
 	switch {
 	case settings.Unusual(before.BucketSettings) != "": // the store has the latest format already
 	case settings.Unusual(config.BucketSettings) != "":
-		if err := c.checkStandbys(ctx, config); err != nil {
-			return err
-		}
-		return c.buckets.RequireBucketSettings(ctx)
+		return c.buckets.RequireBucketSettings(ctx, func() error { return c.checkStandbys(ctx, config) })
 	case !storageOf(config).isDefault():
 		return c.buckets.RequireBucketKinds(ctx)
 	case config.Eviction == cluster.FullEviction:
@@ -154,6 +151,10 @@ func (c *Configs) checkStandbys(ctx context.Context, config cluster.BucketConfig
 		return fmt.Errorf("listing the standbys: %w", err)
 	}
 	for _, s := range standbys {
+		if s == (store.Standby{}) {
+			return fmt.Errorf("%w: %s can't be stored for bucket %q until all managers are running, to show that they are upgraded",
+				cluster.ErrInvalidSetting, settings.Unusual(config.BucketSettings), config.Name)
+		}
 		if !s.BucketSettings {
 			return fmt.Errorf("%w: %s can't be stored for bucket %q until Shearpin is upgraded on the standby %s",
 				cluster.ErrInvalidSetting, settings.Unusual(config.BucketSettings), config.Name, s.Name)

@@ -24,6 +24,8 @@ type Profile struct {
 	Retired []string
 	// Settings becomes [Standby].Settings. It must contain no secret.
 	Settings string
+	// Managers is the number of managers that the cluster should have, or 0 if that is unknown.
+	Managers int
 }
 
 // ErrRetired means that another manager has listed this one in [Profile].Retired.

@@ -50,6 +50,10 @@ func (s *Store) readAnnouncements(ctx context.Context, from, before string) (all
 // has never reached an agent steps down sooner.
 func (s *Store) Fitness() error { return s.options.Fitness() }
 
+// Managers returns [Profile].Managers. While fewer are running, the leader doesn't raise the
+// store's format for bucket settings, because a missing manager may have an older release.
+func (s *Store) Managers() int { return s.options.Profile().Managers }
+
 // announcement is a standby's key in etcd.
 type announcement struct {
 	key    string
