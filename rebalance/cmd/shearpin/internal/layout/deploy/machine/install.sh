@@ -56,6 +56,8 @@ install_files() {
       *) install_file "${path##*/}" ;;
     esac
   done
+  # Without a record, the marks that a folder has kept of a predecessor would count for a new machine.
+  [ -e agent.key ] || keep_marks none
   install_file manager.key
   install_file agent.key
   sync .
