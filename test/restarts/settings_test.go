@@ -93,7 +93,7 @@ func TestSettingsOnWhichEnginesDisagreeAreLeftToTheOperator(t *testing.T) {
 		c.edit(chosen)
 		assert.Equal(t, []string{"3600", "3600"}, c.parameter("max_ttl"))
 		assert.Equal(t, "conflict_resolution is seqno on n1 instead of lww, and a running engine can't change it. "+
-			"Restart those engines one at a time", c.problems())
+			"Restart those engines by hand, one at a time: a rolling restart would wait for a healthy cluster", c.problems())
 		c.restart("n1")
 		c.requireHealthy()
 		_, err := c.manager.EditBucket(t.Context(), "b", rebalance.BucketEdit{

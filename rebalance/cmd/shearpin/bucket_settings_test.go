@@ -7,6 +7,7 @@ import (
 	"os"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -210,7 +211,9 @@ func TestSettingTheDurabilityFallbackOnAnEngineIsUnhealthy(t *testing.T) {
 	})
 	rc.startManager()
 	require.Eventually(t, func() bool { return rc.stat("orders", "config", "ep_max_ttl")[0] == "0" }, within, slow)
-	assert.Contains(t, rc.fails("wait --healthy --timeout 1s"), "durability_impossible_fallback is set on n0")
+	require.Eventually(t, func() bool { // the command's first poll may not finish within its timeout
+		return strings.Contains(rc.fails("wait --healthy --timeout 1s"), "durability_impossible_fallback is set on n0")
+	}, within, slow)
 	rc.restartNode(rc.nodes[0])
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
@@ -149,9 +150,13 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 			note("%s is ephemeral, so a restart empties a node's copies. "+
 				"Its replicas take over afterwards, and may lack the last plain writes.", b.Name)
 		case work.InPlace:
-			note("%s: while a node restarts, clients can't use its vbuckets, and durable writes that need its replicas fail.", b.Name)
+			note("%s: while a node restarts, clients can't use its vbuckets, and those that need its replicas cannot accept %s.",
+				b.Name, conditions.DurableWrites(b))
 		case b.Replicas == 0:
 			return nil, fmt.Errorf("%s has no replicas that could take over: add one, or accept the downtime with --in-place", b.Name)
+		case b.Replicas == 1 && b.HasMinDurability():
+			note("%s has one replica and a minimum durability, so all writes to a node's vbuckets fail "+
+				"from its handover until its rebalance. Reads keep working.", b.Name)
 		case b.Replicas == 1:
 			note("%s has one replica, so durable writes to a node's vbuckets pause: they fail from its handover until its rebalance. "+
 				"Reads and other writes keep working.", b.Name)

@@ -81,6 +81,10 @@ func TestRollingPlanDescribesClientImpact(t *testing.T) {
 		assert.Contains(t, shown(deploy.Rolling{InPlace: true}), "clients can't use its vbuckets")
 		assert.Regexp(t, `(?s)n0: install.*n2: install.*n1: install.*are delayed`, shown(deploy.Rolling{Package: "new.deb"}))
 	}
+	status.Buckets[0].Replicas, status.Buckets[0].MinDurability = 1, "majority"
+	assert.Contains(t, shown(deploy.Rolling{}), "all writes to a node's vbuckets fail")
+	assert.NotContains(t, shown(deploy.Rolling{}), "other writes keep working")
+	assert.Contains(t, shown(deploy.Rolling{InPlace: true}), "cannot accept any writes")
 	status.Buckets[0].Kind = rebalance.Ephemeral
 	assert.Contains(t, shown(deploy.Rolling{InPlace: true}), "may lack the last plain writes")
 	status.Buckets[0].Replicas = 0

@@ -195,6 +195,8 @@ func Corrections(b cluster.BucketConfig, stats Stats, edited cluster.BucketSetti
 	})
 }
 
+const byHand = "those engines by hand, one at a time: a rolling restart would wait for a healthy cluster"
+
 // Differences describes what is wrong with the settings on a bucket's servers. failures holds, by
 // node, the error of the last attempt to learn or correct the settings.
 func Differences(b cluster.BucketConfig, servers []string, reports Reports, failures map[string]error) (problems []string) {
@@ -224,8 +226,7 @@ func Differences(b cluster.BucketConfig, servers []string, reports Reports, fail
 	})
 	if len(unsafe) > 0 {
 		problems = append(problems, fmt.Sprintf("durability_impossible_fallback is set on %s, so a durable write may be acknowledged "+
-			"without a replica, and lost in a failover. Disable it there, or restart those engines one at a time", strings.Join(unsafe,
-			", ")))
+			"without a replica, and lost in a failover. Disable it there, or restart %s", strings.Join(unsafe, ", "), byHand))
 	}
 	return problems
 }
@@ -258,7 +259,7 @@ func (s Setting) describeUncorrected(b cluster.BucketConfig, value string, nodes
 	text := fmt.Sprintf("%s is %s on %s instead of %s", s.Name, value, where, s.In(b))
 	switch {
 	case !s.Changes:
-		return text + ", and a running engine can't change it. Restart those engines one at a time"
+		return text + ", and a running engine can't change it. Restart " + byHand
 	case because != "":
 		return text + ", and could not be corrected" + because
 	}
