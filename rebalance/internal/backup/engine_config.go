@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"strconv"
@@ -34,10 +33,14 @@ func (b *bucket) readConfig(ctx context.Context) (engineConfig, error) {
 
 // mayPurgeWithin reports whether a tombstone may be gone once it has reached age.
 func (c engineConfig) mayPurgeWithin(age time.Duration) bool {
-	kind := cmp.Or(c["ep_bucket_type"], "persistent")
-	if kind == "ephemeral" && c["ep_ephemeral_full_policy"] == "auto_delete" {
-		return true // under pressure, a cache purges within seconds
+	limit := c["ep_persistent_metadata_purge_age"]
+	// An embedded node without a disk calls every bucket ephemeral, but reports no policy for it.
+	if policy := c["ep_ephemeral_full_policy"]; c["ep_bucket_type"] == "ephemeral" && policy != "" {
+		if policy == "auto_delete" {
+			return true // under pressure, a cache purges within seconds
+		}
+		limit = c["ep_ephemeral_metadata_purge_age"]
 	}
-	seconds, err := strconv.ParseFloat(c["ep_"+kind+"_metadata_purge_age"], 64)
+	seconds, err := strconv.ParseFloat(limit, 64)
 	return err == nil && seconds >= 0 && age.Seconds() >= seconds
 }
