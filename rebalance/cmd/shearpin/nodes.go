@@ -190,7 +190,7 @@ func (c *nodesEditCommand) run(s streams) int {
 		changed(screen, member)
 		switch {
 		case c.Agent != nil && *c.Agent != "":
-			screen.Step(fmt.Sprintf("its agent at %s runs its incoming replication", *c.Agent))
+			screen.Step(fmt.Sprintf("its agent at %s replicates into it", *c.Agent))
 		case c.Agent != nil:
 			screen.Step("the manager replicates into it")
 		}

@@ -42,7 +42,7 @@ func TestRecoveryOfEmptiedVBucketsUsesTheBackupFromBeforeTheLoss(t *testing.T) {
 	rc.loseNodes(rc.nodes[1])
 
 	rc.run("backup create-cluster %s", rc.backups)
-	assert.Regexp(t, `warning: backup 3 has no documents in .*, but backup 2 has`, rc.run("backup restore %s orders", rc.folder("orders")))
+	assert.Regexp(t, `warning: backup 3 has no documents in .*, but backup 2 does`, rc.run("backup restore %s orders", rc.folder("orders")))
 	want = merged(want, rc.fill("orders", defaultCollection, "third", 40, 8))
 	assert.Contains(t, rc.run("backup create-cluster %s --full --keep 1", rc.backups), "until the loss is acknowledged: 1 2\n")
 	assert.Contains(t, rc.run("backup restore %s orders", rc.folder("orders")), "warning: backup 4 was made after")

@@ -235,7 +235,7 @@ func TestFailuresOfRealConnectionsAreDiagnosed(t *testing.T) {
 			require.Fail(t, "nothing more changes", "%+v", current)
 		}
 	}
-	assert.Contains(t, current["ssh"].Reason, `it says "SSH-2.0-OpenSSH`)
+	assert.Contains(t, current["ssh"].Reason, `it sent "SSH-2.0-OpenSSH`)
 	for m.Node("fine").MemoryQuota == 0 {
 		<-time.After(time.Millisecond)
 	}

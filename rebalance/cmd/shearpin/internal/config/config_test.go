@@ -234,7 +234,7 @@ func TestValidationErrorsHaveLineColumnAndField(t *testing.T) {
 		},
 		{"two passwords", small + "credentials: {user: u, password_env: X, password_file: f}\n", `has 2`},
 		{"no control", edited("control: {socket: c.sock}\n", ""), `control: is missing: it needs a socket, or an address to listen on`},
-		{"socket with too long a path", edited("c.sock", strings.Repeat("é", 60)), `bytes; the path of a unix socket can have 10`},
+		{"socket with too long a path", edited("c.sock", strings.Repeat("é", 60)), `bytes; the path of a unix socket can have at most 10`},
 		{"token without an address", edited("c.sock", "c.sock, token_file: f"), `c.yaml:5:39: control.token_file: needs listen`},
 		{
 			"address without a token", edited("socket: c.sock", "listen: \"127.0.0.1:1\""),

@@ -54,7 +54,7 @@ func (c *Console) BackupCreated(b backup.Created) {
 	if spared := strings.Trim(fmt.Sprint(b.Spared), "[]"); b.LossUnknown {
 		c.Step("not deleted, because vbuckets were emptied since, and no manager says whether by a flush or by a loss: " + spared)
 	} else if spared != "" {
-		c.Step("backups kept for the vbuckets that lost all documents, until the loss is acknowledged: " + spared)
+		c.Step("kept for the vbuckets that lost all documents, until the loss is acknowledged: " + spared)
 	}
 	if len(b.Foreign) > 0 {
 		c.Step("not deleted, because they are of another bucket with this name or have no readable index: " +
