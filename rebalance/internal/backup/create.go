@@ -45,6 +45,9 @@ type Created struct {
 	Resumed bool `json:"resumed"`
 	// Damage describes the damage to earlier backups that forced this one to be full, if any.
 	Damage string `json:"damage,omitempty"`
+	// PurgeUnknown means that the backup is incremental although the user may not read how long
+	// tombstones last.
+	PurgeUnknown bool `json:"purge_unknown,omitempty"`
 	// Deleted has the numbers of the old backups that were deleted.
 	Deleted []int `json:"deleted,omitempty"`
 	// Foreign lists the backups that [Schedule].Keep never deletes: they belong to another bucket
@@ -182,7 +185,8 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 	}
 	if pi.base != nil || pi.unfinished != nil {
 		config, err := c.bucket.readConfig(ctx)
-		if err != nil {
+		made.PurgeUnknown = isForbidden(err) // the role data_dcp_reader can't read statistics
+		if err != nil && !made.PurgeUnknown {
 			return err
 		}
 		// A copy that is built after a purge has no record of it, and would stream an increment
@@ -195,6 +199,7 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		}
 	}
 	x := pi.plan()
+	made.PurgeUnknown = made.PurgeUnknown && x.Parent != ""
 	c.dir, c.index, made.Resumed = dirOf(folder, c.number), &x, x.ID != ""
 	for _, e := range entries {
 		if e.complete() && e.index.identity() == pi.bucket {

@@ -22,7 +22,7 @@ func (b *bucket) readConfig(ctx context.Context) (engineConfig, error) {
 			err = b.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
 				return node.Stats(ctx, "config", func(key, value string) { stats[key] = value })
 			})
-			if err == nil {
+			if err == nil || isForbidden(err) {
 				break
 			}
 		}

@@ -41,6 +41,9 @@ func (c *Console) BackupCreated(b backup.Created) {
 	if b.Damage != "" {
 		c.Step("the previous backup is damaged, so this one doesn't build on it: " + b.Damage)
 	}
+	if b.PurgeUnknown {
+		c.Step("this user can't read the bucket's tombstone_age: use --full for a cache, or if the previous backup is older than that")
+	}
 	if b.Resumed {
 		c.Step("continued an interrupted backup")
 	}
