@@ -98,7 +98,7 @@ type Incident struct {
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Steps are in chronological order.
 	Steps []IncidentStep `json:"steps"`
-	// ToDo describes the steps that an operator still has to take. It is empty if the
+	// The steps that an operator still has to take. This is empty if the
 	// incident is over.
 	ToDo string `json:"to_do,omitempty"`
 }

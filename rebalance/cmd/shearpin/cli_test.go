@@ -53,7 +53,7 @@ func (l leakChecked) Run() int {
 const fakeMachines = "internal/layout/deploy/testdata/machines"
 
 // The scripts run the program itself, as people and other programs do.
-func TestScripts(t *testing.T) {
+func TestScripts(t *testing.T) { //nolint:tparallel // the scripts must not compete with the other tests
 	files, err := filepath.Glob("testdata/script/*.txtar")
 	require.NoError(t, err)
 	for _, file := range long.Choose([]string{"testdata/script/start.txtar"}, files) {

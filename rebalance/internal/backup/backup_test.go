@@ -156,7 +156,8 @@ func TestRepeatedRestoreReportsMaxTTLLeftUnsetByFirstRestore(t *testing.T) {
 
 func TestBackupIsFullIfThePreviousOneIsOlderThanTombstones(t *testing.T) {
 	inWorld(t, func(w *world) {
-		_, err := w.cluster.EditBucket(w.Context(), "orders", cluster.BucketEdit{BucketSettings: cluster.BucketSettings{TombstoneAge: "1m"}})
+		short := cluster.BucketSettings{TombstoneAge: "1m"}
+		_, err := w.cluster.EditBucket(w.Context(), "orders", cluster.BucketEdit{BucketSettings: short})
 		require.NoError(w, err)
 		w.put(0, 10, 16)
 		w.create(backup.Schedule{})
