@@ -45,5 +45,5 @@
 //
 // A manager works with agents of the release before its own, and the other way round:
 //
-//	go test -tags long ./test/compat -run TestNeighbouringReleases -neighbour 0.7
+//	go test -tags long ./test/compat -run TestNeighbouringReleases -neighbour 0.8
 package compat

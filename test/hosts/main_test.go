@@ -88,7 +88,7 @@ func runIsolated() (err error) {
 	return isolated.Run()
 }
 
-const lastRelease = "0.7"
+const lastRelease = "0.8"
 
 // firstRelease has the earlier release that a test begins with. It takes long to build, so that is
 // only done if -run selects the test.
