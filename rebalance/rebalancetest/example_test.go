@@ -17,7 +17,7 @@ import (
 func crashAbortsRebalance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, orders := t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 8}
-		kit, manager := rebalancetest.Open(t, rebalancetest.Options{Nodes: 1, Agents: true}, orders)
+		kit, manager := rebalancetest.Open(t, rebalancetest.Options{Agents: true}, orders)
 		require.NoError(t, kit.Write(ctx, "orders", 100))
 		require.NoError(t, manager.AddNode(ctx, kit.StartNode("new")))
 		events := manager.ReplicationEvents().Subscribe(1024)
@@ -28,7 +28,7 @@ func crashAbortsRebalance(t *testing.T) {
 
 		crash := rebalancetest.Next[dcp.ReplicationCrashed](t, events)
 		require.ErrorAs(t, crash.Reason, new(*dcp.UnexpectedStreamEnd))
-		restart := rebalancetest.Next[dcp.ConsumerStarted](t, events)
+		restart := rebalancetest.NextMatching(t, events, func(e dcp.ConsumerStarted) bool { return e.Link == crash.Link })
 		require.Equal(t, crash.Incarnation+1, restart.Incarnation)
 		report, err := run.Wait(ctx)
 		require.NoError(t, err)

@@ -2,11 +2,13 @@ package rebalancetest
 
 import (
 	"errors"
+	"slices"
 	"sync/atomic"
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
@@ -39,6 +41,26 @@ func (k *Kit) Restart(name string) {
 	}
 }
 
+// Relocate starts a node's engine and agent again with the same files, but at new addresses, like a
+// pod that is rescheduled. If they still run, it kills them first. Pass the result to
+// [rebalance.Cluster.Reconcile], or its addresses to [rebalance.Cluster.EditNode].
+//
+// The node leaves its partition, if any. Its old addresses stay there, so that dials to them hang;
+// otherwise they refuse connections. [Kit.Engine] returns a new engine afterwards.
+func (k *Kit) Relocate(name string) rebalance.Node {
+	k.t.Helper()
+	k.Kill(name)
+	old := k.machine(name)
+	if err := old.engine.Close(); err != nil {
+		k.t.Fatalf("rebalancetest: closing the engine of %s: %v", name, err)
+	}
+	node := k.startMachine(name, old.host+".new", old.dir)
+	if i := slices.IndexFunc(k.initial, func(n rebalance.Node) bool { return n.Name == name }); i >= 0 {
+		k.initial[i] = node
+	}
+	return node
+}
+
 func (m *machine) isAgentDown() bool {
 	if m.agent == nil {
 		return false
@@ -60,12 +82,13 @@ func (k *Kit) Partition(names ...string) {
 	if len(names) == 0 {
 		k.t.Fatalf("rebalancetest: a partition needs at least one name")
 	}
-	for _, name := range names {
+	hosts := slices.Clone(names)
+	for i, name := range names {
 		if name != Manager {
-			k.machine(name)
+			hosts[i] = k.machine(name).host
 		}
 	}
-	k.bed.Partition(names...)
+	k.bed.Partition(hosts...)
 }
 
 // Heal ends all partitions. Stalled connections that are still open deliver their data.

@@ -2,6 +2,7 @@ package rebalancetest_test
 
 import (
 	"context"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -55,6 +56,32 @@ func TestRestartStartsOnlyStoppedComponents(t *testing.T) {
 		kit.Kill("n0")
 		kit.Restart("n0")
 		assert.Equal(t, 3, starts)
+	})
+}
+
+func TestARelocatedNodeKeepsItsDataAndItsName(t *testing.T) {
+	inEveryMode(t, func(t *testing.T, options rebalancetest.Options) {
+		options.Nodes = 1
+		kit, manager := rebalancetest.Open(t, options, unreplicated)
+		require.NoError(t, kit.Write(t.Context(), "orders", 10))
+		require.NoError(t, kit.Engine("n0").Stop()) // writes the documents to disk
+		before := kit.Config()
+		kit.Kill("n0")
+		kit.Relocate("n0")
+		moved := kit.Relocate("n0")
+		assert.Equal(t, []rebalance.Node{moved}, kit.Config().Nodes)
+		_, err := before.Dial(t.Context(), "tcp", before.Nodes[0].Addr)
+		require.ErrorIs(t, err, syscall.ECONNREFUSED)
+
+		require.NoError(t, manager.EditNode(t.Context(), "n0", rebalance.NodeEdit{Addr: moved.Addr, Agent: &moved.Agent}))
+		require.NoError(t, kit.CheckWrites(t.Context()))
+
+		kit.Partition("n0")
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		_, err = before.Dial(ctx, "tcp", moved.Addr)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		kit.Heal()
 	})
 }
 

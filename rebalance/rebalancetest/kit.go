@@ -63,15 +63,17 @@ type Kit struct {
 	plan atomic.Pointer[fault.Plan]
 
 	mu sync.Mutex
-	// seeds are the addresses of all engines.
-	seeds []string
+	// seeds are the addresses of all engines, by node.
+	seeds map[string]string
 	// acknowledged has the keys of the acknowledged writes, by bucket.
 	acknowledged map[string][]string
 }
 
 // machine runs a node's engine, and its agent if the kit has agents.
 type machine struct {
-	node   rebalance.Node
+	node rebalance.Node
+	// host is the machine's name in the network. It is the node's name until the node is relocated.
+	host   string
 	dir    string
 	engine *kvnode.Node
 	agent  *rebalance.Agent
@@ -89,7 +91,7 @@ func Start(t testing.TB, options Options) *Kit {
 	options.Log = cmp.Or(options.Log, slog.New(slog.DiscardHandler))
 	k := &Kit{
 		t: t, options: options, bed: testbed.For(t), store: store.NewMemory(), diverged: t.TempDir(),
-		machines: map[string]*machine{}, acknowledged: map[string][]string{},
+		machines: map[string]*machine{}, seeds: map[string]string{}, acknowledged: map[string][]string{},
 	}
 	for i := range cmp.Or(options.Nodes, 3) {
 		k.initial = append(k.initial, k.StartNode(fmt.Sprint("n", i)))
@@ -110,10 +112,10 @@ func Open(t testing.TB, options Options, buckets ...rebalance.BucketConfig) (*Ki
 	return k, manager
 }
 
-// Config returns a configuration for [rebalance.Open], with the nodes that the kit started with.
-// Any field may be changed except Dial and, in virtual time, Management. All calls return the same
-// in-memory store, so closing a manager and opening another simulates a restart. Close the manager
-// before the test ends.
+// Config returns a configuration for [rebalance.Open], with the nodes that the kit started with, at
+// their current addresses. Any field may be changed except Dial and, in virtual time, Management.
+// All calls return the same in-memory store, so closing a manager and opening another simulates a
+// restart. Close the manager before the test ends.
 func (k *Kit) Config() rebalance.Config {
 	return rebalance.Config{
 		Nodes: slices.Clone(k.initial), Credentials: testbed.Admin, Store: k.store, DivergedFolder: k.diverged, Log: k.options.Log,
@@ -127,8 +129,14 @@ func (k *Kit) StartNode(name string) rebalance.Node {
 	if k.machines[name] != nil || name == Manager || name == clientHost {
 		k.t.Fatalf("rebalancetest: the name %q is taken", name)
 	}
-	m := &machine{dir: k.t.TempDir()}
-	m.engine = k.bed.StartEngine(name, name, filepath.Join(m.dir, "data"), func(o *kvnode.Options) {
+	return k.startMachine(name, name, k.t.TempDir())
+}
+
+// startMachine starts a node on a new host, with its files in dir.
+func (k *Kit) startMachine(name, host, dir string) rebalance.Node {
+	k.t.Helper()
+	m := &machine{host: host, dir: dir}
+	m.engine = k.bed.StartEngine(name, host, filepath.Join(m.dir, "data"), func(o *kvnode.Options) {
 		o.User, o.Password, o.Log, o.Hooks = testbed.Admin.User, testbed.Admin.Password, k.options.Log, hooks{&k.plan, name}
 		if k.options.ConfigureEngine != nil {
 			k.options.ConfigureEngine(o)
@@ -142,13 +150,13 @@ func (k *Kit) StartNode(name string) rebalance.Node {
 	k.machines[name] = m
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.seeds = append(k.seeds, m.node.Addr)
+	k.seeds[name] = m.node.Addr
 	return m.node
 }
 
 func (k *Kit) startAgent(m *machine) {
 	k.t.Helper()
-	m.agent = k.bed.StartAgent(m.node, m.node.Name, func(c *rebalance.AgentConfig) {
+	m.agent = k.bed.StartAgent(m.node, m.host, func(c *rebalance.AgentConfig) {
 		c.Credentials, c.State, c.Log = testbed.Admin, filepath.Join(m.dir, "agent"), k.options.Log.With("agent", m.node.Name)
 		c.SetUsers = func(_ context.Context, passwords, privileges []byte) error {
 			return m.engine.SetUsers(passwords, privileges)
@@ -193,6 +201,13 @@ const eventTimeout = 8 * time.Minute
 // minutes.
 func Next[E, T any](t testing.TB, events *actors.Subscription[T]) E {
 	t.Helper()
+	return NextMatching(t, events, func(E) bool { return true })
+}
+
+// NextMatching is like [Next], but also discards the events for which matches returns false. Use it
+// if several nodes or replications publish events of the same type.
+func NextMatching[E, T any](t testing.TB, events *actors.Subscription[T], matches func(E) bool) E {
+	t.Helper()
 	timeout := time.After(eventTimeout)
 	for {
 		select {
@@ -203,7 +218,7 @@ func Next[E, T any](t testing.TB, events *actors.Subscription[T]) E {
 			if events.Dropped() > 0 {
 				t.Fatalf("rebalancetest: the subscription has dropped events; give it a larger buffer")
 			}
-			if wanted, ok := any(event).(E); ok {
+			if wanted, ok := any(event).(E); ok && matches(wanted) {
 				return wanted
 			}
 		case <-timeout:

@@ -99,6 +99,16 @@ func TestTwoKitsOfOneTestAreIndependent(t *testing.T) {
 	})
 }
 
+func TestNextMatchingSkipsOtherEvents(t *testing.T) {
+	bus := actors.NewBus[any]()
+	events := bus.Subscribe(4)
+	for _, event := range []any{1, "two", 3, 4} {
+		bus.Publish(event)
+	}
+	assert.Equal(t, 3, rebalancetest.NextMatching(t, events, func(n int) bool { return n > 1 }))
+	assert.Equal(t, 4, rebalancetest.Next[int](t, events))
+}
+
 // recorder records a test's failures instead of failing it.
 type recorder struct {
 	testing.TB

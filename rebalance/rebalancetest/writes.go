@@ -29,7 +29,8 @@ func (k *Kit) Client(bucket string) *kvclient.Client {
 func (k *Kit) clientOptions(bucket string) kvclient.Options {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return kvclient.Options{Bucket: bucket, Seeds: slices.Clone(k.seeds), Credentials: testbed.Admin, Dial: k.bed.Dialer(clientHost)}
+	seeds := slices.Sorted(maps.Values(k.seeds))
+	return kvclient.Options{Bucket: bucket, Seeds: seeds, Credentials: testbed.Admin, Dial: k.bed.Dialer(clientHost)}
 }
 
 // Write writes n new documents with [kvclient.Client.SetDurably], one after another, and records
