@@ -37,6 +37,9 @@ func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 	if m.Disabled {
 		return nil, nil
 	}
+	if m.Listener != nil {
+		m.Listen = m.Listener.Addr().String()
+	}
 	encrypt, err := settings.ManagementTLS(p.config)
 	if errors.Is(err, settings.ErrNoCertificate) && m.Listen == "" {
 		p.nodes.Log.With("part", "management").Warn("management_port_missing", "err", err)
@@ -45,9 +48,11 @@ func (p *clientPort) open(ctx context.Context) (*mgmt.Server, error) {
 	if err != nil {
 		return nil, &ManagementError{Field: "TLS", Err: err}
 	}
-	listener, err := p.listenForClients(ctx, m.Listen)
-	if err != nil {
-		return nil, &ManagementError{Field: "Listen", Err: err}
+	listener := m.Listener
+	if listener == nil {
+		if listener, err = p.listenForClients(ctx, m.Listen); err != nil {
+			return nil, &ManagementError{Field: "Listen", Err: err}
+		}
 	}
 	advertised := m.Advertise
 	if advertised == "" {

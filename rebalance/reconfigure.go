@@ -20,7 +20,7 @@ import (
 // the error lists them, and the rest of the configuration is still applied.
 //
 // restart lists the changed fields that take effect only with the next [Open]. Store, Log, Metrics,
-// ActorSystem, Dial and LookupHost are ignored.
+// ActorSystem, Dial, LookupHost and Management.Listener are ignored.
 func (c *Cluster) Reconfigure(ctx context.Context, config Config) (restart []string, err error) {
 	return ask(ctx, c, func(ctx context.Context) ([]string, error) { return c.reconfigure(ctx, config) })
 }

@@ -218,6 +218,9 @@ type Management struct {
 	// External is the host:port for clients that use the external addresses of the nodes; empty
 	// means the same address as for other clients.
 	External string
+	// Listener is used instead of Listen, for example on an in-memory network. The cluster
+	// closes it.
+	Listener net.Listener
 }
 
 // ManagementError means that a [Management] cannot be used.

@@ -263,6 +263,12 @@ func checkManagement(m cluster.Management, encrypted bool) error {
 	if m.TLS != nil && !encrypted {
 		return wrong("TLS", errors.New("is set, but the management port can only use TLS if the connections to the nodes also use TLS"))
 	}
+	if m.Listener != nil {
+		if m.Listen != "" {
+			return wrong("Listener", errors.New("cannot be combined with Listen"))
+		}
+		m.Listen = m.Listener.Addr().String()
+	}
 	if m.Listen != "" {
 		host, _, err := net.SplitHostPort(m.Listen)
 		if err != nil {
