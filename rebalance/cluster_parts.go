@@ -300,7 +300,7 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 		},
 		Failovers: &failover.Failovers{
 			Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Guard: n.Guard, Router: c.router, Health: c.health,
-			Repairer: c.janitor.Repairer, Events: c.events,
+			Repairer: c.janitor.Repairer, Events: c.events, Automatic: actors.NewBus[FailoverEnded](),
 		},
 		Planner: c.planner, Janitor: c.janitor, Publisher: c.publisher, Maintenance: c.maintenance,
 		Snapshot: snapshot, Resumes: c.members.AllWithAgents, Seed: c.config.Seed, ClosedError: c.closedError,

@@ -185,7 +185,7 @@ func (c *Cluster) takeStep(ctx context.Context, step reconcile.Step, wanted []No
 		}
 		return report.Err
 	case reconcile.Rebalance:
-		order := rebalancer.Order{Request: Request{Keep: step.Nodes, Remove: step.Leaving}, Reconciles: true, Discard: step.Save}
+		order := rebalancer.Order{Kind: rebalancer.Reconciliation, Request: Request{Keep: step.Nodes, Remove: step.Leaving}, Discard: step.Save}
 		r.step = step
 		r.run, err = c.control.CheckAndStart(ctx, order)
 		return err

@@ -44,7 +44,8 @@ func (fc *fakeCluster) abortAt(at func(op fakeOp) bool, then func(ctx context.Co
 		}
 		return nil
 	})
-	require.NoError(fc.t, fc.cluster.control.Start(fc.t.Context(), a.run.start(), rebalancer.Order{Request: request}))
+	order := rebalancer.Order{Kind: rebalancer.Rebalance, Request: request}
+	require.NoError(fc.t, fc.cluster.control.Start(fc.t.Context(), a.run.start(), order))
 	return a
 }
 

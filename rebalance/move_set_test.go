@@ -39,7 +39,8 @@ func (fc *fakeCluster) reportSizes(sized bool) {
 
 func (fc *fakeCluster) startRebuild() *Run {
 	run := (*Run)(fc.cluster.control.NewRun())
-	require.NoError(fc.t, fc.cluster.control.Start(fc.t.Context(), run.start(), rebalancer.Order{Rebuild: planner.RebuildAll}))
+	order := rebalancer.Order{Kind: rebalancer.Rebuild, Rebuild: planner.RebuildAll}
+	require.NoError(fc.t, fc.cluster.control.Start(fc.t.Context(), run.start(), order))
 	return run
 }
 

@@ -165,7 +165,8 @@ func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
 			}
 			return nil
 		})
-		require.NoError(t, fc.cluster.control.Start(t.Context(), run.start(), rebalancer.Order{Request: request}))
+		order := rebalancer.Order{Kind: rebalancer.Rebalance, Request: request}
+		require.NoError(t, fc.cluster.control.Start(t.Context(), run.start(), order))
 		actortest.Elapse(time.Minute)
 		select {
 		case err := <-paused:

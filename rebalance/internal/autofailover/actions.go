@@ -33,14 +33,14 @@ type attempt struct {
 	decided func(plan)
 }
 
-func (a *attempt) request(p plan) cluster.FailoverRequest {
+func (a *attempt) request(p plan) catalog.Failover {
 	var why []string
 	for _, step := range a.seen {
 		why = append(why, step.Text)
 	}
-	return cluster.FailoverRequest{
+	return catalog.Failover{Kind: catalog.AutomaticFailover, FailoverRequest: cluster.FailoverRequest{
 		Nodes: p.nodes, Who: automaticOrigin, Reason: strings.Join(why, "; "), RiskDurable: !*a.basis.Settings.KeepDurable,
-	}
+	}}
 }
 
 // try runs an attempt, and returns its plan, or why it was refused or failed. If the mode is

@@ -77,7 +77,7 @@ func (m *failbackMachine) start(f *facts) *rebalancer.Order {
 	}
 	buckets = lists.Union(lists.Exclude(buckets, m.failed), buckets)
 	request := cluster.Request{Who: failbackOrigin, Reason: "to give a restarted node its actives back", Buckets: buckets}
-	return &rebalancer.Order{Request: request, Failbacks: m.running}
+	return &rebalancer.Order{Kind: rebalancer.Failback, Request: request, Failbacks: m.running}
 }
 
 func (m *failbackMachine) isDue(f *facts, p catalog.Failback) bool {

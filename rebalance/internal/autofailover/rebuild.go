@@ -123,6 +123,7 @@ func (f *facts) rebuildOrder(members []cluster.Node, failed failures, checkRoom 
 		full[doc.Name] = f.names(func(n node) bool { return n.IsFullFor(doc.Name) || n.Problem == cluster.NodeDiskFailing })
 	}
 	order := rebalancer.Order{
+		Kind:    rebalancer.Rebuild,
 		Request: cluster.Request{Who: automaticOrigin, Reason: "to rebuild the replicas"},
 		Avoid:   planner.Avoid{Nodes: full, Copies: failed.copies, Leaving: f.Leaving.Emptying()},
 	}

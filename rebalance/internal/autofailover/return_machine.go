@@ -311,7 +311,7 @@ func (f *facts) returnObstacle(p catalog.PendingReturn) error {
 // to the given nodes. A node's diverged copies may only be discarded in the buckets that it
 // rejoins.
 func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
-	order := rebalancer.Order{Request: cluster.Request{Who: addBackOrigin, Reason: "to restore the placement", Buckets: buckets}}
+	order := rebalancer.Return.Order("to restore the placement", buckets)
 	order.Returning, order.Leaving = map[string][]string{}, map[string][]string{}
 	for _, doc := range named(f.Buckets, buckets) {
 		order.Returning[doc.Name] = lists.Keep(nodes, func(name string) bool {

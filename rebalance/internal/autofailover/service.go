@@ -217,7 +217,7 @@ func (s *Service) Warning() string {
 func (s *Service) Incidents() []cluster.Incident { return incidents(s.Members.Latest(), s.Returns()) }
 
 // automaticOrigin is the origin of automatic failovers and rebuilds.
-const automaticOrigin = catalog.AutomaticFailover
+const automaticOrigin = catalog.AutomaticOrigin
 
 func rebuilding(now orchestrator.View) bool {
 	return now.Running != nil && now.Running.Origin.Who == automaticOrigin

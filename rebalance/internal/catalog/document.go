@@ -26,12 +26,12 @@ const (
 //
 // Older releases drop the fields that they don't know. Release 0.6 added healing.leaving and a
 // pending return's known; 0.7 added restoring.folder, former_engines and old_streams; 0.8 added
-// failbacks, crashes, emptied and awaits_rebuild.
+// failbacks, crashes, emptied and awaits_rebuild; 0.9 added failover.kind.
 type ClusterDocument struct {
 	Schema  int              `json:"schema"`
 	Members []cluster.Member `json:"members"`
 	// Failover is nil if there is none to resume.
-	Failover *cluster.FailoverRequest `json:"failover,omitempty"`
+	Failover *Failover `json:"failover,omitempty"`
 	// Configured lists the nodes of the most recent configuration that listed any nodes.
 	Configured []cluster.Node `json:"configured,omitempty"`
 	// Moved lists the members whose new addresses have not been published to clients yet.

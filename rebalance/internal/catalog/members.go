@@ -291,7 +291,7 @@ func (ms *Members) EndpointSource(name string) (func() kv.Endpoint, bool) {
 
 // RecordFailover marks the nodes as failed over, and records the failover so that it can be
 // resumed. If the function also is not nil, its change is stored in the same write.
-func (ms *Members) RecordFailover(ctx context.Context, request cluster.FailoverRequest, also func(*Healing)) error {
+func (ms *Members) RecordFailover(ctx context.Context, request Failover, also func(*Healing)) error {
 	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		if also != nil {
 			also(&doc.Healing)
@@ -303,7 +303,7 @@ func (ms *Members) RecordFailover(ctx context.Context, request cluster.FailoverR
 			}
 			doc.Members[i].Membership = cluster.FailedOver
 			doc.Discard(i, false)
-			if request.Who != AutomaticFailover {
+			if !request.IsAutomatic() {
 				doc.Healing.EndReturn(name)
 			}
 		}

@@ -9,9 +9,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// AutomaticFailover is the origin of automatic failovers and rebuilds.
-const AutomaticFailover = "automatic failover"
-
 // PendingReturn is a node that was failed over automatically, and that no operator's command has
 // touched since. If the node is an active member, it has been added back automatically, and its
 // rebalance is still to be completed.

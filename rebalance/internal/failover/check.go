@@ -20,12 +20,12 @@ var errNoNodes = errors.New("rebalance: no nodes to fail over")
 
 // Check returns an error if a failover must not start. It changes nothing.
 func (f *Failovers) Check(ctx context.Context, request cluster.FailoverRequest) error {
-	return f.admit(ctx, request, true)
+	return f.admit(ctx, catalog.Requested(request), true)
 }
 
 // admit is [Failovers.assess] for callers that need no report. The nodes aren't queried if their
 // answers can't change the verdict.
-func (f *Failovers) admit(ctx context.Context, request cluster.FailoverRequest, forecast bool) error {
+func (f *Failovers) admit(ctx context.Context, request catalog.Failover, forecast bool) error {
 	if !request.AllowUnsafe {
 		_, err := f.assess(ctx, request, forecast)
 		return err
@@ -40,7 +40,7 @@ func (f *Failovers) admit(ctx context.Context, request cluster.FailoverRequest, 
 // assess gathers the facts, and returns either a refusal or the report that a failover would
 // produce now. Unless forecast is set, it records the state of the copies for the failover that
 // follows.
-func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest, forecast bool) (*cluster.FailoverReport, error) {
+func (f *Failovers) assess(ctx context.Context, request catalog.Failover, forecast bool) (*cluster.FailoverReport, error) {
 	known, err := f.knownFacts(ctx, request)
 	if err != nil {
 		return nil, err
@@ -73,7 +73,7 @@ func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest,
 // CheckEach is the check before an automatic failover. It returns a reason for each bucket in scope
 // that can't be failed over, and an error if something rules out the failover as a whole. Unless
 // forecast is set, it records the state of the copies for [Failovers.Execute].
-func (f *Failovers) CheckEach(ctx context.Context, request cluster.FailoverRequest, scope Scope, forecast bool) (map[string]error, error) {
+func (f *Failovers) CheckEach(ctx context.Context, request catalog.Failover, scope Scope, forecast bool) (map[string]error, error) {
 	known, err := f.knownFacts(ctx, request)
 	if err != nil {
 		return nil, err
@@ -120,14 +120,15 @@ func (f *Failovers) dryRuns(ctx context.Context, known *facts, scope Scope, fore
 
 // storedFacts returns the facts that come from the store. An operator's request covers all buckets
 // of the nodes that it names, but not the buckets that are waiting for other nodes.
-func (f *Failovers) storedFacts(request cluster.FailoverRequest, docs []store.BucketDoc) *facts {
+func (f *Failovers) storedFacts(request catalog.Failover, docs []store.BucketDoc) *facts {
 	known := &facts{
-		request: request, docs: docs, active: settings.NamesOf(f.Members.Active()), failedOver: settings.NamesOf(f.Members.FailedOver()),
+		request: request.FailoverRequest, docs: docs,
+		active: settings.NamesOf(f.Members.Active()), failedOver: settings.NamesOf(f.Members.FailedOver()),
 		statuses: map[string]cluster.NodeStatus{}, spared: map[string][]string{}, losses: map[string][]cluster.PossibleLoss{},
 	}
 	for _, doc := range docs {
 		known.spared[doc.Name] = f.Members.AwaitedBy(doc)
-		if request.Who != catalog.AutomaticFailover {
+		if !request.IsAutomatic() {
 			known.spared[doc.Name] = lists.Exclude(known.spared[doc.Name], request.Nodes...)
 		}
 	}
@@ -135,7 +136,7 @@ func (f *Failovers) storedFacts(request cluster.FailoverRequest, docs []store.Bu
 }
 
 // knownFacts returns the facts that are available without querying the copies.
-func (f *Failovers) knownFacts(ctx context.Context, request cluster.FailoverRequest) (*facts, error) {
+func (f *Failovers) knownFacts(ctx context.Context, request catalog.Failover) (*facts, error) {
 	if len(request.Nodes) == 0 {
 		return nil, errNoNodes
 	}
@@ -161,7 +162,7 @@ func (f *Failovers) knownFacts(ctx context.Context, request cluster.FailoverRequ
 // KnownLosses returns what a failover of nodes would lose, or nil. It uses the last poll of the
 // copies, and queries no node.
 func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nodes []string) (_ *cluster.UnsafeFailover, err error) {
-	known := f.storedFacts(cluster.FailoverRequest{Nodes: nodes}, docs)
+	known := f.storedFacts(catalog.Requested(cluster.FailoverRequest{Nodes: nodes}), docs)
 	for _, doc := range docs {
 		if known.losses[doc.Name], err = f.Repairer.KnownLosses(ctx, doc, known.leavingNodes(doc.Name), f.up); err != nil {
 			return nil, err

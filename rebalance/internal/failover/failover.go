@@ -31,6 +31,8 @@ type Failovers struct {
 	Health   *health.Monitor
 	Repairer *repair.Repairer
 	Events   *actors.Bus[cluster.Event]
+	// Automatic also gets the end of each automatic failover.
+	Automatic *actors.Bus[cluster.FailoverEnded]
 }
 
 // Scope has an entry for each bucket that a failover changes.
@@ -57,7 +59,7 @@ func (p Part) risk(request cluster.FailoverRequest) repair.Risk {
 
 // Run checks and carries out an operator's failover, or resumes any failover. It runs outside the
 // orchestrator's mailbox.
-func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest) (*cluster.FailoverReport, error) {
+func (f *Failovers) Run(ctx context.Context, request catalog.Failover) (*cluster.FailoverReport, error) {
 	checked := request
 	checked.Force = true // the caller has checked for full nodes
 	if err := f.admit(ctx, checked, false); err != nil {
@@ -74,7 +76,7 @@ func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest) (*
 // before anything changes, so that it can be resumed. edit, if not nil, is applied in the same
 // write.
 func (f *Failovers) Execute(
-	ctx context.Context, request cluster.FailoverRequest, scope Scope, edit func(*catalog.Healing),
+	ctx context.Context, request catalog.Failover, scope Scope, edit func(*catalog.Healing),
 ) (*cluster.FailoverReport, error) {
 	docs, err := f.Buckets.List(ctx)
 	if err != nil {
@@ -93,7 +95,7 @@ func (f *Failovers) Execute(
 		ID: report.ID, Nodes: request.Nodes, At: report.Started, Who: request.Who, Reason: request.Reason,
 	})
 	report.Buckets = eachBucket(scope.among(docs), func(doc store.BucketDoc) repair.FailoverResult {
-		return f.Repairer.Failover(ctx, doc.Name, scope[doc.Name].Nodes, scope[doc.Name].risk(request))
+		return f.Repairer.Failover(ctx, doc.Name, scope[doc.Name].Nodes, scope[doc.Name].risk(request.FailoverRequest))
 	})
 	if report.Err = ctx.Err(); report.Err == nil {
 		report.Err = f.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
@@ -114,6 +116,9 @@ func (f *Failovers) Execute(
 	} else {
 		log.Info("failover_complete")
 	}
+	if request.IsAutomatic() {
+		f.Automatic.Publish(cluster.FailoverEnded{Report: *report})
+	}
 	f.Events.Publish(cluster.FailoverEnded{Report: *report})
 	return report, nil
 }
@@ -121,7 +126,7 @@ func (f *Failovers) Execute(
 // DryRun returns the report that a failover would have now, and changes nothing. It fails if
 // [Failovers.Check] refuses the failover.
 func (f *Failovers) DryRun(ctx context.Context, request cluster.FailoverRequest) (*cluster.FailoverReport, error) {
-	return f.assess(ctx, request, true)
+	return f.assess(ctx, catalog.Requested(request), true)
 }
 
 // parallelBuckets is how many buckets are failed over at a time.

@@ -7,7 +7,9 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/progress"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -30,7 +32,7 @@ func (o *orchestrator) handleRebalanceEnd(c *actors.Context, report cluster.Repo
 	switch request := o.run.order; {
 	case report.Outcome != cluster.Complete:
 		o.finish(c, report)
-	case len(request.Graceful) > 0:
+	case request.Kind == rebalancer.GracefulFailover:
 		o.beginFailover(c, report)
 	case len(request.Remove) > 0:
 		o.run.over = true
@@ -56,7 +58,8 @@ func (o *orchestrator) beginFailover(c *actors.Context, report cluster.Report) {
 		return
 	}
 	o.run.over, o.run.report = true, report
-	o.callers.operations[id] = o.failoverCall(cluster.FailoverRequest{Nodes: o.run.order.Graceful, Who: report.Who, Reason: report.Reason})
+	request := cluster.FailoverRequest{Nodes: o.run.order.Graceful, Who: report.Who, Reason: report.Reason}
+	o.callers.operations[id] = o.failoverCall(catalog.Requested(request))
 	o.perform(c, effects)
 }
 
@@ -107,13 +110,14 @@ func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 		o.Janitor.EndReservations()
 	}
 	o.Snapshot.addReport(report)
+	o.Runs.Publish(RunEvent{o.run.kind, cluster.RebalanceEnded{Report: report}})
 	o.Events.Publish(cluster.RebalanceEnded{Report: report})
 	o.run.state.End(&report)
 	o.logEnd(report)
 	request := o.run.order
 	o.run = nil
 	o.perform(c, o.machine.handleRebalanceEnd(report.ID, report.Outcome))
-	if !request.Automatic() && !request.Reconciles { // those have their own retries
+	if request.Kind.Resumes() {
 		o.considerRetry(c, request, report)
 	}
 	o.handleDeferred(c)

@@ -158,7 +158,7 @@ func (c *Control) Failover(ctx context.Context, request cluster.FailoverRequest)
 	if err := c.Failovers.Check(ctx, request); err != nil { // check first, so that a refused failover stops nothing
 		return nil, err
 	}
-	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), c.failoverCall(request))
+	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), c.failoverCall(catalog.Requested(request)))
 }
 
 // AsFailover stops any running operation, and then runs work as a failover of the given nodes.
@@ -166,7 +166,7 @@ func (c *Control) AsFailover(ctx context.Context, nodes []string, work func(cont
 	return c.orchestrator().Call(ctx, operationCall{failing: nodes, work: work})
 }
 
-func (c *Control) failoverCall(request cluster.FailoverRequest) operationCall {
+func (c *Control) failoverCall(request catalog.Failover) operationCall {
 	return operationCall{failing: request.Nodes, work: func(ctx context.Context) (any, error) { return c.Failovers.Run(ctx, request) }}
 }
 
@@ -211,7 +211,7 @@ func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 	if err := c.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes, Force: true}); err != nil {
 		return nil, err
 	}
-	return c.run(ctx, rebalancer.Order{Graceful: nodes})
+	return c.run(ctx, rebalancer.Order{Kind: rebalancer.GracefulFailover, Graceful: nodes})
 }
 
 // Promote implements Cluster.Promote.

@@ -190,6 +190,7 @@ func (o *orchestrator) start(c *actors.Context, caller int, run *runningRebalanc
 	effects, accepted := o.machine.start(caller, run.id)
 	if accepted {
 		run.started, run.state.Keep = c.Clock().Now(), run.order.Keep
+		run.kind = run.order.Kind
 		run.origin = cluster.Origin{Who: run.order.Who, Reason: run.order.Reason}
 		if run.order.Plan != nil {
 			run.state.Keep = planner.NodeNames(run.order.Plan)
@@ -433,9 +434,9 @@ func (o *orchestrator) startRebalance(c *actors.Context) {
 	run := o.run
 	o.Snapshot.addRun(run.Run)
 	o.log.Info("rebalance_started", "rebalance_id", run.id, "keep", run.order.Keep)
-	o.Events.Publish(cluster.RebalanceStarted{
-		ID: run.id, RetryOf: run.retryOf, At: run.started, Who: run.order.Who, Reason: run.order.Reason,
-	})
+	started := cluster.RebalanceStarted{ID: run.id, RetryOf: run.retryOf, At: run.started, Who: run.order.Who, Reason: run.order.Reason}
+	o.Runs.Publish(RunEvent{run.kind, started})
+	o.Events.Publish(started)
 	pid, err := c.StartLink(rebalancer.New(o.Rebalances, run.id, run.order, c.Self(), run.state), actors.WithKind("rebalancer"))
 	if err != nil {
 		o.handleRebalancerDied(c, err)
@@ -487,7 +488,8 @@ func (o *orchestrator) handleOperationEnded(c *actors.Context, m operationEnded)
 // reportInterrupted announces the report of a rebalance that the previous orchestrator left
 // unfinished. It has to run before the janitor, which removes that rebalance's target map.
 func (o *orchestrator) reportInterrupted(c *actors.Context) (report cluster.Report, next *unfinishedRebalance, found bool, err error) {
-	report, next, found, err = o.records.interruptedReport(c.Ctx(), c.Clock().Now())
+	left, found, err := o.records.interruptedReport(c.Ctx(), c.Clock().Now())
+	report = left.Report
 	if err != nil {
 		return report, nil, false, err
 	}
@@ -499,9 +501,10 @@ func (o *orchestrator) reportInterrupted(c *actors.Context) (report cluster.Repo
 			}
 		}
 		o.Snapshot.addReport(report)
+		o.Runs.Publish(RunEvent{left.Kind, cluster.RebalanceEnded{Report: report}})
 		o.Events.Publish(cluster.RebalanceEnded{Report: report})
 	}
 	o.Snapshot.reset()
 	o.Snapshot.setState(o.machine.state)
-	return report, next, found, nil
+	return report, left.Unfinished, found, nil
 }

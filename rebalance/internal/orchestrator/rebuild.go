@@ -19,7 +19,7 @@ const rebuildRoomTimeout = 5 * time.Second
 
 // rebuild starts a rebuild that an operator has asked for.
 func (c *Control) rebuild(ctx context.Context, request cluster.Request) (*Run, error) {
-	order := rebalancer.Order{Request: request, Rebuild: planner.RebuildAll}
+	order := rebalancer.Order{Kind: rebalancer.RequestedRebuild, Request: request, Rebuild: planner.RebuildAll}
 	order.Avoid.Leaving = c.Members.Latest().Healing.Leaving.Emptying()
 	if request.Force {
 		return c.run(ctx, order)

@@ -45,6 +45,8 @@ type storedReport struct {
 type runningRecord struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`
+	// Kind is not stored by releases before 0.9.
+	Kind rebalancer.Kind `json:"kind,omitempty"`
 	// Unfinished has the state that the next manager needs to continue the rebalance, if that is
 	// possible.
 	Unfinished *unfinishedRebalance `json:"unfinished,omitempty"`
@@ -161,8 +163,8 @@ func (r *records) reports(ctx context.Context) ([]cluster.Report, error) {
 }
 
 // saveRunning records that a rebalance runs. next is nil if another manager could not continue it.
-func (r *records) saveRunning(ctx context.Context, report cluster.Report, next *unfinishedRebalance) error {
-	value, err := json.Marshal(runningRecord{Schema: recordSchema, Report: report, Unfinished: next})
+func (r *records) saveRunning(ctx context.Context, kind rebalancer.Kind, report cluster.Report, next *unfinishedRebalance) error {
+	value, err := json.Marshal(runningRecord{Schema: recordSchema, Report: report, Kind: kind, Unfinished: next})
 	if err != nil {
 		return err
 	}
@@ -174,8 +176,8 @@ func (r *records) saveRunning(ctx context.Context, report cluster.Report, next *
 // Begin records that a rebalance is running. If the next manager would continue the rebalance,
 // Begin also records the state needed to do so.
 func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cluster.Report) (err error) {
-	if request.Automatic() { // the next manager restarts automatic rebalances from the cluster document
-		return r.saveRunning(ctx, report, nil)
+	if request.Kind.Automatic() { // the next manager restarts automatic rebalances from the cluster document
+		return r.saveRunning(ctx, request.Kind, report, nil)
 	}
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
@@ -186,19 +188,19 @@ func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cl
 	if !leaving.Remove {
 		leaving.Nodes = lists.Exclude(report.Nodes.Eject, report.Nodes.Failed...)
 	}
-	if !request.RebuildOnly { // a rebuild doesn't cancel an unfinished removal
+	if !request.Kind.Rebuilds() { // a rebuild doesn't cancel an unfinished removal
 		if err := r.Members.SetLeaving(ctx, leaving); err != nil {
 			return err
 		}
 	}
-	if request.Reconciles || !r.Resumes() {
-		return r.saveRunning(ctx, report, nil)
+	if !request.Kind.Resumes() || !r.Resumes() {
+		return r.saveRunning(ctx, request.Kind, report, nil)
 	}
 	next.Throttle = r.Settings.Load().Commanded(r.Throttle.Load())
 	if next.Check, err = r.readRetryCheck(ctx, next.order(report)); err != nil {
 		return err
 	}
-	return r.saveRunning(ctx, report, next)
+	return r.saveRunning(ctx, request.Kind, report, next)
 }
 
 // Update updates the report in the record of the running rebalance. If the record is gone, the
@@ -255,6 +257,7 @@ func (r *records) running(ctx context.Context) (record runningRecord, ok bool, e
 	if record.Schema != recordSchema {
 		return runningRecord{}, false, &store.SchemaError{Key: runningKey, Found: record.Schema}
 	}
+	record.Kind = cmp.Or(record.Kind, rebalancer.KindOf(record.Report.Who))
 	return record, true, nil
 }
 
@@ -291,42 +294,41 @@ func (r *records) clearRunning(ctx context.Context, id string) error {
 
 // interruptedReport turns the record of a rebalance that the last orchestrator left behind into a
 // report. This has to happen first: after the janitor's run, the maps no longer show how far the
-// rebalance got. next is what to continue, or nil if the rebalance should not be continued. found
-// is false if there is nothing new to report.
-func (r *records) interruptedReport(
-	ctx context.Context, now time.Time,
-) (report cluster.Report, next *unfinishedRebalance, found bool, err error) {
+// rebalance got. The result's Unfinished is nil if the rebalance should not be continued. found is
+// false if there is nothing new to report.
+func (r *records) interruptedReport(ctx context.Context, now time.Time) (_ runningRecord, found bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
 	record, recorded, err := r.running(ctx)
 	if err != nil {
-		return report, nil, false, err
+		return runningRecord{}, false, err
 	}
 	known, err := r.reports(ctx)
 	if err != nil {
-		return report, nil, false, err
+		return runningRecord{}, false, err
 	}
 	ended := func(id string) int { return slices.IndexFunc(known, func(r cluster.Report) bool { return r.ID == id }) }
 	if i := ended(record.Report.ID); recorded && i >= 0 {
 		if known[i].Outcome == cluster.Interrupted && record.Unfinished != nil && !record.Unfinished.Stopping && r.Resumes() {
 			// an earlier manager wrote the report, but was lost before it could continue the
 			// rebalance
-			return known[i], record.Unfinished, false, nil
+			return runningRecord{Report: known[i], Kind: record.Kind, Unfinished: record.Unfinished}, false, nil
 		}
 		// The rebalance ended properly, and only the record was left.
 		if err := r.clearRunning(ctx, record.Report.ID); err != nil {
-			return report, nil, false, err
+			return runningRecord{}, false, err
 		}
 		recorded, record = false, runningRecord{}
 	}
 	// A rebalance that this process has accepted may not be recorded yet.
 	if current := r.Snapshot.currentRun(); !recorded && current != nil && ended(current.id) < 0 {
-		record.Report, recorded = cluster.Report{ID: current.id, Started: current.started}, true
+		record = runningRecord{Report: cluster.Report{ID: current.id, Started: current.started}, Kind: current.kind}
+		recorded = true
 	}
 	if !recorded {
-		return report, nil, false, nil
+		return runningRecord{}, false, nil
 	}
-	report, next = record.Report, record.Unfinished
+	report, next := record.Report, record.Unfinished
 	report.Buckets = slices.Clone(report.Buckets)
 	report.Outcome, report.Ended = cluster.Interrupted, now
 	report.Err = &cluster.RebalanceError{Err: cluster.ErrInterrupted}
@@ -335,7 +337,7 @@ func (r *records) interruptedReport(
 		b := &report.Buckets[i]
 		target, left, err := r.chainsLeft(ctx, b.Name)
 		if err != nil {
-			return report, nil, false, err
+			return runningRecord{}, false, err
 		}
 		b.Moves = max(b.MovesPlanned-left, 0)
 		report.Moves += b.Moves
@@ -346,16 +348,16 @@ func (r *records) interruptedReport(
 	progress.FinishReport(&report)
 	if next != nil && next.Stopping {
 		if err := r.Members.EndLeaving(ctx, report.ID); err != nil {
-			return report, nil, false, err
+			return runningRecord{}, false, err
 		}
 	}
 	if next == nil || !r.Resumes() || !next.shouldRestart(report) {
-		return report, nil, true, r.saveEnd(ctx, report)
+		return runningRecord{Report: report, Kind: record.Kind}, true, r.saveEnd(ctx, report)
 	}
-	if err := r.saveRunning(ctx, record.Report, next); err != nil {
-		return report, nil, false, err
+	if err := r.saveRunning(ctx, record.Kind, record.Report, next); err != nil {
+		return runningRecord{}, false, err
 	}
-	return report, next, true, r.saveReport(ctx, report)
+	return runningRecord{Report: report, Kind: record.Kind, Unfinished: next}, true, r.saveReport(ctx, report)
 }
 
 // chainsLeft returns the map that a rebalance was moving a bucket to, and how many chains still
@@ -426,13 +428,19 @@ func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinishedR
 	return u
 }
 
-// order returns the order that starts the rebalance again.
+// order returns the order that starts the rebalance again. It takes the kind from fields that every
+// release stores.
 func (u *unfinishedRebalance) order(report cluster.Report) rebalancer.Order {
 	order := rebalancer.Order{
+		Kind:     rebalancer.Rebalance,
 		Request:  cluster.Request{Keep: u.Keep, Buckets: u.Buckets, Remove: u.Remove, Who: report.Who, Reason: report.Reason},
 		Graceful: u.Graceful, Targets: u.Targets, Fruitless: u.Fruitless, Paused: u.Paused,
 	}
+	if len(u.Graceful) > 0 {
+		order.Kind = rebalancer.GracefulFailover
+	}
 	if u.RebuildOnly {
+		order.Kind = rebalancer.RequestedRebuild
 		order.RebuildOnly, order.Rebuild, order.Avoid.Leaving = true, planner.RebuildAll, u.Leaving
 	}
 	return order
@@ -485,7 +493,7 @@ func (p *Parts) readRetryCheck(ctx context.Context, request rebalancer.Order) (c
 	}
 	text := func(list []string) string { return strings.Join(slices.Sorted(slices.Values(list)), "; ") }
 	check = retryCheck{Failed: text(failed), Groups: text(groups), Buckets: text(buckets)}
-	if len(request.Graceful) > 0 {
+	if request.Kind == rebalancer.GracefulFailover {
 		check.Members = text(members)
 	}
 	return check, nil

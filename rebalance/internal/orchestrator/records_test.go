@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/support/wiretest"
 )
@@ -33,11 +34,12 @@ func TestAStaleRecordDoesNotHideAnInterruptedRebalance(t *testing.T) {
 	r := recordsIn(t)
 	before := cluster.Report{ID: "r1", Outcome: cluster.Complete, Started: time.Now()}
 	require.NoError(t, r.saveReport(t.Context(), before))
-	require.NoError(t, r.saveRunning(t.Context(), before, nil))
+	require.NoError(t, r.saveRunning(t.Context(), rebalancer.Rebalance, before, nil))
 	next := newRun(nil, nil)
 	next.started = time.Now()
 	r.Snapshot.addRun(next)
-	report, _, found, err := r.interruptedReport(t.Context(), time.Now())
+	record, found, err := r.interruptedReport(t.Context(), time.Now())
+	report := record.Report
 	require.NoError(t, err)
 	require.True(t, found)
 	assert.Equal(t, next.ID(), report.ID)
@@ -45,7 +47,7 @@ func TestAStaleRecordDoesNotHideAnInterruptedRebalance(t *testing.T) {
 	_, left, err := r.running(t.Context())
 	require.NoError(t, err)
 	assert.False(t, left)
-	_, _, found, err = r.interruptedReport(t.Context(), time.Now())
+	_, found, err = r.interruptedReport(t.Context(), time.Now())
 	require.NoError(t, err)
 	assert.False(t, found, "it is only reported once")
 }
@@ -64,7 +66,7 @@ func TestMovesThatCannotBeCountedAreNotDone(t *testing.T) {
 
 func TestARebalanceLeavesTheRecordsOfOthersUnchanged(t *testing.T) {
 	r := recordsIn(t)
-	require.NoError(t, r.saveRunning(t.Context(), cluster.Report{ID: "other"}, nil))
+	require.NoError(t, r.saveRunning(t.Context(), rebalancer.Rebalance, cluster.Report{ID: "other"}, nil))
 	require.NoError(t, r.clearRunning(t.Context(), "mine"))
 	require.ErrorIs(t, r.Update(t.Context(), cluster.Report{ID: "mine"}), store.ErrConflict)
 	left, found, err := r.running(t.Context())
@@ -79,8 +81,9 @@ func TestARebalanceLeavesTheRecordsOfOthersUnchanged(t *testing.T) {
 func TestAnInterruptedRebalanceCountsNoMoveTwice(t *testing.T) {
 	r := recordsIn(t)
 	left := cluster.Report{ID: "r1", MovesPlanned: 5, Moves: 5, Buckets: []cluster.BucketReport{{Name: "done", MovesPlanned: 5, Moves: 5}}}
-	require.NoError(t, r.saveRunning(t.Context(), left, nil))
-	report, _, found, err := r.interruptedReport(t.Context(), time.Now())
+	require.NoError(t, r.saveRunning(t.Context(), rebalancer.Rebalance, left, nil))
+	record, found, err := r.interruptedReport(t.Context(), time.Now())
+	report := record.Report
 	require.NoError(t, err)
 	require.True(t, found)
 	assert.Equal(t, 5, report.Moves)
@@ -115,7 +118,7 @@ func TestOversizedReportIsStoredWithoutMoves(t *testing.T) {
 func TestTheRecordOfARunningRebalanceListsNoMoves(t *testing.T) {
 	r := recordsIn(t)
 	r.Store = smallStore{r.Store}
-	require.NoError(t, r.saveRunning(t.Context(), cluster.Report{ID: "r1"}, nil))
+	require.NoError(t, r.saveRunning(t.Context(), rebalancer.Rebalance, cluster.Report{ID: "r1"}, nil))
 	require.NoError(t, r.Update(t.Context(), cluster.Report{
 		ID: "r1", Buckets: []cluster.BucketReport{{Name: "b", VBuckets: make([]cluster.VBucketReport, 20)}},
 	}))
@@ -129,4 +132,20 @@ func TestStoredRebalancesAndHealingAreReadWithoutLoss(t *testing.T) {
 		wiretest.Of("unfinished", unfinishedRebalance{}),
 		wiretest.Of("healing", catalog.Healing{}),
 	})
+}
+
+func TestTheKindOfARunIsOnlyDerivedFromWhoIfItIsNotStored(t *testing.T) {
+	for record, kind := range map[string]rebalancer.Kind{
+		`{"schema": 1, "report": {"who": "automatic failover"}}`:                      rebalancer.Rebuild,
+		`{"schema": 1, "report": {"who": "automatic add-back"}}`:                      rebalancer.Return,
+		`{"schema": 1, "report": {"who": "automatic failback"}}`:                      rebalancer.Failback,
+		`{"schema": 1, "report": {}}`:                                                 rebalancer.Rebalance,
+		`{"schema": 1, "report": {"who": "automatic failover"}, "kind": "rebalance"}`: rebalancer.Rebalance,
+	} {
+		r := recordsIn(t)
+		require.NoError(t, r.put(t.Context(), runningKey, []byte(record)))
+		left, _, err := r.interruptedReport(t.Context(), time.Now())
+		require.NoError(t, err)
+		assert.Equal(t, kind, left.Kind, record)
+	}
 }

@@ -75,13 +75,15 @@ type Parts struct {
 // Control handles all requests to a cluster.
 type Control struct {
 	*Parts
+	// Runs carries the start and the end of each rebalance.
+	Runs    *actors.Bus[RunEvent]
 	log     *slog.Logger
 	records *records
 }
 
 // New returns the control of a cluster. Its process must be started separately.
 func New(parts *Parts) *Control {
-	c := &Control{Parts: parts, log: parts.Log.With("part", "orchestrator"), records: &records{Parts: parts}}
+	c := &Control{Parts: parts, Runs: actors.NewBus[RunEvent](), log: parts.Log.With("part", "orchestrator"), records: &records{Parts: parts}}
 	parts.Rebalances.Records = c.records
 	return c
 }
@@ -121,7 +123,7 @@ func (c *Control) MaintenanceChanged(ctx context.Context) error {
 
 // Rebalance implements Cluster.Rebalance.
 func (c *Control) Rebalance(ctx context.Context, request cluster.Request) (*Run, error) {
-	return c.CheckAndStart(ctx, rebalancer.Order{Request: request})
+	return c.CheckAndStart(ctx, rebalancer.Order{Kind: rebalancer.Rebalance, Request: request})
 }
 
 // CheckAndStart starts a rebalance, after the checks for an operator's request.
@@ -180,7 +182,7 @@ func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error)
 	order.Who, order.Reason = origin.Who, origin.Reason
 	run := c.NewRun()
 	var call any = startCall{run: run, order: order}
-	if len(order.Graceful) == 0 { // a graceful failover builds no replicas, so it can't replace a rebuild
+	if order.Kind != rebalancer.GracefulFailover { // that builds no replicas, so it can't replace a rebuild
 		call = urgentCall{call}
 	}
 	if err := c.call(ctx, call); err != nil {

@@ -22,7 +22,7 @@ type (
 // considerRetry passes the end of a rebalance to the retry machine. A retry uses the same nodes.
 func (o *orchestrator) considerRetry(c *actors.Context, request rebalancer.Order, report cluster.Report) {
 	o.forgetInherited()
-	if len(request.Keep) == 0 && len(request.Graceful) == 0 {
+	if len(request.Keep) == 0 && request.Kind != rebalancer.GracefulFailover {
 		request.Keep = report.Nodes.Keep
 	}
 	o.performRetry(c, o.retry.handleRebalanceEnd(report.ID, report.Outcome, request, report.Type))

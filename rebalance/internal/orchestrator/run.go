@@ -20,10 +20,17 @@ type Run struct {
 	id           string
 	orchestrator *actors.PID
 	state        *rebalancer.RunState
-	started      time.Time      // set before the handle is shared
-	retryOf      string         // as in [cluster.Report]
-	origin       cluster.Origin // set before the handle is shared
+	started      time.Time       // set before the handle is shared
+	retryOf      string          // as in [cluster.Report]
+	origin       cluster.Origin  // set before the handle is shared
+	kind         rebalancer.Kind // set before the handle is shared
 	parts        *Parts
+}
+
+// RunEvent is a [cluster.RebalanceStarted] or [cluster.RebalanceEnded], with the kind of the run.
+type RunEvent struct {
+	Kind  rebalancer.Kind
+	Event cluster.Event
 }
 
 func newRun(orchestrator *actors.PID, parts *Parts) *Run {

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 )
 
 // Snapshot is the orchestrator's published state: what it is doing, the handles of rebalances, and
@@ -116,6 +117,7 @@ type View struct {
 // Running is a rebalance that has not ended.
 type Running struct {
 	ID       string
+	Kind     rebalancer.Kind
 	Origin   cluster.Origin
 	Progress cluster.Progress
 	// Keep are the nodes that should hold data afterwards, empty for all.
@@ -128,7 +130,7 @@ func (s *Snapshot) View() View {
 	defer s.mu.Unlock()
 	view := View{State: s.state, Reports: slices.Clone(s.reports), Retry: s.retry, Repairs: maps.Clone(s.janitorRuns)}
 	if run := s.current; run != nil {
-		view.Running = &Running{ID: run.id, Origin: run.origin, Progress: run.state.View().Progress, Keep: run.state.Keep}
+		view.Running = &Running{ID: run.id, Kind: run.kind, Origin: run.origin, Progress: run.state.View().Progress, Keep: run.state.Keep}
 	}
 	return view
 }

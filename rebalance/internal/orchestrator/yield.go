@@ -32,7 +32,7 @@ type deferredCall struct {
 // operation is running.
 func (c *Control) Yield(ctx context.Context) error { return c.call(ctx, urgentCall{idleCall{}}) }
 
-func (o *orchestrator) canYield() bool { return o.run != nil && o.run.order.Yields() }
+func (o *orchestrator) canYield() bool { return o.run != nil && o.run.kind.Yields() }
 
 func (o *orchestrator) handleUrgent(c *actors.Context, from actors.From, call any) error {
 	if !o.canYield() {

@@ -51,18 +51,12 @@ type bucketWork struct {
 	evicts uint64
 }
 
-// balances reports whether the bucket gets a balanced map. Graceful failovers, rebuilds and
-// failbacks don't compute one.
-func (w *bucketWork) balances() bool {
-	return len(w.order.Graceful) == 0 && w.order.Rebuild == planner.NoRebuild && w.order.Failbacks == nil
-}
-
 // resolve decides which nodes should hold the bucket.
 func (w *bucketWork) resolve(ctx context.Context) (err error) {
 	switch {
 	case w.order.Plan != nil:
 		w.kept, err = w.Planner.NodesOf(w.order.Plan)
-	case !w.balances(), w.order.Returning != nil:
+	case !w.order.Kind.Balances(), w.order.Kind == Return:
 		var doc store.BucketDoc
 		if doc, err = w.Buckets.Get(ctx, w.name); err == nil {
 			w.kept, err = w.Members.Named(lists.Exclude(lists.Union(doc.Servers, w.order.Returning[w.name]), w.order.Leaving[w.name]...))
@@ -168,13 +162,13 @@ func (w *bucketWork) narrowReservation(ctx context.Context) error {
 // repair runs the janitor, which also saves and deletes the diverged copies that may be discarded.
 func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, err error) {
 	discard := w.order.Returning[w.name]
-	if !w.order.Automatic() {
+	if !w.order.Kind.Automatic() {
 		if discard, err = w.Members.Discarding(ctx, w.name); err != nil {
 			return report, err
 		}
 	}
-	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Returning != nil}
-	if w.order.Reconciles && len(discard) == 0 { // an operator's consent holds even if nothing can be saved
+	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Kind == Return}
+	if w.order.Kind == Reconciliation && len(discard) == 0 { // an operator's consent holds even if nothing can be saved
 		request.Discard, request.MustSave = w.order.Discard, true
 	}
 	report, err = w.Janitor.Run(ctx, request)
@@ -204,11 +198,11 @@ func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc) (vbmap.Map
 	earlier, chosen := w.order.Targets[w.name]
 	rules := vbmap.Rules{VBuckets: doc.VBuckets, Copies: doc.Replicas + 1, Nodes: settings.NamesOf(w.kept), Complete: true}
 	switch {
-	case len(w.order.Graceful) > 0:
+	case w.order.Kind == GracefulFailover:
 		return planner.GracefulTarget(doc, w.order.Graceful)
-	case w.order.Rebuild != planner.NoRebuild:
+	case w.order.Kind.Rebuilds():
 		return planner.Fill(doc, w.kept, w.order.Rebuild, w.order.Avoid), nil
-	case w.order.Failbacks != nil:
+	case w.order.Kind == Failback:
 		return planner.FailbackTarget(doc, w.order.Failbacks...), nil
 	case chosen && vbmap.Validate(earlier, rules) == nil: // the target of an earlier rebalance still fits
 		return earlier, nil
@@ -259,7 +253,7 @@ func (w *bucketWork) setTarget(ctx context.Context) (store.BucketDoc, error) {
 	if err != nil {
 		return doc, err
 	}
-	if w.balances() {
+	if w.order.Kind.Balances() {
 		w.Planner.KeepMap(ctx, doc, target, w.kept)
 	}
 	return w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch, func(d *store.BucketDoc) error {
@@ -390,7 +384,7 @@ func (w *bucketWork) checkRepaired(report cluster.JanitorReport) error {
 	if err := report.Problem(); err != nil {
 		return err
 	}
-	if len(lost.VBs) > 0 && (len(lost.FailedOver) > 0 || w.order.Returning != nil || w.order.Reconciles) {
+	if len(lost.VBs) > 0 && (len(lost.FailedOver) > 0 || w.order.Kind == Return || w.order.Kind == Reconciliation) {
 		slices.Sort(lost.VBs)
 		return lost
 	}

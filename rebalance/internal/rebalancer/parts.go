@@ -66,49 +66,6 @@ type Records interface {
 	Update(ctx context.Context, report cluster.Report) error
 }
 
-// Order is a request with options that only the manager itself sets.
-type Order struct {
-	cluster.Request
-	// Graceful makes the rebalance a graceful failover of these nodes: they become replicas only,
-	// and are failed over at the end.
-	Graceful []string
-	// Rebuild restricts the rebalance to filling empty replica slots. Avoid says where it must not
-	// put replicas.
-	Rebuild planner.Rebuild
-	Avoid   planner.Avoid
-	// Returning marks the rebalance that follows an automatic add-back. It lists, by bucket, the
-	// nodes that get their vbuckets back; no other node joins. Their diverged copies are saved, and
-	// then deleted. Leaving lists the nodes to empty because an operator had already begun to empty
-	// them.
-	Returning, Leaving map[string][]string
-	// Reconciles marks the rebalance as a step of a reconciliation. Such a rebalance recreates no
-	// lost vbucket, and is neither retried nor resumed, because the wanted nodes may have changed
-	// by then. Discard lists the nodes whose diverged copies are deleted once they have been saved.
-	Reconciles bool
-	Discard    []string
-	// Failbacks restricts the rebalance to making these replicas active again.
-	Failbacks []catalog.Failback
-	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
-	Targets map[string]vbmap.Map
-	// First, Fruitless and Paused are set if this rebalance continues an earlier one. First is the
-	// ID of the original rebalance, and Fruitless counts the consecutive managers that were lost
-	// without any progress.
-	First     string
-	Fruitless int
-	Paused    bool
-}
-
-// Automatic reports whether the manager has started the rebalance by itself. Such a rebalance must
-// not apply changes that an operator has only prepared.
-func (o *Order) Automatic() bool {
-	return o.Yields() || o.Returning != nil
-}
-
-// Yields reports whether an add-back or an operator's rebalance may stop the rebalance.
-func (o *Order) Yields() bool {
-	return o.Rebuild != planner.NoRebuild && !o.RebuildOnly || o.Failbacks != nil
-}
-
 // Command is a command to a running rebalance. It is sent as a call, which is answered when the
 // command has been carried out or refused.
 type Command interface{ String() string }

@@ -289,7 +289,7 @@ func (r *rebalancer) handleFullNodePoll(c *actors.Context, m fullPolled) error {
 // delete diverged copies, which it has used up.
 func (r *rebalancer) complete(c *actors.Context) error {
 	used := lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
-	if r.order.Automatic() || r.order.RebuildOnly || !r.Members.MayDiscard(used) {
+	if r.order.Kind.Automatic() || r.order.Kind.Rebuilds() || !r.Members.MayDiscard(used) {
 		return r.end(c, nil)
 	}
 	var done []string
@@ -434,11 +434,11 @@ func (p *Parts) recordStart(ctx context.Context, report cluster.Report, order Or
 		}
 		servers, docs = lists.Union(servers, doc.Servers), append(docs, doc)
 	}
-	if order.Rebuild != planner.NoRebuild {
+	if order.Kind.Rebuilds() {
 		names = p.Planner.LeastWorkFirst(ctx, docs, order.Rebuild, order.Avoid)
 	}
 	keep, err := p.Members.TargetNodes(order.Keep)
-	if order.Returning != nil && len(order.Keep) > 0 { // a failed-over node stays in the buckets that have waited for it
+	if order.Kind == Return && len(order.Keep) > 0 { // a failed-over node stays in the buckets that have waited for it
 		keep, err = p.Members.Named(order.Keep)
 	}
 	if err != nil {
@@ -448,14 +448,14 @@ func (p *Parts) recordStart(ctx context.Context, report cluster.Report, order Or
 	switch {
 	case order.Plan != nil:
 		kept = planner.NodeNames(order.Plan)
-	case len(order.Graceful) > 0, order.Rebuild != planner.NoRebuild, order.Failbacks != nil:
+	case !order.Kind.Balances():
 		kept = lists.Exclude(servers, order.Graceful...)
 	}
 	report.Nodes.Failed = settings.NamesOf(p.Members.FailedOver())
 	progress.DescribeNodes(&report, servers, kept)
-	if len(order.Graceful) > 0 {
+	if order.Kind == GracefulFailover {
 		report.Type = cluster.GracefulFailoverType
-	} else if order.Rebuild != planner.NoRebuild {
+	} else if order.Kind.Rebuilds() {
 		report.Type = cluster.RebuildType
 	}
 	return names, report, p.Records.Begin(ctx, order, report)

@@ -14,7 +14,7 @@ import (
 
 // readmits reports whether old copies may fill empty replica slots without a move. They may not if
 // the order has a plan, because a plan has to start from the map for which it was computed.
-func (o *Order) readmits() bool { return o.Plan == nil && o.Rebuild == planner.NoRebuild }
+func (o *Order) readmits() bool { return o.Plan == nil && !o.Kind.Rebuilds() }
 
 // rejoinAll lets returning nodes rejoin this bucket and the buckets in later. It handles them in
 // parallel, so that a small bucket doesn't wait for the warm-up of a large one. It returns the

@@ -1,0 +1,32 @@
+package catalog
+
+import "github.com/shearpin/shearpin/rebalance/cluster"
+
+// AutomaticOrigin is the Who of automatic failovers and rebuilds. Release 0.8 recognises them by it.
+const AutomaticOrigin = "automatic failover"
+
+// FailoverKind says what has started a failover. Unlike Who, callers can't set it.
+type FailoverKind string
+
+const (
+	// RequestedFailover covers all buckets of its nodes, which don't return automatically.
+	RequestedFailover FailoverKind = "requested"
+	// AutomaticFailover skips the buckets that wait for its nodes.
+	AutomaticFailover FailoverKind = "automatic"
+)
+
+// Failover is a failover as it is carried out and stored.
+type Failover struct {
+	cluster.FailoverRequest
+
+	// Kind is empty if a release before 0.9 has written the record.
+	Kind FailoverKind `json:"kind,omitempty"`
+}
+
+// Requested returns the failover for a caller's request.
+func Requested(request cluster.FailoverRequest) Failover { return Failover{request, RequestedFailover} }
+
+// IsAutomatic reports whether the manager has started the failover by itself.
+func (f Failover) IsAutomatic() bool {
+	return f.Kind == AutomaticFailover || f.Kind == "" && f.Who == AutomaticOrigin
+}

@@ -1,0 +1,101 @@
+package rebalancer
+
+import (
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// Kind says what a rebalance is for. Unlike Who, callers can't set it. The values are stored.
+type Kind string
+
+const (
+	// Rebalance, GracefulFailover and RequestedRebuild are started by an operator.
+	Rebalance        Kind = "rebalance"
+	GracefulFailover Kind = "graceful_failover"
+	RequestedRebuild Kind = "requested_rebuild"
+	// Reconciliation moves the data to the wanted nodes.
+	Reconciliation Kind = "reconciliation"
+	// Rebuild fills the replica slots that a failover has emptied.
+	Rebuild Kind = "rebuild"
+	// Return gives their vbuckets back to nodes that were added back automatically.
+	Return Kind = "return"
+	// Failback gives its actives back to an engine that has crashed without a failover.
+	Failback Kind = "failback"
+)
+
+var kinds = map[Kind]struct {
+	balances, resumes, yields bool
+	// who is only set for automatic kinds. Release 0.8 tells them apart by this text.
+	who string
+}{
+	Rebalance:        {balances: true, resumes: true},
+	GracefulFailover: {resumes: true},
+	RequestedRebuild: {resumes: true},
+	Reconciliation:   {balances: true},
+	Rebuild:          {yields: true, who: catalog.AutomaticOrigin},
+	Return:           {balances: true, who: "automatic add-back"},
+	Failback:         {yields: true, who: "automatic failback"},
+}
+
+// Automatic reports whether the manager starts such a rebalance by itself. It must then not apply
+// changes that an operator has only prepared.
+func (k Kind) Automatic() bool { return kinds[k].who != "" }
+
+// Balances reports whether the buckets get balanced maps.
+func (k Kind) Balances() bool { return kinds[k].balances }
+
+// Resumes reports whether the orchestrator retries the rebalance, and the next manager continues
+// it. The other kinds are decided again, because the facts may have changed by then.
+func (k Kind) Resumes() bool { return kinds[k].resumes }
+
+// Yields reports whether an add-back or an operator's rebalance may stop the rebalance.
+func (k Kind) Yields() bool { return kinds[k].yields }
+
+// Rebuilds reports whether the rebalance only fills empty replica slots.
+func (k Kind) Rebuilds() bool { return k == Rebuild || k == RequestedRebuild }
+
+// Order returns an order of an automatic kind.
+func (k Kind) Order(reason string, buckets []string) Order {
+	return Order{Kind: k, Request: cluster.Request{Who: kinds[k].who, Reason: reason, Buckets: buckets}}
+}
+
+// KindOf derives the kind of a rebalance that a release before 0.9 has recorded.
+func KindOf(who string) Kind {
+	for kind, traits := range kinds {
+		if kind.Automatic() && traits.who == who {
+			return kind
+		}
+	}
+	return Rebalance
+}
+
+// Order is a request with options that only the manager itself sets.
+type Order struct {
+	cluster.Request
+	// Kind is required.
+	Kind Kind
+	// Graceful are the nodes of a [GracefulFailover]: they become replicas only, and are failed
+	// over at the end.
+	Graceful []string
+	// Rebuild says which chains a rebuild fills, and Avoid where it must not put replicas.
+	Rebuild planner.Rebuild
+	Avoid   planner.Avoid
+	// Returning lists, by bucket, the nodes that get their vbuckets back in a [Return]; no other
+	// node joins. Their diverged copies are saved, and then deleted. Leaving lists the nodes to
+	// empty because an operator had already begun to empty them.
+	Returning, Leaving map[string][]string
+	// Discard lists the nodes whose diverged copies a [Reconciliation] saves, and then deletes.
+	Discard []string
+	// Failbacks are the replicas that a [Failback] makes active again.
+	Failbacks []catalog.Failback
+	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
+	Targets map[string]vbmap.Map
+	// First, Fruitless and Paused are set if this rebalance continues an earlier one. First is the
+	// ID of the original rebalance, and Fruitless counts the consecutive managers that were lost
+	// without any progress.
+	First     string
+	Fruitless int
+	Paused    bool
+}
