@@ -48,7 +48,10 @@ type Options struct {
 // Format shows the bucket, the user and the seeds for every verb, never the password.
 func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, verb) }
 
-// Client has one connection per node. Safe for concurrent use.
+// Client is safe for concurrent use. Calls of [Client.Get] share one connection to each node. Every
+// other request has a connection to itself while it runs, so that a durable write that waits for a
+// replica holds up nothing else. These connections are opened on demand: for each node, up to 16
+// for [Client.SetDurably], and 16 for the rest. Further requests wait for a free one.
 //
 // An operation is retried as long as nodes report that they have not executed it, or cannot be
 // reached. If a node rejects it permanently, errors.Is finds the status, such as
@@ -94,7 +97,7 @@ func (c *Client) Map(ctx context.Context) (*Map, error) {
 
 // Get reads a document.
 func (c *Client) Get(ctx context.Context, key string) (item kv.Item, err error) {
-	err = c.router().Follow(ctx, key, true, func(ctx context.Context, node *kv.Client, vb uint16) (err error) {
+	err = c.router().Follow(ctx, key, route.Read, func(ctx context.Context, node *kv.Client, vb uint16) (err error) {
 		item, err = node.Get(ctx, vb, key)
 		return err
 	})
@@ -115,7 +118,7 @@ func (c *Client) Set(ctx context.Context, key string, item kv.Item) (cas uint64,
 // SetDurably is like [Client.Set], but waits until a majority of the copies have the document in
 // memory. If the error wraps [mcbp.StatusSyncWriteAmbiguous], the write may still take effect.
 func (c *Client) SetDurably(ctx context.Context, key string, item kv.Item) (cas uint64, err error) {
-	err = c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
+	err = c.write(ctx, key, route.DurableWrite, func(ctx context.Context, node *kv.Client, vb uint16) error {
 		token, err := node.SetDurably(ctx, vb, key, item.Value, item.CAS, item.Flags, 0)
 		cas = token.CAS
 		return err
@@ -138,7 +141,11 @@ func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Co
 	if request == nil {
 		return errors.New("kvclient: the request is nil")
 	}
-	err := c.router().Follow(ctx, key, false, request)
+	return c.write(ctx, key, route.Write, request)
+}
+
+func (c *Client) write(ctx context.Context, key string, kind route.Kind, request func(context.Context, *kv.Client, uint16) error) error {
+	err := c.router().Follow(ctx, key, kind, request)
 	if unanswered := (*route.UnansweredError)(nil); errors.As(err, &unanswered) {
 		return (*UnansweredError)(unanswered)
 	}
@@ -160,7 +167,7 @@ func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Fram
 		}
 		requests[i].VBucket = m.VBucketOf(string(requests[i].Key))
 	}
-	answers, _ := c.router().Send(ctx, m, 0, requests) // missing answers are nil
+	answers, _ := c.router().SendAs(ctx, route.Write, m, 0, requests) // missing answers are nil
 	return answers, nil
 }
 

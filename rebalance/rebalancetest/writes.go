@@ -95,7 +95,7 @@ func (k *Kit) checkBucket(ctx context.Context, bucket string, keys []string) (er
 
 // read returns a document's value, or "" if the document doesn't exist.
 func read(ctx context.Context, client *route.Client, key string) (value string, err error) {
-	err = client.Follow(ctx, key, true, func(ctx context.Context, node *kv.Client, vb uint16) error {
+	err = client.Follow(ctx, key, route.Read, func(ctx context.Context, node *kv.Client, vb uint16) error {
 		// A restarted engine serves reads from outdated copies, but refuses writes until it is
 		// admitted.
 		if _, err := node.Replace(ctx, vb, "rebalancetest-absent", nil, 0, 0, 0); !errors.Is(err, mcbp.StatusKeyNotFound) {

@@ -13,7 +13,6 @@ import (
 	"net"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -49,7 +48,7 @@ func (o Options) Format(f fmt.State, _ rune) {
 	fmt.Fprintf(f, "client of %q (%v, %v)", o.Bucket, o.Credentials, o.Seeds)
 }
 
-// Client has one connection per node. Safe for concurrent use.
+// Client keeps connections to the nodes of a bucket. Safe for concurrent use.
 type Client struct {
 	opts *Options // has the password; a pointer, because formatting does not follow it
 	// errTimeout is the error of an operation that has timed out.
@@ -64,8 +63,11 @@ type Client struct {
 	// the first map arrives.
 	newest *Map
 	raw    []byte
-	nodes  map[string]*session
-	closed bool
+	// sessions are all that were created. Each is in shared, or belongs to one of the pools.
+	sessions []*session
+	shared   map[string]*session
+	pools    map[poolKey]*pool
+	closed   bool
 	// disputed means that one of the map's nodes has sent the map of a different bucket. nextSurvey
 	// is the earliest time at which all nodes may be asked to resolve the dispute.
 	disputed   bool
@@ -76,20 +78,6 @@ type Client struct {
 	// closing stops the polling for maps, which begins once the first map has arrived.
 	closing chan struct{}
 	polling sync.WaitGroup
-}
-
-// session keeps the connection to one node.
-type session struct {
-	*kv.Session
-	// checked is the last connection over which the node has sent its map.
-	checked atomic.Pointer[checkedConnection]
-}
-
-// checkedConnection records which bucket a connection is bound to. The bucket can't change, because
-// deleting a bucket closes its connections.
-type checkedConnection struct {
-	node   *kv.Client
-	bucket identity
 }
 
 // errNewMap means that a request was not sent, because the map that routed it is outdated.
@@ -125,7 +113,7 @@ func New(o Options, features ...mcbp.Feature) *Client {
 	o.Dial = resolve.New(o.Dial, nil).Dial
 	return &Client{
 		opts: &o, features: features, errTimeout: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
-		nodes: map[string]*session{}, fetching: make(chan struct{}, 1), closing: make(chan struct{}),
+		shared: map[string]*session{}, pools: map[poolKey]*pool{}, fetching: make(chan struct{}, 1), closing: make(chan struct{}),
 	}
 }
 
@@ -136,22 +124,22 @@ func (c *Client) Close() {
 		close(c.closing)
 	}
 	c.closed = true
-	nodes := c.nodes
-	c.nodes = nil
+	sessions := c.sessions
+	c.sessions = nil
 	c.mu.Unlock()
-	for _, node := range nodes {
-		_ = node.Close() // never fails
+	for _, session := range sessions {
+		_ = session.Close() // never fails
 	}
 	c.polling.Wait()
 }
 
 // Follow runs op on the active node of key's vbucket, and runs it again on the new active if the
-// map has changed. If repeat is true, an op that got no answer is retried too.
+// map has changed. A [Read] that got no answer is retried too.
 //
 // If the active refuses and no newer map is known, the next attempt goes to the node that the
 // vbucket is moving to. That node may have taken over just before the manager was lost, so that the
 // new map was never published.
-func (c *Client) Follow(ctx context.Context, key string, repeat bool, op func(context.Context, *kv.Client, uint16) error) error {
+func (c *Client) Follow(ctx context.Context, key string, kind Kind, op func(context.Context, *kv.Client, uint16) error) error {
 	if err := CheckKey(len(key)); err != nil {
 		return err
 	}
@@ -173,14 +161,14 @@ func (c *Client) Follow(ctx context.Context, key string, repeat bool, op func(co
 		}
 		refused = false
 		if ok {
-			err = c.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, vb) })
+			err = c.attemptAs(ctx, kind, m, addr, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, vb) })
 		} else {
 			err = fmt.Errorf("vbucket %d has no active", vb)
 		}
 		var status *kv.StatusError
 		var unanswered *UnansweredError
 		switch {
-		case err == nil, errors.Is(err, ErrClosed), errors.As(err, &unanswered) && !repeat:
+		case err == nil, errors.Is(err, ErrClosed), errors.As(err, &unanswered) && kind != Read:
 			return err
 		case errors.Is(err, errNewMap):
 			continue
@@ -214,14 +202,41 @@ func gaveUp(ctx context.Context, what string, last error) error {
 	return fmt.Errorf("%s: %w; the last answer: %w", what, context.Cause(ctx), hideNotFound(last))
 }
 
-// Attempt runs op on the node at addr. If op fails without an answer, the error is an
-// *[UnansweredError]. routed is the map from which addr was chosen, or nil. If routed is not nil,
-// op only runs if the node has the same bucket that routed describes.
+// Attempt runs op on the shared connection to the node at addr. If op fails without an answer, the
+// error is an *[UnansweredError]. routed is the map from which addr was chosen, or nil. If routed
+// is not nil, op only runs if the node has the same bucket that routed describes.
 func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(context.Context, *kv.Client) error) error {
 	session, err := c.session(addr)
 	if err != nil {
 		return err
 	}
+	return c.attemptOn(ctx, session, routed, addr, op)
+}
+
+// attemptAs is like [Client.Attempt], but gives a write a connection of its own.
+func (c *Client) attemptAs(ctx context.Context, kind Kind, routed *Map, addr string, op func(context.Context, *kv.Client) error) error {
+	if kind == Read {
+		return c.Attempt(ctx, routed, addr, op)
+	}
+	pool := c.pool(poolKey{addr, kind})
+	session, err := c.borrow(ctx, pool, addr)
+	if err != nil {
+		return err
+	}
+	defer c.giveBack(pool, session)
+	err = c.attemptOn(ctx, session, routed, addr, op)
+	if errors.As(err, new(*UnansweredError)) {
+		session.Reset() // the write may still block the connection
+		if ctx.Err() == nil {
+			c.resetIdle(addr)
+		}
+	}
+	return err
+}
+
+func (c *Client) attemptOn(
+	ctx context.Context, session *session, routed *Map, addr string, op func(context.Context, *kv.Client) error,
+) error {
 	resetIfSilent := func(limited context.Context) {
 		if limited.Err() != nil && ctx.Err() == nil {
 			session.Reset()
@@ -312,25 +327,18 @@ func (c *Client) Endpoint(addr string) kv.Endpoint {
 	}
 }
 
-func (c *Client) session(addr string) (*session, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		return nil, ErrClosed
-	}
-	if c.nodes[addr] == nil {
-		c.nodes[addr] = &session{Session: kv.NewSession(c.Endpoint(addr), c.opts.Bucket, c.opts.Log)}
-	}
-	return c.nodes[addr], nil
-}
-
 // Send sends requests, which must all have the same command, each to the copy at position in its
 // vbucket's chain in m: 0 is the active, 1 the first replica. The answers are in the order of
 // requests. Nothing is retried: an answer may be NOT_MY_VBUCKET, or it may be nil, in which case
 // the error gives the reason.
 func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
+	return c.SendAs(ctx, Read, m, position, requests)
+}
+
+// SendAs is like [Client.Send], over the connections for the given kind of requests.
+func (c *Client) SendAs(ctx context.Context, kind Kind, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) (answers []mcbp.Frame, err error) {
-		err = c.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) (err error) {
+		err = c.attemptAs(ctx, kind, m, addr, func(ctx context.Context, node *kv.Client) (err error) {
 			answers, err = node.DoAll(ctx, batch)
 			return err
 		})
