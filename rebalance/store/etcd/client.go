@@ -53,6 +53,7 @@ type change struct {
 // client uses the members round-robin, and would keep returning to a hung member for ten seconds.
 type client struct {
 	members  []*member
+	timeouts *timeouts
 	failures atomic.Int64
 	// cluster is the ID that the members have agreed on.
 	cluster atomic.Uint64
@@ -64,14 +65,14 @@ type client struct {
 }
 
 // dial returns a client that connects on demand, and reconnects after failures.
-func dial(o Options) (calls, func() error, error) {
+func dial(o Options, t *timeouts) (calls, func() error, error) {
 	if len(o.Endpoints) == 0 {
 		return nil, nil, clientv3.ErrNoAvailableEndpoints
 	}
 	life, end := context.WithCancel(context.Background())
-	c := &client{life: life}
+	c := &client{life: life, timeouts: t}
 	for _, endpoint := range o.Endpoints {
-		c.members = append(c.members, &member{options: &o, endpoint: endpoint, life: life})
+		c.members = append(c.members, &member{options: &o, endpoint: endpoint, timeouts: t, life: life})
 	}
 	return c, func() error {
 		end()
@@ -98,14 +99,14 @@ func (c *client) do(request call) error {
 }
 
 // each queries all members concurrently, and yields their answers as they arrive, until ctx ends.
-// The requests are not cancelled with ctx, but time out after callTimeout, so that a member that is
+// The requests are not cancelled with ctx, but time out like a renewal, so that a member that is
 // only a little slower than the others doesn't lose its renewal stream.
 func each[T any](ctx context.Context, c *client, ask func(context.Context, *member) T) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		answers := make(chan T, len(c.members))
 		for _, m := range c.members {
 			c.asking.Go(func() { //nolint:contextcheck // see above
-				ctx, cancel := context.WithTimeout(c.life, callTimeout)
+				ctx, cancel := context.WithTimeout(c.life, c.timeouts.answered.timeout())
 				defer cancel()
 				answers <- ask(ctx, m)
 			})

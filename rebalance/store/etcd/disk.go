@@ -97,7 +97,7 @@ func (d *disk) corrupt(key string, err error) error {
 }
 
 func (d *disk) read(from, before string) (page []pair, err error) {
-	err = d.retry(func(ctx context.Context) (bool, error) {
+	err = d.retry(d.timeouts.run, func(ctx context.Context) (bool, error) {
 		page, err = d.calls.Read(ctx, d.prefix+from, d.prefix+before, pageSize)
 		return err == nil, err
 	})
@@ -125,7 +125,7 @@ func (d *disk) Commit(changes []store.Change) error {
 		writes = append(writes, write)
 	}
 	var refused error
-	return d.retry(func(ctx context.Context) (bool, error) {
+	return d.retry(d.timeouts.run, func(ctx context.Context) (bool, error) {
 		send := writes
 		if try.checking {
 			send = nil

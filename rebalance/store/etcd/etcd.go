@@ -99,6 +99,7 @@ type waiter struct {
 	dial       func(Options) (calls, func() error, error)
 	noWait     bool
 	calls      calls
+	timeouts   *timeouts
 	disconnect func() error
 
 	candidate candidate
@@ -131,7 +132,9 @@ func newWaiter(o Options, noWait bool) *waiter {
 	if o.Profile == nil {
 		o.Profile = func() Profile { return Profile{} }
 	}
-	return &waiter{Options: &o, dial: dial, noWait: noWait}
+	w := &waiter{Options: &o, noWait: noWait, timeouts: &timeouts{}}
+	w.dial = func(o Options) (calls, func() error, error) { return dial(o, w.timeouts) }
+	return w
 }
 
 func (w *waiter) open(ctx context.Context) (*Store, error) {
@@ -179,7 +182,6 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 	case "":
 		return nil, nil
 	case w.candidate.leader:
-		w.withdraw(ctx)
 		return w.lead(ctx)
 	}
 	if w.noWait {
@@ -221,15 +223,15 @@ func (w *waiter) elect(ctx context.Context, profile Profile, unfit bool) (leader
 		}
 	}
 	if fresh || w.failures > 0 {
-		if err := withTimeout(ctx, w.calls.Agree); err != nil {
+		if err := w.timeouts.run(ctx, w.calls.Agree); err != nil {
 			return "", err
 		}
 	}
-	if err := w.syncRetired(ctx, w.calls, profile); err != nil {
+	if err := w.syncRetired(ctx, w.calls, w.timeouts, profile); err != nil {
 		return "", err
 	}
 	key := w.Prefix + leaderKey
-	err = withTimeout(ctx, func(ctx context.Context) error {
+	err = w.timeouts.run(ctx, func(ctx context.Context) error {
 		found, err := w.calls.Read(ctx, key, key+"\x00", 1)
 		if len(found) > 0 {
 			leader = found[0].value
@@ -246,8 +248,13 @@ func (w *waiter) elect(ctx context.Context, profile Profile, unfit bool) (leader
 	if unfit && !w.noWait && time.Since(w.vacant) < unfitDelay {
 		return "", nil
 	}
+	return w.campaign(ctx, key)
+}
+
+// campaign tries to put this manager under the leader's key, and returns the key's value.
+func (w *waiter) campaign(ctx context.Context, key string) (leader string, err error) {
 	sent := timing.BootTime()
-	err = withTimeout(ctx, func(ctx context.Context) error {
+	err = w.timeouts.run(ctx, func(ctx context.Context) error {
 		id, err := w.calls.Grant(ctx, leaseTime)
 		value, _ := json.Marshal(leaderDocument{ID: rand.Text(), Name: w.Name, URL: w.URL}) // encoding strings can't fail
 		w.candidate = candidate{id: id, leader: string(value), sent: sent}
@@ -256,7 +263,14 @@ func (w *waiter) elect(ctx context.Context, profile Profile, unfit bool) (leader
 	if err != nil {
 		return "", err
 	}
-	err = withTimeout(ctx, func(ctx context.Context) error {
+	if now := timing.BootTime(); now.Sub(sent) > renewInterval { // or a slow write would use up the rest of the lease
+		err := w.timeouts.runRenewal(ctx, func(ctx context.Context) error { return w.calls.KeepAliveOnce(ctx, w.candidate.id) })
+		if err != nil {
+			return "", err
+		}
+		w.candidate.sent = now
+	}
+	err = w.timeouts.run(ctx, func(ctx context.Context) error {
 		put := change{pair: pair{key, w.candidate.leader}, lease: w.candidate.id}
 		held, found, err := w.calls.Write(ctx, []pair{{key: key}}, []change{put})
 		if leader = w.candidate.leader; err == nil && !held {
@@ -267,16 +281,10 @@ func (w *waiter) elect(ctx context.Context, profile Profile, unfit bool) (leader
 	return leader, err
 }
 
-// withTimeout runs a call with a timeout.
-func withTimeout(ctx context.Context, call func(ctx context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	return call(ctx)
-}
-
 // lead loads the store. Losing the lease meanwhile is only an error for [OpenNow].
 func (w *waiter) lead(ctx context.Context) (*Store, error) {
-	l := newLease(w.calls, w.candidate.id, w.candidate.leader, w.candidate.sent)
+	l := newLease(w.calls, w.timeouts, w.candidate)
+	w.withdraw(ctx)
 	stop := context.AfterFunc(ctx, func() { _ = l.lose(ctx.Err()) })
 	s, err := store.New(&disk{lease: l, prefix: w.Prefix, close: w.disconnect})
 	w.calls, w.disconnect = nil, nil // they belong to the store, which closes them

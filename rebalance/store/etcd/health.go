@@ -37,7 +37,8 @@ func (m Member) Outdated() bool {
 	return m.Version != "" && slices.Compare(numbers(m.Version), numbers(OldestVersion)) < 0
 }
 
-// Members queries the health of all etcd endpoints, with a timeout of one second.
+// Members queries the health of all etcd endpoints, with a timeout of one second, or up to four if
+// etcd is slow.
 func (s *Store) Members(ctx context.Context) []Member { return s.calls.Members(ctx) }
 
 func (c *client) Members(ctx context.Context) []Member {

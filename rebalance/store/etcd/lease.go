@@ -22,8 +22,6 @@ const (
 	// requestTimeout is how long requests may keep failing before we give the lease up, even if its
 	// renewals still succeed.
 	requestTimeout = 10 * time.Second
-	// callTimeout is the timeout of a call. After a timeout, the client tries the next endpoint.
-	callTimeout = time.Second
 	// retryDelay is the delay before a failed call is retried.
 	retryDelay = 100 * time.Millisecond
 )
@@ -33,8 +31,9 @@ var errPaused = errors.New("this process or its machine was paused for too long"
 
 // lease is our term as the leader. It is renewed until it is lost or closed.
 type lease struct {
-	calls calls
-	id    int64
+	calls    calls
+	timeouts *timeouts
+	id       int64
 	// leader is the value of the key that is attached to the lease. It is unique.
 	leader string
 
@@ -49,8 +48,8 @@ type lease struct {
 	err error
 }
 
-func newLease(c calls, id int64, leader string, sent time.Time) *lease {
-	l := &lease{calls: c, id: id, leader: leader, lost: make(chan struct{}), end: sent.Add(ownTime)}
+func newLease(c calls, t *timeouts, won candidate) *lease {
+	l := &lease{calls: c, timeouts: t, id: won.id, leader: won.leader, lost: make(chan struct{}), end: won.sent.Add(ownTime)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.running.Go(l.keepAlive)
 	return l
@@ -60,7 +59,7 @@ func newLease(c calls, id int64, leader string, sent time.Time) *lease {
 func (l *lease) keepAlive() {
 	for {
 		var sent time.Time
-		err := l.retry(func(ctx context.Context) (bool, error) {
+		err := l.retry(l.timeouts.runRenewal, func(ctx context.Context) (bool, error) {
 			sent = timing.BootTime()
 			err := l.calls.KeepAliveOnce(ctx, l.id)
 			if errors.Is(err, rpctypes.ErrLeaseNotFound) {
@@ -71,16 +70,16 @@ func (l *lease) keepAlive() {
 		if err != nil {
 			return
 		}
-		l.extend(sent)
+		l.setEnd(sent.Add(ownTime))
 		if !timing.Sleep(l.ctx, renewInterval-timing.BootTime().Sub(sent)) {
 			return
 		}
 	}
 }
 
-// retry calls f until f reports that it is done. The lease is lost if our deadline for it passes
-// first, or if requestTimeout expires.
-func (l *lease) retry(f func(ctx context.Context) (done bool, err error)) error {
+// retry calls f through run until f reports that it is done. The lease is lost if our deadline for
+// it passes first, or if requestTimeout expires.
+func (l *lease) retry(run runner, f func(ctx context.Context) (done bool, err error)) error {
 	limit := timing.BootTime().Add(requestTimeout)
 	left := func() time.Duration {
 		now := timing.BootTime()
@@ -93,8 +92,12 @@ func (l *lease) retry(f func(ctx context.Context) (done bool, err error)) error 
 		if left() <= 0 {
 			return l.lose(last)
 		}
-		ctx, cancel := context.WithTimeout(l.ctx, min(left(), callTimeout))
-		done, err := f(ctx)
+		ctx, cancel := context.WithTimeout(l.ctx, left())
+		var done bool
+		err := run(ctx, func(ctx context.Context) (err error) {
+			done, err = f(ctx)
+			return err
+		})
 		cancel()
 		if done {
 			return err
@@ -106,13 +109,12 @@ func (l *lease) retry(f func(ctx context.Context) (done bool, err error)) error 
 	}
 }
 
-// extend moves our deadline for the lease after a successful renewal, counting from sent, the time
-// at which the renewal was sent.
-func (l *lease) extend(sent time.Time) {
+// setEnd moves our deadline for the lease, unless the lease is lost.
+func (l *lease) setEnd(end time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.err == nil {
-		l.end = sent.Add(ownTime)
+		l.end = end
 	}
 }
 
@@ -154,6 +156,7 @@ func (l *lease) Until() time.Time { return time.Now().Add(l.ends().Sub(timing.Bo
 func (l *lease) close() {
 	l.cancel()
 	l.running.Wait()
+	l.setEnd(timing.BootTime()) // another manager may lead as soon as etcd gets the request
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	_ = l.calls.Revoke(ctx, l.id)

@@ -23,6 +23,7 @@ import (
 type member struct {
 	options  *Options
 	endpoint string
+	timeouts *timeouts
 	// life ends when the client is closed.
 	life context.Context //nolint:containedctx // of the connections
 
@@ -52,7 +53,7 @@ func (m *member) connect() (*clientv3.Client, error) {
 	}
 	m.client, err = clientv3.New(clientv3.Config{ // with a password it logs in first, and fails if nobody answers
 		Endpoints: []string{m.endpoint}, TLS: encryption, Username: m.options.User, Password: password, Context: m.life,
-		DialTimeout: callTimeout, DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: callTimeout,
+		DialTimeout: m.timeouts.waited.timeout(), DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: callTimeout,
 		MaxUnaryRetries: 2, // the second try is for refreshing the auth token; we do all other retries ourselves
 		Logger:          zap.NewNop(),
 		DialOptions: []grpc.DialOption{

@@ -45,11 +45,11 @@ func (s *Store) RetiredManagers(ctx context.Context) ([]Standby, error) {
 
 // syncRetired returns [ErrRetired] if this manager is retired. Otherwise it records any retired IDs
 // that are missing from etcd, for example because etcd has lost its data.
-func (o *Options) syncRetired(ctx context.Context, c calls, profile Profile) error {
+func (o *Options) syncRetired(ctx context.Context, c calls, t *timeouts, profile Profile) error {
 	if profile.ID == "" && len(profile.Retired) == 0 {
 		return nil
 	}
-	return withTimeout(ctx, func(ctx context.Context) error {
+	return t.run(ctx, func(ctx context.Context) error {
 		recorded, err := c.Read(ctx, o.Prefix+retiredKey, o.Prefix+afterRetired, maxRetired)
 		if err != nil {
 			return err
@@ -77,7 +77,7 @@ func (o *Options) syncRetired(ctx context.Context, c calls, profile Profile) err
 // handling of etcd failures to the lease renewal.
 func (s *Store) watchRetirement() {
 	for timing.Sleep(s.ctx, retirementInterval) {
-		if err := s.options.syncRetired(s.ctx, s.calls, s.options.Profile()); errors.Is(err, ErrRetired) {
+		if err := s.options.syncRetired(s.ctx, s.calls, s.timeouts, s.options.Profile()); errors.Is(err, ErrRetired) {
 			_ = s.lose(err) // Err returns it
 		}
 	}

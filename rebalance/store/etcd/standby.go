@@ -33,7 +33,7 @@ func (s *Store) Standbys(ctx context.Context) ([]Standby, error) {
 }
 
 func (s *Store) readAnnouncements(ctx context.Context, from, before string) (all []Standby, err error) {
-	err = withTimeout(ctx, func(ctx context.Context) error {
+	err = s.timeouts.run(ctx, func(ctx context.Context) error {
 		found, err := s.calls.Read(ctx, s.prefix+from, s.prefix+before, maxStandbys)
 		for _, one := range found {
 			var standby Standby
@@ -72,34 +72,48 @@ func (w *waiter) announce(ctx context.Context, under string, profile Profile, un
 	if unfit != nil {
 		standby.Unfit = unfit.Error()
 	}
-	err := withTimeout(ctx, func(ctx context.Context) (err error) {
-		if a.lease != 0 {
-			if err = w.calls.KeepAliveOnce(ctx, a.lease); errors.Is(err, rpctypes.ErrLeaseNotFound) {
-				a.lease = 0
-			}
-		}
-		if a.lease == 0 {
-			*a = announcement{key: w.Prefix + under + rand.Text()}
-			a.lease, err = w.calls.Grant(ctx, leaseTime)
-		}
-		if err != nil || a.stored != nil && *a.stored == standby {
-			return err
-		}
-		value, _ := json.Marshal(standby) // encoding these fields can't fail
-		if _, _, err = w.calls.Write(ctx, nil, []change{{pair: pair{a.key, string(value)}, lease: a.lease}}); err == nil {
-			a.stored = &standby
-		}
-		return err
-	})
-	if err != nil {
+	if err := w.storeAnnouncement(ctx, under, standby); err != nil {
 		w.Log.Debug("standby_not_announced", "err", err)
 	}
+}
+
+// storeAnnouncement renews the announcement's lease after each step, because on a slow disk two
+// steps can outlast it.
+func (w *waiter) storeAnnouncement(ctx context.Context, under string, standby Standby) error {
+	a := &w.announcement
+	renew := func(ctx context.Context) error { return w.calls.KeepAliveOnce(ctx, a.lease) }
+	err := rpctypes.ErrLeaseNotFound
+	if a.lease != 0 {
+		err = w.timeouts.runRenewal(ctx, renew)
+	}
+	if errors.Is(err, rpctypes.ErrLeaseNotFound) {
+		*a = announcement{key: w.Prefix + under + rand.Text()}
+		err = w.timeouts.run(ctx, func(ctx context.Context) (err error) {
+			if a.lease, err = w.calls.Grant(ctx, leaseTime); err != nil {
+				return err
+			}
+			return renew(ctx)
+		})
+	}
+	if err != nil || a.stored != nil && *a.stored == standby {
+		return err
+	}
+	value, _ := json.Marshal(standby) // encoding these fields can't fail
+	return w.timeouts.run(ctx, func(ctx context.Context) error {
+		if _, _, err := w.calls.Write(ctx, nil, []change{{pair: pair{a.key, string(value)}, lease: a.lease}}); err != nil {
+			return err
+		}
+		a.stored = &standby
+		return renew(ctx)
+	})
 }
 
 // withdraw removes the announcement. If that fails, its lease expires by itself.
 func (w *waiter) withdraw(ctx context.Context) {
 	if lease := w.announcement.lease; lease != 0 {
 		w.announcement = announcement{}
-		_ = withTimeout(context.WithoutCancel(ctx), func(ctx context.Context) error { return w.calls.Revoke(ctx, lease) })
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
+		defer cancel()
+		_ = w.calls.Revoke(ctx, lease)
 	}
 }
