@@ -151,6 +151,9 @@ func (cc *consumerConn) HandleCall(c *actors.Context, from actors.From, msg any)
 // connection.
 func (cc *consumerConn) decide(batch *askedFrames) {
 	for i, f := range batch.frames {
+		if f.Opcode() == mcbp.OpDCPSystemEvent { // these are for the oldTTLFilter
+			continue
+		}
 		event := cc.flight.read(cc.now, batch.from, f)
 		batch.verdicts[i] = cc.machine.handleFrame(batch.from, f, cc.now)
 		switch {
@@ -229,26 +232,46 @@ func (cc *consumerConn) join(c *actors.Context, msg joinProducer) {
 	cc.producer = msg.pid
 	asked := relay.DefaultTable(relay.Consumer)
 	asked.Set(mcbp.MagicRequest, mcbp.OpDCPControl, relay.ActionAsk)
+	produced := relay.DefaultTable(relay.Producer)
+	produced.Set(mcbp.MagicRequest, mcbp.OpDCPSystemEvent, relay.ActionAsk)
+	filter := &oldTTLFilter{env: cc.env}
 	cc.relay = relay.New(relay.Config{
 		Consumer:      cc.socket,
 		Producer:      msg.conn,
 		ConsumerTable: asked,
-		Decider:       askProcess{pid: c.Self()},
+		ProducerTable: produced,
+		Decider:       askProcess{pid: c.Self(), filter: filter},
 		Stall:         cc.env.limits.withDefaults().Stall,
 		Confirmed:     &cc.env.traffic.all.confirmed,
 		Log:           cc.env.logger("relay"),
 	})
 	cc.env.traffic.follow(cc.relay)
 	running := cc.relay
-	c.Go(func(ctx context.Context) any { return relayStopped{err: running.Run(ctx)} })
+	filter.received = func() uint64 { return running.Stats().FromProducer.Bytes }
+	c.Go(func(ctx context.Context) any {
+		defer filter.close()
+		return relayStopped{err: running.Run(ctx)}
+	})
 	cc.machine.handleOpened(cc.now)
 	cc.perform(c)
 }
 
-// askProcess forwards the relay's requests for verdicts to the connection process.
-type askProcess struct{ pid *actors.PID }
+// askProcess forwards the relay's requests for verdicts to the connection process. It runs the
+// filter itself, because the process must not wait for the network.
+type askProcess struct {
+	pid    *actors.PID
+	filter *oldTTLFilter
+}
 
 func (a askProcess) Decide(ctx context.Context, from relay.Side, frames []mcbp.Frame, verdicts []relay.Verdict) error {
+	for _, f := range frames {
+		if f.Opcode() != mcbp.OpDCPSystemEvent {
+			continue
+		}
+		if err := a.filter.apply(ctx, f); err != nil {
+			return err
+		}
+	}
 	_, err := a.pid.Call(ctx, &askedFrames{from: from, frames: frames, verdicts: verdicts})
 	return err
 }

@@ -39,9 +39,11 @@
 // then never answer the ADD_STREAM. A takeover fails if its stream ends before the consumer's copy
 // is active. A call that isn't answered within an hour fails, and its connection is closed.
 //
-// The relay changes two kinds of frame. It replaces a rollback with an error if the consumer's copy
-// must keep its data. It also sets the NOOP interval to a second, because the ten NOOPs a second
-// that engines ask for would be most of the cost of an idle replication.
+// The relay changes three kinds of frame. It replaces a rollback with an error if the consumer's
+// copy must keep its data. It sets the NOOP interval to a second, because the ten NOOPs a second
+// that engines ask for would be most of the cost of an idle replication. And it lifts an outdated
+// maximum TTL in the event that creates a collection, or the consumer would apply it to documents.
+// For that it reads the current limits over a second connection to the producer.
 //
 // # After a crash
 //

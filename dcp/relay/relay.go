@@ -259,7 +259,8 @@ type Decider interface {
 	// Decide handles a batch of consecutive [ActionAsk] frames read from one side. It sets
 	// verdicts[i] for frames[i]; all start as Pass. Everything read before the batch has been
 	// written to the other side. A refusal with a body longer than [MaxAskBody] comes in a batch of
-	// its own, as a bare header; the verdict applies to the whole frame.
+	// its own, as a bare header; the verdict applies to the whole frame. Decide may change the
+	// bodies of the other frames in place.
 	//
 	// The frames are only valid during the call. If Decide returns an error, however, the relay
 	// never reuses the frames or the verdicts, because a process that Decide called may still be

@@ -1,0 +1,74 @@
+package mcbp
+
+import (
+	"encoding/binary"
+	"slices"
+)
+
+// CreatedCollection is a view of a SYSTEM_EVENT that creates a collection. It aliases the frame.
+type CreatedCollection struct {
+	ID uint32
+	// MaxTTL is in seconds, and 0 means that no limit applies. It is only valid with HasMaxTTL;
+	// otherwise the collection has the bucket's limit.
+	MaxTTL    uint32
+	HasMaxTTL bool
+
+	// slots is the FlatBuffers vtable without its header: each field's offset in the table, or 0
+	// for a field with its default value. nonZero is the offset of a byte that isn't 0.
+	slots   []byte
+	nonZero uint16
+}
+
+// The numbers of fields in the engines' table Collections.VB.Collection.
+const (
+	fieldCollectionID = 2
+	fieldTTLValid     = 3
+	fieldMaxTTL       = 4
+)
+
+// CreatedCollection decodes an event that creates a collection other than the default one. ok is
+// false for other events, and if the value is not a valid FlatBuffers table.
+func (m *SystemEvent) CreatedCollection() (c CreatedCollection, ok bool) {
+	if m.Event != EventCollectionBegin || m.Version != EventFlatBuffers {
+		return c, false
+	}
+	ok = true
+	read := func(at, n int64) []byte {
+		if at < 0 || at+n > int64(len(m.Value)) {
+			ok = false
+			return make([]byte, n)
+		}
+		return m.Value[at : at+n]
+	}
+	const vtableHeader, slotsLen = 4, 2 * (fieldMaxTTL + 1)
+	order := binary.LittleEndian
+	table := int64(order.Uint32(read(0, 4)))
+	vtable := table - int64(int32(order.Uint32(read(table, 4))))
+	if order.Uint16(read(vtable, 2)) < vtableHeader+slotsLen { // the slot of the name comes later, and is never left out
+		return c, false
+	}
+	c.slots = read(vtable+vtableHeader, slotsLen)
+	offset := func(field int) uint16 { return order.Uint16(c.slots[2*field:]) }
+	value := func(field int, n int64) []byte {
+		if offset(field) == 0 {
+			return make([]byte, n)
+		}
+		return read(table+int64(offset(field)), n)
+	}
+	id := value(fieldCollectionID, 4)
+	c.ID = order.Uint32(id)
+	c.HasMaxTTL = value(fieldTTLValid, 1)[0] != 0
+	c.MaxTTL = order.Uint32(value(fieldMaxTTL, 4))
+	c.nonZero = offset(fieldCollectionID) + uint16(slices.IndexFunc(id, func(b byte) bool { return b != 0 }))
+	return c, ok && c.ID != 0
+}
+
+// Exempt changes the frame so that no maximum TTL applies to the collection, not even the bucket's.
+//
+// The frame must keep its length, or the consumer would acknowledge more bytes than the producer
+// has sent. The table may have no room for the flag ttlValid, so the flag shares a byte of the ID:
+// FlatBuffers allows fields to overlap, and reads any value but 0 as true.
+func (c CreatedCollection) Exempt() {
+	binary.LittleEndian.PutUint16(c.slots[2*fieldTTLValid:], c.nonZero)
+	binary.LittleEndian.PutUint16(c.slots[2*fieldMaxTTL:], 0)
+}
