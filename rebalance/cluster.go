@@ -138,7 +138,7 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 	c := newCluster(config, documents, (*Cluster).sockets)
 	c.nodes.Warmups.Total, c.janitor.TotalSave = given.Ready > 0, given.Apply > 0
 	c.own, c.leadership.Volatile = own, own != nil
-	if c.management, err = (&clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users}).open(ctx); err != nil {
+	if c.management, err = (&clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users, c.control}).open(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
 	}
 	return c.start(ctx)

@@ -43,7 +43,8 @@ func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 // memory. EditBucket fails with an error that wraps store.ErrNotFound if there is no such bucket.
 //
 // Setting or lowering the maximum TTL of a bucket with documents needs
-// [cluster.BucketEdit.Confirm], or the error wraps [ErrExpiryNotConfirmed].
+// [cluster.BucketEdit.Confirm], or the error wraps [ErrExpiryNotConfirmed]. Raising or removing it
+// fails unless all servers get the new value. Until a call succeeds, the old one may still apply.
 func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit) (BucketChange, error) {
 	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
 		return c.control.EditBucket(ctx, bucket, deep.Copy(edit))

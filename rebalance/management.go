@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -29,6 +30,7 @@ type clientPort struct {
 	publisher *publish.Publisher
 	nodes     *nodes.Nodes
 	users     *users.Service
+	control   *orchestrator.Control
 }
 
 // open starts to answer clients. It returns nil if the nodes use TLS and there is no certificate.
@@ -239,8 +241,13 @@ func (p *clientPort) SetManifest(ctx context.Context, bucket string, manifest []
 	if err := refusedBy(p.share(ctx, bucket)); err != nil {
 		return err
 	}
+	return p.control.GuardManifest(ctx, bucket, manifest, func() error { return p.replaceManifest(ctx, bucket, next) })
+}
+
+// replaceManifest stores a manifest, and sends it to the servers.
+func (p *clientPort) replaceManifest(ctx context.Context, bucket string, next kv.Manifest) error {
 	var before kv.Manifest
-	_, err = p.buckets.Update(ctx, bucket, func(d *store.BucketDoc) (err error) {
+	_, err := p.buckets.Update(ctx, bucket, func(d *store.BucketDoc) (err error) {
 		before = publish.DefaultManifest(0)
 		if len(d.Collections) > 0 {
 			if before, err = kv.ParseManifest(d.Collections); err != nil {
@@ -253,7 +260,7 @@ func (p *clientPort) SetManifest(ctx context.Context, bucket string, manifest []
 				return mgmt.ErrManifestChanged
 			}
 		}
-		d.Collections = manifest
+		d.Collections = next.Text
 		return nil
 	})
 	if err != nil && !errors.Is(err, errStored) {

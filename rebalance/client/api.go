@@ -38,13 +38,16 @@ type RebalanceRequest struct {
 	Remove []string `json:"remove,omitempty"`
 	// Buckets are the buckets to rebalance, in this order; empty means all.
 	Buckets []string `json:"buckets,omitempty"`
-	// Plan is executed as it is. If it is set, all other fields except Force must be empty.
+	// Plan is executed as it is. It can only be combined with Force and AllowExpiry.
 	Plan *cluster.Plan `json:"plan,omitempty"`
 	// Force starts the rebalance even if nodes lack memory or disk space for their new copies.
 	Force bool `json:"force,omitempty"`
 	// RebuildOnly only builds the missing replicas, on the nodes that already have copies. It can
 	// only be combined with Buckets and Force, and can't be planned.
 	RebuildOnly bool `json:"rebuild_only,omitempty"`
+	// AllowExpiry accepts that moves let documents expire early, in buckets whose default
+	// collection outlives the bucket's maximum TTL.
+	AllowExpiry bool `json:"allow_expiry,omitempty"`
 }
 
 // Started holds the ID of a new rebalance.

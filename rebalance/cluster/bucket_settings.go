@@ -39,7 +39,8 @@ type BucketSettings struct {
 type Lifetime string
 
 // ErrExpiryNotConfirmed means that a maximum TTL was not set or lowered, because the bucket may
-// have documents and [BucketEdit].Confirm is not set.
+// have documents and [BucketEdit].Confirm is not set, or that a rebalance needs
+// [Request].AllowExpiry.
 var ErrExpiryNotConfirmed = errors.New("this needs confirmation")
 
 // describe lists the fields that are set, with their values.

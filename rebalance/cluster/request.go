@@ -26,4 +26,7 @@ type Request struct {
 	// one new node received everything. The buckets with the least work go first. Keep, Remove and
 	// Plan must be empty.
 	RebuildOnly bool
+	// AllowExpiry accepts that moves let documents expire early, in buckets whose default
+	// collection outlives the bucket's maximum TTL.
+	AllowExpiry bool
 }

@@ -169,7 +169,8 @@ type BucketChange struct {
 	// in [BucketStatus].Losses.
 	Serving []string `json:"serving,omitempty"`
 	// Limits lists the restrictions that follow from the new number of replicas, as in
-	// [BucketStatus]. It also says where the new quota is too low for the bucket's data.
+	// [BucketStatus]. It also says where the new quota is too low for the bucket's data, and what
+	// raising the maximum TTL cannot undo.
 	Limits []string `json:"limits,omitempty"`
 }
 

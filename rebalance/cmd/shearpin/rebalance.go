@@ -40,6 +40,7 @@ type rebalanceCommand struct {
 	Plan        string   `placeholder:"FILE" help:"Execute exactly this file from plan --out, unless the cluster has changed. Edited moves must still lead to its target map."`
 	RebuildOnly bool     `help:"Only build the missing replicas, on the nodes that already have data."`
 	Force       bool     `help:"Start even if nodes lack memory or disk space for their new copies."`
+	AllowExpiry bool     `help:"Start even if moves would apply a bucket's maximum TTL to a default collection that outlives it."`
 	Detach      bool     `help:"Print the ID of the rebalance and return at once."`
 	Standalone  bool     `help:"Work without a running manager: open the store named in the --config file, rebalance, and close it. Replication stops at the end."`
 
@@ -98,6 +99,7 @@ func parseNode(flag, text string) (rebalance.Node, error) {
 func (c *rebalanceCommand) request() client.RebalanceRequest {
 	request := c.selection.request()
 	request.Add, request.Plan, request.Force, request.RebuildOnly = c.add, c.plan, c.Force, c.RebuildOnly
+	request.AllowExpiry = c.AllowExpiry
 	return request
 }
 

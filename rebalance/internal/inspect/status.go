@@ -133,10 +133,12 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			bucket = settings.Merge(bucket, settings.WithDefaults(stored.BucketConfig))
 			bucket.BucketSettings, bucket.Compaction = stored.BucketSettings, stored.Compaction // empty until they are learned
 			bucket.Problems = append(bucket.Problems, in.Differences(stored.BucketConfig, doc.Servers)...)
+			bucket.Limits = ttlWarnings(stored, doc)
 		}
 		bucket.Problems = append(bucket.Problems, in.tombstoneProblems(doc)...)
 		bucket.Documents, bucket.Backup = in.documents(bucket), in.Members.Latest().Backups[doc.UUID]
-		bucket.Limits = append(in.Orchestrator.LimitsOf(doc), settings.DurabilityLimits(bucket.BucketSettings, doc.Replicas)...)
+		bucket.Limits = slices.Concat(
+			bucket.Limits, in.Orchestrator.LimitsOf(doc), settings.DurabilityLimits(bucket.BucketSettings, doc.Replicas))
 		if hold := in.Guard.Problem(nodes.Change, doc.Name, ""); hold != nil {
 			bucket.Hold = hold.Error()
 		}

@@ -19,7 +19,7 @@ type Collections interface {
 	// SetManifest changes the manifest on all nodes. Setting the same manifest again sends it to
 	// nodes that lack it. SetManifest fails with [ErrManifestChanged] if a different manifest has
 	// the same or a higher uid, and with [ErrIncomplete] if the change is stored but not all nodes
-	// have it yet. If a node refuses the manifest, the error is a *[RefusedError], and the
+	// have it yet. If the manifest is refused, the error is a *[RefusedError], and the
 	// collections are unchanged.
 	SetManifest(ctx context.Context, bucket string, manifest []byte) error
 	// MayChange checks that the user, who may read the bucket, may also change its collections. It
@@ -34,10 +34,11 @@ var (
 	ErrIncomplete = errors.New("not all nodes have the collections manifest yet")
 )
 
-// RefusedError means that a node refuses a change of the collections.
+// RefusedError means that a node or the manager refuses a change of the collections.
 type RefusedError struct {
-	// Reason is the node's error message.
 	Reason string
+	// Temporary means that the same change may succeed later.
+	Temporary bool
 }
 
 func (e *RefusedError) Error() string { return e.Reason }
@@ -205,7 +206,11 @@ func (s *Server) ensure(ctx context.Context, w http.ResponseWriter, r *http.Requ
 func (s *Server) explain(w http.ResponseWriter, r *http.Request, err error) {
 	var wrong *problem
 	if refused, ok := errors.AsType[*RefusedError](err); ok {
-		err = &problem{http.StatusBadRequest, "_", refused.Reason}
+		status := http.StatusBadRequest
+		if refused.Temporary {
+			status = http.StatusServiceUnavailable
+		}
+		err = &problem{status, "_", refused.Reason}
 	}
 	switch {
 	case errors.As(err, &wrong):

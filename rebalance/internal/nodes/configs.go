@@ -31,6 +31,10 @@ type StoredConfig struct {
 	TakenOver bool `json:",omitempty"`
 	// Compaction is nil if the bucket uses the cluster's settings.
 	Compaction *cluster.BucketCompaction `json:",omitempty"`
+	// TTLRaised is when the maximum TTL of the bucket or of a collection was last raised.
+	// TTLRaising means that not all servers have confirmed the last raise of the bucket's.
+	TTLRaised  time.Time `json:",omitzero"`
+	TTLRaising bool      `json:",omitempty"`
 	// Deleted is set if no bucket has this name now: it is the UUID of the last one that did. In
 	// that case the other fields are empty.
 	Deleted string `json:",omitempty"`
@@ -102,6 +106,19 @@ func (c *Configs) Compaction(ctx context.Context, bucket string) (disabled bool,
 func (c *Configs) TombstoneAge(ctx context.Context, bucket string) (time.Duration, error) {
 	config, err := c.Config(ctx, bucket)
 	return settings.TombstoneAge(config), err
+}
+
+// ShortensNewCopies is [settings.TTLs.ShortenNewCopies] for the stored limits of a bucket.
+func (c *Configs) ShortensNewCopies(ctx context.Context, doc store.BucketDoc) (bool, error) {
+	if len(doc.Collections) == 0 {
+		return false, nil
+	}
+	config, err := c.Config(ctx, doc.Name)
+	if err != nil {
+		return false, err
+	}
+	limits, err := settings.TTLsOf(config.BucketSettings, doc.Collections)
+	return limits.ShortenNewCopies(), err
 }
 
 // Change edits the stored settings. If they were changed concurrently, edit is called again with

@@ -143,6 +143,13 @@ func (c *Control) CreateBucket(ctx context.Context, config cluster.BucketConfig)
 
 // EditBucket implements Cluster.EditBucket.
 func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.BucketEdit) (change cluster.BucketChange, err error) {
+	if edit.MaxTTL != "" {
+		err = c.editTTLs(ctx, bucket, func(e ttlEdit) (err error) {
+			change, err = e.editBucketTTL(ctx, edit)
+			return err
+		})
+		return change, err
+	}
 	doc, err := c.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return change, err
@@ -150,6 +157,12 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 	if err := c.checkEdit(ctx, doc, edit); err != nil {
 		return change, err
 	}
+	return c.applyEdit(ctx, doc, edit)
+}
+
+// applyEdit stores an edit that has been checked, and sends it to the servers.
+func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit cluster.BucketEdit) (change cluster.BucketChange, err error) {
+	bucket := doc.Name
 	var before, after cluster.BucketConfig
 	err = c.Creator.Change(ctx, bucket, func(stored *nodes.StoredConfig) {
 		before, after = stored.BucketConfig, settings.Merge(stored.BucketConfig, edit)

@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
@@ -79,6 +80,8 @@ type Control struct {
 	Runs    *actors.Bus[RunEvent]
 	log     *slog.Logger
 	records *records
+	// ttlEdits has a lock for each bucket.
+	ttlEdits enginecmd.KeyedLock
 }
 
 // New returns the control of a cluster. Its process must be started separately.
@@ -153,6 +156,9 @@ func (c *Control) CheckAndStart(ctx context.Context, order rebalancer.Order) (*R
 	}
 	if request.RebuildOnly {
 		return c.rebuild(ctx, request)
+	}
+	if err := c.checkExpiry(ctx, request); err != nil {
+		return nil, err
 	}
 	if err := c.Planner.CheckRoom(ctx, request); err != nil {
 		return nil, err

@@ -38,6 +38,8 @@ type bucketWork struct {
 	token workercmd.Token
 	// servers are the nodes that hold the bucket, or will.
 	servers []string
+	// keepsActives means that only replicas may move.
+	keepsActives bool
 	// former is the target map that an earlier rebalance has left in the store, if any.
 	former vbmap.Map
 	// early is the target that was chosen before the repair, if any, and the map at that time.
@@ -70,6 +72,9 @@ func (w *bucketWork) resolve(ctx context.Context) (err error) {
 // prepare creates the bucket on new nodes, repairs it, decides its new map, and takes an epoch for
 // the moves.
 func (w *bucketWork) prepare(ctx context.Context) error {
+	if err := w.checkExpiry(ctx); err != nil {
+		return err
+	}
 	if err := w.resolve(ctx); err != nil {
 		return err
 	}
@@ -253,7 +258,9 @@ func (w *bucketWork) setTarget(ctx context.Context) (store.BucketDoc, error) {
 	if err != nil {
 		return doc, err
 	}
-	if w.order.Kind.Balances() {
+	if w.keepsActives {
+		target = withActivesOf(doc.Map, target)
+	} else if w.order.Kind.Balances() {
 		w.Planner.KeepMap(ctx, doc, target, w.kept)
 	}
 	return w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch, func(d *store.BucketDoc) error {

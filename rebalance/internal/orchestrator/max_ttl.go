@@ -1,0 +1,263 @@
+package orchestrator
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// Engines apply the maximum TTL to replicated documents too, so a copy with an outdated limit
+// shortens their lives. This file guards the edits of limits, by the rules of [settings.TTLs].
+
+const (
+	// ttlCheckTimeout is how long an edit waits for servers and copies. The management port must
+	// answer within 10 s.
+	ttlCheckTimeout  = 5 * time.Second
+	ttlCheckInterval = 200 * time.Millisecond
+)
+
+// ttlEdit is an edit of a limit. It has the bucket's state before the edit.
+type ttlEdit struct {
+	*Control
+	doc    store.BucketDoc
+	stored nodes.StoredConfig
+	limits settings.TTLs
+}
+
+// editTTLs calls edit while no other edit can change the limits of the bucket or its collections.
+func (c *Control) editTTLs(ctx context.Context, bucket string, edit func(ttlEdit) error) error {
+	done, err := c.ttlEdits.Take(ctx, bucket, "")
+	if err != nil {
+		return err
+	}
+	defer done()
+	e := ttlEdit{Control: c}
+	if e.doc, err = c.Buckets.Get(ctx, bucket); err != nil {
+		return err
+	}
+	if e.stored, err = c.Creator.Stored(ctx, bucket); err != nil {
+		return err
+	}
+	if e.limits, err = settings.TTLsOf(e.stored.BucketSettings, e.doc.Collections); err != nil {
+		return err
+	}
+	return edit(e)
+}
+
+// GuardManifest calls set if the limits in manifest may replace the stored ones now. Its errors are
+// those of [mgmt.Collections].
+func (c *Control) GuardManifest(ctx context.Context, bucket string, manifest []byte, set func() error) error {
+	return c.editTTLs(ctx, bucket, func(e ttlEdit) error {
+		next, err := settings.TTLsOf(e.stored.BucketSettings, manifest)
+		if err != nil {
+			return err
+		}
+		if err := e.check(ctx, next); err != nil {
+			return &mgmt.RefusedError{Reason: err.Error(), Temporary: !errors.Is(err, cluster.ErrInvalidSetting)}
+		}
+		err = set()
+		if (err == nil || errors.Is(err, mgmt.ErrIncomplete)) && e.limits.AreRaisedBy(next) {
+			if _, err := e.recordRaise(ctx, e.stored.TTLRaising); err != nil {
+				return err
+			}
+		}
+		return err
+	})
+}
+
+// editBucketTTL carries out an edit that names the bucket's limit. A raise only succeeds once all
+// servers have it: the caller will write documents that a replica with the old limit would shorten.
+func (e ttlEdit) editBucketTTL(ctx context.Context, edit cluster.BucketEdit) (change cluster.BucketChange, err error) {
+	if err := e.checkEdit(ctx, e.doc, edit); err != nil {
+		return change, err
+	}
+	next := e.limits.With(edit.BucketSettings)
+	if err := e.check(ctx, next); err != nil {
+		return change, err
+	}
+	raises := e.limits.AreRaisedBy(next) || e.stored.TTLRaising
+	if e.stored.MaxTTL == "" { // only the engines know the old limit
+		raises = e.confirmServers(ctx, edit.BucketSettings) != nil
+	}
+	if !raises {
+		return e.applyEdit(ctx, e.doc, edit)
+	}
+	if _, err := e.askServers(ctx); err != nil {
+		return change, fmt.Errorf("max_ttl is unchanged, because a raise must reach all servers; repair them or fail them over: %w", err)
+	}
+	if err := e.Creator.Change(ctx, e.doc.Name, func(stored *nodes.StoredConfig) { stored.TTLRaising = true }); err != nil {
+		return change, err
+	}
+	if change, err = e.applyEdit(ctx, e.doc, edit); err != nil {
+		return change, err
+	}
+	unconfirmed := e.confirmServers(ctx, edit.BucketSettings)
+	warning, err := e.recordRaise(ctx, unconfirmed != nil)
+	if unconfirmed != nil {
+		return change, fmt.Errorf("the edit is stored, but new documents may still expire by the old max_ttl; "+
+			"repeat the edit until it succeeds: %w", errors.Join(unconfirmed, err))
+	}
+	change.Limits = append(change.Limits, warning)
+	return change, err
+}
+
+// askServers returns the settings of the nodes that are servers now.
+func (e ttlEdit) askServers(ctx context.Context) (map[string]nodes.Running, error) {
+	doc, err := e.Buckets.Get(ctx, e.doc.Name)
+	if err != nil {
+		return nil, err
+	}
+	return engineconn.OnNodes(doc.Servers, "asking for the settings", func(node string) (nodes.Running, error) {
+		return nodes.RunningOn(ctx, e.Guard.SendFor(nodes.Look), ttlCheckTimeout, node, doc.Name)
+	})
+}
+
+// confirmServers returns an error unless all servers have at least the wanted limit.
+func (e ttlEdit) confirmServers(ctx context.Context, wanted cluster.BucketSettings) error {
+	running, err := e.askServers(ctx)
+	var behind []string
+	for node, stats := range nodes.ReportsOf(running, e.stored.BucketConfig) {
+		if settings.LowersMaxTTL(wanted, settings.Learn(cluster.BucketConfig{}, settings.Reports{node: stats}).BucketSettings) {
+			behind = append(behind, node)
+		}
+	}
+	if err == nil && len(behind) > 0 {
+		slices.Sort(behind)
+		return fmt.Errorf("it still applies on %s", strings.Join(behind, ", "))
+	}
+	return err
+}
+
+// recordRaise logs a warning, and stores it for the status, even if the caller has given up.
+func (e ttlEdit) recordRaise(ctx context.Context, unconfirmed bool) (warning string, err error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), catalog.RecordLimit)
+	defer cancel()
+	now := time.Now()
+	warning = settings.RaisedTTLWarning(now)
+	e.logLimits(e.doc.Name, []string{warning})
+	return warning, e.Creator.Change(ctx, e.doc.Name, func(stored *nodes.StoredConfig) {
+		stored.TTLRaised = now
+		stored.TTLRaising = unconfirmed
+	})
+}
+
+// check refuses limits that a copy might apply wrongly.
+func (e ttlEdit) check(ctx context.Context, next settings.TTLs) error {
+	if err := e.limits.CheckChange(next); err != nil || !e.limits.MustReachCopiesBefore(next) {
+		return err
+	}
+	if err := e.awaitCopies(ctx); err != nil {
+		return fmt.Errorf("the maximum TTL can't be changed until all copies have the current limits on disk; try again later: %w", err)
+	}
+	return nil
+}
+
+// awaitCopies waits until all copies have persisted the stored manifest, including the copies that
+// a running rebalance builds or will reuse.
+func (e ttlEdit) awaitCopies(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, ttlCheckTimeout)
+	defer cancel()
+	doc := e.doc
+	if e.CurrentRun() == nil {
+		doc.Target = nil
+	}
+	if doc.Target != nil && e.stored.Copy == cluster.CopyFiles { // a file that is on its way is not a copy yet
+		return errors.New("a rebalance is copying files")
+	}
+	if err := e.Publisher.ShareManifest(ctx, doc.Name, doc.Servers); err != nil {
+		return err
+	}
+	answers, err := e.Workers.Query(ctx, doc.Name, doc.Servers)
+	if err != nil {
+		return err
+	}
+	goals := persistenceGoals(doc, answers)
+	for {
+		goals = slices.DeleteFunc(goals, func(g persistenceGoal) bool {
+			vbCopy, exists := answers[g.node].Copies[g.vb]
+			return !exists || vbCopy.Persisted >= g.seqno
+		})
+		if len(goals) == 0 {
+			return nil
+		}
+		if timing.Sleep(ctx, ttlCheckInterval) {
+			answers, err = e.Workers.Query(ctx, doc.Name, doc.Servers)
+		}
+		if ctx.Err() != nil {
+			return fmt.Errorf("vb %d on %s has not caught up", goals[0].vb, goals[0].node)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// persistenceGoal is a seqno that a copy must have on disk.
+type persistenceGoal struct {
+	node  string
+	vb    uint16
+	seqno uint64
+}
+
+// persistenceGoals asks of each copy in the map and its target what the vbucket has now.
+func persistenceGoals(doc store.BucketDoc, answers map[string]workercmd.Copies) (goals []persistenceGoal) {
+	for i, chain := range doc.Map {
+		vb := uint16(i)
+		holders := chain.Members()
+		if doc.Target != nil {
+			holders = lists.Union(holders, doc.Target[vb].Members())
+		}
+		var highest uint64
+		for _, node := range holders { // during a takeover, the map's active may not be ahead
+			highest = max(highest, answers[node].Copies[vb].HighSeqno)
+		}
+		for _, node := range holders {
+			goals = append(goals, persistenceGoal{node, vb, highest})
+		}
+	}
+	return goals
+}
+
+// checkExpiry refuses a rebalance that would let documents expire early without consent.
+func (c *Control) checkExpiry(ctx context.Context, request cluster.Request) error {
+	if request.AllowExpiry {
+		return nil
+	}
+	chosen := request.Buckets
+	if request.Plan != nil {
+		for _, b := range request.Plan.Buckets {
+			chosen = append(chosen, b.Name)
+		}
+	}
+	docs, err := c.Buckets.List(ctx)
+	if err != nil {
+		return err
+	}
+	for _, doc := range docs {
+		if len(chosen) > 0 && !slices.Contains(chosen, doc.Name) {
+			continue
+		}
+		switch shortens, err := c.Creator.ShortensNewCopies(ctx, doc); {
+		case err != nil:
+			return err
+		case shortens:
+			return fmt.Errorf("rebalance of %q: %w (--allow-expiry): %s",
+				doc.Name, cluster.ErrExpiryNotConfirmed, settings.ShortenedCopiesWarning(doc.Name))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,45 @@
+package rebalancer
+
+import (
+	"context"
+
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// checkExpiry warns if new copies shorten the lives of documents. The manager then moves no active
+// by itself, because even a reused copy may have been built that way, or be rolled back to zero.
+func (w *bucketWork) checkExpiry(ctx context.Context) error {
+	doc, err := w.Buckets.Get(ctx, w.name)
+	if err != nil {
+		return err
+	}
+	if shortens, err := w.Planner.Creator.ShortensNewCopies(ctx, doc); err != nil || !shortens {
+		return err
+	}
+	w.Log.With("part", "rebalancer", "bucket", w.name).Warn("bucket_limited", "limit", settings.ShortenedCopiesWarning(w.name))
+	if w.order.Kind.Automatic() {
+		w.keepsActives = true
+		w.order.Leaving = nil // nodes can't leave with their actives
+	}
+	return nil
+}
+
+// withActivesOf returns target with the actives of current. Where target wants another active, that
+// node becomes a replica if the current active was to be one.
+func withActivesOf(current, target vbmap.Map) vbmap.Map {
+	target = target.Clone()
+	for vb, chain := range target {
+		active := current[vb].Active()
+		if active == vbmap.Undefined {
+			continue
+		}
+		for i, node := range chain {
+			if node == active {
+				chain[i] = chain[0]
+			}
+		}
+		chain[0] = active
+	}
+	return target
+}
