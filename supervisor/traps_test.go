@@ -21,7 +21,7 @@ import (
 //	E16   each child has a restart intensity of its own           TestOTP_one_for_one, TestEscalation
 //	E17   AllForOne restarts all at the same time, in any order   TestOTP_one_for_all_escalation
 //	E18   after a name conflict the new process has already run   TestOTP_already_started_outside_supervisor
-//	-     a panic in a producer hits whoever spawns               TestOTP_start_child_returns_error
+//	-     a panic in a producer hits whoever spawns               TestOTP_sup_start_child_returns_error
 //	#299  a death during a restart is lost                        TestMetamorphic, TestTreeUnderStress
 
 // E1, E2: in Proto.Actor a child that panics on its way out is restarted, and the stop is lost; or

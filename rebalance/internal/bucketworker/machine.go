@@ -43,7 +43,7 @@ type (
 	// settleReplications makes the replications accept an epoch and no lower one. The result is
 	// reported to machine.handleReplicationsSettled.
 	settleReplications struct{ Epoch uint64 }
-	// armGrace calls machine.graceOver for this epoch after [Limits.Grace].
+	// armGrace calls machine.graceOver for this epoch after [workercmd.Limits.Grace].
 	armGrace struct{ Epoch uint64 }
 	// resetNode closes and reopens the connections to the node, which ends every command on them.
 	resetNode struct{}

@@ -116,7 +116,7 @@ func causeText(err error) string {
 	return causes[len(causes)-1]
 }
 
-// Roles of an [ExplainedCopy].
+// Roles of a [cluster.ExplainedCopy].
 const (
 	roleActive  = "active"
 	roleReplica = "replica"
