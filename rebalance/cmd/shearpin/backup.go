@@ -36,6 +36,7 @@ type (
 	}
 	backupCreateCommand struct {
 		Bucket string `arg:"" help:"The bucket."`
+		Quick  bool   `help:"Check only the sizes of earlier backups' files, instead of reading them. Excludes --keep."`
 		folderArgument
 		scheduleFlags
 		transferFlags
@@ -56,7 +57,8 @@ type (
 
 		Bucket     string  `arg:"" help:"The bucket to write to. It must exist, and may have any name and number of vbuckets."`
 		Overwrite  bool    `help:"Replace existing documents, even with older versions."`
-		Delete     bool    `help:"Delete the documents that the backup has as deleted, even if they were written again since."`
+		Delete     bool    `help:"Delete the documents that the backup has as deleted, even if they were written again since. With --overwrite, also those that have expired."`
+		CatchUp    bool    `help:"Apply only the changes since the last restore, so that the bucket equals the backup. Refuses a bucket that clients have changed."`
 		DryRun     bool    `help:"Count what would be written, skipped and deleted, and change nothing."`
 		VBuckets   *string `name:"vbuckets" placeholder:"RANGES" help:"Only documents that belong to these vbuckets of the bucket, such as 0-99,512."`
 		BeforeLoss bool    `help:"Take each of the --vbuckets from the last backup before that vbucket lost all documents and was recreated empty."`
@@ -169,6 +171,9 @@ func (f *scheduleFlags) validate() error {
 }
 
 func (c *backupCreateCommand) validate() error {
+	if c.Quick && c.Keep > 0 {
+		return errors.New("--quick can't be combined with --keep")
+	}
 	return cmp.Or(c.scheduleFlags.validate(), c.folderArgument.validate(), c.check(c.Bucket))
 }
 
@@ -183,7 +188,9 @@ func (c *backupCreateCommand) run(s streams) int {
 		var made backup.Created
 		err := probeBucket(ctx, from)
 		if err == nil {
-			made, err = job.CreateOne(ctx, c.Bucket, c.schedule())
+			when := c.schedule()
+			when.Quick = c.Quick
+			made, err = job.CreateOne(ctx, c.Bucket, when)
 		}
 		if job.Manager != nil {
 			clusterbackup.Report(ctx, job.Manager, c.Bucket, made, err, job.Warn)
@@ -331,7 +338,7 @@ func (c *backupShowCommand) run(s streams) int {
 }
 
 func (c *backupRestoreCommand) validate() (err error) {
-	c.policy = backup.Policy{Overwrite: c.Overwrite, Delete: c.Delete, DryRun: c.DryRun, BeforeLoss: c.BeforeLoss}
+	c.policy = backup.Policy{Overwrite: c.Overwrite, Delete: c.Delete, CatchUp: c.CatchUp, DryRun: c.DryRun, BeforeLoss: c.BeforeLoss}
 	if c.BeforeLoss && (c.VBuckets == nil || c.Backup != nil) {
 		return errors.New("--before-loss needs --vbuckets, and can't be combined with --backup")
 	}
@@ -349,7 +356,7 @@ func (c *backupRestoreCommand) run(s streams) int {
 	if err == nil && c.Into != nil && len(from.Collections) != 1 {
 		err = errors.New("--into needs exactly one --collection")
 	}
-	if err != nil {
+	if err = cmp.Or(err, backup.CheckCatchUp(from, c.policy)); err != nil {
 		return reportError(err, exitUsage, c.JSON, s)
 	}
 	return c.transfer(c.Bucket, s, func(ctx context.Context, to backup.Access) int {

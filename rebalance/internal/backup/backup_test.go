@@ -164,6 +164,47 @@ func TestBackupIsFullIfThePreviousOneIsOlderThanTombstones(t *testing.T) {
 		actortest.Elapse(50 * time.Second)
 		assert.Equal(w, "incremental", w.create(backup.Schedule{}).Kind)
 		actortest.Elapse(time.Minute)
-		assert.Equal(w, "full", w.create(backup.Schedule{}).Kind)
+		made := w.create(backup.Schedule{})
+		assert.Equal(w, "full", made.Kind)
+		assert.Empty(w, made.Warnings, "nothing is deleted")
+
+		actortest.Elapse(time.Minute)
+		made = w.create(backup.Schedule{Keep: 2, FullAfter: time.Hour})
+		assert.Equal(w, []int{2, 1}, made.Deleted)
+		assert.Regexp(w, "tombstone_age.*--keep 2", made.Warnings)
+		actortest.Elapse(time.Minute)
+		assert.Empty(w, w.create(backup.Schedule{Keep: 2, FullAfter: time.Minute}).Warnings, "it was due")
+	})
+}
+
+func TestOnlyOverwriteWithDeleteRemovesADocumentThatHasExpired(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.beginMove()
+		w.set("orders", 0, "k1", 2)
+		w.set("orders", 0, "absent", 2)
+		w.create(backup.Schedule{})
+		actortest.Elapse(3 * time.Second)
+		w.restore(backup.Source{}, "copy", backup.Policy{Overwrite: true})
+		w.restore(backup.Source{}, "copy", backup.Policy{Delete: true})
+		for _, dry := range []bool{true, false} {
+			assert.NotEmpty(w, w.contents("copy")["k1"])
+			done := w.restore(backup.Source{}, "copy", backup.Policy{Overwrite: true, Delete: true, DryRun: dry})
+			assert.EqualValues(w, 1, done.Removed)
+			assert.Equal(w, backup.Skipped{Expired: 1}, done.Skipped)
+		}
+		assert.Empty(w, w.contents("copy")["k1"])
+	})
+}
+
+// Virtual time begins in 2000, so the documents of a fixture are decades ahead.
+func TestRestoredCASIsNotAheadOfTheClock(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.folder = "testdata/0.5"
+		require.NotZero(w, w.restore(backup.Source{}, "orders", backup.Policy{}).Restored)
+		w.folder = w.TempDir()
+		w.create(backup.Schedule{})
+		for _, d := range show(w.T, backup.Source{Folder: w.folder}) {
+			assert.Less(w, d.CAS, uint64(time.Now().UnixNano()), d.Key)
+		}
 	})
 }

@@ -143,21 +143,22 @@ func readChecked(f locatedFile, read func(io.Reader) error) error {
 type changeReader struct {
 	decoder *zstd.Decoder
 	in      *bufio.Reader
-	frame   mcbp.Frame
+	// file and frame are being read.
+	file  locatedFile
+	frame mcbp.Frame
 }
 
 // finalVersions yields the last change of each key in a vbucket's files. A change is only valid
 // until the next iteration. All files are verified before the first change is yielded.
 func (r *changeReader) finalVersions(files []locatedFile, yield func(change) error) error {
-	count := 0
-	for _, f := range files {
-		count += f.Changes
-	}
 	replay := func(each func(mcbp.Frame) error) error { return r.replay(files, each) }
-	return finalVersions(replay, count, keysInMemory, func(f mcbp.Frame) error {
+	return finalVersions(replay, changesIn(files), keysInMemory, func(f mcbp.Frame) error {
 		c, err := parseChange(f)
 		if err != nil {
 			return err
+		}
+		if r.file.superseded {
+			c = c.asDeletion()
 		}
 		return yield(c)
 	})
@@ -172,6 +173,7 @@ func (r *changeReader) replay(files []locatedFile, each func(mcbp.Frame) error) 
 		r.in = bufio.NewReaderSize(nil, bufferSize)
 	}
 	for _, f := range files {
+		r.file = f
 		if err := readChecked(f, func(in io.Reader) error { return r.frames(f, in, each) }); err != nil {
 			return err
 		}

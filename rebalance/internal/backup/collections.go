@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"sync/atomic"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
@@ -83,13 +85,12 @@ type destination struct {
 	hasOwnLimit bool
 }
 
-// prepareCollections prepares the bucket's collections to receive the documents, and returns the
-// names of the collections that it has created.
-func (r *restoration) prepareCollections(ctx context.Context) (created []string, err error) {
+// prepareCollections prepares the bucket's collections to receive the documents.
+func (r *restoration) prepareCollections(ctx context.Context) (err error) {
 	var exceeded map[uint32]int64
 	if r.maxTTL == 0 { // otherwise a collection without its limit would get the bucket's, which may be lower
 		if exceeded, err = r.source.exceededLimits(ctx); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	unlimited := map[uint32]int64{}
@@ -98,66 +99,127 @@ func (r *restoration) prepareCollections(ctx context.Context) (created []string,
 	}
 	saved, err := mgmt.WithMaxTTLs(r.source.index.Manifest, unlimited, false)
 	if err == nil {
-		created, err = r.mapCollections(ctx, saved)
+		err = r.mapCollections(ctx, saved)
 	}
 	if err != nil {
-		return created, err
+		return fmt.Errorf("collections: %w", err)
 	}
-	return created, r.postponeLimits(ctx, exceeded, created)
+	return r.postponeLimits(ctx, exceeded)
 }
 
 // mapCollections finds the selected collections in the bucket by name, and creates those that are
 // missing as in the saved manifest.
-//
-// Each new manifest adds only one scope or collection. It therefore has the same uid as a
-// concurrent change made through the manager, and nodes refuse whichever arrives second. A manifest
-// with a higher uid would undo the manager's change.
-func (r *restoration) mapCollections(ctx context.Context, saved []byte) (created []string, err error) {
+func (r *restoration) mapCollections(ctx context.Context, saved []byte) error {
 	r.collections = map[uint32]*destination{}
 	for old, name := range r.source.selected {
 		r.collections[old] = &destination{name: cmp.Or(r.policy.Into, name)}
 	}
+	var missing []uint32
 	whole := r.policy.WholeManifest && !r.policy.DryRun
-	err = r.bucket.retry(ctx, len(r.collections), func(ctx context.Context, m *route.Map) (int, error) {
-		for creating := ""; ; {
+	findMissing := func(ctx context.Context, m *route.Map) (_ int, err error) {
+		newest, silent := r.bucket.manifest(ctx, m)
+		if whole && silent == nil && newest.UID == 0 {
+			whole = false
+			_ = r.setManifest(ctx, m, saved) // if a node refuses it, the collections are created one by one
+			newest, silent = r.bucket.manifest(ctx, m)
+		}
+		if newest.Text == nil {
+			return 1, silent
+		}
+		missing, err = r.match(newest.Text)
+		if err == nil && len(missing) > 0 {
+			err = silent // that node may have a newer manifest
+		}
+		return 1, err
+	}
+	if err := r.bucket.retry(ctx, 1, findMissing); err != nil || len(missing) == 0 {
+		return err
+	}
+	for _, old := range missing {
+		to := r.collections[old]
+		err := r.editManifest(ctx, func(text []byte) ([]byte, error) {
+			return mgmt.CopyCollection(text, saved, r.source.selected[old], to.name)
+		})
+		switch {
+		case errors.As(err, new(refusalError)):
+			to.refused = err
+		case err != nil:
+			return err
+		default:
+			to.planned = r.policy.DryRun
+			r.created = append(r.created, to.name)
+		}
+	}
+	if err := r.bucket.retry(ctx, 1, findMissing); err != nil || len(missing) == 0 {
+		return err
+	}
+	return fmt.Errorf("%s was dropped during the restore; repeat the restore", r.collections[missing[0]].name)
+}
+
+// systemScope is in every bucket of Couchbase Server.
+const systemScope = "_system"
+
+func scopeOf(collection string) string {
+	scope, _, _ := strings.Cut(collection, ".")
+	return scope
+}
+
+// createEmptyScopes creates the backup's scopes that have no collections, unless collections are
+// selected.
+func (r *restoration) createEmptyScopes(ctx context.Context) error {
+	used := map[string]bool{}
+	for _, name := range r.source.names {
+		used[scopeOf(name)] = true
+	}
+	for _, scope := range r.source.scopes {
+		if used[scope] || len(r.source.Collections) > 0 {
+			continue
+		}
+		err := r.editManifest(ctx, func(text []byte) ([]byte, error) { return mgmt.WithScope(text, scope) })
+		if !r.policy.CatchUp && errors.As(err, new(refusalError)) {
+			r.source.warnf("left out the empty scope %s, which can't be created: %v", scope, err)
+		} else if err != nil {
+			return fmt.Errorf("create the scope %s in %q, and repeat: %w", scope, r.bucket.name, err)
+		}
+	}
+	return nil
+}
+
+// refusalError says why a change of the manifest is not allowed.
+type refusalError struct{ error }
+
+// editManifest applies edit to the bucket's manifest until that changes nothing more. A dry run
+// only tries the first step.
+//
+// Each step must add or drop only one scope or collection. It then has the same uid as a concurrent
+// change made through the manager, and nodes refuse whichever arrives second. A manifest with a
+// higher uid would undo the manager's change.
+func (r *restoration) editManifest(ctx context.Context, edit func(text []byte) ([]byte, error)) error {
+	return r.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
+		for {
 			newest, silent := r.bucket.manifest(ctx, m)
 			if newest.Text == nil {
-				return len(r.collections), silent
+				return 1, silent
 			}
-			if whole && silent == nil && newest.UID == 0 { // if a node refuses it, the collections are created one by one
-				whole, _ = false, r.setManifest(ctx, m, saved)
-				continue
+			text, err := edit(newest.Text)
+			switch {
+			case err != nil:
+				return 1, permanentError{refusalError{err}}
+			case r.policy.DryRun, bytes.Equal(text, newest.Text):
+				return 0, nil
+			case silent != nil: // that node may have a newer manifest
+				return 1, silent
 			}
-			missing, err := r.match(newest.Text)
-			done := !slices.ContainsFunc(missing, func(old uint32) bool { return r.collections[old].name == creating })
-			if err == nil && creating != "" && done && !slices.Contains(created, creating) {
-				created = append(created, creating)
-			}
-			if err != nil || len(missing) == 0 {
-				return len(missing), err
-			}
-			if silent != nil { // that node may have a newer manifest
-				return len(missing), silent
-			}
-			to := r.collections[missing[0]]
-			text, refused := mgmt.CopyCollection(newest.Text, saved, r.source.selected[missing[0]], to.name)
-			if refused == nil && !r.policy.DryRun {
-				err = r.setManifest(ctx, m, text)
-			}
-			if isForbidden(err) {
-				refused = fmt.Errorf("this user may not create %s", to.name)
-			} else if err != nil {
-				return len(missing), err
-			}
-			if creating, to.refused, to.planned = "", refused, refused == nil && r.policy.DryRun; refused == nil {
-				creating = to.name
+			switch err := r.setManifest(ctx, m, text); {
+			case isForbidden(err):
+				return 1, permanentError{refusalError{errors.New("this user may not create or drop collections")}}
+			case errors.Is(err, mcbp.StatusInvalid):
+				return 1, permanentError{refusalError{err}}
+			case err != nil:
+				return 1, err
 			}
 		}
 	})
-	if err != nil {
-		return created, fmt.Errorf("collections: %w", err)
-	}
-	return created, nil
 }
 
 // setManifest sends the manifest in text to the nodes, and stops at the first node that fails. If

@@ -31,6 +31,9 @@ type Schedule struct {
 	// Keep is the number of intact full backups to keep, with their increments. Older ones of the
 	// same bucket are deleted afterwards.
 	Keep int
+	// Quick only checks the sizes of earlier backups' files, so that the time for an increment
+	// doesn't grow with the bucket. It excludes Keep, which must know what is intact.
+	Quick bool
 	// Emptied returns the vbuckets that have lost all their documents in the bucket identified by
 	// uuid, until the loss is acknowledged. The backups that contain those documents are kept too.
 	// If known is false, any recreated vbucket may have suffered such a loss. A nil function means
@@ -58,12 +61,17 @@ type Created struct {
 	// just have been flushed.
 	Spared      []int `json:"spared,omitempty"`
 	LossUnknown bool  `json:"loss_unknown,omitempty"`
+	// Warnings exist since 0.9.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // Create adds a backup to a folder. The backup contains every write that was acknowledged before
 // the call, unless the cluster has since lost that write. Create checks all files that a restore of
 // the new backup needs.
 func Create(ctx context.Context, from Access, folder string, when Schedule, progress Progress) (made Created, err error) {
+	if when.Quick && when.Keep > 0 {
+		return made, errors.New("a quick backup can't delete old ones, because it doesn't know which are intact")
+	}
 	started := time.Now().UTC()
 	b, err := connect(ctx, from)
 	if err != nil {
@@ -79,7 +87,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 	if err = c.begin(ctx, folder, when, started, &made, progress); err != nil {
 		return made, err
 	}
-	if err = c.streamAll(ctx, progress); err == nil {
+	if err = c.streamAll(ctx, progress, "backing up vbuckets"); err == nil {
 		c.askForLosses(ctx, when) // not earlier, because the streams may have waited for vbuckets to be recreated
 		err = c.finish(ctx)
 	}
@@ -87,7 +95,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 		_ = saveUnfinished(c.dir, c.index) // if that fails too, the next backup continues from an earlier save
 		return made, err
 	}
-	if err := verify(ctx, chain{c.entry}, progress); err != nil {
+	if err := verify(ctx, chain{c.entry}, checkContent, progress); err != nil {
 		return made, fmt.Errorf("reading backup %d back: %w", c.number, err)
 	}
 	if made.Summary = summaryOf(c.entry); when.Keep == 0 {
@@ -96,7 +104,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 	entries, err := scan(folder)
 	var old []entry
 	old, made.Foreign = obsoleteBackups(entries, c.index.UUID, when.Keep, func(e entry) bool {
-		return e.number == c.number || verify(ctx, chain{e}, progress) == nil
+		return e.number == c.number || verify(ctx, chain{e}, checkContent, progress) == nil
 	})
 	if len(old) > 0 {
 		var histories map[uint16][]mcbp.FailoverEntry
@@ -121,6 +129,8 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 // creation is a backup that is being written.
 type creation struct {
 	bucket *bucket
+	// expirations asks the nodes to distinguish expirations from deletions.
+	expirations bool
 	// mu guards the index's vbuckets and the field saved.
 	mu sync.Mutex
 	entry
@@ -173,8 +183,12 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		}
 	}
 	if n := len(entries); n > 0 && entries[n-1].number == c.number-1 && !entries[n-1].isUnfinished() {
+		check := checkContent
+		if when.Quick {
+			check = checkSize
+		}
 		if pi.base, err = chainOf(entries); err == nil {
-			err = verify(ctx, pi.base, progress)
+			err = verify(ctx, pi.base, check, progress)
 		}
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
@@ -192,6 +206,11 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		// A copy that is built after a purge has no record of it, and would stream an increment
 		// that lacks those deletions.
 		if pi.base != nil && config.mayPurgeWithin(now.Sub(pi.base.newest().index.Started)) {
+			if when.Keep > 0 && pi.plan().Parent != "" {
+				made.Warnings = append(made.Warnings, fmt.Sprintf("this backup of %q is full, because the previous one is older than "+
+					"the bucket's tombstone_age, or the bucket is a cache. If that happens each time, --keep %d keeps no more than that "+
+					"many backups: raise --keep or tombstone_age, or back up more often", c.bucket.name, when.Keep))
+			}
 			pi.base = nil
 		}
 		if pi.unfinished != nil && config.mayPurgeWithin(now.Sub(pi.unfinished.Started)) {
@@ -208,7 +227,7 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 	}
 	for vb, v := range x.VBuckets {
 		for part, f := range v.Files {
-			if checkContent(locatedFile{f, pathOf(c.dir, vb, part)}) != nil {
+			if checkContent(locatedFile{file: f, path: pathOf(c.dir, vb, part)}) != nil {
 				x.VBuckets[vb] = fromScratch()
 			}
 		}
@@ -225,7 +244,7 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 	return saveUnfinished(c.dir, c.index)
 }
 
-func (c *creation) streamAll(ctx context.Context, progress Progress) error {
+func (c *creation) streamAll(ctx context.Context, progress Progress, task string) error {
 	m, err := c.bucket.routes.Map(ctx)
 	if err != nil {
 		return err
@@ -242,7 +261,7 @@ func (c *creation) streamAll(ctx context.Context, progress Progress) error {
 			p.close()
 		}
 	}()
-	return inParallel(ctx, progress, "backing up vbuckets", vbs, func() func(context.Context, uint16) error {
+	return inParallel(ctx, progress, task, vbs, func() func(context.Context, uint16) error {
 		p, w := new(producer), new(changeWriter)
 		producers = append(producers, p)
 		return func(ctx context.Context, vb uint16) error {
@@ -274,7 +293,7 @@ func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb 
 		if !ok {
 			return 1, errors.New("it has no active")
 		}
-		if err := p.connect(ctx, connecting, c.bucket, addr); err != nil {
+		if err := p.connect(ctx, connecting, c.bucket, addr, c.expirations); err != nil {
 			return 1, err
 		}
 		err := read()
@@ -347,7 +366,7 @@ type producer struct {
 
 // connect opens a connection to addr. The parameter connecting bounds the attempt to connect, and
 // ctx bounds the lifetime of the connection.
-func (p *producer) connect(ctx, connecting context.Context, b *bucket, addr string) error {
+func (p *producer) connect(ctx, connecting context.Context, b *bucket, addr string, expirations bool) error {
 	if p.conn != nil && p.addr == addr {
 		return nil
 	}
@@ -355,9 +374,15 @@ func (p *producer) connect(ctx, connecting context.Context, b *bucket, addr stri
 	conn, err := kv.OpenDCP(connecting, b.routes.Endpoint(addr), kv.DCPOpen{
 		Bucket: b.name, Name: "shearpin:backup:" + rand.Text(), Role: kv.Producer,
 	})
-	if err == nil {
-		*p = producer{addr: addr, conn: conn, reader: vbstream.NewReader(conn), unwatch: context.AfterFunc(ctx, func() { kv.Abort(conn) })}
-		p.reader.Timeout = b.timeout
+	if err != nil {
+		return err
+	}
+	*p = producer{addr: addr, conn: conn, reader: vbstream.NewReader(conn), unwatch: context.AfterFunc(ctx, func() { kv.Abort(conn) })}
+	p.reader.Timeout = b.timeout
+	if expirations { // the reader checks the answer
+		if _, err = conn.Write(mcbp.Control{Key: "enable_expiry_opcode", Value: "true"}.Append(nil)); err != nil {
+			p.close()
+		}
 	}
 	return err
 }

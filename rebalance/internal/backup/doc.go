@@ -4,6 +4,7 @@
 // A folder holds the backups of one bucket, numbered from 1:
 //
 //	lock                    held by the process that writes the folder
+//	catch-up.json           how far the bucket that is being caught up has been checked
 //	000001/index.json       the list of the backup's files, with their checksums
 //	000001/17.0.zst         the first file of vbucket 17: DCP frames as the node sent them, compressed with Zstandard
 //	000002/unfinished.json  the index of a backup that is running or was interrupted; renaming it completes the backup

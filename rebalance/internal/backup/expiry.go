@@ -48,14 +48,15 @@ func (s *source) exceededLimits(ctx context.Context) (map[uint32]int64, error) {
 // postponeLimits decides which collections only get their maxTTL at the end of the restore.
 // Collections that already existed are only changed if the whole manifest is restored, and never if
 // they have a maxTTL that differs from the backup's.
-func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]int64, created []string) error {
+func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]int64) error {
+	whole := r.policy.WholeManifest || r.policy.CatchUp
 	lifted := map[uint32]int64{}
 	for _, old := range slices.Sorted(maps.Keys(r.collections)) {
 		switch to, saved := r.collections[old], r.source.limits[old]; {
 		case saved == 0, to.refused != nil, to.planned:
-		case to.limit == 0 && (r.policy.WholeManifest || slices.Contains(created, to.name)):
+		case to.limit == 0 && (whole || slices.Contains(r.created, to.name)):
 			to.postponed = saved
-		case to.limit == saved && r.policy.WholeManifest && exceeded[old] != 0:
+		case to.limit == saved && whole && exceeded[old] != 0:
 			lifted[to.id] = 0
 		case to.limit == 0 && exceeded[old] != 0: // perhaps an interrupted restore has created it
 			r.source.warnf("%s has no maxTTL, but the backup has one of %d seconds", to.name, saved)

@@ -24,10 +24,11 @@ const (
 	format = 1
 
 	lockName       = "lock"
+	checkpointName = "catch-up.json"
 	indexName      = "index.json"
 	unfinishedName = "unfinished.json"
 	// oldScratchName is the name of an index that an earlier release left half written, and
-	// trashName the name of a backup that is being deleted.
+	// trashName the name of a backup that is temporary, or is being deleted.
 	oldScratchName = "index.new"
 	trashName      = "deleting"
 

@@ -171,6 +171,15 @@ func (c chain) newest() entry { return c[len(c)-1] }
 type locatedFile struct {
 	file
 	path string
+	// superseded means that every change in the file counts as a deletion.
+	superseded bool
+}
+
+func changesIn(files []locatedFile) (count int) {
+	for _, f := range files {
+		count += f.Changes
+	}
+	return count
 }
 
 // files returns the files that make up a vbucket, the oldest first.
@@ -181,10 +190,18 @@ func (c chain) files(vb int) (files []locatedFile) {
 			files = nil
 		}
 		for part, f := range v.Files {
-			files = append(files, locatedFile{f, pathOf(e.dir, vb, part)})
+			files = append(files, locatedFile{file: f, path: pathOf(e.dir, vb, part)})
 		}
 	}
 	return files
+}
+
+func (c chain) vbuckets() []sourceVBucket {
+	all := make([]sourceVBucket, len(c.newest().index.VBuckets))
+	for vb := range all {
+		all[vb] = sourceVBucket{vb, c.files(vb)}
+	}
+	return all
 }
 
 func (c chain) allFiles() (files []locatedFile) {

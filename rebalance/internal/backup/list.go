@@ -70,9 +70,9 @@ func summaryOf(e entry) Summary {
 	return s
 }
 
-// verify compares the files of a chain with their checksums, and returns the first problem.
-func verify(ctx context.Context, c chain, progress Progress) error {
-	job := func(_ context.Context, f locatedFile) error { return checkContent(f) }
+// verify checks the files of a chain, and returns the first problem.
+func verify(ctx context.Context, c chain, check func(locatedFile) error, progress Progress) error {
+	job := func(_ context.Context, f locatedFile) error { return check(f) }
 	return inParallel(ctx, progress, "checking files", c.allFiles(), func() func(context.Context, locatedFile) error { return job })
 }
 

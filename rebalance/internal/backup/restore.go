@@ -30,7 +30,9 @@ const (
 // Restored counts the keys of a restore by outcome.
 type Restored struct {
 	// Backup is the number of the backup; 0 if the restore has not begun.
-	Backup   int   `json:"backup"`
+	Backup int `json:"backup"`
+	// Since is the backup that the bucket had before a catch-up. Since 0.9.
+	Since    int   `json:"since,omitempty"`
 	Restored int64 `json:"restored"`
 	// Removed are documents that were deleted from the bucket, because of [Policy].Delete.
 	Removed int64 `json:"removed"`
@@ -41,6 +43,8 @@ type Restored struct {
 	Evicted bool `json:"evicted,omitempty"`
 	// Collections are those that the restore has created.
 	Collections []string `json:"created_collections,omitempty"`
+	// Dropped are the collections and scopes that a catch-up has dropped. Since 0.9.
+	Dropped []string `json:"dropped_collections,omitempty"`
 	// DryRun means that nothing was changed: the other fields describe what a restore would do.
 	DryRun   bool     `json:"dry_run,omitempty"`
 	Warnings []string `json:"warnings,omitempty"`
@@ -71,6 +75,9 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 	}
 	defer b.routes.Close()
 	r := &restoration{bucket: b, policy: policy, receipts: map[uint16]*receipt{}, vbuckets: map[uint16]bool{}}
+	if policy.CatchUp {
+		return r.catchUp(ctx, from, progress)
+	}
 	for _, vb := range policy.VBuckets {
 		if r.vbuckets[vb] = true; int(vb) >= b.identity.vbuckets {
 			return done, fmt.Errorf("%q has %d vbuckets, so there is no vbucket %d", b.name, b.identity.vbuckets, vb)
@@ -88,13 +95,27 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 	if r.source = s; (policy.Overwrite || policy.Delete) && s.index.Bucket != b.name {
 		s.warnf("the backup is of the bucket %q, but replaces or deletes documents in %q", s.index.Bucket, b.name)
 	}
+	if err := r.prepare(ctx); err != nil {
+		return Restored{Collections: r.created}, err
+	}
+	return r.writeAll(ctx, progress)
+}
+
+// prepare makes the bucket ready for the documents.
+func (r *restoration) prepare(ctx context.Context) error {
 	if err := r.readSettings(ctx); err != nil {
-		return done, err
+		return err
 	}
-	if done.Collections, err = r.prepareCollections(ctx); err != nil {
-		return done, err
+	if err := r.prepareCollections(ctx); err != nil {
+		return err
 	}
-	cache, err := b.readCache(ctx, r.wants)
+	return r.createEmptyScopes(ctx)
+}
+
+// writeAll writes the documents, and waits until all copies have them.
+func (r *restoration) writeAll(ctx context.Context, progress Progress) (done Restored, err error) {
+	s := r.source
+	cache, err := r.bucket.readCache(ctx, r.wants)
 	if err != nil {
 		return done, err
 	}
@@ -119,13 +140,14 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 	if err == nil {
 		err = r.checkEvictions(ctx, cache)
 	}
-	if r.reportShortened(); err == nil {
+	r.reportShortened()
+	if err == nil && !r.policy.CatchUp {
 		s.suggestEarlier(ctx, func(c change) bool { return r.wants(r.vbucketOf(c)) }, r.counts.foundAny())
 		err = errors.Join(s.missingKeys(), r.reportLeftOut())
 	}
-	created := done.Collections
-	done = r.counts.result(s, policy.DryRun)
-	done.Collections, done.Evicted = created, r.hasEvicted
+	done = r.counts.result(s, r.policy.DryRun)
+	done.Collections = r.created
+	done.Evicted = r.hasEvicted
 	if key := r.tooBig.Load(); key != nil && err == nil {
 		err = fmt.Errorf("some documents, such as %q, are too big for the bucket", *key)
 	}
@@ -173,7 +195,8 @@ type restoration struct {
 	diskless, lww bool
 	maxTTL        int64
 	shortened     atomic.Int64
-	// hasEvicted is [Restored].Evicted.
+	// created and hasEvicted are [Restored].Collections and Evicted.
+	created    []string
 	hasEvicted bool
 
 	mu sync.Mutex
@@ -194,6 +217,7 @@ func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes w
 		return err
 	}
 	err := reader.finalVersions(files, func(c change) error {
+		c = r.policy.adjust(c, now)
 		vb := r.vbucketOf(c)
 		step, result := r.firstStep(c, vb, now)
 		if result != undecided {
@@ -232,7 +256,7 @@ func (r *restoration) firstStep(c change, vb uint16, now time.Time) (mcbp.Opcode
 		return 0, skipped
 	}
 	switch to, ifAbsent := r.collections[c.collection], r.policy.outcomeOf(c, false); {
-	case to.refused != nil && ifAbsent != deleted:
+	case to.refused != nil && ifAbsent != deleted && ifAbsent != expired:
 		to.leftOut.Add(1)
 		return 0, leftOut
 	case to.refused != nil, to.planned:

@@ -16,7 +16,8 @@ type change struct {
 	datatype        mcbp.Datatype
 	seqno, rev, cas uint64
 	flags           uint32
-	deleted         bool
+	// expiration means that the document was deleted because it had expired.
+	deleted, expiration bool
 	// expiry and deleteTime are Unix times, or 0.
 	expiry, deleteTime uint32
 }
@@ -33,12 +34,22 @@ func parseChange(f mcbp.Frame) (c change, err error) {
 		m, err = mcbp.ParseDeletion(f)
 		c = change{
 			value: m.Value, datatype: m.Datatype, seqno: m.BySeqno, rev: m.RevSeqno, cas: m.CAS, deleted: true, deleteTime: m.DeleteTime,
+			expiration: f.Opcode() == mcbp.OpDCPExpiration,
 		}
 	}
 	if err == nil {
 		c.collection, c.key, err = mcbp.SplitCollection(f.Key())
 	}
 	return c, err
+}
+
+func (c change) hasExpired(now time.Time) bool {
+	return !c.deleted && c.expiry != 0 && int64(c.expiry) <= now.Unix()
+}
+
+// asDeletion returns a plain deletion of the change's key.
+func (c change) asDeletion() change {
+	return change{collection: c.collection, key: c.key, deleted: true}
 }
 
 // expirySlack allows for the difference between this machine's clock and the nodes'.
@@ -71,8 +82,12 @@ const (
 type Policy struct {
 	// Overwrite replaces existing documents with the backup's versions.
 	Overwrite bool
-	// Delete deletes the documents that the backup records as deleted.
+	// Delete deletes the documents that the backup records as deleted. With Overwrite, that includes
+	// those that have expired.
 	Delete bool
+	// CatchUp makes a bucket that equals an earlier backup equal the chosen one, by applying only
+	// the changes in between. It refuses any other bucket, and excludes all other options.
+	CatchUp bool
 	// DryRun only counts, and changes nothing.
 	DryRun bool
 	// PlannedMaxTTL is for a dry run: the bucket's maximum TTL will be changed to this first.
@@ -85,9 +100,20 @@ type Policy struct {
 	// Into is the target collection; by default, the one with the same name. If it is set, the
 	// [Source] must select exactly one collection.
 	Into string
-	// WholeManifest restores the backup's entire manifest, including empty and system scopes, if
+	// WholeManifest restores the backup's manifest in one step and with its ids, if
 	// the bucket has never had collections. Existing collections without a maxTTL get the backup's.
 	WholeManifest bool
+}
+
+// adjust returns the change to write for a key's final version. A CAS from the future is capped:
+// engines would either refuse it, or move the vbucket's clock ahead.
+func (p Policy) adjust(c change, now time.Time) change {
+	if p.Overwrite && p.Delete && c.hasExpired(now) {
+		c = c.asDeletion()
+		c.expiration = true
+	}
+	c.cas = min(c.cas, uint64(now.UnixNano()))
+	return c
 }
 
 // firstStep returns the first request for a key's final version, or why there is none.
@@ -95,7 +121,7 @@ func (p Policy) firstStep(c change, now time.Time) (mcbp.Opcode, outcome) {
 	switch {
 	case c.deleted && !c.hasAttributes() && !p.Delete:
 		return 0, deleted
-	case !c.deleted && c.expiry != 0 && int64(c.expiry) <= now.Unix():
+	case c.hasExpired(now):
 		return 0, expired
 	case p.DryRun:
 		return mcbp.OpGetMeta, undecided
@@ -125,6 +151,8 @@ func (p Policy) outcomeOf(c change, present bool) outcome {
 		return removed
 	case !present && c.hasAttributes():
 		return tombstone
+	case c.expiration:
+		return expired
 	}
 	return deleted
 }

@@ -71,16 +71,8 @@ func (w *world) stageInsert(key string) {
 	const addAsDeleted, path, value = 0x02 | 0x04 | 0x08, "txn", `{"op":"insert"}`
 	spec := binary.BigEndian.AppendUint16([]byte{byte(mcbp.OpSubdocDictUpsert), byte(mcbp.SubdocXattr)}, uint16(len(path)))
 	spec = append(binary.BigEndian.AppendUint32(spec, uint32(len(value))), path+value...)
-	require.NoError(w, w.clients["orders"].Do(w.Context(), key, func(ctx context.Context, node *kv.Client, vb uint16) error {
-		_, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Value: mcbp.AppendFeatures(nil, []mcbp.Feature{mcbp.FeatureXattr})})
-		require.NoError(w, err)
-		answer, err := node.Do(ctx, &mcbp.Packet{
-			Opcode: mcbp.OpSubdocMultiMutation, VBucket: vb, Extras: []byte{addAsDeleted}, Key: []byte(key), Value: spec,
-		})
-		require.NoError(w, err)
-		require.Contains(w, []mcbp.Status{mcbp.StatusSuccess, mcbp.StatusSubdocSuccessDeleted}, answer.Status())
-		return nil
-	}))
+	status := w.send("orders", 0, key, mcbp.Packet{Opcode: mcbp.OpSubdocMultiMutation, Extras: []byte{addAsDeleted}, Value: spec})
+	require.Contains(w, []mcbp.Status{mcbp.StatusSuccess, mcbp.StatusSubdocSuccessDeleted}, status)
 }
 
 func TestTombstonesWithAttributesAreRestored(t *testing.T) {
@@ -169,18 +161,14 @@ func TestANewBackupIsReadBack(t *testing.T) {
 
 func TestCollectionsThatCannotBeCreatedAreLeftOut(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.setManifest("orders", `{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]},
-			{"name":"_system","uid":"8","collections":[{"name":"_mobile","uid":"8"}]}]}`)
+		w.setManifest("copy", `{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[]}]}`)
+		w.create(backup.Schedule{})
+		assert.Regexp(w, "left out the collection _default._default", w.restore(backup.Source{}, "copy", backup.Policy{}).Warnings)
+
 		w.put(0, 10, 16)
 		w.create(backup.Schedule{})
-		done := w.restore(backup.Source{}, "copy", backup.Policy{})
-		assert.Equal(w, w.model, w.contents("copy"))
-		assert.Contains(w, fmt.Sprint(done), "_system._mobile")
-
-		w.setManifest("copy", `{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[]}]}`)
 		_, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, w.access("copy"), backup.Policy{}, nil)
 		require.ErrorContains(w, err, "10 documents of _default._default were left out", "only an empty collection is no error")
-		assert.NotContains(w, err.Error(), "_mobile")
 	})
 }
 

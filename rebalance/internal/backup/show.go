@@ -85,6 +85,21 @@ const maxInflated = 32 << 20
 
 var errMalformed = errors.New("its value is malformed")
 
+// inflated returns the uncompressed value of a change, with its attributes.
+func inflated(c change) ([]byte, error) {
+	if c.datatype&mcbp.DatatypeSnappy == 0 || len(c.value) == 0 {
+		return c.value, nil
+	}
+	if n, err := snappy.DecodedLen(c.value); err != nil || n > maxInflated {
+		return nil, errMalformed
+	}
+	value, err := snappy.Decode(nil, c.value)
+	if err != nil {
+		return nil, errMalformed
+	}
+	return value, nil
+}
+
 func documentOf(c change) (d Document, err error) {
 	unix := func(seconds uint32) (t time.Time) {
 		if seconds != 0 {
@@ -100,14 +115,9 @@ func documentOf(c change) (d Document, err error) {
 	} else {
 		d.KeyBytes = c.key
 	}
-	value := c.value
-	if c.datatype&mcbp.DatatypeSnappy != 0 && len(value) > 0 {
-		if n, err := snappy.DecodedLen(value); err != nil || n > maxInflated {
-			return d, errMalformed
-		}
-		if value, err = snappy.Decode(nil, value); err != nil {
-			return d, errMalformed
-		}
+	value, err := inflated(c)
+	if err != nil {
+		return d, err
 	}
 	if c.datatype&mcbp.DatatypeXattr != 0 && len(value) > 0 {
 		if value, err = d.takeXattrs(value); err != nil {

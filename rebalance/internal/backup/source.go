@@ -49,11 +49,12 @@ type source struct {
 	damage   error
 	// empty has the vbuckets that have no files.
 	empty map[int]bool
-	// names maps the id of each collection that existed at the end of the backup to its name; any
-	// other collection had been dropped. selected is the subset to use.
-	names, selected map[uint32]string
-	// limits has the maxTTL of the collections that had one.
-	limits map[uint32]int64
+	// layout has the collections that existed at the end of the backup; any other collection had
+	// been dropped. selected is the subset of their names to use.
+	layout
+	selected map[uint32]string
+	// unfinished is the number of a newer backup that was passed over, or 0.
+	unfinished int
 	// found records which of the Keys have been seen.
 	found    sync.Map
 	warnings []string
@@ -67,31 +68,42 @@ type sourceVBucket struct {
 // maxNamed is how many damaged files or missing keys an error names.
 const maxNamed = 10
 
-func (from Source) open(ctx context.Context, progress Progress) (_ *source, err error) {
+func (from Source) open(ctx context.Context, progress Progress) (*source, error) {
 	s := &source{Source: from}
-	if s.entries, err = s.upToChosen(); err != nil {
+	if err := s.choose(); err != nil {
 		return nil, err
+	}
+	if s.unfinished != 0 {
+		s.warnf("backup %d is unfinished, so backup %d is used", s.unfinished, s.number)
+	}
+	return s, s.check(ctx, s.chain.vbuckets(), progress)
+}
+
+// choose finds the backup to use.
+func (s *source) choose() (err error) {
+	if s.entries, err = s.upToChosen(); err != nil {
+		return err
 	}
 	if s.chain, err = chainOf(s.entries); err != nil {
-		return nil, err
+		return err
 	}
 	s.entry = s.chain.newest()
-	all := make([]sourceVBucket, len(s.index.VBuckets))
-	for vb := range all {
-		all[vb] = sourceVBucket{vb, s.chain.files(vb)}
-	}
-	return s, s.check(ctx, all, progress)
+	return nil
 }
 
 // readManifest reads the backup's manifest.
 func (s *source) readManifest() (err error) {
-	if s.names, err = mgmt.CollectionNames(s.index.Manifest); err == nil {
-		s.limits, err = mgmt.MaxTTLs(s.index.Manifest)
+	s.layout, err = layoutOf(s.entry)
+	return err
+}
+
+func layoutOf(e entry) (l layout, err error) {
+	if l.names, err = mgmt.CollectionNames(e.index.Manifest); err != nil {
+		return l, fmt.Errorf("the collections manifest of backup %d: %w", e.number, err)
 	}
-	if err != nil {
-		return fmt.Errorf("the collections manifest of backup %d: %w", s.number, err)
-	}
-	return nil
+	l.limits, _ = mgmt.MaxTTLs(e.index.Manifest) // it has just been parsed
+	l.scopes, err = mgmt.ScopeNames(e.index.Manifest)
+	return l, err
 }
 
 // selectCollections selects the collections.
@@ -187,7 +199,7 @@ func (s *source) upToChosen() ([]entry, error) {
 			return nil, fmt.Errorf("backup %d is unfinished", e.number)
 		case e.number == s.Backup, s.Backup == 0 && !e.isUnfinished():
 			if last := entries[len(entries)-1]; s.Backup == 0 && last.isUnfinished() {
-				s.warnf("backup %d is unfinished, so backup %d is used", last.number, e.number)
+				s.unfinished = last.number
 			}
 			return entries[:at+1], nil
 		}

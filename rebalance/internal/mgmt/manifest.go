@@ -138,6 +138,11 @@ func (m *manifest) createScope(id, name string) error {
 	if err := checkName(name); err != nil {
 		return err
 	}
+	return m.addScope(id, name)
+}
+
+// addScope is like createScope, but also accepts the system's names.
+func (m *manifest) addScope(id, name string) error {
 	if _, err := m.scope(name); err == nil {
 		return &problem{http.StatusBadRequest, "_", fmt.Sprintf("Scope with name %q already exists", name)}
 	}
@@ -166,6 +171,14 @@ func (m *manifest) createCollection(id, inside string, c collection) error {
 	if err := checkName(c.Name); err != nil {
 		return err
 	}
+	if _, missing := m.scope(inside); missing == nil && inside != defaultName && inside[0] == '_' {
+		return &problem{http.StatusBadRequest, "_", fmt.Sprintf("Creating collections in the system's scope %q is not allowed", inside)}
+	}
+	return m.addCollection(id, inside, c)
+}
+
+// addCollection is like createCollection, but also accepts the system's names.
+func (m *manifest) addCollection(id, inside string, c collection) error {
 	at, err := m.scope(inside)
 	if err != nil {
 		return err
@@ -178,8 +191,6 @@ func (m *manifest) createCollection(id, inside string, c collection) error {
 	switch {
 	case s.find(c.Name) >= 0:
 		return &problem{http.StatusBadRequest, "_", fmt.Sprintf("Collection with name %q in scope %q already exists", c.Name, inside)}
-	case inside != defaultName && inside[0] == '_':
-		return &problem{http.StatusBadRequest, "_", fmt.Sprintf("Creating collections in the system's scope %q is not allowed", inside)}
 	case count >= maxCollections:
 		return &problem{
 			http.StatusBadRequest, "_", fmt.Sprintf("Maximum number of collections (%d) for this bucket has been reached", maxCollections),
@@ -242,36 +253,6 @@ func CollectionNames(text []byte) (map[uint32]string, error) {
 		}
 	}
 	return names, nil
-}
-
-// CopyCollection adds a collection to the manifest in the parameter to, and returns the result. The
-// parameter as is the new collection's name. Its maximum TTL is copied from the source collection,
-// if that exists: from is the source manifest, and name is the collection's name there. If the new
-// collection's scope is missing, CopyCollection only adds the scope.
-func CopyCollection(to, from []byte, name, as string) ([]byte, error) {
-	source, _, err := parseManifest(from)
-	if err != nil {
-		return nil, err
-	}
-	m, uid, err := parseManifest(to)
-	if err != nil {
-		return nil, err
-	}
-	var created collection
-	inside, own, _ := strings.Cut(name, ".")
-	if s, at, missing := source.collection(inside, own); missing == nil {
-		created.MaxTTL = s.Collections[at].MaxTTL
-	}
-	inside, created.Name, _ = strings.Cut(as, ".")
-	if _, missing := m.scope(inside); missing == nil {
-		err = m.createCollection(m.advance(uid), inside, created)
-	} else if err = checkName(created.Name); err == nil {
-		err = m.createScope(m.advance(uid), inside)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return json.Marshal(m)
 }
 
 // MaxTTLs returns the maximum TTLs of the collections that have one, in seconds, by collection id.

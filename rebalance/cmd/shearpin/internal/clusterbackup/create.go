@@ -91,6 +91,11 @@ const watchInterval = 2 * time.Second
 // create backs up a bucket. It fails with errDeleted if the bucket is in s, but is gone by now. s
 // is nil if the manager has not answered.
 func (j *Job) create(ctx context.Context, s *settings, name, folder string, when backup.Schedule) (made backup.Created, err error) {
+	defer func() {
+		for _, warning := range made.Warnings {
+			j.Warn(warning)
+		}
+	}()
 	when.Emptied = j.emptiedVBuckets
 	if s == nil || !s.hasName(name) {
 		return backup.Create(ctx, j.access(name), folder, when, j.Progress)

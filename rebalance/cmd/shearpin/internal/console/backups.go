@@ -71,6 +71,9 @@ func (c *Console) BackupRestored(r backup.Restored, succeeded bool) {
 	if r.DryRun {
 		created, wrote, removed = "would create", "would restore", "would delete"
 	}
+	if len(r.Dropped) > 0 {
+		c.Step("dropped, as in the source: " + strings.Join(r.Dropped, ", "))
+	}
 	if len(r.Collections) > 0 {
 		c.Step(created + " collections: " + strings.Join(r.Collections, ", "))
 	}
@@ -79,6 +82,10 @@ func (c *Console) BackupRestored(r backup.Restored, succeeded bool) {
 		c.Step(fmt.Sprintf("would restore %d documents from backup %d; nothing was changed", r.Restored, r.Backup))
 	case succeeded && r.Evicted:
 		c.Step(fmt.Sprintf("wrote %d documents from backup %d, but documents were evicted to make room", r.Restored, r.Backup))
+	case succeeded && r.Since != 0:
+		c.Step(fmt.Sprintf("wrote %d documents and deleted %d since backup %d; the bucket equals backup %d",
+			r.Restored, r.Removed, r.Since, r.Backup))
+		return
 	case succeeded:
 		c.Step(fmt.Sprintf("restored %d documents from backup %d; all copies have them", r.Restored, r.Backup))
 	default:

@@ -1,0 +1,310 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+)
+
+// A catch-up brings a bucket, the target, from one backup to a later one. Before and after it
+// writes, it reads the target's changes since the last check over DCP. Each must be an expiration
+// or a catch-up's own write: seqnos alone couldn't tell those from a client's write.
+//
+// The folder's checkpoint says where the last check ended. It only saves time: without a usable
+// one, the whole target is compared with the backups, and must equal one of them.
+
+// catchUp is a catch-up in progress.
+type catchUp struct {
+	*restoration
+	checkpoint
+
+	progress Progress
+	// backups are those of the source bucket up to the chosen one, and history has their layouts.
+	backups []entry
+	history []layout
+	// target is the last reading of the target.
+	target reading
+}
+
+// reading is a temporary backup of the target.
+type reading struct {
+	entry
+	layout
+}
+
+func (t reading) hasRolledBack() bool {
+	return slices.ContainsFunc(t.index.VBuckets, func(v vbucket) bool { return v.Full })
+}
+
+// CheckCatchUp refuses options that contradict [Policy].CatchUp.
+func CheckCatchUp(from Source, policy Policy) error {
+	isPartial := from.SkipDamaged || len(from.Collections)+len(from.Keys)+len(from.Prefixes) > 0
+	if policy.CatchUp && (isPartial || !reflect.DeepEqual(policy, Policy{CatchUp: true})) {
+		return errors.New("--catch-up can't be combined with --overwrite, --delete, --dry-run, or flags that select documents")
+	}
+	return nil
+}
+
+func (r *restoration) catchUp(ctx context.Context, from Source, progress Progress) (done Restored, err error) {
+	if err := CheckCatchUp(from, r.policy); err != nil {
+		return done, err
+	}
+	r.policy = Policy{CatchUp: true, Overwrite: true, Delete: true}
+	c := &catchUp{restoration: r, progress: progress}
+	if err := c.choose(from); err != nil {
+		return done, err
+	}
+	release, err := acquire(from.Folder)
+	if err != nil {
+		return done, err
+	}
+	defer release()
+	defer func() { err = errors.Join(err, os.RemoveAll(c.path(trashName))) }()
+	drops, err := c.plan(ctx)
+	if err != nil {
+		return done, fmt.Errorf("nothing was changed in %q: %w", r.bucket.name, err)
+	}
+	if err := c.begin(ctx, drops); err != nil {
+		return done, err
+	}
+	done, err = r.writeAll(ctx, progress)
+	done.Since = c.Applied
+	done.Dropped = drops
+	if err != nil {
+		return done, err
+	}
+	return done, c.finish(ctx)
+}
+
+func (c *catchUp) path(name string) string { return filepath.Join(c.source.Folder, name) }
+
+// choose selects the backup to catch up with.
+func (c *catchUp) choose(from Source) error {
+	c.source = &source{Source: from}
+	s := c.source
+	switch err := s.choose(); {
+	case err != nil:
+		return err
+	case s.unfinished != 0:
+		return fmt.Errorf("backup %d is unfinished; repeat backup create first", s.unfinished)
+	case s.index.Node != "":
+		return fmt.Errorf("%s has the diverged changes of a node, not a whole bucket", s.Folder)
+	case s.index.UUID == c.bucket.identity.uuid:
+		return fmt.Errorf("this bucket %q is the source of the backups; connect to the cluster that they were restored into", c.bucket.name)
+	}
+	for _, e := range s.entries {
+		if e.complete() && e.index.identity() == s.index.identity() {
+			l, err := layoutOf(e)
+			if err != nil {
+				return err
+			}
+			c.backups = append(c.backups, e)
+			c.history = append(c.history, l)
+		}
+	}
+	return nil
+}
+
+// plan checks the target and the files to apply, and returns the collections and scopes to drop.
+func (c *catchUp) plan(ctx context.Context) (drops []string, err error) {
+	resumed, err := c.resume(ctx)
+	if err == nil && !resumed {
+		err = c.identify(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	changes, err := changesSince(c.backups, c.Applied)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.source.check(ctx, changes, c.progress); err != nil {
+		return nil, err
+	}
+	return c.obsolete(c.target.layout, c.history)
+}
+
+// resume checks the target's changes since the checkpoint. It returns false if there is no
+// checkpoint for this target, or if the target can no longer list those changes.
+func (c *catchUp) resume(ctx context.Context) (bool, error) {
+	switch err := ReadSealed(c.path(checkpointName), &c.checkpoint); {
+	case errors.Is(err, fs.ErrNotExist), errors.As(err, new(*damageError)):
+		return false, nil
+	case err != nil, (identity{c.UUID, len(c.Positions)}) != c.bucket.identity:
+		return false, err
+	}
+	config, err := c.bucket.readConfig(ctx)
+	if err != nil || config.mayPurgeWithin(time.Since(c.Checked)) {
+		return false, err
+	}
+	if err := c.readTarget(ctx); err != nil || c.target.hasRolledBack() {
+		return false, err
+	}
+	if c.Begun > c.source.number {
+		return false, fmt.Errorf("it already has changes of backup %d", c.Begun)
+	}
+	at := slices.IndexFunc(c.backups, func(e entry) bool { return e.index.ID == c.ID })
+	if at < 0 {
+		return false, nil
+	}
+	begun, err := changesSince(c.backups[:at+1], c.Applied)
+	if err == nil {
+		err = c.requireEqual(ctx, someWritten, side{c.history[at].names, begun})
+	}
+	if isDifference(err) {
+		err = fmt.Errorf("clients have written to it since the last catch-up: %w. If they have switched, the move is over. "+
+			"Otherwise undo their changes and delete %s; or, %s", err, c.path(checkpointName), startOver)
+	}
+	return true, err
+}
+
+// identify finds the newest backup that the whole target equals.
+func (c *catchUp) identify(ctx context.Context) error {
+	c.checkpoint = checkpoint{
+		UUID: c.bucket.identity.uuid, Positions: make([]position, c.bucket.identity.vbuckets), Collections: map[uint32]uint32{0: 0},
+	}
+	if err := c.readTarget(ctx); err != nil {
+		return err
+	}
+	var closest *comparer
+	var closestAt int
+	for at := len(c.backups) - 1; at >= 0 && (closest == nil || closest.differences > 0); at-- {
+		whole, err := chainOf(c.backups[:at+1])
+		if err != nil {
+			return err
+		}
+		result, err := c.compare(ctx, wholeBucket, side{c.history[at].names, whole.vbuckets()})
+		if err != nil {
+			return err
+		}
+		if closest == nil || result.differences < closest.differences {
+			closest = result
+			closestAt = at
+		}
+	}
+	c.Applied = c.backups[closestAt].number
+	ids := c.target.ids()
+	for _, l := range c.history[:closestAt+1] { // an earlier backup may have had the same documents, and more empty collections
+		for origin, name := range l.names {
+			if id, ok := ids[name]; ok {
+				c.Collections[id] = origin
+			}
+		}
+	}
+	err := closest.verdict(ctx)
+	if isDifference(err) {
+		return fmt.Errorf("it equals none of the backups: compared with backup %d, %w. Either no restore has completed, or %s. "+
+			"If clients have switched, the move is over; %s", c.Applied, err, causes, startOver)
+	}
+	return err
+}
+
+const causes = "a client, an eviction or a maximum TTL has changed documents"
+
+// begin records that the catch-up has begun, and prepares the target's collections.
+func (c *catchUp) begin(ctx context.Context, drops []string) error {
+	c.Begun = c.source.number
+	c.ID = c.source.index.ID
+	if err := c.save(); err != nil {
+		return err
+	}
+	for _, name := range drops {
+		if err := c.editManifest(ctx, func(text []byte) ([]byte, error) { return mgmt.Without(text, name) }); err != nil {
+			return fmt.Errorf("the source has dropped %s; drop it in %q too, and repeat: %w", name, c.bucket.name, err)
+		}
+	}
+	if err := c.prepare(ctx); err != nil {
+		return err
+	}
+	c.Collections = map[uint32]uint32{}
+	for origin, to := range c.collections {
+		if to.refused != nil {
+			return fmt.Errorf("create the collection %s in %q, and repeat: %w", to.name, c.bucket.name, to.refused)
+		}
+		c.Collections[to.id] = origin
+	}
+	return c.save()
+}
+
+// finish verifies that the target has exactly the changes that were written, and records that.
+func (c *catchUp) finish(ctx context.Context) error {
+	if err := c.readTarget(ctx); err != nil {
+		return err
+	}
+	if c.target.hasRolledBack() {
+		return fmt.Errorf("a vbucket %w", errFailedOver)
+	}
+	err := c.requireEqual(ctx, allWritten, side{c.source.names, c.source.vbuckets})
+	if isDifference(err) {
+		return fmt.Errorf("after the catch-up, %w from the backup, because %s; remove the cause, and repeat", err, causes)
+	} else if err != nil {
+		return err
+	}
+	c.Applied = c.Begun
+	if _, err := c.obsolete(c.target.layout, []layout{c.source.layout}); err != nil {
+		return err
+	}
+	return c.save()
+}
+
+// readTarget reads the target's changes since the checkpoint. If the process is killed, the next
+// one that locks the folder deletes the files.
+func (c *catchUp) readTarget(ctx context.Context) (err error) {
+	x := &index{Started: time.Now().UTC()}
+	for _, p := range c.Positions {
+		x.VBuckets = append(x.VBuckets, vbucket{position: p})
+	}
+	reader := &creation{bucket: c.bucket, entry: entry{dir: c.path(trashName), index: x}, saved: time.Now(), expirations: true}
+	if err = os.RemoveAll(reader.dir); err == nil {
+		err = os.Mkdir(reader.dir, 0o700)
+	}
+	if err == nil {
+		err = reader.streamAll(ctx, c.progress, "reading the bucket's changes")
+	}
+	if err == nil {
+		err = reader.finish(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("reading the bucket's changes: %w", err)
+	}
+	c.target.entry = reader.entry
+	c.target.layout, err = layoutOf(reader.entry)
+	return err
+}
+
+// compare compares the last reading of the target with changes from the backups.
+func (c *catchUp) compare(ctx context.Context, how comparison, backup side) (*comparer, error) {
+	bucket := side{c.target.names, chain{c.target.entry}.vbuckets()}
+	result := &comparer{how: how, bucket: bucket, backup: backup, now: time.Now(), progress: c.progress}
+	return result, result.run(ctx)
+}
+
+func (c *catchUp) requireEqual(ctx context.Context, how comparison, backup side) error {
+	result, err := c.compare(ctx, how, backup)
+	if err != nil {
+		return err
+	}
+	return result.verdict(ctx)
+}
+
+// save advances the checkpoint to the last reading of the target, which must have been checked.
+func (c *catchUp) save() error {
+	c.Checked = c.target.index.Started
+	for vb, v := range c.target.index.VBuckets {
+		c.Positions[vb] = v.position
+	}
+	text, err := Seal(c.checkpoint)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Replace(c.path(checkpointName), text, 0o600)
+}

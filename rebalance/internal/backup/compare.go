@@ -1,0 +1,141 @@
+package backup
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// This file compares two sets of changes in bounded memory. They may have different numbers of
+// vbuckets, and different collection ids.
+
+// comparer compares the changes that were read from a bucket with those of backups.
+type comparer struct {
+	how            comparison
+	bucket, backup side
+	now            time.Time
+	progress       Progress
+
+	// differences counts the versions that one side lacks, and example is one of them.
+	differences int
+	example     keyHash
+}
+
+// side is a set of changes, with the names of the collections that haven't been dropped.
+type side struct {
+	names    map[uint32]string
+	vbuckets []sourceVBucket
+}
+
+// version is the final version of a key on one side.
+type version struct {
+	fingerprint keyHash
+	collection  string
+	key         []byte
+	required    bool
+}
+
+// run counts the differences. A fingerprint occurs at most once on each side, so those that occur
+// twice cancel out.
+func (c *comparer) run(ctx context.Context) error {
+	count := 0
+	for _, v := range slices.Concat(c.bucket.vbuckets, c.backup.vbuckets) {
+		count += changesIn(v.files)
+	}
+	unmatched := map[keyHash]int{} // 1 if the version is required
+	endPart := func() {
+		for fingerprint, weight := range unmatched {
+			if weight > 0 {
+				c.differences++
+				c.example = fingerprint
+			}
+		}
+		clear(unmatched)
+	}
+	all := func(yield func(keyHash, int) error) error {
+		return c.each(ctx, func(v version) error {
+			if v.required {
+				return yield(v.fingerprint, 1)
+			}
+			return yield(v.fingerprint, 0)
+		})
+	}
+	err := inParts(count/keysInMemory+1, all, endPart, func(fingerprint keyHash, weight int) error {
+		if _, seen := unmatched[fingerprint]; seen {
+			delete(unmatched, fingerprint)
+		} else {
+			unmatched[fingerprint] = weight
+		}
+		return nil
+	})
+	endPart()
+	return err
+}
+
+// differenceError names a document that differs.
+type differenceError struct{ collection, key string }
+
+func (e *differenceError) Error() string {
+	return fmt.Sprintf("the document %q in %s differs", e.key, e.collection)
+}
+
+func isDifference(err error) bool { return errors.As(err, new(*differenceError)) }
+
+// verdict returns a *[differenceError] if run has found differences.
+func (c *comparer) verdict(ctx context.Context) error {
+	if c.differences == 0 {
+		return nil
+	}
+	return c.each(ctx, func(v version) error {
+		if v.fingerprint == c.example {
+			return &differenceError{v.collection, string(v.key)}
+		}
+		return nil
+	})
+}
+
+// each yields the versions of both sides, one at a time.
+func (c *comparer) each(ctx context.Context, yield func(version) error) error {
+	var mu sync.Mutex
+	type job func(context.Context, *changeReader) error
+	var jobs []job
+	for inBucket, s := range map[bool]side{true: c.bucket, false: c.backup} {
+		for _, v := range s.vbuckets {
+			jobs = append(jobs, func(ctx context.Context, reader *changeReader) error {
+				return reader.finalVersions(v.files, func(final change) error {
+					collection := s.names[final.collection]
+					if collection == "" || ctx.Err() != nil {
+						return context.Cause(ctx)
+					}
+					final, required := c.how.judge(final, inBucket, c.now)
+					fingerprint, err := fingerprintOf(collection, final)
+					if err != nil {
+						return fmt.Errorf("document %q: %w", final.key, err)
+					}
+					mu.Lock()
+					defer mu.Unlock()
+					return yield(version{fingerprint, collection, final.key, required})
+				})
+			})
+		}
+	}
+	return inParallel(ctx, c.progress, "comparing vbuckets", jobs, func() func(context.Context, job) error {
+		reader := new(changeReader)
+		return func(ctx context.Context, do job) error { return do(ctx, reader) }
+	})
+}
+
+// fingerprintOf hashes everything about a change that a restore preserves.
+func fingerprintOf(collection string, c change) (keyHash, error) {
+	value, err := inflated(c)
+	sum := sha256.New()
+	fmt.Fprintf(sum, "%s %x %t %d %d %d ", collection, c.key, c.deleted, c.flags, c.expiry, c.datatype&mcbp.DatatypeXattr)
+	sum.Write(value)
+	return keyHash(sum.Sum(nil)), err
+}
