@@ -29,6 +29,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/scrub"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
@@ -96,6 +97,7 @@ type Cluster struct {
 	janitor     *janitor.Janitor
 	control     *orchestrator.Control
 	inspector   *inspect.Inspector
+	scrubber    *scrub.Scrubber
 
 	autoFailover *autofailover.Service
 	users        *users.Service
@@ -216,6 +218,7 @@ func (c *Cluster) tree() supervisor.Spec {
 					worker(orchestrator.Name, c.control.Process),
 					worker(autofailover.Name, c.autoFailover.Process),
 					worker(users.Name, c.users.Process),
+					worker(scrub.Name, c.scrubber.Process),
 					c.health.Child(), // last, because it asks the bucket workers, which exist by now, which buckets a node should have
 				),
 			}),

@@ -28,6 +28,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
+	"github.com/shearpin/shearpin/rebalance/internal/scrub"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
@@ -140,6 +141,8 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.control = c.newControl(snapshot)
 	c.autoFailover = c.newAutoFailover(snapshot)
 	c.inspector = c.newInspector(snapshot)
+	c.scrubber = c.newScrubber(snapshot)
+	c.inspector.Comparison = c.scrubber.Status
 	return c
 }
 
@@ -329,4 +332,13 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.View, Contested: c.janitor.Standalone.Contested,
 		Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
 	}, c.config.EventLog)
+}
+
+func (c *Cluster) newScrubber(snapshot *orchestrator.Snapshot) *scrub.Scrubber {
+	return &scrub.Scrubber{
+		Store: c.store, Buckets: c.buckets.Buckets, Members: c.members, Maintenance: c.maintenance,
+		Health: c.health, Guard: c.nodes.Guard, Inspector: c.inspector, Log: c.log.With("part", scrub.Name),
+		Interval: func() time.Duration { return c.settings.Load().VerifyInterval },
+		State:    func() State { return snapshot.View().State },
+	}
 }

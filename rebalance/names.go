@@ -615,6 +615,7 @@ const (
 	Counted                = cluster.Counted
 	DiffersBehind          = cluster.DiffersBehind
 	DiffersDocuments       = cluster.DiffersDocuments
+	DiffersExpiry          = cluster.DiffersExpiry
 	DiffersHistory         = cluster.DiffersHistory
 	DiffersMissing         = cluster.DiffersMissing
 	DiskResource           = cluster.DiskResource

@@ -15,9 +15,9 @@ import (
 //
 // New credentials, certificates, Mechanisms and AllowPlainAuth apply to new connections to nodes.
 // The Peers field applies to new connections to agents. Throttle, AutoFailover, Compaction,
-// JanitorInterval, Retry, Verify and DiskSpace apply from now on. Nodes are added and changed as by
-// [Cluster.AddNode] and [Cluster.EditNodes], so they may swap addresses. If some nodes are refused,
-// the error lists them, and the rest of the configuration is still applied.
+// JanitorInterval, Retry, Verify, VerifyInterval and DiskSpace apply from now on. Nodes are added
+// and changed as by [Cluster.AddNode] and [Cluster.EditNodes], so they may swap addresses. If some
+// nodes are refused, the error lists them, and the rest of the configuration is still applied.
 //
 // restart lists the changed fields that take effect only with the next [Open]. Store, Log, Metrics,
 // ActorSystem, Dial, LookupHost and Management.Listener are ignored.

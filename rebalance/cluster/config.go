@@ -95,6 +95,10 @@ type Config struct {
 	Connections int
 	// Verify compares new copies with the active before a vbucket switches over.
 	Verify Verification
+	// VerifyInterval is how often the documents of each vbucket's copies are compared in the
+	// background; 0 means never, and a week is recommended. [BucketStatus].Comparison has the
+	// results. Since 0.9.
+	VerifyInterval time.Duration
 	// Throttle slows rebalances down; rebalance.Cluster.SetThrottle changes it.
 	Throttle Throttle
 	// Management is the manager's HTTP port for clients.

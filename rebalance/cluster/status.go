@@ -127,6 +127,8 @@ type BucketStatus struct {
 	Losses []PossibleLoss `json:"losses,omitempty"`
 	// Backup is what backup commands have reported about this bucket.
 	Backup BackupStatus `json:"backup,omitzero"`
+	// Comparison is nil if the background comparison is off, or the bucket has no replicas.
+	Comparison *Comparison `json:"comparison,omitempty"`
 }
 
 // MapSummary sums up a map.

@@ -53,6 +53,10 @@ type ReplicaDifference struct {
 	Kind    DifferenceKind `json:"kind"`
 	// Behind is how many changes a replica lacks.
 	Behind uint64 `json:"behind,omitempty"`
+	// Documents is how many documents differ, at least. Since 0.9.
+	Documents int `json:"documents,omitempty"`
+	// Keep is the node with the vbucket's best copy, or empty if that is not known. Since 0.9.
+	Keep string `json:"keep,omitempty"`
 	// Text describes the difference, and Consequence explains its effect.
 	Text        string `json:"text"`
 	Consequence string `json:"consequence"`
@@ -71,8 +75,34 @@ const (
 	DiffersHistory DifferenceKind = "history"
 	// DiffersDocuments means that the replica has different documents at the same seqno.
 	DiffersDocuments DifferenceKind = "documents"
+	// DiffersExpiry is like DiffersDocuments, but only expiries differ, and neither the nodes'
+	// clocks nor the current maximum TTL explain that. Since 0.9.
+	DiffersExpiry DifferenceKind = "expiry"
 	// DiffersMissing means that there is no replica.
 	DiffersMissing DifferenceKind = "missing"
 	// NotCompared means that the replica could not be compared, so it may or may not be equal.
 	NotCompared DifferenceKind = "not_compared"
 )
+
+// Comparison is the state of the background comparison of a bucket's copies: see
+// [Config].VerifyInterval. Since 0.9.
+type Comparison struct {
+	// Completed is when the last complete pass ended; zero if there was none.
+	Completed time.Time `json:"completed,omitzero"`
+	// Overdue means that no pass has been completed for two intervals.
+	Overdue bool `json:"overdue,omitempty"`
+	// Problem says why the comparison is waiting, or why a vbucket could not be compared.
+	Problem string `json:"problem,omitempty"`
+	// Differences are sorted by vbucket, and limited to 4096.
+	Differences []DifferingCopies `json:"differences,omitempty"`
+}
+
+// DifferingCopies are two copies of a vbucket that have different documents at the same seqno.
+type DifferingCopies struct {
+	VB    uint16   `json:"vb"`
+	Nodes []string `json:"nodes"`
+	// Kind, Documents and Keep are as in [ReplicaDifference].
+	Kind      DifferenceKind `json:"kind"`
+	Documents int            `json:"documents"`
+	Keep      string         `json:"keep,omitempty"`
+}

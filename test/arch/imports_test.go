@@ -37,7 +37,7 @@ var layers = [][]string{
 	{"~nodes", "~remote/nodeagent", "~users"},
 
 	// Work on the whole cluster.
-	{"~cache", "~failover", "~janitor", "~planner"},
+	{"~cache", "~failover", "~janitor", "~planner", "~scrub"},
 	{"~rebalancer"},
 	{"~orchestrator"},
 	{"~autofailover", "~inspect"},

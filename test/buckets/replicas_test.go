@@ -138,7 +138,8 @@ func TestReplicasAreVerifiedUnderWrites(t *testing.T) {
 	require.Len(t, report.Differences, 1)
 	assert.Equal(t, vb, report.Differences[0].VB)
 	assert.Equal(t, rebalance.DiffersDocuments, report.Differences[0].Kind)
-	assert.Contains(t, report.Differences[0].Text, `1 documents differ: "lost" is missing or old`)
+	assert.Regexp(t, `1 documents differ: "lost" has seqno \d+ on n. but is missing or old on n.`, report.Differences[0].Text)
+	assert.Empty(t, report.Differences[0].Keep, "it could also be a deleted document that has come back")
 
 	chain := w.Map()[vb]
 	require.NoError(t, w.Nodes[chain[1]].Close())

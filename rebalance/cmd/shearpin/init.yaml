@@ -51,6 +51,9 @@ buckets:
   - name: {{quote .Bucket}}
 {{.Settings}}
 
+# Compares the documents of all copies once a week, in the background.
+verify_interval: 168h
+
 # Has the maps and reports. shearpin store backup saves it.
 store: {{if .System}}/var/lib/shearpin/{{end}}shearpin.db
 

@@ -87,6 +87,8 @@ type Parts struct {
 	// Contested are the members whose standalone buckets can't be taken over.
 	Contested func() []cluster.ContestedMember
 	Safety    func(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (insync.Safety, error)
+	// Comparison returns the results of the background comparison.
+	Comparison func(ctx context.Context, doc store.BucketDoc) (*cluster.Comparison, error)
 	// FailoverLosses returns the changes that a failover would lose.
 	FailoverLosses func(ctx context.Context, docs []store.BucketDoc, nodes []string) (*cluster.UnsafeFailover, error)
 }

@@ -150,6 +150,9 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 				status.Advice = remedies(advice.Lagging(stream.Consumer, stream.Producer))
 			}
 		}
+		if bucket.Comparison, err = in.Comparison(ctx, doc); err != nil {
+			return status, err
+		}
 		bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now)
 		status.Buckets = append(status.Buckets, bucket)
 	}

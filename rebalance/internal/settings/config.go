@@ -141,6 +141,9 @@ func Check(c cluster.Config) (cluster.Config, error) {
 		return c, fmt.Errorf("rebalance: Config.EventLog is %d, must be 0 to %d", c.EventLog, maxEventLog)
 	}
 	c.EventLog = cmp.Or(c.EventLog, defaultEventLog)
+	if c.VerifyInterval < 0 {
+		return c, fmt.Errorf("rebalance: Config.VerifyInterval is %v, must not be negative", c.VerifyInterval)
+	}
 	if c.JanitorInterval <= 0 {
 		c.JanitorInterval = 5 * time.Second
 	}
@@ -372,6 +375,7 @@ type Live struct {
 	JanitorInterval time.Duration
 	Retry           cluster.RetryConfig
 	Verify          cluster.Verification
+	VerifyInterval  time.Duration
 	Compaction      cluster.Compaction
 	// Throttle is the throttle from the configuration; a command may have overridden it since.
 	Throttle  cluster.Throttle
@@ -392,6 +396,6 @@ func (l *Live) Commanded(throttle *cluster.Throttle) *cluster.Throttle {
 func Of(c *cluster.Config) *Live {
 	return &Live{
 		JanitorInterval: c.JanitorInterval, Retry: c.Retry, Verify: c.Verify, Compaction: c.Compaction, Throttle: c.Throttle,
-		DiskSpace: c.DiskSpace, AutoFailover: MergeAutoFailover(c.AutoFailover, c.AutoFailover),
+		DiskSpace: c.DiskSpace, AutoFailover: MergeAutoFailover(c.AutoFailover, c.AutoFailover), VerifyInterval: c.VerifyInterval,
 	}
 }

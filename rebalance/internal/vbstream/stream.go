@@ -28,6 +28,8 @@ const (
 	readSize = 64 << 10
 	// silenceTimeout is how long a stream may show no sign of life.
 	silenceTimeout = 30 * time.Second
+	// wakeInterval is how long a producer may be silent before it is woken.
+	wakeInterval = time.Second
 )
 
 // streamOpaque is the opaque of the one open stream of a connection.
@@ -52,6 +54,8 @@ type Reader struct {
 	conn net.Conn
 	in   *bufio.Reader
 	body []byte
+	// deadline is when the read of the current frame times out.
+	deadline time.Time
 	// ready means that the connection's settings have been sent.
 	ready bool
 	// busy means that frames of the last request may still arrive.
@@ -63,20 +67,47 @@ type Reader struct {
 // NewReader returns a reader for conn, a DCP connection to a producer. The caller must close conn.
 func NewReader(conn net.Conn) *Reader {
 	r := &Reader{Timeout: 5 * time.Minute, conn: conn}
-	r.in = bufio.NewReaderSize(largeFrames{r}, readSize)
+	r.in = bufio.NewReaderSize(input{r}, readSize)
 	return r
 }
 
-// largeFrames reads from the connection, and extends the deadline while a frame that exceeds the
-// buffer keeps arriving.
-type largeFrames struct{ *Reader }
+// input reads from the connection. It extends the deadline while a frame that exceeds the buffer
+// keeps arriving.
+//
+// It also wakes a silent producer. If a busy 8.0 engine uses up a connection's time slice before it
+// has sent anything, it forgets the connection, and doesn't even send NOOPs, until a request arrives.
+type input struct{ *Reader }
 
-func (f largeFrames) Read(p []byte) (int, error) {
-	n, err := f.conn.Read(p)
-	if err == nil && len(p) > readSize {
-		err = f.conn.SetReadDeadline(time.Now().Add(min(silenceTimeout, f.Timeout)))
+func (in input) Read(p []byte) (int, error) {
+	for {
+		if err := in.conn.SetReadDeadline(earlier(in.deadline, time.Now().Add(wakeInterval))); err != nil {
+			return 0, err
+		}
+		n, err := in.conn.Read(p)
+		if err == nil && len(p) > readSize {
+			in.deadline = time.Now().Add(min(silenceTimeout, in.Timeout))
+		}
+		if !errors.Is(err, os.ErrDeadlineExceeded) || !time.Now().Before(in.deadline) {
+			return n, err
+		}
+		if n > 0 {
+			return n, nil
+		}
+		if err := in.write(appendControl(nil, "enable_noop", "true")); err != nil {
+			return 0, err
+		}
 	}
-	return n, err
+}
+
+func earlier(a, b time.Time) time.Time {
+	if a.Before(b) {
+		return a
+	}
+	return b
+}
+
+func appendControl(frames []byte, key, value string) []byte {
+	return mcbp.Control{Opaque: mcbp.Opaque{2}, Key: key, Value: value}.Append(frames)
 }
 
 // Stream requests a stream, and yields the successful response and then the stream's frames,
@@ -88,11 +119,9 @@ func (r *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error]
 	return func(yield func(mcbp.Frame, error) bool) {
 		var frames []byte
 		if !r.ready {
-			for _, setting := range [...][2]string{ // engines insist on NOOPs
-				{"connection_buffer_size", strconv.Itoa(bufferSize)}, {"set_noop_interval", "10"}, {"enable_noop", "true"},
-			} {
-				frames = mcbp.Control{Opaque: mcbp.Opaque{2}, Key: setting[0], Value: setting[1]}.Append(frames)
-			}
+			frames = appendControl(frames, "connection_buffer_size", strconv.Itoa(bufferSize))
+			frames = appendControl(frames, "set_noop_interval", "10")
+			frames = appendControl(frames, "enable_noop", "true") // engines insist on NOOPs
 			r.ready = true
 		}
 		request.Opaque, r.busy = streamOpaque, true
@@ -154,12 +183,7 @@ func (r *Reader) next(deadline time.Time) (mcbp.Frame, error) {
 
 // read returns the next frame, which is valid until the next call.
 func (r *Reader) read(deadline time.Time) (mcbp.Frame, error) {
-	if silent := time.Now().Add(silenceTimeout); silent.Before(deadline) {
-		deadline = silent
-	}
-	if err := r.conn.SetReadDeadline(deadline); err != nil {
-		return nil, err
-	}
+	r.deadline = earlier(deadline, time.Now().Add(silenceTimeout))
 	var err error
 	if r.body, err = ReadFrame(r.in, r.body); err == io.EOF { //nolint:errorlint // ReadFrame returns it as it is
 		err = io.ErrUnexpectedEOF // the stream was not over

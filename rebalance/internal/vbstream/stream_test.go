@@ -3,6 +3,7 @@ package vbstream
 import (
 	"io"
 	"net"
+	"os"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -82,3 +83,38 @@ func TestAStreamThatOnlyGetsNOOPsEnds(t *testing.T) {
 type noDeadlines struct{ net.Conn }
 
 func (noDeadlines) SetReadDeadline(time.Time) error { return nil }
+
+func TestASleepingProducerIsWoken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ours, theirs := net.Pipe()
+		defer ours.Close()
+		go func() {
+			_, _ = theirs.Read(make([]byte, readSize)) // the settings and the request
+			end := mcbp.StreamEnd{Reason: mcbp.EndOK}.Append(nil)
+			for part := range slices.Chunk(end, 10) { // a timeout inside a frame must lose no bytes
+				if f, err := ReadFrame(theirs, nil); err != nil || f.Opcode() != mcbp.OpDCPControl {
+					return
+				}
+				_, _ = theirs.Write(part)
+			}
+		}()
+		reader := NewReader(ours)
+		for _, err := range reader.Stream(mcbp.StreamRequest{}) {
+			require.NoError(t, err)
+		}
+		assert.True(t, reader.Idle())
+	})
+}
+
+func TestASilentProducerTimesOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ours, theirs := net.Pipe()
+		defer ours.Close()
+		go func() { _, _ = io.Copy(io.Discard, theirs) }()
+		began := time.Now()
+		for _, err := range NewReader(ours).Stream(mcbp.StreamRequest{}) {
+			require.ErrorIs(t, err, os.ErrDeadlineExceeded)
+		}
+		assert.Equal(t, silenceTimeout, time.Since(began))
+	})
+}

@@ -2,7 +2,6 @@ package verify
 
 import (
 	"cmp"
-	"errors"
 	"iter"
 	"maps"
 	"slices"
@@ -16,7 +15,9 @@ type Document struct {
 	Deleted bool
 	Seqno   uint64
 
-	// Rev is only read for managers of earlier releases, which compare it.
+	// Rev is only read for managers of earlier releases. Healthy copies can differ in it: when an
+	// engine prepares a durable delete, it raises the revision in the active's memory, and an abort
+	// doesn't undo that.
 	CAS, Rev          uint64
 	Flags, Expiration uint32
 	// Value is a hash of the document's value, or the hash of an empty value if values are not
@@ -24,30 +25,20 @@ type Document struct {
 	Value uint64
 }
 
-// same reports whether d and other are equal, ignoring two differences that healthy
-// copies can have.
-//
-// When an engine prepares a durable delete, it raises the revision of the existing document in the
-// active's memory, and an abort doesn't undo that. Backfills read from memory, so new replicas may
-// inherit that revision, while the active loses it in a restart. Either copy can be ahead.
-//
-// In a collection with maxTTL, each engine computes the expiry by its own clock, so expiry times
-// may differ by a second.
-func (d Document) same(other Document) bool {
-	other.Rev = d.Rev
-	if d.Expiration != 0 && other.Expiration != 0 && max(d.Expiration, other.Expiration)-min(d.Expiration, other.Expiration) == 1 {
-		other.Expiration = d.Expiration
-	}
-	return d == other
-}
+// Exists reports whether d is a document, rather than a deletion or the zero value.
+func (d Document) Exists() bool { return d.Seqno != 0 && !d.Deleted }
 
 // Difference is a document that is not the same in both copies.
 type Difference struct {
-	Key string
-	// Active and Replica are the document's seqnos in the two copies, or 0 for a copy that lacks
-	// the document. If the seqnos are equal, the content or metadata differs.
-	Active, Replica uint64
+	// Active and Replica are the two versions. One is zero if that copy lacks the document, or only
+	// has a version that the other copy has replaced.
+	Active, Replica Document
 }
+
+// Key returns the document's key.
+func (d Difference) Key() string { return cmp.Or(d.Active.Key, d.Replica.Key) }
+
+func (d Difference) seqno() uint64 { return max(d.Active.Seqno, d.Replica.Seqno) }
 
 // Documents are the documents of one copy, in the order of their seqnos. A document can appear
 // again in a later version.
@@ -56,110 +47,85 @@ type Documents struct {
 	// End is the copy's last seqno when it was read. Later changes in the other copy may simply not
 	// have arrived yet.
 	End uint64
-	// Purged is the highest seqno of a deletion that the copy has purged.
-	Purged uint64
 }
 
-// maxOpen limits how many documents from one copy may be waiting for their counterpart in the
-// other, to bound memory use.
+// maxOpen limits how many documents may differ, or be waiting for their counterpart in the other
+// copy, to bound memory use.
 const maxOpen = 200_000
 
-// ErrTooMany means that too many documents differed at the same time to tell which
-// differences are real.
-var ErrTooMany = errors.New("too many documents differ, or they change too fast to be compared")
-
-// unmatched is a version that has been read from only one of the copies so far.
-type unmatched struct {
-	Document
-	replica bool
+// Result is the outcome of [Compare].
+type Result struct {
+	// Found is sorted by seqno.
+	Found []Difference
+	// Read is the number of documents seen.
+	Read int
+	// Truncated means that there may be more differences, even if Found is empty.
+	Truncated bool
 }
 
-func (u unmatched) difference() Difference {
-	if u.replica {
-		return Difference{Key: u.Key, Replica: u.Seqno}
-	}
-	return Difference{Key: u.Key, Active: u.Seqno}
-}
-
-// Compare compares two copies, document by document, and returns the differences and the number of
-// documents seen. While clients write, some differences arise only because the copies are read at
-// different moments: those that remain in a second comparison are real.
-func Compare(active, replica Documents) (found []Difference, count int, err error) {
+// Compare compares two copies, document by document. While clients write, some differences arise
+// only because the copies are read at different moments: see [Persistent].
+//
+// A tombstone that only one copy has is no difference. Each copy purges on its own schedule, and a
+// new copy may not know what was purged before it was built.
+func Compare(active, replica Documents, expiries Expiries) (result Result, err error) {
 	nextActive, stopActive := iter.Pull2(active.All)
 	defer stopActive()
 	nextReplica, stopReplica := iter.Pull2(replica.All)
 	defer stopReplica()
 	a, err, moreA := nextActive()
 	if err != nil {
-		return nil, 0, err
+		return result, err
 	}
 	r, err, moreR := nextReplica()
-	open := map[string]unmatched{}
-	wrong := map[string]Difference{}
-	for err == nil && (moreA || moreR) && len(open)+len(wrong) <= maxOpen {
-		count++
-		both := moreA && moreR && a.Seqno == r.Seqno
+	open := map[string]Difference{}
+	for err == nil && (moreA || moreR) {
+		result.Read++
+		a.Rev, r.Rev = 0, 0
+		both := moreA && moreR && a.Seqno == r.Seqno && a.Key == r.Key
 		fromActive := both || moreA && (!moreR || a.Seqno < r.Seqno)
+		var d Difference
+		var differs bool
 		switch {
-		case both && a.same(r):
-			delete(open, a.Key)
-			delete(wrong, a.Key)
-		case both && a.Key == r.Key:
-			delete(open, a.Key)
-			wrong[a.Key] = Difference{Key: a.Key, Active: a.Seqno, Replica: r.Seqno}
-		case both: // different keys have the same seqno
-			wrong[a.Key] = Difference{Key: a.Key, Active: a.Seqno}
-			wrong[r.Key] = Difference{Key: r.Key, Replica: r.Seqno}
+		case both:
+			d = Difference{a, r}
+			differs = a != r && !expiries.explain(d)
+		case fromActive:
+			d = Difference{a, open[a.Key].Replica}
+			differs = a.Seqno <= replica.End && (a.Exists() || d.Replica.Exists())
 		default:
-			only, end := unmatched{a, false}, replica.End
-			if !fromActive {
-				only, end = unmatched{r, true}, active.End
-			}
-			older, known := open[only.Key]
-			delete(wrong, only.Key)
-			delete(open, only.Key)
-			if only.Seqno > end {
-				break
-			}
-			open[only.Key] = only
-			if only.Deleted && known && !older.Deleted && older.replica != only.replica {
-				wrong[only.Key] = older.difference() // the other copy still has it
-			}
+			d = Difference{open[r.Key].Active, r}
+			differs = r.Seqno <= active.End && (r.Exists() || d.Active.Exists())
+		}
+		delete(open, d.Key())
+		if differs && len(open) < maxOpen {
+			open[d.Key()] = d
+		} else if differs {
+			result.Truncated = true
 		}
 		if fromActive {
-			if a, err, moreA = nextActive(); err != nil {
-				break
-			}
+			a, err, moreA = nextActive()
 		}
-		if both || !fromActive {
+		if err == nil && (both || !fromActive) {
 			r, err, moreR = nextReplica()
 		}
 	}
-	if err == nil && len(open)+len(wrong) > maxOpen {
-		err = ErrTooMany
-	}
 	if err != nil {
-		return nil, count, err
+		return result, err
 	}
-	for key, u := range open {
-		other := replica.Purged
-		if u.replica {
-			other = active.Purged
-		}
-		if !u.Deleted || u.Seqno > other { // otherwise the other copy has purged the deletion
-			wrong[key] = u.difference()
-		}
-	}
-	found = slices.SortedFunc(maps.Values(wrong), func(a, b Difference) int {
-		return cmp.Or(cmp.Compare(max(a.Active, a.Replica), max(b.Active, b.Replica)), strings.Compare(a.Key, b.Key))
-	})
-	return found, count, nil
+	result.Found = slices.SortedFunc(maps.Values(open), bySeqno)
+	return result, nil
 }
 
-// Persistent returns the differences that are in both lists.
+func bySeqno(a, b Difference) int {
+	return cmp.Or(cmp.Compare(a.seqno(), b.seqno()), strings.Compare(a.Key(), b.Key()))
+}
+
+// Persistent returns the differences that two comparisons have both found. They are real if the
+// replica has caught up in between.
 func Persistent(before, now []Difference) (both []Difference) {
 	for _, d := range now {
-		if slices.Contains(before, d) {
+		if _, found := slices.BinarySearchFunc(before, d, bySeqno); found {
 			both = append(both, d)
 		}
 	}

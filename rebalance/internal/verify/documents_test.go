@@ -6,11 +6,13 @@ import (
 	"iter"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/shearpin/shearpin/test/long"
 	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
@@ -53,18 +55,18 @@ func TestComparisonIgnoresDeduplicationAndPurging(t *testing.T) {
 			})
 		}
 		end := uint64(len(history))
-		copied := func(name string) (sent []Document, purged uint64) {
+		copied := func(name string) []Document {
 			disk := rapid.Uint64Range(0, end).Draw(t, name+" on disk")
-			purged = rapid.Uint64Range(0, disk).Draw(t, name+" purged")
-			return streamOf(history, disk, purged), purged
+			purged := rapid.Uint64Range(0, disk).Draw(t, name+" purged")
+			return streamOf(history, disk, purged)
 		}
-		active, purgedActive := copied("active")
-		replica, purgedReplica := copied("replica")
+		active := copied("active")
+		replica := copied("replica")
 		compare := func() []Difference {
-			found, count, err := Compare(Documents{listed(active), end, purgedActive}, Documents{listed(replica), end, purgedReplica})
+			result, err := Compare(Documents{listed(active), end}, Documents{listed(replica), end}, Expiries{})
 			require.NoError(t, err)
-			require.GreaterOrEqual(t, count, max(len(active), len(replica)))
-			return found
+			require.GreaterOrEqual(t, result.Read, max(len(active), len(replica)))
+			return result.Found
 		}
 		require.Empty(t, compare())
 
@@ -79,56 +81,95 @@ func TestComparisonIgnoresDeduplicationAndPurging(t *testing.T) {
 		wrong := replica[at]
 		if rapid.Bool().Draw(t, "missing") {
 			replica = slices.DeleteFunc(slices.Clone(replica), func(d Document) bool { return d.Key == wrong.Key })
-			require.Contains(t, compare(), Difference{Key: wrong.Key, Active: wrong.Seqno})
+			require.Contains(t, compare(), Difference{Active: wrong})
 		} else {
 			replica[at].CAS++
-			require.Equal(t, []Difference{{Key: wrong.Key, Active: wrong.Seqno, Replica: wrong.Seqno}}, compare())
+			require.Equal(t, []Difference{{wrong, replica[at]}}, compare())
 		}
 	})
 }
 
-func TestDeletionMissingFromReplicaIsDetected(t *testing.T) {
-	active := []Document{{Key: "k", Seqno: 2, Deleted: true}}
-	replica := []Document{{Key: "k", Seqno: 1}}
-	found, _, err := Compare(Documents{listed(active), 2, 0}, Documents{listed(replica), 2, 0})
+// differences compares two copies that have the same high seqno, and one document each.
+func differences(t *testing.T, active, replica Document, expiries Expiries) []Difference {
+	t.Helper()
+	result, err := Compare(Documents{listed([]Document{active}), 9}, Documents{listed([]Document{replica}), 9}, expiries)
 	require.NoError(t, err)
-	assert.Len(t, found, 1)
-	assert.Equal(t, found, Persistent(found, found))
-	assert.Empty(t, Persistent(found, []Difference{{Key: "k", Replica: 3}}), "it was only being written")
+	return result.Found
+}
 
-	active = append(active, Document{Key: "new", Seqno: 3})
-	found, _, err = Compare(Documents{listed(active), 3, 0}, Documents{listed(replica), 1, 0})
+func TestDeletionMissingFromReplicaIsDetected(t *testing.T) {
+	deletion, old := Document{Key: "k", Seqno: 2, Deleted: true}, Document{Key: "k", Seqno: 1}
+	found := differences(t, deletion, old, Expiries{})
+	assert.Equal(t, []Difference{{deletion, old}}, found)
+	assert.Equal(t, found, Persistent(found, found))
+	assert.Empty(t, Persistent(found, []Difference{{Replica: Document{Key: "k", Seqno: 3}}}), "it was only being written")
+
+	active := []Document{deletion, {Key: "new", Seqno: 3}}
+	result, err := Compare(Documents{listed(active), 3}, Documents{listed([]Document{old}), 1}, Expiries{})
 	require.NoError(t, err)
-	assert.Empty(t, found, "the replica is only behind")
+	assert.Empty(t, result.Found, "the replica is only behind")
 }
 
 func TestInterruptedStreamIsInconclusive(t *testing.T) {
 	broken := func(yield func(Document, error) bool) { yield(Document{}, errors.New("cut")) }
-	_, _, err := Compare(Documents{All: listed(nil)}, Documents{All: broken})
+	_, err := Compare(Documents{All: listed(nil)}, Documents{All: broken}, Expiries{})
 	require.ErrorContains(t, err, "cut")
-	_, _, err = Compare(Documents{All: broken}, Documents{All: listed(nil)})
+	_, err = Compare(Documents{All: broken}, Documents{All: listed(nil)}, Expiries{})
 	require.ErrorContains(t, err, "cut")
 }
 
-func TestExpiryTimesMayDifferByASecond(t *testing.T) {
-	copyWith := func(expiration uint32) Documents {
-		return Documents{All: listed([]Document{{Key: "k", Seqno: 1, Expiration: expiration}}), End: 1}
+func TestACopyThatDiffersEverywhereIsReportedWithBoundedMemory(t *testing.T) {
+	long.Only(t)
+	many := func(yield func(Document, error) bool) {
+		for i := range uint64(maxOpen + 1) {
+			if !yield(Document{Key: fmt.Sprint(i), Seqno: i + 1}, nil) {
+				return
+			}
+		}
 	}
-	for expirations, differences := range map[[2]uint32]int{{100, 101}: 0, {101, 100}: 0, {100, 102}: 1, {0, 1}: 1} {
-		found, _, err := Compare(copyWith(expirations[0]), copyWith(expirations[1]))
-		require.NoError(t, err)
-		assert.Len(t, found, differences, "%v", expirations)
+	result, err := Compare(Documents{many, maxOpen + 1}, Documents{listed(nil), maxOpen + 1}, Expiries{})
+	require.NoError(t, err)
+	assert.True(t, result.Truncated)
+	assert.Len(t, result.Found, maxOpen)
+}
+
+func TestExpiriesOnlyDifferIfNeitherClocksNorLimitsExplainIt(t *testing.T) {
+	const written, now = 1000, 1050
+	for name, c := range map[string]struct {
+		earlier, later uint32
+		skew           time.Duration
+		limits         Limits
+		differs        bool
+	}{
+		"rounding":                     {earlier: 1100, later: 1101},
+		"a slow clock":                 {earlier: 1100, later: 1110, skew: 10 * time.Second},
+		"equal clocks":                 {earlier: 1100, later: 1110, differs: true},
+		"both have expired":            {earlier: 1010, later: 1020},
+		"one has expired":              {earlier: 1010, differs: true},
+		"the limit was removed":        {earlier: 1100, differs: true},
+		"the limit is in force":        {earlier: 1120, limits: Limits{Bucket: 100}},
+		"the limit was raised":         {earlier: 1100, later: 1200, limits: Limits{Bucket: 200}, differs: true},
+		"the collection's limit":       {earlier: 1100, limits: Limits{Bucket: 200, Collections: map[uint32]int64{8: 100}}},
+		"another collection's limit":   {earlier: 1100, limits: Limits{Collections: map[uint32]int64{9: 100}}, differs: true},
+		"the collection is now exempt": {earlier: 1100, limits: Limits{Bucket: 100, Collections: map[uint32]int64{8: 0}}, differs: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			original := Document{Key: "\x08k", Seqno: 1, CAS: written * 1e9, Expiration: c.later}
+			shortened := original
+			shortened.Expiration = c.earlier
+			expiries := Expiries{Now: time.Unix(now, 0), Skew: c.skew, Limits: c.limits}
+			assert.Equal(t, c.differs, differences(t, original, shortened, expiries) != nil)
+			assert.Equal(t, c.differs, differences(t, shortened, original, expiries) != nil)
+			shortened.Flags++
+			assert.Len(t, differences(t, original, shortened, expiries), 1)
+		})
 	}
 }
 
 func TestComparisonIgnoresRevisionRaisedByAbortedDurableDelete(t *testing.T) {
-	copyWith := func(d Document) Documents {
-		d.Key, d.Seqno = "k", 1
-		return Documents{All: listed([]Document{d}), End: 3}
-	}
-	for replica, differences := range map[Document]int{{Rev: 1}: 0, {Rev: 5}: 0, {Rev: 1, CAS: 1}: 1, {Rev: 1, Value: 1}: 1} {
-		found, _, err := Compare(copyWith(Document{Rev: 2}), copyWith(replica))
-		require.NoError(t, err)
-		assert.Len(t, found, differences, "%+v", replica)
+	for replica, want := range map[Document]int{{Rev: 1}: 0, {Rev: 5}: 0, {Rev: 1, CAS: 1}: 1, {Rev: 1, Value: 1}: 1} {
+		replica.Key = "k"
+		replica.Seqno = 1
+		assert.Len(t, differences(t, Document{Key: "k", Seqno: 1, Rev: 2}, replica, Expiries{}), want, "%+v", replica)
 	}
 }

@@ -51,6 +51,9 @@ type Config struct {
 	Throttle Throttle `yaml:"throttle"`
 	Limits   Limits   `yaml:"limits"`
 
+	// VerifyInterval is how often all copies are compared in the background; 0 means never.
+	VerifyInterval Duration `yaml:"verify_interval"`
+
 	AutoFailover AutoFailover `yaml:"auto_failover"`
 
 	Control    Control    `yaml:"control"`

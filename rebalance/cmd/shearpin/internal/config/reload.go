@@ -10,7 +10,7 @@ import (
 // unless the whole section appears or disappears.
 var reloadable = []string{
 	"nodes", "buckets", "managers", "credentials", "mechanisms", "allow_plain_auth",
-	"tls.", "janitor_interval", "verify", "retry", "throttle", "compaction",
+	"tls.", "janitor_interval", "verify", "verify_interval", "retry", "throttle", "compaction",
 	"auto_failover", "daemon.second_password_file", "daemon.settings_file",
 	"control.token_file", "control.tokens", "control.tls.", "log.level",
 }

@@ -70,6 +70,7 @@ func (c *Console) Status(whole client.Status) {
 	c.Buckets(s)
 	c.findings(trouble.Restoring(s.Restoring))
 	c.findings(trouble.Backups(s.Buckets, time.Now()))
+	c.findings(trouble.Comparisons(s.Buckets))
 	c.findings(trouble.Erasing(s.Erasing))
 	c.findings(trouble.Saved(s.Saved))
 	c.Incidents(s.Incidents[:min(len(s.Incidents), 1)])

@@ -106,6 +106,8 @@ func (c *Console) Verified(r rebalance.VerifyReport) {
 		g := group{kind: d.Kind, node: d.Replica}
 		if d.Kind == rebalance.NotCompared {
 			g = group{kind: d.Kind, why: d.Text}
+		} else if d.Documents > 0 {
+			g.why = fmt.Sprint(d.VB) // each needs a decision of its own
 		}
 		if groups[g] == nil {
 			order = append(order, g)

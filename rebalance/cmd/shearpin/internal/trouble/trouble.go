@@ -146,6 +146,7 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	r.add(Saved(s.Saved)...)
 	r.add(Restoring(s.Restoring)...)
 	r.add(slices.DeleteFunc(Backups(s.Buckets, time.Now()), func(f Finding) bool { return f.Level == Note })...)
+	r.add(slices.DeleteFunc(Comparisons(s.Buckets), func(f Finding) bool { return f.Level == Note })...)
 	r.add(UsersBehind(s.UsersBehind)...)
 	r.add(Erasing(s.Erasing)...)
 	r.add(Managers(s.Managers)...)

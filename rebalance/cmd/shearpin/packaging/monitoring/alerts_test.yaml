@@ -574,6 +574,28 @@ tests:
               summary: The last backup of orders failed
               description: shearpin status says why. The next complete backup ends this alert.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
+  - input_series:
+      - {series: 'shearpin_verify_differing_vbuckets{bucket="orders",node="n1"}', values: 0x5 2x5}
+      - {series: 'shearpin_verify_overdue{bucket="orders"}', values: 0x5 1x5}
+    alert_rule_test:
+      - {alertname: ShearpinCopiesDiffer, eval_time: 4m}
+      - {alertname: ShearpinComparisonOverdue, eval_time: 4m}
+      - alertname: ShearpinCopiesDiffer
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders, node: n1}
+            exp_annotations:
+              summary: Copies of orders on n1 differ from other copies
+              description: Either side may be right. shearpin status names the vbuckets. Choose before the next rebalance.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#copies-that-differ
+      - alertname: ShearpinComparisonOverdue
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders}
+            exp_annotations:
+              summary: The copies of orders have not all been compared for two intervals
+              description: shearpin status says when the last pass ended, and what is in the way.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#copies-that-differ
   # Alerts that look at the past end with their series, for example when a node is retired.
   - input_series:
       - {series: 'shearpin_node_disk_free_bytes{node="n1"}', values: 10000-100x40 stale}

@@ -22,6 +22,9 @@ auto_failover: {mode: "on", after: 15s, rebuild_after: 1s, add_back_after: 30s}
 auto_failover: {mode: "on", after: 2m}
 {{- end}}
 
+# Compares the documents of all copies once a week, in the background.
+verify_interval: 168h
+
 {{if .Several -}}
 etcd:
   endpoints:

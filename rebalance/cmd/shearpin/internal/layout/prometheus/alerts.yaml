@@ -341,3 +341,17 @@ groups:
           summary: The last backup of {{ $labels.bucket }} failed
           description: shearpin status says why. The next complete backup ends this alert.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
+      - alert: ShearpinCopiesDiffer
+        expr: shearpin_verify_differing_vbuckets > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Copies of {{ $labels.bucket }} on {{ $labels.node }} differ from other copies
+          description: Either side may be right. shearpin status names the vbuckets. Choose before the next rebalance.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#copies-that-differ
+      - alert: ShearpinComparisonOverdue
+        expr: shearpin_verify_overdue == 1
+        labels: {severity: warning}
+        annotations:
+          summary: The copies of {{ $labels.bucket }} have not all been compared for two intervals
+          description: shearpin status says when the last pass ended, and what is in the way.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#copies-that-differ

@@ -1,0 +1,130 @@
+package scrub
+
+import (
+	"encoding/json"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/verify"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// bucket has four vbuckets, whose turns are an hour apart.
+type bucket struct {
+	record
+	facts
+	results map[uint16][]cluster.ReplicaDifference
+}
+
+func newBucket() *bucket {
+	all := []string{"n0", "n1", "n2"}
+	doc := store.BucketDoc{UUID: "u", Servers: all, Map: vbmap.Map{{"n0", "n1"}, {"n1", "n2"}, {"n1", "n0"}, {"n2", "n0"}}}
+	b := &bucket{facts: facts{now: time.Unix(1e9, 0), doc: doc, members: all, idle: true}, results: map[uint16][]cluster.ReplicaDifference{}}
+	b.after(0)
+	return b
+}
+
+// after lets time pass, and compares the vbuckets that are then due.
+func (b *bucket) after(d time.Duration) (compared []uint16) {
+	b.now = b.now.Add(d)
+	for {
+		b.observe(b.facts)
+		vb, due := b.take(b.now, time.Hour, 4)
+		if !due {
+			return compared
+		}
+		b.handleCompared(vb, b.doc.Epoch, b.results[vb])
+		compared = append(compared, vb)
+	}
+}
+
+func (b *bucket) shown() *cluster.Comparison { return b.status(b.doc, b.now, 4*time.Hour) }
+
+func TestAPassIsSpreadOverTheInterval(t *testing.T) {
+	b := newBucket()
+	for vb := range uint16(4) {
+		assert.Empty(t, b.after(59*time.Minute))
+		assert.Zero(t, b.Completed)
+		assert.Equal(t, []uint16{vb}, b.after(time.Minute))
+	}
+	assert.Equal(t, b.now, b.Completed)
+	assert.Equal(t, []uint16{0}, b.after(100*time.Hour), "lost time is not made up in a burst")
+	assert.Empty(t, b.after(-50*time.Hour))
+	assert.Equal(t, []uint16{1}, b.after(time.Hour), "a clock that went back doesn't stop the pass")
+}
+
+func TestAPassIsOnlyCompleteOnceSkippedVBucketsHaveBeenCompared(t *testing.T) {
+	b := newBucket()
+	b.results[0] = []cluster.ReplicaDifference{{Kind: cluster.DiffersBehind, Replica: "n1", Text: "why"}}
+	for range 9 {
+		assert.Contains(t, b.after(time.Hour), uint16(0))
+	}
+	assert.Equal(t, &cluster.Comparison{Overdue: true, Problem: "vb 0: why"}, b.shown())
+	clear(b.results)
+	assert.Equal(t, []uint16{1, 0}, b.after(time.Hour))
+	assert.Equal(t, &cluster.Comparison{Completed: b.now.Add(-2 * time.Hour)}, b.shown())
+}
+
+func TestOnlyARaisedLimitMakesAllVBucketsUrgent(t *testing.T) {
+	b := newBucket()
+	for _, step := range []struct {
+		limits verify.Limits
+		urgent int
+	}{
+		{verify.Limits{Bucket: 60}, 0},
+		{verify.Limits{Bucket: 90}, 4},
+		{verify.Limits{Bucket: 90, Collections: map[uint32]int64{8: 30}}, 0},
+		{verify.Limits{Bucket: 90, Collections: map[uint32]int64{8: 0}}, 4},
+		{verify.Limits{Bucket: 30}, 0},
+		{verify.Limits{}, 4},
+	} {
+		b.limits = step.limits
+		assert.Len(t, b.after(0), step.urgent, "%v", step.limits)
+	}
+}
+
+func TestTheCopiesOfAReturnedNodeComeFirst(t *testing.T) {
+	b := newBucket()
+	b.doc.Servers = b.members[:2]
+	assert.Empty(t, b.after(0))
+	b.doc.Servers = b.members
+	b.idle = false
+	assert.Empty(t, b.after(0), "it may get more vbuckets")
+	b.idle = true
+	assert.Equal(t, []uint16{1, 3}, b.after(0))
+}
+
+func TestADifferenceStaysUntilItIsDisproved(t *testing.T) {
+	b := newBucket()
+	b.results[0] = []cluster.ReplicaDifference{{Active: "n0", Replica: "n1", Documents: 1}}
+	b.after(time.Hour)
+	b.results[0] = []cluster.ReplicaDifference{{Kind: cluster.NotCompared}}
+	assert.Equal(t, []uint16{1, 0}, b.after(time.Hour))
+	assert.Len(t, b.shown().Differences, 1)
+	b.doc.Map[0] = vbmap.Chain{"n0", "n2"}
+	assert.Empty(t, b.shown().Differences, "n1 no longer has a copy")
+	clear(b.results)
+	b.doc.Epoch++
+	assert.Equal(t, []uint16{0}, b.after(0))
+	assert.Empty(t, b.Differences)
+}
+
+func TestStoredRecordsStillOpen(t *testing.T) {
+	stored, err := os.ReadFile("testdata/0.9.json")
+	require.NoError(t, err)
+	b := newBucket()
+	require.NoError(t, json.Unmarshal(stored, &b.record))
+	again, err := json.Marshal(b.record)
+	require.NoError(t, err)
+	assert.JSONEq(t, string(stored), string(again))
+
+	b.doc.UUID = "recreated"
+	b.after(0)
+	assert.Equal(t, &cluster.Comparison{}, b.shown())
+}

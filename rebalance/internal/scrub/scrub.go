@@ -1,0 +1,262 @@
+// Package scrub compares the documents of all copies in the background, one vbucket at a time.
+// Copies with equal histories and seqnos can still differ, and nothing else would notice.
+//
+// A pass over a bucket is spread evenly over the configured interval. Vbuckets are compared ahead
+// of their turn after a maximum TTL was raised, or a node has returned with its old copies. The
+// package only reports differences: it can rarely know which copy is right.
+package scrub
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
+	"github.com/shearpin/shearpin/rebalance/internal/verify"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// Name is the name of the process.
+const Name = "scrubber"
+
+const (
+	// keyPrefix is followed by a bucket's name, in the store.
+	keyPrefix = "scrub/"
+	// minPollInterval and maxPollInterval bound the time between two rounds.
+	minPollInterval, maxPollInterval = 10 * time.Millisecond, 5 * time.Second
+	// yieldInterval is how often a running comparison checks whether it has to make way.
+	yieldInterval = 100 * time.Millisecond
+	// restFactor limits comparisons to 2 % of the time, unless the interval requires more.
+	restFactor = 49
+)
+
+// Scrubber compares copies, and keeps the results.
+type Scrubber struct {
+	Store       store.Store
+	Buckets     *store.Buckets
+	Members     *catalog.Members
+	Maintenance *catalog.MaintenanceWindow
+	Health      *health.Monitor
+	Guard       *nodes.Guard
+	Log         *slog.Logger
+	// Interval returns the time for one pass, or 0 if comparisons are off.
+	Interval  func() time.Duration
+	State     func() cluster.State
+	Inspector interface {
+		VerifyReplicas(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error)
+		MaxTTLs(ctx context.Context, doc store.BucketDoc) (verify.Limits, error)
+	}
+}
+
+// read returns a bucket's record, which is empty if there is none.
+func (s *Scrubber) read(ctx context.Context, bucket string) (r record, err error) {
+	_, err = catalog.ReadJSON(ctx, s.Store, keyPrefix+bucket, &r)
+	return r, catalog.IgnoreNotFound(err)
+}
+
+// Status returns the results for a bucket, or nil if its copies aren't compared.
+func (s *Scrubber) Status(ctx context.Context, doc store.BucketDoc) (*cluster.Comparison, error) {
+	interval := s.Interval()
+	if interval == 0 || !hasReplicas(doc) {
+		return nil, nil
+	}
+	r, err := s.read(ctx, doc.Name)
+	if err != nil || r.UUID != doc.UUID || r.Since.IsZero() {
+		return &cluster.Comparison{}, err
+	}
+	status := r.status(doc, time.Now(), interval)
+	status.Problem = cmp.Or(s.obstacle(doc), status.Problem)
+	return status, nil
+}
+
+func hasReplicas(doc store.BucketDoc) bool {
+	return slices.ContainsFunc(doc.Map, func(chain vbmap.Chain) bool { return len(chain.Replicas()) > 0 })
+}
+
+// obstacle says why a bucket's copies must not be compared now, or returns "".
+func (s *Scrubber) obstacle(doc store.BucketDoc) string {
+	if state := s.State(); state != cluster.Idle {
+		return fmt.Sprintf("the manager is %s", state)
+	}
+	if s.Maintenance.On() {
+		return "a maintenance window is open"
+	}
+	for _, name := range doc.Servers {
+		if node := s.Health.Node(name); node.State != cluster.NodeUp || node.Problem != "" {
+			return name + " is not healthy"
+		}
+	}
+	if err := s.Guard.Problem(nodes.Change, doc.Name, ""); err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
+// Process returns the process that runs the comparisons.
+func (s *Scrubber) Process() actors.Process { return &process{Scrubber: s} }
+
+// process runs one round at a time. Its fields belong to the running round.
+type process struct {
+	actors.Base
+	*Scrubber
+	// rested is when the next comparison may begin.
+	rested time.Time
+	// isFailing keeps a lasting failure from being logged in every round.
+	isFailing bool
+}
+
+type (
+	roundDue   struct{}
+	roundEnded struct{ pause time.Duration }
+)
+
+func (p *process) Init(c *actors.Context) error {
+	c.SendAfter(minPollInterval, roundDue{})
+	return nil
+}
+
+func (p *process) HandleInfo(c *actors.Context, msg any) error {
+	switch m := msg.(type) {
+	case roundDue:
+		c.Go(func(ctx context.Context) any {
+			pause, err := p.round(ctx)
+			if err != nil && !p.isFailing && ctx.Err() == nil {
+				p.Log.Warn("copies_not_compared", "err", err)
+			}
+			p.isFailing = err != nil
+			return roundEnded{pause}
+		})
+	case roundEnded:
+		c.SendAfter(max(m.pause, minPollInterval), roundDue{})
+	default:
+		return p.Base.HandleInfo(c, msg)
+	}
+	return nil
+}
+
+// round compares at most one vbucket of each bucket, and returns the time until the next round.
+func (p *process) round(ctx context.Context) (pause time.Duration, err error) {
+	interval := p.Interval()
+	if interval == 0 {
+		return maxPollInterval, nil
+	}
+	docs, err := p.Buckets.List(ctx)
+	if err != nil {
+		return maxPollInterval, err
+	}
+	err = p.forgetDeleted(ctx, docs)
+	began := time.Now()
+	shortest := interval
+	hasCompared := false
+	for _, doc := range docs {
+		gap := interval / time.Duration(doc.VBuckets)
+		shortest = min(shortest, gap)
+		compared, failed := p.advance(ctx, doc.Name, gap, !began.Before(p.rested))
+		hasCompared = hasCompared || compared
+		err = errors.Join(err, catalog.IgnoreNotFound(failed))
+	}
+	if hasCompared && err == nil {
+		rest := min(restFactor*time.Since(began), shortest/2)
+		p.rested = time.Now().Add(rest)
+		return min(rest, maxPollInterval), nil
+	}
+	return min(shortest/2, maxPollInterval), err
+}
+
+// advance updates a bucket's record, and compares a vbucket if one is due.
+func (p *process) advance(ctx context.Context, bucket string, gap time.Duration, isRested bool) (compared bool, err error) {
+	f := facts{now: time.Now().UTC(), members: settings.NamesOf(p.Members.All()), idle: p.State() == cluster.Idle}
+	if f.doc, err = p.Buckets.Look(ctx, bucket); err != nil {
+		return false, err
+	}
+	if f.limits, err = p.Inspector.MaxTTLs(ctx, f.doc); err != nil {
+		return false, err
+	}
+	r, err := p.read(ctx, bucket)
+	if err != nil {
+		return false, err
+	}
+	r.observe(f)
+	if isRested && hasReplicas(f.doc) && p.obstacle(f.doc) == "" {
+		next := deep.Copy(r)
+		if vb, due := next.take(f.now, gap, f.doc.VBuckets); due {
+			var result []cluster.ReplicaDifference
+			if result, compared = p.compare(ctx, f.doc, vb); compared {
+				next.handleCompared(vb, f.doc.Epoch, result)
+				r = next
+			}
+		}
+	}
+	return compared, p.save(ctx, bucket, r)
+}
+
+// save stores a record, unless it is unchanged.
+func (p *process) save(ctx context.Context, bucket string, r record) error {
+	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
+	defer cancel()
+	value, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	stored, revision, err := p.Store.Get(ctx, keyPrefix+bucket)
+	if catalog.IgnoreNotFound(err) == nil && !bytes.Equal(value, stored) {
+		_, err = p.Store.CompareAndSet(ctx, keyPrefix+bucket, value, revision)
+	}
+	return err
+}
+
+// compare compares the copies of a vbucket. It returns false if it had to make way for other work.
+func (p *process) compare(ctx context.Context, doc store.BucketDoc, vb uint16) (result []cluster.ReplicaDifference, done bool) {
+	ctx, cancel := context.WithCancel(ctx)
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer cancel()
+	watching.Go(func() {
+		for timing.Sleep(ctx, yieldInterval) {
+			if p.obstacle(doc) != "" || p.Interval() == 0 {
+				cancel()
+			}
+		}
+	})
+	report, err := p.Inspector.VerifyReplicas(ctx, doc.Name, cluster.VerifyRequest{VBuckets: []uint16{vb}, Documents: true})
+	if ctx.Err() != nil || p.obstacle(doc) != "" {
+		return nil, false
+	}
+	if err != nil {
+		return []cluster.ReplicaDifference{{Kind: cluster.NotCompared, Text: err.Error()}}, true
+	}
+	for _, d := range report.Differences {
+		if d.Documents > 0 {
+			p.Log.Warn("copies_differ", "bucket", doc.Name, "vb", vb, "active", d.Active, "replica", d.Replica, "documents", d.Documents)
+		}
+	}
+	return report.Differences, true
+}
+
+// forgetDeleted deletes the records of buckets that are not among docs.
+func (p *process) forgetDeleted(ctx context.Context, docs []store.BucketDoc) error {
+	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
+	defer cancel()
+	entries, err := p.Store.List(ctx, keyPrefix)
+	for _, entry := range entries {
+		if !slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return keyPrefix+doc.Name == entry.Key }) {
+			err = errors.Join(err, p.Store.Delete(ctx, entry.Key, entry.Revision))
+		}
+	}
+	return err
+}

@@ -1,0 +1,77 @@
+package verify
+
+import (
+	"cmp"
+	"math"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// Each engine applies the maximum TTL to the documents that it receives, by its own clock, and also
+// when it builds a copy of old documents. So healthy copies can have different expiries.
+
+// Limits are the maximum TTLs of a bucket, in seconds; 0 means no limit.
+type Limits struct {
+	Bucket int64 `json:"bucket,omitempty"`
+	// Collections override the bucket's limit, by collection id.
+	Collections map[uint32]int64 `json:"collections,omitempty"`
+}
+
+func (l Limits) of(collection uint32) int64 {
+	if own, ok := l.Collections[collection]; ok {
+		return own
+	}
+	return l.Bucket
+}
+
+// Exceed reports whether l lets any document live longer than the earlier limits did.
+func (l Limits) Exceed(earlier Limits) bool {
+	isRaised := func(from, to int64) bool { return from != 0 && (to == 0 || to > from) }
+	for _, collections := range []map[uint32]int64{l.Collections, earlier.Collections} {
+		for id := range collections {
+			if isRaised(earlier.of(id), l.of(id)) {
+				return true
+			}
+		}
+	}
+	return isRaised(earlier.Bucket, l.Bucket)
+}
+
+// Expiries are the facts that may explain why a document has different expiries.
+type Expiries struct {
+	Now time.Time
+	// Skew is how far the nodes' clocks are apart.
+	Skew   time.Duration
+	Limits Limits
+}
+
+// clockResolution allows for the fact that engines count in whole seconds: that can cost a second
+// in an expiry, and one in each of the two readings that Skew comes from.
+const clockResolution = 3 * time.Second
+
+// explain reports whether healthy copies can differ as in d.
+func (e Expiries) explain(d Difference) bool {
+	if !d.OnlyInExpiry() {
+		return false
+	}
+	slack := int64((e.Skew + clockResolution).Seconds())
+	earlier, later := min(d.Active.Expiry(), d.Replica.Expiry()), max(d.Active.Expiry(), d.Replica.Expiry())
+	if later-earlier <= slack || later < e.Now.Unix() {
+		return true
+	}
+	collection, _, err := mcbp.SplitCollection([]byte(d.Key()))
+	limit := e.Limits.of(collection)
+	written := min(int64(d.Active.CAS/1e9), e.Now.Unix()) // a CAS is a time in nanoseconds
+	return err == nil && limit > 0 && earlier+slack >= written+limit
+}
+
+// Expiry returns the Unix time at which d expires, or the largest number if it never does.
+func (d Document) Expiry() int64 { return cmp.Or(int64(d.Expiration), math.MaxInt64) }
+
+// OnlyInExpiry reports whether the two versions are equal apart from their expiries.
+func (d Difference) OnlyInExpiry() bool {
+	replica := d.Replica
+	replica.Expiration = d.Active.Expiration
+	return d.Active == replica
+}
