@@ -2,6 +2,7 @@ package kvnode
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strconv"
 	"sync/atomic"
@@ -12,7 +13,8 @@ import (
 
 // This file frees memory in ephemeral buckets, following the same rules as real engines. All
 // ephemeral buckets purge old tombstones. Those that act as caches also evict documents, but only
-// from active copies, and each evicted document leaves a tombstone.
+// from active copies, and each evicted document leaves a tombstone. The prepare of a committed
+// durable write is purged like a tombstone, and until then its document can't be evicted.
 
 const (
 	// watermarkInterval is how often a cache without writes checks its high watermark.
@@ -25,6 +27,9 @@ const (
 type reclaimer struct {
 	// isUrgent means that a write has exceeded the high watermark, or that the quota was lowered.
 	isUrgent atomic.Bool
+	// isPurgerOff is set when the purge age is changed to -1. As in engines, another age doesn't
+	// start the purger again, but setting its interval does.
+	isPurgerOff atomic.Bool
 	// lowerQuota is a reduced quota that is not enforced yet, and is so far only used to compute
 	// the watermarks. It is 0 if no reduction is pending.
 	lowerQuota atomic.Int64
@@ -41,7 +46,10 @@ func (b *bucket) watermark(key string) int64 {
 	return int64(fraction * float64(cmp.Or(b.reclaimer.lowerQuota.Load(), b.quota.Load())))
 }
 
-const lowWatermark, highWatermark = "mem_low_wat_percent", "mem_high_wat_percent"
+const (
+	lowWatermark, highWatermark = "mem_low_wat_percent", "mem_high_wat_percent"
+	purgeAge, purgeInterval     = "ephemeral_metadata_purge_age", "ephemeral_metadata_purge_interval"
+)
 
 func (b *bucket) isAboveWatermark() bool { return b.memory.Load() > b.watermark(highWatermark) }
 
@@ -69,8 +77,8 @@ func (b *bucket) reclaim(now time.Time) {
 	}
 	r, p := &b.reclaimer, b.parameters()
 	isUrgent := r.isUrgent.Swap(false)
-	age, interval := p.number("ephemeral_metadata_purge_age"), time.Duration(p.number("ephemeral_metadata_purge_interval"))*time.Second
-	if age >= 0 && interval > 0 && (isUrgent || isDue(&r.purged, interval)) {
+	age, interval := p.number(purgeAge), time.Duration(p.number(purgeInterval))*time.Second
+	if age >= 0 && interval > 0 && !r.isPurgerOff.Load() && (isUrgent || isDue(&r.purged, interval)) {
 		for v := range b.copies() {
 			v.purgeTombstones(now.Unix() - age)
 		}
@@ -117,11 +125,27 @@ func (v *vbucket) evict(fraction float64, now time.Time) {
 		if v.items.size <= target {
 			return
 		}
-		if it := e.item(); it.isLive() && v.pending(it.key) == nil {
+		if it := e.item(); it.isLive() && v.pending(it.key) == nil && v.completed.at[it.key] == 0 {
 			v.put(&item{key: it.key, deleted: true, deleteTime: uint32(now.Unix()), rev: it.rev + 1, cas: v.nextCAS(), seqno: v.high + 1})
 			v.bucket.reclaimer.evictions.Add(1)
 		}
 	}
+}
+
+// completedPrepares are the prepares of committed writes in a copy of an ephemeral bucket.
+type completedPrepares struct {
+	// at is the Unix time of the commit, by key.
+	at map[string]int64
+	// total includes the prepares that have been purged or replaced.
+	total int
+}
+
+func (c *completedPrepares) add(key string, now time.Time) {
+	if c.at == nil {
+		c.at = map[string]int64{}
+	}
+	c.at[key] = now.Unix()
+	c.total++
 }
 
 func (it *item) isTombstone() bool { return it.kind == document && it.deleted && !isEvent(it.key) }
@@ -131,6 +155,7 @@ func (it *item) isTombstone() bool { return it.kind == document && it.deleted &&
 func (v *vbucket) purgeTombstones(until int64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	maps.DeleteFunc(v.completed.at, func(_ string, at int64) bool { return at <= until })
 	isOld := func(e entry) bool {
 		it := e.item()
 		return it.isTombstone() && int64(it.deleteTime) <= until && it.seqno < v.visible
@@ -161,17 +186,28 @@ func (s stats) memory(b *bucket) {
 	s.addUint("ep_mem_low_wat", uint64(b.watermark(lowWatermark)))
 	s.addUint("ep_mem_high_wat", uint64(b.watermark(highWatermark)))
 	s.addUint("vb_active_auto_delete_count", b.reclaimer.evictions.Load())
-	var size, metadata, tombstones [mcbp.VBucketDead + 1]int64
+	var size, metadata, tombstones, entries, commits [mcbp.VBucketDead + 1]int64
 	for v := range b.copies() {
 		v.mu.Lock()
 		size[v.state] += v.items.size
 		metadata[v.state] += v.items.metadata
 		tombstones[v.state] += int64(v.items.tombstones)
+		entries[v.state] += int64(v.items.tally.Items) + int64(len(v.completed.at))
+		commits[v.state] += int64(v.completed.total)
 		v.mu.Unlock()
 	}
 	for state := mcbp.VBucketActive; state < mcbp.VBucketDead; state++ {
 		s.addUint("vb_"+state.String()+"_itm_memory", uint64(size[state]))
 		s.addUint("vb_"+state.String()+"_meta_data_memory", uint64(metadata[state]))
 		s.addUint("vb_"+state.String()+"_seqlist_deleted_count", uint64(tombstones[state]))
+		s.addUint("vb_"+state.String()+"_seqlist_count", uint64(entries[state]))
+		s.addUint("vb_"+state.String()+"_sync_write_committed_count", uint64(commits[state]))
 	}
+}
+
+// statMemory reports the quota that is in force, and the one that was last set.
+func statMemory(b *bucket, s stats, _ []string) mcbp.Status {
+	s.addUint("ep_max_size", uint64(b.quota.Load()))
+	s.addUint("ep_desired_max_size", uint64(cmp.Or(b.reclaimer.lowerQuota.Load(), b.quota.Load())))
+	return mcbp.StatusSuccess
 }

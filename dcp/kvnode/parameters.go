@@ -27,20 +27,23 @@ type parameter struct {
 	only string
 	// fixed means that SET_PARAM can't change it.
 	fixed bool
+	// since80 means that older engines lack it.
+	since80 bool
 }
 
 // durabilityLevels are in the order of their numbers in the protocol.
 var durabilityLevels = []string{"none", "majority", "majority_and_persist_on_master", "persist_to_majority"}
 
 var parameters = map[string]parameter{
-	"max_ttl":                           {initial: "0"},
-	"durability_min_level":              {initial: "none", choices: durabilityLevels},
-	"compression_mode":                  {initial: "passive", choices: []string{"off", "passive", "active"}},
-	"conflict_resolution_type":          {initial: "seqno", choices: []string{"seqno", "lww"}, fixed: true},
-	"ephemeral_metadata_purge_age":      {initial: "60", least: -1, only: "ephemeral"},
-	"ephemeral_metadata_purge_interval": {initial: "60", only: "ephemeral"},
-	lowWatermark:                        {initial: "0.75", fraction: true, only: "ephemeral"},
-	highWatermark:                       {initial: "0.85", fraction: true, only: "ephemeral"},
+	"max_ttl":                  {initial: "0"},
+	"durability_min_level":     {initial: "none", choices: durabilityLevels},
+	"compression_mode":         {initial: "passive", choices: []string{"off", "passive", "active"}},
+	"conflict_resolution_type": {initial: "seqno", choices: []string{"seqno", "lww"}, fixed: true},
+	casStrategy:                {initial: "ignore", choices: []string{"ignore", "error"}, since80: true},
+	purgeAge:                   {initial: "60", least: -1, only: "ephemeral"},
+	purgeInterval:              {initial: "60", only: "ephemeral"},
+	lowWatermark:               {initial: "0.75", fraction: true, only: "ephemeral"},
+	highWatermark:              {initial: "0.85", fraction: true, only: "ephemeral"},
 	// These parameters are reported by STAT, but have no effect.
 	"persistent_metadata_purge_age":  {initial: "259200", least: 60, only: "persistent"},
 	"durability_impossible_fallback": {initial: "disabled", choices: []string{"disabled", "fallback_to_master_ack"}},
@@ -59,6 +62,9 @@ func (p parameter) allows(value string) bool {
 }
 
 func (p parameter) appliesTo(b *bucket) bool {
+	if p.since80 && b.node.opts.Version == Version72 {
+		return false
+	}
 	return p.only == "" || b.ephemeral == (p.only == "ephemeral")
 }
 
@@ -158,6 +164,9 @@ func (b *bucket) setParameter(key, value string) mcbp.Status {
 	}
 	b.admin.Lock()
 	defer b.admin.Unlock()
+	if key == purgeInterval || key == purgeAge && value == "-1" {
+		b.reclaimer.isPurgerOff.Store(key == purgeAge)
+	}
 	return b.saveParameters(withParameter(b.parameters().given, key, value))
 }
 

@@ -48,6 +48,7 @@ var statGroups = map[string]statGroup{
 	"dcp-vbtakeover":           statTakeover,
 	"dcp":                      statDCP,
 	"config":                   statConfig,
+	"memory":                   statMemory,
 	"collections":              statCollections,
 	"collections-byid":         statCollectionByID,
 	"collections-details":      perVBucket(statCollectionDetails),

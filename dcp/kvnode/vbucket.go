@@ -46,6 +46,7 @@ type vbucket struct {
 	// of a new bucket.
 	collections atomic.Pointer[collectionSet]
 	items       itemLog
+	completed   completedPrepares
 	// counted is the size of this copy's items as last added to the bucket's memory usage.
 	counted int64
 	// streams are the outgoing streams, and passive is the incoming one.
@@ -93,6 +94,9 @@ func (v *vbucket) put(it *item) {
 	if p := v.items.mark(it.key); p != nil {
 		v.endPrepare(p)
 		it.follows(p)
+		if v.bucket.ephemeral && p.kind == prepared {
+			v.completed.add(it.key, v.bucket.node.opts.Now())
+		}
 	}
 	v.items.put(it)
 	v.noteExpiry(it)

@@ -33,6 +33,13 @@ const (
 // statusInvalidCAS refuses a CAS that no document can have.
 const statusInvalidCAS mcbp.Status = 0x0f
 
+const (
+	// casStrategy is the parameter that says whether a CAS may be more than maxCASLead ahead of the
+	// clock. It applies even if the CAS is to be replaced, but not to replications.
+	casStrategy = "hlc_invalid_strategy"
+	maxCASLead  = 65 * time.Minute
+)
+
 func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	x, options := f.Extras(), uint32(0)
 	if len(x) > metaExtras {
@@ -87,7 +94,8 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	}
 	old, held := v.visibleVersion(it.key), v.lockOn(it.key, now)
 	switch {
-	case it.cas == 0 || it.cas == math.MaxUint64:
+	case it.cas == 0 || it.cas == math.MaxUint64,
+		v.bucket.parameters().text(casStrategy) == "error" && it.cas >= uint64(time.Now().Add(maxCASLead).UnixNano()):
 		return 0, statusInvalidCAS
 	case old != nil && options&metaNoResolution == 0 &&
 		!it.winsConflict(old, v.bucket.parameters().lww), old != nil && op == opAddWithMeta && !old.deleted:
