@@ -79,3 +79,20 @@ func TestUnknownUsersCannotListBuckets(t *testing.T) {
 	status, _ := serve(t, &keeper{})(t.Context(), "stranger", "secret", http.MethodGet, "/pools/default/buckets", "")
 	assert.Equal(t, http.StatusUnauthorized, status)
 }
+
+// SDKs take a 404 for a missing bucket.
+func TestUnsupportedRequestsSaySo(t *testing.T) {
+	request := serve(t, &keeper{})
+	for line, want := range map[string]int{
+		"POST /pools/default/buckets/orders/controller/doFlush": http.StatusNotImplemented,
+		"POST /pools/default/buckets/orders/scopes/shop/other":  http.StatusNotImplemented,
+		"GET /settings/rbac/users":                              http.StatusNotImplemented,
+		"POST /pools/default/buckets":                           http.StatusMethodNotAllowed,
+		"DELETE /pools/default/buckets/orders":                  http.StatusMethodNotAllowed,
+	} {
+		method, path, _ := strings.Cut(line, " ")
+		status, text := request(t.Context(), "admin", "secret", method, path, "")
+		assert.Equal(t, want, status, line)
+		assert.Contains(t, text, "does not support this request", line)
+	}
+}

@@ -97,7 +97,7 @@ func (s *Server) collectionRoutes(mux *http.ServeMux) {
 		case r.PathValue("what") == "collections":
 			create(w, r)
 		default:
-			http.NotFound(w, r)
+			refuse(w, http.StatusNotImplemented, unsupported)
 		}
 	})
 }

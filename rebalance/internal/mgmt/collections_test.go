@@ -135,7 +135,6 @@ func TestCollectionsAreManaged(t *testing.T) {
 		{"POST", "/shop/collections", "name=x&maxTTL=-2", 400, `{"errors":{"maxTTL":"The value must be in range from -1 to 2147483647"}}`},
 		{"POST", "/shop/collections", "name=x&history=true", 400, `{"errors":{"history":"Not supported on this storage backend"}}`},
 		{"POST", "/shop/collections", "name=x&colour=red", 400, `{"errors":{"colour":"Unsupported key"}}`},
-		{"POST", "/shop/other", "name=x", 404, "404 page not found"},
 		{"PATCH", "/_default/collections/short", "maxTTL=90", 200, `{"uid":"4"}`},
 		{
 			"PATCH", "/_default/collections/none", "maxTTL=90", 404,

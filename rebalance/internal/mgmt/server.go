@@ -132,6 +132,8 @@ func (s *Server) handler() http.Handler {
 	mux.HandleFunc("GET /pools/default/buckets", s.withAdmission(s.buckets))
 	mux.HandleFunc("GET /pools/default/buckets/{$}", s.withAdmission(s.buckets)) // the Java SDK adds a slash
 	mux.HandleFunc("GET /pools/default/bs/{bucket}", s.stream)
+	mux.HandleFunc("GET /pools/default/bucketsStreaming/{bucket}", s.stream) // SDKs try this after a 404 from the route above
+	mux.Handle("/v1/", http.NotFoundHandler())                               // the control API has another port
 	if s.manifests, _ = s.source.(Collections); s.manifests != nil {
 		s.collectionRoutes(mux)
 	}
@@ -144,8 +146,27 @@ func (s *Server) handler() http.Handler {
 			refuse(w, http.StatusForbidden, "web pages may not send requests")
 			return
 		}
+		if _, pattern := mux.Handler(r); pattern == "" {
+			refuseUnsupported(w, r, mux)
+			return
+		}
 		mux.ServeHTTP(w, r)
 	})
+}
+
+const unsupported = "Shearpin's management port does not support this request; manage buckets, users and nodes with the shearpin command"
+
+// refuseUnsupported answers a request that has no route. It avoids status 404, which SDKs take for
+// a missing bucket or user.
+func refuseUnsupported(w http.ResponseWriter, r *http.Request, mux *http.ServeMux) {
+	status := http.StatusNotImplemented
+	for _, method := range []string{http.MethodGet, http.MethodPost, http.MethodPatch, http.MethodDelete} {
+		if _, pattern := mux.Handler(&http.Request{Method: method, URL: r.URL}); pattern != "" {
+			w.Header().Add("Allow", method)
+			status = http.StatusMethodNotAllowed
+		}
+	}
+	refuse(w, status, unsupported)
 }
 
 // isLocalHost reports whether a request is addressed to this machine. It prevents DNS rebinding: a
