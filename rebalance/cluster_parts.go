@@ -265,6 +265,7 @@ func (c *Cluster) newCompactor(documents *store.Buckets) *compaction.Compactor {
 			return now.Disabled || c.maintenance.On(), now.Threshold, now.PerNode
 		},
 		Settings: c.nodes.Creator.Compaction, TombstoneAge: c.nodes.Creator.TombstoneAge, FreeDisk: c.health.FreeDisk,
+		EvictsKeys: func(node, bucket string) bool { return c.health.Memory(node, bucket).Ejects == health.EjectsDocuments },
 		Compacted: func(r compaction.Result) {
 			c.events.Publish(FilesCompacted{
 				Bucket: r.Bucket, Node: r.Node, Files: r.Files, Failed: r.Failed, Before: r.Before, After: r.After, At: time.Now(),

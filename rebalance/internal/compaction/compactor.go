@@ -3,10 +3,12 @@
 package compaction
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"strings"
 	"sync"
 	"time"
@@ -18,6 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -48,6 +51,8 @@ type Options struct {
 	// TombstoneAge returns how long a bucket keeps tombstones. Copies that were offline for longer
 	// are rebuilt.
 	TombstoneAge func(ctx context.Context, bucket string) (time.Duration, error)
+	// EvictsKeys reports whether a node runs a bucket with full eviction.
+	EvictsKeys func(node, bucket string) bool
 	// FreeDisk returns the free space for the files of a bucket on a node, or nil if it is unknown.
 	FreeDisk func(node, bucket string) *uint64
 	// Compacted is called when all compactions of a bucket on a node are done.
@@ -87,6 +92,7 @@ type process struct {
 	*Compactor
 	machine *machine
 	purges  purges
+	expiry  map[bucketOnNode]expiryMachine
 	// done has the partial results of the running waves.
 	done map[bucketOnNode]*outcome
 }
@@ -99,7 +105,9 @@ type outcome struct {
 
 func newProcess(c *Compactor) *process {
 	_, threshold, perNode := c.Default()
-	return &process{Compactor: c, machine: newMachine(threshold, perNode), done: map[bucketOnNode]*outcome{}}
+	return &process{
+		Compactor: c, machine: newMachine(threshold, perNode), expiry: map[bucketOnNode]expiryMachine{}, done: map[bucketOnNode]*outcome{},
+	}
 }
 
 type (
@@ -122,6 +130,8 @@ type found struct {
 	files map[uint16]kv.FileSize
 	// threshold is the bucket's own threshold, or 0.
 	threshold int
+	// chains is the bucket's map.
+	chains vbmap.Map
 }
 
 func (p *process) Init(c *actors.Context) error {
@@ -148,8 +158,9 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			}
 		}
 		for _, f := range m.found {
-			p.perform(c, p.machine.handleFilesListed(f.at, f.files, f.threshold))
+			p.perform(c, p.machine.handleFilesListed(f.at, f.files, f.threshold, p.chooseForExpiry(f)...))
 		}
+		maps.DeleteFunc(p.expiry, func(at bucketOnNode, _ expiryMachine) bool { return !p.EvictsKeys(at.Node, at.Bucket) })
 		c.SendAfter(Interval, due{})
 	case ended:
 		p.addResult(m)
@@ -158,6 +169,23 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		return p.Base.HandleInfo(c, msg)
 	}
 	return nil
+}
+
+// chooseForExpiry returns the files to compact because they may have expired documents.
+func (p *process) chooseForExpiry(f found) []uint16 {
+	if !p.EvictsKeys(f.at.Node, f.at.Bucket) || !p.machine.isIdle(f.at) {
+		return nil
+	}
+	var actives []uint16
+	for vb, chain := range f.chains {
+		if chain.Active() == f.at.Node {
+			actives = append(actives, uint16(vb))
+		}
+	}
+	m := p.expiry[f.at]
+	chosen := m.choose(f.files, actives, cmp.Or(f.threshold, p.machine.threshold), time.Now())
+	p.expiry[f.at] = m
+	return chosen
 }
 
 var errNoRoom = errors.New("the free disk space is less than twice the file's live data")
@@ -232,7 +260,7 @@ func (p *process) findFiles(ctx context.Context, before purges) filesListed {
 			p.Log.With("part", processName, "bucket", doc.Name).Debug("files_not_read", "err", failed)
 		}
 		for node, files := range answers {
-			all.found = append(all.found, found{bucketOnNode{doc.Name, node}, files, threshold})
+			all.found = append(all.found, found{bucketOnNode{doc.Name, node}, files, threshold, doc.Map})
 		}
 	}
 	return all

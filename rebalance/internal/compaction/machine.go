@@ -19,6 +19,8 @@ type machine struct {
 	free map[bucketOnNode]uint64
 	// failed are the files that could not be compacted last time. They are tried last.
 	failed map[compactFile]bool
+	// turns is the last turn that was given to a wave.
+	turns int
 }
 
 // bucketOnNode is a bucket on a node.
@@ -31,6 +33,8 @@ type wave struct {
 	files   map[uint16]kv.FileSize
 	// failures counts the files that could not be compacted.
 	failures int
+	// turn is its place in the queue of waves. It goes to the back whenever a file is done.
+	turn int
 }
 
 // maxFailures is the number of failures after which the rest of a wave is dropped.
@@ -76,14 +80,15 @@ func roomFor(f kv.FileSize) uint64 { return 2 * f.Data }
 func (m *machine) isIdle(at bucketOnNode) bool { return m.waves[at] == nil }
 
 // handleFilesListed starts a wave for the files of a bucket on a node where no wave is running.
-// threshold is the bucket's own threshold, or 0.
-func (m *machine) handleFilesListed(at bucketOnNode, files map[uint16]kv.FileSize, threshold int) []effect {
+// threshold is the bucket's own threshold, or 0. The files in also are compacted even if they
+// aren't fragmented.
+func (m *machine) handleFilesListed(at bucketOnNode, files map[uint16]kv.FileSize, threshold int, also ...uint16) []effect {
 	if !m.isIdle(at) {
 		return nil
 	}
-	wave := &wave{running: map[uint16]bool{}, files: files}
+	wave := &wave{running: map[uint16]bool{}, files: files, turn: m.nextTurn()}
 	for vb, size := range files {
-		if isFragmented(size, cmp.Or(threshold, m.threshold)) {
+		if isFragmented(size, cmp.Or(threshold, m.threshold)) || slices.Contains(also, vb) {
 			wave.waiting = append(wave.waiting, vb)
 		}
 	}
@@ -104,6 +109,7 @@ func (m *machine) handleFilesListed(at bucketOnNode, files map[uint16]kv.FileSiz
 // handleCompactionEnd handles the end of a compaction.
 func (m *machine) handleCompactionEnd(f compactFile, failed bool) []effect {
 	wave := m.waves[f.bucketOnNode]
+	wave.turn = m.nextTurn()
 	delete(wave.running, f.VB)
 	delete(m.failed, f)
 	if failed {
@@ -115,7 +121,13 @@ func (m *machine) handleCompactionEnd(f compactFile, failed bool) []effect {
 	return m.advance(f.Node)
 }
 
-// advance starts as many compactions as the node's limit allows, round-robin over the buckets.
+func (m *machine) nextTurn() int {
+	m.turns++
+	return m.turns
+}
+
+// advance starts as many compactions as the node's limit allows. Each goes to the bucket with the
+// fewest running ones, and among those to the one that has waited longest.
 func (m *machine) advance(node string) (effects []effect) {
 	var here []bucketOnNode
 	running, reserved := 0, uint64(0)
@@ -129,29 +141,30 @@ func (m *machine) advance(node string) (effects []effect) {
 		}
 	}
 	slices.SortFunc(here, func(a, b bucketOnNode) int { return cmp.Compare(a.Bucket, b.Bucket) })
-	for again := true; again && running < m.perNode; {
-		again = false
-		for _, at := range here {
-			wave := m.waves[at]
-			if len(wave.waiting) == 0 || running >= m.perNode {
-				continue
-			}
-			vb := wave.waiting[0]
-			needs := roomFor(wave.files[vb])
-			free, known := m.free[at]
-			if known && needs <= free && reserved+needs > free {
-				continue // until a running compaction has ended
-			}
-			wave.waiting, again = wave.waiting[1:], true
-			if known && needs > free {
-				effects = append(effects, noRoom{compactFile{at, vb}})
-				continue
-			}
-			wave.running[vb] = true
-			running++
-			reserved += needs
-			effects = append(effects, compactFile{at, vb})
+	for running < m.perNode {
+		ready := slices.DeleteFunc(slices.Clone(here), func(at bucketOnNode) bool { return len(m.waves[at].waiting) == 0 })
+		if len(ready) == 0 {
+			break
 		}
+		at := slices.MinFunc(ready, func(a, b bucketOnNode) int {
+			return cmp.Or(len(m.waves[a].running)-len(m.waves[b].running), m.waves[a].turn-m.waves[b].turn)
+		})
+		wave := m.waves[at]
+		vb := wave.waiting[0]
+		needs := roomFor(wave.files[vb])
+		free, known := m.free[at]
+		if known && needs <= free && reserved+needs > free {
+			break // the others wait too, or smaller files would always take the room
+		}
+		wave.waiting = wave.waiting[1:]
+		if known && needs > free {
+			effects = append(effects, noRoom{compactFile{at, vb}})
+			continue
+		}
+		wave.running[vb] = true
+		running++
+		reserved += needs
+		effects = append(effects, compactFile{at, vb})
 	}
 	for _, at := range here {
 		if wave := m.waves[at]; len(wave.waiting)+len(wave.running) == 0 {

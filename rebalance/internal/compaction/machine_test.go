@@ -74,3 +74,36 @@ func TestCompactionNeedsRoomForTwiceTheLiveData(t *testing.T) {
 	assert.Equal(t, []effect{noRoom{compactFile{at, 2}}, waveEnded{at}}, m.handleFilesListed(at, map[uint16]kv.FileSize{2: file(40)}, 0))
 	assert.Len(t, m.handleFilesListed(bucketOnNode{"orders", "n1"}, files, 0), 3, "its free space is unknown")
 }
+
+func TestBucketsTakeTurns(t *testing.T) {
+	for perNode := 1; perNode <= 3; perNode++ {
+		m := newMachine(30, perNode)
+		files := map[uint16]kv.FileSize{0: file(50), 1: file(50), 2: file(50), 3: file(50), 4: file(50)}
+		buckets := []string{"a", "b", "c", "d"}
+		compacted := map[string]int{}
+		var effects []effect
+		for range 100 {
+			for _, bucket := range buckets { // clients keep all files fragmented
+				effects = append(effects, m.handleFilesListed(bucketOnNode{bucket, "n0"}, files, 0)...)
+			}
+			if f, ok := effects[0].(compactFile); ok {
+				compacted[f.Bucket]++
+				effects = append(effects, m.handleCompactionEnd(f, false)...)
+			}
+			effects = effects[1:]
+		}
+		for _, bucket := range buckets {
+			assert.InDelta(t, compacted["a"], compacted[bucket], float64(perNode), "%d at once: %v", perNode, compacted)
+		}
+	}
+}
+
+func TestSmallFilesDoNotKeepALargeOneWaitingForRoom(t *testing.T) {
+	m := newMachine(30, 2)
+	small, large := bucketOnNode{"a", "n0"}, bucketOnNode{"b", "n0"}
+	m.free = map[bucketOnNode]uint64{small: 9 * mib, large: 9 * mib}
+	m.handleFilesListed(small, map[uint16]kv.FileSize{0: file(90), 1: file(90), 2: file(90)}, 0)
+	m.handleFilesListed(large, map[uint16]kv.FileSize{0: file(60)}, 0)
+	assert.Empty(t, m.handleCompactionEnd(compactFile{small, 0}, false))
+	assert.Equal(t, compactionOf("b", "n0", 0), m.handleCompactionEnd(compactFile{small, 1}, false))
+}

@@ -1,0 +1,51 @@
+package compaction
+
+import (
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+)
+
+// With full eviction, an expired document that isn't in memory counts as live data until a
+// compaction of its active copy finds it. No statistic shows such documents. But vbuckets are much
+// alike, so one file at a time is compacted as a sample. If its live data then shrinks by the
+// compaction threshold, the node's other actives follow. The deletions leave the files of all
+// copies fragmented, and ordinary compactions free the space.
+
+const (
+	// sampleInterval is the least time between two samples of a bucket on a node.
+	sampleInterval = 5 * time.Minute
+	// sampleRate limits the bytes per second that those samples rewrite on average.
+	sampleRate = 256 << 10
+)
+
+// expiryMachine decides which files of a bucket on a node are compacted to find expired documents.
+type expiryMachine struct {
+	// vb is the last sample, and data its live data beforehand. data is 0 if there is no sample, or
+	// if the others have followed it.
+	vb   uint16
+	data uint64
+	// due is the time for the next sample.
+	due time.Time
+}
+
+// choose returns the files to compact now. actives must be sorted.
+func (m *expiryMachine) choose(files map[uint16]kv.FileSize, actives []uint16, threshold int, now time.Time) []uint16 {
+	candidates := slices.DeleteFunc(slices.Clone(actives), func(vb uint16) bool { return files[vb].Data < minFileSize })
+	sample, exists := files[m.vb]
+	switch {
+	case m.due.IsZero():
+		m.due = now.Add(sampleInterval)
+	case exists && isFragmented(kv.FileSize{File: m.data, Data: sample.Data}, threshold):
+		m.data = 0
+		return candidates
+	case !now.Before(m.due) && len(candidates) > 0:
+		next := slices.IndexFunc(candidates, func(vb uint16) bool { return vb > m.vb })
+		m.vb = candidates[max(next, 0)]
+		m.data = files[m.vb].Data
+		m.due = now.Add(max(sampleInterval, time.Duration(m.data/sampleRate)*time.Second))
+		return []uint16{m.vb}
+	}
+	return nil
+}
