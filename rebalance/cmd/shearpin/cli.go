@@ -19,6 +19,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // Exit statuses.
@@ -289,10 +290,25 @@ func grammar(cmd any, s streams, exit func(code int), more ...kong.Option) (*kon
 		kong.Help(help),
 		kong.Writers(s.out, s.err),
 		kong.Exit(exit),
+		kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(decodeDuration)),
 		kong.WithHyphenPrefixedParameters(true),
 		kong.Vars{"version": thisBuild().String(), "faults": strings.Join(demo.Faults(), ", ")},
 		longHelp,
 	)...)
+}
+
+// decodeDuration replaces kong's parser of durations, which doesn't know days.
+func decodeDuration(ctx *kong.DecodeContext, target reflect.Value) error {
+	token, err := ctx.Scan.PopValue("duration")
+	if err != nil {
+		return err
+	}
+	d, err := timing.ParseDuration(token.String())
+	if err != nil {
+		return fmt.Errorf("expected duration but got %q: %w", token.String(), err)
+	}
+	target.SetInt(int64(d))
+	return nil
 }
 
 // longHelp holds the help texts that are too long for a struct tag, since tags can't span lines.

@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"slices"
-	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // AutoFailover says whether nodes that stay down are failed over.
@@ -31,7 +31,7 @@ func (p *Period) UnmarshalText(text []byte) error {
 		*p = Period(cluster.Never)
 		return nil
 	}
-	d, err := time.ParseDuration(string(text))
+	d, err := timing.ParseDuration(string(text))
 	if err != nil || d <= 0 {
 		return errors.New("must be a duration such as 30s or 5m, or never")
 	}

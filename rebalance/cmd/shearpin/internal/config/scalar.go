@@ -9,18 +9,20 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // This file defines values with their own text format, for files and flags. Their parse errors
 // describe the expected format.
 
-// Duration is written as in Go: 500ms, 5s, 2m30s. It must be more than 0; leave the key
-// out for the default.
+// Duration is written as in Go, or with days: 500ms, 2m30s, 7d. It must be more than 0; leave the
+// key out for the default.
 type Duration time.Duration
 
 // UnmarshalText implements encoding.TextUnmarshaler, as do the other methods of this name.
 func (d *Duration) UnmarshalText(text []byte) error {
-	v, err := time.ParseDuration(string(text))
+	v, err := timing.ParseDuration(string(text))
 	if err != nil || v <= 0 {
 		return errors.New("must be a duration such as 500ms, 5s or 2m30s, and more than 0")
 	}
