@@ -8,6 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -63,8 +64,8 @@ func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {
 // checkStandbys refuses a new bucket if creating it would leave a standby with an older release
 // unable to open the store.
 func (c *Cluster) checkStandbys(ctx context.Context, bucket BucketConfig) error {
-	needs := bucket.Backend
-	if bucket.Kind == Ephemeral {
+	needs := settings.Backend(bucket)
+	if settings.Merge(bucket, bucket).Kind == Ephemeral {
 		needs = string(Ephemeral)
 	}
 	shared, ok := c.store.Unwrap().(store.Shared)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -264,4 +265,22 @@ func TestCacheSurvivesFaultsAlongsidePersistentBucket(t *testing.T) {
 	assert.Less(t, counts.share(counts.refused), 0.05)
 	rc.run("verify cache")
 	rc.run("verify orders")
+}
+
+func TestAdoptionKnowsWhoChoseTheTombstoneAgeOfACache(t *testing.T) {
+	for chosen, onEngine := range map[rebalance.Lifetime]string{"default": "50", "50s": "50", "1d": "86400"} {
+		t.Run(string(chosen), func(t *testing.T) {
+			rc := inCacheDrill(t, 1)
+			rc.run("buckets edit cache --tombstone-age %s", chosen)
+			rc.run("janitor") // waits until the map is published
+			rc.stopManager()
+			rc.onNodes("cache", func(node *kv.Client) {
+				require.NoError(t, node.SetParam(t.Context(), "ephemeral_metadata_purge_age", onEngine))
+			})
+			require.NoError(t, os.Remove(rc.path("s.db")))
+			rc.run("buckets adopt cache --standalone")
+			rc.startManager()
+			assert.Equal(t, chosen, rc.buckets()["cache"].TombstoneAge)
+		})
+	}
 }

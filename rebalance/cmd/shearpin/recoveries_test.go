@@ -193,6 +193,20 @@ func TestRecoveryOfOldStoreLeavesConflictingSettingsToOperator(t *testing.T) {
 	rc.requireParameters("orders", map[string]string{"max_ttl": "3600", "persistent_metadata_purge_age": "86400"})
 }
 
+func TestRecoveryKeepsAQuotaThatWasRaisedOnTheEngine(t *testing.T) {
+	rc := inDrill(t, 1, "--replicas 0 --kind ephemeral --quota 8MiB")
+	rc.stopManager()
+	rc.onNodes("orders", func(node *kv.Client) { require.NoError(t, node.SetQuota(t.Context(), 64<<20)) })
+	want := rc.fill("orders", defaultCollection, "k", 100, 100<<10)
+	rc.startManager()
+	require.Eventually(t, func() bool {
+		return strings.Contains(fmt.Sprint(rc.buckets()["orders"].Problems), "quota is 64.0 MiB on n0 instead of 8.0 MiB")
+	}, within, slow)
+	rc.follow(rc.run("status"), advice.KeepQuota("orders", 64<<20))
+	rc.healthy()
+	rc.requireDocuments("orders", want)
+}
+
 func TestRecoveryKeepsExpiriesThatAreOlderThanTheMaxTTL(t *testing.T) {
 	rc := inDrill(t, 2, "")
 	rc.setCollection("orders", "carts", 0)

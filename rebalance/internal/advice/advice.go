@@ -371,6 +371,14 @@ func SettingDiffers(kind, name, key, configured string) Advice {
 	}
 }
 
+// KeepQuota is for an engine whose data only fits into a higher quota than the stored one.
+func KeepQuota(bucket string, bytes uint64) Advice {
+	return Advice{
+		"Delete documents, or keep the higher quota before the engine restarts",
+		command("buckets edit", bucket, "--quota", fmt.Sprint((bytes-1)>>20+1, "MiB")),
+	}
+}
+
 // ChooseSetting is for a setting of a bucket that can't be learned from the engines.
 func ChooseSetting(bucket, key, example string) Advice {
 	return Advice{"Choose the value before an engine restarts, for example", SettingDiffers("buckets", bucket, key, example).Command}

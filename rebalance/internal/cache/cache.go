@@ -8,8 +8,11 @@
 // are purged, unless the user has set the purge age. A replica or a backup that has missed a purged
 // tombstone starts again from seqno 0.
 //
+// The prepare of a durable write is purged at the same age, and until then its document can't be
+// evicted. So such documents shorten the age too.
+//
 // At the shortest purge age, a tombstone lasts up to 4 s. With a 100-byte key it uses about 200
-// bytes, so 200 new keys a second fill 16 % of one MiB.
+// bytes, so in theory 200 new keys a second fill 16 % of one MiB. 130 were measured.
 //
 // Only the purge age is changed, not the purger's interval. An engine runs its purger whenever a
 // write exceeds the high watermark, but after a change of the interval it can't do so until the old
@@ -137,7 +140,7 @@ func (p *Process) check(ctx context.Context, bucket string, m machine, usage map
 	_, err = engineconn.OnNodes(slices.Sorted(maps.Keys(changes)), "adjusting the cache", func(node string) (none struct{}, err error) {
 		if changes[node].restoresQuota {
 			if err = p.Nodes.Guard.Pass(ctx, nodes.Adjust, bucket, node); err == nil {
-				err = p.Nodes.Creator.SetQuota(ctx, bucket, node)
+				err = p.Nodes.Creator.RestoreQuota(ctx, bucket, node)
 			}
 			if err == nil {
 				m.handleRestored(node)
@@ -158,7 +161,13 @@ func (p *Process) apply(ctx context.Context, bucket, node string, c change) (fai
 		}
 	}
 	if c.age > 0 {
-		set("ephemeral_metadata_purge_age", int(c.age.Seconds()))
+		err := p.Nodes.Creator.WithConfig(ctx, bucket, node, func(_ context.Context, config cluster.BucketConfig) error {
+			if !settings.HasOwnTombstoneAge(config) { // the user may have set it since the check began
+				set(settings.PurgeAgeKey, int(c.age.Seconds()))
+			}
+			return nil
+		})
+		failed = errors.Join(failed, err)
 	}
 	if c.high > 0 {
 		set("mem_low_wat_percent", float64(c.low)/100)

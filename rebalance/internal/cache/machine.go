@@ -6,18 +6,17 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// tombstoneAges maps the percentage of the quota that tombstones use to their purge age. The
-// shorter ages aren't whole minutes, so that they can be distinguished from a user's setting when a
-// bucket is adopted.
-var tombstoneAges = []struct {
-	percent uint64
-	age     time.Duration
-}{
-	{0, 24 * time.Hour}, {6, 4000 * time.Second}, {8, 500 * time.Second}, {10, 50 * time.Second}, {12, 10 * time.Second}, {16, time.Second},
-}
+// tombstonePercents has, for each of [settings.CacheAges], the percentage of the quota that
+// tombstones must use for that age to apply.
+var tombstonePercents = [len(settings.CacheAges)]uint64{0, 6, 8, 10, 12, 16}
+
+// pinnedPerTombstone is how many bytes of pinned documents count as one byte of tombstones. Clients
+// can still read those documents, so they may use about half of the quota.
+const pinnedPerTombstone = 3
 
 // Watermarks are percentages of the quota. The defaults are those of the engines.
 const (
@@ -140,9 +139,9 @@ func (m machine) decide(f facts) map[string]change {
 func (m machine) handleRestored(node string) { m[node].isExtended = false }
 
 // isCrowded reports whether a node needs its producers to evict documents. A node that is full of
-// tombstones doesn't count, because evictions wouldn't help it.
+// tombstones or prepares doesn't count, because evictions wouldn't help it.
 func (f facts) isCrowded(memory health.Memory) bool {
-	return memory.Ephemeral.Unevictable > f.quota/100*defaultHigh && !memory.IsFullOfTombstones()
+	return memory.Ephemeral.Unevictable > f.quota/100*defaultHigh && !memory.IsFullOfTombstones() && !memory.IsFullOfPrepares()
 }
 
 // requestEviction reports whether the producers of a crowded node should evict now. It returns
@@ -158,14 +157,15 @@ func (n *nodeState) requestEviction(now time.Time, memory health.Memory) bool {
 }
 
 func (n *nodeState) nextAge(f facts, memory health.Memory) time.Duration {
-	if f.hasOwnAge {
+	if f.hasOwnAge || memory.Ephemeral.TombstoneAge < 0 { // only a correction of the settings restarts the purger
 		return 0
 	}
-	current, wanted := memory.Ephemeral.TombstoneAge, tombstoneAges[0].age
+	current, wanted := memory.Ephemeral.TombstoneAge, settings.CacheAges[0]
 	isUnderPressure := memory.Used > f.quota/100*uint64(memory.Ephemeral.LowWatermark)/2
-	for _, step := range tombstoneAges {
-		if isUnderPressure && memory.Ephemeral.Tombstones >= f.quota/100*step.percent {
-			wanted = step.age
+	unpurged := memory.Ephemeral.Tombstones + memory.Ephemeral.Pinned/pinnedPerTombstone
+	for i, percent := range tombstonePercents {
+		if isUnderPressure && unpurged >= f.quota/100*percent {
+			wanted = settings.CacheAges[i]
 		}
 	}
 	if wanted > current && f.at.Sub(n.ageNeeded) < lengthenAfter {
@@ -175,9 +175,9 @@ func (n *nodeState) nextAge(f facts, memory health.Memory) time.Duration {
 	if wanted < current {
 		return wanted
 	}
-	for _, step := range slices.Backward(tombstoneAges) {
-		if current < step.age && step.age <= wanted {
-			return step.age
+	for _, age := range slices.Backward(settings.CacheAges[:]) {
+		if current < age && age <= wanted {
+			return age
 		}
 	}
 	return 0
@@ -206,5 +206,5 @@ func (n *nodeState) extendQuota(f facts, memory health.Memory) uint64 {
 		return 0
 	}
 	n.extended, n.isExtended = f.at, true
-	return f.quota + f.quota/4
+	return settings.ExtendedQuota(f.quota)
 }

@@ -34,7 +34,7 @@ type ClusterDocument struct {
 	Failover *Failover `json:"failover,omitempty"`
 	// Configured lists the nodes of the most recent configuration that listed any nodes.
 	Configured []cluster.Node `json:"configured,omitempty"`
-	// Moved lists the members whose new addresses have not been published to clients yet.
+	// Moved lists the members whose new addresses or groups have not been published yet.
 	Moved []string `json:"moved,omitempty"`
 	// Discarded lists the buckets whose diverged copies on a member have been deleted, while the
 	// permission to delete that member's diverged copies still applies to other buckets.
@@ -64,9 +64,9 @@ type discarded struct {
 	Node   string `json:"node"`
 }
 
-// SetNode changes a member, and records whether an address has changed.
+// SetNode changes a member, and records whether an address or its group has changed.
 func (d *ClusterDocument) SetNode(i int, node cluster.Node) {
-	if d.Members[i].Addr != node.Addr || d.Members[i].External != node.External {
+	if d.Members[i].Addr != node.Addr || d.Members[i].External != node.External || d.Members[i].Group != node.Group {
 		d.Moved = lists.Union(d.Moved, []string{node.Name})
 	}
 	d.SetAgent(node.Name, d.Members[i].Agent, node.Agent)

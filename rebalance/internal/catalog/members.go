@@ -485,7 +485,7 @@ func (ms *Members) ClientNodes() []publish.Node {
 	defer ms.mu.RUnlock()
 	nodes := make([]publish.Node, len(ms.list))
 	for i, m := range ms.list {
-		nodes[i] = publish.Node{Name: m.Name, Addr: m.Addr, External: m.External, Active: m.Membership == cluster.Active}
+		nodes[i] = publish.Node{Name: m.Name, Addr: m.Addr, External: m.External, Group: m.Group, Active: m.Membership == cluster.Active}
 	}
 	return nodes
 }

@@ -18,6 +18,10 @@ type Ephemeral struct {
 	// Unevictable is the usage that a cache would have after an eviction. Engines only evict from
 	// active copies, and only until those fit into their share of the low watermark.
 	Unevictable uint64
+	// Pinned is the estimated memory that a cache can't free because of durable writes. An engine
+	// keeps the prepare of a completed write as long as a tombstone, and meanwhile doesn't evict
+	// its document. Since 0.9.
+	Pinned uint64 `json:",omitempty"`
 }
 
 // IsCache reports whether the bucket deletes documents to make room.
@@ -29,6 +33,12 @@ func (m Memory) IsFullOfTombstones() bool {
 	return m.Used > m.Quota/10*7 && m.Ephemeral.Tombstones >= m.Used/2
 }
 
+// IsFullOfPrepares reports whether a cache is nearly full, and durable writes keep it from evicting
+// enough.
+func (m Memory) IsFullOfPrepares() bool {
+	return m.Used > m.Quota/100*85 && m.Ephemeral.Pinned > 0 && m.Ephemeral.Pinned+m.Ephemeral.Tombstones > m.Quota/4*3
+}
+
 func (s statistics) ephemeral(m Memory, number func(key string) uint64) (e Ephemeral) {
 	age, err := strconv.ParseInt(s["ep_ephemeral_metadata_purge_age"], 10, 32)
 	if err != nil || s["ep_bucket_type"] != "ephemeral" {
@@ -38,13 +48,19 @@ func (s statistics) ephemeral(m Memory, number func(key string) uint64) (e Ephem
 	inAllCopies := func(name string) uint64 {
 		return number("vb_active_"+name) + number("vb_replica_"+name) + number("vb_pending_"+name)
 	}
-	// A tombstone has the same key and metadata as a document.
 	tombstones := inAllCopies("seqlist_deleted_count")
-	e.Tombstones = tombstones * (inAllCopies("meta_data_memory") / max(tombstones+m.Items, 1))
+	// No statistic counts the prepares, so they are the entries that are left over. Those include
+	// the events of collections, which must not count in a bucket without durable writes.
+	entries := inAllCopies("seqlist_count")
+	prepares := entries - min(entries, m.Items+tombstones+inAllCopies("seqlist_stale_count"))
+	prepares = min(prepares, inAllCopies("sync_write_committed_count")+inAllCopies("sync_write_aborted_count"))
+	// A tombstone has the same key and metadata as a document.
+	e.Tombstones = tombstones * (inAllCopies("meta_data_memory") / max(tombstones+prepares+m.Items, 1))
 	if m.Ejects != EjectsDocuments {
 		return e
 	}
 	e.LowWatermark, e.HighWatermark = s.percentage("ep_mem_low_wat_percent"), s.percentage("ep_mem_high_wat_percent")
+	e.Pinned = (m.Used - min(m.Used, e.Tombstones)) / max(prepares, m.Items, 1) * prepares
 	e.Unevictable = m.Used
 	if actives := number("vb_active_num"); actives > 0 {
 		share := number("ep_mem_low_wat") / inAllCopies("num") * actives

@@ -6,18 +6,29 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// tombstoneProblems says on which servers the tombstones of a bucket leave little room for
-// documents.
-func (in *Inspector) tombstoneProblems(doc store.BucketDoc) []string {
-	full := slices.DeleteFunc(slices.Clone(doc.Servers), func(node string) bool {
-		return in.Health.Node(node).State != cluster.NodeUp || !in.Health.Memory(node, doc.Name).IsFullOfTombstones()
-	})
-	if len(full) == 0 {
-		return nil
+// tombstoneProblems says on which servers a bucket has little room for documents because of its
+// tombstone age.
+func (in *Inspector) tombstoneProblems(doc store.BucketDoc) (problems []string) {
+	check := func(isFull func(health.Memory) bool, format string) {
+		full := slices.DeleteFunc(slices.Clone(doc.Servers), func(node string) bool {
+			return in.Health.Node(node).State != cluster.NodeUp || !isFull(in.Health.Memory(node, doc.Name))
+		})
+		if len(full) == 0 {
+			return
+		}
+		lasts := "an unlimited time"
+		if age := in.Health.Memory(full[0], doc.Name).Ephemeral.TombstoneAge; age >= 0 {
+			lasts = age.String()
+		}
+		problems = append(problems, fmt.Sprintf(format, strings.Join(full, ", "), lasts)+". Lower its tombstone age, or raise its quota")
 	}
-	return []string{fmt.Sprintf("tombstones fill its memory on %s, where they last %v. Lower its tombstone age, or raise its quota",
-		strings.Join(full, ", "), in.Health.Memory(full[0], doc.Name).Ephemeral.TombstoneAge)}
+	check(health.Memory.IsFullOfTombstones, "tombstones fill its memory on %s, where they last %s")
+	if problems == nil {
+		check(health.Memory.IsFullOfPrepares, "durable writes fill its memory on %s, where they can't be evicted for %s")
+	}
+	return problems
 }

@@ -158,7 +158,7 @@ func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 // checkTakeOver rejects settings that can't be applied to a standalone bucket, or that can only be
 // applied with consent.
 func checkTakeOver(config cluster.BucketConfig) error {
-	if config.Kind == cluster.Ephemeral || config.Backend != "" ||
+	if config.Kind == cluster.Ephemeral || settings.Backend(config) != "" ||
 		settings.WithoutDefaults(config.BucketSettings).ConflictResolution != "" {
 		return fmt.Errorf("%w: a node has documents in bucket %q, whose conflict resolution, kind and back end cannot be changed",
 			cluster.ErrInvalidSetting, config.Name)

@@ -47,6 +47,7 @@ func (c *Configs) SaveConfig(ctx context.Context, config cluster.BucketConfig) e
 
 // Save replaces the stored settings of a bucket.
 func (c *Configs) Save(ctx context.Context, config StoredConfig) error {
+	config.Backend = settings.Backend(config.BucketConfig)
 	if err := c.requireFormat(ctx, cluster.BucketConfig{}, config.BucketConfig); err != nil {
 		return err
 	}

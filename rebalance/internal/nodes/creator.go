@@ -40,6 +40,8 @@ type Creator struct {
 	log       *slog.Logger
 	// bucketLocks has the locks for creating, changing or deleting a whole bucket on a node.
 	bucketLocks *enginecmd.KeyedLock
+	// missedQuotas has a key for each bucketOn that has missed an edit of the quota.
+	missedQuotas sync.Map
 	// deleted is called when a bucket has been removed from the store.
 	deleted func(bucket string)
 }
@@ -187,7 +189,7 @@ func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 	}
 	order := enginecmd.Create{Bucket: config.Name, Config: collections + EngineConfig(config)}
 	complete := order
-	complete.Config = oneWarmUpTaskPerShard + order.Config
+	complete.Config = oneWarmUpTaskPerShard + settings.RefuseFutureCAS() + order.Config
 	created, err := enginecmd.CreateBucket(ctx, send, node, complete)
 	if errors.Is(err, mcbp.StatusNotStored) { // engines 7.2 and older may refuse settings that they don't know
 		return enginecmd.CreateBucket(ctx, send, node, order)
@@ -228,9 +230,9 @@ func purgeInterval(b cluster.BucketConfig) string {
 	return fmt.Sprintf("ephemeral_metadata_purge_interval=%d;", min(max(b.QuotaBytes/quotaPerSecond, 2), 60))
 }
 
-// SetQuota sets the bucket's memory quota on a node. It reads the quota while it holds the bucket's
-// lock for the node, so that an older quota never overwrites a newer one.
-func (c *Creator) SetQuota(ctx context.Context, bucket, node string) error {
+// WithConfig calls change with the stored settings. It reads them while it holds the bucket's lock
+// for the node, so that older settings never overwrite newer ones there.
+func (c *Creator) WithConfig(ctx context.Context, bucket, node string, change func(context.Context, cluster.BucketConfig) error) error {
 	ctx, cancel := context.WithTimeout(ctx, c.limits.Query)
 	defer cancel()
 	done, err := c.bucketLocks.Take(ctx, bucket, node)
@@ -242,7 +244,7 @@ func (c *Creator) SetQuota(ctx context.Context, bucket, node string) error {
 	if err != nil {
 		return err
 	}
-	return enginecmd.Exec(ctx, c.send, c.limits.Query, node, bucket, enginecmd.SetQuota{Bytes: config.QuotaBytes})
+	return change(ctx, config)
 }
 
 // QuotaOn returns a bucket's quota on a node, or 0 if the node doesn't report it.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -108,7 +107,7 @@ func (c *Creator) CheckChoice(before, after cluster.BucketConfig, servers []stri
 }
 
 // Correct applies the stored settings to a node, except for the quota. edited contains the settings
-// that have just been changed. Like [Creator.SetQuota], it reads the store while it holds the
+// that have just been changed. Like [Creator.WithConfig], it reads the store while it holds the
 // bucket's lock for the node.
 func (c *Creator) Correct(ctx context.Context, bucket, node string, edited cluster.BucketSettings) error {
 	ctx, cancel := context.WithTimeout(ctx, c.limits.Query)
@@ -130,7 +129,7 @@ func (c *Creator) Correct(ctx context.Context, bucket, node string, edited clust
 	corrections := settings.Corrections(config, engine.stats, edited)
 	for _, s := range corrections {
 		key, value := s.Parameter(config)
-		refusal = cmp.Or(refusal, enginecmd.Exec(ctx, c.send, 0, node, bucket, enginecmd.SetParam{Key: key, Value: value}))
+		refusal = cmp.Or(refusal, c.changeParameter(ctx, bucketOn{bucket, node}, engine.stats, key, value))
 	}
 	if len(corrections) > 0 {
 		engine, err = RunningOn(ctx, c.send, 0, node, bucket)

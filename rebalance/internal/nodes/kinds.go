@@ -29,7 +29,7 @@ type storage struct {
 }
 
 func storageOf(b cluster.BucketConfig) storage {
-	return storage{cmp.Or(b.Kind, cluster.Persistent), b.Backend}
+	return storage{cmp.Or(b.Kind, cluster.Persistent), settings.Backend(b)}
 }
 
 // isDefault reports whether s is the storage that a bucket gets if its settings name no kind and no
@@ -90,7 +90,7 @@ func keepSettings(running map[string]Running, asked cluster.BucketConfig) (clust
 	switch {
 	case err != nil:
 		return config, err
-	case asked.Kind != "" && asked.Kind != config.Kind, asked.Backend != "" && asked.Backend != config.Backend:
+	case asked.Kind != "" && asked.Kind != config.Kind, asked.Backend != "" && settings.Backend(asked) != settings.Backend(config):
 		return asked, fmt.Errorf("%w: bucket %q is already %v, which cannot be changed", cluster.ErrInvalidSetting, asked.Name, groups[0])
 	}
 	config.Eviction, config.BucketSettings = asked.Eviction, asked.BucketSettings

@@ -81,6 +81,8 @@ type report struct {
 
 	// failure is why the last attempt to learn or correct the settings has failed.
 	failure error
+	// quotaProblem says why the quota differs from the stored one, if it can't be corrected.
+	quotaProblem string
 }
 
 func (r *Reported) note(at bucketOn, engine Running) {
@@ -145,6 +147,7 @@ func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (p
 					"Replace such nodes before their engines restart", group, storageOf(config)))
 		}
 	}
+	problems = append(problems, r.quotaProblems(config.Name, servers)...)
 	return append(problems, settings.Differences(config, servers, ReportsOf(running, config), r.failures(config.Name, servers))...)
 }
 

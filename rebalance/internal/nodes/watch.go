@@ -267,10 +267,6 @@ const (
 
 // whileConnected blocks until the connection to a node is lost. Until then it keeps the bucket's
 // settings there up to date: the node may have missed an edit, and other programs can change them.
-//
-// The quota is only sent at the start and after an edit. An engine reports its old quota until it
-// has freed enough memory, and each time the quota was sent again, the engine would shrink its
-// checkpoints further.
 func (w *nodeWatch) whileConnected(ctx context.Context, lost <-chan struct{}) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -288,7 +284,7 @@ func (w *nodeWatch) whileConnected(ctx context.Context, lost <-chan struct{}) {
 		if isNew("correct", correctErr) {
 			w.log.Info("settings_not_corrected", "err", correctErr)
 		}
-		if needsQuota {
+		if needsQuota || w.creator.quotaDiffers(ctx, w.bucketOn) {
 			err := w.setQuota(ctx)
 			if needsQuota = err != nil; isNew("quota", err) {
 				w.log.Info("quota_not_set", "err", err)
@@ -325,7 +321,7 @@ func (w *nodeWatch) setQuota(ctx context.Context) error {
 	if err := w.guard.Pass(ctx, restoreQuota, w.bucket, w.node); err != nil {
 		return err
 	}
-	return w.creator.SetQuota(ctx, w.bucket, w.node)
+	return w.creator.RestoreQuota(ctx, w.bucket, w.node)
 }
 
 // compareSettings records the settings with which the node runs the bucket. It stores those that

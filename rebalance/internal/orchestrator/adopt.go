@@ -207,7 +207,7 @@ func (a *adoption) configure(ctx context.Context) error {
 	if config, err = nodes.WithKindOf(running, config); err != nil {
 		return err
 	}
-	config = settings.Adopt(config, nodes.ReportsOf(running, config))
+	config = settings.Adopt(config, nodes.ReportsOf(running, config), a.newest.TombstoneAge)
 	quota, votes := int64(0), map[string]int{}
 	for _, node := range lists.Union([]string{a.from}, a.holders) {
 		current := running[node]

@@ -27,7 +27,7 @@ import (
 // EditNodes implements Cluster.EditNodes.
 func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEdit) error {
 	var changes addressChanges
-	external := false
+	republish := false
 	for _, name := range slices.Sorted(maps.Keys(edits)) {
 		member, ok := c.Members.Member(name)
 		if !ok {
@@ -37,7 +37,8 @@ func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEd
 		if err := c.Members.Check(edited); err != nil {
 			return err
 		}
-		external = external || edits[name].External != nil // even if the address is unchanged: the last attempt may have failed halfway
+		// Even if the values are unchanged: the last attempt may have failed halfway.
+		republish = republish || edits[name].External != nil || edits[name].Group != nil
 		if edited.Addr != member.Addr || edited.SystemPort != member.SystemPort || edited.Agent != member.Agent {
 			changes = append(changes, addressChange{from: member.Node, to: edited})
 		}
@@ -48,13 +49,13 @@ func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEd
 	} else {
 		err = c.Exclusively(ctx, func(ctx context.Context) error { return c.changeAddresses(ctx, changes, edits) })
 	}
-	if err != nil || !external {
+	if err != nil || !republish {
 		return err
 	}
 	return c.Republish(ctx)
 }
 
-// Republish advertises new addresses to clients.
+// Republish advertises new addresses and server groups to clients.
 func (c *Control) Republish(ctx context.Context) error {
 	if err := c.Members.AnnounceMoves(ctx, c.Buckets.Buckets); err != nil {
 		return err

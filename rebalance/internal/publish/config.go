@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -34,6 +35,8 @@ type bucketMap struct {
 	TLS bool
 	// Clients has the other settings that are published with the map.
 	Clients store.ClientInfo
+	// Settings are the bucket's stored settings.
+	Settings cluster.BucketConfig
 }
 
 // The management ports to advertise if the manager does not serve clients. Clients reject a
@@ -49,6 +52,7 @@ type configJSON struct {
 	Name         string          `json:"name"`
 	UUID         string          `json:"uuid"`
 	Cluster      string          `json:"clusterUUID,omitempty"`
+	Type         string          `json:"bucketType"`
 	Locator      string          `json:"nodeLocator"`
 	Capabilities []string        `json:"bucketCapabilities"`
 	Nodes        []configNode    `json:"nodes"`
@@ -56,6 +60,8 @@ type configJSON struct {
 	VBuckets     vbucketTable    `json:"vBucketServerMap"`
 	// Standalone means that no manager uses the bucket. Clients ignore this field.
 	Standalone bool `json:"alone,omitempty"`
+	// TombstoneAge is as in [Published]. Clients ignore it too.
+	TombstoneAge cluster.Lifetime `json:"tombstoneAge,omitempty"`
 }
 
 type configNode struct {
@@ -66,6 +72,7 @@ type configNode struct {
 type configNodeExt struct {
 	Hostname string         `json:"hostname,omitempty"`
 	Services map[string]int `json:"services"`
+	Group    string         `json:"serverGroup,omitempty"`
 	// Alternate holds the addresses for other networks, keyed by network name.
 	Alternate map[string]alternate `json:"alternateAddresses,omitempty"`
 }
@@ -120,8 +127,12 @@ func (m bucketMap) encode() ([]byte, error) {
 func (m bucketMap) config() (configJSON, error) {
 	out := configJSON{
 		Revision: m.Revision, Epoch: max(m.Generation, firstGeneration),
-		Name: m.Bucket, UUID: m.UUID, Cluster: m.Cluster, Locator: "vbucket",
+		Name: m.Bucket, UUID: m.UUID, Cluster: m.Cluster, Type: "membase", Locator: "vbucket",
 		Capabilities: m.Clients.Capabilities, VBuckets: vbucketTable{HashAlgorithm: "CRC", Replicas: m.Replicas},
+	}
+	if m.Settings.Kind == cluster.Ephemeral {
+		out.Type = "ephemeral"
+		out.TombstoneAge = m.Settings.TombstoneAge
 	}
 	if out.Capabilities == nil {
 		out.Capabilities = defaultCapabilities
@@ -195,7 +206,7 @@ func listNodes(nodes []Node, tls bool, management string) ([]configNodeExt, erro
 				services["mgmtSSL"] = managementPortTLS
 			}
 		}
-		list = append(list, configNodeExt{Hostname: host, Services: services})
+		list = append(list, configNodeExt{Hostname: host, Services: services, Group: node.Group})
 	}
 	if management == "" {
 		return list, nil
@@ -262,6 +273,8 @@ type Published struct {
 	VBuckets vbucketTable `json:"vBucketServerMap"`
 	// Standalone means that the node generated the map itself, because no manager uses the bucket.
 	Standalone bool `json:"alone"`
+	// TombstoneAge is the stored setting of an ephemeral bucket, for an adoption. Since 0.9.
+	TombstoneAge cluster.Lifetime `json:"tombstoneAge"`
 }
 
 // Parse reads a node's configuration. The result is zero if it is not a map of this bucket.
@@ -319,6 +332,8 @@ type Node struct {
 	Name, Addr string
 	// External is its address in another network, or empty.
 	External string
+	// Group is its server group, or empty.
+	Group string
 	// Active nodes may hold data.
 	Active bool
 }

@@ -23,7 +23,7 @@ func TestClusterConfigContainsFieldsThatClientsNeed(t *testing.T) {
 	text, err := someConfig().encode()
 	require.NoError(t, err)
 	assert.JSONEq(t, `{
-		"rev": 42, "revEpoch": 1, "name": "orders", "uuid": "0123", "nodeLocator": "vbucket",
+		"rev": 42, "revEpoch": 1, "name": "orders", "uuid": "0123", "bucketType": "membase", "nodeLocator": "vbucket",
 		"bucketCapabilities": ["cbhello", "collections", "durableWrite", "nodesExt"],
 		"nodes": [{"hostname": "127.0.0.1:8091", "ports": {"direct": 5001}}, {"hostname": "[::1]:8091", "ports": {"direct": 5000}}],
 		"nodesExt": [{"hostname": "127.0.0.1", "services": {"kv": 5001, "mgmt": 8091}}, {"hostname": "::1", "services": {"kv": 5000, "mgmt": 8091}}],

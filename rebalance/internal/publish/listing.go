@@ -104,7 +104,7 @@ func (l *listing) update(docs []store.BucketDoc, members []Node, tls bool) (next
 			next.unlisted = append(next.unlisted, node.Name)
 			continue
 		}
-		nodes = append(nodes, Node{Name: node.Name, Addr: node.Addr, External: node.External})
+		nodes = append(nodes, Node{Name: node.Name, Addr: node.Addr, External: node.External, Group: node.Group})
 	}
 	if len(nodes) == 0 {
 		nodes = members

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -36,8 +37,9 @@ func TestADeadNodeIsTriedAndLoggedOnce(t *testing.T) {
 		system := actors.NewSystem(actors.Options{})
 		defer func() { require.NoError(t, system.Close(t.Context())) }()
 		p := New(Options{
-			Cluster: func() string { return "" },
-			System:  system, Buckets: buckets, Guard: permissive{},
+			Settings: func(context.Context, string) (cluster.BucketConfig, error) { return cluster.BucketConfig{}, nil },
+			Cluster:  func() string { return "" },
+			System:   system, Buckets: buckets, Guard: permissive{},
 			Locks: new(enginecmd.KeyedLock), Log: slog.New(slog.NewTextHandler(&log, nil)),
 			Nodes:      func() []Node { return []Node{{Name: "n0", Addr: "n0:11210"}} },
 			Gone:       func(string) bool { return !back.Load() },

@@ -5,12 +5,14 @@ package publish
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -19,6 +21,8 @@ import (
 type Options struct {
 	System  *actors.System
 	Buckets *store.Buckets
+	// Settings returns a bucket's stored settings.
+	Settings func(ctx context.Context, bucket string) (cluster.BucketConfig, error)
 	// Nodes returns all nodes, in the order in which they were added.
 	Nodes func() []Node
 	Guard Guard
@@ -164,6 +168,10 @@ func (p *Publisher) read(ctx context.Context, bucket string) (config, error) {
 	if err != nil {
 		return config{}, err
 	}
+	settings, err := p.Settings(ctx, bucket)
+	if err != nil && !errors.Is(err, store.ErrNotFound) {
+		return config{}, err
+	}
 	// The map lists all servers, including nodes that are leaving and nodes without copies, which
 	// redirect clients to the others.
 	servers := make([]Node, len(doc.Servers))
@@ -177,7 +185,7 @@ func (p *Publisher) read(ctx context.Context, bucket string) (config, error) {
 	}
 	text, err := bucketMap{
 		Bucket: doc.Name, UUID: doc.UUID, Generation: int64(p.Generation()), Revision: int64(doc.Revision), Replicas: doc.Replicas,
-		Servers: servers, Map: doc.Map, Target: doc.Target, TLS: p.TLS, Clients: doc.Clients, Cluster: p.Cluster(),
+		Servers: servers, Map: doc.Map, Target: doc.Target, TLS: p.TLS, Clients: doc.Clients, Cluster: p.Cluster(), Settings: settings,
 	}.encode()
 	return config{revision: int64(doc.Revision), config: text, servers: doc.Servers, management: managerOf(doc.Clients)}, err
 }

@@ -41,7 +41,10 @@ func (s Setting) lookup(carrier any) (value string, given bool) {
 // In returns the setting's value in carrier, in its canonical spelling, or "" if it isn't set.
 func (s Setting) In(carrier any) string {
 	value, _ := s.lookup(carrier)
-	value, _ = s.values.check(value)
+	value, wrong := s.values.check(value)
+	if wrong != nil && s.ephemeral != nil { // an edit doesn't say which kind it is for
+		value, _ = s.ephemeral.values.check(value)
+	}
 	return value
 }
 
@@ -154,6 +157,14 @@ func CheckEdit(stored cluster.BucketConfig, e cluster.BucketEdit) error {
 // Eviction returns a bucket's eviction policy, or the default for its kind.
 func Eviction(b cluster.BucketConfig) cluster.Eviction {
 	return cluster.Eviction(named(evictionPolicy, b.Kind).OrDefault(b))
+}
+
+// Backend returns a bucket's back end as it is stored, which is empty for Couchstore.
+func Backend(b cluster.BucketConfig) string {
+	if backend := named("backend", b.Kind).In(b); backend != Couchstore {
+		return backend
+	}
+	return ""
 }
 
 // MaxTTL returns the maximum TTL, 0 if there is none.

@@ -1,11 +1,13 @@
 package settings
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -32,9 +34,22 @@ const (
 	fallbackStat = "ep_durability_impossible_fallback"
 )
 
+// The engines' parameters for purging the tombstones of an ephemeral bucket, in seconds.
+const (
+	PurgeAgeKey      = "ephemeral_metadata_purge_age"
+	PurgeIntervalKey = "ephemeral_metadata_purge_interval"
+)
+
+// refuseFutureCAS makes engines from 8.0 on refuse a write whose CAS is more than 65 minutes ahead,
+// since the vbucket's clock would follow it. Replications aren't affected. Users can't change it.
+var refuseFutureCAS = Setting{key: "hlc_invalid_strategy", initial: "error", values: anyText{}}
+
+// RefuseFutureCAS returns the parameter for CREATE_BUCKET that protects the vbuckets' clocks.
+func RefuseFutureCAS() string { return refuseFutureCAS.key + "=" + refuseFutureCAS.initial + ";" }
+
 // StatNames lists the engine statistics that report a bucket's settings.
 func StatNames() []string {
-	names := []string{pathStat, fallbackStat}
+	names := []string{pathStat, fallbackStat, "ep_" + PurgeIntervalKey, "ep_" + refuseFutureCAS.key}
 	for _, s := range append(Table(cluster.Persistent), Table(cluster.Ephemeral)...) {
 		if s.key != "" {
 			names = append(names, "ep_"+s.key)
@@ -63,13 +78,21 @@ func EngineParameters(b cluster.BucketConfig) string {
 	return text.String()
 }
 
-// cacheAge returns an engine's tombstone age in seconds, and reports whether the bucket is a cache
-// whose age is below the default. The manager lowers the age while a cache is full, but never to a
-// whole number of minutes.
-func (s Setting) cacheAge(stats Stats) (seconds int, lowered bool) {
-	seconds, err := strconv.Atoi(stats["ep_"+s.key])
+// CacheAges are the tombstone ages that the manager gives a cache, unless the user has set one. The
+// first is the default.
+var CacheAges = [...]time.Duration{24 * time.Hour, 4000 * time.Second, 500 * time.Second, 50 * time.Second, 10 * time.Second, time.Second}
+
+// ExtendedQuota is the quota that the manager briefly gives a cache whose replicas have filled it.
+func ExtendedQuota(quota uint64) uint64 { return quota + quota/4 }
+
+// cacheAge returns an engine's tombstone age, or -1 if it has none or the bucket isn't a cache.
+func cacheAge(stats Stats) time.Duration {
+	seconds, err := strconv.ParseInt(stats["ep_"+PurgeAgeKey], 10, 32)
 	isCache := stats["ep_bucket_type"] == string(cluster.Ephemeral) && stats["ep_ephemeral_full_policy"] == string(cluster.AutoDelete)
-	return seconds, s.Name == tombstoneAge && isCache && err == nil && seconds >= 0 && seconds < secondsPerDay
+	if err != nil || seconds < 0 || !isCache {
+		return -1
+	}
+	return time.Duration(seconds) * time.Second
 }
 
 // reportedValue returns the value that an engine reports in stats, or "" if it reports none. If the
@@ -79,7 +102,7 @@ func (s Setting) reportedValue(b cluster.BucketConfig, stats Stats) string {
 	if stats["ep_"+key] == value {
 		return s.OrDefault(b)
 	}
-	if seconds, lowered := s.cacheAge(stats); lowered && s.IsDefault(b) && (seconds == 0 || seconds%60 != 0) {
+	if s.Name == tombstoneAge && s.In(b) == s.initial && slices.Contains(CacheAges[:], cacheAge(stats)) {
 		return s.initial
 	}
 	return printable.Line(s.values.fromEngine(stats["ep_"+key]))
@@ -90,8 +113,8 @@ func (s Setting) isMetBy(b cluster.BucketConfig, stats Stats) bool {
 	if s.Name == evictionPolicy && stats[pathStat] == "" {
 		return true // an embedded node has opened the bucket by itself, and evicts nothing anyway
 	}
-	if _, lowered := s.cacheAge(stats); lowered && s.IsDefault(b) {
-		return true
+	if age := cacheAge(stats); s.Name == tombstoneAge && s.IsDefault(b) && age >= 0 && age < CacheAges[0] {
+		return true // it is raised step by step, as far as there is room
 	}
 	value := s.reportedValue(b, stats)
 	return value == s.OrDefault(b) || value == "" && s.IsDefault(b)
@@ -177,7 +200,13 @@ func (s Setting) isMetByAny(b cluster.BucketConfig, reports Reports) bool {
 // Adopt replaces the settings in b, which come from an outdated store, with those that the engines
 // report. If the engines disagree on a setting, one of them has missed an edit, and there is no way
 // to tell which: the setting is then left for the operator to choose.
-func Adopt(b cluster.BucketConfig, reports Reports) cluster.BucketConfig {
+//
+// Engines don't know whether the user or the manager has chosen a cache's tombstone age, so the
+// user's choice is published with the map, and passed as chosenAge. Maps before 0.9 lack it.
+func Adopt(b cluster.BucketConfig, reports Reports, chosenAge cluster.Lifetime) cluster.BucketConfig {
+	if b.Kind == cluster.Ephemeral {
+		b.TombstoneAge = cmp.Or(chosenAge, b.TombstoneAge, "default")
+	}
 	for _, s := range tracked(b.Kind) {
 		t := s.tally(b, reports)
 		if stillTrue := !s.Changes && t[s.In(b)] != nil; len(t) > 0 && !stillTrue {
@@ -189,10 +218,14 @@ func Adopt(b cluster.BucketConfig, reports Reports) cluster.BucketConfig {
 
 // Corrections lists the settings to send to an engine: those that differ, and those just edited.
 func Corrections(b cluster.BucketConfig, stats Stats, edited cluster.BucketSettings) []Setting {
-	return slices.DeleteFunc(tracked(b.Kind), func(s Setting) bool {
+	corrections := slices.DeleteFunc(tracked(b.Kind), func(s Setting) bool {
 		key, value := s.Parameter(b)
 		return !s.Changes || s.In(b) == "" || stats["ep_"+key] == value || s.In(edited) == "" && s.isMetBy(b, stats)
 	})
+	if !refuseFutureCAS.isMetBy(b, stats) {
+		corrections = append(corrections, refuseFutureCAS)
+	}
+	return corrections
 }
 
 const byHand = "those engines by hand, one at a time: a rolling restart would wait for a healthy cluster"

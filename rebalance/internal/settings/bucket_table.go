@@ -37,7 +37,7 @@ var table = []Setting{
 	{Name: "replicas", field: "Replicas", initial: "0", Changes: true, values: count{0, MaxReplicas, MaxReplicas}},
 	{Name: Quota, field: "QuotaBytes", initial: "268435456", key: "max_size", Changes: true, values: size{}},
 	{
-		Name: "backend", field: "Backend", key: "backend", values: choice{"=couchdb", "magma"},
+		Name: "backend", field: "Backend", key: "backend", values: choice{"=couchdb", Couchstore + "=couchdb", "magma"},
 		ephemeral: &Setting{key: "backend", values: choice{"=couchdb"}},
 	},
 	{Name: "kind", field: "Kind", initial: "persistent", key: "bucket_type", values: choice{"persistent", "ephemeral"}},
@@ -50,7 +50,7 @@ var table = []Setting{
 	{Name: "directory", field: "Directory", initial: "data", values: anyText{}},
 	{
 		Name: maxTTL, field: "MaxTTL", initial: "none", key: "max_ttl", implied: true, Changes: true, Tracked: true,
-		values: lifetime{1, choice{"none=0"}},
+		values: lifetime{least: 1, words: choice{"none=0"}, bare: true},
 	},
 	{
 		Name: "min_durability", field: "MinDurability", initial: "none",
@@ -64,11 +64,11 @@ var table = []Setting{
 	},
 	{
 		Name: tombstoneAge, field: "TombstoneAge", initial: "default", key: "persistent_metadata_purge_age", implied: true,
-		Changes: true, Tracked: true, values: lifetime{60, choice{"default=259200"}},
+		Changes: true, Tracked: true, values: lifetime{least: 60, words: choice{"default=259200"}},
 		// By default, engines would purge tombstones after a minute. A replica or a backup that is
 		// further behind would have to start from scratch.
 		ephemeral: &Setting{
-			initial: "default", key: "ephemeral_metadata_purge_age", values: lifetime{0, choice{"default=86400", "none=-1"}},
+			initial: "default", key: PurgeAgeKey, values: lifetime{words: choice{"default=86400", "none=-1"}},
 		},
 	},
 	{
@@ -85,11 +85,14 @@ const (
 	tombstoneAge   = "tombstone_age"
 )
 
+// Couchstore asks for the default back end by name. The store and the status leave it empty.
+const Couchstore = "couchstore"
+
 // Table returns all settings of a kind of bucket.
 func Table(kind cluster.BucketKind) []Setting {
 	rows := make([]Setting, len(table))
 	for i, s := range table {
-		if other := s.ephemeral; other != nil && kind == cluster.Ephemeral {
+		if other := s.ephemeral; other != nil && fold(string(kind)) == string(cluster.Ephemeral) {
 			s.initial, s.values, s.key, s.implied = other.initial, other.values, other.key, other.implied
 		}
 		rows[i] = s

@@ -19,8 +19,26 @@ func TestBucketSettingsAreValidatedAndNormalized(t *testing.T) {
 		{"", "max_ttl", "none", "none"},
 		{"", "max_ttl", "2147483647s", "2147483647s"},
 		{"", "max_ttl", "2147483648s", ""},
-		{"", "max_ttl", "0", ""},
-		{"", "max_ttl", "60", ""},
+		{"", "max_ttl", "0", "none"},
+		{"", "max_ttl", "86400", "1d"},
+		{"", "max_ttl", "NONE", "none"},
+		{"", "max_ttl", "1D12H", "36h"},
+		{"", "max_ttl", "1M", ""},
+		{"", "max_ttl", "-1", ""},
+		{"", "tombstone_age", "259200", ""},
+		{"", "tombstone_age", "0.5d", "12h"},
+		{cluster.Ephemeral, "tombstone_age", "3", ""},
+		{cluster.Ephemeral, "tombstone_age", "-1", ""},
+		{cluster.Ephemeral, "tombstone_age", "0", "0s"},
+		{cluster.Ephemeral, "tombstone_age", "None", "none"},
+		{"", "min_durability", "majorityAndPersistActive", "majority_and_persist_active"},
+		{"", "min_durability", "PERSIST_TO_MAJORITY", "persist_to_majority"},
+		{"", "kind", "membase", "persistent"},
+		{"", "eviction", "valueOnly", "value_only"},
+		{"", "eviction", "noEviction", ""},
+		{"Ephemeral", "eviction", "noEviction", "fail_new_data"},
+		{"", "conflict_resolution", "timestamp", "lww"},
+		{"", "backend", "_", ""},
 		{"", "max_ttl", "-1d", ""},
 		{"", "max_ttl", "1500ms", ""},
 		{"", "max_ttl", "1h;dbname=/", ""},
@@ -50,8 +68,11 @@ func TestTheTombstoneAgeOfAFullCacheIsNeitherAdoptedNorCorrected(t *testing.T) {
 		return Stats{"ep_bucket_type": "ephemeral", "ep_ephemeral_full_policy": "auto_delete", "ep_ephemeral_metadata_purge_age": age}
 	}
 	cache := WithDefaults(cluster.BucketConfig{Kind: cluster.Ephemeral, Eviction: cluster.AutoDelete})
-	assert.Equal(t, cache, Adopt(cache, Reports{"n0": engine("59"), "n1": engine("0"), "n2": engine("86400")}))
-	assert.EqualValues(t, "1h", Adopt(cache, Reports{"n0": engine("3600")}).TombstoneAge)
+	assert.Equal(t, cache, Adopt(cache, Reports{"n0": engine("50"), "n1": engine("1"), "n2": engine("86400")}, ""))
+	assert.EqualValues(t, "1h", Adopt(cache, Reports{"n0": engine("3600")}, "").TombstoneAge)
+	assert.EqualValues(t, "90s", Adopt(cache, Reports{"n0": engine("90")}, "").TombstoneAge)
+	assert.EqualValues(t, "50s", Adopt(cache, Reports{"n0": engine("50")}, "50s").TombstoneAge)
+	assert.EqualValues(t, "50s", Learn(cluster.BucketConfig{Kind: cluster.Ephemeral}, Reports{"n0": engine("50")}).TombstoneAge)
 	assert.Empty(t, Corrections(cache, engine("59"), cluster.BucketSettings{}))
 	assert.Len(t, Corrections(cache, engine("-1"), cluster.BucketSettings{}), 1)
 	assert.Len(t, Corrections(cache, engine("3600"), cluster.BucketSettings{TombstoneAge: "default"}), 1)

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // values is the set of values that a setting can have.
@@ -56,12 +58,22 @@ func (size) check(value string) (string, *WrongKey) {
 // "ours=theirs".
 type choice []string
 
+// fold makes spellings such as full_eviction, fullEviction and FULL_EVICTION equal.
+func fold(word string) string { return strings.ToLower(strings.ReplaceAll(word, "_", "")) }
+
+// synonyms maps the words of Couchbase's API, tools and SDKs to ours. Both are folded.
+var synonyms = map[string]string{
+	"couchbase": "persistent", "membase": "persistent", "noeviction": "failnewdata", "nrueviction": "autodelete",
+	"sequence": "seqno", "timestamp": "lww",
+	"majorityandpersistonmaster": "majorityandpersistactive", "majorityandpersisttoactive": "majorityandpersistactive",
+}
+
 func (c choice) check(value string) (string, *WrongKey) {
 	var words []string
 	for _, entry := range c {
 		word, _, _ := strings.Cut(entry, "=")
-		if word == value {
-			return value, nil
+		if word == value || word != "" && fold(word) == cmp.Or(synonyms[fold(value)], fold(value)) {
+			return word, nil
 		}
 		words = append(words, cmp.Or(word, "empty"))
 	}
@@ -95,17 +107,24 @@ func (c choice) fromEngine(value string) string {
 type lifetime struct {
 	least int64
 	words choice
+	// bare allows a number of seconds without a unit, as Couchbase does for a TTL. A bare tombstone
+	// age would be ambiguous: Couchbase counts it in days, and its engines in seconds.
+	bare bool
 }
 
 const secondsPerDay = 24 * 60 * 60
 
 func (l lifetime) check(value string) (string, *WrongKey) {
+	if _, err := strconv.ParseUint(value, 10, 31); err == nil && l.bare {
+		value = l.fromEngine(value)
+	}
 	if seconds, ok := parseSeconds(value); ok && seconds >= l.least && seconds <= math.MaxInt32 {
 		return formatSeconds(seconds), nil
 	}
-	_, wrong := l.words.check(value)
+	value, wrong := l.words.check(value)
 	if wrong != nil {
-		wrong.Allowed += fmt.Sprintf(", or a duration such as 90m or 30d, in whole seconds from %s to 68 years", formatSeconds(l.least))
+		wrong.Allowed += fmt.Sprintf(", or a duration with a unit, such as 90m or 30d, in whole seconds from %s to 68 years",
+			formatSeconds(l.least))
 	}
 	return value, wrong
 }
@@ -126,11 +145,7 @@ func (l lifetime) fromEngine(value string) string {
 }
 
 func parseSeconds(text string) (seconds int64, ok bool) {
-	if number, inDays := strings.CutSuffix(text, "d"); inDays {
-		days, err := strconv.ParseInt(number, 10, 32)
-		return days * secondsPerDay, err == nil
-	}
-	d, err := time.ParseDuration(text)
+	d, err := timing.ParseDuration(text)
 	return int64(d / time.Second), err == nil && d%time.Second == 0
 }
 

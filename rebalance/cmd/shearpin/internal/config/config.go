@@ -114,11 +114,11 @@ type Bucket struct {
 	Copy     rebalance.CopyMethod `yaml:"copy"`
 	Backend  string               `yaml:"backend"`
 
-	MaxTTL             string `yaml:"max_ttl"`
-	MinDurability      string `yaml:"min_durability"`
-	Compression        string `yaml:"compression"`
-	TombstoneAge       string `yaml:"tombstone_age"`
-	ConflictResolution string `yaml:"conflict_resolution"`
+	MaxTTL             rebalance.Lifetime `yaml:"max_ttl"`
+	MinDurability      string             `yaml:"min_durability"`
+	Compression        string             `yaml:"compression"`
+	TombstoneAge       rebalance.Lifetime `yaml:"tombstone_age"`
+	ConflictResolution string             `yaml:"conflict_resolution"`
 }
 
 // DefaultReplicas is how many replicas a new bucket has by default.

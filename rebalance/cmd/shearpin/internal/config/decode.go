@@ -18,6 +18,7 @@ import (
 	"github.com/goccy/go-yaml/parser"
 	"github.com/goccy/go-yaml/token"
 
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
@@ -181,7 +182,9 @@ func (d *decoder) value(field string, n ast.Node, to reflect.Value) {
 		d.sequence(field, n, to)
 	case reflect.String:
 		text, ok := textOf(n)
-		if !ok {
+		if to.Type() == reflect.TypeFor[cluster.Lifetime]() && (n.Type() == ast.IntegerType || n.Type() == ast.FloatType) {
+			text = n.GetToken().Value // the setting decides whether it needs a unit
+		} else if !ok {
 			d.fail(field, n, "must be text; put numbers and words like true in quotes")
 		}
 		to.SetString(text)

@@ -1,0 +1,38 @@
+package config_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+)
+
+func TestTheFileAcceptsCouchbasesSpellingsAndDays(t *testing.T) {
+	c, err := config.Parse("c.yaml", []byte(small+`auto_failover: {after: 1d}
+buckets:
+  - {name: a, backend: Couchstore, eviction: fullEviction, max_ttl: 86400}
+  - {name: b, kind: Ephemeral, eviction: nruEviction, max_ttl: 0}
+`))
+	require.NoError(t, err)
+	assert.Equal(t, 24*time.Hour, c.AutoFailover.After.Of())
+	members := []rebalance.Member{{Node: rebalance.Node{Name: "n0", Addr: "127.0.0.1:11210"}}}
+	buckets := []rebalance.BucketStatus{
+		{Name: "a", Eviction: rebalance.FullEviction, BucketSettings: rebalance.BucketSettings{MaxTTL: "1d"}},
+		{Name: "b", Kind: rebalance.Ephemeral, Eviction: rebalance.AutoDelete, BucketSettings: rebalance.BucketSettings{MaxTTL: "none"}},
+	}
+	assert.Empty(t, c.Compare(members, buckets))
+	buckets[0].Backend = "magma"
+	assert.Len(t, c.Compare(members, buckets), 1)
+}
+
+// Couchbase counts this age in days, and its engines in seconds.
+func TestATombstoneAgeNeedsAUnit(t *testing.T) {
+	for _, age := range []string{"3", "0.04", `"3600"`} {
+		_, err := config.Parse("c.yaml", []byte(small+"buckets: [{name: a, tombstone_age: "+age+"}]"))
+		assert.ErrorContains(t, err, "with a unit")
+	}
+}

@@ -1,0 +1,130 @@
+package nodes
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/capacity"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
+)
+
+// This file keeps the engines' quotas equal to the stored ones. Only an edit may lower a quota to
+// less than the data needs.
+
+// SetQuota applies an edited quota on a node. If that fails, [Creator.RestoreQuota] applies it.
+func (c *Creator) SetQuota(ctx context.Context, bucket, node string) error {
+	at := bucketOn{bucket, node}
+	c.missedQuotas.Store(at, true)
+	return c.WithConfig(ctx, bucket, node, func(ctx context.Context, config cluster.BucketConfig) error {
+		return c.sendQuota(ctx, at, config)
+	})
+}
+
+func (c *Creator) sendQuota(ctx context.Context, at bucketOn, config cluster.BucketConfig) error {
+	if err := enginecmd.Exec(ctx, c.send, 0, at.node, at.bucket, enginecmd.SetQuota{Bytes: config.QuotaBytes}); err != nil {
+		return err
+	}
+	c.missedQuotas.Delete(at)
+	c.reported.noteQuotaProblem(at, "")
+	return nil
+}
+
+// RestoreQuota applies the stored quota on a node. If the node's data wouldn't fit, it only records
+// a problem for the status.
+func (c *Creator) RestoreQuota(ctx context.Context, bucket, node string) error {
+	at := bucketOn{bucket, node}
+	return c.WithConfig(ctx, bucket, node, func(ctx context.Context, config cluster.BucketConfig) error {
+		current, desired, err := c.readQuota(ctx, at)
+		if err != nil {
+			return err
+		}
+		stored := uint64(config.QuotaBytes)
+		// An engine keeps its old quota until it has freed enough memory. Each time the new one was
+		// sent again, it would shrink its checkpoints further.
+		isShrinking := current > stored && desired == stored
+		differs := fmt.Sprintf("quota is %s on %s instead of %s", printable.Size(current), node, printable.Size(stored))
+		if _, isEdit := c.missedQuotas.Load(at); current > stored && (isShrinking || !isEdit) {
+			survey, err := enginecmd.Ask(ctx, c.send, 0, node, bucket, enginecmd.Survey{})
+			if err != nil {
+				return err
+			}
+			if !fitsQuota(survey.Usage.Memory, stored, isShrinking) {
+				c.reported.noteQuotaProblem(at, fmt.Sprintf("%s, which is too low for the data there. %v",
+					differs, advice.KeepQuota(bucket, current)))
+				return nil
+			}
+		}
+		if isShrinking {
+			c.missedQuotas.Delete(at)
+			c.reported.noteQuotaProblem(at, "")
+			return nil
+		}
+		err = c.sendQuota(ctx, at, config)
+		switch {
+		case current == 0 || current == stored:
+		case err != nil:
+			c.reported.noteQuotaProblem(at, differs+", and could not be corrected ("+printable.Line(err.Error())+")")
+		default:
+			c.log.With("part", "watcher", "bucket", bucket, "node", node).Info("quota_corrected", "from", current, "to", stored)
+		}
+		return err
+	})
+}
+
+// readQuota returns the quota that is in force on a node, and the one that it was last given. Each
+// is 0 if the node doesn't report it.
+func (c *Creator) readQuota(ctx context.Context, at bucketOn) (current, desired uint64, err error) {
+	stats, err := StatsOn(ctx, c.send, 0, at.node, at.bucket, "memory")
+	if engineconn.NotOffered(err) { // an embedded node before 0.9
+		quota, err := c.QuotaOn(ctx, at.node, at.bucket)
+		return uint64(quota), 0, err
+	}
+	current, _ = strconv.ParseUint(stats["ep_max_size"], 10, 64)
+	desired, _ = strconv.ParseUint(stats["ep_desired_max_size"], 10, 64)
+	return current, desired, err
+}
+
+// fitsQuota reports whether a node can do with a lower quota. For a cache, that means without
+// evictions, unless they have begun or its quota was only extended for a moment.
+func fitsQuota(m health.Memory, quota uint64, isShrinking bool) bool {
+	const highWatermark = 85
+	switch {
+	case m.IsCache() && (isShrinking || m.Quota == settings.ExtendedQuota(quota)):
+		return true
+	case m.IsCache() || m.Ejects == health.EjectsNothing:
+		return m.Used < quota/100*highWatermark
+	}
+	return capacity.QuotaWarning(m, quota) == ""
+}
+
+// quotaDiffers reports whether a node's last reported quota differs from the stored one, or is
+// still listed as a problem.
+func (c *Creator) quotaDiffers(ctx context.Context, at bucketOn) (differs bool) {
+	config, err := c.Config(ctx, at.bucket)
+	c.reported.visit(at, func(r *report) {
+		differs = err == nil && r.Quota > 0 && r.Quota != config.QuotaBytes || r.quotaProblem != ""
+	})
+	return differs
+}
+
+func (r *Reported) noteQuotaProblem(at bucketOn, problem string) {
+	r.visit(at, func(known *report) { known.quotaProblem = problem })
+}
+
+func (r *Reported) quotaProblems(bucket string, servers []string) (problems []string) {
+	for _, node := range servers {
+		r.visit(bucketOn{bucket, node}, func(known *report) {
+			if known.quotaProblem != "" {
+				problems = append(problems, known.quotaProblem)
+			}
+		})
+	}
+	return problems
+}
