@@ -409,11 +409,7 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 	if len(changes) > 0 {
 		j.Log.With("part", "rebalancer", "bucket", bucket).Info("copies_readmitted", "nodes", joining, "vbuckets", len(changes))
 	}
-	latest, err := j.Creator.Config(ctx, bucket)
-	if err == nil && latest.MaxTTL != config.MaxTTL { // the edit may have missed the joining nodes
-		err = j.Creator.Join(ctx, joining, latest)
-	}
-	if err != nil {
+	if err := j.Creator.ApplyRaisedTTL(ctx, bucket, names); err != nil { // later raises reach the new servers
 		return err
 	}
 	return j.Workers.Start(ctx, bucket, servers)

@@ -130,8 +130,8 @@ func (e ttlEdit) askServers(ctx context.Context) (map[string]nodes.Running, erro
 func (e ttlEdit) confirmServers(ctx context.Context, wanted cluster.BucketSettings) error {
 	running, err := e.askServers(ctx)
 	var behind []string
-	for node, stats := range nodes.ReportsOf(running, e.stored.BucketConfig) {
-		if settings.LowersMaxTTL(wanted, settings.Learn(cluster.BucketConfig{}, settings.Reports{node: stats}).BucketSettings) {
+	for node, engine := range running {
+		if engine.HasLowerTTL(wanted) {
 			behind = append(behind, node)
 		}
 	}

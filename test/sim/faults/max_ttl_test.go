@@ -341,3 +341,26 @@ func TestHealingKeepsActivesIfTheDefaultCollectionOutlivesTheBucketsLimit(t *tes
 		})
 	}
 }
+
+func TestLimitEditWaitsForTheCopiesOfARunningRebalance(t *testing.T) {
+	t.Parallel()
+	for kind, obstacle := range map[string]string{"": " on n3 has not caught up", ":files": "copying files"} {
+		t.Run(firstBucket+kind, func(t *testing.T) {
+			withTTLCluster(t, kind, func(t *testing.T, c *ttlCluster) {
+				c.createCarts(1000)
+				request := c.replacement()
+				c.step("hang n3")
+				run, err := c.manager.Rebalance(t.Context(), request)
+				require.True(t, within(20*time.Second, func() bool {
+					progress := c.status().Progress
+					return progress != nil && len(progress.InFlight) > 0
+				}))
+				elapse(2 * time.Second)
+				assert.ErrorContains(t, c.limitCollection("carts", 2000), obstacle)
+				c.step("unhang n3")
+				c.completes(run, err)
+				require.NoError(t, c.limitCollection("carts", 2000))
+			})
+		})
+	}
+}

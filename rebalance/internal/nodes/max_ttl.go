@@ -1,0 +1,33 @@
+package nodes
+
+import (
+	"context"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+)
+
+// HasLowerTTL reports whether the engine lets documents expire earlier than wanted does.
+func (r Running) HasLowerTTL(wanted cluster.BucketSettings) bool {
+	return settings.LowersMaxTTL(wanted, settings.Learn(cluster.BucketConfig{}, settings.Reports{"": r.stats}).BucketSettings)
+}
+
+// ApplyRaisedTTL corrects servers that have missed a raise of the bucket's maximum TTL, for example
+// because they were joining at that time. They would apply the old limit to their new copies.
+func (c *Creator) ApplyRaisedTTL(ctx context.Context, bucket string, servers []string) error {
+	stored, err := c.Stored(ctx, bucket)
+	if err != nil || stored.TTLRaised.IsZero() && !stored.TTLRaising {
+		return err
+	}
+	_, err = engineconn.OnNodes(servers, "correcting max_ttl", func(node string) (none struct{}, err error) {
+		switch engine, err := RunningOn(ctx, c.send, c.limits.Query, node, bucket); {
+		case engineconn.WithoutBucket(err): // it has restarted, and gets the stored settings
+			return none, nil
+		case err != nil || !engine.HasLowerTTL(stored.BucketSettings):
+			return none, err
+		}
+		return none, c.Correct(ctx, bucket, node, cluster.BucketSettings{})
+	})
+	return err
+}
