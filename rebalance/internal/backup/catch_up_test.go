@@ -170,6 +170,42 @@ func TestCatchUpFailsUntilALimitNoLongerShortensDocuments(t *testing.T) {
 	})
 }
 
+func TestCatchUpKeepsTheExpiryOfDocumentsThatAreOlderThanTheirLimit(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.folder = limitedLater
+		w.restore(backup.Source{}, "orders", backup.Policy{})
+		w.folder = w.TempDir()
+		w.beginMove()
+		w.create(backup.Schedule{Full: true})
+		w.interruptCatchUp()
+		w.catchUp()
+		assert.Equal(w, w.snapshot("orders"), w.snapshot("copy"))
+		manifest, _ := w.nodes["n0"].Manifest("copy")
+		assert.Contains(w, string(manifest), `"maxTTL":3600`)
+	})
+}
+
+func TestCatchUpCanBeRepeatedAfterAFailoverHasLostItsWrites(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.beginMove()
+		w.put(10, 40, 16)
+		w.remove(0, 10)
+		w.create(backup.Schedule{})
+		actortest.Elapse(time.Second)
+		w.network.Stall("manager", addrOf("n1"), true) // replication passes through the manager
+		wait := background(func() error { return w.tryCatchUp(w.Context(), nil) })
+		actortest.Elapse(time.Second)
+		w.nodes["n1"].Kill()
+		w.network.Reset("manager", addrOf("n1"))
+		w.network.Stall("manager", addrOf("n1"), false)
+		w.failOver("n1")
+		require.ErrorIs(w, wait(), backup.ErrFailedOver)
+		require.NotEqual(w, w.model, w.contents("copy"))
+		w.catchUp()
+		assert.Equal(w, w.model, w.contents("copy"))
+	})
+}
+
 func TestCatchUpComparesEverythingIfItsCheckpointIsDamaged(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.beginMove()

@@ -41,17 +41,23 @@ type version struct {
 	required    bool
 }
 
-// run counts the differences. A fingerprint occurs at most once on each side, so those that occur
-// twice cancel out.
+// run counts the differences.
 func (c *comparer) run(ctx context.Context) error {
 	count := 0
 	for _, v := range slices.Concat(c.bucket.vbuckets, c.backup.vbuckets) {
 		count += changesIn(v.files)
 	}
-	unmatched := map[keyHash]int{} // 1 if the version is required
+	return c.match(count/keysInMemory+1, func(yield func(version) error) error { return c.each(ctx, yield) })
+}
+
+// match pairs up versions, in the given number of parts. A fingerprint occurs at most once on each
+// side, so those that occur twice cancel out.
+func (c *comparer) match(parts int, versions func(yield func(version) error) error) error {
+	const optional, required = 0, 1
+	unmatched := map[keyHash]int{}
 	endPart := func() {
-		for fingerprint, weight := range unmatched {
-			if weight > 0 {
+		for fingerprint, need := range unmatched {
+			if need == required {
 				c.differences++
 				c.example = fingerprint
 			}
@@ -59,18 +65,18 @@ func (c *comparer) run(ctx context.Context) error {
 		clear(unmatched)
 	}
 	all := func(yield func(keyHash, int) error) error {
-		return c.each(ctx, func(v version) error {
+		return versions(func(v version) error {
 			if v.required {
-				return yield(v.fingerprint, 1)
+				return yield(v.fingerprint, required)
 			}
-			return yield(v.fingerprint, 0)
+			return yield(v.fingerprint, optional)
 		})
 	}
-	err := inParts(count/keysInMemory+1, all, endPart, func(fingerprint keyHash, weight int) error {
+	err := inParts(parts, all, endPart, func(fingerprint keyHash, need int) error {
 		if _, seen := unmatched[fingerprint]; seen {
 			delete(unmatched, fingerprint)
 		} else {
-			unmatched[fingerprint] = weight
+			unmatched[fingerprint] = need
 		}
 		return nil
 	})
