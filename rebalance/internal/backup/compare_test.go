@@ -2,6 +2,7 @@ package backup
 
 import (
 	"fmt"
+	"os"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -23,4 +24,15 @@ func TestDifferencesAreFoundInEveryPart(t *testing.T) {
 		}))
 		assert.Equal(t, 50, c.differences)
 	}
+}
+
+// testdata/catch-up-0.9.json was written by that release for an engine 8.0.1. Never change it.
+func TestStoredCheckpointCanBeRead(t *testing.T) {
+	var p checkpoint
+	require.NoError(t, ReadSealed("testdata/catch-up-0.9.json", &p))
+	text, err := Seal(p)
+	require.NoError(t, err)
+	stored, err := os.ReadFile("testdata/catch-up-0.9.json")
+	require.NoError(t, err)
+	assert.JSONEq(t, string(stored), string(text))
 }
