@@ -14,11 +14,11 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
-	"github.com/shearpin/shearpin/rebalance/internal/autofailover"
 	"github.com/shearpin/shearpin/rebalance/internal/cache"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/healing"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/inspect"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
@@ -99,9 +99,11 @@ type Cluster struct {
 	inspector   *inspect.Inspector
 	scrubber    *scrub.Scrubber
 
-	autoFailover *autofailover.Service
+	autoFailover *healing.Service
 	users        *users.Service
-	reconciler   *reconciler
+	// reconciling is a semaphore that serialises calls of [Cluster.Reconcile], and guards owner.
+	reconciling chan struct{}
+	owner       owner
 
 	throttle atomic.Pointer[Throttle]
 	settings atomic.Pointer[settings.Live]
@@ -117,10 +119,11 @@ type Cluster struct {
 // and the janitor repairs any differences from their maps. Open does not wait for the repairs, or
 // for any node.
 //
-// Open refuses a store whose cluster matches neither [Config].Name nor any address in
-// [Config].Nodes. If Nodes gives a member a new address, Open probes the old address for a few
-// seconds at most, and fails with an *[AnotherEngineError] if the member's engine still answers
-// there.
+// If [Config].Name is set, Open fails with [ErrForeignStore] if the store's cluster matches neither
+// that name nor any address in [Config].Nodes.
+//
+// If Nodes gives a member a new address, Open probes the old address for a few seconds at most, and
+// fails with an *[AnotherEngineError] if the member's engine still answers there.
 func Open(ctx context.Context, config Config) (*Cluster, error) {
 	given := config.Limits
 	config, err := settings.Check(config)
@@ -133,12 +136,17 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 		config.Store = own
 	}
 	config.Store = catalog.Settling(config.Store)
+	owner, err := ownerOf(ctx, config)
+	if err != nil {
+		return nil, errors.Join(err, (&Cluster{own: own}).closeStore())
+	}
 	documents, err := openStore(ctx, &config)
 	if err != nil {
 		return nil, errors.Join(err, (&Cluster{own: own}).closeStore())
 	}
 	c := newCluster(config, documents, (*Cluster).sockets)
 	c.nodes.Warmups.Total, c.janitor.TotalSave = given.Ready > 0, given.Apply > 0
+	c.owner = owner
 	c.own, c.leadership.Volatile = own, own != nil
 	if c.management, err = (&clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users, c.control}).open(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
@@ -216,7 +224,7 @@ func (c *Cluster) tree() supervisor.Spec {
 					}),
 					worker(janitor.Name, c.janitor.Process),
 					worker(orchestrator.Name, c.control.Process),
-					worker(autofailover.Name, c.autoFailover.Process),
+					worker(healing.Name, c.autoFailover.Process),
 					worker(users.Name, c.users.Process),
 					worker(scrub.Name, c.scrubber.Process),
 					c.health.Child(), // last, because it asks the bucket workers, which exist by now, which buckets a node should have

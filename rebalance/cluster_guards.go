@@ -40,6 +40,45 @@ func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
 	return documents, checkNewAddresses(ctx, *config, documents)
 }
 
+// owner has the evidence that the store is the caller's own. [Open] can't insist on it, because a
+// standby's nodes may all have been replaced.
+type owner struct {
+	isProved   bool
+	configured []Node
+}
+
+// ownerOf must be called before the configuration is stored.
+func ownerOf(ctx context.Context, config Config) (owner, error) {
+	err := nodes.CheckOwner(ctx, config.Store, config.Name, nil)
+	if errors.Is(err, ErrForeignStore) {
+		return owner{configured: config.Nodes}, nil
+	}
+	return owner{isProved: true}, err
+}
+
+// checkOwner returns [ErrForeignStore] until the name, or a configured or wanted node, has matched
+// the store. A member proves nothing if it is unused and may just have been added by [Open].
+func (c *Cluster) checkOwner(ctx context.Context, wanted []Node) error {
+	if c.owner.isProved {
+		return nil
+	}
+	docs, err := c.buckets.List(ctx)
+	if err != nil {
+		return err
+	}
+	for _, m := range c.members.All() {
+		matches := func(n Node) bool { return n.Name == m.Name || n.Addr == m.Addr }
+		isUsed := len(docs) == 0 || slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, m.Name) })
+		if (isUsed || !slices.Contains(c.members.Latest().Configured, m)) &&
+			slices.ContainsFunc(slices.Concat(c.owner.configured, wanted), matches) {
+			c.owner.isProved = true
+			return nil
+		}
+	}
+	return fmt.Errorf("%w: it has none of the configured or wanted nodes. If it is the right store, and all its data should move "+
+		"to the wanted nodes, set Config.Name to %q", ErrForeignStore, c.nodes.Engines.Identity.Load().Name)
+}
+
 // checkNewAddresses refuses a configuration that changes a member's address while its engine is
 // still running at the old address.
 func checkNewAddresses(ctx context.Context, config Config, documents *store.Buckets) error {

@@ -11,13 +11,13 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/internal/autofailover"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
+	"github.com/shearpin/shearpin/rebalance/internal/healing"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/inspect"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
@@ -96,7 +96,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		config: &config, limits: &config.Limits, log: config.Log, store: catalog.Settling(config.Store), dialer: dialer,
 		system:            actors.NewSystem(actors.Options{Logger: config.Log, ActorSystem: config.ActorSystem, NamePrefix: prefix}),
 		calls:             newCalls(),
-		reconciler:        &reconciler{turn: make(chan struct{}, 1)},
+		reconciling:       make(chan struct{}, 1),
 		events:            actors.NewBus[Event](),
 		subscribers:       actors.NewBus[Event](),
 		replicationEvents: actors.NewBus[dcp.Event](),
@@ -311,9 +311,9 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 	})
 }
 
-func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *autofailover.Service {
+func (c *Cluster) newAutoFailover(snapshot *orchestrator.Snapshot) *healing.Service {
 	_, shared := c.store.(store.Leased)
-	return &autofailover.Service{Parts: autofailover.Parts{
+	return &healing.Service{Parts: healing.Parts{
 		Limits: c.limits, Log: c.log, Settings: &c.settings, Events: c.events,
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, Commanded: catalog.KeepAutoFailover(c.store), Shared: shared,
 		Health: c.health, Agents: c.router.Remote, Guard: c.nodes.Guard, Warmups: c.nodes.Warmups,

@@ -2,7 +2,7 @@
 // and moves them between nodes.
 //
 //	maps, err := store.OpenFile("cluster.db")
-//	cluster, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes, Credentials: admin, Store: maps})
+//	cluster, err := rebalance.Open(ctx, rebalance.Config{Name: "shop", Nodes: nodes, Credentials: admin, Store: maps})
 //	err = cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", Replicas: 1})
 //	err = cluster.AddNode(ctx, rebalance.Node{Name: "n3", Addr: "10.0.0.4:11210"})
 //	run, err := cluster.Rebalance(ctx, rebalance.Request{})

@@ -33,7 +33,7 @@ func ExampleOpenAgent() {
 
 	// Agents obey the latest manager on the cluster's store. In production that is a file:
 	// store.OpenFile.
-	cluster, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes[:2], Store: store.NewMemory()})
+	cluster, err := rebalance.Open(ctx, rebalance.Config{Name: "shop", Nodes: nodes[:2], Store: store.NewMemory()})
 	check(err)
 	defer cluster.Close(ctx)
 	check(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 12, Replicas: 1}))

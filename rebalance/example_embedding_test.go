@@ -36,7 +36,7 @@ func Example_automaticFailover() {
 		engines = append(engines, engine)
 		nodes = append(nodes, rebalance.Node{Name: name, Addr: engine.Addr(), Agent: agent.Addr()})
 	}
-	manager, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes, Store: store.NewMemory()})
+	manager, err := rebalance.Open(ctx, rebalance.Config{Name: "shop", Nodes: nodes, Store: store.NewMemory()})
 	check(err)
 	defer manager.Close(context.Background())
 	check(manager.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}))

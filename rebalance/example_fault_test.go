@@ -29,7 +29,7 @@ func Example_faults() {
 		nodes[i] = rebalance.Node{Name: name, Addr: node.Addr()}
 	}
 	cluster, err := rebalance.Open(ctx, rebalance.Config{
-		Nodes:       nodes[:3],
+		Name: "shop", Nodes: nodes[:3],
 		Credentials: kv.Credentials{User: "manager", Password: "secret"},
 	})
 	check(err)

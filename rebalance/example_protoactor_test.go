@@ -36,7 +36,7 @@ func Example_protoActor() {
 		defer node.Close()
 		nodes = append(nodes, rebalance.Node{Name: name, Addr: node.Addr()})
 	}
-	cluster, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes[:1], ActorSystem: system})
+	cluster, err := rebalance.Open(ctx, rebalance.Config{Name: "shop", Nodes: nodes[:1], ActorSystem: system})
 	check(err)
 	defer cluster.Close(context.Background())
 	check(cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: "orders", VBuckets: 8}))

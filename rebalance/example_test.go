@@ -24,7 +24,7 @@ func Example() {
 	}
 
 	cluster, err := rebalance.Open(ctx, rebalance.Config{
-		Nodes:       nodes[:2],
+		Name: "shop", Nodes: nodes[:2],
 		Credentials: kv.Credentials{User: "manager", Password: "secret"},
 	})
 	check(err)

@@ -741,6 +741,7 @@ var (
 	ErrClosed             = cluster.ErrClosed
 	ErrExpiryNotConfirmed = cluster.ErrExpiryNotConfirmed
 	ErrFailoverRunning    = cluster.ErrFailoverRunning
+	ErrForeignStore       = cluster.ErrForeignStore
 	ErrInterrupted        = cluster.ErrInterrupted
 	ErrInvalidSetting     = cluster.ErrInvalidSetting
 	ErrMapChanged         = cluster.ErrMapChanged
@@ -752,6 +753,7 @@ var (
 	ErrNotMoving          = cluster.ErrNotMoving
 	ErrNotRunning         = cluster.ErrNotRunning
 	ErrRebalanceRunning   = cluster.ErrRebalanceRunning
+	ErrSteppingDown       = cluster.ErrSteppingDown
 	ErrStopped            = cluster.ErrStopped
 	ErrSwitchBegun        = cluster.ErrSwitchBegun
 	ErrUnknownNode        = cluster.ErrUnknownNode

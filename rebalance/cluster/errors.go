@@ -44,6 +44,11 @@ var (
 	ErrNotRunning = errors.New("the rebalance is no longer running")
 	// ErrClosed means that the cluster or agent has been closed, or has stopped by itself.
 	ErrClosed = errors.New("cluster is closed")
+	// ErrForeignStore means that a store has neither the cluster's name nor any of its nodes.
+	ErrForeignStore = errors.New("the store belongs to another cluster")
+	// ErrSteppingDown means that the manager has stopped because it can't do its work, so that a
+	// standby can lead. Close it and its store, and open them again to become a standby.
+	ErrSteppingDown = errors.New("stepping down")
 	// ErrUnknownNode means that the cluster has no such node.
 	ErrUnknownNode = errors.New("unknown node")
 	// ErrMapChanged means that a chain was changed concurrently.

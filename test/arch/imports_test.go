@@ -31,7 +31,7 @@ var layers = [][]string{
 	{"rebalance/client", "~backup", "~conditions", "~settings", "~diverged", "~engineconn", "~health", "~insync", "~move"},
 
 	// Work on one node, or on one bucket.
-	{"~enginecmd", "~capacity", "~progress", "~reconcile", "~repair"},
+	{"~enginecmd", "~capacity", "~progress", "~repair"},
 	{"~bucketworker", "~compaction", "~publish", "~remote/engine"},
 	{"~catalog", "~erase", "~remote", "~remote/released"},
 	{"~nodes", "~remote/nodeagent", "~users"},
@@ -40,7 +40,7 @@ var layers = [][]string{
 	{"~cache", "~failover", "~janitor", "~planner", "~scrub"},
 	{"~rebalancer"},
 	{"~orchestrator"},
-	{"~autofailover", "~inspect"},
+	{"~healing", "~inspect"},
 	{"rebalance"},
 	{testKit},
 }

@@ -29,7 +29,7 @@ func grow(ctx context.Context, out io.Writer, nodes []rebalance.Node, added reba
 		return err
 	}
 	defer maps.Close()
-	cluster, err := rebalance.Open(ctx, rebalance.Config{Nodes: nodes, Credentials: admin, Store: maps})
+	cluster, err := rebalance.Open(ctx, rebalance.Config{Name: "shop", Nodes: nodes, Credentials: admin, Store: maps})
 	if err != nil {
 		return err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/test/long"
 )
 
@@ -159,7 +160,10 @@ func TestReconcileOnlyDiscardsChangesThatAreSaved(t *testing.T) {
 		p.diverge()
 		if !p.agents {
 			p.requireStuck("a", "b", "c")
-			require.Nil(t, p.status().LastReport, "no rebalance is tried")
+			reports, err := p.manager.Reports(p.ctx)
+			require.NoError(t, err)
+			require.Len(t, reports, 1, "no rebalance is tried")
+			require.Equal(t, cluster.RebuildType, reports[0].Type)
 			require.ErrorContains(t, p.loss("a", "b", "c"), "DiscardDiverged")
 			require.NoError(t, p.manager.AddBack(p.ctx, "c", rebalance.DiscardDiverged()))
 		}
@@ -183,11 +187,12 @@ func TestReconcileBacksOffIfDivergedChangesCannotBeSaved(t *testing.T) {
 		p.requireStuck("a", "b", "c")
 		attempts := 0
 		for len(events.C()) > 0 {
-			if _, ok := (<-events.C()).(rebalance.RebalanceEnded); ok {
+			if e, ok := (<-events.C()).(rebalance.RebalanceEnded); ok && e.Report.Type != cluster.RebuildType {
 				attempts++
 			}
 		}
 		require.LessOrEqual(t, attempts, 5)
+		require.Zero(t, p.status().Buckets[0].Map.Short, "the replicas don't wait for the consent")
 		require.ErrorContains(t, p.loss("a", "b", "c"), "DiscardDiverged")
 	})
 }

@@ -195,3 +195,19 @@ func TestAnOperatorsRebalanceCancelsAFailback(t *testing.T) {
 		})
 	}
 }
+
+func TestACallerCannotPassForTheManager(t *testing.T) {
+	withUnevenBuckets(t, func(t *testing.T, w *unevenBuckets) {
+		w.automate(2)
+		w.Kill("n3")
+		require.NoError(t, w.reportOf(w.nextRun()).Err)
+		_, err := w.Cluster.Failover(w.Ctx, rebalance.FailoverRequest{Nodes: []string{"n3"}, Who: "automatic failover"})
+		require.NoError(t, err)
+		status, err := w.Cluster.Status(w.Ctx)
+		require.NoError(t, err)
+		assert.Empty(t, status.Returns, "an operator's failover keeps the node out")
+
+		require.NoError(t, w.Rebalance(rebalance.Request{Who: "automatic failback"}).Err)
+		w.await("the reset of the count", w.isWhole)
+	})
+}

@@ -2,7 +2,7 @@ package catalog
 
 import "github.com/shearpin/shearpin/rebalance/cluster"
 
-// AutomaticOrigin is the Who of automatic failovers and rebuilds. Release 0.8 recognises them by it.
+// AutomaticOrigin is the Who of automatic failovers and rebuilds. Release 0.8 branches on it.
 const AutomaticOrigin = "automatic failover"
 
 // FailoverKind says what has started a failover. Unlike Who, callers can't set it.

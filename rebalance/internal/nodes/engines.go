@@ -148,6 +148,11 @@ func (e *Engines) Identify(ctx context.Context, node cluster.Node) (given bool, 
 	return e.identify(ctx, node, false)
 }
 
+// Ping returns an error if a node's engine doesn't answer. It changes nothing.
+func (e *Engines) Ping(ctx context.Context, node string) error {
+	return e.editList(ctx, node, func(context.Context, *publish.List) error { return nil })
+}
+
 // identify is Identify, but with claim it also takes over an engine from another cluster.
 func (e *Engines) identify(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
 	err = e.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
@@ -415,9 +420,6 @@ func RandomHex(bytes int) string {
 // NewUUID returns a random UUID for a bucket, a cluster or an engine.
 func NewUUID() string { return RandomHex(16) }
 
-// ErrForeignStore means that a store has nothing in common with a configuration.
-var ErrForeignStore = errors.New("the store belongs to another cluster")
-
 // CheckOwner refuses a store that shares neither its name nor any node with a configuration. It
 // changes nothing.
 //
@@ -450,5 +452,5 @@ func CheckOwner(ctx context.Context, s store.Store, name string, configured []cl
 	return fmt.Errorf("%w: that cluster is named %q and has nodes such as %s (%s), "+
 		"but the configuration has neither this name nor these nodes. "+
 		"Check the store's path or etcd prefix; if this is the right store, set `name: %[2]q` in the configuration",
-		ErrForeignStore, known.Name, stored[len(stored)-1].Name, stored[len(stored)-1].Addr)
+		cluster.ErrForeignStore, known.Name, stored[len(stored)-1].Name, stored[len(stored)-1].Addr)
 }

@@ -34,16 +34,13 @@ const (
 	StepDownTimeout = time.Second
 )
 
-// ErrSteppingDown is wrapped by every error of [Watchdog.Watch].
-var ErrSteppingDown = errors.New("stepping down")
-
 var (
 	errStuck = fmt.Errorf("the orchestrator has not answered for %v: %w so that another manager can take over",
-		idleTimeout, ErrSteppingDown)
+		idleTimeout, cluster.ErrSteppingDown)
 	errNeverReached = fmt.Errorf("this manager has not reached any agent since it became leader: %w so that a standby can take over",
-		ErrSteppingDown)
+		cluster.ErrSteppingDown)
 	errCutOff = fmt.Errorf("this manager has not reached any agent for %v: %w so that another manager can take over",
-		idleTimeout, ErrSteppingDown)
+		idleTimeout, cluster.ErrSteppingDown)
 )
 
 // Watch returns why this manager must not lead any longer, or nil when ctx ends.

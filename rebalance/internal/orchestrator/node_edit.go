@@ -39,7 +39,7 @@ func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEd
 		}
 		// Even if the values are unchanged: the last attempt may have failed halfway.
 		republish = republish || edits[name].External != nil || edits[name].Group != nil
-		if edited.Addr != member.Addr || edited.SystemPort != member.SystemPort || edited.Agent != member.Agent {
+		if isReaddressed(member.Node, edited) {
 			changes = append(changes, addressChange{from: member.Node, to: edited})
 		}
 	}
@@ -141,7 +141,9 @@ func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEd
 				return err
 			}
 			doc.SetNode(i, applyEdit(edits[name], doc.Members[i].Node))
-			doc.CancelReturn(name, buckets...)
+			if !slices.ContainsFunc(changes, func(ac addressChange) bool { return ac.isFollowed && ac.from.Name == name }) {
+				doc.CancelReturn(name, buckets...)
+			}
 		}
 		return nil
 	})

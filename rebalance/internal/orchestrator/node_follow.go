@@ -5,10 +5,13 @@ import (
 	"fmt"
 	"hash/crc32"
 	"slices"
+	"time"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
@@ -17,11 +20,46 @@ import (
 // that has moved, and two members can't share an address. So the member is displaced: it gets a
 // placeholder address that leads nowhere.
 
+// SilentNodes returns an error for each wanted node that is new or has a new address, and whose
+// engine doesn't answer there. It changes no engine, so other operations may run meanwhile.
+func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[string]error, error) {
+	var changes addressChanges
+	for _, to := range wanted {
+		if from, _ := c.Members.Get(to.Name); isReaddressed(from, to) {
+			changes = append(changes, addressChange{from: cluster.Node{Name: to.Name}, to: to})
+		}
+	}
+	if err := c.leadAgents(ctx, changes); err != nil {
+		return nil, err
+	}
+	timeout := nodes.IdentifyTimeout
+	if deadline, ok := ctx.Deadline(); ok { // leave the caller time for a step
+		timeout = min(timeout, time.Until(deadline)/2)
+	}
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	names := changes.names()
+	_, silent := engineconn.Each(names, func(name string) (struct{}, error) {
+		trial := changes[slices.Index(names, name)].trial()
+		trial.Name += "?" // a change of address may be trying the node too
+		defer c.Members.Try(trial, name)()
+		if err := c.Engines.Ping(limited, trial.Name); err != nil {
+			return struct{}{}, unreachableError(name, err)
+		}
+		return struct{}{}, nil
+	})
+	return silent, context.Cause(ctx)
+}
+
+func isReaddressed(from, to cluster.Node) bool {
+	return from.Addr != to.Addr || from.Agent != to.Agent || from.SystemPort != to.SystemPort
+}
+
 // FollowNodes gives as many members as possible the addresses that they have in wanted. It returns
-// why the others were refused.
+// why the others were refused. A rebuild or failback yields to it.
 func (c *Control) FollowNodes(ctx context.Context, wanted []cluster.Node) (map[string]error, error) {
 	follow := func(ctx context.Context) (any, error) { return c.followNodes(ctx, wanted) }
-	return actors.Call[map[string]error](ctx, c.orchestrator(), operationCall{work: follow})
+	return actors.Call[map[string]error](ctx, c.orchestrator(), urgentCall{operationCall{work: follow}})
 }
 
 func (c *Control) followNodes(ctx context.Context, wanted []cluster.Node) (map[string]error, error) {
@@ -58,7 +96,7 @@ func changesTowards(wanted, members []cluster.Node) (changes addressChanges) {
 		switch i := slices.IndexFunc(wanted, func(n cluster.Node) bool { return n.Name == from.Name }); {
 		case i < 0 && isVacated:
 			changes = append(changes, displace(from))
-		case i >= 0 && (wanted[i].Addr != from.Addr || wanted[i].Agent != from.Agent || wanted[i].SystemPort != from.SystemPort):
+		case i >= 0 && isReaddressed(from, wanted[i]):
 			changes = append(changes, addressChange{from: from, to: wanted[i], isFollowed: true, isVacated: isVacated})
 		}
 	}

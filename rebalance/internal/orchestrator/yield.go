@@ -18,7 +18,7 @@ import (
 // stays pending, so it starts again later unless the request cancels that work.
 
 // ErrYielded is the error in the report of a rebalance that has yielded.
-var ErrYielded = fmt.Errorf("%w, to make way for an add-back or another rebalance", cluster.ErrStopped)
+var ErrYielded = fmt.Errorf("%w, to make way for a returning node or another rebalance", cluster.ErrStopped)
 
 // urgentCall wraps a call to which the running rebalance may have to yield.
 type urgentCall struct{ call any }

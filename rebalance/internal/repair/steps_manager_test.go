@@ -24,7 +24,7 @@ import (
 )
 
 // The manager of steps_test.go. Its operations call the production code in the order in which
-// packages failover, rebalancer and autofailover do, and turn each of its requests into a command.
+// packages failover, rebalancer and healing do, and turn each of its requests into a command.
 
 // operation is a task that the manager runs to completion, unless it dies.
 type operation struct {

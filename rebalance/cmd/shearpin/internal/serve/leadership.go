@@ -89,7 +89,7 @@ func (m *Manager) lead(o etcd.Options, log *slog.Logger) error {
 		}
 	})
 	if err := m.openLeased(ctx, etcdStore, client.Manager{Name: o.Name, URL: o.URL}, log); err != nil {
-		if errors.Is(err, nodes.ErrForeignStore) { // release the store at once, for the managers that it belongs to
+		if errors.Is(err, rebalance.ErrForeignStore) { // release the store at once, for the managers that it belongs to
 			return errors.Join(err, etcdStore.Close())
 		}
 		m.log.Error("cluster_not_opened", "err", err)

@@ -19,7 +19,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
-	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -185,7 +184,7 @@ func (m *Manager) Addr() string { return m.addr }
 func (m *Manager) watchCluster() {
 	select {
 	case <-m.cluster.Done():
-		if err := m.cluster.Err(); errors.Is(err, nodes.ErrSteppingDown) {
+		if err := m.cluster.Err(); errors.Is(err, rebalance.ErrSteppingDown) {
 			m.stepDown(err)
 			return
 		}

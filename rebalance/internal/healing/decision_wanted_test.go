@@ -1,4 +1,4 @@
-package reconcile
+package healing
 
 import (
 	"errors"
@@ -13,23 +13,39 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 var start = time.Unix(1e9, 0)
 
-// factsOf parses the notation of testdata/decisions.txt.
-func factsOf(text string) Facts {
-	f := Facts{Now: start, Status: cluster.Status{State: cluster.Idle}}
+// factsOf parses the notation of testdata/wanted.txt.
+func factsOf(text string) *facts {
+	f := &facts{At: start, State: cluster.Idle, Buckets: []store.BucketDoc{{Name: "orders"}}}
+	f.Goal = &goal{Now: start, Silent: map[string]error{}}
 	b := cluster.BucketStatus{Name: "orders", Checked: start, Map: cluster.MapSummary{Nodes: map[string]cluster.CopyCount{}}}
 	for word := range strings.FieldsSeq(text) {
 		switch word {
 		case "maintenance":
-			f.Maintenance = &cluster.Maintenance{}
+			f.Maintenance = true
+		case "later":
+			f.At = start.Add(time.Hour)
 		case "busy":
 			f.State = cluster.Rebalancing
+		case "rebuilding":
+			f.State, f.Run = cluster.Rebalancing, rebalancer.Rebuild
+		case "replica":
+			b.Replicas++
+		case "short":
+			b.Map.Short = 1
+			f.Buckets[0].Map = vbmap.Map{{"a", vbmap.Undefined}}
+		case "never":
+			f.Settings = cluster.AutoFailoverSettings{Mode: cluster.AutoFailoverOn, RebuildAfter: cluster.Never}
 		case "unannounced":
-			f.Unannounced = true
+			f.Goal.Unannounced = true
 		case "unbalanced":
 			b.Map.Moving = 1
 		case "lost":
@@ -39,17 +55,19 @@ func factsOf(text string) Facts {
 		case "loss", "emptied":
 			b.Losses = []cluster.PossibleLoss{{Found: start, Emptied: word == "emptied"}}
 		default:
-			addNode(&f, &b, strings.Split(word, ","))
+			addNode(f, &b, strings.Split(word, ","))
 		}
 	}
-	f.Buckets = []cluster.BucketStatus{b}
+	f.Goal.State = f.State
+	f.Goal.Buckets = []cluster.BucketStatus{b}
+	f.Goal.compare(f.Buckets)
 	return f
 }
 
-func addNode(f *Facts, b *cluster.BucketStatus, words []string) {
+func addNode(f *facts, b *cluster.BucketStatus, words []string) {
 	name, addr, moves := strings.Cut(words[0], "@")
 	m := cluster.Member{Node: cluster.Node{Name: name, Addr: name}, Membership: cluster.Active}
-	wanted, health := m.Node, cluster.NodeStatus{Node: name, State: cluster.NodeUp}
+	wanted, status := m.Node, cluster.NodeStatus{Node: name, State: cluster.NodeUp}
 	if moves {
 		wanted.Addr = addr
 	}
@@ -58,37 +76,43 @@ func addNode(f *Facts, b *cluster.BucketStatus, words []string) {
 		case "out":
 			m.Membership = cluster.FailedOver
 		case "dead":
-			health.State, health.Problem = cluster.NodeDown, cluster.NodeRefused
+			status.State, status.Problem = cluster.NodeDown, cluster.NodeRefused
 		case "login":
-			health.State, health.Problem = cluster.NodeDown, cluster.NodeLogin
+			status.State, status.Problem = cluster.NodeDown, cluster.NodeLogin
 		case "full":
-			health.Problem = cluster.NodeFull
+			status.Problem = cluster.NodeFull
 		case "heavier":
 			wanted.Weight = 2
 		case "awaited":
-			f.Awaited = append(f.Awaited, name)
+			f.SetReturn(catalog.PendingReturn{Node: name, Without: []string{b.Name}})
+		case "silent":
+			f.Goal.Silent[name] = errors.New("refused")
 		case "returning":
-			f.Returns = append(f.Returns, cluster.Return{Node: name})
+			f.SetReturn(catalog.PendingReturn{Node: name})
+			f.Settings = cluster.AutoFailoverSettings{Mode: cluster.AutoFailoverOn, AddBackAfter: 30}
 		case "diverged":
 			b.KeptChanges = append(b.KeptChanges, cluster.DivergedCopy{Node: name})
 		}
 	}
 	if !slices.Contains(words, "unwanted") {
-		f.Wanted = append(f.Wanted, wanted)
+		f.Goal.Wanted = append(f.Goal.Wanted, wanted)
 	}
 	if slices.Contains(words, "new") {
 		return
 	}
-	f.Members, f.Nodes = append(f.Members, m), append(f.Nodes, health)
+	f.Members = append(f.Members, m.Node)
+	f.Goal.Members = append(f.Goal.Members, m)
+	f.Goal.Nodes = append(f.Goal.Nodes, status)
 	if !slices.Contains(words, "unused") {
-		f.Needed, b.Map.Nodes[name] = append(f.Needed, name), cluster.CopyCount{Active: 1}
+		f.Buckets[0].Servers = append(f.Buckets[0].Servers, name)
+		b.Map.Nodes[name] = cluster.CopyCount{Active: 1}
 	}
 }
 
-func describe(result cluster.Reconciliation, step *Step) string {
+func describe(result cluster.Reconciliation, step *step) string {
 	switch {
 	case step != nil:
-		text := fmt.Sprint(step, " leaving ", step.Leaving, " saving ", step.Save)
+		text := fmt.Sprint(step, " leaving ", step.order.Remove, " saving ", step.save)
 		return strings.NewReplacer(" leaving []", "", " saving []", "").Replace(text)
 	case result.Loss != nil:
 		_, call, _ := strings.Cut(result.Loss.Error(), "to accept the loss, ")
@@ -106,38 +130,42 @@ func TestDecisions(t *testing.T) {
 		"fails": errors.New("failed"), "unsafe": &cluster.UnsafeFailover{}, "unsaved": diverged.ErrCannotSave,
 		"another engine": &cluster.AnotherEngineError{}, "stopped": cluster.ErrStopped,
 	}
-	text, err := os.ReadFile("testdata/decisions.txt")
+	text, err := os.ReadFile("testdata/wanted.txt")
 	require.NoError(t, err)
 	for _, block := range strings.Split(strings.TrimSpace(string(text)), "\n\n")[1:] {
 		lines := strings.Split(block, "\n")
-		var m Machine
+		m := newMemory()
 		for _, line := range lines[1:] {
 			given, rest, _ := strings.Cut(line, " => ")
 			expected, failure, fails := strings.Cut(rest, " ! ")
-			result, step := m.Next(factsOf(given))
-			if !assert.Equal(t, expected, describe(result, step), "%s\n%s", lines[0], line) || !fails {
+			f := factsOf(given)
+			m.observe(f)
+			d := decide(f, m)
+			if !assert.Equal(t, expected, describe(d.result, d.step), "%s\n%s", lines[0], line) || !fails {
 				continue
 			}
 			require.Contains(t, failures, failure)
-			m.HandleResult(*step, failures[failure], start)
-			if step.Kind == Move {
-				m.HandleRefusals(map[string]error{step.Nodes[0]: failures[failure]})
+			err := failures[failure]
+			if d.step.kind == followStep {
+				err = refusedAddresses{err, map[string]error{d.step.nodes[0]: err}}
 			}
+			m.handleEnd(d.step, err, false, start)
 		}
 	}
 }
 
 func TestBackoffAfterFailureDoublesUpToLimit(t *testing.T) {
 	for given, expected := range map[string][]int{"a b,new": {0, 2, 6, 14, 30, 62, 94, 126}, "a unbalanced": {0, 2, 6, 14, 30, 62, 126}} {
-		var m Machine
+		m := newMemory()
 		var attempts []int
 		for second := range 130 {
 			f := factsOf(given)
-			f.Now = start.Add(time.Duration(second) * time.Second)
-			if _, step := m.Next(f); step != nil {
+			f.At = start.Add(time.Duration(second) * time.Second)
+			m.observe(f)
+			if d := decide(f, m); d.step != nil {
 				attempts = append(attempts, second)
-				m.HandleResult(*step, errors.New("no luck"), f.Now)
-				assert.Contains(t, m.Result(f, *step).Waiting[0], "no luck")
+				m.handleEnd(d.step, errors.New("no luck"), false, f.At)
+				assert.Contains(t, decide(f, m).result.Waiting[0], "no luck")
 			}
 		}
 		assert.Equal(t, expected, attempts, given)

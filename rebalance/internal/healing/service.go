@@ -1,4 +1,4 @@
-package autofailover
+package healing
 
 import (
 	"cmp"
@@ -21,11 +21,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
-// Parts are the dependencies of automatic failover.
+// Parts are the dependencies of a [Service].
 type Parts struct {
 	Limits   *cluster.Limits
 	Log      *slog.Logger
@@ -57,17 +58,13 @@ type Service struct {
 	Parts
 	// changing is held while the settings change.
 	changing sync.Mutex
-	// The process publishes its latest decision, the rebuild's obstacle and the status of pending
-	// returns here.
+	// The process publishes its latest decisions here: about a failover, and about the next step.
 	decision atomic.Pointer[cluster.AutoFailoverDecision]
-	obstacle atomic.Pointer[string]
-	statuses atomic.Pointer[[]cluster.Return]
-	// dates holds the translated times from the process's last snapshot.
-	dates atomic.Pointer[dates]
+	latest   atomic.Pointer[decision]
 }
 
-func (s *Service) datesOf(h *catalog.Healing, now time.Time) dates {
-	return cmp.Or(s.dates.Load(), new(dates)).next(h, now)
+func (s *Service) latestDecision() *decision {
+	return cmp.Or(s.latest.Load(), &decision{facts: &facts{}})
 }
 
 // Load reads the settings that a command has set under an earlier manager.
@@ -164,10 +161,12 @@ func (s *Service) Status() cluster.AutoFailover {
 	}
 	healing := s.Members.Latest().Healing
 	auto.Decision, auto.Count = s.decision.Load(), healing.Count
-	if at := s.datesOf(&healing, time.Now()).rebuildAt(auto.AutoFailoverSettings, healing.Rebuild); !at.IsZero() {
-		auto.Rebuild = &cluster.Rebuild{At: at.UTC(), Running: rebuilding(s.Snapshot())}
-		if obstacle := s.obstacle.Load(); obstacle != nil && !auto.Rebuild.Running {
-			auto.Rebuild.Obstacle = *obstacle
+	f := facts{Settings: auto.AutoFailoverSettings, Healing: healing, Dates: s.latestDecision().Dates.next(&healing, time.Now())}
+	if at := f.rebuildAt(); !at.IsZero() {
+		run := s.Snapshot().Running
+		auto.Rebuild = &cluster.Rebuild{At: at.UTC(), Running: run != nil && run.Kind == rebalancer.Rebuild}
+		if !auto.Rebuild.Running {
+			auto.Rebuild.Obstacle = s.latestDecision().rebuildWaitsFor()
 		}
 	}
 	return auto
@@ -178,11 +177,11 @@ func (s *Service) Returns() (all []cluster.Return) {
 	if !addsBack(s.current()) {
 		return nil
 	}
-	statuses := *cmp.Or(s.statuses.Load(), new([]cluster.Return))
+	statuses := s.latestDecision().returns
 	for _, p := range s.Members.Latest().Healing.Returns {
 		next := cluster.Return{Node: p.Node}
-		if i := slices.IndexFunc(statuses, func(r cluster.Return) bool { return r.Node == p.Node }); i >= 0 {
-			next = statuses[i]
+		if i := slices.IndexFunc(statuses, func(r plannedReturn) bool { return r.Node == p.Node }); i >= 0 {
+			next = statuses[i].Return
 		}
 		all = append(all, next)
 	}
@@ -216,9 +215,18 @@ func (s *Service) Warning() string {
 // Incidents implements Cluster.Incidents.
 func (s *Service) Incidents() []cluster.Incident { return incidents(s.Members.Latest(), s.Returns()) }
 
-// automaticOrigin is the origin of automatic failovers and rebuilds.
-const automaticOrigin = catalog.AutomaticOrigin
-
-func rebuilding(now orchestrator.View) bool {
-	return now.Running != nil && now.Running.Origin.Who == automaticOrigin
+// Reconcile implements Cluster.Reconcile. Calls must not overlap.
+func (s *Service) Reconcile(
+	ctx context.Context, wanted []cluster.Node, status func(context.Context) (cluster.Status, error),
+) (result cluster.Reconciliation, err error) {
+	g := &goal{Wanted: wanted, Origin: cluster.OriginOf(ctx, "reconciliation", "to reach the wanted nodes")}
+	if g.Silent, err = s.Orchestrator.SilentNodes(ctx, wanted); err != nil {
+		return result, err
+	}
+	g.Now = time.Now()
+	g.Unannounced = len(s.Members.Latest().Moved) > 0
+	if g.Status, err = status(ctx); err != nil {
+		return result, err
+	}
+	return actors.Call[cluster.Reconciliation](ctx, s.Orchestrator.System.Whereis(Name), reconcileCall{ctx, g})
 }

@@ -1,4 +1,4 @@
-package autofailover
+package healing
 
 import (
 	"cmp"
@@ -12,13 +12,10 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/planner"
-	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
-	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// The functions in this file run outside the process's mailbox.
+// The functions in this file carry out an automatic failover, outside the process's mailbox.
 
 // attempt is a failover to check and, if the mode is "on", to carry out.
 type attempt struct {
@@ -39,7 +36,7 @@ func (a *attempt) request(p plan) catalog.Failover {
 		why = append(why, step.Text)
 	}
 	return catalog.Failover{Kind: catalog.AutomaticFailover, FailoverRequest: cluster.FailoverRequest{
-		Nodes: p.nodes, Who: automaticOrigin, Reason: strings.Join(why, "; "), RiskDurable: !*a.basis.Settings.KeepDurable,
+		Nodes: p.nodes, Who: catalog.AutomaticOrigin, Reason: strings.Join(why, "; "), RiskDurable: !*a.basis.Settings.KeepDurable,
 	}}
 }
 
@@ -124,7 +121,7 @@ func (s *Service) failOver(ctx context.Context, a *attempt) (p plan, err error) 
 
 // confirm takes a new snapshot, and checks an attempt against it.
 func (s *Service) confirm(ctx context.Context, a *attempt) (*facts, error) {
-	f, err := s.gatherFacts(ctx, time.Now())
+	f, err := s.gatherFacts(ctx, time.Now(), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -144,37 +141,4 @@ func (f *facts) confirms(a *attempt) error {
 		return errRecovered
 	}
 	return f.refusal(a.nodes)
-}
-
-// rebuild starts the next part of a rebuild, or ends the rebuild if no more replicas can be built.
-// It skips the copies and buckets that have failed.
-func (s *Service) rebuild(ctx context.Context, f *facts, failed failures) error {
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
-	defer cancel()
-	order, err := f.rebuildOrder(s.Members.All(), failed, func(docs []store.BucketDoc, order rebalancer.Order) error {
-		return s.Planner.CheckRebuildRoom(ctx, docs, order.Rebuild, order.Avoid)
-	})
-	if err != nil {
-		return err
-	}
-	if order.Rebuild == planner.NoRebuild {
-		return s.edit(ctx, func(h *catalog.Healing) {
-			if h.Rebuild != nil && *h.Rebuild == *f.Rebuild {
-				h.EndRebuild(f.At, f.rebuildResult())
-			}
-		})
-	}
-	now, err := s.gatherFacts(ctx, time.Now()) // an operator may have intervened meanwhile
-	if err != nil || !now.rebuildDue() {
-		return err
-	}
-	if err := now.rebuildObstacle(); err != nil {
-		return err
-	}
-	for _, doc := range named(now.Buckets, order.Buckets) {
-		if err := now.bucketObstacle(doc); err != nil {
-			return err
-		}
-	}
-	return s.Orchestrator.Start(ctx, s.Orchestrator.NewRun(), order)
 }

@@ -1,4 +1,4 @@
-package autofailover
+package healing
 
 import (
 	"slices"

@@ -1,4 +1,4 @@
-package autofailover
+package healing
 
 import (
 	"context"
@@ -18,16 +18,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// gatherFacts takes a snapshot of the cluster without querying any node. It leaves Witnesses and
-// BadDisk unset.
-func (s *Service) gatherFacts(ctx context.Context, now time.Time) (*facts, error) {
+// gatherFacts takes a snapshot of the cluster without querying any node. It leaves the fields unset
+// that only the process knows. g may be nil.
+func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*facts, error) {
 	doc, view := s.Members.Latest(), s.Snapshot()
 	f := &facts{
-		At: now, Settings: s.current(), Healing: doc.Healing,
+		At: now, Settings: s.current(), Healing: doc.Healing, Goal: g, Members: s.Members.All(),
 		Maintenance: s.Maintenance.On(), HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
-		State: view.State, Rebuilding: rebuilding(view),
-		Returning: view.Running != nil && (view.Running.Origin.Who == addBackOrigin || view.Running.Origin.Who == failbackOrigin),
-		Retrying:  view.Retry != nil, Dates: s.datesOf(&doc.Healing, now), Saved: doc.Saved,
+		State: view.State, Retrying: view.Retry != nil, Dates: s.latestDecision().Dates.next(&doc.Healing, now), Saved: doc.Saved,
+	}
+	if view.Running != nil {
+		f.Run = view.Running.Kind
 	}
 	var automatic []string
 	for _, m := range doc.Members {
@@ -51,8 +52,8 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time) (*facts, error
 		}
 	}
 	healthy := !slices.ContainsFunc(f.Nodes, func(n node) bool { return n.Problem != "" || !n.Connected || n.DiskFails || n.DiskWaits > 0 })
-	if f.Settings.Mode == cluster.AutoFailoverOff ||
-		healthy && len(automatic) == 0 && f.Rebuild == nil && len(f.Returns)+len(f.Failbacks) == 0 {
+	isWhole := healthy && len(automatic) == 0 && f.Rebuild == nil && len(f.Returns)+len(f.Failbacks) == 0
+	if g == nil && (isWhole || f.Settings.Mode == cluster.AutoFailoverOff) {
 		return f, nil
 	}
 	var err error
@@ -114,10 +115,12 @@ func (s *Service) ephemeral(ctx context.Context, docs []store.BucketDoc) (names 
 	return names, nil
 }
 
-// findDamage sets f.Conflicts, f.Losses and f.OutOfSync.
+// findDamage sets f.Conflicts, f.Losses, f.OutOfSync and f.Diverged.
 func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.View) error {
 	f.Losses = map[string][]cluster.PossibleLoss{}
+	f.Diverged = map[string]cluster.Divergence{}
 	for _, doc := range f.Buckets {
+		f.Diverged[doc.Name] = view.Repairs[doc.Name].Bucket.KeptChanges
 		for _, hold := range view.Repairs[doc.Name].Bucket.Held {
 			if kind := cluster.KindOfHold(hold); kind == cluster.HeldConflict || kind == cluster.HeldOrphaned {
 				f.Conflicts = lists.Union(f.Conflicts, []string{doc.Name})

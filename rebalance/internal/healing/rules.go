@@ -1,4 +1,4 @@
-package autofailover
+package healing
 
 import (
 	"errors"
@@ -9,6 +9,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -18,6 +19,9 @@ import (
 type facts struct {
 	At       time.Time
 	Settings cluster.AutoFailoverSettings
+	// Goal is nil unless Reconcile has been called for this snapshot.
+	Goal    *goal
+	Members []cluster.Node
 	// Nodes are the active members, and the failed-over members that a bucket is waiting for.
 	Nodes []node
 	// Away are the other members whose return is pending.
@@ -27,7 +31,7 @@ type facts struct {
 	// Unfinished are nodes whose automatic failover has begun in a bucket, but left some of its
 	// vbuckets as they were.
 	Unfinished []string
-	// Buckets is nil while the cluster is healthy and nothing is pending.
+	// Buckets is nil while the cluster is healthy, nothing is pending, and there is no goal.
 	Buckets []store.BucketDoc
 	// Ephemeral names the ephemeral buckets. It is only set while an engine has exited.
 	Ephemeral []string
@@ -36,21 +40,25 @@ type facts struct {
 	// is pending, or when a failover begins.
 	Conflicts []string
 	Losses    map[string][]cluster.PossibleLoss
-	// OutOfSync are the buckets with a replica that is not proved to be in sync. It is set with
-	// Conflicts.
+	// OutOfSync are the buckets with a replica that is not proved to be in sync, and Diverged has
+	// each bucket's diverged copies. They are set with Conflicts.
 	OutOfSync []string
+	Diverged  map[string]cluster.Divergence
 	catalog.Healing
+	history
 	Dates dates
 	Saved []cluster.SavedChanges
 
 	Maintenance bool
 	// Held is why a bucket is held, or nil.
 	Held error
-	// State is the orchestrator's state. Rebuilding means that the running rebalance is a rebuild,
-	// and Returning that it is a failback or follows an automatic add-back. Retrying means that a
-	// failed rebalance is waiting to be retried.
-	State                           cluster.State
-	Rebuilding, Returning, Retrying bool
+	// State is the orchestrator's state, and Run the kind of the running rebalance, if any.
+	State cluster.State
+	Run   rebalancer.Kind
+	// Retrying means that a failed rebalance is waiting to be retried.
+	Retrying bool
+	// Unsettled means that a failover is being checked, or that Healing is being stored.
+	Unsettled bool
 	// HalfIsEnough means that half of the nodes count as a majority, because etcd elects the leader
 	// and so breaks the tie.
 	HalfIsEnough bool
@@ -99,6 +107,21 @@ func (f *facts) names(which func(node) bool) (names []string) {
 		}
 	}
 	return lists.Union(names)
+}
+
+// member returns an active or a failed-over member.
+func (f *facts) member(name string) node {
+	all := slices.Concat(f.Nodes, f.Away)
+	if i := slices.IndexFunc(all, func(n node) bool { return n.Name == name }); i >= 0 {
+		return all[i]
+	}
+	return node{}
+}
+
+// addedBackNodes returns the nodes that were added back automatically, but not rebalanced in yet.
+// They still count towards max_nodes.
+func (f *facts) addedBackNodes() []string {
+	return lists.Exclude(f.names(func(n node) bool { return f.Expects(n.Name) }), f.FailedOver...)
 }
 
 // suspects returns the suspect nodes that count against the majority. Failed-over nodes are
@@ -161,7 +184,7 @@ func (f *facts) whyBusy() error {
 		return refuse(cluster.RefusedBusy, "another failover is running")
 	case f.State == cluster.ChangingMembers:
 		return refuse(cluster.RefusedBusy, "the members are being changed")
-	case (f.State == cluster.Rebalancing || f.State == cluster.Paused) && !f.Rebuilding && !f.Returning && !*f.Settings.StopRebalance:
+	case (f.State == cluster.Rebalancing || f.State == cluster.Paused) && !f.Run.Automatic() && !*f.Settings.StopRebalance:
 		return refuse(cluster.RefusedBusy, "a rebalance is running, and stop_rebalance is off")
 	}
 	return nil

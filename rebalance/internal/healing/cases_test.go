@@ -1,4 +1,4 @@
-package autofailover
+package healing
 
 import (
 	"cmp"
@@ -32,6 +32,9 @@ import (
 // test/sim/faults has the same with engines.
 func TestCases(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
+		if filepath.Ext(path) == ".txt" { // for TestDecisions
+			return
+		}
 		if filepath.Base(path) != "cases" {
 			long.Only(t) // hours pass in these files
 		}
@@ -64,7 +67,7 @@ var origin = time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 type fakeCluster struct {
 	t *testing.T
 	facts
-	members []cluster.Node
+	memory  *memory
 	machine machine
 	// pending are problems that the manager has not noticed yet, and flapping has the nodes that
 	// come and go, with their period.
@@ -80,12 +83,11 @@ type fakeCluster struct {
 	// room for a rebuild.
 	broken, tight string
 	// blocked are the copies that nodes refuse to build.
-	blocked  []planner.Copy
-	schedule schedule
+	blocked []planner.Copy
 	// saving is how long the saving of diverged changes takes, and unsaved that it fails. moving is
 	// how long the rebalance after it takes, and moves how it ends. until is when the current one
 	// of the two is over.
-	returns        returnMachine
+	returns        []cluster.Return
 	saving, moving time.Duration
 	unsaved        bool
 	moves          cluster.Outcome
@@ -104,7 +106,7 @@ func play(t *testing.T, d *datadriven.TestData, mode cluster.AutoFailoverMode) [
 		d.MaybeScanArgs(t, key, &usual)
 		return usual
 	}
-	fc := &fakeCluster{t: t, pending: map[string]health.Node{}, flapping: map[string]int{}, rebuilds: cluster.Complete}
+	fc := &fakeCluster{t: t, memory: newMemory(), pending: map[string]health.Node{}, flapping: map[string]int{}, rebuilds: cluster.Complete}
 	fc.facts = facts{At: origin, State: cluster.Idle, HalfIsEnough: !d.HasArg("file"), Frozen: 5 * time.Second}
 	fc.Settings = settings.MergeAutoFailover(cluster.AutoFailoverSettings{
 		Mode: mode, After: cluster.Seconds(number("after", 30)),
@@ -119,9 +121,9 @@ func play(t *testing.T, d *datadriven.TestData, mode cluster.AutoFailoverMode) [
 	for i := range number("nodes", 5) {
 		fc.join(fmt.Sprint("n", i+1), fmt.Sprint(i%number("groups", 100)))
 	}
-	fc.create("a", number("replicas", 1), fc.members[:len(fc.members)-number("spare", 0)])
+	fc.create("a", number("replicas", 1), fc.Members[:len(fc.Members)-number("spare", 0)])
 	if d.HasArg("b") {
-		fc.create("b", number("b", 0), fc.members[:len(fc.members)-number("b-spare", 0)])
+		fc.create("b", number("b", 0), fc.Members[:len(fc.Members)-number("b-spare", 0)])
 	}
 	fc.placed = slices.Clone(fc.Buckets)
 	script := strings.Split(strings.TrimSpace(d.Input), "\n")
@@ -148,7 +150,7 @@ func (fc *fakeCluster) sayf(format string, args ...any) {
 }
 
 func (fc *fakeCluster) join(name, group string) {
-	fc.members = append(fc.members, cluster.Node{Name: name, Group: group})
+	fc.Members = append(fc.Members, cluster.Node{Name: name, Group: group})
 	fc.Nodes = append(fc.Nodes, node{Node: health.Node{Name: name, State: cluster.NodeUp}, HasAgent: true, Connected: true})
 }
 
@@ -176,7 +178,7 @@ func (fc *fakeCluster) happen(words []string) {
 		fc.Held = errors.New("the bucket is held")
 	case "manager":
 		if fc.asleep = what == "frozen" || what == "dead"; what == "new" {
-			fc.machine, fc.returns = machine{}, returnMachine{}
+			fc.machine, fc.memory, fc.Run = machine{}, newMemory(), ""
 		}
 	case "state":
 		fc.State = cluster.State(strings.Join(words[1:], " "))
@@ -195,7 +197,7 @@ func (fc *fakeCluster) happen(words []string) {
 	case "rebalanced":
 		fc.Rebuild = nil
 		rebalanceEnded(&fc.Healing, &cluster.Report{Outcome: cluster.Outcome(what), Ended: fc.At},
-			len(fc.names(node.up)) == len(fc.Nodes), false)
+			nil, len(fc.names(node.up)) == len(fc.Nodes))
 		fc.sayf("the count is %d", fc.Count)
 	case "blocked": // a node, and vbuckets of the bucket a
 		fc.blocked = slices.DeleteFunc(fc.blocked, func(c planner.Copy) bool { return c.Node == words[1] })
@@ -219,9 +221,11 @@ func (fc *fakeCluster) happen(words []string) {
 	case "command": // about a node
 		fc.EndReturn(what)
 	case "rebuilding":
-		fc.Rebuilding, fc.State = what == "on", map[string]cluster.State{"on": cluster.Rebalancing, "off": cluster.Idle}[what]
+		fc.Run, fc.State = rebalancer.Rebuild, cluster.Rebalancing
 	case "conflict":
 		fc.Conflicts = map[string][]string{"on": {"a"}}[what]
+	case "diverged":
+		fc.Diverged = map[string]cluster.Divergence{"a": {{Node: what}}}
 	case "loss":
 		fc.Losses = map[string][]cluster.PossibleLoss{"a": {{Since: cluster.Unwatched, Found: fc.At}}}
 	case "recent-loss":
@@ -326,10 +330,7 @@ func (fc *fakeCluster) poll() {
 	if why := fc.snapshot().refusalOver(); why != "" {
 		endRefusal(&fc.Healing, fc.At, why)
 	}
-	fc.bringBack()
-	if fc.rebuildDue() && fc.returns.holdsRebuild(fc.snapshot()) == nil {
-		fc.rebuild()
-	}
+	fc.heal()
 }
 
 func (fc *fakeCluster) waiting(d *cluster.AutoFailoverDecision) string {
@@ -339,59 +340,86 @@ func (fc *fakeCluster) waiting(d *cluster.AutoFailoverDecision) string {
 	return "; waiting: " + strings.Join(d.Waiting, " ")
 }
 
-// bringBack simulates how the process and the orchestrator add nodes back.
-func (fc *fakeCluster) bringBack() {
-	fc.returns.observe(fc.snapshot())
-	for _, next := range fc.returns.statuses {
+// heal simulates how the process takes steps.
+func (fc *fakeCluster) heal() {
+	f := fc.snapshot()
+	fc.memory.observe(f)
+	d := decide(f, fc.memory)
+	fc.returns = nil
+	for _, next := range d.returns {
+		fc.returns = append(fc.returns, next.Return)
 		if next.Obstacle != fc.waits[next.Node] && next.Obstacle != "" {
 			fc.sayf("%s stays out: %s", next.Node, next.Obstacle)
 		}
 		fc.waits[next.Node] = next.Obstacle
 	}
-	if fc.returns.start(fc.snapshot()) != "" {
-		fc.State, fc.Rebuilding, fc.until = cluster.ChangingMembers, false, fc.At.Add(fc.saving)
+	if why := d.rebuildWaitsFor(); why != "" && d.step == nil && why != fc.obstacle {
+		fc.obstacle = why
+		fc.sayf("no rebuild: %s", why)
 	}
-	nodes := fc.returns.running
 	switch {
-	case fc.returns.shouldAbandon(fc.snapshot()):
-		fc.sayf("%s gives way", nodes[0])
-		fc.State = cluster.Idle
-		fc.returns.handleAttempt(errPreempted, fc.At)
-	case nodes == nil || fc.At.Before(fc.until):
-	case fc.returns.preparing && fc.unsaved:
-		fc.sayf("the changes of %s are not saved", nodes[0])
-		fc.State = cluster.Idle
-		fc.returns.handleAttempt(errors.New("no room"), fc.At)
-		recordFailedReturn(&fc.Healing, nodes[:1], fc.At, errors.New("no room"))
-	case fc.returns.preparing:
-		if i := slices.IndexFunc(fc.Away, func(n node) bool { return n.Name == nodes[0] }); i >= 0 {
-			fc.Nodes, fc.Away = append(fc.Nodes, fc.Away[i]), slices.Delete(fc.Away, i, i+1)
+	case d.step == nil:
+	case d.step.kind == rebuildStep:
+		fc.rebuild(d.step)
+	default:
+		fc.memory.running[returnStep] = d.step
+		fc.State, fc.Run = cluster.ChangingMembers, ""
+		fc.until = fc.At.Add(fc.saving)
+	}
+	if s := fc.memory.running[returnStep]; s != nil {
+		fc.bringBack(s, d.abandonsReturn())
+	}
+}
+
+func (fc *fakeCluster) end(s *step, report *cluster.Report, err error) {
+	if report != nil && report.Outcome != cluster.Complete {
+		err = resultOf(report)
+	}
+	fc.State, fc.Run = cluster.Idle, ""
+	fc.memory.handleEnd(s, err, report != nil, fc.At)
+	if !errors.Is(err, errPreempted) {
+		recordEnd(&fc.Healing, s, report, fc.memory.failures[s.subject()], fc.At)
+	}
+}
+
+func (fc *fakeCluster) bringBack(s *step, isAbandoned bool) {
+	switch name, preparing := s.nodes[0], fc.Run != rebalancer.Return; {
+	case preparing && isAbandoned:
+		fc.sayf("%s gives way", name)
+		fc.end(s, nil, errPreempted)
+	case fc.At.Before(fc.until):
+	case preparing && fc.unsaved:
+		fc.sayf("the changes of %s are not saved", name)
+		fc.end(s, nil, errors.New("no room"))
+	case preparing:
+		if i := slices.IndexFunc(fc.Away, func(n node) bool { return n.Name == name }); i >= 0 {
+			fc.Nodes = append(fc.Nodes, fc.Away[i])
+			fc.Away = slices.Delete(fc.Away, i, i+1)
 			doc := &catalog.ClusterDocument{Healing: fc.Healing}
-			recordAddBack(doc, nodes[0], fc.returns.nodes[nodes[0]].healthySince, fc.At.Add(-fc.saving), fc.At)
+			recordAddBack(doc, name, s.basis.HealthySince[name], s.basis.At, fc.At)
 			fc.Healing = doc.Healing
-			fc.sayf("add back %s", nodes[0])
+			fc.sayf("add back %s", name)
 		}
-		fc.sayf("rebalance of %s for %s", strings.Join(fc.returns.buckets, " "), strings.Join(nodes, " "))
-		fc.State, fc.Returning, fc.until = cluster.Rebalancing, true, fc.At.Add(fc.moving)
-		fc.returns.handleAttempt(nil, fc.At)
+		fc.sayf("rebalance of %s for %s", strings.Join(s.order.Buckets, " "), strings.Join(s.nodes, " "))
+		fc.State, fc.Run = cluster.Rebalancing, rebalancer.Return
+		fc.until = fc.At.Add(fc.moving)
 	default:
 		fc.endReturn(fc.moves, errors.New("no luck"))
 	}
 }
 
 func (fc *fakeCluster) endReturn(outcome cluster.Outcome, err error) {
+	s := fc.memory.running[returnStep]
 	report := &cluster.Report{ID: "r", Outcome: outcome, Ended: fc.At, Err: err}
-	fc.breakIfAsked(report, fc.returns.buckets)
+	fc.breakIfAsked(report, s.order.Buckets)
 	fc.Buckets = slices.Clone(fc.Buckets)
 	for i, doc := range fc.Buckets {
-		if report.Outcome == cluster.Complete && slices.Contains(fc.returns.buckets, doc.Name) {
+		if report.Outcome == cluster.Complete && slices.Contains(s.order.Buckets, doc.Name) {
 			fc.Buckets[i].Map = vbmap.Failover(fc.placed[i].Map, fc.snapshot().FailedOver...)
 			report.Buckets = append(report.Buckets, cluster.BucketReport{Name: doc.Name})
 		}
 	}
-	fc.State, fc.Returning = cluster.Idle, false
-	returnEnded(&fc.Healing, &fc.returns.basis, report, fc.returns.handleRebalanceEnd(report),
-		fc.returns.left, len(fc.returns.buckets) == len(fc.Buckets))
+	fc.end(s, report, nil)
 	fc.sayf("rebalance: %s; the count is %d", report.Outcome, fc.Count)
 }
 
@@ -413,7 +441,7 @@ func (fc *fakeCluster) try(a *attempt) {
 			fc.machine.checking = false
 			return
 		}
-		if err == nil && fc.Returning {
+		if err == nil && fc.Run == rebalancer.Return {
 			fc.endReturn(cluster.Stopped, &cluster.StoppedByFailover{})
 		}
 		if err == nil {
@@ -464,36 +492,29 @@ func (fc *fakeCluster) failOver(nodes []string, leaving func(bucket string) []st
 	}
 }
 
-func (fc *fakeCluster) rebuild() {
-	order, err := fc.snapshot().rebuildOrder(fc.members, fc.schedule.failed, func(docs []store.BucketDoc, _ rebalancer.Order) error {
+func (fc *fakeCluster) rebuild(s *step) {
+	order := s.order
+	var err error
+	order.Buckets, err = withRoom(named(fc.Buckets, order.Buckets), func(docs []store.BucketDoc) error {
 		if slices.Contains(namesOf(docs), fc.tight) {
 			return errors.New("no room for " + fc.tight)
 		}
 		return nil
 	})
-	switch err = cmp.Or(fc.snapshot().rebuildObstacle(), err); {
-	case errors.Is(err, errOnlyFailedLeft):
-		fc.sayf("%v", err)
-		retryLater(&fc.Healing, fc.At, fc.schedule.handleExhausted())
-		return
-	case err != nil:
-		if err.Error() != fc.obstacle {
-			fc.obstacle = err.Error()
-			fc.sayf("no rebuild: %s", err)
-		}
-		return
-	case order.Rebuild == planner.NoRebuild:
-		fc.sayf("%s; the count is %d", fc.snapshot().rebuildResult(), fc.Count)
-		fc.EndRebuild(fc.At, fc.snapshot().rebuildResult())
+	if order.Buckets == nil {
+		fc.sayf("%s; the count is %d", s.basis.rebuildResult(), fc.Count)
+	}
+	if order.Buckets == nil || err != nil {
+		fc.end(s, nil, err)
 		return
 	}
-	report := &cluster.Report{ID: "r", Who: automaticOrigin, Outcome: fc.rebuilds, Ended: fc.At, Err: errors.New("no luck")}
+	report := &cluster.Report{ID: "r", Outcome: fc.rebuilds, Ended: fc.At, Err: errors.New("no luck")}
 	fc.breakIfAsked(report, order.Buckets)
 	for i, doc := range fc.Buckets {
 		if !slices.Contains(order.Buckets, doc.Name) {
 			continue
 		}
-		filled := planner.Fill(doc, fc.members, order.Rebuild, order.Avoid)
+		filled := planner.Fill(doc, fc.Members, order.Rebuild, order.Avoid)
 		for _, c := range fc.blocked {
 			if c.Bucket == doc.Name && filled[c.VB].Contains(c.Node) && !doc.Map[c.VB].Contains(c.Node) {
 				report.Outcome = cluster.Failed
@@ -509,18 +530,18 @@ func (fc *fakeCluster) rebuild() {
 	}
 	purpose := []string{planner.RebuildDurable: "durable writes", planner.RebuildAll: "the rest"}[order.Rebuild]
 	fc.sayf("rebuild of %s for %s: %s", strings.Join(order.Buckets, " "), purpose, report.Outcome)
-	rebalanceEnded(&fc.Healing, report, true, fc.schedule.handleRebalanceEnd(report, len(fc.Buckets)))
+	fc.end(s, report, nil)
 }
 
 // printIncidents adds the incidents to the output.
 func (fc *fakeCluster) printIncidents() {
 	doc := &catalog.ClusterDocument{Healing: fc.Healing}
-	for _, m := range fc.members {
+	for _, m := range fc.Members {
 		if slices.ContainsFunc(fc.Away, func(n node) bool { return n.Name == m.Name }) {
 			doc.Members = append(doc.Members, cluster.Member{Node: m, Membership: cluster.FailedOver})
 		}
 	}
-	for _, incident := range incidents(doc, fc.returns.statuses) {
+	for _, incident := range incidents(doc, fc.returns) {
 		for _, step := range incident.Steps {
 			fc.output = append(fc.output, fmt.Sprintf("| %s %s", step.At.Format("04:05"), step.Text))
 		}

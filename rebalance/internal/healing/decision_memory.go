@@ -1,0 +1,242 @@
+package healing
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+)
+
+// memory has what a snapshot doesn't show. It isn't stored: a new manager restarts the delays,
+// retries most steps at once, and may ask for consent where its predecessor knew that none was
+// needed.
+type memory struct {
+	last     facts
+	running  map[kind]*step
+	failures map[subject]failure
+	// situation summarises the members and the goal. When it changes, the failures of steps towards
+	// the goal no longer predict the result of a new attempt.
+	situation string
+}
+
+func newMemory() *memory { return &memory{running: map[kind]*step{}, failures: map[subject]failure{}} }
+
+// subject identifies the attempts that share a backoff.
+type subject struct {
+	kind kind
+	id   string
+}
+
+func (s *step) subject() subject {
+	if s.kind.isAutomatic() {
+		return subject{s.kind, cmp.Or(s.nodes...)}
+	}
+	return subject{s.kind, fmt.Sprint(s.nodes, s.order.Remove, s.save)}
+}
+
+// failure is the state of a backoff. After a failure, a step goes on at once without the copies or
+// buckets that have failed. When nothing else is left and the backoff is over, the next round tries
+// them again.
+type failure struct {
+	cause error
+	// rounds counts the consecutive rounds with a failure.
+	rounds int
+	retry  time.Time
+	round
+}
+
+// round has what has failed since the last complete attempt began.
+type round struct {
+	copies    []planner.Copy
+	buckets   []string
+	isCounted bool
+}
+
+// maxFailed is how many copies may fail before a rebuild skips whole buckets. That many failures
+// suggest a common cause.
+const maxFailed = 16
+
+// backoff returns the delay after some failed rounds. Steps are retried until they succeed. A
+// rebalance is expensive and leaves a report, so its backoff grows to about 8 min.
+func (k kind) backoff(rounds int) time.Duration {
+	switch {
+	case k.isAutomatic():
+		return doubled(30*time.Second, rounds-1, 8*time.Minute)
+	case k == rebalanceStep:
+		return doubled(2*time.Second, rounds-1, 8*time.Minute)
+	}
+	return doubled(2*time.Second, rounds-1, 32*time.Second)
+}
+
+func doubled(delay time.Duration, times int, limit time.Duration) time.Duration {
+	for range times {
+		delay = min(2*delay, limit)
+	}
+	return delay
+}
+
+// nextAttempt returns a step without what has failed, or else the complete step. build returns nil
+// if nothing is left to do.
+func (m *memory) nextAttempt(of subject, build func(failed round) *step) *step {
+	if failed := m.failures[of].round; len(failed.copies)+len(failed.buckets) > 0 {
+		if s := build(failed); s != nil {
+			s.skipsFailed = true
+			return s
+		}
+	}
+	return build(round{})
+}
+
+func (m *memory) retryAt(s *step) time.Time {
+	if s.skipsFailed {
+		return time.Time{}
+	}
+	return m.failures[s.subject()].retry
+}
+
+// handleEnd records how a step has ended. hasRun means that err is the result of its rebalance.
+func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
+	delete(m.running, s.kind)
+	if err == nil && !s.skipsFailed {
+		delete(m.failures, s.subject())
+	}
+	if err == nil || errors.Is(err, errPreempted) {
+		return
+	}
+	last := m.failures[s.subject()]
+	last.cause = err
+	if !s.skipsFailed {
+		last.round = round{}
+	}
+	switch copies, bucket := failedCopies(err), failedBucket(err); {
+	case s.kind == rebuildStep && len(copies) > 0 && len(last.copies) < maxFailed:
+		last.copies = append(last.copies, copies...)
+	case slices.Contains(s.order.Buckets, bucket):
+		last.buckets = append(last.buckets, bucket)
+	default:
+		last.buckets = append(last.buckets, s.order.Buckets...)
+	}
+	switch {
+	case s.kind == rebuildStep && !hasRun: // checking for room is cheap, and durable writes may be waiting
+		last.retry = latest(last.retry, now.Add(maxCheckInterval))
+	case !last.isCounted:
+		last.isCounted = true
+		last.rounds++
+		fallthrough
+	default:
+		last.retry = now.Add(s.kind.backoff(last.rounds))
+	}
+	m.failures[s.subject()] = last
+}
+
+// errPreempted ends a step without counting as a failure: something more urgent has come up, or an
+// operator has intervened.
+var errPreempted = errors.New("the step was preempted")
+
+// resultOf returns the error of a rebalance, or [errPreempted] if it has only ended to make way for
+// something else: the next manager, a failover, a more urgent step, an operator's command, or the
+// admission of a restarted node that other buckets were waiting for.
+func resultOf(r *cluster.Report) error {
+	restarted, ok := errors.AsType[*cluster.NodeRestartedError](r.Err)
+	if r.Outcome == cluster.Interrupted || errors.As(r.Err, new(*cluster.StoppedByFailover)) ||
+		errors.Is(r.Err, orchestrator.ErrYielded) || ok && slices.Contains(r.Nodes.Failed, restarted.Node) {
+		return errPreempted
+	}
+	return r.Err
+}
+
+// failedBucket returns the bucket in which err occurred, or "" if the failure would affect other
+// buckets too.
+func failedBucket(err error) string {
+	if short, ok := errors.AsType[*cluster.NoRoomError](err); ok {
+		return short.Short[0].Bucket
+	}
+	if down, ok := errors.AsType[*cluster.NodeDownError](err); ok && down.Problem != cluster.NodeFull {
+		return ""
+	}
+	if failed, ok := errors.AsType[*cluster.RebalanceError](err); ok {
+		return failed.Bucket
+	}
+	if failed, ok := errors.AsType[*bucketError](err); ok {
+		return failed.bucket
+	}
+	return ""
+}
+
+// failedCopies returns the new copies that a rebuild has failed to build, unless a
+// whole node is to blame.
+func failedCopies(err error) (copies []planner.Copy) {
+	if kept, ok := errors.AsType[*cluster.DivergedCopies](err); ok {
+		for _, c := range kept.Copies {
+			copies = append(copies, planner.Copy{Bucket: kept.Bucket, VB: c.VB, Node: c.Node})
+		}
+		return copies
+	}
+	bucket, inBucket := errors.AsType[*cluster.RebalanceError](err)
+	move, inMove := errors.AsType[*cluster.MoveError](err)
+	if !inBucket || !inMove || errors.As(err, new(*cluster.NodeDownError)) {
+		return nil
+	}
+	failed := planner.Copy{Bucket: bucket.Bucket, VB: move.VB, Node: move.To}
+	if on, named := errors.AsType[*cluster.NodeError](move); named && on.Node != move.From { // a move may build several copies
+		failed.Node = on.Node
+	}
+	return []planner.Copy{failed}
+}
+
+// hasFailed reports whether a step of the given kind has failed with an error that matches.
+func (m *memory) hasFailed(k kind, matches func(error) bool) bool {
+	for of, last := range m.failures {
+		if of.kind == k && matches(last.cause) {
+			return true
+		}
+	}
+	return false
+}
+
+// observe adds the history to the next snapshot, and forgets outdated failures. It returns the
+// nodes that have gone down again while waiting for a failback.
+func (m *memory) observe(f *facts) (crashed []string) {
+	isSameReturn := func(name string) bool { return f.Return(name).Since.Equal(m.last.Return(name).Since) }
+	f.history = m.last.history
+	f.HealthySince = map[string]time.Time{}
+	for _, n := range slices.Concat(f.Nodes, f.Away) {
+		awaitsFailback := slices.Contains(f.FailbackNodes(), n.Name)
+		switch since, wasHealthy := m.last.HealthySince[n.Name]; {
+		case !addsBack(f.Settings), !awaitsFailback && !f.Expects(n.Name):
+		case n.isHealthy() && wasHealthy && isSameReturn(n.Name) && f.At.Sub(m.last.At) <= suspendGap:
+			f.HealthySince[n.Name] = since
+		case n.isHealthy():
+			f.HealthySince[n.Name] = f.At
+		case awaitsFailback && wasHealthy && n.isSuspect():
+			crashed = append(crashed, n.Name)
+		}
+	}
+	before := m.situation
+	if f.Goal != nil {
+		f.observeCopies()
+		m.situation = f.Goal.situation()
+	}
+	maps.DeleteFunc(m.failures, func(of subject, _ failure) bool {
+		switch {
+		case of.kind == returnStep:
+			return !isSameReturn(of.id)
+		case of.kind == failbackStep:
+			return len(f.Failbacks) == 0
+		case of.kind == rebuildStep && f.Rebuild != nil:
+			return false
+		}
+		return m.situation != before || f.Goal != nil && f.Goal.isReached()
+	})
+	if r := f.Rebuild; r != nil && (m.last.Rebuild == nil || r.Failures == 0 && !r.Since.Equal(m.last.Rebuild.Since)) {
+		m.failures[subject{kind: rebuildStep}] = failure{rounds: r.Failures}
+	}
+	m.last = *f
+	return crashed
+}

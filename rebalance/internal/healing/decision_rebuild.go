@@ -1,0 +1,131 @@
+package healing
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// rebuildYields is how long a rebuild that is due waits for a node that is about to be added back.
+// That node only has to catch up, whereas a rebuild copies whole vbuckets.
+const rebuildYields = time.Minute
+
+// rebuildAt returns when the pending rebuild is due, or zero if there is none.
+func (f *facts) rebuildAt() time.Time {
+	switch {
+	case f.Rebuild == nil || f.Settings.Mode != cluster.AutoFailoverOn || f.Settings.RebuildAfter == cluster.Never:
+		return time.Time{}
+	case f.Rebuild.Failures > 0:
+		return f.Dates.of(f.Rebuild.Since).Add(rebuildStep.backoff(f.Rebuild.Failures))
+	}
+	return f.Dates.of(f.Rebuild.Since).Add(f.Settings.RebuildAfter.Duration())
+}
+
+// wantsRebuild reports whether missing replicas should be built on the buckets' remaining nodes.
+// After an automatic failover, the settings say when. A goal asks for it after any other failover
+// too, unless the status can't tell yet whether a rebalance will do it.
+func (d *decision) wantsRebuild() bool {
+	switch at := d.rebuildAt(); {
+	case d.Run == rebalancer.Rebuild, d.Settings.Mode == cluster.AutoFailoverOn && d.Settings.RebuildAfter == cluster.Never:
+		return false
+	case !at.IsZero(): // after a failure under this manager, the memory has the backoff
+		return !d.At.Before(at) || d.memory.failures[subject{kind: rebuildStep}].cause != nil
+	}
+	return d.pursuesGoal() && !slices.ContainsFunc(d.Goal.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Planning })
+}
+
+// offerRebuild offers the next part of the rebuild. If no more replicas can be built, it offers a
+// step without an order, which ends the pending rebuild.
+func (d *decision) offerRebuild() {
+	if !d.wantsRebuild() {
+		return
+	}
+	free, blocked := unobstructed(d.Buckets, d.rebuildObstacle)
+	s := d.memory.nextAttempt(subject{kind: rebuildStep}, func(failed round) *step {
+		return d.rebuildOf(except(free, failed.buckets), failed.copies)
+	})
+	for _, doc := range d.Buckets {
+		switch {
+		case len(d.incompleteFailovers(doc)) == 0 && !canFill(doc):
+		case !slices.Contains(namesOf(free), doc.Name):
+			d.waits[doc.Name] = d.rebuildObstacle(doc)
+		case s != nil:
+			d.waits[doc.Name] = d.memory.failures[s.subject()].cause
+		default:
+			d.waits[doc.Name] = fmt.Errorf("the missing replicas can only go to nodes that are full or have a failing disk: %s",
+				strings.Join(d.fullNodes(doc), ", "))
+		}
+	}
+	if s != nil {
+		d.offer(s)
+	} else if d.Rebuild != nil && blocked == nil && len(d.waits) == 0 {
+		d.offer(&step{kind: rebuildStep, skipsFailed: true})
+	}
+}
+
+// canFill reports whether a bucket has enough nodes for one of its missing replicas.
+func canFill(doc store.BucketDoc) bool {
+	nodes := len(lists.Union(doc.Servers, doc.Map.Nodes()))
+	return slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return len(c.Members()) > 0 && len(c.Members()) < min(len(c), nodes) })
+}
+
+func (f *facts) fullNodes(doc store.BucketDoc) []string {
+	return f.names(func(n node) bool { return n.IsFullFor(doc.Name) || n.Problem == cluster.NodeDiskFailing })
+}
+
+// rebuildOf returns the most urgent part of the rebuild of docs, or nil.
+func (f *facts) rebuildOf(docs []store.BucketDoc, failed []planner.Copy) *step {
+	order := rebalancer.Rebuild.Order("to rebuild the replicas", nil)
+	order.Avoid = planner.Avoid{Nodes: map[string][]string{}, Copies: failed, Leaving: f.Leaving.Emptying()}
+	if f.Rebuild == nil {
+		order.Who = f.Goal.Origin.Who
+		order.Avoid.Leaving = f.Goal.names(func(m member) bool { return !m.isWanted })
+	}
+	for _, doc := range docs {
+		order.Avoid.Nodes[doc.Name] = f.fullNodes(doc)
+	}
+	docs = slices.DeleteFunc(docs, func(doc store.BucketDoc) bool { return !canFill(doc) })
+	order.Rebuild, order.Buckets = planner.NextRebuild(docs, f.Members, order.Avoid)
+	if order.Buckets == nil {
+		return nil
+	}
+	return &step{kind: rebuildStep, order: order}
+}
+
+// rebuildObstacle returns why a bucket's rebuild has to wait, or nil.
+func (d *decision) rebuildObstacle(doc store.BucketDoc) error {
+	limit := cmp.Or(d.rebuildAt(), d.At).Add(rebuildYields)
+	for _, r := range d.returns {
+		switch {
+		case r.step == nil || !slices.Contains(r.step.order.Returning[doc.Name], r.Node):
+		case d.member(r.Node).Loading && (d.Rebuild == nil || d.At.After(limit)): // a warm-up may take hours
+		case r.Running, r.Obstacle == "" && !r.At.After(limit):
+			return fmt.Errorf("%s is back, and adding it back is faster than rebuilding its replicas", r.Node)
+		}
+	}
+	err := cmp.Or(d.obstacle(&step{kind: rebuildStep}), d.bucketObstacle(doc))
+	if err == nil && d.Rebuild == nil && d.Goal.needsRepair(doc) {
+		return errors.New("it has to be repaired first")
+	}
+	return err
+}
+
+// rebuildWaitsFor returns why the pending rebuild hasn't started although it is due, or "".
+func (d *decision) rebuildWaitsFor() string {
+	for _, doc := range d.Buckets {
+		if err := d.waits[doc.Name]; err != nil && d.Rebuild != nil && !d.At.Before(d.rebuildAt()) {
+			return err.Error()
+		}
+	}
+	return ""
+}

@@ -1,0 +1,187 @@
+package healing
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// A node gets its vbuckets back by a return if it was failed over automatically, and by a failback
+// if its engine restarted before that, so that the janitor has promoted replicas.
+
+// addsBack reports whether nodes are added back automatically.
+func addsBack(s cluster.AutoFailoverSettings) bool {
+	return s.Mode == cluster.AutoFailoverOn && s.AddBackAfter > 0
+}
+
+// isHealthy reports whether a node is fit to take data: it is neither down, full nor flapping. A
+// lack of memory doesn't count, because it only affects the bucket that has run out.
+func (n node) isHealthy() bool {
+	return n.up() && n.Connected && (n.Problem == "" || n.Problem == cluster.NodeFull && n.FullBuckets != "")
+}
+
+// fitAt returns when a node will have been healthy for long enough, or zero if it is unhealthy. The
+// delay doubles with each earlier failover or crash.
+func (f *facts) fitAt(name string, earlier int) time.Time {
+	if since, isHealthy := f.HealthySince[name]; isHealthy {
+		return since.Add(doubled(f.Settings.AddBackAfter.Duration(), earlier, 24*time.Hour))
+	}
+	return time.Time{}
+}
+
+// plannedReturn is the status of a pending return, and its running or next step, if any.
+type plannedReturn struct {
+	cluster.Return
+	step *step
+}
+
+// planReturns sets d.returns. It comes first, because other steps leave work to the returns.
+func (d *decision) planReturns() {
+	for _, p := range d.Returns {
+		if s := d.memory.running[returnStep]; s != nil && slices.Contains(s.nodes, p.Node) {
+			d.returns = append(d.returns, plannedReturn{cluster.Return{Node: p.Node, Running: true}, s})
+		} else if addsBack(d.Settings) {
+			d.returns = append(d.returns, d.planReturn(p))
+		}
+	}
+}
+
+func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
+	r := plannedReturn{Return: cluster.Return{Node: p.Node, At: d.fitAt(p.Node, p.Earlier)}}
+	pending := except(d.Buckets, p.Without)
+	_, damage := unobstructed(pending, func(doc store.BucketDoc) error { return d.damageIn(p, doc) })
+	_, err := unobstructed(pending, func(doc store.BucketDoc) error { return d.rejoinObstacle(p, doc) })
+	switch n := d.member(p.Node); {
+	case damage != nil:
+		r.Manual = true
+		err = damage
+	case n.State != cluster.NodeUp:
+		err = nil
+	case !n.isHealthy():
+		err = errors.New(cmp.Or(n.Reason, "its agent does not answer"))
+	case err == nil:
+		r.step = d.memory.nextAttempt(subject{returnStep, p.Node}, func(failed round) *step { return d.returnOf(p, failed.buckets) })
+		r.At = latest(r.At, d.memory.retryAt(r.step))
+		err = d.obstacle(r.step)
+		if !r.step.skipsFailed {
+			err = cmp.Or(err, d.memory.failures[r.step.subject()].cause)
+		}
+	}
+	if err != nil {
+		r.Obstacle = err.Error()
+	}
+	return r
+}
+
+// returnOf returns the next step of a return, or nil if only failed buckets are left. Buckets that
+// have waited for the node come last: they only need a rebalance if replicas were promoted when the
+// node restarted.
+func (f *facts) returnOf(p catalog.PendingReturn, failed []string) *step {
+	free, _ := unobstructed(except(f.Buckets, failed), func(doc store.BucketDoc) error { return f.rejoinObstacle(p, doc) })
+	buckets := namesOf(except(free, p.Without))
+	if buckets == nil && failed != nil {
+		return nil
+	}
+	for _, doc := range named(free, p.Without) {
+		if catalog.Needs(doc, p.Node) {
+			buckets = append(buckets, doc.Name)
+		}
+	}
+	// Include the other nodes that have been added back, or the rebalance would be refused because
+	// of their diverged copies.
+	nodes := lists.Union([]string{p.Node}, lists.Intersect(f.addedBackNodes(), f.names(node.isHealthy)))
+	interrupts := !p.AwaitsRebuild && f.lacksReplicas(buckets)
+	return &step{kind: returnStep, nodes: nodes, order: f.returnOrder(nodes, buckets), interrupts: interrupts}
+}
+
+// offerReturns offers the returns that are due, and either restore replicas or only the placement.
+func (d *decision) offerReturns(restoreReplicas bool) {
+	for i, r := range d.returns {
+		isDue := r.step != nil && !r.Running && !d.At.Before(r.At)
+		if isDue && d.lacksReplicas(r.step.order.Buckets) == restoreReplicas && d.offer(r.step) {
+			d.returns[i].Return = cluster.Return{Node: r.Node, Running: true}
+		}
+	}
+}
+
+func (f *facts) lacksReplicas(buckets []string) bool {
+	return slices.ContainsFunc(named(f.Buckets, buckets), planner.LacksReplicas)
+}
+
+// abandonsReturn reports whether to cancel the preparation of a return, which blocks failovers and
+// the janitor while it saves diverged changes.
+func (d *decision) abandonsReturn() bool {
+	s := d.memory.running[returnStep]
+	return s != nil &&
+		(d.Maintenance || len(lists.Exclude(d.unhealthyNodes(d.Buckets...), s.basis.unhealthyNodes(s.basis.Buckets...)...)) > 0)
+}
+
+// rejoinObstacle returns why a healthy node can't get its vbuckets of a bucket back yet, or nil.
+func (f *facts) rejoinObstacle(p catalog.PendingReturn, doc store.BucketDoc) error {
+	if n := f.member(p.Node); n.IsFullFor(doc.Name) {
+		return errors.New(n.Reason)
+	}
+	return cmp.Or(f.damageIn(p, doc), f.bucketObstacle(doc))
+}
+
+// returnOrder returns the order for the rebalance that moves the vbuckets of the given buckets back
+// to the given nodes. A node's diverged copies may only be discarded in the buckets that it
+// rejoins.
+func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
+	order := rebalancer.Return.Order("to restore the placement", buckets)
+	order.Returning, order.Leaving = map[string][]string{}, map[string][]string{}
+	for _, doc := range named(f.Buckets, buckets) {
+		order.Returning[doc.Name] = lists.Keep(nodes, func(name string) bool {
+			p := f.Return(name)
+			return !slices.Contains(p.Without, doc.Name) && f.rejoinObstacle(p, doc) == nil
+		})
+		order.Leaving[doc.Name] = f.Leaving.From(doc.Name, lists.Union(doc.Servers, order.Returning[doc.Name]))
+		order.Keep = lists.Union(order.Keep, lists.Exclude(lists.Union(doc.Servers, nodes), order.Leaving[doc.Name]...))
+	}
+	return order
+}
+
+// isObsolete reports whether a failback is no longer wanted, or has nothing left to move.
+func (f *facts) isObsolete(p catalog.Failback) bool {
+	docs := named(f.Buckets, []string{p.Bucket})
+	return !addsBack(f.Settings) || slices.Contains(f.Leaving.Nodes, p.Node) ||
+		len(docs) == 0 || len(vbmap.Diff(docs[0].Map, planner.FailbackTarget(docs[0], p))) == 0
+}
+
+func (d *decision) offerFailback() {
+	s := d.memory.nextAttempt(subject{kind: failbackStep}, func(failed round) *step {
+		order := rebalancer.Failback.Order("to give a restarted node its actives back", nil)
+		for _, p := range d.Failbacks {
+			if !slices.Contains(failed.buckets, p.Bucket) && d.isDue(p) {
+				order.Failbacks = append(order.Failbacks, p)
+				order.Buckets = lists.Union(order.Buckets, []string{p.Bucket})
+			}
+		}
+		if order.Failbacks == nil {
+			return nil
+		}
+		return &step{kind: failbackStep, order: order}
+	})
+	if s != nil && len(d.memory.running) == 0 {
+		d.offer(s)
+	}
+}
+
+func (f *facts) isDue(p catalog.Failback) bool {
+	switch at := f.fitAt(p.Node, f.CrashesOf(p.Node)-1); {
+	case at.IsZero(), f.At.Before(at), f.isObsolete(p), f.member(p.Node).IsFullFor(p.Bucket):
+		return false
+	case slices.Contains(f.FailedOver, p.Node), slices.Contains(f.OutOfSync, p.Bucket), slices.Contains(f.Conflicts, p.Bucket):
+		return false
+	}
+	return f.bucketObstacle(named(f.Buckets, []string{p.Bucket})[0]) == nil
+}

@@ -1,0 +1,271 @@
+package healing
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+	"github.com/shearpin/shearpin/rebalance/internal/diverged"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// forWanted restricts an entry of the priorities to calls of Reconcile.
+func forWanted(offer func(*decision)) func(*decision) {
+	return func(d *decision) {
+		if d.pursuesGoal() {
+			offer(d)
+		}
+	}
+}
+
+// pursuesGoal reports whether there is a goal, and no operation is changing the members that its
+// status describes.
+func (f *facts) pursuesGoal() bool {
+	return f.Goal != nil && f.Goal.State == f.State && (f.State == cluster.Idle || f.Run.Yields())
+}
+
+// offerUrgently lets s interrupt a rebuild. Retries don't, because they could starve the rebuild.
+func (d *decision) offerUrgently(s *step) {
+	s.interrupts = d.memory.failures[s.subject()].cause == nil
+	d.offer(s)
+}
+
+func (d *decision) offerAddresses() {
+	hasMoved := func(m member) bool { return m.hasNewAddress() && d.Goal.Silent[m.Name] == nil }
+	switch moved := d.Goal.names(hasMoved); {
+	case d.Goal.has(func(m member) bool { return hasMoved(m) && !m.isUp() }):
+		d.offerUrgently(&step{kind: followStep, nodes: moved, ignoresMaintenance: true})
+	case moved != nil:
+		d.offer(&step{kind: followStep, nodes: moved})
+	}
+	if d.Goal.Unannounced {
+		d.offer(&step{kind: announceStep, ignoresMaintenance: true})
+	}
+}
+
+func (d *decision) offerFailover() {
+	if lost := d.Goal.names(d.needsFailover); lost != nil {
+		d.offerUrgently(&step{kind: failoverStep, nodes: lost})
+	}
+}
+
+// needsFailover reports whether m has to be failed over. It returns false for a wanted node that is
+// merely down, which is left to automatic failover.
+func (d *decision) needsFailover(m member) bool {
+	mayHelp := func(err error) bool {
+		return !errors.Is(err, cluster.ErrStopped) && !errors.As(err, new(*cluster.NoRoomError))
+	}
+	switch {
+	case !m.isActive && !m.isNeeded:
+		return false
+	case m.isWanted:
+		awaits := func(doc store.BucketDoc) bool { return d.AwaitedBy(doc, []string{m.Name}) != nil }
+		isUnfinished := !m.isActive && !d.isReturning(m) && !slices.ContainsFunc(d.Buckets, awaits)
+		return d.isReplaced(m) || isUnfinished && m.isDead()
+	case !m.isNeeded: // if it can't be removed, it must at least not count when balance is judged
+		return d.missingWrites(m.Name) != "" || d.memory.hasFailed(removeStep, mayHelp)
+	}
+	return m.isDead() || m.hasBadDisk() && (!m.isActive || d.memory.hasFailed(rebalanceStep, mayHelp))
+}
+
+// refusedAddresses says why nodes could not be given their wanted addresses.
+type refusedAddresses struct {
+	error
+	byNode map[string]error
+}
+
+// isReplaced reports whether a member's data is neither at its old address nor at the wanted one.
+func (d *decision) isReplaced(m member) bool {
+	isAnotherEngine := d.memory.hasFailed(followStep, func(err error) bool {
+		refused, _ := errors.AsType[refusedAddresses](err)
+		why := refused.byNode[m.Name]
+		return errors.As(why, new(*cluster.AnotherEngineError)) || errors.As(why, new(*cluster.SameEngineError))
+	})
+	// Without an agent, an engine that has taken over the member's old address is mistaken for the
+	// member. But if the new address belongs to a member with data, the caller may just have mixed
+	// up two working nodes.
+	return isAnotherEngine && (m.isDead() || m.isInTheWay && conditions.BucketsOn(d.Goal.Status, d.Goal.memberAt(m.wanted.Addr)) == nil)
+}
+
+// isReturning reports whether the manager is about to add m back by itself.
+func (d *decision) isReturning(m member) bool {
+	return slices.ContainsFunc(d.returns, func(r plannedReturn) bool {
+		return r.Node == m.Name && (r.Obstacle == "" || r.step != nil && d.Run.Yields())
+	})
+}
+
+// offerMembers offers to edit, add and add back nodes. A node that doesn't answer isn't added,
+// because it would count against the majority that an automatic failover needs.
+func (d *decision) offerMembers() {
+	for _, name := range d.Goal.names(member.hasNewSettings) {
+		d.offer(&step{kind: editStep, nodes: []string{name}})
+	}
+	for _, node := range d.Goal.missing() {
+		if other := d.Goal.memberAt(node.Addr); other != "" {
+			d.waitf("%s can't be added while %s has its address", node.Name, other)
+		} else if d.Goal.Silent[node.Name] == nil {
+			d.offer(&step{kind: addStep, nodes: []string{node.Name}})
+		}
+	}
+	for _, m := range d.Goal.members {
+		switch {
+		case m.isActive, !m.isWanted && !m.isNeeded: // an unwanted node is added back if vbuckets have to move away from it
+		case m.hasNewAddress(), !m.isUp():
+			d.waitf("%s is failed over, and has not come back", m.Name)
+		case m.isWanted && (m.hasBadDisk() || m.health.Problem == cluster.NodeFlapping):
+			d.waitf("%s stays failed over: %s", m.Name, m.health.Reason)
+		case m.isWanted && d.isReturning(m):
+			d.waitf("%s will be added back automatically", m.Name)
+		case m.isNeeded, !d.mayDiscard(m): // the cluster may need its copies, and adding it back deletes none
+			d.offer(&step{kind: addBackStep, nodes: []string{m.Name}})
+		default:
+			d.offerUrgently(&step{kind: addBackStep, nodes: []string{m.Name}, save: []string{m.Name}})
+		}
+	}
+}
+
+func (d *decision) mayDiscard(m member) bool {
+	return d.Rejoining[m.Name] && d.missingWrites(m.Name) == ""
+}
+
+// offerRebalance offers a rebalance if one is needed. The cluster doesn't shrink while a
+// replacement is late, or if too few nodes would be left for the replicas.
+func (d *decision) offerRebalance() {
+	g := d.Goal
+	if g.has(func(m member) bool { return m.isNeeded && !m.isUsable() }) || slices.ContainsFunc(g.Buckets, isBlocked) {
+		return
+	}
+	isReady := func(m member) bool { return m.isUsable() && m.Node == m.wanted && !d.isReturning(m) }
+	isPending := func(m member) bool { return m.isWanted && !isReady(m) || !m.isWanted && m.isActive && !m.isNeeded }
+	needed := g.names(func(m member) bool { return m.isNeeded })
+	present := g.names(func(m member) bool { return m.isNeeded || isReady(m) })
+	keep := g.names(func(m member) bool { return m.isWanted })
+	leaving := lists.Exclude(needed, keep...)
+	dropsReplicas := len(g.Wanted) < len(needed) && slices.ContainsFunc(g.Buckets, g.isTooSmallFor)
+	offer := func(keep, remove []string) {
+		s := &step{kind: rebalanceStep, nodes: keep, save: g.names(func(m member) bool { return m.isActive && d.mayDiscard(m) })}
+		s.order = rebalancer.Order{Kind: rebalancer.Reconciliation, Request: cluster.Request{Keep: keep, Remove: remove}, Discard: s.save}
+		d.offer(s)
+	}
+	switch inTheWay := lists.Intersect(leaving, g.names(func(m member) bool { return m.isInTheWay })); {
+	case dropsReplicas:
+	case len(inTheWay) > 0 && len(present) == 1:
+		d.waitf("no other node can take the data of %s", inTheWay[0])
+	case len(inTheWay) > 0: // a wanted node can only join once this one has left
+		offer(lists.Exclude(present, inTheWay[0]), nil) // its removal is a step of its own, because the rebalance may find a loss
+	case g.missing() != nil, g.has(isPending):
+		if len(present) > len(needed) && slices.ContainsFunc(d.Buckets, planner.LacksReplicas) { // a rebuild can't use the new nodes
+			offer(present, nil)
+		}
+	case len(leaving) > 0, slices.ContainsFunc(g.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Moving > 0 }):
+		offer(keep, leaving)
+	default:
+		d.isBalanced = !slices.ContainsFunc(g.Buckets, g.isTooSmallFor)
+	}
+}
+
+// isBlocked reports whether a bucket's rebalance would fail, or it is too early to tell.
+func isBlocked(b cluster.BucketStatus) bool {
+	return b.Hold != "" || b.Checked.IsZero() || b.Map.Planning || slices.ContainsFunc(b.Held, needsChoice)
+}
+
+func needsChoice(h cluster.HeldVBucket) bool {
+	return h.Kind == cluster.HeldConflict || h.Kind == cluster.HeldOrphaned
+}
+
+func (d *decision) offerRemovals() {
+	for _, m := range d.Goal.members {
+		switch missing := d.missingWrites(m.Name); {
+		case m.isWanted:
+		// A failed-over node's old copies are a last resort until the replicas have been rebuilt.
+		case m.isNeeded, !d.isBalanced && !m.isActive && !m.isInTheWay:
+			d.waitf("%s has yet to leave", m.Name)
+		case missing != "":
+			d.askConsent(fmt.Errorf("%s may have writes that the cluster lacks: %s", m.Name, missing), "RemoveNode")
+		case m.isInTheWay, m.isDead():
+			d.offer(&step{kind: removeStep, nodes: []string{m.Name}})
+		default:
+			d.offer(&step{kind: removeStep, nodes: []string{m.Name}, save: []string{m.Name}})
+		}
+	}
+}
+
+// judgeGoal completes d.result, also with the losses that no step can avoid.
+func (d *decision) judgeGoal() {
+	g := d.Goal
+	for _, b := range g.Buckets {
+		if i := slices.IndexFunc(b.Held, needsChoice); i >= 0 {
+			d.askConsent(fmt.Errorf("in bucket %q, %s", b.Name, b.Held[i].Reason), "Promote")
+		}
+		if i := slices.IndexFunc(b.Losses, func(l cluster.PossibleLoss) bool { return l.Emptied }); i >= 0 {
+			d.askConsent(fmt.Errorf("in bucket %q, %s", b.Name, b.Losses[i]), "AcknowledgeLosses")
+		}
+		if g.isTooSmallFor(b) {
+			d.askConsent(fmt.Errorf("bucket %q needs %d nodes for %s, but the list of wanted nodes has only %d",
+				b.Name, b.Replicas+1, count(b.Replicas, "replica"), len(g.Wanted)), "EditBucket with fewer Replicas")
+		}
+		if err := d.waits[b.Name]; err != nil {
+			d.waitf("the rebuild of %s is waiting: %v", b.Name, err)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(g.Silent)) {
+		d.waitf("%s does not answer at its wanted address: %v", name, g.Silent[name])
+	}
+	if g.isReached() {
+		d.result.Converged = d.result.Loss == nil
+	} else if err := d.obstacle(&step{}); err != nil {
+		d.waitf("%v", err)
+	}
+	d.result.Waiting = lists.Union(d.result.Waiting, g.unmet())
+}
+
+// explain adds the state of a step to d.result. It gives the last failure even during a retry, so
+// that the result doesn't flicker.
+func (d *decision) explain(s *step, state string) {
+	cause := d.memory.failures[s.subject()].cause
+	switch call := consentFor(s.kind, cause); {
+	case call != "":
+		d.askConsent(cause, call)
+	case cause != nil:
+		d.waitf("%s has failed, and will be tried again: %v", s, cause)
+	default:
+		d.waitf("%s %s", s, state)
+	}
+}
+
+// consentFor returns the call with which an operator can override the refusal in err, or "" if err
+// is not a refusal that protects data.
+func consentFor(k kind, err error) string {
+	isDiverged := errors.Is(err, diverged.ErrCannotSave) || errors.As(err, new(*cluster.DivergedCopies))
+	unsafe := []cluster.AutoFailoverRefusal{
+		cluster.RefusedNoCopy, cluster.RefusedDurableMajority,
+		cluster.RefusedIncompleteCopy, cluster.RefusedStaleCopy, cluster.RefusedConflict,
+	}
+	switch {
+	case k == failoverStep && slices.Contains(unsafe, cluster.RefusalOf(err)):
+		return "Failover with AllowUnsafe"
+	case isDiverged && k == removeStep:
+		return "RemoveNode"
+	case isDiverged:
+		return "AddBack with DiscardDiverged"
+	case errors.As(err, new(*cluster.LostVBuckets)):
+		return "RemoveNode for any failed-over node, and then Rebalance"
+	case errors.As(err, new(*cluster.HalfBuilt)):
+		return "Promote"
+	}
+	return ""
+}
+
+func (d *decision) askConsent(loss error, call string) {
+	d.result.Loss = errors.Join(d.result.Loss, fmt.Errorf("%w; to accept the loss, call %s", loss, call))
+}
+
+func (d *decision) waitf(format string, args ...any) {
+	d.result.Waiting = append(d.result.Waiting, fmt.Sprintf(format, args...))
+}

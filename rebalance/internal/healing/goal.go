@@ -1,0 +1,141 @@
+package healing
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// goal is what a call of [Service.Reconcile] adds to the facts.
+type goal struct {
+	cluster.Status
+	// Now is a time just before the status was read.
+	Now    time.Time
+	Origin cluster.Origin
+	// Wanted lists the nodes that the cluster should have. No name or address appears twice.
+	Wanted []cluster.Node
+	// Silent has an error for each new node, or new address, that doesn't answer.
+	Silent map[string]error
+	// Unannounced means that the maps don't advertise the latest addresses yet.
+	Unannounced bool
+	members     []member
+}
+
+// member compares a member with the goal.
+type member struct {
+	cluster.Member
+	health cluster.NodeStatus
+	// wanted is zero if the member should leave. isNeeded means that a bucket depends on it.
+	wanted                       cluster.Node
+	isWanted, isActive, isNeeded bool
+	// isInTheWay means that another node is wanted at the member's address.
+	isInTheWay bool
+}
+
+// compare sets g.members.
+func (g *goal) compare(docs []store.BucketDoc) {
+	for _, stored := range g.Members {
+		m := member{Member: stored, isActive: stored.Membership == cluster.Active}
+		m.isNeeded = slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, m.Name) })
+		if i := slices.IndexFunc(g.Nodes, func(n cluster.NodeStatus) bool { return n.Node == m.Name }); i >= 0 {
+			m.health = g.Nodes[i]
+		}
+		for _, node := range g.Wanted {
+			if node.Name == m.Name {
+				m.wanted, m.isWanted = node, true
+			} else if node.Addr == m.Addr {
+				m.isInTheWay = true
+			}
+		}
+		g.members = append(g.members, m)
+	}
+}
+
+func (g *goal) unmet() []string {
+	return conditions.Reasons(conditions.Unmet(g.Status, cluster.Healthy, cluster.Balanced))
+}
+
+func (g *goal) isReached() bool {
+	return len(g.unmet())+len(g.missing()) == 0 && !g.Unannounced &&
+		!g.has(func(m member) bool { return m.Node != m.wanted || !m.isActive })
+}
+
+func (g *goal) situation() string {
+	var parts []string
+	for _, node := range g.Wanted {
+		parts = append(parts, fmt.Sprint(node))
+	}
+	for _, m := range g.members {
+		parts = append(parts, fmt.Sprint(m.Member, m.health.Gone()))
+	}
+	return fmt.Sprint(slices.Sorted(slices.Values(parts)))
+}
+
+// needsRepair reports whether a rebuild of the bucket would fail.
+func (g *goal) needsRepair(doc store.BucketDoc) bool {
+	return g.has(func(m member) bool { return !m.isUsable() && catalog.Needs(doc, m.Name) }) ||
+		slices.ContainsFunc(g.Buckets, func(b cluster.BucketStatus) bool { return b.Name == doc.Name && (isBlocked(b) || b.Map.Lost > 0) })
+}
+
+func (g *goal) isTooSmallFor(b cluster.BucketStatus) bool { return len(g.Wanted) <= b.Replicas }
+
+// missing returns the wanted nodes that aren't members.
+func (g *goal) missing() (nodes []cluster.Node) {
+	for _, node := range g.Wanted {
+		if !g.has(func(m member) bool { return m.Name == node.Name }) {
+			nodes = append(nodes, node)
+		}
+	}
+	return nodes
+}
+
+func (g *goal) has(matches func(member) bool) bool {
+	return slices.ContainsFunc(g.members, matches)
+}
+
+func (g *goal) names(matches func(member) bool) (names []string) {
+	for _, m := range g.members {
+		if matches(m) {
+			names = append(names, m.Name)
+		}
+	}
+	return names
+}
+
+// memberAt returns the name of the member that has an address, or "".
+func (g *goal) memberAt(addr string) string {
+	if i := slices.IndexFunc(g.Members, func(m cluster.Member) bool { return m.Addr == addr }); i >= 0 {
+		return g.Members[i].Name
+	}
+	return ""
+}
+
+func (m member) isUp() bool {
+	return m.health.State == cluster.NodeUp && (m.health.Agent == nil || m.health.Agent.State == cluster.AgentConnected)
+}
+
+func (m member) isUsable() bool { return m.isActive && m.isUp() }
+
+// isDead reports whether the member is down in a way that neither waiting nor correcting its
+// credentials will fix.
+func (m member) isDead() bool {
+	isBroken := m.hasBadDisk() || m.health.Problem == cluster.NodeForeign || m.health.Problem == cluster.NodeWarmupOOM
+	return m.health.Gone() || m.health.State == cluster.NodeDown && isBroken
+}
+
+func (m member) hasBadDisk() bool {
+	return m.health.Problem == cluster.NodeFull || m.health.Problem == cluster.NodeDiskFailing
+}
+
+func (m member) hasNewAddress() bool {
+	return m.isWanted && (m.Addr != m.wanted.Addr || m.Agent != m.wanted.Agent || m.SystemPort != m.wanted.SystemPort)
+}
+
+func (m member) hasNewSettings() bool {
+	return m.isWanted && (m.Group != m.wanted.Group || m.Weight != m.wanted.Weight || m.External != m.wanted.External)
+}

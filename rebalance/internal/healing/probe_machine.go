@@ -1,0 +1,59 @@
+package healing
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+// probes has an entry for each node whose agent is unresponsive, unless at least two replicating
+// nodes can serve as witnesses.
+type probes map[string]*probe
+
+// probe tracks the attempts of other agents to reach a node's engine.
+type probe struct {
+	running   bool
+	witnesses []string
+}
+
+// probeOrder asks agents to contact a node's engine. Pass the result to [probe.recordWitnesses].
+type probeOrder struct {
+	probe  *probe
+	node   string
+	agents []string
+}
+
+// findWitnesses sets the witnesses of nodes whose agents are unresponsive, and returns the probes
+// to start. Probes take time, so they begin before such a node counts as down.
+func (p *probes) findWitnesses(f *facts) (start []probeOrder) {
+	next := probes{}
+	for i, n := range f.Nodes {
+		if n.Connected && n.Problem != cluster.NodeNoAgent || !n.HasAgent {
+			continue
+		}
+		// A single witness may have a fault in its own network.
+		if f.Nodes[i].Witnesses = f.replicaWitnesses(n.Name); len(f.Nodes[i].Witnesses) > 1 || f.Buckets == nil {
+			continue
+		}
+		probe := cmp.Or((*p)[n.Name], new(probe))
+		next[n.Name] = probe
+		f.Nodes[i].Witnesses = probe.witnesses
+		if !probe.running {
+			probe.running = true
+			start = append(start, probeOrder{
+				probe, n.Name, f.names(func(other node) bool { return other.Connected && other.Name != n.Name }),
+			})
+		}
+	}
+	*p = next
+	return start
+}
+
+// recordWitnesses records the agents that could not reach the engine, and reports whether they
+// differ from last time.
+func (p *probe) recordWitnesses(witnesses []string) (changed bool) {
+	changed = !slices.Equal(p.witnesses, witnesses)
+	*p = probe{witnesses: witnesses}
+	return changed
+}

@@ -1,0 +1,182 @@
+package healing
+
+import (
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// The functions in this file update the stored pending work, and its incidents.
+
+// recordEnd records the end of a step that wasn't preempted. r is nil if it has started no
+// rebalance, and last is its backoff.
+func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now time.Time) {
+	hasFailed := r == nil || r.Outcome == cluster.Failed
+	switch {
+	case s.kind == returnStep && hasFailed:
+		h.AddReturnStep(s.nodes[0], now, fmt.Sprintf("the return of %s has failed, and will be tried again: %s",
+			s.nodes[0], strings.TrimPrefix(last.cause.Error(), "rebalance: ")))
+	case s.kind == returnStep:
+		returnEnded(h, s, r)
+	case s.kind == failbackStep && !hasFailed:
+		endFailbacks(h, s.order.Failbacks)
+	case s.kind != rebuildStep, h.Rebuild == nil, s.basis.Rebuild == nil, !h.Rebuild.Since.Equal(s.basis.Rebuild.Since):
+	case s.order.Buckets == nil:
+		h.EndRebuild(now, s.basis.rebuildResult())
+	case r == nil:
+	case r.Outcome == cluster.Complete: // the next decision finds out whether there is more to build
+		h.AddFailoverStep(now, fmt.Sprintf("rebalance %s has built replicas for %s", r.ID, count(r.Moves, "vbucket")))
+		if s.skipsFailed && last.cause != nil {
+			h.AddFailoverStep(now, fmt.Sprintf("any replicas that are still missing will be tried again: %v", last.cause))
+		}
+	case !hasFailed:
+		h.EndRebuild(now, "the rebuild was stopped, so the replicas are left to the next rebalance")
+	default:
+		h.Rebuild = &catalog.PendingRebuild{Since: now.UTC().Round(0), Failures: last.rounds}
+		h.AddFailoverStep(now, fmt.Sprintf("the rebuild has failed, and will be tried again: %v", r.Err))
+	}
+}
+
+// returnEnded records that the rebalance of a return is complete, or was stopped by an operator.
+func returnEnded(h *catalog.Healing, s *step, r *cluster.Report) {
+	endFailbacksIn(h, r.Buckets)
+	var ended []string
+	for _, name := range s.nodes {
+		p := h.Return(name)
+		left := lists.Keep(namesOf(except(s.basis.Buckets, p.Without)), func(bucket string) bool {
+			return !slices.Contains(s.order.Returning[bucket], name)
+		})
+		switch {
+		case !p.Since.Equal(s.basis.Return(name).Since): // a failover or command has been recorded since
+		case r.Outcome == cluster.Complete && left != nil:
+			p.Without = lists.Exclude(lists.Union(p.Without, s.order.Buckets), left...)
+			h.SetReturn(p)
+			h.AddReturnStep(name, r.Ended, fmt.Sprintf("rebalance %s has restored the placement, except in %s", r.ID, advice.Buckets(left)))
+		default:
+			h.EndReturn(name)
+			ended = append(ended, name)
+		}
+	}
+	if ended == nil {
+		return
+	}
+	text := "the rebalance was stopped, so the rest is left to the next one"
+	if r.Outcome == cluster.Complete {
+		h.Count = min(h.Count, len(h.Returns))
+		text = fmt.Sprintf("rebalance %s has restored the placement. The count is now %d", r.ID, h.Count)
+	}
+	if h.Rebuild != nil && s.basis.Rebuild != nil && h.Rebuild.Since.Equal(s.basis.Rebuild.Since) &&
+		(len(r.Buckets) >= len(s.basis.Buckets) || r.Outcome != cluster.Complete) {
+		h.Rebuild = nil
+	}
+	for _, name := range ended {
+		h.AddReturnStep(name, r.Ended, text)
+	}
+}
+
+// recordAddBack records a node's return in the incident of its failover. began is when the manager
+// decided on the return.
+func recordAddBack(doc *catalog.ClusterDocument, name string, healthySince, began, now time.Time) {
+	h := &doc.Healing
+	h.AddReturnStep(name, healthySince, name+" came back")
+	for _, saved := range slices.Backward(doc.Saved) {
+		if saved.Node == name && h.Return(name).Precedes(saved.At) {
+			h.AddReturnStep(name, saved.At, saved.String())
+		}
+	}
+	h.AddReturnStep(name, now, fmt.Sprintf("the manager added %s back, after it had been healthy for %v",
+		name, began.Sub(healthySince).Round(time.Second)))
+	h.SortReturn(name, healthySince, now)
+}
+
+// expectReturns records a pending return for each failed-over node, and adds the nodes to h.Count
+// unless they are counted already.
+func expectReturns(h *catalog.Healing, nodes []string, p plan, f *facts) {
+	h.Count += len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
+	for _, name := range nodes {
+		if next := f.nextReturn(name, p); slices.Contains(f.FailedOver, name) { // only waiting buckets were left
+			h.SetReturn(next)
+		} else {
+			h.ExpectReturn(next)
+		}
+	}
+}
+
+// nextReturn returns a node's pending return after a failover. The node may have one already, if
+// buckets have waited for it, or if it has failed again before rejoining all of them.
+func (f *facts) nextReturn(name string, p plan) catalog.PendingReturn {
+	before := f.Return(name)
+	next := catalog.PendingReturn{Node: name, Since: f.At.UTC().Round(0), Earlier: before.Earlier}
+	for _, saved := range f.Saved {
+		if saved.Node == name {
+			next.Known = append(next.Known, saved.At)
+		}
+	}
+	for _, doc := range f.Buckets {
+		part := p.scope[doc.Name]
+		leftEarlier := f.Expects(name) && !slices.Contains(before.Without, doc.Name) &&
+			(!catalog.Needs(doc, name) || slices.Contains(f.incompleteFailovers(doc), name))
+		leavesNow := catalog.Needs(doc, name) && slices.Contains(part.Nodes, name)
+		switch {
+		case !leftEarlier && !leavesNow:
+			next.Without = append(next.Without, doc.Name)
+		case leavesNow && part.Emptied, leftEarlier && slices.Contains(before.Emptied, doc.Name):
+			next.Emptied = append(next.Emptied, doc.Name)
+		}
+		for _, loss := range f.Losses[doc.Name] {
+			if !leftEarlier && len(f.Diverged[doc.Name].On(name)) == 0 || !f.mayHaveWrites(name, doc.Name, loss) {
+				next.Known = append(next.Known, loss.Found)
+			}
+		}
+	}
+	return next
+}
+
+// endFailbacks removes the failbacks in over, but keeps any that have been recorded since.
+func endFailbacks(h *catalog.Healing, over []catalog.Failback) {
+	h.EndFailbacks(func(p catalog.Failback) bool {
+		return slices.ContainsFunc(over, func(other catalog.Failback) bool { return reflect.DeepEqual(p, other) })
+	})
+}
+
+// endFailbacksIn drops the failbacks of buckets for which a rebalance has chosen the actives.
+func endFailbacksIn(h *catalog.Healing, buckets []cluster.BucketReport) {
+	for _, b := range buckets {
+		h.EndFailbacks(func(p catalog.Failback) bool { return p.Bucket == b.Name })
+	}
+}
+
+// rebalanceBegan cancels the pending work that is superseded by an operator's rebalance, for the
+// buckets that the rebalance covers.
+func rebalanceBegan(h *catalog.Healing, e cluster.RebalanceBegan, docs []store.BucketDoc) {
+	h.EndFailbacks(func(p catalog.Failback) bool { return slices.Contains(e.Buckets, p.Bucket) })
+	if !slices.ContainsFunc(except(docs, e.Buckets), planner.LacksReplicas) {
+		h.EndRebuild(e.At, "an operator has started a rebalance, which replaces the rebuild")
+	}
+}
+
+// rebalanceEnded updates h after an operator's rebalance. replaced is the rebuild that it has
+// cancelled, if any. isWhole means that it was to balance all buckets, and all active members are
+// up.
+func rebalanceEnded(h *catalog.Healing, r *cluster.Report, replaced *catalog.PendingRebuild, isWhole bool) {
+	isRefused := r.Moves == 0 || slices.ContainsFunc(r.Buckets, func(b cluster.BucketReport) bool { return b.Moves == 0 })
+	if r.Outcome != cluster.Failed { // its own repairs may have demoted actives
+		endFailbacksIn(h, r.Buckets)
+	} else if replaced != nil && h.Rebuild == nil && isRefused {
+		h.Rebuild = replaced
+		h.AddFailoverStep(r.Ended, "that rebalance has failed before it moved anything in some buckets, so the rebuild goes on")
+	}
+	if r.Outcome == cluster.Complete && isWhole && h.Count > 0 {
+		h.Count = 0
+		h.AddFailoverStep(r.Ended, "a rebalance is complete, which has reset the count")
+	}
+}

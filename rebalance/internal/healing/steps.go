@@ -1,0 +1,254 @@
+package healing
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// The functions in this file carry out steps, outside the process's mailbox.
+
+// take carries out a step, and returns the rebalance that it has started, if any.
+func (s *Service) take(ctx context.Context, next *step) (run *orchestrator.Run, err error) {
+	order := next.order
+	switch {
+	case next.kind == returnStep:
+		order, err = s.prepareReturn(ctx, next)
+	case next.kind == rebuildStep && order.Buckets != nil:
+		order, err = s.prepareRebuild(ctx, next)
+	case !next.kind.isAutomatic():
+		run, err = s.command(cluster.WithOrigin(ctx, next.basis.Goal.Origin), next)
+	}
+	if err == nil && order.Kind.Automatic() {
+		run = s.Orchestrator.NewRun()
+		err = s.Orchestrator.Start(context.WithoutCancel(ctx), run, order) // the process must learn whether it has started
+	}
+	if err != nil && ctx.Err() != nil && next.kind.isAutomatic() || errors.Is(err, cluster.ErrRebalanceRunning) ||
+		errors.Is(err, cluster.ErrFailoverRunning) || errors.Is(err, cluster.ErrMembersChanging) {
+		err = errPreempted
+	}
+	return run, err
+}
+
+// recheck takes a new snapshot, and checks a step against it.
+func (s *Service) recheck(ctx context.Context, next *step) (*facts, error) {
+	f, err := s.gatherFacts(ctx, time.Now(), next.basis.Goal)
+	if err != nil {
+		return nil, err
+	}
+	f.history = next.basis.history
+	if !f.stillAllows(next) {
+		return nil, errPreempted
+	}
+	return f, nil
+}
+
+func (s *Service) prepareRebuild(ctx context.Context, next *step) (order rebalancer.Order, err error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	order = next.order
+	order.Buckets, err = withRoom(named(next.basis.Buckets, order.Buckets), func(docs []store.BucketDoc) error {
+		return s.Planner.CheckRebuildRoom(ctx, docs, order.Rebuild, order.Avoid)
+	})
+	if err == nil {
+		_, err = s.recheck(ctx, next)
+	}
+	return order, err
+}
+
+// withRoom returns all buckets if they fit, or else the first that fits by itself. The buckets
+// share the disks, so the others are checked again after that bucket has been rebuilt.
+func withRoom(docs []store.BucketDoc, checkRoom func([]store.BucketDoc) error) ([]string, error) {
+	err := checkRoom(docs)
+	for i, doc := range docs {
+		if err != nil && len(docs) > 1 && checkRoom(docs[i:i+1]) == nil {
+			return []string{doc.Name}, nil
+		}
+	}
+	return namesOf(docs), err
+}
+
+// bucketError says in which bucket a step has failed.
+type bucketError struct {
+	error
+	bucket string
+}
+
+func (e *bucketError) Unwrap() error { return e.error }
+
+// prepareReturn adds the step's first node back, unless that has been done.
+func (s *Service) prepareReturn(ctx context.Context, next *step) (order rebalancer.Order, err error) {
+	if slices.Contains(next.basis.FailedOver, next.nodes[0]) {
+		err = s.saveDiverged(ctx, next)
+	} else {
+		err = s.interrupt(ctx, next)
+	}
+	if err != nil {
+		return order, err
+	}
+	f, err := s.recheck(ctx, next)
+	if err != nil {
+		return order, err
+	}
+	order = f.returnOrder(next.nodes, next.order.Buckets)
+	if err := s.Planner.CheckRoom(ctx, order.Request); err != nil {
+		return order, err
+	}
+	_, err = s.recheck(ctx, next)
+	return order, err
+}
+
+// leftBuckets returns the buckets that the step's first node has left. For a return, it only
+// returns those that the node now rejoins.
+func (f *facts) leftBuckets(s *step) []store.BucketDoc {
+	return slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool {
+		if s.kind == returnStep {
+			return !slices.Contains(s.order.Returning[doc.Name], s.nodes[0]) || f.AwaitedBy(doc, s.nodes[:1]) != nil
+		}
+		return catalog.Needs(doc, s.nodes[0])
+	})
+}
+
+// saveDiverged saves the changes that only the step's first node has. For a return, it then adds
+// the node back, before anything else can change the cluster.
+func (s *Service) saveDiverged(ctx context.Context, next *step) error {
+	name := next.nodes[0]
+	for _, doc := range next.basis.leftBuckets(next) { // other operations may run during the warm-up
+		if err := s.Janitor.Load(ctx, name, []store.BucketDoc{doc}); err != nil {
+			return &bucketError{err, doc.Name}
+		}
+	}
+	if err := s.interrupt(ctx, next); err != nil {
+		return err
+	}
+	// The orchestrator doesn't cancel the operation when ctx ends. Cancel it here and wait for it
+	// to finish, so that attempts never overlap.
+	attempt := ctx
+	return s.Orchestrator.Exclusively(context.WithoutCancel(ctx), func(ctx context.Context) error {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(attempt, cancel)()
+		f, err := s.recheck(ctx, next)
+		if err != nil {
+			return err
+		}
+		for _, doc := range f.leftBuckets(next) {
+			if err := s.Janitor.SaveDiverged(ctx, doc, name); err != nil {
+				return &bucketError{err, doc.Name}
+			}
+		}
+		if next.kind != returnStep {
+			return nil
+		}
+		return s.addBack(ctx, next, f.Buckets)
+	})
+}
+
+// interrupt stops a running rebuild or failback in favour of the step's first node, which has
+// loaded its buckets. A rebuild is only stopped if the node still has at least half of its share of
+// the missing data; otherwise the rebuild is faster, because it uses the disks of all surviving
+// nodes. Each node gets one chance.
+func (s *Service) interrupt(ctx context.Context, next *step) error {
+	f, err := s.recheck(ctx, next)
+	switch {
+	case err != nil || !f.Run.Yields():
+		return err
+	case f.obstacle(next) != nil:
+		return errPreempted
+	case f.Run != rebalancer.Rebuild:
+		return s.Orchestrator.Yield(ctx)
+	}
+	name := next.nodes[0]
+	hasData := s.Planner.ShareOfRebuild(ctx, f.leftBuckets(next), name) >= 0.5/float64(max(len(f.Returns), 1))
+	err = s.edit(ctx, func(h *catalog.Healing) {
+		if p := h.Return(name); h.Expects(name) {
+			p.AwaitsRebuild = true
+			h.SetReturn(p)
+			if hasData {
+				h.AddReturnStep(name, f.At, "the manager stopped the rebuild, because "+name+" still has its data")
+			}
+		}
+	})
+	switch {
+	case err == nil && hasData:
+		return s.Orchestrator.Yield(ctx)
+	case next.kind == returnStep:
+		return cmp.Or(err, errPreempted)
+	}
+	return cmp.Or(err, errRebuilding) // the failure uses up the chance
+}
+
+// addBack makes the first node of a return an active member.
+func (s *Service) addBack(ctx context.Context, next *step, docs []store.BucketDoc) error {
+	name := next.nodes[0]
+	if err := s.Orchestrator.Demoter.DemoteBeforeAddBack(ctx, name, docs); err != nil {
+		return err
+	}
+	if _, err := s.recheck(ctx, next); err != nil {
+		return err
+	}
+	err := s.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+		i, err := doc.Known(name)
+		if err != nil {
+			return err
+		}
+		doc.AddBack(i)
+		recordAddBack(doc, name, next.basis.HealthySince[name], next.basis.At, time.Now())
+		return nil
+	})
+	if err == nil {
+		s.Log.With("part", Name).Info("node_added_back", "node", name)
+	}
+	return err
+}
+
+// command carries out a step towards the goal.
+func (s *Service) command(ctx context.Context, next *step) (*orchestrator.Run, error) {
+	control, wanted := s.Orchestrator, next.basis.Goal.Wanted
+	switch next.kind {
+	case followStep:
+		refused, err := control.FollowNodes(ctx, wanted)
+		if len(refused) == 0 {
+			return nil, err
+		}
+		for _, name := range slices.Sorted(maps.Keys(refused)) {
+			err = errors.Join(err, refused[name])
+		}
+		return nil, refusedAddresses{err, refused}
+	case announceStep:
+		return nil, control.Republish(ctx)
+	case failoverStep:
+		report, err := control.Failover(ctx, cluster.FailoverRequest{Nodes: next.nodes})
+		if err != nil {
+			return nil, err
+		}
+		return nil, report.Err
+	case rebalanceStep:
+		return control.CheckAndStart(ctx, next.order)
+	}
+	if next.save != nil {
+		if err := s.saveDiverged(ctx, next); err != nil {
+			return nil, err
+		}
+	}
+	name := next.nodes[0]
+	switch i := slices.IndexFunc(wanted, func(n cluster.Node) bool { return n.Name == name }); next.kind {
+	case addStep:
+		return nil, control.AddNode(ctx, wanted[i])
+	case editStep:
+		edit := cluster.NodeEdit{Group: &wanted[i].Group, Weight: &wanted[i].Weight, External: &wanted[i].External}
+		return nil, control.EditNodes(ctx, map[string]cluster.NodeEdit{name: edit})
+	case addBackStep:
+		return nil, control.AddBack(ctx, name, func(*cluster.Member) {})
+	}
+	return nil, control.RemoveNode(ctx, name)
+}
