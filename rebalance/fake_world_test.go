@@ -781,6 +781,10 @@ func (k *fakeKV) Stats(ctx context.Context, group string, each func(key, value s
 		return err
 	}
 	var vb uint16
+	if _, err := fmt.Sscanf(group, "vbucket-details %d", &vb); err == nil {
+		each(fmt.Sprintf("vb_%d:purge_seqno", vb), "0")
+		return nil
+	}
 	if _, err := fmt.Sscanf(group, "vbucket-digest %d", &vb); err != nil {
 		return mcbp.StatusKeyNotFound
 	}

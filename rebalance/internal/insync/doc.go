@@ -76,7 +76,8 @@
 //     vbucket is left alone. Package repair does both, in Failover and DecideFailover.
 //  8. The new active inherits writes that it has prepared but never seen committed. It commits
 //     them, unless its topology loses the majority first. [Tracker.Endangered] refuses such a
-//     failover, and [Tracker.NextTopology] never excludes a replica that a majority needs.
+//     failover, and [Tracker.NextTopology] never excludes a replica that a majority needs. If
+//     such a replica refuses admission, the new active starts without it: [WithoutRefusing].
 //  9. All this outlives the manager, because each of these facts is stored before the step that
 //     depends on it. A failed write is repeated before any further step. An older release doesn't
 //     record departures, so after one has led, [Tracker.CheckEpoch] assumes unknown voters until

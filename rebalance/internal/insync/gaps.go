@@ -164,6 +164,7 @@ func (t *Tracker) Observe(in Poll) {
 	t.pruneUnadmitted(p)
 	t.noteSignsOfLife(p)
 	defer t.takeSnapshots(p)
+	defer t.boundPurges(p)
 	if !t.track(p) {
 		return
 	}

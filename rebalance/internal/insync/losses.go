@@ -124,6 +124,7 @@ func (t *Tracker) Decided(
 		loss = &cluster.PossibleLoss{Since: loss.Since, Found: now, Emptied: emptied}
 		t.Lose(*loss, vb)
 	}
+	t.noteUnwatchedBuild(vb, before, after, answers[active.Node].Copies[vb].HighSeqno)
 	if !t.inSync(active) {
 		t.closeGap(active)
 		t.Reinstate(vb, [][]string{after}) // an excluded replica may have confirmed what the active lacks
@@ -157,6 +158,9 @@ func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *
 	inheritance, inherits := t.inherited[vb]
 	if !inherits || !slices.Contains(survivors, chain.Active()) || !Durable(chain) || Majority(len(survivors), len(chain)) {
 		return nil
+	}
+	if current := t.node(chain.Active()).lastAdmitting.Copies[vb].Topology; len(current) > 0 && !Durable(current...) {
+		return nil // there is no majority to lose, so no client's write is pending
 	}
 	return &cluster.PossibleLoss{Since: later(inheritance.Since, cluster.Unwatched)}
 }
@@ -268,6 +272,7 @@ func (t *Tracker) Recreating(now time.Time, chains, target vbmap.Map) {
 	for vb, chain := range chains {
 		if t.tracking && len(chain.Members()) == 0 && target[vb].Active() != vbmap.Undefined {
 			t.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Emptied: true}, uint16(vb))
+			t.setPurge(uint16(vb), purge{known: true})
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 // record is the stored form of [facts].
 //
 // Release 0.6 added voters_epoch, departed and emptied; 0.7 added load, addr and unadmitted; 0.8
-// added refused, undecided and branched. Older releases drop them.
+// added refused, undecided and branched; 0.9 added purged. Older releases drop them.
 type record struct {
 	Schema int       `json:"schema"`
 	UUID   string    `json:"uuid"`
@@ -30,6 +30,7 @@ type record struct {
 	Departed  []group                `json:"departed,omitempty"`
 	Losses    []cluster.PossibleLoss `json:"losses,omitempty"`
 	Inherited map[uint16]inheritance `json:"inherited,omitempty"`
+	Purged    purgeRecord            `json:"purged,omitzero"`
 }
 
 type nodeRecord struct {
@@ -76,6 +77,7 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 	r := record{
 		Schema: store.SchemaVersion, UUID: uuid, Noted: t.noted, Epoch: t.epoch, VotersEpoch: t.epoch,
 		Nodes: map[string]nodeRecord{}, Gaps: grouped(t.gaps), Departed: grouped(departed), Losses: t.losses, Inherited: t.inherited,
+		Purged: recordOfPurges(t.purges),
 	}
 	for name, summary := range t.traces {
 		r.Nodes[name] = nodeRecord{branchSummary: summary, Until: t.savedUntil[name], Silent: t.silent[name]}
@@ -162,6 +164,7 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 		slices.Sort(t.departed[key.VB])
 	}
 	maps.Copy(t.inherited, r.Inherited)
+	t.purges = r.Purged.purges()
 	for name, record := range r.Nodes {
 		t.traces[name], t.savedUntil[name], t.silent[name], t.node(name).
 			goneAtHandover = record.branchSummary, record.Until, record.Silent, record.Silent

@@ -1,5 +1,12 @@
 package insync
 
+import (
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
 // An engine that can't write to its disk during warm-up refuses to admit clients for that whole
 // incarnation, even once the disk has room again. Such an incarnation has acknowledged no write and
 // has had no stream. So its replicas miss nothing, however long the incarnation runs, and ending it
@@ -28,6 +35,20 @@ func (t *Tracker) RefusedIncarnations() map[string]string {
 		}
 	}
 	return ids
+}
+
+// Refusing returns those of nodes that have refused admission, and haven't been admitted since.
+func (t *Tracker) Refusing(nodes []string) []string {
+	return lists.Keep(nodes, func(name string) bool { return t.incarnations[name].Refused != "" })
+}
+
+// WithoutRefusing drops the replicas on refusing nodes from a topology if the others are no
+// majority. The active then rejects durable writes, instead of letting them wait in vain.
+func WithoutRefusing(topology vbmap.Chain, refusing []string) vbmap.Chain {
+	if without := Topology(topology, func(node string) bool { return slices.Contains(refusing, node) }); !Durable(without) {
+		return without
+	}
+	return topology
 }
 
 // ForgetRefusal clears the record that a node has refused admission. Call it once the node has been

@@ -43,6 +43,8 @@ type facts struct {
 	// in place.
 	departed  map[uint16][]string
 	inherited map[uint16]inheritance
+	// purges limits which old copies may resume: see purges.go.
+	purges map[uint16]purge
 	// losses lists the changes that may be missing from all copies, oldest first.
 	losses []cluster.PossibleLoss
 
@@ -106,7 +108,7 @@ func New() *Tracker {
 		facts: facts{
 			gaps: map[Key]Gap{}, unadmitted: map[Key]uint64{}, departed: map[uint16][]string{}, inherited: map[uint16]inheritance{},
 			incarnations: map[string]incarnation{}, traces: map[string]branchSummary{},
-			savedUntil: map[string]time.Time{}, silent: map[string]bool{},
+			savedUntil: map[string]time.Time{}, silent: map[string]bool{}, purges: map[uint16]purge{},
 		},
 		evidence: evidence{nodes: map[string]*node{}, heard: map[link]time.Time{}, goals: map[Key]uint64{}, proofs: map[uint16]proof{}},
 	}
@@ -119,6 +121,7 @@ func (t *Tracker) Clone() *Tracker {
 	c.incarnations, c.traces, c.savedUntil, c.silent = maps.Clone(t.incarnations),
 		maps.Clone(t.traces), maps.Clone(t.savedUntil), maps.Clone(t.silent)
 	c.unadmitted = maps.Clone(t.unadmitted)
+	c.purges = maps.Clone(t.purges)
 	c.nodes, c.heard, c.goals, c.proofs = maps.Clone(t.nodes), maps.Clone(t.heard), maps.Clone(t.goals), maps.Clone(t.proofs)
 	for name, n := range t.nodes {
 		c.nodes[name] = new(*n)

@@ -256,8 +256,9 @@ func (t *Tracker) NextTopology(
 			return without, node, t.tracking
 		}
 	}
+	isUsable := Durable(WithoutRefusing(topology, t.Refusing(chain)))
 	current := answers[chain.Active()].Copies[vb].Topology
-	return topology, "", t.tracking && Durable(topology) && !slices.EqualFunc(current, [][]string{topology}, slices.Equal)
+	return topology, "", t.tracking && isUsable && !slices.EqualFunc(current, [][]string{topology}, slices.Equal)
 }
 
 // Excluding records that an active has accepted a topology without a replica. The next polls

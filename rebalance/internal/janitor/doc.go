@@ -44,4 +44,7 @@
 // only admitted once the data is loaded and the states match the map. A copy about which the
 // janitor can't decide is set to dead, and keeps its data. A failed-over node gets no bucket until
 // it is about to be added back.
+//
+// An old copy that has missed a purged deletion, or a raise of a maximum TTL, gets no stream. It is
+// deleted and rebuilt once its active serves.
 package janitor

@@ -43,6 +43,10 @@ func (m *Machine) commands() (asks []Effect) {
 	switch m.step() {
 	case cluster.StepFiles:
 		return m.beginFiles()
+	case cluster.StepReplica:
+		if len(m.plan.Stale) > 0 {
+			return []Effect{m.askOnly(m.plan.From, workercmd.ReadSeqno{VB: m.plan.VB})}
+		}
 	case cluster.StepBackfill:
 		for _, node := range m.plan.Build {
 			m.waits.backfills = append(m.waits.backfills, &backfill{producer: m.plan.From, consumer: node})
@@ -220,9 +224,16 @@ func (m *Machine) advance() (effects []Effect) {
 }
 
 func (m *Machine) ask(node string, c workercmd.Command) Effect {
+	ask := m.askOnly(node, c)
+	ask.Next = m.next(node)
+	return ask
+}
+
+// askOnly is like ask, but doesn't let the node go on to the next step by itself.
+func (m *Machine) askOnly(node string, c workercmd.Command) Ask {
 	m.lastID++
 	m.waits.open[m.lastID] = request{node, c}
-	return Ask{m.lastID, node, c, m.next(node)}
+	return Ask{ID: m.lastID, Node: node, Command: c}
 }
 
 func (m *Machine) askBackfill(consumer string) Effect {
@@ -290,6 +301,9 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 
 // handleSuccess handles a successful answer, and returns what the step does next.
 func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed bool, failure *Failure) {
+	if m.step() == cluster.StepReplica {
+		return m.replaceStale(r), true, nil
+	}
 	progressed = true
 	understood := true
 	switch c := r.command.(type) {

@@ -25,7 +25,7 @@ const (
 // FitsSet reports whether the move may be part of a [Set], provided that its vbucket is small. Such
 // a move only adds replicas, to a chain that acknowledges no durable write during the move.
 func (p Plan) FitsSet() bool {
-	return !p.MovesActive() && !p.hasOldMajority() && len(p.NewCopies()) > 0 && len(p.Drop)+len(p.Files) == 0
+	return !p.MovesActive() && !p.hasOldMajority() && len(p.NewCopies()) > 0 && len(p.Drop)+len(p.Files)+len(p.Stale) == 0
 }
 
 // SetSize records the size of the old active, and decides whether the vbucket is small.

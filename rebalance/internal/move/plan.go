@@ -21,6 +21,8 @@ type Plan struct {
 	Follow vbmap.Chain
 	// Drop are the nodes that lose their copy.
 	Drop vbmap.Chain
+	// Stale are the new copies whose nodes have an old copy that must be deleted first.
+	Stale []string
 	// Files are the new copies that start from the old active's file. If the bucket is configured
 	// to copy files, NoFiles gives the reason for each new copy that is not in Files.
 	Files   []string

@@ -21,8 +21,10 @@ import (
 )
 
 // StatsOn reads a group of a bucket's statistics from a node.
-func StatsOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, node, bucket, group string) (map[string]string, error) {
-	return byName(enginecmd.Ask(ctx, send, timeout, node, bucket, enginecmd.ReadStats{Group: group}))
+func StatsOn(
+	ctx context.Context, send enginecmd.Send, timeout time.Duration, node, bucket, group string, only ...string,
+) (map[string]string, error) {
+	return byName(enginecmd.Ask(ctx, send, timeout, node, bucket, enginecmd.ReadStats{Group: group, Only: only}))
 }
 
 func byName(all []enginecmd.Stat, err error) (map[string]string, error) {

@@ -113,6 +113,9 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	w.Events.Publish(cluster.TargetSet{Bucket: w.name, Moves: len(w.plans), At: time.Now()})
 	refusal := w.refuseDataLoss(report, lists.Exclude(target.Servers, settings.NamesOf(w.kept)...))
 	if refusal == nil {
+		for i, plan := range w.plans {
+			w.plans[i].Stale = lists.Intersect(plan.NewCopies(), w.Janitor.Stale(w.name, plan.VB))
+		}
 		w.Planner.ChooseFiles(ctx, w.name, w.plans)
 		w.Planner.SetSizes(ctx, w.name, w.plans, move.Limits(w.Limits.Move))
 		w.evicts = w.Planner.Evictions(ctx, target)

@@ -52,6 +52,7 @@ type Janitor interface {
 	Join(ctx context.Context, bucket string, names []string, readmit bool) error
 	HasReservation(bucket string) bool
 	Reserve(bucket string, joining []string, target vbmap.Map)
+	Stale(bucket string, vb uint16) []string
 	Claim(ctx context.Context, bucket string, epoch uint64) error
 	Recreating(ctx context.Context, doc store.BucketDoc) error
 	Moved(ctx context.Context, bucket string, changes ...store.ChainChange) error

@@ -29,6 +29,10 @@ type phases struct {
 	broken   engineconn.Failed
 	// opened are the restarted nodes on which [phases.admit] has admitted clients.
 	opened []string
+	// refused are the restarted nodes that have refused admission for good.
+	refused []string
+	// defers makes [phases.setStates] leave some promotions to [phases.promoteDeferred].
+	defers bool
 	// streamTimeout is how long to wait for streams to open, as in [workercmd.OpenStreams].
 	streamTimeout time.Duration
 	// closeOnlyIfNeeded skips nodes that have no stream to close, which saves a round trip.
@@ -82,6 +86,9 @@ func (p *phases) retain(d Decision) {
 	}
 	for node, retained := range p.retained {
 		answer, answered := p.answers[node]
+		if p.mayBeStale(d.VB, node) {
+			continue
+		}
 		if producer, up := answer.Streams[d.VB]; up {
 			retained[d.VB] = producer
 		} else if producer, wanted := answer.Wanted[d.VB]; wanted {
@@ -107,7 +114,7 @@ func (p *phases) setStates(ctx context.Context) {
 			c := commands[action.Node]
 			if action.State == mcbp.VBucketMissing {
 				c.Delete = append(c.Delete, d.VB)
-			} else {
+			} else if !p.isDeferred(d, action) {
 				c.States = append(c.States, workercmd.CopyState{VB: d.VB, State: action.State, Topology: action.Topology})
 			}
 		}
@@ -230,6 +237,9 @@ func (p *phases) streamsOf(d Decision) (streams []vbmap.Stream) {
 		return d.Streams
 	}
 	for _, node := range d.Chain.Replicas() {
+		if p.mayBeStale(d.VB, node) {
+			continue
+		}
 		_, unadmitted := p.known.Unadmitted(insync.Key{VB: d.VB, Node: node})
 		if answer := p.answers[node]; answer.Copies[d.VB].State == mcbp.VBucketReplica && answer.Wanted[d.VB] == "" && !unadmitted {
 			streams = append(streams, vbmap.Stream{VB: int(d.VB), Producer: d.Chain.Active(), Consumer: node})
@@ -336,9 +346,18 @@ func (p *phases) admit(ctx context.Context) {
 		return
 	}
 	p.admitted = true
-	p.opened, _ = p.each(slices.Sorted(maps.Keys(refusing)), "letting clients in", func(node string) error {
+	var failed engineconn.Failed
+	p.opened, failed = p.each(slices.Sorted(maps.Keys(refusing)), "letting clients in", func(node string) error {
 		return p.admitOn(ctx, node, refusing[node])
 	})
+	p.refused = lists.Keep(p.ready, func(node string) bool { return errors.Is(failed[node], errAdmissionRefused) })
+}
+
+// awaitedAdmission reports whether the next round can do more, now that nodes were admitted: it
+// can delete stale replicas, or put those that had refused admission back into their topologies.
+func (p *phases) awaitedAdmission() bool {
+	hasStale := slices.ContainsFunc(p.decisions, func(d Decision) bool { return len(d.Stale) > 0 })
+	return len(p.opened) > 0 && hasStale || len(p.known.Refusing(p.opened)) > 0
 }
 
 // admitOn makes the undecided copies on a node dead, and then admits clients there.

@@ -58,6 +58,14 @@ func (askWorkers) Interrupted(string) time.Time { return time.Time{} }
 
 func (askWorkers) Dropped(string, error) (time.Time, bool) { return time.Time{}, false }
 
+func (askWorkers) PurgeSeqnos(_ context.Context, _, _ string, vbs []uint16) (map[uint16]uint64, error) {
+	return map[uint16]uint64{vbs[0]: 0}, nil
+}
+
+func (askWorkers) LowerTTLs(context.Context, store.BucketDoc, string, []uint16) ([]uint16, error) {
+	return nil, nil
+}
+
 func (askWorkers) Newest(context.Context, string, string) (time.Time, error) { return time.Time{}, nil }
 
 func (askWorkers) Quiesce(

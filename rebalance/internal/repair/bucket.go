@@ -39,8 +39,8 @@ type Options struct {
 
 // maxRounds limits the rounds of a run. Two rounds are normal when a second active has to be
 // demoted, or a new active promoted, before the rest is repaired. Saving, deleting and recreating a
-// restarted active's copy each take one more round.
-const maxRounds = 7
+// restarted active's copy each take one more round, and so does deleting a stale copy.
+const maxRounds = 8
 
 var errNotSettled = errors.New("the vbuckets are still changing after several rounds of repair")
 
@@ -186,11 +186,15 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	if !r.check(r.commit(ctx, decisions, l.answers)) {
 		return false
 	}
+	r.noteStale(r.bucket, decisions)
 	p := l.phases(decisions)
+	p.defers = true
 	p.closeStreams(ctx)
 	p.setStates(ctx)
 	p.beginBranches(ctx)
 	p.admit(ctx) // clients need not wait for the streams
+	p.promoteDeferred(ctx)
+	again = again || p.awaitedAdmission()
 	p.exclude(ctx)
 	if first && again && len(p.broken) == 0 { // clients are waiting for the next round, which a hung link would delay
 		return true
@@ -204,6 +208,7 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 
 // decideAll makes a decision for each vbucket, reading failover logs as needed.
 func (p *poll) decideAll(ctx context.Context) []Decision {
+	p.readTTLs(ctx, nil)
 	decisions := make([]Decision, len(p.doc.Map))
 	p.decideEach(ctx, func(vb uint16) *Hold {
 		c := p.caseOf(vb)

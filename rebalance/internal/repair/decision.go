@@ -34,6 +34,9 @@ type Decision struct {
 	// Discarded lists nodes whose copies are deleted although they have data that the active lacks:
 	// either the caller has allowed this, or the data was written before the node was admitted.
 	Discarded []string
+	// Stale lists the replicas and reserved nodes whose copies must be rebuilt: see
+	// decision_stale.go. Actions delete the replicas, and moves delete the others.
+	Stale []string
 }
 
 // demotes reports whether the decision only demotes an active, so that the next decision can
@@ -319,7 +322,11 @@ func (v *view) chainWithActive(node string) vbmap.Chain {
 // active is already in the active state: until then the new active may still fail, and those copies
 // would be the only ones left.
 func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
-	decision := Decision{Chain: chain.Clone()}
+	stale, hold := v.staleNodes(active, lists.Exclude(lists.Union(chain, v.reserved), active))
+	if hold != nil {
+		return Decision{}, hold
+	}
+	decision := Decision{Chain: chain.Clone(), Stale: stale}
 	confirmed := v.copies[active].State == mcbp.VBucketActive
 	topology := v.topology(chain)
 	act := func(node string, state mcbp.VBucketState, topology [][]string) {
@@ -337,7 +344,11 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 			if decision.Again = true; confirmed {
 				act(node, mcbp.VBucketMissing, nil)
 			}
+		case chain.Contains(node) && slices.Contains(stale, node) && v.copies[active].Serves:
+			decision.Again = true
+			act(node, mcbp.VBucketMissing, nil)
 		case chain.Contains(node):
+			decision.Again = decision.Again || !confirmed && slices.Contains(stale, node)
 			if c.State != mcbp.VBucketReplica {
 				act(node, mcbp.VBucketReplica, nil)
 			}
@@ -366,7 +377,7 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 			}
 		}
 	}
-	for _, replica := range lists.Exclude(chain.Replicas(), v.superseded) {
+	for _, replica := range lists.Exclude(lists.Exclude(chain.Replicas(), v.superseded), stale...) {
 		decision.Streams = append(decision.Streams, vbmap.Stream{VB: int(v.vb), Producer: active, Consumer: replica})
 	}
 	return decision, nil

@@ -208,7 +208,7 @@ type ReadmitCase struct {
 // Readmit fills free slots in the chain with old copies that have no data beyond the active's: as
 // replicas they resume where they left off. Call it before the next [Decide], which deletes copies
 // that are in no chain. If the chain is empty, a copy that has the data of all others becomes its
-// active.
+// active. Stale copies don't become replicas.
 func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 	v := &view{chain: c.Chain, servers: c.Joining, copies: c.Copies}
 	returning := v.withData(lists.Exclude(c.Joining, c.Chain...))
@@ -230,7 +230,11 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 		}
 		switch contains(c.Copies[active], c.Copies[node]) {
 		case yes:
-			if canFollow(c.Copies[active], c.Copies[node]) {
+			stale, hold := v.staleNodes(active, []string{node})
+			if hold != nil {
+				return c.Chain, hold
+			}
+			if len(stale) == 0 && canFollow(c.Copies[active], c.Copies[node]) {
 				members = append(members, node)
 			}
 		case unread:

@@ -38,6 +38,12 @@ type Copy struct {
 	// later changes were made while the node was not admitted.
 	Unadmitted bool
 	Loaded     uint64
+	// ResumesFrom is the lowest seqno from which the copy may resume. HasLowerTTL means that it has
+	// missed a raise of a maximum TTL. Neither is set for a copy that is in sync.
+	ResumesFrom uint64
+	HasLowerTTL bool
+	// Producer is the node from which the copy has been streaming since its node was admitted.
+	Producer string
 }
 
 // sharable caps seqno at the last change that another copy can have received from c. A node has no

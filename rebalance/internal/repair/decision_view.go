@@ -41,6 +41,8 @@ type Case struct {
 	// Replaceable are the nodes with an unadmitted copy whose failover would lose nothing. Unsaved
 	// are nodes whose changes can't be saved now.
 	Replaceable, Unsaved []string
+	// Refusing are the nodes of the chain that have refused admission.
+	Refusing []string
 	// Copies has an entry for every server that answered, even if it has no copy.
 	Copies map[string]Copy
 }
@@ -59,6 +61,7 @@ type view struct {
 	unneeded    []string
 	replaceable []string
 	unsaved     []string
+	refusing    []string
 	// superseded is the node whose copy is to be built from scratch, if any. It counts as empty.
 	superseded string
 	gaps       map[string]insync.Gap
@@ -76,6 +79,7 @@ func newView(c Case) *view {
 		unneeded:    c.Unneeded,
 		replaceable: c.Replaceable,
 		unsaved:     c.Unsaved,
+		refusing:    c.Refusing,
 		gaps:        c.Gaps,
 		copies:      c.Copies,
 	}
@@ -139,11 +143,13 @@ func (v *view) isExcluded(node string) bool {
 	return v.gaps[node].Excluded && v.copies[node].isReplicatedOnly()
 }
 
-// topology returns the topology for the active of a chain. Excluded replicas stay out, unless an
-// active would lose its majority: engine 8.0.1 may then abort acknowledged writes.
+// topology returns the topology for the active of a chain. Excluded and refusing replicas stay out,
+// unless an active would lose its majority: engine 8.0.1 may then abort acknowledged writes.
 func (v *view) topology(chain vbmap.Chain) [][]string {
 	topology, active := insync.Topology(chain, func(node string) bool { return v.gaps[node].Excluded }), v.copies[chain.Active()]
-	if active.State == mcbp.VBucketActive && insync.Durable(active.Topology...) && !insync.Durable(topology) {
+	if active.State != mcbp.VBucketActive || !insync.Durable(active.Topology...) {
+		topology = insync.WithoutRefusing(topology, v.refusing)
+	} else if !insync.Durable(topology) {
 		topology = chain.Clone()
 	}
 	return [][]string{topology}

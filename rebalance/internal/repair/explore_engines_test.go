@@ -255,6 +255,14 @@ func (m *model) ifKnown(at time.Time) time.Time {
 }
 
 // Newest answers as engines 8.0 do after a restart.
+func (a modelWorkers) PurgeSeqnos(_ context.Context, _, _ string, vbs []uint16) (map[uint16]uint64, error) {
+	return map[uint16]uint64{vbs[0]: 0}, nil
+}
+
+func (a modelWorkers) LowerTTLs(context.Context, store.BucketDoc, string, []uint16) ([]uint16, error) {
+	return nil, nil
+}
+
 func (a modelWorkers) Newest(context.Context, string, string) (time.Time, error) {
 	return a.now.Add(1), nil
 }

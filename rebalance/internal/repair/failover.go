@@ -182,6 +182,7 @@ func (f *failover) replace(ctx context.Context) {
 	if !f.check(f.observe(ctx, l.asked, l.answers)) || !f.check(f.dismiss(ctx, l)) || !f.check(f.recordTakenOver(ctx, l)) {
 		return
 	}
+	l.readTTLs(ctx, nil)
 	decisions := f.decideAll(ctx, l)
 	plain := make([]Decision, len(decisions))
 	for vb, d := range decisions {

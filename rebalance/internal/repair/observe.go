@@ -19,21 +19,26 @@ import (
 // This file gathers the evidence for package insync.
 
 // Watch polls the copies of a bucket, and records which replicas keep up. It must be called every
-// [insync.WatchInterval], takes no longer than that, and may run at the same time as anything else.
+// [insync.WatchInterval], waits no longer than that for the copies, and may run at the same time as
+// anything else.
 func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
+	var version uint64
+	if err := r.withRecord(ctx, doc, func(record *record) error { version = record.version; return nil }); err != nil {
+		return err
+	}
 	record := r.record(doc.Name)
-	record.mu.Lock()
-	version := record.version
-	record.mu.Unlock()
 	// A slow node delays the whole poll, so skip nodes without copies.
 	nodes, asked := lists.Intersect(doc.Servers, lists.Union(doc.Map.Nodes(), doc.Target.Nodes())), r.now()
 	answers := r.begin(doc.Name).queryWithin(ctx, insync.WatchInterval, nodes)
+	in := insync.Poll{At: asked, Map: doc.Map, Answers: answers}
+	sources, purged := r.readSources(ctx, doc.Name, in)
 	latest, err := r.Maps.Get(ctx, doc.Name)
 	if err != nil || latest.UUID != doc.UUID {
 		return err
 	}
 	return r.track(ctx, latest, func(t *insync.Tracker) {
-		t.Watch(insync.Poll{At: asked, Map: doc.Map, Answers: answers}, nodes, latest.Map, record.version != version)
+		t.Purged(sources, purged)
+		t.Watch(in, nodes, latest.Map, record.version != version)
 	})
 }
 
@@ -62,7 +67,9 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 	if in.Newest, err = r.ageOfFiles(ctx, answers); err != nil {
 		return err
 	}
+	sources, purged := r.readSources(ctx, r.bucket, in)
 	return r.update(ctx, func(t *insync.Tracker) {
+		t.Purged(sources, purged)
 		for _, node := range r.doc.Servers {
 			switch answer, answered := answers[node]; {
 			case answer.Admits:

@@ -32,6 +32,8 @@ type poll struct {
 	// cloned are the nodes whose Copies map has been cloned and may be modified. The other maps are
 	// shared with the tracker.
 	cloned []string
+	// lowerTTLs has the result of [poll.readTTLs], by node.
+	lowerTTLs map[string][]uint16
 }
 
 // query asks nodes for their copies.
@@ -81,6 +83,7 @@ func (p *poll) caseOf(vb uint16) Case {
 	c := Case{VB: vb, Chain: p.doc.Map[vb], Servers: p.doc.Servers, Unfenced: p.unfenced[vb], Copies: make(map[string]Copy, len(p.answers))}
 	if p.known != nil {
 		c.Gaps, c.Unsaved = p.known.Gaps(vb, c.Chain), p.unsaved
+		c.Refusing = p.known.Refusing(c.Chain)
 	}
 	if p.doc.Target != nil {
 		c.FastForward = p.doc.Target[vb]
@@ -94,10 +97,14 @@ func (p *poll) caseOf(vb uint16) Case {
 			State: vbCopy.State, Topology: vbCopy.Topology, HighSeqno: vbCopy.HighSeqno,
 			HighPrepared: vbCopy.LastDurable(), Visible: vbCopy.Visible, UUID: vbCopy.UUID,
 			Unfinished: vbCopy.Complete < vbCopy.HighSeqno, Complete: vbCopy.Complete, FailoverLog: p.histories[key],
-			Serves: answer.Admits && vbCopy.State == mcbp.VBucketActive,
+			Serves: answer.Admits && vbCopy.State == mcbp.VBucketActive, Producer: p.producerOf(vb, node),
 		}
 		if p.known != nil {
 			own.Loaded, own.Unadmitted = p.known.Unadmitted(key)
+		}
+		if p.known != nil && isOld(node, c.Chain, c.Gaps) {
+			own.ResumesFrom = p.known.ResumesFrom(key, c.Chain)
+			own.HasLowerTTL = slices.Contains(p.lowerTTLs[node], vb)
 		}
 		if own.Unadmitted && p.known.Lacks(vb, c.Chain, lists.Exclude(c.Chain, node)) == nil {
 			c.Replaceable = append(c.Replaceable, node)
@@ -141,6 +148,10 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	// whether that matters.
 	servers, _ := run.query(ctx, doc.Servers)
 	maps.Copy(p.answers, servers)
+	if err := r.peek(ctx, doc, func(t *insync.Tracker) { run.known = t.Clone() }); err != nil {
+		return nil, err
+	}
+	p.readTTLs(ctx, joining)
 	updated := make([]vbmap.Chain, len(doc.Map))
 	p.decideEach(ctx, func(vb uint16) (hold *Hold) {
 		updated[vb], hold = Readmit(ReadmitCase{Chain: doc.Map[vb], Joining: joining, Copies: p.caseOf(vb).Copies})

@@ -3,6 +3,8 @@ package repair
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -116,7 +118,15 @@ func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error
 	if err != nil {
 		return err
 	}
-	if err := r.track(ctx, doc, func(t *insync.Tracker) { t.BeforeMoves(epoch) }); err != nil {
+	sources := map[string][]uint16{}
+	for vb, chain := range doc.Map {
+		addSource(sources, vb, chain)
+	}
+	_, purged := r.readPurges(ctx, bucket, sources) // all at once, which saves a write for each move
+	if err := r.track(ctx, doc, func(t *insync.Tracker) {
+		t.Purged(slices.Collect(maps.Keys(purged)), purged)
+		t.BeforeMoves(epoch)
+	}); err != nil {
 		return err
 	}
 	return r.Maps.Claim(ctx, bucket, epoch)
@@ -143,14 +153,21 @@ func (r *Repairer) Distrust(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Distrust(r.now(), doc) })
 }
 
-// Moved records in one write that moves have put their chains into the map.
+// Moved records in one write that moves have put their chains into the map. The old actives must
+// still have their copies.
 func (r *Repairer) Moved(ctx context.Context, bucket string, changes ...store.ChainChange) error {
+	sources := map[string][]uint16{}
+	for _, change := range changes {
+		addSource(sources, change.VB, change.Old)
+	}
+	vbs, purged := r.readPurges(ctx, bucket, sources)
 	record := r.record(bucket)
 	record.mu.Lock()
 	defer record.mu.Unlock()
 	if record.tracker == nil { // at worst, a failover is refused until the next janitor run
 		return nil
 	}
+	record.tracker.Purged(vbs, purged)
 	for _, change := range changes {
 		record.tracker.Moved(uint16(change.VB), change.New)
 	}

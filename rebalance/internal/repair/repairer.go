@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
@@ -67,6 +68,11 @@ type Workers interface {
 	// Newest returns the time of the newest change in a node's active copies, or the zero time if
 	// there is none. The node has to open every data file to answer.
 	Newest(ctx context.Context, bucket, node string) (time.Time, error)
+	// PurgeSeqnos returns the purge seqnos of a node's copies of vbs, as far as it reports them.
+	PurgeSeqnos(ctx context.Context, bucket, node string, vbs []uint16) (map[uint16]uint64, error)
+	// LowerTTLs returns those of vbs in which a node's copy has a lower effective maximum TTL for
+	// any collection than the bucket's manifest has.
+	LowerTTLs(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) ([]uint16, error)
 	// Ask sends a command to a worker and returns the answer. It waits at least for timeout.
 	Ask(ctx context.Context, timeout time.Duration, bucket, node string, c workercmd.Command) (any, error)
 }
@@ -285,6 +291,9 @@ func (r *run) commit(ctx context.Context, decisions []Decision, answers map[stri
 			}
 			for _, action := range d.Actions {
 				t.Reinstate(d.VB, action.Topology)
+				if action.State == mcbp.VBucketMissing && d.Chain.Contains(action.Node) && slices.Contains(d.Stale, action.Node) {
+					t.MayRollBack(insync.Key{VB: d.VB, Node: action.Node})
+				}
 			}
 			for _, s := range d.Streams {
 				t.Compared(insync.Key{VB: d.VB, Node: s.Consumer})

@@ -21,6 +21,8 @@ type reservation struct {
 	nodes []string
 	// target is nil until the rebalance has chosen its map.
 	target vbmap.Map
+	// stale has the nodes whose copies the last repair has found stale, by vbucket.
+	stale map[uint16][]string
 }
 
 // Reserve protects the reusable copies on the joining nodes, and on nodes that were reserved
@@ -32,7 +34,7 @@ func (r *reservations) Reserve(bucket string, joining []string, target vbmap.Map
 	if r.byBucket == nil {
 		r.byBucket = map[string]reservation{}
 	}
-	r.byBucket[bucket] = reservation{lists.Union(r.byBucket[bucket].nodes, joining), target}
+	r.byBucket[bucket] = reservation{lists.Union(r.byBucket[bucket].nodes, joining), target, r.byBucket[bucket].stale}
 }
 
 // HasReservation reports whether any node's copies of a bucket are reserved.
@@ -57,4 +59,26 @@ func (r *reservations) reservedNodes(bucket string, vb uint16) []string {
 		return slices.Clone(reserved.nodes)
 	}
 	return lists.Intersect(reserved.nodes, reserved.target[vb])
+}
+
+// Stale returns the nodes whose copies a move has to delete instead of reusing them, according to
+// the last repair.
+func (r *reservations) Stale(bucket string, vb uint16) []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.byBucket[bucket].stale[vb]
+}
+
+func (r *reservations) noteStale(bucket string, decisions []Decision) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	reserved, ok := r.byBucket[bucket]
+	if !ok {
+		return
+	}
+	reserved.stale = map[uint16][]string{}
+	for _, d := range decisions {
+		reserved.stale[d.VB] = d.Stale
+	}
+	r.byBucket[bucket] = reserved
 }

@@ -396,6 +396,14 @@ func (a workers) LastHeard(node string) time.Time {
 func (a workers) Interrupted(node string) time.Time { return a.LastHeard(node) }
 
 // Newest answers as engines 8.0 do after a restart.
+func (a workers) PurgeSeqnos(_ context.Context, _, _ string, vbs []uint16) (map[uint16]uint64, error) {
+	return map[uint16]uint64{vbs[0]: 0}, nil
+}
+
+func (a workers) LowerTTLs(context.Context, store.BucketDoc, string, []uint16) ([]uint16, error) {
+	return nil, nil
+}
+
 func (a workers) Newest(context.Context, string, string) (time.Time, error) {
 	return a.m.now.Add(1), nil
 }
