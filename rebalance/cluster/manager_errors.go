@@ -25,9 +25,15 @@ type NodeTakenError struct {
 	// Left means that the node used to belong to this cluster, and the other cluster has taken it
 	// over in a recovery or an adoption.
 	Left bool `json:",omitempty"`
+	// CouchbaseServer means that Couchbase Server manages the node, which can't be adopted.
+	CouchbaseServer bool `json:",omitempty"`
 }
 
 func (e *NodeTakenError) Error() string {
+	if e.CouchbaseServer {
+		return fmt.Sprintf("node %s is managed by Couchbase Server, and two managers would undo each other's changes: "+
+			"set up separate engines, and move the documents with a backup and a restore", e.Node)
+	}
 	cluster := "another cluster"
 	if e.Cluster != "" {
 		cluster = fmt.Sprintf("the cluster %q", e.Cluster)

@@ -183,7 +183,7 @@ const oneWarmUpTaskPerShard = "warmup_backfill_task_shard_ratio=1.0;"
 // Open creates a bucket on a node with its collections and a complete warm-up, so that it is fit to
 // serve clients.
 func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, config cluster.BucketConfig) (enginecmd.Created, error) {
-	collections, err := c.collections(ctx, config.Name)
+	collections, err := c.collections(ctx, config.Name, node)
 	if err != nil {
 		return enginecmd.Created{}, err
 	}
@@ -199,9 +199,12 @@ func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 
 // collections returns the parameter for CREATE_BUCKET that lists the bucket's collections. Engines
 // from 8.0 on don't store the list on disk, and older engines ignore the parameter.
-func (c *Creator) collections(ctx context.Context, bucket string) (string, error) {
+//
+// A node that isn't a server of the bucket gets the list when it joins. Until then it may have old
+// active copies, which would record the new collections and so diverge.
+func (c *Creator) collections(ctx context.Context, bucket, node string) (string, error) {
 	doc, err := c.buckets.Get(ctx, bucket)
-	if err != nil || len(doc.Collections) == 0 {
+	if err != nil || len(doc.Collections) == 0 || !slices.Contains(doc.Servers, node) {
 		return "", catalog.IgnoreNotFound(err)
 	}
 	return "collection_manifest=" + base64.RawURLEncoding.EncodeToString(doc.Collections) + ";", nil
@@ -272,7 +275,7 @@ func (c *Creator) Used(ctx context.Context, node, bucket string) (bool, error) {
 func (c *Creator) checkOwner(ctx context.Context, node, bucket string) error {
 	err := c.guard.Pass(ctx, create, bucket, node)
 	taken, ok := errors.AsType[*cluster.NodeTakenError](err)
-	if !ok {
+	if !ok || taken.CouchbaseServer {
 		return err
 	}
 	text, _ := enginecmd.Ask(ctx, c.send, 0, node, bucket, enginecmd.ReadMap{}) // the bucket may have no map

@@ -157,7 +157,7 @@ func (e *Engines) Ping(ctx context.Context, node string) error {
 func (e *Engines) identify(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
 	err = e.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
 		seen := SeenEngine{addr: node.Addr, Engine: list.Engine, Listed: list.IsPublished(), standalone: list.Standalone}
-		if !claim { // a claimed engine keeps its engine ID
+		if !claim || list.IsCouchbaseServer() { // a claimed engine keeps its engine ID
 			seen.Taken = e.checkNotForeign(node.Name, list.Identity)
 		}
 		if seen.Taken == nil && !list.Refused {
@@ -196,6 +196,9 @@ func (e *Engines) editList(ctx context.Context, node string, edit func(context.C
 
 // checkNotForeign returns an error if an identity is another cluster's.
 func (e *Engines) checkNotForeign(node string, identity publish.Identity) *cluster.NodeTakenError {
+	if identity.IsCouchbaseServer() {
+		return &cluster.NodeTakenError{Node: node, Cluster: identity.ClusterName, UUID: identity.ClusterUUID, CouchbaseServer: true}
+	}
 	mine := e.Identity.Load()
 	former := slices.Contains(mine.Former, identity.ClusterUUID) && slices.Contains(mine.FormerNodes, node)
 	if identity.ClusterUUID == "" || identity.ClusterUUID == mine.UUID || former {
@@ -285,6 +288,20 @@ func (e *Engines) Load(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// RefuseCouchbaseServer returns an error if Couchbase Server manages any of the nodes that answer.
+// Unlike our own managers, it wouldn't give way to [Engines.Claim]. Nothing is changed.
+func (e *Engines) RefuseCouchbaseServer(ctx context.Context, nodes []string) error {
+	ctx, cancel := context.WithTimeout(ctx, IdentifyTimeout)
+	defer cancel()
+	answers, _ := engineconn.Each(nodes, func(node string) (publish.List, error) { return publish.ReadList(ctx, e.send, node) })
+	for _, node := range nodes {
+		if identity := answers[node].Identity; identity.IsCouchbaseServer() {
+			return e.checkNotForeign(node, identity)
+		}
+	}
+	return nil
 }
 
 // Claim takes over the members' engines under a new cluster UUID. Any other manager that uses them,
@@ -386,7 +403,7 @@ func (e *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx
 	if seen.Taken != nil {
 		// A manager that has lost its store needs all nodes of the old cluster as members before it
 		// can adopt a bucket. Until the adoption, those nodes are left unchanged.
-		if slices.ContainsFunc(members, func(known cluster.Node) bool {
+		if !seen.Taken.CouchbaseServer && slices.ContainsFunc(members, func(known cluster.Node) bool {
 			engine, ok := e.LastSeen(known)
 			return ok && engine.Taken != nil && engine.Taken.UUID == seen.Taken.UUID
 		}) {

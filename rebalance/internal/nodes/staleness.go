@@ -237,7 +237,7 @@ func (s *Staleness) Compare(ctx context.Context, doc store.BucketDoc, answers ma
 			}
 		}
 	}
-	hold := strayActive(doc, active)
+	hold := cmp.Or(strayActive(doc, active), foreignActive(doc, answers))
 	if hold == nil {
 		if err := s.buckets.Confirm(ctx, doc.Name); err != nil {
 			return err

@@ -118,3 +118,23 @@ func strayActive(doc store.BucketDoc, active map[string]map[uint16]uint64) error
 	}
 	return nil
 }
+
+// foreignActive returns an error if a vbucket is active on the wrong node, with a chain that starts
+// with none of the bucket's servers. Another manager has made it active. A repair would mistake
+// that for a takeover, and delete the replicas.
+func foreignActive(doc store.BucketDoc, answers map[string]workercmd.Copies) error {
+	nodes := slices.Sorted(maps.Keys(answers))
+	for vb, chain := range doc.Map {
+		if answers[chain.Active()].Copies[uint16(vb)].State == mcbp.VBucketActive {
+			continue // the janitor handles any other copies
+		}
+		for _, node := range nodes {
+			c := answers[node].Copies[uint16(vb)]
+			isForeign := len(c.Topology) > 0 && !slices.Contains(doc.Servers, vbmap.Chain(c.Topology[0]).Active())
+			if isForeign && c.State == mcbp.VBucketActive && c.HighSeqno > 0 {
+				return &cluster.StoreOlderError{Bucket: doc.Name, Node: node, VB: uint16(vb)}
+			}
+		}
+	}
+	return nil
+}

@@ -43,6 +43,9 @@ func (c *Control) Adopt(ctx context.Context, bucket string, without []string, di
 }
 
 func (a *adoption) run(ctx context.Context) error {
+	if err := a.Engines.RefuseCouchbaseServer(ctx, lists.Exclude(settings.NamesOf(a.Members.All()), a.without...)); err != nil {
+		return err
+	}
 	a.Engines.TakeOverAgents(ctx, lists.Exclude(settings.NamesOf(a.Members.WithAgents()), a.without...))
 	if err := a.find(ctx); err != nil {
 		return err
@@ -65,10 +68,12 @@ func (a *adoption) run(ctx context.Context) error {
 		return err
 	}
 	a.Staleness.Generation.Store(generation)
+	distrust := a.Janitor.Repairer.DoubtPurges
 	if a.disaster {
-		if err := a.Janitor.Repairer.Distrust(ctx, doc); err != nil {
-			return err
-		}
+		distrust = a.Janitor.Repairer.Distrust
+	}
+	if err := distrust(ctx, doc); err != nil {
+		return err
 	}
 	if err := a.save(ctx, doc); err != nil {
 		return err
@@ -175,12 +180,22 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 		switch {
 		case known.Active() == node && len(lists.Exclude(known, members...)) == 0:
 			doc.Map[vb] = known.Aligned(doc.Replicas + 1)
+		case len(known) > 0 && known.Active() != node: // another manager has named the nodes
+			replicas := replicasOf(uint16(vb), settings.NamesOf(a.Members.Active()), answers)
+			doc.Map[vb] = append(vbmap.Chain{node}, replicas...).Aligned(doc.Replicas + 1)
 		case node != chain.Active():
 			doc.Map[vb] = vbmap.Chain{node}.Aligned(doc.Replicas + 1)
 		}
 	}
 	doc.Servers = lists.Union(doc.Servers, doc.Map.Nodes())
 	return doc, nil
+}
+
+// replicasOf returns the members that have a replica of vb, starting with the most advanced.
+func replicasOf(vb uint16, members []string, copies map[string]map[uint16]kv.VBucketInfo) []string {
+	replicas := lists.Keep(members, func(node string) bool { return copies[node][vb].State == mcbp.VBucketReplica })
+	slices.SortStableFunc(replicas, func(a, b string) int { return cmp.Compare(copies[b][vb].HighSeqno, copies[a][vb].HighSeqno) })
+	return replicas
 }
 
 // configure stores the bucket's settings as reported by the nodes that have its map. The previously

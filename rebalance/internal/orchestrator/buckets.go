@@ -85,6 +85,10 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	if err != nil {
 		return err
 	}
+	used, err := c.Creator.ExistingData(ctx, names, config)
+	if err != nil {
+		return err
+	}
 	asked := config
 	if config, err = c.Creator.KeepSettings(ctx, lists.Exclude(names, made...), asked); err != nil {
 		return err
@@ -107,7 +111,7 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 	if _, err := c.Members.TargetNodes(names); err != nil {
 		return err
 	}
-	collections, err := c.Publisher.FirstManifest(ctx, config.Name, names)
+	collections, err := c.Publisher.FirstManifest(ctx, config.Name, names, used)
 	if err != nil {
 		return err
 	}

@@ -139,10 +139,16 @@ func newestOf(newest kv.Manifest, found map[string]enginecmd.Manifest, servers [
 // FirstManifest returns the initial manifest of a new bucket. If any node still has a manifest from
 // an earlier bucket, FirstManifest sets a default manifest with a higher uid on all nodes, and
 // returns it. Otherwise it returns nil.
-func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes []string) ([]byte, error) {
+//
+// used are the nodes that have found data in the bucket's files. If there are any, nothing is sent,
+// because the bucket keeps their collections.
+func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes, used []string) ([]byte, error) {
 	found, unread := p.manifests(ctx, store.BucketDoc{Name: bucket}, nodes)
 	if unread != nil {
 		return nil, unread
+	}
+	if len(used) > 0 {
+		return nil, checkKeepsCollections(found, used)
 	}
 	highest := uint64(0)
 	for _, m := range found {
@@ -157,6 +163,18 @@ func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes []st
 		return nil, unset
 	}
 	return first.Text, nil
+}
+
+// checkKeepsCollections refuses a node without data whose manifest would replace that of the data.
+func checkKeepsCollections(found map[string]enginecmd.Manifest, used []string) error {
+	kept, _ := newestOf(kv.Manifest{}, found, used)
+	for _, node := range slices.Sorted(maps.Keys(found)) {
+		if m := found[node].Manifest; !slices.Contains(used, node) && m.UID >= kept.UID && !SameManifest(m, kept) {
+			return fmt.Errorf("%s has no documents, but a collections manifest that would replace the one on %s: "+
+				"stop the engine on %[1]s, and delete the bucket's folder there", node, used[0])
+		}
+	}
+	return nil
 }
 
 // ShareManifest finds the newest manifest in the store and on the bucket's servers, stores it, and

@@ -19,7 +19,12 @@ type Identity struct {
 	// Engine identifies the engine itself. If it is the same at two addresses, they lead to the
 	// same engine.
 	Engine string `json:"engineUUID,omitempty"`
+	// CapabilitiesVersion is only published by ns_server, also by versions that publish no UUID.
+	CapabilitiesVersion [2]int `json:"clusterCapabilitiesVer,omitzero"`
 }
+
+// IsCouchbaseServer reports whether Couchbase Server's own manager, ns_server, runs the engine.
+func (i Identity) IsCouchbaseServer() bool { return i.CapabilitiesVersion != [2]int{} }
 
 // List is the list of nodes on an engine.
 type List struct {
