@@ -101,8 +101,9 @@ func (c *ttlCluster) limitBucket(limit rebalance.Lifetime) error {
 }
 
 func (c *ttlCluster) connect(node string) *kv.Client {
-	engine, err := kv.Connect(c.t.Context(),
-		kv.Endpoint{Node: node, Addr: c.machines[node].addr(), Dial: c.net.Dialer(memnet.Observer), Credentials: credentials()}, firstBucket)
+	engine, err := kv.Connect(c.t.Context(), kv.Endpoint{
+		Node: node, Addr: c.machines[node].addr(), Dial: c.net.Dialer(memnet.Observer), Credentials: credentials(),
+	}, firstBucket)
 	require.NoError(c.t, err)
 	return engine
 }
@@ -138,7 +139,7 @@ func (c *ttlCluster) writeDocuments(collection uint32) {
 	}
 }
 
-// changedExpiries counts the documents whose expiry has changed by more than engines' clocks differ.
+// changedExpiries counts the documents whose expiry has changed by more than clocks differ.
 func (c *ttlCluster) changedExpiries() (changed int) {
 	for d, written := range c.expiries {
 		if now := c.expiryOf(d); max(now, written)-min(now, written) > 5 {
