@@ -40,6 +40,11 @@ type Params struct {
 	// map but not in the current one is assumed to have kept its data, and gets the same copies
 	// again, all else being equal. Maps that do not fit are ignored.
 	Past []Past
+	// OldCopies lists, by node, the vbuckets of which the node is known to have a copy outside its
+	// chains in Current. Such a copy only has to catch up, so it is preferred to a new one, and a
+	// past map is reused if it needs fewer copies built from scratch, even if it needs more moves.
+	// For the nodes listed, this replaces the assumption in Past. Unknown nodes are ignored.
+	OldCopies map[string][]uint16
 	// Sizes is the amount of data in each vbucket, in bytes or any proportional unit; nil means
 	// that all are equal. If it is set, each node gets roughly its share of the data, as long as
 	// that costs no extra copies or changes of actives and keeps the counts balanced.
@@ -159,6 +164,11 @@ func (p Params) check() error {
 	for vb, size := range p.Sizes {
 		if size < 0 || size > maxSize {
 			return fmt.Errorf("vb %d has size %d, not 0 to %d", vb, size, maxSize)
+		}
+	}
+	for node, vbs := range p.OldCopies {
+		if len(vbs) > 0 && int(slices.Max(vbs)) >= p.VBuckets {
+			return fmt.Errorf("node %q has an old copy of vb %d, but there are %d vbuckets", node, slices.Max(vbs), p.VBuckets)
 		}
 	}
 	seen := make(map[string]bool, len(p.Nodes))

@@ -154,11 +154,15 @@ func (p *plan) betterThan(other *plan) bool {
 
 // noDearerThan reports whether p, which reuses a past map, can replace other, which doesn't. p must
 // be as good, and need no more new copies or changes of actives. It does not matter which nodes get
-// the remainder of the actives.
+// the remainder of the actives. If old copies are known, the copies to build from scratch come
+// first.
 func (p *plan) noDearerThan(other *plan) bool {
 	a, b := p.grade(), other.grade()
 	if a[gradeGroups] > b[gradeGroups] || a[gradeEven] > b[gradeEven] && !p.evenEnough() {
 		return false
+	}
+	if len(p.params.OldCopies) > 0 && a[gradeWhole] != b[gradeWhole] {
+		return a[gradeWhole] < b[gradeWhole]
 	}
 	mine, theirs := p.cost(), other.cost()
 	return mine.NewCopies <= theirs.NewCopies && mine.ActiveChanges <= theirs.ActiveChanges+p.countRoundedUp()

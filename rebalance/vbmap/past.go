@@ -31,14 +31,24 @@ func (p Past) groups() map[string]string {
 	return groups
 }
 
-// readPast finds the copies that returning nodes may still have. A returning node has no copy in
-// the current map, and is assumed to have its copies from the newest past map that includes it.
+// readPast finds the copies that returning nodes may still have. Unless they are known, a node
+// that has no copy in the current map is assumed to have those from the newest past map that
+// includes it.
 func (p *plan) readPast() {
 	p.left = make([][]int, p.params.VBuckets)
 	present := map[int]bool{}
 	for _, held := range p.held {
 		for _, node := range held {
 			present[node] = true
+		}
+	}
+	for node := range p.nodes {
+		vbs, known := p.params.OldCopies[p.nodes[node].Name]
+		present[node] = present[node] || known
+		for _, vb := range vbs {
+			if !slices.Contains(p.held[vb], node) && !slices.Contains(p.left[vb], node) {
+				p.left[vb] = append(p.left[vb], node)
+			}
 		}
 	}
 	for _, past := range p.params.Past {

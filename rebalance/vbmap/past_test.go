@@ -314,3 +314,14 @@ func TestPastMapWithDifferentGroupsCausesNoMoves(t *testing.T) {
 		assert.Less(t, without.ActiveChanges, 32, what)
 	}
 }
+
+func TestKnownOldCopiesOverruleThePastMap(t *testing.T) {
+	p := Params{VBuckets: 4, Nodes: named(0, 2), Current: Map{{"n00"}, {"n00"}, {"n00"}, {"n00"}}}
+	p.Past = []Past{{Map: Map{{"n01"}, {"n01"}, {"n00"}, {"n00"}}}}
+	p.OldCopies = map[string][]uint16{"n01": {2, 3}, "gone": {0}}
+	assert.Equal(t, Map{{"n00"}, {"n00"}, {"n01"}, {"n01"}}, generate(t, p))
+
+	p.OldCopies["n01"] = []uint16{4}
+	_, err := Generate(p)
+	require.ErrorIs(t, err, ErrParams)
+}

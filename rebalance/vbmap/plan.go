@@ -29,7 +29,7 @@ type plan struct {
 	held [][]int
 	was  []int
 	// left lists, for each vbucket, the returning nodes that may still have an old copy of it.
-	// These nodes don't appear in the current map.
+	// These nodes aren't in its current chain.
 	left [][]int
 
 	// The results of the three steps: each vbucket's active, each node's replica nodes, and each
