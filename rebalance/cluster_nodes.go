@@ -117,6 +117,14 @@ func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 	return (*Run)(run), err
 }
 
+// CheckGracefulFailover is like [Cluster.CheckFailover], for [Cluster.GracefulFailover]. It also
+// fails during a rebalance, and with a *[NodeDownError] if a node that has a bucket is down.
+func (c *Cluster) CheckGracefulFailover(ctx context.Context, nodes []string) (*FailoverReport, error) {
+	return ask(ctx, c, func(ctx context.Context) (*FailoverReport, error) {
+		return c.control.CheckGracefulFailover(ctx, slices.Clone(nodes))
+	})
+}
+
 // Promote resolves a vbucket's [Conflict] or [OrphanedData] by making the copy on one node the
 // active. Clients lose the writes that only other copies have, but these copies are kept, unused,
 // until [DiscardDiverged] allows a rebalance to delete them. The next rebalance builds the

@@ -170,6 +170,10 @@ func (r *Run) Started() time.Time { return r.start().Started() }
 // ID identifies the rebalance in its report and in every line of its log.
 func (r *Run) ID() string { return r.start().ID() }
 
+// Warning is like [Plan].Warning, for a run that [Cluster.Rebalance] or [Cluster.GracefulFailover]
+// has started. It is usually empty.
+func (r *Run) Warning() string { return r.start().Warning() }
+
 // Progress yields the progress each time it changes, until the rebalance ends. A slow consumer
 // skips outdated values, but always gets the last one.
 func (r *Run) Progress() iter.Seq[Progress] { return copies(r.start().Progress()) }

@@ -56,6 +56,8 @@ type Started struct {
 	// Resumes means that if this manager is lost, the next one resumes the rebalance, which can
 	// still be found under this ID.
 	Resumes bool `json:"resumes,omitempty"`
+	// Warning is as in [cluster.Plan]. Since 0.9.
+	Warning string `json:"warning,omitempty"`
 }
 
 // Update is one line in the stream of a rebalance. Every update except the last contains the

@@ -254,6 +254,13 @@ func (c *Client) CheckFailover(ctx context.Context, request cluster.FailoverRequ
 	return call[Failover](ctx, c, http.MethodPost, "/failover/check", request)
 }
 
+// CheckGracefulFailover is like [Client.CheckFailover], for a graceful failover. Managers before
+// release 0.9 refuse it.
+func (c *Client) CheckGracefulFailover(ctx context.Context, nodes []string) (Failover, error) {
+	request := FailoverRequest{FailoverRequest: cluster.FailoverRequest{Nodes: nodes}, Graceful: true}
+	return call[Failover](ctx, c, http.MethodPost, "/failover/check", request)
+}
+
 // AddBack returns a failed-over node to the cluster.
 func (c *Client) AddBack(ctx context.Context, name string, request AddBack) (AddedBack, error) {
 	return call[AddedBack](ctx, c, http.MethodPost, path("/nodes", name, "add-back"), request)

@@ -58,7 +58,9 @@ var (
 // describedProblems is how many problems an error text lists.
 const describedProblems = 4
 
-// RebalanceError says which bucket a rebalance failed in.
+// RebalanceError says which bucket a rebalance failed in. If a bucket is refused to protect its
+// data, as with [LostVBuckets], the others are still rebalanced. The error then names the first
+// bucket that was refused, and wraps the errors of all of them.
 type RebalanceError struct {
 	// Bucket is empty if the rebalance failed outside of any bucket.
 	Bucket string

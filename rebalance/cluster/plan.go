@@ -22,6 +22,9 @@ type Plan struct {
 	// Room says whether the nodes have enough memory and disk space for the copies that they will
 	// receive. It leaves out nodes whose usage will not grow.
 	Room []NodeRoom `json:"room,omitempty"`
+	// Warning has a line for each bucket that will be left with too few copies, and says which
+	// writes will fail. Since 0.9.
+	Warning string `json:"warning,omitempty"`
 }
 
 // PlannedNode describes a node as it was when the plan was made. Its address may change before the

@@ -117,6 +117,8 @@ type FailoverReport struct {
 	Ended   time.Time `json:"ended"`
 	// Buckets are the buckets that the nodes served, sorted by name.
 	Buckets []BucketFailover `json:"buckets"`
+	// Warning is as in [Plan]. It is only set in the answer to a request or a check. Since 0.9.
+	Warning string `json:"warning,omitempty"`
 	// Err describes the parts of the failover that could not be done, and is nil if it is complete.
 	// Cause is the text of Err, one entry per wrapped error.
 	Err   error    `json:"-"`

@@ -41,6 +41,12 @@ func isSupported(format uint64) bool {
 	return format >= SchemaVersion && format <= bucketSettingsFormat
 }
 
+// Format returns the schema version of the whole store. It never falls.
+func (b *Buckets) Format(ctx context.Context) (uint64, error) {
+	found, err := readCounter(ctx, b.store, schemaKey)
+	return found.value, err
+}
+
 // RequireAutoFailover prevents programs that don't support automatic failover from
 // opening the store.
 func (b *Buckets) RequireAutoFailover(ctx context.Context) error {

@@ -248,3 +248,14 @@ func TestACopyThatMissedWritesIsNotPromoted(t *testing.T) {
 		w.RequireDocuments(written)
 	})
 }
+
+func TestTheCheckOfAGracefulFailoverFailsIfANodeIsDown(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		w := clustertest.NewOnDisk(t, 3, clustertest.Orders)
+		w.Kill("n1")
+		actortest.Elapse(10 * time.Second)
+		_, err := w.Cluster.CheckGracefulFailover(w.Ctx, []string{"n1"})
+		require.ErrorAs(t, err, new(*rebalance.NodeDownError))
+		assert.Contains(t, w.FailOver("n1").Warning, "orders: durable writes to ")
+	})
+}

@@ -168,7 +168,7 @@ func Lost(failedOver string) Advice {
 // GiveUp is the alternative to [Lost].
 func GiveUp(failedOver string) Advice {
 	return Advice{
-		"Or accept the loss: remove the failed-over nodes, and the next rebalance recreates the lost vbuckets empty",
+		"Or accept the loss: the next rebalance recreates the lost vbuckets empty; except for a cache, first remove the failed-over nodes",
 		command("nodes remove", failedOver),
 	}
 }
@@ -233,6 +233,21 @@ func WrongInMaintenance() []Advice {
 
 // TooFewReplicas is for a replica that no rebalance has built yet.
 func TooFewReplicas() Advice { return Advice{"Build the missing replicas", command("rebalance")} }
+
+// SecondReplica is for a new cluster that has enough nodes for two replicas, but only gets one.
+func SecondReplica(bucket string) Advice {
+	return Advice{"Two are recommended; once the cluster runs, set them and rebalance", command("buckets edit", bucket, "--replicas", "2")}
+}
+
+// UnfinishedRestart is for a node that a rolling restart has taken out. It doesn't repeat that
+// command, whose --run may contain secrets.
+func UnfinishedRestart(node string) Advice {
+	return Advice{
+		"A rolling restart has taken " + node + " out. If it was interrupted, repeat it with the same flags; " +
+			"the plan of this command shows them",
+		command("machines restart"),
+	}
+}
 
 // RebuildFirst comes before [TooFewReplicas] if durable writes fail and a new node may replace a
 // lost one. Without a rebuild on the surviving nodes, the new node's disk alone would have to write

@@ -167,6 +167,10 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 // applyEdit stores an edit that has been checked, and sends it to the servers.
 func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit cluster.BucketEdit) (change cluster.BucketChange, err error) {
 	bucket := doc.Name
+	format, err := c.Buckets.Format(ctx)
+	if err != nil {
+		return change, err
+	}
 	var before, after cluster.BucketConfig
 	err = c.Creator.Change(ctx, bucket, func(stored *nodes.StoredConfig) {
 		before, after = stored.BucketConfig, settings.Merge(stored.BucketConfig, edit)
@@ -200,9 +204,18 @@ func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit clust
 	change.Waiting, change.Limits = waiting, append(change.Limits, refusals...)
 	if edit.Replicas != nil || edit.MinDurability != "" {
 		change.Limits = append(change.Limits, settings.DurabilityLimits(after.BucketSettings, doc.Replicas)...)
+		change.Limits = append(change.Limits, c.Planner.EditWarnings(doc, after.BucketSettings)...)
 	}
 	if edit.Replicas != nil {
 		change.Limits = append(change.Limits, c.LimitsOf(doc)...)
+	}
+	raised, err := c.Buckets.Format(ctx)
+	if err != nil {
+		return change, err
+	}
+	if raised > format {
+		change.Limits = append(change.Limits, fmt.Sprintf("the store now has format %d instead of %d, even if you undo this edit: "+
+			"you can no longer roll back to a release that lacks these settings", raised, format))
 	}
 	c.logLimits(bucket, change.Limits)
 	c.Events.Publish(cluster.BucketEdited{Bucket: bucket, Edit: edit, At: time.Now()})

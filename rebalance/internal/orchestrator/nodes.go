@@ -158,7 +158,20 @@ func (c *Control) Failover(ctx context.Context, request cluster.FailoverRequest)
 	if err := c.Failovers.Check(ctx, request); err != nil { // check first, so that a refused failover stops nothing
 		return nil, err
 	}
-	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), c.failoverCall(catalog.Requested(request)))
+	report, err := actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), c.failoverCall(catalog.Requested(request)))
+	if err != nil {
+		return nil, err
+	}
+	return c.withWarning(ctx, *report), nil
+}
+
+func (c *Control) withWarning(ctx context.Context, report cluster.FailoverReport) *cluster.FailoverReport {
+	lost := map[string][]uint16{}
+	for _, b := range report.Buckets {
+		lost[b.Name] = b.Lost
+	}
+	report.Warning = c.Planner.FailoverWarning(ctx, report.Nodes, lost)
+	return &report
 }
 
 // AsFailover stops any running operation, and then runs work as a failover of the given nodes.
@@ -201,7 +214,30 @@ func (c *Control) CheckFailover(ctx context.Context, request cluster.FailoverReq
 	if state, err := c.State(ctx); err != nil || state == cluster.FailingOver {
 		return nil, cmp.Or(err, cluster.ErrFailoverRunning)
 	}
-	return c.Failovers.DryRun(ctx, request)
+	report, err := c.Failovers.DryRun(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	return c.withWarning(ctx, *report), nil
+}
+
+// CheckGracefulFailover implements Cluster.CheckGracefulFailover.
+func (c *Control) CheckGracefulFailover(ctx context.Context, names []string) (*cluster.FailoverReport, error) {
+	if err := c.checkIdle(ctx); err != nil {
+		return nil, err
+	}
+	docs, err := c.Buckets.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, doc := range docs {
+		for _, server := range doc.Servers {
+			if node := c.Planner.Health.Node(server); node.State == cluster.NodeDown {
+				return nil, nodes.DownError(nodes.NodeStatus(node), nil)
+			}
+		}
+	}
+	return c.CheckFailover(ctx, cluster.FailoverRequest{Nodes: names, Force: true})
 }
 
 // GracefulFailover implements Cluster.GracefulFailover.
@@ -211,7 +247,7 @@ func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 	if err := c.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes, Force: true}); err != nil {
 		return nil, err
 	}
-	return c.run(ctx, rebalancer.Order{Kind: rebalancer.GracefulFailover, Graceful: nodes})
+	return c.run(ctx, rebalancer.Order{Kind: rebalancer.GracefulFailover, Graceful: nodes, Warning: c.Planner.FailoverWarning(ctx, nodes, nil)})
 }
 
 // Promote implements Cluster.Promote.

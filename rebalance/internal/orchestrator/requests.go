@@ -164,6 +164,7 @@ func (c *Control) CheckAndStart(ctx context.Context, order rebalancer.Order) (*R
 		return nil, err
 	}
 	order.Request = request
+	order.Warning = c.Planner.RebalanceWarning(ctx, request)
 	return c.run(ctx, order)
 }
 
@@ -187,6 +188,7 @@ func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error)
 	origin := cluster.OriginOf(ctx, order.Who, order.Reason)
 	order.Who, order.Reason = origin.Who, origin.Reason
 	run := c.NewRun()
+	run.warning = order.Warning
 	var call any = startCall{run: run, order: order}
 	if order.Kind != rebalancer.GracefulFailover { // that builds no replicas, so it can't replace a rebuild
 		call = urgentCall{call}

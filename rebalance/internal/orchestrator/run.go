@@ -24,6 +24,7 @@ type Run struct {
 	retryOf      string          // as in [cluster.Report]
 	origin       cluster.Origin  // set before the handle is shared
 	kind         rebalancer.Kind // set before the handle is shared
+	warning      string          // set before the handle is shared
 	parts        *Parts
 }
 
@@ -36,6 +37,9 @@ type RunEvent struct {
 func newRun(orchestrator *actors.PID, parts *Parts) *Run {
 	return &Run{id: nodes.RandomHex(8), orchestrator: orchestrator, state: rebalancer.NewRunState(), parts: parts}
 }
+
+// Warning implements rebalance.Run.Warning.
+func (r *Run) Warning() string { return r.warning }
 
 // Started is when the rebalance was accepted.
 func (r *Run) Started() time.Time { return r.started }

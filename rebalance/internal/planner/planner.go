@@ -116,6 +116,7 @@ func (p *Planner) Make(ctx context.Context, request cluster.Request) (*cluster.P
 		p.ChooseFiles(ctx, b.doc.Name, moves)
 		plan.Buckets = append(plan.Buckets, OfBucket(b.doc, b.target, moves, b.items))
 	}
+	plan.Warning = p.RebalanceWarning(ctx, cluster.Request{Plan: plan})
 	return plan, nil
 }
 
@@ -198,20 +199,34 @@ func (p *Planner) CheckRoom(ctx context.Context, request cluster.Request) error 
 // Target returns the map that spreads a bucket over the nodes in kept. If all document counts are
 // known, each node gets about the same number of documents.
 func (p *Planner) Target(ctx context.Context, doc store.BucketDoc, kept []cluster.Node, items map[uint16]uint64) (vbmap.Map, error) {
-	return vbmap.Generate(vbmap.Params{
-		VBuckets: doc.VBuckets, Replicas: doc.Replicas, Nodes: Places(kept), Seed: p.Seed,
-		Current: doc.Map, Past: p.pastMaps(ctx, doc), Sizes: sizesOf(doc, items),
-	})
+	return vbmap.Generate(p.params(ctx, doc, kept, items))
 }
 
-// CountItems returns the document count of each active whose node answers.
-func (p *Planner) CountItems(ctx context.Context, doc store.BucketDoc) map[uint16]uint64 {
+func (p *Planner) params(ctx context.Context, doc store.BucketDoc, kept []cluster.Node, items map[uint16]uint64) vbmap.Params {
+	return vbmap.Params{
+		VBuckets: doc.VBuckets, Replicas: doc.Replicas, Nodes: Places(kept), Seed: p.Seed,
+		Current: doc.Map, Past: p.pastMaps(ctx, doc), Sizes: sizesOf(doc, items),
+	}
+}
+
+// QueryTarget is like [Planner.Target], but asks the servers for the document counts, and for the
+// old copies on the nodes that have just joined.
+func (p *Planner) QueryTarget(ctx context.Context, doc store.BucketDoc, kept []cluster.Node, joined []string) (vbmap.Map, error) {
 	// Ignore errors: an unresponsive node only makes the estimate incomplete.
 	answers, _ := p.Workers.QueryWithItems(ctx, doc.Name, doc.Servers)
-	return itemsOf(doc, func(node string, vb uint16) (uint64, bool) {
+	params := p.params(ctx, doc, kept, itemsOf(doc, func(node string, vb uint16) (uint64, bool) {
 		copied, ok := answers[node].Copies[vb]
 		return copied.Items, ok
-	})
+	}))
+	params.OldCopies = map[string][]uint16{}
+	for _, node := range joined {
+		for vb, chain := range doc.Map {
+			if _, exists := answers[node].Copies[uint16(vb)]; exists && !chain.Contains(node) {
+				params.OldCopies[node] = append(params.OldCopies[node], uint16(vb))
+			}
+		}
+	}
+	return vbmap.Generate(params)
 }
 
 // itemsOf returns the document count of each vbucket's active. Vbuckets without a count

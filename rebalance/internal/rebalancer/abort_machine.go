@@ -2,6 +2,7 @@ package rebalancer
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp"
@@ -14,6 +15,8 @@ import (
 // cause; [crashVerdict] does the same for a crashed replication. A rebalance that is being stopped
 // is left to finish, because the stop has a timeout anyway.
 type abortMachine struct {
+	// skips means that the rebalance goes on with the next bucket if one is refused.
+	skips bool
 	// bucket is the bucket that is being prepared, moved or finished. moving means that its
 	// vbuckets are being moved.
 	bucket string
@@ -26,6 +29,8 @@ type abortMachine struct {
 	// the consecutive preparations of this bucket during which a node restarted.
 	restarted string
 	restarts  int
+	// refused names the first bucket that was skipped, and wraps the reasons for all of them.
+	refused *cluster.RebalanceError
 }
 
 // verdict is the rebalancer's next action. The zero verdict lets it carry on.
@@ -43,6 +48,7 @@ const (
 	reportNow           // write the report without waiting for a better cause
 	awaitNode           // ask again when the node has had time to return
 	prepareAgain        // repeat the preparation of the bucket
+	skipBucket          // go on with the next bucket, and fail at the end
 )
 
 // preparations is the maximum number of times that a bucket is prepared if nodes keep restarting.
@@ -67,12 +73,32 @@ func (m *abortMachine) handlePrepared(err error) verdict {
 			return verdict{abortWork, &cluster.NodeRestartedError{Node: m.restarted}}
 		}
 		return verdict{action: prepareAgain}
+	case m.skips && !m.stopping && isRefusal(err):
+		if failure := (&cluster.RebalanceError{Bucket: m.bucket, Err: err}); m.refused == nil {
+			m.refused = failure
+		} else {
+			m.refused.Err = fmt.Errorf("%w; %w", m.refused.Err, failure)
+		}
+		return verdict{skipBucket, err}
 	case err != nil:
 		return verdict{abortWork, err}
 	case m.stopping:
 		return verdict{abortWork, cluster.ErrStopped}
 	}
 	return verdict{}
+}
+
+// isRefusal reports whether err only protects one bucket's data until an operator has decided. The
+// failure of a node or of the store would affect the other buckets too.
+func isRefusal(err error) bool {
+	switch e := err.(type) { //nolint:errorlint // a refusal may be wrapped together with a failure
+	case *cluster.LostVBuckets, *cluster.DivergedCopies, *cluster.NoActive, *cluster.StoreOlderError,
+		*cluster.Conflict, *cluster.OrphanedData, *cluster.HalfBuilt, *cluster.IncompleteCopies, *cluster.UnknownVBucket:
+		return true
+	case *cluster.JanitorError:
+		return !slices.ContainsFunc(e.Errs, func(err error) bool { return !isRefusal(err) })
+	}
+	return false
 }
 
 // handleNodeRestarted ends the moves, because the janitor has to compare the restarted node with
@@ -106,6 +132,8 @@ func (m *abortMachine) handleNodeFailed(current nodes.Verdict, why error, overdu
 // outcome returns the outcome and the error of a rebalance that has ended with err.
 func (m *abortMachine) outcome(err error) (cluster.Outcome, error) {
 	switch {
+	case err == nil && m.refused != nil:
+		return cluster.Failed, m.refused
 	case err == nil:
 		return cluster.Complete, nil
 	case m.stopping || errors.Is(err, cluster.ErrStopped):

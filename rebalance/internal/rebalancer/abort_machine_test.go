@@ -1,6 +1,7 @@
 package rebalancer
 
 import (
+	"errors"
 	"io"
 	"testing"
 
@@ -65,5 +66,23 @@ func TestABucketIsPreparedThreeTimesAtMost(t *testing.T) {
 		assert.Equal(t, i > 0, m.beginPreparation())
 		m.handleNodeRestarted("n1")
 		assert.Equal(t, want, m.handlePrepared(nil))
+	}
+}
+
+func TestOnlyARefusalSkipsABucket(t *testing.T) {
+	diverged := &cluster.DivergedCopies{}
+	for i, test := range []struct {
+		machine abortMachine
+		err     error
+		want    action
+	}{
+		{abortMachine{skips: true}, diverged, skipBucket},
+		{abortMachine{skips: true}, &cluster.JanitorError{Errs: []error{&cluster.Conflict{}}}, skipBucket},
+		{abortMachine{skips: true}, &cluster.JanitorError{Errs: []error{&cluster.Conflict{}, &cluster.WaitingForNodes{}}}, abortWork},
+		{abortMachine{skips: true}, errors.Join(diverged, io.EOF), abortWork},
+		{abortMachine{skips: true, stopping: true}, diverged, abortWork},
+		{abortMachine{}, diverged, abortWork},
+	} {
+		assert.Equal(t, test.want, test.machine.handlePrepared(test.err).action, "case %d", i)
 	}
 }

@@ -93,7 +93,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := w.checkRepaired(report); err != nil {
+	if err := w.checkRepaired(ctx, report); err != nil {
 		return err
 	}
 	epoch, err := w.Buckets.NextEpoch(ctx)
@@ -127,6 +127,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		func(d *store.BucketDoc) error { d.Target = w.former; return nil }); err != nil {
 		return errors.Join(refusal, err)
 	}
+	w.Buckets.Changed(w.name)
 	return refusal
 }
 
@@ -151,7 +152,7 @@ func (w *bucketWork) join(ctx context.Context) error {
 // their old copies unless a move needs them. It doesn't store the target yet, because diverged
 // copies would then look like the leftovers of moves.
 func (w *bucketWork) narrowReservation(ctx context.Context) error {
-	if !w.Janitor.HasReservation(w.name) {
+	if len(w.Janitor.Reserved(w.name)) == 0 {
 		return nil
 	}
 	doc, err := w.Buckets.Get(ctx, w.name)
@@ -219,7 +220,7 @@ func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc) (vbmap.Map
 	case w.early.target != nil && len(vbmap.Diff(w.early.from, doc.Map)) == 0:
 		return w.early.target, nil
 	}
-	return w.Planner.Target(ctx, doc, w.kept, w.Planner.CountItems(ctx, doc))
+	return w.Planner.QueryTarget(ctx, doc, w.kept, w.Janitor.Reserved(w.name))
 }
 
 // refuseDataLoss refuses a rebalance that would delete or rebuild copies with data that
@@ -376,10 +377,8 @@ func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []
 	}
 }
 
-// checkRepaired returns nil if the bucket can be moved after the janitor's run. Lost vbuckets are
-// no obstacle, since the rebalance recreates them empty, unless a failed-over or returning node may
-// still have their data.
-func (w *bucketWork) checkRepaired(report cluster.JanitorReport) error {
+// checkRepaired returns nil if the bucket can be moved after the janitor's run.
+func (w *bucketWork) checkRepaired(ctx context.Context, report cluster.JanitorReport) error {
 	lost := &cluster.LostVBuckets{Bucket: w.name, FailedOver: settings.NamesOf(w.Members.FailedOver())}
 	report.Buckets = slices.Clone(report.Buckets) // the original is shared
 	for i := range report.Buckets {
@@ -394,11 +393,32 @@ func (w *bucketWork) checkRepaired(report cluster.JanitorReport) error {
 	if err := report.Problem(); err != nil {
 		return err
 	}
-	if len(lost.VBs) > 0 && (len(lost.FailedOver) > 0 || w.order.Kind == Return || w.order.Kind == Reconciliation) {
-		slices.Sort(lost.VBs)
+	slices.Sort(lost.VBs)
+	return w.checkLost(ctx, lost)
+}
+
+// checkLost returns lost unless the rebalance leaves these vbuckets alone, or may recreate them
+// empty. Only an operator's rebalance recreates them, and not while a failed-over node may have
+// their data. But a cache isn't worth waiting for, and no ephemeral bucket survives the restart of
+// a node that is down. If such a node was only cut off, its copies are kept as diverged.
+func (w *bucketWork) checkLost(ctx context.Context, lost *cluster.LostVBuckets) error {
+	switch kind := w.order.Kind; {
+	case len(lost.VBs) == 0, kind.Rebuilds():
+		return nil
+	case kind == Return, kind == Reconciliation:
 		return lost
+	case len(lost.FailedOver) == 0:
+		return nil
 	}
-	return nil
+	config, err := w.Planner.Creator.Config(ctx, w.name)
+	if err != nil {
+		return err
+	}
+	mayRun := func(node string) bool { return !w.Health.Node(node).Gone() }
+	if config.Eviction == cluster.AutoDelete || config.Kind == cluster.Ephemeral && !slices.ContainsFunc(lost.FailedOver, mayRun) {
+		return nil
+	}
+	return lost
 }
 
 // recordPlan records how many moves the bucket needs, so that the next manager can tell how many

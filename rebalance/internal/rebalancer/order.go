@@ -56,6 +56,10 @@ func (k Kind) Yields() bool { return kinds[k].yields }
 // Rebuilds reports whether the rebalance only fills empty replica slots.
 func (k Kind) Rebuilds() bool { return k == Rebuild || k == RequestedRebuild }
 
+// skipsRefused reports whether the rebalance goes on if a bucket is refused. A graceful failover
+// needs all buckets, and the automatic kinds are started again for the remaining ones.
+func (k Kind) skipsRefused() bool { return !k.Automatic() && k != GracefulFailover }
+
 // Order returns an order of an automatic kind.
 func (k Kind) Order(reason string, buckets []string) Order {
 	return Order{Kind: k, Request: cluster.Request{Who: kinds[k].who, Reason: reason, Buckets: buckets}}
@@ -76,6 +80,8 @@ type Order struct {
 	cluster.Request
 	// Kind is required.
 	Kind Kind
+	// Warning is for whoever has asked for the rebalance, as in [cluster.Plan].
+	Warning string
 	// Graceful are the nodes of a [GracefulFailover]: they become replicas only, and are failed
 	// over at the end.
 	Graceful []string

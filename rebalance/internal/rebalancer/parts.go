@@ -50,7 +50,7 @@ type Parts struct {
 type Janitor interface {
 	Run(ctx context.Context, request janitor.Request) (cluster.JanitorReport, error)
 	Join(ctx context.Context, bucket string, names []string, readmit bool) error
-	HasReservation(bucket string) bool
+	Reserved(bucket string) []string
 	Reserve(bucket string, joining []string, target vbmap.Map)
 	Stale(bucket string, vb uint16) []string
 	Claim(ctx context.Context, bucket string, epoch uint64) error

@@ -74,6 +74,7 @@ type (
 
 func (r *rebalancer) Init(c *actors.Context) error {
 	c.TrapExits()
+	r.abort.skips = r.order.Kind.skipsRefused()
 	r.NodesChanged.Forward(c.Self(), nil)
 	r.Begin(c)
 	c.Continue(rebalanceBegin{})
@@ -235,6 +236,10 @@ func (r *rebalancer) apply(c *actors.Context, v verdict) error {
 		return r.conclude(c, v.cause)
 	case prepareAgain:
 		r.prepare(c, r.current.name)
+	case skipBucket:
+		r.log.Warn("bucket_skipped", "bucket", r.current.name, "err", v.cause)
+		r.endBucket(c, v.cause)
+		return r.next(c)
 	}
 	return nil
 }
@@ -286,10 +291,10 @@ func (r *rebalancer) handleFullNodePoll(c *actors.Context, m fullPolled) error {
 }
 
 // complete ends a rebalance that has finished all buckets. It first withdraws the permissions to
-// delete diverged copies, which it has used up.
+// delete diverged copies, which it has used up unless it has skipped a bucket.
 func (r *rebalancer) complete(c *actors.Context) error {
 	used := lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
-	if r.order.Kind.Automatic() || r.order.Kind.Rebuilds() || !r.Members.MayDiscard(used) {
+	if r.abort.refused != nil || r.order.Kind.Automatic() || r.order.Kind.Rebuilds() || !r.Members.MayDiscard(used) {
 		return r.end(c, nil)
 	}
 	var done []string
@@ -380,7 +385,7 @@ func (r *rebalancer) conclude(c *actors.Context, err error) error {
 	r.state.ShowTotals(last)
 	r.report.Fraction, r.report.Items, r.report.Bytes = last.Fraction, last.Items, last.Bytes
 	r.report.Outcome, r.report.Err = r.abort.outcome(err)
-	if aborted := progress.AbortedMoves(&r.report); err == nil && aborted != nil {
+	if aborted := progress.AbortedMoves(&r.report); r.report.Err == nil && aborted != nil {
 		r.report.Outcome, r.report.Err = cluster.Partial, aborted
 	}
 	progress.FinishReport(&r.report)

@@ -78,7 +78,7 @@ func TestARebalanceDoesNotModifyTheJanitorsReport(t *testing.T) {
 	lost := &cluster.NoData{VB: 3}
 	report := cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{Name: "orders", Held: map[uint16]error{3: lost}}}}
 	w := &bucketWork{name: "orders", Parts: &Parts{Members: catalog.NewMembers(cluster.Config{})}}
-	require.NoError(t, w.checkRepaired(report), "the rebalance recreates the vbucket")
+	require.NoError(t, w.checkRepaired(t.Context(), report), "the rebalance recreates the vbucket")
 	assert.Equal(t, map[uint16]error{3: lost}, report.Buckets[0].Held)
 }
 

@@ -37,11 +37,11 @@ func (r *reservations) Reserve(bucket string, joining []string, target vbmap.Map
 	r.byBucket[bucket] = reservation{lists.Union(r.byBucket[bucket].nodes, joining), target, r.byBucket[bucket].stale}
 }
 
-// HasReservation reports whether any node's copies of a bucket are reserved.
-func (r *reservations) HasReservation(bucket string) bool {
+// Reserved returns the nodes whose copies of a bucket are reserved.
+func (r *reservations) Reserved(bucket string) []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.byBucket[bucket].nodes) > 0
+	return slices.Clone(r.byBucket[bucket].nodes)
 }
 
 // EndReservations lets the next repair delete the copies that no move has used.

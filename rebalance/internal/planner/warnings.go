@@ -1,0 +1,96 @@
+package planner
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// Planned work may leave chains without a majority. That loses no data, and an operator may have no
+// choice, so the work goes ahead with a warning. Only the store is read.
+
+// RebalanceWarning returns a line for each bucket that a valid request leaves with too few copies.
+func (p *Planner) RebalanceWarning(ctx context.Context, request cluster.Request) string {
+	kept := lists.Union(request.Keep)
+	if request.Plan != nil {
+		kept = NodeNames(request.Plan)
+		request.Buckets = BucketNames(request.Plan)
+	} else if len(kept) == 0 {
+		kept = settings.NamesOf(p.Members.Active())
+	}
+	return p.warnings(ctx, func(doc store.BucketDoc, s cluster.BucketSettings) string {
+		switch {
+		case (request.Plan != nil || len(request.Buckets) > 0) && !slices.Contains(request.Buckets, doc.Name):
+			return ""
+		case request.Plan != nil && len(kept) > doc.Replicas: // it may have been edited
+			return insync.MajorityWarning(doc.Name, s, bucketPlan(request.Plan, doc.Name).Target)
+		}
+		return tooFewNodes(doc, s, kept)
+	})
+}
+
+// FailoverWarning returns a line for each bucket that lacks a majority without the given nodes.
+// lost has the vbuckets that the failover gives up, by bucket.
+func (p *Planner) FailoverWarning(ctx context.Context, nodes []string, lost map[string][]uint16) string {
+	return p.warnings(ctx, func(doc store.BucketDoc, s cluster.BucketSettings) string {
+		chains := vbmap.Failover(doc.Map, nodes...)
+		for vb := range chains {
+			if _, found := slices.BinarySearch(lost[doc.Name], uint16(vb)); found {
+				chains[vb] = nil
+			}
+		}
+		return insync.MajorityWarning(doc.Name, s, chains)
+	})
+}
+
+// EditWarnings returns the warnings for a bucket whose replicas or minimum durability were edited.
+// Its chains keep their length until the next rebalance. Like its other limits, they don't name it.
+func (p *Planner) EditWarnings(doc store.BucketDoc, s cluster.BucketSettings) (warnings []string) {
+	if now := insync.MajorityWarning(doc.Name, s, doc.Map); now != "" {
+		warnings = append(warnings, strings.TrimPrefix(now, doc.Name+": "))
+	}
+	if later := tooFewNodes(doc, s, settings.NamesOf(p.Members.Active())); later != "" {
+		warnings = append(warnings, "after the next rebalance, "+strings.TrimPrefix(later, doc.Name+": "))
+	}
+	return warnings
+}
+
+// tooFewNodes returns the warning for a bucket that is spread over the nodes in kept, or "".
+func tooFewNodes(doc store.BucketDoc, s cluster.BucketSettings, kept []string) string {
+	if len(kept) > doc.Replicas {
+		return ""
+	}
+	chains := slices.Repeat(vbmap.Map{vbmap.Chain(kept).Aligned(doc.Replicas + 1)}, doc.VBuckets)
+	warning := insync.MajorityWarning(doc.Name, s, chains)
+	if warning == "" {
+		warning = doc.Name + ": all vbuckets will lack a replica"
+	}
+	return fmt.Sprintf("%s; the bucket needs %d nodes or fewer replicas", warning, doc.Replicas+1)
+}
+
+// warnings joins the warnings of all buckets. An error becomes a warning too, because it must
+// neither prevent the work nor look like a promise.
+func (p *Planner) warnings(ctx context.Context, of func(store.BucketDoc, cluster.BucketSettings) string) string {
+	const unknown = "can't tell whether writes will fail: "
+	docs, err := p.Buckets.List(ctx)
+	if err != nil {
+		return unknown + err.Error()
+	}
+	var lines []string
+	for _, doc := range docs {
+		if config, err := p.Creator.Config(ctx, doc.Name); err != nil {
+			lines = append(lines, unknown+err.Error())
+		} else if line := of(doc, config.BucketSettings); line != "" {
+			lines = append(lines, line)
+		}
+	}
+	return strings.Join(lines, "\n")
+}
