@@ -14,9 +14,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// initCommands returns the tutorial's commands that make the cluster.
+// initCommands returns the tutorial's commands that make the cluster, but with init's default
+// number of replicas: some tests have too few hosts for two, and faults are harder with one.
 func initCommands(t *testing.T) string {
-	commands := block(t, "tutorial.md", "shearpin init --host")
+	commands := strings.Replace(block(t, "tutorial.md", "shearpin init --host"), " --replicas 2", "", 1)
 	if *engine == "" {
 		commands = strings.Replace(commands, "shearpin init", "shearpin init --daemon embedded", 1)
 	}

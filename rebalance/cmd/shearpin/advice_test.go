@@ -261,6 +261,31 @@ var stories = map[string]func(t *testing.T){
 		c.follow(c.awaitOutput("shearpin explain orders "+vb, "Recreate the vbucket"), advice.LostForGood())
 		c.healthy()
 	},
+	"a rolling restart was interrupted": func(t *testing.T) {
+		c := newFaultyCluster(t, 3, 3, 1)
+		c.require("shearpin machines hand-over n1")
+		assert.NotContains(t, c.awaitOutput("shearpin status", "A rolling restart"), advice.FailedOver("n1").Command)
+		require.NoError(t, c.nodes[1].Stop())
+		text := c.awaitOutput("shearpin status", "down")
+		c.reads(text, advice.UnfinishedRestart("n1"))
+		assert.NotContains(t, text, advice.TooFewReplicas().Command)
+
+		require.NoError(t, c.nodes[1].Restart())
+		c.require("shearpin add-back n1")
+		assert.NotContains(t, c.awaitOutput("shearpin status", advice.TooFewReplicas().Command), "A rolling restart")
+	},
+	"a new cluster has one replica": func(t *testing.T) {
+		c := newFaultyCluster(t, 3, 3, 1)
+		const create = "shearpin init --host n0=127.0.0.1 --host n1=127.0.0.2 --host n2=127.0.0.3 --bucket orders --folder "
+		text, err := c.run(create + "chosen --replicas 1")
+		require.NoError(t, err, text)
+		assert.NotContains(t, text, "recommended")
+		text, err = c.run(create + "default")
+		require.NoError(t, err, text)
+		c.follow(text, advice.SecondReplica("orders"))
+		c.require("shearpin rebalance")
+		assert.Len(t, c.chains()[0].Replicas(), 2)
+	},
 	"vbuckets were recreated empty": func(t *testing.T) {
 		c := newFaultyCluster(t, 2, 2, 0)
 		c.require("shearpin backup create orders saved")

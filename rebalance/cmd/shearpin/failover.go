@@ -22,8 +22,6 @@ type failoverCommand struct {
 func (c *failoverCommand) validate() error {
 	const why = "cannot be combined with --graceful"
 	switch {
-	case c.Graceful && c.Check:
-		return badFlag("--check", true, why)
 	case c.Graceful && c.AllowUnsafe:
 		return badFlag("--allow-unsafe", true, why)
 	case c.Graceful && c.Force:
@@ -33,7 +31,7 @@ func (c *failoverCommand) validate() error {
 }
 
 func (c *failoverCommand) run(s streams) int {
-	if c.Graceful {
+	if c.Graceful && !c.Check {
 		return c.follow(func(api *client.Client, ctx context.Context) (client.Started, error) {
 			return api.GracefulFailover(ctx, c.Nodes)
 		}, s)
@@ -42,7 +40,13 @@ func (c *failoverCommand) run(s streams) int {
 	if c.Check {
 		failOver, show = (*client.Client).CheckFailover, (*console.Console).CheckedFailover
 	}
+	if c.Graceful {
+		show = (*console.Console).CheckedGracefulFailover
+	}
 	report, status := query(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Failover, error) {
+		if c.Graceful {
+			return api.CheckGracefulFailover(ctx, c.Nodes)
+		}
 		return failOver(api, ctx, rebalance.FailoverRequest{Nodes: c.Nodes, AllowUnsafe: c.AllowUnsafe, Force: c.Force})
 	}, show)
 	if status == exitComplete && len(report.Cause) > 0 {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
 // hostFlags make init write the files of a whole cluster.
@@ -56,6 +57,21 @@ func (c *initCommand) validateHosts() error {
 	}
 	c.change = hostChange{planFlags: c.script(), retire: c.Retire, renew: c.Renew, managers: c.Managers, daemon: c.Daemon}
 	return cmp.Or(c.change.parse("--host", c.Host, c.Addresses), c.change.validate())
+}
+
+// runOnHosts writes the folder of a whole cluster.
+func (c *initCommand) runOnHosts(s streams) int {
+	recommend := false
+	exit := c.change.runOn(func() (*layout.Cluster, error) {
+		cluster, err := c.readOrNew()
+		recommend = err == nil && len(cluster.Hosts) == 0 && len(c.Host) >= 3 && c.Replicas == nil
+		return cluster, err
+	}, s)
+	if exit == exitComplete && recommend {
+		fmt.Fprintf(s.err, "%s gets one replica, so some durable writes will fail whenever a node is down or restarts. %s\n",
+			c.Bucket, advice.SecondReplica(c.Bucket))
+	}
+	return exit
 }
 
 // readOrNew returns the cluster that the folder describes, or a new one without hosts.

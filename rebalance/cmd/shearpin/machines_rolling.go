@@ -19,7 +19,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // The subcommands of machines that work on one machine at a time.
@@ -140,7 +142,11 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 		plan.Notes = append(plan.Notes, printable.Text(fmt.Sprintf(format, args...)))
 	}
 	for _, b := range status.Buckets {
+		// This is a balanced chain while one of its nodes is out.
+		keepsMajority := insync.Durable(vbmap.Chain(members).Aligned(b.Replicas + 1).Without(members[0]))
 		switch {
+		case work.Package != "" && b.HasMinDurability():
+			note("%s has a minimum durability, so all writes are delayed for a few seconds as each agent restarts.", b.Name)
 		case work.Package != "":
 			note("%s: clients keep working. Durable writes are delayed for a few seconds as each agent restarts.", b.Name)
 		case b.Kind == rebalance.Ephemeral && b.Replicas == 0:
@@ -152,14 +158,14 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 		case work.InPlace:
 			note("%s: while a node restarts, clients can't use its vbuckets, and those that need its replicas cannot accept %s.",
 				b.Name, conditions.DurableWrites(b))
-		case b.Replicas == 0:
+		case b.Replicas == 0, len(members) == 1:
 			return nil, fmt.Errorf("%s has no replicas that could take over: add one, or accept the downtime with --in-place", b.Name)
-		case b.Replicas == 1 && b.HasMinDurability():
-			note("%s has one replica and a minimum durability, so all writes to a node's vbuckets fail "+
+		case !keepsMajority && b.HasMinDurability():
+			note("%s has a minimum durability and no copy to spare, so all writes to a node's vbuckets fail "+
 				"from its handover until its rebalance. Reads keep working.", b.Name)
-		case b.Replicas == 1:
-			note("%s has one replica, so durable writes to a node's vbuckets pause: they fail from its handover until its rebalance. "+
-				"Reads and other writes keep working.", b.Name)
+		case !keepsMajority:
+			note("%s has no copy to spare, so durable writes to a node's vbuckets pause: "+
+				"they fail from its handover until its rebalance. Reads and other writes keep working.", b.Name)
 		default:
 			note("%s: reads and writes keep working, including durable ones.", b.Name)
 		}
@@ -201,6 +207,7 @@ func (c *handOverCommand) run(s streams) int {
 	if _, exit := wait.await(s); exit != exitComplete || out {
 		return exit
 	}
+	c.Reason = cmp.Or(c.Reason, trouble.RollingRestart)
 	return (&failoverCommand{managerFlags: c.managerFlags, Nodes: []string{c.Node}, Graceful: true}).run(s)
 }
 

@@ -75,6 +75,7 @@ func TestRollingPlanDescribesClientImpact(t *testing.T) {
 	}
 	for replicas, want := range []string{
 		"accept the downtime with --in-place", "durable writes to a node's vbuckets pause", "including durable ones",
+		"durable writes to a node's vbuckets pause", // two of three nodes are no majority of four slots
 	} {
 		status.Buckets[0].Replicas = replicas
 		assert.Contains(t, shown(deploy.Rolling{}), want)
@@ -85,6 +86,8 @@ func TestRollingPlanDescribesClientImpact(t *testing.T) {
 	assert.Contains(t, shown(deploy.Rolling{}), "all writes to a node's vbuckets fail")
 	assert.NotContains(t, shown(deploy.Rolling{}), "other writes keep working")
 	assert.Contains(t, shown(deploy.Rolling{InPlace: true}), "cannot accept any writes")
+	assert.Contains(t, shown(deploy.Rolling{Package: "new.deb"}), "all writes are delayed")
+	status.Buckets[0].MinDurability = ""
 	status.Buckets[0].Kind = rebalance.Ephemeral
 	assert.Contains(t, shown(deploy.Rolling{InPlace: true}), "may lack the last plain writes")
 	status.Buckets[0].Replicas = 0

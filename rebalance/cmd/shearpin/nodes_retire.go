@@ -122,8 +122,11 @@ func (c *nodesRetireCommand) check(s streams) int {
 	return exit
 }
 
+// hasLostVBuckets ignores caches, whose lost vbuckets any rebalance recreates.
 func hasLostVBuckets(status client.Status) bool {
-	return slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Map.Lost > 0 })
+	return slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
+		return b.Map.Lost > 0 && b.Eviction != rebalance.AutoDelete
+	})
 }
 
 func (c *nodesRetireCommand) run(s streams) int {

@@ -78,6 +78,9 @@ func (c *rebalanceCommand) validate() error {
 	if err != nil {
 		return badFlag("--plan", c.Plan, err.Error())
 	}
+	if c.plan != nil {
+		c.plan.Warning = "" // a manager of release 0.8 would refuse the field
+	}
 	return nil
 }
 
@@ -111,7 +114,10 @@ func (c *rebalanceCommand) run(s streams) int {
 		return api.Rebalance(ctx, c.request())
 	}
 	if c.Detach {
-		return call(&c.managerFlags, s, start, func(screen *console.Console, started client.Started) { screen.Step(started.ID) })
+		return call(&c.managerFlags, s, start, func(screen *console.Console, started client.Started) {
+			console.New(s.err, false).Warn(started.Warning)
+			screen.Step(started.ID)
+		})
 	}
 	status := c.follow(start, s)
 	if status == exitComplete && len(c.Remove) > 0 && !c.JSON {
@@ -134,6 +140,7 @@ func (f *managerFlags) follow(start func(*client.Client, context.Context) (clien
 	if err != nil {
 		return f.status(err, s)
 	}
+	console.New(s.err, false).Warn(started.Warning)
 	status := f.show(rebalanceHandle{
 		follow: func(ctx context.Context) iter.Seq2[client.Update, error] {
 			if !started.Resumes {

@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
@@ -90,6 +91,7 @@ func (c *rebalanceCommand) rebalanceOn(cluster *rebalance.Cluster, file *config.
 	if err != nil {
 		return c.status(err, s)
 	}
+	console.New(s.err, false).Warn(run.Warning())
 	return c.show(rebalanceHandle{
 		follow: func(ctx context.Context) iter.Seq2[client.Update, error] { return updatesOf(ctx, run) },
 		stop:   run.Stop,

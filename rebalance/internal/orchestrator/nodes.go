@@ -247,7 +247,8 @@ func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 	if err := c.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes, Force: true}); err != nil {
 		return nil, err
 	}
-	return c.run(ctx, rebalancer.Order{Kind: rebalancer.GracefulFailover, Graceful: nodes, Warning: c.Planner.FailoverWarning(ctx, nodes, nil)})
+	warning := c.Planner.FailoverWarning(ctx, nodes, nil)
+	return c.run(ctx, rebalancer.Order{Kind: rebalancer.GracefulFailover, Graceful: nodes, Warning: warning})
 }
 
 // Promote implements Cluster.Promote.

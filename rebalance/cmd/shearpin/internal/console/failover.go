@@ -16,10 +16,15 @@ import (
 // AutoFailover prints the settings and the current state of automatic failover.
 func (c *Console) AutoFailover(a rebalance.AutoFailover) {
 	c.Step("automatic failover " + trouble.AutoFailover(a))
-	for line := range strings.Lines(a.Warning) {
+	c.Warn(a.Warning)
+	c.findings(trouble.AutoFailoverActivity(rebalance.Status{AutoFailover: &a}))
+}
+
+// Warn prints each line of text as a warning.
+func (c *Console) Warn(text string) {
+	for line := range strings.Lines(text) {
 		c.Step("warning: " + printable.Line(strings.TrimSpace(line)))
 	}
-	c.findings(trouble.AutoFailoverActivity(rebalance.Status{AutoFailover: &a}))
 }
 
 // RebuildCancelled confirms that the rebuild was cancelled.
@@ -52,6 +57,14 @@ func (c *Console) CheckedFailover(f client.Failover) {
 		"%s: %d vbuckets would get a new active, %d would have one replica fewer, %d would be lost")
 }
 
+// CheckedGracefulFailover prints what a graceful failover would do.
+func (c *Console) CheckedGracefulFailover(f client.Failover) {
+	for i := range f.Buckets {
+		f.Buckets[i].NotDurable = 0 // f.Warning has the count, and no key becomes unreadable
+	}
+	c.CheckedFailover(f)
+}
+
 func (c *Console) failover(f client.Failover, ifNoBuckets, bucketFormat string) {
 	if len(f.Buckets) == 0 && len(f.Cause) == 0 {
 		c.Step(ifNoBuckets)
@@ -61,7 +74,9 @@ func (c *Console) failover(f client.Failover, ifNoBuckets, bucketFormat string) 
 		for _, loss := range b.Losses {
 			c.Step("  " + loss.String())
 		}
-		if b.NotDurable > 0 {
+		if b.NotDurable > 0 && f.Warning != "" {
+			c.Step("  until the next rebalance, keys with a pending durable write can't be read")
+		} else if b.NotDurable > 0 { // from a manager of release 0.8
 			c.Step(fmt.Sprintf("  until the next rebalance, durable writes to %s are impossible, "+
 				"and keys with a pending durable write can't be read",
 				trouble.Count(b.NotDurable, "vbucket")))
@@ -69,6 +84,7 @@ func (c *Console) failover(f client.Failover, ifNoBuckets, bucketFormat string) 
 		c.list(groupByCause(f.Problems[b.Name], f.Held[b.Name]))
 	}
 	c.lines(Because(f.Cause))
+	c.Warn(f.Warning)
 	for _, room := range f.Short {
 		c.Step("for the next rebalance " + room.String())
 	}

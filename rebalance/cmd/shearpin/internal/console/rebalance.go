@@ -30,6 +30,7 @@ func (c *Console) Plan(p *rebalance.Plan) {
 		c.printFiles(b)
 	}
 	c.printCapacity(p.Room)
+	c.Warn(p.Warning)
 }
 
 // printFiles prints how many of a bucket's new copies will be built by copying files, and why the

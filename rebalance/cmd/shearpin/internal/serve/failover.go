@@ -14,13 +14,10 @@ import (
 
 // failover fails nodes over, at once or gracefully.
 func (m *Manager) failover(ctx context.Context, _ *http.Request, in client.FailoverRequest) (any, error) {
+	if err := checkGraceful(in); err != nil {
+		return nil, err
+	}
 	if in.Graceful {
-		if in.AllowUnsafe {
-			return nil, &web.FieldError{Field: "allow_unsafe", Value: true, Why: "cannot be combined with graceful"}
-		}
-		if in.Force {
-			return nil, &web.FieldError{Field: "force", Value: true, Why: "cannot be combined with graceful"}
-		}
 		return m.begin(ctx, func(ctx context.Context) (*rebalance.Run, error) { return m.cluster.GracefulFailover(ctx, in.Nodes) })
 	}
 	report, err := m.cluster.Failover(ctx, in.FailoverRequest)
@@ -32,9 +29,28 @@ func (m *Manager) failover(ctx context.Context, _ *http.Request, in client.Failo
 	return out, nil
 }
 
+func checkGraceful(in client.FailoverRequest) error {
+	switch {
+	case in.Graceful && in.AllowUnsafe:
+		return &web.FieldError{Field: "allow_unsafe", Value: true, Why: "cannot be combined with graceful"}
+	case in.Graceful && in.Force:
+		return &web.FieldError{Field: "force", Value: true, Why: "cannot be combined with graceful"}
+	}
+	return nil
+}
+
 // checkFailover reports what a failover would do.
-func (m *Manager) checkFailover(ctx context.Context, _ *http.Request, in rebalance.FailoverRequest) (client.Failover, error) {
-	report, err := m.cluster.CheckFailover(ctx, in)
+func (m *Manager) checkFailover(ctx context.Context, _ *http.Request, in client.FailoverRequest) (client.Failover, error) {
+	err := checkGraceful(in)
+	if err != nil {
+		return client.Failover{}, err
+	}
+	var report *rebalance.FailoverReport
+	if in.Graceful {
+		report, err = m.cluster.CheckGracefulFailover(ctx, in.Nodes)
+	} else {
+		report, err = m.cluster.CheckFailover(ctx, in.FailoverRequest)
+	}
 	if err != nil {
 		return client.Failover{}, err
 	}

@@ -76,7 +76,7 @@ func (m *Manager) begin(ctx context.Context, start func(ctx context.Context) (*r
 	if err != nil {
 		return client.Started{}, err
 	}
-	return client.Started{ID: run.ID(), Resumes: m.cluster.ResumesRebalances()}, nil
+	return client.Started{ID: run.ID(), Resumes: m.cluster.ResumesRebalances(), Warning: run.Warning()}, nil
 }
 
 // Begin adds the request's new nodes to the cluster and starts the rebalance.

@@ -161,6 +161,7 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 // Advice returns the manager's advice. If the advice is to rebalance, Advice prepends anything that
 // must be fixed first.
 func Advice(s cluster.Status) []cluster.Remedy {
+	s.Advice = allowForRestart(s)
 	if slices.ContainsFunc(s.Advice, func(r cluster.Remedy) bool { return strings.HasPrefix(r.Command, advice.Unfinished().Command) }) {
 		return append(fixEngineFirst(s.LastReport), s.Advice...)
 	}

@@ -134,8 +134,8 @@ func (p *Plan) Remind(dir string) {
 	}
 	if p.command != "" && layout.Exists(layout.Progress(dir)) {
 		how := "by repeating its command."
-		if command, _ := os.ReadFile(filepath.Join(layout.Progress(dir), "command")); len(command) > 0 { // 0.6 doesn't write the file
-			how = "with: " + printable.Text(string(command))
+		if command := unfinishedCommand(dir); command != "" {
+			how = "with: " + printable.Text(command)
 		}
 		p.Notes = append(p.Notes,
 			"warning: a rolling restart or upgrade is unfinished, unless another operator has completed it. Finish it "+how)

@@ -3,12 +3,15 @@ package deploy
 import (
 	"crypto/sha256"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Rolling is work that is done on one machine at a time: an upgrade of Shearpin if Package is set,
@@ -67,6 +70,15 @@ func (r *Rolling) mark(what string) string {
 	return fmt.Sprintf("%s.%.4x", what, sha256.Sum256(fmt.Appendf(nil, "%q %q %t", r.Digest, r.Command, r.Reboot)))
 }
 
+// owns reports whether a marker belongs to this work, which may have been typed differently.
+func (r *Rolling) owns(mark string) bool { return strings.HasSuffix(mark, r.mark("")) }
+
+// unfinishedCommand returns the command that continues the unfinished rolling work, or "".
+func unfinishedCommand(dir string) string {
+	command, _ := os.ReadFile(filepath.Join(layout.Progress(dir), "command")) // 0.6 doesn't write the file
+	return string(command)
+}
+
 // begunMarker returns the name of the file that marks h as possibly out of the map. The name
 // doesn't depend on the package or command, so that a mistyped command can be corrected.
 func begunMarker(h layout.Host) string { return h.Name + ".begun" }
@@ -108,6 +120,10 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 	todo, done := r.remaining(pl.Hosts)
 	r.add("Ask the machines for unfinished work", pl.fetchMarks())
 	r.checkOrder(todo, done)
+	if other := unfinishedCommand(pl.dir); other != "" && other != r.repeatCommand() && !slices.ContainsFunc(r.Marks, r.owns) {
+		r.Notes = append(r.Notes, "warning: other work is unfinished, and this plan drops it half done. To finish it instead, run: "+
+			printable.Text(other))
+	}
 	if len(done) > 0 {
 		r.Notes = append(r.Notes, fmt.Sprintf("An earlier run has finished %s. To begin again instead, first run: %s",
 			advice.And(layout.Names(done)), layout.CommandLine("restart --abandon")))

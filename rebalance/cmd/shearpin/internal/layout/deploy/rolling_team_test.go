@@ -76,6 +76,16 @@ func TestAnotherOperatorContinuesARollingRestart(t *testing.T) {
 	assert.NoDirExists(t, layout.Progress("ann"))
 }
 
+func TestThePlanOfOtherWorkNamesTheUnfinishedCommand(t *testing.T) {
+	m := newTeam(t)
+	m.run(For(m.cluster, "bob").ProgressPlan())
+	assert.NotContains(t, m.plan("bob").String(), "warning")
+	marks, err := fs.Glob(os.DirFS(layout.Progress("bob")), "*")
+	require.NoError(t, err)
+	plain := For(m.cluster, "bob").RollingPlan(Rolling{Program: "shearpin", Marks: marks})
+	assert.Contains(t, plain.String(), "drops it half done. To finish it instead, run: shearpin machines restart --run ")
+}
+
 func TestAnotherOperatorAbandonsARollingRestart(t *testing.T) {
 	m := newTeam(t)
 	assert.Equal(t, "n1", m.run(For(m.cluster, "bob").AbandonPlan(Rolling{Program: "shearpin"})))
