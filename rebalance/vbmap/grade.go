@@ -158,14 +158,24 @@ func (p *plan) betterThan(other *plan) bool {
 // first.
 func (p *plan) noDearerThan(other *plan) bool {
 	a, b := p.grade(), other.grade()
-	if a[gradeGroups] > b[gradeGroups] || a[gradeEven] > b[gradeEven] && !p.evenEnough() {
+	if a[gradeGroups] > b[gradeGroups] {
 		return false
 	}
+	even := a[gradeEven] <= b[gradeEven] || p.evenEnough()
 	if len(p.params.OldCopies) > 0 && a[gradeWhole] != b[gradeWhole] {
-		return a[gradeWhole] < b[gradeWhole]
+		return a[gradeWhole] < b[gradeWhole] && (even || p.isFinal())
 	}
 	mine, theirs := p.cost(), other.cost()
-	return mine.NewCopies <= theirs.NewCopies && mine.ActiveChanges <= theirs.ActiveChanges+p.countRoundedUp()
+	return even && mine.NewCopies <= theirs.NewCopies && mine.ActiveChanges <= theirs.ActiveChanges+p.countRoundedUp()
+}
+
+// isFinal reports whether another rebalance would leave the plan's map as it is.
+func (p *plan) isFinal() bool {
+	next := p.params
+	next.Current = p.chains()
+	next.Past = nil
+	next.OldCopies = nil
+	return next.best().kept
 }
 
 // countRoundedUp counts the nodes that get new actives, and end up with one active more than their
