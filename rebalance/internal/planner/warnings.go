@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
@@ -76,10 +77,15 @@ func tooFewNodes(doc store.BucketDoc, s cluster.BucketSettings, kept []string) s
 	return fmt.Sprintf("%s; the bucket needs %d nodes or fewer replicas", warning, doc.Replicas+1)
 }
 
+// warningTimeout is how long a store that hangs may delay the work.
+const warningTimeout = time.Second
+
 // warnings joins the warnings of all buckets. An error becomes a warning too, because it must
 // neither prevent the work nor look like a promise.
 func (p *Planner) warnings(ctx context.Context, of func(store.BucketDoc, cluster.BucketSettings) string) string {
 	const unknown = "can't tell whether writes will fail: "
+	ctx, cancel := context.WithTimeout(ctx, warningTimeout)
+	defer cancel()
 	docs, err := p.Buckets.List(ctx)
 	if err != nil {
 		return unknown + err.Error()
