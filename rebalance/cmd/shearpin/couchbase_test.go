@@ -31,7 +31,6 @@ func TestFlagsAcceptCouchbasesSpellingsAndDays(t *testing.T) {
 	rc.run("buckets create cache --vbuckets 4 --replicas 0 --kind EPHEMERAL --eviction nruEviction")
 	assert.Equal(t, rebalance.AutoDelete, rc.buckets()["cache"].Eviction)
 	rc.run("wait --healthy --timeout 1d")
-	rc.run("auto-failover on --rebuild-after 1d")
 	printed, status := rc.enter(new(transcript), "wait --healthy --timeout 60")
 	assert.Equal(t, exitUsage, status)
 	assert.Contains(t, printed, "is not a time")

@@ -12,13 +12,15 @@ import (
 )
 
 func TestTheFileAcceptsCouchbasesSpellingsAndDays(t *testing.T) {
-	c, err := config.Parse("c.yaml", []byte(small+`auto_failover: {after: 1d}
+	c, err := config.Parse("c.yaml", []byte(small+`auto_failover: {mode: off, rebuild_after: 1d}
+retry: {after: 0.01d}
 buckets:
   - {name: a, backend: Couchstore, eviction: fullEviction, max_ttl: 86400}
   - {name: b, kind: Ephemeral, eviction: nruEviction, max_ttl: 0}
 `))
 	require.NoError(t, err)
-	assert.Equal(t, 24*time.Hour, c.AutoFailover.After.Of())
+	assert.EqualValues(t, 86400, c.AutoFailover.RebuildAfter)
+	assert.Equal(t, 864*time.Second, c.Retry.After.Of())
 	members := []rebalance.Member{{Node: rebalance.Node{Name: "n0", Addr: "127.0.0.1:11210"}}}
 	buckets := []rebalance.BucketStatus{
 		{Name: "a", Eviction: rebalance.FullEviction, BucketSettings: rebalance.BucketSettings{MaxTTL: "1d"}},
