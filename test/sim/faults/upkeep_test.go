@@ -73,7 +73,11 @@ func TestTombstonesArePurgedOnceTheyHaveAnAgeAgain(t *testing.T) {
 		t.Run(string(age), func(t *testing.T) {
 			withCache(t, 1, rebalance.BucketConfig{}, func(t *testing.T, w *cacheWorld) {
 				w.edit(rebalance.BucketSettings{TombstoneAge: "none"})
-				w.writeFor(20*time.Second, smallValue)
+				size := w.quota / 1000
+				if age == "default" { // it only falls if there are many tombstones
+					size = smallValue
+				}
+				w.writeFor(20*time.Second, size)
 				before := w.statistic("n0", "vb_active_seqlist_deleted_count")
 				w.edit(rebalance.BucketSettings{TombstoneAge: age})
 				assert.True(t, within(time.Minute, func() bool { return w.statistic("n0", "vb_active_seqlist_deleted_count") < before/2 }))
