@@ -39,7 +39,7 @@ var parameters = map[string]parameter{
 	"durability_min_level":     {initial: "none", choices: durabilityLevels},
 	"compression_mode":         {initial: "passive", choices: []string{"off", "passive", "active"}},
 	"conflict_resolution_type": {initial: "seqno", choices: []string{"seqno", "lww"}, fixed: true},
-	casStrategy:                {initial: "ignore", choices: []string{"ignore", "error"}, since80: true},
+	casStrategy:                {initial: "ignore", choices: []string{"ignore", "error"}, fixed: true, since80: true},
 	purgeAge:                   {initial: "60", least: -1, only: "ephemeral"},
 	purgeInterval:              {initial: "60", only: "ephemeral"},
 	lowWatermark:               {initial: "0.75", fraction: true, only: "ephemeral"},

@@ -3,7 +3,6 @@ package main
 import (
 	"encoding/binary"
 	"encoding/json"
-	"slices"
 	"testing"
 	"time"
 
@@ -68,40 +67,35 @@ func TestACASFromTheFutureIsRefusedButStillMovedAndRestored(t *testing.T) {
 		invalidCAS  mcbp.Status = 0x0f
 	)
 	rc := inDrill(t, 1, "--replicas 0")
-	writeAhead := func() (status mcbp.Status) {
+	writeAhead := func(bucket string) (status mcbp.Status) {
 		set := &mcbp.Packet{Opcode: setWithMeta, Key: []byte("ahead"), Value: []byte("v")}
 		set.VBucket = vbmap.VBucketOf("ahead", 4)
 		set.Extras = binary.BigEndian.AppendUint64(make([]byte, 8), 1)
 		set.Extras = binary.BigEndian.AppendUint64(set.Extras, uint64(time.Now().AddDate(1, 0, 0).UnixNano()))
-		rc.onNodes("orders", func(node *kv.Client) {
+		rc.onNodes(bucket, func(node *kv.Client) {
 			answer, err := node.Do(t.Context(), set)
 			require.NoError(t, err)
 			status = answer.Status()
 		})
 		return status
 	}
-	strategy := func() []string { return rc.stat("orders", "config", "ep_hlc_invalid_strategy") }
-	atFirst := strategy()
-	rc.stopManager()
-	if len(atFirst) > 0 { // engine 7.6 lacks the setting
-		require.Equal(t, invalidCAS, writeAhead())
-		rc.onNodes("orders", func(node *kv.Client) { // as a manager of release 0.8 leaves it
-			require.NoError(t, node.SetParam(t.Context(), "hlc_invalid_strategy", "ignore"))
-		})
+	if len(rc.stat("orders", "config", "ep_hlc_invalid_strategy")) > 0 { // engine 7.6 lacks the setting
+		require.Equal(t, invalidCAS, writeAhead("orders"))
 	}
-	require.Equal(t, mcbp.StatusSuccess, writeAhead())
-	rc.startManager()
-	require.Eventually(t, func() bool { return slices.Equal(atFirst, strategy()) }, within, slow)
 
-	rc.healthy()
-	rc.run("buckets edit orders --replicas 1")
+	rc.onNodes("", func(node *kv.Client) { // without the setting, as release 0.8 did
+		config := "max_size=268435456;max_vbuckets=4;couch_bucket=old;dbname=data/old;data_traffic_enabled=false"
+		require.NoError(t, node.CreateBucket(t.Context(), "old", config))
+	})
+	rc.run("buckets create old --vbuckets 4 --replicas 0")
+	require.Equal(t, mcbp.StatusSuccess, writeAhead("old"))
+	rc.run("buckets edit old --replicas 1")
 	rc.addNode()
-	want := rc.fill("orders", defaultCollection, "later", 20, 8) // some inherit the vbucket's clock
+	want := rc.fill("old", defaultCollection, "later", 20, 8) // some inherit the vbucket's clock
 	want[place{defaultCollection, "ahead"}] = version{"v", 0}
-	rc.run("verify orders")
+	rc.run("verify old")
 	rc.run("backup create-cluster %s", rc.backups)
-	rc.run("buckets create copy --vbuckets 4")
-	rc.run("backup restore %s copy", rc.folder("orders"))
-	rc.run("backup restore %s copy --overwrite", rc.folder("orders"))
-	rc.requireDocuments("copy", want)
+	rc.run("backup restore %s orders", rc.folder("old"))
+	rc.run("backup restore %s orders --overwrite", rc.folder("old"))
+	rc.requireDocuments("orders", want)
 }

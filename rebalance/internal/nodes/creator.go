@@ -180,6 +180,10 @@ func (c *Creator) LoadAgain(ctx context.Context, bucket, node string) error {
 // clients are told that they don't exist.
 const oneWarmUpTaskPerShard = "warmup_backfill_task_shard_ratio=1.0;"
 
+// refuseFutureCAS makes engines from 8.0 on refuse a write whose CAS is more than 65 minutes ahead,
+// since the vbucket's clock would follow it. Replications aren't affected.
+const refuseFutureCAS = "hlc_invalid_strategy=error;"
+
 // Open creates a bucket on a node with its collections and a complete warm-up, so that it is fit to
 // serve clients.
 func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, config cluster.BucketConfig) (enginecmd.Created, error) {
@@ -189,7 +193,7 @@ func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 	}
 	order := enginecmd.Create{Bucket: config.Name, Config: collections + EngineConfig(config)}
 	complete := order
-	complete.Config = oneWarmUpTaskPerShard + settings.RefuseFutureCAS() + order.Config
+	complete.Config = oneWarmUpTaskPerShard + refuseFutureCAS + order.Config
 	created, err := enginecmd.CreateBucket(ctx, send, node, complete)
 	if errors.Is(err, mcbp.StatusNotStored) { // engines 7.2 and older may refuse settings that they don't know
 		return enginecmd.CreateBucket(ctx, send, node, order)

@@ -40,16 +40,9 @@ const (
 	PurgeIntervalKey = "ephemeral_metadata_purge_interval"
 )
 
-// refuseFutureCAS makes engines from 8.0 on refuse a write whose CAS is more than 65 minutes ahead,
-// since the vbucket's clock would follow it. Replications aren't affected. Users can't change it.
-var refuseFutureCAS = Setting{key: "hlc_invalid_strategy", initial: "error", values: anyText{}}
-
-// RefuseFutureCAS returns the parameter for CREATE_BUCKET that protects the vbuckets' clocks.
-func RefuseFutureCAS() string { return refuseFutureCAS.key + "=" + refuseFutureCAS.initial + ";" }
-
 // StatNames lists the engine statistics that report a bucket's settings.
 func StatNames() []string {
-	names := []string{pathStat, fallbackStat, "ep_" + PurgeIntervalKey, "ep_" + refuseFutureCAS.key}
+	names := []string{pathStat, fallbackStat, "ep_" + PurgeIntervalKey}
 	for _, s := range append(Table(cluster.Persistent), Table(cluster.Ephemeral)...) {
 		if s.key != "" {
 			names = append(names, "ep_"+s.key)
@@ -218,14 +211,10 @@ func Adopt(b cluster.BucketConfig, reports Reports, chosenAge cluster.Lifetime) 
 
 // Corrections lists the settings to send to an engine: those that differ, and those just edited.
 func Corrections(b cluster.BucketConfig, stats Stats, edited cluster.BucketSettings) []Setting {
-	corrections := slices.DeleteFunc(tracked(b.Kind), func(s Setting) bool {
+	return slices.DeleteFunc(tracked(b.Kind), func(s Setting) bool {
 		key, value := s.Parameter(b)
 		return !s.Changes || s.In(b) == "" || stats["ep_"+key] == value || s.In(edited) == "" && s.isMetBy(b, stats)
 	})
-	if !refuseFutureCAS.isMetBy(b, stats) {
-		corrections = append(corrections, refuseFutureCAS)
-	}
-	return corrections
 }
 
 const byHand = "those engines by hand, one at a time: a rolling restart would wait for a healthy cluster"
