@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -24,7 +25,7 @@ type change struct{ file, old, new string }
 // noClock disables the two checks that stop a replaced leader early: its own clock, and the
 // notification that its lease is gone. Only the fences are left.
 var noClock = []change{
-	{"rebalance/store/etcd/lease.go", "ownTime   = 4 * time.Second", "ownTime   = time.Hour"},
+	{"rebalance/store/etcd/lease.go", "ownTime = 4 * time.Second", "ownTime = time.Hour"},
 	{"rebalance/store/etcd/lease.go", "rpctypes.ErrLeaseNotFound) {", "rpctypes.ErrLeaseNotFound) && false {"},
 }
 
@@ -90,8 +91,10 @@ func overlay(t *testing.T, changes []change) (file string) {
 		}
 		text, err := os.ReadFile(from)
 		require.NoError(t, err)
-		require.Equal(t, 1, strings.Count(string(text), c.old), "%s has changed; say where the mistake is made now: %s", c.file, c.old)
-		require.NoError(t, os.WriteFile(changed, []byte(strings.Replace(string(text), c.old, c.new, 1)), 0o600))
+		// gofmt aligns declarations with their neighbours, so the number of spaces doesn't count.
+		old := regexp.MustCompile(strings.ReplaceAll(regexp.QuoteMeta(c.old), " ", " +"))
+		require.Len(t, old.FindAll(text, -1), 1, "%s has changed; say where the mistake is made now: %s", c.file, c.old)
+		require.NoError(t, os.WriteFile(changed, old.ReplaceAllLiteral(text, []byte(c.new)), 0o600))
 		replace[original] = changed
 	}
 	text, err := json.Marshal(map[string]any{"Replace": replace})
