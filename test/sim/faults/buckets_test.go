@@ -32,7 +32,8 @@ type bucket struct {
 //
 //	ephemeral     it refuses writes when it is full
 //	files         it has full eviction, and builds new copies from files
-//	replicas=N    instead of the story's number
+//	small         its quota is quickly filled
+//	SETTING=VALUE as in the table of settings, such as replicas=2
 //	full=PERCENT  of the quota on an average node, but no more than [fullest] on any
 func (w *world) parseBucket(declaration string) bucket {
 	words := strings.Split(declaration, ":")
@@ -44,15 +45,18 @@ func (w *world) parseBucket(declaration string) bucket {
 			b.Kind = rebalance.Ephemeral
 		case "files":
 			b.Eviction, b.Copy = rebalance.FullEviction, rebalance.CopyFiles
-		case "replicas":
-			b.Replicas, err = strconv.Atoi(value)
+		case "small":
+			b.QuotaBytes = 2 << 20
+			if *program != "" {
+				b.QuotaBytes = 16 << 20
+			}
 		case "full":
 			b.full, err = strconv.Atoi(value)
 			if b.QuotaBytes = 4 << 20; *program != "" { // a real engine needs megabytes for an empty bucket
 				b.QuotaBytes = 100 << 20
 			}
 		default:
-			err = fmt.Errorf("unknown property %q", key)
+			err = assign(&b.BucketConfig, word)
 		}
 		require.NoError(w.t, err, "bucket %q", declaration)
 	}
@@ -70,7 +74,9 @@ func (w *world) declareBuckets() {
 		declared = []string{firstBucket, filesBucket + ":files"}
 	}
 	for _, declaration := range declared {
-		w.buckets = append(w.buckets, w.parseBucket(declaration))
+		b := w.parseBucket(declaration)
+		w.buckets = append(w.buckets, b)
+		w.ledger.rules[b.Name] = newRules(b.BucketConfig)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"flag"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -40,6 +41,8 @@ type client struct {
 	// only is the node to ask regardless of the map, or empty.
 	only    string
 	timeout time.Duration
+	// collections means that the client uses collections and extended attributes.
+	collections bool
 }
 
 func (w *world) newClient() *client {
@@ -66,6 +69,25 @@ func (w *world) serversOf(bucket string) []string {
 
 func (w *world) activeOf(at vbucket) string { return w.chainOf(at).Active() }
 
+// observe returns the way to an engine that no fault of the network affects.
+func (w *world) observe(node string) kv.Endpoint {
+	return kv.Endpoint{Node: node, Addr: node + ":11210", Dial: w.net.Dialer(memnet.Observer), Credentials: credentials()}
+}
+
+var errNotSent = errors.New("the request was not sent")
+
+func (c *client) connect(ctx context.Context, node, bucket string) (*kv.Client, error) {
+	connection, err := kv.Connect(ctx, c.observe(node), bucket)
+	if err != nil || !c.collections {
+		return connection, err
+	}
+	features := []mcbp.Feature{mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureXattr, mcbp.FeatureCollections}
+	if _, err := connection.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Value: mcbp.AppendFeatures(nil, features)}); err != nil {
+		return nil, errors.Join(err, connection.Close())
+	}
+	return connection, nil
+}
+
 // do returns the node that has answered.
 func (c *client) do(at vbucket, request *mcbp.Packet) (node string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), c.timeout)
@@ -74,11 +96,9 @@ func (c *client) do(at vbucket, request *mcbp.Packet) (node string, err error) {
 	to := [2]string{node, at.bucket}
 	connection := c.connections[to]
 	if connection == nil {
-		connection, err = kv.Connect(ctx, kv.Endpoint{
-			Node: node, Addr: node + ":11210", Dial: c.net.Dialer(memnet.Observer), Credentials: credentials(),
-		}, at.bucket)
+		connection, err = c.connect(ctx, node, at.bucket)
 		if err != nil {
-			return node, errors.New(err.Error()) // a missing bucket has the status of a missing document
+			return node, fmt.Errorf("%w: %s", errNotSent, err.Error()) // a missing bucket has the status of a missing document
 		}
 		c.connections[to] = connection
 	}
@@ -117,18 +137,36 @@ func (c *client) writesDurably(at vbucket) bool { return c.write(at, mcbp.Durabi
 // write writes a new document, and enters it in the ledger if that is acknowledged. Level 0 is a
 // plain write.
 func (c *client) write(at vbucket, level mcbp.DurabilityLevel) error {
-	key := c.ledger.newKey()
-	request := &mcbp.Packet{Opcode: mcbp.OpSet, VBucket: at.vb, Extras: make([]byte, 8), Key: []byte(key), Value: []byte("value")}
+	v, err := c.change(at, documentID{key: c.ledger.newKey()}, document{presence: live, value: "value"}, level)
+	if err == nil && !v.ambiguous {
+		c.ledger.recordAck(at, v.ack)
+	}
+	return err
+}
+
+// change writes or deletes a document, and enters the version in the ledger unless it is refused.
+func (c *client) change(at vbucket, id documentID, d document, level mcbp.DurabilityLevel) (version, error) {
+	request := d.request()
+	request.VBucket = at.vb
+	if c.collections {
+		request.Key = mcbp.AppendCollectionID(nil, id.collection)
+	}
+	request.Key = append(request.Key, id.key...)
 	if level != 0 {
 		request.Magic, request.FramingExtras = mcbp.MagicFramingRequest, mcbp.Durability{Level: level}.AppendInfo(nil)
 	}
+	v := version{document: d, sent: time.Now()}
 	node, err := c.do(at, request)
+	assert.NotErrorIs(c.t, err, mcbp.StatusInvalid)
+	if errors.Is(err, errNotSent) || errors.As(err, new(mcbp.Status)) && !errors.Is(err, mcbp.StatusSyncWriteAmbiguous) {
+		return v, err
+	}
+	v.ack = write{key: id.key, node: node, durable: level != 0, deletes: d.presence == tombstone, at: time.Now()}
 	// A frozen node that wakes up after its failover still takes plain writes, until it is demoted.
 	// The manual says so.
-	if err == nil && (level != 0 || c.activeOf(at) == node) {
-		c.ledger.recordAck(at, write{key: key, node: node, durable: level != 0, at: time.Now()})
-	}
-	return err
+	v.ambiguous = err != nil || level == 0 && c.activeOf(at) != node
+	c.ledger.recordVersion(at, id, v)
+	return v, err
 }
 
 // startWriters starts one writer for plain writes, one for each of two durability levels, and one

@@ -41,13 +41,15 @@ type shape struct {
 	young bool
 	// sessions adds the clients of sessions_test.go.
 	sessions bool
+	// verifies means that the manager compares copies in the background.
+	verifies bool
 }
 
 // header returns the shape as a story declares it.
 func (s shape) header() string {
 	header := fmt.Sprintf("nodes=%d spares=%d replicas=%d", s.nodes, s.spares, s.replicas)
-	words := []string{"agents", "young", "sessions", "buckets=(" + strings.Join(s.declared, ", ") + ")"}
-	for i, set := range []bool{s.agents, s.young, s.sessions, s.declared != nil} {
+	words := []string{"agents", "young", "sessions", "verifies", "buckets=(" + strings.Join(s.declared, ", ") + ")"}
+	for i, set := range []bool{s.agents, s.young, s.sessions, s.verifies, s.declared != nil} {
 		if set {
 			header += " " + words[i]
 		}
@@ -89,6 +91,8 @@ type world struct {
 
 	ledger *ledger
 	history
+	driver
+	archives map[string]*archive
 	// quiet means that the clients make no changes.
 	quiet atomic.Bool
 	// restarts notifies the clients with sessions when an engine has restarted, and touches counts
@@ -149,6 +153,7 @@ func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 	w := &world{
 		shape: s, t: t, rng: rand.New(rand.NewPCG(seed, 2)), net: memnet.New(seed, usualLatency), machines: map[string]*machine{},
 		store: store.NewMemory(), wiring: newWiring(), around: newSurroundings(), ledger: newLedger(), counts: counts,
+		archives: map[string]*archive{},
 	}
 	var log bytes.Buffer
 	w.log = slog.New(slog.NewTextHandler(&log, nil))
@@ -353,9 +358,12 @@ func (w *world) startManager() {
 	lease := leased{trappedStore{surroundedStore{w.store, w.around}, w}, make(chan struct{})}
 	config := rebalance.Config{
 		Dial: w.dialer("manager"), LookupHost: w.resolver(managerHost), Store: lease.Store, Log: w.log, Seed: 1,
-		Management: rebalance.Management{Disabled: true},
+		Management: rebalance.Management{Listener: w.net.Listen(managementAddr)},
 	}
 	config.KeepRemoved = true
+	if w.verifies {
+		config.VerifyInterval = verifyInterval
+	}
 	w.metrics = prometheus.NewRegistry()
 	config.Credentials, config.AutoFailover, config.Metrics = credentials(), w.autoFailover, w.metrics
 	for _, name := range w.names[:w.nodes-w.spares] {
@@ -372,6 +380,7 @@ func (w *world) startManager() {
 	if w.onEvent != nil {
 		manager.Events().Hear(w.onEvent)
 	}
+	w.startReconciling()
 }
 
 // haltManager takes the store and the network away from the manager, without waiting for it.
@@ -386,6 +395,7 @@ func (w *world) stopManager() {
 		return
 	}
 	w.kill("manager", func(ctx context.Context) error {
+		w.stopReconciling()
 		w.endLease()
 		return w.manager.Close(ctx)
 	})

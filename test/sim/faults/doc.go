@@ -13,6 +13,10 @@
 //   - After a single fault, with all replicas in sync, no failover is refused.
 //   - After a single crash, every vbucket serves again without a command.
 //
+// At the end of a story, every copy in the map must have the ledger's documents, with their values,
+// flags, attributes, expiries and deletions. The exceptions are those losses, ambiguous writes,
+// evictions, purged tombstones, and expiries from a maximum TTL that was in force at the time.
+//
 // What the manager says is checked too:
 //
 //   - If the status has shown no problem for 5 s, every vbucket takes a durable write.
@@ -21,6 +25,7 @@
 //   - Following advice makes no vbucket unusable, and a cluster that isn't whole either heals or
 //     has advice.
 //   - No advice cancels the automatic return of a node.
+//   - The background comparison of copies raises no false alarm.
 //
 // Outages are judged by the steps "settle" and "obey". Three minutes after the last fault:
 //
@@ -39,6 +44,10 @@
 //
 //	go test -tags long ./test/sim/faults -sims 1000 -v [-partitions | -aims | -surroundings | -meddles | -outages] [-failing-reads] [-slowness]
 //
+// The flags choose the faults of TestRandomFaults. TestRandomFeatures draws the buckets' settings,
+// and mixes faults with edits, collections, purges, full caches and backups. TestRandomDrivers lets
+// the manager, Reconcile or an operator replace a node, with one that may come late or never.
+//
 // "-args -h" explains these flags. With -lulls, clients pause half of the time, so that buckets
-// become idle. A failure prints its steps, which can be pasted into that file.
+// become idle. A failure prints its steps, which can be pasted into testdata.
 package faults

@@ -56,17 +56,17 @@ func elapse(d time.Duration) {
 }
 
 // shearpin is the command that starts real engines.
-var shearpin string
+var shearpin = flag.String("shearpin", "", "with -engine, the path of the command; by default it is built")
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	if *program != "" {
+	if *program != "" && *shearpin == "" {
 		dir, err := os.MkdirTemp("", "faults")
 		if err != nil {
 			panic(err)
 		}
 		defer func() { _ = os.RemoveAll(dir) }() // it is temporary anyway
-		if shearpin, err = daemon.Build(context.Background(), dir); err != nil {
+		if *shearpin, err = daemon.Build(context.Background(), dir); err != nil {
 			panic(err)
 		}
 	}
@@ -140,7 +140,12 @@ func (w *world) startDaemon(m *machine) *realEngine {
 		addr, err := daemon.FreeAddress(t.Context())
 		require.NoError(t, err)
 		m.daemon, err = daemon.Prepare(t.Context(), daemon.Options{
-			Shearpin: shearpin, Program: *program, Dir: m.dir, Addr: addr, Password: password,
+			Shearpin: *shearpin, Program: *program, Dir: m.dir, Addr: addr, Password: password,
+			// By default an engine has dozens of threads, and traces each request.
+			Settings: map[string]any{
+				"threads": 1, "num_reader_threads": 1, "num_writer_threads": 1, "num_auxio_threads": 2, "num_nonio_threads": 2,
+				"tracing_enabled": false,
+			},
 		})
 		require.NoError(t, err)
 	}

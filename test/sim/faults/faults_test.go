@@ -3,6 +3,7 @@ package faults
 import (
 	"flag"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"path/filepath"
 	"slices"
@@ -30,6 +31,7 @@ var (
 	unattended = flag.Bool("outages", false, "give the cluster buckets of different kinds, and leave it alone after random faults")
 	misreads   = flag.Bool("failing-reads", false, "let single reads of managers and agents fail between the random faults")
 	slowness   = flag.Bool("slowness", false, "let disks and links become slow between the random faults")
+	verifies   = flag.Bool("verifies", false, "let the manager compare copies in the background during the random faults")
 	showLogs   = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
 )
 
@@ -94,7 +96,7 @@ func (c *counts) String() string {
 //	status                                  say what the status shows
 //	found BUCKET NODE                       say whether the node's durable writes that were lost are back
 //
-// [world.surround] has further steps.
+// [world.use] has further steps.
 func (w *world) step(line string) (outcome string) {
 	w.log.Info("sim: step", "line", line)
 	words := strings.Fields(line)
@@ -221,7 +223,7 @@ func (w *world) step(line string) (outcome string) {
 	case "found":
 		return w.describeRecoverable(words[1], m.name)
 	default:
-		return w.surround(words)
+		return w.use(words)
 	}
 	return ""
 }
@@ -240,7 +242,8 @@ func simulate(t *testing.T, s shape, seed uint64, story []string, counts *counts
 	inTime(t, func(t *testing.T) {
 		w := newWorld(t, s, seed, counts)
 		w.cleanSince = time.Now()
-		defer w.startWriters()()
+		stopWriters := w.startWriters()
+		defer stopWriters()
 		if !s.young {
 			elapse(11 * time.Second)
 		}
@@ -250,6 +253,11 @@ func simulate(t *testing.T, s shape, seed uint64, story []string, counts *counts
 			}
 		}
 		w.recover()
+		stopWriters()
+		w.checkCopies()
+		if s.verifies {
+			w.checkComparison()
+		}
 	})
 	return outcomes
 }
@@ -262,6 +270,7 @@ func TestStories(t *testing.T) {
 			return d.Expected
 		}
 		s, seed := shape{agents: d.HasArg("agents"), young: d.HasArg("young"), sessions: d.HasArg("sessions")}, uint64(1)
+		s.verifies = d.HasArg("verifies")
 		d.ScanArgs(t, "nodes", &s.nodes)
 		d.ScanArgs(t, "replicas", &s.replicas)
 		d.MaybeScanArgs(t, "spares", &s.spares)
@@ -285,37 +294,53 @@ func TestStories(t *testing.T) {
 	}
 }
 
+// inventor makes up a story, as [randomStory] does.
+type inventor func(*rand.Rand) (s shape, story []string, single bool)
+
 func TestRandomFaults(t *testing.T) {
 	t.Parallel()
-	chosen := slices.DeleteFunc([]bool{*partitions, *aims, *surrounded, *meddles, *unattended}, func(set bool) bool { return !set })
-	require.LessOrEqual(t, len(chosen), 1, "-partitions, -aims, -surroundings, -meddles and -outages exclude each other")
+	modes := map[*bool]inventor{
+		partitions: randomPartitions, aims: randomAims, surrounded: randomSurroundings, meddles: randomMeddling, unattended: randomOutages,
+	}
+	maps.DeleteFunc(modes, func(chosen *bool, _ inventor) bool { return !*chosen })
+	require.LessOrEqual(t, len(modes), 1, "-partitions, -aims, -surroundings, -meddles and -outages exclude each other")
+	invent := randomStory
+	for _, chosen := range modes {
+		invent = chosen
+	}
+	tellRandom(t, invent)
+}
+
+func TestRandomFeatures(t *testing.T) {
+	long.Only(t)
+	t.Parallel()
+	tellRandom(t, randomFeatures)
+}
+
+func TestRandomDrivers(t *testing.T) {
+	long.Only(t)
+	t.Parallel()
+	tellRandom(t, randomDrivers)
+}
+
+func tellRandom(t *testing.T, invent inventor) {
 	var all counts
 	t.Cleanup(func() { t.Logf("%d simulations: %s", *sims, &all) })
 	for i := range uint64(*sims) {
 		seed := seeds.First() + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			invent := randomStory
-			if *partitions {
-				invent = randomPartitions
-			} else if *aims {
-				invent = randomAims
-			} else if *surrounded {
-				invent = randomSurroundings
-			} else if *meddles {
-				invent = randomMeddling
-			} else if *unattended {
-				invent = randomOutages
-			}
 			rng := rand.New(rand.NewPCG(seed, 0))
 			s, story, single := invent(rng)
 			if s.sessions = true; *misreads {
 				story, single = withFailingReads(rng, s, story), false
 			}
+			s.verifies = s.verifies || *verifies
 			if *slowness {
 				story = withSlowness(rng, s, story)
 			}
-			if s.young = seed%3 == 0; s.young && slices.Contains(story[:slices.Index(story, "wait 8s")+1], "stop-manager") {
+			s.young = s.young || seed%3 == 0
+			if s.young && slices.Contains(story[:slices.Index(story, "wait 8s")+1], "stop-manager") {
 				single = false // no agent has polled the active yet, so the failover may be refused. The manual says so
 			}
 			defer func() {
@@ -324,6 +349,7 @@ func TestRandomFaults(t *testing.T) {
 				}
 			}()
 			outcomes := simulate(t, s, seed, story, &all)
+			t.Log("the story has ended") // results only appear after the last one, which takes hours on real engines
 			if single && !t.Failed() {
 				all.singles.Add(1)
 				first := slices.IndexFunc(outcomes, func(outcome string) bool { return !strings.HasPrefix(outcome, "shearpin nodes add") })

@@ -35,6 +35,9 @@ type ledger struct {
 	mu     sync.Mutex
 	keys   int
 	writes map[vbucket][]write
+	// versions also has the changes of existing documents, and those with no clear answer.
+	versions map[vbucket]map[documentID][]version
+	rules    map[string]*rules
 	// lost are the writes that were found missing.
 	lost     map[vbucket][]write
 	failures map[string][]time.Time
@@ -49,6 +52,7 @@ type ledger struct {
 func newLedger() *ledger {
 	return &ledger{
 		writes: map[vbucket][]write{}, lost: map[vbucket][]write{},
+		versions: map[vbucket]map[documentID][]version{}, rules: map[string]*rules{},
 		failures: map[string][]time.Time{}, warnings: map[vbucket][]time.Time{}, cuts: map[string][]time.Time{},
 	}
 }
@@ -114,9 +118,16 @@ func (l *ledger) missing(in vbucket, w write) (named, promised bool) {
 	defer l.mu.Unlock()
 	l.writes[in] = slices.DeleteFunc(l.writes[in], func(other write) bool { return other.key == w.key })
 	l.lost[in] = append(l.lost[in], w)
-	named = slices.ContainsFunc(l.warnings[in], func(since time.Time) bool { return !since.IsZero() && !since.After(w.at.Add(l.skew)) })
-	return named, w.durable || !l.lastMoments(w) && !l.cutOff(w)
+	return l.isNamed(in, w), l.isPromised(w)
 }
+
+// isNamed reports whether a warning has said that a write may be lost.
+func (l *ledger) isNamed(in vbucket, w write) bool {
+	return slices.ContainsFunc(l.warnings[in], func(since time.Time) bool { return !since.IsZero() && !since.After(w.at.Add(l.skew)) })
+}
+
+// isPromised reports whether a write may only be lost with a warning.
+func (l *ledger) isPromised(w write) bool { return w.durable || !l.lastMoments(w) && !l.cutOff(w) }
 
 // findMissing looks for every acknowledged write as a client would. It also returns the vbuckets
 // that it could not read.
@@ -140,7 +151,7 @@ func (w *world) findMissing() (missing map[vbucket][]write, unread []vbucket) {
 				unread = append(unread, at)
 				break
 			}
-			if gone != written.deletes {
+			if gone != written.deletes && !(gone && w.ledger.rules[at.bucket].evicts) {
 				missing[at] = append(missing[at], written)
 			}
 		}

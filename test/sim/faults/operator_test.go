@@ -29,6 +29,7 @@ func (w *world) status() rebalance.Status {
 	require.NoError(w.t, err)
 	for _, b := range status.Buckets {
 		w.checkNoFalseLoss(b)
+		w.checkAlarms(b)
 		for _, loss := range b.Losses {
 			if !slices.ContainsFunc(w.afterwards, loss.Found.Equal) {
 				w.ledger.recordWarning(b.Name, loss)
@@ -293,10 +294,29 @@ func (w *world) activeExcept(leaving []string) (names []string) {
 // launch starts a "rebalance", a "removal" or a "graceful" failover. It doesn't wait for the
 // outcome, and doesn't mind a refusal.
 func (w *world) launch(kind string, leaving []string, paused bool) {
+	run, err := w.begin(kind, leaving)
+	if err == nil && paused {
+		err = run.Pause(w.t.Context())
+	}
+	w.log.Info("sim: rebalance started", "err", err)
+}
+
+// complete is like [world.launch], but waits for the outcome.
+func (w *world) complete(kind string, leaving []string) error {
+	run, err := w.begin(kind, leaving)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(w.t.Context(), commandTimeout)
+	defer cancel()
+	report, err := run.Wait(ctx)
+	require.NoError(w.t, err)
+	return report.Err
+}
+
+func (w *world) begin(kind string, leaving []string) (run *rebalance.Run, err error) {
 	w.intervened = true
 	w.startManager()
-	var run *rebalance.Run
-	var err error
 	switch keep := w.activeExcept(leaving); kind {
 	case "graceful":
 		run, err = w.manager.GracefulFailover(w.t.Context(), leaving)
@@ -305,10 +325,7 @@ func (w *world) launch(kind string, leaving []string, paused bool) {
 	default:
 		run, err = w.manager.Rebalance(w.t.Context(), rebalance.Request{Keep: keep})
 	}
-	if err == nil && paused {
-		err = run.Pause(w.t.Context())
-	}
-	w.log.Info("sim: rebalance started", "err", err)
+	return run, err
 }
 
 // awaitRebuild returns when automatic failover has begun to rebuild replicas, or after
@@ -332,6 +349,7 @@ func (w *world) maintain(on bool) {
 // recover ends all faults and follows the advice, until every document can be read and every
 // vbucket takes durable writes.
 func (w *world) recover() {
+	w.dismissDriver()
 	w.healNetwork()
 	w.healSurroundings()
 	w.healSlowness()

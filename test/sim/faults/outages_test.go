@@ -179,6 +179,10 @@ func (w *world) causeOf(o outage, status rebalance.Status) string {
 		return "a disk, an agent or a link is impaired"
 	case len(up) == len(chain.Members()) && (!o.readable || isMajority(up, chain)) && !w.dependsOn(down, o.vbucket):
 		return ""
+	case w.isDriven(down) && len(down) > 0:
+		return w.missingCopies(b)
+	case w.isDriven(down):
+		return w.missingRoom(b)
 	case status.AutoFailover == nil || status.AutoFailover.Mode != rebalance.AutoFailoverOn:
 		return "automatic failover is off"
 	case len(down) > 0:
@@ -221,7 +225,7 @@ func statusOf(status rebalance.Status, bucket string) rebalance.BucketStatus {
 
 // clusterWideRefusals returns the cluster-wide reasons for a refusal that currently apply.
 func (w *world) clusterWideRefusals(status rebalance.Status) map[cluster.AutoFailoverRefusal]bool {
-	active := w.activeExcept(nil)
+	active := slices.DeleteFunc(w.activeExcept(nil), w.isLate)
 	serving := slices.Clone(active)
 	for _, b := range status.Buckets {
 		serving = append(serving, b.Servers...)
@@ -246,6 +250,11 @@ func (w *world) failoverObstacle(b bucket, down []string, status rebalance.Statu
 	if w.intervened && len(w.activeExcept(down))+len(down) > len(w.activeExcept(nil)) {
 		return "an operator has taken charge"
 	}
+	return w.missingCopies(b)
+}
+
+// missingCopies returns why a failover of the nodes that are gone may lose data, or "".
+func (w *world) missingCopies(b bucket) string {
 	for _, at := range vbucketsOf(b.Name) {
 		chain := w.chainOf(at)
 		lost, left := w.nodesThatAre(gone, chain.Members()), w.nodesThatAre(working, chain.Members())
@@ -276,16 +285,24 @@ func (w *world) mayBeBehind(survivors []string, lost *machine) bool {
 
 // rebuildObstacle returns why a bucket whose servers all work may stay short of replicas, or "".
 func (w *world) rebuildObstacle(b bucket, status rebalance.Status) string {
-	auto, nodes := status.AutoFailover, len(w.serversOf(b.Name))
+	auto := status.AutoFailover
 	up := len(w.nodesThatAre(working, w.names[:w.nodes-w.spares]))
 	returns := auto.AddBackAfter > 0 && up == w.nodes-w.spares && len(statusOf(status, b.Name).Losses) == 0
-	switch majority := (b.Replicas+1)/2 + 1; {
+	switch {
 	case w.intervened:
 		return "an operator has taken charge"
 	case returns:
+		return ""
 	case auto.RebuildAfter == cluster.Never:
 		return "rebuilds are off"
-	case nodes < majority:
+	}
+	return w.missingRoom(b)
+}
+
+// missingRoom returns why a bucket's servers can't hold a majority of each chain, or "".
+func (w *world) missingRoom(b bucket) string {
+	switch nodes := len(w.serversOf(b.Name)); {
+	case nodes <= (b.Replicas+1)/2:
 		return "too few nodes are left"
 	case !b.fitsOn(nodes):
 		return "the remaining nodes have no room"

@@ -121,16 +121,13 @@ func (c *client) touch(at vbucket) error {
 // deleteDurably writes a new document and deletes it. The ledger then requires that it
 // stays deleted.
 func (c *client) deleteDurably(at vbucket) error {
-	key := c.ledger.newKey()
-	if err := c.setSession(at, key, 0); err != nil {
+	id := documentID{key: c.ledger.newKey()}
+	if _, err := c.change(at, id, document{presence: live, value: "value"}, 0); err != nil {
 		return err
 	}
-	node, err := c.do(at, &mcbp.Packet{
-		Magic: mcbp.MagicFramingRequest, FramingExtras: mcbp.Durability{Level: mcbp.DurabilityMajority}.AppendInfo(nil),
-		Opcode: mcbp.OpDelete, VBucket: at.vb, Key: []byte(key),
-	})
+	v, err := c.change(at, id, document{presence: tombstone}, mcbp.DurabilityMajority)
 	if err == nil {
-		c.ledger.recordAck(at, write{key: key, node: node, durable: true, deletes: true, at: time.Now()})
+		c.ledger.recordAck(at, v.ack)
 	}
 	return err
 }
