@@ -52,6 +52,8 @@ type Reconciliation = cluster.Reconciliation
 // the nodes change. As with [Cluster.Unmet], the result may not show a fault of the last few
 // seconds.
 //
+// Each call waits up to 5 s, or half of the time that ctx has left, for new addresses to answer.
+//
 // Reconcile only fails if ctx ends, if the store fails, or with [ErrInvalidSetting] if the
 // list is empty, has an invalid node, or has a name or address twice.
 func (c *Cluster) Reconcile(ctx context.Context, wanted []Node) (Reconciliation, error) {

@@ -24,7 +24,10 @@ import (
 	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
-var engine = flag.String("engine", "", "run the tests of outages on real engines: the path of their daemon, memcached")
+var (
+	shearpin = flag.String("shearpin", "", "the command that starts real engines; by default, each test builds it")
+	engine   = flag.String("engine", "", "run the tests of outages on real engines: the path of their daemon, memcached")
+)
 
 // loop is a program in which the test itself calls Reconcile. Its nodes have agents.
 type loop struct {
@@ -48,7 +51,7 @@ var largeValue = func() string {
 // durable writes.
 func withLoop(t *testing.T, test func(*testing.T, *loop)) {
 	long.Only(t)
-	l := &loop{kill: map[string]func(){}, wanted: []string{"a", "b", "c"}}
+	l := &loop{shearpin: *shearpin, kill: map[string]func(){}, wanted: []string{"a", "b", "c"}}
 	run := func(t *testing.T, e *testEnv) {
 		l.testEnv = e
 		for _, name := range l.wanted {
@@ -67,9 +70,11 @@ func withLoop(t *testing.T, test func(*testing.T, *loop)) {
 		withEnv(t, true, run)
 		return
 	}
-	var err error
-	l.shearpin, err = daemon.Build(t.Context(), t.TempDir())
-	require.NoError(t, err)
+	if *shearpin == "" {
+		path, err := daemon.Build(t.Context(), t.TempDir())
+		require.NoError(t, err)
+		l.shearpin = path
+	}
 	l.admin = kv.Credentials{User: daemon.User, Password: "password"}
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()

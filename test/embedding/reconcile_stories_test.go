@@ -92,6 +92,7 @@ func beginStory(env *testEnv, seed uint64) *story {
 
 func (s *story) startManager() {
 	config := s.config(*s.wanted.Load()...)
+	config.Name = "shop" // all wanted nodes may be new
 	config.Store, config.NodesOnlySeed, config.DivergedFolder = s.failing, true, s.t.TempDir()
 	s.failing.left.Store(0)
 	manager, done := s.open(config), make(chan struct{})
