@@ -103,7 +103,7 @@ type Cluster struct {
 	users        *users.Service
 	// reconciling is a semaphore that serialises calls of [Cluster.Reconcile], and guards owner.
 	reconciling chan struct{}
-	owner       owner
+	owner       *owner
 
 	throttle atomic.Pointer[Throttle]
 	settings atomic.Pointer[settings.Live]
@@ -146,7 +146,7 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 	}
 	c := newCluster(config, documents, (*Cluster).sockets)
 	c.nodes.Warmups.Total, c.janitor.TotalSave = given.Ready > 0, given.Apply > 0
-	c.owner = owner
+	c.owner = &owner
 	c.own, c.leadership.Volatile = own, own != nil
 	if c.management, err = (&clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users, c.control}).open(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
