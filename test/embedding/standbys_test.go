@@ -106,7 +106,9 @@ func TestSettingsThatWouldLockAStandbyOutAreRefused(t *testing.T) {
 		shared.down.Store(0)
 		change, err := c.EditBucket(e.ctx, "a", rebalance.BucketEdit{BucketSettings: limited})
 		require.NoError(t, err)
-		assert.Zero(t, change, "both agents have made the change")
+		assert.Empty(t, change.Waiting, "both agents have made the change")
+		require.Len(t, change.Limits, 1)
+		assert.Contains(t, change.Limits[0], "you can no longer roll back")
 
 		shared.down.Store(1) // that no longer matters, because the store has the new format
 		assert.NoError(t, c.CreateBucket(e.ctx, rebalance.BucketConfig{Name: "c", VBuckets: 2, BucketSettings: limited}))

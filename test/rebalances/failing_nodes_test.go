@@ -1,6 +1,7 @@
 package rebalances
 
 import (
+	"strconv"
 	"testing"
 	"time"
 
@@ -8,11 +9,31 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
+
+// withUncorrectedQuotas starts three nodes that a test can fill by lowering their quotas. They
+// refuse the bucket's own quota, which the manager would otherwise restore.
+func withUncorrectedQuotas(t *testing.T) *clustertest.World {
+	const quota = 64 << 20
+	script := fault.NewScript(1)
+	bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1, QuotaBytes: quota}
+	w := clustertest.NewWith(t, 3, 3, bucket, func(o *kvnode.Options) {
+		o.Dir, o.DiskNoSync = t.TempDir(), true
+		o.Faults = script
+	})
+	restores := func(f mcbp.Frame) bool { return string(f.Value()) == strconv.Itoa(quota) }
+	_, err := script.Add(fault.Rule{
+		Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpSetParam}, Where: restores},
+		Do:    fault.Answer{Status: mcbp.StatusInvalid},
+	})
+	require.NoError(t, err)
+	return w
+}
 
 // requireBlamed checks that a rebalance has failed because of n1, and that its report says so.
 func requireBlamed(t *testing.T, report *rebalance.Report, problems ...rebalance.NodeProblem) {
@@ -90,8 +111,7 @@ func TestRebalanceErrorNamesDeadNode(t *testing.T) {
 func TestRebalanceErrorNamesFullNode(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
-		onDisk := func(o *kvnode.Options) { o.Dir = t.TempDir() }
-		w := clustertest.NewWith(t, 3, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}, onDisk)
+		w := withUncorrectedQuotas(t)
 		w.Write(64, "value")
 		n1 := w.Client("n1")
 		require.NoError(t, n1.SetQuota(w.Ctx, 100))
@@ -113,7 +133,7 @@ func TestARebalanceWaitsForAFullNodeThatHasDataToPersist(t *testing.T) {
 	for name, batch := range map[string]time.Duration{"its disk is slow": 20 * time.Second, "its disk hangs": time.Hour} {
 		t.Run(name, func(t *testing.T) {
 			clustertest.InVirtualTime(t, func(t *testing.T) {
-				w := clustertest.NewOnDisk(t, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1})
+				w := withUncorrectedQuotas(t)
 				w.Nodes["n1"].SetDiskRate(kvnode.DiskStalled)
 				written := w.Write(64, "value")
 				n1 := w.Client("n1")
