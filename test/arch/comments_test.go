@@ -43,7 +43,7 @@ func TestDocLinksResolve(t *testing.T) {
 	for _, s := range sources {
 		for _, comment := range s.ast.Comments {
 			for _, m := range link.FindAllStringSubmatch(code.ReplaceAllString(comment.Text(), ""), -1) {
-				assert.Truef(t, declared.resolves(s, strings.Split(m[1], ".")), "%s links to [%s], which doesn't exist", s.at(comment), m[1])
+				assert.Truef(t, declared.resolves(s, strings.Split(m[1], ".")), "%s has the dead link [%s]", s.at(comment), m[1])
 			}
 		}
 	}

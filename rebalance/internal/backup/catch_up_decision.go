@@ -106,7 +106,7 @@ func (p *checkpoint) obsolete(target layout, history []layout) (drops []string, 
 			drops = append(drops, name)
 		case !isWanted && scopeOf(name) == systemScope:
 		case !isWanted:
-			return nil, fmt.Errorf("the bucket has the collection %s, which the backup lacks; drop it unless it is in use, and repeat", name)
+			return nil, fmt.Errorf("the bucket has the collection %s, which the backup lacks; drop it if it is unused, and repeat", name)
 		case p.Begun > p.Applied && target.maxTTL(id) == 0 && limit > 0: // the limit is postponed
 		case target.maxTTL(id) != limit:
 			return nil, fmt.Errorf("the collection %s has another limit than in the backup; set its maxTTL to %d, and repeat", name, limit)

@@ -82,8 +82,8 @@ const (
 type Policy struct {
 	// Overwrite replaces existing documents with the backup's versions.
 	Overwrite bool
-	// Delete deletes the documents that the backup records as deleted. With Overwrite, that includes
-	// those that have expired.
+	// Delete deletes the documents that the backup records as deleted. With Overwrite, that
+	// includes those that have expired.
 	Delete bool
 	// CatchUp makes a bucket that equals an earlier backup equal the chosen one, by applying only
 	// the changes in between. It refuses any other bucket, and excludes all other options.

@@ -154,7 +154,7 @@ func (s *Server) handler() http.Handler {
 	})
 }
 
-const unsupported = "Shearpin's management port does not support this request; manage buckets, users and nodes with the shearpin command"
+const unsupported = "Shearpin's management port does not support this request; use its command line for buckets, users and nodes"
 
 // refuseUnsupported answers a request that has no route. It avoids status 404, which SDKs take for
 // a missing bucket or user.

@@ -86,7 +86,9 @@ type Control struct {
 
 // New returns the control of a cluster. Its process must be started separately.
 func New(parts *Parts) *Control {
-	c := &Control{Parts: parts, Runs: actors.NewBus[RunEvent](), log: parts.Log.With("part", "orchestrator"), records: &records{Parts: parts}}
+	c := &Control{
+		Parts: parts, Runs: actors.NewBus[RunEvent](), log: parts.Log.With("part", "orchestrator"), records: &records{Parts: parts},
+	}
 	parts.Rebalances.Records = c.records
 	return c
 }
