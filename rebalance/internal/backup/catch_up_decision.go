@@ -118,7 +118,7 @@ func (p *checkpoint) obsolete(target layout, history []layout) (drops []string, 
 		case slices.ContainsFunc(history, has):
 			drops = append(drops, scope)
 		case scope != systemScope:
-			return nil, fmt.Errorf("the bucket has the scope %s, which the backup lacks; drop it unless it is in use, and repeat", scope)
+			return nil, fmt.Errorf("the bucket has the scope %s, which the backup lacks; drop it if it is unused, and repeat", scope)
 		}
 	}
 	return drops, nil

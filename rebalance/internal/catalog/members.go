@@ -268,14 +268,6 @@ func (ms *Members) find(name string) (node cluster.Node, own string, ok bool) {
 	return tried.Node, tried.own, ok
 }
 
-// RealName returns name, unless it is the temporary name of a node that is being tried.
-func (ms *Members) RealName(name string) string {
-	if _, own, ok := ms.find(name); ok {
-		return own
-	}
-	return name
-}
-
 // Endpoint returns the endpoint of a member, or of a node that is being tried.
 func (ms *Members) Endpoint(name string) (kv.Endpoint, bool) {
 	node, _, ok := ms.find(name)

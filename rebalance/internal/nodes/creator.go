@@ -208,7 +208,7 @@ func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 // active copies, which would record the new collections and so diverge.
 func (c *Creator) collections(ctx context.Context, bucket, node string) (string, error) {
 	doc, err := c.buckets.Get(ctx, bucket)
-	if err != nil || len(doc.Collections) == 0 || !slices.Contains(doc.Servers, c.members.RealName(node)) {
+	if err != nil || len(doc.Collections) == 0 || !slices.Contains(doc.Servers, c.members.OwnName(node)) {
 		return "", catalog.IgnoreNotFound(err)
 	}
 	return "collection_manifest=" + base64.RawURLEncoding.EncodeToString(doc.Collections) + ";", nil
