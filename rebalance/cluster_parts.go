@@ -143,6 +143,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.inspector = c.newInspector(snapshot)
 	c.scrubber = c.newScrubber(snapshot)
 	c.inspector.Comparison = c.scrubber.Status
+	c.events.Hear(c.scrubber.HandleEvent)
 	return c
 }
 

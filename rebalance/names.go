@@ -150,6 +150,9 @@ type ConflictingCopy = cluster.ConflictingCopy
 // is resolved. See [cluster.ContestedMember].
 type ContestedMember = cluster.ContestedMember
 
+// CopyChoice names the copies to keep, for [Cluster.KeepCopy]. See [cluster.CopyChoice].
+type CopyChoice = cluster.CopyChoice
+
 // CopyCount counts the copies that the map gives a node. See [cluster.CopyCount].
 type CopyCount = cluster.CopyCount
 
@@ -738,6 +741,7 @@ const (
 
 // Sentinel errors and other variables. Package [cluster] explains them under the same names.
 var (
+	ErrChoiceNotConfirmed = cluster.ErrChoiceNotConfirmed
 	ErrClosed             = cluster.ErrClosed
 	ErrExpiryNotConfirmed = cluster.ErrExpiryNotConfirmed
 	ErrFailoverRunning    = cluster.ErrFailoverRunning
@@ -750,6 +754,7 @@ var (
 	ErrNoNodesLeft        = cluster.ErrNoNodesLeft
 	ErrNoPublishedMap     = cluster.ErrNoPublishedMap
 	ErrNoReport           = cluster.ErrNoReport
+	ErrNotInSync          = cluster.ErrNotInSync
 	ErrNotMoving          = cluster.ErrNotMoving
 	ErrNotRunning         = cluster.ErrNotRunning
 	ErrRebalanceRunning   = cluster.ErrRebalanceRunning

@@ -332,6 +332,13 @@ func (c *Client) Adopt(ctx context.Context, bucket string, request Adopt) (clust
 	return call[cluster.BucketStatus](ctx, c, http.MethodPost, path("/buckets", bucket, "adopt"), request)
 }
 
+// KeepCopy starts a rebalance that makes the chosen copies active, and then saves and rebuilds the
+// other copies of their vbuckets. Without choice.Confirm, it fails with [CodeNotConfirmed], and the
+// error says what would happen.
+func (c *Client) KeepCopy(ctx context.Context, bucket string, choice cluster.CopyChoice) (Started, error) {
+	return call[Started](ctx, c, http.MethodPost, path("/buckets", bucket, "keep-copy"), choice)
+}
+
 // PromoteKept makes diverged copies active, and returns them. These are copies that the janitor has
 // kept because they have changes that their actives lack. Without promotion.Confirm, it fails with
 // [CodeNotConfirmed], and the error says how many changes exist only on the diverged copies, and

@@ -62,6 +62,8 @@ type SavedChanges struct {
 	Node   string `json:"node"`
 	// Changes is the number of saved document versions and deletions.
 	Changes int `json:"changes"`
+	// Whole means that copies were saved in full, because an operator chose to keep others. Since 0.9.
+	Whole bool `json:"whole,omitempty"`
 	// Machine is the host name of the machine that Folder is on: the node's machine if the node has
 	// an agent, and otherwise the manager's.
 	Machine string    `json:"machine"`
@@ -74,6 +76,9 @@ func (s SavedChanges) String() string {
 	changes := fmt.Sprintf("%d changes to %q that only %s had are", s.Changes, s.Bucket, s.Node)
 	if s.Changes == 1 {
 		changes = fmt.Sprintf("1 change to %q that only %s had is", s.Bucket, s.Node)
+	}
+	if s.Whole {
+		changes = fmt.Sprintf("the former copies of %q on %s are", s.Bucket, s.Node)
 	}
 	return fmt.Sprintf("%s saved in %s on %s", changes, s.Folder, s.Machine)
 }

@@ -24,7 +24,9 @@ import (
 func setDurably(w *clustertest.World, vb uint16) mcbp.Status {
 	w.T.Helper()
 	node := w.Map()[vb].Active()
-	client, err := kv.Connect(w.Ctx, kv.Endpoint{Node: node, Addr: w.Nodes[node].Addr(), Credentials: clustertest.Admin}, w.Bucket.Name)
+	client, err := kv.Connect(w.Ctx, kv.Endpoint{
+		Node: node, Addr: w.Nodes[node].Addr(), Credentials: clustertest.Admin, Dial: clustertest.Dialer(w.T, "client"),
+	}, w.Bucket.Name)
 	require.NoError(w.T, err)
 	defer func() { _ = client.Close() }()
 	_, err = client.Do(w.Ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Value: mcbp.AppendFeatures(nil, []mcbp.Feature{

@@ -58,6 +58,7 @@ func BenchmarkCosts(b *testing.B) {
 		{"faults", (*turn).faults},
 		{"empty", (*turn).emptyMoves},
 		{"data", (*turn).fullMoves},
+		{"comparison", (*turn).comparison},
 		{"sdk", (*turn).movesUnderLoad},
 		{"kill-one-bucket", func(t *turn) map[string]float64 { return t.failover(1) }},
 		{"kill-ten-buckets", func(t *turn) map[string]float64 { return t.failover(10) }},

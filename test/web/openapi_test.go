@@ -181,6 +181,9 @@ func TestRealResponsesMatchOpenAPISpec(t *testing.T) {
 	ok(plan, err)
 	finish(api.Rebalance(ctx, client.RebalanceRequest{Plan: plan}))
 	ok(api.Verify(ctx, "orders", cluster.VerifyRequest{Documents: true, VBuckets: []uint16{1, 2}}))
+	current, err := api.Map(ctx, "orders")
+	ok(current, err)
+	finish(api.KeepCopy(ctx, "orders", cluster.CopyChoice{Node: current[1].Active(), VBuckets: []uint16{1}, Confirm: true}))
 
 	finish(api.GracefulFailover(ctx, []string{"n3"}))
 	ok(api.AddBack(ctx, "n3", client.AddBack{}))

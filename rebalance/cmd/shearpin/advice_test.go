@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
 )
 
@@ -176,6 +177,29 @@ var stories = map[string]func(t *testing.T){
 		c.follow(c.awaitOutput("shearpin status", "Bring n1 back"), advice.FailedOver("n1"))
 		c.require("shearpin rebalance")
 		c.healthy()
+		c.requireDocuments()
+	},
+	"copies differ": func(t *testing.T) {
+		c := newFaultyCluster(t, 2, 2, 1)
+		vb := vbmap.VBucketOf("lost", 8)
+		_, err := c.faults.Add(fault.Rule{
+			Match: fault.Match{
+				Role: fault.Consumer, Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpDCPMutation},
+				Where: func(f mcbp.Frame) bool { return strings.HasSuffix(string(f.Key()), "lost") },
+			}, Times: 1, Do: fault.Drop{},
+		})
+		require.NoError(t, err)
+		active, vbs := c.chains()[vb].Active(), []string{fmt.Sprint(vb)}
+		c.require("shearpin set orders lost value; echo 'verify_interval: 1s' >> cluster.yaml; shearpin reload")
+		c.set(slices.Index([]string{"n0", "n1"}, active), vb, 2) // later writes hide the gap
+		show := advice.ShowDifferences("orders", vbs)
+		c.reads(c.awaitOutput("shearpin status", "have different documents"), show)
+		text := c.awaitOutput(show.Command, `"lost" has seqno`)
+		keep := advice.KeepCopy("orders", "", vbs)
+		c.awaitOutput(strings.Replace(keep.Command, "NODE", active, 1), "cannot accept durable writes", "--yes")
+		c.follow(text, keep, "NODE", active+" --yes")
+		c.require(show.Command)
+		c.awaitOutput("shearpin status", "the former copies of", "the last complete comparison")
 		c.requireDocuments()
 	},
 	"a replica stays behind": func(t *testing.T) {

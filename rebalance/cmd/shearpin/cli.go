@@ -85,6 +85,7 @@ type commandLine struct {
 	AddBack      addBackCommand      `cmd:"" group:"Recover" help:"Add back a node that was failed over."`
 	Promote      promoteCommand      `cmd:"" group:"Recover" help:"Choose which of a vbucket's conflicting copies becomes active."`
 	PromoteKept  promoteKeptCommand  `cmd:"" group:"Recover" help:"Make diverged copies active."`
+	KeepCopy     keepCopyCommand     `cmd:"" group:"Recover" help:"Choose which copy to keep if documents differ, and rebuild the others."`
 	Janitor      janitorCommand      `cmd:"" group:"Recover" help:"Check all vbuckets against the map now, and repair them."`
 	Maintenance  maintenanceCommand  `cmd:"" group:"Recover" help:"Show, begin or end a maintenance window."`
 	Store        storeCommand        `cmd:"" group:"Recover" help:"Back up or restore the manager's store: maps, nodes and users, not documents."`

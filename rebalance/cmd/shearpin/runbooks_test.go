@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -16,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
 )
 
@@ -69,6 +71,18 @@ var troubles = map[string]func(rc *runbookCluster){
 			require.NoError(rc.t, rc.documents.clients[0].Delete(rc.t.Context(), workload.NewContent(1, 100).Key(doc), 0))
 		}
 		rc.require("shearpin backup create orders backups/orders", "incremental, 1000 changes")
+	},
+
+	"Copies that differ": func(rc *runbookCluster) {
+		var chains vbmap.Map
+		rc.ask("/buckets/orders/map", &chains)
+		vb := vbmap.VBucketOf("damaged", len(chains))
+		active := rc.machines[slices.IndexFunc(rc.machines, func(m *machine) bool { return m.name == chains[vb].Active() })]
+		rc.require("shearpin verify orders", "")
+		rc.fault(active, http.MethodPost, "/faults",
+			`{"match": {"direction": "sent", "opcodes": ["DCP_MUTATION"]}, "times": 1, "do": {"action": "damage"}}`)
+		rc.require("shearpin set orders damaged value; ! shearpin verify orders --values", "1 documents differ")
+		rc.own = []string{"node=" + active.name, fmt.Sprint("vbuckets=", vb)}
 	},
 
 	"A lost manager": func(rc *runbookCluster) { rc.manager.end(syscall.SIGKILL) },

@@ -304,7 +304,7 @@ func (p *process) handleRunEvent(c *actors.Context, run orchestrator.RunEvent) {
 		p.record(c, func(h *catalog.Healing) {
 			h.AddFailoverStep(started.At, "rebalance "+started.ID+" has begun to rebuild the replicas")
 		})
-	case run.Kind.Automatic():
+	case run.Kind.Automatic(), run.Kind == rebalancer.KeepCopy: // neither replaces the pending work
 	case isStart:
 		p.operatorRun = started.ID
 		p.replaced = pending

@@ -41,6 +41,11 @@ func (s saver) KeepMarks(ctx context.Context, bucket string, marks []diverged.Ma
 }
 
 func (s saver) Save(ctx context.Context, node string, request workercmd.Save) error {
+	return s.save(ctx, node, request, false)
+}
+
+// save saves changes, and records where. whole is as in [cluster.SavedChanges].
+func (s saver) save(ctx context.Context, node string, request workercmd.Save, whole bool) error {
 	p := s.parts
 	_, hasAgent := p.Members.AgentOf(node)
 	sent := enginecmd.Counters(p.Guard.SendFor(nodes.Look), node, request.Bucket, "dcp", func(name string) bool {
@@ -71,7 +76,7 @@ func (s saver) Save(ctx context.Context, node string, request workercmd.Save) er
 	p.Log.With("part", "janitor", "bucket", request.Bucket).Warn("diverged_changes_saved", "node", node,
 		"changes", saved.Changes, "folder", saved.Folder)
 	return p.Members.RecordSaved(ctx, cluster.SavedChanges{
-		Bucket: request.Bucket, Node: node, Changes: saved.Changes,
+		Bucket: request.Bucket, Node: node, Changes: saved.Changes, Whole: whole,
 		Machine: saved.Machine, Folder: saved.Folder, At: time.Now().UTC().Round(0),
 	})
 }

@@ -82,7 +82,7 @@ func (m *Machine) requests(step cluster.Step) (all []request) {
 	case cluster.StepStream:
 		return each(p.Build, workercmd.SetStream{Token: m.token, VB: vb, Producer: p.From})
 	case cluster.StepPersist, cluster.StepBarrier:
-		if len(p.Build) > 0 {
+		if len(p.persisting()) > 0 {
 			return each(vbmap.Chain{p.From}, workercmd.ReadSeqno{VB: vb})
 		}
 	case cluster.StepVerify:
@@ -319,7 +319,7 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 	case workercmd.ReadSeqno:
 		var answer workercmd.Seqnos
 		if answer, understood = value.(workercmd.Seqnos); understood {
-			for _, node := range m.plan.Build {
+			for _, node := range m.plan.persisting() {
 				more = append(more, m.ask(node, workercmd.AwaitPersisted{VB: m.plan.VB, Seqno: answer.High}))
 			}
 		}

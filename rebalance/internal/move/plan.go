@@ -27,6 +27,9 @@ type Plan struct {
 	// to copy files, NoFiles gives the reason for each new copy that is not in Files.
 	Files   []string
 	NoFiles map[string]string
+	// PersistsActive makes the barrier wait for the old active's disk too. Otherwise a move that
+	// drops the last replica could leave durable writes in the memory of a single node.
+	PersistsActive bool
 
 	// bytes and small are from [Plan.SetSize].
 	bytes uint64
@@ -61,6 +64,14 @@ func (p Plan) MovesActive() bool { return p.From != p.To }
 func (p Plan) Creates() bool { return p.From == "" }
 
 func (p Plan) hasOldMajority() bool { return len(p.Old.Members()) > len(p.Old)/2 }
+
+// persisting returns the nodes that must have all earlier writes on disk before the switch.
+func (p Plan) persisting() vbmap.Chain {
+	if p.PersistsActive {
+		return append(vbmap.Chain{p.From}, p.Build...)
+	}
+	return p.Build
+}
 
 // NewCopies are the nodes that have no copy yet.
 func (p Plan) NewCopies() []string { return exclude(p.Build, p.Old...) }

@@ -388,6 +388,8 @@ type unfinishedRebalance struct {
 	// ignores these fields and rebalances over Keep, which are the same nodes.
 	RebuildOnly bool     `json:"rebuild_only,omitempty"`
 	Leaving     []string `json:"leaving,omitempty"`
+	// Chosen is as in the order. Since 0.9.
+	Chosen rebalancer.Chosen `json:"chosen,omitempty"`
 	// Targets are the maps to move to, by bucket, if they have been decided.
 	Targets map[string]vbmap.Map `json:"targets,omitempty"`
 	// First is the ID of the first rebalance that this one continues or retries.
@@ -414,7 +416,7 @@ func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinishedR
 		Keep: request.Keep, Buckets: request.Buckets, Graceful: request.Graceful,
 		Remove: request.Remove, Targets: maps.Clone(request.Targets),
 		First: request.First, Fruitless: request.Fruitless, Paused: request.Paused,
-		RebuildOnly: request.RebuildOnly, Leaving: request.Avoid.Leaving,
+		RebuildOnly: request.RebuildOnly, Leaving: request.Avoid.Leaving, Chosen: request.Chosen,
 	}
 	if plan := request.Plan; plan != nil {
 		u.Buckets, u.Targets = planner.BucketNames(plan), map[string]vbmap.Map{}
@@ -442,6 +444,10 @@ func (u *unfinishedRebalance) order(report cluster.Report) rebalancer.Order {
 	if u.RebuildOnly {
 		order.Kind = rebalancer.RequestedRebuild
 		order.RebuildOnly, order.Rebuild, order.Avoid.Leaving = true, planner.RebuildAll, u.Leaving
+	}
+	if u.Chosen != nil {
+		order.Kind = rebalancer.KeepCopy
+		order.Chosen = u.Chosen
 	}
 	return order
 }

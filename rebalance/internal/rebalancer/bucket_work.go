@@ -28,6 +28,8 @@ type bucketWork struct {
 	order Order
 	// name is the bucket's name, and run the ID of the rebalance.
 	name, run string
+	// stage counts the earlier entries in the report. Only a [KeepCopy] repeats a bucket.
+	stage int
 	// repairAll makes the janitor check all buckets first, because a restarted node admits no
 	// clients until the janitor has checked it.
 	repairAll bool
@@ -112,6 +114,9 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	}
 	w.Events.Publish(cluster.TargetSet{Bucket: w.name, Moves: len(w.plans), At: time.Now()})
 	refusal := w.refuseDataLoss(report, lists.Exclude(target.Servers, settings.NamesOf(w.kept)...))
+	if refusal == nil {
+		refusal = w.prepareReplacement(ctx, target)
+	}
 	if refusal == nil {
 		for i, plan := range w.plans {
 			w.plans[i].Stale = lists.Intersect(plan.NewCopies(), w.Janitor.Stale(w.name, plan.VB))
@@ -209,6 +214,8 @@ func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc) (vbmap.Map
 	switch {
 	case w.order.Kind == GracefulFailover:
 		return planner.GracefulTarget(doc, w.order.Graceful)
+	case w.order.Kind == KeepCopy:
+		return w.order.Chosen.target(doc, w.stage)
 	case w.order.Kind.Rebuilds():
 		return planner.Fill(doc, w.kept, w.order.Rebuild, w.order.Avoid), nil
 	case w.order.Kind == Failback:

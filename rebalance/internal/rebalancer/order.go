@@ -15,6 +15,8 @@ const (
 	Rebalance        Kind = "rebalance"
 	GracefulFailover Kind = "graceful_failover"
 	RequestedRebuild Kind = "requested_rebuild"
+	// KeepCopy rebuilds the other copies of some vbuckets from the one that an operator has chosen.
+	KeepCopy Kind = "keep_copy"
 	// Reconciliation moves the data to the wanted nodes.
 	Reconciliation Kind = "reconciliation"
 	// Rebuild fills the replica slots that a failover has emptied.
@@ -33,6 +35,7 @@ var kinds = map[Kind]struct {
 	Rebalance:        {balances: true, resumes: true},
 	GracefulFailover: {resumes: true},
 	RequestedRebuild: {resumes: true},
+	KeepCopy:         {resumes: true},
 	Reconciliation:   {balances: true},
 	Rebuild:          {yields: true, who: catalog.AutomaticOrigin},
 	Return:           {balances: true, who: "automatic add-back"},
@@ -53,8 +56,8 @@ func (k Kind) Resumes() bool { return kinds[k].resumes }
 // Yields reports whether an add-back or an operator's rebalance may stop the rebalance.
 func (k Kind) Yields() bool { return kinds[k].yields }
 
-// Rebuilds reports whether the rebalance only fills empty replica slots.
-func (k Kind) Rebuilds() bool { return k == Rebuild || k == RequestedRebuild }
+// Rebuilds reports whether the rebalance only builds replicas, on the current servers.
+func (k Kind) Rebuilds() bool { return k == Rebuild || k == RequestedRebuild || k == KeepCopy }
 
 // skipsRefused reports whether the rebalance goes on if a bucket is refused. A graceful failover
 // needs all buckets, and the automatic kinds are started again for the remaining ones.
@@ -96,6 +99,8 @@ type Order struct {
 	Discard []string
 	// Failbacks are the replicas that a [Failback] makes active again.
 	Failbacks []catalog.Failback
+	// Chosen is for a [KeepCopy], which has one bucket.
+	Chosen Chosen
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
 	Targets map[string]vbmap.Map
 	// First, Fruitless and Paused are set if this rebalance continues an earlier one. First is the

@@ -207,6 +207,7 @@ func (r *rebalancer) next(c *actors.Context) error {
 // prepare gets a bucket ready to be moved.
 func (r *rebalancer) prepare(c *actors.Context, name string) {
 	r.current = &bucketWork{Parts: r.Parts, order: r.order, name: name, run: r.report.ID, repairAll: r.abort.beginPreparation()}
+	r.current.stage = len(r.report.Buckets) - 1
 	work, report := r.current, r.report
 	var later []string
 	if r.discarded == nil {
@@ -439,7 +440,9 @@ func (p *Parts) recordStart(ctx context.Context, report cluster.Report, order Or
 		}
 		servers, docs = lists.Union(servers, doc.Servers), append(docs, doc)
 	}
-	if order.Kind.Rebuilds() {
+	if order.Kind == KeepCopy {
+		names = slices.Repeat(names, order.Chosen.stages())
+	} else if order.Kind.Rebuilds() {
 		names = p.Planner.LeastWorkFirst(ctx, docs, order.Rebuild, order.Avoid)
 	}
 	keep, err := p.Members.TargetNodes(order.Keep)

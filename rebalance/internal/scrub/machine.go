@@ -45,6 +45,12 @@ type record struct {
 	Epoch   uint64        `json:"epoch,omitempty"`
 }
 
+// departure is a copy that has left its chain.
+type departure struct {
+	vb   uint16
+	node string
+}
+
 // facts is what the manager knows about a bucket.
 type facts struct {
 	now     time.Time
@@ -81,6 +87,18 @@ func (r *record) observe(f facts) {
 		r.Epoch = f.doc.Epoch
 		for _, d := range r.Differences {
 			r.Urgent = slices.Insert(without(r.Urgent, d.VB), 0, d.VB)
+		}
+	}
+}
+
+// handleDepartures forgets the differences of copies that have left their chains. A later copy on
+// the same node is usually a new one, but it is compared soon in case it isn't.
+func (r *record) handleDepartures(departures []departure) {
+	for _, left := range departures {
+		isAffected := func(d cluster.DifferingCopies) bool { return d.VB == left.vb && slices.Contains(d.Nodes, left.node) }
+		if slices.ContainsFunc(r.Differences, isAffected) {
+			r.Differences = slices.DeleteFunc(r.Differences, isAffected)
+			r.hurry(left.vb)
 		}
 	}
 }

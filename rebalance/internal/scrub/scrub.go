@@ -14,6 +14,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -25,6 +26,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -61,12 +63,37 @@ type Scrubber struct {
 		VerifyReplicas(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error)
 		MaxTTLs(ctx context.Context, doc store.BucketDoc) (verify.Limits, error)
 	}
+
+	mu sync.Mutex
+	// departures have not been applied to the stored records yet. They are keyed by bucket.
+	departures map[string][]departure
 }
 
-// read returns a bucket's record, which is empty if there is none.
-func (s *Scrubber) read(ctx context.Context, bucket string) (r record, err error) {
+// HandleEvent notes the copies that leave their chains. Polls would miss a quick rebuild.
+func (s *Scrubber) HandleEvent(event cluster.Event) {
+	e, ok := event.(cluster.ChainChanged)
+	if !ok || s.Interval() == 0 {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.departures == nil {
+		s.departures = map[string][]departure{}
+	}
+	for _, node := range lists.Exclude(e.Before, e.After...) {
+		s.departures[e.Bucket] = append(s.departures[e.Bucket], departure{e.VB, node})
+	}
+}
+
+// read returns a bucket's record, which is empty if there is none, and the number of departures
+// that it has applied to it.
+func (s *Scrubber) read(ctx context.Context, bucket string) (r record, applied int, err error) {
+	s.mu.Lock()
+	departures := slices.Clone(s.departures[bucket])
+	s.mu.Unlock()
 	_, err = catalog.ReadJSON(ctx, s.Store, keyPrefix+bucket, &r)
-	return r, catalog.IgnoreNotFound(err)
+	r.handleDepartures(departures)
+	return r, len(departures), catalog.IgnoreNotFound(err)
 }
 
 // Status returns the results for a bucket, or nil if its copies aren't compared.
@@ -75,7 +102,7 @@ func (s *Scrubber) Status(ctx context.Context, doc store.BucketDoc) (*cluster.Co
 	if interval == 0 || !hasReplicas(doc) {
 		return nil, nil
 	}
-	r, err := s.read(ctx, doc.Name)
+	r, _, err := s.read(ctx, doc.Name)
 	if err != nil || r.UUID != doc.UUID || r.Since.IsZero() {
 		return &cluster.Comparison{}, err
 	}
@@ -170,10 +197,13 @@ func (p *process) round(ctx context.Context) (pause time.Duration, err error) {
 		hasCompared = hasCompared || compared
 		err = errors.Join(err, catalog.IgnoreNotFound(failed))
 	}
-	if hasCompared && err == nil {
+	if hasCompared {
 		rest := min(restFactor*time.Since(began), shortest/2)
+		if err != nil { // the result may not be stored, so the same vbucket would be compared again
+			rest = shortest
+		}
 		p.rested = time.Now().Add(rest)
-		return min(rest, maxPollInterval), nil
+		return min(rest, maxPollInterval), err
 	}
 	return min(shortest/2, maxPollInterval), err
 }
@@ -187,7 +217,7 @@ func (p *process) advance(ctx context.Context, bucket string, gap time.Duration,
 	if f.limits, err = p.Inspector.MaxTTLs(ctx, f.doc); err != nil {
 		return false, err
 	}
-	r, err := p.read(ctx, bucket)
+	r, applied, err := p.read(ctx, bucket)
 	if err != nil {
 		return false, err
 	}
@@ -202,7 +232,13 @@ func (p *process) advance(ctx context.Context, bucket string, gap time.Duration,
 			}
 		}
 	}
-	return compared, p.save(ctx, bucket, r)
+	if err := p.save(ctx, bucket, r); err != nil || applied == 0 {
+		return compared, err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.departures[bucket] = slices.Delete(p.departures[bucket], 0, applied)
+	return compared, nil
 }
 
 // save stores a record, unless it is unchanged.
@@ -252,9 +288,15 @@ func (p *process) compare(ctx context.Context, doc store.BucketDoc, vb uint16) (
 func (p *process) forgetDeleted(ctx context.Context, docs []store.BucketDoc) error {
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
+	isDeleted := func(bucket string) bool {
+		return !slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.Name == bucket })
+	}
+	p.mu.Lock()
+	maps.DeleteFunc(p.departures, func(bucket string, _ []departure) bool { return isDeleted(bucket) })
+	p.mu.Unlock()
 	entries, err := p.Store.List(ctx, keyPrefix)
 	for _, entry := range entries {
-		if !slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return keyPrefix+doc.Name == entry.Key }) {
+		if isDeleted(entry.Key[len(keyPrefix):]) {
 			err = errors.Join(err, p.Store.Delete(ctx, entry.Key, entry.Revision))
 		}
 	}

@@ -137,6 +137,7 @@ func (m *Manager) routes() []route {
 		change("POST", "/buckets/{name}/adopt", long, withBody(m.adopt)),
 		change("POST", "/buckets/{name}/promote", long, withBody(m.promote)),
 		change("POST", "/buckets/{name}/promote-kept", long, withBody(m.promoteKept)),
+		create("/buckets/{name}/keep-copy", quick, withBody(m.keepCopy)),
 		change("PUT", "/buckets/{name}/backup", quick, withBody(m.recordBackup)),
 		change("PUT", "/restoring", quick, withBody(m.setRestoring)),
 		stream("/store/backup", admin, m.backup),

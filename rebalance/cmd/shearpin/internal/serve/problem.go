@@ -54,6 +54,8 @@ var kinds = []struct {
 	{as[*rebalance.TwoNamesError], http.StatusConflict, client.CodeSameEngine},
 	{as[*rebalance.DocumentsLostError], http.StatusConflict, client.CodeNotConfirmed},
 	{matches(rebalance.ErrExpiryNotConfirmed), http.StatusConflict, client.CodeNotConfirmed},
+	{matches(rebalance.ErrChoiceNotConfirmed), http.StatusConflict, client.CodeNotConfirmed},
+	{matches(rebalance.ErrNotInSync), http.StatusConflict, client.CodeUnsafe},
 	{as[*rebalance.PromotionNotConfirmedError], http.StatusConflict, client.CodeNotConfirmed},
 	{as[*rebalance.NoKeptCopyError], http.StatusNotFound, client.CodeNotFound},
 	{as[*rebalance.DivergedCopies], http.StatusConflict, client.CodeKeptCopies},

@@ -1,0 +1,24 @@
+package rebalance
+
+import (
+	"context"
+
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
+	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
+)
+
+// KeepCopy resolves differences that [Cluster.VerifyReplicas] or the background comparison has
+// found. It starts a rebalance that makes the chosen copies active, and returns without waiting.
+// The other copies of those vbuckets are then saved in full, where diverged changes are saved, and
+// are deleted and built again, one replica after another. With one replica, durable writes to these
+// vbuckets fail meanwhile. The report lists the bucket once for each stage.
+//
+// KeepCopy fails with [ErrNotInSync], or if a node has no folder to save its copies to. Without
+// choice.Confirm, it then fails with [ErrChoiceNotConfirmed]. If the rebalance fails or is stopped,
+// replicas may be missing until the next one.
+func (c *Cluster) KeepCopy(ctx context.Context, bucket string, choice CopyChoice) (*Run, error) {
+	run, err := ask(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
+		return c.control.KeepCopy(ctx, bucket, deep.Copy(choice), c.inspector.VerifyReplicas)
+	})
+	return (*Run)(run), err
+}
