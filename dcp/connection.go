@@ -33,6 +33,8 @@ type consumerConn struct {
 	producer *actors.PID
 	callers  callers
 	ticking  bool
+	// expectsNoops means that the consumer has asked the producer for NOOPs.
+	expectsNoops bool
 	// lost means that the producer's socket has failed and the producer connection was told. This
 	// process now only waits for its supervisor to stop it.
 	lost bool
@@ -130,6 +132,7 @@ func (cc *consumerConn) HandleCall(c *actors.Context, from actors.From, msg any)
 	switch msg := msg.(type) {
 	case *askedFrames:
 		cc.decide(msg)
+		cc.watchForSleep(c, msg)
 		cc.perform(c)
 		if !cc.exiting() {
 			from.Reply(nil)
@@ -197,6 +200,8 @@ func (cc *consumerConn) HandleInfo(c *actors.Context, msg any) error {
 		cc.ticking = false
 		cc.machine.tick(cc.now, cc)
 		cc.perform(c)
+	case sleepCheckDue:
+		cc.wakeProducer(c)
 	case relayStopped:
 		if !cc.lost {
 			cc.handleRelayStopped(c, msg.err)
