@@ -61,7 +61,7 @@ func (k Kind) Rebuilds() bool { return k == Rebuild || k == RequestedRebuild || 
 
 // skipsRefused reports whether the rebalance goes on if a bucket is refused. A graceful failover
 // needs all buckets, and the automatic kinds are started again for the remaining ones.
-func (k Kind) skipsRefused() bool { return !k.Automatic() && k != GracefulFailover }
+func (k Kind) skipsRefused() bool { return !k.Automatic() && k != KeepCopy && k != GracefulFailover }
 
 // Order returns an order of an automatic kind.
 func (k Kind) Order(reason string, buckets []string) Order {
