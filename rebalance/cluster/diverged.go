@@ -62,7 +62,7 @@ type SavedChanges struct {
 	Node   string `json:"node"`
 	// Changes is the number of saved document versions and deletions.
 	Changes int `json:"changes"`
-	// Whole means that copies were saved in full, because an operator chose to keep others. Since 0.9.
+	// Whole means that copies were saved in full, because an operator kept others. Since 0.9.
 	Whole bool `json:"whole,omitempty"`
 	// Machine is the host name of the machine that Folder is on: the node's machine if the node has
 	// an agent, and otherwise the manager's.

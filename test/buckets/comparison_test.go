@@ -73,7 +73,8 @@ func TestTheBackgroundComparisonSurvivesManagersAndRepairsNothing(t *testing.T) 
 			d.replaceManager()
 		}
 		chain, found := d.Map()[d.vb], d.comparison()
-		assert.Equal(t, []cluster.DifferingCopies{{VB: d.vb, Nodes: chain, Kind: cluster.DiffersDocuments, Documents: 1}}, found.Differences)
+		want := []cluster.DifferingCopies{{VB: d.vb, Nodes: chain, Kind: cluster.DiffersDocuments, Documents: 1}}
+		assert.Equal(t, want, found.Differences)
 		require.NotZero(t, found.Completed)
 		metrics := inspecttest.MetricValues(t, registry)
 		assert.InDelta(t, 1, metrics["verify_differing_vbuckets orders,"+chain[1]], 0)

@@ -60,7 +60,8 @@ func (k Kind) Yields() bool { return kinds[k].yields }
 func (k Kind) Rebuilds() bool { return k == Rebuild || k == RequestedRebuild || k == KeepCopy }
 
 // skipsRefused reports whether the rebalance goes on if a bucket is refused. A graceful failover
-// needs all buckets, and the automatic kinds are started again for the remaining ones.
+// needs all buckets, the stages of a [KeepCopy] depend on each other, and the automatic kinds are
+// started again for the remaining buckets.
 func (k Kind) skipsRefused() bool { return !k.Automatic() && k != KeepCopy && k != GracefulFailover }
 
 // Order returns an order of an automatic kind.

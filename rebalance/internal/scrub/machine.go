@@ -38,7 +38,7 @@ type record struct {
 	Differences []cluster.DifferingCopies `json:"differences,omitempty"`
 
 	// Limits and Servers are as last observed. Away are the former servers that may return with
-	// their old copies. Epoch is the bucket's epoch, and is only updated while there are differences.
+	// their old copies. Epoch is the bucket's, and is only updated while there are differences.
 	Limits  verify.Limits `json:"limits,omitzero"`
 	Servers []string      `json:"servers"`
 	Away    []string      `json:"away,omitempty"`

@@ -75,7 +75,7 @@ func NewReader(conn net.Conn) *Reader {
 // keeps arriving.
 //
 // It also wakes a silent producer. If a busy 8.0 engine uses up a connection's time slice before it
-// has sent anything, it forgets the connection, and doesn't even send NOOPs, until a request arrives.
+// has sent anything, it sends nothing more, not even NOOPs, until a request arrives.
 type input struct{ *Reader }
 
 func (in input) Read(p []byte) (int, error) {
