@@ -204,6 +204,8 @@ func (c *Cluster) ResetAutoFailover(ctx context.Context) error {
 // CancelRebuild cancels the pending rebuild of replicas after an automatic failover; the replicas
 // stay missing until the next rebalance. A rebuild that is already running is an ordinary
 // rebalance: stop it with [Run.Stop].
+//
+// The next call of [Cluster.Reconcile] starts such a rebalance, unless RebuildAfter is [Never].
 func (c *Cluster) CancelRebuild(ctx context.Context) error {
 	return c.change(ctx, c.autoFailover.CancelRebuild)
 }

@@ -133,7 +133,18 @@ func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 		last.retry = now.Add(s.kind.backoff(last.rounds))
 	}
 	m.failures[s.subject()] = last
+	if s.kind == returnStep && hasRun { // or each of the other nodes would repeat the same rebalance at once
+		for _, name := range s.nodes[1:] {
+			last.buckets = slices.Clone(last.buckets)
+			m.failures[subject{returnStep, name}] = last
+		}
+	}
 }
+
+// warmUpError is a failure to load a node's copies. Its step hasn't interrupted anything yet.
+type warmUpError struct{ error }
+
+func (e warmUpError) Unwrap() error { return e.error }
 
 // errPreempted ends a step without counting as a failure: something more urgent has come up, or an
 // operator has intervened.

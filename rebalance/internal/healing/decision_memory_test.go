@@ -53,3 +53,20 @@ func TestARebuildContinuesDespiteDivergedCopies(t *testing.T) {
 	err := &cluster.DivergedCopies{Bucket: "a", Copies: cluster.Divergence{{VB: 3, Node: "n0"}, {VB: 5, Node: "n1"}}}
 	assert.Equal(t, []planner.Copy{{Bucket: "a", VB: 3, Node: "n0"}, {Bucket: "a", VB: 5, Node: "n1"}}, skippedAfter(err).copies)
 }
+
+func TestAFailedRebalanceDelaysAllNodesThatReturnWithIt(t *testing.T) {
+	m := newMemory()
+	m.handleEnd(&step{kind: returnStep, nodes: []string{"n1", "n2"}}, errors.New("refused"), true, start)
+	assert.Equal(t, start.Add(30*time.Second), m.retryAt(&step{kind: returnStep, nodes: []string{"n2", "n1"}}))
+}
+
+func TestASlowWarmUpDoesNotMakeANodeWaitForTheRebuild(t *testing.T) {
+	timeout := errors.New("timed out")
+	for cause, interrupts := range map[error]bool{&bucketError{warmUpError{timeout}, "a"}: true, timeout: false} {
+		d := &decision{facts: &facts{}, memory: newMemory()}
+		s := &step{kind: addBackStep, nodes: []string{"n1"}}
+		d.memory.handleEnd(s, cause, false, start)
+		d.offerUrgently(s)
+		assert.Equal(t, interrupts, s.interrupts)
+	}
+}

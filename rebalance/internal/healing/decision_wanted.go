@@ -32,7 +32,8 @@ func (f *facts) pursuesGoal() bool {
 
 // offerUrgently lets s interrupt a rebuild. Retries don't, because they could starve the rebuild.
 func (d *decision) offerUrgently(s *step) {
-	s.interrupts = d.memory.failures[s.subject()].cause == nil
+	cause := d.memory.failures[s.subject()].cause
+	s.interrupts = cause == nil || errors.As(cause, new(warmUpError))
 	d.offer(s)
 }
 

@@ -124,7 +124,7 @@ func (s *Service) saveDiverged(ctx context.Context, next *step) error {
 	name := next.nodes[0]
 	for _, doc := range next.basis.leftBuckets(next) { // other operations may run during the warm-up
 		if err := s.Janitor.Load(ctx, name, []store.BucketDoc{doc}); err != nil {
-			return &bucketError{err, doc.Name}
+			return &bucketError{warmUpError{err}, doc.Name}
 		}
 	}
 	if err := s.interrupt(ctx, next); err != nil {
