@@ -95,7 +95,7 @@ const lastRelease = "0.8"
 var firstRelease = map[string]string{
 	"TestTheLastReleaseIsRestartedAndUpgraded":             lastRelease,
 	"TestTwoOperatorsReplaceAllMachinesAndKeepTheSettings": lastRelease,
-	"TestADowngradeThatCannotReadTheStore":                 lastRelease,
+	"TestADowngradeThatCannotReadTheStore":                 "0.7",
 	"TestAClusterOfFormat1IsUpgradedAndReplaced":           "0.4",
 }
 

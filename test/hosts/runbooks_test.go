@@ -92,6 +92,9 @@ func noTrouble() {}
 
 func TestRunbooksThatKeepTheMachines(t *testing.T) {
 	c := newBusy(t, 3, "--host n2=10.0.0.3")
+	c.then("each node gets every vbucket", func() { c.run("shearpin buckets edit orders --replicas 2; shearpin rebalance") })
+	c.runbook("Copies that differ", "", noTrouble)
+	c.then("one replica again", func() { c.run("shearpin buckets edit orders --replicas 1; shearpin rebalance") })
 	c.runbook("A lost manager", "", func() {
 		c.hosts[0].run("systemctl stop shearpin shearpin-etcd")
 		c.awaitStatus("standbys are missing")

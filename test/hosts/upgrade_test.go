@@ -6,10 +6,10 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// The store needs a feature that the last release lacks.
+// The store needs a feature that the older release lacks.
 func TestADowngradeThatCannotReadTheStore(t *testing.T) {
 	c := newCloud(t, 3).busy("--host n2=10.0.0.3")
-	c.run(`cp "$1/shearpin.deb" shearpin_new.deb; cp "$1/$2.deb" old.deb`, lab, lastRelease)
+	c.run(`cp "$1/shearpin.deb" shearpin_new.deb; cp "$1/$2.deb" old.deb`, lab, firstRelease[t.Name()])
 	c.run("shearpin wait --managers; shearpin buckets create sessions --vbuckets 16 --max-ttl 1h")
 	c.then("it is refused", func() {
 		before := c.starts("shearpin")
