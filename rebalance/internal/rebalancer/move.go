@@ -266,6 +266,9 @@ func (env moveEnv) commit(c *actors.Context, e move.Commit) {
 		}
 	}
 	c.Go(func(ctx context.Context) any {
+		if err := env.Janitor.RecordSources(ctx, env.bucket, changes...); err != nil {
+			return moveCommitted{e.ID, err}
+		}
 		err := env.Buckets.UpdateChains(ctx, env.bucket, env.token.Epoch, changes...)
 		if err == nil {
 			publish(env.bucket)

@@ -56,6 +56,7 @@ type Janitor interface {
 	Claim(ctx context.Context, bucket string, epoch uint64) error
 	Recreating(ctx context.Context, doc store.BucketDoc) error
 	Moved(ctx context.Context, bucket string, changes ...store.ChainChange) error
+	RecordSources(ctx context.Context, bucket string, changes ...store.ChainChange) error
 	SaveCopies(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error
 	ReleaseSnapshots(ctx context.Context, doc store.BucketDoc)
 }

@@ -153,9 +153,9 @@ func (r *Repairer) Distrust(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Distrust(r.now(), doc) })
 }
 
-// Moved records in one write that moves have put their chains into the map. The old actives must
-// still have their copies.
-func (r *Repairer) Moved(ctx context.Context, bucket string, changes ...store.ChainChange) error {
+// RecordSources stores the purge seqnos of the old actives of moves. It must be called before their
+// chains are in the map, or the next manager might trust older purge seqnos.
+func (r *Repairer) RecordSources(ctx context.Context, bucket string, changes ...store.ChainChange) error {
 	sources := map[string][]uint16{}
 	for _, change := range changes {
 		addSource(sources, change.VB, change.Old)
@@ -164,10 +164,21 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, changes ...store.Ch
 	record := r.record(bucket)
 	record.mu.Lock()
 	defer record.mu.Unlock()
-	if record.tracker == nil { // at worst, a failover is refused until the next janitor run
+	if record.tracker == nil { // the bucket has just been flushed or deleted
 		return nil
 	}
 	record.tracker.Purged(vbs, purged)
+	return r.store(ctx, bucket, record)
+}
+
+// Moved records in one write that moves have put their chains into the map.
+func (r *Repairer) Moved(ctx context.Context, bucket string, changes ...store.ChainChange) error {
+	record := r.record(bucket)
+	record.mu.Lock()
+	defer record.mu.Unlock()
+	if record.tracker == nil { // at worst, a failover is refused until the next janitor run
+		return nil
+	}
 	for _, change := range changes {
 		record.tracker.Moved(uint16(change.VB), change.New)
 	}
