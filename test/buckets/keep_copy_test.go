@@ -115,6 +115,7 @@ func TestKeepingACopyIsRefusedInDoubt(t *testing.T) {
 		defer d.block(replica, mcbp.OpDCPMutation).Remove()
 		require.NoError(t, d.Set("lost", "again"))
 		require.ErrorContains(t, try(replica, d.vb), "may not be in sync")
+		require.ErrorContains(t, try(before[d.vb].Active(), d.vb), replica+" may not be in sync")
 		assert.Equal(t, before, d.Map())
 	})
 }

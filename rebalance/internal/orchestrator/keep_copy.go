@@ -1,6 +1,7 @@
 package orchestrator
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -45,8 +46,10 @@ func (c *Control) KeepCopy(
 		return nil, err
 	}
 	for _, d := range report.Differences {
-		if d.Replica == choice.Node || d.Kind == cluster.NotCompared {
-			return nil, fmt.Errorf("the copy of vb %d on %s %w: %s", d.VB, choice.Node, cluster.ErrNotInSync, d.Text)
+		// The other copies must have caught up too. Until then the active may have inherited
+		// durable writes, which it would abort when it loses its majority.
+		if d.Replica != "" || d.Kind == cluster.NotCompared {
+			return nil, fmt.Errorf("the copy of vb %d on %s %w: %s", d.VB, cmp.Or(d.Replica, choice.Node), cluster.ErrNotInSync, d.Text)
 		}
 	}
 	var others []string

@@ -215,7 +215,7 @@ func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc) (vbmap.Map
 	case w.order.Kind == GracefulFailover:
 		return planner.GracefulTarget(doc, w.order.Graceful)
 	case w.order.Kind == KeepCopy:
-		return w.order.Chosen.target(doc, w.stage)
+		return w.order.Chosen.target(doc, w.stage, w.order.First != "" || w.repairAll)
 	case w.order.Kind.Rebuilds():
 		return planner.Fill(doc, w.kept, w.order.Rebuild, w.order.Avoid), nil
 	case w.order.Kind == Failback:

@@ -58,12 +58,17 @@ func (c Chosen) stages() int {
 }
 
 // target returns the map at the end of a stage. It fails if anything else has changed a chain: the
-// copy to keep may then no longer be the source of the others.
-func (c Chosen) target(doc store.BucketDoc, stage int) (vbmap.Map, error) {
+// copy to keep may then no longer be the source of the others. It also fails if the run was
+// interrupted before the switchover, because that copy may have been rebuilt from the wrong one.
+func (c Chosen) target(doc store.BucketDoc, stage int, wasInterrupted bool) (vbmap.Map, error) {
 	target := doc.Map.Clone()
 	for _, vb := range slices.Sorted(maps.Keys(c)) {
 		if int(vb) >= len(doc.Map) || !c.canBegin(doc, vb, stage) {
 			return nil, fmt.Errorf("keeping the copy of vb %d on %s: %w", vb, c[vb].Active(), cluster.ErrMapChanged)
+		}
+		if wasInterrupted && doc.Map[vb].Active() != c[vb].Active() {
+			return nil, fmt.Errorf("the copy of vb %d on %s may have been rebuilt since it was chosen, so verify it again: %w",
+				vb, c[vb].Active(), cluster.ErrMapChanged)
 		}
 		target[vb] = c.after(vb, stage)
 	}
