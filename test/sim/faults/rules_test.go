@@ -48,6 +48,9 @@ func newRules(b rebalance.BucketConfig) *rules {
 	r := &rules{collections: map[uint32]*collection{0: {name: "_default"}}}
 	r.limits.begin(limitOf(b.BucketSettings), time.Time{})
 	r.collections[0].limits.begin(inherited, time.Time{})
+	// If a durable delete commits during a backfill, an ephemeral bucket of engine 8.0.1 gives its
+	// tombstone no time, and so purges it at the next opportunity.
+	r.purges = *program != "" && b.Kind == rebalance.Ephemeral
 	r.setTombstoneAge(bridge.TombstoneAge(b))
 	return r
 }
