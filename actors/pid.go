@@ -247,7 +247,9 @@ func (l *list[T]) remove(n *node[T]) bool {
 	} else {
 		l.last = n.prev
 	}
-	n.prev, n.next, n.in = nil, nil, nil
+	n.prev = nil
+	n.next = nil
+	n.in = nil
 	l.n--
 	return true
 }

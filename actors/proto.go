@@ -255,7 +255,9 @@ func (o *outbox) next() (f func()) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if len(o.queue) > 0 {
-		f, o.queue[0], o.queue = o.queue[0], nil, o.queue[1:]
+		f = o.queue[0]
+		o.queue[0] = nil
+		o.queue = o.queue[1:]
 		return f
 	}
 	if dropped := o.dropped; dropped > 0 {

@@ -72,7 +72,8 @@ func (i *invoker) InvokeUserMessage(any) {
 				returned = true
 				return
 			}
-			if throughput--; throughput <= 0 {
+			throughput--
+			if throughput <= 0 {
 				throughput = p.sys.dispatcher.Throughput()
 				runtime.Gosched()
 			}

@@ -72,7 +72,10 @@ func (s *Status) format(impl Process) {
 	if runRecovering(func() { shown = f.FormatStatus(pristine) }) != nil {
 		shown = Status{Err: ErrStatusHidden}
 	}
-	s.State, s.Message, s.Reason, s.Err = shown.State, shown.Message, shown.Reason, shown.Err
+	s.State = shown.State
+	s.Message = shown.Message
+	s.Reason = shown.Reason
+	s.Err = shown.Err
 }
 
 // logValueOf returns the resolved LogValue of v, or nil if v is not a slog.LogValuer.

@@ -57,7 +57,8 @@ func newFlightRecorder(size int, now time.Time) *flightRecorder {
 func (r *flightRecorder) next(now time.Time, kind FlightKind) *flightSlot {
 	slot := &r.slots[r.head]
 	r.count++
-	if r.head++; r.head == len(r.slots) {
+	r.head++
+	if r.head == len(r.slots) {
 		r.head = 0
 	}
 	*slot = flightSlot{at: now.Sub(r.start), kind: kind}
@@ -92,7 +93,9 @@ func (r *flightRecorder) vbucket(now time.Time, vb uint16, from, to streamState)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	slot := r.next(now, FlightVBucket)
-	slot.vb, slot.from, slot.to = vb, uint8(from), uint8(to)
+	slot.vb = vb
+	slot.from = uint8(from)
+	slot.to = uint8(to)
 }
 
 func (r *flightRecorder) connection(now time.Time, from, to connPhase) {
@@ -104,7 +107,10 @@ func (r *flightRecorder) connection(now time.Time, from, to connPhase) {
 
 // frame copies the recorded fields of f into the slot. Only f's header needs to be well-formed.
 func (s *flightSlot) frame(side relay.Side, f mcbp.Frame) {
-	s.side, s.opcode, s.opaque, s.response = side, f.Opcode(), f.Opaque(), f.IsResponse()
+	s.side = side
+	s.opcode = f.Opcode()
+	s.opaque = f.Opaque()
+	s.response = f.IsResponse()
 	if s.response {
 		s.code = uint32(f.Status())
 		return
@@ -156,13 +162,19 @@ func (s *flightSlot) event(start time.Time) FlightEvent {
 		e.From, e.To = streamState(s.from).String(), streamState(s.to).String()
 		return e
 	case FlightConnection:
-		e.VB, e.From, e.To = -1, connPhase(s.from).String(), connPhase(s.to).String()
+		e.VB = -1
+		e.From = connPhase(s.from).String()
+		e.To = connPhase(s.to).String()
 		return e
 	case FlightRead:
 		e.Verdict = flightVerdictNames[s.verdict]
 	case FlightInjected:
 	}
-	e.Role, e.Opcode, e.Response, e.Opaque, e.Code = roleOf(s.side), s.opcode, s.response, s.opaque, s.code
+	e.Role = roleOf(s.side)
+	e.Opcode = s.opcode
+	e.Response = s.response
+	e.Opaque = s.opaque
+	e.Code = s.code
 	if s.response {
 		e.VB = -1
 	}

@@ -211,7 +211,9 @@ func (m *managerMachine) want(id callID, epoch uint64, wanted map[uint16]string,
 		r := m.replica(vb)
 		r.owner, r.epoch = "", epoch
 		if r.work == nil && r.next == nil && !r.has {
-			r.desired, r.held, r.compared = wanted[vb], nil, rollBack
+			r.desired = wanted[vb]
+			r.held = nil
+			r.compared = rollBack
 			m.lost[vb] = r
 			m.dropIfIdle(r)
 		}
@@ -385,7 +387,8 @@ func (m *managerMachine) batch(key replicationKey, w *work, now time.Time, chang
 	if s.canRestart(now) {
 		m.startReplication(s)
 	}
-	if s.backlog += len(changes); changes[len(changes)-1].Kind != opClose {
+	s.backlog += len(changes)
+	if changes[len(changes)-1].Kind != opClose {
 		m.streamRequests++
 		m.vbucketRequests[w.replica.vb]++
 	}
@@ -489,7 +492,10 @@ func (m *managerMachine) handleVBucketResult(w *work, key replicationKey, err er
 		if !r.has {
 			r.since = now
 		}
-		r.has, r.on, r.exists, r.held = true, key, time.Time{}, nil
+		r.has = true
+		r.on = key
+		r.exists = time.Time{}
+		r.held = nil
 		delete(m.lost, r.vb)
 	case !w.closing && refused == nil:
 		// An existing stream was lost with its connection, or had ended unnoticed. A stream that a
@@ -531,7 +537,9 @@ func (m *managerMachine) finish(w *work, err error, now time.Time) {
 	switch {
 	case err == nil && r.has:
 	case err == nil:
-		r.failures, r.notBefore, r.exists = 0, time.Time{}, time.Time{}
+		r.failures = 0
+		r.notBefore = time.Time{}
+		r.exists = time.Time{}
 	case w.own:
 		m.handleRestoreFailure(w, err, now)
 	case existsAlready(err) && now.Sub(m.foreignSearch.last) >= m.limits.Close:
@@ -791,7 +799,9 @@ func (m *managerMachine) prepare(id callID, epoch uint64, now time.Time) {
 	if epoch > m.epoch {
 		m.answerPrepares(&StaleEpoch{Got: m.epoch, Current: epoch})
 	}
-	m.epoch, m.prepared, m.suspended = epoch, false, false
+	m.epoch = epoch
+	m.prepared = false
+	m.suspended = false
 	// Register the prepare first, so that no new work starts in the meantime.
 	m.prepares = append(m.prepares, &prepare{id: id, expires: now.Add(m.limits.Grace)})
 	for _, r := range m.sortedReplicas() {

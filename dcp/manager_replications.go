@@ -112,7 +112,11 @@ func (m *managerMachine) sortedReplications() []*replicationState {
 }
 
 func (m *managerMachine) startReplication(s *replicationState) {
-	s.phase, s.refused, s.refusing, s.outdated, s.idleSince = replicationStarting, nil, false, false, time.Time{}
+	s.phase = replicationStarting
+	s.refused = nil
+	s.refusing = false
+	s.outdated = false
+	s.idleSince = time.Time{}
 	m.emit(startReplication{key: s.key})
 }
 
@@ -163,8 +167,14 @@ func (m *managerMachine) replicationIsUp(key replicationKey, incarnation uint64,
 	if s == nil {
 		return
 	}
-	s.phase, s.incarnation, s.lastErr, s.upAs, s.upSince = replicationUp, incarnation, nil, incarnation, now
-	s.admits, s.asked, s.askAt = false, 0, time.Time{}
+	s.phase = replicationUp
+	s.incarnation = incarnation
+	s.lastErr = nil
+	s.upAs = incarnation
+	s.upSince = now
+	s.admits = false
+	s.asked = 0
+	s.askAt = time.Time{}
 	if incarnation > s.outdatedTo {
 		s.outdated = false
 	}
@@ -182,7 +192,9 @@ func (m *managerMachine) handleReplicationCrashed(key replicationKey, incarnatio
 	if s == nil {
 		return
 	}
-	s.phase, s.incarnation, s.lastErr = replicationConnecting, incarnation, reason
+	s.phase = replicationConnecting
+	s.incarnation = incarnation
+	s.lastErr = reason
 	m.releaseHeld(s)
 	m.fenceAll()
 	m.forgetComparisons(key)
@@ -203,9 +215,13 @@ func (m *managerMachine) handleReplicationGone(key replicationKey, reason error,
 	}
 	reason = m.causeOf(key, reason)
 	m.emit(publishManager{ReplicationGaveUp{Link: m.replicationOf(key), Reason: reason, At: now}})
-	s.phase, s.downSince, s.retryAt = replicationDown, now, now.Add(m.pause(s.giveUps, firstReplicationRetry))
+	s.phase = replicationDown
+	s.downSince = now
+	s.retryAt = now.Add(m.pause(s.giveUps, firstReplicationRetry))
 	s.giveUps++
-	s.incarnation, s.upAs, s.disconnects = 0, 0, 0
+	s.incarnation = 0
+	s.upAs = 0
+	s.disconnects = 0
 	m.handleRebuilt(key)
 	m.forgetIncarnations(key)
 	m.forgetComparisons(key)
@@ -256,7 +272,9 @@ func (m *managerMachine) handleReplicationStopped(key replicationKey, err error,
 		m.releaseWaiting(s, ErrShut, now)
 		m.replicationShut(m.replicationOf(key).wrap(err))
 	case s.suspected != nil:
-		s.phase, s.downSince, s.retryAt = replicationDown, now, now.Add(rivalPause)
+		s.phase = replicationDown
+		s.downSince = now
+		s.retryAt = now.Add(rivalPause)
 		m.fenceByName(s)
 	case len(s.held) > 0 || len(s.heldFences) > 0 || m.neededReplications()[key]:
 		m.startReplication(s)

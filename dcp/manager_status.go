@@ -109,8 +109,10 @@ func (m *managerMachine) answeredRequests() map[uint16]uint64 {
 // clone returns a status that shares no memory with s, except for Heard. It is much cheaper than a
 // new snapshot.
 func (s Status) clone() Status {
-	s.Desired, s.KeptApart, s.Held, s.Orphaned = maps.Clone(s.Desired),
-		maps.Clone(s.KeptApart), maps.Clone(s.Held), slices.Clone(s.Orphaned)
+	s.Desired = maps.Clone(s.Desired)
+	s.KeptApart = maps.Clone(s.KeptApart)
+	s.Held = maps.Clone(s.Held)
+	s.Orphaned = slices.Clone(s.Orphaned)
 	s.Links, s.VBucketRequests = slices.Clone(s.Links), maps.Clone(s.VBucketRequests)
 	for i, link := range s.Links {
 		s.Links[i].Streams = slices.Clone(link.Streams)

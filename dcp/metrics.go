@@ -324,7 +324,9 @@ func (s *scrape) addTraffic(pair pairKey, read relay.Stats) {
 func (r *replicationMeter) collect(s *scrape, pair pairKey) durations {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	b, c, p := pair.bucket, pair.consumer, pair.producer
+	b := pair.bucket
+	c := pair.consumer
+	p := pair.producer
 	s.add(connectionsDesc, 1, b, c, r.state.String())
 	up := s.pairs[pair]
 	up.replications++

@@ -60,9 +60,14 @@ func (c *RawConsumer) VBucket(vb uint16) RawVBucket {
 	}
 	if op := v.op; op != nil {
 		raw.Busy, raw.Settled = true, op.settled
-		raw.Accepted, raw.RolledBack, raw.Answered, raw.Active = op.accepted, op.rolledBack, op.addAnswered, op.active
+		raw.Accepted = op.accepted
+		raw.RolledBack = op.rolledBack
+		raw.Answered = op.addAnswered
+		raw.Active = op.active
 		raw.Requested = op.requested
-		raw.ConsumerDone, raw.ProducerDone, raw.Closed = op.consumerDone, op.producerDone, op.closed
+		raw.ConsumerDone = op.consumerDone
+		raw.ProducerDone = op.producerDone
+		raw.Closed = op.closed
 	}
 	return raw
 }

@@ -101,7 +101,9 @@ func (m *replicatorMachine) handleOpened(role string, pid *actors.PID, now time.
 	if !m.consumer.open || !m.producer.open || m.joined {
 		return
 	}
-	m.joined, m.refused, m.silent = true, nil, nil
+	m.joined = true
+	m.refused = nil
+	m.silent = nil
 	m.emit(RawJoin{})
 	m.emit(RawPublish{Event: ReplicationUp{Link: m.replication, Incarnation: m.incarnation, At: now}})
 	for _, call := range m.sortedCalls() {

@@ -46,7 +46,10 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 		Certificate: settings.AgentHasCertificate(&config), Dialer: dialer,
 		Own: func() kv.Endpoint {
 			now := *a.config.Load()
-			now.Node, now.Engine, now.Local = config.Node, config.Engine, config.Local // changing these needs a restart
+			// Changing these needs a restart.
+			now.Node = config.Node
+			now.Engine = config.Engine
+			now.Local = config.Local
 			return settings.OwnEndpoint(&now)
 		},
 		Endpoint: func(node, addr string) kv.Endpoint { return settings.AgentEndpoint(a.config.Load(), node, addr) },

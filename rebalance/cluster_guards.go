@@ -100,7 +100,9 @@ func checkNewAddresses(ctx context.Context, config Config, documents *store.Buck
 	}
 	// It may be that only the agents can log in to the engines, so the check needs a temporary
 	// manager that knows the stored members.
-	config.Name, config.Metrics, config.ActorSystem = "", nil, nil
+	config.Name = ""
+	config.Metrics = nil
+	config.ActorSystem = nil
 	c := newCluster(config, documents, (*Cluster).sockets)
 	c.members.Follow(doc, revision)
 	defer c.leadership.PendingWrites.Wait()

@@ -272,7 +272,9 @@ func (m *machine) handleStarted(c *child, pid *actors.PID) {
 	m.publish(ChildStarted, c, nil)
 	if c.spec.Restart == Temporary {
 		// The child will never be started again, so release its start functions and argument.
-		c.spec.Start, c.spec.StartWith, c.arg = nil, nil, nil
+		c.spec.Start = nil
+		c.spec.StartWith = nil
+		c.arg = nil
 	}
 	m.job.pid = pid
 	m.job.starts = m.job.starts[1:]
@@ -394,13 +396,20 @@ func (m *machine) do(kind actionKind) *action {
 
 func (m *machine) reply(caller any, pid *actors.PID, err error) {
 	a := m.do(doReply)
-	a.caller, a.pid, a.err = caller, pid, err
+	a.caller = caller
+	a.pid = pid
+	a.err = err
 }
 
 func (m *machine) publish(kind EventKind, c *child, reason error) {
 	e := &m.do(doPublish).event
-	e.At, e.Kind, e.Supervisor, e.ID = m.now, kind, m.spec.Name, c.spec.ID
-	e.PID, e.Incarnation, e.Reason = c.pid, c.incarnation, reason
+	e.At = m.now
+	e.Kind = kind
+	e.Supervisor = m.spec.Name
+	e.ID = c.spec.ID
+	e.PID = c.pid
+	e.Incarnation = c.incarnation
+	e.Reason = reason
 }
 
 // request handles an administration request while no job is running.
@@ -640,7 +649,8 @@ func (m *machine) stopGroup(c *child) (first *child) {
 	if m.restartsAlone() {
 		return c
 	}
-	if first = c; m.spec.Strategy == OneForAll {
+	first = c
+	if m.spec.Strategy == OneForAll {
 		first = m.children.first
 	}
 	for sibling := range m.children.newest() {
@@ -667,7 +677,9 @@ func (m *machine) retryLater(c *child, why error, after time.Duration) {
 	m.setState(c, restarting)
 	m.children.remember(c)
 	a := m.do(doRetry)
-	a.child, a.attempt, a.after = c, c.attempt, after
+	a.child = c
+	a.attempt = c.attempt
+	a.after = after
 }
 
 // backoff returns the delay before the next restart of c, and increments c's count of consecutive

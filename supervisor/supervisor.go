@@ -181,7 +181,9 @@ func (s *supervisor) perform(c *actors.Context, a *action) error {
 	case doStop:
 		if s.booting {
 			stopAndWait(c, a.pid, a.how)
-			s.next.kind, s.next.pid, s.next.err = evDown, a.pid, a.pid.Reason()
+			s.next.kind = evDown
+			s.next.pid = a.pid
+			s.next.err = a.pid.Reason()
 			return nil
 		}
 		s.stop(c, a.pid, a.how)

@@ -138,5 +138,7 @@ func (n *Node) fill(l listing) {
 
 // describe adds the details that come from the process itself.
 func (i *ChildInfo) describe() {
-	i.Name, i.Kind, i.MailboxLen = i.PID.Name(), i.PID.Kind(), i.PID.MailboxLen()
+	i.Name = i.PID.Name()
+	i.Kind = i.PID.Kind()
+	i.MailboxLen = i.PID.MailboxLen()
 }

@@ -180,7 +180,9 @@ func (s *Session) connect(a *attempt, wait time.Duration) {
 		s.cause = a.err.Error()
 		s.log.Log(s.ctx, level, "kv_connect_failed", "err", a.err, "failures", s.failures)
 	default:
-		s.client, s.since, s.cause = a.client, time.Now(), ""
+		s.client = a.client
+		s.since = time.Now()
+		s.cause = ""
 		s.log.Debug("kv_connected")
 	}
 }

@@ -155,7 +155,9 @@ func (f *TLSFiles) Config() (*tls.Config, error) {
 			f.log.Warn("tls_files_rejected", "err", err)
 		}
 	case digest != f.good:
-		f.config, f.good, f.rejected = config, digest, ""
+		f.config = config
+		f.good = digest
+		f.rejected = ""
 		f.log.Info("tls_files_changed", "ca", f.paths.CA, "certificate", f.paths.Certificate, "not_after", notAfter(config))
 	case f.rejected != "":
 		f.rejected = ""

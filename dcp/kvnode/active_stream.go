@@ -175,14 +175,18 @@ func (s *activeStream) capture() bool {
 	s.queue = v.items.since(s.buffer[:0], s.captured)
 	high := v.high
 	end := max(high, v.snapEnd)
-	visible, completed, held := v.visible, v.durability.highCompleted, v.durability.highPrepared
+	visible := v.visible
+	completed := v.durability.highCompleted
+	held := v.durability.highPrepared
 	if visible == high {
 		visible = end
 	}
 	s.takeover.blockWritesIfSlow(s)
 	v.mu.Unlock()
 
-	s.from, s.whole, s.captured = s.whole, high, high
+	s.from = s.whole
+	s.whole = high
+	s.captured = high
 	if !s.showsAll() {
 		end = s.hide(end)
 	}
@@ -211,7 +215,10 @@ func (s *activeStream) capture() bool {
 // partial snapshot lacks documents, and after a failover it has to roll back to the snapshot's
 // start.
 func (s *activeStream) mark(m mcbp.SnapshotMarker, disk bool) {
-	m.VBucket, m.Opaque, m.Flags, m.Version = s.vb.id, s.request.Opaque, mcbp.SnapshotMemory, s.p.marker(disk)
+	m.VBucket = s.vb.id
+	m.Opaque = s.request.Opaque
+	m.Flags = mcbp.SnapshotMemory
+	m.Version = s.p.marker(disk)
 	if disk {
 		m.Flags = mcbp.SnapshotDisk | mcbp.SnapshotCheckpoint
 	}
@@ -429,7 +436,9 @@ func parseStreamOptions(value []byte) (o streamOptions, status mcbp.Status) {
 	var ids []string
 	switch {
 	case from.Scope != nil:
-		ids, o.limited, o.scoped = []string{*from.Scope}, true, true
+		ids = []string{*from.Scope}
+		o.limited = true
+		o.scoped = true
 	case from.Collections != nil:
 		ids, o.limited = *from.Collections, true
 	}
@@ -520,7 +529,9 @@ func (s *activeStream) showsAll() bool { return s.syncWrites && s.flatEvents && 
 func (s *activeStream) encodeEvent(b []byte, it *item) []byte {
 	e := eventOf(it)
 	m := e.message(s.flatEvents)
-	m.VBucket, m.Opaque, m.BySeqno = s.vb.id, s.request.Opaque, it.seqno
+	m.VBucket = s.vb.id
+	m.Opaque = s.request.Opaque
+	m.BySeqno = it.seqno
 	return m.Append(b)
 }
 
@@ -684,7 +695,9 @@ func (s *activeStream) handleStateAnswer(status mcbp.Status) {
 	if s.ending() {
 		return // a SET_VBUCKET came in between
 	}
-	v.state, v.topology, v.backup = mcbp.VBucketDead, nil, false
+	v.state = mcbp.VBucketDead
+	v.topology = nil
+	v.backup = false
 	v.markDirty()
 	v.handleRoleChanged()
 	s.p.c.node.log.Debug("vbucket_handed_over", "bucket", v.bucket.name, "vb", v.id, "conn", s.p.name.Name)

@@ -247,7 +247,9 @@ func parseManifest(text []byte) (*manifest, mcbp.Status) {
 		return nil, mcbp.StatusInvalid
 	}
 	m := &manifest{uid: uid}
-	names, ids, collections := map[string]bool{}, map[uint32]bool{}, map[uint32]bool{}
+	names := map[string]bool{}
+	ids := map[uint32]bool{}
+	collections := map[uint32]bool{}
 	for _, s := range from.Scopes {
 		id, ok := parseID(s.UID, s.Name)
 		if !ok || ids[id] || names[s.Name] || s.Collections == nil {

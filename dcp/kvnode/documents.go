@@ -120,7 +120,10 @@ func (c *conn) document(f mcbp.Frame, it *item) *mcbp.Packet {
 	var extras [4]byte
 	binary.BigEndian.PutUint32(extras[:], it.flags)
 	p := mcbp.Response(f, mcbp.StatusSuccess)
-	p.Extras, p.Value, p.CAS, p.Datatype = extras[:], value, it.cas, datatype&c.features.datatypes()
+	p.Extras = extras[:]
+	p.Value = value
+	p.CAS = it.cas
+	p.Datatype = datatype & c.features.datatypes()
 	switch f.Opcode() {
 	case mcbp.OpGetK, mcbp.OpGetKQ:
 		p.Key = f.Key()
@@ -464,7 +467,9 @@ const (
 // wraps around at 64 bits, and DECREMENT stops at 0.
 func (c *conn) arithmetic(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	x := f.Extras()
-	by, initial, expiry := binary.BigEndian.Uint64(x), binary.BigEndian.Uint64(x[8:]), binary.BigEndian.Uint32(x[16:])
+	by := binary.BigEndian.Uint64(x)
+	initial := binary.BigEndian.Uint64(x[8:])
+	expiry := binary.BigEndian.Uint32(x[16:])
 	number := initial
 	it, uuid, status := c.change(b, f, func(present *item) (*item, mcbp.Status) {
 		if present == nil {
@@ -967,17 +972,23 @@ func snappyElement(src []byte) (length, offset, used int) {
 		if len(src) < 2 {
 			return 0, 0, 0
 		}
-		length, offset, used = int(tag>>2&7)+4, int(tag&0xe0)<<3|int(src[1]), 2
+		length = int(tag>>2&7) + 4
+		offset = int(tag&0xe0)<<3 | int(src[1])
+		used = 2
 	case 2:
 		if len(src) < 3 {
 			return 0, 0, 0
 		}
-		length, offset, used = int(tag>>2)+1, int(binary.LittleEndian.Uint16(src[1:])), 3
+		length = int(tag>>2) + 1
+		offset = int(binary.LittleEndian.Uint16(src[1:]))
+		used = 3
 	case 3:
 		if len(src) < 5 {
 			return 0, 0, 0
 		}
-		length, offset, used = int(tag>>2)+1, int(binary.LittleEndian.Uint32(src[1:])), 5
+		length = int(tag>>2) + 1
+		offset = int(binary.LittleEndian.Uint32(src[1:]))
+		used = 5
 	}
 	if offset == 0 {
 		return 0, 0, 0

@@ -174,7 +174,9 @@ func (d *durability) handleRollback(to uint64) {
 	at, _ := d.find(to + 1)
 	d.queue = d.queue[:at]
 	d.highPrepared, d.highCompleted = min(d.highPrepared, to), min(d.highCompleted, to)
-	d.complete, d.persisted, d.backfilled = min(d.complete, to), min(d.persisted, to), min(d.backfilled, to)
+	d.complete = min(d.complete, to)
+	d.persisted = min(d.persisted, to)
+	d.backfilled = min(d.backfilled, to)
 }
 
 // decide commits or aborts all writes that can be decided. It returns the decisions in the order in

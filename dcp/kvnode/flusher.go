@@ -425,7 +425,9 @@ func restoreVBucket(b *bucket, id uint16, found header, items []*item, clean boo
 		snapStart: h.SnapStart, snapEnd: h.SnapEnd, disk: foundOnDisk(found), durability: b.newDurability(),
 		writers: map[uint64]*syncWrite{}, promotedFrom: found.SnapStart, promotedAt: found.High,
 	}
-	v.durability.highPrepared, v.durability.highCompleted, v.damage = h.HighPrepared, h.HighCompleted, h.Damage
+	v.durability.highPrepared = h.HighPrepared
+	v.durability.highCompleted = h.HighCompleted
+	v.damage = h.Damage
 	if len(events) > 0 {
 		v.collections.Store(collections)
 	}

@@ -441,7 +441,9 @@ func (e entry) itemOf(key string) item {
 		return v
 	}
 	it.seqno, it.rev = number(), number()
-	it.flags, it.expiry, it.deleteTime = word(shapeFlags), word(shapeExpiry), word(shapeDeleteTime)
+	it.flags = word(shapeFlags)
+	it.expiry = word(shapeExpiry)
+	it.deleteTime = word(shapeDeleteTime)
 	if shape&shapeDurable != 0 {
 		it.level, rest = mcbp.DurabilityLevel(rest[0]), rest[1:]
 		it.prior, it.since = number(), number()

@@ -96,7 +96,9 @@ func (c *conn) authScram(mechanism string, f mcbp.Frame) *mcbp.Packet {
 	if account == nil {
 		return c.refuseLogin(f)
 	}
-	l, nonce, challenge := &login{mechanism: mechanism}, rand.Text(), ""
+	l := &login{mechanism: mechanism}
+	nonce := rand.Text()
+	challenge := ""
 	var others []scram.StoredCredentials
 	lookup := func(name string) (scram.StoredCredentials, error) {
 		if hashes := c.node.hashesOf(name); hashes != nil && others == nil {

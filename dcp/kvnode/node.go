@@ -636,7 +636,9 @@ func (n *Node) reopen(created *bucket) (*bucket, error) {
 	if found != nil {
 		found.traffic.Store(created.traffic.Load())
 		found.shutOut.Store(found.shutOut.Load() && created.standalone != "")
-		found.uuid, found.dbname, found.documentSettings = created.uuid, created.dbname, created.documentSettings
+		found.uuid = created.uuid
+		found.dbname = created.dbname
+		found.documentSettings = created.documentSettings
 		found.values.Store(created.values.Load())
 		if n.opts.Version != Version72 && created.standalone == "" && found.standalone == "" {
 			found.warmup.manifest = created.currentManifest()

@@ -182,7 +182,11 @@ func (p *persistence) capture(vb uint16, h header, changes []*item) batch {
 	b := batch{
 		vb: vb, fresh: p.fresh, empty: p.dropped, remove: p.gone, settle: p.settled, write: changes, header: h, rollbacks: p.rollbacks,
 	}
-	p.captured, p.fresh, p.dropped, p.gone, p.settled = h.High, false, nil, nil, nil
+	p.captured = h.High
+	p.fresh = false
+	p.dropped = nil
+	p.gone = nil
+	p.settled = nil
 	return b
 }
 
@@ -197,7 +201,10 @@ func (p *persistence) recordCollectionDrop(collection uint32, settings string) {
 func (p *persistence) handleRollback(to uint64, lost []*item) {
 	p.rollbacks++
 	if to == 0 {
-		p.fresh, p.dropped, p.gone, p.settled = true, nil, nil, nil
+		p.fresh = true
+		p.dropped = nil
+		p.gone = nil
+		p.settled = nil
 	} else {
 		for _, it := range lost {
 			if it.kind == document && it.seqno <= p.captured {
@@ -216,6 +223,8 @@ func (p *persistence) handleRollback(to uint64, lost []*item) {
 // longer valid, and the persisted seqno only advances with the next batch.
 func (p *persistence) recordCommit(b batch) {
 	if b.rollbacks == p.rollbacks {
-		p.persisted, p.snapStart, p.snapEnd = b.header.High, b.header.SnapStart, b.header.SnapEnd
+		p.persisted = b.header.High
+		p.snapStart = b.header.SnapStart
+		p.snapEnd = b.header.SnapEnd
 	}
 }

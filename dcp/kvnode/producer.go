@@ -289,7 +289,9 @@ func (p *producer) openStream(r mcbp.StreamRequest) (*activeStream, mcbp.StreamR
 		return nil, answer
 	}
 	if r.Flags&mcbp.StreamFlagFromLatest != 0 {
-		r.Start, r.SnapStart, r.SnapEnd = v.high, v.high, v.high
+		r.Start = v.high
+		r.SnapStart = v.high
+		r.SnapEnd = v.high
 		if r.VBUUID == 0 {
 			r.VBUUID = v.log.uuid()
 		}

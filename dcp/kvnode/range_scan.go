@@ -330,7 +330,9 @@ func (c *conn) continueScan(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		return c.answer(f, mcbp.StatusNotMyVBucket)
 	}
 	var part []byte
-	documents, size, status := uint32(0), uint32(0), mcbp.StatusRangeScanComplete
+	documents := uint32(0)
+	size := uint32(0)
+	status := mcbp.StatusRangeScanComplete
 	for len(s.left) > 0 {
 		if len(part) >= scanFrame {
 			c.reply(s.answer(f, mcbp.StatusSuccess, part))

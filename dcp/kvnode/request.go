@@ -240,7 +240,10 @@ func (c *conn) createBucket(f mcbp.Frame) *mcbp.Packet {
 	if err != nil {
 		return c.answer(f, mcbp.StatusNotStored)
 	}
-	b.uuid, b.dbname, b.ephemeral, b.documentSettings = settings.uuid, settings.dbname, settings.ephemeral, settings.documentSettings
+	b.uuid = settings.uuid
+	b.dbname = settings.dbname
+	b.ephemeral = settings.ephemeral
+	b.documentSettings = settings.documentSettings
 	b.useParameters(settings.parameters)
 	if c.node.opts.Version != Version72 {
 		b.manifest.Store(settings.manifest)

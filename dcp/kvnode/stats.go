@@ -157,8 +157,12 @@ func (v *vbucket) stats() vbucketStats {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	st := vbucketStats{state: v.state, topology: "null", high: v.high, persisted: v.persistedSeqno(), uuid: v.log.uuid(), cas: v.lastCAS}
-	st.documents, st.nonResident, st.size = v.items.documents, min(v.nonResident, v.items.documents), v.items.size
-	st.visible, st.prepared, st.completed = v.visible, v.durability.highPrepared, v.durability.highCompleted
+	st.documents = v.items.documents
+	st.nonResident = min(v.nonResident, v.items.documents)
+	st.size = v.items.size
+	st.visible = v.visible
+	st.prepared = v.durability.highPrepared
+	st.completed = v.durability.highCompleted
 	st.diskStart, st.diskEnd = v.persistedSnapshot()
 	if v.topology != nil {
 		st.topology = string(v.topology)
@@ -216,7 +220,9 @@ func statSeqnos(b *bucket, s stats, args []string) mcbp.Status {
 func statSeqno(v *vbucket, s stats, prefix string) {
 	st := v.stats()
 	if v.bucket.ephemeral { // vbucket-details and SEQNO_PERSISTENCE count memory as persisted, but this group doesn't
-		st.persisted, st.diskStart, st.diskEnd = 0, 0, 0
+		st.persisted = 0
+		st.diskStart = 0
+		st.diskEnd = 0
 	}
 	s.addUint(prefix+":high_seqno", st.end)
 	if v.bucket.node == nil || v.bucket.node.opts.Version != Version72 {

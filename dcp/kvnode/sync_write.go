@@ -131,7 +131,9 @@ func (v *vbucket) prepare(op mcbp.Opcode, it *item, cas uint64, now, deadline ti
 			return nil, status
 		}
 	}
-	it.kind, it.cas, it.seqno = prepared, v.nextCAS(), v.high+1
+	it.kind = prepared
+	it.cas = v.nextCAS()
+	it.seqno = v.high + 1
 	for _, complete := range stamps {
 		complete(it)
 	}

@@ -149,7 +149,9 @@ func (v *vbucket) snapshot() (start, end uint64) {
 // Becoming active also ends the incoming stream, except in a transfer.
 func (v *vbucket) setState(state mcbp.VBucketState, topology []byte, transfer bool) {
 	from := v.state
-	v.state, v.topology, v.backup = state, topology, false
+	v.state = state
+	v.topology = topology
+	v.backup = false
 	v.markDirty()
 	defer v.handleRoleChanged()
 	if state == from {
@@ -248,7 +250,9 @@ func (v *vbucket) rollback(seqno uint64) uint64 {
 	}
 	v.disk.handleRollback(v.high, lost)
 	v.durability.handleRollback(v.high)
-	v.snapCompleted, v.damage, v.unknownUpTo = 0, nil, min(v.unknownUpTo, v.high)
+	v.snapCompleted = 0
+	v.damage = nil
+	v.unknownUpTo = min(v.unknownUpTo, v.high)
 	v.markDirty()
 	return v.high
 }
@@ -535,7 +539,9 @@ type resumption struct {
 // rollback returns the seqno that the consumer must roll back to before it can stream, and whether
 // it must. The order of the rules matters.
 func (r resumption) rollback() (seqno uint64, needed bool) {
-	start, snapStart, snapEnd := r.request.Start, r.request.SnapStart, r.request.SnapEnd
+	start := r.request.Start
+	snapStart := r.request.SnapStart
+	snapEnd := r.request.SnapEnd
 	strict := r.request.Flags&mcbp.StreamFlagStrictVBUUID != 0
 	if start == 0 && (r.request.VBUUID == 0 || !strict) {
 		return 0, false

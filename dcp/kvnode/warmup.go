@@ -113,7 +113,8 @@ func (b *bucket) warmUp() {
 		err = b.openForWriting(w)
 	}
 	w.took = time.Since(w.began)
-	if w.err = err; err != nil {
+	w.err = err
+	if err != nil {
 		if !errors.Is(err, errDown) {
 			b.node.log.Error("warmup_failed", "bucket", b.name, "err", err)
 		}

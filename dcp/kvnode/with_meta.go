@@ -63,7 +63,9 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	case f.Opcode() == opDelWithMeta && len(body) > 0:
 		return c.answer(f, mcbp.StatusInvalid)
 	case f.Opcode() == opDelWithMeta:
-		it.deleted, it.expiry, it.deleteTime = true, 0, cmp.Or(it.expiry, uint32(c.node.opts.Now().Unix()))
+		it.deleted = true
+		it.deleteTime = cmp.Or(it.expiry, uint32(c.node.opts.Now().Unix()))
+		it.expiry = 0
 	case len(body) > maxValue || len(section)+len(body) > maxStored:
 		return c.answer(f, mcbp.StatusTooBig)
 	case isJSON(body):

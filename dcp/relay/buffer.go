@@ -105,7 +105,8 @@ func (b *buffer) adapt(high int) {
 		b.low = 0
 		b.grow()
 	case b.class > 0 && high <= bufferSizes[b.class-1]/2:
-		if b.low++; b.low >= lowReads {
+		b.low++
+		if b.low >= lowReads {
 			b.resize(b.class - 1)
 		}
 	default:

@@ -139,7 +139,9 @@ func (s *splicer) send(n int) error {
 		if err := w.arm(); err != nil {
 			return err
 		}
-		s.want, s.done, s.err = n, 0, nil
+		s.want = n
+		s.done = 0
+		s.err = nil
 		err := s.dst.Write(s.push)
 		if err == nil {
 			err = s.err
@@ -160,7 +162,9 @@ func (s *splicer) acquire() bool {
 	if err := syscall.Pipe2(fds[:], syscall.O_CLOEXEC|syscall.O_NONBLOCK); err != nil {
 		return false // out of file descriptors; copying needs none
 	}
-	s.r, s.w, s.open = fds[0], fds[1], true
+	s.r = fds[0]
+	s.w = fds[1]
+	s.open = true
 	size, _, errno := syscall.Syscall(syscall.SYS_FCNTL, uintptr(s.w), syscall.F_SETPIPE_SZ, pipeSize)
 	if errno != 0 {
 		size, _, _ = syscall.Syscall(syscall.SYS_FCNTL, uintptr(s.w), syscall.F_GETPIPE_SZ, 0)

@@ -57,7 +57,8 @@ func (s *recordSocket) decrypt(secure net.Conn, p []byte, class int) (n int, err
 	if s.failure != nil {
 		return 0, s.failure
 	}
-	if s.class = 0; class > 0 {
+	s.class = 0
+	if class > 0 {
 		s.class = min(class+1, classFor(tlsBatch))
 	}
 	for n < len(p) && err == nil {
@@ -91,7 +92,8 @@ func (s *recordSocket) Read(p []byte) (int, error) {
 		}
 	}
 	n := copy(p, s.in.pending())
-	if s.in.consume(n); len(s.in.pending()) == 0 {
+	s.in.consume(n)
+	if len(s.in.pending()) == 0 {
 		s.in.free()
 	}
 	return n, nil

@@ -114,8 +114,14 @@ func (w *walk) run(ctx context.Context) (need int, err error) {
 // That saves a third of the time for frames of 64 bytes to 1 KiB, and costs nothing for longer
 // ones.
 func (w *walk) passRun() {
-	data, pos, seen, prefetched := w.data, w.pos, uint64(0), byte(0)
-	table, watched, tally, maxBody := w.table, w.watched, w.tally, w.r.cfg.MaxBody
+	data := w.data
+	pos := w.pos
+	seen := uint64(0)
+	prefetched := byte(0)
+	table := w.table
+	watched := w.watched
+	tally := w.tally
+	maxBody := w.r.cfg.MaxBody
 	for page := pos; len(data)-pos >= mcbp.HeaderLen; {
 		if near := pos + headersAhead; near < len(data) {
 			prefetched += data[near]
@@ -171,7 +177,9 @@ func (w *walk) publish() {
 	if w.tallied > 0 {
 		w.r.tallied.Add(w.tallied)
 	}
-	w.seen, w.controls, w.tallied = 0, 0, 0
+	w.seen = 0
+	w.controls = 0
+	w.tallied = 0
 }
 
 // ask passes the current frame, and any ActionAsk frames that directly follow it, to the decider,

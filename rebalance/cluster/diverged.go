@@ -39,7 +39,9 @@ func (d Divergence) String() string {
 		var vbs []uint16
 		var changes, missing uint64
 		for _, c := range d.On(node) {
-			vbs, changes, missing = append(vbs, c.VB), changes+c.Changes, missing+c.Missing
+			vbs = append(vbs, c.VB)
+			changes = changes + c.Changes
+			missing = missing + c.Missing
 		}
 		texts = append(texts, fmt.Sprintf("in %s, up to %d changes are only on %s, and up to %d only on the active",
 			vbucketList(vbs), changes, node, missing))

@@ -84,9 +84,30 @@ type loggedJSON struct {
 // MarshalJSON implements [json.Marshaler]. The time is in seconds since 1970, to the microsecond.
 func (e LoggedEvent) MarshalJSON() ([]byte, error) {
 	out := loggedJSON{
-		e.Seq, e.Type, float64(e.At.UnixMicro()) / 1e6, e.Run, e.Bucket, nil, e.Node, e.Producer, e.Nodes, e.Keep, e.Eject, e.Failed,
-		e.Delta, e.Before, e.After, e.Step, e.State, e.Connection, e.Reason, e.Cause, e.Count,
-		e.Who, e.From, e.What, e.Role,
+		Seq:        e.Seq,
+		Type:       e.Type,
+		Time:       float64(e.At.UnixMicro()) / 1e6,
+		Run:        e.Run,
+		Bucket:     e.Bucket,
+		Node:       e.Node,
+		Producer:   e.Producer,
+		Nodes:      e.Nodes,
+		Keep:       e.Keep,
+		Eject:      e.Eject,
+		Failed:     e.Failed,
+		Delta:      e.Delta,
+		Before:     e.Before,
+		After:      e.After,
+		Step:       e.Step,
+		State:      e.State,
+		Connection: e.Connection,
+		Reason:     e.Reason,
+		Cause:      e.Cause,
+		Count:      e.Count,
+		Who:        e.Who,
+		From:       e.From,
+		What:       e.What,
+		Role:       e.Role,
 	}
 	if e.HasVB {
 		out.VB = &e.VB
@@ -101,10 +122,31 @@ func (e *LoggedEvent) UnmarshalJSON(text []byte) error {
 		return err
 	}
 	*e = LoggedEvent{
-		in.Seq, in.Type, time.UnixMicro(int64(math.Round(in.Time * 1e6))),
-		in.Run, in.Bucket, in.VB != nil, 0, in.Node, in.Producer, in.Nodes,
-		in.Keep, in.Eject, in.Failed, in.Delta, in.Before, in.After, in.Step, in.State, in.Connection, in.Reason, in.Cause, in.Count,
-		in.Who, in.From, in.What, in.Role,
+		Seq:        in.Seq,
+		Type:       in.Type,
+		At:         time.UnixMicro(int64(math.Round(in.Time * 1e6))),
+		Run:        in.Run,
+		Bucket:     in.Bucket,
+		HasVB:      in.VB != nil,
+		Node:       in.Node,
+		Producer:   in.Producer,
+		Nodes:      in.Nodes,
+		Keep:       in.Keep,
+		Eject:      in.Eject,
+		Failed:     in.Failed,
+		Delta:      in.Delta,
+		Before:     in.Before,
+		After:      in.After,
+		Step:       in.Step,
+		State:      in.State,
+		Connection: in.Connection,
+		Reason:     in.Reason,
+		Cause:      in.Cause,
+		Count:      in.Count,
+		Who:        in.Who,
+		From:       in.From,
+		What:       in.What,
+		Role:       in.Role,
 	}
 	if in.VB != nil {
 		e.VB = *in.VB

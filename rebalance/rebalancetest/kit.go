@@ -137,7 +137,10 @@ func (k *Kit) startMachine(name, host, dir string) rebalance.Node {
 	k.t.Helper()
 	m := &machine{host: host, dir: dir}
 	m.engine = k.bed.StartEngine(name, host, filepath.Join(m.dir, "data"), func(o *kvnode.Options) {
-		o.User, o.Password, o.Log, o.Hooks = testbed.Admin.User, testbed.Admin.Password, k.options.Log, hooks{&k.plan, name}
+		o.User = testbed.Admin.User
+		o.Password = testbed.Admin.Password
+		o.Log = k.options.Log
+		o.Hooks = hooks{&k.plan, name}
 		if k.options.ConfigureEngine != nil {
 			k.options.ConfigureEngine(o)
 		}
@@ -157,7 +160,9 @@ func (k *Kit) startMachine(name, host, dir string) rebalance.Node {
 func (k *Kit) startAgent(m *machine) {
 	k.t.Helper()
 	m.agent = k.bed.StartAgent(m.node, m.host, func(c *rebalance.AgentConfig) {
-		c.Credentials, c.State, c.Log = testbed.Admin, filepath.Join(m.dir, "agent"), k.options.Log.With("agent", m.node.Name)
+		c.Credentials = testbed.Admin
+		c.State = filepath.Join(m.dir, "agent")
+		c.Log = k.options.Log.With("agent", m.node.Name)
 		c.SetUsers = func(_ context.Context, passwords, privileges []byte) error {
 			return m.engine.SetUsers(passwords, privileges)
 		}

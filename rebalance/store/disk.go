@@ -164,7 +164,8 @@ func (s *diskStore) nextBatch(first *diskWrite) (writes []*diskWrite, next *disk
 	for len(writes) < maxBatchWrites {
 		select {
 		case w := <-s.writes:
-			if size += w.size(); size > maxBatchBytes {
+			size += w.size()
+			if size > maxBatchBytes {
 				return writes, w
 			}
 			writes = append(writes, w)

@@ -9,7 +9,9 @@ func (p *plan) placeActives() {
 	vbuckets, nodes := p.params.VBuckets, len(p.nodes)
 	// The vertices are the nodes, the vbuckets, source, sink, and a hub called anywhere, which has
 	// an edge to every node.
-	anywhere, source, sink := nodes+vbuckets, nodes+vbuckets+1, nodes+vbuckets+2
+	anywhere := nodes + vbuckets
+	source := nodes + vbuckets + 1
+	sink := nodes + vbuckets + 2
 	f := newFlow(nodes+vbuckets+3+p.groups, vbuckets*(3+p.replicas)+3*nodes+3*p.groups)
 	p.demandActives(f, sink, sink+1)
 	places := make([]int, nodes) // edges from anywhere, by node

@@ -180,7 +180,8 @@ func (f *flow) push(v, sink, most int32) int32 {
 		passed := f.push(a.to, sink, min(most-sent, a.room))
 		a.room -= passed
 		f.arcs[a.back].room += passed
-		if sent += passed; sent == most {
+		sent += passed
+		if sent == most {
 			return sent
 		}
 	}

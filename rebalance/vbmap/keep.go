@@ -76,6 +76,8 @@ func (p *plan) keepOf(m Map) bool {
 	if !after.keep() {
 		return false
 	}
-	p.active, p.replica, p.share = after.active, after.replica, after.share
+	p.active = after.active
+	p.replica = after.replica
+	p.share = after.share
 	return true
 }

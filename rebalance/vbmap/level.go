@@ -82,7 +82,8 @@ func (l *leveller) give(vb, from, to int) {
 	l.loads[from]--
 	l.loads[to]++
 	uses[to]++
-	if uses[from]--; uses[from] == 0 {
+	uses[from]--
+	if uses[from] == 0 {
 		delete(uses, from)
 	}
 }

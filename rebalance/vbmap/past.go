@@ -156,14 +156,18 @@ func (p *plan) pairGroups(then map[string]string) map[string]int {
 	}
 	paired, taken := map[string]int{}, make([]bool, p.groups)
 	for range p.groups {
-		bestThen, bestNow, most := "", -1, -1
+		bestThen := ""
+		bestNow := -1
+		most := -1
 		for _, group := range slices.Sorted(maps.Keys(sizes)) {
 			if _, done := paired[group]; done {
 				continue
 			}
 			for other := range p.groups {
 				if !taken[other] && now[other] == sizes[group] && common[group][other] > most {
-					bestThen, bestNow, most = group, other, common[group][other]
+					bestThen = group
+					bestNow = other
+					most = common[group][other]
 				}
 			}
 		}

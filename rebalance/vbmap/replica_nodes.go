@@ -180,7 +180,10 @@ func (r *relation) dispensable(node int) (activeNode, place int) {
 			use := r.uses[candidate][replicaNode]
 			left := r.surplus[replicaNode] - r.supply(candidate, replicaNode)
 			if left > most || left == most && use < least {
-				activeNode, place, most, least = candidate, i, left, use
+				activeNode = candidate
+				place = i
+				most = left
+				least = use
 			}
 		}
 	}

@@ -11,7 +11,9 @@ import "math"
 // actives of each group.
 func (p *plan) setShares() {
 	weights, sum := p.weights()
-	p.activeShare, p.share, p.exact = make([]int, len(p.nodes)), make([]int, len(p.nodes)), make([]bool, len(p.nodes))
+	p.activeShare = make([]int, len(p.nodes))
+	p.share = make([]int, len(p.nodes))
+	p.exact = make([]bool, len(p.nodes))
 	for node, weight := range weights {
 		p.activeShare[node] = p.params.VBuckets * weight / sum
 		p.share[node] = p.replicas * p.params.VBuckets * weight / sum
@@ -174,7 +176,9 @@ func (g groupSums) apart(replicas int) []float64 {
 			}
 			loads[group] = left * g.weight[group] / weight
 			if most := total - g.actives[group]; loads[group] > most+1e-6 {
-				loads[group], full[group], more = most, true, true
+				loads[group] = most
+				full[group] = true
+				more = true
 			}
 		}
 		if !more {

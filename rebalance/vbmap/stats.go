@@ -61,7 +61,9 @@ func (s Stats) spread(of func(Load) int) int {
 	for _, load := range s.Nodes {
 		n := of(load)
 		if first {
-			least, most, first = n, n, false
+			least = n
+			most = n
+			first = false
 		}
 		least, most = min(least, n), max(most, n)
 	}

@@ -654,7 +654,9 @@ func (RefuseRollback) check(m Match) error {
 }
 
 func (RefuseRollback) adapt(m *Match) {
-	m.Role, m.Direction, m.Frames = Consumer, Received, Answers
+	m.Role = Consumer
+	m.Direction = Received
+	m.Frames = Answers
 	m.Opcodes, m.Statuses = []mcbp.Opcode{mcbp.OpDCPStreamReq}, []mcbp.Status{mcbp.StatusRollback}
 }
 

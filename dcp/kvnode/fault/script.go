@@ -141,7 +141,9 @@ func (f *Fault) Count() int {
 func (f *Fault) Wait(ctx context.Context, times int) error {
 	for {
 		f.script.mu.Lock()
-		struck, gone, changed := f.struck, f.gone, f.changed
+		struck := f.struck
+		gone := f.gone
+		changed := f.changed
 		f.script.mu.Unlock()
 		switch {
 		case struck >= times:
@@ -187,7 +189,9 @@ func (r Rule) clone() Rule {
 }
 
 func (m Match) clone() Match {
-	m.Opcodes, m.VBuckets, m.Statuses = slices.Clone(m.Opcodes), slices.Clone(m.VBuckets), slices.Clone(m.Statuses)
+	m.Opcodes = slices.Clone(m.Opcodes)
+	m.VBuckets = slices.Clone(m.VBuckets)
+	m.Statuses = slices.Clone(m.Statuses)
 	return m
 }
 
@@ -252,7 +256,9 @@ func (f *Fault) strike(r Strike) int {
 	if f.seen <= f.rule.After || f.rule.Probability > 0 && f.random.Float64() >= f.rule.Probability {
 		return 0
 	}
-	r.Rule, r.Name, r.Action = f.id, f.rule.Name, f.rule.Do
+	r.Rule = f.id
+	r.Name = f.rule.Name
+	r.Action = f.rule.Do
 	s.recordStrike(r)
 	f.struck++
 	s.retireIfExhausted(f)

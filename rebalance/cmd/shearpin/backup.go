@@ -143,14 +143,16 @@ func progressOn(s streams) backup.Progress {
 func conclude[T any](s streams, asJSON bool, name string, result T, begun bool, show func(*console.Console, T), err error) int {
 	answer := map[string]any{}
 	if begun {
-		if answer[name] = result; !asJSON {
+		answer[name] = result
+		if !asJSON {
 			show(console.New(s.out, isTerminal(s.out)), result)
 		}
 	}
 	status := exitComplete
 	if err != nil {
 		status = exitFailed
-		if _, answer["error"] = serve.NewProblem(err); !asJSON {
+		_, answer["error"] = serve.NewProblem(err)
+		if !asJSON {
 			fail(errors.New(printable.Text(err.Error())), status, s)
 		}
 	}

@@ -34,7 +34,8 @@ func (c *certificatesCommand) validate() error {
 	for _, text := range c.Engines {
 		node, list, _ := strings.Cut(text, "=")
 		hosts := strings.Split(list, ",")
-		if c.servers["engine-"+node] = hosts; node == "" ||
+		c.servers["engine-"+node] = hosts
+		if node == "" ||
 			slices.ContainsFunc(hosts, func(host string) bool { return !layout.IsHost(host) }) {
 			return badFlag("--engine", text, "must be NODE=HOST, or several comma-separated hosts, without ports")
 		}

@@ -96,7 +96,8 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 	}
 	// A signal that this process has already caught would never reach the daemon, and systemd would
 	// wait until its stop timeout for the daemon to exit.
-	if signal.Stop(s.signals); len(s.signals) > 0 {
+	signal.Stop(s.signals)
+	if len(s.signals) > 0 {
 		return exitComplete, nil
 	}
 	ctx := context.Background()

@@ -86,7 +86,9 @@ func (f *accessFlags) options(ctx context.Context, bucket string, timeout time.D
 			return o, err
 		}
 	}
-	o.Bucket, o.Timeout, o.Seeds = bucket, timeout, append(o.Seeds, f.Node...)
+	o.Bucket = bucket
+	o.Timeout = timeout
+	o.Seeds = append(o.Seeds, f.Node...)
 	if f.User != "" {
 		o.Credentials = kv.Credentials{User: f.User, Password: os.Getenv(passwordVariable)}
 	}

@@ -76,7 +76,9 @@ func (c *initCommand) runOnHosts(s streams) int {
 
 // readOrNew returns the cluster that the folder describes, or a new one without hosts.
 func (c *initCommand) readOrNew() (*layout.Cluster, error) {
-	dir, hosts, renew := c.change.Folder, c.change.hosts, c.change.renew
+	dir := c.change.Folder
+	hosts := c.change.hosts
+	renew := c.change.renew
 	known, err := layout.Read(dir)
 	if err == nil && known == nil && (renew || len(c.Retire) > 0 || len(hosts) == 0) { // its private folder may have been moved away
 		err = new(layout.Cluster).CheckIntact(dir)

@@ -48,7 +48,9 @@ type nodesAddCommand struct {
 
 func (c *nodesAddCommand) validate() (err error) {
 	c.node, err = parseNode("node", c.Node)
-	c.node.Agent, c.node.External, c.node.SystemPort = c.Agent, c.External, c.SystemPort
+	c.node.Agent = c.Agent
+	c.node.External = c.External
+	c.node.SystemPort = c.SystemPort
 	return cmp.Or(c.managerFlags.validate(), err)
 }
 

@@ -101,7 +101,10 @@ func parseNode(flag, text string) (rebalance.Node, error) {
 
 func (c *rebalanceCommand) request() client.RebalanceRequest {
 	request := c.selection.request()
-	request.Add, request.Plan, request.Force, request.RebuildOnly = c.add, c.plan, c.Force, c.RebuildOnly
+	request.Add = c.add
+	request.Plan = c.plan
+	request.Force = c.Force
+	request.RebuildOnly = c.RebuildOnly
 	request.AllowExpiry = c.AllowExpiry
 	return request
 }

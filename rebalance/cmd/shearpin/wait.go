@@ -85,7 +85,8 @@ func (c *waitCommand) await(s streams) (status client.Status, exit int) {
 		if hasCode(err, client.CodeUnauthorised) || errors.Is(err, fs.ErrPermission) || ctx.Err() != nil {
 			return nil, err
 		}
-		if answered = !errors.As(err, new(*client.UnreachableError)); err != nil {
+		answered = !errors.As(err, new(*client.UnreachableError))
+		if err != nil {
 			missing = []string{err.Error()}
 		}
 		if c.Verbose && len(missing) > 0 && time.Now().After(nextReport) {

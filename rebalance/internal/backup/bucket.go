@@ -122,7 +122,9 @@ func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, 
 		case errors.As(err, new(permanentError)), errors.As(err, new(*kv.FeatureError)), isForbidden(err):
 			return err
 		case left < work && (!late || !errors.Is(err, context.DeadlineExceeded)):
-			deadline, work, last = time.Now().Add(b.timeout), left, err
+			deadline = time.Now().Add(b.timeout)
+			work = left
+			last = err
 		case late:
 			return fmt.Errorf("gave up after %v: %w", b.timeout, last)
 		}

@@ -254,7 +254,8 @@ func (r *restoration) match(manifest []byte) (missing []uint32, err error) {
 			to.name = cmp.Or(names[old], to.name)
 		}
 		id, found := ids[to.name]
-		if to.id = id; found {
+		to.id = id
+		if found {
 			to.limit, to.hasOwnLimit = limits[id]
 		} else if to.planned && r.maxTTL != 0 {
 			to.limit, to.hasOwnLimit = r.source.limits[old]

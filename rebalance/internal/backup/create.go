@@ -98,7 +98,8 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 	if err := verify(ctx, chain{c.entry}, checkContent, progress); err != nil {
 		return made, fmt.Errorf("reading backup %d back: %w", c.number, err)
 	}
-	if made.Summary = summaryOf(c.entry); when.Keep == 0 {
+	made.Summary = summaryOf(c.entry)
+	if when.Keep == 0 {
 		return made, nil
 	}
 	entries, err := scan(folder)
@@ -178,8 +179,11 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 	interrupted := false
 	if n := len(entries); n > 0 {
 		last := entries[n-1]
-		if c.number, interrupted = last.number+1, last.isUnfinished(); interrupted {
-			c.number, pi.unfinished, entries = last.number, last.index, entries[:n-1]
+		c.number, interrupted = last.number+1, last.isUnfinished()
+		if interrupted {
+			c.number = last.number
+			pi.unfinished = last.index
+			entries = entries[:n-1]
 		}
 	}
 	if n := len(entries); n > 0 && entries[n-1].number == c.number-1 && !entries[n-1].isUnfinished() {
@@ -219,7 +223,9 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 	}
 	x := pi.plan()
 	made.PurgeUnknown = made.PurgeUnknown && x.Parent != ""
-	c.dir, c.index, made.Resumed = dirOf(folder, c.number), &x, x.ID != ""
+	c.dir = dirOf(folder, c.number)
+	c.index = &x
+	made.Resumed = x.ID != ""
 	for _, e := range entries {
 		if e.complete() && e.index.identity() == pi.bucket {
 			x.Emptied = e.index.Emptied
@@ -237,7 +243,10 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 			return err
 		}
 	}
-	x.ID, x.Bucket, x.Started, c.saved = cmp.Or(x.ID, rand.Text()), c.bucket.name, now, time.Now()
+	x.ID = cmp.Or(x.ID, rand.Text())
+	x.Bucket = c.bucket.name
+	x.Started = now
+	c.saved = time.Now()
 	if err := atomicfile.MkdirAll(c.dir, 0o700); err != nil {
 		return err
 	}
@@ -283,7 +292,8 @@ func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb 
 	received := 0
 	read := func() error {
 		end, f, err := w.save(pathOf(c.dir, int(vb), len(v.Files)), v.position, p.reader.Stream(v.request(vb)), throttle)
-		if received = f.Changes; err == nil {
+		received = f.Changes
+		if err == nil {
 			v = v.withFile(end, f)
 		}
 		return err
@@ -333,7 +343,8 @@ func (c *creation) finish(ctx context.Context) error {
 	}
 	err := c.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
 		newest, err := c.bucket.manifest(ctx, m)
-		if x.Manifest = newest.Text; newest.Text != nil && newest.UID >= needed {
+		x.Manifest = newest.Text
+		if newest.Text != nil && newest.UID >= needed {
 			return 0, nil
 		}
 		return 1, cmp.Or(err, fmt.Errorf("the nodes have manifest version %d, but the vbuckets have seen version %d", newest.UID, needed))

@@ -40,11 +40,13 @@ func (from Source) openBeforeLoss(ctx context.Context, b *bucket, vbs []uint16, 
 				return nil, err
 			}
 			v.files = append(v.files, slices.DeleteFunc(c.files(v.vb), func(f locatedFile) bool { return slices.Contains(v.files, f) })...)
-			if used[c.newest().number] = true; c.newest().number > s.number {
+			used[c.newest().number] = true
+			if c.newest().number > s.number {
 				s.entry, s.entries = c.newest(), entries[:at+1]
 			}
 		}
-		if all = append(all, v); needed == nil {
+		all = append(all, v)
+		if needed == nil {
 			without = append(without, vb)
 		}
 	}

@@ -20,7 +20,9 @@ import (
 // exceededLimits returns the maxTTL of each collection in the backup in which a selected change
 // exceeds that maxTTL, by collection id.
 func (s *source) exceededLimits(ctx context.Context) (map[uint32]int64, error) {
-	open, found, now := maps.Clone(s.limits), map[uint32]int64{}, time.Now()
+	open := maps.Clone(s.limits)
+	found := map[uint32]int64{}
+	now := time.Now()
 	maps.DeleteFunc(open, func(id uint32, limit int64) bool { return s.selected[id] == "" || limit == 0 })
 	var reader changeReader
 	for _, v := range s.vbuckets {

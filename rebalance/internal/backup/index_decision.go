@@ -271,7 +271,8 @@ func obsoleteBackups(entries []entry, uuid string, keep int, intact func(entry) 
 		if !intact(own[at]) {
 			continue
 		}
-		if keep--; keep == 0 {
+		keep--
+		if keep == 0 {
 			return own[at+1:], foreign
 		}
 	}

@@ -57,7 +57,11 @@ func summaryOf(e entry) Summary {
 	default:
 		s.Kind = "incremental"
 	}
-	s.Bucket, s.UUID, s.Node, s.Started, s.Finished = x.Bucket, x.UUID, x.Node, x.Started, x.Finished
+	s.Bucket = x.Bucket
+	s.UUID = x.UUID
+	s.Node = x.Node
+	s.Started = x.Started
+	s.Finished = x.Finished
 	for _, v := range x.VBuckets {
 		if v.Full && x.Parent != "" {
 			s.RolledBack++

@@ -23,7 +23,8 @@ func beforeLoss(entries []entry, bucket identity, vb uint16, history []mcbp.Fail
 		if needed == nil && slices.ContainsFunc(history, func(f mcbp.FailoverEntry) bool { return f.UUID == e.index.VBuckets[vb].UUID }) {
 			continue
 		}
-		if needed = slices.Insert(needed, 0, at); !e.index.isEmptied(vb) {
+		needed = slices.Insert(needed, 0, at)
+		if !e.index.isEmptied(vb) {
 			break
 		}
 	}
@@ -42,7 +43,8 @@ func spareLost(entries, old []entry, bucket identity, histories map[uint16][]mcb
 	for vb, history := range histories {
 		for _, at := range beforeLoss(entries, bucket, vb, history) {
 			for ; at >= 0 && !needed[entries[at].number]; at-- {
-				if needed[entries[at].number] = true; entries[at].complete() && entries[at].index.Parent == "" {
+				needed[entries[at].number] = true
+				if entries[at].complete() && entries[at].index.Parent == "" {
 					break
 				}
 			}

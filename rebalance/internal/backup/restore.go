@@ -79,7 +79,8 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 		return r.catchUp(ctx, from, progress)
 	}
 	for _, vb := range policy.VBuckets {
-		if r.vbuckets[vb] = true; int(vb) >= b.identity.vbuckets {
+		r.vbuckets[vb] = true
+		if int(vb) >= b.identity.vbuckets {
 			return done, fmt.Errorf("%q has %d vbuckets, so there is no vbucket %d", b.name, b.identity.vbuckets, vb)
 		}
 	}
@@ -92,7 +93,8 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 	if err != nil {
 		return done, err
 	}
-	if r.source = s; (policy.Overwrite || policy.Delete) && s.index.Bucket != b.name {
+	r.source = s
+	if (policy.Overwrite || policy.Delete) && s.index.Bucket != b.name {
 		s.warnf("the backup is of the bucket %q, but replaces or deletes documents in %q", s.index.Bucket, b.name)
 	}
 	if err := r.prepare(ctx); err != nil {
@@ -206,14 +208,18 @@ type restoration struct {
 
 // restore writes one vbucket of the backup, whose keys may belong to any vbuckets of the bucket.
 func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes writeConnections, files []locatedFile) error {
-	batch, size, now := make([]*write, 0, batchWrites), 0, time.Now()
+	batch := make([]*write, 0, batchWrites)
+	size := 0
+	now := time.Now()
 	flush := func() error {
 		err := r.bucket.throttle(ctx, size)
 		if err == nil {
 			err = r.send(ctx, nodes, batch)
 		}
 		clear(batch)
-		batch, size, now = batch[:0], 0, time.Now()
+		batch = batch[:0]
+		size = 0
+		now = time.Now()
 		return err
 	}
 	err := reader.finalVersions(files, func(c change) error {

@@ -220,7 +220,9 @@ func (w *write) request() mcbp.Packet {
 	} else if w.lww {
 		x = binary.BigEndian.AppendUint32(x, forceAccept)
 	}
-	p.Extras, p.Value, p.Datatype = x, w.value, w.datatype
+	p.Extras = x
+	p.Value = w.value
+	p.Datatype = w.datatype
 	return p
 }
 
@@ -238,7 +240,10 @@ func (w *write) handleAnswer(f mcbp.Frame, p Policy) (outcome, error) {
 	case status == mcbp.StatusKeyNotFound && (w.step == mcbp.OpDelete || p.DryRun):
 		return p.outcomeOf(w.change, false), nil
 	case (status == mcbp.StatusKeyExists || status == mcbp.StatusKeyNotFound) && (w.step == mcbp.OpGetMeta || w.replaces != 0):
-		w.step, w.replaces, w.present = opAddWithMeta, 0, false // the key has changed since the last answer
+		// The key has changed since the last answer.
+		w.step = opAddWithMeta
+		w.replaces = 0
+		w.present = false
 		if w.deleted {
 			w.step = opDelWithMeta
 		}
@@ -263,7 +268,10 @@ func (w *write) handleExisting(f mcbp.Frame, p Policy) (outcome, error) {
 	case p.DryRun, result == exists, result == deleted:
 		return result, nil
 	}
-	w.step, w.replaces, w.present, w.rev = opSetWithMeta, f.CAS(), present, max(w.rev, rev+1)
+	w.step = opSetWithMeta
+	w.replaces = f.CAS()
+	w.present = present
+	w.rev = max(w.rev, rev+1)
 	if w.deleted {
 		w.step = opDelWithMeta
 	}

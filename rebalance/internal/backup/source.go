@@ -155,7 +155,8 @@ func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progre
 
 func (s *source) warnf(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	if s.warnings = append(s.warnings, text); s.Warn != nil {
+	s.warnings = append(s.warnings, text)
+	if s.Warn != nil {
 		s.Warn(text)
 	}
 }
@@ -238,7 +239,8 @@ func (s *source) missingKeys() error {
 	if count == 0 || s.damage != nil {
 		return nil //nolint:nilerr // the keys may be in the damaged files, which skipped reports
 	}
-	if slices.Sort(missing); count > maxNamed {
+	slices.Sort(missing)
+	if count > maxNamed {
 		missing = append(missing[:maxNamed], "...")
 	}
 	return fmt.Errorf("backup %d lacks %d of the %d keys in %s: %s",

@@ -77,7 +77,8 @@ func Count(ctx context.Context, a Access) (documents uint64, err error) {
 				return 1, err
 			}
 			n, err := strconv.ParseUint(items, 10, 64)
-			if documents += n; err != nil {
+			documents += n
+			if err != nil {
 				return 1, fmt.Errorf("%s doesn't report its number of documents", addr)
 			}
 		}

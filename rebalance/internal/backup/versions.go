@@ -72,14 +72,19 @@ func inParts(parts int, all func(each func(keyHash, int) error) error, begin fun
 		defer func() { err = errors.Join(err, os.Remove(file.Name())) }()
 	}
 	defer func() { _ = file.Close() }() // its content is no longer needed
-	written, pending, size := make([][]int64, parts), make([][]byte, parts), int64(0)
+	written := make([][]int64, parts)
+	pending := make([][]byte, parts)
+	size := int64(0)
 	err = all(func(key keyHash, at int) error {
 		part := binary.BigEndian.Uint64(key[:]) % uint64(parts)
 		block := binary.BigEndian.AppendUint64(append(pending[part], key[:]...), uint64(at))
-		if pending[part] = block; len(block) < blockSize {
+		pending[part] = block
+		if len(block) < blockSize {
 			return nil
 		}
-		written[part], pending[part], size = append(written[part], size), block[:0], size+int64(blockSize)
+		written[part] = append(written[part], size)
+		pending[part] = block[:0]
+		size = size + int64(blockSize)
 		_, err := file.Write(block)
 		return err
 	})

@@ -64,7 +64,8 @@ func (c writeConnections) connect(ctx context.Context, b *bucket, m *route.Map, 
 		}
 		return err
 	})
-	if c[addr] = node; err != nil {
+	c[addr] = node
+	if err != nil {
 		_ = node.Close() // never fails
 	}
 	return err

@@ -153,7 +153,8 @@ func (w *worker) downloadFiles(ctx, fence context.Context, r workercmd.DownloadF
 		waiting, cancel := context.WithTimeout(fence, w.longPoll())
 		defer cancel()
 		started, err := w.nodes.files.start(ctx, waiting, engine, r.VB, source)
-		if answer.Status = kv.SnapshotRunning; !started && err == nil {
+		answer.Status = kv.SnapshotRunning
+		if !started && err == nil {
 			answer.Status = workercmd.DownloadQueued
 			if answer.Received, err = receivedBytes(ctx, engine); err == nil {
 				err = w.nodes.files.recordQueued(answer.Received)

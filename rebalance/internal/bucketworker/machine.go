@@ -123,7 +123,10 @@ func (m *machine) prepare(id int, epoch uint64) []effect {
 		return []effect{answerCaller{ID: id}}
 	}
 	overtaken := m.preparing
-	m.preparing, m.settled, m.suspended, m.replaced = epoch, false, false, false
+	m.preparing = epoch
+	m.settled = false
+	m.suspended = false
+	m.replaced = false
 	var effects []effect
 	for _, q := range m.queue.Drop() {
 		effects = append(effects, m.stale(q.ID, q.Change.UnderEpoch()))

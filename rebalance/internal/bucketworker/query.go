@@ -39,7 +39,10 @@ func (w *worker) query(ctx context.Context, items bool) (any, error) {
 	}
 	heard, now := w.replications.Heard(), time.Now()
 	answer := w.answers.next(infos, status, func(vb uint16, complete uint64) time.Duration { return w.positions.lag(now, vb, complete) })
-	answer.Admits, answer.Load, answer.Heard, answer.Silent = admits, incarnation, minutesSince(heard, now), silentSince(heard, now)
+	answer.Admits = admits
+	answer.Load = incarnation
+	answer.Heard = minutesSince(heard, now)
+	answer.Silent = silentSince(heard, now)
 	if !admits && incarnation != "" {
 		answer.Loaded, err = engineconn.LoadedSeqnos(ctx, node, infos)
 	}
@@ -121,7 +124,8 @@ func (w *worker) readCopies(
 		if err != nil {
 			return nil, status, err
 		}
-		if next.links = status.Links; next.follows(*idle) {
+		next.links = status.Links
+		if next.follows(*idle) {
 			w.idle.confirm(*idle, next.asked)
 			return idle.copies, status, nil
 		}

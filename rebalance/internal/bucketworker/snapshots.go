@@ -103,7 +103,9 @@ func (t *snapshotTracker) reset(vbs ...uint16) (ended func(error)) {
 		t.ended++
 		for _, vb := range vbs {
 			r := t.resets[vb]
-			r.running, r.last, r.failed = r.running-1, t.ended, r.failed || err != nil
+			r.running = r.running - 1
+			r.last = t.ended
+			r.failed = r.failed || err != nil
 		}
 	}
 }
@@ -129,7 +131,9 @@ func (t *snapshotTracker) finish(r *snapshotReading, copies map[uint16]kv.VBucke
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	before := r.previous
-	r.previous, r.copies, t.last = nil, copies, r
+	r.previous = nil
+	r.copies = copies
+	t.last = r
 	for vb, now := range copies {
 		for _, earlier := range [...]*snapshotReading{before, t.built[vb]} {
 			if !t.hasOnlyGrown(vb, earlier, r) {

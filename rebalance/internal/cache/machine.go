@@ -126,10 +126,12 @@ func (m machine) decide(f facts) map[string]change {
 		}
 		c := change{age: n.nextAge(f, memory), restoresQuota: n.isExtended}
 		c.low, c.high = n.nextWatermarks(f, memory, cuts[name])
-		if c.quota = n.extendQuota(f, memory); c == n.last {
+		c.quota = n.extendQuota(f, memory)
+		if c == n.last {
 			c = change{}
 		}
-		if n.last = c; c != (change{}) {
+		n.last = c
+		if c != (change{}) {
 			changes[name] = c
 		}
 	}

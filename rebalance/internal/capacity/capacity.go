@@ -154,14 +154,20 @@ func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, gr
 	case g.memory > 0 && has.MachineMemory > 0 && min(m.Used+uint64(g.memory), m.Full) > has.MachineMemory:
 		// The engine only ejects data near its quota, so it would run out of memory and
 		// be killed first.
-		r.Verdict, needs, r.Left = cluster.RoomShort, g.memory, has.MachineMemory-min(m.Used, has.MachineMemory)
+		r.Verdict = cluster.RoomShort
+		needs = g.memory
+		r.Left = has.MachineMemory - min(m.Used, has.MachineMemory)
 	case !g.known || m.Full == 0:
 		r.Verdict = cluster.RoomUnknown
 	case m.IsCache() && g.memory > 0 && m.Used+uint64(g.memory) > high:
-		r.Verdict, needs, r.Left = cluster.RoomEjects, g.memory, high-min(m.Used, high)
+		r.Verdict = cluster.RoomEjects
+		needs = g.memory
+		r.Left = high - min(m.Used, high)
 		r.Evicts = b.evictions(node, m, m.Used+uint64(g.memory))
 	case m.Ejects != health.EjectsNothing && g.memory > 0 && m.Used+uint64(g.memory) > m.Full:
-		r.Verdict, needs, r.Left = cluster.RoomEjects, g.memory, m.Full-min(m.Used, m.Full)
+		r.Verdict = cluster.RoomEjects
+		needs = g.memory
+		r.Left = m.Full - min(m.Used, m.Full)
 	}
 	r.Needs = uint64(max(needs, 0))
 	return r, max(needs, g.memory) > 0 || !g.known

@@ -107,7 +107,9 @@ func (ms *Members) Follow(doc *ClusterDocument, revision uint64) {
 	ms.mu.Lock()
 	newer := revision > ms.revision
 	if newer {
-		ms.list, ms.latest, ms.revision = slices.Clone(doc.Members), doc, revision
+		ms.list = slices.Clone(doc.Members)
+		ms.latest = doc
+		ms.revision = revision
 	}
 	ms.mu.Unlock()
 	if newer {

@@ -155,7 +155,8 @@ func (s *settlingStore) List(ctx context.Context, prefix string) ([]store.Entry,
 		if err != nil {
 			return nil, err
 		}
-		if entries = s.allVisible(prefix, entries); s.undone.Load() == undone {
+		entries = s.allVisible(prefix, entries)
+		if s.undone.Load() == undone {
 			return entries, nil
 		}
 	}

@@ -335,7 +335,8 @@ func (h *holds) add(at vbucket, moves int) {
 	if h.moves == nil {
 		h.moves = map[vbucket]int{}
 	}
-	if h.moves[at] += moves; h.moves[at] == 0 {
+	h.moves[at] += moves
+	if h.moves[at] == 0 {
 		delete(h.moves, at)
 	}
 }

@@ -114,7 +114,8 @@ func (m *machine) handleCompactionEnd(f compactFile, failed bool) []effect {
 	delete(m.failed, f)
 	if failed {
 		m.failed[f] = true
-		if wave.failures++; wave.failures >= maxFailures {
+		wave.failures++
+		if wave.failures >= maxFailures {
 			wave.waiting = nil
 		}
 	}

@@ -69,7 +69,8 @@ func (ht *HandleTable[T]) Use(id uint64) (value T, done func(), found bool) {
 	return t.value, func() {
 		ht.mu.Lock()
 		defer ht.mu.Unlock()
-		if t.users--; t.users == 0 && ht.entries[id] != nil {
+		t.users--
+		if t.users == 0 && ht.entries[id] != nil {
 			t.idle.Reset(idleTime)
 		}
 	}, true

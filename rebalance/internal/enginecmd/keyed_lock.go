@@ -47,7 +47,8 @@ func (l *KeyedLock) Take(ctx context.Context, bucket, node string) (done func(),
 func (l *KeyedLock) release(at lockKey, t *keyLock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if t.users--; t.users == 0 {
+	t.users--
+	if t.users == 0 {
 		delete(l.locks, at)
 	}
 }

@@ -60,7 +60,9 @@ func (f *facts) verdictOn(doc store.BucketDoc, part Part, dryRun *cluster.Bucket
 	}
 	one := *f
 	one.request.Nodes, one.failedOver = lists.Intersect(f.request.Nodes, part.Nodes), part.Nodes
-	one.docs, one.spared, one.losses = []store.BucketDoc{doc}, nil, map[string][]cluster.PossibleLoss{doc.Name: dryRun.Losses}
+	one.docs = []store.BucketDoc{doc}
+	one.spared = nil
+	one.losses = map[string][]cluster.PossibleLoss{doc.Name: dryRun.Losses}
 	return cmp.Or(one.verdict(), dryRun.Problem())
 }
 

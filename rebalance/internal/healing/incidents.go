@@ -168,10 +168,14 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 
 // outcome says what a failover has done, and what clients have lost.
 func outcome(r *cluster.FailoverReport) string {
-	promoted, notDurable, left := 0, 0, 0
+	promoted := 0
+	notDurable := 0
+	left := 0
 	var losses []string
 	for _, b := range r.Buckets {
-		promoted, notDurable, left = promoted+len(b.Promoted), notDurable+b.NotDurable, left+len(b.Refused)
+		promoted = promoted + len(b.Promoted)
+		notDurable = notDurable + b.NotDurable
+		left = left + len(b.Refused)
 		for _, loss := range b.Losses {
 			losses = append(losses, fmt.Sprintf("In %q, %s", b.Name, loss))
 		}
@@ -239,13 +243,16 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 		}
 		if incident.Refused == "" {
 			if nodes := lists.Intersect(incident.Nodes, failedOver); len(nodes) > 0 || counted {
-				if incident.ToDo = advice.Healed(nodes).String(); len(leaving) > 0 {
+				incident.ToDo = advice.Healed(nodes).String()
+				if len(leaving) > 0 {
 					incident.ToDo = advice.Healed(nodes).Text
 				}
 			} else if nodes := lists.Intersect(incident.Nodes, awaited); len(nodes) > 0 {
 				incident.ToDo = advice.Awaited(nodes).String()
 			}
-			failedOver, awaited, counted = lists.Exclude(failedOver, incident.Nodes...), lists.Exclude(awaited, incident.Nodes...), false
+			failedOver = lists.Exclude(failedOver, incident.Nodes...)
+			awaited = lists.Exclude(awaited, incident.Nodes...)
+			counted = false
 		}
 		all = append(all, incident)
 	}

@@ -75,7 +75,9 @@ func (m *machine) observe(f *facts) (check []string) {
 		return nil
 	}
 	if m.cutOff {
-		m.began, m.since, m.cutOff = f.At, nil, false
+		m.began = f.At
+		m.since = nil
+		m.cutOff = false
 	}
 	m.follow(f)
 	nodes := m.dueNodes()
@@ -144,7 +146,8 @@ func (m *machine) follow(f *facts) {
 		down = lists.Union(catalog.InChains(f.Buckets, down), lists.Intersect(down, f.addedBackNodes()))
 	}
 	for _, name := range lists.Exclude(m.down, down...) {
-		if m.changed = f.At; f.At.Sub(m.since[name]) >= f.Settings.After.Duration() {
+		m.changed = f.At
+		if f.At.Sub(m.since[name]) >= f.Settings.After.Duration() {
 			m.returned = f.At
 		}
 	}
@@ -176,7 +179,8 @@ func (m *machine) dueAt() time.Time {
 	all := m.changed.Add(min(steady, after))
 	for _, name := range m.down {
 		at := m.deadline(name)
-		if all = latest(all, at); first.IsZero() || at.Before(first) {
+		all = latest(all, at)
+		if first.IsZero() || at.Before(first) {
 			first = at
 		}
 	}

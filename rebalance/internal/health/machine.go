@@ -257,7 +257,9 @@ func (m *machine) handleOpened(name, version string, now time.Time) []effect {
 	if n.State == cluster.NodeUp { // a new connection is the only sign of a quick restart
 		n.interrupted = n.heard
 	}
-	n.connected, n.since, n.Version = true, now, version
+	n.connected = true
+	n.since = now
+	n.Version = version
 	n.failure, n.failures = Trouble{}, 0
 	n.buckets, n.Machine = bucketCheck{next: now}, Machine{}
 	n.buckets.running = true
@@ -283,7 +285,9 @@ func (m *machine) handleDisconnect(name string, now time.Time) {
 	if n == nil || !n.connected {
 		return
 	}
-	n.connected, n.asking, n.next = false, false, now
+	n.connected = false
+	n.asking = false
+	n.next = now
 	if now.Sub(n.since) < m.interval {
 		n.next = now.Add(m.interval)
 	}
@@ -303,7 +307,9 @@ func (m *machine) handleConnectFailure(name string, f Trouble, now time.Time) []
 	case cluster.NodeLogin:
 		longest = maxLoginBackoff
 	}
-	n.connected, n.asking, n.failure = false, false, f
+	n.connected = false
+	n.asking = false
+	n.failure = f
 	n.next = now.Add(min(minBackoff<<min(n.failures, 10), longest))
 	n.failures++
 	if !f.isSilent() {
@@ -321,7 +327,9 @@ func (m *machine) handleInspection(name string, found map[string]bool, usage map
 		return nil
 	}
 	first := !n.buckets.done
-	n.buckets.running, n.buckets.done, n.buckets.next = false, true, timing.NextTick(now, bucketInterval, bucketDelay)
+	n.buckets.running = false
+	n.buckets.done = true
+	n.buckets.next = timing.NextTick(now, bucketInterval, bucketDelay)
 	if failure := new(Trouble); errors.As(err, &failure) && failure.Problem == cluster.NodeWarmupOOM {
 		n.buckets.unloadable = *failure
 	}
@@ -388,7 +396,9 @@ func (m *machine) updateState(n *node, now time.Time) []effect {
 	} else if before.State == cluster.NodeUp {
 		n.LastHeard, n.interrupted = n.heard, n.heard
 	}
-	n.State, n.Problem, n.Reason = node.State, node.Problem, node.Reason
+	n.State = node.State
+	n.Problem = node.Problem
+	n.Reason = node.Reason
 	n.Stopping = node.State == cluster.NodeDown && (n.Stopping || n.failure.Stopping)
 	n.Exited, n.FullBuckets = node.Problem == cluster.NodeRefused && n.failure.Exited, ""
 	if node.Problem == cluster.NodeFull && n.Refuses+n.Machine.Unwritable+n.Unreadable+n.outages.whyFlapping(now) == "" {

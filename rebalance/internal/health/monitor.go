@@ -272,7 +272,8 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			p.log.Debug("buckets_not_seen", "node", m.name, "err", m.err)
 		}
 		if n := p.machine.nodes[m.name]; n != nil {
-			if n.Refuses = p.refusal(m.name); p.Lookups != nil {
+			n.Refuses = p.refusal(m.name)
+			if p.Lookups != nil {
 				n.lookups = p.Lookups(c.Ctx(), m.name)
 			}
 		}

@@ -40,7 +40,10 @@ func total(buckets map[string]Usage) (r Resources) {
 		r.DiskUsed += u.Disk.Used
 		r.DiskWaits = max(r.DiskWaits, u.Disk.PendingRead, u.Disk.PendingWrite)
 		if u.Disk.Free != nil && (!r.DiskFreeKnown || *u.Disk.Free < r.DiskFree) {
-			r.DiskFree, r.DiskSize, r.DiskFreeKnown = *u.Disk.Free, u.Disk.Size, true // buckets usually share the file system
+			// Buckets usually share the file system.
+			r.DiskFree = *u.Disk.Free
+			r.DiskSize = u.Disk.Size
+			r.DiskFreeKnown = true
 		}
 		r.Connections = u.Connections
 	}
@@ -126,7 +129,9 @@ func (d *Disk) Measure(meter *hoststat.Meter) {
 	if d.Free != nil {
 		space.Free = min(space.Free, *d.Free)
 	}
-	d.Free, d.Size, d.Device = &space.Free, space.Size, space.Device
+	d.Free = &space.Free
+	d.Size = space.Size
+	d.Device = space.Device
 }
 
 // Stats is the one method of a connection to a bucket that [ReadUsage] needs.

@@ -208,7 +208,10 @@ func adviceForMissingCopies(
 			ways = append(ways, cluster.Remedy(advice.PartlyFailedOver(node)))
 		}
 	}
-	short, room, lost, returned := false, false, false, false
+	short := false
+	room := false
+	lost := false
+	returned := false
 	for _, doc := range docs {
 		for _, chain := range doc.Map {
 			if chain.Active() == vbmap.Undefined {
@@ -262,7 +265,8 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	for _, r := range returns {
 		p.halfBack = p.halfBack || r.Manual && slices.Contains(active, r.Node)
 		if !r.Manual {
-			if p.awaited = append(p.awaited, r.Node); r.At.IsZero() {
+			p.awaited = append(p.awaited, r.Node)
+			if r.At.IsZero() {
 				p.unhealthy = append(p.unhealthy, r.Node)
 			}
 			node := in.Health.Node(r.Node)

@@ -272,19 +272,27 @@ func loggedReplication(event dcp.Event) []cluster.LoggedEvent {
 		entry = of(e.Link, "dcpReplicatorUp", e.At)
 	case dcp.ReplicationCrashed:
 		entry = of(e.Link, "dcpReplicatorTerminate", e.At)
-		entry.Reason, entry.Cause, entry.Role = "crashed", cluster.Causes(e.Reason), crashedRole(e.Reason)
+		entry.Reason = "crashed"
+		entry.Cause = cluster.Causes(e.Reason)
+		entry.Role = crashedRole(e.Reason)
 	case dcp.ReplicationFenced:
 		entry = of(e.Link, "dcpReplicatorTerminate", e.At)
 		entry.Reason = "fenced"
 	case dcp.ReplicationGaveUp:
 		entry = of(e.Link, "dcpReplicatorTerminate", e.At)
-		entry.Reason, entry.Cause, entry.Role = "given up for a while", cluster.Causes(e.Reason), crashedRole(e.Reason)
+		entry.Reason = "given up for a while"
+		entry.Cause = cluster.Causes(e.Reason)
+		entry.Role = crashedRole(e.Reason)
 	case dcp.StreamEnded:
 		entry = of(e.Link, "dcpStreamEnd", e.At)
-		entry.HasVB, entry.VB, entry.Reason = true, e.VB, e.Reason.String()
+		entry.HasVB = true
+		entry.VB = e.VB
+		entry.Reason = e.Reason.String()
 	case dcp.StreamLost:
 		entry = of(e.Link, "dcpStreamLost", e.At)
-		entry.HasVB, entry.VB, entry.Reason = true, e.VB, e.Owner
+		entry.HasVB = true
+		entry.VB = e.VB
+		entry.Reason = e.Owner
 	case dcp.StreamHeld:
 		entry = of(e.Link, "dcpStreamHeld", e.At)
 		entry.HasVB, entry.VB = true, e.VB

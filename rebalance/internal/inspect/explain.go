@@ -82,7 +82,9 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 func (in *Inspector) ask(ctx context.Context, bucket, node string, vb uint16) (cluster.ExplainedCopy, error) {
 	explainedCopy := cluster.ExplainedCopy{Node: node}
 	output, err := enginecmd.Ask(ctx, in.Engines, explainTimeout, node, bucket, enginecmd.ReadCopy{VB: vb})
-	explainedCopy.State, explainedCopy.Seqno, explainedCopy.Persisted = output.State.String(), output.High, output.Persisted
+	explainedCopy.State = output.State.String()
+	explainedCopy.Seqno = output.High
+	explainedCopy.Persisted = output.Persisted
 	for _, entry := range output.History {
 		explainedCopy.History = append(explainedCopy.History, cluster.HistoryBranch{
 			UUID: fmt.Sprintf("%x", entry.UUID), Seqno: entry.Seqno,

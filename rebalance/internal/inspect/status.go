@@ -32,7 +32,9 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		}
 	}
 	if run := now.Running; run != nil {
-		status.Run, status.Progress, status.Origin = run.ID, &run.Progress, &run.Origin
+		status.Run = run.ID
+		status.Progress = &run.Progress
+		status.Origin = &run.Origin
 	}
 	if now.Retry != nil {
 		retry := *now.Retry
@@ -44,7 +46,9 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		return status, err
 	}
 	status.Members, status.Saved = doc.Members, doc.RecentlySaved(time.Now())
-	status.Nodes, status.UsersBehind, status.Restoring = in.NodeStatuses(), in.UsersBehind(), doc.UnfinishedRestore(time.Now())
+	status.Nodes = in.NodeStatuses()
+	status.UsersBehind = in.UsersBehind()
+	status.Restoring = doc.UnfinishedRestore(time.Now())
 	for _, member := range status.Members {
 		status.Warnings = append(status.Warnings, in.Health.Node(member.Name).Warnings()...)
 		if err := in.Guard.Problem(nodes.Look, "", member.Name); err != nil {
@@ -142,8 +146,10 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		if hold := in.Guard.Problem(nodes.Change, doc.Name, ""); hold != nil {
 			bucket.Hold = hold.Error()
 		}
-		bucket.Losses, bucket.Map.OutOfSync, bucket.Map.NotDurable, bucket.Map.Dead = condition.Losses,
-			condition.OutOfSync, condition.NotDurable, condition.Dead
+		bucket.Losses = condition.Losses
+		bucket.Map.OutOfSync = condition.OutOfSync
+		bucket.Map.NotDurable = condition.NotDurable
+		bucket.Map.Dead = condition.Dead
 		bucket.Map.AwaitingDisk = condition.AwaitingDisk
 		for _, stream := range condition.Lagging {
 			if len(status.Advice) == 0 && !lacksAgent(status.Nodes, stream.Producer) {

@@ -74,7 +74,9 @@ func (in *Inspector) VerifyReplicas(ctx context.Context, bucket string, request 
 // first poll, or clearly won't reach it. It also returns a map with the chains of the compared
 // vbuckets; the other chains are nil.
 func (in *Inspector) awaitCatchUp(ctx context.Context, bucket string, vbs []uint16) ([]verify.Verdict, vbmap.Map, error) {
-	progress, pause, began := verify.NewProgress(catchUpStall), minPollInterval, time.Now()
+	progress := verify.NewProgress(catchUpStall)
+	pause := minPollInterval
+	began := time.Now()
 	for {
 		doc, err := in.Buckets.Get(ctx, bucket)
 		if err != nil {

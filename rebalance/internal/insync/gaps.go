@@ -169,7 +169,8 @@ func (t *Tracker) Observe(in Poll) {
 		return
 	}
 	var unsaved disks
-	if p.before = t.gaps; !t.isSteady(p, t.observed) {
+	p.before = t.gaps
+	if !t.isSteady(p, t.observed) {
 		settled := !t.Unsettled()
 		unsaved = t.judge(p)
 		t.observed = t.keepIf(settled && len(unsaved) == 0, p)

@@ -112,7 +112,8 @@ func (t *Tracker) Decided(
 	now time.Time, vb uint16, before, after vbmap.Chain, answers map[string]workercmd.Copies,
 ) (loss *cluster.PossibleLoss) {
 	active := Key{vb, after.Active()}
-	if t.Compared(active); !t.tracking {
+	t.Compared(active)
+	if !t.tracking {
 		t.Rechained(vb, before, after)
 		return nil
 	}
@@ -260,7 +261,8 @@ func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 		}
 	}
 	t.losses = unexpired(AddLoss(t.losses, loss, vb), loss.Found)
-	if t.tracking, t.dirty = true, true; len(t.losses) > maxLosses {
+	t.tracking, t.dirty = true, true
+	if len(t.losses) > maxLosses {
 		oldest := max(0, slices.IndexFunc(t.losses[:maxLosses], func(l cluster.PossibleLoss) bool { return !l.Emptied }))
 		t.losses = slices.Delete(t.losses, oldest, oldest+1)
 	}
@@ -282,7 +284,9 @@ func (t *Tracker) Recreating(now time.Time, chains, target vbmap.Map) {
 // surviving active may lack changes: the lost nodes may have failed it over without its knowledge.
 func (t *Tracker) Distrust(now time.Time, doc store.BucketDoc) {
 	fresh := New()
-	fresh.losses, fresh.inherited, fresh.traces = t.losses, t.inherited, t.traces
+	fresh.losses = t.losses
+	fresh.inherited = t.inherited
+	fresh.traces = t.traces
 	*t = *fresh
 	for vb, chain := range doc.Map {
 		for _, node := range chain.Replicas() {
@@ -314,7 +318,9 @@ func unexpired(losses []cluster.PossibleLoss, now time.Time) []cluster.PossibleL
 
 // AcknowledgeLosses clears the history, and returns it.
 func (t *Tracker) AcknowledgeLosses() (losses []cluster.PossibleLoss) {
-	losses, t.losses, t.dirty = t.losses, nil, t.dirty || len(t.losses) > 0
+	losses = t.losses
+	t.losses = nil
+	t.dirty = t.dirty || len(losses) > 0
 	return losses
 }
 

@@ -65,7 +65,8 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 	if !t.dirty || !t.tracking && len(t.incarnations) == 0 {
 		return nil, nil
 	}
-	if t.dirty = false; !t.tracking {
+	t.dirty = false
+	if !t.tracking {
 		uuid += untracked
 	}
 	departed := map[Key]Gap{}
@@ -157,8 +158,12 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 	if r.UUID != doc.UUID && r.UUID != doc.UUID+untracked {
 		return t, nil // it belongs to an earlier bucket of this name
 	}
-	t.tracking, t.epoch, t.noted, t.handover, t.gaps, t.losses = r.UUID == doc.UUID,
-		r.VotersEpoch, r.Noted, r.Noted, ungrouped(r.Gaps), r.Losses
+	t.tracking = r.UUID == doc.UUID
+	t.epoch = r.VotersEpoch
+	t.noted = r.Noted
+	t.handover = r.Noted
+	t.gaps = ungrouped(r.Gaps)
+	t.losses = r.Losses
 	for key := range ungrouped(r.Departed) {
 		t.departed[key.VB] = append(t.departed[key.VB], key.Node)
 		slices.Sort(t.departed[key.VB])
@@ -166,8 +171,11 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 	maps.Copy(t.inherited, r.Inherited)
 	t.purges = r.Purged.purges()
 	for name, record := range r.Nodes {
-		t.traces[name], t.savedUntil[name], t.silent[name], t.node(name).
-			goneAtHandover = record.branchSummary, record.Until, record.Silent, record.Silent
+		t.traces[name] = record.branchSummary
+		t.savedUntil[name] = record.Until
+		t.silent[name] = record.Silent
+		t.node(name).
+			goneAtHandover = record.Silent
 		if record.Load == nil {
 			continue
 		}

@@ -62,7 +62,9 @@ func traceOf(answer workercmd.Copies) (s branchSummary) {
 	for _, vbCopy := range answer.Copies {
 		s.Seqnos, s.OnDisk = s.Seqnos+vbCopy.HighSeqno, s.OnDisk+vbCopy.Persisted
 		if vbCopy.State == mcbp.VBucketActive {
-			s.Branches, s.Written, s.Saved = s.Branches+vbCopy.UUID, s.Written+vbCopy.HighSeqno, s.Saved+vbCopy.Persisted
+			s.Branches = s.Branches + vbCopy.UUID
+			s.Written = s.Written + vbCopy.HighSeqno
+			s.Saved = s.Saved + vbCopy.Persisted
 		}
 	}
 	return s
@@ -71,7 +73,9 @@ func traceOf(answer workercmd.Copies) (s branchSummary) {
 // next returns s updated with a later answer from the same incarnation.
 func (s branchSummary) next(answer workercmd.Copies) branchSummary {
 	now := traceOf(answer)
-	now.Started, now.Sample, now.Branched = s.Started, sampleOf(answer), s.Branched+now.Branches-s.Branches
+	now.Started = s.Started
+	now.Sample = sampleOf(answer)
+	now.Branched = s.Branched + now.Branches - s.Branches
 	return now
 }
 
@@ -154,7 +158,8 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 	case noLess && t.HasRefused(name): // it had nothing but its files
 		found = clean
 	case noLess && summary.Branches != 0 && summary.Branches == was.Branches && !t.hasOlderFiles(name, answer):
-		if found = clean; loaded.Written == was.Started && was.Branched == 0 && !t.wasNeverAdmitted(name) {
+		found = clean
+		if loaded.Written == was.Started && was.Branched == 0 && !t.wasNeverAdmitted(name) {
 			found = unchanged
 		}
 	case noLess && answer.Load == "" && t.wasNeverAdmitted(name):
@@ -225,7 +230,9 @@ func (p *poll) successorForgot(c member) bool {
 
 // hasOlderFiles reports whether a node now has less data than it had persisted earlier.
 func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
-	summary, was, n := traceOf(answer), t.traces[name], t.node(name)
+	summary := traceOf(answer)
+	was := t.traces[name]
+	n := t.node(name)
 	answer = asLoaded(answer)
 	if t.wasNeverAdmitted(name) { // the janitor may have demoted its actives since
 		return summary.Seqnos < was.OnDisk

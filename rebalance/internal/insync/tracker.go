@@ -117,12 +117,20 @@ func New() *Tracker {
 // Clone returns a tracker that can be changed without changing the original.
 func (t *Tracker) Clone() *Tracker {
 	c := *t
-	c.gaps, c.departed, c.inherited, c.losses = maps.Clone(t.gaps), maps.Clone(t.departed), maps.Clone(t.inherited), cloneLosses(t.losses)
-	c.incarnations, c.traces, c.savedUntil, c.silent = maps.Clone(t.incarnations),
-		maps.Clone(t.traces), maps.Clone(t.savedUntil), maps.Clone(t.silent)
+	c.gaps = maps.Clone(t.gaps)
+	c.departed = maps.Clone(t.departed)
+	c.inherited = maps.Clone(t.inherited)
+	c.losses = cloneLosses(t.losses)
+	c.incarnations = maps.Clone(t.incarnations)
+	c.traces = maps.Clone(t.traces)
+	c.savedUntil = maps.Clone(t.savedUntil)
+	c.silent = maps.Clone(t.silent)
 	c.unadmitted = maps.Clone(t.unadmitted)
 	c.purges = maps.Clone(t.purges)
-	c.nodes, c.heard, c.goals, c.proofs = maps.Clone(t.nodes), maps.Clone(t.heard), maps.Clone(t.goals), maps.Clone(t.proofs)
+	c.nodes = maps.Clone(t.nodes)
+	c.heard = maps.Clone(t.heard)
+	c.goals = maps.Clone(t.goals)
+	c.proofs = maps.Clone(t.proofs)
 	for name, n := range t.nodes {
 		c.nodes[name] = new(*n)
 	}

@@ -58,14 +58,18 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	if stale || !t.tracking && !p.hasDocuments() {
 		return
 	} else if !t.tracking {
-		t.tracking, t.noted, t.dirty = true, p.At, true
+		t.tracking = true
+		t.noted = p.At
+		t.dirty = true
 	}
 	sameMap := p.Map.Equal(latest)
 	if sameMap && t.isSteady(p, t.watched.uneventful) {
 		return
 	}
 	t.refreshTraces(p)
-	streamless, actives, settled := map[Key]bool{}, make(map[Key]watchedActive, len(p.Map)), !t.Unsettled()
+	streamless := map[Key]bool{}
+	actives := make(map[Key]watchedActive, len(p.Map))
+	settled := !t.Unsettled()
 	for i, chain := range p.Map {
 		active := Key{uint16(i), chain.Active()}
 		if !p.hasAnswered(active.Node) || !chain.Equal(latest[i]) {

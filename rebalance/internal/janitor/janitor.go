@@ -216,7 +216,9 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 
 // logEnd logs the end of a run, as a warning if it could not repair everything.
 func (p *process) logEnd(c *actors.Context, report cluster.JanitorReport) {
-	problem, fixes, level := report.Problem(), report.Fixes(), slog.LevelInfo
+	problem := report.Problem()
+	fixes := report.Fixes()
+	level := slog.LevelInfo
 	switch {
 	case problem != nil:
 		level = slog.LevelWarn

@@ -30,7 +30,9 @@ const (
 func (p *process) reloadRefused(ctx context.Context) {
 	var due map[[2]string]time.Time // the next attempt, by bucket and node
 	for timing.Sleep(ctx, time.Until(timing.NextTick(time.Now(), insync.WatchInterval, 0))) {
-		incarnations, buckets, next := p.RefusedIncarnations(), map[string][]string{}, map[[2]string]time.Time{}
+		incarnations := p.RefusedIncarnations()
+		buckets := map[string][]string{}
+		next := map[[2]string]time.Time{}
 		for _, incarnation := range incarnations {
 			buckets[incarnation.Node] = append(buckets[incarnation.Node], incarnation.Bucket)
 		}

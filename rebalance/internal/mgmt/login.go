@@ -44,7 +44,9 @@ type logins struct {
 }
 
 func (l *logins) init(source Source) {
-	l.source, l.checks, l.good = source, make(chan struct{}, maxChecks), map[[sha256.Size]byte]time.Time{}
+	l.source = source
+	l.checks = make(chan struct{}, maxChecks)
+	l.good = map[[sha256.Size]byte]time.Time{}
 	l.unverified = make(chan struct{}, maxUnverified)
 	_, _ = rand.Read(l.salt[:]) // it never fails
 }

@@ -16,7 +16,9 @@ import (
 // be older, newer, or lost in a restart.
 func ManifestOfCopy(vb uint16, stats func(group string, each func(key, value string)) error) (text []byte, uid uint64, err error) {
 	prefix := fmt.Sprintf("vb_%d:", vb)
-	scopes, collections, scopeOf := map[string]*scope{}, map[string]*collection{}, map[string]string{}
+	scopes := map[string]*scope{}
+	collections := map[string]*collection{}
+	scopeOf := map[string]string{}
 	err = stats(fmt.Sprint("scopes-details ", vb), func(key, value string) {
 		if id, isName := strings.CutSuffix(strings.TrimPrefix(key, prefix+"0x"), ":name:"); isName {
 			scopes[id] = &scope{Collections: []collection{}, Name: value, UID: id}

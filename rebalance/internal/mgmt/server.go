@@ -308,7 +308,9 @@ func (s *Server) stream(w http.ResponseWriter, r *http.Request) {
 	}
 	for {
 		s.mu.Lock()
-		text, fresh, over := f.text, f.fresh, f.ended
+		text := f.text
+		fresh := f.fresh
+		over := f.ended
 		s.mu.Unlock()
 		switch {
 		case over && !began:

@@ -45,7 +45,8 @@ func (m *Machine) beginFiles() []Effect {
 // handleFilesAnswer handles any answer in the step.
 func (m *Machine) handleFilesAnswer(r request, value any, err error) (effects []Effect) {
 	if r.node != m.plan.From {
-		if effects = m.targetAnswered(r, value, err); len(m.waits.open) == 0 {
+		effects = m.targetAnswered(r, value, err)
+		if len(m.waits.open) == 0 {
 			effects = append(effects, m.watchdog(), m.release(m.plan.From))
 		}
 		return effects

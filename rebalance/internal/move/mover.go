@@ -407,12 +407,15 @@ func (m *Mover) Throttle(limits schedule.Limits, bytesPerSecond int64, now time.
 // Carried records the replication traffic of the moves so far, in bytes. Call it before
 // any other method.
 func (m *Mover) Carried(bytes uint64, now time.Time) {
-	if m.now = now; m.began.IsZero() {
+	m.now = now
+	if m.began.IsZero() {
 		m.began = now
 	}
 	m.bytes.recordTraffic(bytes, now)
 	if m.inSet { // its traffic says nothing about the size of the vbuckets that are left
-		m.bytes.afterSet, m.bytes.done, m.sizes = m.bytes.carried, 0, sizeSample{carried: m.bytes.carried}
+		m.bytes.afterSet = m.bytes.carried
+		m.bytes.done = 0
+		m.sizes = sizeSample{carried: m.bytes.carried}
 	}
 }
 

@@ -364,7 +364,8 @@ func (s *Set) settle(c call, name string, reading workercmd.Copies) bool {
 	case reading.Streams[plan.VB] != plan.From:
 		// Usually an event that reports why the stream was lost ends the move first. But an agent
 		// that has restarted sends no such event.
-		if n.streamless[plan.VB] += n.interval; n.streamless[plan.VB] < s.limits.Missing {
+		n.streamless[plan.VB] += n.interval
+		if n.streamless[plan.VB] < s.limits.Missing {
 			return false
 		}
 		s.collect(c.move, c.move.StreamEnded(plan.From, name, errNoStream))

@@ -183,7 +183,8 @@ func (b *backfill) observe(answer workercmd.Backfill, l Limits) (progressed bool
 	case "calculating-item-count":
 		b.unknown = 0
 	case "does_not_exist", "connection_does_not_exist", "stream_does_not_exist":
-		if b.unknown += b.pause; b.unknown >= l.Missing {
+		b.unknown += b.pause
+		if b.unknown >= l.Missing {
 			return false, &Failure{Why: NoBackfill, Node: b.consumer, Detail: answer.Status, After: b.unknown}
 		}
 	default:

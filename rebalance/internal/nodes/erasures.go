@@ -57,7 +57,8 @@ func (c *Creator) sweep(ctx context.Context) error {
 	var records []store.Entry
 	for _, prefix := range bucketRecords {
 		some, err := c.store.List(ctx, prefix)
-		if records = append(records, some...); err != nil {
+		records = append(records, some...)
+		if err != nil {
 			return err
 		}
 	}

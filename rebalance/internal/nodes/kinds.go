@@ -76,7 +76,9 @@ func WithKindOf(running map[string]Running, config cluster.BucketConfig) (cluste
 	}
 	if len(groups) == 1 && groups[0].storage != storageOf(config) {
 		current := running[groups[0].nodes[0]]
-		config.Kind, config.Backend, config.Eviction = current.storage.kind, current.storage.backend, current.Eviction
+		config.Kind = current.storage.kind
+		config.Backend = current.storage.backend
+		config.Eviction = current.Eviction
 		config.BucketSettings = cluster.BucketSettings{}
 	}
 	return config, nil

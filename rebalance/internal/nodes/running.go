@@ -53,8 +53,9 @@ func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, 
 	running.stats = stats
 	running.Path, running.Eviction = stats["ep_dbname"], cluster.Eviction(stats["ep_item_eviction_policy"])
 	running.Quota, _ = strconv.ParseInt(stats["ep_max_size"], 10, 64)
-	kind, backend, fullPolicy := cluster.BucketKind(stats["ep_bucket_type"]),
-		stats["ep_backend"], cluster.Eviction(stats["ep_ephemeral_full_policy"])
+	kind := cluster.BucketKind(stats["ep_bucket_type"])
+	backend := stats["ep_backend"]
+	fullPolicy := cluster.Eviction(stats["ep_ephemeral_full_policy"])
 	switch {
 	case kind == cluster.Ephemeral && fullPolicy != "":
 		// an embedded node without a disk calls every bucket ephemeral, but reports no such policy

@@ -286,7 +286,8 @@ func (w *nodeWatch) whileConnected(ctx context.Context, lost <-chan struct{}) {
 		}
 		if needsQuota || w.creator.quotaDiffers(ctx, w.bucketOn) {
 			err := w.setQuota(ctx)
-			if needsQuota = err != nil; isNew("quota", err) {
+			needsQuota = err != nil
+			if isNew("quota", err) {
 				w.log.Info("quota_not_set", "err", err)
 			}
 		}

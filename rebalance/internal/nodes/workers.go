@@ -281,7 +281,8 @@ func (w *Workers) endOldStreams(ctx context.Context, bucket, node string, epoch 
 		}
 		old := doc.OldStreams[bucket]
 		old.Consumers = lists.Exclude(old.Consumers, node)
-		if doc.OldStreams = maps.Clone(doc.OldStreams); len(old.Consumers) > 0 {
+		doc.OldStreams = maps.Clone(doc.OldStreams)
+		if len(old.Consumers) > 0 {
 			doc.OldStreams[bucket] = old
 		} else {
 			delete(doc.OldStreams, bucket)

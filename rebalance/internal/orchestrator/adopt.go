@@ -208,7 +208,9 @@ func (a *adoption) configure(ctx context.Context) error {
 		return err
 	}
 	config := stored.BucketConfig
-	config.Name, config.VBuckets, config.Replicas = a.bucket, len(a.newest.VBuckets.Map), a.newest.VBuckets.Replicas
+	config.Name = a.bucket
+	config.VBuckets = len(a.newest.VBuckets.Map)
+	config.Replicas = a.newest.VBuckets.Replicas
 	running, err := engineconn.OnNodes(a.holders, "asking for the settings", func(node string) (nodes.Running, error) {
 		current, err := nodes.RunningOn(ctx, a.Guard.SendFor(nodes.Adopt), a.Limits.Query, node, a.bucket)
 		if engineconn.WithoutBucket(err) { // the node only has the map
@@ -228,7 +230,8 @@ func (a *adoption) configure(ctx context.Context) error {
 		current := running[node]
 		quota = max(quota, current.Quota) // a node may have missed an edit, and its documents may not fit the lower quota
 		if directory, ok := strings.CutSuffix(current.Path, "/"+a.bucket); ok {
-			if votes[directory]++; votes[directory] > votes[config.Directory] {
+			votes[directory]++
+			if votes[directory] > votes[config.Directory] {
 				config.Directory = directory
 			}
 		}
@@ -255,7 +258,8 @@ func (a *adoption) save(ctx context.Context, doc store.BucketDoc) error {
 	}
 	doc.Epoch = epoch
 	_, err = a.Buckets.Update(ctx, a.bucket, func(d *store.BucketDoc) error {
-		if doc.Clients = d.Clients; doc.UUID == d.UUID { // the manifest of an earlier bucket would drop this one's collections
+		doc.Clients = d.Clients
+		if doc.UUID == d.UUID { // the manifest of an earlier bucket would drop this one's collections
 			doc.Collections = d.Collections
 		}
 		*d = doc.Clone()

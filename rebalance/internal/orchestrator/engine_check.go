@@ -53,7 +53,9 @@ func (c *Control) checkAddressChanges(ctx context.Context, changes addressChange
 // checkAddressChange returns an error if another node's engine is at the new address. It records
 // its findings in change.
 func (c *Control) checkAddressChange(ctx context.Context, change *addressChange, changes addressChanges) error {
-	from, to, trial := change.from, change.to, change.trial()
+	from := change.from
+	to := change.to
+	trial := change.trial()
 	for _, other := range c.Members.All() {
 		for _, ac := range changes { // compare with the addresses after the edit
 			if ac.from.Name == other.Name {
@@ -83,7 +85,9 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 		return unreachableError(from.Name, err)
 	}
 	found, _ := c.Engines.LastSeen(trial)
-	facts.newID, facts.taken, facts.usedAsMember = found.Engine, found.Taken, found.Listed && !change.gaveID
+	facts.newID = found.Engine
+	facts.taken = found.Taken
+	facts.usedAsMember = found.Listed && !change.gaveID
 	if change.isFollowed { // the engine may have passed for a member that has since moved on
 		facts.usedAsMember = false
 	}

@@ -123,7 +123,9 @@ func (m *orchestratorMachine) start(caller int, run string) (effects []orchestra
 	if m.state != cluster.Idle {
 		return []orchestratorEffect{answerCaller{ID: caller, Err: m.whyBusy()}}, false
 	}
-	m.state, m.run, m.rerun = cluster.Rebalancing, run, ""
+	m.state = cluster.Rebalancing
+	m.run = run
+	m.rerun = ""
 	effects = []orchestratorEffect{startRebalance{}, answerCaller{ID: caller}}
 	for _, late := range m.nextRunFor {
 		effects = append(effects, answerCaller{ID: late, Err: cluster.ErrRebalanceRunning})
@@ -392,7 +394,10 @@ func (m *orchestratorMachine) handleOperationEnded(id int) []orchestratorEffect 
 	if m.operation.ID == 0 || m.operation.ID != id {
 		return nil
 	}
-	m.state, m.run, m.operation, m.begun = cluster.Idle, "", operation{}, false
+	m.state = cluster.Idle
+	m.run = ""
+	m.operation = operation{}
+	m.begun = false
 	if m.waiting.ID != 0 {
 		return m.beginWaiting()
 	}

@@ -443,7 +443,9 @@ func (u *unfinishedRebalance) order(report cluster.Report) rebalancer.Order {
 	}
 	if u.RebuildOnly {
 		order.Kind = rebalancer.RequestedRebuild
-		order.RebuildOnly, order.Rebuild, order.Avoid.Leaving = true, planner.RebuildAll, u.Leaving
+		order.RebuildOnly = true
+		order.Rebuild = planner.RebuildAll
+		order.Avoid.Leaving = u.Leaving
 	}
 	if u.Chosen != nil {
 		order.Kind = rebalancer.KeepCopy

@@ -206,7 +206,10 @@ func (m *retryMachine) drop(why string) []retryEffect {
 
 func (m *retryMachine) forget() {
 	m.timer++
-	m.state, m.run, m.wanted, m.checking = cluster.RetryNotPending, "", retryOperation{}, notChecking
+	m.state = cluster.RetryNotPending
+	m.run = ""
+	m.wanted = retryOperation{}
+	m.checking = notChecking
 }
 
 // pending returns the pending retry, nil if there is none. The orchestrator fills in

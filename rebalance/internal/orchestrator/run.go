@@ -155,13 +155,17 @@ type runningRebalance struct {
 func (r *runningRebalance) crashReport(reason error, stopping bool, now time.Time) cluster.Report {
 	view := r.state.View()
 	report, last := view.Draft, view.Progress
-	report.ID, report.Started, report.Ended = r.id, r.started, now
+	report.ID = r.id
+	report.Started = r.started
+	report.Ended = now
 	report.Who, report.Reason = r.order.Who, r.order.Reason
 	report.Outcome, report.Err = cluster.Failed, &cluster.RebalanceError{Err: reason}
 	if stopping {
 		report.Outcome, report.Err = cluster.Stopped, cluster.ErrStopped
 	}
-	report.MovesPlanned, report.Moves, report.Fraction = last.MovesPlanned, last.MovesDone, last.Fraction
+	report.MovesPlanned = last.MovesPlanned
+	report.Moves = last.MovesDone
+	report.Fraction = last.Fraction
 	report.Items, report.Bytes = last.Items, last.Bytes
 	progress.FinishReport(&report)
 	return report

@@ -51,7 +51,9 @@ func (a Avoid) has(c Copy) bool {
 // weight. A tie goes to the node that is already in the most chains that remain to be filled,
 // because it can't take a slot in those chains.
 func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoid) vbmap.Map {
-	copies, inShort, groups := map[string]int{}, map[string]int{}, map[string]string{}
+	copies := map[string]int{}
+	inShort := map[string]int{}
+	groups := map[string]string{}
 	for _, chain := range doc.Map {
 		for _, node := range chain.Members() {
 			copies[node]++

@@ -73,7 +73,9 @@ func (m *Machine) Listed(buckets int, now time.Time) {
 
 // Pause handles the start or end of a pause. A paused rebalance is not stuck, and has no rate.
 func (m *Machine) Pause(paused bool, now time.Time) {
-	m.paused, m.rate, m.advanced = paused, nil, now
+	m.paused = paused
+	m.rate = nil
+	m.advanced = now
 }
 
 // Stop records that the rebalance is being stopped.
@@ -119,7 +121,9 @@ func (m *Machine) Moved(p move.Progress, now time.Time) {
 		m.worked = now
 	}
 	if p.Aborted > m.aborted {
-		m.aborted, m.worked, m.advanced = p.Aborted, now, now
+		m.aborted = p.Aborted
+		m.worked = now
+		m.advanced = now
 	}
 	m.done, m.nodes = p.Done, p.Nodes
 }
@@ -173,7 +177,9 @@ func (m *Machine) Downloading(vb uint16, now time.Time) {
 func (m *Machine) Copied(vb uint16, e move.Copied) {
 	if p := m.inFlight[vb]; p != nil {
 		c := p.copy(e.Node)
-		c.by, c.fileBytes, c.noFiles = cluster.CopyFiles, e.Bytes, e.Failure
+		c.by = cluster.CopyFiles
+		c.fileBytes = e.Bytes
+		c.noFiles = e.Failure
 		if e.Failure != "" {
 			c.by = cluster.CopyDCP
 		}

@@ -172,7 +172,9 @@ func DescribeNodes(r *cluster.Report, servers, keep []string) {
 	slices.Sort(active)
 	slices.Sort(kept)
 	r.NodesAdded, r.NodesRemoved = nonNil(lists.Exclude(kept, active...)), nonNil(lists.Exclude(active, kept...))
-	r.Nodes.Active, r.Nodes.Keep, r.Nodes.Eject = nonNil(active), nonNil(kept), r.NodesRemoved
+	r.Nodes.Active = nonNil(active)
+	r.Nodes.Keep = nonNil(kept)
+	r.Nodes.Eject = r.NodesRemoved
 	r.Nodes.Failed, r.Nodes.Delta = nonNil(r.Nodes.Failed), nonNil(r.Nodes.Delta)
 	r.Type = RebalanceType(len(r.NodesAdded), len(r.NodesRemoved))
 }

@@ -189,9 +189,12 @@ func configNodesExt(nodes []Node, tls bool, m manager) ([]configNodeExt, error) 
 // also listed as its management port, under the variant (plain or TLS) that clients of this cluster
 // do not use.
 func listNodes(nodes []Node, tls bool, management string) ([]configNodeExt, error) {
-	data, answering, naming := "kv", "mgmt", "mgmtSSL"
+	data := "kv"
+	answering := "mgmt"
+	naming := "mgmtSSL"
 	if tls {
-		data, answering, naming = "kvSSL", naming, answering
+		data = "kvSSL"
+		answering, naming = naming, answering
 	}
 	list := make([]configNodeExt, 0, len(nodes)+1)
 	for _, node := range nodes {

@@ -110,7 +110,10 @@ func (l *List) replace(ctx context.Context, generation int64, ready config) erro
 	if err := json.Unmarshal(ready.config, &list.nodeListJSON); err != nil {
 		return err
 	}
-	list.Epoch, list.Standalone, list.Stored, list.Partial = generation, l.Standalone, ready.stored, ready.partial
+	list.Epoch = generation
+	list.Standalone = l.Standalone
+	list.Stored = ready.stored
+	list.Partial = ready.partial
 	if l.Epoch > list.Epoch || l.Epoch == list.Epoch && cmp.Or(l.Stored, l.Revision) > list.Stored {
 		return nil
 	}

@@ -218,7 +218,9 @@ func (m *machine) read(bucket string) {
 		pub.again = true
 		return
 	}
-	pub.reading, pub.again, pub.deferred = true, false, false
+	pub.reading = true
+	pub.again = false
+	pub.deferred = false
 	pub.thisRead, pub.nextRead = pub.nextRead, nil
 	m.emit(readMap{bucket})
 }
@@ -301,7 +303,9 @@ func (m *machine) handleBucketDeleted(bucket string, pub *publication) {
 	}
 	for _, node := range slices.Sorted(maps.Keys(pub.deliveries)) {
 		l := pub.deliveries[node]
-		l.latest, l.leaving, l.repeat = config{}, true, false
+		l.latest = config{}
+		l.leaving = true
+		l.repeat = false
 		m.noteResult(pub, node, 0, store.ErrNotFound)
 		m.advance(pub, target{bucket, node}, l)
 	}

@@ -49,7 +49,9 @@ func (n StandaloneNode) Bucket(name, uuid string, vbuckets int) ([]byte, error) 
 	if err != nil {
 		return nil, err
 	}
-	out.Epoch, out.Standalone, out.NodesExt = 0, true, n.services()
+	out.Epoch = 0
+	out.Standalone = true
+	out.NodesExt = n.services()
 	out.Nodes[0].Hostname = net.JoinHostPort(thisHost, strconv.Itoa(n.Management))
 	return json.Marshal(out)
 }

@@ -69,7 +69,8 @@ func (m *abortMachine) beginPreparation() (afterRestart bool) {
 func (m *abortMachine) handlePrepared(err error) verdict {
 	switch {
 	case m.restarted != "" && !m.stopping:
-		if m.restarts++; m.restarts == preparations {
+		m.restarts++
+		if m.restarts == preparations {
 			return verdict{abortWork, &cluster.NodeRestartedError{Node: m.restarted}}
 		}
 		return verdict{action: prepareAgain}

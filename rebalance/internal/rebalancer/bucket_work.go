@@ -433,7 +433,9 @@ func (w *bucketWork) checkLost(ctx context.Context, lost *cluster.LostVBuckets) 
 func (w *bucketWork) recordPlan(ctx context.Context, report cluster.Report) {
 	report.Buckets = slices.Clone(report.Buckets)
 	b := &report.Buckets[len(report.Buckets)-1]
-	b.Epoch, b.MovesPlanned, b.Evicts = w.token.Epoch, len(w.plans), w.evicts
+	b.Epoch = w.token.Epoch
+	b.MovesPlanned = len(w.plans)
+	b.Evicts = w.evicts
 	report.MovesPlanned += b.MovesPlanned
 	if err := w.Records.Update(ctx, report); err != nil {
 		w.Log.With("part", "rebalancer", "rebalance_id", report.ID, "bucket", w.name).Info("account_not_saved", "err", err)

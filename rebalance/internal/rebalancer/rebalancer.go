@@ -321,7 +321,9 @@ func (r *rebalancer) handlePrepared(c *actors.Context, m bucketPrepared) error {
 		return r.apply(c, v)
 	}
 	b := r.bucketReport()
-	b.Epoch, b.MovesPlanned, b.Evicts = m.work.token.Epoch, len(m.work.plans), m.work.evicts
+	b.Epoch = m.work.token.Epoch
+	b.MovesPlanned = len(m.work.plans)
+	b.Evicts = m.work.evicts
 	r.report.MovesPlanned += b.MovesPlanned
 	r.saveDraft()
 	r.machine.PlannedMoves(m.work.plans, c.Clock().Now())
@@ -384,7 +386,9 @@ func (r *rebalancer) conclude(c *actors.Context, err error) error {
 	r.endBucket(c, err)
 	last := r.machine.Summary(r.report.Ended)
 	r.state.ShowTotals(last)
-	r.report.Fraction, r.report.Items, r.report.Bytes = last.Fraction, last.Items, last.Bytes
+	r.report.Fraction = last.Fraction
+	r.report.Items = last.Items
+	r.report.Bytes = last.Bytes
 	r.report.Outcome, r.report.Err = r.abort.outcome(err)
 	if aborted := progress.AbortedMoves(&r.report); r.report.Err == nil && aborted != nil {
 		r.report.Outcome, r.report.Err = cluster.Partial, aborted

@@ -77,7 +77,10 @@ func (s *RunState) ShowState(state cluster.State) {
 func (s *RunState) End(report *cluster.Report) {
 	s.change(func(v *RunView) {
 		v.Report = report
-		v.Progress.State, v.Progress.Stage, v.Progress.InFlight, v.Progress.Stuck = cluster.Idle, "", nil, nil
+		v.Progress.State = cluster.Idle
+		v.Progress.Stage = ""
+		v.Progress.InFlight = nil
+		v.Progress.Stuck = nil
 		v.Progress.Remaining, v.Progress.RemainingKnown = 0, true
 		if report.Outcome == cluster.Complete {
 			v.Progress.Fraction = 1

@@ -72,7 +72,9 @@ func NewTracker(parts *Parts, id string, state *RunState) *Tracker {
 // Begin records the start of the rebalance.
 func (t *Tracker) Begin(c *actors.Context) {
 	now := c.Clock().Now()
-	t.report.Started, t.asked, t.carriedBefore = now, now, t.Router.Carried()
+	t.report.Started = now
+	t.asked = now
+	t.carriedBefore = t.Router.Carried()
 	t.machine = progress.New(t.Limits.Stuck, now)
 	c.SendAfter(tickInterval, progressTick{})
 }

@@ -90,7 +90,9 @@ func (ag *Agents) Start(ctx context.Context, bucket, node string) error {
 	}
 	p.mu.Lock()
 	b := p.bucketOf(bucket)
-	b.wanted, b.startRequested, b.err = true, true, nil
+	b.wanted = true
+	b.startRequested = true
+	b.err = nil
 	p.mu.Unlock()
 	_, err := supervisor.StartChild(ctx, ag.System.Whereis(supervisorName), supervisor.Worker(processName(bucket, node),
 		func() actors.Process { return &workerProxy{peer: p, bucket: bucket} },

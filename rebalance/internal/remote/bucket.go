@@ -227,7 +227,8 @@ func (p *workerProxy) HandleInfo(c *actors.Context, msg any) error {
 		p.queue.Ended(m.id)
 		p.send(c)
 	case startDue:
-		if p.again = p.starting; p.starting {
+		p.again = p.starting
+		if p.starting {
 			return nil
 		}
 		p.starting = true
@@ -238,7 +239,8 @@ func (p *workerProxy) HandleInfo(c *actors.Context, msg any) error {
 			return started{}
 		})
 	case started:
-		if p.starting = false; p.again {
+		p.starting = false
+		if p.again {
 			c.Continue(startDue{})
 		}
 	default:

@@ -103,7 +103,9 @@ func (ag *Agents) Trees(ctx context.Context) []supervisor.Node {
 		if err == nil {
 			tree = wire.DecodeTree(branches, p.Errors)
 		} else {
-			tree.Type, tree.State, tree.Err = supervisor.TypeSupervisor, "unknown", err
+			tree.Type = supervisor.TypeSupervisor
+			tree.State = "unknown"
+			tree.Err = err
 		}
 		tree.ID = "agent of " + p.node
 		return tree

@@ -110,7 +110,9 @@ func (p *peer) hello(ctx context.Context) (*session, error) {
 	p.updates.resendAll()
 	p.mu.Lock()
 	p.session = s
-	p.info.Instance, p.info.Release, p.info.User = s.Instance, s.Release, s.User
+	p.info.Instance = s.Instance
+	p.info.Release = s.Release
+	p.info.User = s.User
 	p.mu.Unlock()
 	p.setState(Connected, nil)
 	p.startAll()
@@ -258,7 +260,9 @@ func (p *peer) setState(state PeerState, err error) {
 func (p *peer) detach() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.info.State, p.info.Err, p.session = Refused, ErrNoAgent, nil
+	p.info.State = Refused
+	p.info.Err = ErrNoAgent
+	p.session = nil
 	p.broadcast()
 }
 

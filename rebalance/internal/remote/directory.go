@@ -39,7 +39,8 @@ func (d *directory) Init(c *actors.Context) error {
 func (d *directory) HandleInfo(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case peersChanged:
-		if d.again = d.working; d.working {
+		d.again = d.working
+		if d.working {
 			return nil
 		}
 		d.working = true

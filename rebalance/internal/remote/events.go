@@ -47,7 +47,9 @@ func (es *eventStream) begin(w *wire.Welcome) {
 	if es.instance == w.Instance {
 		return
 	}
-	es.instance, es.last, es.up = w.Instance, w.Event, map[dcp.Replication]uint64{}
+	es.instance = w.Instance
+	es.last = w.Event
+	es.up = map[dcp.Replication]uint64{}
 	for _, held := range es.waiting {
 		close(held.ready)
 	}
@@ -143,7 +145,9 @@ func (es *eventStream) read(ctx context.Context, s *session) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	orders, name, out := newExchange(ctx, first), wire.EventsRequest, io.Reader(bytes.NewReader(first))
+	orders := newExchange(ctx, first)
+	name := wire.EventsRequest
+	out := io.Reader(bytes.NewReader(first))
 	if slices.Contains(s.Features, wire.ExchangeRequest) {
 		name, out = wire.ExchangeRequest, orders
 	}

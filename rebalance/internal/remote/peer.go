@@ -345,7 +345,11 @@ func (p *peer) post(ctx context.Context, s *session, r *request) (wire.Answer, e
 
 // withSender adds the sender's identity and session to a request.
 func (p *peer) withSender(s *session, r wire.Request) wire.Request {
-	r.Cluster, r.Term, r.Manager, r.Session, r.Instance = s.cluster, p.Term(), p.Manager, s.Session, s.Instance
+	r.Cluster = s.cluster
+	r.Term = p.Term()
+	r.Manager = p.Manager
+	r.Session = s.Session
+	r.Instance = s.Instance
 	return r
 }
 

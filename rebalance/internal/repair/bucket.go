@@ -47,7 +47,8 @@ var errNotSettled = errors.New("the vbuckets are still changing after several ro
 // Bucket repairs a bucket. It does nothing if the bucket is gone or still being created.
 func (r *Repairer) Bucket(ctx context.Context, bucket string, o Options) Result {
 	run := r.begin(bucket)
-	if run.options = o; !run.open(ctx) || o.OnlyIfNeeded && run.needsNoRepair(ctx) {
+	run.options = o
+	if !run.open(ctx) || o.OnlyIfNeeded && run.needsNoRepair(ctx) {
 		return run.result
 	}
 	if o.AwaitTurn != nil {

@@ -341,7 +341,8 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 				act(node, mcbp.VBucketActive, topology)
 			}
 		case node == v.superseded && chain.Contains(node):
-			if decision.Again = true; confirmed {
+			decision.Again = true
+			if confirmed {
 				act(node, mcbp.VBucketMissing, nil)
 			}
 		case chain.Contains(node) && slices.Contains(stale, node) && v.copies[active].Serves:

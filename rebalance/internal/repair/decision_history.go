@@ -92,7 +92,10 @@ func (c Copy) acknowledgedPart() Copy {
 	unread := c.State == mcbp.VBucketDead && c.Visible > 0 && c.Visible <= began
 	if began < c.completeSeqno() && unread {
 		c.FailoverLog = c.FailoverLog[1:]
-		c.UUID, c.HighSeqno, c.Unfinished, c.HighPrepared = c.FailoverLog[0].UUID, began, false, min(c.HighPrepared, began)
+		c.UUID = c.FailoverLog[0].UUID
+		c.HighSeqno = began
+		c.Unfinished = false
+		c.HighPrepared = min(c.HighPrepared, began)
 	}
 	return c
 }

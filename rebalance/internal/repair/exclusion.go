@@ -24,7 +24,8 @@ func (p *phases) exclude(ctx context.Context) {
 			if topology, node, ok := t.NextTopology(p.asked, d.VB, d.Chain, p.answers); ok {
 				active, state := d.Chain.Active(), workercmd.CopyState{VB: d.VB, State: mcbp.VBucketActive, Topology: [][]string{topology}}
 				t.Reinstate(d.VB, state.Topology)
-				if states[active] = append(states[active], state); node != "" {
+				states[active] = append(states[active], state)
+				if node != "" {
 					excluded[active] = append(excluded[active], insync.Key{VB: d.VB, Node: node})
 				}
 			}

@@ -273,7 +273,9 @@ func (f *failover) decide(p *poll, vb uint16) FailoverDecision {
 	c := FailoverCase{Case: p.caseOf(vb), AllowUnsafe: f.risk == RiskAll, RiskDurable: f.risk == RiskDurable, Fed: map[string]string{}}
 	c.Emptied = f.risk == RiskEmptied
 	survivors := lists.Exclude(c.Chain, f.nodes...)
-	c.FailedOver, c.Lacks, c.Endangered = f.nodes, p.known.Lacks(vb, c.Chain, survivors), p.known.Endangered(vb, c.Chain, survivors)
+	c.FailedOver = f.nodes
+	c.Lacks = p.known.Lacks(vb, c.Chain, survivors)
+	c.Endangered = p.known.Endangered(vb, c.Chain, survivors)
 	for node, answer := range p.answers {
 		if producer := answer.Streams[vb]; slices.Contains(f.nodes, producer) {
 			c.Fed[node] = producer

@@ -34,7 +34,8 @@ func (p *poll) decideEach(ctx context.Context, decide func(vb uint16) *Hold) {
 			}
 			return len(unread) == 0
 		})
-		if p.addHistories(ctx, needed); len(p.silent) > silent { // earlier decisions may rely on that node's answer
+		p.addHistories(ctx, needed)
+		if len(p.silent) > silent { // earlier decisions may rely on that node's answer
 			undecided = all
 		}
 	}
@@ -59,7 +60,8 @@ func (p *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
 	for node, vbs := range needed {
 		for i, vb := range vbs {
 			key := insync.Key{VB: vb, Node: node}
-			if p.histories[key] = []kv.FailoverEntry{}; silent[node] == nil && read[node][i].Entries != nil {
+			p.histories[key] = []kv.FailoverEntry{}
+			if silent[node] == nil && read[node][i].Entries != nil {
 				p.addHistory(key, read[node][i])
 			}
 		}
@@ -79,7 +81,9 @@ func (p *poll) addHistory(key insync.Key, history workercmd.History) {
 		return
 	}
 	if vbCopy.State == mcbp.VBucketActive && history.High > vbCopy.HighSeqno {
-		vbCopy.HighSeqno, vbCopy.Complete, vbCopy.HighPrepared = history.High, history.High, max(vbCopy.HighPrepared, history.HighPrepared)
+		vbCopy.HighSeqno = history.High
+		vbCopy.Complete = history.High
+		vbCopy.HighPrepared = max(vbCopy.HighPrepared, history.HighPrepared)
 		if !slices.Contains(p.cloned, key.Node) {
 			own.Copies = maps.Clone(own.Copies)
 			p.answers[key.Node], p.cloned = own, append(p.cloned, key.Node)

@@ -78,7 +78,8 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 			case !r.Workers.Heard(node):
 				t.LastHeard(node, r.Workers.LastHeard(node))
 			default:
-				if in.Heard = append(in.Heard, node); r.checking {
+				in.Heard = append(in.Heard, node)
+				if r.checking {
 					t.LastHeard(node, r.Workers.LastHeard(node))
 					t.MayServe(node, asked)
 				}
@@ -137,7 +138,9 @@ func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration
 		asked := r.now()
 		answers = r.queryWithin(ctx, timeout, nodes)
 		_ = r.recheck(ctx, answers) // the next run reports nodes that don't answer
-		nodes, changed, err = slices.Sorted(maps.Keys(answers)), false, r.observe(ctx, asked, answers)
+		nodes = slices.Sorted(maps.Keys(answers))
+		changed = false
+		err = r.observe(ctx, asked, answers)
 	}
 	if err != nil && ctx.Err() == nil { // the change itself has succeeded
 		r.log("janitor").Warn("copies_not_watched", "err", err)

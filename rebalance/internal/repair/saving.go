@@ -24,7 +24,8 @@ func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.T
 	if c.Visible > 0 {
 		tail.To = min(tail.To, c.Visible)
 	}
-	if tail.Open = c.Unfinished || tail.To < c.HighSeqno; tail.To <= tail.From {
+	tail.Open = c.Unfinished || tail.To < c.HighSeqno
+	if tail.To <= tail.From {
 		return tails
 	}
 	return append(tails, tail)
@@ -97,7 +98,8 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string) e
 	p.decideEach(ctx, func(vb uint16) *Hold {
 		copies, active := p.caseOf(vb).Copies, run.doc.Map[vb].Active()
 		verdict := contains(copies[active], copies[node])
-		if differs[vb] = verdict != yes; verdict != unread {
+		differs[vb] = verdict != yes
+		if verdict != unread {
 			return nil
 		}
 		return &Hold{Why: HistoryNeeded, Nodes: []string{active, node}}

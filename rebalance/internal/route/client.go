@@ -109,7 +109,9 @@ func CheckKey(length int) error {
 // until [Client.Close]. If features are given, they replace the ones that package kv negotiates by
 // default.
 func New(o Options, features ...mcbp.Feature) *Client {
-	o.Seeds, o.Mechanisms, o.Timeout = slices.Clone(o.Seeds), slices.Clone(o.Mechanisms), cmp.Or(o.Timeout, defaultTimeout)
+	o.Seeds = slices.Clone(o.Seeds)
+	o.Mechanisms = slices.Clone(o.Mechanisms)
+	o.Timeout = cmp.Or(o.Timeout, defaultTimeout)
 	o.Dial = resolve.New(o.Dial, nil).Dial
 	return &Client{
 		opts: &o, features: features, errTimeout: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),

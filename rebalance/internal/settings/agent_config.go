@@ -29,7 +29,9 @@ func OwnEndpoint(c *cluster.AgentConfig) kv.Endpoint {
 		// Never use PLAIN: while the engine is down, any user of the machine can listen on its
 		// port. Once SCRAM has proved that the listener is the engine, a download request may carry
 		// the password, provided that the engine can encrypt the download.
-		own.TLS, own.TLSSource, own.AllowPlainAuth = nil, nil, c.AllowPlainAuth || c.EngineTLS.CA != ""
+		own.TLS = nil
+		own.TLSSource = nil
+		own.AllowPlainAuth = c.AllowPlainAuth || c.EngineTLS.CA != ""
 		own.Mechanisms = slices.DeleteFunc(kv.DefaultMechanisms(), func(m kv.Mechanism) bool { return m == kv.Plain })
 	}
 	return own

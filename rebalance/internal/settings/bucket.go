@@ -102,7 +102,9 @@ func WrongBucketKeys(kind cluster.BucketKind, carrier any) (all []WrongKey) {
 // directory. Other unset settings stay empty, because they may still be learned from the engines.
 func CheckBucket(b cluster.BucketConfig) (cluster.BucketConfig, error) {
 	usual := WithDefaults(b)
-	b.VBuckets, b.QuotaBytes, b.Directory = usual.VBuckets, usual.QuotaBytes, usual.Directory
+	b.VBuckets = usual.VBuckets
+	b.QuotaBytes = usual.QuotaBytes
+	b.Directory = usual.Directory
 	if b.Name == "" {
 		return b, invalidSetting("the bucket needs a name")
 	}

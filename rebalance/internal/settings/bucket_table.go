@@ -93,7 +93,10 @@ func Table(kind cluster.BucketKind) []Setting {
 	rows := make([]Setting, len(table))
 	for i, s := range table {
 		if other := s.ephemeral; other != nil && fold(string(kind)) == string(cluster.Ephemeral) {
-			s.initial, s.values, s.key, s.implied = other.initial, other.values, other.key, other.implied
+			s.initial = other.initial
+			s.values = other.values
+			s.key = other.key
+			s.implied = other.implied
 		}
 		rows[i] = s
 	}

@@ -96,7 +96,9 @@ func Endpoint(c *cluster.Config, node cluster.Node) kv.Endpoint {
 
 // Check checks a configuration and fills in its defaults.
 func Check(c cluster.Config) (cluster.Config, error) {
-	c.Nodes, c.Mechanisms, c.DiskSpace = slices.Clone(c.Nodes), slices.Clone(c.Mechanisms), maps.Clone(c.DiskSpace)
+	c.Nodes = slices.Clone(c.Nodes)
+	c.Mechanisms = slices.Clone(c.Mechanisms)
+	c.DiskSpace = maps.Clone(c.DiskSpace)
 	seen := map[string]bool{}
 	for _, node := range c.Nodes {
 		if err := CheckNode(node); err != nil {

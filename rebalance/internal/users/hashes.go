@@ -55,8 +55,13 @@ func Seeded(seed string) (h Hashes) {
 		return mac.Sum(nil)[:size]
 	}
 	h.Plain.Salt = salt("plain", 16)
-	h.SHA512.Salt, h.SHA256.Salt, h.SHA1.Salt = salt("sha512", sha512.Size), salt("sha256", sha256.Size), salt("sha1", sha1.Size)
-	h.Plain.Iterations, h.SHA512.Iterations, h.SHA256.Iterations, h.SHA1.Iterations = iterations, iterations, iterations, iterations
+	h.SHA512.Salt = salt("sha512", sha512.Size)
+	h.SHA256.Salt = salt("sha256", sha256.Size)
+	h.SHA1.Salt = salt("sha1", sha1.Size)
+	h.Plain.Iterations = iterations
+	h.SHA512.Iterations = iterations
+	h.SHA256.Iterations = iterations
+	h.SHA1.Iterations = iterations
 	return h
 }
 

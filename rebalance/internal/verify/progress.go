@@ -116,7 +116,9 @@ func (r *replica) judge(l Poll, now time.Time, stallTimeout time.Duration) (fina
 	v := &r.verdict
 	for _, node := range []string{v.Active, v.Node} {
 		if err := l.Failed[node]; err != nil {
-			v.Why, v.Silent, v.Err = NoAnswer, node, err
+			v.Why = NoAnswer
+			v.Silent = node
+			v.Err = err
 			return true
 		}
 	}

@@ -166,7 +166,8 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 		w.announce(ctx, straysKey, profile, nil)
 		return nil, nil
 	case err != nil:
-		if w.failures++; w.failures == 1 {
+		w.failures++
+		if w.failures == 1 {
 			w.since = time.Now()
 		}
 		if isPermanent(err) && !w.loggedIn || w.noWait && w.failures == maxFailures {
@@ -273,7 +274,8 @@ func (w *waiter) campaign(ctx context.Context, key string) (leader string, err e
 	err = w.timeouts.run(ctx, func(ctx context.Context) error {
 		put := change{pair: pair{key, w.candidate.leader}, lease: w.candidate.id}
 		held, found, err := w.calls.Write(ctx, []pair{{key: key}}, []change{put})
-		if leader = w.candidate.leader; err == nil && !held {
+		leader = w.candidate.leader
+		if err == nil && !held {
 			leader = found[0]
 		}
 		return err

@@ -152,7 +152,8 @@ func (c *client) Agree(ctx context.Context) error {
 			continue
 		}
 		last, answered = v.cluster, append(answered, fmt.Sprintf("%s belongs to %x", v.endpoint, v.cluster))
-		if votes[last]++; 2*votes[last] > len(c.members) {
+		votes[last]++
+		if 2*votes[last] > len(c.members) {
 			c.cluster.Store(last)
 			return nil
 		}

@@ -72,7 +72,9 @@ func (s salvagedDisk) Load() (entries []store.Entry, revision uint64, err error)
 		if value != "" {
 			entry, wrong := decode(value)
 			entry.Key = key
-			entries, revision, err = append(entries, entry), max(revision, entry.Revision), errors.Join(err, wrong)
+			entries = append(entries, entry)
+			revision = max(revision, entry.Revision)
+			err = errors.Join(err, wrong)
 		}
 	}
 	if err == nil && len(entries) == 0 {

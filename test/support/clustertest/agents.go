@@ -27,7 +27,9 @@ func (a Agents) OnMembers(t *testing.T) Option {
 func (a Agents) Start(t *testing.T, node rebalance.Node, options ...func(*rebalance.AgentConfig)) string {
 	t.Helper()
 	agent := testbed.For(t).StartAgent(node, node.Name, func(c *rebalance.AgentConfig) {
-		c.Credentials, c.Log, c.Dial = Admin, Log().With("agent", node.Name), Dialer(t, "agent-"+node.Name)
+		c.Credentials = Admin
+		c.Log = Log().With("agent", node.Name)
+		c.Dial = Dialer(t, "agent-"+node.Name)
 		if Network(t) == nil {
 			c.Listen, c.Listener = "127.0.0.1:0", nil
 		}

@@ -58,7 +58,11 @@ func NewOnDisk(t *testing.T, nodes int, bucket rebalance.BucketConfig) *World {
 // LikeRealEngines is for [NewWith]. After a restart, such nodes have no bucket until it is created
 // again, and admit no clients by themselves.
 func LikeRealEngines(t *testing.T) func(*kvnode.Options) {
-	return func(o *kvnode.Options) { o.Dir, o.DiskNoSync, o.BucketsOnDemand = t.TempDir(), true, true }
+	return func(o *kvnode.Options) {
+		o.Dir = t.TempDir()
+		o.DiskNoSync = true
+		o.BucketsOnDemand = true
+	}
 }
 
 // NewWith is like [New], but lets tune change the options of each node.
@@ -79,7 +83,9 @@ func NewWith(t *testing.T, nodes, members int, bucket rebalance.BucketConfig, tu
 	for _, node := range config.Nodes {
 		w.Nodes[node.Name] = w.kit.Engine(node.Name)
 	}
-	config.Nodes, config.JanitorInterval, config.Dial = config.Nodes[:members], time.Hour, Dialer(t, rebalancetest.Manager)
+	config.Nodes = config.Nodes[:members]
+	config.JanitorInterval = time.Hour
+	config.Dial = Dialer(t, rebalancetest.Manager)
 	config.Store, config.DivergedFolder = nil, "" // the library's defaults need tests too
 	for _, option := range options {
 		option(&config)
@@ -93,7 +99,9 @@ func NewWith(t *testing.T, nodes, members int, bucket rebalance.BucketConfig, tu
 func startKit(t *testing.T, nodes int, tune func(*kvnode.Options)) *rebalancetest.Kit {
 	t.Helper()
 	return rebalancetest.Start(t, rebalancetest.Options{Nodes: nodes, Log: Log(), ConfigureEngine: func(o *kvnode.Options) {
-		o.Dir, o.DiskNoSync, o.BucketsOnDemand = "", false, false
+		o.Dir = ""
+		o.DiskNoSync = false
+		o.BucketsOnDemand = false
 		if Network(t) == nil {
 			o.Listener, o.Dial = nil, nil
 		}
@@ -105,7 +113,11 @@ func startKit(t *testing.T, nodes int, tune func(*kvnode.Options)) *rebalancetes
 // any name.
 func StartEngine(t *testing.T) (named func(name string) rebalance.Node) {
 	t.Helper()
-	node := startKit(t, 1, func(o *kvnode.Options) { o.Name, o.User, o.Password = "engine", "", "" }).Engine("n0")
+	node := startKit(t, 1, func(o *kvnode.Options) {
+		o.Name = "engine"
+		o.User = ""
+		o.Password = ""
+	}).Engine("n0")
 	return func(name string) rebalance.Node { return rebalance.Node{Name: name, Addr: node.Addr()} }
 }
 

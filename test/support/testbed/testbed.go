@@ -100,7 +100,9 @@ func newBed(t testing.TB, network *memnet.Network) *Bed {
 
 func (b *Bed) close() {
 	b.mu.Lock()
-	agents, engines, sockets := b.agents, b.engines, b.sockets
+	agents := b.agents
+	engines := b.engines
+	sockets := b.sockets
 	b.mu.Unlock()
 	var err error
 	for _, agent := range agents {

@@ -80,7 +80,9 @@ func (d *Dir) Close() error { return d.lock.Close() }
 func openFile(path string, noSync, readOnly bool) (db *bbolt.DB, err error) {
 	var file *os.File
 	opts := *bbolt.DefaultOptions
-	opts.Timeout, opts.NoSync, opts.ReadOnly = lockTimeout, noSync, readOnly
+	opts.Timeout = lockTimeout
+	opts.NoSync = noSync
+	opts.ReadOnly = readOnly
 	opts.FreelistType, opts.NoFreelistSync = bbolt.FreelistMapType, true
 	opts.OpenFile = func(name string, flag int, mode os.FileMode) (*os.File, error) {
 		f, err := os.OpenFile(name, flag, mode)

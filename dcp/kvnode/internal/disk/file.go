@@ -409,7 +409,8 @@ func (vp *vbucketPlaces) find(p place) *bbolt.Bucket {
 }
 
 func (vp *vbucketPlaces) keep(p place, b *bbolt.Bucket) {
-	if vp.opened[p] = b; b != nil {
+	vp.opened[p] = b
+	if b != nil {
 		b.FillPercent = pageFill
 	}
 }

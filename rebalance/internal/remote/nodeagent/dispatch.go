@@ -189,7 +189,9 @@ func (s *server) beginNext(r *wire.Request) {
 		return
 	}
 	next := *r
-	next.ID, next.Args, next.Next = wire.NextID(r.ID), r.Next.Args, nil
+	next.ID = wire.NextID(r.ID)
+	next.Args = r.Next.Args
+	next.Next = nil
 	if w, err := s.find(r.Next.Name, &next); err == nil {
 		_, _ = s.order(r.Next.Name, &next, w, s.Clock.Now())
 	}
@@ -376,7 +378,8 @@ func (s *server) stream(ctx context.Context, w http.ResponseWriter, r *wire.Requ
 			_ = control.SetWriteDeadline(time.Time{})
 			keepalive.Reset(keepaliveInterval)
 		}
-		if silent = false; len(lines) == eventsAtOnce { // there may be more
+		silent = false
+		if len(lines) == eventsAtOnce { // there may be more
 			continue
 		}
 		select {

@@ -54,7 +54,8 @@ func (l *eventLog) add(e wire.Event) {
 		l.lines[0] = nil
 		l.lines = l.lines[1:]
 	}
-	if l.unflushed++; e.Copy == nil || l.unflushed == eventsAtOnce {
+	l.unflushed++
+	if e.Copy == nil || l.unflushed == eventsAtOnce {
 		l.wake()
 	}
 }

@@ -105,7 +105,8 @@ func (o *outbox) add(ctx context.Context, answer []byte, urgent bool) {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.open--; o.open == 0 || urgent {
+	o.open--
+	if o.open == 0 || urgent {
 		o.signal()
 	} else if o.timer == nil {
 		o.timer = time.AfterFunc(linger, o.signal)

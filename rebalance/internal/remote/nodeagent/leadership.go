@@ -103,7 +103,9 @@ func (l *leadership) admit(r *wire.Request, changes bool, now time.Time) error {
 
 // begin opens a session, and ends the previous one.
 func (l *leadership) begin(next leader, session string, arrived time.Time, lease time.Duration) {
-	l.leader, l.session, l.until = next, session, time.Time{}
+	l.leader = next
+	l.session = session
+	l.until = time.Time{}
 	l.heartbeat(arrived, lease)
 }
 
@@ -116,7 +118,11 @@ func (l *leadership) heartbeat(arrived time.Time, lease time.Duration) {
 }
 
 // leave removes the agent from its cluster.
-func (l *leadership) leave(now time.Time) { l.leader, l.session, l.lastSessionEnd = leader{}, "", now }
+func (l *leadership) leave(now time.Time) {
+	l.leader = leader{}
+	l.session = ""
+	l.lastSessionEnd = now
+}
 
 // expire ends the session if its lease has run out, and reports whether it did.
 func (l *leadership) expire(now time.Time) bool {

@@ -90,7 +90,9 @@ func EncodeEvent(event any, errs *errdata.Codecs) (line Event, ok bool) {
 		line.Incarnation = e.Incarnation
 	case dcp.ReplicationCrashed:
 		line = replicationEvent(replicationCrashed, e.Link, e.At)
-		line.Incarnation, line.Reason, line.VBs = e.Incarnation, errs.Encode(e.Reason), e.VBs
+		line.Incarnation = e.Incarnation
+		line.Reason = errs.Encode(e.Reason)
+		line.VBs = e.VBs
 		if crash := (*dcp.CrashError)(nil); errors.As(e.Reason, &crash) {
 			line.Flight = crash.Flight[max(0, len(crash.Flight)-maxFlight):]
 		}
@@ -105,7 +107,9 @@ func EncodeEvent(event any, errs *errdata.Codecs) (line Event, ok bool) {
 		line.VB, line.End = e.VB, e.Reason
 	case dcp.StreamLost:
 		line = replicationEvent(streamLost, e.Link, e.At)
-		line.VB, line.Owner, line.Epoch = e.VB, e.Owner, e.Epoch
+		line.VB = e.VB
+		line.Owner = e.Owner
+		line.Epoch = e.Epoch
 	case dcp.StreamHeld:
 		line = replicationEvent(streamHeld, e.Link, e.At)
 		line.VB, line.Seqno = e.VB, e.Seqno

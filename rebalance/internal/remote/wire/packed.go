@@ -70,12 +70,16 @@ func Pack(answer any) any {
 		return answer
 	}
 	p := packedCopies{Copies: all, Columns: map[string][]byte{}}
-	p.Copies.Copies, p.Streams, p.Wanted = nil, nil, nil
+	p.Copies.Copies = nil
+	p.Streams = nil
+	p.Wanted = nil
 	vbs := slices.Concat(slices.Collect(maps.Keys(all.Copies)),
 		slices.Collect(maps.Keys(all.Streams)), slices.Collect(maps.Keys(all.Wanted)))
 	slices.Sort(vbs) // so that the same answer has the same digest
 	vbs = slices.Compact(vbs)
-	rows, nodes, topologies := make([]row, len(vbs)), map[string]uint64{}, map[string]uint64{}
+	rows := make([]row, len(vbs))
+	nodes := map[string]uint64{}
+	topologies := map[string]uint64{}
 	for i, vb := range vbs {
 		r := &rows[i]
 		r.vb = vb
@@ -166,7 +170,9 @@ func (p packedCopies) unpack() (workercmd.Copies, error) {
 	if err != nil {
 		return all, err
 	}
-	all.Copies, all.Streams, all.Wanted = make(map[uint16]workercmd.Copy, len(rows)), map[uint16]string{}, map[uint16]string{}
+	all.Copies = make(map[uint16]workercmd.Copy, len(rows))
+	all.Streams = map[uint16]string{}
+	all.Wanted = map[uint16]string{}
 	for _, r := range rows {
 		if r.topology > uint64(len(p.Topologies)) || max(r.stream, r.wanted) > uint64(len(p.Nodes)) {
 			return workercmd.Copies{}, errColumns

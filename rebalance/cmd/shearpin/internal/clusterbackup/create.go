@@ -59,7 +59,8 @@ func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (
 		}
 		if errors.Is(failed, errDeleted) {
 			j.Warn(fmt.Sprintf("%q is skipped, because it was deleted during the backup", name))
-			if s.Buckets = slices.DeleteFunc(s.Buckets, func(b bucket) bool { return b.Name == name }); unsaved == nil {
+			s.Buckets = slices.DeleteFunc(s.Buckets, func(b bucket) bool { return b.Name == name })
+			if unsaved == nil {
 				err = errors.Join(err, j.save(s, storeBackup, config))
 			}
 			continue
@@ -182,7 +183,8 @@ func (j *Job) fetchSettings(ctx context.Context) (s *settings, storeBackup []byt
 	}
 	s = settingsIn(status)
 	auto, err := j.Manager.AutoFailover(ctx)
-	if s.AutoFailover = auto.AutoFailoverSettings; err == nil {
+	s.AutoFailover = auto.AutoFailoverSettings
+	if err == nil {
 		s.Throttle, err = j.Manager.Throttle(ctx)
 	}
 	var text bytes.Buffer

@@ -70,7 +70,8 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 	if err := j.checkRoom(ctx, buckets, status.Status, dryRun); err != nil {
 		return done, err
 	}
-	if done.DryRun = dryRun; !dryRun {
+	done.DryRun = dryRun
+	if !dryRun {
 		if err := j.markUnfinished(ctx, mark); err != nil {
 			return done, err
 		}
@@ -78,7 +79,8 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 	var left []string
 	for _, b := range buckets {
 		one, failed := j.restoreBucket(ctx, b, dryRun)
-		if err = errors.Join(err, done.add(b.Name, one, one.Backup != 0, failed)); ctx.Err() != nil {
+		err = errors.Join(err, done.add(b.Name, one, one.Backup != 0, failed))
+		if ctx.Err() != nil {
 			return done, err
 		} else if failed != nil {
 			left = append(left, b.Name)
@@ -89,7 +91,8 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 		if !dryRun {
 			loginsWork, failed = j.restoreSettings(ctx, s)
 		}
-		if err = errors.Join(err, failed); failed == nil {
+		err = errors.Join(err, failed)
+		if failed == nil {
 			done.Settings, done.Config = s.Saved, filepath.Join(j.Folder, clustersDir, s.Cluster.UUID, configName)
 		} else if !loginsWork {
 			return done, err
@@ -98,7 +101,8 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 	if dryRun {
 		return done, err
 	}
-	if mark.Buckets = left; len(left) == 0 {
+	mark.Buckets = left
+	if len(left) == 0 {
 		return done, errors.Join(err, j.Manager.SetRestoring(ctx, cluster.Restoring{}))
 	}
 	return done, errors.Join(err, j.markUnfinished(ctx, mark))

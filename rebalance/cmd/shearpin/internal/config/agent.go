@@ -90,8 +90,11 @@ func (a *Agent) check(ck *checker) {
 	ck.require("state", a.State, "the file that records the current leader")
 	if _, ok := transport.Socket(a.Listen); ok {
 		ck.accept("listen", AgentProblem(a.Listen))
-	} else if ck.checkAddress("listen", a.Listen); a.PeerTLS == nil && a.Listen != "" && !loopback.Is(a.Listen) {
-		ck.errorf("listen", "%q can be reached from other machines, which needs peer_tls", a.Listen)
+	} else {
+		ck.checkAddress("listen", a.Listen)
+		if a.PeerTLS == nil && a.Listen != "" && !loopback.Is(a.Listen) {
+			ck.errorf("listen", "%q can be reached from other machines, which needs peer_tls", a.Listen)
+		}
 	}
 	a.Monitoring.check(ck)
 	if a.Daemon != nil {

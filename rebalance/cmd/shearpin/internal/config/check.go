@@ -172,7 +172,10 @@ func (ck *checker) nodes() {
 	if len(ck.c.Nodes) == 0 {
 		ck.errorf("nodes", "must have at least one node")
 	}
-	names, addrs, agents, externals := map[string]int{}, map[string]int{}, map[string]int{}, map[string]int{}
+	names := map[string]int{}
+	addrs := map[string]int{}
+	agents := map[string]int{}
+	externals := map[string]int{}
 	for i, n := range ck.c.Nodes {
 		field := fmt.Sprintf("nodes[%d]", i)
 		ck.checkUnique(names, "nodes", i, "name", "name", n.Name)

@@ -104,7 +104,9 @@ func (c *Config) management(log *slog.Logger) (rebalance.Management, error) {
 }
 
 func (c *Config) limits() rebalance.Limits {
-	l, r, m := c.Limits, c.Limits.Replication, c.Limits.Move
+	l := c.Limits
+	r := c.Limits.Replication
+	m := c.Limits.Move
 	return rebalance.Limits{
 		Grace: l.Grace.Of(), Prepare: l.Prepare.Of(), Query: l.Query.Of(), Apply: l.Apply.Of(), Ready: l.Ready.Of(),
 		Stop: l.Stop.Of(), Stuck: l.Stuck.Of(), Frozen: l.Frozen.Of(),

@@ -67,9 +67,13 @@ func (c *Console) BackupCreated(b backup.Created) {
 
 // BackupRestored prints what a restore has written and skipped.
 func (c *Console) BackupRestored(r backup.Restored, succeeded bool) {
-	created, wrote, removed := "created", "restored", "deleted"
+	created := "created"
+	wrote := "restored"
+	removed := "deleted"
 	if r.DryRun {
-		created, wrote, removed = "would create", "would restore", "would delete"
+		created = "would create"
+		wrote = "would restore"
+		removed = "would delete"
 	}
 	if len(r.Dropped) > 0 {
 		c.Step("dropped, as in the source: " + strings.Join(r.Dropped, ", "))

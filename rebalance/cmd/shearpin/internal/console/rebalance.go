@@ -36,7 +36,9 @@ func (c *Console) Plan(p *rebalance.Plan) {
 // printFiles prints how many of a bucket's new copies will be built by copying files, and why the
 // others won't. It prints nothing unless the bucket's copy method is "files".
 func (c *Console) printFiles(b rebalance.BucketPlan) {
-	files, others, reasons := 0, 0, map[string]int{}
+	files := 0
+	others := 0
+	reasons := map[string]int{}
 	for _, move := range b.Moves {
 		files, others = files+len(move.Files), others+len(move.NoFiles)
 		for _, why := range move.NoFiles {

@@ -153,8 +153,10 @@ func formatCopies(nodes map[string]rebalance.CopyCount) string {
 	var actives, replicas []int
 	for _, node := range slices.Sorted(maps.Keys(nodes)) {
 		has := nodes[node]
-		each, actives, replicas = append(each, fmt.Sprintf("%s %d+%d", node, has.Active, has.Replica)), append(actives,
-			has.Active), append(replicas, has.Replica)
+		each = append(each, fmt.Sprintf("%s %d+%d", node, has.Active, has.Replica))
+		actives = append(actives,
+			has.Active)
+		replicas = append(replicas, has.Replica)
 	}
 	if len(nodes) <= namedNodes {
 		return strings.Join(each, ", ")

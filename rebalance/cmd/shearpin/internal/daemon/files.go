@@ -163,7 +163,8 @@ func (c *Config) deleteOldLogs() error {
 	for i, file := range files {
 		info, failure := file.Info()
 		if failure == nil {
-			if total += info.Size(); i > 0 && total > settings.Logger.Limit {
+			total += info.Size()
+			if i > 0 && total > settings.Logger.Limit {
 				failure = os.Remove(c.path("log/" + file.Name()))
 			}
 		}

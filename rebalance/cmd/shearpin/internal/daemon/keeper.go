@@ -75,7 +75,9 @@ func NewKeeper(config *Config) *Keeper {
 // daemon runs.
 func (k *Keeper) Reconfigure(config *Config) {
 	next := *k.config.Load()
-	next.User, next.Passwords, next.Settings = config.User, config.Passwords, config.Settings
+	next.User = config.User
+	next.Passwords = config.Passwords
+	next.Settings = config.Settings
 	k.config.Store(&next)
 	k.refusal.Store(nil)
 }
@@ -192,7 +194,10 @@ func (k *Keeper) disconnect() {
 	if k.client != nil {
 		_ = k.client.Close() // it may be broken already
 	}
-	k.client, k.applied, k.usersKnown, k.gate = nil, [sha256.Size]byte{}, false, nil
+	k.client = nil
+	k.applied = [sha256.Size]byte{}
+	k.usersKnown = false
+	k.gate = nil
 }
 
 // update brings the daemon up to date if it isn't. A restarted daemon needs its certificate even if

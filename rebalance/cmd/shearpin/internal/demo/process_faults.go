@@ -158,7 +158,8 @@ func (mp *multiProcess) followUntil(
 			return
 		}
 		progressed(p)
-		if at = p; p.MovesPlanned > 0 && float64(p.MovesDone) >= share*float64(p.MovesPlanned) {
+		at = p
+		if p.MovesPlanned > 0 && float64(p.MovesDone) >= share*float64(p.MovesPlanned) {
 			stop()
 		}
 	})

@@ -243,7 +243,10 @@ func (h *handler) strikes(w http.ResponseWriter, _ *http.Request) {
 			out.Role = s.Role.String()
 		}
 		if s.Direction != fault.Either {
-			out.Direction, out.Opcode, out.Answer, out.Opaque = s.Direction.String(), s.Opcode.String(), s.Answer, s.Opaque.String()
+			out.Direction = s.Direction.String()
+			out.Opcode = s.Opcode.String()
+			out.Answer = s.Answer
+			out.Opaque = s.Opaque.String()
 		}
 		if s.VBucket >= 0 {
 			out.VBucket = &s.VBucket

@@ -157,7 +157,9 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 	}
 	change, before := c.Change, Names(c.ManagerHosts())
 	change.ID, change.IntoEtcd = rand.Text(), change.IntoEtcd || grows
-	c.Format, c.Managers, c.unfinished = format, max(c.Managers, managers), true
+	c.Format = format
+	c.Managers = max(c.Managers, managers)
+	c.unfinished = true
 	for _, name := range retire {
 		if err := c.retire(dir, name, slices.Contains(before, name)); err != nil {
 			return false, err

@@ -127,7 +127,8 @@ func (c *Cluster) Add(hosts []Host) (added []Host, err error) {
 				h.Name, h.Address, c.Hosts[i].Name, c.Hosts[i].Address)
 		}
 	}
-	if c.Request.Added = Names(added); len(added) > 0 && !c.unfinished {
+	c.Request.Added = Names(added)
+	if len(added) > 0 && !c.unfinished {
 		c.Change = nil // the last change's script would mistake a new host that reuses a name for the retired host
 	}
 	return added, nil

@@ -72,7 +72,8 @@ func (l *Live) Stream(w http.ResponseWriter, r *http.Request, viewer Viewer) {
 		if !viewer.Allowed() || send(w, append(parts, newer...)) != nil {
 			return
 		}
-		if parts = nil; len(newer) > 0 {
+		parts = nil
+		if len(newer) > 0 {
 			seen = newer[len(newer)-1].version
 		}
 		select {

@@ -71,7 +71,10 @@ func overviewOf(s client.Status, broken []cluster.ReplicationRecord) overview {
 	o.Unsafe, o.Buckets = nil, slices.Clone(s.Buckets)
 	for i := range o.Buckets {
 		b := &o.Buckets[i]
-		b.Held, b.Kept, b.Losses, b.Problems = nil, nil, nil, nil
+		b.Held = nil
+		b.Kept = nil
+		b.Losses = nil
+		b.Problems = nil
 	}
 	return o
 }
@@ -93,7 +96,8 @@ func (l *brokenLinks) update(records []cluster.ReplicationRecord) {
 			continue
 		}
 		link := dcp.Replication{Bucket: r.Bucket, Producer: r.Status.Producer, Consumer: r.Consumer, Conn: r.Status.Conn}
-		if notUp[link] = true; l.notUp[link] || r.Status.LastError != nil {
+		notUp[link] = true
+		if l.notUp[link] || r.Status.LastError != nil {
 			broken = append(broken, r)
 		}
 	}
@@ -134,7 +138,9 @@ func gridOf(bucket cluster.BucketStatus, chains vbmap.Map) grid {
 			}
 			place, known := places[node]
 			if !known {
-				place, places[node], g.Nodes = len(g.Nodes), len(g.Nodes), append(g.Nodes, node)
+				place = len(g.Nodes)
+				places[node] = len(g.Nodes)
+				g.Nodes = append(g.Nodes, node)
 			}
 			g.Copies[vb*g.Width+i] = place
 		}

@@ -39,7 +39,9 @@ func (c *Cluster) start(ctx context.Context, name, program string, args ...strin
 	up := &firstLine{complete: make(chan struct{})}
 	p.cmd = exec.Command(program, args...) //nolint:gosec,noctx // ours; it outlives ctx
 	p.cmd.Args[0] = "shearpin"
-	p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr = c.dir, up, log
+	p.cmd.Dir = c.dir
+	p.cmd.Stdout = up
+	p.cmd.Stderr = log
 	p.cmd.Env = append(os.Environ(), "ETCD_LOG_OUTPUTS=stdout") // otherwise the real etcd prints nothing on standard output
 	if login := c.opts.Credentials; login != nil {
 		p.cmd.Env = append(p.cmd.Env, passwordVariable+"="+login.Password)
@@ -108,7 +110,8 @@ func (l *firstLine) Write(p []byte) (int, error) {
 	if !l.done {
 		var part []byte
 		part, _, l.done = bytes.Cut(p, []byte("\n"))
-		if l.line = append(l.line, part...); l.done {
+		l.line = append(l.line, part...)
+		if l.done {
 			close(l.complete)
 		}
 	}

@@ -52,7 +52,9 @@ func (c *configuration) recordAcceptance(file *config.Config, restart, errs []st
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.file = file
-	c.status.Read, c.status.Restart, c.status.Errors = time.Now(), restart, errs
+	c.status.Read = time.Now()
+	c.status.Restart = restart
+	c.status.Errors = errs
 }
 
 // status returns the status of the cluster and of its configuration.

@@ -33,7 +33,9 @@ func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	options.URL, options.Fitness, options.Profile = ownURL(ctx, m.config, net.InterfaceAddrs, log), m.checkFitness, m.profile
+	options.URL = ownURL(ctx, m.config, net.InterfaceAddrs, log)
+	options.Fitness = m.checkFitness
+	options.Profile = m.profile
 	options.Waiting = func(w etcd.Wait) {
 		now := &obstacle{text: w.Leader + " leads the cluster", leader: w.URL}
 		switch listed := m.configuration.current().Managers; {

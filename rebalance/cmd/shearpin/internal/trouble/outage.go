@@ -90,7 +90,9 @@ func consequences(s cluster.Status, down []string) (lines []string, example *VBu
 			notWritable += explained.Map.NotDurable
 		}
 		lines = append(lines, Texts(found)...)
-		buckets, notDurable, held = buckets+1, notDurable+explained.Map.NotDurable, held+len(explained.Held)
+		buckets = buckets + 1
+		notDurable = notDurable + explained.Map.NotDurable
+		held = held + len(explained.Held)
 	}
 	if buckets <= namedBuckets {
 		return lines, example

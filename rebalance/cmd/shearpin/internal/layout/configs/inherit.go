@@ -134,7 +134,9 @@ func (in *Inheritance) mergeSection(file, prefix string, v versions) (merged yam
 }
 
 func (in *Inheritance) mergeKey(file, prefix, key string, v versions) any {
-	field, inherited, own := prefix+key, value(v.donor, key), value(v.heir, key)
+	field := prefix + key
+	inherited := value(v.donor, key)
+	own := value(v.heir, key)
 	isEdited := !reflect.DeepEqual(own, value(v.heirDefault, key))
 	notInherited := ownKeys
 	if file == "etcd.yaml" {

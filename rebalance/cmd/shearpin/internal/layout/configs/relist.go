@@ -113,7 +113,8 @@ func value(keys yaml.MapSlice, key string) any {
 
 func set(keys yaml.MapSlice, to yaml.MapItem) yaml.MapSlice {
 	i := slices.IndexFunc(keys, func(item yaml.MapItem) bool { return item.Key == to.Key })
-	if keys = slices.Clone(keys); i < 0 {
+	keys = slices.Clone(keys)
+	if i < 0 {
 		return append(keys, to)
 	} else if to.Value == nil {
 		return slices.Delete(keys, i, i+1)

@@ -65,7 +65,9 @@ func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
 		addresses = append(addresses, pl.AllAddresses(h)...)
 	}
 	if pl.IsRecovering() { // it replaces the secrets, and a survivor's outdated list of nodes must not prevent it
-		cas, running, addresses = "ca.pem", nil, nil
+		cas = "ca.pem"
+		running = nil
+		addresses = nil
 	}
 	managers = slices.DeleteFunc(slices.Clone(managers), joins)
 	var urls []string

@@ -148,7 +148,9 @@ func (p *Plan) Script() string {
 func (p *Plan) Run(ctx context.Context, stdout, stderr io.Writer) error {
 	shell := exec.CommandContext(ctx, "sh")
 	shell.Stdin = strings.NewReader("{\n" + p.Script() + "} < /dev/null\n") // or ssh would consume the rest of the script
-	shell.Stdout, shell.Stderr, shell.WaitDelay = stdout, stderr, 5*time.Second
+	shell.Stdout = stdout
+	shell.Stderr = stderr
+	shell.WaitDelay = 5 * time.Second
 	shell.Cancel = func() error { return shell.Process.Signal(syscall.SIGTERM) } // which the last step ignores
 	switch err := shell.Run(); {
 	case shell.ProcessState != nil && shell.ProcessState.Success():
