@@ -119,6 +119,22 @@ func (c *client) get(at vbucket, key string) error {
 	return err
 }
 
+// getAll sends its requests together, because round trips to real engines are expensive. The
+// client must have used the vbucket's active before.
+func (c *client) getAll(at vbucket, writes []write) ([]mcbp.Frame, error) {
+	connection := c.connections[[2]string{c.activeOf(at), at.bucket}]
+	if connection == nil { // the vbucket has just moved
+		return nil, errNotSent
+	}
+	requests := make([]mcbp.Packet, len(writes))
+	for i, w := range writes {
+		requests[i] = mcbp.Packet{Opcode: mcbp.OpGet, VBucket: at.vb, Key: []byte(w.key)}
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), clientTimeout)
+	defer cancel()
+	return connection.DoAll(ctx, requests)
+}
+
 // reads reports whether a vbucket serves reads, and has been admitted. With full eviction, an
 // engine answers "not found" even before that.
 func (c *client) reads(at vbucket) bool {

@@ -1,7 +1,6 @@
 package faults
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -144,10 +143,15 @@ func (w *world) findMissing() (missing map[vbucket][]write, unread []vbucket) {
 			unread = append(unread, at)
 			continue
 		}
-		for _, written := range w.ledger.in(at) {
-			err := c.get(at, written.key)
-			gone := errors.Is(err, mcbp.StatusKeyNotFound)
-			if err != nil && !gone {
+		writes := w.ledger.in(at)
+		answers, err := c.getAll(at, writes)
+		if err != nil {
+			unread = append(unread, at)
+			continue
+		}
+		for i, written := range writes {
+			gone := answers[i].Status() == mcbp.StatusKeyNotFound
+			if answers[i].Status() != mcbp.StatusSuccess && !gone {
 				unread = append(unread, at)
 				break
 			}
