@@ -12,11 +12,11 @@ import (
 // comparison returns the CPU time of one pass of the background comparison, beyond that of an idle
 // cluster. The vbuckets are as large as in a bucket with ten million documents of 1 KiB.
 func (t *turn) comparison() map[string]float64 {
-	const vbuckets, documents = 6, 6 * 10_000
+	const vbuckets, documents = 16, 16 * 10_000
 	t.prepareSwap(vbuckets, documents, 1024)
 	began := time.Now()
 	busy := t.cpuOf("comparison", t.engines, func() {
-		t.edit(t.path("cluster/n0/cluster.yaml"), "verify_interval: 168h", "verify_interval: 12s")
+		t.edit(t.path("cluster/n0/cluster.yaml"), "verify_interval: 168h", "verify_interval: 24s")
 		t.must("reload")
 		t.eventually("the pass is complete", func() error {
 			realtime.Observe(time.Second)
@@ -28,7 +28,7 @@ func (t *turn) comparison() map[string]float64 {
 			}
 			return nil
 		})
-		t.edit(t.path("cluster/n0/cluster.yaml"), "verify_interval: 12s", "verify_interval: 168h")
+		t.edit(t.path("cluster/n0/cluster.yaml"), "verify_interval: 24s", "verify_interval: 168h")
 		t.must("reload")
 	})
 	idle := t.cpuOf("idle", t.engines, func() { realtime.Observe(time.Since(began)) })
