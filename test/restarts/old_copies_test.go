@@ -49,11 +49,14 @@ func (f *fleet) deleteAndPurge(kind rebalance.BucketKind, key string) {
 		}
 		return f.stats(f.active(), "vbucket-seqno 0")["vb_0:purge_seqno"] != "0"
 	})
-	if kind == rebalance.Persistent { // otherwise new copies would get the deletion from memory
+	// New copies would still get the deletion from the open checkpoint, so end that.
+	if kind == rebalance.Persistent {
 		f.stop(f.active())
 		f.start(f.active())
-		f.awaitInSync()
+	} else {
+		require.NoError(f.t, active.SetVBucket(f.t.Context(), 0, mcbp.VBucketDead, nil)) // the janitor reactivates it
 	}
+	f.awaitInSync()
 }
 
 func (f *fleet) requireEqualCopies() {
