@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
@@ -232,11 +233,16 @@ func persistenceGoals(doc store.BucketDoc, answers map[string]workercmd.Copies) 
 	return goals
 }
 
+// expiryCheckTimeout is how long a store that hangs may delay the start of a rebalance.
+const expiryCheckTimeout = time.Second
+
 // checkExpiry refuses a rebalance that would let documents expire early without consent.
 func (c *Control) checkExpiry(ctx context.Context, request cluster.Request) error {
 	if request.AllowExpiry {
 		return nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, expiryCheckTimeout)
+	defer cancel()
 	chosen := request.Buckets
 	if request.Plan != nil {
 		for _, b := range request.Plan.Buckets {
@@ -255,8 +261,7 @@ func (c *Control) checkExpiry(ctx context.Context, request cluster.Request) erro
 		case err != nil:
 			return err
 		case shortens:
-			return fmt.Errorf("rebalance of %q: %w (--allow-expiry): %s",
-				doc.Name, cluster.ErrExpiryNotConfirmed, settings.ShortenedCopiesWarning(doc.Name))
+			return fmt.Errorf("rebalance of %q: %w", doc.Name, rebalancer.ExpiryRefusal(doc.Name))
 		}
 	}
 	return nil

@@ -159,9 +159,11 @@ func (c *Control) CheckAndStart(ctx context.Context, order rebalancer.Order) (*R
 	if request.RebuildOnly {
 		return c.rebuild(ctx, request)
 	}
-	if err := c.checkExpiry(ctx, request); err != nil {
+	// If the store can't be read now, the rebalancer checks each bucket, and reports any error.
+	if err := c.checkExpiry(ctx, request); errors.Is(err, cluster.ErrExpiryNotConfirmed) {
 		return nil, err
 	}
+	order.RefusesExpiry = !request.AllowExpiry
 	if err := c.Planner.CheckRoom(ctx, request); err != nil {
 		return nil, err
 	}

@@ -2,7 +2,9 @@ package rebalancer
 
 import (
 	"context"
+	"fmt"
 
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -17,12 +19,20 @@ func (w *bucketWork) checkExpiry(ctx context.Context) error {
 	if shortens, err := w.Planner.Creator.ShortensNewCopies(ctx, doc); err != nil || !shortens {
 		return err
 	}
+	if w.order.RefusesExpiry {
+		return ExpiryRefusal(w.name)
+	}
 	w.Log.With("part", "rebalancer", "bucket", w.name).Warn("bucket_limited", "limit", settings.ShortenedCopiesWarning(w.name))
 	if w.order.Kind.Automatic() {
 		w.keepsActives = true
 		w.order.Leaving = nil // nodes can't leave with their actives
 	}
 	return nil
+}
+
+// ExpiryRefusal is the error for a bucket whose new copies would let documents expire early.
+func ExpiryRefusal(bucket string) error {
+	return fmt.Errorf("%w (--allow-expiry): %s", cluster.ErrExpiryNotConfirmed, settings.ShortenedCopiesWarning(bucket))
 }
 
 // withActivesOf returns target with the actives of current. Where target wants another active, that

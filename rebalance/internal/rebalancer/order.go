@@ -84,6 +84,8 @@ type Order struct {
 	cluster.Request
 	// Kind is required.
 	Kind Kind
+	// RefusesExpiry refuses buckets whose new copies would let documents expire early.
+	RefusesExpiry bool
 	// Warning is for whoever has asked for the rebalance, as in [cluster.Plan].
 	Warning string
 	// Graceful are the nodes of a [GracefulFailover]: they become replicas only, and are failed
