@@ -205,7 +205,7 @@ func (c *Cluster) ResetAutoFailover(ctx context.Context) error {
 // stay missing until the next rebalance. A rebuild that is already running is an ordinary
 // rebalance: stop it with [Run.Stop].
 //
-// The next call of [Cluster.Reconcile] starts such a rebalance, unless RebuildAfter is [Never].
+// The next call of [Cluster.Reconcile] starts such a rebalance, unless RebuildAfter is Never.
 func (c *Cluster) CancelRebuild(ctx context.Context) error {
 	return c.change(ctx, c.autoFailover.CancelRebuild)
 }

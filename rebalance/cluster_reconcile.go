@@ -28,7 +28,7 @@ type Reconciliation = cluster.Reconciliation
 //   - applies Group, Weight and External, adds nodes that answer, and adds back failed-over ones.
 //   - starts a rebalance once all wanted nodes are up, without waiting for its end.
 //   - rebuilds missing replicas on the nodes that are up while that rebalance has to wait, unless
-//     automatic failover is on and its RebuildAfter is [Never]. After an automatic failover, it
+//     automatic failover is on and its RebuildAfter is Never. After an automatic failover, it
 //     waits for RebuildAfter.
 //   - removes unwanted nodes. Keep them running until then, and set [Config].NodesOnlySeed, or the
 //     next [Open] may add them again.

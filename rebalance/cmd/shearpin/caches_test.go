@@ -268,6 +268,7 @@ func TestCacheSurvivesFaultsAlongsidePersistentBucket(t *testing.T) {
 }
 
 func TestAdoptionKnowsWhoChoseTheTombstoneAgeOfACache(t *testing.T) {
+	t.Parallel()
 	for chosen, onEngine := range map[rebalance.Lifetime]string{"default": "50", "50s": "50", "1d": "86400"} {
 		t.Run(string(chosen), func(t *testing.T) {
 			rc := inCacheDrill(t, 1)

@@ -98,7 +98,10 @@ func (w *waiter) storeAnnouncement(ctx context.Context, under string, standby St
 	if err != nil || a.stored != nil && *a.stored == standby {
 		return err
 	}
-	value, _ := json.Marshal(standby) // encoding these fields can't fail
+	value, err := json.Marshal(standby)
+	if err != nil {
+		return err
+	}
 	return w.timeouts.run(ctx, func(ctx context.Context) error {
 		if _, _, err := w.calls.Write(ctx, nil, []change{{pair: pair{a.key, string(value)}, lease: a.lease}}); err != nil {
 			return err

@@ -132,12 +132,14 @@ func (w *world) overfill(b bucket) {
 	_, err := rand.NewChaCha8([32]byte{}).Read(value)
 	require.NoError(w.t, err)
 	w.failing(vbucketsOf(b.Name), 0, func(c *client, at vbucket) bool {
+		pace := time.NewTicker(100 * time.Millisecond)
+		defer pace.Stop()
 		for range perQuota * 2 / 3 { // most nodes have two copies
 			set := &mcbp.Packet{Opcode: mcbp.OpSet, VBucket: at.vb, Extras: make([]byte, 8), Key: []byte(w.ledger.newKey()), Value: value}
 			if _, err := c.do(at, set); err != nil && !errors.As(err, new(mcbp.Status)) {
 				return false
 			}
-			<-time.After(100 * time.Millisecond)
+			<-pace.C
 		}
 		return true
 	})

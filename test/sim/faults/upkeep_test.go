@@ -69,6 +69,7 @@ func TestCacheKeepsConfiguredTombstoneAgeAndWarnsWhenFullOfDurableWrites(t *test
 }
 
 func TestTombstonesArePurgedOnceTheyHaveAnAgeAgain(t *testing.T) {
+	t.Parallel()
 	for _, age := range []rebalance.Lifetime{"2s", "default"} {
 		t.Run(string(age), func(t *testing.T) {
 			withCache(t, 1, rebalance.BucketConfig{}, func(t *testing.T, w *cacheWorld) {
@@ -109,6 +110,7 @@ func TestAnEnginesQuotaIsCorrected(t *testing.T) {
 }
 
 func TestAnEnginesQuotaIsNotLoweredBelowItsData(t *testing.T) {
+	t.Parallel()
 	for _, eviction := range []rebalance.Eviction{rebalance.AutoDelete, rebalance.FailNewData} {
 		t.Run(string(eviction), func(t *testing.T) {
 			withCache(t, 1, rebalance.BucketConfig{}, func(t *testing.T, w *cacheWorld) {

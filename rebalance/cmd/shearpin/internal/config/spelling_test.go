@@ -19,7 +19,7 @@ buckets:
   - {name: b, kind: Ephemeral, eviction: nruEviction, max_ttl: 0}
 `))
 	require.NoError(t, err)
-	assert.EqualValues(t, 86400, c.AutoFailover.RebuildAfter)
+	assert.InDelta(t, 86400, float64(c.AutoFailover.RebuildAfter), 0)
 	assert.Equal(t, 864*time.Second, c.Retry.After.Of())
 	members := []rebalance.Member{{Node: rebalance.Node{Name: "n0", Addr: "127.0.0.1:11210"}}}
 	buckets := []rebalance.BucketStatus{
