@@ -137,7 +137,7 @@ func (p *managerProcess) HandleInfo(c *actors.Context, msg any) error {
 	case replicationEvent:
 		p.replicationEvent(msg, now)
 	case actors.Response:
-		p.handleAnswer(msg, now)
+		p.handleAnswer(c, msg, now)
 	case actors.Down:
 		p.replicationDown(msg, now)
 	case managerTick:
@@ -183,13 +183,17 @@ func (p *managerProcess) replicationEvent(m replicationEvent, now time.Time) {
 	}
 }
 
-func (p *managerProcess) handleAnswer(msg actors.Response, now time.Time) {
+func (p *managerProcess) handleAnswer(c *actors.Context, msg actors.Response, now time.Time) {
 	switch tag := msg.Tag.(type) {
 	case sentCall:
 		reply := p.replyOf(tag.key, msg)
 		p.machine.handleReplicatorAnswer(tag.id, reply.errs, reply.err, reply.incarnation, now)
 	case sentFence:
-		tag.done(p.replyOf(tag.key, msg).err)
+		if err := p.replyOf(tag.key, msg).err; errors.Is(err, errNotAdmitted) {
+			p.fence(c, tag.key, true, nil, tag.done)
+		} else {
+			tag.done(err)
+		}
 	case reconnect: // the outcome is reported through the replication's events
 	}
 }
@@ -227,7 +231,7 @@ type sentFence struct {
 }
 
 // fence has the replicator reopen the consumer connection, or opens it by name if the replication
-// isn't running.
+// isn't running or can't connect yet.
 func (p *managerProcess) fence(c *actors.Context, key replicationKey, byName bool, msg any, done func(error)) {
 	if !byName {
 		p.request(c, key, p.engines.fenceLimit(), msg, sentFence{key, done})

@@ -110,6 +110,24 @@ func TestStreamIsNotRestoredUntilProducerAdmitsClients(t *testing.T) {
 	})
 }
 
+// A restarted engine gets no replication until it is admitted, and that needs a new epoch.
+func TestATakeoverIsFencedBeforeItsConsumerIsAdmitted(t *testing.T) {
+	withScriptedCluster(t, func(s *scriptedCluster) { s.requireTraffic = true }, func(s *scriptedCluster) {
+		s.up(0)
+		takeover := s.takeover(3)
+		s.c.read()
+		n1 := s.nodes["n1"]
+		n1.mu.Lock()
+		n1.stats = []string{"ep_degraded_mode", "true"}
+		n1.mu.Unlock()
+		require.NoError(t, s.c.conn.Close())
+		require.Error(t, next(s, takeover))
+
+		require.NoError(t, s.manager.Prepare(s.ctx, 2))
+		assert.Equal(t, ConnectionName("n0", "n1", "orders", 0), string(next(s, n1.opened).open.Key()))
+	})
+}
+
 // Frames of its stream count as progress and may never stop. The caller gets an answer anyway. The
 // state of the connection's streams is unknown, so it is replaced.
 func TestAnEndlessTakeoverTimesOutDespiteProgress(t *testing.T) {

@@ -43,6 +43,8 @@ type scriptedCluster struct {
 	started map[string]*actors.PID
 	// c and p are the nodes' ends of the two connections once the replication is up.
 	c, p *peer
+
+	requireTraffic bool
 }
 
 // withScriptedCluster runs a test in virtual time, over pipes. prepare may change the cluster
@@ -93,7 +95,7 @@ func (s *scriptedCluster) open(prepare func(*scriptedCluster)) {
 	s.manager, err = Start(ctx, Options{
 		System: s.system, Bucket: "orders", Consumer: "n1", Connections: s.conns,
 		Limits: s.limits, Log: s.log, Events: events, SupervisorEvents: tree,
-		Metrics: s.metrics, Jitter: s.jitter,
+		Metrics: s.metrics, Jitter: s.jitter, RequireTraffic: s.requireTraffic,
 		Endpoints: func(node string) (kv.Endpoint, bool) {
 			n, ok := s.nodes[node]
 			return kv.Endpoint{

@@ -1,6 +1,7 @@
 package dcp
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -244,6 +246,9 @@ func (r *replicator) HandleInfo(c *actors.Context, msg any) error {
 		}
 	case connRefused:
 		r.machine.handleConnectFailed(msg.err)
+		if r.env.requireTraffic && msg.role == RoleConsumer && errors.Is(msg.err, mcbp.StatusTemporaryFailure) {
+			r.machine.handleConsumerNotAdmitted()
+		}
 		r.env.meter.recordConnectFailure(msg.role, msg.err)
 	case connOpened:
 		if msg.role == RoleProducer && msg.pid == r.machine.producer.pid {

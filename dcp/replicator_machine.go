@@ -87,6 +87,18 @@ func (m *replicatorMachine) handleStarted(role string, pid *actors.PID, now time
 // handleConnectFailed remembers why a connection is not open yet.
 func (m *replicatorMachine) handleConnectFailed(err error) { m.refused = err }
 
+// errNotAdmitted answers a fence that the replication can't carry out, because it doesn't connect
+// to a consumer that admits no clients.
+var errNotAdmitted = errors.New("the consumer doesn't admit clients")
+
+// handleConsumerNotAdmitted fails the fences, because the admission may be waiting for them.
+func (m *replicatorMachine) handleConsumerNotAdmitted() {
+	for _, f := range m.fences {
+		m.emit(RawReply{Call: f.id, Err: errNotAdmitted})
+	}
+	m.fences = nil
+}
+
 // handleOpened records that a connection has opened its socket for DCP. Once both connections have
 // done so, the sockets are connected to each other and the waiting calls are forwarded.
 func (m *replicatorMachine) handleOpened(role string, pid *actors.PID, now time.Time) {
