@@ -61,3 +61,13 @@ func TestUserCannotBeAddedWithAgentLoginName(t *testing.T) {
 	assert.Contains(t, output, "exists")
 	d.hosts[0].shearpin("users add shop --role data_reader:orders")
 }
+
+// Images of machines are often built in a chroot.
+func TestThePackageInstallsWithoutProc(t *testing.T) {
+	h := newDeployment(t, 1).hosts[0]
+	h.shutDown()
+	h.setUp(`chroot "$DIR/root" env PATH=/usr/sbin:/usr/bin dpkg -i /root/shearpin_new.deb`)
+	h.boot()
+	h.awaitLogin()
+	assert.Equal(t, "shearpin\nshearpin\n", h.run("stat -c %G /etc/shearpin /var/lib/shearpin-engine"))
+}
