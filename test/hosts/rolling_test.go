@@ -120,6 +120,7 @@ func TestTheLastReleaseIsRestartedAndUpgraded(t *testing.T) {
 	engines := c.starts("shearpin-engine")
 	c.then("upgrade", func() { c.killAtEveryStep(runbooks(t)["Upgrade Shearpin"]) })
 	c.requireUpgraded()
+	c.run(`cmp cluster/_prometheus/alerts.yaml "$1/operator/usr/share/shearpin/alerts.yaml"`, lab)
 	assert.Equal(t, engines, c.starts("shearpin-engine"))
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/prometheus"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
@@ -72,7 +73,12 @@ func (c *machinesUpgradeCommand) run(s streams) int {
 		return fail(err, exitUsage, s)
 	}
 	work := deploy.Rolling{Package: c.Package, Digest: fmt.Sprintf("%x", sha256.Sum256(contents)), Force: c.Force}
-	return c.withLock(s, func() int { return c.roll(work, s) })
+	return c.withLock(s, func() int {
+		if exit := c.roll(work, s); exit != exitComplete {
+			return exit
+		}
+		return finish(prometheus.UpgradeAlerts(c.Folder, s.err), s)
+	})
 }
 
 func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {

@@ -3,9 +3,13 @@ package prometheus
 
 import (
 	"bytes"
+	"crypto/sha256"
 	_ "embed"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -14,7 +18,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
-const prometheusFile = "prometheus.yml"
+const (
+	prometheusFile = "prometheus.yml"
+	alertsFile     = "alerts.yaml"
+)
 
 var (
 	//go:embed prometheus.yml
@@ -39,10 +46,40 @@ func Write(c *layout.Cluster, dir, privateDir string) error {
 		layout.WriteFile(filepath.Join(dir, "ca.pem"), ca, layout.SharedMode),
 		layout.WriteNew(filepath.Join(dir, layout.ReadToken), token, layout.SharedMode),
 		layout.WriteNew(filepath.Join(dir, prometheusFile), prometheusConfig, layout.SharedMode),
-		layout.WriteNew(filepath.Join(dir, "alerts.yaml"), alerts, layout.SharedMode),
+		layout.WriteNew(filepath.Join(dir, alertsFile), alerts, layout.SharedMode),
 		writeTargets(filepath.Join(dir, "managers.json"), c.ManagerHosts(), layout.ControlPort),
 		writeTargets(filepath.Join(dir, "agents.json"), c.Hosts, layout.MetricsPort),
 	)
+}
+
+// releasedAlerts has the start of the SHA-256 of the alerts that each earlier release wrote.
+var releasedAlerts = map[string]string{
+	"ed3d36c1908fc951": "0.5",
+	"f02865a610f2937b": "0.6",
+	"ec6f42446012b61b": "0.7",
+	"1c4cd0464b6199f2": "0.8",
+}
+
+// UpgradeAlerts replaces an earlier release's alerts in a cluster's folder, unless they have been
+// edited. It tells the operator on out what is left to do.
+func UpgradeAlerts(dir string, out io.Writer) error {
+	path := filepath.Join(dir, layout.PrometheusFolder, alertsFile)
+	old, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) || bytes.Equal(old, alerts) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	release, isUnedited := releasedAlerts[fmt.Sprintf("%.8x", sha256.Sum256(old))]
+	if !isUnedited {
+		fmt.Fprintf(out, "%s was kept, because it may have your edits. Compare it with /usr/share/shearpin/alerts.yaml on a machine.\n", path)
+		return nil
+	}
+	if err := layout.WriteFile(path, alerts, layout.SharedMode); err != nil {
+		return err
+	}
+	fmt.Fprintf(out, "%s had the alerts of release %s, and was updated. Reload Prometheus.\n", path, release)
+	return nil
 }
 
 // writeTargets writes a file for Prometheus's file-based discovery.

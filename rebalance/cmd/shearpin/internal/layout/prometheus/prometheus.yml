@@ -1,5 +1,5 @@
 # Monitors the cluster: prometheus --config.file prometheus.yml. Paths are relative to this file.
-# shearpin init keeps managers.json and agents.json up to date, and doesn't change this file or alerts.yaml.
+# shearpin machines never changes this file. It updates managers.json and agents.json, and in an upgrade an unedited alerts.yaml.
 
 # The alert for a node that is down must fire before the node is failed over.
 global: {scrape_interval: 10s, evaluation_interval: 10s}
