@@ -234,7 +234,7 @@ func (r *roller) restart(h layout.Host) {
 		r.add(h.Name+": reboot", locally(r.set(h, restarted), "reboot_soon"), before)
 		r.add(h.Name+": wait until it has booted", locally("await_boot", h.Address, fmt.Sprintf("%.0f", r.Timeout.Seconds())), after)
 	} else {
-		r.add(h.Name+": restart the engine", locally(r.set(h, restarted), "'systemctl restart shearpin-engine'"), before)
+		r.add(h.Name+": restart the engine", locally(r.set(h, restarted), "'skip_handover; systemctl restart shearpin-engine'"), before)
 	}
 	// Even a node that restarts in place may have been failed over, automatically.
 	r.add(h.Name+": add it back", locally(r.addBack(h)), after)

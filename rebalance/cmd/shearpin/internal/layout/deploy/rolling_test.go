@@ -21,10 +21,11 @@ func TestRollingRestartResumesAfterFailure(t *testing.T) {
 	long.Only(t)
 	const call = `echo >> calls; [ $(wc -l < calls) -ne $FAIL_AT ] || exit 1; `
 	fakePrograms(t, map[string]string{"shearpin": call + `echo "$*" >&2`, "ssh": echoingSSH(call)})
-	actions := regexp.MustCompile(`wait --settled|hand-over n\d|root@. systemctl restart|add-back n\d|rebalance --`)
+	actions := regexp.MustCompile(`wait --settled|hand-over n\d|root@. skip_handover; systemctl restart|add-back n\d|rebalance --`)
 	turn := func(h layout.Host) []string {
 		return []string{
-			"wait --settled", "hand-over " + h.Name, "root@" + h.Address + " systemctl restart", "add-back " + h.Name, "rebalance --",
+			"wait --settled", "hand-over " + h.Name, "root@" + h.Address + " skip_handover; systemctl restart",
+			"add-back " + h.Name, "rebalance --",
 		}
 	}
 	c := fourHosts()

@@ -85,6 +85,7 @@ set_aside() {
 }
 
 clear_machine() {
+  skip_handover
   stop shearpin shearpin-etcd shearpin-agent shearpin-engine
   for folder in /var/lib/shearpin /var/lib/shearpin-etcd /var/lib/shearpin-agent /var/lib/shearpin-engine /etc/shearpin; do
     set_aside "$folder"

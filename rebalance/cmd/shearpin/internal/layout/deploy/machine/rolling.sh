@@ -40,8 +40,13 @@ SCRIPT
   fi
 }
 
+# skip_handover keeps the engine's next stop from asking for a handover. If the folder is read-only,
+# it can't ask anyway.
+skip_handover() { as_service touch /var/lib/shearpin-engine/stopping 2> /dev/null || true; }
+
 # reboot_soon leaves time for ssh to return.
 reboot_soon() {
+  skip_handover
   touch /run/shearpin.rebooting
   systemd-run --quiet --on-active=2 --timer-property=AccuracySec=1ms systemctl reboot
 }

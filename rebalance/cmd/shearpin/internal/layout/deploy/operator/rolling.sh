@@ -58,7 +58,7 @@ clear_marks() {
 run_command() {
   [ -s "$kept/rolling/$3" ] || copy_mark "$3" "$(new_id)"
   mark "$1" "$2" "$1.begun"
-  on "$2" "systemctl stop shearpin-engine; run_detached $(quote "$(cat "$kept/rolling/$3")") $(quote "$4")" || {
+  on "$2" "skip_handover; systemctl stop shearpin-engine; run_detached $(quote "$(cat "$kept/rolling/$3")") $(quote "$4")" || {
     [ $? != 3 ] || { rm "$kept/rolling/$3"; mark "$1" "$2" "$1.begun"; }
     exit 1
   }
