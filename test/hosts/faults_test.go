@@ -199,8 +199,8 @@ func (c *tutorial) connections() {
 
 func (c *tutorial) reboot() {
 	for _, h := range c.hosts {
-		// after ssh has returned
-		h.run("touch /run/rebooting; systemd-run --quiet --on-active=1 --timer-property=AccuracySec=1ms systemctl reboot")
+		h.run("touch /run/rebooting")
+		h.runSoon("reboot")
 	}
 	for _, h := range c.hosts {
 		h.awaitLogin()

@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 // timeout bounds every command and every wait. It is longer than the timeout of `shearpin wait`.
@@ -183,7 +185,26 @@ func (h *host) cut() {
 
 // shutDown stops the host's services in order, and turns it off.
 func (h *host) shutDown() {
-	h.run("systemd-run --quiet --on-active=1 --timer-property=AccuracySec=1ms systemctl poweroff") // after ssh has returned
+	h.runSoon("poweroff")
+	h.awaitOff()
+}
+
+// reboot keeps the host off the network for a while between its shutdown and its start.
+func (h *host) reboot(off time.Duration) {
+	h.setUp(`touch "$DIR/stay-off"`)
+	h.runSoon("reboot")
+	h.awaitOff()
+	realtime.Hold(off)
+	h.boot()
+	h.awaitLogin()
+}
+
+// runSoon runs a command after ssh has returned.
+func (h *host) runSoon(command string) {
+	h.run("systemd-run --quiet --on-active=1 --timer-property=AccuracySec=1ms " + command)
+}
+
+func (h *host) awaitOff() {
 	h.setUp(awaitOff)
 	require.NoError(h.deployment.t, h.running.Wait())
 	h.running = nil
@@ -286,6 +307,7 @@ while [ $status = 133 ]; do
     echo $$ > "$GROUP/cgroup.procs"
     exec systemd-nspawn --boot -D "$DIR/root" -M "h$N" --register=no --keep-unit --console=passive --resolv-conf=off --link-journal=no \
       --network-namespace-path="/run/netns/h$N" ${ENGINE:+"--bind-ro=$ENGINE:/opt/couchbase"}' >> "$DIR/console.log" 2>&1 || status=$?
+  [ ! -e "$DIR/stay-off" ] || exec rm "$DIR/stay-off"
 done
 exit $status
 `

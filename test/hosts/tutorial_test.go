@@ -14,10 +14,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// initCommands returns the tutorial's commands that make the cluster, but with init's default
-// number of replicas: some tests have too few hosts for two, and faults are harder with one.
+// initCommands is tutorialInit with init's default number of replicas: some tests have too few
+// hosts for two, and faults are harder with one.
 func initCommands(t *testing.T) string {
-	commands := strings.Replace(block(t, "tutorial.md", "shearpin init --host"), " --replicas 2", "", 1)
+	return strings.Replace(tutorialInit(t), " --replicas 2", "", 1)
+}
+
+// tutorialInit returns the tutorial's commands that make the cluster.
+func tutorialInit(t *testing.T) string {
+	commands := block(t, "tutorial.md", "shearpin init --host")
 	if *engine == "" {
 		commands = strings.Replace(commands, "shearpin init", "shearpin init --daemon embedded", 1)
 	}
@@ -33,14 +38,17 @@ type tutorial struct {
 	written int
 }
 
-// followTutorial types the tutorial's commands on three new hosts.
+// followTutorial types the tutorial's commands on three new hosts, with one replica.
 func followTutorial(t *testing.T) *tutorial { return newDeployment(t, 3).followTutorial() }
 
-func (d *deployment) followTutorial() *tutorial {
+func (d *deployment) followTutorial() *tutorial { return d.install(initCommands(d.t)) }
+
+// install follows the tutorial with the given commands for init.
+func (d *deployment) install(commands string) *tutorial {
 	for _, h := range d.hosts {
 		h.install()
 	}
-	d.run(d.adapt(initCommands(d.t)))
+	d.run(d.adapt(commands))
 	return addUser(d, strings.NewReplacer())
 }
 
@@ -107,7 +115,7 @@ func (c *tutorial) write(documents *gocb.Collection) {
 }
 
 func TestTheTutorial(t *testing.T) {
-	c := newCloud(t, 3).followTutorial()
+	c := newCloud(t, 3).install(tutorialInit(t))
 	c.write(c.connect())
 	output, err := c.try("ssh root@10.0.0.1 true")
 	require.Error(t, err)
