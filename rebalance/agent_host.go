@@ -92,6 +92,23 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	}
 }
 
+// HandOver announces a clean stop of the engine, and waits while the leader moves the node's actives
+// away; see [AutoFailoverSettings].HandOver. Afterwards stop the engine, whatever the result, and
+// then close the agent. An error says why the node hasn't left all its buckets.
+//
+// HandOver returns by the deadline of ctx, by default in 1 min, or after 10 s without an answer from
+// a manager. The node returns by itself when its engine has restarted, or if the engine still runs
+// 1 min later. If [AgentConfig].EngineFolder is set, it must be writable.
+func (a *Agent) HandOver(ctx context.Context) error {
+	if !a.host.Root().Alive() {
+		return a.closedError()
+	}
+	if err := a.host.HandOver(ctx); err != nil {
+		return fmt.Errorf("rebalance: %w", err)
+	}
+	return nil
+}
+
 // Close stops the replications into the node, and all other work of the agent. The node itself is
 // not changed. Close returns when everything has stopped, or when ctx is done. If the engine's
 // service has been stopped, Close first waits up to 10 s for a manager to learn of that stop. After

@@ -51,6 +51,10 @@ type AutoFailoverSettings struct {
 	// DiskPeriod makes a node count as down if its disk has been failing for 60 % of this period,
 	// or hanging for all of it. The range is 5 s to 1 h, and the default is [Never].
 	DiskPeriod Seconds `json:"disk_period_s,omitempty"`
+	// HandOver moves a node's actives away before a clean stop of its engine, and fails the node over
+	// until it has restarted. It needs AddBackAfter, and is false by default. A manager reports false
+	// by omitting the field.
+	HandOver *bool `json:"hand_over,omitempty"`
 }
 
 // AutoFailover is the state of automatic failover: its settings, and the current decision about the
@@ -89,6 +93,9 @@ type Return struct {
 	// Manual means that the obstacle may need an operator's action. The status only suggests
 	// commands for the node if Manual is set.
 	Manual bool `json:"manual,omitempty"`
+	// Planned means that the node has handed over for a clean stop, and isn't overdue: that was less
+	// than 2 min ago, or it is being added back.
+	Planned bool `json:"planned,omitempty"`
 }
 
 // Incident is the timeline of an automatic failover, or of one that was refused.
@@ -96,6 +103,8 @@ type Incident struct {
 	Nodes []string `json:"nodes"`
 	// Refused is the reason for the latest refusal. It is empty if the nodes were failed over.
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
+	// Planned means that the failover was part of a handover.
+	Planned bool `json:"planned,omitempty"`
 	// Steps are in chronological order.
 	Steps []IncidentStep `json:"steps"`
 	// The steps that an operator still has to take. This is empty if the

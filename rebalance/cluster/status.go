@@ -19,7 +19,7 @@ type Status struct {
 	Returns []Return `json:"returns,omitempty"`
 
 	// Incidents are the automatic failovers and refusals of the last day, newest first. Older
-	// incidents are included if they still need an operator's action.
+	// incidents and handovers are included if they still need an operator's action.
 	Incidents []Incident `json:"incidents,omitempty"`
 
 	// Saved says where the changes of diverged copies were saved in the last week, newest first.

@@ -23,7 +23,7 @@ var layers = [][]string{
 
 	// Helpers, data types and storage.
 	{"~util"},
-	{"~advice", "~stall"},
+	{"~advice", "~handover", "~stall"},
 	{"rebalance/schedule", "rebalance/vbmap", "~remote/transport", "~vbstream"},
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},

@@ -37,6 +37,7 @@ type autoFailoverFlags struct {
 	KeepDurable   *bool           `negatable:"" help:"Refuse the failover if a durable write might exist only on the nodes that are down. Initially on."`
 	StopRebalance *bool           `negatable:"" help:"Let an automatic failover stop a running rebalance. Initially on."`
 	DiskPeriod    config.Period   `placeholder:"T" help:"A node is down if its disk has errors for 60 % of this time, or hangs throughout: 5s to 1h, or never. Initially never."`
+	HandOver      *bool           `negatable:"" help:"Move a node's actives away before its engine is stopped cleanly. Needs --add-back-after. Initially off."`
 }
 
 func (f *autoFailoverFlags) validate() error {
@@ -68,7 +69,7 @@ func (f *autoFailoverFlags) set(mode string, s streams) int {
 	wanted := config.AutoFailover{
 		Mode: mode, After: f.After, RebuildAfter: f.RebuildAfter, KeepDurable: f.KeepDurable,
 		StopRebalance: f.StopRebalance, DiskPeriod: f.DiskPeriod,
-		AddBackAfter: f.AddBackAfter,
+		AddBackAfter: f.AddBackAfter, HandOver: f.HandOver,
 	}
 	if f.MaxNodes != nil {
 		wanted.MaxNodes = *f.MaxNodes

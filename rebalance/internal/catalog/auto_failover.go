@@ -38,6 +38,8 @@ type Healing struct {
 	// of those engines during the last day.
 	Failbacks []Failback     `json:"failbacks,omitempty"`
 	Crashes   []pastFailover `json:"crashes,omitempty"`
+	// Stops lists the engines that were stopped cleanly, and are not back yet.
+	Stops []CleanStop `json:"stops,omitempty"`
 	// Incidents are the most recent incidents, oldest first.
 	Incidents []cluster.Incident `json:"incidents,omitempty"`
 }
@@ -48,6 +50,8 @@ type PendingRebuild struct {
 	// rebuilds.
 	Since    time.Time `json:"since"`
 	Failures int       `json:"failures,omitempty"`
+	// Planned means that the failover was part of a handover.
+	Planned bool `json:"planned,omitempty"`
 }
 
 // A long incident keeps only its first and last steps.
@@ -71,8 +75,13 @@ func (h *Healing) AddStep(incident int, at time.Time, text string) {
 	h.Incidents[incident].Steps = steps
 }
 
-// Begin adds an incident, and returns its index.
+// Begin adds an incident, and returns its index. Old handovers are dropped first, so that a round of
+// reboots doesn't erase the record of a failure.
 func (h *Healing) Begin(nodes []string) int {
+	isOldHandover := func(i cluster.Incident) bool { return i.Planned && !slices.ContainsFunc(i.Nodes, h.Expects) }
+	if i := slices.IndexFunc(h.Incidents, isOldHandover); i >= 0 && len(h.Incidents) >= maxIncidents {
+		h.Incidents = slices.Delete(slices.Clone(h.Incidents), i, i+1)
+	}
 	h.Incidents = append(slices.Clone(h.Incidents[max(0, len(h.Incidents)-maxIncidents+1):]), cluster.Incident{Nodes: nodes})
 	return len(h.Incidents) - 1
 }

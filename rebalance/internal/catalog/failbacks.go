@@ -6,17 +6,26 @@ import (
 )
 
 // Failback lists actives that a node has lost to their replicas, because it came back from a crash
-// with less data. The node is still in their chains.
+// with less data, or in a handover. The node is still in their chains.
 type Failback struct {
 	Node     string   `json:"node"`
 	Bucket   string   `json:"bucket"`
 	VBuckets []uint16 `json:"vbuckets"`
 }
 
-// ExpectFailback records a failback for the demoted actives, except for vbuckets that an earlier
-// failback already owes to a node. It counts a crash, unless the node was already waiting for a
-// failback.
+// ExpectFailback is [Healing.AddFailback] after a crash. It counts the crash, unless the node was
+// already waiting for a failback.
 func (h *Healing) ExpectFailback(demoted Failback, at time.Time) {
+	waiting := len(h.FailbackNodes())
+	h.AddFailback(demoted)
+	if len(h.FailbackNodes()) > waiting {
+		h.CountCrash(demoted.Node, at)
+	}
+}
+
+// AddFailback records a failback for the demoted actives, except for vbuckets that an earlier
+// failback already owes to a node.
+func (h *Healing) AddFailback(demoted Failback) {
 	for _, earlier := range h.Failbacks {
 		if earlier.Bucket == demoted.Bucket {
 			isOwed := func(vb uint16) bool { return slices.Contains(earlier.VBuckets, vb) }
@@ -25,9 +34,6 @@ func (h *Healing) ExpectFailback(demoted Failback, at time.Time) {
 	}
 	if len(demoted.VBuckets) == 0 {
 		return
-	}
-	if !slices.Contains(h.FailbackNodes(), demoted.Node) {
-		h.CountCrash(demoted.Node, at)
 	}
 	h.Failbacks = append(slices.Clip(h.Failbacks), demoted)
 }

@@ -18,6 +18,8 @@ type PendingReturn struct {
 	Since time.Time `json:"since"`
 	// Earlier counts the node's automatic failovers in the preceding 24 hours.
 	Earlier int `json:"earlier,omitempty"`
+	// Planned means that the failover was part of a handover.
+	Planned bool `json:"planned,omitempty"`
 	// Without lists the buckets that the node doesn't have to rejoin: it wasn't serving them, it
 	// wasn't failed over in them, or it has rejoined them. Every release that adds nodes back keeps
 	// this list, and discards no copy of these buckets.

@@ -24,7 +24,15 @@ func (d dates) next(h *catalog.Healing, now time.Time) dates {
 	for _, p := range h.Returns {
 		add(p.Since)
 	}
+	for _, s := range h.Stops {
+		add(s.At)
+	}
 	return next
 }
 
 func (d dates) of(stored time.Time) time.Time { return cmp.Or(d[stored.UnixNano()], stored) }
+
+// isRecent reports whether a stored time is set, and less than [restartTime] ago.
+func (d dates) isRecent(stored, now time.Time) bool {
+	return !stored.IsZero() && now.Sub(d.of(stored)) < restartTime
+}

@@ -18,6 +18,7 @@ import (
 // now, and the first that can start wins. So a step that keeps failing only holds up the steps that
 // depend on it. docs/architecture.md has this list as a table.
 var priorities = []func(*decision){
+	(*decision).offerHandover,
 	forWanted((*decision).offerAddresses),
 	forWanted((*decision).offerFailover),
 	func(d *decision) { d.offerReturns(true) }, // those that restore replicas
@@ -51,6 +52,10 @@ type decision struct {
 	// waits says why each bucket's rebuild is waiting.
 	waits   map[string]error
 	returns []plannedReturn
+	// releases are the marked nodes that may stop now. awaitsStop means that only the steps of a
+	// handover may start, and stopsHealing that the running automatic step has to end.
+	releases                 []release
+	awaitsStop, stopsHealing bool
 	// result and isBalanced are only set for a goal. isBalanced means that the data is where it
 	// should be.
 	result     cluster.Reconciliation
@@ -64,6 +69,8 @@ const (
 	returnStep   kind = "return"
 	rebuildStep  kind = "rebuild"
 	failbackStep kind = "failback"
+	handoverStep kind = "handover"
+	leaveStep    kind = "failover after a handover"
 
 	followStep    kind = "change of address"
 	announceStep  kind = "announcement of new addresses"
@@ -77,7 +84,11 @@ const (
 
 // isAutomatic reports whether the manager takes such steps without a goal. The others are
 // operators' commands, with all their checks, and never accept a loss.
-func (k kind) isAutomatic() bool { return k == returnStep || k == rebuildStep || k == failbackStep }
+func (k kind) isAutomatic() bool {
+	return k == returnStep || k == rebuildStep || k == failbackStep || k.isForStop()
+}
+
+func (k kind) isForStop() bool { return k == handoverStep || k == leaveStep }
 
 // step is one operation.
 type step struct {
@@ -108,7 +119,8 @@ func (s *step) String() string {
 func (d *decision) offer(s *step) (isChosen bool) {
 	s.basis = d.facts
 	isReady := d.memory.running[s.kind] == nil && d.obstacle(s) == nil && !d.At.Before(d.memory.retryAt(s))
-	if d.step == nil && isReady && !(d.Unsettled && s.kind.isAutomatic()) {
+	isHeldUp := d.Unsettled && s.kind.isAutomatic() || d.awaitsStop && !s.kind.isForStop()
+	if d.step == nil && isReady && !isHeldUp {
 		d.step = s
 	} else if !s.kind.isAutomatic() {
 		d.explain(s, "is due")
@@ -152,6 +164,9 @@ func (f *facts) stillAllows(s *step) bool {
 	case s.kind == returnStep:
 		return addsBack(f.Settings) && len(lists.Keep(s.nodes, f.Expects)) == len(s.nodes) &&
 			reflect.DeepEqual(f.returnOrder(s.nodes, s.order.Buckets).Returning, s.order.Returning)
+	case s.kind == leaveStep:
+		n := f.member(s.nodes[0])
+		return n.Machine.Stop.ID != "" && f.handoverRefusal(n) == nil
 	case s.kind == rebuildStep:
 		free, _ := unobstructed(named(f.Buckets, s.order.Buckets), f.bucketObstacle)
 		return len(free) == len(s.order.Buckets) && f.rebuildAt().Equal(s.basis.rebuildAt())
@@ -170,11 +185,11 @@ func (f *facts) bucketObstacle(doc store.BucketDoc) error {
 	return nil
 }
 
-// unhealthyNodes returns the nodes that the buckets in docs need, and that are not up or whose
-// agents don't answer.
+// unhealthyNodes returns the nodes that the buckets in docs need, and that are not up, are
+// about to stop, or whose agents don't answer.
 func (f *facts) unhealthyNodes(docs ...store.BucketDoc) []string {
 	return f.names(func(n node) bool {
-		return (!n.up() || n.HasAgent && !n.Connected) &&
+		return (!n.up() || n.HasStopped || n.HasAgent && !n.Connected) &&
 			slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Name) })
 	})
 }

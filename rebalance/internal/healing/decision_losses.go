@@ -92,14 +92,23 @@ func (f *facts) missingWrites(node string) string {
 	return ""
 }
 
-// damageIn returns why a node's return to a bucket needs an operator, or nil.
-func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
-	mayHave := func(loss cluster.PossibleLoss) bool { return f.mayHaveWrites(p.Node, doc.Name, loss) }
+// damage returns why no node can return to a bucket without an operator, or nil.
+func (f *facts) damage(doc store.BucketDoc) error {
 	switch {
 	case slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined }):
 		return fmt.Errorf("vbuckets of %q are lost", doc.Name)
 	case slices.Contains(f.Conflicts, doc.Name):
 		return fmt.Errorf("vbuckets of %q are in conflict", doc.Name)
+	}
+	return nil
+}
+
+// damageIn returns why a node's return to a bucket needs an operator, or nil.
+func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
+	mayHave := func(loss cluster.PossibleLoss) bool { return f.mayHaveWrites(p.Node, doc.Name, loss) }
+	switch err := f.damage(doc); {
+	case err != nil:
+		return err
 	case !slices.Contains(p.Without, doc.Name) && slices.ContainsFunc(f.Losses[doc.Name], mayHave):
 		return fmt.Errorf("durable writes to %q may have been lost, "+
 			"and the node may have some that would not be saved with its diverged changes", doc.Name)

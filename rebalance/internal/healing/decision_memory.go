@@ -20,12 +20,17 @@ type memory struct {
 	last     facts
 	running  map[kind]*step
 	failures map[subject]failure
+	stops    map[string]*stopProgress
 	// situation summarises the members and the goal. When it changes, the failures of steps towards
 	// the goal no longer predict the result of a new attempt.
 	situation string
 }
 
 func newMemory() *memory { return &memory{running: map[kind]*step{}, failures: map[subject]failure{}} }
+
+func (m *memory) isRunning(k kind, node string) bool {
+	return m.running[k] != nil && slices.Contains(m.running[k].nodes, node)
+}
 
 // subject identifies the attempts that share a backoff.
 type subject struct {
@@ -103,6 +108,10 @@ func (m *memory) retryAt(s *step) time.Time {
 // handleEnd records how a step has ended. hasRun means that err is the result of its rebalance.
 func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 	delete(m.running, s.kind)
+	if s.kind.isForStop() {
+		m.stops[s.nodes[0]].handleEnd(s, err, hasRun, now)
+		return
+	}
 	if err == nil && !s.skipsFailed {
 		delete(m.failures, s.subject())
 	}
@@ -156,7 +165,8 @@ var errPreempted = errors.New("the step was preempted")
 func resultOf(r *cluster.Report) error {
 	restarted, ok := errors.AsType[*cluster.NodeRestartedError](r.Err)
 	if r.Outcome == cluster.Interrupted || errors.As(r.Err, new(*cluster.StoppedByFailover)) ||
-		errors.Is(r.Err, orchestrator.ErrYielded) || ok && slices.Contains(r.Nodes.Failed, restarted.Node) {
+		errors.Is(r.Err, orchestrator.ErrYielded) || errors.Is(r.Err, orchestrator.ErrNodeStopping) ||
+		ok && slices.Contains(r.Nodes.Failed, restarted.Node) {
 		return errPreempted
 	}
 	return r.Err
@@ -229,6 +239,7 @@ func (m *memory) observe(f *facts) (crashed []string) {
 			crashed = append(crashed, n.Name)
 		}
 	}
+	m.observeMarks(f)
 	before := m.situation
 	if f.Goal != nil {
 		f.observeCopies()

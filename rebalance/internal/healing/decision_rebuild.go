@@ -25,6 +25,8 @@ func (f *facts) rebuildAt() time.Time {
 	switch {
 	case f.Rebuild == nil || f.Settings.Mode != cluster.AutoFailoverOn || f.Settings.RebuildAfter == cluster.Never:
 		return time.Time{}
+	case f.Rebuild.Planned:
+		return f.Dates.of(f.Rebuild.Since).Add(max(f.Settings.RebuildAfter.Duration(), restartTime))
 	case f.Rebuild.Failures > 0:
 		return f.Dates.of(f.Rebuild.Since).Add(rebuildStep.backoff(f.Rebuild.Failures))
 	}

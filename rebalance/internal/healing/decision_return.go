@@ -23,10 +23,10 @@ func addsBack(s cluster.AutoFailoverSettings) bool {
 	return s.Mode == cluster.AutoFailoverOn && s.AddBackAfter > 0
 }
 
-// isHealthy reports whether a node is fit to take data: it is neither down, full nor flapping. A
-// lack of memory doesn't count, because it only affects the bucket that has run out.
+// isHealthy reports whether a node is fit to take data: it is not down, stopping, full or
+// flapping. A lack of memory doesn't count, because it only affects the bucket that has run out.
 func (n node) isHealthy() bool {
-	return n.up() && n.Connected && (n.Problem == "" || n.Problem == cluster.NodeFull && n.FullBuckets != "")
+	return n.up() && n.Connected && !n.isStopping() && (n.Problem == "" || n.Problem == cluster.NodeFull && n.FullBuckets != "")
 }
 
 // fitAt returns when a node will have been healthy for long enough, or zero if it is unhealthy. The
@@ -57,6 +57,9 @@ func (d *decision) planReturns() {
 
 func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 	r := plannedReturn{Return: cluster.Return{Node: p.Node, At: d.fitAt(p.Node, p.Earlier)}}
+	if p.Planned {
+		r.At = d.HealthySince[p.Node]
+	}
 	pending := except(d.Buckets, p.Without)
 	_, damage := unobstructed(pending, func(doc store.BucketDoc) error { return d.damageIn(p, doc) })
 	_, err := unobstructed(pending, func(doc store.BucketDoc) error { return d.rejoinObstacle(p, doc) })
@@ -64,7 +67,7 @@ func (d *decision) planReturn(p catalog.PendingReturn) plannedReturn {
 	case damage != nil:
 		r.Manual = true
 		err = damage
-	case n.State != cluster.NodeUp:
+	case n.State != cluster.NodeUp, n.isStopping():
 		err = nil
 	case !n.isHealthy():
 		err = errors.New(cmp.Or(n.Reason, "its agent does not answer"))
@@ -121,8 +124,8 @@ func (f *facts) lacksReplicas(buckets []string) bool {
 // the janitor while it saves diverged changes.
 func (d *decision) abandonsReturn() bool {
 	s := d.memory.running[returnStep]
-	return s != nil &&
-		(d.Maintenance || len(lists.Exclude(d.unhealthyNodes(d.Buckets...), s.basis.unhealthyNodes(s.basis.Buckets...)...)) > 0)
+	return s != nil && (d.Maintenance || d.stopsHealing ||
+		len(lists.Exclude(d.unhealthyNodes(d.Buckets...), s.basis.unhealthyNodes(s.basis.Buckets...)...)) > 0)
 }
 
 // rejoinObstacle returns why a healthy node can't get its vbuckets of a bucket back yet, or nil.
@@ -150,11 +153,12 @@ func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
 	return order
 }
 
-// isObsolete reports whether a failback is no longer wanted, or has nothing left to move.
+// isObsolete reports whether a failback is no longer wanted, or has nothing left to move. A
+// handover stores its failbacks before its moves.
 func (f *facts) isObsolete(p catalog.Failback) bool {
 	docs := named(f.Buckets, []string{p.Bucket})
-	return !addsBack(f.Settings) || slices.Contains(f.Leaving.Nodes, p.Node) ||
-		len(docs) == 0 || len(vbmap.Diff(docs[0].Map, planner.FailbackTarget(docs[0], p))) == 0
+	return !addsBack(f.Settings) || slices.Contains(f.Leaving.Nodes, p.Node) || len(docs) == 0 ||
+		!f.member(p.Node).isStopping() && len(vbmap.Diff(docs[0].Map, planner.FailbackTarget(docs[0], p))) == 0
 }
 
 func (d *decision) offerFailback() {

@@ -60,7 +60,7 @@ func factsOf(text string) *facts {
 	}
 	f.Goal.State = f.State
 	f.Goal.Buckets = []cluster.BucketStatus{b}
-	f.Goal.compare(f.Buckets)
+	f.Goal.compare(f)
 	return f
 }
 

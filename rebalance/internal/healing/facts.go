@@ -10,12 +10,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
-	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // gatherFacts takes a snapshot of the cluster without querying any node. It leaves the fields unset
@@ -36,6 +37,12 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 		n := node{
 			Node: s.Health.Node(m.Name), Heard: s.Health.LastHeard(m.Name),
 			HasAgent: m.Agent != "", Connected: peer.State == remote.Connected,
+			HasStopped: f.Dates.isRecent(f.StoppedAt(m.Name), now), HasOldAgent: s.Agents.Lacks(m.Name, wire.HandoverRequest),
+		}
+		if now.Sub(n.Machine.Stop.Deadline) <= handover.Expiry {
+			f.Marked = append(f.Marked, n)
+		} else { // the agent may be unable to withdraw its mark
+			n.Machine.Stop.ID = ""
 		}
 		if m.Membership == cluster.Active {
 			f.Nodes = append(f.Nodes, n)
@@ -53,7 +60,7 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 	}
 	healthy := !slices.ContainsFunc(f.Nodes, func(n node) bool { return n.Problem != "" || !n.Connected || n.DiskFails || n.DiskWaits > 0 })
 	isWhole := healthy && len(automatic) == 0 && f.Rebuild == nil && len(f.Returns)+len(f.Failbacks) == 0
-	if g == nil && (isWhole || f.Settings.Mode == cluster.AutoFailoverOff) {
+	if g == nil && f.Marked == nil && (isWhole || f.Settings.Mode == cluster.AutoFailoverOff) {
 		return f, nil
 	}
 	var err error
@@ -61,8 +68,8 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 		return nil, err
 	}
 	f.classifyFailedOver(automatic)
-	if slices.ContainsFunc(slices.Concat(f.Nodes, f.Away), func(n node) bool { return n.Exited }) {
-		if f.Ephemeral, err = s.ephemeral(ctx, f.Buckets); err != nil {
+	if f.Marked != nil || slices.ContainsFunc(slices.Concat(f.Nodes, f.Away), func(n node) bool { return n.Exited }) {
+		if err := s.readConfigs(ctx, f); err != nil {
 			return nil, err
 		}
 	}
@@ -71,7 +78,7 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 			f.Held = fmt.Errorf("bucket %q is held: %w", doc.Name, err)
 		}
 	}
-	if addsBack(f.Settings) && len(f.Returns)+len(f.Failbacks) > 0 {
+	if addsBack(f.Settings) && len(f.Returns)+len(f.Failbacks)+len(f.Marked) > 0 {
 		err = s.findDamage(ctx, f, view)
 	}
 	return f, err
@@ -102,17 +109,21 @@ func (f *facts) classifyFailedOver(automatic []string) {
 	f.Away = away
 }
 
-func (s *Service) ephemeral(ctx context.Context, docs []store.BucketDoc) (names []string, err error) {
-	for _, doc := range docs {
+// readConfigs sets f.Ephemeral and f.MinDurable.
+func (s *Service) readConfigs(ctx context.Context, f *facts) error {
+	for _, doc := range f.Buckets {
 		config, err := s.Janitor.Creator.Config(ctx, doc.Name)
 		if catalog.IgnoreNotFound(err) != nil {
-			return nil, err
+			return err
 		}
 		if config.Kind == cluster.Ephemeral {
-			names = append(names, doc.Name)
+			f.Ephemeral = append(f.Ephemeral, doc.Name)
+		}
+		if config.HasMinDurability() {
+			f.MinDurable = append(f.MinDurable, doc.Name)
 		}
 	}
-	return names, nil
+	return nil
 }
 
 // findDamage sets f.Conflicts, f.Losses, f.OutOfSync and f.Diverged.

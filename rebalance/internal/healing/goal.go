@@ -35,13 +35,14 @@ type member struct {
 	isWanted, isActive, isNeeded bool
 	// isInTheWay means that another node is wanted at the member's address.
 	isInTheWay bool
+	isStopping bool
 }
 
 // compare sets g.members.
-func (g *goal) compare(docs []store.BucketDoc) {
+func (g *goal) compare(f *facts) {
 	for _, stored := range g.Members {
-		m := member{Member: stored, isActive: stored.Membership == cluster.Active}
-		m.isNeeded = slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, m.Name) })
+		m := member{Member: stored, isActive: stored.Membership == cluster.Active, isStopping: f.member(stored.Name).isStopping()}
+		m.isNeeded = slices.ContainsFunc(f.Buckets, func(doc store.BucketDoc) bool { return catalog.Needs(doc, m.Name) })
 		if i := slices.IndexFunc(g.Nodes, func(n cluster.NodeStatus) bool { return n.Node == m.Name }); i >= 0 {
 			m.health = g.Nodes[i]
 		}
@@ -116,7 +117,7 @@ func (g *goal) memberAt(addr string) string {
 }
 
 func (m member) isUp() bool {
-	return m.health.State == cluster.NodeUp && (m.health.Agent == nil || m.health.Agent.State == cluster.AgentConnected)
+	return m.health.State == cluster.NodeUp && !m.isStopping && (m.health.Agent == nil || m.health.Agent.State == cluster.AgentConnected)
 }
 
 func (m member) isUsable() bool { return m.isActive && m.isUp() }

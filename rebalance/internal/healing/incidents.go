@@ -148,8 +148,9 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 	}
 	i := incidentOf(h, nodes, seen)
 	h.Incidents[i].Refused, h.Incidents[i].ToDo = "", ""
+	h.Incidents[i].Planned = p.isHandover
 	expectReturns(h, nodes, p, f)
-	h.Rebuild = &catalog.PendingRebuild{Since: f.At.UTC().Round(0)}
+	h.Rebuild = &catalog.PendingRebuild{Since: f.At.UTC().Round(0), Planned: p.isHandover}
 	subject := advice.And(nodes)
 	if len(p.waiting) > 0 && len(p.scope) > 0 {
 		subject += " only in " + advice.Buckets(slices.Sorted(maps.Keys(p.scope)))
@@ -230,7 +231,7 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 		case m.Membership != cluster.FailedOver, slices.Contains(leaving, m.Name):
 		case i < 0, returns[i].Manual:
 			failedOver = append(failedOver, m.Name)
-		case returns[i].At.IsZero() && !returns[i].Running:
+		case returns[i].At.IsZero() && !returns[i].Running && !returns[i].Planned:
 			awaited = append(awaited, m.Name)
 		}
 	}

@@ -30,6 +30,8 @@ type plan struct {
 	scope failover.Scope
 	// waiting maps each affected bucket that is not in scope to the reason why it has to wait.
 	waiting waitingBuckets
+	// isHandover means that the nodes are up, and about to stop.
+	isHandover bool
 }
 
 // plan divides the buckets of the given nodes into those that can be failed over and those that

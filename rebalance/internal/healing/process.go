@@ -128,6 +128,9 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			err = resultOf(m.report)
 		}
 		p.endStep(c, m.step, m.report, err)
+	case releaseEnded:
+		m.progress.isReleasing = false
+		m.progress.isReleased = !m.retry
 	case catalog.Failback:
 		if addsBack(p.current()) {
 			p.record(c, func(h *catalog.Healing) { h.ExpectFailback(m, now) })
@@ -165,7 +168,7 @@ func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 		from.Fail(err)
 		return nil
 	}
-	call.goal.compare(f.Buckets)
+	call.goal.compare(f)
 	if d := p.heal(c, f); d.step == nil || d.step.kind.isAutomatic() {
 		from.Reply(d.result)
 	} else {
@@ -178,13 +181,22 @@ func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 // poll takes a snapshot, and starts any work that is due.
 func (p *process) poll(c *actors.Context, now time.Time) {
 	p.timer.Stop()
-	defer func() { p.timer = c.SendAfter(p.machine.wait(), pollDue{}) }()
+	defer func() { p.timer = c.SendAfter(p.untilPoll(), pollDue{}) }()
 	f, err := p.gatherFacts(c.Ctx(), now, nil)
 	if err != nil {
 		p.log.Warn("buckets_unreadable", "err", err)
 		return
 	}
 	p.heal(c, f)
+}
+
+func (p *process) untilPoll() time.Duration {
+	for _, progress := range p.memory.stops {
+		if !progress.isReleased {
+			return min(p.machine.wait(), stopPollInterval)
+		}
+	}
+	return p.machine.wait()
 }
 
 // heal decides on a snapshot, and begins the step if it is automatic.
@@ -217,6 +229,7 @@ func (p *process) heal(c *actors.Context, f *facts) *decision {
 		p.log.Warn("rebuild_waits", "reason", why)
 	}
 	p.latest.Store(d)
+	p.serveStops(c, d)
 	if d.abandonsReturn() {
 		p.abandon()
 	}

@@ -103,7 +103,7 @@ func recordAddBack(doc *catalog.ClusterDocument, name string, healthySince, bega
 func expectReturns(h *catalog.Healing, nodes []string, p plan, f *facts) {
 	h.Count += len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
 	for _, name := range nodes {
-		if next := f.nextReturn(name, p); slices.Contains(f.FailedOver, name) { // only waiting buckets were left
+		if next := f.nextReturn(name, p); p.isHandover || slices.Contains(f.FailedOver, name) { // no new failure
 			h.SetReturn(next)
 		} else {
 			h.ExpectReturn(next)
@@ -115,7 +115,7 @@ func expectReturns(h *catalog.Healing, nodes []string, p plan, f *facts) {
 // buckets have waited for it, or if it has failed again before rejoining all of them.
 func (f *facts) nextReturn(name string, p plan) catalog.PendingReturn {
 	before := f.Return(name)
-	next := catalog.PendingReturn{Node: name, Since: f.At.UTC().Round(0), Earlier: before.Earlier}
+	next := catalog.PendingReturn{Node: name, Since: f.At.UTC().Round(0), Earlier: before.Earlier, Planned: p.isHandover}
 	for _, saved := range f.Saved {
 		if saved.Node == name {
 			next.Known = append(next.Known, saved.At)

@@ -26,6 +26,8 @@ type facts struct {
 	Nodes []node
 	// Away are the other members whose return is pending.
 	Away []node
+	// Marked are the members whose agents have announced a clean stop.
+	Marked []node
 	// FailedOver names all failed-over members.
 	FailedOver []string
 	// Unfinished are nodes whose automatic failover has begun in a bucket, but left some of its
@@ -33,11 +35,12 @@ type facts struct {
 	Unfinished []string
 	// Buckets is nil while the cluster is healthy, nothing is pending, and there is no goal.
 	Buckets []store.BucketDoc
-	// Ephemeral names the ephemeral buckets. It is only set while an engine has exited.
-	Ephemeral []string
+	// Ephemeral names the ephemeral buckets, and MinDurable those with a minimum durability. They are
+	// only set while an engine has exited, or a node is marked.
+	Ephemeral, MinDurable []string
 	// Conflicts are the buckets with vbuckets that an operator has to decide on, and Losses records
 	// when each bucket may have lost durable writes. Both are only set while a return or failback
-	// is pending, or when a failover begins.
+	// is pending, a node is marked, or a failover begins.
 	Conflicts []string
 	Losses    map[string][]cluster.PossibleLoss
 	// OutOfSync are the buckets with a replica that is not proved to be in sync, and Diverged has
@@ -80,6 +83,11 @@ type node struct {
 	BadDisk bool
 	// Loading means that the node is failed over, and has been loading a bucket for some time.
 	Loading bool
+	// HasStopped means that a clean stop was stored less than [restartTime] ago. The engine may
+	// still be up.
+	HasStopped bool
+	// HasOldAgent means that the agent can't announce a stop.
+	HasOldAgent bool
 }
 
 // isSuspect reports whether a node has a problem that a failover would solve. Wrong credentials
@@ -157,6 +165,14 @@ func kindOf(err error) cluster.AutoFailoverRefusal {
 
 // refusal returns why nodes must not be failed over, or nil. It only uses the snapshot.
 func (f *facts) refusal(nodes []string) error {
+	if err := f.clusterRefusal(nodes); err != nil {
+		return err
+	}
+	return f.plan(nodes, nil).refusal()
+}
+
+// clusterRefusal is the part of [facts.refusal] that concerns all buckets.
+func (f *facts) clusterRefusal(nodes []string) error {
 	added := len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
 	switch {
 	case f.Maintenance:
@@ -174,7 +190,7 @@ func (f *facts) refusal(nodes []string) error {
 	case added > f.Settings.MaxNodes:
 		return refuse(cluster.RefusedMaxNodes, "%d nodes are down, and at most %d may be failed over", added, f.Settings.MaxNodes)
 	}
-	return f.plan(nodes, nil).refusal()
+	return nil
 }
 
 // whyBusy returns why a failover has to wait for the orchestrator.

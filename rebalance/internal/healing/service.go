@@ -177,12 +177,14 @@ func (s *Service) Returns() (all []cluster.Return) {
 	if !addsBack(s.current()) {
 		return nil
 	}
-	statuses := s.latestDecision().returns
+	last := s.latestDecision()
+	statuses := last.returns
 	for _, p := range s.Members.Latest().Healing.Returns {
 		next := cluster.Return{Node: p.Node}
 		if i := slices.IndexFunc(statuses, func(r plannedReturn) bool { return r.Node == p.Node }); i >= 0 {
 			next = statuses[i].Return
 		}
+		next.Planned = p.Planned && (next.Running || last.Dates.isRecent(p.Since, time.Now()))
 		all = append(all, next)
 	}
 	return all

@@ -25,6 +25,10 @@ func (s *Service) take(ctx context.Context, next *step) (run *orchestrator.Run, 
 		order, err = s.prepareReturn(ctx, next)
 	case next.kind == rebuildStep && order.Buckets != nil:
 		order, err = s.prepareRebuild(ctx, next)
+	case next.kind == handoverStep:
+		err = s.prepareHandover(ctx, next)
+	case next.kind == leaveStep:
+		_, err = s.Orchestrator.AsFailover(ctx, next.nodes, func(ctx context.Context) (any, error) { return nil, s.leave(ctx, next) })
 	case !next.kind.isAutomatic():
 		run, err = s.command(cluster.WithOrigin(ctx, next.basis.Goal.Origin), next)
 	}

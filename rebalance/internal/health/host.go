@@ -24,6 +24,8 @@ type Machine struct {
 	Problem, Lookups, Unwritable string
 	// HasUsers and LacksUsers are as in [hoststat.Report].
 	HasUsers, LacksUsers bool
+	// Stop has its deadline by the manager's clock.
+	Stop hoststat.Stop
 }
 
 // reading is an agent's report, with the times at which it was requested and received.

@@ -373,6 +373,10 @@ func (m *machine) handleMeasurement(name string, r reading) {
 	n.Machine = Machine{Reported: true, Memory: r.Memory, Disk: r.Disk, ClockOffset: r.clockOffset(), Problem: r.Problem}
 	n.Machine.Lookups, n.Machine.Unwritable = r.Lookups, printable.Line(r.Unwritable)
 	n.Machine.HasUsers, n.Machine.LacksUsers = r.HasUsers, r.LacksUsers
+	if r.Stop.ID != "" {
+		n.Machine.Stop = r.Stop
+		n.Machine.Stop.Deadline = r.asked.Add(r.Stop.Deadline.Sub(r.Time))
+	}
 	if !r.Stopped.IsZero() {
 		n.stopped = r.answered.Add(r.Stopped.Sub(r.Time))
 	}
@@ -388,7 +392,7 @@ func (m *machine) updateState(n *node, now time.Time) []effect {
 	if node.State != before.State {
 		n.Since = node.Since
 	}
-	if before.State == cluster.NodeUp && node.State == cluster.NodeDown {
+	if before.State == cluster.NodeUp && node.State == cluster.NodeDown && n.Machine.Stop.ID == "" {
 		n.outages.add(now)
 	}
 	if !node.Gone() {

@@ -27,7 +27,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		status.AutoFailover, status.Returns = &auto, in.AutoFailover.Returns()
 	}
 	for _, incident := range in.AutoFailover.Incidents() {
-		if incident.ToDo != "" || time.Since(incident.Steps[len(incident.Steps)-1].At) < 24*time.Hour {
+		if incident.ToDo != "" || !incident.Planned && time.Since(incident.Steps[len(incident.Steps)-1].At) < 24*time.Hour {
 			status.Incidents = append(status.Incidents, incident)
 		}
 	}

@@ -265,6 +265,8 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 	case rebalancer.Ended:
 		o.handleRebalanceEnd(c, m.Report)
 		c.Exit(m.PID, actors.Normal) // late commands expect a normal exit; see controlResult
+	case interruption:
+		o.stopRun(c, m.kind, ErrNodeStopping)
 	case endStep:
 		m.step(c, m.report)
 	case commandRecorded:

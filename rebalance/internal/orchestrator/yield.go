@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
@@ -39,11 +40,23 @@ func (o *orchestrator) handleUrgent(c *actors.Context, from actors.From, call an
 		return o.HandleCall(c, from, call)
 	}
 	o.deferred = append(o.deferred, deferredCall{from, call})
-	if o.machine.isMoving() {
-		o.run.stopped = ErrYielded
+	o.stopRun(c, o.run.kind, ErrYielded)
+	return nil
+}
+
+// ErrNodeStopping is the error in the report of a rebalance that [Control.Interrupt] has stopped.
+var ErrNodeStopping = fmt.Errorf("%w, because a node is about to shut down", cluster.ErrStopped)
+
+type interruption struct{ kind rebalancer.Kind }
+
+// Interrupt stops the running rebalance if it is of the given kind. It doesn't wait.
+func (c *Control) Interrupt(kind rebalancer.Kind) { c.orchestrator().Send(interruption{kind}) }
+
+func (o *orchestrator) stopRun(c *actors.Context, kind rebalancer.Kind, why error) {
+	if o.machine.isMoving() && o.run.kind == kind {
+		o.run.stopped = why
 		o.perform(c, o.machine.stop(o.callers.newID(), o.run.id))
 	}
-	return nil
 }
 
 // handleDeferred handles the deferred calls once a rebalance has ended. If a failover was waiting

@@ -218,7 +218,7 @@ func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc) (vbmap.Map
 		return w.order.Chosen.target(doc, w.stage, w.order.First != "" || w.repairAll)
 	case w.order.Kind.Rebuilds():
 		return planner.Fill(doc, w.kept, w.order.Rebuild, w.order.Avoid), nil
-	case w.order.Kind == Failback:
+	case w.order.Kind == Failback, w.order.Kind == Handover:
 		return planner.FailbackTarget(doc, w.order.Failbacks...), nil
 	case chosen && vbmap.Validate(earlier, rules) == nil: // the target of an earlier rebalance still fits
 		return earlier, nil

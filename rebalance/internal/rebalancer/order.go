@@ -25,6 +25,8 @@ const (
 	Return Kind = "return"
 	// Failback gives its actives back to an engine that has crashed without a failover.
 	Failback Kind = "failback"
+	// Handover moves the actives of a node that is about to stop to their replicas.
+	Handover Kind = "handover"
 )
 
 var kinds = map[Kind]struct {
@@ -40,6 +42,7 @@ var kinds = map[Kind]struct {
 	Rebuild:          {yields: true, who: catalog.AutomaticOrigin},
 	Return:           {balances: true, who: "automatic add-back"},
 	Failback:         {yields: true, who: "automatic failback"},
+	Handover:         {who: "automatic handover"},
 }
 
 // Automatic reports whether the manager starts such a rebalance by itself. It must then not apply
@@ -100,7 +103,7 @@ type Order struct {
 	Returning, Leaving map[string][]string
 	// Discard lists the nodes whose diverged copies a [Reconciliation] saves, and then deletes.
 	Discard []string
-	// Failbacks are the replicas that a [Failback] makes active again.
+	// Failbacks are the replicas that a [Failback] or a [Handover] makes active.
 	Failbacks []catalog.Failback
 	// Chosen is for a [KeepCopy], which has one bucket.
 	Chosen Chosen

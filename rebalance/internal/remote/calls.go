@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
@@ -49,6 +50,11 @@ func (ag *Agents) Probe(ctx context.Context, witness, node string) (gone bool, e
 	var answer wire.Probed
 	err = ag.callOptional(ctx, witness, wire.ProbeRequest, wire.Probe{Node: node}, &answer)
 	return answer.Gone, err
+}
+
+// AnswerStop sends an answer to a node that is marked as stopping.
+func (ag *Agents) AnswerStop(ctx context.Context, node string, a handover.Answer) error {
+	return ag.callOptional(ctx, node, wire.HandoverRequest, a, new(struct{}))
 }
 
 // ErrUsersUnmanaged means that an agent cannot change the users of its engine.

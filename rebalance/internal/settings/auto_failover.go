@@ -11,12 +11,17 @@ import (
 // MergeAutoFailover fills the zero fields of s with those of others, and the rest with defaults.
 func MergeAutoFailover(s, others cluster.AutoFailoverSettings) cluster.AutoFailoverSettings {
 	yes := func(given, other *bool) *bool { return new(*cmp.Or(given, other, new(true))) }
+	var handOver *bool // false is omitted, because a manager of release 0.8 refuses the field
+	if *cmp.Or(s.HandOver, others.HandOver, new(false)) {
+		handOver = new(true)
+	}
 	return cluster.AutoFailoverSettings{
 		Mode: cmp.Or(s.Mode, others.Mode, cluster.AutoFailoverOff), After: cmp.Or(s.After, others.After, 120),
 		MaxNodes: cmp.Or(s.MaxNodes, others.MaxNodes, 1), RebuildAfter: cmp.Or(s.RebuildAfter, others.RebuildAfter, 60),
 		KeepDurable: yes(s.KeepDurable, others.KeepDurable), StopRebalance: yes(s.StopRebalance, others.StopRebalance),
 		DiskPeriod:   cmp.Or(s.DiskPeriod, others.DiskPeriod, cluster.Never),
 		AddBackAfter: cmp.Or(s.AddBackAfter, others.AddBackAfter, cluster.Never),
+		HandOver:     handOver,
 	}
 }
 

@@ -64,6 +64,9 @@ func AutoFailoverWarnings(s cluster.AutoFailoverSettings, c Shape) (all []Warnin
 		return all
 	}
 
+	if s.HandOver != nil && s.AddBackAfter == cluster.Never {
+		warn("hand_over", "hand_over has no effect without add_back_after, because the node would not return")
+	}
 	if c.ManagerOn != "" {
 		warn("mode", "automatic failover cannot act if the machine of %s fails, because the only manager runs there", c.ManagerOn)
 	}

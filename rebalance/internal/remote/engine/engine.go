@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
@@ -37,7 +38,7 @@ type Handler struct {
 	With func(attachment []byte) Handler
 }
 
-// Options configure an [Engine]. All but LocalTLS, Meter and ReportedStopping are required.
+// Options configure an [Engine]. All but LocalTLS, Meter, Stops and ReportedStopping are required.
 type Options struct {
 	// Node is the name of the agent's node.
 	Node string
@@ -59,6 +60,7 @@ type Options struct {
 	Frozen time.Duration
 	Log    *slog.Logger
 	Meter  *hoststat.Meter
+	Stops  *handover.Relay
 	// ReportedStopping gets a non-blocking send for each answer that reports the engine
 	// as shutting down.
 	ReportedStopping chan<- struct{}

@@ -131,6 +131,9 @@ const (
 // openHealth opens the connection for health checks, and waits until clients can connect too.
 func (e *Engine) openHealth(ctx context.Context) (health.Connection, error) {
 	engine, err := health.Connector(func(string) (kv.Endpoint, bool) { return e.Endpoint(), true }, e.Frozen, e.IdleSince)(ctx, e.Node)
+	if err == nil {
+		e.Stops.EngineConnected()
+	}
 	if err != nil || e.LocalTLS == "" {
 		return engine, err
 	}
@@ -182,7 +185,8 @@ func (e *Engine) healthConnect(ctx context.Context, _ string, _ Question) (any, 
 	}
 	if a.err != nil {
 		trouble := health.Diagnose(a.err)
-		if trouble.Stopping = e.Meter.Stopping(); trouble.Stopping {
+		trouble.Stopping = e.Meter.Stopping() || e.Stops.Mark().ID != ""
+		if trouble.Stopping {
 			select {
 			case e.ReportedStopping <- struct{}{}:
 			default:
@@ -244,6 +248,7 @@ func (e *Engine) healthUsage(ctx context.Context, _ string, q Question) (any, er
 
 func (e *Engine) healthMachine(ctx context.Context, _ string, _ Question) (any, error) {
 	report := e.Meter.Report()
+	report.Stop = e.Stops.Mark()
 	if e.AddProblems != nil {
 		e.AddProblems(ctx, &report)
 	}

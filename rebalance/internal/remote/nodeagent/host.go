@@ -26,6 +26,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/released"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
@@ -84,6 +85,7 @@ type Host struct {
 	pool              *bucketworker.Pool
 	users             *users
 	reportedStopping  chan struct{}
+	stops             *handover.Relay
 	// server handles managers' requests. It is nil while it restarts.
 	server atomic.Pointer[server]
 
@@ -105,6 +107,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 		nodes:       &nodes{own: o.Node, engine: o.Own, endpoint: o.Endpoint},
 		connections: &engineconn.Connections{AfterAdmission: o.AfterAdmission},
 		users:       &users{apply: o.SetUsers, lock: make(chan struct{}, 1)}, reportedStopping: make(chan struct{}),
+		stops: handover.NewRelay(o.EngineFolder),
 	}
 	h.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(h.system, e) })
 	h.dial = h.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
@@ -256,6 +259,9 @@ func (h *Host) Close(ctx context.Context) error {
 	return errors.Join(append(errs, h.system.Close(ctx))...)
 }
 
+// HandOver is [handover.Ask] for the agent's node.
+func (h *Host) HandOver(ctx context.Context) error { return handover.Ask(ctx, h.stops) }
+
 // Addr is the host:port at which managers reach the agent.
 func (h *Host) Addr() string { return h.listener.Addr().String() }
 
@@ -286,11 +292,13 @@ func (s *serverProcess) Init(c *actors.Context) error {
 		Log: h.Log, Meter: hoststat.New(h.EngineFolder), AddProblems: h.addProblems,
 		Endpoint: h.Own, LocalTLS: h.LocalTLS, At: func(addr string) kv.Endpoint { return h.Endpoint(h.Node, addr) },
 		ReportedStopping: h.reportedStopping,
+		Stops:            h.stops,
 		IdleSince:        h.pool.IdleSince,
 	})
 	requests := map[string]engine.Handler{
 		wire.DemoteRequest: {Changes: true, Do: h.demote}, wire.TreeRequest: {Do: h.describe}, wire.ProbeRequest: query(h.probe),
 		wire.UsersRequest: change(h.users.set), wire.LogRequest: query(h.engineLog), wire.SaveRequest: query(h.save),
+		wire.HandoverRequest: change(h.answerStop),
 	}
 	maps.Copy(requests, s.engine.Handlers())
 	maps.Copy(requests, released.Requests(s.engine))

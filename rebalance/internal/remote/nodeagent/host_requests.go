@@ -9,6 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
@@ -33,6 +34,11 @@ func (h *Host) demote(ctx context.Context, bucket string, args json.RawMessage) 
 	}
 	done, err := h.pool.Demote(ctx, bucket, h.Node, order.VBuckets, order.Wait)
 	return wire.Demoted(done), err
+}
+
+// answerStop handles a [wire.HandoverRequest].
+func (h *Host) answerStop(_ context.Context, _ string, a handover.Answer) (any, error) {
+	return struct{}{}, h.stops.Deliver(a)
 }
 
 // treeLimit is how long supervisors have to answer. The manager waits longer, so that it learns

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/test/support/wiretest"
@@ -26,7 +27,7 @@ var requests = map[string][]any{
 	ExchangeRequest: {Order{}}, TreeRequest: {End{}, Branch{}},
 	ExpectRequest: {Expect{}}, DemoteRequest: {Demote{}, Demoted{}}, LeaveRequest: {},
 	ProbeRequest: {Probe{}, Probed{}}, UsersRequest: {Users{}, UsersSet{}}, LogRequest: {Log{}, LogTail{}},
-	SaveRequest: {workercmd.Save{}, workercmd.Saved{}},
+	SaveRequest: {workercmd.Save{}, workercmd.Saved{}}, HandoverRequest: {handover.Answer{}},
 }
 
 // Managers and agents of neighbouring releases talk to each other.

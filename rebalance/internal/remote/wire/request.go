@@ -127,6 +127,7 @@ const (
 	UsersRequest     = "users"     // Users, UsersSet
 	LogRequest       = "log"       // Log, LogTail
 	SaveRequest      = "save"      // workercmd.Save, workercmd.Saved
+	HandoverRequest  = "handover"  // handover.Answer
 	LeaveRequest     = "leave"     // none; the agent ends all replications and leaves the cluster
 )
 
@@ -142,7 +143,7 @@ const EphemeralFeature = "ephemeral"
 // Features are the requests and capabilities that were added after the first release with agents.
 var Features = []string{
 	ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest,
-	SaveRequest, AttachmentsFeature, MaxValueFeature, EphemeralFeature,
+	SaveRequest, AttachmentsFeature, MaxValueFeature, EphemeralFeature, HandoverRequest,
 }
 
 // Log asks for the end of the engine's log, up to a size in bytes.

@@ -65,6 +65,16 @@ type Report struct {
 	// agent can't record its manager's term. The agent fills in both fields.
 	Lookups    string `json:"lookups,omitempty"`
 	Unwritable string `json:"unwritable,omitempty"`
+	// Stop marks the node as stopping. The agent fills it in.
+	Stop Stop `json:"stop,omitzero"`
+}
+
+// Stop announces a clean stop of the engine.
+type Stop struct {
+	ID string `json:"id"`
+	// Deadline is when the engine stops even without the leader's answer. Once the wait is over, it
+	// is the end of the wait.
+	Deadline time.Time `json:"deadline"`
 }
 
 // Meter measures the machine of an engine. Its methods may be called from any goroutine. A nil

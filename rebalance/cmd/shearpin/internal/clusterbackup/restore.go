@@ -371,7 +371,11 @@ func (j *Job) restoreSettings(ctx context.Context, s *settings) (loginsWork bool
 	note("the throttle", failed)
 	auto, failed := j.Manager.AutoFailover(ctx)
 	if failed == nil && !reflect.DeepEqual(auto.AutoFailoverSettings, s.AutoFailover) {
-		_, failed = j.Manager.SetAutoFailover(ctx, s.AutoFailover)
+		wanted := s.AutoFailover
+		if wanted.HandOver == nil && auto.HandOver != nil { // nil would leave it on
+			wanted.HandOver = new(false)
+		}
+		_, failed = j.Manager.SetAutoFailover(ctx, wanted)
 	}
 	note("the settings of automatic failover", failed)
 	if s.Users != nil {

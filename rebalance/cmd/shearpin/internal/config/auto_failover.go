@@ -20,6 +20,7 @@ type AutoFailover struct {
 	KeepDurable   *bool    `yaml:"keep_durable"`
 	StopRebalance *bool    `yaml:"stop_rebalance"`
 	DiskPeriod    Period   `yaml:"disk_period"`
+	HandOver      *bool    `yaml:"hand_over"`
 }
 
 // Period is a [Duration], or "never".
@@ -45,7 +46,7 @@ func (a AutoFailover) Settings() cluster.AutoFailoverSettings {
 		Mode: cluster.AutoFailoverMode(a.Mode), After: cluster.Seconds(a.After.Of().Seconds()), MaxNodes: a.MaxNodes,
 		RebuildAfter: cluster.Seconds(a.RebuildAfter), KeepDurable: a.KeepDurable,
 		StopRebalance: a.StopRebalance, DiskPeriod: cluster.Seconds(a.DiskPeriod),
-		AddBackAfter: cluster.Seconds(a.AddBackAfter),
+		AddBackAfter: cluster.Seconds(a.AddBackAfter), HandOver: a.HandOver,
 	}
 }
 

@@ -24,6 +24,9 @@ func AutoFailover(a cluster.AutoFailover) string {
 	}
 	if a.AddBackAfter > 0 {
 		rebuild += fmt.Sprint(", add back after ", a.AddBackAfter.Duration())
+		if a.HandOver != nil && *a.HandOver {
+			rebuild += ", clean stops hand over"
+		}
 	}
 	return fmt.Sprintf("on: after %v, %d of %d used, %s%s",
 		a.After.Duration(), a.Count, a.MaxNodes, rebuild, unusualSettings(a.AutoFailoverSettings))
@@ -90,6 +93,8 @@ func addBack(r cluster.Return) Finding {
 		return findingf(Note, "%s is being added back", r.Node)
 	case r.Obstacle != "":
 		return findingf(Warning, "%s can't be added back automatically for now: %s", r.Node, r.Obstacle)
+	case r.Planned:
+		return findingf(Note, "%s has handed over for a clean stop, and will be added back as soon as it has restarted", r.Node)
 	case r.At.IsZero():
 		return findingf(Note, "%s will be added back automatically once it is healthy again", r.Node)
 	}
@@ -124,6 +129,9 @@ func rebuild(s cluster.Status) Finding {
 func Title(i cluster.Incident) string {
 	if i.Refused != "" {
 		return "Refused automatic failover of " + advice.And(i.Nodes)
+	}
+	if i.Planned {
+		return "Handover of " + advice.And(i.Nodes)
 	}
 	return "Automatic failover of " + advice.And(i.Nodes)
 }

@@ -1,0 +1,32 @@
+package catalog
+
+import (
+	"slices"
+	"time"
+)
+
+// CleanStop records that an engine is being shut down on purpose, until it is back. The next leader
+// can't ask a machine that is off.
+type CleanStop struct {
+	Node string    `json:"node"`
+	At   time.Time `json:"at"`
+}
+
+// StoppedAt returns the time of a node's clean stop, or zero.
+func (h *Healing) StoppedAt(node string) time.Time {
+	if i := slices.IndexFunc(h.Stops, func(s CleanStop) bool { return s.Node == node }); i >= 0 {
+		return h.Stops[i].At
+	}
+	return time.Time{}
+}
+
+// SetStop adds or replaces a node's clean stop.
+func (h *Healing) SetStop(node string, at time.Time) {
+	h.EndStop(node)
+	h.Stops = append(h.Stops, CleanStop{node, at.UTC().Round(0)})
+}
+
+// EndStop removes a node's clean stop, if any.
+func (h *Healing) EndStop(node string) {
+	h.Stops = slices.DeleteFunc(slices.Clone(h.Stops), func(s CleanStop) bool { return s.Node == node })
+}

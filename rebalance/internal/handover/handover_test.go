@@ -1,0 +1,79 @@
+package handover
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors/actortest"
+)
+
+// ask returns when the request is in the mailbox.
+func ask(ctx context.Context, r *Relay) <-chan error {
+	result := make(chan error, 1)
+	go func() { result <- Ask(ctx, r) }()
+	synctest.Wait()
+	return result
+}
+
+func TestAnAnswerOnlyReleasesItsOwnStop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := NewRelay(t.TempDir())
+		result := ask(t.Context(), r)
+		first := Answer{ID: r.Mark().ID, Final: true}
+		require.NoError(t, r.Deliver(first))
+		require.NoError(t, r.Deliver(Answer{ID: first.ID}), "a late answer must not replace the final one")
+		require.NoError(t, <-result)
+
+		result = ask(t.Context(), r)
+		actortest.Elapse(time.Second)
+		require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Final: true, Problem: "declined"}))
+		require.NoError(t, r.Deliver(first))
+		assert.EqualError(t, <-result, "declined")
+	})
+}
+
+func TestTheWaitIsBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, began := NewRelay(""), time.Now()
+		require.ErrorContains(t, Ask(t.Context(), r), "no manager has answered")
+		assert.Equal(t, maxSilence, time.Since(began))
+
+		result := ask(t.Context(), r)
+		for ; len(result) == 0; actortest.Elapse(time.Second) {
+			require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID}))
+		}
+		require.ErrorIs(t, <-result, context.DeadlineExceeded)
+		assert.Equal(t, maxSilence+DefaultTimeout, time.Since(began))
+	})
+}
+
+func TestAMarkEnds(t *testing.T) {
+	for name, end := range map[string]func(*Relay, string) error{
+		"expired":   func(*Relay, string) error { actortest.Elapse(2 * time.Second); return nil },
+		"restarted": func(r *Relay, _ string) error { r.EngineConnected(); return nil },
+		"cleared":   func(_ *Relay, dir string) error { return Folder(dir).Clear() },
+		"damaged":   func(_ *Relay, dir string) error { return os.Truncate(filepath.Join(dir, RequestFile), 9) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				dir := t.TempDir()
+				r := NewRelay(dir)
+				result := ask(t.Context(), r)
+				r.EngineConnected() // as when the agent restarts during the wait
+				<-result
+				actortest.Elapse(Expiry - time.Second)
+				require.NotZero(t, r.Mark())
+				require.NoError(t, end(r, dir))
+				assert.Zero(t, r.Mark())
+				assert.NoError(t, Folder(dir).Clear())
+			})
+		})
+	}
+}

@@ -1,0 +1,76 @@
+package handover
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+)
+
+// The files in a [Folder].
+const (
+	RequestFile = "handover"
+	AnswerFile  = "handover-answer"
+)
+
+// Mailbox holds the latest request and the latest answer.
+type Mailbox interface {
+	read(name string) []byte
+	write(name string, content []byte) error
+}
+
+// get returns the zero value if the message is missing or damaged, as it may be after a power cut.
+func get[T any](box Mailbox, name string) (message T) {
+	if json.Unmarshal(box.read(name), &message) != nil {
+		return *new(T)
+	}
+	return message
+}
+
+func put(box Mailbox, name string, message any) error {
+	content, err := json.Marshal(message)
+	if err != nil {
+		return err
+	}
+	return box.write(name, content)
+}
+
+// Folder is the mailbox in an engine's folder. The engine's service can reach neither the agent's
+// socket nor its keys.
+type Folder string
+
+func (f Folder) read(name string) []byte {
+	content, _ := os.ReadFile(filepath.Join(string(f), name)) // the caller of Ask reports the silence
+	return content
+}
+
+// write lets anyone read the file who may enter the folder, because a hook may run as root.
+func (f Folder) write(name string, content []byte) error {
+	return atomicfile.Replace(filepath.Join(string(f), name), content, 0o644, atomicfile.NoSync, atomicfile.IgnoreUmask)
+}
+
+// Clear removes the request, if any. Call it before the engine starts.
+func (f Folder) Clear() error {
+	if err := os.Remove(filepath.Join(string(f), RequestFile)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// memory is the mailbox of an agent that doesn't know its engine's folder.
+type memory struct{ messages sync.Map }
+
+func (m *memory) read(name string) []byte {
+	stored, _ := m.messages.Load(name)
+	content, _ := stored.([]byte)
+	return content
+}
+
+func (m *memory) write(name string, content []byte) error {
+	m.messages.Store(name, content)
+	return nil
+}

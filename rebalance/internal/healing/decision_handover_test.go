@@ -1,0 +1,107 @@
+package healing
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// markedCluster returns three healthy nodes, of which a is stopping.
+func markedCluster() *facts {
+	f := &facts{
+		At: origin, State: cluster.Idle,
+		Settings: cluster.AutoFailoverSettings{Mode: cluster.AutoFailoverOn, MaxNodes: 1, AddBackAfter: 30, HandOver: new(true)},
+		Buckets:  []store.BucketDoc{{Name: "orders", Map: vbmap.Map{{"a", "b", "c"}, {"a", "b", "c"}, {"b", "a", "c"}}}},
+	}
+	for _, name := range []string{"a", "b", "c"} {
+		f.Nodes = append(f.Nodes, node{Node: health.Node{Name: name, State: cluster.NodeUp}, HasAgent: true, Connected: true})
+	}
+	f.Nodes[0].Machine.Stop = hoststat.Stop{ID: "1", Deadline: origin.Add(time.Minute)}
+	f.Marked = f.Nodes[:1]
+	return f
+}
+
+func TestDecisionsAboutAMarkedNode(t *testing.T) {
+	run := func(f *facts, kind rebalancer.Kind) { f.State, f.Run = cluster.Rebalancing, kind }
+	endMoves := func(f *facts, m *memory, err error) {
+		f.Buckets[0].Map = vbmap.GracefulFailover(f.Buckets[0].Map, "a")
+		m.handleEnd(&step{kind: handoverStep, nodes: []string{"a"}}, err, true, f.At)
+	}
+	leave := func(f *facts, m *memory, ago time.Duration) {
+		f.Buckets[0].Map = vbmap.Failover(f.Buckets[0].Map, "a")
+		m.handleEnd(&step{kind: leaveStep, nodes: []string{"a"}}, nil, false, f.At.Add(-ago))
+	}
+	returning := func(f *facts, m *memory) {
+		run(f, rebalancer.Return)
+		f.Returns = []catalog.PendingReturn{{Node: "b"}}
+		m.running[returnStep] = &step{kind: returnStep, nodes: []string{"b"}}
+	}
+	for i, c := range []struct {
+		change func(*facts, *memory)
+		want   string
+	}{
+		{func(*facts, *memory) {}, "the handover of a [{b orders [0]} {c orders [1]}]"},
+		{func(f *facts, _ *memory) { f.Nodes[1].Problem = cluster.NodeFull }, "the handover of a [{c orders [0 1]}]"},
+		{func(f *facts, _ *memory) { f.Nodes[2].HasOldAgent = true }, "older than 0.9: c"},
+		{func(f *facts, _ *memory) { f.Conflicts = []string{"orders"} }, "are in conflict"},
+		{func(f *facts, _ *memory) { f.Leaving.Nodes = []string{"a"} }, "a is being removed"},
+		{func(f *facts, _ *memory) { run(f, rebalancer.Rebuild) }, "interrupt"},
+		{func(f *facts, _ *memory) { run(f, rebalancer.Failback) }, "interrupt"},
+		{func(f *facts, _ *memory) { run(f, rebalancer.Rebuild); f.Settings.HandOver = nil }, "handovers are off"},
+		{returning, "wait"},
+		{func(f *facts, m *memory) { returning(f, m); f.At = origin.Add(56 * time.Second) }, "interrupt"},
+		{func(f *facts, m *memory) { endMoves(f, m, nil) }, "the failover after a handover of a"},
+		{func(f *facts, m *memory) { endMoves(f, m, errors.New("a move has failed")) }, "a move has failed"},
+		{func(f *facts, m *memory) { leave(f, m, 2*time.Second) }, "wait"},
+		{func(f *facts, m *memory) { leave(f, m, 3*time.Second) }, "release: <nil>"},
+	} {
+		f, m := markedCluster(), newMemory()
+		m.observe(f)
+		c.change(f, m)
+		got := "wait"
+		switch d := decide(f, m); {
+		case d.step != nil:
+			got = fmt.Sprint(d.step, d.step.order.Failbacks)
+		case d.stopsHealing:
+			got = "interrupt"
+		case d.releases != nil:
+			got = fmt.Sprint("release: ", d.releases[0].problem)
+		}
+		assert.Contains(t, got, c.want, "case %d", i)
+	}
+}
+
+func TestAStopWithoutAMarkIsStoredUntilTheNodeIsBack(t *testing.T) {
+	f := markedCluster()
+	f.Nodes[1].Node = health.Node{Name: "b", State: cluster.NodeDown, Problem: cluster.NodeRefused, Stopping: true}
+	f.Nodes[0].Machine.Reported = true
+	f.Nodes[2].Machine.Reported = true
+	for _, name := range []string{"a", "c", "removed"} {
+		f.SetStop(name, origin)
+	}
+	begun, over := f.stopChanges()
+	assert.Equal(t, []string{"b"}, begun)
+	assert.Equal(t, []string{"c", "removed"}, over)
+}
+
+func TestRebootsDoNotPushOutTheIncidentOfAFailure(t *testing.T) {
+	var h catalog.Healing
+	h.Begin([]string{"crashed"})
+	for range 20 {
+		i := h.Begin([]string{"rebooted"})
+		h.Incidents[i].Planned = true
+	}
+	assert.Len(t, h.Incidents, 10)
+	assert.Equal(t, []string{"crashed"}, h.Incidents[0].Nodes)
+}

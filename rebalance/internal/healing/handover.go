@@ -1,0 +1,178 @@
+package healing
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// This file carries out the decisions of decision_handover.go.
+
+const (
+	// stopPollInterval is the interval between snapshots while a node waits for its release.
+	stopPollInterval = 200 * time.Millisecond
+	// releaseTimeout bounds each part of a release.
+	releaseTimeout = 5 * time.Second
+)
+
+// releaseEnded is the message that ends an attempt to release a node.
+type releaseEnded struct {
+	progress *stopProgress
+	retry    bool
+}
+
+// serveStops stores clean stops, and answers the marked nodes.
+func (p *process) serveStops(c *actors.Context, d *decision) {
+	if begun, over := d.stopChanges(); len(p.edits) == 0 && len(begun)+len(over) > 0 {
+		p.record(c, func(h *catalog.Healing) {
+			for _, name := range begun {
+				h.SetStop(name, d.At)
+			}
+			for _, name := range over {
+				h.EndStop(name)
+			}
+		})
+	}
+	if d.stopsHealing && d.Run.Automatic() {
+		p.Orchestrator.Interrupt(d.Run)
+	}
+	for _, r := range d.releases {
+		progress := p.memory.stops[r.node.Name]
+		progress.isReleasing = true
+		progress.answered = d.At
+		c.Go(func(ctx context.Context) any {
+			err := p.release(ctx, d.facts, r)
+			return releaseEnded{progress, err != nil && r.node.Connected && d.At.Before(r.node.Machine.Stop.Deadline)}
+		})
+	}
+	for name, progress := range p.memory.stops {
+		if !progress.isReleased && d.At.Sub(progress.answered) >= pollInterval {
+			progress.answered = d.At
+			c.Go(func(ctx context.Context) any {
+				_ = p.answer(ctx, name, handover.Answer{ID: progress.id}) // it is repeated, and the node reports a long silence
+				return nil
+			})
+		}
+	}
+}
+
+func (s *Service) answer(ctx context.Context, node string, a handover.Answer) error {
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+	defer cancel()
+	return s.Agents.AnswerStop(ctx, node, a)
+}
+
+func (s *Service) release(ctx context.Context, f *facts, r release) error {
+	log := s.Log.With("part", Name, "node", r.node.Name)
+	if err := s.recordStop(ctx, r.node, f.At); err != nil {
+		log.Warn("stop_not_recorded", "err", err) // the node would stop anyway
+	}
+	a := handover.Answer{ID: r.node.Machine.Stop.ID, Final: true}
+	if r.problem != nil {
+		a.Problem = r.problem.Error()
+	}
+	if err := s.answer(ctx, r.node.Name, a); err != nil {
+		log.Warn("stop_not_answered", "err", err)
+		return err
+	}
+	log.Info("stop_released", "problem", a.Problem)
+	return nil
+}
+
+func (s *Service) recordStop(ctx context.Context, n node, at time.Time) error {
+	timeout := releaseTimeout
+	if left := n.Machine.Stop.Deadline.Sub(at); left > releaseTime/2 { // the answer can still arrive in time
+		timeout = min(timeout, left-releaseTime/4)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return errors.Join(s.edit(ctx, func(h *catalog.Healing) { h.SetStop(n.Name, at) }), s.recordBranches(ctx))
+}
+
+// recordBranches stores the failover log branches of all actives, which later prove that their
+// engines have stopped cleanly. Each takeover begins a new branch.
+func (s *Service) recordBranches(ctx context.Context) error {
+	docs, err := s.Buckets.List(ctx)
+	if err != nil {
+		return err
+	}
+	var polls errgroup.Group
+	for _, doc := range docs {
+		polls.Go(func() error { return s.Janitor.Repairer.Watch(ctx, doc) })
+	}
+	err = polls.Wait()
+	wasInterrupted := slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.Target != nil })
+	if wasInterrupted && s.Snapshot().State == cluster.Idle && !s.Maintenance.On() { // the repair needs all nodes
+		_, failed := s.Orchestrator.Repair(ctx)
+		err = errors.Join(err, failed)
+	}
+	return err
+}
+
+// EndHandover ends the moves of a running handover before the manager closes, because all machines
+// may be shutting down.
+func (s *Service) EndHandover(ctx context.Context) {
+	run, running := s.Orchestrator.CurrentRun(), s.Snapshot().Running
+	if run == nil || running == nil || running.Kind != rebalancer.Handover {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+	defer cancel()
+	if err := errors.Join(run.Stop(ctx), s.recordBranches(ctx)); err != nil {
+		s.Log.With("part", Name).Warn("stop_not_recorded", "err", err)
+	}
+}
+
+// prepareHandover stores the stop, and which actives the node has to get back.
+func (s *Service) prepareHandover(ctx context.Context, next *step) error {
+	name := next.nodes[0]
+	return s.edit(ctx, func(h *catalog.Healing) {
+		h.SetStop(name, next.basis.At)
+		for _, doc := range named(next.basis.Buckets, next.order.Buckets) {
+			h.AddFailback(catalog.Failback{Node: name, Bucket: doc.Name, VBuckets: activesOn(doc, name)})
+		}
+	})
+}
+
+// leave fails a stopping node over in the buckets where it has no active. No other operation may be
+// running.
+func (s *Service) leave(ctx context.Context, next *step) error {
+	f, err := s.recheck(ctx, next)
+	if err != nil {
+		return err
+	}
+	name := next.nodes[0]
+	a := &attempt{nodes: next.nodes, basis: *f, seen: []cluster.IncidentStep{{At: f.At, Text: name + " is stopping, and has handed over"}}}
+	obstacles := f.leaveObstacles(name)
+	p := f.plan(a.nodes, obstacles)
+	if err := cmp.Or(f.clusterRefusal(a.nodes), p.refusal()); err != nil {
+		return err
+	}
+	refused, err := s.check(ctx, a, p, false)
+	maps.Copy(obstacles, refused)
+	p = f.plan(a.nodes, obstacles)
+	if err := cmp.Or(err, p.refusal()); err != nil {
+		return err
+	}
+	p.isHandover = true
+	report, err := s.Failovers.Execute(ctx, a.request(p), p.scope, func(h *catalog.Healing) {
+		h.SetStop(name, f.At)
+		recordFailover(h, p, a.seen, f)
+	})
+	if err != nil {
+		return err
+	}
+	return report.Err
+}
