@@ -51,6 +51,15 @@ func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit
 	})
 }
 
+// CheckBucketEdit validates an edit for [Cluster.EditBucket], and changes nothing. The result's
+// Limits say what the edit would cost: writes that fail, documents that expire, or a format of the
+// store that older releases can't read. It doesn't check whether the servers can take the edit now.
+func (c *Cluster) CheckBucketEdit(ctx context.Context, bucket string, edit BucketEdit) (BucketChange, error) {
+	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
+		return c.control.CheckBucketEdit(ctx, bucket, deep.Copy(edit))
+	})
+}
+
 // BucketLimits lists the restrictions that follow from a bucket's settings, one sentence each. It
 // also warns if the quotas don't fit a machine. The list is usually empty. No node is queried.
 func (c *Cluster) BucketLimits(ctx context.Context, bucket string) ([]string, error) {

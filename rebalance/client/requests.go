@@ -310,6 +310,12 @@ func (c *Client) EditBucket(ctx context.Context, bucket string, edit cluster.Buc
 	return call[cluster.BucketChange](ctx, c, http.MethodPatch, path("/buckets", bucket), edit)
 }
 
+// CheckBucketEdit returns the warnings about an edit. Nothing changes. It needs a manager of
+// release 0.9 or later.
+func (c *Client) CheckBucketEdit(ctx context.Context, bucket string, edit cluster.BucketEdit) (cluster.BucketChange, error) {
+	return call[cluster.BucketChange](ctx, c, http.MethodPost, path("/buckets", bucket, "check"), edit)
+}
+
 // AcknowledgeLosses removes the possible losses of a bucket from its status and its metrics, and
 // returns them.
 func (c *Client) AcknowledgeLosses(ctx context.Context, bucket string) ([]cluster.PossibleLoss, error) {

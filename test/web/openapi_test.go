@@ -151,6 +151,7 @@ func TestRealResponsesMatchOpenAPISpec(t *testing.T) {
 	ok(api.EndMaintenance(ctx))
 
 	ok(api.CreateBucket(ctx, client.Bucket{Name: "carts", VBuckets: 8}))
+	ok(api.CheckBucketEdit(ctx, "carts", cluster.BucketEdit{Replicas: new(3)}))
 	ok(api.EditBucket(ctx, "carts", cluster.BucketEdit{Replicas: new(2), Compaction: &cluster.BucketCompaction{Threshold: 50}}))
 	ok(api.AcknowledgeLosses(ctx, "carts"))
 	ok(nil, api.RecordBackup(ctx, "carts", cluster.BackupAttempt{Error: "the disk is full"}))

@@ -117,6 +117,8 @@ type bucketsEditCommand struct {
 	Copy     *rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp streams documents; files copies data files, and needs full_eviction."`
 	Eviction rebalance.Eviction    `placeholder:"POLICY" help:"The eviction policy to keep if the engines have different ones."`
 
+	Check bool `help:"Say what the edit would cost, such as failing writes, or no rollback to an older release. Nothing changes."`
+
 	bucketSettingFlags
 	confirmation
 }
@@ -155,7 +157,19 @@ func (c *bucketsEditCommand) validate() error {
 	return c.managerFlags.validate()
 }
 
+func (c *bucketsEditCommand) check(s streams) int {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.BucketChange, error) {
+		return api.CheckBucketEdit(ctx, c.Name, c.edit())
+	}, func(screen *console.Console, change rebalance.BucketChange) {
+		screen.Step(fmt.Sprintf("would change %s: %s", c.Name, c.edit()))
+		screen.Limits(c.Name, change.Limits)
+	})
+}
+
 func (c *bucketsEditCommand) run(s streams) int {
+	if c.Check {
+		return c.check(s)
+	}
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (change rebalance.BucketChange, err error) {
 		edit := c.edit()
 		err = c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) (err error) {

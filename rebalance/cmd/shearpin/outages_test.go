@@ -95,8 +95,10 @@ func TestPlannedWorkWarnsOfTheWritesThatWillFail(t *testing.T) {
 	assert.Zero(t, rc.refusedVBuckets("safe"))
 
 	const allWrites = "with its minimum durability, all writes to "
+	assert.Contains(t, rc.run("buckets edit orders --min-durability majority --check"), allWrites+"4 of 6")
 	assert.Contains(t, rc.run("buckets edit orders --min-durability majority"), allWrites+"4 of 6")
 	assert.NotContains(t, rc.run("rebalance --bucket orders"), "warning")
+	assert.Contains(t, rc.run("buckets edit orders --replicas 3 --check"), "orders: after the next rebalance, "+allWrites+"6 of 6")
 	assert.Contains(t, rc.run("buckets edit orders --replicas 3"), "orders: after the next rebalance, "+allWrites+"6 of 6")
 	assert.Zero(t, rc.refusedVBuckets("orders"))
 	assert.NotContains(t, rc.run("buckets edit orders --replicas 1"), allWrites)
@@ -114,6 +116,10 @@ func TestOnlyTheEditThatRaisesTheStoresFormatWarnsOfIt(t *testing.T) {
 	rc := newRecoveryCluster(t, 1)
 	rc.run("buckets create orders --vbuckets 2 --replicas 0")
 	assert.NotContains(t, rc.run("buckets edit orders --quota 200MiB"), "roll back")
+	assert.NotContains(t, rc.run("buckets edit orders --max-ttl none --check"), "roll back")
+	assert.Contains(t, rc.run("buckets edit orders --max-ttl 1h --check"), "you could no longer roll back")
+	rc.requireParameters("orders", map[string]string{"max_ttl": "0"})
 	assert.Contains(t, rc.run("buckets edit orders --max-ttl 1h"), "you can no longer roll back")
+	assert.NotContains(t, rc.run("buckets edit orders --min-durability majority --check"), "roll back")
 	assert.NotContains(t, rc.run("buckets edit orders --min-durability majority"), "roll back")
 }

@@ -146,14 +146,38 @@ func (c *Configs) Change(ctx context.Context, bucket string, edit func(*StoredCo
 // requireFormat keeps older releases from opening the store if they would ignore one of the
 // settings.
 func (c *Configs) requireFormat(ctx context.Context, before, config cluster.BucketConfig) error {
+	return raiseFormat(ctx, c.buckets, before, config, func() error { return c.checkStandbys(ctx, config) })
+}
+
+// Formats returns the store's format now, and after a change of a bucket's settings. It fails if
+// [Configs.Change] would refuse to raise the format.
+func (c *Configs) Formats(ctx context.Context, before, config cluster.BucketConfig) (now, after uint64, err error) {
+	if now, err = c.buckets.Format(ctx); err != nil {
+		return 0, 0, err
+	}
+	trial, err := store.NewBuckets(ctx, store.NewMemory())
+	if err != nil {
+		return 0, 0, err
+	}
+	if err := raiseFormat(ctx, trial, before, config, func() error { return nil }); err != nil {
+		return 0, 0, err
+	}
+	needed, err := trial.Format(ctx)
+	if err == nil && needed > now && settings.Unusual(config.BucketSettings) != "" {
+		err = c.checkStandbys(ctx, config)
+	}
+	return now, max(now, needed), err
+}
+
+func raiseFormat(ctx context.Context, buckets *store.Buckets, before, config cluster.BucketConfig, check func() error) error {
 	switch {
 	case settings.Unusual(before.BucketSettings) != "": // the store has the latest format already
 	case settings.Unusual(config.BucketSettings) != "":
-		return c.buckets.RequireBucketSettings(ctx, func() error { return c.checkStandbys(ctx, config) })
+		return buckets.RequireBucketSettings(ctx, check)
 	case !storageOf(config).isDefault():
-		return c.buckets.RequireBucketKinds(ctx)
+		return buckets.RequireBucketKinds(ctx)
 	case config.Eviction == cluster.FullEviction:
-		return c.buckets.RequireFullEviction(ctx)
+		return buckets.RequireFullEviction(ctx)
 	}
 	return nil
 }

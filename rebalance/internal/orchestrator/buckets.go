@@ -193,22 +193,12 @@ func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit clust
 		}
 		c.Buckets.Changed(bucket)
 	}
-	if edit.QuotaBytes != nil {
-		oversized, err := c.oversizedQuotas(ctx, doc)
-		if err != nil {
-			return change, err
-		}
-		change.Limits = append(c.quotaWarnings(ctx, doc, uint64(*edit.QuotaBytes)), oversized...)
+	if change.Limits, err = c.editWarnings(ctx, doc, after, edit); err != nil {
+		return change, err
 	}
 	waiting, refusals := c.sendEdit(ctx, doc, edit)
-	change.Waiting, change.Limits = waiting, append(change.Limits, refusals...)
-	if edit.Replicas != nil || edit.MinDurability != "" {
-		change.Limits = append(change.Limits, settings.DurabilityLimits(after.BucketSettings, doc.Replicas)...)
-		change.Limits = append(change.Limits, c.Planner.EditWarnings(doc, after.BucketSettings)...)
-	}
-	if edit.Replicas != nil {
-		change.Limits = append(change.Limits, c.LimitsOf(doc)...)
-	}
+	change.Waiting = waiting
+	change.Limits = append(change.Limits, refusals...)
 	raised, err := c.Buckets.Format(ctx)
 	if err != nil {
 		return change, err
@@ -220,6 +210,63 @@ func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit clust
 	c.logLimits(bucket, change.Limits)
 	c.Events.Publish(cluster.BucketEdited{Bucket: bucket, Edit: edit, At: time.Now()})
 	return change, nil
+}
+
+// CheckBucketEdit implements Cluster.CheckBucketEdit.
+func (c *Control) CheckBucketEdit(ctx context.Context, bucket string, edit cluster.BucketEdit) (change cluster.BucketChange, err error) {
+	doc, err := c.Buckets.Get(ctx, bucket)
+	if err != nil {
+		return change, err
+	}
+	if err := c.checkEdit(ctx, doc, edit); errors.Is(err, cluster.ErrExpiryNotConfirmed) {
+		change.Limits = append(change.Limits, err.Error())
+	} else if err != nil {
+		return change, err
+	}
+	if edit.MaxTTL != "" {
+		err := c.editTTLs(ctx, bucket, func(e ttlEdit) error { return e.limits.CheckChange(e.limits.With(edit.BucketSettings)) })
+		if err != nil {
+			return change, err
+		}
+	}
+	before, err := c.Creator.Config(ctx, bucket)
+	if err != nil {
+		return change, err
+	}
+	after := settings.Merge(before, edit)
+	format, raised, err := c.Creator.Formats(ctx, before, after)
+	if err != nil {
+		return change, err
+	}
+	if raised > format {
+		change.Limits = append(change.Limits, fmt.Sprintf("this edit raises the store's format from %d to %d for good: "+
+			"you could no longer roll back to a release that lacks these settings", format, raised))
+	}
+	doc.Replicas = *cmp.Or(edit.Replicas, &doc.Replicas)
+	warnings, err := c.editWarnings(ctx, doc, after, edit)
+	change.Limits = append(change.Limits, warnings...)
+	return change, err
+}
+
+// editWarnings says what an edit costs. doc and after include the edit, but needn't be stored.
+func (c *Control) editWarnings(
+	ctx context.Context, doc store.BucketDoc, after cluster.BucketConfig, edit cluster.BucketEdit,
+) (warnings []string, err error) {
+	if edit.QuotaBytes != nil {
+		oversized, err := c.oversizedQuotas(ctx, doc, *edit.QuotaBytes)
+		if err != nil {
+			return nil, err
+		}
+		warnings = append(c.quotaWarnings(ctx, doc, uint64(*edit.QuotaBytes)), oversized...)
+	}
+	if edit.Replicas != nil || edit.MinDurability != "" {
+		warnings = append(warnings, settings.DurabilityLimits(after.BucketSettings, doc.Replicas)...)
+		warnings = append(warnings, c.Planner.EditWarnings(doc, after.BucketSettings)...)
+	}
+	if edit.Replicas != nil {
+		warnings = append(warnings, c.LimitsOf(doc)...)
+	}
+	return warnings, nil
 }
 
 // checkEdit refuses an edit that is invalid, or that would let documents expire without consent.
@@ -290,7 +337,7 @@ func (c *Control) quotaWarnings(ctx context.Context, doc store.BucketDoc, quota 
 
 // oversizedQuotas returns warnings about those servers of a bucket on which the quotas of all
 // buckets together are too large for the machine.
-func (c *Control) oversizedQuotas(ctx context.Context, doc store.BucketDoc) (warnings []string, err error) {
+func (c *Control) oversizedQuotas(ctx context.Context, doc store.BucketDoc, quota int64) (warnings []string, err error) {
 	memory := map[string]uint64{}
 	for _, n := range c.NodeStatuses() {
 		if n.Machine != nil && n.Machine.MemoryBytes > 0 {
@@ -309,6 +356,9 @@ func (c *Control) oversizedQuotas(ctx context.Context, doc store.BucketDoc) (war
 		config, err := c.Creator.Config(ctx, other.Name)
 		if err != nil {
 			return nil, err
+		}
+		if other.Name == doc.Name {
+			config.QuotaBytes = quota
 		}
 		for _, node := range other.Servers {
 			quotas[node] += uint64(config.QuotaBytes)
@@ -360,7 +410,7 @@ func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, er
 	} else if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return nil, err
 	}
-	oversized, err := c.oversizedQuotas(ctx, doc)
+	oversized, err := c.oversizedQuotas(ctx, doc, config.QuotaBytes)
 	return slices.Concat(limits, settings.DurabilityLimits(config.BucketSettings, doc.Replicas), oversized), err
 }
 

@@ -131,6 +131,7 @@ func (m *Manager) routes() []route {
 		get("/buckets/{name}/explain", withoutBody(m.explain)),
 		ask("GET", "/buckets/{name}/verify", long, withoutBody(m.verify)),
 		change("PATCH", "/buckets/{name}", long, withBody(m.editBucket)),
+		ask("POST", "/buckets/{name}/check", long, withBody(m.checkBucketEdit)),
 		change("DELETE", "/buckets/{name}", long, m.eraseBucket((*rebalance.Cluster).DeleteBucket)),
 		change("POST", "/buckets/{name}/flush", long, m.eraseBucket((*rebalance.Cluster).FlushBucket)),
 		change("DELETE", "/buckets/{name}/losses", quick, withoutBody(m.acknowledgeLosses)),

@@ -61,6 +61,16 @@ func (m *Manager) editBucket(ctx context.Context, r *http.Request, edit rebalanc
 	return m.cluster.EditBucket(ctx, r.PathValue("name"), edit)
 }
 
+// checkBucketEdit reports what an edit would cost.
+func (m *Manager) checkBucketEdit(ctx context.Context, r *http.Request, edit rebalance.BucketEdit) (rebalance.BucketChange, error) {
+	if edit.QuotaBytes != nil {
+		if err := checkQuota(*edit.QuotaBytes); err != nil {
+			return rebalance.BucketChange{}, err
+		}
+	}
+	return m.cluster.CheckBucketEdit(ctx, r.PathValue("name"), edit)
+}
+
 func (m *Manager) acknowledgeLosses(ctx context.Context, r *http.Request) ([]rebalance.PossibleLoss, error) {
 	losses, err := m.cluster.AcknowledgeLosses(ctx, r.PathValue("name"))
 	return append([]rebalance.PossibleLoss{}, losses...), err
