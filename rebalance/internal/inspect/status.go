@@ -93,6 +93,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	}
 	allowForFailover(&status, docs)
 	settled, held := now.State == cluster.Idle && now.Retry == nil, false
+	waited := false // for nodes that didn't answer the janitor
 	for _, doc := range docs {
 		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil
 		for _, why := range now.Repairs[doc.Name].Bucket.Held {
@@ -100,6 +101,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			// failed over by now, and lost vbuckets already show in the map.
 			kind := cluster.KindOfHold(why)
 			held = held || kind != cluster.HeldWaiting && kind != cluster.HeldLost
+			waited = waited || kind == cluster.HeldWaiting
 		}
 	}
 	plans := in.plans(ctx, docs, status.Returns)
@@ -110,6 +112,12 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			return slices.Contains(plans.awaited, n.Node) && !badDisk(n)
 		})
 		status.Advice = adviceForMissingCopies(docs, status.Members, available, held, func(node string) bool {
+			// Until the janitor has seen the nodes that have just returned, the known losses are
+			// outdated, and the failover may be refused. Adding the node back works meanwhile.
+			canReturn := func(n cluster.NodeStatus) bool { return n.Node == node && n.State == cluster.NodeUp && !badDisk(n) }
+			if waited && slices.ContainsFunc(available, canReturn) {
+				return false
+			}
 			unsafe, err := losses([]string{node})
 			awaits := func(b store.BucketDoc) bool { return doc.Healing.AwaitedBy(b, []string{node}) != nil }
 			return err == nil && unsafe == nil && !slices.ContainsFunc(docs, awaits)
