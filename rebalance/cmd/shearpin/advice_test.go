@@ -92,7 +92,9 @@ var stories = map[string]func(t *testing.T){
 		require.Error(t, err)
 		require.NoError(t, c.nodes[1].Restart())
 		require.NoError(t, c.nodes[2].Restart())
-		c.follow(c.awaitOutput("shearpin status", "failover of n1 is incomplete"), advice.PartlyFailedOver("n1"))
+		text := c.awaitOutput("shearpin status", "Bring n1 back", "failover of n1 is incomplete")
+		assert.NotContains(t, text, "no answer from", "the advice rests on a poll from before the restarts")
+		c.follow(text, advice.PartlyFailedOver("n1"))
 		assert.NotContains(t, c.chains().Nodes(), "n1")
 		c.requireDocuments()
 	},
@@ -287,11 +289,12 @@ var stories = map[string]func(t *testing.T){
 	},
 	"a rolling restart was interrupted": func(t *testing.T) {
 		c := newFaultyCluster(t, 3, 3, 1)
-		c.require("shearpin machines hand-over n1")
+		const began = "shearpin machines restart --run 'apt-get install kv=8.0'"
+		c.require("shearpin machines hand-over n1 --for " + advice.Word(began))
 		assert.NotContains(t, c.awaitOutput("shearpin status", "A rolling restart"), advice.FailedOver("n1").Command)
 		require.NoError(t, c.nodes[1].Stop())
 		text := c.awaitOutput("shearpin status", "down")
-		c.reads(text, advice.UnfinishedRestart("n1"))
+		assert.Contains(t, text, advice.UnfinishedRestart("n1", began).Text+":  "+began)
 		assert.NotContains(t, text, advice.TooFewReplicas().Command)
 
 		require.NoError(t, c.nodes[1].Restart())
@@ -664,6 +667,7 @@ func TestAllAdviceIsTested(t *testing.T) {
 	}
 	ast.Inspect(parse("advice_test.go"), note)
 	ast.Inspect(parse("recoveries_test.go"), note)
+	ast.Inspect(parse("machines_status_test.go"), note)
 	for _, d := range parse(filepath.Join("..", "..", "internal", "advice", "advice.go")).Decls {
 		if f, ok := d.(*ast.FuncDecl); ok && f.Recv == nil && f.Name.IsExported() &&
 			!slices.Contains([]string{"And", "Once", "Word"}, f.Name.Name) {

@@ -35,7 +35,7 @@ type (
 	machinesRestartCommand struct {
 		rollingFlags
 
-		Run     string `placeholder:"COMMAND" help:"A shell command to run as root on each machine while its engine is stopped. It runs to its end even if the connection is lost."`
+		Run     string `placeholder:"COMMAND" help:"A shell command to run as root on each machine while its engine is stopped. It runs to its end even if the connection is lost. The status and the log may show it, so keep secrets in files."`
 		Reboot  bool   `help:"Reboot each machine, after --run, instead of only restarting its engine."`
 		InPlace bool   `help:"Don't hand over a node's vbuckets first. Clients can't use them while it restarts."`
 		Abandon bool   `help:"Abandon an unfinished restart or upgrade, whoever started it: bring back the node that is out, and restart no others."`
@@ -50,6 +50,7 @@ type (
 		managerFlags
 
 		Node    string        `arg:"" help:"The node."`
+		For     string        `placeholder:"COMMAND" help:"The command line of the rolling restart, for the status."`
 		Timeout time.Duration `default:"10m" help:"How long to wait until the cluster can spare the node (${default})."`
 	}
 )
@@ -93,7 +94,7 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 		return fail(err, exitUsage, s)
 	}
 	if !f.Script { // with an outdated folder, the managers would be the wrong ones to ask
-		if exit := f.runPlan(deploy.For(cluster, f.Folder).ProgressPlan(), s); exit != exitComplete {
+		if exit := f.runPlan(deploy.For(cluster, f.Folder).ProgressPlan(work), s); exit != exitComplete {
 			return exit
 		}
 	}
@@ -182,10 +183,47 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 	if work.Leader == "" {
 		note("The leader's machine is unknown, so it may not come last.")
 	}
+	if work.Package != "" {
+		status = ignoringFullCaches(status)
+	}
 	if missing := whyUnsettled(status); len(missing) > 0 {
 		note("The cluster has not settled yet: %s.", strings.Join(missing, "; "))
 	}
 	return plan, nil
+}
+
+// ignoringFullCaches removes from a status that caches are out of memory, and that their replicas
+// lag as a result. Under release 0.7, tombstones fill a cache until an upgrade cures that, and an
+// upgrade restarts no engine. Managers report the cause only as text.
+func ignoringFullCaches(status client.Status) client.Status {
+	status.Nodes = slices.Clone(status.Nodes)
+	status.Buckets = slices.Clone(status.Buckets)
+	for i := range status.Buckets {
+		cache := &status.Buckets[i]
+		if cache.Eviction != rebalance.AutoDelete {
+			continue
+		}
+		cache.Problems = slices.DeleteFunc(slices.Clone(cache.Problems), func(p string) bool {
+			return strings.Contains(p, " fill its memory on ")
+		})
+		isOutOfMemory := func(reason string) bool {
+			return strings.HasPrefix(reason, fmt.Sprintf("bucket %q ", cache.Name)) && strings.HasSuffix(reason, " memory")
+		}
+		for j := range status.Nodes {
+			node := &status.Nodes[j]
+			reasons := strings.Split(node.Reason, "; ")
+			if node.Problem != rebalance.NodeFull || !slices.ContainsFunc(reasons, isOutOfMemory) {
+				continue
+			}
+			cache.Map.OutOfSync = 0
+			cache.Map.NotDurable = 0
+			node.Reason = strings.Join(slices.DeleteFunc(reasons, isOutOfMemory), "; ")
+			if node.Reason == "" {
+				node.Problem = ""
+			}
+		}
+	}
+	return status
 }
 
 // leadingHost returns the name of the leader's host, or "" if the leader doesn't know its own
@@ -213,7 +251,7 @@ func (c *handOverCommand) run(s streams) int {
 	if _, exit := wait.await(s); exit != exitComplete || out {
 		return exit
 	}
-	c.Reason = cmp.Or(c.Reason, trouble.RollingRestart)
+	c.Reason = cmp.Or(c.Reason, trouble.RestartReason(c.For))
 	return (&failoverCommand{managerFlags: c.managerFlags, Nodes: []string{c.Node}, Graceful: true}).run(s)
 }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
 // settledCluster has three machines, and n1 leads.
@@ -95,4 +98,37 @@ func TestRollingPlanDescribesClientImpact(t *testing.T) {
 	assert.Contains(t, shown(deploy.Rolling{Package: "new.deb"}), "clients keep working", "an upgrade restarts no engine")
 	status.Members = status.Members[:2]
 	require.Contains(t, shown(deploy.Rolling{}), "finish adding or retiring machines first")
+}
+
+func TestAFullCacheDoesNotBlockAnUpgrade(t *testing.T) {
+	const full = `bucket "orders" has used up its memory; bucket "orders" refuses all writes for lack of memory` // as 0.7 says it
+	cluster, status := settledCluster()
+	status.Nodes[0].Problem = rebalance.NodeFull
+	status.Nodes[0].Reason = full
+	status.Buckets[0].Map.OutOfSync = 3
+	status.Buckets[0].Problems = []string{"tombstones fill its memory on n0, where they last 72h0m0s"}
+	assert.Len(t, whyUnsettled(ignoringFullCaches(status)), 3, "it is no cache")
+
+	status.Buckets[0].Eviction = rebalance.AutoDelete
+	assert.Empty(t, whyUnsettled(ignoringFullCaches(status)))
+	assert.Len(t, whyUnsettled(status), 3, "a restart still waits")
+	plan, err := rollingPlan(cluster, "cluster", deploy.Rolling{Package: "new.deb"}, status)
+	require.NoError(t, err)
+	assert.NotContains(t, plan.String(), "has not settled")
+	assert.Contains(t, plan.Script(), "wait --settled --ignore-full-caches")
+	dir := folderFor(t, func(w http.ResponseWriter, _ *http.Request) { web.Answer(w, http.StatusOK, status) })
+	wait := start("", "wait", "--healthy", "--ignore-full-caches", "--timeout", "30s", "--config", dir)
+	require.Equal(t, exitComplete, wait.wait(t), wait.err.String())
+
+	_, worse := settledCluster()
+	worse.Buckets = status.Buckets
+	worse.Nodes[0].Problem = rebalance.NodeFull
+	worse.Nodes[0].Reason = full + "; writes to its disk fail"
+	assert.Equal(t, []string{"n0: writes to its disk fail"}, whyUnsettled(ignoringFullCaches(worse)))
+}
+
+func TestARestartsCommandIsNotRecordedIfItMayHaveASecret(t *testing.T) {
+	for _, run := range []string{"TOKEN=x install", "fetch https://ann:x@repo.test", "two\nlines", strings.Repeat("x", 1000)} {
+		assert.Equal(t, "rolling restart", trouble.RestartReason("shearpin machines restart --run '"+run+"'"))
+	}
 }

@@ -239,9 +239,30 @@ func (f *managerFlags) status(err error, s streams) int {
 	case err == nil:
 		return exitComplete
 	case errors.As(err, new(*client.UnreachableError)), hasCode(err, client.CodeNotLeader):
-		return reportError(err, exitUnreachable, f.JSON, s)
+		return reportError(f.withFolderAdvice(err), exitUnreachable, f.JSON, s)
 	}
 	return reportError(err, exitFailed, f.JSON, s)
+}
+
+// withFolderAdvice adds advice to err if the answers of the folder's managers show that the folder
+// is outdated.
+func (f *managerFlags) withFolderAdvice(err error) error {
+	if f.Config == "" && f.Control != "" || f.inFolder() == "" {
+		return err
+	}
+	answers := []error{err}
+	var joined interface{ Unwrap() []error }
+	if errors.As(err, &joined) {
+		answers = append(answers, joined.Unwrap()...)
+	}
+	c, unreadable := config.LoadControl(f.inFolder())
+	if unreadable == nil && slices.ContainsFunc(answers, func(answer error) bool {
+		p, ok := errors.AsType[*client.Problem](answer)
+		return ok && (p.Leader != "" && !slices.Contains(c.Managers, p.Leader) || strings.Contains(p.Text, "lead: its machine was retired"))
+	}) {
+		return fmt.Errorf("%w\n%s", err, advice.OutdatedFolder(cmp.Or(f.Config, defaultFolder)))
+	}
+	return err
 }
 
 // hasCode reports whether a manager has refused a request with this code.

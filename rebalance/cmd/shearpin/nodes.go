@@ -70,21 +70,27 @@ func (c *nodesAddCommand) run(s streams) int {
 				return
 			}
 			screen.Step(fmt.Sprintf("added %s; %s moves vbuckets to it", c.node.Name, advice.Added().Command))
-			if problem := c.whyDown(ctx, api); problem != "" {
-				screen.Step(fmt.Sprintf("but %s is down: %s", c.node.Name, problem))
+			if node := c.awaitContact(ctx, api); mayBeStarting(node) {
+				screen.Step(fmt.Sprintf("but %s is not up yet: %s", c.node.Name, node.Reason))
+			} else if node.State == rebalance.NodeDown {
+				screen.Step(fmt.Sprintf("but %s is down: %s", c.node.Name, node.Reason))
 			}
 		})
 		return nil
 	})
 }
 
-// firstContactTimeout is how long a command waits for the manager's first attempt to
-// reach a new node.
+// firstContactTimeout is how long a command waits for the manager to reach a new node.
 const firstContactTimeout = 3 * time.Second
 
-// whyDown returns why the new node is down, or "" if it is up or the manager has not determined its
-// state before the timeout.
-func (c *nodesAddCommand) whyDown(ctx context.Context, api *client.Client) string {
+func mayBeStarting(node rebalance.NodeStatus) bool {
+	return node.State == rebalance.NodeDown &&
+		(node.Problem == rebalance.NodeRefused || node.Problem == rebalance.NodeNoAgent || node.Problem == rebalance.NodeWarmingUp)
+}
+
+// awaitContact returns the last known status of the new node, once it is up, is down for a reason
+// that waiting won't cure, or the time is over.
+func (c *nodesAddCommand) awaitContact(ctx context.Context, api *client.Client) (last rebalance.NodeStatus) {
 	ctx, cancel := context.WithTimeout(ctx, firstContactTimeout)
 	defer cancel()
 	ticker := time.NewTicker(conditions.Interval)
@@ -92,21 +98,20 @@ func (c *nodesAddCommand) whyDown(ctx context.Context, api *client.Client) strin
 	for {
 		status, err := api.Status(ctx)
 		if err != nil {
-			return "" // the node has been added anyway
+			return last // the node has been added anyway
 		}
 		for _, node := range status.Nodes {
-			switch {
-			case node.Node != c.node.Name:
-			case node.State == rebalance.NodeDown:
-				return node.Reason
-			case node.State == rebalance.NodeUp:
-				return ""
+			if node.Node == c.node.Name {
+				last = node
 			}
+		}
+		if last.State == rebalance.NodeUp || last.State == rebalance.NodeDown && !mayBeStarting(last) {
+			return last
 		}
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
-			return ""
+			return last
 		}
 	}
 }

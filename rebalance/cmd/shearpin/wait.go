@@ -31,6 +31,8 @@ type waitCommand struct {
 	Timeout  time.Duration `default:"5m" help:"Give up after this time (${default})."`
 	Verbose  bool          `env:"SHEARPIN_WAIT_VERBOSE" help:"Print the unmet conditions every 10 s."`
 
+	IgnoreFullCaches bool `hidden:"" help:"Don't wait for caches that are out of memory."`
+
 	// also is a hook for other commands that wait. It returns additional unmet conditions.
 	also func(client.Status) []string
 	// hasTimedOut lets other commands that wait distinguish a timeout from an
@@ -87,7 +89,7 @@ func (c *waitCommand) await(s streams) (status client.Status, exit int) {
 		}
 		answered = !errors.As(err, new(*client.UnreachableError))
 		if err != nil {
-			missing = []string{err.Error()}
+			missing = []string{c.withFolderAdvice(err).Error()}
 		}
 		if c.Verbose && len(missing) > 0 && time.Now().After(nextReport) {
 			nextReport = time.Now().Add(10 * time.Second)
@@ -129,6 +131,9 @@ func (c *waitCommand) poll(
 	}
 	if status, err = api.Status(ctx); err != nil {
 		return status, nil, err
+	}
+	if c.IgnoreFullCaches {
+		status = ignoringFullCaches(status)
 	}
 	if c.Healthy {
 		missing = append(missing, unhealthy(status.Status)...)

@@ -239,14 +239,15 @@ func SecondReplica(bucket string) Advice {
 	return Advice{"Two are recommended; once the cluster runs, set them and rebalance", command("buckets edit", bucket, "--replicas", "2")}
 }
 
-// UnfinishedRestart is for a node that a rolling restart has taken out. It doesn't repeat that
-// command, whose --run may contain secrets.
-func UnfinishedRestart(node string) Advice {
-	return Advice{
-		"A rolling restart has taken " + node + " out. If it was interrupted, repeat it with the same flags; " +
-			"the plan of this command shows them",
-		command("machines restart"),
+// UnfinishedRestart is for a node that a rolling restart has taken out. began is the command line
+// that did so, or "" if that wasn't recorded.
+func UnfinishedRestart(node, began string) Advice {
+	text := "A rolling restart has taken " + node + " out. If it was interrupted, repeat it"
+	plain := command("machines restart")
+	if strings.HasPrefix(began, plain) {
+		return Advice{text, began}
 	}
+	return Advice{text + "; if it had flags, this command only shows them", plain}
 }
 
 // RebuildFirst comes before [TooFewReplicas] if durable writes fail and a new node may replace a
@@ -452,6 +453,11 @@ func ScriptNotRun(folder string) Advice {
 		"The folder was prepared for a script that has not changed a machine yet. To undo that",
 		command("machines cancel --folder", folder),
 	}
+}
+
+// OutdatedFolder is for a folder that doesn't list the leader.
+func OutdatedFolder(folder string) Advice {
+	return Advice{"The managers have changed since this folder was written. Update it", command("machines update --folder", folder)}
 }
 
 // MachineLost is for a machine whose manager or member of etcd is gone. node is its name, empty if

@@ -1,20 +1,41 @@
 package trouble
 
 import (
+	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// RollingRestart is the reason in the report of a rolling restart's graceful failover.
-const RollingRestart = "rolling restart"
+const (
+	rollingRestart = "rolling restart"
+	// maxCommand keeps a reason below the 1,000 bytes that managers accept.
+	maxCommand = 900
+)
+
+// unfitToShow matches commands that look as if they had a secret, or that aren't one plain line.
+var unfitToShow = regexp.MustCompile(`(?i)pass|pwd|secret|token|key|auth|cred|curl|wget|://|[^ -~]`)
+
+// RestartReason returns the reason for the graceful failover of a rolling restart. It includes the
+// restart's command line, if everybody who may read the status can be shown that.
+func RestartReason(command string) string {
+	if command == "" || len(command) > maxCommand || unfitToShow.MatchString(command) {
+		return rollingRestart
+	}
+	return rollingRestart + ": " + command
+}
 
 // allowForRestart returns the manager's advice, which knows nothing of rolling restarts. If one has
 // taken a node out, adding the node back or rebalancing would leave that work half done.
 func allowForRestart(s cluster.Status) []cluster.Remedy {
 	last := s.LastReport
-	if last == nil || last.Type != cluster.GracefulFailoverType || last.Reason != RollingRestart {
+	if last == nil || last.Type != cluster.GracefulFailoverType {
+		return s.Advice
+	}
+	work, command, _ := strings.Cut(last.Reason, ": ")
+	if work != rollingRestart {
 		return s.Advice
 	}
 	for _, m := range s.Members {
@@ -23,7 +44,7 @@ func allowForRestart(s cluster.Status) []cluster.Remedy {
 			others := slices.DeleteFunc(slices.Clone(s.Advice), func(r cluster.Remedy) bool {
 				return slices.Contains(replaced, advice.Advice(r))
 			})
-			return append(others, cluster.Remedy(advice.UnfinishedRestart(m.Name)))
+			return append(others, cluster.Remedy(advice.UnfinishedRestart(m.Name, command)))
 		}
 	}
 	return s.Advice

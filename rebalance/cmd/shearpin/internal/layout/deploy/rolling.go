@@ -79,6 +79,18 @@ func unfinishedCommand(dir string) string {
 	return string(command)
 }
 
+// mayReplaceWork reports whether the work may take the place of unfinished work, as a corrected
+// command or a rollback must.
+func (r *Rolling) mayReplaceWork() bool { return r.Command != "" || r.Package != "" || r.Abandon }
+
+// protectOtherWork makes the last step of p, which has fetched the markers, fail if a mere restart
+// would drop unfinished work.
+func (r *Rolling) protectOtherWork(p *Plan) {
+	if !r.mayReplaceWork() {
+		p.Steps[len(p.Steps)-1].Run += "; refuse_to_drop_work " + advice.Word(r.repeatCommand())
+	}
+}
+
 // begunMarker returns the name of the file that marks h as possibly out of the map. The name
 // doesn't depend on the package or command, so that a mistyped command can be corrected.
 func begunMarker(h layout.Host) string { return h.Name + ".begun" }
@@ -119,8 +131,10 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 	r.Steps[0].Run = "repeat=" + advice.Word(r.repeatCommand()) + "; " + r.Steps[0].Run // for mark in operator/rolling.sh
 	todo, done := r.remaining(pl.Hosts)
 	r.add("Ask the machines for unfinished work", pl.fetchMarks())
+	r.protectOtherWork(&r.Plan)
 	r.checkOrder(todo, done)
-	if other := unfinishedCommand(pl.dir); other != "" && other != r.repeatCommand() && !slices.ContainsFunc(r.Marks, r.owns) {
+	if other := unfinishedCommand(pl.dir); other != "" && r.mayReplaceWork() && other != r.repeatCommand() &&
+		!slices.ContainsFunc(r.Marks, r.owns) {
 		r.Notes = append(r.Notes, "warning: other work is unfinished, and this plan drops it half done. To finish it instead, run: "+
 			printable.Text(other))
 	}
@@ -154,10 +168,11 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 }
 
 // ProgressPlan checks that the folder is up to date, and copies the machines' progress
-// markers into it.
-func (pl Planner) ProgressPlan() *Plan {
+// markers into it. It fails if other work must be finished first.
+func (pl Planner) ProgressPlan(work Rolling) *Plan {
 	p := pl.CheckPlan()
 	p.Steps[0].Run += "; " + pl.fetchMarks().Run
+	work.protectOtherWork(p)
 	return p
 }
 
@@ -223,7 +238,8 @@ func (r *roller) restart(h layout.Host) {
 			before, Condition{Command: on(h, "systemctl --quiet is-active shearpin-engine")})
 	} else {
 		r.add(h.Name+": hand over its vbuckets",
-			locally(begin+"; confirm_lock;", r.shearpin("machines hand-over "+h.Name+" --timeout "+r.Timeout.String())), before)
+			locally(begin+"; confirm_lock;", r.shearpin("machines hand-over "+h.Name+` --for "$repeat" --timeout `+r.Timeout.String())),
+			before)
 	}
 	if r.Command != "" {
 		r.require(h.Name+": stop the engine, and run the command",
@@ -251,7 +267,11 @@ func (r *roller) rebalanceWhenUp() string {
 }
 
 func (r *roller) settle(conditions ...Condition) {
-	r.add("Wait until all nodes are in the map, all replicas in sync, and all managers up", locally(r.wait("--settled")), conditions...)
+	flags := "--settled"
+	if r.Package != "" {
+		flags += " --ignore-full-caches"
+	}
+	r.add("Wait until all nodes are in the map, all replicas in sync, and all managers up", locally(r.wait(flags)), conditions...)
 }
 
 func (r *roller) shearpin(args string) string {

@@ -52,7 +52,7 @@ func (m team) run(p *Plan) string {
 
 func (m team) restart(dir string) string {
 	m.t.Helper()
-	m.run(For(m.cluster, dir).ProgressPlan())
+	m.run(For(m.cluster, dir).ProgressPlan(Rolling{Command: "true"}))
 	return m.run(m.plan(dir))
 }
 
@@ -78,12 +78,23 @@ func TestAnotherOperatorContinuesARollingRestart(t *testing.T) {
 
 func TestThePlanOfOtherWorkNamesTheUnfinishedCommand(t *testing.T) {
 	m := newTeam(t)
-	m.run(For(m.cluster, "bob").ProgressPlan())
+	m.run(For(m.cluster, "bob").ProgressPlan(Rolling{Command: "true"}))
 	assert.NotContains(t, m.plan("bob").String(), "warning")
 	marks, err := fs.Glob(os.DirFS(layout.Progress("bob")), "*")
 	require.NoError(t, err)
-	plain := For(m.cluster, "bob").RollingPlan(Rolling{Program: "shearpin", Marks: marks})
-	assert.Contains(t, plain.String(), "drops it half done. To finish it instead, run: shearpin machines restart --run ")
+	corrected := For(m.cluster, "bob").RollingPlan(Rolling{Program: "shearpin", Command: "true", Marks: marks})
+	assert.Contains(t, corrected.String(), "drops it half done. To finish it instead, run: shearpin machines restart --run ")
+
+	// The last machine has only seen earlier work.
+	require.NoError(t, os.MkdirAll("c/var/lib/shearpin-machines", 0o700))
+	require.NoError(t, os.WriteFile("c/var/lib/shearpin-machines/rolling", []byte("n2.done.0\n\nshearpin machines restart\n"), 0o600))
+	plain := Rolling{Program: "shearpin", Marks: marks}
+	for _, p := range []*Plan{For(m.cluster, "bob").RollingPlan(plain), For(m.cluster, "bob").ProgressPlan(plain)} {
+		output, err := runPlan(t, p)
+		require.Error(t, err, output)
+		assert.Regexp(t, `(?s)To finish it, run: shearpin machines restart --run .*/ran.*--abandon`, output)
+		assert.NotContains(t, output, "add-back")
+	}
 }
 
 func TestAnotherOperatorAbandonsARollingRestart(t *testing.T) {

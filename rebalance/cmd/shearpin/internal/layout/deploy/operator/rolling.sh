@@ -26,7 +26,8 @@ mark() {
 }
 
 # fetch_marks HOST ADDRESS replaces the folder's copy, unless the machine is down or has no record.
-# Before 0.8, only the folder had marks.
+# Before 0.8, only the folder had marks. A machine whose turn was interrupted has the latest command.
+interrupted=''
 fetch_marks() {
   is_up "$2" || return 0
   marks=$(on "$2" show_marks)
@@ -34,11 +35,21 @@ fetch_marks() {
   for_marks "$1" rm
   printf '%s\n' "$marks" | while read -r name content; do
     case $name in
-      '') copy_mark command "$(cat)" ;;
+      '') latest=$(cat); [ -n "$interrupted" ] || copy_mark command "$latest" ;;
       */*) ;;
       "$1".*) copy_mark "$name" "$content" ;;
     esac
   done
+  [ ! -e "$kept/rolling/$1.begun" ] || interrupted=yes
+}
+
+# refuse_to_drop_work COMMAND fails if unfinished work does more than that restart would.
+refuse_to_drop_work() {
+  [ -s "$kept/rolling/command" ] || return 0
+  unfinished=$(cat "$kept/rolling/command")
+  case ${unfinished% --in-place} in "${1% --in-place}" | 'shearpin machines restart') return 0; esac
+  say "Other work is unfinished, and this restart would drop it half done. To finish it, run: $unfinished"
+  fail "To give it up instead, run: shearpin machines restart --abandon"
 }
 
 # tidy_marks HOST... removes what is left of work that another operator has finished.
