@@ -19,6 +19,7 @@ func TestReleasesAreNamedByVersion(t *testing.T) {
 	require.NotEmpty(t, rows)
 	released, current := rows[:len(rows)-1], rows[len(rows)-1][1]
 	assert.Contains(t, readDoc(t, "rebalance/internal/util/release/release.go"), `const Version = "`+current+`"`)
+	assert.Equal(t, releases.Last, released[len(released)-1][1])
 
 	var commits []string
 	for _, row := range released {

@@ -8,6 +8,9 @@ import (
 	"regexp"
 )
 
+// Last is the release before this source.
+const Last = "0.8"
+
 // Commit looks up a version such as "0.7" in the manual's table of releases. root is the top folder
 // of the repository.
 func Commit(root, version string) (string, error) {
