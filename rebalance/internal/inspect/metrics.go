@@ -186,6 +186,11 @@ func (in *Inspector) collectGauges(out chan<- prometheus.Metric) {
 		gauge(out, failedOverDesc, 1, node.Name)
 	}
 	collectAutoFailover(out, in.AutoFailover.Status())
+	for _, r := range in.AutoFailover.Returns() {
+		if r.Planned {
+			gauge(out, handedOverDesc, 1, r.Node)
+		}
+	}
 }
 
 func collectOrchestrator(out chan<- prometheus.Metric, now orchestrator.View, inMaintenance bool) {
@@ -312,6 +317,8 @@ var (
 		"Nodes that were failed over automatically since the count was reset. It is missing unless the mode is on.")
 	leftDesc = newDesc("shearpin_auto_failover_left",
 		"Nodes that may still be failed over automatically. It is missing unless the mode is on.")
+	handedOverDesc = newDesc("shearpin_node_handed_over",
+		"1 for each node that is out for a clean stop, until it is back or overdue.", "node")
 	rebuildDesc = newDesc("shearpin_rebuild_start_time_seconds",
 		"The earliest time at which replicas are rebuilt after an automatic failover; missing if no rebuild is pending.")
 )

@@ -615,3 +615,17 @@ tests:
     promql_expr_test:
       - {expr: ALERTS, eval_time: 29m}
       - {expr: 'count(ALERTS{alertname="ShearpinNoManager",alertstate="firing"})', eval_time: 40m, exp_samples: [{value: 1}]}
+  # A node has handed over. Another is failed over from 10m to 19m, and the first is overdue from 30m.
+  - input_series:
+      - {series: 'shearpin_node_handed_over{job="j",node="n1"}', values: 1x29 stale}
+      - {series: 'shearpin_node_up{job="j",node="n1"}', values: 0x40}
+      - {series: 'shearpin_node_failed_over{job="j",node="n1"}', values: 1x40}
+      - {series: 'shearpin_auto_failover_count{job="j"}', values: 1x9 2x9 1x20}
+      - {series: 'shearpin_auto_failover_left{job="j"}', values: 0x40}
+      - {series: 'shearpin_rebuild_start_time_seconds{job="j"}', values: 120x40}
+      - {series: 'shearpin_bucket_vbuckets{job="j",problem="not_durable"}', values: 5x7 0x3 5x7 0x10 5x9}
+      - {series: 'shearpin_leader{job="j"}', values: 1x40}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 5m}
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 15m, exp_samples: [{labels: '{}', value: 3}]}
+      - {expr: 'count(ALERTS{alertstate="firing",alertname!="ShearpinNodeFailedOver"})', eval_time: 35m, exp_samples: [{labels: '{}', value: 4}]}

@@ -1,6 +1,7 @@
 # Alerts for Prometheus: list this file under rule_files. It expects the metrics of one cluster, from its managers and its agents.
 #
 # The waits outlast the restart of a node or an agent, but those for a node that is down end before its automatic failover.
+# A node that has handed over for a reboot is failed over too, but raises no alert until it is overdue.
 # A counter may appear only with its first count, which increase() would miss.
 # A range still has samples after its series has ended, so every rule with a range also requires a current sample.
 groups:
@@ -24,7 +25,9 @@ groups:
           description: Without agents, nothing is replicated. The alerts about nodes are blind.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#a-lost-manager
       - alert: ShearpinNodeDown
-        expr: shearpin_node_up == 0 unless on (node) (shearpin_node_failed_over unless on () shearpin_rebuild_start_time_seconds)
+        expr: |
+          shearpin_node_up == 0 unless on (node) (shearpin_node_failed_over unless on () shearpin_rebuild_start_time_seconds)
+          unless shearpin_node_handed_over
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -40,7 +43,7 @@ groups:
           description: Add it back or remove it. Until the next rebalance, replicas are missing.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#after-a-failover
       - alert: ShearpinFailedOverAutomatically
-        expr: shearpin_auto_failover_count > 0
+        expr: shearpin_auto_failover_count > 0 unless shearpin_auto_failover_count <= sum without (node) (shearpin_node_handed_over)
         labels: {severity: warning}
         annotations:
           summary: A node was failed over automatically
@@ -58,14 +61,16 @@ groups:
             Bucket {{ .Labels.bucket }} is waiting. {{ end }}shearpin status says why.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#refusals
       - alert: ShearpinNoAutoFailoversLeft
-        expr: shearpin_auto_failover_left == 0
+        expr: shearpin_auto_failover_left == 0 unless shearpin_auto_failover_count <= sum without (node) (shearpin_node_handed_over)
         labels: {severity: warning}
         annotations:
           summary: No automatic failovers are left
           description: The next node that fails stays down. A complete rebalance resets the count.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#the-morning-after
       - alert: ShearpinWaitingForRebuild
-        expr: sum(shearpin_bucket_vbuckets{problem="not_durable"}) > 0 and on () shearpin_rebuild_start_time_seconds
+        expr: |
+          sum(shearpin_bucket_vbuckets{problem="not_durable"}) > 0 and on () shearpin_rebuild_start_time_seconds
+          unless on () shearpin_auto_failover_count <= sum without (node) (shearpin_node_handed_over)
         labels: {severity: warning}
         annotations:
           summary: '{{ $value }} vbuckets take no durable writes until their replicas are rebuilt'
