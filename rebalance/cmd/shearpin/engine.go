@@ -14,6 +14,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 )
 
 // engineCommand replaces this process with the daemon of a real KV engine, or runs the embedded
@@ -22,13 +23,24 @@ type engineCommand struct {
 	Config string `default:"agent.yaml" placeholder:"FILE" help:"The agent's configuration (${default}). Its daemon section describes the engine."`
 	Wait   bool   `help:"Start nothing, but wait up to a minute until the running engine uses the configured certificate and passwords."`
 	Former string `name:"former-password-file" placeholder:"FILE" help:"With --wait, also wait until the engine rejects the password in FILE."`
+
+	HandOver bool           `help:"Start nothing, but have the node's actives moved away, and wait until the engine may stop. For ExecStop and preStop hooks. Exits with 1 if the handover is declined or incomplete."`
+	Timeout  *time.Duration `placeholder:"T" help:"How long --hand-over may take (1m)."`
+
 	// RecordErrors makes this process the reader of a daemon's standard error.
 	RecordErrors string `hidden:""`
 }
 
 func (c *engineCommand) validate() error {
-	if c.Former != "" && !c.Wait {
+	switch {
+	case c.Former != "" && !c.Wait:
 		return errors.New("--former-password-file needs --wait")
+	case c.Wait && c.HandOver:
+		return errors.New("--wait can't be combined with --hand-over")
+	case c.Timeout != nil && !c.HandOver:
+		return errors.New("--timeout needs --hand-over")
+	case c.Timeout != nil && *c.Timeout <= 0:
+		return checkPositive("--timeout", *c.Timeout)
 	}
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--former-password-file", c.Former))
 }
@@ -44,6 +56,9 @@ func (c *engineCommand) run(s streams) int {
 	}
 	if c.Wait {
 		return c.await(file, s)
+	}
+	if c.HandOver {
+		return c.handOver(file, s)
 	}
 	status, err := c.serve(file, s)
 	if err == nil {
@@ -75,6 +90,26 @@ func (c *engineCommand) await(file *config.Agent, s streams) int {
 		return fail(err, exitFailed, s)
 	}
 	fmt.Fprintln(s.out, "the engine is up to date")
+	return exitComplete
+}
+
+// handOver only needs the engine's folder, so it also works while a password or key is unreadable.
+func (c *engineCommand) handOver(file *config.Agent, s streams) int {
+	if file.Daemon == nil {
+		return fail(fmt.Errorf("%s has no daemon section, so the engine's folder is unknown", c.Config), exitUsage, s)
+	}
+	timeout := handover.DefaultTimeout
+	if c.Timeout != nil {
+		timeout = *c.Timeout
+	}
+	ctx, done := interruptible(s)
+	defer done()
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("timed out after %v", timeout))
+	defer cancel()
+	if err := handover.Ask(ctx, handover.Folder(file.Resolve(file.Daemon.Folder))); err != nil {
+		return fail(err, exitFailed, s)
+	}
+	fmt.Fprintln(s.out, "the node has handed over, and its engine may stop")
 	return exitComplete
 }
 

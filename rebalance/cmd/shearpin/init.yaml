@@ -44,6 +44,7 @@ auto_failover:
   max_nodes: 1 # until a rebalance is complete
   rebuild_after: 1s # with one replica, durable writes wait for the rebuild
   add_back_after: 30s
+  hand_over: true # a node's actives move away before its engine is stopped cleanly
 
 {{end -}}
 # Buckets are created if they are missing. To change one later, use shearpin buckets edit.

@@ -17,6 +17,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
@@ -105,7 +106,7 @@ func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 	} else if err != nil {
 		return nil, err
 	}
-	if err := c.write(ctx, nil); err != nil {
+	if err := errors.Join(handover.Folder(c.Folder).Clear(), c.write(ctx, nil)); err != nil {
 		return nil, errors.Join(err, running.Close())
 	}
 	_ = c.changeGate(gate.afterRestart) // on a full disk the buckets stay open, because the agent could not open them again either

@@ -45,6 +45,8 @@ type Cluster struct {
 	// folders from earlier releases, so that adding a manager doesn't change how an existing
 	// cluster behaves.
 	AddsBack bool `json:"adds_back,omitempty"`
+	// HandsOver is the same for handovers before clean stops. It was added in 0.9.
+	HandsOver bool `json:"hands_over,omitempty"`
 
 	// Change is the latest change other than simply adding nodes, or nil.
 	Change *Change `json:"change,omitempty"`
@@ -74,7 +76,8 @@ type Request struct {
 // when a bucket is nearly out of memory.
 func New(managers int, daemon, bucket string) *Cluster {
 	return &Cluster{
-		Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: SystemPort, AddsBack: true,
+		Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: SystemPort,
+		AddsBack: true, HandsOver: true,
 	}
 }
 

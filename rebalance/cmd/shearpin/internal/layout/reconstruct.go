@@ -64,6 +64,7 @@ func (c *Cluster) recoverManagers(file *config.Config, address string) error {
 		c.Bucket, c.BucketSettings = file.Buckets[0].Name, settingsOf(file.Buckets[0], len(c.Hosts))
 	}
 	c.AddsBack = file.AutoFailover.AddBackAfter > 0
+	c.HandsOver = file.AutoFailover.HandOver != nil && *file.AutoFailover.HandOver
 	managers := []string{address}
 	if file.Etcd != nil {
 		c.Managers = 3

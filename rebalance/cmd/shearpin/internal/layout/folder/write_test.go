@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/configs"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
 	"github.com/shearpin/shearpin/test/long"
 )
@@ -88,7 +89,7 @@ func TestCertificatesListAllHostAddresses(t *testing.T) {
 	}
 	stored, err := os.ReadFile(filepath.Join(dir, layout.Private, layout.Description))
 	require.NoError(t, err)
-	fixture, err := os.ReadFile("../testdata/adds_back/" + layout.Description)
+	fixture, err := os.ReadFile("../testdata/hands_over/" + layout.Description)
 	require.NoError(t, err)
 	assert.JSONEq(t, string(fixture), string(stored))
 
@@ -170,7 +171,7 @@ func TestUnfinishedChangeInFormat3CanBeOpened(t *testing.T) {
 
 func TestNewManagerInheritsClusterAddBackSetting(t *testing.T) {
 	long.Only(t)
-	for addsBack, want := range map[bool]string{true: "rebuild_after: 1s, add_back_after: 30s}", false: `{mode: "on", after: 2m}`} {
+	for addsBack, want := range map[bool]string{true: "add_back_after: 30s, hand_over: true}", false: `{mode: "on", after: 2m}`} {
 		dir, c := t.TempDir(), layout.New(3, "embedded", "orders")
 		require.True(t, c.AddsBack)
 		c.Hosts, c.AddsBack = []layout.Host{
@@ -184,6 +185,7 @@ func TestNewManagerInheritsClusterAddBackSetting(t *testing.T) {
 		c, err = layout.Recover(dir)
 		require.NoError(t, err)
 		assert.Equal(t, addsBack, c.AddsBack)
+		assert.Equal(t, addsBack, c.HandsOver)
 	}
 	for fixture, want := range map[string]bool{"0.4": false, "addresses": false, "adds_back": true} {
 		dir := t.TempDir()
@@ -191,5 +193,8 @@ func TestNewManagerInheritsClusterAddBackSetting(t *testing.T) {
 		c, err := layout.Read(dir)
 		require.NoError(t, err)
 		assert.Equal(t, want, c.AddsBack, fixture)
+		text, err := configs.Render(c, "cluster.yaml", c.Hosts[0])
+		require.NoError(t, err)
+		assert.NotContains(t, string(text), "hand_over", fixture)
 	}
 }
