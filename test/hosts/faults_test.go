@@ -22,6 +22,7 @@ import (
 // The steps share one cluster, and each ends with durable writes and a check of all earlier ones.
 func TestTheTutorialClusterSurvivesFaults(t *testing.T) {
 	c := followTutorial(t)
+	c.run("shearpin auto-failover on --no-hand-over") // the steps restart engines, and expect them in the map
 	for _, step := range []struct {
 		name       string
 		realEngine bool

@@ -106,6 +106,7 @@ func TestMonitoringWorksStraightFromInit(t *testing.T) {
 	})
 	d.step("clean stops are not flapping", func(s *deployment) {
 		n2 := s.hosts[2]
+		n2.shearpin("auto-failover on --no-hand-over")
 		status := func() (string, error) { return n2.try("cd /etc/shearpin; shearpin status") }
 		for range 3 {
 			n2.run("systemctl stop shearpin-engine")

@@ -123,9 +123,9 @@ func TestRunbooksThatKeepTheMachines(t *testing.T) {
 	})
 }
 
-// shrinkDisk moves a host's data and a folder of its journal to a small disk.
+// shrinkDisk moves a host's data and a folder of its journal to a small disk, without a handover.
 func (h *host) shrinkDisk() {
-	h.run(`systemctl stop shearpin-agent shearpin-engine
+	h.run(`touch /var/lib/shearpin-engine/stopping; systemctl stop shearpin-agent shearpin-engine
 		mkdir -p /small; mount -t tmpfs -o size=200M none /small; mkdir /small/journal; cp -a /var/lib/shearpin-engine /small/engine
 		mount --bind /small/engine /var/lib/shearpin-engine
 		journal=/run/log/journal/$(cat /etc/machine-id); mkdir -p $journal; mount --bind /small/journal $journal
