@@ -11,7 +11,7 @@
 //	go -C test/hosts test -timeout 2h [-engine /opt/couchbase/bin/memcached] [-package FILE.deb] [-etcd-package FILE.deb]
 //		[-release-package FILE.deb] [-node-modules DIR]
 //
-// The test of monitoring also needs prometheus on the PATH, and is skipped without it.
+// The tests of monitoring and alerts also need prometheus on the PATH, and are skipped without it.
 //
 // The hosts' base system is downloaded once, into the user's cache folder.
 package hosts
