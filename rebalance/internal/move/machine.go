@@ -26,7 +26,10 @@ func stepsOf(p Plan, v Verify) []cluster.Step {
 	// An old chain without a majority, as after a failover, acknowledges no further durable writes.
 	// So in that case the new copies have already persisted every acknowledged durable write.
 	if p.hasOldMajority() || p.MovesActive() {
-		steps = append(steps, cluster.StepTopology, cluster.StepBarrier)
+		if p.needsBothChains() {
+			steps = append(steps, cluster.StepTopology)
+		}
+		steps = append(steps, cluster.StepBarrier)
 	}
 	if v != VerifyNothing {
 		steps = append(steps, cluster.StepVerify)

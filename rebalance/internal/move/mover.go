@@ -40,6 +40,8 @@ type Mover struct {
 	// mostSmall is how many backfills may run if sizes shows that the vbuckets are nearly empty.
 	sizes     sizeSample
 	mostSmall int
+	// onlySwaps means that no move creates or deletes a copy.
+	onlySwaps bool
 
 	// inSet means that the moves in flight, if any, are a set.
 	inSet bool
@@ -58,6 +60,7 @@ func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 	}
 	m.schedule, m.limits = schedule.New(moves, limits), limits
 	m.mostAfterBackfill = max(8, 2*len(nodes))
+	m.onlySwaps = onlySwaps(plans)
 	m.mostSmall = smallBackfills
 	if slices.ContainsFunc(plans, Plan.MovesActive) {
 		m.mostSmall = smallBesideTakeovers
@@ -183,6 +186,9 @@ func (m *Mover) progress() MoverEffect {
 
 // choose returns the moves that start now.
 func (m *Mover) choose() (starts []schedule.Move) {
+	if m.onlySwaps && m.limits.BackfillsPerNode <= 0 {
+		return m.chooseSwaps()
+	}
 	if m.bytes.rate == 0 {
 		starts = m.schedule.Next()
 		for _, move := range starts {
@@ -212,11 +218,16 @@ func (m *Mover) chooseSmall() []schedule.Move {
 	if !m.sizes.small || m.limits.BackfillsPerNode > 0 || room <= 0 {
 		return nil
 	}
+	return m.chooseWider(m.mostSmall, room)
+}
+
+// chooseWider returns at most count moves, under another limit on the backfills of a node.
+func (m *Mover) chooseWider(backfillsPerNode, count int) []schedule.Move {
 	wider := m.limits
-	wider.BackfillsPerNode = m.mostSmall
+	wider.BackfillsPerNode = backfillsPerNode
 	m.schedule.SetLimits(wider)
 	defer m.schedule.SetLimits(m.limits)
-	starts := m.schedule.NextFew(room)
+	starts := m.schedule.NextFew(count)
 	for _, move := range starts {
 		m.beginBackfill(move)
 	}

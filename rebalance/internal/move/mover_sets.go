@@ -30,8 +30,12 @@ func (p Plan) FitsSet() bool {
 
 // SetSize records the size of the old active, and decides whether the vbucket is small.
 func (p *Plan) SetSize(items, bytes uint64, l Limits) {
-	p.bytes, p.small = bytes, items < l.CaughtUp && bytes < smallVBucket
+	p.items, p.bytes = items, bytes
+	p.small = items < l.CaughtUp && bytes < smallVBucket
 }
+
+// Items returns the count from [Plan.SetSize], if the vbucket is small.
+func (p Plan) Items() (count uint64, small bool) { return p.items, p.small }
 
 // mayStartSet reports whether the next moves may run as a set. They may not if an operator has
 // limited the number of moves, because too few could then run together.

@@ -31,9 +31,9 @@ type Plan struct {
 	// drops the last replica could leave durable writes in the memory of a single node.
 	PersistsActive bool
 
-	// bytes and small are from [Plan.SetSize].
-	bytes uint64
-	small bool
+	// items, bytes and small are from [Plan.SetSize].
+	items, bytes uint64
+	small        bool
 }
 
 // NewPlan plans the move of vb from the old chain to the new one. It returns false if the new chain

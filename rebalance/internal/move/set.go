@@ -96,6 +96,9 @@ const (
 	// bucket.
 	firstReading = 40 * time.Millisecond
 	lastReading  = 320 * time.Millisecond
+	// flushTime is about how long a fast disk takes to persist one copy. Readings that come before
+	// all copies can be on disk only slow the engine down.
+	flushTime = 2 * time.Millisecond
 	// commitDelay is how long a vbucket that is ready to commit waits for the other vbuckets.
 	commitDelay = 500 * time.Millisecond
 )
@@ -380,6 +383,6 @@ func (s *Set) settle(c call, name string, reading workercmd.Copies) bool {
 func (s *Set) pollLater(name string, reads []call) {
 	n := s.nodes[name]
 	n.polling, n.reads = true, append(reads, n.reads...)
-	n.interval = min(max(2*n.interval, firstReading), lastReading)
+	n.interval = min(max(2*n.interval, firstReading, time.Duration(len(reads))*flushTime), lastReading)
 	s.effects = append(s.effects, SetTimer{Timer{Kind: Poll, Node: name}, n.interval})
 }

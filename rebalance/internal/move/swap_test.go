@@ -1,0 +1,76 @@
+package move
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/schedule"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+func TestOnlyASwapOfTwoCopiesKeepsItsTopologyUntilTheTakeover(t *testing.T) {
+	for chains, needsBoth := range map[string]bool{
+		"a,b b,a":     false,
+		"a,b, b,a,":   false,
+		"a,b,c b,c,a": true, // a and c could acknowledge a write without b
+		"a,b b,c":     true,
+		"a,b b,":      true,
+		"a, b,a":      true,
+		"a,b,,, b,a":  true, // the size of a majority changes
+	} {
+		old, new, _ := strings.Cut(chains, " ")
+		plan, _ := NewPlan(0, strings.Split(old, ","), strings.Split(new, ","))
+		steps := stepsOf(plan, VerifyNothing)
+		assert.Equal(t, needsBoth, slices.Contains(steps, cluster.StepTopology), chains)
+		assert.Contains(t, steps, cluster.StepBarrier, chains)
+	}
+}
+
+func TestSwapsStartInBatchesUnlessALimitIsSet(t *testing.T) {
+	swapped := vbmap.Chain{"n1", "n0"}
+	for name, c := range map[string]struct {
+		limits schedule.Limits
+		// first is the new chain of vb 0. All other vbuckets swap.
+		first vbmap.Chain
+		// batch is the size of the second group of starts, and most the peak of moves in flight.
+		batch, most int
+	}{
+		"default":    {schedule.Limits{}, swapped, swapBatch, swapBatch + swapStragglers},
+		"backfills":  {schedule.Limits{BackfillsPerNode: 2}, swapped, 1, 2},
+		"moves":      {schedule.Limits{MovesPerNode: 2}, swapped, 1, 2},
+		"a new copy": {schedule.Limits{}, vbmap.Chain{"n2", "n1"}, 1, 4},
+	} {
+		plans := make([]Plan, 100)
+		for vb := range plans {
+			plans[vb], _ = NewPlan(uint16(vb), vbmap.Chain{"n0", "n1"}, swapped)
+		}
+		plans[0], _ = NewPlan(0, plans[0].Old, c.first)
+		m := NewMover(plans, c.limits)
+		var started []uint16
+		var batches []int
+		most := 0
+		take := func(effects []MoverEffect) {
+			before := len(started)
+			for _, effect := range effects {
+				if start, ok := effect.(Start); ok {
+					started = append(started, start.Plan.VB)
+				}
+			}
+			if len(started) > before {
+				batches = append(batches, len(started)-before)
+			}
+		}
+		take(m.Begin(false))
+		for done := 0; done < len(started); done++ {
+			most = max(most, len(started)-done)
+			take(m.Done(started[done]))
+		}
+		assert.Len(t, started, len(plans), name)
+		assert.Equal(t, c.batch, batches[1], name)
+		assert.Equal(t, c.most, most, name)
+	}
+}
