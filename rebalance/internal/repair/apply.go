@@ -37,6 +37,8 @@ type phases struct {
 	streamTimeout time.Duration
 	// closeOnlyIfNeeded skips nodes that have no stream to close, which saves a round trip.
 	closeOnlyIfNeeded bool
+	// awaitsPromotions lets the promotions in other buckets go before this one's topologies.
+	awaitsPromotions bool
 }
 
 func (p *poll) phases(decisions []Decision) *phases {
@@ -120,8 +122,7 @@ func (p *phases) setStates(ctx context.Context) {
 		}
 	}
 	done, failed := p.each(slices.Sorted(maps.Keys(commands)), "applying states", func(node string) error {
-		p.newStatesFirst(node, commands[node].States)
-		err := p.send(ctx, p.Limits.Apply, node, *commands[node])
+		err := p.applyInOrder(ctx, node, *commands[node])
 		if err == nil {
 			p.rememberPromotions(ctx, node, commands[node].States)
 		}
@@ -132,18 +133,6 @@ func (p *phases) setStates(ctx context.Context) {
 		p.result.Deletions += len(commands[node].Delete)
 	}
 	maps.Copy(p.broken, failed)
-}
-
-// newStatesFirst reorders states so that topology-only changes come last. After a failover such
-// changes are half of the work, and their copies already serve clients.
-func (p *phases) newStatesFirst(node string, states []workercmd.CopyState) {
-	rank := func(s workercmd.CopyState) int {
-		if s.State == p.answers[node].Copies[s.VB].State {
-			return 1
-		}
-		return 0
-	}
-	slices.SortStableFunc(states, func(a, b workercmd.CopyState) int { return rank(a) - rank(b) })
 }
 
 // rememberPromotions records the seqno at which each copy was promoted, if some of its data was not

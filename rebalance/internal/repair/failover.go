@@ -63,8 +63,10 @@ func RiskOf(r cluster.FailoverRequest) Risk {
 func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, risk Risk) FailoverResult {
 	f := r.failover(bucket, nodes, risk)
 	if f.begin(ctx) {
+		r.promoting.add(bucket, f.doc.Servers...)
 		f.quiesce(ctx)
 		f.replace(ctx)
+		r.promoting.remove(bucket, f.doc.Servers...)
 		f.admit(ctx)
 		f.end(ctx)
 		f.confirm(ctx, f.responsive, checkTimeout, false)
@@ -197,6 +199,7 @@ func (f *failover) replace(ctx context.Context) {
 	p := l.phases(plain)
 	p.streamTimeout = streamTimeout
 	p.closeOnlyIfNeeded = true
+	p.awaitsPromotions = true
 	p.closeStreams(ctx)
 	f.demote(ctx, p)
 	p.setStates(ctx)

@@ -105,6 +105,7 @@ type Repairer struct {
 	Env
 	reservations
 	promotions Promotions
+	promoting  pendingPromotions
 	records    sync.Map // from a bucket's name to its *record
 	// now is the clock for everything that is recorded about copies. Its times keep their monotonic
 	// reading, because the wall clock may jump.

@@ -1,0 +1,82 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// Half of a failover's work is to give new topologies to actives that already serve clients. So
+// each node first promotes its copies, in all buckets.
+
+// promotionTimeout is how long a bucket's topologies wait for the promotions in other buckets. It
+// is short, because durable writes may be waiting for those topologies.
+const promotionTimeout = time.Second
+
+// pendingPromotions knows on which nodes the running failovers have yet to promote copies.
+type pendingPromotions struct {
+	// ended maps each [bucketNode] to a channel that is closed after its promotions.
+	ended sync.Map
+}
+
+type bucketNode struct{ bucket, node string }
+
+func (p *pendingPromotions) add(bucket string, nodes ...string) {
+	for _, node := range nodes {
+		p.ended.LoadOrStore(bucketNode{bucket, node}, make(chan struct{}))
+	}
+}
+
+func (p *pendingPromotions) remove(bucket string, nodes ...string) {
+	for _, node := range nodes {
+		if ended, found := p.ended.LoadAndDelete(bucketNode{bucket, node}); found {
+			close(ended.(chan struct{}))
+		}
+	}
+}
+
+// await waits for the pending promotions on a node, for at most [promotionTimeout].
+func (p *pendingPromotions) await(ctx context.Context, node string) {
+	ctx, cancel := context.WithTimeout(ctx, promotionTimeout)
+	defer cancel()
+	for key, ended := range p.ended.Range {
+		if key.(bucketNode).node == node {
+			select {
+			case <-ended.(chan struct{}):
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
+// applyInOrder sends c to a node, with the changes of state before those that only set a topology.
+func (p *phases) applyInOrder(ctx context.Context, node string, c workercmd.ApplyStates) error {
+	var states, topologies []workercmd.CopyState
+	for _, s := range c.States {
+		if s.State == p.answers[node].Copies[s.VB].State {
+			topologies = append(topologies, s)
+		} else {
+			states = append(states, s)
+		}
+	}
+	if !p.awaitsPromotions || len(states) == 0 || len(topologies) == 0 {
+		defer p.promoting.remove(p.bucket, node)
+		c.States = slices.Concat(states, topologies)
+		return p.send(ctx, p.Limits.Apply, node, c)
+	}
+	err := p.send(ctx, p.Limits.Apply, node, workercmd.ApplyStates{Token: c.Token, Retain: c.Retain, States: states})
+	p.promoting.remove(p.bucket, node)
+	if errors.As(err, new(*dcp.ApplyError)) { // as within one command, the other states are still tried
+		c.Delete = nil
+	} else if err != nil {
+		return err
+	}
+	p.promoting.await(ctx, node)
+	c.States = topologies
+	return errors.Join(err, p.send(ctx, p.Limits.Apply, node, c))
+}
