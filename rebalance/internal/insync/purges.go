@@ -49,6 +49,12 @@ func (t *Tracker) Sources(in Poll) map[string][]uint16 {
 	return sources
 }
 
+// Builds reports whether a move makes a copy count as built or caught up. Otherwise all its copies
+// have received every tombstone since their sources were recorded.
+func (t *Tracker) Builds(vb uint16, before, after vbmap.Chain) bool {
+	return !all(after.Members(), func(node string) bool { return before.Contains(node) && t.inSync(Key{vb, node}) })
+}
+
 // Purged records the purge seqnos of the sources of vbs. Those that seqnos lacks become unknown.
 func (t *Tracker) Purged(vbs []uint16, seqnos map[uint16]uint64) {
 	for _, vb := range vbs {

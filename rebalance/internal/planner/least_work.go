@@ -27,7 +27,7 @@ func (p *Planner) LeastWorkFirst(ctx context.Context, docs []store.BucketDoc, wh
 	defer cancel()
 	work, _ := engineconn.Each(names, func(name string) (rebuildWork, error) { // a silent node only makes the estimate worse
 		doc := docs[slices.Index(names, name)]
-		return workOf(doc.Map, Fill(doc, p.Members.Active(), which, avoid), p.survey(ctx, name, doc.Servers)), nil
+		return workOf(doc.Map, Fill(doc, p.Members.Active(), which, avoid), p.recentSurvey(ctx, name, doc.Servers)), nil
 	})
 	slices.SortStableFunc(names, func(a, b string) int {
 		return cmp.Or(cmp.Compare(work[a].kind, work[b].kind), cmp.Compare(work[a].bytes, work[b].bytes))

@@ -40,6 +40,9 @@ type Planner struct {
 	Settings *atomic.Pointer[settings.Live]
 	Seed     uint64
 	Log      *slog.Logger
+
+	// checked is from the last [Planner.CheckRebuildRoom].
+	checked atomic.Pointer[surveys]
 }
 
 // pastMaps returns the maps that may be useful again.

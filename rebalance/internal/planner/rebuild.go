@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/capacity"
@@ -121,9 +122,12 @@ func NextRebuild(docs []store.BucketDoc, members []cluster.Node, avoid Avoid) (w
 // disk for a rebuild.
 func (p *Planner) CheckRebuildRoom(ctx context.Context, docs []store.BucketDoc, which Rebuild, avoid Avoid) error {
 	var judged []capacity.Bucket
+	checked := &surveys{began: time.Now(), byBucket: map[string]map[string]capacity.Node{}}
 	for _, doc := range docs {
 		has := p.survey(ctx, doc.Name, lists.Union(doc.Servers))
+		checked.byBucket[doc.Name] = has
 		judged = append(judged, p.capacityInput(ctx, doc, Fill(doc, p.Members.All(), which, avoid), has))
 	}
+	p.checked.Store(checked)
 	return cmp.Or(ctx.Err(), shortage(capacity.Judge(judged)))
 }

@@ -2,13 +2,34 @@ package planner
 
 import (
 	"context"
+	"slices"
+	"time"
 
-	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
-	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/capacity"
 	"github.com/shearpin/shearpin/rebalance/internal/move"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
+
+// surveys are the results of [Planner.survey] for several buckets. They are never changed.
+type surveys struct {
+	began    time.Time
+	byBucket map[string]map[string]capacity.Node
+}
+
+// surveysValidFor is how long sizes are good enough to order and group moves.
+const surveysValidFor = 30 * time.Second
+
+// recentSurvey is like [Planner.survey], but reuses the answers from the check before a rebuild,
+// because an engine opens every data file for a survey. The result may have further nodes.
+func (p *Planner) recentSurvey(ctx context.Context, bucket string, nodes []string) map[string]capacity.Node {
+	if last := p.checked.Load(); last != nil && time.Since(last.began) < surveysValidFor {
+		has := last.byBucket[bucket]
+		if !slices.ContainsFunc(nodes, func(node string) bool { return has[node].Copies == nil }) {
+			return has
+		}
+	}
+	return p.survey(ctx, bucket, nodes)
+}
 
 // SetSizes measures the vbuckets whose moves may be part of a set. A vbucket whose size can't be
 // determined is moved on its own.
@@ -19,17 +40,15 @@ func (p *Planner) SetSizes(ctx context.Context, bucket string, plans []move.Plan
 			sources = append(sources, plan.From)
 		}
 	}
-	copies, _ := engineconn.Each(lists.Union(sources), func(node string) (map[uint16]kv.VBucketInfo, error) {
-		return enginecmd.Ask(ctx, p.Send, surveyTimeout, node, bucket, enginecmd.ReadCopies{Items: true})
-	})
+	has := p.recentSurvey(ctx, bucket, lists.Union(sources))
 	for i, plan := range plans {
-		if active, found := copies[plan.From][plan.VB]; found && hasSize(active) {
-			plans[i].SetSize(active.NumItems, max(active.MemoryBytes, active.DiskBytes), limits)
+		if active, found := has[plan.From].Copies[plan.VB]; found && hasSize(active) {
+			plans[i].SetSize(active.Items, max(active.MemoryBytes, active.DiskBytes), limits)
 		}
 	}
 }
 
 // hasSize reports whether the sizes that an engine reports for a copy cover all its documents.
-func hasSize(c kv.VBucketInfo) bool {
-	return c.NumItems == 0 || c.DiskBytes > 0 || c.MemoryBytes > 0 && c.NonResident == 0
+func hasSize(c capacity.Size) bool {
+	return c.Items == 0 || c.DiskBytes > 0 || c.MemoryBytes > 0 && c.NonResident == 0
 }

@@ -265,3 +265,20 @@ func CopyNeeds(plans []move.Plan, answers map[string]workercmd.Copies) []CopyNee
 	}
 	return needs
 }
+
+// PlannedNeeds is like [CopyNeeds], for when no node has an old copy to resume from. It returns
+// false unless the plans have all counts.
+func PlannedNeeds(plans []move.Plan) (needs []CopyNeed, known bool) {
+	for _, plan := range plans {
+		for _, node := range plan.Build {
+			need := CopyNeed{VB: plan.VB, Node: node}
+			if !plan.Old.Contains(node) {
+				if need.Items, known = plan.Items(); !known {
+					return nil, false
+				}
+			}
+			needs = append(needs, need)
+		}
+	}
+	return needs, true
+}

@@ -124,7 +124,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		w.Planner.ChooseFiles(ctx, w.name, w.plans)
 		w.Planner.SetSizes(ctx, w.name, w.plans, move.Limits(w.Limits.Move))
 		w.evicts = w.Planner.Evictions(ctx, target)
-		return w.Janitor.Recreating(ctx, target)
+		return w.Janitor.Planned(ctx, target)
 	}
 	// Nothing has moved. If the target stayed in the store, the janitor would mistake the diverged
 	// copies for parts of unfinished moves.

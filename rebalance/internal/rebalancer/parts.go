@@ -54,7 +54,7 @@ type Janitor interface {
 	Reserve(bucket string, joining []string, target vbmap.Map)
 	Stale(bucket string, vb uint16) []string
 	Claim(ctx context.Context, bucket string, epoch uint64) error
-	Recreating(ctx context.Context, doc store.BucketDoc) error
+	Planned(ctx context.Context, doc store.BucketDoc) error
 	Moved(ctx context.Context, bucket string, changes ...store.ChainChange) error
 	RecordSources(ctx context.Context, bucket string, changes ...store.ChainChange) error
 	SaveCopies(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error

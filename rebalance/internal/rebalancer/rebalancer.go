@@ -327,7 +327,7 @@ func (r *rebalancer) handlePrepared(c *actors.Context, m bucketPrepared) error {
 	r.report.MovesPlanned += b.MovesPlanned
 	r.saveDraft()
 	r.machine.PlannedMoves(m.work.plans, c.Clock().Now())
-	r.countItems(c, m.work.name, m.work.servers, m.work.plans)
+	r.countItems(c, m.work)
 	r.mover = NewMover(r.Tracker, m.work.name, m.work.servers, m.work.token, m.work.plans)
 	r.inMoves, r.abort.moving = true, true
 	r.Router.Expect(m.work.name, nil) // until the janitor has checked the new map

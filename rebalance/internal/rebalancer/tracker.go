@@ -191,11 +191,17 @@ func (t *Tracker) announceStuck(now time.Time) {
 }
 
 // countItems asks the servers how many documents the new copies need. Nothing waits for the answer.
-func (t *Tracker) countItems(c *actors.Context, bucket string, servers []string, plans []move.Plan) {
+// An engine opens every data file to answer, so it isn't asked if the plans have the counts.
+func (t *Tracker) countItems(c *actors.Context, w *bucketWork) {
+	if needs, known := progress.PlannedNeeds(w.plans); known && !w.order.Kind.Balances() {
+		t.machine.Counted(needs)
+		return
+	}
+	plans := w.plans // the field changes after the moves
 	c.Go(func(ctx context.Context) any {
 		// The copies on servers that don't answer stay uncounted.
-		answers, _ := t.Workers.QueryWithItems(ctx, bucket, servers)
-		return itemsCounted{bucket, progress.CopyNeeds(plans, answers)}
+		answers, _ := t.Workers.QueryWithItems(ctx, w.name, w.servers)
+		return itemsCounted{w.name, progress.CopyNeeds(plans, answers)}
 	})
 }
 

@@ -118,24 +118,25 @@ func (r *Repairer) Claim(ctx context.Context, bucket string, epoch uint64) error
 	if err != nil {
 		return err
 	}
-	sources := map[string][]uint16{}
-	for vb, chain := range doc.Map {
-		addSource(sources, vb, chain)
-	}
-	_, purged := r.readPurges(ctx, bucket, sources) // all at once, which saves a write for each move
-	if err := r.track(ctx, doc, func(t *insync.Tracker) {
-		t.Purged(slices.Collect(maps.Keys(purged)), purged)
-		t.BeforeMoves(epoch)
-	}); err != nil {
+	if err := r.track(ctx, doc, func(t *insync.Tracker) { t.BeforeMoves(epoch) }); err != nil {
 		return err
 	}
 	return r.Maps.Claim(ctx, bucket, epoch)
 }
 
-// Recreating records the loss of the vbuckets that have no chain in a bucket's map, but get one in
-// its target.
-func (r *Repairer) Recreating(ctx context.Context, doc store.BucketDoc) error {
-	return r.track(ctx, doc, func(t *insync.Tracker) { t.Recreating(r.now(), doc.Map, doc.Target) })
+// Planned must be called before the moves to a bucket's target. It records the loss of the vbuckets
+// that have no chain in the map, but get one. It also stores the purge seqnos of all sources at
+// once, which saves [Repairer.RecordSources] a write for each move.
+func (r *Repairer) Planned(ctx context.Context, doc store.BucketDoc) error {
+	var changes []store.ChainChange
+	for vb, chain := range doc.Target {
+		changes = append(changes, store.ChainChange{VB: vb, Old: doc.Map[vb], New: chain})
+	}
+	_, purged := r.readPurges(ctx, doc.Name, r.record(doc.Name).sourcesOf(changes))
+	return r.track(ctx, doc, func(t *insync.Tracker) {
+		t.Purged(slices.Collect(maps.Keys(purged)), purged)
+		t.Recreating(r.now(), doc.Map, doc.Target)
+	})
 }
 
 // Lose records a possible loss that was caused by something other than a repair.
@@ -153,15 +154,11 @@ func (r *Repairer) Distrust(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Distrust(r.now(), doc) })
 }
 
-// RecordSources stores the purge seqnos of the old actives of moves. It must be called before their
-// chains are in the map, or the next manager might trust older purge seqnos.
+// RecordSources stores the purge seqnos of the old actives of moves that have built a copy. It must
+// be called before their chains are in the map, or the next manager might trust older purge seqnos.
 func (r *Repairer) RecordSources(ctx context.Context, bucket string, changes ...store.ChainChange) error {
-	sources := map[string][]uint16{}
-	for _, change := range changes {
-		addSource(sources, change.VB, change.Old)
-	}
-	vbs, purged := r.readPurges(ctx, bucket, sources)
 	record := r.record(bucket)
+	vbs, purged := r.readPurges(ctx, bucket, record.sourcesOf(changes))
 	record.mu.Lock()
 	defer record.mu.Unlock()
 	if record.tracker == nil { // the bucket has just been flushed or deleted
@@ -169,6 +166,19 @@ func (r *Repairer) RecordSources(ctx context.Context, bucket string, changes ...
 	}
 	record.tracker.Purged(vbs, purged)
 	return r.store(ctx, bucket, record)
+}
+
+// sourcesOf returns, by old active, the vbuckets whose moves build a copy.
+func (r *record) sourcesOf(changes []store.ChainChange) map[string][]uint16 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	sources := map[string][]uint16{}
+	for _, change := range changes {
+		if r.tracker == nil || r.tracker.Builds(uint16(change.VB), change.Old, change.New) {
+			addSource(sources, change.VB, change.Old)
+		}
+	}
+	return sources
 }
 
 // Moved records in one write that moves have put their chains into the map.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math"
 	"testing"
 	"time"
 
@@ -184,4 +185,55 @@ func TestALossIsStillReportedIfItsAcknowledgementFails(t *testing.T) {
 // Otherwise, after the wall clock has jumped back, old polls would prove that replicas keep up.
 func TestPollsAreTimedByTheMonotonicClock(t *testing.T) {
 	assert.Contains(t, New(Env{}).now().String(), " m=")
+}
+
+// purgingWorkers answers the queries for purge seqnos.
+type purgingWorkers struct {
+	askWorkers
+	read func(node string) (map[uint16]uint64, error)
+}
+
+func (w purgingWorkers) PurgeSeqnos(_ context.Context, _, node string, _ []uint16) (map[uint16]uint64, error) {
+	return w.read(node)
+}
+
+func TestAMoveThatBuildsACopyStoresThePurgeSeqnoOfItsSource(t *testing.T) {
+	doc := store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"n1", "n2"}}}
+	swapped, replaced := vbmap.Chain{"n2", "n1"}, vbmap.Chain{"n3", "n2"}
+	for name, c := range map[string]struct {
+		to           vbmap.Chain
+		gaps         string
+		silent, full bool
+		asked        []string
+		// stored is the seqno from which the next manager lets an old copy resume.
+		stored uint64
+		err    error
+	}{
+		"a new copy":               {to: replaced, asked: []string{"n1"}, stored: 9},
+		"a swap":                   {to: swapped, stored: 5},
+		"a swap that catches up":   {to: swapped, gaps: `{"node":"n2","vbuckets":[[0,0]]}`, asked: []string{"n1"}, stored: 9},
+		"the source doesn't reply": {to: replaced, silent: true, asked: []string{"n1"}, stored: math.MaxUint64},
+		"the store is full":        {to: replaced, full: true, asked: []string{"n1"}, stored: 5, err: errFull},
+	} {
+		t.Run(name, func(t *testing.T) {
+			records := map[string]string{"orders": `{"uuid":"u","purged":{"seqnos":[5]},"gaps":[` + c.gaps + `]}`}
+			var asked []string
+			r := New(Env{
+				Maps: fullStore{storedMaps{storedGaps: storedGaps{of: records}}, &c.full}, Log: slog.New(slog.DiscardHandler),
+				Workers: purgingWorkers{read: func(node string) (map[uint16]uint64, error) {
+					asked = append(asked, node)
+					if c.silent {
+						return nil, context.DeadlineExceeded
+					}
+					return map[uint16]uint64{0: 9}, nil
+				}},
+			})
+			require.NoError(t, r.peek(t.Context(), doc, func(*insync.Tracker) {})) // reads the record
+			require.ErrorIs(t, r.RecordSources(t.Context(), "orders", store.ChainChange{Old: doc.Map[0], New: c.to}), c.err)
+			assert.Equal(t, c.asked, asked)
+			next, err := insync.Load(doc, []byte(records["orders"]))
+			require.NoError(t, err)
+			assert.Equal(t, c.stored, next.ResumesFrom(insync.Key{Node: "n4"}, c.to))
+		})
+	}
 }
