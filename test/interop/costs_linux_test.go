@@ -60,6 +60,10 @@ func BenchmarkCosts(b *testing.B) {
 		{"data", (*turn).fullMoves},
 		{"comparison", (*turn).comparison},
 		{"sdk", (*turn).movesUnderLoad},
+		{"graceful-one-bucket", (*turn).gracefulAndBack},
+		{"graceful-ten-buckets", func(t *turn) map[string]float64 { return t.graceful(10) }},
+		{"graceful-load", (*turn).gracefulUnderLoad},
+		{"handover", func(t *turn) map[string]float64 { return t.handover(10) }},
 		{"kill-one-bucket", func(t *turn) map[string]float64 { return t.failover(1) }},
 		{"kill-ten-buckets", func(t *turn) map[string]float64 { return t.failover(10) }},
 		{"rebuild-one-bucket", func(t *turn) map[string]float64 { return t.rebuild(1) }},
@@ -291,11 +295,15 @@ func (t *turn) fullMoves() map[string]float64 {
 	return perUnit(report, used, "s/GB", float64(len(newCopies(report)))*megabytesEach/1000)
 }
 
-// movesUnderLoad has an unmodified SDK begin 200 reads and 200 writes per second. No request waits
-// for another, so a slow one hides none.
 func (t *turn) movesUnderLoad() map[string]float64 {
 	documents := 10 * *costsVBuckets
 	t.prepareSwap(*costsVBuckets, documents, 256)
+	return t.underLoad(documents, func() { t.swap() })
+}
+
+// underLoad has an unmodified SDK begin 200 reads and 200 writes per second during some work. No
+// request waits for another, so a slow one hides none.
+func (t *turn) underLoad(documents int, work func()) map[string]float64 {
 	sdk := t.connectSDK(t.user("add", "load", "--role", "bucket_full_access:*"))
 	defer func() { assert.NoError(t.t, sdk.Close(nil)) }()
 	bucket := sdk.Bucket("orders")
@@ -327,10 +335,10 @@ func (t *turn) movesUnderLoad() map[string]float64 {
 			begin("write", func(key string) error { _, err := bucket.DefaultCollection().Upsert(key, key, nil); return err })
 		}
 	})
-	report, _ := t.swap()
+	work()
 	stop()
 	requests.Wait()
-	costs := map[string]float64{"s": float64(report.Took)}
+	costs := map[string]float64{"s": float64(t.lastReport().Took)}
 	for kind, all := range times {
 		slices.Sort(all)
 		costs["slowest-"+kind+"-ms"], costs["p99-"+kind+"-ms"] = all[len(all)-1], all[len(all)*99/100]

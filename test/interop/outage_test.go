@@ -1,8 +1,10 @@
 package interop
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"net"
 	"slices"
 	"strconv"
 	"testing"
@@ -65,6 +67,7 @@ func newOutageCluster(b *testing.B) *outageCluster {
 	config := rebalance.Config{
 		Credentials: kv.Credentials{User: user, Password: password},
 		Throttle:    rebalance.Throttle{MovesPerNode: 1}, // so that most of the work remains when the fault begins
+		Dial:        dialWithoutQuotas,
 	}
 	for i := range 3 {
 		name, addr := fmt.Sprintf("n%d", i), freeAddress(b)
@@ -80,6 +83,23 @@ func newOutageCluster(b *testing.B) *outageCluster {
 	require.NoError(b, c.cluster.CreateBucket(b.Context(), rebalance.BucketConfig{Name: bucketName, VBuckets: vbuckets, Replicas: 1}))
 	c.load()
 	return c
+}
+
+// dialWithoutQuotas opens connections on which nodes refuse a new quota. The manager would otherwise
+// undo [process.fill].
+func dialWithoutQuotas(ctx context.Context, network, addr string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+	if err != nil {
+		return nil, err
+	}
+	return withoutQuotas{conn}, nil
+}
+
+type withoutQuotas struct{ net.Conn }
+
+// Write renames the parameter in a SET_PARAM, where it follows the number of its category.
+func (c withoutQuotas) Write(p []byte) (int, error) {
+	return c.Conn.Write(bytes.ReplaceAll(p, []byte("\x01max_size"), []byte("\x01not_size")))
 }
 
 // load writes more than fits into the buffers between the nodes.
