@@ -92,13 +92,13 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 	}
 }
 
-// HandOver announces a clean stop of the engine, and waits while the leader moves the node's actives
-// away; see [AutoFailoverSettings].HandOver. Afterwards stop the engine, whatever the result, and
-// then close the agent. An error says why the node hasn't left all its buckets.
+// HandOver announces a clean stop of the engine, and waits while the leader moves the node's
+// actives away; see [AutoFailoverSettings].HandOver. Afterwards stop the engine, whatever the
+// result, and then close the agent. An error says why the node hasn't left all its buckets.
 //
-// HandOver returns by the deadline of ctx, by default in 1 min, or after 10 s without an answer from
-// a manager. The node returns by itself when its engine has restarted, or if the engine still runs
-// 1 min later. If [AgentConfig].EngineFolder is set, it must be writable.
+// HandOver returns by the deadline of ctx, by default in 1 min, or after 10 s without an answer
+// from a manager. The node returns by itself when its engine has restarted, or if the engine still
+// runs 1 min later. If [AgentConfig].EngineFolder is set, it must be writable.
 func (a *Agent) HandOver(ctx context.Context) error {
 	if !a.host.Root().Alive() {
 		return a.closedError()

@@ -51,9 +51,9 @@ type AutoFailoverSettings struct {
 	// DiskPeriod makes a node count as down if its disk has been failing for 60 % of this period,
 	// or hanging for all of it. The range is 5 s to 1 h, and the default is [Never].
 	DiskPeriod Seconds `json:"disk_period_s,omitempty"`
-	// HandOver moves a node's actives away before a clean stop of its engine, and fails the node over
-	// until it has restarted. It needs AddBackAfter, and is false by default. A manager reports false
-	// by omitting the field.
+	// HandOver moves a node's actives away before a clean stop of its engine, and fails the node
+	// over until it has restarted. It needs AddBackAfter, and is false by default. A manager
+	// reports false by omitting the field.
 	HandOver *bool `json:"hand_over,omitempty"`
 }
 
@@ -93,8 +93,8 @@ type Return struct {
 	// Manual means that the obstacle may need an operator's action. The status only suggests
 	// commands for the node if Manual is set.
 	Manual bool `json:"manual,omitempty"`
-	// Planned means that the node has handed over for a clean stop, and isn't overdue: that was less
-	// than 2 min ago, or it is being added back.
+	// Planned means that the node has handed over for a clean stop, and isn't overdue: that was
+	// less than 2 min ago, or it is being added back.
 	Planned bool `json:"planned,omitempty"`
 }
 

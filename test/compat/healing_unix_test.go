@@ -62,6 +62,49 @@ func TestNeighbouringReleasesTakeOverAnyHealing(t *testing.T) {
 	}
 }
 
+// A manager of the other release brings back a node that has handed over. Agents and managers of
+// release 0.8 only delay a stop.
+func TestNeighbouringReleasesEndAHandover(t *testing.T) {
+	t.Parallel()
+	s := newSelfHealing(t, `{name: orders, vbuckets: 12}`)
+	s.eachKey(func(c *kvclient.Client, key string) error {
+		_, err := c.Set(t.Context(), key, kv.Item{Value: []byte(key)})
+		return err
+	})
+	s.end("a1", "TERM")
+	agent, err := rebalance.OpenAgent(t.Context(), rebalance.AgentConfig{
+		Node: "n1", Engine: s.known["$n1"], Listen: s.known["$a1"], State: filepath.Join(s.dir, "a1.state"),
+	})
+	require.NoError(t, err)
+	defer agent.Close(context.Background())
+	require.True(t, s.succeeds("shearpin auto-failover --after 1m --hand-over"))
+	if *otherRelease == "0.8" {
+		require.ErrorContains(t, agent.HandOver(t.Context()), "older than 0.9: n0, n2")
+		for _, i := range []int{0, 2} {
+			s.end(fmt.Sprint("a", i), "TERM")
+			s.startAgent("shearpin", i, s.known[fmt.Sprint("$a", i)])
+		}
+	}
+	require.True(t, s.succeeds("shearpin wait --healthy"))
+	require.NoError(t, agent.HandOver(t.Context()))
+	s.end("n1", "TERM")
+	s.end("m", "KILL")
+
+	s.start("m", "neighbour serve")
+	s.start("n1", "shearpin kvnode --listen $n1 --name n1")
+	status := s.await(func(status rebalance.Status) bool { return len(status.Returns) == 0 && status.AutoFailover.Count == 0 })
+	assert.Contains(t, status.Buckets[0].Servers, "n1")
+	assert.Empty(t, status.Buckets[0].Losses)
+	require.True(t, s.succeeds("neighbour wait --healthy --balanced"))
+	s.eachKey(func(c *kvclient.Client, key string) error {
+		_, err := c.Get(t.Context(), key)
+		return err
+	})
+	if *otherRelease == "0.8" {
+		assert.ErrorContains(t, agent.HandOver(t.Context()), "no manager has answered")
+	}
+}
+
 func (s selfHealing) eachKey(do func(*kvclient.Client, string) error) {
 	c := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{s.known["$n0"]}})
 	defer c.Close()

@@ -1,9 +1,9 @@
 // Package handover is the part of a handover that runs on the stopping machine. Package healing has
 // the leader's part.
 //
-// Whoever is about to stop an engine calls [Ask], which leaves a request in a [Mailbox]. The agent's
-// [Relay] adds the request to its machine reports, which marks the node as stopping, and puts the
-// leader's answers into the mailbox.
+// Whoever is about to stop an engine calls [Ask], which leaves a request in a [Mailbox]. The
+// agent's [Relay] adds the request to its machine reports, which marks the node as stopping, and
+// puts the leader's answers into the mailbox.
 package handover
 
 import (
@@ -46,8 +46,8 @@ type delivery struct {
 	At time.Time `json:"at"`
 }
 
-// Ask asks the leader to move the node's actives away, and waits until the engine may stop. An error
-// says why the handover is incomplete; the engine may stop in that case too.
+// Ask asks the leader to move the node's actives away, and waits until the engine may stop. An
+// error says why the handover is incomplete; the engine may stop in that case too.
 func Ask(ctx context.Context, box Mailbox) error {
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc

@@ -34,9 +34,9 @@ const (
 	// mapPollTime is how long clients get to fetch the map without the node. SDKs poll every 2.5 s.
 	mapPollTime = 3 * time.Second
 	// releaseTime is reserved before a stop's deadline for the release, and windDownTime for
-	// everything that follows the start of the last move.
+	// the end of the last moves, the failover, mapPollTime and the release.
 	releaseTime  = time.Second
-	windDownTime = 5 * time.Second
+	windDownTime = 8 * time.Second
 )
 
 // stopProgress is what this manager has done about a mark. The next one starts over from the maps.
@@ -194,8 +194,8 @@ func activesOn(doc store.BucketDoc, name string) (vbs []uint16) {
 	return vbs
 }
 
-// successors spreads a node's actives over their replicas. [facts.handoverObstacle] has checked that
-// each has a replica that takes writes.
+// successors spreads a node's actives over their replicas. [facts.handoverObstacle] has checked
+// that each has a replica that takes writes.
 func (f *facts) successors(name string, doc store.BucketDoc) (swaps []catalog.Failback) {
 	unfit := append(f.names(func(n node) bool { return n.IsFullFor(doc.Name) }), name)
 	shares := map[string][]uint16{}

@@ -7,7 +7,7 @@
 //   - [machine] decides which nodes have been down for long enough, [facts.refusal] whether they
 //     may be failed over, and [facts.plan] in which buckets. Package failover checks their copies.
 //   - [decide] chooses every other step, by its [priorities]. [memory] has the backoff, and
-//     [facts.mayHaveWrites] is the rule about losses.
+//     [facts.mayHaveWrites] is the rule about losses. decision_handover.go explains clean stops.
 //
 // A step takes time, so its rules are checked again just before it changes the cluster.
 package healing

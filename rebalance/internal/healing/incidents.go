@@ -168,7 +168,7 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 }
 
 // outcome says what a failover has done, and what clients have lost.
-func outcome(r *cluster.FailoverReport) string {
+func outcome(r *cluster.FailoverReport, isHandover bool) string {
 	promoted := 0
 	notDurable := 0
 	left := 0
@@ -182,6 +182,9 @@ func outcome(r *cluster.FailoverReport) string {
 		}
 	}
 	sentences := []string{"other nodes have taken over " + count(promoted, "vbucket")}
+	if isHandover && promoted == 0 {
+		sentences[0] = "the replicas on " + advice.And(r.Nodes) + " have left the map"
+	}
 	if len(losses) == 0 {
 		losses = []string{"No acknowledged durable write was lost"}
 	}

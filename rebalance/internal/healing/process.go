@@ -142,7 +142,9 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		p.edits = p.edits[m.edits:]
 		p.save(c)
 	case cluster.FailoverEnded:
-		p.record(c, func(h *catalog.Healing) { h.AddFailoverStep(m.Report.Ended, outcome(&m.Report)) })
+		p.record(c, func(h *catalog.Healing) {
+			h.AddFailoverStep(m.Report.Ended, outcome(&m.Report, h.Return(m.Report.Nodes[0]).Planned))
+		})
 	case cluster.RebalanceBegan:
 		if docs, err := p.Buckets.List(c.Ctx()); err != nil { // the rebuild stays pending, and will find out what is left to build
 			p.log.Warn("buckets_unreadable", "err", err)

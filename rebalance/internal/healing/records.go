@@ -93,8 +93,11 @@ func recordAddBack(doc *catalog.ClusterDocument, name string, healthySince, bega
 			h.AddReturnStep(name, saved.At, saved.String())
 		}
 	}
-	h.AddReturnStep(name, now, fmt.Sprintf("the manager added %s back, after it had been healthy for %v",
-		name, began.Sub(healthySince).Round(time.Second)))
+	text := "the manager added " + name + " back"
+	if !h.Return(name).Planned {
+		text += fmt.Sprint(", after it had been healthy for ", began.Sub(healthySince).Round(time.Second))
+	}
+	h.AddReturnStep(name, now, text)
 	h.SortReturn(name, healthySince, now)
 }
 

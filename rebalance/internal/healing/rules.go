@@ -35,8 +35,8 @@ type facts struct {
 	Unfinished []string
 	// Buckets is nil while the cluster is healthy, nothing is pending, and there is no goal.
 	Buckets []store.BucketDoc
-	// Ephemeral names the ephemeral buckets, and MinDurable those with a minimum durability. They are
-	// only set while an engine has exited, or a node is marked.
+	// Ephemeral names the ephemeral buckets, and MinDurable those with a minimum durability. They
+	// are only set while an engine has exited, or a node is marked.
 	Ephemeral, MinDurable []string
 	// Conflicts are the buckets with vbuckets that an operator has to decide on, and Losses records
 	// when each bucket may have lost durable writes. Both are only set while a return or failback

@@ -141,6 +141,8 @@ type machine struct {
 	ballast string
 	// saved is a folder with an earlier copy of the engine's files.
 	saved string
+	// handover delivers the result of an announced stop. It is nil if there is none.
+	handover chan error
 	// daemon says how to start a real engine.
 	daemon *daemon.Node
 }

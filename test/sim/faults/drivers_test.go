@@ -35,7 +35,7 @@ type driver struct {
 //	converge         wait until it has reached them
 //	runbook NODE     type the runbook for a node that is down, up to where it needs the new machine
 //
-// [world.surround] has further steps.
+// [world.stopCleanly] has further steps.
 func (w *world) drive(words []string) (outcome string) {
 	switch words[0] {
 	case "want":
@@ -53,7 +53,7 @@ func (w *world) drive(words []string) (outcome string) {
 	case "runbook":
 		return w.typeRunbook(words[1])
 	default:
-		return w.surround(words)
+		return w.stopCleanly(words)
 	}
 	return ""
 }

@@ -1,0 +1,286 @@
+//go:build long
+
+package faults
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+// withHandovers runs a test on three nodes that hand over. Afterwards all machines boot, and the
+// cluster must become whole and balanced by itself, without a loss or a warning of one.
+func withHandovers(t *testing.T, buckets string, test func(*testing.T, *world)) {
+	t.Parallel()
+	inTime(t, func(t *testing.T) {
+		w := newWorld(t, shape{nodes: 3, replicas: 1, agents: true, declared: strings.Fields(buckets)}, 1, new(counts))
+		require.True(t, w.takesDurableWrites())
+		w.steps("auto after_s=5 rebuild_after_s=1 add_back_after_s=20 hand_over=true, wait 3s")
+		test(t, w)
+		w.steps("latency 1ms, boot n0 n1 n2, start-manager, wait 3s")
+		w.await("a whole cluster", time.Second, func() bool { return w.whole() && healthy(w.status()) })
+		assert.Empty(t, w.check())
+		for _, b := range w.status().Buckets {
+			assert.Empty(t, b.Losses)
+		}
+	})
+}
+
+// steps returns the outcome of the last one.
+func (w *world) steps(story string) (outcome string) {
+	for line := range strings.SplitSeq(story, ", ") {
+		outcome = w.step(line)
+	}
+	return outcome
+}
+
+// runs lists who has started each rebalance, and its outcome, oldest first.
+func (w *world) runs() (runs []string) {
+	reports, err := w.manager.Reports(w.t.Context())
+	require.NoError(w.t, err)
+	for _, r := range slices.Backward(reports) {
+		runs = append(runs, fmt.Sprintf("%s: %s", r.Who, r.Outcome))
+	}
+	return runs
+}
+
+const handedOver, returned = "automatic handover: complete", "automatic add-back: complete"
+
+// awaitMoves slows the network down, and returns when a rebalance has moved its first active.
+func (w *world) awaitMoves() {
+	actives := func() (all []string) {
+		for _, at := range w.allVBuckets() {
+			all = append(all, w.activeOf(at))
+		}
+		return all
+	}
+	before := actives()
+	w.step("latency 60ms")
+	w.await("the first move", 10*time.Millisecond, func() bool { return !slices.Equal(before, actives()) })
+}
+
+// demandService writes and reads until stop is called, and accepts no failure. Like an SDK, it
+// repeats requests that have gone to the wrong node, or have met a takeover.
+func (w *world) demandService(level mcbp.DurabilityLevel) (stop func()) {
+	ctx, cancel := context.WithCancel(w.t.Context())
+	pace := time.NewTicker(100 * time.Millisecond)
+	retry := func(request func() error) (err error) {
+		for range 20 {
+			if err = request(); !errors.Is(err, mcbp.StatusNotMyVBucket) && !errors.Is(err, mcbp.StatusTemporaryFailure) &&
+				!errors.Is(err, mcbp.StatusSyncWriteAmbiguous) {
+				break
+			}
+			<-pace.C
+		}
+		return err
+	}
+	var running sync.WaitGroup
+	running.Go(func() {
+		all, written := w.allVBuckets(), map[string]vbucket{}
+		for turn := 0; ctx.Err() == nil; turn++ {
+			c, at, key := w.newClient(), all[turn%len(all)], w.ledger.newKey()
+			assert.NoError(w.t, retry(func() error {
+				_, err := c.change(at, documentID{key: key}, document{presence: live, value: "value"}, level)
+				return err
+			}))
+			assert.NoError(w.t, retry(func() error { return c.get(at, key) }))
+			written[key] = at
+			c.close()
+			<-pace.C
+		}
+		c := w.newClient()
+		defer c.close()
+		for key, at := range written {
+			assert.NoError(w.t, c.get(at, key))
+		}
+	})
+	return func() {
+		cancel()
+		running.Wait()
+		pace.Stop()
+	}
+}
+
+func TestHandoverMakesARebootInvisible(t *testing.T) {
+	t.Parallel()
+	for buckets, level := range map[string]mcbp.DurabilityLevel{
+		"orders carts:ephemeral": 0, "orders:replicas=2 bills:replicas=2:min_durability=majority": mcbp.DurabilityMajority,
+	} {
+		t.Run(buckets, func(t *testing.T) {
+			withHandovers(t, buckets, func(t *testing.T, w *world) {
+				defer w.demandService(level)()
+				before := w.chains()["orders"]
+				for _, name := range w.names[:2] {
+					require.Empty(t, w.shutDown(name))
+					elapse(8 * time.Second)
+					assert.Equal(t, []cluster.Return{{Node: name, Planned: true}}, w.status().Returns)
+					assert.Equal(t, 1, w.status().AutoFailover.Count)
+					assert.Empty(t, w.status().Incidents)
+					w.step("boot " + name)
+					w.awaitWhole()
+				}
+				assert.Equal(t, slices.Repeat([]string{handedOver, returned}, 2), w.runs())
+				for vb, chain := range w.chains()["orders"] {
+					assert.ElementsMatch(t, before[vb], chain, "the nodes keep their copies")
+				}
+				assert.Empty(t, w.status().Saved)
+			})
+		})
+	}
+}
+
+func TestHandoverLengthensNoDelay(t *testing.T) {
+	withHandovers(t, "orders", func(t *testing.T, w *world) {
+		for range 3 {
+			require.Empty(t, w.shutDown("n1"))
+			w.steps("wait 2s, boot n1")
+			require.True(t, within(15*time.Second, w.whole), "neither add_back_after nor flapping applies")
+		}
+		w.steps("wait 3s, kill n1, wait 12s")
+		require.Equal(t, []string{"n1"}, w.failedOverNodes(), "a crash only waits for after_s")
+		w.steps("start n1, wait 3s")
+		assert.WithinRange(t, w.status().Returns[0].At, time.Now(), time.Now().Add(20*time.Second))
+	})
+}
+
+func TestHandoverOfAMachineThatStaysOffEndsInARebuild(t *testing.T) {
+	withHandovers(t, "orders", func(t *testing.T, w *world) {
+		require.Empty(t, w.shutDown("n1"))
+		w.steps("stop-manager, start-manager, wait 100s")
+		assert.Equal(t, []string{handedOver}, w.runs())
+		assert.True(t, w.status().Returns[0].Planned)
+		w.step("wait 30s")
+		assert.True(t, w.takesDurableWrites())
+		assert.False(t, w.status().Returns[0].Planned)
+		assert.Contains(t, w.status().Incidents[0].ToDo, "n1")
+	})
+}
+
+func TestHandoverSkipsBucketsThatNeedTheNode(t *testing.T) {
+	withHandovers(t, "orders logs:replicas=0 bills:min_durability=majority", func(t *testing.T, w *world) {
+		before := w.chains()
+		assert.Regexp(t, `n1 stays in bucket "bills": too few copies .*; and in bucket "logs": no other node has a copy`, w.shutDown("n1"))
+		w.step("wait 20s")
+		assert.NotContains(t, w.chains()["orders"].Nodes(), "n1")
+		assert.Equal(t, before["bills"], w.chains()["bills"])
+		assert.Equal(t, before["logs"], w.chains()["logs"])
+		assert.Nil(t, w.status().AutoFailover.Decision)
+	})
+}
+
+func TestHandoverIsDeclined(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ before, reason, after string }{
+		{"auto hand_over=false", "handovers are off", "wait 1ms"},
+		{"auto add_back_after_s=-1", "handovers are off", "boot n1"},
+		{"maintenance on", "a maintenance window is open", "maintenance off"},
+		{"stop-manager", "no manager has answered for 10s", "boot n1"},
+		{"announce n1 4s", "the deadline is too close", "wait 1ms"},
+		{"announce n0", "other nodes are stopping too: n0", "shut-down n0"},
+		{"shut-down n0", "other nodes are stopping too: n0", "wait 1ms"},
+		{"kill n0, wait 12s", "would exceed the limit of 1", "wait 1ms"},
+		{"kill-agent n0, wait 3s", "not all other nodes are up: n0", "start-agent n0"},
+		{"paused-graceful n0", "a rebalance is running", "wait 1ms"},
+	} {
+		t.Run(c.before, func(t *testing.T) {
+			withHandovers(t, "orders", func(t *testing.T, w *world) {
+				w.steps(c.before)
+				before := w.chains()
+				assert.Contains(t, w.shutDown("n1"), c.reason)
+				w.steps(c.after + ", stop-manager, start-manager, wait 15s")
+				assert.NotContains(t, w.failedOverNodes(), "n1", "the next leader knows of the stop")
+				assert.Equal(t, before, w.chains())
+			})
+		})
+	}
+}
+
+func TestHandoverWithoutAStopExpires(t *testing.T) {
+	withHandovers(t, "orders", func(t *testing.T, w *world) {
+		w.step("want n0 n1 n2")
+		require.NoError(t, w.manager.SetThrottle(t.Context(), rebalance.Throttle{MovesPerNode: 1}))
+		w.step("announce n1")
+		w.await("the moves", 10*time.Millisecond, func() bool { return w.status().Progress != nil && w.status().Progress.MovesPlanned > 0 })
+		assert.Zero(t, w.status().Progress.Throttle)
+		require.NoError(t, <-w.machines["n1"].handover)
+		w.step("wait 50s")
+		assert.Equal(t, []string{"n1"}, w.failedOverNodes(), "neither the return nor Reconcile takes a marked node")
+		w.step("converge")
+		assert.Equal(t, []string{handedOver, returned}, w.runs())
+	})
+}
+
+func TestHandoverOfAFailedOverNodeIsNotNeeded(t *testing.T) {
+	withHandovers(t, "orders", func(t *testing.T, w *world) {
+		assert.Empty(t, w.steps("shearpin failover n1, shut-down n1"))
+		w.steps("boot n1, wait 3s")
+		assert.Empty(t, w.runs())
+		assert.Empty(t, w.status().Returns)
+		w.steps("shearpin add-back n1, shearpin rebalance")
+	})
+}
+
+const manyBuckets = "a b c d"
+
+func TestHandoverKeepsTheBucketsThatMetItsDeadline(t *testing.T) {
+	withHandovers(t, manyBuckets, func(t *testing.T, w *world) {
+		assert.Contains(t, w.steps("latency 60ms, announce n1 15s, shut-down n1"), "the moves have ended with")
+		assert.NotContains(t, w.chains()["a"].Nodes(), "n1")
+		assert.Contains(t, w.chains()["d"].Nodes(), "n1")
+	})
+}
+
+func TestHandoverIsInterrupted(t *testing.T) {
+	t.Parallel()
+	for name, interrupt := range map[string]func(*testing.T, *world){
+		"all machines stop": func(t *testing.T, w *world) {
+			assert.Equal(t, 3, strings.Count(w.shutDown(w.names...), "other nodes are stopping too"))
+			assert.Equal(t, []string{"automatic handover: stopped"}, w.runs())
+			w.step("stop-manager")
+		},
+		"the manager stops first": func(t *testing.T, w *world) {
+			require.NoError(t, w.manager.Close(t.Context()))
+			w.stopManager()
+			w.shutDown(w.names...)
+		},
+		"the next leader goes on": func(t *testing.T, w *world) {
+			w.stopManager()
+			assert.Empty(t, w.steps("latency 1ms, start-manager, shut-down n1"))
+		},
+		"the engine is killed": func(t *testing.T, w *world) {
+			w.crashEngine(w.machines["n1"])
+			assert.NotEmpty(t, w.steps("latency 1ms, shut-down n1"))
+			w.step("wait 15s")
+			assert.Empty(t, w.failedOverNodes())
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withHandovers(t, manyBuckets, func(t *testing.T, w *world) {
+				w.step("announce n1")
+				w.awaitMoves()
+				interrupt(t, w)
+			})
+		})
+	}
+}
+
+func TestHandoverWaitsForTheReturnOfThePreviousMachine(t *testing.T) {
+	withHandovers(t, "orders stock", func(t *testing.T, w *world) {
+		defer w.demandService(0)()
+		require.Empty(t, w.shutDown("n0"))
+		require.Empty(t, w.steps("latency 40ms, boot n0, wait 1s, shut-down n1"))
+		assert.Equal(t, []string{handedOver, returned, handedOver}, w.runs())
+	})
+}
