@@ -43,7 +43,8 @@
 //
 // # Agents
 //
-// A manager works with agents of the release before its own, and the other way round:
+// A manager works with agents of the release before its own, and the other way round. The tests
+// build that release if git has its commit. To name one, or a command:
 //
 //	go test -tags long ./test/compat -run TestNeighbouringReleases -neighbour 0.8
 package compat

@@ -15,21 +15,33 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/needs"
 	"github.com/shearpin/shearpin/test/support/releases"
 )
 
-var otherRelease = flag.String("neighbour", "",
-	"another release, as a command or a version, that has to work with today's; without, today's")
+var givenRelease = flag.String("neighbour", "",
+	"another release, as a command or a version, that has to work with today's; without, the last one, if git has it")
+
+// otherRelease is "" in a checkout without history, where today's release has to stand in.
+var otherRelease = sync.OnceValue(func() string {
+	if *givenRelease != "" {
+		return *givenRelease
+	}
+	if commit, err := releases.Commit(root, releases.Last); err == nil && quietly(root, "git", "cat-file", "-e", commit) != nil {
+		return ""
+	}
+	return releases.Last
+})
 
 // neighbour is the path of the other release's command.
 var neighbour = sync.OnceValues(func() (string, error) {
-	if *otherRelease == "" {
+	if otherRelease() == "" {
 		return shearpin()
 	}
-	if info, err := os.Stat(*otherRelease); err == nil && info.Mode().IsRegular() {
-		return filepath.Abs(*otherRelease)
+	if info, err := os.Stat(otherRelease()); err == nil && info.Mode().IsRegular() {
+		return filepath.Abs(otherRelease())
 	}
-	commit, err := releases.Commit(root, *otherRelease)
+	commit, err := releases.Commit(root, otherRelease())
 	if err != nil {
 		return "", err
 	}
@@ -50,13 +62,14 @@ var neighbour = sync.OnceValues(func() (string, error) {
 // $agent for their commands.
 func TestNeighbouringReleases(t *testing.T) {
 	t.Parallel()
-	directions := map[string][2]string{"agents of the other release": {"shearpin", "neighbour"}}
-	if *otherRelease != "" {
-		directions["manager of the other release"] = [2]string{"neighbour", "shearpin"}
+	directions := map[string][2]string{
+		"agents of the other release":  {"shearpin", "neighbour"},
+		"manager of the other release": {"neighbour", "shearpin"},
 	}
 	for name, programs := range directions {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			needs.That(t, otherRelease() != "" || programs[0] == "shearpin", "a checkout with the commit of the last release")
 			s := &session{
 				t: t, dir: t.TempDir(), processes: map[string]*process{},
 				known: map[string]string{"$manager": programs[0], "$agent": programs[1]},
