@@ -15,7 +15,7 @@ import (
 // The four most important mistakes are all about misinterpreting the end of a stream. They are
 // simulated here by showing the shipped machine another end than the real one, or none. To the
 // machine that is the same as deciding wrongly, and it needs no hook. TestMistakes makes the same
-// mistakes, and others, inside the machine; it has to compile each, so only .ci/run runs it.
+// mistakes, and others, inside the machine; it has to compile each, so only .ci/soak runs it.
 
 // misreading is a mistake: the end that the machine sees instead of the real one; nil means none.
 type misreading func(v dcp.RawVBucket, end mcbp.Frame) mcbp.Frame

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/needs"
 	"github.com/shearpin/shearpin/test/seeds"
 )
@@ -116,6 +117,9 @@ func TestMistakes(t *testing.T) {
 			}
 			require.NotEmpty(t, m.about)
 			changed := m.apply(t)
+			if long.Enabled {
+				checkTypes(t, changed)
+			}
 			needs.That(t, i < *mistakes, "a higher -mistakes; the mistake still fits the source")
 			out, err := m.make(t, changed)
 			var failed *exec.ExitError
