@@ -310,21 +310,22 @@ func TestThePageOfTheDemo(t *testing.T) {
 }
 
 // With more nodes than the window has room for, the map scrolls, and its rows must stay beside
-// their labels.
+// their labels. Three buckets are enough to be summarised. Each adds 40 workers and replications to
+// the one manager, whose polls would starve the browser on a busy machine.
 func TestThePageOfALargeClusterBlamesTheRightNode(t *testing.T) {
 	m := &testManager{
-		T: t, dir: t.TempDir(), addr: "127.0.0.1:0", plan: fault.New(fault.Options{Kind: fault.EarlyStreamEnd}), members: 40, buckets: 20,
+		T: t, dir: t.TempDir(), addr: "127.0.0.1:0", plan: fault.New(fault.Options{Kind: fault.EarlyStreamEnd}), members: 40, buckets: 3,
 	}
 	for i := range m.members {
 		m.startNode(fmt.Sprintf("kv%d", i))
 	}
 	m.open("shop")
 	p := open(t, "http://"+m.addr+"/#token="+readerToken)
-	p.shows("#verdict", "All is well", "40 nodes, 20 buckets")
+	p.shows("#verdict", "All is well", "40 nodes, 3 buckets")
 	p.look(1440, "light")
 	p.picture("large")
 	require.NoError(t, m.nodes[33].Close())
-	p.shows("#findings", "With kv33", "20 buckets are affected", "the janitor can't repair")
+	p.shows("#findings", "With kv33", "3 buckets are affected", "the janitor can't repair")
 	p.shows("#headline", "1 problem")
 	p.shows("#node-list tbody tr", "kv33", "down", "was")
 	for row := range m.members {
