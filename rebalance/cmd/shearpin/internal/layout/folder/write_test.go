@@ -139,7 +139,7 @@ func TestAReplacementKeepsTheOperatorsEdits(t *testing.T) {
 	long.Only(t)
 	dir, read := threeHosts(t)
 	edited := strings.NewReplacer("prefix: /shearpin", "prefix: /mine # shared",
-		"after: 30s}", "after: 9m} # mine", `  - {name: "n2", `,
+		"after: 30s, hand_over: true}", "after: 9m} # mine", `  - {name: "n2", `,
 		"  # the big one\n  - {name: \"n2\", weight: 2, ").Replace(read("n0/cluster.yaml"))
 	require.NoError(t, layout.WriteFile(filepath.Join(dir, "n0/cluster.yaml"), []byte(edited), layout.SharedMode))
 	require.NoError(t, replace(t, dir, "n1", layout.Host{Name: "n3", Address: "10.0.0.4"}))

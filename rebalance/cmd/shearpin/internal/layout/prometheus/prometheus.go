@@ -72,7 +72,7 @@ func UpgradeAlerts(dir string, out io.Writer) error {
 	}
 	release, isUnedited := releasedAlerts[fmt.Sprintf("%.8x", sha256.Sum256(old))]
 	if !isUnedited {
-		fmt.Fprintf(out, "%s was kept, because it may have your edits. Compare it with /usr/share/shearpin/alerts.yaml on a machine.\n", path)
+		fmt.Fprintf(out, "%s was kept: it may have your edits. Compare it with /usr/share/shearpin/alerts.yaml on a machine.\n", path)
 		return nil
 	}
 	if err := layout.WriteFile(path, alerts, layout.SharedMode); err != nil {
