@@ -250,11 +250,6 @@ func TestHandoverIsInterrupted(t *testing.T) {
 			assert.Equal(t, []string{"automatic handover: stopped"}, w.runs())
 			w.step("stop-manager")
 		},
-		"the manager stops first": func(t *testing.T, w *world) {
-			require.NoError(t, w.manager.Close(t.Context()))
-			w.stopManager()
-			w.shutDown(w.names...)
-		},
 		"the next leader goes on": func(t *testing.T, w *world) {
 			w.stopManager()
 			assert.Empty(t, w.steps("latency 1ms, start-manager, shut-down n1"))
@@ -282,5 +277,17 @@ func TestHandoverWaitsForTheReturnOfThePreviousMachine(t *testing.T) {
 		require.Empty(t, w.shutDown("n0"))
 		require.Empty(t, w.steps("latency 40ms, boot n0, wait 1s, shut-down n1"))
 		assert.Equal(t, []string{handedOver, returned, handedOver}, w.runs())
+	})
+}
+
+// No periodic poll falls between these moves and the manager's end.
+func TestHandoverRecordsItsBranchesWhenTheManagerCloses(t *testing.T) {
+	withHandovers(t, "orders stock", func(t *testing.T, w *world) {
+		before := w.chains()["orders"]
+		w.step("announce n1")
+		w.await("the first move", time.Millisecond, func() bool { return !before.Equal(w.chains()["orders"]) })
+		require.NoError(t, w.manager.Close(t.Context()))
+		w.stopManager()
+		w.shutDown(w.names...)
 	})
 }
