@@ -79,7 +79,9 @@ func (t *Tracker) noteUnwatchedBuild(vb uint16, before, after vbmap.Chain, high 
 	p := t.purges[vb]
 	if !t.inSync(Key{vb, after.Active()}) {
 		p.seqno = min(p.seqno, high)
-		p.known = p.known && after.Active() == before.Active()
+	}
+	if source := before.Active(); after.Active() != source {
+		p.known = p.known && all(after.Members(), func(node string) bool { return node == source || t.inSync(Key{vb, node}) })
 	}
 	p.known = p.known && all(after.Members(), before.Contains)
 	t.setPurge(vb, p)

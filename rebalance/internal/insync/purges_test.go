@@ -50,3 +50,18 @@ func TestAnUnknownPurgeSeqnoRulesOutOldCopiesUntilItIsBounded(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, []uint64{50, math.MaxUint64, math.MaxUint64}, limits("away"))
 }
+
+// The second replica may have completed its backfill just before the active died.
+func TestAPurgeSeqnoIsUnknownIfTheSourceOfABuildDies(t *testing.T) {
+	before, after := vbmap.Chain{"n0", "n1", "n2"}, vbmap.Chain{"n1", "n2", ""}
+	doc := store.BucketDoc{UUID: "61b75fdc7cdcf488dfc7c187ac32c4b4", Map: vbmap.Map{before, before, before}}
+	stored, err := os.ReadFile("testdata/records/purged.json")
+	require.NoError(t, err)
+	for behind, want := range map[string]uint64{"n0": 40, "n2": math.MaxUint64} {
+		tracker, err := Load(doc, stored)
+		require.NoError(t, err)
+		tracker.setGap(Key{0, behind}, Gap{Since: time.Now()})
+		tracker.Decided(time.Now(), 0, before, after, nil)
+		assert.Equal(t, want, tracker.ResumesFrom(Key{0, "away"}, after), behind)
+	}
+}

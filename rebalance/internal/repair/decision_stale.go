@@ -18,10 +18,20 @@ func (v *view) isStale(active, node string) verdict {
 	if old.hasData() && source.hasData() && old.UUID != source.UUID && (old.FailoverLog == nil || source.FailoverLog == nil) {
 		return unread
 	}
-	if start := forkSeqno(source, old); start < source.HighSeqno && old.isStaleAt(start) {
+	if start := resumeSeqno(source, old); start < source.HighSeqno && old.isStaleAt(start) {
 		return yes
 	}
 	return no
+}
+
+// resumeSeqno returns the lowest seqno from which old may ask source for changes. An engine rolls a
+// copy back to an earlier flush, which may be long before the fork, and so undo any deletion.
+func resumeSeqno(source, old Copy) uint64 {
+	fork := forkSeqno(source, old)
+	if end, _ := branchEnd(source, old.UUID); old.UUID != source.UUID && max(fork, end) < old.HighSeqno {
+		return 0
+	}
+	return fork
 }
 
 // isStaleAt reports whether the copy must not resume from a seqno.

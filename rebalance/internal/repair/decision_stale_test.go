@@ -30,6 +30,16 @@ func TestAStaleCopyIsOnlyDeletedJustBeforeItIsRebuilt(t *testing.T) {
 			active.UUID = 2
 			active.FailoverLog = []kv.FailoverEntry{{UUID: 2, Seqno: 55}, {UUID: 1}}
 		}, deleted},
+		"its rollback may overshoot": {func(_ *Case, active, old *Copy) {
+			old.HighSeqno = 70
+			active.UUID = 2
+			active.FailoverLog = []kv.FailoverEntry{{UUID: 2, Seqno: 65}, {UUID: 1}}
+		}, deleted},
+		"its branch has ended later": {func(_ *Case, active, old *Copy) {
+			old.HighSeqno = 70
+			active.UUID = 2
+			active.FailoverLog = []kv.FailoverEntry{{UUID: 2, Seqno: 70}, {UUID: 1}}
+		}, resumed},
 	} {
 		c := Case{Chain: vbmap.Chain{"A", "B"}, Servers: []string{"A", "B"}, Reserved: []string{"B"}}
 		log := []kv.FailoverEntry{{UUID: 1}}
