@@ -46,6 +46,39 @@ func TestTombstonesArePurgedOnRequest(t *testing.T) {
 	assert.Equal(t, "1", deletions())
 }
 
+// If a durable delete commits while a backfill has yet to read the document, an ephemeral bucket
+// gives the tombstone no time, and so purges it whatever the tombstone age.
+func TestADurableDeleteDuringABackfillIsPurgedEarly(t *testing.T) {
+	const documents, size = 40, 1 << 20 // more than a backfill buffers
+	name := newName()
+	b := createConfigured(t, realEngine(t, "such bug"), name, bucketConfig(name, 16, "ephemeral")+";ephemeral_metadata_purge_age=86400")
+	b.serve()
+	for i := range uint64(documents) {
+		_, err := b.Set(t.Context(), 3, key(i+1), make([]byte, size), 0, 0, 0)
+		require.NoError(t, err)
+	}
+	deleteDurably := func(key string) {
+		answer, err := b.Do(t.Context(), &mcbp.Packet{
+			Magic: mcbp.MagicFramingRequest, Opcode: mcbp.OpDelete, VBucket: 3, Key: []byte(key),
+			FramingExtras: mcbp.Durability{Level: mcbp.DurabilityMajority}.AppendInfo(nil),
+		})
+		require.NoError(t, err)
+		require.Equal(t, mcbp.StatusSuccess, answer.Status())
+	}
+	deleteDurably(key(1))
+	reader := b.dcp("stalled", kv.Producer)
+	reader.send(mcbp.StreamRequest{VBucket: 3, Opaque: mcbp.Opaque{1}, End: mcbp.EndSeqnoForever}.Append(nil))
+	reader.until(mcbp.OpDCPMutation, false)
+	_, err := b.Delete(t.Context(), 3, key(documents-1), 0)
+	require.NoError(t, err)
+	deleteDurably(key(documents))
+
+	require.NoError(t, b.SetParam(t.Context(), "ephemeral_metadata_purge_interval", "1"))
+	purged := func() string { return b.stat("vbucket-details 3", "vb_3:ht_tombstone_purged_count") }
+	eventually(t, "a tombstone is purged", func() bool { return purged() != "0" })
+	assert.Equal(t, "1", purged(), "of three")
+}
+
 func (b *bucket) file(vb uint16) kv.FileSize {
 	files, err := b.VBucketFiles(b.t.Context())
 	require.NoError(b.t, err)

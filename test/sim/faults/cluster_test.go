@@ -285,6 +285,9 @@ func (w *world) freeze(m *machine, frozen bool) {
 		m.engine.Pause()
 	default:
 		m.engine.Resume()
+		if m.frozen && *program != "" {
+			w.ledger.recordThaw(m.name, time.Now())
+		}
 	}
 	m.frozen = frozen
 }

@@ -44,7 +44,7 @@ func (w *world) editBucket(b bucket, pair string) error {
 	require.NoError(w.t, unread)
 	b.BucketSettings = statusOf(status, b.Name).BucketSettings
 	rules := w.ledger.rules[b.Name]
-	rules.setTombstoneAge(bridge.TombstoneAge(b.BucketConfig))
+	rules.adopt(b.BucketConfig)
 	if edit.MaxTTL != "" && (err == nil || edit.MaxTTL == b.MaxTTL) {
 		rules.limits.begin(limitOf(edit.BucketSettings), began)
 		rules.noteRaises()

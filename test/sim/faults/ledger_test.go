@@ -79,6 +79,14 @@ func (l *ledger) recordFailure(node string, at time.Time) {
 	l.failures[node] = append(l.failures[node], at)
 }
 
+// recordThaw ends the freeze that was a node's last failure.
+func (l *ledger) recordThaw(node string, at time.Time) {
+	failures := l.failures[node]
+	for _, r := range l.rules {
+		r.freezes = append(r.freezes, period{failures[len(failures)-1], at})
+	}
+}
+
 func (l *ledger) recordIsolation(node string, cut bool, at time.Time) {
 	if l.cuts[node] = append(l.cuts[node], at); cut {
 		l.recordFailure(node, at)

@@ -32,10 +32,30 @@ type rules struct {
 	// tombstoneAge is today's. purges means that it has been short at some time.
 	tombstoneAge time.Duration
 	purges       bool
+	// purgesDurable means that the engines may purge the tombstones of durable deletes at once: see
+	// TestADurableDeleteDuringABackfillIsPurgedEarly. hadMinimum means that the bucket has made
+	// plain writes durable at some time.
+	purgesDurable, hadMinimum bool
 	// wasRaised means that a maximum TTL has been raised, maybe in a collection that is gone.
 	wasRaised bool
 	// evicts means that the bucket is a cache that has been full.
 	evicts bool
+	// freezes are the periods in which a real engine was frozen.
+	freezes []period
+}
+
+type period struct{ from, until time.Time }
+
+// slowestClock returns the earliest time with which an engine may stamp a request sent at t. Real
+// engines read a clock that a timer advances, and after a freeze they may serve requests first.
+func (r *rules) slowestClock(t time.Time) time.Time {
+	slowest := t
+	for _, p := range r.freezes {
+		if p.from.Before(slowest) && t.Before(p.until) {
+			slowest = p.from
+		}
+	}
+	return slowest.Add(-clockSlack)
 }
 
 // collection is one that hasn't been dropped.
@@ -48,10 +68,8 @@ func newRules(b rebalance.BucketConfig) *rules {
 	r := &rules{collections: map[uint32]*collection{0: {name: "_default"}}}
 	r.limits.begin(limitOf(b.BucketSettings), time.Time{})
 	r.collections[0].limits.begin(inherited, time.Time{})
-	// If a durable delete commits during a backfill, an ephemeral bucket of engine 8.0.1 gives its
-	// tombstone no time, and so purges it at the next opportunity.
-	r.purges = *program != "" && b.Kind == rebalance.Ephemeral
-	r.setTombstoneAge(bridge.TombstoneAge(b))
+	r.purgesDurable = *program != "" && b.Kind == rebalance.Ephemeral
+	r.adopt(b)
 	return r
 }
 
@@ -62,17 +80,23 @@ func limitOf(s rebalance.BucketSettings) time.Duration {
 	return unlimited
 }
 
-func (r *rules) setTombstoneAge(age time.Duration) {
-	r.tombstoneAge = age
+// adopt takes the settings that affect tombstones.
+func (r *rules) adopt(b rebalance.BucketConfig) {
+	r.tombstoneAge = bridge.TombstoneAge(b)
 	r.purges = r.purges || r.purgesSoon()
+	r.hadMinimum = r.hadMinimum || b.MinDurability != "" && b.MinDurability != "none"
+}
+
+func (r *rules) mayPurge(deletion write) bool {
+	return r.purges || r.purgesDurable && (deletion.durable || r.hadMinimum)
 }
 
 func (r *rules) purgesSoon() bool { return r.tombstoneAge >= 0 && r.tombstoneAge <= shortAge }
 
 // limit is a maximum TTL, with the period in which engines may apply it.
 type limit struct {
-	ttl         time.Duration
-	from, until time.Time
+	period
+	ttl time.Duration
 	// silent means that it was raised with no warning about the expiries that copies keep.
 	silent bool
 }
@@ -81,7 +105,7 @@ type limit struct {
 type limits []limit
 
 func (l *limits) begin(ttl time.Duration, from time.Time) {
-	*l = append(*l, limit{ttl: ttl, from: from, until: endOfTime})
+	*l = append(*l, limit{period: period{from, endOfTime}, ttl: ttl})
 }
 
 // acknowledge records that the newest limit has replaced the lower ones. Higher ones only end if it
@@ -151,7 +175,8 @@ func (r *rules) wrongExpiry(id uint32, found document, v version) string {
 	why := "a document expires early, by no limit that was in force"
 	for _, l := range since {
 		switch stamped := found.expiresAt().Add(-l.ttl); {
-		case max(l.from.Sub(stamped), v.sent.Sub(stamped)) > clockSlack, max(stamped.Sub(l.until), time.Until(stamped)) > time.Second:
+		case stamped.Before(r.slowestClock(l.from)), stamped.Before(r.slowestClock(v.sent)):
+		case max(stamped.Sub(l.until), time.Until(stamped)) > time.Second:
 		case l.silent && !isAtWrite(l):
 			why = "a copy keeps the expiry from a limit that was raised without a warning"
 		default:

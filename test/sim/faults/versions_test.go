@@ -122,7 +122,7 @@ func (r *rules) mismatch(id documentID, found document, possible []version) (why
 			if found.content() == v.content() {
 				why = r.wrongExpiry(id.collection, found, v)
 			}
-		case found.presence == v.presence, v.presence == tombstone && r.purges, r.mayVanish(v):
+		case found.presence == v.presence, v.presence == tombstone && r.mayPurge(v.ack), r.mayVanish(v):
 			why = ""
 		}
 		if why == "" {
