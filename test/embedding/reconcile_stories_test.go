@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -312,6 +313,9 @@ func (s *story) judge() {
 		s.publish()
 		if result = s.outcome(); result.Loss != nil {
 			s.notef("refused again: %v; waiting: %q", result.Loss, result.Waiting)
+			if strings.Contains(result.Loss.Error(), "call PromoteKept") {
+				s.promoteKept()
+			}
 			// A report outlives the return of the data. No disk is lost, so no write may be.
 			_, err := s.manager.AcknowledgeLosses(s.ctx, orders.Name)
 			require.NoError(s.t, err)
@@ -326,6 +330,24 @@ func (s *story) judge() {
 		require.Equal(s.t, key, string(item.Value))
 	}
 	s.notef("converged")
+}
+
+// promoteKept recovers each emptied vbucket from its old copy with the most changes.
+func (s *story) promoteKept() {
+	status, err := s.manager.Status(s.ctx)
+	require.NoError(s.t, err)
+	bucket := status.Buckets[0]
+	best := map[uint16]rebalance.DivergedCopy{}
+	for _, kept := range bucket.KeptChanges {
+		isEmptied := func(l rebalance.PossibleLoss) bool { return l.Emptied && slices.Contains(l.VBuckets, kept.VB) }
+		if slices.ContainsFunc(bucket.Losses, isEmptied) && kept.Changes > best[kept.VB].Changes {
+			best[kept.VB] = kept
+		}
+	}
+	for vb, kept := range best {
+		_, err := s.manager.PromoteKept(s.ctx, bucket.Name, rebalance.KeptPromotion{Node: kept.Node, VBuckets: []uint16{vb}, Confirm: true})
+		require.NoError(s.t, err)
+	}
 }
 
 // failingStore fails the next few writes. Every second one takes effect anyway.

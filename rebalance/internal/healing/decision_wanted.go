@@ -204,8 +204,10 @@ func (d *decision) judgeGoal() {
 		if i := slices.IndexFunc(b.Held, needsChoice); i >= 0 {
 			d.askConsent(fmt.Errorf("in bucket %q, %s", b.Name, b.Held[i].Reason), "Promote")
 		}
-		if i := slices.IndexFunc(b.Losses, func(l cluster.PossibleLoss) bool { return l.Emptied }); i >= 0 {
-			d.askConsent(fmt.Errorf("in bucket %q, %s", b.Name, b.Losses[i]), "AcknowledgeLosses")
+		for _, loss := range b.Losses {
+			if loss.Emptied {
+				d.reportEmptied(b, loss)
+			}
 		}
 		if g.isTooSmallFor(b) {
 			d.askConsent(fmt.Errorf("bucket %q needs %d nodes for %s, but the list of wanted nodes has only %d",
@@ -224,6 +226,19 @@ func (d *decision) judgeGoal() {
 		d.waitf("%v", err)
 	}
 	d.result.Waiting = lists.Union(d.result.Waiting, g.unmet())
+}
+
+// reportEmptied says so if the documents of emptied vbuckets can still be recovered, because
+// acknowledging the loss ends the protection of the copies that have them.
+func (d *decision) reportEmptied(b cluster.BucketStatus, loss cluster.PossibleLoss) {
+	err := fmt.Errorf("in bucket %q, %s", b.Name, loss)
+	call := "AcknowledgeLosses"
+	kept := slices.DeleteFunc(slices.Clone(b.KeptChanges), func(c cluster.DivergedCopy) bool { return !slices.Contains(loss.VBuckets, c.VB) })
+	if len(kept) > 0 {
+		err = fmt.Errorf("%w, but old copies have returned (%s); to recover their documents, call PromoteKept", err, kept)
+		call += ", after which those copies may be saved and deleted"
+	}
+	d.askConsent(err, call)
 }
 
 // explain adds the state of a step to d.result. It gives the last failure even during a retry, so
@@ -259,6 +274,8 @@ func consentFor(k kind, err error) string {
 		return "RemoveNode for any failed-over node, and then Rebalance"
 	case errors.As(err, new(*cluster.HalfBuilt)):
 		return "Promote"
+	case errors.Is(err, cluster.ErrExpiryNotConfirmed):
+		return "Rebalance with AllowExpiry"
 	}
 	return ""
 }

@@ -53,7 +53,7 @@ func factsOf(text string) *facts {
 		case "conflict":
 			b.Held = []cluster.HeldVBucket{{Kind: cluster.HeldConflict}}
 		case "loss", "emptied":
-			b.Losses = []cluster.PossibleLoss{{Found: start, Emptied: word == "emptied"}}
+			b.Losses = []cluster.PossibleLoss{{Found: start, Emptied: word == "emptied", VBuckets: []uint16{0}}}
 		default:
 			addNode(f, &b, strings.Split(word, ","))
 		}
@@ -128,7 +128,7 @@ func describe(result cluster.Reconciliation, step *step) string {
 func TestDecisions(t *testing.T) {
 	failures := map[string]error{
 		"fails": errors.New("failed"), "unsafe": &cluster.UnsafeFailover{}, "unsaved": diverged.ErrCannotSave,
-		"another engine": &cluster.AnotherEngineError{}, "stopped": cluster.ErrStopped,
+		"another engine": &cluster.AnotherEngineError{}, "stopped": cluster.ErrStopped, "expiry": cluster.ErrExpiryNotConfirmed,
 	}
 	text, err := os.ReadFile("testdata/wanted.txt")
 	require.NoError(t, err)

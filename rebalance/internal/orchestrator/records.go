@@ -388,8 +388,9 @@ type unfinishedRebalance struct {
 	// ignores these fields and rebalances over Keep, which are the same nodes.
 	RebuildOnly bool     `json:"rebuild_only,omitempty"`
 	Leaving     []string `json:"leaving,omitempty"`
-	// Chosen is as in the order. Since 0.9.
-	Chosen rebalancer.Chosen `json:"chosen,omitempty"`
+	// Chosen and RefusesExpiry are as in the order. Since 0.9.
+	Chosen        rebalancer.Chosen `json:"chosen,omitempty"`
+	RefusesExpiry bool              `json:"refuses_expiry,omitempty"`
 	// Targets are the maps to move to, by bucket, if they have been decided.
 	Targets map[string]vbmap.Map `json:"targets,omitempty"`
 	// First is the ID of the first rebalance that this one continues or retries.
@@ -416,7 +417,7 @@ func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinishedR
 		Keep: request.Keep, Buckets: request.Buckets, Graceful: request.Graceful,
 		Remove: request.Remove, Targets: maps.Clone(request.Targets),
 		First: request.First, Fruitless: request.Fruitless, Paused: request.Paused,
-		RebuildOnly: request.RebuildOnly, Leaving: request.Avoid.Leaving, Chosen: request.Chosen,
+		RebuildOnly: request.RebuildOnly, Leaving: request.Avoid.Leaving, Chosen: request.Chosen, RefusesExpiry: request.RefusesExpiry,
 	}
 	if plan := request.Plan; plan != nil {
 		u.Buckets, u.Targets = planner.BucketNames(plan), map[string]vbmap.Map{}
@@ -436,7 +437,7 @@ func (u *unfinishedRebalance) order(report cluster.Report) rebalancer.Order {
 	order := rebalancer.Order{
 		Kind:     rebalancer.Rebalance,
 		Request:  cluster.Request{Keep: u.Keep, Buckets: u.Buckets, Remove: u.Remove, Who: report.Who, Reason: report.Reason},
-		Graceful: u.Graceful, Targets: u.Targets, Fruitless: u.Fruitless, Paused: u.Paused,
+		Graceful: u.Graceful, Targets: u.Targets, Fruitless: u.Fruitless, Paused: u.Paused, RefusesExpiry: u.RefusesExpiry,
 	}
 	if len(u.Graceful) > 0 {
 		order.Kind = rebalancer.GracefulFailover

@@ -129,3 +129,8 @@ func TestRetryConfigIsChecked(t *testing.T) {
 		require.EqualError(t, err, want)
 	}
 }
+
+func TestARetryDoesNotConsentToExpiries(t *testing.T) {
+	unfinished := newUnfinished(rebalancer.Order{RefusesExpiry: true}, cluster.Report{})
+	assert.True(t, unfinished.order(cluster.Report{}).RefusesExpiry)
+}
