@@ -197,7 +197,7 @@ func (s stats) memory(b *bucket) {
 		v.mu.Unlock()
 	}
 	for state := mcbp.VBucketActive; state < mcbp.VBucketDead; state++ {
-		s.addUint("vb_"+state.String()+"_itm_memory", uint64(size[state]))
+		s.addUint("vb_"+state.String()+"_ht_item_memory", uint64(size[state]))
 		s.addUint("vb_"+state.String()+"_meta_data_memory", uint64(metadata[state]))
 		s.addUint("vb_"+state.String()+"_seqlist_deleted_count", uint64(tombstones[state]))
 		s.addUint("vb_"+state.String()+"_seqlist_count", uint64(entries[state]))

@@ -53,3 +53,14 @@ func (b *bucket) version() string {
 	require.NoError(b.t, err)
 	return string(answer.Value())
 }
+
+// A statistic that is missing reads as 0, and a full cache would then get no help.
+func TestACacheReportsWhatUsesItsMemory(t *testing.T) {
+	name := newName()
+	b := createConfigured(t, theNode(t), name, bucketConfig(name, 16, "ephemeral"))
+	for _, state := range []string{"active", "replica", "pending"} {
+		for _, key := range []string{"num", "ht_item_memory", "meta_data_memory", "seqlist_deleted_count"} {
+			assert.NotEmpty(t, b.stat("", "vb_"+state+"_"+key), "%s of %s copies", key, state)
+		}
+	}
+}

@@ -64,7 +64,7 @@ func (s statistics) ephemeral(m Memory, number func(key string) uint64) (e Ephem
 	e.Unevictable = m.Used
 	if actives := number("vb_active_num"); actives > 0 {
 		share := number("ep_mem_low_wat") / inAllCopies("num") * actives
-		e.Unevictable = min(m.Used, number("vb_replica_itm_memory")+number("vb_pending_itm_memory")+share)
+		e.Unevictable = min(m.Used, number("vb_replica_ht_item_memory")+number("vb_pending_ht_item_memory")+share)
 	}
 	return e
 }
