@@ -93,6 +93,25 @@ func TestDocumentsAreFoundAfterTheyHaveMoved(t *testing.T) {
 	}
 }
 
+func TestABatchIsSentAlthoughItsConnectionBringsANewerMap(t *testing.T) {
+	long.Only(t)
+	t.Parallel()
+	node := startNode(t, "n0")
+	cluster := open(t, node)
+	client := connect(t, kvclient.Options{Bucket: "orders", Seeds: []string{node.Addr}, Credentials: login})
+	_, err := client.Map(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, cluster.AddNode(t.Context(), startNode(t, "n1")))
+	run, err := cluster.Rebalance(t.Context(), rebalance.Request{})
+	require.NoError(t, err)
+	_, err = run.Wait(t.Context())
+	require.NoError(t, err)
+
+	answers, err := client.Batch(t.Context(), []mcbp.Packet{{Opcode: mcbp.OpGet, Key: []byte("k")}})
+	require.NoError(t, err)
+	assert.NotNil(t, answers[0])
+}
+
 func TestClientReportsWhyItCannotGetMap(t *testing.T) {
 	long.Only(t)
 	t.Parallel()

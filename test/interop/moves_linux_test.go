@@ -220,14 +220,8 @@ func (pc *processCluster) writeDocuments(data *kvclient.Client, documents, size 
 				Opcode: mcbp.OpSet, Extras: make([]byte, 8), Key: fmt.Append(nil, "document-", i), Value: value,
 			})
 		}
-		var answers []mcbp.Frame
-		pc.eventually("a batch is answered", func() (err error) { // Batch itself retries nothing
-			answers, err = data.Batch(pc.t.Context(), batch)
-			if missing := slices.IndexFunc(answers, func(f mcbp.Frame) bool { return f == nil }); missing >= 0 {
-				return fmt.Errorf("no answer for %s", batch[missing].Key)
-			}
-			return err
-		})
+		answers, err := data.Batch(pc.t.Context(), batch)
+		require.NoError(pc.t, err)
 		for _, answer := range answers {
 			require.Equal(pc.t, mcbp.StatusSuccess, answer.Status())
 		}

@@ -340,10 +340,14 @@ func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp
 // SendAs is like [Client.Send], over the connections for the given kind of requests.
 func (c *Client) SendAs(ctx context.Context, kind Kind, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) (answers []mcbp.Frame, err error) {
-		err = c.attemptAs(ctx, kind, m, addr, func(ctx context.Context, node *kv.Client) (err error) {
+		send := func(ctx context.Context, node *kv.Client) (err error) {
 			answers, err = node.DoAll(ctx, batch)
 			return err
-		})
+		}
+		err = c.attemptAs(ctx, kind, m, addr, send)
+		if errors.Is(err, errNewMap) { // only a new connection stops for that, and most vbuckets haven't moved
+			err = c.attemptAs(ctx, kind, m, addr, send)
+		}
 		for _, answer := range answers {
 			if answer.Status() == mcbp.StatusNotMyVBucket {
 				_ = c.adopt(answer.Value(), addr) // the answer may have no map
