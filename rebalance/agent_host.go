@@ -98,7 +98,8 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 //
 // HandOver returns by the deadline of ctx, by default in 1 min, or after 10 s without an answer
 // from a manager. The node returns by itself when its engine has restarted, or if the engine still
-// runs 1 min later. If [AgentConfig].EngineFolder is set, it must be writable.
+// runs 1 min later. If [AgentConfig].EngineFolder is set, it must be writable. No move starts in
+// the last 8 s before the deadline.
 func (a *Agent) HandOver(ctx context.Context) error {
 	if !a.host.Root().Alive() {
 		return a.closedError()

@@ -25,7 +25,7 @@ type engineCommand struct {
 	Former string `name:"former-password-file" placeholder:"FILE" help:"With --wait, also wait until the engine rejects the password in FILE."`
 
 	HandOver bool           `help:"Start nothing, but have the node's actives moved away, and wait until the engine may stop. For ExecStop and preStop hooks. Exits with 1 if the handover is declined or incomplete."`
-	Timeout  *time.Duration `placeholder:"T" help:"How long --hand-over may take (1m)."`
+	Timeout  *time.Duration `placeholder:"T" help:"How long --hand-over may take (1m). No move starts in the last 8s."`
 
 	// RecordErrors makes this process the reader of a daemon's standard error.
 	RecordErrors string `hidden:""`

@@ -124,10 +124,12 @@ func (f *facts) nextHandoverStep(name string, progress *stopProgress, left time.
 			order.Failbacks = append(order.Failbacks, f.successors(name, doc)...)
 		}
 	}
+	// Buckets take turns, and one that waits for a lagging replica could use up all the time.
+	order.Buckets = lists.Union(lists.Exclude(order.Buckets, f.OutOfSync...), order.Buckets)
 	switch {
 	case progress.ended == "" && left <= windDownTime:
 		return nil, errNoTime
-	case progress.ended == "" && order.Buckets != nil:
+	case progress.ended == "" && len(order.Buckets) > 0:
 		return &step{kind: handoverStep, nodes: nodes, order: order}, nil
 	case canLeave:
 		return &step{kind: leaveStep, nodes: nodes}, nil

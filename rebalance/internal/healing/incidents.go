@@ -150,7 +150,9 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 	h.Incidents[i].Refused, h.Incidents[i].ToDo = "", ""
 	h.Incidents[i].Planned = p.isHandover
 	expectReturns(h, nodes, p, f)
-	h.Rebuild = &catalog.PendingRebuild{Since: f.At.UTC().Round(0), Planned: p.isHandover}
+	if !p.isHandover || h.Rebuild == nil || h.Rebuild.Planned { // a reboot must not delay the rebuild after a crash
+		h.Rebuild = &catalog.PendingRebuild{Since: f.At.UTC().Round(0), Planned: p.isHandover}
+	}
 	subject := advice.And(nodes)
 	if len(p.waiting) > 0 && len(p.scope) > 0 {
 		subject += " only in " + advice.Buckets(slices.Sorted(maps.Keys(p.scope)))
