@@ -289,7 +289,7 @@ var stories = map[string]func(t *testing.T){
 	},
 	"a rolling restart was interrupted": func(t *testing.T) {
 		c := newFaultyCluster(t, 3, 3, 1)
-		const began = "shearpin machines restart --run 'apt-get install kv=8.0'"
+		const began = "shearpin machines restart --reboot"
 		c.require("shearpin machines hand-over n1 --for " + advice.Word(began))
 		assert.NotContains(t, c.awaitOutput("shearpin status", "A rolling restart"), advice.FailedOver("n1").Command)
 		require.NoError(t, c.nodes[1].Stop())

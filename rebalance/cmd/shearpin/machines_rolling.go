@@ -35,7 +35,7 @@ type (
 	machinesRestartCommand struct {
 		rollingFlags
 
-		Run     string `placeholder:"COMMAND" help:"A shell command to run as root on each machine while its engine is stopped. It runs to its end even if the connection is lost. The status and the log may show it, so keep secrets in files."`
+		Run     string `placeholder:"COMMAND" help:"A shell command to run as root on each machine while its engine is stopped. It runs to its end even if the connection is lost."`
 		Reboot  bool   `help:"Reboot each machine, after --run, instead of only restarting its engine."`
 		InPlace bool   `help:"Don't hand over a node's vbuckets first. Clients can't use them while it restarts."`
 		Abandon bool   `help:"Abandon an unfinished restart or upgrade, whoever started it: bring back the node that is out, and restart no others."`

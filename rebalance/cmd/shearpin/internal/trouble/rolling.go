@@ -15,8 +15,9 @@ const (
 	maxCommand = 900
 )
 
-// unfitToShow matches commands that look as if they had a secret, or that aren't one plain line.
-var unfitToShow = regexp.MustCompile(`(?i)pass|pwd|secret|token|key|auth|cred|curl|wget|://|[^ -~]`)
+// unfitToShow matches commands with a script, which may contain secrets, and those that aren't one
+// plain line.
+var unfitToShow = regexp.MustCompile(` --run|[^ -~]`)
 
 // RestartReason returns the reason for the graceful failover of a rolling restart. It includes the
 // restart's command line, if everybody who may read the status can be shown that.
