@@ -172,6 +172,9 @@ func (r *rules) wrongExpiry(id uint32, found document, v version) string {
 	case found.expiry == 0 || v.expiry != 0 && found.expiry > v.expiry:
 		return "a document expires too late"
 	}
+	if id == 0 { // it has no creation event, so a new copy applies the bucket's limit until the collection's own arrives
+		since = append(since, r.limits...)
+	}
 	why := "a document expires early, by no limit that was in force"
 	for _, l := range since {
 		switch stamped := found.expiresAt().Add(-l.ttl); {
