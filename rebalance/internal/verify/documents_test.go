@@ -148,6 +148,7 @@ func TestExpiriesOnlyDifferIfNeitherClocksNorLimitsExplainIt(t *testing.T) {
 		"one has expired":              {earlier: 1010, differs: true},
 		"the limit was removed":        {earlier: 1100, differs: true},
 		"the limit is in force":        {earlier: 1120, limits: Limits{Bucket: 100}},
+		"an engine was stalled":        {earlier: 1093, later: 1100, limits: Limits{Bucket: 100}},
 		"the limit was raised":         {earlier: 1100, later: 1200, limits: Limits{Bucket: 200}, differs: true},
 		"the collection's limit":       {earlier: 1100, limits: Limits{Bucket: 200, Collections: map[uint32]int64{8: 100}}},
 		"another collection's limit":   {earlier: 1100, limits: Limits{Collections: map[uint32]int64{9: 100}}, differs: true},

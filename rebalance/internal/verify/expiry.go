@@ -50,6 +50,10 @@ type Expiries struct {
 // in an expiry, and one in each of the two readings that Skew comes from.
 const clockResolution = 3 * time.Second
 
+// maxStall is how many seconds too early a limit may be applied. After a stall, an engine serves
+// the requests that have waited before it advances its clock.
+const maxStall = 60
+
 // explain reports whether healthy copies can differ as in d.
 func (e Expiries) explain(d Difference) bool {
 	if !d.OnlyInExpiry() {
@@ -63,7 +67,7 @@ func (e Expiries) explain(d Difference) bool {
 	collection, _, err := mcbp.SplitCollection([]byte(d.Key()))
 	limit := e.Limits.of(collection)
 	written := min(int64(d.Active.CAS/1e9), e.Now.Unix()) // a CAS is a time in nanoseconds
-	return err == nil && limit > 0 && earlier+slack >= written+limit
+	return err == nil && limit > 0 && earlier+slack+maxStall >= written+limit
 }
 
 // Expiry returns the Unix time at which d expires, or the largest number if it never does.
