@@ -116,6 +116,7 @@ type machine struct {
 	engine    engine
 	agent     *rebalance.Agent
 	frozen    bool
+	frozenAt  time.Time
 	readOnly  bool
 	// diskRate is the speed of an embedded engine's disk in bytes per second, or 0 for no limit.
 	diskRate int64
@@ -282,11 +283,14 @@ func (w *world) freeze(m *machine, frozen bool) {
 		return
 	case frozen:
 		w.ledger.recordFailure(m.name, time.Now())
+		if !m.frozen {
+			m.frozenAt = time.Now()
+		}
 		m.engine.Pause()
 	default:
 		m.engine.Resume()
 		if m.frozen && *program != "" {
-			w.ledger.recordThaw(m.name, time.Now())
+			w.ledger.recordFreeze(period{m.frozenAt, time.Now()})
 		}
 	}
 	m.frozen = frozen

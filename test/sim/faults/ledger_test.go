@@ -79,11 +79,9 @@ func (l *ledger) recordFailure(node string, at time.Time) {
 	l.failures[node] = append(l.failures[node], at)
 }
 
-// recordThaw ends the freeze that was a node's last failure.
-func (l *ledger) recordThaw(node string, at time.Time) {
-	failures := l.failures[node]
+func (l *ledger) recordFreeze(p period) {
 	for _, r := range l.rules {
-		r.freezes = append(r.freezes, period{failures[len(failures)-1], at})
+		r.freezes = append(r.freezes, p)
 	}
 }
 
