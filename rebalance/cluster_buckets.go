@@ -68,8 +68,8 @@ func (c *Cluster) BucketLimits(ctx context.Context, bucket string) ([]string, er
 
 // AcknowledgeLosses removes the possible losses of a bucket from its status and its metrics, and
 // returns them. Call it once you have dealt with them. It changes no data, and later losses are
-// reported as usual. But automatic returns and [Cluster.Reconcile] may then save and delete diverged
-// copies that have the lost writes: to serve those instead, call [Cluster.PromoteKept] first.
+// reported as usual. But automatic returns and [Cluster.Reconcile] may then save and delete
+// diverged copies that have the lost writes: to serve those, call [Cluster.PromoteKept] first.
 func (c *Cluster) AcknowledgeLosses(ctx context.Context, bucket string) ([]PossibleLoss, error) {
 	return ask(ctx, c, func(ctx context.Context) ([]PossibleLoss, error) {
 		doc, err := c.buckets.Get(ctx, bucket)

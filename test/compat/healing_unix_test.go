@@ -78,7 +78,7 @@ func TestNeighbouringReleasesEndAHandover(t *testing.T) {
 	require.NoError(t, err)
 	defer agent.Close(context.Background())
 	require.True(t, s.succeeds("shearpin auto-failover --after 1m --hand-over"))
-	if *otherRelease == "0.8" {
+	if otherRelease() == "0.8" {
 		require.ErrorContains(t, agent.HandOver(t.Context()), "older than 0.9: n0, n2")
 		for _, i := range []int{0, 2} {
 			s.end(fmt.Sprint("a", i), "TERM")
@@ -100,7 +100,7 @@ func TestNeighbouringReleasesEndAHandover(t *testing.T) {
 		_, err := c.Get(t.Context(), key)
 		return err
 	})
-	if *otherRelease == "0.8" {
+	if otherRelease() == "0.8" {
 		assert.ErrorContains(t, agent.HandOver(t.Context()), "no manager has answered")
 	}
 }

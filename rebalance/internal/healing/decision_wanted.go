@@ -233,8 +233,8 @@ func (d *decision) judgeGoal() {
 func (d *decision) reportEmptied(b cluster.BucketStatus, loss cluster.PossibleLoss) {
 	err := fmt.Errorf("in bucket %q, %s", b.Name, loss)
 	call := "AcknowledgeLosses"
-	kept := slices.DeleteFunc(slices.Clone(b.KeptChanges), func(c cluster.DivergedCopy) bool { return !slices.Contains(loss.VBuckets, c.VB) })
-	if len(kept) > 0 {
+	isUnrelated := func(c cluster.DivergedCopy) bool { return !slices.Contains(loss.VBuckets, c.VB) }
+	if kept := slices.DeleteFunc(slices.Clone(b.KeptChanges), isUnrelated); len(kept) > 0 {
 		err = fmt.Errorf("%w, but old copies have returned (%s); to recover their documents, call PromoteKept", err, kept)
 		call += ", after which those copies may be saved and deleted"
 	}
