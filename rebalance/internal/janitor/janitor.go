@@ -76,6 +76,10 @@ func New(parts *Parts) *Janitor {
 	j.Repairer = repair.New(repair.Env{
 		Workers: repairWorkers{parts}, Maps: repairMaps{parts.Buckets, parts}, Saver: saver{parts},
 		Limits: repair.Limits{Prepare: parts.Limits.Prepare, Query: parts.Limits.Query, Apply: parts.Limits.Apply}, Log: parts.Log,
+		MayBeEphemeral: func(ctx context.Context, bucket string) bool {
+			config, err := parts.Creator.Config(ctx, bucket)
+			return err != nil || config.Kind == cluster.Ephemeral // a wrong guess only costs some reads
+		},
 	})
 	return j
 }

@@ -138,11 +138,18 @@ func (p *phases) setStates(ctx context.Context) {
 // rememberPromotions records the seqno at which each copy was promoted, if some of its data was not
 // yet on disk. It skips a copy that has less data by now: its engine has restarted with only the
 // persisted data, so the engine's own failover log is correct.
+//
+// An ephemeral copy counts as persisted, but engine 7.6 always begins its new branch at seqno 0.
 func (p *phases) rememberPromotions(ctx context.Context, node string, states []workercmd.CopyState) {
 	copies := p.answers[node].Copies
+	hasNoDisk := p.MayBeEphemeral != nil && p.MayBeEphemeral(ctx, p.bucket)
 	var promoted []uint16
 	for _, s := range states {
-		if was := copies[s.VB]; s.State == mcbp.VBucketActive && was.State != mcbp.VBucketActive && was.Persisted < was.Complete {
+		was := copies[s.VB]
+		if hasNoDisk {
+			was.Persisted = 0
+		}
+		if s.State == mcbp.VBucketActive && was.State != mcbp.VBucketActive && was.Persisted < was.Complete {
 			promoted = append(promoted, s.VB)
 		}
 	}

@@ -120,6 +120,18 @@ func TestAPromotionIsRememberedOnlyIfTheCopyStillHasItsUnpersistedChanges(t *tes
 	}
 }
 
+func TestThePromotionOfAnEphemeralCopyIsAlwaysRemembered(t *testing.T) {
+	engine := []kv.FailoverEntry{{UUID: 2, Seqno: 0}, {UUID: 1, Seqno: 0}} // as on engine 7.6
+	r := begun(func(string, workercmd.Command) (any, error) {
+		return workercmd.History{Entries: engine, High: 100}, nil
+	})
+	r.MayBeEphemeral = func(context.Context, string) bool { return true }
+	was := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1}
+	p := &poll{run: r, answers: map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{5: was}}}}
+	p.phases(nil).rememberPromotions(t.Context(), "n1", []workercmd.CopyState{{VB: 5, State: mcbp.VBucketActive}})
+	assert.EqualValues(t, 100, r.promotions.Corrected("orders", 5, engine)[0].Seqno)
+}
+
 func TestNodeThatFreezesAfterPromotionIsQueriedOnlyOnce(t *testing.T) {
 	asked := 0
 	r := begun(func(string, workercmd.Command) (any, error) { asked++; return nil, context.DeadlineExceeded })

@@ -28,6 +28,8 @@ type Env struct {
 	Saver   diverged.Saver
 	Limits  Limits
 	Log     *slog.Logger
+	// MayBeEphemeral is nil if all buckets are persistent.
+	MayBeEphemeral func(ctx context.Context, bucket string) bool
 }
 
 // Workers change the copies of buckets on nodes. Calls for different nodes are made concurrently.
