@@ -67,7 +67,7 @@ func TestAMarkEnds(t *testing.T) {
 				r := NewRelay(dir)
 				result := ask(t.Context(), r)
 				r.EngineConnected() // as when the agent restarts during the wait
-				<-result
+				require.ErrorContains(t, <-result, "no manager has answered")
 				actortest.Elapse(Expiry - time.Second)
 				require.NotZero(t, r.Mark())
 				require.NoError(t, end(r, dir))

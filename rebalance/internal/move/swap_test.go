@@ -65,7 +65,7 @@ func TestSwapsStartInBatchesUnlessALimitIsSet(t *testing.T) {
 			}
 		}
 		take(m.Begin(false))
-		for done := 0; done < len(started); done++ {
+		for done := 0; done < len(started); done++ { //nolint:intrange // started grows
 			most = max(most, len(started)-done)
 			take(m.Done(started[done]))
 		}
