@@ -51,7 +51,8 @@ func TestTombstonesArePurgedOnRequest(t *testing.T) {
 func TestADurableDeleteDuringABackfillIsPurgedEarly(t *testing.T) {
 	const documents, size = 40, 1 << 20 // more than a backfill buffers
 	name := newName()
-	b := createConfigured(t, realEngine(t, "such bug"), name, bucketConfig(name, 16, "ephemeral")+";ephemeral_metadata_purge_age=86400")
+	config := bucketConfig(name, 16, "ephemeral") + ";ephemeral_metadata_purge_age=86400;ephemeral_metadata_purge_interval=1"
+	b := createConfigured(t, realEngine(t, "such bug"), name, config)
 	b.serve()
 	for i := range uint64(documents) {
 		_, err := b.Set(t.Context(), 3, key(i+1), make([]byte, size), 0, 0, 0)
@@ -73,7 +74,6 @@ func TestADurableDeleteDuringABackfillIsPurgedEarly(t *testing.T) {
 	require.NoError(t, err)
 	deleteDurably(key(documents))
 
-	require.NoError(t, b.SetParam(t.Context(), "ephemeral_metadata_purge_interval", "1"))
 	purged := func() string { return b.stat("vbucket-details 3", "vb_3:ht_tombstone_purged_count") }
 	eventually(t, "a tombstone is purged", func() bool { return purged() != "0" })
 	assert.Equal(t, "1", purged(), "of three")

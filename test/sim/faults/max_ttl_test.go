@@ -365,3 +365,25 @@ func TestLimitEditWaitsForTheCopiesOfARunningRebalance(t *testing.T) {
 		})
 	}
 }
+
+func TestKeepingTheActiveRepairsAReplicaWithShortenedExpiries(t *testing.T) {
+	withTTLCluster(t, "", func(t *testing.T, c *ttlCluster) {
+		at := vbucket{firstBucket, 0}
+		chain := c.chainOf(at)
+		rebuildUnder := func(limit rebalance.Lifetime) (active, replica documents) {
+			require.NoError(t, c.limitBucket(limit))
+			c.awaitHealth()
+			choice := rebalance.CopyChoice{Node: chain.Active(), VBuckets: []uint16{at.vb}, Confirm: true}
+			c.completes(c.manager.KeepCopy(t.Context(), firstBucket, choice))
+			copies, err := c.readCopies(firstBucket)
+			require.NoError(t, err)
+			return copies[at][chain[0]], copies[at][chain[1]]
+		}
+		c.writeDocuments(0)
+		original, damaged := rebuildUnder("1000s")
+		require.NotEqual(t, original, damaged)
+		active, repaired := rebuildUnder("none")
+		assert.Equal(t, original, active)
+		assert.Equal(t, original, repaired)
+	})
+}
