@@ -178,3 +178,26 @@ func TestACopyThatMissedRaisesOfAMaximumTTLIsRebuilt(t *testing.T) {
 		})
 	}
 }
+
+func TestARaiseOfTheMaximumTTLCostsAFailedOverNodeItsCopiesOnlyOnce(t *testing.T) {
+	inFleet(t, 2, kvnode.Version80, func(t *testing.T, f *fleet) {
+		_, away, _ := f.withDocuments(rebalance.Persistent)
+		f.failOver(away)
+		for _, limit := range []rebalance.Lifetime{"1h", "none"} {
+			edit := rebalance.BucketEdit{BucketSettings: rebalance.BucketSettings{MaxTTL: limit}, Confirm: true}
+			_, err := f.manager.EditBucket(t.Context(), "b", edit)
+			require.NoError(t, err)
+		}
+		f.replaceManager()
+		f.addBack(away)
+		f.rebalance()
+		assert.GreaterOrEqual(t, f.itemsSent(), 4)
+
+		f.failOver(away)
+		f.send(mcbp.OpSet, 0, "missed")
+		f.replaceManager() // new connections count from 0
+		f.addBack(away)
+		f.rebalance()
+		f.requireResumed()
+	})
+}

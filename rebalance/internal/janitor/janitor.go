@@ -371,12 +371,12 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 	if err != nil {
 		return err
 	}
-	config, err := j.Creator.Config(ctx, bucket)
+	stored, err := j.Creator.Stored(ctx, bucket)
 	if err != nil {
 		return err
 	}
 	joining := lists.Exclude(names, doc.Servers...)
-	if err := j.Creator.Join(ctx, joining, config); err != nil {
+	if err := j.Creator.Join(ctx, joining, stored.BucketConfig); err != nil {
 		return err
 	}
 	clients := doc.Clients
@@ -391,6 +391,7 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 		if err := j.shareManifest(ctx, bucket, servers, joining); err != nil {
 			return err
 		}
+		j.MarkStale(bucket, stored.MissedTTLRaise(joining))
 		if readmit {
 			if changes, err = j.readmit(ctx, doc, joining); err != nil {
 				return err

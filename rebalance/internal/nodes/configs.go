@@ -35,6 +35,8 @@ type StoredConfig struct {
 	// TTLRaising means that not all servers have confirmed the last raise of the bucket's.
 	TTLRaised  time.Time `json:",omitzero"`
 	TTLRaising bool      `json:",omitempty"`
+	// TTLServers are the nodes that were servers during that raise, or have joined since.
+	TTLServers []string `json:",omitempty"`
 	// Deleted is set if no bucket has this name now: it is the UUID of the last one that did. In
 	// that case the other fields are empty.
 	Deleted string `json:",omitempty"`

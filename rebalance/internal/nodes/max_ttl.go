@@ -6,11 +6,21 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // HasLowerTTL reports whether the engine lets documents expire earlier than wanted does.
 func (r Running) HasLowerTTL(wanted cluster.BucketSettings) bool {
 	return settings.LowersMaxTTL(wanted, settings.Learn(cluster.BucketConfig{}, settings.Reports{"": r.stats}).BucketSettings)
+}
+
+// MissedTTLRaise returns those of nodes that have been away since before the last raise of a
+// maximum TTL.
+func (s StoredConfig) MissedTTLRaise(nodes []string) []string {
+	if s.TTLRaised.IsZero() {
+		return nil
+	}
+	return lists.Exclude(nodes, s.TTLServers...)
 }
 
 // ApplyRaisedTTL corrects servers that have missed a raise of the bucket's maximum TTL, for example
@@ -29,5 +39,8 @@ func (c *Creator) ApplyRaisedTTL(ctx context.Context, bucket string, servers []s
 		}
 		return none, c.Correct(ctx, bucket, node, cluster.BucketSettings{})
 	})
-	return err
+	if err != nil || len(stored.MissedTTLRaise(servers)) == 0 {
+		return err
+	}
+	return c.Change(ctx, bucket, func(s *StoredConfig) { s.TTLServers = lists.Union(s.TTLServers, servers) })
 }

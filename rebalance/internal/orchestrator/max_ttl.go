@@ -150,9 +150,14 @@ func (e ttlEdit) recordRaise(ctx context.Context, unconfirmed bool) (warning str
 	now := time.Now()
 	warning = settings.RaisedTTLWarning(now)
 	e.logLimits(e.doc.Name, []string{warning})
+	doc, err := e.Buckets.Get(ctx, e.doc.Name)
+	if err != nil {
+		return warning, err
+	}
 	return warning, e.Creator.Change(ctx, e.doc.Name, func(stored *nodes.StoredConfig) {
 		stored.TTLRaised = now
 		stored.TTLRaising = unconfirmed
+		stored.TTLServers = doc.Servers
 	})
 }
 

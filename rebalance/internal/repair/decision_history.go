@@ -38,10 +38,12 @@ type Copy struct {
 	// later changes were made while the node was not admitted.
 	Unadmitted bool
 	Loaded     uint64
-	// ResumesFrom is the lowest seqno from which the copy may resume. HasLowerTTL means that it has
-	// missed a raise of a maximum TTL. Neither is set for a copy that is in sync.
+	// ResumesFrom is the lowest seqno from which the copy may resume. HasLowerTTL means that it may
+	// have missed a raise of a maximum TTL, and MarkedStale that it may have applied an old one.
+	// None is set for a copy that is in sync.
 	ResumesFrom uint64
 	HasLowerTTL bool
+	MarkedStale bool
 	// Producer is the node from which the copy has been streaming since its node was admitted.
 	Producer string
 }

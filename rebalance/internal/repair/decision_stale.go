@@ -5,6 +5,8 @@ package repair
 //   - It may have missed a deletion whose tombstone has been purged: see insync/purges.go.
 //   - It may have missed a raise of a collection's maximum TTL. A backfill only has the last change
 //     of a limit, so the copy would apply its old limit to the documents before that change.
+//   - Its node may have been failed over during a raise. Its streams can outlast the failover, so
+//     it may have applied the old limit already.
 //
 // Such a copy is stale. It gets no stream, so it never counts as in sync. It may still be needed as
 // the last copy, so it is only deleted just before it is rebuilt, while its active serves.
@@ -12,6 +14,9 @@ package repair
 // isStale reports whether node's copy must be rebuilt, instead of resuming from active.
 func (v *view) isStale(active, node string) verdict {
 	source, old := v.copies[active], v.copies[node]
+	if old.MarkedStale {
+		return yes
+	}
 	if old.HighSeqno == 0 || old.Producer == active || old.ResumesFrom == 0 && !old.HasLowerTTL {
 		return no
 	}

@@ -105,6 +105,7 @@ func (p *poll) caseOf(vb uint16) Case {
 		if p.known != nil && isOld(node, c.Chain, c.Gaps) {
 			own.ResumesFrom = p.known.ResumesFrom(key, c.Chain)
 			own.HasLowerTTL = slices.Contains(p.lowerTTLs[node], vb)
+			own.MarkedStale = own.HighSeqno > 0 && !c.Chain.Contains(node) && p.isMarkedStale(p.bucket, node)
 		}
 		if own.Unadmitted && p.known.Lacks(vb, c.Chain, lists.Exclude(c.Chain, node)) == nil {
 			c.Replaceable = append(c.Replaceable, node)

@@ -23,18 +23,40 @@ type reservation struct {
 	target vbmap.Map
 	// stale has the nodes whose copies the last repair has found stale, by vbucket.
 	stale map[uint16][]string
+	// marked are the nodes whose old copies are all stale.
+	marked []string
 }
 
 // Reserve protects the reusable copies on the joining nodes, and on nodes that were reserved
 // earlier, until EndReservations is called. If target is not nil, only the copies that appear in
 // target are protected.
 func (r *reservations) Reserve(bucket string, joining []string, target vbmap.Map) {
+	r.change(bucket, func(reserved *reservation) {
+		reserved.nodes = lists.Union(reserved.nodes, joining)
+		reserved.target = target
+	})
+}
+
+// MarkStale makes the old copies on joining nodes stale, whatever their seqnos are.
+func (r *reservations) MarkStale(bucket string, joining []string) {
+	r.change(bucket, func(reserved *reservation) { reserved.marked = lists.Union(reserved.marked, joining) })
+}
+
+func (r *reservations) change(bucket string, edit func(*reservation)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.byBucket == nil {
 		r.byBucket = map[string]reservation{}
 	}
-	r.byBucket[bucket] = reservation{lists.Union(r.byBucket[bucket].nodes, joining), target, r.byBucket[bucket].stale}
+	reserved := r.byBucket[bucket]
+	edit(&reserved)
+	r.byBucket[bucket] = reserved
+}
+
+func (r *reservations) isMarkedStale(bucket, node string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Contains(r.byBucket[bucket].marked, node)
 }
 
 // Reserved returns the nodes whose copies of a bucket are reserved.

@@ -233,6 +233,23 @@ func TestFailedOverNodeDoesNotBlockARaiseAndGetsItOnReturn(t *testing.T) {
 	})
 }
 
+// A failed-over node's old streams can outlast a partition, and then deliver what it has missed.
+func TestCopiesThatMayHaveReplicatedUnderAnOldLimitAreRebuilt(t *testing.T) {
+	withTTLCluster(t, "", func(t *testing.T, c *ttlCluster) {
+		require.NoError(t, c.limitBucket("1000s"))
+		for _, step := range []string{"wait 3s", "cut n0", "wait 6s", "shearpin failover n0"} {
+			c.step(step)
+		}
+		require.NoError(t, c.limitBucket("none"))
+		c.writeDocuments(0)
+		for _, step := range []string{"join n0", "wait 2s", "shearpin add-back n0 --discard-diverged", "shearpin rebalance"} {
+			c.step(step)
+		}
+		c.completes(c.manager.Rebalance(t.Context(), rebalance.Request{Keep: []string{"n0"}}))
+		assert.Zero(t, c.changedExpiries(), "of %d", len(c.expiries))
+	})
+}
+
 func TestRaisingALimitWarnsOfExpiriesThatCopiesHaveApplied(t *testing.T) {
 	withTTLCluster(t, "", func(t *testing.T, c *ttlCluster) {
 		c.writeDocuments(0)
