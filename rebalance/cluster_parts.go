@@ -124,7 +124,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.nodes = c.newNodes(documents)
 	c.maintenance = catalog.KeepMaintenance(c.store)
 	c.publisher = publish.New(publish.Options{
-		System: c.system, Buckets: documents, Settings: c.nodes.Creator.Config, Nodes: c.members.ClientNodes,
+		System: c.system, Buckets: documents, Settings: c.nodes.Creator.Published, Nodes: c.members.ClientNodes,
 		Guard: c.nodes.Guard.ForPublisher(), Generation: c.nodes.Staleness.Generation.Load,
 		Locks: c.nodes.ListLocks, Send: c.nodes.Guard.SendFor(nodes.Publish),
 		Limit: config.Limits.Query, TLS: settings.Encrypted(&config), Log: config.Log,

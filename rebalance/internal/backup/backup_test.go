@@ -177,6 +177,21 @@ func TestBackupIsFullIfThePreviousOneIsOlderThanTombstones(t *testing.T) {
 	})
 }
 
+func TestBackupIsFullIfTheTombstoneAgeWasLowerMeanwhile(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put(0, 10, 16)
+		w.create(backup.Schedule{})
+		for _, age := range []cluster.Lifetime{"1m", "default"} {
+			edit := cluster.BucketEdit{BucketSettings: cluster.BucketSettings{TombstoneAge: age}}
+			_, err := w.cluster.EditBucket(w.Context(), "orders", edit)
+			require.NoError(w, err)
+			actortest.Elapse(time.Minute)
+		}
+		assert.Equal(w, "full", w.create(backup.Schedule{}).Kind)
+		assert.Equal(w, "incremental", w.create(backup.Schedule{}).Kind)
+	})
+}
+
 func TestOnlyOverwriteWithDeleteRemovesADocumentThatHasExpired(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.beginMove()

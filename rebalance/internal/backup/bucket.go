@@ -51,6 +51,8 @@ type bucket struct {
 	routes   *route.Client
 	timeout  time.Duration
 	limiter  *rate.Limiter // nil without a limit
+	// tombstoneEdit is [route.Map].TombstoneEdit at the time of connecting.
+	tombstoneEdit string
 	// disputed means that nodes have disagreed about a collection, and have not all answered since.
 	disputed atomic.Bool
 }
@@ -67,6 +69,7 @@ func connect(ctx context.Context, a Access) (*bucket, error) {
 		return nil, err
 	}
 	b.identity = identity{m.UUID(), m.VBuckets()}
+	b.tombstoneEdit = m.TombstoneEdit
 	if a.Rate > 0 {
 		b.limiter = rate.NewLimiter(rate.Limit(a.Rate), int(min(a.Rate/10+1, 1<<30)))
 	}

@@ -143,7 +143,7 @@ func (c *catchUp) resume(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	config, err := c.bucket.readConfig(ctx)
-	if err != nil || config.mayPurgeWithin(time.Since(c.Checked)) {
+	if err != nil || c.TombstoneEdit != c.bucket.tombstoneEdit || config.mayPurgeWithin(time.Since(c.Checked)) {
 		return false, err
 	}
 	if err := c.readTarget(ctx); err != nil || c.target.hasRolledBack() {
@@ -299,6 +299,7 @@ func (c *catchUp) requireEqual(ctx context.Context, how comparison, backup side)
 // save advances the checkpoint to the last reading of the target, which must have been checked.
 func (c *catchUp) save() error {
 	c.Checked = c.target.index.Started
+	c.TombstoneEdit = c.bucket.tombstoneEdit
 	for vb, v := range c.target.index.VBuckets {
 		c.Positions[vb] = v.position
 	}

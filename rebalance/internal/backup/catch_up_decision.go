@@ -15,6 +15,8 @@ type checkpoint struct {
 	UUID      string     `json:"uuid"`
 	Positions []position `json:"positions"`
 	Checked   time.Time  `json:"checked"`
+	// TombstoneEdit is the target's at that time, as in an index.
+	TombstoneEdit string `json:"tombstone_edit,omitempty"`
 	// Applied is the last backup that the target has equalled. Begun is higher if a catch-up is
 	// unfinished, and ID is that backup's.
 	Applied int    `json:"applied"`

@@ -209,15 +209,18 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		}
 		// A copy that is built after a purge has no record of it, and would stream an increment
 		// that lacks those deletions.
-		if pi.base != nil && config.mayPurgeWithin(now.Sub(pi.base.newest().index.Started)) {
+		mayHavePurgedSince := func(x *index) bool {
+			return x.TombstoneEdit != c.bucket.tombstoneEdit || config.mayPurgeWithin(now.Sub(x.Started))
+		}
+		if pi.base != nil && mayHavePurgedSince(pi.base.newest().index) {
 			if when.Keep > 0 && pi.plan().Parent != "" {
 				made.Warnings = append(made.Warnings, fmt.Sprintf("this backup of %q is full, because the previous one is older than "+
-					"the bucket's tombstone_age, or the bucket is a cache. If that happens each time, --keep %d keeps no more than that "+
-					"many backups: raise --keep or tombstone_age, or back up more often", c.bucket.name, when.Keep))
+					"the bucket's tombstone_age or its last edit, or the bucket is a cache. If that happens each time, --keep %d keeps "+
+					"no more than that many backups: raise --keep or tombstone_age, or back up more often", c.bucket.name, when.Keep))
 			}
 			pi.base = nil
 		}
-		if pi.unfinished != nil && config.mayPurgeWithin(now.Sub(pi.unfinished.Started)) {
+		if pi.unfinished != nil && mayHavePurgedSince(pi.unfinished) {
 			pi.unfinished = nil
 		}
 	}
@@ -246,6 +249,7 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 	x.ID = cmp.Or(x.ID, rand.Text())
 	x.Bucket = c.bucket.name
 	x.Started = now
+	x.TombstoneEdit = c.bucket.tombstoneEdit
 	c.saved = time.Now()
 	if err := atomicfile.MkdirAll(c.dir, 0o700); err != nil {
 		return err
@@ -358,6 +362,9 @@ func (c *creation) finish(ctx context.Context) error {
 	}
 	if (identity{m.UUID(), m.VBuckets()}) != c.bucket.identity {
 		return errReplaced
+	}
+	if x.Parent != "" && m.TombstoneEdit != c.bucket.tombstoneEdit {
+		return errors.New("the bucket's tombstone_age was edited meanwhile, so deletions may be missing; repeat the command")
 	}
 	x.Finished = time.Now().UTC()
 	if err = complete(c.dir, &x); err == nil {

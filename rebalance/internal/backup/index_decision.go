@@ -31,6 +31,8 @@ type index struct {
 	// Emptied lists, in order, the vbuckets that had lost all documents, and whose loss had not
 	// been acknowledged at the end. Backups from before 0.7 lack it.
 	Emptied []uint16 `json:"emptied,omitempty"`
+	// TombstoneEdit identifies the last edit of the tombstone age before Started. Since 0.9.
+	TombstoneEdit string `json:"tombstone_edit,omitempty"`
 }
 
 // vbucket is a backup's entry for one vbucket.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -37,6 +38,8 @@ type StoredConfig struct {
 	TTLRaising bool      `json:",omitempty"`
 	// TTLServers are the nodes that were servers during that raise, or have joined since.
 	TTLServers []string `json:",omitempty"`
+	// TombstoneEdit is as in [publish.Settings].
+	TombstoneEdit time.Time `json:",omitzero"`
 	// Deleted is set if no bucket has this name now: it is the UUID of the last one that did. In
 	// that case the other fields are empty.
 	Deleted string `json:",omitempty"`
@@ -60,6 +63,12 @@ func (c *Configs) Save(ctx context.Context, config StoredConfig) error {
 func (c *Configs) Config(ctx context.Context, bucket string) (cluster.BucketConfig, error) {
 	stored, err := c.Stored(ctx, bucket)
 	return stored.BucketConfig, err
+}
+
+// Published returns the settings that are published with a bucket's map.
+func (c *Configs) Published(ctx context.Context, bucket string) (publish.Settings, error) {
+	stored, err := c.Stored(ctx, bucket)
+	return publish.Settings{Kind: stored.Kind, TombstoneAge: stored.TombstoneAge, TombstoneEdit: stored.TombstoneEdit}, err
 }
 
 // TakenOver reports whether the bucket was taken over from a standalone node, and still has that

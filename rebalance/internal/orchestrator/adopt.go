@@ -247,6 +247,7 @@ func (a *adoption) configure(ctx context.Context) error {
 		stored = nodes.StoredConfig{}
 	}
 	stored.BucketConfig = config
+	stored.TombstoneEdit = a.newest.TombstoneEdit
 	return a.Creator.Save(ctx, stored)
 }
 

@@ -176,6 +176,9 @@ func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit clust
 		before, after = stored.BucketConfig, settings.Merge(stored.BucketConfig, edit)
 		stored.BucketConfig, stored.Compaction = after, cmp.Or(edit.Compaction, stored.Compaction)
 		stored.TakenOver = false // the user has chosen the settings now
+		if edit.TombstoneAge != "" && (before.TombstoneAge == "" || settings.TombstoneAge(before) != settings.TombstoneAge(after)) {
+			stored.TombstoneEdit = time.Now().UTC()
+		}
 	})
 	if err != nil {
 		return change, err

@@ -7,6 +7,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -36,7 +37,16 @@ type bucketMap struct {
 	// Clients has the other settings that are published with the map.
 	Clients store.ClientInfo
 	// Settings are the bucket's stored settings.
-	Settings cluster.BucketConfig
+	Settings Settings
+}
+
+// Settings are those of a bucket's stored settings that its map shows.
+type Settings struct {
+	Kind         cluster.BucketKind
+	TombstoneAge cluster.Lifetime
+	// TombstoneEdit is when that age was last changed. It tells backups that tombstones may have
+	// been purged sooner than today's age says.
+	TombstoneEdit time.Time
 }
 
 // The management ports to advertise if the manager does not serve clients. Clients reject a
@@ -60,8 +70,9 @@ type configJSON struct {
 	VBuckets     vbucketTable    `json:"vBucketServerMap"`
 	// Standalone means that no manager uses the bucket. Clients ignore this field.
 	Standalone bool `json:"alone,omitempty"`
-	// TombstoneAge is as in [Published]. Clients ignore it too.
-	TombstoneAge cluster.Lifetime `json:"tombstoneAge,omitempty"`
+	// TombstoneAge and TombstoneEdit are as in [Published]. Clients ignore them too.
+	TombstoneAge  cluster.Lifetime `json:"tombstoneAge,omitempty"`
+	TombstoneEdit time.Time        `json:"tombstoneEdit,omitzero"`
 }
 
 type configNode struct {
@@ -129,6 +140,7 @@ func (m bucketMap) config() (configJSON, error) {
 		Revision: m.Revision, Epoch: max(m.Generation, firstGeneration),
 		Name: m.Bucket, UUID: m.UUID, Cluster: m.Cluster, Type: "membase", Locator: "vbucket",
 		Capabilities: m.Clients.Capabilities, VBuckets: vbucketTable{HashAlgorithm: "CRC", Replicas: m.Replicas},
+		TombstoneEdit: m.Settings.TombstoneEdit,
 	}
 	if m.Settings.Kind == cluster.Ephemeral {
 		out.Type = "ephemeral"
@@ -278,6 +290,8 @@ type Published struct {
 	Standalone bool `json:"alone"`
 	// TombstoneAge is the stored setting of an ephemeral bucket, for an adoption. Since 0.9.
 	TombstoneAge cluster.Lifetime `json:"tombstoneAge"`
+	// TombstoneEdit is as in [Settings]. Since 0.9.
+	TombstoneEdit time.Time `json:"tombstoneEdit"`
 }
 
 // Parse reads a node's configuration. The result is zero if it is not a map of this bucket.

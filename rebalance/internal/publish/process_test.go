@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors"
-	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -37,7 +36,7 @@ func TestADeadNodeIsTriedAndLoggedOnce(t *testing.T) {
 		system := actors.NewSystem(actors.Options{})
 		defer func() { require.NoError(t, system.Close(t.Context())) }()
 		p := New(Options{
-			Settings: func(context.Context, string) (cluster.BucketConfig, error) { return cluster.BucketConfig{}, nil },
+			Settings: func(context.Context, string) (Settings, error) { return Settings{}, nil },
 			Cluster:  func() string { return "" },
 			System:   system, Buckets: buckets, Guard: permissive{},
 			Locks: new(enginecmd.KeyedLock), Log: slog.New(slog.NewTextHandler(&log, nil)),

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
-	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -22,7 +21,7 @@ type Options struct {
 	System  *actors.System
 	Buckets *store.Buckets
 	// Settings returns a bucket's stored settings.
-	Settings func(ctx context.Context, bucket string) (cluster.BucketConfig, error)
+	Settings func(ctx context.Context, bucket string) (Settings, error)
 	// Nodes returns all nodes, in the order in which they were added.
 	Nodes func() []Node
 	Guard Guard

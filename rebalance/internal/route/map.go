@@ -16,6 +16,8 @@ import (
 type Map struct {
 	// Epoch and Rev are the map's version. Maps are ordered by Epoch, then by Rev.
 	Epoch, Rev int64
+	// TombstoneEdit changes whenever the tombstone age is edited. Only our managers set it.
+	TombstoneEdit string
 	// uuid distinguishes a bucket from others of the same name. cluster is its cluster's UUID,
 	// empty if the manager doesn't publish that.
 	uuid, cluster string
@@ -34,10 +36,11 @@ var ErrNoMap = errors.New("the node has no map of the bucket")
 
 // clusterConfig has the keys of a cluster configuration that matter here.
 type clusterConfig struct {
-	Rev      int64  `json:"rev"`
-	RevEpoch int64  `json:"revEpoch"`
-	UUID     string `json:"uuid"`
-	Cluster  string `json:"clusterUUID"`
+	Rev           int64  `json:"rev"`
+	RevEpoch      int64  `json:"revEpoch"`
+	UUID          string `json:"uuid"`
+	Cluster       string `json:"clusterUUID"`
+	TombstoneEdit string `json:"tombstoneEdit"`
 	// Partial is only set in a node list. It means that the listed nodes may not admit clients to
 	// all buckets yet.
 	Partial  bool `json:"partial"`
@@ -68,6 +71,7 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 		return nil, ErrNoMap
 	}
 	m := &Map{Epoch: doc.RevEpoch, Rev: doc.Rev, uuid: doc.UUID, cluster: doc.Cluster, chains: doc.Map.Chains, forward: doc.Map.Forward}
+	m.TombstoneEdit = doc.TombstoneEdit
 	m.addrs, m.outside = o.addrs(&doc, from, before)
 	for _, chains := range [][][]int{m.chains, m.forward} {
 		for vb, chain := range chains {
