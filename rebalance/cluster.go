@@ -365,9 +365,6 @@ func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 // still running.
 func (c *Cluster) Close(ctx context.Context) error {
 	running := !c.isClosed()
-	if running {
-		c.autoFailover.EndHandover(ctx)
-	}
 	c.calls.cancel()
 	err := c.root.Stop(ctx, actors.Shutdown)
 	if !c.root.Alive() {

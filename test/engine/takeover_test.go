@@ -44,6 +44,20 @@ func TestSettingAStateDoesNotStopATakeover(t *testing.T) {
 	}
 }
 
+func TestATakeoverAddsNoBranch(t *testing.T) {
+	b := createBucket(t)
+	producer, stream := takeOver(b, "replication:swap")
+	before, err := b.FailoverLog(t.Context(), 3)
+	require.NoError(t, err)
+	active := mcbp.SetVBucketState{VBucket: 3, Opaque: stream.Opaque, State: mcbp.VBucketActive}
+	producer.send(active.Append(nil))
+	producer.until(mcbp.OpDCPSetVBucketState, true)
+	b.become(3, mcbp.VBucketActive)
+	after, err := b.FailoverLog(t.Context(), 3)
+	require.NoError(t, err)
+	assert.Equal(t, before, after)
+}
+
 // Closing the consumer's connection does stop the takeover; then its state can be permanently set.
 func TestClosingTheConnectionStopsATakeover(t *testing.T) {
 	b := createBucket(t)

@@ -14,7 +14,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
-	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -101,8 +100,8 @@ func (s *Service) recordStop(ctx context.Context, n node, at time.Time) error {
 	return errors.Join(s.edit(ctx, func(h *catalog.Healing) { h.SetStop(n.Name, at) }), s.recordBranches(ctx))
 }
 
-// recordBranches stores the failover log branches of all actives, which later prove that their
-// engines have stopped cleanly. Each takeover begins a new branch.
+// recordBranches stores the failover log branches of all copies, which later prove that their
+// engines have stopped cleanly. Moves may have built or deleted copies since the last poll.
 func (s *Service) recordBranches(ctx context.Context) error {
 	docs, err := s.Buckets.List(ctx)
 	if err != nil {
@@ -119,20 +118,6 @@ func (s *Service) recordBranches(ctx context.Context) error {
 		err = errors.Join(err, failed)
 	}
 	return err
-}
-
-// EndHandover ends the moves of a running handover before the manager closes, because all machines
-// may be shutting down.
-func (s *Service) EndHandover(ctx context.Context) {
-	run, running := s.Orchestrator.CurrentRun(), s.Snapshot().Running
-	if run == nil || running == nil || running.Kind != rebalancer.Handover {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
-	defer cancel()
-	if err := errors.Join(run.Stop(ctx), s.recordBranches(ctx)); err != nil {
-		s.Log.With("part", Name).Warn("stop_not_recorded", "err", err)
-	}
 }
 
 // prepareHandover stores the stop, and which actives the node has to get back.

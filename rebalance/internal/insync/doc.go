@@ -119,7 +119,8 @@
 //     TestDocumentsExpireBeforeAdmission.
 //   - A warm-up that can't write rules out admission: TestABucketLoadedOnAFullDiskIsNeverAdmitted.
 //   - A crash gives each active a new branch, and a clean stop doesn't:
-//     TestACrashOnlyAddsBranchesToActives and TestACleanStopAddsNoBranch.
+//     TestACrashOnlyAddsBranchesToActives and TestACleanStopAddsNoBranch. Nor does a takeover:
+//     TestATakeoverAddsNoBranch.
 //   - A stop leaves nothing of an ephemeral bucket: TestAnEphemeralBucketIsEmptyAfterARestart.
 //   - The first checkpoint shows what an active had in its file:
 //     TestFirstCheckpointStartsAtLoadedSeqnoOfActive. If the copy was promoted inside a

@@ -148,11 +148,14 @@ func (t *Tracker) isLagging(p *poll, c member) bool {
 	if copies := t.latest(c.active).copies; copies != nil {
 		lastState = copies[c.VB].State
 	}
+	_, wasActive := t.unadmitted[c.Key]
 	switch {
 	case !p.hasAnswered(c.Node) && !p.hasAnswered(c.active):
 		return false // the replica may bring proof later, unless the active serves again by then
 	case lastState == mcbp.VBucketDead:
 		return false // it took no writes
+	case replica.State == mcbp.VBucketActive, wasActive:
+		return false // it has got every change in a takeover that the map doesn't show yet
 	case p.hasAnswered(c.active) && t.inSync(Key{c.VB, c.active}) && (!p.hasAnswered(c.Node) || active.HighSeqno <= replica.Complete):
 		return false // it has lost nothing in the restart
 	}

@@ -15,7 +15,8 @@ import (
 // record is the stored form of [facts].
 //
 // Release 0.6 added voters_epoch, departed and emptied; 0.7 added load, addr and unadmitted; 0.8
-// added refused, undecided and branched; 0.9 added purged. Older releases drop them.
+// added refused, undecided and branched; 0.9 added purged and all_branches. Older releases drop
+// them.
 type record struct {
 	Schema int       `json:"schema"`
 	UUID   string    `json:"uuid"`

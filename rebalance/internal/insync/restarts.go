@@ -37,6 +37,8 @@ type branchSummary struct {
 	Branches uint64 `json:"branches"`
 	Seqnos   uint64 `json:"seqnos"`
 	OnDisk   uint64 `json:"on_disk,omitempty"`
+	// AllBranches is the sum of the branch UUIDs of all copies, whatever their states.
+	AllBranches uint64 `json:"all_branches,omitempty"`
 	// Written is the sum of the actives' high seqnos, and Saved the sum of their persisted seqnos.
 	// Started is the value that Written had at the engine's last start.
 	Written uint64 `json:"written,omitempty"`
@@ -61,6 +63,7 @@ func traceOf(answer workercmd.Copies) (s branchSummary) {
 	s.Addr = answer.Addr
 	for _, vbCopy := range answer.Copies {
 		s.Seqnos, s.OnDisk = s.Seqnos+vbCopy.HighSeqno, s.OnDisk+vbCopy.Persisted
+		s.AllBranches += vbCopy.UUID
 		if vbCopy.State == mcbp.VBucketActive {
 			s.Branches = s.Branches + vbCopy.UUID
 			s.Written = s.Written + vbCopy.HighSeqno
@@ -68,6 +71,13 @@ func traceOf(answer workercmd.Copies) (s branchSummary) {
 		}
 	}
 	return s
+}
+
+// hasSwappedSince reports whether the node has the same copies on the same branches as in was, but
+// other actives. Takeovers begin no branch, so that proves a clean stop even if the manager died
+// before it could record them. A crash would have given each of these actives a new branch.
+func (s branchSummary) hasSwappedSince(was branchSummary) bool {
+	return s.Branches != 0 && s.Branches != was.Branches && s.AllBranches == was.AllBranches
 }
 
 // next returns s updated with a later answer from the same incarnation.
@@ -150,16 +160,17 @@ func (t *Tracker) wasNeverAdmitted(name string) bool {
 func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found restart) {
 	was, before := t.traces[name], t.incarnations[name]
 	summary, loaded := was.next(answer), traceOf(asLoaded(answer))
-	noLess := loaded.Seqnos >= was.Seqnos && loaded.Written >= was.Written
+	swapped := summary.hasSwappedSince(was)
+	noLess := loaded.Seqnos >= was.Seqnos && (swapped || loaded.Written >= was.Written)
 	switch {
 	case t.isSameIncarnation(name, answer), before.Emptied:
 	case was.Addr != "" && summary.Addr != was.Addr:
 		found = killed
 	case noLess && t.HasRefused(name): // it had nothing but its files
 		found = clean
-	case noLess && summary.Branches != 0 && summary.Branches == was.Branches && !t.hasOlderFiles(name, answer):
+	case noLess && (swapped || summary.Branches != 0 && summary.Branches == was.Branches) && !t.hasOlderFiles(name, answer):
 		found = clean
-		if loaded.Written == was.Started && was.Branched == 0 && !t.wasNeverAdmitted(name) {
+		if loaded.Written == was.Started && summary.Branched == 0 && !t.wasNeverAdmitted(name) {
 			found = unchanged
 		}
 	case noLess && answer.Load == "" && t.wasNeverAdmitted(name):
@@ -196,7 +207,7 @@ func (t *Tracker) setTrace(name string, now branchSummary) {
 	firstWrite := was.Written == was.Started && now.Written != now.Started
 	shrunk := now.Seqnos < was.Seqnos || now.OnDisk < was.OnDisk
 	t.dirty = t.dirty || now.Branches != was.Branches || now.Addr != was.Addr || firstWrite || shrunk ||
-		now.Started != was.Started || now.Branched != was.Branched
+		now.Started != was.Started || now.Branched != was.Branched || now.AllBranches != was.AllBranches
 	t.traces[name] = now
 }
 
@@ -237,7 +248,7 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	if t.wasNeverAdmitted(name) { // the janitor may have demoted its actives since
 		return summary.Seqnos < was.OnDisk
 	} else if !n.lastAdmitting.Admits {
-		return summary.Written < was.Saved || summary.Seqnos < was.OnDisk
+		return summary.Written < was.Saved && !summary.hasSwappedSince(was) || summary.Seqnos < was.OnDisk
 	}
 	for vb, vbCopy := range answer.Copies {
 		if vbCopy.HighSeqno < n.lastAdmitting.Copies[vb].Persisted {

@@ -74,6 +74,26 @@ func TestAReplicaMayHaveLostWritesUnlessItStoppedCleanly(t *testing.T) {
 	}
 }
 
+// In the record, A has an active on branch 10 at seqno 100, and a replica on branch 20 at seqno 50.
+func TestACleanStopIsProvedAfterUnrecordedSwaps(t *testing.T) {
+	record, err := os.ReadFile("testdata/records/all_branches.json") // don't adapt it to a change: clusters have such records
+	require.NoError(t, err)
+	for name, c := range map[string]struct {
+		second workercmd.Copy
+		want   restart
+	}{
+		"a clean stop":      {workercmd.Copy{State: mcbp.VBucketActive, UUID: 20, HighSeqno: 50}, clean},
+		"a crash":           {workercmd.Copy{State: mcbp.VBucketActive, UUID: 21, HighSeqno: 50}, killed},
+		"older files":       {workercmd.Copy{State: mcbp.VBucketActive, UUID: 20, HighSeqno: 49}, killed},
+		"no active on disk": {workercmd.Copy{State: mcbp.VBucketPending, UUID: 20, HighSeqno: 50}, killed},
+	} {
+		tracker, err := Load(store.BucketDoc{UUID: "u", Map: twoNodes}, record)
+		require.NoError(t, err)
+		copies := map[uint16]workercmd.Copy{0: {State: mcbp.VBucketDead, UUID: 10, HighSeqno: 100}, 1: c.second}
+		require.Equal(t, c.want, tracker.detectRestart("A", workercmd.Copies{Load: "2", Copies: copies}), name)
+	}
+}
+
 // The manager never learns that A has admitted clients, and B dies later.
 func TestCrashIsDetectedEvenIfAdmissionResponseWasLost(t *testing.T) {
 	healthy := answers{"A": serving(0, "1"), "B": serving(1, "1")}

@@ -72,7 +72,7 @@ type history struct {
 
 // cleanSteps give a persistent bucket no reason to lose anything.
 var cleanSteps = strings.Fields(`stop start kill-agent start-agent stop-manager start-manager announce shut-down boot
-	aim spring latency
+	aim spring latency halt-manager
 	auto watch clients save wait settle buckets durable incidents losses status usable`)
 
 // record adds a step to the history before it is carried out. Call the result afterwards.

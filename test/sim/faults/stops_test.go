@@ -120,6 +120,7 @@ func randomStops(rng *rand.Rand) (s shape, story []string, single bool) {
 		{"cut B", "wait 8s, join B"},
 		{"halt-manager", "stop-manager, start-manager"},
 		{"halt-manager", "stop-manager, shut-down A, start-manager"},
+		{"halt-manager", "stop-manager, shut-down EVERY, boot EVERY, start-manager"},
 		{"announce B", "shut-down B"},
 		{"announce B", "shut-down A B"},
 		{"announce B", "shut-down EVERY, stop-manager, boot EVERY, start-manager"},
