@@ -105,6 +105,26 @@ func TestNeighbouringReleasesEndAHandover(t *testing.T) {
 	}
 }
 
+// A graceful failover swaps roles in batches, and without a second chain if there are two copies.
+func TestNeighbouringReleasesSwapInBatches(t *testing.T) {
+	t.Parallel()
+	s := newSelfHealing(t, `{name: orders, vbuckets: 96}, {name: stock, vbuckets: 48, replicas: 2}`)
+	require.True(t, s.succeeds("shearpin auto-failover off"))
+	write := func(c *kvclient.Client, key string) error {
+		_, err := c.SetDurably(t.Context(), key, kv.Item{Value: []byte(key)})
+		return err
+	}
+	s.eachKey(write)
+	for _, command := range []string{"failover n1 --graceful", "add-back n1", "rebalance", "wait --healthy --balanced"} {
+		require.True(t, s.succeeds("shearpin "+command), command)
+	}
+	s.eachKey(func(c *kvclient.Client, key string) error {
+		_, err := c.Get(t.Context(), key)
+		return err
+	})
+	s.eachKey(write)
+}
+
 func (s selfHealing) eachKey(do func(*kvclient.Client, string) error) {
 	c := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{s.known["$n0"]}})
 	defer c.Close()
