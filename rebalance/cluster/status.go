@@ -17,6 +17,9 @@ type Status struct {
 	AutoFailover *AutoFailover `json:"auto_failover,omitempty"`
 	// Returns are the nodes that will be added back automatically.
 	Returns []Return `json:"returns,omitempty"`
+	// Failbacks names the nodes that will get actives back automatically, after a crash or an
+	// interrupted handover.
+	Failbacks []string `json:"failbacks,omitempty"`
 
 	// Incidents are the automatic failovers and refusals of the last day, newest first. Older
 	// incidents and handovers are included if they still need an operator's action.

@@ -61,7 +61,10 @@ func handsOver(s cluster.AutoFailoverSettings) bool {
 	return addsBack(s) && s.HandOver != nil && *s.HandOver
 }
 
-var errNoTime = errors.New("the deadline is too close")
+var (
+	errNoTime   = errors.New("the deadline is too close")
+	errStillOut = errors.New("other nodes have handed over, and are not back yet")
+)
 
 func (d *decision) offerHandover() {
 	for _, n := range d.Marked {
@@ -90,9 +93,10 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 	case !handsOver(d.Settings) && d.Run != rebalancer.Handover, !d.takesPart(n.Name):
 		d.release(n, refusal)
 	case mayMove && progress.ended == "" && d.isReturnUnderWay(): // it restores the replicas that the handover needs
+	case errors.Is(refusal, errStillOut) && left > windDownTime: // meanwhile n may have the only copy of their vbuckets
 	case mayMove && slices.ContainsFunc(d.Nodes, node.isUnchecked): // this manager has just taken the lead
 	case d.isHealing():
-		// If actives moved just before their engines stop, the clean stops can't be proved.
+		// A stop in the middle of a takeover would leave the vbucket without an active.
 		d.awaitsStop = true
 		d.stopsHealing = true
 	default:
@@ -150,7 +154,7 @@ func (f *facts) handoverRefusal(n node) error {
 		return errors.New("handovers are off: they need automatic failover with hand_over and add_back_after")
 	case !n.up():
 		return fmt.Errorf("%s is not up", n.Name)
-	case others != nil:
+	case len(lists.Exclude(others, f.handedOverNodes()...)) > 0:
 		return fmt.Errorf("other nodes are stopping too: %s", strings.Join(others, ", "))
 	case len(old) > 0: // their engines could stop during the moves, without asking first
 		return fmt.Errorf("some agents are older than 0.9: %s", strings.Join(old, ", "))
@@ -159,7 +163,15 @@ func (f *facts) handoverRefusal(n node) error {
 	case slices.Contains(f.Leaving.Nodes, n.Name): // it would not return
 		return fmt.Errorf("%s is being removed", n.Name)
 	}
-	return f.forbids(&step{kind: handoverStep})
+	if err := f.forbids(&step{kind: handoverStep}); err != nil || others == nil {
+		return err
+	}
+	return fmt.Errorf("%w: %s", errStillOut, strings.Join(others, ", "))
+}
+
+// handedOverNodes returns the nodes that are failed over because of a handover.
+func (f *facts) handedOverNodes() []string {
+	return lists.Keep(f.FailedOver, func(name string) bool { return f.Return(name).Planned })
 }
 
 // handoverObstacle returns why a node has to stay in a bucket, or nil.

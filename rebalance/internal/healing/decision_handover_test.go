@@ -82,6 +82,18 @@ func TestDecisionsAboutAMarkedNode(t *testing.T) {
 	}
 }
 
+func TestARebootedNodePreventsNoFailover(t *testing.T) {
+	for planned, want := range map[bool]cluster.AutoFailoverRefusal{true: "", false: cluster.RefusedNoMajority} {
+		f := markedCluster()
+		f.Nodes[0].Node = health.Node{Name: "a", State: cluster.NodeDown, Problem: cluster.NodeRefused}
+		f.Nodes, f.Away = f.Nodes[:2], f.Nodes[2:]
+		f.FailedOver = []string{"c"}
+		f.Returns = []catalog.PendingReturn{{Node: "c", Planned: planned}}
+		f.Count = 1
+		assert.Equal(t, want, kindOf(f.clusterRefusal([]string{"a"})))
+	}
+}
+
 func TestAStopWithoutAMarkIsStoredUntilTheNodeIsBack(t *testing.T) {
 	f := markedCluster()
 	f.Nodes[1].Node = health.Node{Name: "b", State: cluster.NodeDown, Problem: cluster.NodeRefused, Stopping: true}

@@ -130,6 +130,7 @@ func (s *Service) readConfigs(ctx context.Context, f *facts) error {
 func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.View) error {
 	f.Losses = map[string][]cluster.PossibleLoss{}
 	f.Diverged = map[string]cluster.Divergence{}
+	maySwap := len(f.Failbacks)+len(f.Marked) > 0
 	for _, doc := range f.Buckets {
 		f.Diverged[doc.Name] = view.Repairs[doc.Name].Bucket.KeptChanges
 		for _, hold := range view.Repairs[doc.Name].Bucket.Held {
@@ -137,7 +138,7 @@ func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.Vi
 				f.Conflicts = lists.Union(f.Conflicts, []string{doc.Name})
 			}
 		}
-		safety, err := s.Janitor.Repairer.Safety(ctx, doc, func(name string) bool { return name != "" && len(f.Failbacks) > 0 })
+		safety, err := s.Janitor.Repairer.Safety(ctx, doc, func(name string) bool { return name != "" && maySwap })
 		if err != nil {
 			return err
 		}

@@ -137,9 +137,22 @@ func (f *facts) addedBackNodes() []string {
 // other buckets.
 func (f *facts) suspects() []string { return lists.Exclude(f.names(node.isSuspect), f.FailedOver...) }
 
+// rebootedNodes returns the nodes that have handed over, and are healthy again. They can't return
+// while another node is down, so they must not prevent its failover.
+func (f *facts) rebootedNodes() (names []string) {
+	for _, p := range f.Returns {
+		if p.Planned && f.member(p.Node).isHealthy() {
+			names = append(names, p.Node)
+		}
+	}
+	return names
+}
+
+func (f *facts) countUp() int { return len(lists.Union(f.names(node.up), f.rebootedNodes())) }
+
 // hasMajority reports whether enough nodes are up. Otherwise it may be the manager that is cut off.
 func (f *facts) hasMajority() bool {
-	up, down := len(f.names(node.up)), len(f.suspects())
+	up, down := f.countUp(), len(f.suspects())
 	return up > down || up == down && f.HalfIsEnough
 }
 
@@ -183,8 +196,8 @@ func (f *facts) clusterRefusal(nodes []string) error {
 		return refuse(cluster.RefusedOther, "%v", settings.ErrNoWitness)
 	case !f.hasMajority():
 		return refuse(cluster.RefusedNoMajority, "%d nodes are down and %d are up, so the manager may be cut off",
-			len(f.suspects()), len(f.names(node.up)))
-	case added > 0 && f.Count > 0 && f.Count+added > f.Settings.MaxNodes:
+			len(f.suspects()), f.countUp())
+	case added > 0 && f.Count > 0 && f.Count-len(f.rebootedNodes())+added > f.Settings.MaxNodes:
 		return refuse(cluster.RefusedMaxNodes, "the count of automatic failovers is %d, and %d more would exceed the limit of %d",
 			f.Count, added, f.Settings.MaxNodes)
 	case added > f.Settings.MaxNodes:

@@ -24,6 +24,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // Parts are the dependencies of a [Service].
@@ -188,6 +189,16 @@ func (s *Service) Returns() (all []cluster.Return) {
 		all = append(all, next)
 	}
 	return all
+}
+
+// Failbacks returns [cluster.Status].Failbacks. Every handover stores failbacks, but they only
+// matter if it ends without a failover.
+func (s *Service) Failbacks() []string {
+	last := s.latestDecision()
+	if last.awaitsStop {
+		return nil
+	}
+	return lists.Exclude(last.FailbackNodes(), lists.Union(last.FailedOver, last.addedBackNodes())...)
 }
 
 // Warning returns [cluster.AutoFailover].Warning. Failed-over nodes count as members, because they

@@ -82,6 +82,7 @@ type Parts struct {
 		Status() cluster.AutoFailover
 		Incidents() []cluster.Incident
 		Returns() []cluster.Return
+		Failbacks() []string
 	}
 	Snapshot func() orchestrator.View
 	// Contested are the members whose standalone buckets can't be taken over.

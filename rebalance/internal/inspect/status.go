@@ -25,6 +25,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	status := cluster.Status{Maintenance: in.Maintenance.Now(), State: now.State, Cluster: in.Identity(), Buckets: []cluster.BucketStatus{}}
 	if auto := in.AutoFailover.Status(); auto.Mode != cluster.AutoFailoverOff {
 		status.AutoFailover, status.Returns = &auto, in.AutoFailover.Returns()
+		status.Failbacks = in.AutoFailover.Failbacks()
 	}
 	for _, incident := range in.AutoFailover.Incidents() {
 		if incident.ToDo != "" || !incident.Planned && time.Since(incident.Steps[len(incident.Steps)-1].At) < 24*time.Hour {

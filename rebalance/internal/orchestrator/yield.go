@@ -45,13 +45,7 @@ func (o *orchestrator) handleUrgent(c *actors.Context, from actors.From, call an
 }
 
 // ErrNodeStopping is the error in the report of a rebalance that [Control.Interrupt] has stopped.
-var ErrNodeStopping error = nodeStopping{}
-
-// nodeStopping matches [cluster.ErrStopped] without wrapping it, because its text blames a request.
-type nodeStopping struct{}
-
-func (nodeStopping) Error() string        { return "stopped, because a node is about to shut down" }
-func (nodeStopping) Is(target error) bool { return target == cluster.ErrStopped }
+var ErrNodeStopping = fmt.Errorf("%w of a node that is about to shut down", cluster.ErrStopped)
 
 type interruption struct{ kind rebalancer.Kind }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -128,6 +129,7 @@ func TestHandoverMakesARebootInvisible(t *testing.T) {
 					assert.Equal(t, []cluster.Return{{Node: name, Planned: true}}, w.status().Returns)
 					assert.Equal(t, 1, w.status().AutoFailover.Count)
 					assert.Empty(t, w.status().Incidents)
+					assert.Empty(t, w.status().Failbacks)
 					w.step("boot " + name)
 					w.awaitWhole()
 				}
@@ -189,7 +191,7 @@ func TestHandoverIsDeclined(t *testing.T) {
 		{"stop-manager", "no manager has answered for 10s", "boot n1"},
 		{"announce n1 4s", "the deadline is too close", "wait 1ms"},
 		{"announce n0", "other nodes are stopping too: n0", "shut-down n0"},
-		{"shut-down n0", "other nodes are stopping too: n0", "wait 1ms"},
+		{"shut-down n0, announce n1 15s", "are not back yet: n0", "wait 1ms"},
 		{"kill n0, wait 12s", "would exceed the limit of 1", "wait 1ms"},
 		{"kill-agent n0, wait 3s", "not all other nodes are up: n0", "start-agent n0"},
 		{"paused-graceful n0", "a rebalance is running", "wait 1ms"},
@@ -248,6 +250,10 @@ func TestHandoverIsInterrupted(t *testing.T) {
 		"all machines stop": func(t *testing.T, w *world) {
 			assert.Equal(t, 3, strings.Count(w.shutDown(w.names...), "other nodes are stopping too"))
 			assert.Equal(t, []string{"automatic handover: stopped"}, w.runs())
+			w.steps("stop-manager, start-manager")
+			assert.ErrorIs(t, w.reports()[0].Err, rebalance.ErrStopped)
+			w.step("wait 2s")
+			assert.Equal(t, []string{"n1"}, w.status().Failbacks)
 			w.step("stop-manager")
 		},
 		"the next leader goes on": func(t *testing.T, w *world) {
@@ -280,14 +286,73 @@ func TestHandoverWaitsForTheReturnOfThePreviousMachine(t *testing.T) {
 	})
 }
 
-// No periodic poll falls between these moves and the manager's end.
-func TestHandoverRecordsItsBranchesWhenTheManagerCloses(t *testing.T) {
-	withHandovers(t, "orders stock", func(t *testing.T, w *world) {
-		before := w.chains()["orders"]
-		w.step("announce n1")
-		w.await("the first move", time.Millisecond, func() bool { return !before.Equal(w.chains()["orders"]) })
-		require.NoError(t, w.manager.Close(t.Context()))
-		w.stopManager()
-		w.shutDown(w.names...)
+// No poll records where the actives have gone before all engines stop.
+func TestHandoverWhoseManagerDiesRaisesNoFalseAlarm(t *testing.T) {
+	t.Parallel()
+	const together, inTurn = "shut-down n0 n1 n2", "shut-down n0 n1 n2, boot n2, start-manager, wait 8s"
+	for name, c := range map[string]struct{ buckets, before, after string }{
+		"after a move":                   {"orders:replicas=2", "announce n0, aim chain 1", together},
+		"in the return":                  {"orders", "shut-down n1, boot n1, aim chain 1", together},
+		"the new active boots first":     {"orders", "announce n1, aim state 3", inTurn},
+		"the new active is not shut off": {"orders", "announce n1, aim state 3", "shut-down n1, start-manager, wait 8s"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withHandovers(t, c.buckets, func(_ *testing.T, w *world) {
+				defer w.startWriters()()
+				w.steps(c.before + " halt-manager, spring, stop-manager, " + c.after)
+			})
+		})
+	}
+}
+
+func TestHandoverWhoseManagerDiesHidesNoLoss(t *testing.T) {
+	withHandovers(t, "orders", func(t *testing.T, w *world) {
+		w.steps("announce n0, aim chain 1 halt-manager, spring, stop-manager, kill n0, kill n1, kill n2, shut-down n0")
+		w.steps("boot n0 n1 n2, start-manager, wait 5s")
+		assert.NotEmpty(t, w.status().Buckets[0].Losses)
+		assert.Empty(t, w.check())
+		w.idleStep("acknowledge")
+	})
+}
+
+func TestHandoverWaitsForThePreviousMachineToBoot(t *testing.T) {
+	withHandovers(t, "orders", func(t *testing.T, w *world) {
+		defer w.demandService(0)()
+		require.Empty(t, w.steps("shut-down n0, announce n1, wait 25s, boot n0, shut-down n1"))
+		assert.Equal(t, []string{handedOver, returned, handedOver}, w.runs())
+	})
+}
+
+// n0 can't return while n1 is down, so it must not stand in the way of n1's failover.
+func TestHandoverUsesUpNoFailoverOnceTheMachineIsBack(t *testing.T) {
+	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
+		w.steps("shut-down n0, shut-down n1, boot n0")
+		require.True(t, within(150*time.Second, func() bool { return slices.Equal(w.failedOverNodes(), []string{"n1"}) }))
+		w.step("wait 5s")
+		assert.True(t, w.takesDurableWrites())
+	})
+}
+
+func TestHandoverTakesLaggingBucketsLast(t *testing.T) {
+	withHandovers(t, "a b", func(t *testing.T, w *world) {
+		defer w.startWriters()()
+		lags := w.addRule(fault.Rule{
+			Match: fault.Match{Bucket: "a", Role: fault.Consumer, Direction: fault.Received}, Do: fault.StopReading{},
+		})
+		w.await("the lag", time.Second, func() bool { return statusOf(w.status(), "a").Map.OutOfSync > 0 })
+		assert.Contains(t, w.steps("announce n1 15s, shut-down n1"), `stays in bucket "a"`)
+		assert.NotContains(t, w.chains()["b"].Nodes(), "n1")
+		for _, lag := range lags {
+			lag.Remove()
+		}
+	})
+}
+
+func TestHandoverDoesNotPostponeTheRebuildAfterACrash(t *testing.T) {
+	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
+		w.steps("auto max_nodes=2 rebuild_after_s=40, kill n0, wait 12s")
+		due := w.status().AutoFailover.Rebuild.At
+		require.Empty(t, w.shutDown("n1"))
+		assert.Equal(t, due, w.status().AutoFailover.Rebuild.At)
 	})
 }

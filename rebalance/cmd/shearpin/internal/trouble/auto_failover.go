@@ -77,6 +77,10 @@ func AutoFailoverActivity(s cluster.Status) (found []Finding) {
 	for _, r := range s.Returns {
 		found = append(found, addBack(r))
 	}
+	for _, node := range s.Failbacks {
+		found = append(found, findingf(Note,
+			"an automatic failback will give %s its actives back, once it has stayed healthy and the replicas are in sync", node))
+	}
 	if on && a.Count >= a.MaxNodes && len(s.Returns) > 0 {
 		found = append(found, findingf(Warning, "the limit of automatic failovers has been reached, until %s is back. %v",
 			s.Returns[0].Node, advice.NoFailoversLeft()))
