@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -20,6 +21,9 @@ import (
 // fakeWorld simulates the nodes of one bucket in memory, as far as this package can observe
 // engines. Every operation first passes a gate, where a test can refuse, block or observe it.
 type fakeWorld struct {
+	// purgeReads counts the queries for one vbucket's purge seqno.
+	purgeReads atomic.Int32
+
 	// gate is called without locks held, before the operation happens. A refused operation has not
 	// happened. Ops are numbered from 1 in the order in which they come to the gate.
 	gate func(ctx context.Context, op fakeOp) error
@@ -782,6 +786,7 @@ func (k *fakeKV) Stats(ctx context.Context, group string, each func(key, value s
 	}
 	var vb uint16
 	if _, err := fmt.Sscanf(group, "vbucket-details %d", &vb); err == nil {
+		k.world.purgeReads.Add(1)
 		each(fmt.Sprintf("vb_%d:purge_seqno", vb), "0")
 		return nil
 	}

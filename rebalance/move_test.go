@@ -573,3 +573,28 @@ func TestHistory_19_ACopyIsNotPendingBeforeItsTakeover(t *testing.T) {
 		assert.True(t, taking.Load())
 	})
 }
+
+// Clients wait from the takeover until the commit.
+func TestTheSourcesPurgeSeqnoIsReadDuringTheTakeover(t *testing.T) {
+	inMoveWorld(t, vbmap.Chain{nodeA, nodeB}, func(t *testing.T, w *moveWorld) {
+		persisted, takenOver := make(chan struct{}), make(chan struct{})
+		w.world.setGate(func(_ context.Context, op fakeOp) error {
+			switch op.What {
+			case "persistence":
+				<-persisted
+			case "takeover":
+				<-takenOver
+			}
+			return nil
+		})
+		ended := w.startMove(vbmap.Chain{nodeC, nodeB})
+		actortest.Elapse(time.Second)
+		w.world.purgeReads.Store(0) // a reading from before the copy is complete proves nothing
+		close(persisted)
+		actortest.Elapse(time.Second)
+		assert.EqualValues(t, 1, w.world.purgeReads.Load())
+		close(takenOver)
+		require.NoError(t, (<-ended).err)
+		assert.EqualValues(t, 1, w.world.purgeReads.Load())
+	})
+}

@@ -17,7 +17,7 @@ type Move struct {
 // Limits bound the number of concurrent operations. The zero value has ns_server's defaults.
 type Limits struct {
 	// BackfillsPerNode bounds the backfills that involve one node; 0 means 4. With 0, a rebalance
-	// runs up to 32 at a time if the vbuckets turn out to be nearly empty, and up to 15 for each
+	// runs up to 32 at a time if the vbuckets turn out to be nearly empty, and up to 6 for each
 	// node if the moves only reorder chains.
 	BackfillsPerNode int
 	// MovesPerNode bounds the moves in flight that have one node as their old or new active; 0

@@ -84,5 +84,6 @@ func (t *turn) measureSwaps(costs map[string]float64, name string, work func()) 
 	require.NotEmpty(t.t, pauses)
 	slices.Sort(pauses)
 	costs[name+"-median-pause-ms"] = pauses[len(pauses)/2]
+	costs[name+"-p99-pause-ms"] = pauses[len(pauses)*99/100]
 	costs[name+"-longest-pause-ms"] = pauses[len(pauses)-1]
 }

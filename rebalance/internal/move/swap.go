@@ -12,9 +12,9 @@ import (
 // [Mover] starts them in batches.
 
 const (
-	// swapBatch is the size of a batch. Its takeovers slow each other down, so a larger one would
-	// make clients wait longer.
-	swapBatch = 12
+	// swapBatch is a node's share of a batch. Its takeovers slow each other down: with 6, clients
+	// wait no longer than for moves that start one by one, and with 12 a third longer.
+	swapBatch = 6
 	// swapStragglers is how many slow swaps may still run when the next batch starts.
 	swapStragglers = 3
 )
@@ -38,5 +38,5 @@ func (m *Mover) chooseSwaps() []schedule.Move {
 	if len(m.inFlight) > swapStragglers {
 		return nil
 	}
-	return m.chooseWider(swapBatch+swapStragglers, max(swapBatch, m.mostAfterBackfill))
+	return m.chooseWider(swapBatch, m.mostAfterBackfill)
 }

@@ -39,7 +39,7 @@ func TestSwapsStartInBatchesUnlessALimitIsSet(t *testing.T) {
 		// batch is the size of the second group of starts, and most the peak of moves in flight.
 		batch, most int
 	}{
-		"default":    {schedule.Limits{}, swapped, swapBatch, swapBatch + swapStragglers},
+		"default":    {schedule.Limits{}, swapped, 6, 9},
 		"backfills":  {schedule.Limits{BackfillsPerNode: 2}, swapped, 1, 2},
 		"moves":      {schedule.Limits{MovesPerNode: 2}, swapped, 1, 2},
 		"a new copy": {schedule.Limits{}, vbmap.Chain{"n2", "n1"}, 1, 4},
@@ -66,6 +66,11 @@ func TestSwapsStartInBatchesUnlessALimitIsSet(t *testing.T) {
 		}
 		take(m.Begin(false))
 		for done := 0; done < len(started); done++ { //nolint:intrange // started grows
+			if name == "default" { // the swaps of a batch stay in step
+				for _, vb := range started[done:] {
+					take(m.BackfillDone(vb))
+				}
+			}
 			most = max(most, len(started)-done)
 			take(m.Done(started[done]))
 		}

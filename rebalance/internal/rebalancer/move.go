@@ -47,6 +47,8 @@ type runningMove struct {
 	since time.Time
 	// advanced is when the move last made progress.
 	advanced time.Time
+	// recorded gets the result of [moveEnv.recordSources]. It is nil until the takeover.
+	recorded <-chan error
 }
 
 // timerSlot is the key of a timer. A new timer replaces the one with the same key, which may be
@@ -203,10 +205,15 @@ func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished boo
 	switch e := effect.(type) {
 	case move.Began:
 		m.announceStep(c, e.Step)
+		// Clients wait for the commit, so the query that it needs overlaps the takeover. That is
+		// late enough: the new copies are complete, and a takeover never rolls one back.
+		if e.Step == cluster.StepTakeover {
+			m.recorded = m.recordSources(c, m.plan)
+		}
 	case move.Ask:
 		m.ask(c, e)
 	case move.Commit:
-		m.commit(c, e)
+		m.commit(c, e, m.recorded)
 	case move.Downloading:
 		c.Send(m.parent, moveDownloads{m.plan.VB})
 	case move.Copied:
@@ -255,19 +262,44 @@ func (env moveEnv) ask(c *actors.Context, e move.Ask) {
 	c.Request(env.Router.Worker(env.bucket, e.Node), requestBackstop, command, e.ID)
 }
 
-// commit writes the new chains into the map and has it published.
-func (env moveEnv) commit(c *actors.Context, e move.Commit) {
-	var changes []store.ChainChange
+func changesOf(plans []move.Plan) (changes []store.ChainChange) {
+	for _, plan := range plans {
+		changes = append(changes, store.ChainChange{VB: int(plan.VB), Old: plan.Old, New: plan.New})
+	}
+	return changes
+}
+
+// recordSources begins to store the purge seqnos of the old actives.
+func (env moveEnv) recordSources(c *actors.Context, plans ...move.Plan) <-chan error {
+	recorded := make(chan error, 1)
+	c.Go(func(ctx context.Context) any {
+		recorded <- env.Janitor.RecordSources(ctx, env.bucket, changesOf(plans)...)
+		return nil
+	})
+	return recorded
+}
+
+// commit writes the new chains into the map and has it published, once their sources are recorded.
+// recorded is nil if that has yet to begin.
+func (env moveEnv) commit(c *actors.Context, e move.Commit, recorded <-chan error) {
+	if recorded == nil {
+		recorded = env.recordSources(c, e.Plans...)
+	}
+	changes := changesOf(e.Plans)
 	publish := env.Buckets.Publisher.ReplicaAdded
 	for _, plan := range e.Plans {
-		changes = append(changes, store.ChainChange{VB: int(plan.VB), Old: plan.Old, New: plan.New})
 		if plan.MovesActive() || len(plan.Drop) > 0 {
 			publish = env.Buckets.Changed
 		}
 	}
 	c.Go(func(ctx context.Context) any {
-		if err := env.Janitor.RecordSources(ctx, env.bucket, changes...); err != nil {
-			return moveCommitted{e.ID, err}
+		select {
+		case err := <-recorded:
+			if err != nil {
+				return moveCommitted{e.ID, err}
+			}
+		case <-ctx.Done():
+			return nil
 		}
 		err := env.Buckets.UpdateChains(ctx, env.bucket, env.token.Epoch, changes...)
 		if err == nil {

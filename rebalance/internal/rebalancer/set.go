@@ -70,7 +70,7 @@ func (s *setProcess) perform(c *actors.Context, effects []move.Effect) error {
 		case move.Ask:
 			s.ask(c, e)
 		case move.Commit:
-			s.commit(c, e)
+			s.commit(c, e, nil)
 		case move.SetTimer:
 			s.timers.set(c, e, setTimerDue{e.Timer})
 		case move.Finished:
