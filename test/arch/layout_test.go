@@ -33,6 +33,14 @@ func TestTopLevelFoldersAreFixed(t *testing.T) {
 	}
 }
 
+// A cluster.yaml in the working directory would hide the real cluster's folder from the commands.
+func TestTheTutorialLeavesItsTrialAndGitIgnoresItsKeys(t *testing.T) {
+	text, err := os.ReadFile(filepath.Join(root, "docs", "tutorial.md"))
+	require.NoError(t, err)
+	assert.Regexp(t, `(?s)\ncd trial .*\ncd \.\.\n.*\nshearpin init --host `, string(text))
+	assert.Subset(t, ignoredNames(t), []string{"trial", "cluster"})
+}
+
 // ignoredNames reads .gitignore, so that a built command or a profile does not fail the test.
 func ignoredNames(t *testing.T) []string {
 	t.Helper()
