@@ -71,6 +71,8 @@ type Cluster struct {
 	store  catalog.SettlingStore
 	// actorSystem is nil until the cluster shares a Proto.Actor system with the program.
 	actorSystem atomic.Pointer[actor.ActorSystem]
+	// rollbackWarning is nil until this manager locks a release out of the store.
+	rollbackWarning atomic.Pointer[string]
 
 	// events is the bus on which the cluster's components publish. subscribers carries copies of
 	// those events, for the program and the event log.
@@ -148,6 +150,9 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 	c.nodes.Warmups.Total, c.janitor.TotalSave = given.Ready > 0, given.Apply > 0
 	c.owner = &owner
 	c.own, c.leadership.Volatile = own, own != nil
+	if err := c.watchFormat(ctx); err != nil {
+		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
+	}
 	if c.management, err = (&clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users, c.control}).open(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
 	}

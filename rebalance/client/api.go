@@ -17,6 +17,10 @@ const ReasonKey = "reason"
 // IncompleteHeader marks an incomplete response. Its value is the reason, as a quoted ASCII string.
 const IncompleteHeader = "Shearpin-Incomplete"
 
+// WarningHeader says that the store's format has risen during a request, even one that has failed.
+// Its value is a sentence in ASCII.
+const WarningHeader = "Shearpin-Warning"
+
 // Current can be used in place of an ID to refer to the running rebalance.
 const Current = "current"
 

@@ -29,6 +29,8 @@ type Client struct {
 	last *atomic.Int64
 	// reason is sent with every request.
 	reason string
+	// warn is from [Client.WithWarnings], or nil.
+	warn func(warning string)
 }
 
 // manager is a connection to one of the possible managers.
@@ -121,6 +123,14 @@ func newClient(base, where, token string, dial func(ctx context.Context, network
 func (c *Client) WithReason(reason string) *Client {
 	with := *c
 	with.reason = reason
+	return &with
+}
+
+// WithWarnings returns a client that shares c's connections, and calls warn for each response with
+// a [WarningHeader]. With nil, warnings are ignored, as they are by default.
+func (c *Client) WithWarnings(warn func(warning string)) *Client {
+	with := *c
+	with.warn = warn
 	return &with
 }
 
@@ -255,6 +265,9 @@ func (c *Client) ask(ctx context.Context, m manager, method, path string, in any
 	answer, err := m.http.Do(request)
 	if err != nil {
 		return nil, c.noAnswer(ctx, err)
+	}
+	if warning := answer.Header.Get(WarningHeader); warning != "" && c.warn != nil {
+		c.warn(warning)
 	}
 	if answer.StatusCode >= http.StatusMultipleChoices {
 		defer answer.Body.Close()

@@ -23,6 +23,8 @@ type Buckets struct {
 	store     Store
 	documents documentCache
 	epochs    epochQueue
+	// warn is from [Buckets.OnRollbackEnded], or nil.
+	warn func(warning string)
 
 	mu     sync.Mutex
 	queues map[string]*commitQueue // by bucket

@@ -62,7 +62,7 @@ func (b *Buckets) ChangeErasures(ctx context.Context, edit func([]Erasure) []Era
 		}
 		doc.Erasures = slices.DeleteFunc(edit(doc.Erasures), func(e Erasure) bool { return len(e.Nodes) == 0 })
 		if len(doc.Erasures) > 0 {
-			if err := raiseCounter(ctx, b.store, schemaKey, erasuresFormat); err != nil {
+			if err := b.raiseFormat(ctx, erasuresFormat); err != nil {
 				return nil, err
 			}
 		}

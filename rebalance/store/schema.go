@@ -35,6 +35,12 @@ const (
 	bucketSettingsFormat = 7
 )
 
+// firstRelease has the oldest release that opens each schema version.
+var firstRelease = [...]string{
+	SchemaVersion: "0.1", renewedFormat: "0.2", erasuresFormat: "0.2", agentsFormat: "0.2",
+	autoFailoverFormat: "0.4", bucketKindsFormat: "0.7", bucketSettingsFormat: "0.8",
+}
+
 // isSupported reports whether format is a known schema version. Later versions only add
 // to the first.
 func isSupported(format uint64) bool {
@@ -47,22 +53,42 @@ func (b *Buckets) Format(ctx context.Context) (uint64, error) {
 	return found.value, err
 }
 
+// OnRollbackEnded sets a function that is called whenever b has raised the schema version so far
+// that another release can't open the store. Set it before other goroutines use b.
+func (b *Buckets) OnRollbackEnded(warn func(warning string)) { b.warn = warn }
+
+// raiseFormat is the only way in which the schema version of an open store changes.
+func (b *Buckets) raiseFormat(ctx context.Context, format uint64) error {
+	before, err := b.Format(ctx)
+	if err != nil || before >= format {
+		return err
+	}
+	if err := raiseCounter(ctx, b.store, schemaKey, format); err != nil {
+		return err
+	}
+	if b.warn != nil && firstRelease[before] != firstRelease[format] {
+		b.warn(fmt.Sprintf("the store now has format %d instead of %d, even if you undo this change: "+
+			"you can no longer roll back to a release before %s", format, before, firstRelease[format]))
+	}
+	return nil
+}
+
 // RequireAutoFailover prevents programs that don't support automatic failover from
 // opening the store.
 func (b *Buckets) RequireAutoFailover(ctx context.Context) error {
-	return raiseCounter(ctx, b.store, schemaKey, autoFailoverFormat)
+	return b.raiseFormat(ctx, autoFailoverFormat)
 }
 
 // RequireFullEviction prevents programs that don't support buckets with full eviction from opening
 // the store.
 func (b *Buckets) RequireFullEviction(ctx context.Context) error {
-	return raiseCounter(ctx, b.store, schemaKey, fullEvictionFormat)
+	return b.raiseFormat(ctx, fullEvictionFormat)
 }
 
 // RequireBucketKinds prevents programs that only support persistent Couchstore buckets from opening
 // the store.
 func (b *Buckets) RequireBucketKinds(ctx context.Context) error {
-	return raiseCounter(ctx, b.store, schemaKey, bucketKindsFormat)
+	return b.raiseFormat(ctx, bucketKindsFormat)
 }
 
 // RequireBucketSettings prevents programs older than 0.8, which would drop some settings of
@@ -75,7 +101,7 @@ func (b *Buckets) RequireBucketSettings(ctx context.Context, check func() error)
 	if err := check(); err != nil {
 		return err
 	}
-	return raiseCounter(ctx, b.store, schemaKey, bucketSettingsFormat)
+	return b.raiseFormat(ctx, bucketSettingsFormat)
 }
 
 // errUnfinished means that the store has entries, but no schema, which [Restore] writes last.

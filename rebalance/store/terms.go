@@ -13,7 +13,7 @@ const (
 // NextTerm allocates a new term number for a manager, larger than every term that this store has
 // allocated before. Agents obey only the manager with the latest term.
 func (b *Buckets) NextTerm(ctx context.Context) (uint64, error) {
-	if err := raiseCounter(ctx, b.store, schemaKey, agentsFormat); err != nil {
+	if err := b.raiseFormat(ctx, agentsFormat); err != nil {
 		return 0, err
 	}
 	return b.add(ctx, termKey, 1)

@@ -174,7 +174,8 @@ func (c *bucketsEditCommand) run(s streams) int {
 		edit := c.edit()
 		err = c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) (err error) {
 			edit.Confirm = confirmed && edit.MaxTTL != "" // a manager before 0.8 refuses the field
-			change, err = api.EditBucket(ctx, c.Name, edit)
+			// The warning about the store's format is among the limits.
+			change, err = api.WithWarnings(nil).EditBucket(ctx, c.Name, edit)
 			return err
 		})
 		return change, err
@@ -309,6 +310,9 @@ func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	}
 	defer func() { err = cmp.Or(err, closeAll(ctx)) }()
 	adopted, err := serve.Adopt(ctx, cluster, c.Name, c.Without)
+	if warning := cluster.RollbackWarning(); warning != "" {
+		s.warn(warning)
+	}
 	if errors.As(err, new(*rebalance.AdoptIncompleteError)) { // its text ends with a command for a running manager
 		return fmt.Errorf("%w --standalone --config %s", err, advice.Word(c.path()))
 	}

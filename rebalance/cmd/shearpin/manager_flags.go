@@ -224,7 +224,7 @@ func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *client.C
 	defer api.Close()
 	ctx, done := interruptible(s)
 	defer done()
-	err = work(ctx, api)
+	err = work(ctx, api.WithWarnings(s.warn))
 	if errors.As(err, new(*client.UnreachableError)) && (f.Config != "" || f.Control == "") && f.inFolder() == "" {
 		if _, wrong := config.Load(f.path()); wrong != nil { // no manager can be running with an invalid configuration
 			return reportError(wrong, exitUsage, f.JSON, s)
@@ -232,6 +232,8 @@ func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *client.C
 	}
 	return f.status(err, s)
 }
+
+func (s streams) warn(warning string) { fmt.Fprintln(s.err, "warning:", printable.Line(warning)) }
 
 // status reports err, if any, and returns its exit status.
 func (f *managerFlags) status(err error, s streams) int {

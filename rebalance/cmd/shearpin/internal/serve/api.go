@@ -152,7 +152,7 @@ func (m *Manager) handler() http.Handler {
 		switch {
 		case route.serve != nil:
 		case route.role == admin:
-			route.serve = m.unlessClosing(answer(route.timeout, route.status, m.withAudit(route.json)))
+			route.serve = m.unlessClosing(m.answerChange(route))
 		default:
 			route.serve = answer(route.timeout, route.status, route.json)
 		}
@@ -210,6 +210,22 @@ func answer(timeout time.Duration, status int, job jsonHandler) http.HandlerFunc
 			return
 		}
 		web.Answer(w, status, out)
+	}
+}
+
+// answerChange is [answer] for a request that changes state, and may thereby end a rollback.
+func (m *Manager) answerChange(route route) http.HandlerFunc {
+	audited := m.withAudit(route.json)
+	return func(w http.ResponseWriter, r *http.Request) {
+		warned := withoutBody(func(ctx context.Context, r *http.Request) (any, error) {
+			before := m.cluster.RollbackWarning()
+			out, err := audited.do(ctx, r)
+			if warning := m.cluster.RollbackWarning(); warning != before {
+				w.Header().Set(client.WarningHeader, warning)
+			}
+			return out, err
+		})
+		answer(route.timeout, route.status, warned)(w, r)
 	}
 }
 
