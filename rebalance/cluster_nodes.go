@@ -2,9 +2,11 @@ package rebalance
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
 )
@@ -212,3 +214,16 @@ func (c *Cluster) CancelRebuild(ctx context.Context) error {
 
 // Incidents returns the last ten automatic failovers and refusals, newest first.
 func (c *Cluster) Incidents() []cluster.Incident { return deep.Copy(c.autoFailover.Incidents()) }
+
+// SetRollingRestart stores [Status].RollingRestart. The zero value clears it.
+func (c *Cluster) SetRollingRestart(ctx context.Context, restart cluster.RollingRestart) error {
+	if !restart.Unfinished && restart != (cluster.RollingRestart{}) {
+		return fmt.Errorf("%w: only an unfinished rolling restart has options", ErrInvalidSetting)
+	}
+	return c.change(ctx, func(ctx context.Context) error {
+		return c.members.Change(ctx, func(doc *catalog.ClusterDocument) error {
+			doc.RollingRestart = restart
+			return nil
+		})
+	})
+}

@@ -96,6 +96,12 @@ func (c *Client) SetRestoring(ctx context.Context, mark cluster.Restoring) error
 	return c.Do(ctx, http.MethodPut, Prefix+"/restoring", mark, nil)
 }
 
+// SetRollingRestart records an unfinished rolling restart, which the status then shows. An empty
+// value clears the record.
+func (c *Client) SetRollingRestart(ctx context.Context, restart cluster.RollingRestart) error {
+	return c.Do(ctx, http.MethodPut, Prefix+"/rolling-restart", restart, nil)
+}
+
 // RestoreUsers adds the accounts of a backup with their old passwords. It replaces users of the
 // same names, and keeps all others.
 func (c *Client) RestoreUsers(ctx context.Context, saved cluster.SavedUsers) (cluster.Users, error) {

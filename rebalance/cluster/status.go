@@ -30,6 +30,8 @@ type Status struct {
 
 	// Restoring is set while a restore of a whole cluster is unfinished, for a week at most.
 	Restoring Restoring `json:"restoring,omitzero"`
+	// RollingRestart is set while a rolling restart is running or interrupted.
+	RollingRestart RollingRestart `json:"rolling_restart,omitzero"`
 
 	State State `json:"state"`
 	// Cluster identifies this cluster to other managers.
@@ -230,4 +232,17 @@ type PendingRetry struct {
 	Keep    []string `json:"keep,omitempty"`
 	Buckets []string `json:"buckets,omitempty"`
 	Nodes   []string `json:"nodes,omitempty"`
+}
+
+// RollingRestart describes a restart of all engines in turn. It is only a note for operators, and
+// has no effect on the manager.
+type RollingRestart struct {
+	// Unfinished is false if there is no such restart.
+	Unfinished bool `json:"unfinished,omitempty"`
+	// Run means that a command runs on each machine. Its text is left out, as it may hold secrets.
+	Run bool `json:"run,omitempty"`
+	// Reboot means that whole machines restart.
+	Reboot bool `json:"reboot,omitempty"`
+	// InPlace means that the nodes stay in the map meanwhile.
+	InPlace bool `json:"in_place,omitempty"`
 }

@@ -13,7 +13,10 @@ func TestAnotherOperatorTakesOverARollingRestart(t *testing.T) {
 	c.run("cp -a cluster other")
 	c.then("it is abandoned", func() {
 		c.stops("shearpin machines restart --yes --run mistyped", "stays stopped")
+		c.awaitStatus("It uses --run")
+		c.stops("shearpin machines restart --yes --folder other", "run: shearpin machines restart --run mistyped")
 		c.run("shearpin machines restart --yes --abandon --folder other; shearpin wait --settled")
+		assert.NotContains(c.t, c.run("shearpin status"), "A rolling restart")
 	})
 	c.restarts("shearpin-engine", "it is continued", func() {
 		end := c.launch(restart, `(?m)^working$`)

@@ -155,6 +155,7 @@ func TestRealResponsesMatchOpenAPISpec(t *testing.T) {
 	ok(api.EditBucket(ctx, "carts", cluster.BucketEdit{Replicas: new(2), Compaction: &cluster.BucketCompaction{Threshold: 50}}))
 	ok(api.AcknowledgeLosses(ctx, "carts"))
 	ok(nil, api.RecordBackup(ctx, "carts", cluster.BackupAttempt{Error: "the disk is full"}))
+	ok(nil, api.SetRollingRestart(ctx, cluster.RollingRestart{Unfinished: true}))
 	ok(nil, api.SetRestoring(ctx, cluster.Restoring{From: "another"}))
 	poll()
 	ok(api.FlushBucket(ctx, "carts", client.Erase{Confirm: true}))

@@ -289,17 +289,22 @@ var stories = map[string]func(t *testing.T){
 	},
 	"a rolling restart was interrupted": func(t *testing.T) {
 		c := newFaultyCluster(t, 3, 3, 1)
-		const began = "shearpin machines restart --reboot"
-		c.require("shearpin machines hand-over n1 --for " + advice.Word(began))
-		assert.NotContains(t, c.awaitOutput("shearpin status", "A rolling restart"), advice.FailedOver("n1").Command)
+		c.require("shearpin machines hand-over n1")
+		assert.NotContains(t, c.awaitOutput("shearpin status", "has taken n1 out"), advice.FailedOver("n1").Command)
+		c.require("shearpin machines record-restart --unfinished --reboot")
 		require.NoError(t, c.nodes[1].Stop())
 		text := c.awaitOutput("shearpin status", "down")
-		assert.Contains(t, text, advice.UnfinishedRestart("n1", began).Text+":  "+began)
+		assert.Contains(t, text, advice.UnfinishedRestart("n1").Text+":  shearpin machines restart --reboot\n")
 		assert.NotContains(t, text, advice.TooFewReplicas().Command)
 
 		require.NoError(t, c.nodes[1].Restart())
 		c.require("shearpin add-back n1")
-		assert.NotContains(t, c.awaitOutput("shearpin status", advice.TooFewReplicas().Command), "A rolling restart")
+		c.require("shearpin rebalance")
+		c.require("shearpin machines record-restart --unfinished --run --reboot")
+		assert.Contains(t, c.awaitOutput("shearpin status", "A rolling restart is unfinished. It uses --run"),
+			"shows the command that continues it:  shearpin machines restart\n")
+		c.require("shearpin machines record-restart")
+		assert.NotContains(t, c.awaitOutput("shearpin status", "orders"), "A rolling restart")
 	},
 	"a new cluster has one replica": func(t *testing.T) {
 		c := newFaultyCluster(t, 3, 3, 1)

@@ -18,6 +18,7 @@ type machinesCommand struct {
 	Restart       machinesRestartCommand `cmd:"" help:"Restart the engines one at a time, optionally with a command of your own or a reboot."`
 	Upgrade       machinesUpgradeCommand `cmd:"" help:"Upgrade Shearpin on one machine at a time."`
 	HandOver      handOverCommand        `cmd:"" hidden:"" help:"Fail a node over gracefully once the cluster can spare it, unless that has been done."`
+	RecordRestart recordRestartCommand   `cmd:"" hidden:"" help:"Tell the managers whether a rolling restart is unfinished, for the status."`
 	Recover       machinesRecoverCommand `cmd:"" help:"Recover from the survivors when two of the three managers' machines are lost for good. This may lose data."`
 	Renew         machinesRenewCommand   `cmd:"" help:"Renew the certificates of all machines."`
 	ReplaceCA     machinesCACommand      `cmd:"" name:"replace-ca" help:"Replace the CAs and all keys, in three steps. See the runbook."`

@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
@@ -50,8 +52,15 @@ type (
 		managerFlags
 
 		Node    string        `arg:"" help:"The node."`
-		For     string        `placeholder:"COMMAND" help:"The command line of the rolling restart, for the status."`
 		Timeout time.Duration `default:"10m" help:"How long to wait until the cluster can spare the node (${default})."`
+	}
+	recordRestartCommand struct {
+		managerFlags
+
+		Unfinished bool `help:"A rolling restart is unfinished. Without this flag, its record is cleared."`
+		Run        bool `help:"It runs a command."`
+		Reboot     bool `help:"It reboots the machines."`
+		InPlace    bool `help:"It leaves out the handover."`
 	}
 )
 
@@ -240,6 +249,17 @@ func leadingHost(hosts []layout.Host, managers *client.Managers) string {
 	return ""
 }
 
+func (c *recordRestartCommand) run(s streams) int {
+	return c.ask(s, func(ctx context.Context, api *client.Client) error {
+		restart := cluster.RollingRestart{Unfinished: c.Unfinished, Run: c.Run, Reboot: c.Reboot, InPlace: c.InPlace}
+		err := api.SetRollingRestart(ctx, restart)
+		if hasCode(err, client.CodeNotFound) { // a manager before 0.9 keeps no record
+			return nil
+		}
+		return err
+	})
+}
+
 func (c *handOverCommand) run(s streams) int {
 	var out bool
 	wait := waitCommand{
@@ -251,7 +271,7 @@ func (c *handOverCommand) run(s streams) int {
 	if _, exit := wait.await(s); exit != exitComplete || out {
 		return exit
 	}
-	c.Reason = cmp.Or(c.Reason, trouble.RestartReason(c.For))
+	c.Reason = cmp.Or(c.Reason, trouble.RestartReason)
 	return (&failoverCommand{managerFlags: c.managerFlags, Nodes: []string{c.Node}, Graceful: true}).run(s)
 }
 

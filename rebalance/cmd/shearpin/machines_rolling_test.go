@@ -13,7 +13,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
@@ -127,8 +126,11 @@ func TestAFullCacheDoesNotBlockAnUpgrade(t *testing.T) {
 	assert.Equal(t, []string{"n0: writes to its disk fail"}, whyUnsettled(ignoringFullCaches(worse)))
 }
 
-func TestARestartsCommandIsNotRecordedIfItMayHaveASecret(t *testing.T) {
-	for _, run := range []string{"TOKEN=x install", "mysql -uroot -phunter2", "two\nlines", strings.Repeat("x", 1000)} {
-		assert.Equal(t, "rolling restart", trouble.RestartReason("shearpin machines restart --run '"+run+"'"))
+func TestARestartGoesOnIfTheManagerIsTooOldToRecordIt(t *testing.T) {
+	for code, exit := range map[string]int{client.CodeNotFound: exitComplete, client.CodeFailed: exitFailed} {
+		dir := folderFor(t, func(w http.ResponseWriter, _ *http.Request) {
+			web.Answer(w, http.StatusNotFound, client.Refusal{Error: &client.Problem{Code: code, Text: "refused"}})
+		})
+		assert.Equal(t, exit, start("", "machines", "record-restart", "--unfinished", "--config", dir).wait(t), code)
 	}
 }

@@ -239,15 +239,18 @@ func SecondReplica(bucket string) Advice {
 	return Advice{"Two are recommended; once the cluster runs, set them and rebalance", command("buckets edit", bucket, "--replicas", "2")}
 }
 
-// UnfinishedRestart is for a node that a rolling restart has taken out. began is the command line
-// that did so, or "" if that wasn't recorded.
-func UnfinishedRestart(node, began string) Advice {
-	text := "A rolling restart has taken " + node + " out. If it was interrupted, repeat it"
-	plain := command("machines restart")
-	if strings.HasPrefix(began, plain) {
-		return Advice{text, began}
+// UnfinishedRestart is for a rolling restart with the given flags. out is the node that it has
+// taken out, or "". Only the machines have the text of --run, which a plain restart fetches.
+func UnfinishedRestart(out string, flags ...string) Advice {
+	text := "A rolling restart is unfinished"
+	if out != "" {
+		text += ", and has taken " + out + " out"
 	}
-	return Advice{text + "; if it had flags, this command only shows them", plain}
+	if slices.Contains(flags, "--run") {
+		text += ". It uses --run; if it was interrupted, this shows the command that continues it"
+		return Advice{text, command("machines restart")}
+	}
+	return Advice{text + ". If it was interrupted, continue it", command("machines restart", flags...)}
 }
 
 // RebuildFirst comes before [TooFewReplicas] if durable writes fail and a new node may replace a

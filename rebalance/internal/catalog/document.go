@@ -56,6 +56,8 @@ type ClusterDocument struct {
 	// Restoring marks an unfinished restore, which began at RestoreBegan.
 	Restoring    cluster.Restoring `json:"restoring,omitzero"`
 	RestoreBegan time.Time         `json:"restore_began,omitzero"`
+	// RollingRestart came with 0.9.
+	RollingRestart cluster.RollingRestart `json:"rolling_restart,omitzero"`
 }
 
 // discarded is a bucket on one member.

@@ -49,6 +49,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	status.Members, status.Saved = doc.Members, doc.RecentlySaved(time.Now())
 	status.Nodes = in.NodeStatuses()
 	status.UsersBehind = in.UsersBehind()
+	status.RollingRestart = doc.RollingRestart
 	status.Restoring = doc.UnfinishedRestore(time.Now())
 	for _, member := range status.Members {
 		status.Warnings = append(status.Warnings, in.Health.Node(member.Name).Warnings()...)

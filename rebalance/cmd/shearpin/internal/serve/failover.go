@@ -9,6 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
@@ -146,4 +147,8 @@ func (m *Manager) autoFailoverAfter(command func(*rebalance.Cluster, context.Con
 		err := command(m.cluster, ctx)
 		return m.cluster.AutoFailover(), err //nolint:contextcheck // it has a timeout of its own
 	})
+}
+
+func (m *Manager) setRollingRestart(ctx context.Context, _ *http.Request, restart cluster.RollingRestart) (struct{}, error) {
+	return struct{}{}, m.cluster.SetRollingRestart(ctx, restart)
 }

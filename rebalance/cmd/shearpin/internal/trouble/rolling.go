@@ -1,52 +1,53 @@
 package trouble
 
 import (
-	"regexp"
 	"slices"
-	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-const (
-	rollingRestart = "rolling restart"
-	// maxCommand keeps a reason below the 1,000 bytes that managers accept.
-	maxCommand = 900
-)
+// RestartReason is the reason for the graceful failovers of a rolling restart.
+const RestartReason = "rolling restart"
 
-// unfitToShow matches commands with a script, which may contain secrets, and those that aren't one
-// plain line.
-var unfitToShow = regexp.MustCompile(` --run|[^ -~]`)
-
-// RestartReason returns the reason for the graceful failover of a rolling restart. It includes the
-// restart's command line, if everybody who may read the status can be shown that.
-func RestartReason(command string) string {
-	if command == "" || len(command) > maxCommand || unfitToShow.MatchString(command) {
-		return rollingRestart
+// allowForRestart adds an unfinished rolling restart to the manager's advice. If it has taken a
+// node out, adding the node back or rebalancing would leave that work half done.
+func allowForRestart(s cluster.Status) []cluster.Remedy {
+	out := takenOut(s)
+	if out == "" && !s.RollingRestart.Unfinished {
+		return s.Advice
 	}
-	return rollingRestart + ": " + command
+	replaced := []advice.Advice{advice.FailedOver(out), advice.TooFewReplicas(), advice.RebuildFirst()}
+	others := slices.DeleteFunc(slices.Clone(s.Advice), func(r cluster.Remedy) bool {
+		return out != "" && slices.Contains(replaced, advice.Advice(r))
+	})
+	return append(others, cluster.Remedy(advice.UnfinishedRestart(out, restartFlags(s.RollingRestart)...)))
 }
 
-// allowForRestart returns the manager's advice, which knows nothing of rolling restarts. If one has
-// taken a node out, adding the node back or rebalancing would leave that work half done.
-func allowForRestart(s cluster.Status) []cluster.Remedy {
-	last := s.LastReport
-	if last == nil || last.Type != cluster.GracefulFailoverType {
-		return s.Advice
+func restartFlags(restart cluster.RollingRestart) (flags []string) {
+	if restart.Run {
+		flags = append(flags, "--run")
 	}
-	work, command, _ := strings.Cut(last.Reason, ": ")
-	if work != rollingRestart {
-		return s.Advice
+	if restart.Reboot {
+		flags = append(flags, "--reboot")
+	}
+	if restart.InPlace {
+		flags = append(flags, "--in-place")
+	}
+	return flags
+}
+
+// takenOut returns the node that a rolling restart has failed over, or "". That also works with a
+// manager before 0.9, which has no record of the restart.
+func takenOut(s cluster.Status) string {
+	last := s.LastReport
+	if last == nil || last.Type != cluster.GracefulFailoverType || last.Reason != RestartReason {
+		return ""
 	}
 	for _, m := range s.Members {
 		if m.Membership == cluster.FailedOver && slices.Contains(last.Nodes.Eject, m.Name) {
-			replaced := []advice.Advice{advice.FailedOver(m.Name), advice.TooFewReplicas(), advice.RebuildFirst()}
-			others := slices.DeleteFunc(slices.Clone(s.Advice), func(r cluster.Remedy) bool {
-				return slices.Contains(replaced, advice.Advice(r))
-			})
-			return append(others, cluster.Remedy(advice.UnfinishedRestart(m.Name, command)))
+			return m.Name
 		}
 	}
-	return s.Advice
+	return ""
 }

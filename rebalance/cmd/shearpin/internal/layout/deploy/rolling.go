@@ -55,13 +55,18 @@ func (r *Rolling) repeatCommand() string {
 	if r.Command != "" {
 		flags = append(flags, "--run", advice.Word(r.Command))
 	}
+	return layout.CommandLine("restart", append(flags, r.switches()...)...)
+}
+
+// switches returns the flags of a restart that have no value.
+func (r *Rolling) switches() (flags []string) {
 	if r.Reboot {
 		flags = append(flags, "--reboot")
 	}
 	if r.InPlace {
 		flags = append(flags, "--in-place")
 	}
-	return layout.CommandLine("restart", flags...)
+	return flags
 }
 
 // mark returns the name of a progress marker file. The name includes a hash of the work, so that a
@@ -160,10 +165,12 @@ func (pl Planner) RollingPlan(work Rolling) *Plan {
 			r.restart(h)
 		}
 	}
-	if !r.Force { // or there may be no leader to wait for
+	end := pl.clearMarks() + "; echo All machines are done."
+	if !r.Force { // or there may be no leader
 		r.settle()
+		end = r.recordEnd() + "; " + end
 	}
-	r.add("Record that all machines are done", locally(pl.clearMarks()+"; echo All machines are done."))
+	r.add("Record that all machines are done", locally(end))
 	return &r.Plan
 }
 
@@ -187,7 +194,7 @@ func (pl Planner) AbandonPlan(work Rolling) *Plan {
 		r.add(h.Name+": start the engine, add it back, and rebalance", locally(start+";", r.addBack(h)+";", r.rebalanceWhenUp()),
 			Condition{locally("test -e", r.path(begunMarker(h))), "its restart was interrupted"}, isUp(h))
 	}
-	r.add("Clear the record of which machines are done", locally(pl.clearMarks()))
+	r.add("Clear the record of which machines are done", locally(r.recordEnd()+";", pl.clearMarks()))
 	return &r.Plan
 }
 
@@ -229,7 +236,7 @@ func (r *roller) upgrade(h layout.Host) {
 func (r *roller) restart(h layout.Host) {
 	restarted, done := r.mark(h.Name+".restarted"), r.mark(h.Name+".done")
 	before, after := r.lacks(restarted), r.lacks(done)
-	begin := r.forget(h) + "; " + r.set(h, begunMarker(h))
+	begin := r.forget(h) + "; " + r.set(h, begunMarker(h)) + "; " + r.recordRestart()
 	r.settle(before, r.lacks(begunMarker(h)))
 	// A resumed run doesn't wait for the cluster to settle, because this node may be out of the
 	// map. So the next step checks the cluster again.
@@ -238,7 +245,7 @@ func (r *roller) restart(h layout.Host) {
 			before, Condition{Command: on(h, "systemctl --quiet is-active shearpin-engine")})
 	} else {
 		r.add(h.Name+": hand over its vbuckets",
-			locally(begin+"; confirm_lock;", r.shearpin("machines hand-over "+h.Name+` --for "$repeat" --timeout `+r.Timeout.String())),
+			locally(begin+"; confirm_lock;", r.shearpin("machines hand-over "+h.Name+" --timeout "+r.Timeout.String())),
 			before)
 	}
 	if r.Command != "" {
@@ -256,6 +263,19 @@ func (r *roller) restart(h layout.Host) {
 	r.add(h.Name+": add it back", locally(r.addBack(h)), after)
 	r.add(h.Name+": rebalance", locally(r.rebalanceWhenUp()+"; rm -f", r.path(begunMarker(h))+";", r.set(h, done)), after)
 }
+
+// recordRestart makes the status show the restart, without the text of the operator's command.
+func (r *roller) recordRestart() string {
+	words := []string{"machines record-restart --unfinished"}
+	if r.Command != "" {
+		words = append(words, "--run")
+	}
+	return r.shearpin(strings.Join(append(words, r.switches()...), " "))
+}
+
+// recordEnd must precede the removal of the markers, or repeating it would restart all machines.
+// An upgrade needs it too, because it may have replaced a restart.
+func (r *roller) recordEnd() string { return r.shearpin("machines record-restart") }
 
 func (r *roller) addBack(h layout.Host) string {
 	addBack := r.shearpin("add-back " + h.Name + " --while-loading --timeout " + r.AddBackTimeout.String())

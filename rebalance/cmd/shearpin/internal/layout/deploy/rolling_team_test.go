@@ -24,7 +24,8 @@ type team struct {
 func newTeam(t *testing.T) team {
 	inDirectories(t)
 	fakePrograms(t, map[string]string{"shearpin": `echo "$*" >&2
-		case $* in *hand-over*) touch out ;; add-back*) rm -f out ;; *--settled*) [ ! -e out ]; esac`})
+		case $* in *hand-over*) touch out ;; add-back*) rm -f out ;; *--settled*) [ ! -e out ]; esac
+		case $* in *record-restart*) echo "$*" > recorded; esac`})
 	m := team{t, fourHosts()}
 	m.cluster.Hosts = m.cluster.Hosts[:3]
 	require.NoError(t, os.WriteFile("hook", []byte(`[ ! -e b/ran ] || exit 255`), 0o600))
@@ -65,9 +66,18 @@ func (m team) commands() (counts []int) {
 	return counts
 }
 
+// recorded returns the last command that has told the managers about the restart.
+func (m team) recorded() string {
+	text, err := os.ReadFile("recorded")
+	require.NoError(m.t, err)
+	return strings.TrimSpace(string(text))
+}
+
 func TestAnotherOperatorContinuesARollingRestart(t *testing.T) {
 	m := newTeam(t)
+	assert.Equal(t, "machines record-restart --unfinished --run --config ./ann", m.recorded(), "the command may hold secrets")
 	assert.Equal(t, "n1 n2", m.restart("bob"))
+	assert.Equal(t, "machines record-restart --config ./bob", m.recorded())
 	assert.Equal(t, []int{1, 1, 1}, m.commands())
 
 	output, err := runPlan(t, m.plan("ann"))
@@ -100,6 +110,7 @@ func TestThePlanOfOtherWorkNamesTheUnfinishedCommand(t *testing.T) {
 func TestAnotherOperatorAbandonsARollingRestart(t *testing.T) {
 	m := newTeam(t)
 	assert.Equal(t, "n1", m.run(For(m.cluster, "bob").AbandonPlan(Rolling{Program: "shearpin"})))
+	assert.Equal(t, "machines record-restart --config ./bob", m.recorded())
 	assert.Equal(t, []int{1, 1, 0}, m.commands())
 	assert.Equal(t, "n0 n1 n2", m.restart("ann"))
 	assert.Equal(t, []int{2, 2, 1}, m.commands())
