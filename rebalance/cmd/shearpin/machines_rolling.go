@@ -46,7 +46,7 @@ type (
 		rollingFlags
 
 		Package string `arg:"" help:"The Debian package of Shearpin."`
-		Force   bool   `help:"Install the package even if its release cannot read the store."`
+		Force   bool   `help:"Install the package even if its release cannot read the store or a configuration."`
 	}
 	handOverCommand struct {
 		managerFlags

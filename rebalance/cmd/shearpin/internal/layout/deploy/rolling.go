@@ -228,7 +228,11 @@ func (r *roller) upgrade(h layout.Host) {
 	if !r.StoreTooNew {
 		r.settle(r.lacks(done))
 	}
-	install := on(h, "upgrade").reading(locally("cat", shellPath(r.Package)))
+	command := "upgrade"
+	if r.Force {
+		command += " --force"
+	}
+	install := on(h, command).reading(locally("cat", shellPath(r.Package)))
 	r.add(h.Name+": install the package, and restart Shearpin",
 		locally(r.forget(h)+";", install.shell()+";", r.set(h, done)), r.lacks(done))
 }

@@ -26,9 +26,23 @@ is_store_too_new() {
   journalctl --unit shearpin --since -2min | grep -q 'has schema version' && ! timeout 20 shearpin nodes > /dev/null 2>&1
 }
 
-# upgrade holds its output back, so that a lost connection can't interrupt dpkg.
+# check_accepted COMMAND FILE fails if only the installed release accepts a configuration. A service
+# that can't start would also block the upgrade that undoes the mistake.
+check_accepted() {
+  if [ -e "$2" ] && shearpin "$1" --check --config "$2" > /dev/null 2>&1; then
+    "$files/root/usr/bin/shearpin" "$1" --check --config "$2" > "$files/log" 2>&1 ||
+      fail "The release in this package refuses $PWD/$2. Correct that on all machines: $(cat "$files/log")"
+  fi
+}
+
+# upgrade [--force] holds its output back, so that a lost connection can't interrupt dpkg.
 upgrade() {
   receive_package
+  if [ "$1" != --force ]; then
+    dpkg-deb --extract "$package" "$files/root"
+    check_accepted serve cluster.yaml
+    check_accepted agent agent.yaml
+  fi
   systemd-run --quiet --scope dpkg --force-confold --install "$package" > "$files/log" 2>&1 || fail "$(cat "$files/log")"
   systemctl try-restart shearpin-agent shearpin
   shearpin --version
