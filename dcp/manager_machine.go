@@ -214,6 +214,9 @@ func (m *managerMachine) want(id callID, epoch uint64, wanted map[uint16]string,
 			r.desired = wanted[vb]
 			r.held = nil
 			r.compared = rollBack
+			if r.unavailable { // the caller may have repaired that copy, and a retry harms no other stream
+				r.notBefore = now
+			}
 			m.lost[vb] = r
 			m.dropIfIdle(r)
 		}
@@ -264,6 +267,8 @@ type replica struct {
 	// restored. The vbucket is quarantined until notBefore.
 	failures  int
 	notBefore time.Time
+	// unavailable means that the last failure was only due to a copy that is dead or missing.
+	unavailable bool
 	// exists is when the engine first refused to add the stream because one already exists,
 	// although none of our replications has it. While blocked is set, we search for the connection
 	// that holds that stream.
@@ -659,6 +664,8 @@ func (m *managerMachine) handleRestoreFailure(w *work, err error, now time.Time)
 		m.retryExisting(r, now)
 	case !w.collateral:
 		m.postpone(r, now)
+		var answer *StreamStatusError
+		r.unavailable = errors.As(err, &answer) && answer.Status == mcbp.StatusNotMyVBucket
 	}
 }
 
@@ -666,6 +673,7 @@ func (m *managerMachine) handleRestoreFailure(w *work, err error, now time.Time)
 func (m *managerMachine) postpone(r *replica, now time.Time) {
 	r.notBefore = now.Add(m.pause(r.failures, firstReplicaRetry))
 	r.failures++
+	r.unavailable = false
 }
 
 // reconcile restores lost streams on replications that are up. It skips vbuckets with an owner, and

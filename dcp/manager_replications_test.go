@@ -941,6 +941,24 @@ func TestStreamResumedAfterQuarantineForbidsRollback(t *testing.T) {
 	assert.Equal(t, []streamChange{{VB: 5, Kind: opAdd}}, h.sent[0].changes, "the copies have been compared")
 }
 
+// The janitor asks for the stream once it has made a dead copy active again.
+func TestWantingAStreamEndsTheBackoffForAnUnavailableCopy(t *testing.T) {
+	h := newManagerHarness(t)
+	h.live("n1", 6)
+	refuse := func(status mcbp.Status) {
+		h.replicatorAnswer(map[uint16]error{5: &StreamStatusError{Op: mcbp.OpDCPAddStream, VB: 5, Status: status}}, nil)
+	}
+	h.want(1, map[uint16]string{5: "n1"})
+	refuse(mcbp.StatusNotMyVBucket)
+	require.Empty(t, h.sent)
+	h.want(1, map[uint16]string{5: "n1"})
+	require.Len(t, h.sent, 1)
+
+	refuse(mcbp.StatusTemporaryFailure)
+	h.want(1, map[uint16]string{5: "n1"})
+	assert.Empty(t, h.sent, "other failures keep their backoff")
+}
+
 // Resuming a stream invalidates earlier comparisons, also for the manager's own retries.
 func TestRefusedRollbackStaysForbiddenOnRetry(t *testing.T) {
 	h := newManagerHarness(t)
