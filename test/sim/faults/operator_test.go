@@ -374,6 +374,11 @@ func (w *world) recover() {
 				w.enter([]string{"add-back", n.Node})
 			}
 		}
+		for _, b := range w.status().Buckets { // this advice offers a choice, so it has no command
+			if strings.Contains(strings.Join(b.Problems, "\n"), "Lower its tombstone age") {
+				w.step("edit " + b.Name + " tombstone_age=1s")
+			}
+		}
 		outcome := w.followAdvice()
 		if outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() &&
 			w.manager.CurrentRun() == nil && w.status().Returns == nil {
