@@ -231,6 +231,7 @@ func adviceForMissingCopies(
 	case lost && !held:
 		ways = remedies(advice.LostForGood())
 	case held || !short:
+	case len(catalog.InMaps(docs, full)) > 0: // a rebalance would be refused until that disk is repaired
 	case room:
 		ways = remedies(advice.TooFewReplicas())
 	default:

@@ -151,6 +151,18 @@ func TestNoRepeatedFailoverIsAdvisedWhileASurvivorRestarts(t *testing.T) {
 	assert.Equal(t, "shearpin add-back n9", ways[0].Command)
 }
 
+func TestNoRebalanceIsAdvisedWhileABucketWaitsForAFullDisk(t *testing.T) {
+	members := []cluster.Member{{Node: cluster.Node{Name: "n9"}, Membership: cluster.FailedOver}}
+	for _, node := range []string{"n0", "n1"} {
+		members = append(members, cluster.Member{Node: cluster.Node{Name: node}, Membership: cluster.Active})
+	}
+	statuses := []cluster.NodeStatus{{Node: "n9", State: cluster.NodeUp, Problem: cluster.NodeFull}}
+	docs := []store.BucketDoc{{Replicas: 1, Map: vbmap.Map{{"n9", ""}}, Servers: []string{"n0", "n1", "n9"}}}
+	ways := adviceForMissingCopies(docs, members, statuses, false, func(string) bool { return false })
+	require.Len(t, ways, 1)
+	assert.Contains(t, ways[0].Text, "Free up space on the disk of n9")
+}
+
 func TestAddBackIsNotAdvisedForANodeWithAFullDisk(t *testing.T) {
 	for want, active := range map[string][]string{"shearpin rebalance": {"n0", "n1"}, "shearpin nodes add NAME=HOST:PORT": {"n0"}} {
 		members := []cluster.Member{{Node: cluster.Node{Name: "n9"}, Membership: cluster.FailedOver}}
