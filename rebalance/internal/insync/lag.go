@@ -71,6 +71,15 @@ func (t *Tracker) takeSnapshots(p *poll) {
 	}
 }
 
+// WasEmpty reports whether an active was seen empty at most [maxProofAge] before its last
+// sign of life.
+func (t *Tracker) WasEmpty(vb uint16, active string) bool {
+	n := t.node(active)
+	return slices.ContainsFunc(n.snapshots, func(s snapshot) bool {
+		return n.serving.Sub(s.at) <= maxProofAge && s.copies[vb].State == mcbp.VBucketActive && s.copies[vb].HighSeqno == 0
+	})
+}
+
 // Admitted records that a restarted node admits clients from now on.
 func (t *Tracker) Admitted(name string, now time.Time) {
 	t.node(name).snapshots = []snapshot{{at: now}} // clients have written nothing yet

@@ -22,6 +22,8 @@ type FailoverCase struct {
 	// them can't save any data. The best survivor takes over, even if it lacks data. If there is no
 	// survivor, the vbucket is recreated.
 	Emptied bool
+	// WasEmpty means that the vbucket got its first write just before its active was lost.
+	WasEmpty bool
 	// Fed lists the survivors that still replicate the vbucket from a failed-over node, as a map
 	// from survivor to producer.
 	Fed map[string]string
@@ -37,8 +39,8 @@ type FailoverDecision struct {
 	Promoted bool
 	// Overruled means that no copy has the data of all others, and one was chosen anyway.
 	Overruled bool
-	// HalfBuilt means that the new active was still receiving its first snapshot, and was promoted
-	// because no copy has more data.
+	// HalfBuilt means that the new active was still receiving its first snapshot, and may lack
+	// documents of any age. It was promoted because no copy has more data.
 	HalfBuilt bool
 	// Lost means that no copy is left. The chain is empty.
 	Lost bool
@@ -94,7 +96,7 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 	if silent := v.silentNodes(v.servers); c.FastForward != nil && len(silent) > 0 {
 		return FailoverDecision{}, &Hold{Why: NoAnswer, Nodes: silent}
 	}
-	return v.replaceActive(c.AllowUnsafe, c.Emptied)
+	return v.replaceActive(c)
 }
 
 // isAffected reports whether the chain names a node that is failed over.
@@ -110,19 +112,19 @@ func (c FailoverCase) isServing() bool {
 
 // replaceActive chooses the new active. All survivors that matter have answered, and none of them
 // is active.
-func (v *view) replaceActive(unsafe, emptied bool) (FailoverDecision, *Hold) {
+func (v *view) replaceActive(c FailoverCase) (FailoverDecision, *Hold) {
 	members := lists.Keep(v.members(), func(node string) bool { return v.copies[node].exists() })
 	holders := v.withData(v.servers)
 	candidates := v.withData(members)
 	switch {
 	case len(holders) == 0 && len(v.halfBuiltNodes()) > 0:
-		return v.promoteHalfBuilt(unsafe || emptied, v.halfBuiltNodes())
+		return v.promoteHalfBuilt(c)
 	case len(candidates) == 0 && len(holders) > 0:
-		return v.declareLost(unsafe, &Hold{Why: OrphanedData, Nodes: sorted(holders)})
-	case len(members) == 0 && emptied && len(v.servers) > 0:
+		return v.declareLost(c.AllowUnsafe, &Hold{Why: OrphanedData, Nodes: sorted(holders)})
+	case len(members) == 0 && c.Emptied && len(v.servers) > 0:
 		return v.recreate()
 	case len(members) == 0:
-		return v.declareLost(unsafe, &Hold{Why: NoData})
+		return v.declareLost(c.AllowUnsafe, &Hold{Why: NoData})
 	case len(candidates) == 0: // an empty vbucket
 		decision, hold := v.apply(members[0], v.chainWithActive(members[0]))
 		return FailoverDecision{Decision: decision}, hold
@@ -134,7 +136,7 @@ func (v *view) replaceActive(unsafe, emptied bool) (FailoverDecision, *Hold) {
 	case best != vbmap.Undefined:
 		decision, hold := v.apply(best, v.chainWithActive(best))
 		return FailoverDecision{Decision: decision}, hold
-	case !unsafe:
+	case !c.AllowUnsafe:
 		return FailoverDecision{}, v.conflict(lists.Union(candidates, holders)...)
 	}
 	return v.chooseDespiteConflict(candidates)
@@ -152,14 +154,18 @@ func (v *view) recreate() (FailoverDecision, *Hold) {
 	return FailoverDecision{Decision: decision}, hold
 }
 
-// promoteHalfBuilt promotes the copy that has received the most.
-func (v *view) promoteHalfBuilt(unsafe bool, half []string) (FailoverDecision, *Hold) {
-	if !unsafe {
+// promoteHalfBuilt promotes the copy that has received the most. That is only safe if its snapshot
+// has nothing but the last seconds' writes. Being in sync doesn't prove this, because the copy may
+// have been rolled back to zero since the last poll.
+func (v *view) promoteHalfBuilt(c FailoverCase) (FailoverDecision, *Hold) {
+	half := v.halfBuiltNodes()
+	best := v.mostAdvanced(half)
+	safe := c.WasEmpty && c.Lacks == nil && v.inSync(best)
+	if !safe && !c.AllowUnsafe && !c.Emptied {
 		return FailoverDecision{}, &Hold{Why: HalfBuilt, Nodes: sorted(half)}
 	}
-	best := v.mostAdvanced(half)
 	decision, hold := v.apply(best, v.chainWithActive(best))
-	return FailoverDecision{Decision: decision, HalfBuilt: true}, hold
+	return FailoverDecision{Decision: decision, HalfBuilt: !safe}, hold
 }
 
 // declareLost empties the chain of a vbucket whose members have no usable copy left.

@@ -25,7 +25,7 @@ import (
 //
 //	janitor map=(A, B) [fast-forward=(C, B)] [failed-over=(C)] [replaced=(C)] [unfenced=(C)] [silent=(B)] [NODE=(COPY)]...
 //		[behind=(B)] [forgot=(C)] [excluded=(C)]    copies with a gap
-//	failover A map=(A, B) ... [still-fed=(B)] [emptied]    A is failed over
+//	failover A map=(A, B) ... [still-fed=(B)] [emptied] [was-empty]    A is failed over
 //
 // The servers are A, B and C, and "-" is an undefined member. A node that is neither silent nor
 // failed over has answered, and has no copy unless one is given. A copy is a state and the high
@@ -71,6 +71,8 @@ func newCase(t *testing.T, d *datadriven.TestData) FailoverCase {
 			c.Replaced = arg.Vals
 		case "emptied":
 			c.Emptied = true
+		case "was-empty":
+			c.WasEmpty = true
 		case "unfenced":
 			c.Unfenced = arg.Vals
 		case "silent":

@@ -275,6 +275,7 @@ func (f *failover) decide(p *poll, vb uint16) FailoverDecision {
 	}
 	c := FailoverCase{Case: p.caseOf(vb), AllowUnsafe: f.risk == RiskAll, RiskDurable: f.risk == RiskDurable, Fed: map[string]string{}}
 	c.Emptied = f.risk == RiskEmptied
+	c.WasEmpty = p.known.WasEmpty(vb, c.Chain.Active())
 	survivors := lists.Exclude(c.Chain, f.nodes...)
 	c.FailedOver = f.nodes
 	c.Lacks = p.known.Lacks(vb, c.Chain, survivors)
