@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"flag"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"os"
 	"strconv"
@@ -33,3 +34,9 @@ func First() uint64 {
 
 // Rand returns a new generator seeded with [First].
 func Rand() *rand.Rand { return rand.New(rand.NewPCG(First(), 0)) }
+
+// InSample reports whether a case is among the given percentage of all cases. Another seed draws
+// other cases.
+func InSample(name string, percent int) bool {
+	return rand.New(rand.NewPCG(First(), uint64(crc32.ChecksumIEEE([]byte(name))))).IntN(100) < percent
+}

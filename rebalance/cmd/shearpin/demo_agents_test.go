@@ -19,7 +19,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
 
-var agentsFull = flag.Bool("agents.full", false, "run the demo with agents for every fault, and at full size; takes 15 minutes")
+var (
+	agentsFull = flag.Bool("agents.full", false, "run the demo with agents for every fault, and at full size; takes 15 minutes")
+	agentsRuns = flag.Int("agents.runs", 9, "how often -agents.full repeats each failure of a manager or an agent")
+)
 
 // runDemo runs the demo, which must succeed.
 func runDemo(t *testing.T, args ...string) demo.Result {
@@ -68,12 +71,11 @@ func TestTheDemoHasTheSameResultWithAgents(t *testing.T) {
 
 // A manager is killed at some moment of a rebalance, or frozen and woken up again. The next one
 // finishes the rebalance, and no replication is restarted. If an agent is killed instead, the
-// rebalance fails with that cause. At full size, that happens nine times each, and the test prints
-// its figures.
+// rebalance fails with that cause. At full size, each is repeated, and the test prints its figures.
 func TestManagerOrAgentFailsDuringRebalance(t *testing.T) {
 	faults, runs, size := []string{demo.KillAgent, demo.KillManager}, 1, []string{"--vbuckets", "128", "--docs", "500"}
 	if *agentsFull {
-		faults, runs, size = append(faults, demo.FreezeManager), 9, nil
+		faults, runs, size = append(faults, demo.FreezeManager), *agentsRuns, nil
 	}
 	for _, fault := range faults {
 		t.Run(fault, func(t *testing.T) {

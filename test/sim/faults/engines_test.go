@@ -26,9 +26,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/engine/daemon"
+	"github.com/shearpin/shearpin/test/needs"
+	"github.com/shearpin/shearpin/test/seeds"
 )
 
-var program = flag.String("engine", "", "run real engines, in real time: the path of their daemon, memcached")
+var (
+	program = flag.String("engine", "", "run real engines, in real time: the path of their daemon, memcached")
+	share   = flag.Int("share", 100, "the percentage of all cases to run, because each takes minutes on real engines")
+)
 
 // engine is a running KV engine. Close ends it cleanly unless it was killed.
 type engine interface {
@@ -40,6 +45,7 @@ type engine interface {
 
 // inTime runs a test in virtual time, unless the engines are real.
 func inTime(t *testing.T, test func(*testing.T)) {
+	needs.That(t, seeds.InSample(t.Name(), *share), "a larger -share")
 	if *program != "" {
 		test(t)
 	} else {
