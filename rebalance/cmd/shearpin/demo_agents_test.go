@@ -43,7 +43,12 @@ func TestTheDemoHealsItself(t *testing.T) {
 	assert.Greater(t, r.Healing.DurableSeconds, demo.Decimal(2), "durable writes need the rebuild")
 }
 
-var number = regexp.MustCompile(`=[0-9a-f]+|\d+`)
+// The numbers in a cause differ between runs. So does how many streams are being added when an
+// unknown opaque arrives.
+var (
+	number   = regexp.MustCompile(`=[0-9a-f]+|\d+`)
+	suspects = regexp.MustCompile(`vb=-(.*) \(being added: vb (\d+)[\d,]+\)`)
+)
 
 // The cause of a failed rebalance arrives whole, whether the replication that crashed runs in the
 // manager or in an agent.
@@ -60,7 +65,8 @@ func TestTheDemoHasTheSameResultWithAgents(t *testing.T) {
 				for _, rebalance := range runDemo(t, append(args, more...)...).Rebalances {
 					output[i] = append(output[i], rebalance.Outcome)
 					for _, cause := range rebalance.Cause {
-						output[i] = append(output[i], number.ReplaceAllString(cause, "N")) // others in each run
+						cause = suspects.ReplaceAllString(cause, "vb=$2$1")
+						output[i] = append(output[i], number.ReplaceAllString(cause, "N"))
 					}
 				}
 			}
