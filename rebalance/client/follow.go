@@ -84,11 +84,20 @@ func isTemporary(p *Problem) bool {
 	return p.Code == CodeClosing || p.Code == CodeFailed || p.Code == CodeNotLeader
 }
 
-// reportUnlessPending returns the report of an interrupted rebalance, or nil if the rebalance will
-// be resumed.
+// reportUnlessPending returns the last report of an interrupted rebalance, or nil if the rebalance
+// will be resumed. Each manager that has resumed it has written a report under another ID.
 func (c *Client) reportUnlessPending(ctx context.Context, id string) (*cluster.Report, error) {
 	if pending, err := c.PendingRetry(ctx); err != nil || pending.RebalanceID == id {
 		return nil, err
 	}
-	return c.Report(ctx, id)
+	reports, err := c.Reports(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, report := range reports {
+		if report.ID == id || report.RetryOf == id {
+			return &report, nil
+		}
+	}
+	return c.Report(ctx, id) // for the manager's own error
 }

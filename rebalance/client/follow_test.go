@@ -43,6 +43,12 @@ func TestARebalanceIsFollowedFromOneManagerToTheNext(t *testing.T) {
 	interrupted := rebalance.Report{ID: "a", Outcome: rebalance.Interrupted}
 	moving := client.Update{Progress: &rebalance.Progress{MovesPlanned: 7}}
 	const progress, retry, report = client.Prefix + "/rebalances/a/progress", client.Prefix + "/retry", client.Prefix + "/reports/a"
+	ended := func(reports ...rebalance.Report) map[string][]http.HandlerFunc {
+		return map[string][]http.HandlerFunc{
+			progress: {refuses(client.CodeNoRebalance)}, retry: {says(rebalance.PendingRetry{})},
+			client.Prefix + "/reports": {says(reports)}, report: {refuses(client.CodeNotFound)},
+		}
+	}
 	for name, c := range map[string]struct {
 		script  map[string][]http.HandlerFunc
 		want    rebalance.Outcome
@@ -70,10 +76,20 @@ func TestARebalanceIsFollowedFromOneManagerToTheNext(t *testing.T) {
 			want: rebalance.Complete,
 		},
 		"it does not go on": {
-			script: map[string][]http.HandlerFunc{
-				progress: {refuses(client.CodeNoRebalance)}, retry: {says(rebalance.PendingRetry{})}, report: {says(interrupted)},
-			},
-			want: rebalance.Interrupted,
+			script: ended(interrupted),
+			want:   rebalance.Interrupted,
+		},
+		"a manager has completed it, and was lost too": {
+			script: ended(rebalance.Report{ID: "other", Outcome: rebalance.Failed}, *complete.Report, interrupted),
+			want:   rebalance.Complete,
+		},
+		"so many were lost that its first report is gone": {
+			script: ended(rebalance.Report{ID: "g", RetryOf: "a", Outcome: rebalance.Interrupted}),
+			want:   rebalance.Interrupted,
+		},
+		"all its reports are gone": {
+			script:  ended(),
+			refused: client.CodeNotFound,
 		},
 		"the manager refuses to tell": {
 			script:  map[string][]http.HandlerFunc{progress: {refuses(client.CodeUnauthorised)}},

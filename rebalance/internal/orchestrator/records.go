@@ -176,6 +176,7 @@ func (r *records) saveRunning(ctx context.Context, kind rebalancer.Kind, report 
 // Begin records that a rebalance is running. If the next manager would continue the rebalance,
 // Begin also records the state needed to do so.
 func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cluster.Report) (err error) {
+	report.RetryOf = request.First
 	if request.Kind.Automatic() { // the next manager restarts automatic rebalances from the cluster document
 		return r.saveRunning(ctx, request.Kind, report, nil)
 	}
@@ -206,7 +207,10 @@ func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cl
 // Update updates the report in the record of the running rebalance. If the record is gone, the
 // rebalance has ended. The record is written for each bucket, so it must stay small.
 func (r *records) Update(ctx context.Context, report cluster.Report) error {
-	return r.editRunning(ctx, report.ID, func(record *runningRecord) { record.Report = progress.WithoutMoves(report) })
+	return r.editRunning(ctx, report.ID, func(record *runningRecord) {
+		report.RetryOf = record.Report.RetryOf
+		record.Report = progress.WithoutMoves(report)
+	})
 }
 
 // recordCommand records the effect of a command to the rebalance, so that the next

@@ -89,6 +89,15 @@ func TestAnInterruptedRebalanceCountsNoMoveTwice(t *testing.T) {
 	assert.Equal(t, 5, report.Moves)
 }
 
+func TestAnInterruptedRetryNamesTheFirstRebalance(t *testing.T) {
+	r := recordsIn(t)
+	require.NoError(t, r.Begin(t.Context(), rebalancer.Order{Kind: rebalancer.RequestedRebuild, First: "r1"}, cluster.Report{ID: "r2"}))
+	require.NoError(t, r.Update(t.Context(), cluster.Report{ID: "r2"}))
+	record, _, err := r.interruptedReport(t.Context(), time.Now())
+	require.NoError(t, err)
+	assert.Equal(t, "r1", record.Report.RetryOf)
+}
+
 // smallStore refuses values of more than 1000 bytes.
 type smallStore struct{ store.Store }
 
