@@ -221,8 +221,9 @@ func (pl Planner) moveOnlyManager(p *Plan) {
 			parts = append(parts, stop.guardedShell()+";", take.guardedShell()+";")
 		}
 	}
-	start := on(successor, hasStore, `|| fail "`+successor.Address,
-		`has no store. Restore it there: see the runbook \"The only manager is lost\"."; start shearpin`)
+	// The runbook's next commands need the new engine, which may still be starting.
+	start := on(successor, hasStore, `|| { await_engine || true; fail "`+successor.Address,
+		`has no store. Restore it there: see the runbook \"The only manager is lost\"."; }; start shearpin`)
 	p.add("Move the only manager and its store to "+successor.Name, locally(append(parts, start.shell())...))
 }
 
