@@ -126,7 +126,8 @@ func TestTheSDKRunsConditionalSubdocMutations(t *testing.T) {
 
 func TestTheSDKRunsSubdocLookupsOnReplicas(t *testing.T) {
 	c := newWorld(t).sdk()
-	_, err := c.collection.Upsert("k", json.RawMessage(`{"a":5}`), &gocb.UpsertOptions{ReplicateTo: 1})
+	// ReplicateTo would not wait for the replica, because gocb counts the active too.
+	_, err := c.collection.Upsert("k", json.RawMessage(`{"a":5}`), &gocb.UpsertOptions{PersistTo: 2})
 	require.NoError(t, err)
 	copies, err := c.collection.LookupInAllReplicas("k", []gocb.LookupInSpec{gocb.GetSpec("a", nil)}, nil)
 	require.NoError(t, err)
