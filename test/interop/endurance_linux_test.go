@@ -21,9 +21,13 @@ import (
 	"github.com/shearpin/shearpin/test/needs"
 )
 
-var endure = flag.Duration("endure", 0, "how long TestResourcesLevelOff runs, such as 1h")
+var endure = flag.Duration("endure", 0, "how long TestResourcesLevelOff runs at least, such as 1h")
 
-const mebibyte = 1 << 20
+const (
+	mebibyte = 1 << 20
+	// Growth can only be judged if the first third of the rounds fills the backup folder.
+	minRounds = 18
+)
 
 // margins say by how much the median of a run's last third may exceed that of its middle third: by
 // a share of it, plus a fixed amount. A resource that grows linearly from zero exceeds it by two
@@ -44,7 +48,7 @@ func TestResourcesLevelOff(t *testing.T) {
 	defer c.app.judge()
 	var usage figures
 	round := 0
-	for began := time.Now(); time.Since(began) < *endure; round++ {
+	for began := time.Now(); round < minRounds || time.Since(began) < *endure; round++ {
 		node := c.rng.IntN(len(c.engines))
 		faults[round%len(faults)](c, node)
 		c.awaitRecovery()
@@ -64,7 +68,6 @@ func TestResourcesLevelOff(t *testing.T) {
 	}
 	c.finish()
 
-	needs.That(t, round >= 18, "a longer -endure to judge growth") // the first third must fill the backup folder
 	for _, name := range slices.Sorted(maps.Keys(usage)) {
 		thirds := figures{"middle": usage[name][round/3 : 2*round/3], "last": usage[name][2*round/3:]}
 		middle, last, margin := thirds.median("middle"), thirds.median("last"), margins[filepath.Base(name)]
