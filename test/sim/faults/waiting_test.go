@@ -30,11 +30,14 @@ func TestABucketWaitsThroughTheDeathOfTheManager(t *testing.T) {
 					outcomes := simulate(t, s, 1, strings.Split(steps, ", "), &all)
 					assert.Equal(t, []string{"vbuckets with a possible loss: 0", "status: count 0, rebuild pending: false"},
 						outcomes, steps)
+					if !*everyInterruption {
+						assert.Positive(t, all.aimed.Load(), "the manager has not died")
+					}
 				})
 				return all.aimed.Load() > 0
 			}
 			if !*everyInterruption {
-				assert.True(t, diesAfter(6))
+				diesAfter(6)
 				return
 			}
 			for write := 1; diesAfter(write); {
