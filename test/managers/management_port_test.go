@@ -206,17 +206,19 @@ func TestTheMapListsTheCapabilitiesOfEmbeddedNodes(t *testing.T) {
 
 // Every NOT_MY_VBUCKET carries the whole map, and so do refused streams.
 func TestTheMapMayBeLargerThan64KiB(t *testing.T) {
-	w := clustertest.New(t, 3, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 12000, Replicas: 1})
-	text, err := w.Client("n1").ClusterConfig(w.Ctx)
-	require.NoError(t, err)
-	require.Greater(t, len(text), 64<<10)
-	foreign := 0
-	for w.Map()[foreign].Active() == "n1" {
-		foreign++
-	}
-	_, err = w.Client("n1").Get(w.Ctx, uint16(foreign), "k")
-	var refused *kv.StatusError
-	require.ErrorAs(t, err, &refused)
-	assert.Equal(t, mcbp.StatusNotMyVBucket, refused.Status)
-	assert.Len(t, refused.Config, len(text))
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		w := clustertest.New(t, 3, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 12000, Replicas: 1})
+		text, err := w.Client("n1").ClusterConfig(w.Ctx)
+		require.NoError(t, err)
+		require.Greater(t, len(text), 64<<10)
+		foreign := 0
+		for w.Map()[foreign].Active() == "n1" {
+			foreign++
+		}
+		_, err = w.Client("n1").Get(w.Ctx, uint16(foreign), "k")
+		var refused *kv.StatusError
+		require.ErrorAs(t, err, &refused)
+		assert.Equal(t, mcbp.StatusNotMyVBucket, refused.Status)
+		assert.Len(t, refused.Config, len(text))
+	})
 }
