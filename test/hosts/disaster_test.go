@@ -154,7 +154,7 @@ func TestARecoveryWithTwoReplicasIsInterruptedAtEveryStep(t *testing.T) {
 		c.acceptLoss(f)
 	})
 	assert.NotRegexp(t, "declared lost|lost all documents", c.run("shearpin status"))
-	assert.Contains(t, c.run("! shearpin machines recover --yes "+args), "n0 is not lost")
+	assert.Regexp(t, "n0 is not lost.* has already finished", c.run("! shearpin machines recover --yes "+args))
 	c.requireThreeManagers("10.0.0.1", "10.0.0.2", "10.0.0.3")
 }
 

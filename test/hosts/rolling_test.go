@@ -39,11 +39,13 @@ func (c *busyCluster) killAtEveryStep(command string) {
 		}
 		err = shell.Wait()
 		cancel()
-		if !killed || err == nil { // the last steps may be quicker than the kill
-			require.NoError(c.t, err, text.String())
+		// The last steps may be quicker than the kill. If it struck between the end of a recovery
+		// and the exit, the next attempt has to say so.
+		if err == nil || kills > 0 && strings.Contains(text.String(), "recovery has already finished") {
 			c.t.Logf("killed in each of %d steps, and then:\n%s", kills, &text)
 			return
 		}
+		require.True(c.t, killed, "%v:\n%s", err, &text)
 		kills++
 	}
 }

@@ -153,6 +153,9 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 	if c.unfinished {
 		c.Request.Extends = c.ChangeCommand()
 	} else {
+		if c.Change != nil {
+			c.Request.Follows = c.ChangeCommand()
+		}
 		c.Change = &Change{}
 	}
 	change, before := c.Change, Names(c.ManagerHosts())

@@ -68,6 +68,8 @@ type Request struct {
 	Resumes bool
 	// Extends is the command line of the unfinished change, if this command adds work to it.
 	Extends string
+	// Follows is the command line of the last finished change, if this command begins a new one.
+	Follows string
 	// PresumedDown lists the hosts that this command may only retire if they turn out to be down.
 	PresumedDown []Host
 }

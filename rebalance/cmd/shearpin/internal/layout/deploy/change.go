@@ -58,9 +58,17 @@ func (pl Planner) ChangePlan() *Plan {
 	if pl.Request.Extends != "" {
 		p.Notes = append(p.Notes, "This also finishes the change that was interrupted: "+pl.Request.Extends)
 	}
+	if pl.startsOver() {
+		p.Notes = append(p.Notes, "warning: the same command has already finished. This plan replaces the machines a second time.")
+	}
 	pl.conclude(p, "echo", change.ID, ">", privatePath(pl.dir, layout.Finished)+";")
 	return p
 }
+
+// startsOver reports whether a new change has the same command line as the last one, which is
+// possible if it reuses names. An operator whose command was killed in its last step may only mean
+// to continue it.
+func (pl Planner) startsOver() bool { return pl.Request.Follows == pl.ChangeCommand() }
 
 func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 	// The names and addresses in an earlier script may belong to other machines by now.

@@ -39,9 +39,13 @@ func (pl Planner) ForecastPlan() *Plan {
 
 // requireGone stops the plan if a machine still responds although it was declared lost.
 func (pl Planner) requireGone(p *Plan, conditions ...Condition) {
+	remedy := "Start its services to keep its data, or else turn it off."
+	if pl.startsOver() {
+		remedy = "The same recovery has already finished, and this is its new machine: leave it running."
+	}
 	for _, l := range pl.Change.Leaving {
 		p.require("Check that the old "+l.Name+" is gone", on(l.Host(), "! has_key", l.Key),
-			l.Name+" is not lost: its machine answers. Start its services to keep its data, or else turn it off.",
+			l.Name+" is not lost: its machine answers. "+remedy,
 			append(slices.Clip(conditions), Condition{locally("is_up", l.Address), "it is up"})...)
 	}
 }
