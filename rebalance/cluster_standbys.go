@@ -23,7 +23,7 @@ func (c *Cluster) watchOwnWork(ctx context.Context) {
 		return
 	}
 	watchdog := nodes.Watchdog{
-		State: c.State, Nodes: c.NodeStatuses, Fitness: func() error { return nil },
+		State: c.State, Nodes: c.NodeStatuses, EverReached: c.router.Remote.EverReached, Fitness: func() error { return nil },
 		HasFitStandby: func(ctx context.Context) bool {
 			ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 			defer cancel()

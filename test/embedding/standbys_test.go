@@ -2,6 +2,7 @@ package embedding
 
 import (
 	"context"
+	"net"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -68,6 +69,24 @@ func TestPartitionedLeaderStepsDownForHealthyStandby(t *testing.T) {
 		config.Dial = e.dialer("m2")
 		require.NoError(t, e.open(config).Await(e.ctx, rebalance.Healthy))
 		e.requireValue(e.client("n0"), "before")
+	})
+}
+
+// The contact begins and ends between two of the watchdog's checks.
+func TestALeaderThatIsCutOffInItsFirstSecondStepsDown(t *testing.T) {
+	withEnv(t, true, func(t *testing.T, e *testEnv) {
+		e.shareStore(store.Standby{Name: "m2"})
+		config := e.config(e.startNew("n0")...)
+		dial := config.Dial
+		config.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			<-time.After(time.Millisecond)
+			return dial(ctx, network, addr)
+		}
+		leader := e.open(config)
+		require.NoError(t, leader.AwaitNode(e.ctx, "n0"))
+		e.stop(e.machines["n0"])
+		actortest.Elapse(12 * time.Second)
+		require.ErrorContains(t, leader.Err(), "has not reached any agent for 10s")
 	})
 }
 

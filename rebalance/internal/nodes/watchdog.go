@@ -16,6 +16,8 @@ import (
 type Watchdog struct {
 	State func(context.Context) (cluster.State, error)
 	Nodes func() []cluster.NodeStatus
+	// EverReached reports whether this manager has been connected to an agent at any time.
+	EverReached func() bool
 	// Fitness returns why this manager can't do a leader's work.
 	Fitness func() error
 	// HasFitStandby reports whether a standby could do a leader's work.
@@ -58,6 +60,9 @@ func (w Watchdog) Watch(ctx context.Context) error {
 		}
 		if stuck {
 			return errStuck
+		}
+		if record.reached.IsZero() && w.EverReached() { // the connection may have ended before this check
+			record.reached = time.Now()
 		}
 		if err := record.judge(time.Now(), ReachesAgent(w.Nodes()), w.Fitness()); err != nil && w.HasFitStandby(ctx) {
 			return err

@@ -46,6 +46,7 @@ func TestALeaderThatHangsOrReachesNoAgentStepsDown(t *testing.T) {
 				err := Watchdog{
 					HasFitStandby: func(context.Context) bool { return c.standby },
 					Fitness:       func() error { return c.unfit },
+					EverReached:   func() bool { return c.reaches(time.Since(began)) }, // each contact here includes a check
 					State: func(ctx context.Context) (cluster.State, error) {
 						if time.Since(began) >= c.hangs {
 							<-ctx.Done()

@@ -205,6 +205,11 @@ func (ag *Agents) Answers(other, node string) bool {
 		errors.As(err, &certificate) && slices.Contains(certificate.Is, transport.Agent(other))
 }
 
+// EverReached reports whether any of the agents has accepted this manager, now or earlier.
+func (ag *Agents) EverReached() bool {
+	return slices.ContainsFunc(ag.all(), func(p *peer) bool { return p.snapshot().Instance != "" })
+}
+
 // Release makes a node's agent drop the requests that it has not started, even if the agent can't
 // be reached: the session is no longer renewed, and so expires. Release returns the time by which
 // the session has certainly expired. No new session is opened before then. Requests from the
