@@ -4,8 +4,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -97,6 +99,29 @@ func TestANodeThatRestartsOnAFullDiskIsFailedOverWithoutLoss(t *testing.T) {
 		_, err := f.manager.Janitor(t.Context())
 		require.NoError(t, err)
 		f.failOver(full)
+		f.rebalance()
+		f.requireDurableWrites()
+	})
+}
+
+func TestAFailoverDoesNotWaitForAFullDisk(t *testing.T) {
+	inFleet(t, 3, kvnode.Version80, func(t *testing.T, f *fleet) {
+		f.mountSmallDisks()
+		full, _, _ := f.withDocuments(rebalance.Persistent)
+		f.fillDisk(full)
+		_, err := f.connect(full).SetDurably(t.Context(), 0, "acknowledged", nil, 0, 0, 0)
+		require.NoError(t, err)
+		f.beginDurably(full, "inherited")
+		f.await("the manager knows of the full disk", func() bool {
+			return slices.ContainsFunc(f.manager.NodeStatuses(), func(n rebalance.NodeStatus) bool {
+				return n.Problem == rebalance.NodeFull
+			})
+		})
+		began := time.Now()
+		f.failOver(full)
+		if *program == "" { // in virtual time
+			assert.Less(t, time.Since(began), time.Second)
+		}
 		f.rebalance()
 		f.requireDurableWrites()
 	})

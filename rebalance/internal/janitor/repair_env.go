@@ -57,6 +57,11 @@ func (w repairWorkers) Renew(ctx context.Context, bucket, node string) (workercm
 
 func (w repairWorkers) Heard(node string) bool { return !w.parts.Health.Node(node).Gone() }
 
+func (w repairWorkers) WritesFail(node string) bool {
+	n := w.parts.Health.Node(node)
+	return n.DiskWasFull && n.DiskFails // the first outlasts the failure, and the second includes reads
+}
+
 func (w repairWorkers) LastHeard(node string) time.Time {
 	// A slow node doesn't answer the manager, but other nodes receive traffic from it, so it may
 	// still accept writes.

@@ -52,6 +52,8 @@ func (askWorkers) Renew(context.Context, string, string) (workercmd.Confirmed, e
 
 func (askWorkers) Heard(string) bool { return false }
 
+func (askWorkers) WritesFail(string) bool { return false }
+
 func (askWorkers) LastHeard(string) time.Time { return time.Time{} }
 
 func (askWorkers) Interrupted(string) time.Time { return time.Time{} }

@@ -268,6 +268,7 @@ func (a modelWorkers) Newest(context.Context, string, string) (time.Time, error)
 }
 
 func (a modelWorkers) Heard(node string) bool                     { return a.audible(node) }
+func (modelWorkers) WritesFail(string) bool                       { return false }
 func (modelWorkers) Start(context.Context, string, string) error  { return nil }
 func (modelWorkers) Create(context.Context, string, string) error { return nil }
 func (modelWorkers) Admit(context.Context, string, string, workercmd.Block) error {

@@ -43,7 +43,7 @@ func (f *failover) quiesce(ctx context.Context) {
 		var progress catchUp
 		block, err := f.Workers.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {
 			others := f.queryWithin(ctx, stallTimeout, f.ready)
-			return progress.isDone(time.Now(), countUnreplicated(f.doc.Map, node, actives, others))
+			return progress.isDone(time.Now(), countUnreplicated(f.doc.Map, node, !f.Workers.WritesFail(node), actives, others))
 		})
 		if block != nil {
 			err = nil // comparing the copies will show whether everything has arrived
@@ -75,9 +75,9 @@ func (f *failover) admit(ctx context.Context) {
 
 // countUnreplicated counts the changes to a node's active vbuckets that no replica has yet, plus
 // one for each vbucket with an undecided durable write. Replicas that do not stream from the node
-// get nothing more, and are not waited for.
+// get nothing more, and are not waited for. Nor is the node's disk, unless persists is set.
 func countUnreplicated(
-	chains vbmap.Map, node string, actives map[uint16]kv.VBucketInfo, others map[string]workercmd.Copies,
+	chains vbmap.Map, node string, persists bool, actives map[uint16]kv.VBucketInfo, others map[string]workercmd.Copies,
 ) (count uint64) {
 	for i, chain := range chains {
 		vb := uint16(i)
@@ -95,7 +95,7 @@ func countUnreplicated(
 			continue
 		}
 		count += info.HighSeqno - min(info.HighSeqno, arrived)
-		if hasUndecidedWrites(info) {
+		if hasUndecidedWrites(info, persists) {
 			count++
 		}
 	}
@@ -104,10 +104,10 @@ func countUnreplicated(
 
 // hasUndecidedWrites reports whether active may still commit a durable write. A write that requires
 // persistence does not count as prepared until it is on disk. Ephemeral buckets persist nothing.
-func hasUndecidedWrites(active kv.VBucketInfo) bool {
+func hasUndecidedWrites(active kv.VBucketInfo, persists bool) bool {
 	durable := active.HighPreparedSeqno > 0
 	return active.HighPreparedSeqno > active.HighCompletedSeqno ||
-		durable && active.PersistedSeqno > 0 && active.PersistedSeqno < active.HighSeqno
+		durable && persists && active.PersistedSeqno > 0 && active.PersistedSeqno < active.HighSeqno
 }
 
 // stallTimeout is how long to wait for replicas that make no progress. It is shorter than the

@@ -45,7 +45,7 @@ func TestQuiescingCountsUnreplicatedChanges(t *testing.T) {
 				}
 			}
 			chains := vbmap.Map{{"n1", "n2"}, {"n0", "n1", "n2"}}
-			assert.Equal(t, test.want, countUnreplicated(chains, "n0", map[uint16]kv.VBucketInfo{1: test.active}, others))
+			assert.Equal(t, test.want, countUnreplicated(chains, "n0", true, map[uint16]kv.VBucketInfo{1: test.active}, others))
 		})
 	}
 }

@@ -46,6 +46,8 @@ type Workers interface {
 	// Heard reports whether an unresponsive node may still serve clients, because other nodes still
 	// receive messages from its engine.
 	Heard(node string) bool
+	// WritesFail reports whether a node is known to be failing to write to its disk.
+	WritesFail(node string) bool
 	// LastHeard returns when a node last sent something, zero if that is unknown.
 	LastHeard(node string) time.Time
 	// Interrupted returns when a node that has recovered from an outage was last heard from before

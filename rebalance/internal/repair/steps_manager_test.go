@@ -389,6 +389,8 @@ func (a workers) Admit(_ context.Context, _, node string, block workercmd.Block)
 
 func (a workers) Heard(node string) bool { return a.m.health()[node[0]-'a'].audible }
 
+func (workers) WritesFail(string) bool { return false }
+
 func (a workers) LastHeard(node string) time.Time {
 	return timeAt(a.m.health()[node[0]-'a'].noticed)
 }
