@@ -2,7 +2,6 @@ package embedding
 
 import (
 	"context"
-	"net"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -76,13 +75,8 @@ func TestPartitionedLeaderStepsDownForHealthyStandby(t *testing.T) {
 func TestALeaderThatIsCutOffInItsFirstSecondStepsDown(t *testing.T) {
 	withEnv(t, true, func(t *testing.T, e *testEnv) {
 		e.shareStore(store.Standby{Name: "m2"})
-		config := e.config(e.startNew("n0")...)
-		dial := config.Dial
-		config.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
-			<-time.After(time.Millisecond)
-			return dial(ctx, network, addr)
-		}
-		leader := e.open(config)
+		e.net.SetLatency(time.Millisecond)
+		leader := e.open(e.config(e.startNew("n0")...))
 		require.NoError(t, leader.AwaitNode(e.ctx, "n0"))
 		e.stop(e.machines["n0"])
 		actortest.Elapse(12 * time.Second)
