@@ -12,12 +12,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/failover"
-	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
-	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // A node that is marked as stopping waits until the leader releases it. Before that, a handover
@@ -39,16 +36,31 @@ const (
 	windDownTime = 8 * time.Second
 )
 
+// stopPhase is how far a stop has come. A stop can skip phases.
+type stopPhase int
+
+const (
+	stopWaiting   stopPhase = iota // no step has begun
+	stopMoving                     // the actives are moving
+	stopMoved                      // the moves have ended
+	stopLeaving                    // the node is being failed over
+	stopLeft                       // clients are fetching the map without the node
+	stopFailed                     // a step has failed
+	stopReleasing                  // the final answer is on its way
+	stopUntold                     // the final answer has to be sent again
+	stopReleased
+)
+
 // stopProgress is what this manager has done about a mark. The next one starts over from the maps.
 type stopProgress struct {
-	id string
-	// ended is the last step that has ended, at endedAt. err is its failure.
-	ended   kind
+	id    string
+	phase stopPhase
+	// endedAt is when the last step ended.
 	endedAt time.Time
-	err     error
+	// err is why a step has failed or, from [stopReleasing] on, the problem in the final answer.
+	err error
 	// answered is when the node was last told to keep waiting.
-	answered                time.Time
-	isReleasing, isReleased bool
+	answered time.Time
 }
 
 // release lets a node stop. problem says why it hasn't left all its buckets.
@@ -68,77 +80,76 @@ var (
 
 func (d *decision) offerHandover() {
 	for _, n := range d.Marked {
-		switch progress := d.memory.stops[n.Name]; {
-		case progress.isReleased:
-		case progress.isReleasing:
-			d.awaitsStop = true
-		default:
-			d.advanceStop(n, progress)
-		}
+		d.advanceStop(n, d.memory.stops[n.Name])
 	}
 }
 
 // advanceStop offers the next step for a marked node, lets it wait, or releases it.
 func (d *decision) advanceStop(n node, progress *stopProgress) {
-	left := n.Machine.Stop.Deadline.Sub(d.At)
-	refusal := cmp.Or(progress.err, d.handoverRefusal(n))
-	mayMove := refusal == nil && left > windDownTime
-	switch {
-	case d.memory.isRunning(leaveStep, n.Name), mayMove && d.memory.isRunning(handoverStep, n.Name):
+	switch progress.phase {
+	case stopWaiting:
+		d.beginHandover(n)
+	case stopMoving:
 		d.awaitsStop = true
-	case progress.ended == leaveStep && progress.err == nil:
-		if d.At.Sub(progress.endedAt) >= mapPollTime || left <= releaseTime {
+		if d.handoverRefusal(n) != nil || d.timeLeft(n) <= windDownTime {
+			d.stopsHealing = true
+		}
+	case stopMoved:
+		d.offerLeave(n)
+	case stopLeaving, stopReleasing:
+		d.awaitsStop = true
+	case stopLeft:
+		if d.At.Sub(progress.endedAt) >= mapPollTime || d.timeLeft(n) <= releaseTime {
 			d.release(n, nil)
 		}
-	case !handsOver(d.Settings) && d.Run != rebalancer.Handover, !d.takesPart(n.Name):
-		d.release(n, refusal)
-	case mayMove && progress.ended == "" && d.isReturnUnderWay(): // it restores the replicas that the handover needs
-	case errors.Is(refusal, errStillOut) && left > windDownTime: // meanwhile n may have the only copy of their vbuckets
-	case mayMove && slices.ContainsFunc(d.Nodes, node.isUnchecked): // this manager has just taken the lead
-	case d.isHealing():
-		// A stop in the middle of a takeover would leave the vbucket without an active.
-		d.awaitsStop = true
-		d.stopsHealing = true
-	default:
-		d.awaitsStop = true
-		if s, err := d.nextHandoverStep(n.Name, progress, left); refusal == nil && s != nil {
-			d.offer(s)
-		} else {
-			d.release(n, cmp.Or(refusal, err))
-		}
+	case stopFailed:
+		d.decline(n, progress.err)
+	case stopUntold:
+		d.releases = append(d.releases, release{n, progress.err})
+	case stopReleased:
 	}
 }
 
-// nextHandoverStep returns nil if nothing more can be done, with the reason if it concerns all
-// buckets.
-func (f *facts) nextHandoverStep(name string, progress *stopProgress, left time.Duration) (*step, error) {
-	nodes := []string{name}
-	if err := f.clusterRefusal(nodes); err != nil {
-		return nil, err
+func (f *facts) timeLeft(n node) time.Duration { return n.Machine.Stop.Deadline.Sub(f.At) }
+
+func (d *decision) beginHandover(n node) {
+	refusal, hasTime := d.handoverRefusal(n), d.timeLeft(n) > windDownTime
+	mustWait := errors.Is(refusal, errStillOut) || (refusal == nil && (d.isReturnUnderWay() || slices.ContainsFunc(d.Nodes, node.isUnchecked)))
+	refusal = cmp.Or(refusal, d.clusterRefusal([]string{n.Name}))
+	switch order := d.handoverOrder(n.Name); {
+	case !handsOver(d.Settings) && d.Run != rebalancer.Handover, !d.takesPart(n.Name):
+		d.release(n, refusal)
+	case mustWait && hasTime:
+	case refusal != nil, !hasTime:
+		d.decline(n, cmp.Or(refusal, errNoTime))
+	case len(order.Buckets) == 0:
+		d.offerLeave(n)
+	case d.makeWay():
+		d.offer(&step{kind: handoverStep, nodes: []string{n.Name}, order: order})
 	}
-	order := rebalancer.Handover.Order("because "+name+" is stopping", nil)
-	canLeave := false
-	for _, doc := range f.Buckets {
-		switch {
-		case !catalog.Needs(doc, name), f.handoverObstacle(name, doc) != nil:
-		case activesOn(doc, name) == nil:
-			canLeave = true
-		default:
-			order.Buckets = append(order.Buckets, doc.Name)
-			order.Failbacks = append(order.Failbacks, f.successors(name, doc)...)
-		}
+}
+
+func (d *decision) offerLeave(n node) {
+	if refusal := cmp.Or(d.handoverRefusal(n), d.clusterRefusal([]string{n.Name})); refusal != nil || !d.canLeave(n.Name) {
+		d.decline(n, refusal)
+	} else if d.makeWay() {
+		d.offer(&step{kind: leaveStep, nodes: []string{n.Name}})
 	}
-	// Buckets take turns, and one that waits for a lagging replica could use up all the time.
-	order.Buckets = lists.Union(lists.Exclude(order.Buckets, f.OutOfSync...), order.Buckets)
-	switch {
-	case progress.ended == "" && left <= windDownTime:
-		return nil, errNoTime
-	case progress.ended == "" && len(order.Buckets) > 0:
-		return &step{kind: handoverStep, nodes: nodes, order: order}, nil
-	case canLeave:
-		return &step{kind: leaveStep, nodes: nodes}, nil
+}
+
+// decline releases a node that stays in its buckets. It waits for the running moves, because a stop
+// in the middle of a takeover would leave the vbucket without an active.
+func (d *decision) decline(n node, why error) {
+	if d.makeWay() {
+		d.release(n, why)
 	}
-	return nil, nil //nolint:nilnil // each bucket has its own reason
+}
+
+// makeWay holds back other steps, ends the automatic ones, and reports whether they are over.
+func (d *decision) makeWay() bool {
+	d.awaitsStop = true
+	d.stopsHealing = d.stopsHealing || d.isHealing()
+	return !d.isHealing()
 }
 
 // handoverRefusal returns why a node must stop without a handover, or nil.
@@ -172,57 +183,6 @@ func (f *facts) handoverRefusal(n node) error {
 // handedOverNodes returns the nodes that are failed over because of a handover.
 func (f *facts) handedOverNodes() []string {
 	return lists.Keep(f.FailedOver, func(name string) bool { return f.Return(name).Planned })
-}
-
-// handoverObstacle returns why a node has to stay in a bucket, or nil.
-func (f *facts) handoverObstacle(name string, doc store.BucketDoc) error {
-	losesMajority := func(c vbmap.Chain) bool { return c.Contains(name) && !insync.Majority(len(c.Members())-1, len(c)) }
-	if unhealthy := lists.Exclude(f.unhealthyNodes(doc), name); len(unhealthy) > 0 {
-		return fmt.Errorf("not all other nodes are up: %s", strings.Join(unhealthy, ", "))
-	}
-	if slices.Contains(f.MinDurable, doc.Name) && slices.ContainsFunc(doc.Map, losesMajority) {
-		return errors.New("too few copies would be left for its minimum durability")
-	}
-	return cmp.Or(f.otherCopies(doc, []string{name}, failover.Part{}), f.damage(doc))
-}
-
-// leaveObstacles returns why a node can't be failed over, for each bucket in which it has to stay.
-func (f *facts) leaveObstacles(name string) map[string]error {
-	obstacles := map[string]error{}
-	for _, doc := range f.Buckets {
-		if err := f.handoverObstacle(name, doc); err != nil {
-			obstacles[doc.Name] = err
-		} else if actives := activesOn(doc, name); actives != nil {
-			obstacles[doc.Name] = fmt.Errorf("the moves have ended with %s left", count(len(actives), "active"))
-		}
-	}
-	return obstacles
-}
-
-func activesOn(doc store.BucketDoc, name string) (vbs []uint16) {
-	for vb, chain := range doc.Map {
-		if chain.Active() == name {
-			vbs = append(vbs, uint16(vb))
-		}
-	}
-	return vbs
-}
-
-// successors spreads a node's actives over their replicas. [facts.handoverObstacle] has checked
-// that each has a replica that takes writes.
-func (f *facts) successors(name string, doc store.BucketDoc) (swaps []catalog.Failback) {
-	unfit := append(f.names(func(n node) bool { return n.IsFullFor(doc.Name) }), name)
-	shares := map[string][]uint16{}
-	for _, vb := range activesOn(doc, name) {
-		if fit := lists.Exclude(doc.Map[vb].Members(), unfit...); len(fit) > 0 {
-			next := slices.MinFunc(fit, func(a, b string) int { return cmp.Compare(len(shares[a]), len(shares[b])) })
-			shares[next] = append(shares[next], vb)
-		}
-	}
-	for _, next := range slices.Sorted(maps.Keys(shares)) {
-		swaps = append(swaps, catalog.Failback{Node: next, Bucket: doc.Name, VBuckets: shares[next]})
-	}
-	return swaps
 }
 
 // takesPart reports whether a node is an active member with a bucket, or is about to become one.
@@ -297,16 +257,30 @@ func (m *memory) observeMarks(f *facts) {
 	m.stops = stops
 }
 
+// handleBegin records the beginning of a step of a handover.
+func (p *stopProgress) handleBegin(s *step) {
+	p.phase = stopMoving
+	if s.kind == leaveStep {
+		p.phase = stopLeaving
+	}
+}
+
 // handleEnd records the end of a step of a handover. There is no time for a backoff, so a step is
 // only repeated if it couldn't begin.
 func (p *stopProgress) handleEnd(s *step, err error, hasRun bool, now time.Time) {
-	isPreempted := errors.Is(err, errPreempted)
-	if p == nil || isPreempted && !hasRun {
+	if p == nil {
 		return
 	}
-	p.ended = s.kind
 	p.endedAt = now
-	if !isPreempted {
+	switch {
+	case err != nil && !errors.Is(err, errPreempted):
+		p.phase = stopFailed
 		p.err = err
+	case s.kind == leaveStep && err == nil:
+		p.phase = stopLeft
+	case s.kind == leaveStep, hasRun:
+		p.phase = stopMoved
+	default:
+		p.phase = stopWaiting
 	}
 }

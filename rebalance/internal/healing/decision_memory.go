@@ -105,6 +105,13 @@ func (m *memory) retryAt(s *step) time.Time {
 	return m.failures[s.subject()].retry
 }
 
+func (m *memory) handleBegin(s *step) {
+	m.running[s.kind] = s
+	if s.kind.isForStop() {
+		m.stops[s.nodes[0]].handleBegin(s)
+	}
+}
+
 // handleEnd records how a step has ended. hasRun means that err is the result of its rebalance.
 func (m *memory) handleEnd(s *step, err error, hasRun bool, now time.Time) {
 	delete(m.running, s.kind)

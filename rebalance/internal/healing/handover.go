@@ -49,7 +49,8 @@ func (p *process) serveStops(c *actors.Context, d *decision) {
 	}
 	for _, r := range d.releases {
 		progress := p.memory.stops[r.node.Name]
-		progress.isReleasing = true
+		progress.phase = stopReleasing
+		progress.err = r.problem
 		progress.answered = d.At
 		c.Go(func(ctx context.Context) any {
 			err := p.release(ctx, d.facts, r)
@@ -57,7 +58,7 @@ func (p *process) serveStops(c *actors.Context, d *decision) {
 		})
 	}
 	for name, progress := range p.memory.stops {
-		if !progress.isReleased && d.At.Sub(progress.answered) >= pollInterval {
+		if progress.phase != stopReleased && d.At.Sub(progress.answered) >= pollInterval {
 			progress.answered = d.At
 			c.Go(func(ctx context.Context) any {
 				_ = p.answer(ctx, name, handover.Answer{ID: progress.id}) // it is repeated, and the node reports a long silence

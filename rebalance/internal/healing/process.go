@@ -129,8 +129,10 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 		p.endStep(c, m.step, m.report, err)
 	case releaseEnded:
-		m.progress.isReleasing = false
-		m.progress.isReleased = !m.retry
+		m.progress.phase = stopReleased
+		if m.retry {
+			m.progress.phase = stopUntold
+		}
 	case catalog.Failback:
 		if addsBack(p.current()) {
 			p.record(c, func(h *catalog.Healing) { h.ExpectFailback(m, now) })
@@ -194,7 +196,7 @@ func (p *process) poll(c *actors.Context, now time.Time) {
 
 func (p *process) untilPoll() time.Duration {
 	for _, progress := range p.memory.stops {
-		if !progress.isReleased {
+		if progress.phase != stopReleased {
 			return min(p.machine.wait(), stopPollInterval)
 		}
 	}
@@ -244,7 +246,7 @@ func (p *process) heal(c *actors.Context, f *facts) *decision {
 }
 
 func (p *process) beginStep(c *actors.Context, d *decision, caller actors.From) context.CancelFunc {
-	p.memory.running[d.step.kind] = d.step
+	p.memory.handleBegin(d.step)
 	return workercmd.Go(c, func(ctx context.Context) any {
 		run, err := p.take(ctx, d.step)
 		return stepTaken{d, caller, run, err}

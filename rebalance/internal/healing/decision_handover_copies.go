@@ -1,0 +1,92 @@
+package healing
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/failover"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// This file decides which copies a stopping node can give up, and which nodes get its actives.
+
+// handoverOrder returns the order that moves a node's actives away. It has no buckets if there is
+// nothing to move.
+func (f *facts) handoverOrder(name string) rebalancer.Order {
+	order := rebalancer.Handover.Order("because "+name+" is stopping", nil)
+	for _, doc := range f.Buckets {
+		if activesOn(doc, name) != nil && f.handoverObstacle(name, doc) == nil {
+			order.Buckets = append(order.Buckets, doc.Name)
+			order.Failbacks = append(order.Failbacks, f.successors(name, doc)...)
+		}
+	}
+	// Buckets take turns, and one that waits for a lagging replica could use up all the time.
+	order.Buckets = lists.Union(lists.Exclude(order.Buckets, f.OutOfSync...), order.Buckets)
+	return order
+}
+
+// canLeave reports whether a node can be failed over in any of its buckets.
+func (f *facts) canLeave(name string) bool {
+	obstacles := f.leaveObstacles(name)
+	return slices.ContainsFunc(f.bucketsOf(name), func(bucket string) bool { return obstacles[bucket] == nil })
+}
+
+// handoverObstacle returns why a node has to stay in a bucket, or nil.
+func (f *facts) handoverObstacle(name string, doc store.BucketDoc) error {
+	losesMajority := func(c vbmap.Chain) bool { return c.Contains(name) && !insync.Majority(len(c.Members())-1, len(c)) }
+	if unhealthy := lists.Exclude(f.unhealthyNodes(doc), name); len(unhealthy) > 0 {
+		return fmt.Errorf("not all other nodes are up: %s", strings.Join(unhealthy, ", "))
+	}
+	if slices.Contains(f.MinDurable, doc.Name) && slices.ContainsFunc(doc.Map, losesMajority) {
+		return errors.New("too few copies would be left for its minimum durability")
+	}
+	return cmp.Or(f.otherCopies(doc, []string{name}, failover.Part{}), f.damage(doc))
+}
+
+// leaveObstacles returns why a node can't be failed over, for each bucket in which it has to stay.
+func (f *facts) leaveObstacles(name string) map[string]error {
+	obstacles := map[string]error{}
+	for _, doc := range f.Buckets {
+		if err := f.handoverObstacle(name, doc); err != nil {
+			obstacles[doc.Name] = err
+		} else if actives := activesOn(doc, name); actives != nil {
+			obstacles[doc.Name] = fmt.Errorf("the moves have ended with %s left", count(len(actives), "active"))
+		}
+	}
+	return obstacles
+}
+
+func activesOn(doc store.BucketDoc, name string) (vbs []uint16) {
+	for vb, chain := range doc.Map {
+		if chain.Active() == name {
+			vbs = append(vbs, uint16(vb))
+		}
+	}
+	return vbs
+}
+
+// successors spreads a node's actives over their replicas. [facts.handoverObstacle] has checked
+// that each has a replica that takes writes.
+func (f *facts) successors(name string, doc store.BucketDoc) (swaps []catalog.Failback) {
+	unfit := append(f.names(func(n node) bool { return n.IsFullFor(doc.Name) }), name)
+	shares := map[string][]uint16{}
+	for _, vb := range activesOn(doc, name) {
+		if fit := lists.Exclude(doc.Map[vb].Members(), unfit...); len(fit) > 0 {
+			next := slices.MinFunc(fit, func(a, b string) int { return cmp.Compare(len(shares[a]), len(shares[b])) })
+			shares[next] = append(shares[next], vb)
+		}
+	}
+	for _, next := range slices.Sorted(maps.Keys(shares)) {
+		swaps = append(swaps, catalog.Failback{Node: next, Bucket: doc.Name, VBuckets: shares[next]})
+	}
+	return swaps
+}
