@@ -82,13 +82,13 @@ func (in *Inspector) verifyDocuments(ctx context.Context, values bool, replicas 
 			}
 			keep := ""
 			if int(vb) < len(doc.Map) && len(pairs) == len(doc.Map[vb].Replicas()) {
-				keep = bestCopy(pairs)
+				keep = bestCopy(pairs, func(r verify.Replica) (verify.Result, error) { return check.compareOnce(ctx, r, nil) })
 			}
 			mu.Lock()
 			defer mu.Unlock()
 			for _, p := range pairs {
 				report.DocumentsRead += p.Read
-				if p.err != nil || len(p.Found) > 0 {
+				if p.err != nil || p.Differing > 0 {
 					report.EqualReplicas--
 					report.Differences = append(report.Differences, p.describe(doc.Name, names, keep))
 				}
@@ -122,8 +122,8 @@ func (in *Inspector) clockSkew(ctx context.Context, doc store.BucketDoc) time.Du
 // compare compares two copies, several times if they differ, and returns the differences that
 // remain.
 func (c documentCheck) compare(ctx context.Context, r verify.Replica) (verify.Result, error) {
-	result, err := c.compareOnce(ctx, r)
-	for round := 1; round < documentRounds && err == nil && len(result.Found) > 0; round++ {
+	result, err := c.compareOnce(ctx, r, nil)
+	for round := 1; round < documentRounds && err == nil && result.Differing > 0; round++ {
 		if !timing.Sleep(ctx, minPollInterval) { // gives writes that are in progress time to arrive
 			return result, context.Cause(ctx)
 		}
@@ -132,13 +132,9 @@ func (c documentCheck) compare(ctx context.Context, r verify.Replica) (verify.Re
 				return result, err
 			}
 		}
-		var again verify.Result
-		again, err = c.compareOnce(ctx, r)
-		result.Read += again.Read
-		result.Found = verify.Persistent(result.Found, again.Found)
-		result.Truncated = result.Truncated || again.Truncated
+		result, err = c.compareOnce(ctx, r, &result)
 	}
-	if err == nil && result.Truncated && len(result.Found) == 0 {
+	if err == nil && result.Truncated && result.Differing == 0 {
 		err = errors.New("they change too fast")
 	}
 	return result, err
@@ -154,7 +150,7 @@ func (c documentCheck) requireCaughtUp(ctx context.Context, r verify.Replica) er
 	return err
 }
 
-func (c documentCheck) compareOnce(ctx context.Context, r verify.Replica) (result verify.Result, err error) {
+func (c documentCheck) compareOnce(ctx context.Context, r verify.Replica, earlier *verify.Result) (result verify.Result, err error) {
 	doc, err := c.Buckets.Get(ctx, c.bucket)
 	if err != nil {
 		return result, err
@@ -173,7 +169,7 @@ func (c documentCheck) compareOnce(ctx context.Context, r verify.Replica) (resul
 		return result, &cluster.NodeError{Node: r.Node, Err: err}
 	}
 	defer closeReplica()
-	result, err = verify.Compare(active, replica, verify.Expiries{Now: time.Now(), Skew: c.skew, Limits: limits})
+	result, err = verify.Compare(active, replica, verify.Expiries{Now: time.Now(), Skew: c.skew, Limits: limits}, earlier)
 	return result, cmp.Or(context.Cause(ctx), err)
 }
 

@@ -27,32 +27,33 @@ type comparedPair struct {
 
 // bestCopy returns the node whose copy is at least as good as all others of a vbucket, or "" if
 // that is not known. It is only known for expiries: engines shorten them, but never extend them.
-func bestCopy(pairs []comparedPair) string {
-	latest := map[string]int64{} // of the documents that some replica keeps for longer than the active
+// compare is called to decide between replicas that both have later expiries than the active.
+func bestCopy(pairs []comparedPair, compare func(verify.Replica) (verify.Result, error)) string {
+	var rivals []comparedPair
 	for _, p := range pairs {
-		if p.err != nil || p.Truncated || !p.onlyInExpiries() {
+		if p.err != nil || p.OtherFields {
 			return ""
 		}
-		for _, d := range p.Found {
-			if d.Replica.Expiry() > d.Active.Expiry() {
-				latest[d.Key()] = max(latest[d.Key()], d.Replica.Expiry())
-			}
+		if p.ActiveExpiresFirst {
+			rivals = append(rivals, p)
 		}
 	}
-	if len(latest) == 0 {
+	if len(rivals) == 0 {
 		return pairs[0].Active
 	}
-	isShortened := func(d verify.Difference) bool { return d.Replica.Expiry() != latest[d.Key()] }
-	for _, p := range pairs {
-		if len(p.Found) == len(latest) && !slices.ContainsFunc(p.Found, isShortened) {
+	for _, p := range rivals {
+		mayOutlive := func(other comparedPair) bool {
+			if other.Node == p.Node {
+				return false
+			}
+			result, err := compare(verify.Replica{VB: p.VB, Active: p.Node, Node: other.Node})
+			return err != nil || result.ActiveExpiresFirst
+		}
+		if !p.ReplicaExpiresFirst && !slices.ContainsFunc(rivals, mayOutlive) {
 			return p.Node
 		}
 	}
 	return ""
-}
-
-func (p comparedPair) onlyInExpiries() bool {
-	return !slices.ContainsFunc(p.Found, func(d verify.Difference) bool { return !d.OnlyInExpiry() })
 }
 
 // describe returns the report's entry for a pair that wasn't found equal. collections has the
@@ -66,19 +67,28 @@ func (p comparedPair) describe(bucket string, collections map[uint32]string, kee
 		return d
 	}
 	var named []string
-	for _, one := range p.Found[:min(len(p.Found), namedDocuments)] {
+	for _, one := range p.Sample[:min(len(p.Sample), namedDocuments)] {
 		named = append(named, fmt.Sprintf("%s %s on %s but %s on %s", documentName(one.Key(), collections),
 			contrast(one.Active, one.Replica), p.Active, contrast(one.Replica, one.Active), p.Node))
 	}
-	d.Documents = len(p.Found)
-	d.Text = fmt.Sprintf("%d documents differ: %s", d.Documents, strings.Join(named, ", "))
+	d.Documents = p.Differing
+	d.Text = fmt.Sprintf("%d documents differ", d.Documents)
+	if len(named) > 0 {
+		d.Text += ": " + strings.Join(named, ", ")
+	}
 	if p.Truncated {
 		d.Text = "at least " + d.Text
 	}
 	d.Consequence = "a failover or rebalance may change what clients read. "
-	if p.onlyInExpiries() {
+	if !p.OtherFields {
 		d.Kind = cluster.DiffersExpiry
 		d.Consequence = "once the active expires a document, all copies lose it. "
+	}
+	if keep == "" && p.ActiveExpiresFirst {
+		d.Consequence += "Some documents expire earlier on " + p.Active + ". "
+	}
+	if keep == "" && p.ReplicaExpiresFirst {
+		d.Consequence += "Some documents expire earlier on " + p.Node + ". "
 	}
 	d.Consequence += advice.KeepCopy(bucket, keep, []string{fmt.Sprint(p.VB)}).String()
 	return d

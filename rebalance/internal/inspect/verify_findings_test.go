@@ -11,21 +11,27 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
-// pairsWith returns the results for copies on n0, n1, … whose two documents have these expiries.
-func pairsWith(expiries ...[2]uint32) (pairs []comparedPair) {
-	version := func(node, i int) verify.Document {
-		return verify.Document{Key: fmt.Sprint("\x08k", i), Seqno: 1, Expiration: expiries[node][i]}
+// pairsWith returns the arguments of [bestCopy] for copies on n0, n1, … whose two documents expire
+// after so many minutes.
+func pairsWith(expiries ...[2]uint32) (pairs []comparedPair, compare func(verify.Replica) (verify.Result, error)) {
+	on := func(node string) verify.Documents {
+		return verify.Documents{End: 2, All: func(yield func(verify.Document, error) bool) {
+			for i, minutes := range expiries[node[1]-'0'] {
+				if !yield(verify.Document{Key: fmt.Sprint("\x08k", i), Seqno: uint64(i + 1), Expiration: 60 * minutes}, nil) {
+					return
+				}
+			}
+		}}
+	}
+	compare = func(r verify.Replica) (verify.Result, error) {
+		return verify.Compare(on(r.Active), on(r.Node), verify.Expiries{}, nil)
 	}
 	for node := 1; node < len(expiries); node++ {
 		p := comparedPair{Replica: verify.Replica{VB: 7, Active: "n0", Node: fmt.Sprint("n", node)}}
-		for i := range 2 {
-			if version(0, i) != version(node, i) {
-				p.Found = append(p.Found, verify.Difference{Active: version(0, i), Replica: version(node, i)})
-			}
-		}
+		p.Result, p.err = compare(p.Replica)
 		pairs = append(pairs, p)
 	}
-	return pairs
+	return pairs, compare
 }
 
 func TestACopyIsOnlyCalledRightIfItHasAllTheLatestExpiries(t *testing.T) {
@@ -40,19 +46,31 @@ func TestACopyIsOnlyCalledRightIfItHasAllTheLatestExpiries(t *testing.T) {
 	}
 	for name, doubt := range map[string]func(*comparedPair){
 		"not compared":  func(p *comparedPair) { p.err = errors.New("cut") },
-		"truncated":     func(p *comparedPair) { p.Truncated = true },
-		"another field": func(p *comparedPair) { p.Found[0].Replica.Flags++ },
+		"another field": func(p *comparedPair) { p.OtherFields = true },
 	} {
-		pairs := pairsWith([2]uint32{}, [2]uint32{5})
+		pairs, compare := pairsWith([2]uint32{}, [2]uint32{5})
 		doubt(&pairs[0])
-		assert.Empty(t, bestCopy(pairs), name)
+		assert.Empty(t, bestCopy(pairs, compare), name)
 	}
 }
 
 func TestADifferenceShowsBothSides(t *testing.T) {
-	pairs := pairsWith([2]uint32{60}, [2]uint32{})
-	d := pairs[0].describe("orders", map[uint32]string{8: "shop.carts"}, bestCopy(pairs))
+	pairs, compare := pairsWith([2]uint32{1}, [2]uint32{})
+	d := pairs[0].describe("orders", map[uint32]string{8: "shop.carts"}, bestCopy(pairs, compare))
 	assert.Equal(t, cluster.DiffersExpiry, d.Kind)
 	assert.Contains(t, d.Text, `"k0" in shop.carts expires at 1970-01-01T00:01:00Z on n0 but never expires on n1`)
 	assert.Contains(t, d.Consequence, "keep-copy orders n1 --vbuckets 7")
+}
+
+func TestTheRightCopyIsNamedHoweverManyExpiriesDiffer(t *testing.T) {
+	pairs, compare := pairsWith([2]uint32{}, [2]uint32{5})
+	pairs[0].Truncated = true
+	assert.Equal(t, "n0", bestCopy(pairs, compare))
+}
+
+func TestEarlyExpiriesAreMentionedIfTheRightCopyIsUnknown(t *testing.T) {
+	pairs, _ := pairsWith([2]uint32{}, [2]uint32{5})
+	d := pairs[0].describe("orders", nil, "")
+	assert.Contains(t, d.Consequence, "expire earlier on n1")
+	assert.NotContains(t, d.Consequence, "expire earlier on n0")
 }

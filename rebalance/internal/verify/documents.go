@@ -3,9 +3,6 @@ package verify
 import (
 	"cmp"
 	"iter"
-	"maps"
-	"slices"
-	"strings"
 )
 
 // Document is the latest version of a document in one copy of a vbucket, or its deletion.
@@ -49,26 +46,13 @@ type Documents struct {
 	End uint64
 }
 
-// maxOpen limits how many documents may differ, or be waiting for their counterpart in the other
-// copy, to bound memory use.
-const maxOpen = 200_000
-
-// Result is the outcome of [Compare].
-type Result struct {
-	// Found is sorted by seqno.
-	Found []Difference
-	// Read is the number of documents seen.
-	Read int
-	// Truncated means that there may be more differences, even if Found is empty.
-	Truncated bool
-}
-
 // Compare compares two copies, document by document. While clients write, some differences arise
-// only because the copies are read at different moments: see [Persistent].
+// only because the copies are read at different moments. So if earlier is not nil, only
+// differences that it has seen too are returned. They are real if the replica has caught up in between.
 //
 // A tombstone that only one copy has is no difference. Each copy purges on its own schedule, and a
 // new copy may not know what was purged before it was built.
-func Compare(active, replica Documents, expiries Expiries) (result Result, err error) {
+func Compare(active, replica Documents, expiries Expiries, earlier *Result) (result Result, err error) {
 	nextActive, stopActive := iter.Pull2(active.All)
 	defer stopActive()
 	nextReplica, stopReplica := iter.Pull2(replica.All)
@@ -78,30 +62,26 @@ func Compare(active, replica Documents, expiries Expiries) (result Result, err e
 		return result, err
 	}
 	r, err, moreR := nextReplica()
-	open := map[string]Difference{}
+	found := tally{earlier: earlier, open: map[uint64]mark{}, sample: map[uint64]Difference{}}
 	for err == nil && (moreA || moreR) {
 		result.Read++
 		a.Rev, r.Rev = 0, 0
 		both := moreA && moreR && a.Seqno == r.Seqno && a.Key == r.Key
-		fromActive := both || moreA && (!moreR || a.Seqno < r.Seqno)
-		var d Difference
-		var differs bool
+		fromActive := both || (moreA && (!moreR || a.Seqno < r.Seqno))
 		switch {
 		case both:
-			d = Difference{a, r}
-			differs = a != r && !expiries.explain(d)
+			found.take(a.Key)
+			if d := (Difference{a, r}); a != r && !expiries.explain(d) {
+				found.add(markOf(d), d)
+			}
 		case fromActive:
-			d = Difference{a, open[a.Key].Replica}
-			differs = a.Seqno <= replica.End && (a.Exists() || d.Replica.Exists())
+			if was, d := found.take(a.Key); a.Seqno <= replica.End && (a.Exists() || was.inReplica) {
+				found.add(mark{a.Seqno, otherFields, a.Exists(), was.inReplica}, Difference{a, d.Replica})
+			}
 		default:
-			d = Difference{open[r.Key].Active, r}
-			differs = r.Seqno <= active.End && (r.Exists() || d.Active.Exists())
-		}
-		delete(open, d.Key())
-		if differs && len(open) < maxOpen {
-			open[d.Key()] = d
-		} else if differs {
-			result.Truncated = true
+			if was, d := found.take(r.Key); r.Seqno <= active.End && (r.Exists() || was.inActive) {
+				found.add(mark{r.Seqno, otherFields, was.inActive, r.Exists()}, Difference{d.Active, r})
+			}
 		}
 		if fromActive {
 			a, err, moreA = nextActive()
@@ -113,21 +93,5 @@ func Compare(active, replica Documents, expiries Expiries) (result Result, err e
 	if err != nil {
 		return result, err
 	}
-	result.Found = slices.SortedFunc(maps.Values(open), bySeqno)
-	return result, nil
-}
-
-func bySeqno(a, b Difference) int {
-	return cmp.Or(cmp.Compare(a.seqno(), b.seqno()), strings.Compare(a.Key(), b.Key()))
-}
-
-// Persistent returns the differences that two comparisons have both found. They are real if the
-// replica has caught up in between.
-func Persistent(before, now []Difference) (both []Difference) {
-	for _, d := range now {
-		if _, found := slices.BinarySearchFunc(before, d, bySeqno); found {
-			both = append(both, d)
-		}
-	}
-	return both
+	return found.result(result.Read, min(active.End, replica.End)), nil
 }

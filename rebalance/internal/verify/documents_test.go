@@ -63,10 +63,10 @@ func TestComparisonIgnoresDeduplicationAndPurging(t *testing.T) {
 		active := copied("active")
 		replica := copied("replica")
 		compare := func() []Difference {
-			result, err := Compare(Documents{listed(active), end}, Documents{listed(replica), end}, Expiries{})
+			result, err := Compare(Documents{listed(active), end}, Documents{listed(replica), end}, Expiries{}, nil)
 			require.NoError(t, err)
 			require.GreaterOrEqual(t, result.Read, max(len(active), len(replica)))
-			return result.Found
+			return result.Sample
 		}
 		require.Empty(t, compare())
 
@@ -92,29 +92,27 @@ func TestComparisonIgnoresDeduplicationAndPurging(t *testing.T) {
 // differences compares two copies that have the same high seqno, and one document each.
 func differences(t *testing.T, active, replica Document, expiries Expiries) []Difference {
 	t.Helper()
-	result, err := Compare(Documents{listed([]Document{active}), 9}, Documents{listed([]Document{replica}), 9}, expiries)
+	result, err := Compare(Documents{listed([]Document{active}), 9}, Documents{listed([]Document{replica}), 9}, expiries, nil)
 	require.NoError(t, err)
-	return result.Found
+	return result.Sample
 }
 
 func TestDeletionMissingFromReplicaIsDetected(t *testing.T) {
 	deletion, old := Document{Key: "k", Seqno: 2, Deleted: true}, Document{Key: "k", Seqno: 1}
 	found := differences(t, deletion, old, Expiries{})
 	assert.Equal(t, []Difference{{deletion, old}}, found)
-	assert.Equal(t, found, Persistent(found, found))
-	assert.Empty(t, Persistent(found, []Difference{{Replica: Document{Key: "k", Seqno: 3}}}), "it was only being written")
 
 	active := []Document{deletion, {Key: "new", Seqno: 3}}
-	result, err := Compare(Documents{listed(active), 3}, Documents{listed([]Document{old}), 1}, Expiries{})
+	result, err := Compare(Documents{listed(active), 3}, Documents{listed([]Document{old}), 1}, Expiries{}, nil)
 	require.NoError(t, err)
-	assert.Empty(t, result.Found, "the replica is only behind")
+	assert.Empty(t, result.Sample, "the replica is only behind")
 }
 
 func TestInterruptedStreamIsInconclusive(t *testing.T) {
 	broken := func(yield func(Document, error) bool) { yield(Document{}, errors.New("cut")) }
-	_, err := Compare(Documents{All: listed(nil)}, Documents{All: broken}, Expiries{})
+	_, err := Compare(Documents{All: listed(nil)}, Documents{All: broken}, Expiries{}, nil)
 	require.ErrorContains(t, err, "cut")
-	_, err = Compare(Documents{All: broken}, Documents{All: listed(nil)}, Expiries{})
+	_, err = Compare(Documents{All: broken}, Documents{All: listed(nil)}, Expiries{}, nil)
 	require.ErrorContains(t, err, "cut")
 }
 
@@ -127,10 +125,56 @@ func TestACopyThatDiffersEverywhereIsReportedWithBoundedMemory(t *testing.T) {
 			}
 		}
 	}
-	result, err := Compare(Documents{many, maxOpen + 1}, Documents{listed(nil), maxOpen + 1}, Expiries{})
+	result, err := Compare(Documents{many, maxOpen + 1}, Documents{listed(nil), maxOpen + 1}, Expiries{}, nil)
 	require.NoError(t, err)
 	assert.True(t, result.Truncated)
-	assert.Len(t, result.Found, maxOpen)
+	assert.Equal(t, maxOpen, result.Differing)
+	assert.Len(t, result.Sample, maxSample)
+}
+
+func TestEveryKindOfDifferenceIsSeenAfterTooManyExpiries(t *testing.T) {
+	long.Only(t)
+	const end = maxOpen + 2
+	copyWith := func(expiry uint32, last Document) Documents {
+		last.Key, last.Seqno = "last", end
+		return Documents{End: end, All: func(yield func(Document, error) bool) {
+			for i := range uint64(end - 1) {
+				if !yield(Document{Key: fmt.Sprint(i), Seqno: i + 1, Expiration: expiry}, nil) {
+					return
+				}
+			}
+			yield(last, nil)
+		}}
+	}
+	for _, last := range []Document{{}, {Expiration: 60}, {Flags: 1}} {
+		var earlier *Result
+		for range 2 {
+			result, err := Compare(copyWith(0, last), copyWith(60, Document{}), Expiries{}, earlier)
+			require.NoError(t, err)
+			assert.True(t, result.Truncated)
+			assert.True(t, result.ReplicaExpiresFirst)
+			assert.Equal(t, last.Expiration != 0, result.ActiveExpiresFirst)
+			assert.Equal(t, last.Flags != 0, result.OtherFields)
+			earlier = &result
+		}
+	}
+}
+
+func TestASecondComparisonOnlyKeepsDifferencesThatTheFirstHasSeen(t *testing.T) {
+	old, deletion := Document{Key: "k", Seqno: 1}, Document{Key: "k", Seqno: 2, Deleted: true}
+	compare := func(earlier *Result, written Document) Result {
+		active := Documents{listed([]Document{deletion, written}), 9}
+		result, err := Compare(active, Documents{listed([]Document{old}), 9}, Expiries{}, earlier)
+		require.NoError(t, err)
+		return result
+	}
+	first := compare(nil, Document{Key: "busy", Seqno: 3})
+	require.Equal(t, 2, first.Differing)
+	for _, key := range []string{"busy", "new"} {
+		second := compare(&first, Document{Key: key, Seqno: 4})
+		assert.Equal(t, 1, second.Differing)
+		assert.Equal(t, []Difference{{deletion, old}}, second.Sample)
+	}
 }
 
 func TestExpiriesOnlyDifferIfNeitherClocksNorLimitsExplainIt(t *testing.T) {
