@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"runtime"
 	"slices"
-	"strings"
+
+	"github.com/shearpin/shearpin/actors/task"
 )
 
 // Errors of this package that are not exit reasons.
@@ -193,20 +193,16 @@ func asFailure(err error) error {
 // PanicError is the exit reason of a process that panicked. errors.Is and errors.As see the panic's
 // value if it is an error.
 type PanicError struct {
-	Value any
-	pcs   []uintptr
+	Value  any
+	origin *task.Panic
 }
-
-// maxStack bounds the recorded stack frames.
-const maxStack = 64
 
 // NewPanicError wraps the value returned by recover. Call it in the deferred function that
 // recovered, so that it can record the program counters of the panic. Formatting them is left to
 // Stack, because crashes are normal here and must be cheap.
 func NewPanicError(value any) *PanicError {
-	var pcs [maxStack]uintptr
-	// Skip runtime.Callers and this function.
-	return &PanicError{Value: value, pcs: slices.Clone(pcs[:runtime.Callers(2, pcs[:])])}
+	origin := task.Recovered(value)
+	return &PanicError{Value: origin.Value, origin: origin}
 }
 
 func (e *PanicError) Error() string { return fmt.Sprintf("panic: %v", e.Value) }
@@ -220,19 +216,10 @@ func (e *PanicError) Unwrap() error {
 // Stack formats the stack of the panic, innermost function first. That is the function that
 // panicked, or the runtime function that panicked on its behalf.
 func (e *PanicError) Stack() string {
-	var b strings.Builder
-	frames := runtime.CallersFrames(e.pcs)
-	for {
-		f, more := frames.Next()
-		if f.Function == "runtime.gopanic" {
-			b.Reset() // drop the frames between panic and recover
-		} else {
-			fmt.Fprintf(&b, "%s\n\t%s:%d\n", f.Function, f.File, f.Line)
-		}
-		if !more {
-			return b.String()
-		}
+	if e.origin == nil {
+		return ""
 	}
+	return e.origin.Stack()
 }
 
 // panicReason turns the result of recover into an exit reason. Call it directly in the deferred

@@ -1,6 +1,8 @@
 package actors
 
-import "runtime"
+import (
+	"runtime"
+)
 
 // Messages of this package itself: boot, *stopOrder, *monitor (a Down), *exitSignal, *timer,
 // *request (a Response), *debugRequest, *letter, helperCrash and halted.
@@ -159,7 +161,7 @@ func (p *PID) end(reason error, inHand *item) {
 		if !returned {
 			reason = panicReason(recover())
 		}
-		// The log handler may panic.
+		// The log handler may call runtime.Goexit.
 		defer p.exit(reason)
 		defer p.leave()
 		defer p.replyLast()

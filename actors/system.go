@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/asynkron/protoactor-go/actor"
+
+	"github.com/shearpin/shearpin/actors/task"
 )
 
 // A process has one of Proto.Actor's mailboxes, which runs its callbacks one after the other in a
@@ -73,7 +75,7 @@ type System struct {
 func NewSystem(o Options) *System {
 	s := &System{
 		clock:      o.Clock,
-		log:        o.Logger,
+		log:        task.GuardLog(o.Logger),
 		dispatcher: o.Dispatcher,
 		prefix:     o.NamePrefix,
 		names:      make(map[string]*PID),
@@ -84,9 +86,6 @@ func NewSystem(o Options) *System {
 	}
 	if s.clock == nil {
 		s.clock = RealClock{}
-	}
-	if s.log == nil {
-		s.log = slog.New(slog.DiscardHandler)
 	}
 	if s.dispatcher == nil {
 		p := newPool()

@@ -68,7 +68,7 @@ func newManagerProcess(opts Options, replications *actors.PID, metrics *metrics,
 }
 
 func (p *managerProcess) Init(c *actors.Context) error {
-	if err := p.metrics.register(c.Ctx()); err != nil {
+	if err := p.metrics.register(c.Ctx(), c.Log()); err != nil {
 		return err
 	}
 	p.tick = c.SendAfter(managerTickEvery, managerTick{})

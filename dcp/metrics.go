@@ -3,6 +3,7 @@ package dcp
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
@@ -87,7 +89,7 @@ func label(name string) string { return strings.ToValidUTF8(name, "�") }
 
 // register registers the metrics until the process ends. Without a registerer, they are not
 // exported.
-func (m *metrics) register(process context.Context) error {
+func (m *metrics) register(process context.Context, log *slog.Logger) error {
 	if m.registerer == nil {
 		return nil
 	}
@@ -104,18 +106,18 @@ func (m *metrics) register(process context.Context) error {
 		m.mu.Unlock()
 	}
 	m.processes++
-	context.AfterFunc(process, m.unregister)
+	context.AfterFunc(process, func() { m.unregister(log) })
 	return nil
 }
 
-func (m *metrics) unregister() {
+func (m *metrics) unregister(log *slog.Logger) {
 	m.registering.Lock()
 	defer m.registering.Unlock()
 	m.processes--
 	if m.processes > 0 {
 		return
 	}
-	m.collector.remove(m)
+	_ = task.Guard(log, func() error { m.collector.remove(m); return nil }) // the process has ended, so the log must do
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	close(m.unregistered)

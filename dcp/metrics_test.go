@@ -48,7 +48,7 @@ func joined(t *testing.T, registerer prometheus.Registerer, bucket, consumer str
 	t.Helper()
 	m = newMetrics(registerer, bucket, consumer, newTraffic())
 	process, cancel := context.WithCancel(t.Context())
-	require.NoError(t, m.register(process))
+	require.NoError(t, m.register(process, nil))
 	return m, func() {
 		cancel()
 		assert.NoError(t, m.awaitUnregistered(t.Context()))
@@ -282,7 +282,7 @@ func TestMetricUnregistrationFails(t *testing.T) {
 	_, end := joined(t, registerer, "orders", "n1")
 	end()
 	var refused *MetricsError
-	require.ErrorAs(t, newMetrics(registerer, "orders", "n1", newTraffic()).register(t.Context()), &refused)
+	require.ErrorAs(t, newMetrics(registerer, "orders", "n1", newTraffic()).register(t.Context(), nil), &refused)
 }
 
 // slowRegisterer unregisters only when allowed to.
@@ -386,9 +386,9 @@ func TestConcurrentRegistrationAndUnregistration(t *testing.T) {
 				m := newMetrics(registry, "orders", fmt.Sprint("n", i), newTraffic())
 				first, endFirst := context.WithCancel(t.Context())
 				second, endSecond := context.WithCancel(t.Context())
-				assert.NoError(t, m.register(first))
+				assert.NoError(t, m.register(first, nil))
 				m.replication(replicationKey{producer: "p"})
-				assert.NoError(t, m.register(second), "its process has a successor before it is gone")
+				assert.NoError(t, m.register(second, nil), "its process has a successor before it is gone")
 				endFirst()
 				families, err := registry.Gather()
 				assert.NoError(t, err)

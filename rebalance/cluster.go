@@ -13,6 +13,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/cache"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
@@ -137,7 +138,7 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 		own = store.NewMemory()
 		config.Store = own
 	}
-	config.Store = catalog.Settling(config.Store)
+	config.Store = catalog.Settling(config.Store, config.Log)
 	owner, err := ownerOf(ctx, config)
 	if err != nil {
 		return nil, errors.Join(err, (&Cluster{own: own}).closeStore())
@@ -289,21 +290,27 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 	c.whileRunning(ctx, c.store.KeepSettling)
 	c.whileRunning(ctx, c.watchOwnWork)
 	if leased, ok := c.store.(store.Leased); ok {
-		c.leadership.PendingWrites.Go(func() {
+		c.whileRunning(ctx, func(ctx context.Context) {
 			select {
 			case <-leased.Lost():
 				root.Exit(leased.Err())
-			case <-root.Done():
+			case <-ctx.Done():
 			}
 		})
 	}
 	return c, nil
 }
 
-// whileRunning runs work in the background, and ends its context when the cluster stops.
+// whileRunning runs work in the background, and ends its context when the cluster stops. The
+// cluster can't do without that work, so a panic in it stops the cluster.
 func (c *Cluster) whileRunning(ctx context.Context, work func(context.Context)) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	c.leadership.PendingWrites.Go(func() { work(ctx) })
+	c.leadership.PendingWrites.Start(func() error { work(ctx); return nil }, func(crash error) {
+		if crash != nil {
+			task.Report(c.log, crash)
+			c.root.Exit(actors.NewPanicError(crash))
+		}
+	})
 	c.leadership.PendingWrites.Go(func() {
 		defer cancel()
 		<-c.root.Done()

@@ -6,9 +6,8 @@ import (
 	"fmt"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -120,7 +119,7 @@ func (c *Cluster) refuseLiveEngines(ctx context.Context, moves map[Node]string) 
 	if err != nil {
 		return err
 	}
-	var checks errgroup.Group
+	var checks task.ErrGroup
 	for member, addr := range moves {
 		checks.Go(func() error { return c.control.RefuseLiveEngine(ctx, member, addr) })
 	}

@@ -93,7 +93,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	config.Dial = dialer.Dial
 	prefix := path.Join("shearpin", config.Name) + "/"
 	c := &Cluster{
-		config: &config, limits: &config.Limits, log: config.Log, store: catalog.Settling(config.Store), dialer: dialer,
+		config: &config, limits: &config.Limits, log: config.Log, store: catalog.Settling(config.Store, config.Log), dialer: dialer,
 		system:            actors.NewSystem(actors.Options{Logger: config.Log, ActorSystem: config.ActorSystem, NamePrefix: prefix}),
 		calls:             newCalls(),
 		reconciling:       make(chan struct{}, 1),

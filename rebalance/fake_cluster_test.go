@@ -75,7 +75,7 @@ func (fc *fakeCluster) openWith(nodes int, bucket BucketConfig) {
 
 // open manages the first nodes.
 func (fc *fakeCluster) open(nodes int) {
-	config := Config{Store: catalog.Settling(fc.store), JanitorInterval: 24 * time.Hour, Limits: fc.limits}
+	config := Config{Store: catalog.Settling(fc.store, nil), JanitorInterval: 24 * time.Hour, Limits: fc.limits}
 	for n := range nodes {
 		config.Nodes = append(config.Nodes, fakeNodeNamed(n))
 	}
@@ -92,7 +92,9 @@ func (fc *fakeCluster) open(nodes int) {
 // reopen opens the cluster again on its store, with these nodes in the configuration.
 func (fc *fakeCluster) reopen(nodes ...Node) error {
 	fc.close()
-	config, err := settings.Check(Config{Store: catalog.Settling(fc.store), Nodes: nodes, JanitorInterval: 24 * time.Hour, Retry: fc.retry})
+	config, err := settings.Check(Config{
+		Store: catalog.Settling(fc.store, nil), Nodes: nodes, JanitorInterval: 24 * time.Hour, Retry: fc.retry,
+	})
 	require.NoError(fc.t, err)
 	buckets, err := store.NewBuckets(fc.t.Context(), config.Store)
 	require.NoError(fc.t, err)

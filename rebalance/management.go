@@ -6,9 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
@@ -166,7 +166,7 @@ func (p *clientPort) askUntilDecided(
 	ctx context.Context, bucket string, servers []string, ask func(ctx context.Context, node engine.Access) error,
 ) error {
 	ctx, cancel := context.WithCancel(ctx)
-	var asking sync.WaitGroup
+	var asking task.Group
 	defer asking.Wait()
 	defer cancel()
 	answers := make(chan error, len(servers))
@@ -182,12 +182,15 @@ func (p *clientPort) askUntilDecided(
 				continue
 			}
 			waiting++
-			asking.Go(func() {
+			asking.Start(func() error {
 				wasAdmitted := p.publisher.IsAdmitted(bucket, name)
 				err := ask(ctx, node)
 				if !wasAdmitted && errors.Is(err, mgmt.ErrNoAccess) {
 					err = fmt.Errorf("node %s doesn't admit clients to the bucket yet", name)
 				}
+				return err
+			}, func(err error) {
+				task.Report(p.config.Log, err)
 				answers <- err
 			})
 		}

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
@@ -52,7 +53,7 @@ type Client struct {
 	conn net.Conn
 	send chan []byte
 	done chan struct{}
-	wg   sync.WaitGroup
+	wg   task.Group
 	// redact removes secrets from the error that stopped the reader.
 	redact func(error) error
 	// bucket is the bucket that was selected when connecting. [Client.DownloadSnapshot] uses it,
@@ -109,8 +110,8 @@ func Connect(ctx context.Context, ep Endpoint, bucket string) (*Client, error) {
 		redact: h.secrets.redact,
 		bucket: bucket, engineTLS: ep.EngineTLS, noDownload: ep.checkDownload(),
 	}
-	c.wg.Go(func() { c.fail(c.read()) })
-	c.wg.Go(func() { c.fail(c.write()) })
+	c.wg.Start(c.read, c.fail)
+	c.wg.Start(c.write, c.fail)
 	return c, nil
 }
 

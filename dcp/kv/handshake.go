@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
@@ -99,7 +100,7 @@ func (h *handshake) step(ctx context.Context, name string, run func(context.Cont
 // interrupt ends a read or write in progress. Connections through proxies may not support
 // deadlines.
 func interrupt(conn net.Conn) {
-	if err := conn.SetDeadline(time.Unix(1, 0)); err != nil {
+	if err := task.Guard(nil, func() error { return conn.SetDeadline(time.Unix(1, 0)) }); err != nil {
 		Abort(conn)
 	}
 }

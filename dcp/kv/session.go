@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/shearpin/shearpin/actors/task"
 )
 
 // The delay before connecting again doubles with each failure, between these limits.
@@ -32,7 +34,7 @@ type Session struct {
 	log      *slog.Logger
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
-	wg       sync.WaitGroup
+	wg       task.Group
 
 	mu       sync.Mutex
 	client   *Client // may be dead
@@ -64,9 +66,7 @@ func NewSession(ep Endpoint, bucket string, log *slog.Logger) *Session {
 // each connection, so a new address or password applies to the next connection and does not disturb
 // the current one. The node's name must stay the same. endpoint must not block.
 func NewSessionFrom(endpoint func() Endpoint, bucket string, log *slog.Logger) *Session {
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
+	log = task.GuardLog(log)
 	node := endpoint().Node
 	s := &Session{endpoint: endpoint, node: node, bucket: bucket, log: log.With("part", "session", "node", node, "bucket", bucket)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
@@ -97,7 +97,7 @@ func (s *Session) Client(ctx context.Context) (*Client, error) {
 		a := &attempt{now: make(chan struct{}), done: make(chan struct{})}
 		s.attempt = a
 		wait := s.backoff(time.Now())
-		s.wg.Go(func() { s.connect(a, wait) })
+		s.wg.Start(func() error { return s.connect(a, wait) }, func(err error) { s.endAttempt(a, err) })
 	}
 	a := s.attempt
 	s.mu.Unlock()
@@ -127,6 +127,7 @@ func (s *Session) isAlive() bool {
 	} else {
 		s.failures = 0
 	}
+	task.Report(s.log, s.client.Err())
 	s.log.Info("kv_disconnected", "err", s.client.Err())
 	_ = s.client.Close() // its goroutines are ending already
 	s.client = nil
@@ -147,7 +148,7 @@ func (s *Session) backoff(now time.Time) time.Duration {
 	return max(0, d-now.Sub(s.last))
 }
 
-func (s *Session) connect(a *attempt, wait time.Duration) {
+func (s *Session) connect(a *attempt, wait time.Duration) (err error) {
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
 	select {
@@ -155,11 +156,16 @@ func (s *Session) connect(a *attempt, wait time.Duration) {
 	case <-a.now:
 	case <-s.ctx.Done():
 	}
-	if s.ctx.Err() == nil {
-		a.client, a.err = Connect(s.ctx, s.endpoint(), s.bucket)
-	} else {
-		a.err = &closedError{node: s.node}
+	if s.ctx.Err() != nil {
+		return &closedError{node: s.node}
 	}
+	a.client, err = Connect(s.ctx, s.endpoint(), s.bucket)
+	return err
+}
+
+func (s *Session) endAttempt(a *attempt, err error) {
+	task.Report(s.log, err)
+	a.err = err
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer close(a.done)

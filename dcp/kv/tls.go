@@ -18,6 +18,8 @@ import (
 
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
+
+	"github.com/shearpin/shearpin/actors/task"
 )
 
 // minTLS is the oldest accepted version, whatever a configuration says.
@@ -85,10 +87,12 @@ func refusedTLS(err error) bool {
 // Abort closes conn at once. It skips the TLS close_notify alert, because sending it can block if
 // the peer is not reading.
 func Abort(conn net.Conn) {
-	if t, ok := conn.(*tls.Conn); ok {
-		_ = t.NetConn().Close()
-	}
-	_ = conn.Close()
+	_ = task.Guard(nil, func() error { // however Close fails, the connection is given up
+		if t, ok := conn.(*tls.Conn); ok {
+			_ = t.NetConn().Close()
+		}
+		return conn.Close()
+	})
 }
 
 // maxTLSFile is the maximum size of a certificate or key file, in bytes.
@@ -130,9 +134,7 @@ type tlsDigest [3][sha256.Size]byte
 // NewTLSFiles reads the files. Errors are *[TLSFileError]. log gets a line when changed files are
 // accepted or rejected; it may be nil.
 func NewTLSFiles(paths TLSPaths, log *slog.Logger) (*TLSFiles, error) {
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
+	log = task.GuardLog(log)
 	f := &TLSFiles{paths: paths, log: log.With("part", "tls_files")}
 	config, digest, err := f.read()
 	if err != nil {

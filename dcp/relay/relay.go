@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
@@ -63,9 +64,7 @@ func (c *Config) fill() {
 	if c.InjectLimit <= 0 {
 		c.InjectLimit = DefaultInjectLimit
 	}
-	if c.Log == nil {
-		c.Log = slog.New(slog.DiscardHandler)
-	}
+	c.Log = task.GuardLog(c.Log)
 }
 
 type passAll struct{}
@@ -106,7 +105,8 @@ func New(cfg Config) *Relay {
 // Run moves frames until something fails or ctx ends. Then it closes both sockets, and returns the
 // first failure once all goroutines of the relay have ended: a *[Failure] or, if ctx ended first,
 // an error that wraps its cause. It never returns nil. A peer that stops reading cannot keep Run
-// from returning, but a [Decider] that ignores its context can. Call Run only once.
+// from returning, but a [Decider] that ignores its context can. If a Decider or a connection
+// panics, the relay ends, and Run panics in turn. Call Run only once.
 func (r *Relay) Run(ctx context.Context) error {
 	if !r.ran.CompareAndSwap(false, true) {
 		return errors.New("relay: Run called twice")
@@ -115,13 +115,16 @@ func (r *Relay) Run(ctx context.Context) error {
 	defer cancel()
 	r.cancel = cancel
 	cancelled := make(chan struct{})
-	stop := context.AfterFunc(ctx, func() {
+	context.AfterFunc(inner, func() {
 		defer close(cancelled)
-		r.fail(fmt.Errorf("relay cancelled: %w", context.Cause(ctx)))
+		_ = task.Guard(r.log, func() error { // Run returns the cancellation
+			r.fail(fmt.Errorf("relay cancelled: %w", context.Cause(inner)))
+			return nil
+		})
 	})
 	r.log.Debug("relay_started")
 
-	var wg sync.WaitGroup
+	wg := task.Group{Cancel: cancel}
 	for _, from := range []Side{Consumer, Producer} {
 		wg.Go(func() {
 			if err := newDirection(r, from).run(inner); err != nil {
@@ -135,9 +138,8 @@ func (r *Relay) Run(ctx context.Context) error {
 		})
 	}
 	wg.Wait()
-	if !stop() {
-		<-cancelled
-	}
+	cancel()
+	<-cancelled
 	return r.err
 }
 
@@ -151,10 +153,10 @@ func (r *Relay) fail(err error) {
 		} else {
 			r.log.Debug("relay_cancelled", "err", err)
 		}
-		for _, o := range r.outlets {
-			o.close()
-		}
-		r.cancel()
+		// All of these must run, even if a connection's Close panics.
+		defer r.cancel()
+		defer r.outlets[1].close()
+		r.outlets[0].close()
 	})
 }
 

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+
+	"github.com/shearpin/shearpin/actors/task"
 )
 
 // Disk is the persistent backend of a store created by [New]. Only one goroutine at a
@@ -14,7 +16,8 @@ type Disk interface {
 	// a delete. It is called once, before any other method.
 	Load() (entries []Entry, revision uint64, err error)
 	// Commit applies the changes atomically. Once it has returned nil, they survive any crash.
-	// If it fails but may have applied them, all later commits must fail too.
+	// If it fails but may have applied them, all later commits must fail too. If it panics, the
+	// store closes itself.
 	Commit(changes []Change) error
 	// Close releases the disk, so that others can open it.
 	Close() error
@@ -34,6 +37,8 @@ type diskStore struct {
 	closing, ended chan struct{}
 	close          sync.Once
 	closed         error
+	// crash is the panic of the committing goroutine, if any. It is set before ended is closed.
+	crash error
 }
 
 var _ Store = (*diskStore)(nil)
@@ -48,7 +53,7 @@ func New(d Disk) (Store, error) {
 	if err := s.cache.load(d); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
-	go s.commitAll()
+	task.Start(func() error { s.commitAll(); return nil }, s.commitsEnded)
 	return s, nil
 }
 
@@ -94,7 +99,7 @@ func (s *diskStore) Close() error {
 	s.close.Do(func() {
 		close(s.closing)
 		<-s.ended
-		s.closed = errors.Join(s.cache.Close(), s.disk.Close())
+		s.closed = errors.Join(s.crash, s.cache.Close(), task.Guard(nil, s.disk.Close))
 	})
 	return s.closed
 }
@@ -126,6 +131,11 @@ func (s *diskStore) write(ctx context.Context, w *diskWrite) (uint64, error) {
 	select {
 	case <-w.done:
 		return w.revision, w.err
+	case <-s.ended:
+		if s.crash != nil {
+			return 0, s.crash
+		}
+		return w.revision, w.err // an orderly end answers all writes first
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}
@@ -141,7 +151,6 @@ const (
 
 // commitAll commits writes until the store is closed.
 func (s *diskStore) commitAll() {
-	defer close(s.ended)
 	for {
 		select {
 		case w := <-s.writes:
@@ -153,6 +162,16 @@ func (s *diskStore) commitAll() {
 		case <-s.closing:
 			return
 		}
+	}
+}
+
+// commitsEnded closes the store after a crash: the commit may or may not have happened, so the
+// cache can no longer be trusted.
+func (s *diskStore) commitsEnded(crash error) {
+	s.crash = crash
+	close(s.ended)
+	if crash != nil {
+		_ = s.Close() // the owner's Close returns the same error
 	}
 }
 

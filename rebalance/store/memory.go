@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/shearpin/shearpin/actors/task"
 )
 
 // Memory is a [Store] that loses everything when the process ends. Create it with [NewMemory].
@@ -16,7 +18,7 @@ type Memory struct {
 	entries  map[string]Entry
 	watches  map[*watch]struct{}
 	closed   chan struct{}
-	running  sync.WaitGroup
+	running  task.Group
 }
 
 var _ Store = (*Memory)(nil)

@@ -14,7 +14,7 @@ import (
 // layers, so those in one layer don't know of each other. "~" stands for rebalance/internal/. The
 // command is above all of them.
 var layers = [][]string{
-	{"dcp/mcbp"},
+	{"dcp/mcbp", "actors/task"},
 	{"dcp/kvnode/internal/disk", "dcp/kvnode/internal/subdoc"},
 	{"dcp/kvnode"}, // so that it shares nothing but the wire format with the code that is tested against it
 	{"dcp/kvnode/fault", "dcp/kv", "dcp/relay", "actors"},

@@ -24,7 +24,7 @@ var purePackages = []string{
 // impure are packages that decisions must not use.
 var impure = []string{
 	"net", "os", "io/fs", "log", "sync", "syscall", "unsafe",
-	module + "/supervisor",
+	module + "/supervisor", module + "/actors/task",
 }
 
 // only lists what a decision may use of packages that can do more. It may distinguish processes,

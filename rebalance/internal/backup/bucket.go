@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
@@ -151,11 +151,17 @@ func inParallel[T any](
 	var taken atomic.Int64
 	done, report := 0, func(int) {}
 	if progress != nil {
-		task := progress(text, len(items))
-		defer task.End()
-		report = task.Set
+		bar := progress(text, len(items))
+		defer bar.End()
+		report = bar.Set
 	}
-	group, ctx := errgroup.WithContext(ctx)
+	count := func() {
+		mu.Lock()
+		defer mu.Unlock()
+		done++
+		report(done)
+	}
+	group, ctx := task.WithContext(ctx)
 	for range min(workers, len(items)) {
 		job := begin()
 		group.Go(func() error {
@@ -167,10 +173,7 @@ func inParallel[T any](
 				if err := job(ctx, items[at]); err != nil {
 					return err
 				}
-				mu.Lock()
-				done++
-				report(done)
-				mu.Unlock()
+				count()
 			}
 			return context.Cause(ctx)
 		})

@@ -8,10 +8,10 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
@@ -23,7 +23,7 @@ func Buckets(ctx context.Context, a Access) (names []string, err error) {
 	defer routes.Close()
 	found, failed := make([][]string, len(a.Nodes.Seeds)), make([]error, len(a.Nodes.Seeds))
 	clusters := make([]string, len(a.Nodes.Seeds))
-	var asking sync.WaitGroup
+	var asking task.Group
 	for i, addr := range a.Nodes.Seeds {
 		asking.Go(func() {
 			var node *kv.Client

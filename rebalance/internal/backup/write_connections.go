@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
@@ -79,7 +79,7 @@ func (b *bucket) stallLimit() time.Duration { return b.timeout / 2 }
 // an unresponsive node that has been failed over.
 func (b *bucket) awaitAnswers(ctx context.Context, addr string, node *kv.Client, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	var watcher sync.WaitGroup
+	watcher := task.Group{Cancel: func() { cancel(nil) }}
 	defer watcher.Wait()
 	defer cancel(nil)
 	watcher.Go(func() {

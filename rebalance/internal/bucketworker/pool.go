@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/supervisor"
@@ -159,20 +160,24 @@ func (p *Pool) Stop(ctx context.Context, bucket, node string) (workercmd.Confirm
 	earlier := p.stopping[at]
 	p.stopping[at] = done
 	p.mu.Unlock()
-	go func() {
-		defer close(done)
+	task.Start(func() (err error) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		defer cancel()
 		if earlier != nil {
 			<-earlier // the earlier Stop times out before this one does
 		}
 		confirmed, err = p.stop(ctx, bucket, node)
+		return err
+	}, func(result error) {
+		defer close(done)
+		task.Report(p.Log, result)
+		err = result
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.stopping[at] == done {
 			delete(p.stopping, at)
 		}
-	}()
+	})
 	select {
 	case <-done:
 		return confirmed, err

@@ -5,8 +5,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp"
 )
 
@@ -34,7 +34,7 @@ func (p *Pool) Records(ctx context.Context, flights bool) []Record {
 		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("no answer within %v", limit))
 		defer cancel()
 	}
-	var all sync.WaitGroup
+	var all task.Group
 	for i, handle := range handles {
 		all.Go(func() { records[i].read(ctx, handle, flights) })
 	}

@@ -9,8 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -70,12 +69,14 @@ func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams ma
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	unconnected := make(chan map[uint16]error, 1)
-	defer time.AfterFunc(r.ConnectTimeout, func() {
+	check := func() error {
 		if failed := w.unconnectedErrors(waiting, streams); len(failed) > 0 {
 			unconnected <- failed
 			cancel()
 		}
-	}).Stop()
+		return nil
+	}
+	defer time.AfterFunc(r.ConnectTimeout, func() { _ = task.Guard(w.Log, check) }).Stop() // without the check, Resume only waits longer
 	err := w.replications.Resume(waiting, r.Epoch, r.Owner, streams)
 	if err == nil || waiting.Err() == nil || ctx.Err() != nil {
 		return err
@@ -163,7 +164,7 @@ func (w *worker) tryEndStreams(ctx context.Context, r workercmd.EndStreams) erro
 // breakLinks closes the connections of replications. When it returns, the producers get no more
 // acknowledgements over them.
 func (w *worker) breakLinks(ctx context.Context, links []dcp.ReplicationStatus) error {
-	var group errgroup.Group
+	var group task.ErrGroup
 	for _, l := range links {
 		group.Go(func() error {
 			if err := w.breakLink(ctx, l); err != nil {

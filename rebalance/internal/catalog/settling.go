@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -59,11 +61,14 @@ const (
 var counters = []string{"epoch", "term", "schema"}
 
 // Settling wraps a store, unless it is wrapped already. The result is a [store.Leased] if s is.
-func Settling(s store.Store) SettlingStore {
+// If a read or write panics, it fails, and the panic goes to log, which may be nil.
+func Settling(s store.Store, log *slog.Logger) SettlingStore {
 	if wrapped, ok := s.(SettlingStore); ok {
 		return wrapped
 	}
-	wrapped := &settlingStore{Store: s, wake: make(chan struct{}, 1), running: map[string]attempt{}, failed: map[string]attempt{}}
+	wrapped := &settlingStore{
+		guardedStore: guardedStore{s, log}, wake: make(chan struct{}, 1), running: map[string]attempt{}, failed: map[string]attempt{},
+	}
 	if leased, ok := s.(store.Leased); ok {
 		return leasedSettlingStore{wrapped, leased}
 	}
@@ -82,7 +87,7 @@ type leasedSettlingStore struct {
 }
 
 type settlingStore struct {
-	store.Store
+	guardedStore
 	wake chan struct{}
 	// undone counts the settled writes. If it changes during a read, the read may have seen a write
 	// that has since been undone.
@@ -151,7 +156,7 @@ func (s *settlingStore) Get(ctx context.Context, key string) ([]byte, uint64, er
 func (s *settlingStore) List(ctx context.Context, prefix string) ([]store.Entry, error) {
 	for {
 		undone := s.undone.Load()
-		entries, err := s.Store.List(ctx, prefix)
+		entries, err := s.guardedStore.List(ctx, prefix)
 		if err != nil {
 			return nil, err
 		}
@@ -191,26 +196,27 @@ func (s *settlingStore) allVisible(prefix string, entries []store.Entry) []store
 // Watch delays each change until the write that caused it has returned, because reads don't see the
 // change before then.
 func (s *settlingStore) Watch(ctx context.Context, prefix string) (<-chan store.Change, error) {
-	changes, err := s.Store.Watch(ctx, prefix)
+	changes, err := s.guardedStore.Watch(ctx, prefix)
 	if err != nil {
 		return nil, err
 	}
 	out := make(chan store.Change)
-	go func() {
+	task.Start(func() error {
 		defer close(out)
 		for change := range changes {
 			unlock, err := s.lock(ctx, change.Key)
 			if err != nil {
-				return
+				return err
 			}
 			unlock()
 			select {
 			case out <- change:
 			case <-ctx.Done():
-				return
+				return ctx.Err()
 			}
 		}
-	}()
+		return nil
+	}, func(err error) { task.Report(s.log, err) })
 	return out, nil
 }
 
@@ -342,7 +348,7 @@ func (s *settlingStore) settleKey(ctx context.Context, key string) error {
 		if !a.flushed.IsZero() {
 			return nil
 		}
-		if err := s.Store.Delete(ctx, key, math.MaxInt64); err != nil && !isMismatch(err) {
+		if err := s.guardedStore.Delete(ctx, key, math.MaxInt64); err != nil && !isMismatch(err) {
 			return err
 		}
 		a.flushed = time.Now()
@@ -381,7 +387,7 @@ func (s *settlingStore) lock(ctx context.Context, key string) (unlock func(), er
 
 // get reads from the underlying store.
 func (s *settlingStore) get(ctx context.Context, key string) (store.Entry, error) {
-	value, revision, err := s.Store.Get(ctx, key)
+	value, revision, err := s.guardedStore.Get(ctx, key)
 	if err != nil {
 		return store.Entry{Key: key}, IgnoreNotFound(err)
 	}
@@ -394,7 +400,7 @@ func (s *settlingStore) get(ctx context.Context, key string) (store.Entry, error
 // put writes to the underlying store. A nil value deletes the key.
 func (s *settlingStore) put(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
 	if value == nil {
-		return 0, s.Store.Delete(ctx, key, expected)
+		return 0, s.guardedStore.Delete(ctx, key, expected)
 	}
-	return s.Store.CompareAndSet(ctx, key, value, expected)
+	return s.guardedStore.CompareAndSet(ctx, key, value, expected)
 }

@@ -33,7 +33,7 @@ func loseAnswer(_ []byte, apply func() error) error {
 
 func newFaultyStore() (*faultyStore, SettlingStore) {
 	raw := &faultyStore{store.NewMemory(), noFault}
-	return raw, Settling(raw)
+	return raw, Settling(raw, nil)
 }
 
 func (s *faultyStore) CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (revision uint64, err error) {
@@ -59,7 +59,7 @@ func contentOf(t *testing.T, s store.Store) map[string]string {
 }
 
 func TestTheSettlingStoreMeetsTheStoreContract(t *testing.T) {
-	storetest.Run(t, func(*testing.T) store.Store { return Settling(store.NewMemory()) })
+	storetest.Run(t, func(*testing.T) store.Store { return Settling(store.NewMemory(), nil) })
 }
 
 // Any write may be refused, lose its answer, or arrive just before the next one, also while

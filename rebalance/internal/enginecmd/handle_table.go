@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
@@ -21,6 +22,9 @@ type HandleTable[T any] struct {
 	Limit   int
 	Discard func(T)
 
+	// expiring passes a panic in Discard on to the next Put.
+	expiring task.Group
+
 	mu      sync.Mutex
 	closed  bool
 	last    uint64
@@ -36,6 +40,7 @@ type tableEntry[T any] struct {
 // Put stores a resource and returns its ID for [HandleTable.Use]. If that fails, the resource is
 // discarded.
 func (ht *HandleTable[T]) Put(value T) (id uint64, err error) {
+	ht.expiring.Check()
 	ht.mu.Lock()
 	switch {
 	case ht.closed:
@@ -48,7 +53,8 @@ func (ht *HandleTable[T]) Put(value T) (id uint64, err error) {
 		}
 		ht.last++
 		id = ht.last
-		ht.entries[id] = &tableEntry[T]{value: value, idle: time.AfterFunc(idleTime, func() { ht.expire(id) })}
+		idle := time.AfterFunc(idleTime, func() { ht.expiring.Go(func() { ht.expire(id) }) })
+		ht.entries[id] = &tableEntry[T]{value: value, idle: idle}
 	}
 	ht.mu.Unlock()
 	if err != nil {

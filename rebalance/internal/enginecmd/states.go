@@ -7,8 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -44,7 +43,7 @@ const ParallelVBuckets = 32
 // returns failures as a *dcp.ApplyError.
 func EachVBucket[T any](fence context.Context, items []T, f func(T) (uint16, error)) error {
 	var (
-		group  errgroup.Group
+		group  task.ErrGroup
 		mu     sync.Mutex
 		failed = map[uint16]error{}
 	)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
@@ -42,7 +43,7 @@ func (f Failed) Unwrap() []error {
 // is nil if there are no failures.
 func Each[T any](nodes []string, f func(node string) (T, error)) (values map[string]T, failed Failed) {
 	var (
-		all sync.WaitGroup
+		all task.Group
 		mu  sync.Mutex
 	)
 	values = make(map[string]T, len(nodes))

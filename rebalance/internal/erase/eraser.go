@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
@@ -215,7 +216,7 @@ func (e *Eraser) Try(ctx context.Context) {
 			places[place{erasure.Bucket, node}] = true
 		}
 	}
-	var group sync.WaitGroup
+	var group task.Group
 	for at := range places {
 		group.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, attemptTimeout)

@@ -9,9 +9,8 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
@@ -135,7 +134,7 @@ const parallelBuckets = 32
 // eachBucket calls do for the buckets in parallel, and returns their reports in order.
 func eachBucket(docs []store.BucketDoc, do func(doc store.BucketDoc) repair.FailoverResult) []cluster.BucketFailover {
 	reports := make([]cluster.BucketFailover, len(docs))
-	var group errgroup.Group
+	var group task.ErrGroup
 	group.SetLimit(parallelBuckets)
 	for i, doc := range docs {
 		group.Go(func() error {

@@ -8,9 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
@@ -108,7 +107,7 @@ func (s *Service) recordBranches(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var polls errgroup.Group
+	var polls task.ErrGroup
 	for _, doc := range docs {
 		polls.Go(func() error { return s.Janitor.Repairer.Watch(ctx, doc) })
 	}

@@ -11,8 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
@@ -71,7 +70,7 @@ func (in *Inspector) verifyDocuments(ctx context.Context, values bool, replicas 
 		byVB[r.VB] = append(byVB[r.VB], r.Replica)
 	}
 	var mu sync.Mutex
-	var group errgroup.Group
+	var group task.ErrGroup
 	group.SetLimit(documentsAtOnce)
 	for _, vb := range slices.Sorted(maps.Keys(byVB)) {
 		group.Go(func() error {
@@ -103,7 +102,7 @@ func (in *Inspector) verifyDocuments(ctx context.Context, values bool, replicas 
 // It skips engines that don't answer, whose copies can't be compared either.
 func (in *Inspector) clockSkew(ctx context.Context, doc store.BucketDoc) time.Duration {
 	offsets := make([]int64, len(doc.Servers)+1) // the last is the manager's
-	var reading sync.WaitGroup
+	var reading task.Group
 	for i, node := range doc.Servers {
 		reading.Go(func() {
 			asked := time.Now().Unix()

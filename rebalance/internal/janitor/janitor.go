@@ -5,11 +5,11 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/erase"
@@ -266,7 +266,7 @@ func (p *process) run(ctx, waiting context.Context, request Request) (reports []
 	if docs, err := p.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
 		p.Workers.StopForeign(ctx, docs)
 	}
-	var demoting sync.WaitGroup // in parallel, because the repairs don't depend on it
+	var demoting task.Group // in parallel, because the repairs don't depend on it
 	defer demoting.Wait()
 	demoting.Go(func() {
 		p.Eraser.Try(ctx)

@@ -8,8 +8,7 @@ import (
 	"math"
 	"strconv"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -53,7 +52,7 @@ func (w repairWorkers) LowerTTLs(ctx context.Context, doc store.BucketDoc, node 
 		return nil, fmt.Errorf("stored collections manifest: %w", err)
 	}
 	isLower := make([]bool, len(vbs))
-	group, ctx := errgroup.WithContext(ctx)
+	group, ctx := task.WithContext(ctx)
 	group.SetLimit(parallelReads)
 	for i, vb := range vbs {
 		group.Go(func() error {

@@ -1,12 +1,9 @@
 package janitor
 
 import (
-	"errors"
-	"fmt"
-	"runtime/debug"
-	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
@@ -22,18 +19,13 @@ const headStart = time.Second
 func repairStaggered(
 	buckets []string, repair func(bucket string, awaitTurn func()) cluster.JanitorBucketReport,
 ) []cluster.JanitorBucketReport {
-	reports, panics := make([]cluster.JanitorBucketReport, len(buckets)), make([]error, len(buckets))
+	reports := make([]cluster.JanitorBucketReport, len(buckets))
 	turns, ended := make([]chan struct{}, len(buckets)), make([]chan struct{}, len(buckets))
-	var repairs sync.WaitGroup
+	var repairs task.Group
 	for i, bucket := range buckets {
 		turns[i], ended[i] = make(chan struct{}), make(chan struct{})
 		repairs.Go(func() {
 			defer close(ended[i])
-			defer func() {
-				if value := recover(); value != nil {
-					panics[i] = fmt.Errorf("%v\n%s", value, debug.Stack())
-				}
-			}()
 			reports[i] = repair(bucket, func() { <-turns[i] })
 		})
 	}
@@ -45,8 +37,5 @@ func repairStaggered(
 		}
 	}
 	repairs.Wait()
-	if err := errors.Join(panics...); err != nil {
-		panic(err)
-	}
 	return reports
 }

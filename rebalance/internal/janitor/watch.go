@@ -5,9 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
@@ -60,7 +59,7 @@ func (j *Janitor) watch(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var group errgroup.Group
+	var group task.ErrGroup
 	for _, doc := range docs {
 		if doc.Map == nil || j.Guard.Problem(nodes.Change, doc.Name, "") != nil {
 			continue

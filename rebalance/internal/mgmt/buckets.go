@@ -8,8 +8,8 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"sync"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -136,7 +136,7 @@ func (s *Server) buckets(ctx context.Context, w http.ResponseWriter, r *http.Req
 			return nil, err
 		}
 		all, errs := make([]json.RawMessage, len(names)), make([]error, len(names))
-		var asking sync.WaitGroup // concurrently, or a frozen node would delay the answer once for each bucket
+		var asking task.Group // concurrently, or a frozen node would delay the answer once for each bucket
 		for i, name := range names {
 			if errs[i] = s.logins.check(ctx, user, password, name); errs[i] == nil {
 				asking.Go(func() { all[i], errs[i] = s.bucket(ctx, name) })

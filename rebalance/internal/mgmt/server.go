@@ -17,7 +17,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/util/connlimit"
+	"github.com/shearpin/shearpin/rebalance/internal/util/httpguard"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -46,7 +48,8 @@ type Server struct {
 	http      http.Server
 	life      context.Context //nolint:containedctx // the parent of all requests and feeds
 	end       context.CancelFunc
-	work      sync.WaitGroup
+	handling  sync.WaitGroup
+	work      task.Group
 	requests  chan struct{}
 	streams   chan struct{}
 	// editing is held while collections are being changed.
@@ -71,17 +74,19 @@ func Start(listener net.Listener, encrypt *tls.Config, host string, source Sourc
 	s.logins.init(source)
 	s.life, s.end = context.WithCancel(context.Background())
 	s.http = http.Server{
-		Handler: s.handler(), TLSConfig: encrypt, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+		Handler: httpguard.Handler(s.handler(), log), TLSConfig: encrypt, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 10 * time.Second, WriteTimeout: answerLimit + writeLimit, IdleTimeout: time.Minute,
 		MaxHeaderBytes: 16 << 10, BaseContext: func(net.Listener) context.Context { return s.life },
 	}
 	connlimit.Set(&s.http, maxConns)
-	s.work.Go(func() {
-		serve := s.http.Serve
+	s.work.Start(func() error {
 		if encrypt != nil {
-			serve = func(l net.Listener) error { return s.http.ServeTLS(l, "", "") }
+			return s.http.ServeTLS(listener, "", "")
 		}
-		if err := serve(listener); !errors.Is(err, http.ErrServerClosed) {
+		return s.http.Serve(listener)
+	}, func(err error) {
+		task.Report(s.log, err)
+		if !errors.Is(err, http.ErrServerClosed) {
 			s.log.Error("management_port_lost", "err", err)
 		}
 	})
@@ -95,17 +100,18 @@ func (s *Server) Close() error {
 	s.mu.Unlock()
 	s.end()
 	err := s.http.Close()
+	s.handling.Wait()
 	s.work.Wait()
 	return err
 }
 
-// begin reports whether a new request may start. If so, the caller must call s.work.Done when the
-// request ends.
+// begin reports whether a new request may start. If so, the caller must call s.handling.Done when
+// the request ends.
 func (s *Server) begin() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.closed {
-		s.work.Add(1)
+		s.handling.Add(1)
 	}
 	return !s.closed
 }
@@ -141,7 +147,7 @@ func (s *Server) handler() http.Handler {
 		if !s.begin() {
 			return
 		}
-		defer s.work.Done()
+		defer s.handling.Done()
 		if !s.isLocalHost(r.Host) || r.Header.Get("Origin") != "" {
 			refuse(w, http.StatusForbidden, "web pages may not send requests")
 			return
@@ -349,7 +355,7 @@ func (s *Server) follow(bucket string) *feed {
 		s.feeds[bucket] = f
 		var ctx context.Context
 		ctx, f.end = context.WithCancel(s.life)
-		s.work.Go(func() { s.feed(ctx, bucket, f) })
+		s.work.Start(func() error { s.feed(ctx, bucket, f); return nil }, func(crash error) { task.Report(s.log, crash) })
 	}
 	f.followers++
 	return f

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -198,7 +198,7 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	if err != nil {
 		return
 	}
-	var buckets sync.WaitGroup // in parallel, because a frozen engine delays each bucket
+	var buckets task.Group // in parallel, because a frozen engine delays each bucket
 	for _, doc := range docs {
 		// Skip the nodes that the bucket has waited for: the janitor and the moves take care of
 		// their copies.

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
@@ -345,7 +346,7 @@ const takeOverInterval = 100 * time.Millisecond
 // TakeOverAgents moves the members' remote agents from other clusters to ours. Until then they
 // refuse our requests, so we can't see what their nodes have.
 func (e *Engines) TakeOverAgents(ctx context.Context, nodes []string) {
-	var all sync.WaitGroup
+	var all task.Group
 	for _, name := range nodes {
 		all.Go(func() { e.takeOverAgent(ctx, name) })
 	}

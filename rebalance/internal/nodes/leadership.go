@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
@@ -37,7 +38,7 @@ type Leadership struct {
 	replaced *cluster.ReplacedError
 	// PendingWrites tracks the goroutine that records why this manager was replaced, so that the
 	// store stays open until the goroutine has ended.
-	PendingWrites sync.WaitGroup
+	PendingWrites task.Group
 	Log           *slog.Logger
 }
 
@@ -100,7 +101,7 @@ func (l *Leadership) Lost(to *cluster.ReplacedError) {
 	if l.replaced == nil {
 		l.replaced = to
 		if term := l.term.Load(); term != nil {
-			l.PendingWrites.Go(func() { l.storeReplaced(*term, to) })
+			l.PendingWrites.Start(func() error { l.storeReplaced(*term, to); return nil }, func(crash error) { task.Report(l.Log, crash) })
 		}
 		l.resign()
 	}

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -92,7 +92,7 @@ func (n *NeededNodes) Explain(err error) (wait func(ctx context.Context) error, 
 	}
 	return func(ctx context.Context) error {
 		defer changes.Close()
-		var asking sync.WaitGroup
+		var asking task.Group
 		defer asking.Wait()
 		ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 		defer cancel()

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
@@ -96,7 +97,7 @@ func (r *Retirer) try(ctx context.Context, agents []catalog.FormerAgent, engines
 			return
 		}
 	}
-	var attempts sync.WaitGroup
+	var attempts task.Group
 	dismissed, demoted := make([]error, len(agents)), make([]error, len(engines))
 	for i, agent := range agents {
 		attempts.Go(func() { dismissed[i] = r.dismiss(ctx, agent) })

@@ -6,11 +6,11 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
@@ -219,12 +219,12 @@ func (w *nodeWatch) run(ctx context.Context) {
 			w.returned.Publish(NodeReturned{w.node, restarted})
 			away, lostBucket = false, false
 		}
-		var polling sync.WaitGroup
 		connected, cancel := context.WithCancel(ctx)
+		polling := task.Group{Cancel: cancel}
 		if !admission.Admits {
 			polling.Go(func() { w.awaitAdmission(connected) })
 		}
-		w.whileConnected(ctx, lost)
+		w.whileConnected(connected, lost)
 		cancel()
 		w.publisher.SetAdmission(ctx, w.bucket, w.node, false) // at once, because the engine refuses clients as soon as it is back
 		polling.Wait()
@@ -268,6 +268,8 @@ const (
 // whileConnected blocks until the connection to a node is lost. Until then it keeps the bucket's
 // settings there up to date: the node may have missed an edit, and other programs can change them.
 func (w *nodeWatch) whileConnected(ctx context.Context, lost <-chan struct{}) {
+	var watching task.Group
+	defer watching.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	logged, needsQuota := map[string]bool{}, true
@@ -297,13 +299,13 @@ func (w *nodeWatch) whileConnected(ctx context.Context, lost <-chan struct{}) {
 		return time.Until(time.Now().Truncate(settingsInterval).Add(settingsInterval)) // all watches share a wake-up
 	}
 	next := compare()
-	go func() { // a query that hangs must not delay the return of a restarted engine
+	watching.Go(func() { // a query that hangs must not delay the return of a restarted engine
 		select {
 		case <-lost:
 			cancel()
 		case <-ctx.Done():
 		}
-	}()
+	})
 	for {
 		select {
 		case <-ctx.Done():

@@ -6,9 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -32,7 +32,7 @@ var errNoLogin = errors.New("without an agent, the manager has to log in to the 
 // checkAddressChanges checks all changes in parallel, because each may have to wait for a timeout
 // at its old address. It returns a result for each change.
 func (c *Control) checkAddressChanges(ctx context.Context, changes addressChanges) []error {
-	var checks sync.WaitGroup
+	var checks task.Group
 	errs, planned := make([]error, len(changes)), slices.Clone(changes)
 	for i := range changes {
 		if changes[i].isDisplaced {

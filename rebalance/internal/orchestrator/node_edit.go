@@ -10,8 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
@@ -186,7 +185,7 @@ func (c *Control) applyAddresses(
 	}()
 	displaced := slices.DeleteFunc(slices.Clone(changes), func(ac addressChange) bool { return !ac.isDisplaced }).names()
 	used := map[string][]string{} // the changed nodes of each bucket
-	var ending errgroup.Group
+	var ending task.ErrGroup
 	for _, ac := range changes {
 		var buckets []string
 		for _, doc := range docs {

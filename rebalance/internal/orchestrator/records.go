@@ -9,9 +9,9 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
@@ -62,13 +62,13 @@ func reportKey(r cluster.Report) string {
 // the background, so that no process waits for a disk, and saving continues if a process ends.
 type records struct {
 	*Parts
-	saving sync.WaitGroup
+	saving task.Group
 }
 
 // save stores a report, deletes the record of the running rebalance, and finally calls the function
 // then. Wait for r.saving before closing the store.
 func (r *records) save(report cluster.Report, then func()) {
-	r.saving.Go(func() {
+	r.inBackground(func() {
 		defer then()
 		ctx, cancel := context.WithTimeout(context.Background(), catalog.RecordLimit)
 		defer cancel()
@@ -267,7 +267,7 @@ func (r *records) running(ctx context.Context) (record runningRecord, ok bool, e
 
 // forget deletes the record of a rebalance that will not be continued after all.
 func (r *records) forget(id string) {
-	r.saving.Go(func() {
+	r.inBackground(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), catalog.RecordLimit)
 		defer cancel()
 		if err := r.clearRunning(ctx, id); err != nil {
@@ -510,4 +510,9 @@ func (p *Parts) readRetryCheck(ctx context.Context, request rebalancer.Order) (c
 		check.Members = text(members)
 	}
 	return check, nil
+}
+
+// inBackground runs a write that must outlast the orchestrator's process.
+func (r *records) inBackground(write func()) {
+	r.saving.Start(func() error { write(); return nil }, func(crash error) { task.Report(r.Log, crash) })
 }

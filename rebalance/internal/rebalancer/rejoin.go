@@ -2,8 +2,8 @@ package rebalancer
 
 import (
 	"context"
-	"sync"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -26,7 +26,7 @@ func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]
 		return discarded, nil
 	}
 	var others []*bucketWork
-	var rejoining sync.WaitGroup
+	var rejoining task.Group
 	for _, name := range later {
 		other := &bucketWork{Parts: w.Parts, order: w.order, name: name}
 		others = append(others, other)

@@ -5,9 +5,9 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
@@ -124,7 +124,7 @@ func forEach[T any](ag *Agents, ask func(*peer) T) []T {
 	peers := ag.all()
 	slices.SortFunc(peers, func(a, b *peer) int { return cmp.Compare(a.node, b.node) })
 	results := make([]T, len(peers))
-	var all sync.WaitGroup
+	var all task.Group
 	for i, p := range peers {
 		all.Go(func() { results[i] = ask(p) })
 	}

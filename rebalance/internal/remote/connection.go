@@ -3,10 +3,10 @@ package remote
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
@@ -123,7 +123,7 @@ func (p *peer) hello(ctx context.Context) (*session, error) {
 // end the session.
 func (p *peer) keepAlive(ctx context.Context, s *session) {
 	ctx, cancel := context.WithCancel(ctx)
-	var others sync.WaitGroup
+	others := task.Group{Cancel: cancel}
 	others.Go(func() { p.events.follow(ctx, s) })
 	others.Go(func() { p.sendUpdates(ctx, s) })
 	defer others.Wait()

@@ -5,8 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
@@ -102,7 +101,7 @@ const parallelHistories = 256
 // hundreds of requests.
 func (r *run) readHistories(ctx context.Context, node string, vbs []uint16) ([]workercmd.History, error) {
 	histories := make([]workercmd.History, len(vbs))
-	group, answering := errgroup.WithContext(context.WithoutCancel(ctx))
+	group, answering := task.WithContext(context.WithoutCancel(ctx))
 	group.SetLimit(parallelHistories)
 	read := func(i int) error {
 		if err := context.Cause(answering); err != nil {

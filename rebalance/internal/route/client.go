@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
@@ -68,6 +69,8 @@ type Client struct {
 	shared   map[string]*session
 	pools    map[poolKey]*pool
 	closed   bool
+	// crash is the panic that has ended the polling for maps, if any.
+	crash error
 	// disputed means that one of the map's nodes has sent the map of a different bucket. nextSurvey
 	// is the earliest time at which all nodes may be asked to resolve the dispute.
 	disputed   bool
@@ -77,7 +80,7 @@ type Client struct {
 	fetching chan struct{}
 	// closing stops the polling for maps, which begins once the first map has arrived.
 	closing chan struct{}
-	polling sync.WaitGroup
+	polling task.Group
 }
 
 // errNewMap means that a request was not sent, because the map that routed it is outdated.

@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"sync"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
@@ -73,7 +73,14 @@ func (c *Client) latest() (*Map, error) {
 	if c.closed {
 		return nil, ErrClosed
 	}
-	return c.newest, nil
+	return c.newest, c.crash
+}
+
+// pollingEnded makes further requests fail after a crash, because the client might miss a failover.
+func (c *Client) pollingEnded(crash error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.crash = crash
 }
 
 // hasNewer reports whether there is a newer map than old.
@@ -143,7 +150,7 @@ func (c *Client) adopt(raw []byte, addr string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.newest == nil && !c.closed {
-		c.polling.Go(c.poll)
+		c.polling.Start(func() error { c.poll(); return nil }, c.pollingEnded)
 	}
 	switch {
 	case c.newest != nil && !m.isRelated(c.newest):
@@ -215,7 +222,7 @@ func (c *Client) survey(ctx context.Context, timeout time.Duration, addrs []stri
 	c.mu.Lock()
 	before, known := c.newest, c.raw
 	c.mu.Unlock()
-	var round sync.WaitGroup
+	var round task.Group
 	for i, addr := range addrs {
 		round.Go(func() {
 			ctx, cancel := context.WithTimeoutCause(ctx, timeout,

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
@@ -259,7 +260,7 @@ func (p *process) save(ctx context.Context, bucket string, r record) error {
 // compare compares the copies of a vbucket. It returns false if it had to make way for other work.
 func (p *process) compare(ctx context.Context, doc store.BucketDoc, vb uint16) (result []cluster.ReplicaDifference, done bool) {
 	ctx, cancel := context.WithCancel(ctx)
-	var watching sync.WaitGroup
+	watching := task.Group{Cancel: cancel}
 	defer watching.Wait()
 	defer cancel()
 	watching.Go(func() {

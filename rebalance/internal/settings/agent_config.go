@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"slices"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
@@ -62,7 +62,8 @@ func CheckAgent(c cluster.AgentConfig) (cluster.AgentConfig, error) {
 		}
 	}
 	c.Mechanisms = slices.Clone(c.Mechanisms)
-	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
+	c.Log = task.GuardLog(c.Log)
+	c.Dial, c.LookupHost = guardDial(c.Log, c.Dial), guardLookup(c.Log, c.LookupHost)
 	return c, nil
 }
 

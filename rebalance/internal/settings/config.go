@@ -7,7 +7,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"math"
 	"net"
@@ -15,6 +14,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
@@ -138,7 +138,8 @@ func Check(c cluster.Config) (cluster.Config, error) {
 		return c, fmt.Errorf("rebalance: Config.Connections is %d, must be 0 to 64", c.Connections)
 	}
 	c.Connections = cmp.Or(c.Connections, 1)
-	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
+	c.Log = task.GuardLog(c.Log)
+	c.Dial, c.LookupHost = guardDial(c.Log, c.Dial), guardLookup(c.Log, c.LookupHost)
 	if c.EventLog < 0 || c.EventLog > maxEventLog {
 		return c, fmt.Errorf("rebalance: Config.EventLog is %d, must be 0 to %d", c.EventLog, maxEventLog)
 	}

@@ -4,8 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
+
+	"github.com/shearpin/shearpin/actors/task"
 )
 
 // Limit is the timeout of work that blocks its caller.
@@ -24,7 +25,7 @@ const Interval = 5 * time.Second
 // [context.DeadlineExceeded], unless work returns a more specific one. read takes a progress
 // reading, and is called from another goroutine.
 func (l Limit) Run(ctx context.Context, read func(context.Context) (string, error), work func(context.Context) error) error {
-	var reader sync.WaitGroup
+	var reader task.Group
 	defer reader.Wait()
 	if l.Total {
 		var cancel context.CancelFunc
@@ -33,6 +34,7 @@ func (l Limit) Run(ctx context.Context, read func(context.Context) (string, erro
 	}
 	working, cancel := context.WithCancel(ctx)
 	defer cancel()
+	reader.Cancel = cancel
 	advanced := func() {}
 	if !l.Total {
 		watchdog := time.AfterFunc(l.After, cancel)

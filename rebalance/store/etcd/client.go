@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -16,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -61,7 +61,7 @@ type client struct {
 	life context.Context //nolint:containedctx // ends when the client is closed
 	// asking tracks the goroutines that query several members at once, because their caller might
 	// return before the slowest has finished.
-	asking sync.WaitGroup
+	asking task.Group
 }
 
 // dial returns a client that connects on demand, and reconnects after failures.
@@ -104,11 +104,18 @@ func (c *client) do(request call) error {
 func each[T any](ctx context.Context, c *client, ask func(context.Context, *member) T) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		answers := make(chan T, len(c.members))
+		crashes := make(chan error, len(c.members))
 		for _, m := range c.members {
-			c.asking.Go(func() { //nolint:contextcheck // see above
+			c.asking.Start(func() error { //nolint:contextcheck // see above
 				ctx, cancel := context.WithTimeout(c.life, c.timeouts.answered.timeout())
 				defer cancel()
 				answers <- ask(ctx, m)
+				return nil
+			}, func(crash error) {
+				if crash != nil {
+					task.Report(m.options.Log, crash) // the caller may have returned
+					crashes <- crash
+				}
 			})
 		}
 		for range c.members {
@@ -117,6 +124,8 @@ func each[T any](ctx context.Context, c *client, ask func(context.Context, *memb
 				if !yield(answer) {
 					return
 				}
+			case crash := <-crashes:
+				panic(crash)
 			case <-ctx.Done():
 				return
 			}

@@ -3,7 +3,6 @@
 package etcd
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -15,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -125,7 +125,7 @@ type candidate struct {
 func newWaiter(o Options, noWait bool) *waiter {
 	o.Prefix = strings.TrimSuffix(o.Prefix, "/") + "/"
 	o.Endpoints = slices.Clone(o.Endpoints)
-	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
+	o.Log = task.GuardLog(o.Log)
 	if o.Fitness == nil {
 		o.Fitness = func() error { return nil }
 	}
@@ -285,7 +285,7 @@ func (w *waiter) campaign(ctx context.Context, key string) (leader string, err e
 
 // lead loads the store. Losing the lease meanwhile is only an error for [OpenNow].
 func (w *waiter) lead(ctx context.Context) (*Store, error) {
-	l := newLease(w.calls, w.timeouts, w.candidate)
+	l := newLease(w.calls, w.timeouts, w.candidate, w.Log)
 	w.withdraw(ctx)
 	stop := context.AfterFunc(ctx, func() { _ = l.lose(ctx.Err()) })
 	s, err := store.New(&disk{lease: l, prefix: w.Prefix, close: w.disconnect})
@@ -299,7 +299,7 @@ func (w *waiter) lead(ctx context.Context) (*Store, error) {
 	case err == nil:
 		w.Log.Info("leading", "name", w.Name)
 		opened := &Store{Store: s, lease: l, prefix: w.Prefix, options: w.Options}
-		l.running.Go(opened.watchRetirement)
+		l.start(opened.watchRetirement)
 		return opened, nil
 	case l.Err() != nil && !w.noWait:
 		w.report(Wait{Err: err, Since: time.Now()})

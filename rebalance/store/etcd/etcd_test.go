@@ -494,7 +494,7 @@ func TestOneCommitMayChangeAKeyTwice(t *testing.T) {
 		etcd := &link{fakeEtcd: newFakeEtcd()}
 		id, err := etcd.Grant(t.Context(), leaseTime)
 		require.NoError(t, err)
-		d := &disk{lease: newLease(etcd, &timeouts{}, candidate{id: id, sent: timing.BootTime()}), prefix: "/test/"}
+		d := &disk{lease: newLease(etcd, &timeouts{}, candidate{id: id, sent: timing.BootTime()}, nil), prefix: "/test/"}
 		defer d.lease.close()
 		synctest.Wait() // for the first renewal
 		require.NoError(t, d.Commit([]store.Change{

@@ -5,11 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
@@ -41,18 +43,29 @@ type lease struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
 	lost    chan struct{}
-	running sync.WaitGroup
+	running task.Group
+	log     *slog.Logger
 
 	mu  sync.Mutex
 	end time.Time // in boot time, which keeps running while the machine is suspended
 	err error
 }
 
-func newLease(c calls, t *timeouts, won candidate) *lease {
-	l := &lease{calls: c, timeouts: t, id: won.id, leader: won.leader, lost: make(chan struct{}), end: won.sent.Add(ownTime)}
+func newLease(c calls, t *timeouts, won candidate, log *slog.Logger) *lease {
+	l := &lease{calls: c, timeouts: t, log: log, id: won.id, leader: won.leader, lost: make(chan struct{}), end: won.sent.Add(ownTime)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
-	l.running.Go(l.keepAlive)
+	l.start(l.keepAlive)
 	return l
+}
+
+// start runs work in the background. If it panics, the lease is lost.
+func (l *lease) start(work func()) {
+	l.running.Start(func() error { work(); return nil }, func(crash error) {
+		if crash != nil {
+			task.Report(l.log, crash)
+			_ = l.lose(crash) // Err returns it
+		}
+	})
 }
 
 // keepAlive renews the lease.

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
@@ -46,7 +47,10 @@ func (m *member) connect() (*clientv3.Client, error) {
 	encryption, password := m.options.TLS, m.options.Password
 	err := m.life.Err()
 	if err == nil && m.options.Secrets != nil {
-		encryption, password, err = m.options.Secrets()
+		err = task.Guard(m.options.Log, func() error {
+			encryption, password, err = m.options.Secrets()
+			return err
+		})
 	}
 	if err != nil {
 		return nil, err

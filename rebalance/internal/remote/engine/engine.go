@@ -77,10 +77,10 @@ type Engine struct {
 	// and replace it.
 	publishing enginecmd.KeyedLock
 
-	life context.Context //nolint:containedctx // the parent of all requests
-	end  context.CancelFunc
-	mu   sync.Mutex
-	work sync.WaitGroup
+	life     context.Context //nolint:containedctx // the parent of all requests
+	end      context.CancelFunc
+	mu       sync.Mutex
+	handling sync.WaitGroup
 }
 
 // New returns an engine without connections.
@@ -92,7 +92,7 @@ func New(o Options) *Engine {
 		readers:     enginecmd.HandleTable[*reader]{Limit: maxReaders, Discard: func(r *reader) { r.end() }},
 	}
 	e.life, e.end = context.WithCancel(context.Background())
-	e.checker = healthChecker{life: e.life, timeout: 2 * o.Frozen, connect: e.openHealth}
+	e.checker = healthChecker{life: e.life, timeout: 2 * o.Frozen, connect: e.openHealth, log: o.Log}
 	return e
 }
 
@@ -101,7 +101,7 @@ func (e *Engine) Close() error {
 	e.mu.Lock()
 	e.end()
 	e.mu.Unlock()
-	e.work.Wait()
+	e.handling.Wait()
 	e.connections.Close()
 	e.watched.Close()
 	e.readers.Close()
@@ -117,13 +117,13 @@ func (e *Engine) begin(ctx context.Context) (within context.Context, done func()
 	if e.life.Err() != nil {
 		return nil, nil, kv.ErrClosed
 	}
-	e.work.Add(1)
+	e.handling.Add(1)
 	within, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(e.life, cancel)
 	return within, func() {
 		stop()
 		cancel()
-		e.work.Done()
+		e.handling.Done()
 	}, nil
 }
 

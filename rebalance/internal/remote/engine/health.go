@@ -5,11 +5,13 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
@@ -27,10 +29,11 @@ type healthChecker struct {
 	connect func(ctx context.Context) (health.Connection, error)
 	// timeout is the timeout of the first request.
 	timeout time.Duration
+	log     *slog.Logger
 
 	mu      sync.Mutex
 	current *attempt
-	work    sync.WaitGroup
+	work    task.Group
 }
 
 // attempt is an attempt to connect. The fields after done are valid once done is closed.
@@ -66,17 +69,21 @@ func (c *healthChecker) attempt() *attempt {
 		a.number += last.number
 	}
 	c.current = a
-	c.work.Go(func() {
-		defer close(a.done)
+	c.work.Start(func() (err error) {
 		last.close()
-		if a.engine, a.err = c.connect(c.life); a.err != nil {
-			return
+		if a.engine, err = c.connect(c.life); err != nil {
+			return err
 		}
 		ctx, cancel := context.WithTimeout(c.life, c.timeout)
 		defer cancel()
-		if a.version, a.err = a.engine.Version(ctx); a.err != nil {
+		if a.version, err = a.engine.Version(ctx); err != nil {
 			_ = a.engine.Close()
 		}
+		return err
+	}, func(err error) {
+		task.Report(c.log, err)
+		a.err = err
+		close(a.done)
 	})
 	return a
 }
@@ -287,10 +294,10 @@ func Health(call Caller, frozen time.Duration) func(ctx context.Context, node st
 		}
 		var listening context.Context
 		listening, h.end = context.WithCancel(context.Background())
-		go func() {
+		h.waiting.Go(func() {
 			defer close(h.done)
 			h.awaitLoss(listening)
-		}()
+		})
 		return h, nil
 	}
 }
@@ -304,6 +311,7 @@ type remoteHealth struct {
 	version string
 	done    chan struct{}
 	end     context.CancelFunc
+	waiting task.Group
 	// oldAgent means that the agent can't report on its machine.
 	oldAgent atomic.Bool
 }
@@ -392,6 +400,6 @@ func (h *remoteHealth) Done() <-chan struct{} { return h.done }
 
 func (h *remoteHealth) Close() error {
 	h.end()
-	<-h.done
+	h.waiting.Wait()
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
@@ -19,7 +20,7 @@ type LivenessConn struct {
 	end  context.CancelCauseFunc
 	// lost is closed when the latest connection to the engine breaks.
 	lost <-chan struct{}
-	work sync.WaitGroup
+	work task.Group
 }
 
 // NewLivenessConn returns a liveness connection to a node's engine. It sends no requests before the
@@ -33,6 +34,7 @@ func NewLivenessConn(call Caller, node, bucket string) *LivenessConn {
 // Connected makes the agent open a dedicated connection to the engine, unless one is already open.
 // lost is closed when that connection breaks, or when the agent no longer answers.
 func (l *LivenessConn) Connected(ctx context.Context) (lost <-chan struct{}, err error) {
+	l.work.Check()
 	l.mu.Lock()
 	lost = l.lost
 	l.mu.Unlock()

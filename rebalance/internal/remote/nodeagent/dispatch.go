@@ -9,11 +9,11 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/stack"
@@ -271,7 +271,7 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	// Start the work under the lock, so that it is ordered before the end of the session, both here
 	// and in the bucket worker's mailbox.
 	outcome, led := w.begin(), s.sessionCtx
-	s.running.Go(func() {
+	s.running.Start(func() error {
 		stack.Grow()
 		ctx := s.ctx //nolint:contextcheck // a change outlives the connection
 		if w.endsWithSession {
@@ -282,7 +282,8 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 			s.beginNext(r)
 		}
 		s.end(one, r, value, err, errors.Is(err, dcp.ErrSuspended) || err != nil && ctx.Err() != nil)
-	})
+		return nil
+	}, func(crash error) { task.Report(s.Log, crash) })
 	return one, nil
 }
 
@@ -309,8 +310,9 @@ func (s *server) end(one *order, r *wire.Request, value any, err error, dropped 
 func (s *server) runRecovering(ctx context.Context, f func(context.Context) (any, error)) (value any, err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			s.Log.Error("request_panicked", "panic", p, "stack", string(debug.Stack()))
-			err = fmt.Errorf("the agent has failed: %v", p)
+			crash := task.Recovered(p)
+			s.Log.Error("request_panicked", "panic", crash.Value, "stack", crash.Stack())
+			err = fmt.Errorf("the agent has failed: %v", crash.Value)
 		}
 	}()
 	return f(ctx)

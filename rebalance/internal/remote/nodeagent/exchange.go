@@ -8,8 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/stack"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -45,7 +44,7 @@ func (s *server) exchange(ctx context.Context, w http.ResponseWriter, r *http.Re
 	}
 	sender, answers := first, newOutbox()
 	sender.Args = nil
-	var orders errgroup.Group
+	orders, ctx := task.WithContext(ctx)
 	orders.SetLimit(ordersAtOnce)
 	orders.Go(func() error {
 		defer cancel()

@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
@@ -33,6 +34,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/util/httpguard"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/supervisor"
@@ -91,7 +93,7 @@ type Host struct {
 
 	listener net.Listener
 	http     *http.Server
-	serving  sync.WaitGroup
+	serving  task.Group
 	metrics  []prometheus.Collector
 	// stopping and unregister guard the steps that a second Close skips.
 	stopping, unregister sync.Once
@@ -153,10 +155,11 @@ func (h *Host) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	h.http = transport.Server(h, h.Peers)
+	h.http = transport.Server(httpguard.Handler(h, h.Log), h.Peers)
 	h.http.ErrorLog = slog.NewLogLogger(h.Log.With("part", "port").Handler(), slog.LevelDebug)
-	h.serving.Go(func() { //nolint:contextcheck // it serves until Close
-		if err := h.http.Serve(h.listener); !errors.Is(err, http.ErrServerClosed) {
+	h.serving.Start(func() error { return h.http.Serve(h.listener) }, func(err error) { //nolint:contextcheck // it serves until Close
+		task.Report(h.Log, err)
+		if !errors.Is(err, http.ErrServerClosed) {
 			_ = h.root.Stop(context.Background(), fmt.Errorf("the port for managers: %w", err)) // bounded by the children's limits
 		}
 	})

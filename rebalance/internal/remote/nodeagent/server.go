@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
@@ -71,7 +72,7 @@ type server struct {
 	ctx   context.Context
 	close context.CancelCauseFunc
 	// running tracks the goroutines of orders.
-	running sync.WaitGroup
+	running task.Group
 	// changing is held while the leader is being changed, which may have to wait for the disk.
 	changing chan struct{}
 	// refused is the last refusal of a manager. It is guarded by changing.
@@ -218,7 +219,9 @@ func (s *server) schedule(now time.Time) {
 	if s.leadership.session != "" {
 		pause = min(pause, max(s.leadership.until.Sub(now), 0))
 	}
-	s.timer = s.Clock.AfterFunc(pause, s.tick)
+	s.timer = s.Clock.AfterFunc(pause, func() {
+		_ = task.Guard(s.Log, func() error { s.tick(); return nil }) // requests check the lease too
+	})
 }
 
 // expire ends the session if its lease has run out. s.mu must be held.

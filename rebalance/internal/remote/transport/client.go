@@ -12,6 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/shearpin/shearpin/actors/task"
 )
 
 // URL is the address of a request, such as hello, for a client from [Client].
@@ -124,20 +126,23 @@ func (rt *roundTripper) acquire() *connection {
 	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
 	c := &connection{done: make(chan struct{}), cancel: cancel, waiting: 1}
 	rt.current = c
-	go func() {
-		defer cancel()
+	task.Start(func() (err error) {
 		settings := http.Transport{
 			DialContext:        func(ctx context.Context, _, _ string) (net.Conn, error) { return rt.open(ctx, c) },
 			DisableCompression: true, MaxResponseHeaderBytes: maxHeader,
 		}
 		settings.HTTP2, settings.Protocols = protocol()
-		c.conn, c.err = settings.NewClientConn(ctx, "http", "agent:1") // open has already set up TLS
+		c.conn, err = settings.NewClientConn(ctx, "http", "agent:1") // open has already set up TLS
+		return err
+	}, func(err error) {
+		defer cancel()
+		c.err = err
 		close(c.done)
 		if c.err == nil {
 			c.conn.SetStateHook(func(*http.ClientConn) { rt.closeIfIdle(c) })
 		}
 		rt.closeIfIdle(c)
-	}()
+	})
 	return c
 }
 

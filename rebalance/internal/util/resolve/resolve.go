@@ -15,6 +15,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/shearpin/shearpin/actors/task"
 )
 
 const (
@@ -106,23 +108,24 @@ func (d *Dialer) lookUp(ctx context.Context, name string) host {
 	}
 	h.name, h.running = name, make(chan struct{})
 	d.hosts[name] = h
-	go func() {
-		defer close(h.running)
+	began := time.Now()
+	var ips []string
+	task.Start(func() (err error) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lookupTimeout)
 		defer cancel()
-		began := time.Now()
-		var ips []string
-		var err error
 		if !strings.HasSuffix(name, Nowhere) {
 			ips, err = d.lookupHost(ctx, name)
 		}
+		return err
+	}, func(err error) {
+		defer close(h.running)
 		if err != nil || len(ips) == 0 {
 			ips, err = h.ips, cmp.Or[error](err, &net.DNSError{Name: name, Err: "no such host", IsNotFound: true})
 		}
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		d.hosts[name] = host{name: name, ips: ips, err: err, took: time.Since(began), ended: time.Now()}
-	}()
+	})
 	return h
 }
 
@@ -157,8 +160,11 @@ func (d *Dialer) dialAny(ctx context.Context, ips []string, port string) (net.Co
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	others := sync.OnceValues(func() (net.Conn, error) {
-		conn, err := d.dialAny(ctx, ips[1:], port)
+	others := sync.OnceValues(func() (conn net.Conn, err error) {
+		err = task.Guard(nil, func() error {
+			conn, err = d.dialAny(ctx, ips[1:], port)
+			return err
+		})
 		if err == nil {
 			cancel()
 		}

@@ -1,0 +1,88 @@
+package task
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"slices"
+	"strings"
+	"sync/atomic"
+)
+
+// Panic is a recovered panic. It doesn't wrap its value: a call that panics with "not found" has
+// not answered "not found".
+type Panic struct {
+	Value any
+	pcs   []uintptr
+	// reported keeps each layer that passes the error on from logging it again.
+	reported atomic.Bool
+}
+
+// maxStack bounds the recorded stack frames.
+const maxStack = 64
+
+// Recovered records the stack for the value returned by recover, so call it in the deferred
+// function. A nil value stands for runtime.Goexit. A panic that was passed on keeps its value and
+// its stack.
+func Recovered(value any) *Panic {
+	switch earlier := value.(type) {
+	case forwarded:
+		return earlier.Panic
+	case *Panic:
+		return earlier
+	}
+	var pcs [maxStack]uintptr
+	// Skip runtime.Callers and this function.
+	return &Panic{Value: value, pcs: slices.Clone(pcs[:runtime.Callers(2, pcs[:])])}
+}
+
+func (p *Panic) Error() string {
+	if p.Value == nil {
+		return "runtime.Goexit was called"
+	}
+	return fmt.Sprintf("panic: %v", p.Value)
+}
+
+// Stack formats the stack of the panic, innermost function first.
+func (p *Panic) Stack() string {
+	var b strings.Builder
+	frames := runtime.CallersFrames(p.pcs)
+	for {
+		f, more := frames.Next()
+		if f.Function == "runtime.gopanic" {
+			b.Reset() // drop the frames between panic and recover
+		} else {
+			fmt.Fprintf(&b, "%s\n\t%s:%d\n", f.Function, f.File, f.Line)
+		}
+		if !more {
+			return b.String()
+		}
+	}
+}
+
+// forwarded is the value with which Wait panics. Its text includes the stack, because if nobody
+// recovers it, the runtime only prints the stack of the goroutine that has waited.
+type forwarded struct{ *Panic }
+
+func (f forwarded) Error() string { return f.Panic.Error() + "\n\n" + f.Stack() }
+
+// Guard calls f and returns its error. If f panics, that is a *[Panic]. Guard also passes the error
+// to [Report].
+func Guard(log *slog.Logger, f func() error) (err error) {
+	defer func() {
+		if value := recover(); value != nil {
+			err = Recovered(value)
+		}
+		Report(log, err)
+	}()
+	return f()
+}
+
+// Report logs the *[Panic] in err, with its stack. It does nothing if there is none, if it was
+// already logged, or if log is nil.
+func Report(log *slog.Logger, err error) {
+	if crash, ok := errors.AsType[*Panic](err); ok && log != nil && !crash.reported.Swap(true) {
+		log.Error("panic_recovered", "err", err.Error(), "stack", crash.Stack())
+	}
+}
