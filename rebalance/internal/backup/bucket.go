@@ -53,6 +53,8 @@ type bucket struct {
 	limiter  *rate.Limiter // nil without a limit
 	// tombstoneEdit is [route.Map].TombstoneEdit at the time of connecting.
 	tombstoneEdit string
+	// ephemeral is from the map, and from the engines once [bucket.readConfig] has asked them.
+	ephemeral bool
 	// disputed means that nodes have disagreed about a collection, and have not all answered since.
 	disputed atomic.Bool
 }
@@ -70,6 +72,7 @@ func connect(ctx context.Context, a Access) (*bucket, error) {
 	}
 	b.identity = identity{m.UUID(), m.VBuckets()}
 	b.tombstoneEdit = m.TombstoneEdit
+	b.ephemeral = m.IsEphemeral()
 	if a.Rate > 0 {
 		b.limiter = rate.NewLimiter(rate.Limit(a.Rate), int(min(a.Rate/10+1, 1<<30)))
 	}

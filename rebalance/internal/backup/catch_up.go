@@ -33,6 +33,8 @@ type catchUp struct {
 	history []layout
 	// target is the last reading of the target.
 	target reading
+	// hasWritten means that only the final check is left.
+	hasWritten bool
 }
 
 // reading is a temporary backup of the target.
@@ -237,6 +239,7 @@ func (c *catchUp) begin(ctx context.Context, drops []string) error {
 
 // finish verifies that the target has exactly the changes that were written, and records that.
 func (c *catchUp) finish(ctx context.Context) error {
+	c.hasWritten = true
 	if err := c.readTarget(ctx); err != nil {
 		return err
 	}
@@ -264,6 +267,7 @@ func (c *catchUp) readTarget(ctx context.Context) (err error) {
 		x.VBuckets = append(x.VBuckets, vbucket{position: p})
 	}
 	reader := &creation{bucket: c.bucket, entry: entry{dir: c.path(trashName), index: x}, saved: time.Now(), expirations: true}
+	reader.followsMoves = c.hasWritten
 	if err = os.RemoveAll(reader.dir); err == nil {
 		err = os.Mkdir(reader.dir, 0o700)
 	}

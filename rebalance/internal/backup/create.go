@@ -132,6 +132,9 @@ type creation struct {
 	bucket *bucket
 	// expirations asks the nodes to distinguish expirations from deletions.
 	expirations bool
+	// followsMoves continues streams even on another copy of an ephemeral bucket. The positions keep
+	// their old map, so that the next reading starts over.
+	followsMoves bool
 	// mu guards the index's vbuckets and the field saved.
 	mu sync.Mutex
 	entry
@@ -294,7 +297,10 @@ func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb 
 	c.mu.Unlock()
 	throttle := func(bytes int) error { return c.bucket.throttle(ctx, bytes) }
 	received := 0
-	read := func() error {
+	read := func(m *route.Map) error {
+		if c.bucket.ephemeral && !c.followsMoves {
+			v = v.underMap(fmt.Sprint(m.Epoch, ".", m.Rev))
+		}
 		end, f, err := w.save(pathOf(c.dir, int(vb), len(v.Files)), v.position, p.reader.Stream(v.request(vb)), throttle)
 		received = f.Changes
 		if err == nil {
@@ -310,10 +316,10 @@ func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb 
 		if err := p.connect(ctx, connecting, c.bucket, addr, c.expirations); err != nil {
 			return 1, err
 		}
-		err := read()
+		err := read(m)
 		if errors.Is(err, mcbp.StatusRollback) {
 			v = fromScratch()
-			err = read()
+			err = read(m)
 		}
 		if !p.reader.Idle() {
 			p.close()

@@ -28,15 +28,22 @@ func (b *bucket) readConfig(ctx context.Context) (engineConfig, error) {
 		}
 		return 1, err
 	})
+	b.ephemeral = b.ephemeral || stats.isEphemeral()
 	return stats, err
 }
 
-// mayPurgeWithin reports whether a tombstone may be gone once it has reached age.
+// isEphemeral also checks the policy, because an embedded node without a disk calls every bucket
+// ephemeral, but reports no policy for it.
+func (c engineConfig) isEphemeral() bool {
+	return c["ep_bucket_type"] == "ephemeral" && c["ep_ephemeral_full_policy"] != ""
+}
+
+// mayPurgeWithin reports whether a tombstone may be gone once it has reached age. For those
+// that an ephemeral bucket purges at any age, see [vbucket.underMap].
 func (c engineConfig) mayPurgeWithin(age time.Duration) bool {
 	limit := c["ep_persistent_metadata_purge_age"]
-	// An embedded node without a disk calls every bucket ephemeral, but reports no policy for it.
-	if policy := c["ep_ephemeral_full_policy"]; c["ep_bucket_type"] == "ephemeral" && policy != "" {
-		if policy == "auto_delete" {
+	if c.isEphemeral() {
+		if c["ep_ephemeral_full_policy"] == "auto_delete" {
 			return true // under pressure, a cache purges within seconds
 		}
 		limit = c["ep_ephemeral_metadata_purge_age"]

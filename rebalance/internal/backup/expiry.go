@@ -8,7 +8,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
@@ -49,19 +51,28 @@ func (s *source) exceededLimits(ctx context.Context) (map[uint32]int64, error) {
 
 // postponeLimits decides which collections only get their maxTTL at the end of the restore.
 // Collections that already existed are only changed if the whole manifest is restored, and never if
-// they have a maxTTL that differs from the backup's.
+// they have a maxTTL that differs from the backup's. The exception is a new bucket's default
+// collection, which a restore can't create. Any other difference gets a warning.
 func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]int64) error {
 	whole := r.policy.WholeManifest || r.policy.CatchUp
 	lifted := map[uint32]int64{}
 	for _, old := range slices.Sorted(maps.Keys(r.collections)) {
 		switch to, saved := r.collections[old], r.source.limits[old]; {
-		case saved == 0, to.refused != nil, to.planned:
+		case r.source.maxTTL(old) == 0, to.refused != nil, to.planned:
+		case saved == 0:
+			if !to.hasOwnLimit || to.limit != 0 {
+				r.source.warnf("%s is not exempt from maximum TTLs, but has a maxTTL of -1 in the backup", to.name)
+			}
 		case to.limit == 0 && (whole || slices.Contains(r.created, to.name)):
 			to.postponed = saved
 		case to.limit == saved && whole && exceeded[old] != 0:
 			lifted[to.id] = 0
-		case to.limit == 0 && exceeded[old] != 0: // perhaps an interrupted restore has created it
+		case old == 0 && to.id == 0 && !to.hasOwnLimit && r.mayLimitDefault(ctx, saved):
+			to.postponed = saved
+		case to.limit == 0:
 			r.source.warnf("%s has no maxTTL, but the backup has one of %d seconds", to.name, saved)
+		case to.limit != saved:
+			r.source.warnf("%s has a maxTTL of %d seconds, but the backup has one of %d", to.name, to.limit, saved)
 		}
 	}
 	if err := r.setLimits(ctx, lifted); errors.Is(err, errFixedLimits) {
@@ -72,9 +83,31 @@ func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]in
 	for _, to := range r.collections {
 		if _, ok := lifted[to.id]; ok && to.limit != 0 {
 			to.limit, to.postponed = 0, to.limit
+			if to.id != 0 && !r.policy.DryRun { // see the third case in package maxttl
+				r.source.warnf("some documents in %s outlive its maxTTL of %d seconds. If the collection had that limit when it was "+
+					"created or flushed, change it by a second, or new copies will apply it to them", to.name, to.postponed)
+			}
 		}
 	}
 	return nil
+}
+
+// mayLimitDefault reports whether the default collection can get a limit without affecting anyone
+// else's documents, and without undoing an edit. In doubt it can't, which leads to a warning.
+func (r *restoration) mayLimitDefault(ctx context.Context, seconds int64) bool {
+	limits := maxttl.Limits{Bucket: r.maxTTL, Collections: map[uint32]int64{0: seconds}}
+	m, err := r.bucket.routes.Map(ctx)
+	if err != nil || limits.ShortenNewCopies() || r.source.index.UUID == r.bucket.identity.uuid {
+		return false
+	}
+	mayHaveDocuments := func(addr string) bool {
+		stats := map[string]string{}
+		err := r.bucket.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
+			return node.Stats(ctx, "", func(key, value string) { stats[key] = value })
+		})
+		return err != nil || stats["curr_items"] != "0"
+	}
+	return !slices.ContainsFunc(actives(m), mayHaveDocuments)
 }
 
 // imposeLimits sets the limits that were postponed, and waits until they are on disk.
@@ -86,10 +119,14 @@ func (r *restoration) imposeLimits(ctx context.Context, progress Progress) error
 		}
 	}
 	err := r.setLimits(ctx, limits)
-	if errors.Is(err, errFixedLimits) {
+	if errors.Is(err, errFixedLimits) || (isForbidden(err) && !r.policy.CatchUp) {
+		why := errFixedLimits.Error()
+		if isForbidden(err) {
+			why = "this user may not change collections"
+		}
 		for _, old := range slices.Sorted(maps.Keys(r.collections)) {
 			if to := r.collections[old]; to.postponed != 0 {
-				r.source.warnf("%s is left without its maxTTL of %d seconds, because %v", to.name, to.postponed, errFixedLimits)
+				r.source.warnf("%s is left without its maxTTL of %d seconds, because %v", to.name, to.postponed, why)
 			}
 		}
 		return nil

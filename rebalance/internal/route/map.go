@@ -18,6 +18,8 @@ type Map struct {
 	Epoch, Rev int64
 	// TombstoneEdit changes whenever the tombstone age is edited. Only our managers set it.
 	TombstoneEdit string
+	// ephemeral is false if the manager doesn't publish the kind of the bucket.
+	ephemeral bool
 	// uuid distinguishes a bucket from others of the same name. cluster is its cluster's UUID,
 	// empty if the manager doesn't publish that.
 	uuid, cluster string
@@ -41,6 +43,7 @@ type clusterConfig struct {
 	UUID          string `json:"uuid"`
 	Cluster       string `json:"clusterUUID"`
 	TombstoneEdit string `json:"tombstoneEdit"`
+	Type          string `json:"bucketType"`
 	// Partial is only set in a node list. It means that the listed nodes may not admit clients to
 	// all buckets yet.
 	Partial  bool `json:"partial"`
@@ -72,6 +75,7 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 	}
 	m := &Map{Epoch: doc.RevEpoch, Rev: doc.Rev, uuid: doc.UUID, cluster: doc.Cluster, chains: doc.Map.Chains, forward: doc.Map.Forward}
 	m.TombstoneEdit = doc.TombstoneEdit
+	m.ephemeral = doc.Type == "ephemeral"
 	m.addrs, m.outside = o.addrs(&doc, from, before)
 	for _, chains := range [][][]int{m.chains, m.forward} {
 		for vb, chain := range chains {
@@ -141,6 +145,9 @@ func (m *Map) identity() identity { return identity{m.uuid, len(m.chains)} }
 
 // UUID identifies the bucket.
 func (m *Map) UUID() string { return m.uuid }
+
+// IsEphemeral reports whether the map says that the bucket has no disk.
+func (m *Map) IsEphemeral() bool { return m.ephemeral }
 
 // VBuckets is the number of vbuckets.
 func (m *Map) VBuckets() int { return len(m.chains) }

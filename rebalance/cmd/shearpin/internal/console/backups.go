@@ -48,7 +48,8 @@ func (c *Console) BackupCreated(b backup.Created) {
 		c.Step("continued an interrupted backup")
 	}
 	if b.RolledBack > 0 {
-		c.Step(fmt.Sprintf("vbuckets read in full, after a failover, a flush or a purge of tombstones: %d", b.RolledBack))
+		c.Step(fmt.Sprintf("vbuckets read in full, after a failover, a flush, a purge of tombstones "+
+			"or a new map of an ephemeral bucket: %d", b.RolledBack))
 	}
 	c.Step(fmt.Sprintf("backup %d is complete: %s, %d changes, %s", b.Number, b.Kind, b.Changes, formatSize(b.Bytes)))
 	if len(b.Deleted) > 0 {
