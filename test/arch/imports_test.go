@@ -24,7 +24,7 @@ var layers = [][]string{
 	// Helpers, data types and storage.
 	{"~util"},
 	{"~advice", "~handover", "~stall"},
-	{"rebalance/schedule", "rebalance/vbmap", "~remote/transport", "~vbstream"},
+	{"rebalance/schedule", "rebalance/vbmap", "~maxttl", "~remote/transport", "~vbstream"},
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~mgmt", "~verify", "~remote/wire"},

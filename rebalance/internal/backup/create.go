@@ -132,8 +132,8 @@ type creation struct {
 	bucket *bucket
 	// expirations asks the nodes to distinguish expirations from deletions.
 	expirations bool
-	// followsMoves continues streams even on another copy of an ephemeral bucket. The positions keep
-	// their old map, so that the next reading starts over.
+	// followsMoves continues streams even on another copy of an ephemeral bucket. The positions
+	// keep their old map, so that the next reading starts over.
 	followsMoves bool
 	// mu guards the index's vbuckets and the field saved.
 	mu sync.Mutex

@@ -51,7 +51,8 @@ type position struct {
 	Seqno uint64 `json:"seqno"`
 	// Manifest is the highest manifest UID that a change of collections has mentioned.
 	Manifest uint64 `json:"manifest,omitempty"`
-	// Map is the version of the map under which a vbucket of an ephemeral bucket was read. Since 1.0.
+	// Map is the version of the map under which a vbucket of an ephemeral bucket was read. Since
+	// 1.0.
 	Map string `json:"map,omitempty"`
 }
 
@@ -128,7 +129,8 @@ func fromScratch() vbucket { return vbucket{Full: true} }
 //
 // Such a bucket may purge the tombstone of a durable delete at once. The copy that did so then
 // refuses to continue an older stream, but a copy that was built later knows nothing of the purge.
-// A move doesn't show in the failover log, so only an unchanged map proves that the copy is the same.
+// A move doesn't show in the failover log, so only an unchanged map proves that the copy is the
+// same.
 func (v vbucket) underMap(version string) vbucket {
 	if v.Map != version && v.Seqno > 0 {
 		v = fromScratch()

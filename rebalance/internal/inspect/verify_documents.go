@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -31,16 +32,12 @@ const (
 )
 
 // MaxTTLs returns the limits that are in force in a bucket.
-func (in *Inspector) MaxTTLs(ctx context.Context, doc store.BucketDoc) (limits verify.Limits, err error) {
+func (in *Inspector) MaxTTLs(ctx context.Context, doc store.BucketDoc) (limits maxttl.Limits, err error) {
 	config, err := in.BucketConfig(ctx, doc.Name)
 	if err != nil {
 		return limits, err
 	}
-	limits.Bucket = int64(settings.MaxTTL(config.BucketSettings).Seconds())
-	if doc.Collections != nil {
-		limits.Collections, err = mgmt.MaxTTLs(doc.Collections)
-	}
-	return limits, err
+	return maxttl.Parse(settings.MaxTTL(config.BucketSettings), doc.Collections)
 }
 
 // documentCheck compares the documents of a bucket's copies, with or without their values.

@@ -1,14 +1,13 @@
 package janitor
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
-	"math"
 	"strconv"
 
 	"github.com/shearpin/shearpin/actors/task"
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -47,8 +46,12 @@ func (w repairWorkers) LowerTTLs(ctx context.Context, doc store.BucketDoc, node 
 	if err != nil {
 		return nil, err
 	}
-	limits := ttlLimits{bucket: int64(settings.MaxTTL(config.BucketSettings).Seconds())}
-	if err := json.Unmarshal(doc.Collections, &limits); err != nil {
+	limits, err := maxttl.Parse(settings.MaxTTL(config.BucketSettings), doc.Collections)
+	if err != nil {
+		return nil, err
+	}
+	manifest, err := kv.ParseManifest(doc.Collections)
+	if err != nil {
 		return nil, fmt.Errorf("stored collections manifest: %w", err)
 	}
 	isLower := make([]bool, len(vbs))
@@ -59,11 +62,11 @@ func (w repairWorkers) LowerTTLs(ctx context.Context, doc store.BucketDoc, node 
 			// Most copies have the current manifest, and this group is much smaller than the next.
 			key := fmt.Sprintf("vb_%d:manifest:uid", vb)
 			stats, err := w.stats(ctx, doc.Name, node, fmt.Sprint("scopes-details ", vb), key)
-			if err != nil || stats[key] == fmt.Sprint(limits.UID) {
+			if err != nil || stats[key] == fmt.Sprint(manifest.UID) {
 				return err
 			}
 			stats, err = w.stats(ctx, doc.Name, node, fmt.Sprint("collections-details ", vb))
-			isLower[i] = limits.exceed(vb, stats)
+			isLower[i] = limits.ExceedCopy(vb, stats)
 			return err
 		})
 	}
@@ -74,52 +77,4 @@ func (w repairWorkers) LowerTTLs(ctx context.Context, doc store.BucketDoc, node 
 		}
 	}
 	return lower, err
-}
-
-// ttlLimits has the maximum TTLs of a bucket and of the collections in its manifest, in seconds.
-type ttlLimits struct {
-	bucket int64
-	UID    hexID
-	Scopes []struct {
-		Collections []struct {
-			UID    hexID
-			MaxTTL *int64
-		}
-	}
-}
-
-// hexID is an ID in a manifest.
-type hexID uint64
-
-func (id *hexID) UnmarshalText(text []byte) error {
-	parsed, err := strconv.ParseUint(string(text), 16, 64)
-	*id = hexID(parsed)
-	return err
-}
-
-// exceed reports whether a rebuilt copy would let the documents of any collection live longer than
-// the copy with these collections-details does.
-func (l ttlLimits) exceed(vb uint16, stats map[string]string) bool {
-	for _, scope := range l.Scopes {
-		for _, c := range scope.Collections {
-			prefix := fmt.Sprintf("vb_%d:%#x:", vb, c.UID)
-			var own *int64
-			if seconds, err := strconv.ParseInt(stats[prefix+"maxTTL"], 10, 64); err == nil {
-				own = &seconds
-			}
-			wanted := l.effective(c.MaxTTL)
-			if c.UID == 0 { // in a new copy, the default collection starts with the bucket's limit
-				wanted = min(wanted, l.effective(nil))
-			}
-			if stats[prefix+"name"] != "" && l.effective(own) < wanted {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// effective returns the limit that applies to a collection. own is nil if it uses the bucket's.
-func (l ttlLimits) effective(own *int64) int64 {
-	return cmp.Or(*cmp.Or(own, &l.bucket), math.MaxInt64)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -38,6 +39,8 @@ type StoredConfig struct {
 	TTLRaising bool      `json:",omitempty"`
 	// TTLServers are the nodes that were servers during that raise, or have joined since.
 	TTLServers []string `json:",omitempty"`
+	// TTLHistory is nil until it is first recorded, and after an older release has dropped it.
+	TTLHistory maxttl.History `json:",omitzero"`
 	// TombstoneEdit is as in [publish.Settings].
 	TombstoneEdit time.Time `json:",omitzero"`
 	// Deleted is set if no bucket has this name now: it is the UUID of the last one that did. In
@@ -120,7 +123,7 @@ func (c *Configs) TombstoneAge(ctx context.Context, bucket string) (time.Duratio
 	return settings.TombstoneAge(config), err
 }
 
-// ShortensNewCopies is [settings.TTLs.ShortenNewCopies] for the stored limits of a bucket.
+// ShortensNewCopies is [maxttl.Limits.ShortenNewCopies] for the stored limits of a bucket.
 func (c *Configs) ShortensNewCopies(ctx context.Context, doc store.BucketDoc) (bool, error) {
 	if len(doc.Collections) == 0 {
 		return false, nil
@@ -129,7 +132,7 @@ func (c *Configs) ShortensNewCopies(ctx context.Context, doc store.BucketDoc) (b
 	if err != nil {
 		return false, err
 	}
-	limits, err := settings.TTLsOf(config.BucketSettings, doc.Collections)
+	limits, err := maxttl.Parse(settings.MaxTTL(config.BucketSettings), doc.Collections)
 	return limits.ShortenNewCopies(), err
 }
 

@@ -227,7 +227,9 @@ func (c *Control) CheckBucketEdit(ctx context.Context, bucket string, edit clust
 		return change, err
 	}
 	if edit.MaxTTL != "" {
-		err := c.editTTLs(ctx, bucket, func(e ttlEdit) error { return e.limits.CheckChange(e.limits.With(edit.BucketSettings)) })
+		err := c.editTTLs(ctx, bucket, func(e ttlEdit) error {
+			return e.checkLimits(e.limits.WithBucket(settings.MaxTTL(edit.BucketSettings)))
+		})
 		if err != nil {
 			return change, err
 		}

@@ -11,8 +11,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
-	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -87,7 +87,7 @@ func (c *Control) keepCopyWarnings(ctx context.Context, doc store.BucketDoc, cha
 	}
 	shortens, err := c.Creator.ShortensNewCopies(ctx, doc)
 	if shortens {
-		warnings = append(warnings, settings.ShortenedCopiesWarning(doc.Name))
+		warnings = append(warnings, maxttl.ShortenedCopiesWarning(doc.Name))
 	}
 	return warnings, err
 }

@@ -32,6 +32,8 @@ type orchestrator struct {
 	janitorTimer  actors.Timer
 	// crashPending means that a run of the janitor is scheduled because a replication has crashed.
 	crashPending bool
+	// confirmingTTLs means that [orchestrator.confirmTTLs] is running.
+	confirmingTTLs bool
 
 	// retryAt is when the pending retry starts. heldRetry is a retry that became due during a
 	// maintenance window.
@@ -297,7 +299,15 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 		}
 	case stopOverdue:
 		o.perform(c, o.machine.stopOverdue(m.run))
+	case ttlsModified:
+		o.confirmTTLs(c)
+	case ttlsChecked:
+		o.confirmingTTLs = false
+		if m.again {
+			c.SendAfter(ttlCheckInterval, ttlsModified{})
+		}
 	case janitorTick:
+		o.confirmTTLs(c)
 		o.janitorTimer = c.SendAfter(o.Settings.Load().JanitorInterval, janitorTick{})
 		o.perform(c, o.machine.wantJanitor(0, janitor.ReasonPeriodic))
 		if o.machine.isMoving() && o.failedOverIsUp() { // the attempt to demote that node's copies when it returned may have failed

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/verify"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -39,7 +39,7 @@ type record struct {
 
 	// Limits and Servers are as last observed. Away are the former servers that may return with
 	// their old copies. Epoch is the bucket's, and is only updated while there are differences.
-	Limits  verify.Limits `json:"limits,omitzero"`
+	Limits  maxttl.Limits `json:"limits,omitzero"`
 	Servers []string      `json:"servers"`
 	Away    []string      `json:"away,omitempty"`
 	Epoch   uint64        `json:"epoch,omitempty"`
@@ -55,7 +55,7 @@ type departure struct {
 type facts struct {
 	now     time.Time
 	doc     store.BucketDoc
-	limits  verify.Limits
+	limits  maxttl.Limits
 	members []string
 	// idle means that no operation is changing the map.
 	idle bool

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/verify"
+	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -75,15 +75,15 @@ func TestAPassIsOnlyCompleteOnceSkippedVBucketsHaveBeenCompared(t *testing.T) {
 func TestOnlyARaisedLimitMakesAllVBucketsUrgent(t *testing.T) {
 	b := newBucket()
 	for _, step := range []struct {
-		limits verify.Limits
+		limits maxttl.Limits
 		urgent int
 	}{
-		{verify.Limits{Bucket: 60}, 0},
-		{verify.Limits{Bucket: 90}, 4},
-		{verify.Limits{Bucket: 90, Collections: map[uint32]int64{8: 30}}, 0},
-		{verify.Limits{Bucket: 90, Collections: map[uint32]int64{8: 0}}, 4},
-		{verify.Limits{Bucket: 30}, 0},
-		{verify.Limits{}, 4},
+		{maxttl.Limits{Bucket: 60}, 0},
+		{maxttl.Limits{Bucket: 90}, 4},
+		{maxttl.Limits{Bucket: 90, Collections: map[uint32]int64{8: 30}}, 0},
+		{maxttl.Limits{Bucket: 90, Collections: map[uint32]int64{8: 0}}, 4},
+		{maxttl.Limits{Bucket: 30}, 0},
+		{maxttl.Limits{}, 4},
 	} {
 		b.limits = step.limits
 		assert.Len(t, b.after(0), step.urgent, "%v", step.limits)

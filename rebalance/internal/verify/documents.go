@@ -48,7 +48,7 @@ type Documents struct {
 
 // Compare compares two copies, document by document. While clients write, some differences arise
 // only because the copies are read at different moments. So if earlier is not nil, only
-// differences that it has seen too are returned. They are real if the replica has caught up in between.
+// differences that it has seen too are returned. They are real if the replica has caught up since.
 //
 // A tombstone that only one copy has is no difference. Each copy purges on its own schedule, and a
 // new copy may not know what was purged before it was built.

@@ -6,44 +6,18 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 )
 
 // Each engine applies the maximum TTL to the documents that it receives, by its own clock, and also
 // when it builds a copy of old documents. So healthy copies can have different expiries.
-
-// Limits are the maximum TTLs of a bucket, in seconds; 0 means no limit.
-type Limits struct {
-	Bucket int64 `json:"bucket,omitempty"`
-	// Collections override the bucket's limit, by collection id.
-	Collections map[uint32]int64 `json:"collections,omitempty"`
-}
-
-func (l Limits) of(collection uint32) int64 {
-	if own, ok := l.Collections[collection]; ok {
-		return own
-	}
-	return l.Bucket
-}
-
-// Exceed reports whether l lets any document live longer than the earlier limits did.
-func (l Limits) Exceed(earlier Limits) bool {
-	isRaised := func(from, to int64) bool { return from != 0 && (to == 0 || to > from) }
-	for _, collections := range []map[uint32]int64{l.Collections, earlier.Collections} {
-		for id := range collections {
-			if isRaised(earlier.of(id), l.of(id)) {
-				return true
-			}
-		}
-	}
-	return isRaised(earlier.Bucket, l.Bucket)
-}
 
 // Expiries are the facts that may explain why a document has different expiries.
 type Expiries struct {
 	Now time.Time
 	// Skew is how far the nodes' clocks are apart.
 	Skew   time.Duration
-	Limits Limits
+	Limits maxttl.Limits
 }
 
 // clockResolution allows for the fact that engines count in whole seconds: that can cost a second
@@ -65,9 +39,9 @@ func (e Expiries) explain(d Difference) bool {
 		return true
 	}
 	collection, _, err := mcbp.SplitCollection([]byte(d.Key()))
-	limit := e.Limits.of(collection)
+	limit := e.Limits.Effective(collection)
 	written := min(int64(d.Active.CAS/1e9), e.Now.Unix()) // a CAS is a time in nanoseconds
-	return err == nil && limit > 0 && earlier+slack+maxStall >= written+limit
+	return err == nil && limit != maxttl.Unlimited && earlier+slack+maxStall >= written+limit
 }
 
 // Expiry returns the Unix time at which d expires, or the largest number if it never does.

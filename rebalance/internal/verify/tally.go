@@ -12,8 +12,8 @@ import (
 // may resolve it. To bound memory, it keeps a few bytes for each, and details only for a sample.
 
 const (
-	// maxOpen limits how many documents may differ, or be waiting for their counterpart in the other
-	// copy. It applies to each kind, so that one kind can't hide another.
+	// maxOpen limits how many documents may differ, or be waiting for their counterpart in the
+	// other copy. It applies to each kind, so that one kind can't hide another.
 	maxOpen = 200_000
 	// maxSample limits [Result].Sample.
 	maxSample = 1000

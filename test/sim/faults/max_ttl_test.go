@@ -404,3 +404,55 @@ func TestKeepingTheActiveRepairsAReplicaWithShortenedExpiries(t *testing.T) {
 		assert.Equal(t, original, repaired)
 	})
 }
+
+func TestACollectionCannotReturnToTheLimitOfItsCreation(t *testing.T) {
+	withTTLCluster(t, "", func(t *testing.T, c *ttlCluster) {
+		c.createCarts(1000)
+		require.NoError(t, c.limitCollection("carts", exemptTTL))
+		c.restartManager()
+		require.Regexp(t, "^400 .*such as 1001", c.limitCollection("carts", 1000))
+		for _, limit := range []int{1001, exemptTTL, 1001} {
+			require.NoError(t, c.limitCollection("carts", limit))
+		}
+
+		_, err := c.manager.FlushBucket(t.Context(), firstBucket, rebalance.DiscardDocuments())
+		require.NoError(t, err)
+		c.awaitHealth()
+		require.NoError(t, c.limitCollection("carts", exemptTTL))
+		c.writeDocuments(cartsID)
+		require.Regexp(t, "^400 .*such as 1002", c.limitCollection("carts", 1001), "the flush has created it again")
+		require.NoError(t, c.limitCollection("carts", 1002))
+		c.completes(c.manager.Rebalance(t.Context(), c.replacement()))
+		assert.Zero(t, c.changedExpiries(), "of %d", len(c.expiries))
+	})
+}
+
+func TestLimitEditsDoNotWaitForThoseOfOtherCollections(t *testing.T) {
+	withTTLCluster(t, "", func(t *testing.T, c *ttlCluster) {
+		c.step("hang n1")
+		for i, limit := range []int{2000, 500, exemptTTL} {
+			require.NoError(t, c.manage(http.MethodPost, "", fmt.Sprint("maxTTL=1000&name=c", i)))
+			require.NoError(t, c.limitCollection(fmt.Sprint("c", i), limit))
+		}
+		c.step("unhang n1")
+	})
+}
+
+func TestLimitsCanBeLoweredWhileANodeThatHadTheLastRaiseIsDown(t *testing.T) {
+	withTTLCluster(t, "", func(t *testing.T, c *ttlCluster) {
+		c.createCarts(1000)
+		require.NoError(t, c.limitCollection("carts", 4000))
+		c.writeDocuments(cartsID)
+		elapse(3 * time.Second)
+		c.restartManager()
+		c.step("stop n1")
+		require.NoError(t, c.limitBucket("1500s"))
+		require.NoError(t, c.limitCollection("carts", 3000))
+		require.NoError(t, c.limitCollection("carts", 2000))
+		assert.Regexp(t, "^503 .*n1", c.limitCollection("carts", 5000))
+		c.step("start n1")
+		c.awaitHealth()
+		c.completes(c.manager.Rebalance(t.Context(), rebalance.Request{Keep: []string{"n1"}}))
+		assert.Zero(t, c.changedExpiries(), "of %d", len(c.expiries))
+	})
+}

@@ -11,18 +11,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
-	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
-	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Engines apply the maximum TTL to replicated documents too, so a copy with an outdated limit
-// shortens their lives. This file guards the edits of limits, by the rules of [settings.TTLs].
+// This file guards the edits of maximum TTLs, by the rules of package maxttl.
 
 const (
 	// ttlCheckTimeout is how long an edit waits for servers and copies. The management port must
@@ -34,9 +31,10 @@ const (
 // ttlEdit is an edit of a limit. It has the bucket's state before the edit.
 type ttlEdit struct {
 	*Control
-	doc    store.BucketDoc
-	stored nodes.StoredConfig
-	limits settings.TTLs
+	doc     store.BucketDoc
+	stored  nodes.StoredConfig
+	limits  maxttl.Limits
+	history maxttl.History
 }
 
 // editTTLs calls edit while no other edit can change the limits of the bucket or its collections.
@@ -53,8 +51,12 @@ func (c *Control) editTTLs(ctx context.Context, bucket string, edit func(ttlEdit
 	if e.stored, err = c.Creator.Stored(ctx, bucket); err != nil {
 		return err
 	}
-	if e.limits, err = settings.TTLsOf(e.stored.BucketSettings, e.doc.Collections); err != nil {
+	if e.limits, err = maxttl.Parse(settings.MaxTTL(e.stored.BucketSettings), e.doc.Collections); err != nil {
 		return err
+	}
+	e.history = e.stored.TTLHistory
+	if e.history == nil && len(e.doc.Collections) > 0 {
+		e.history = maxttl.Unknown(e.limits, !e.stored.TTLRaised.IsZero())
 	}
 	return edit(e)
 }
@@ -63,15 +65,25 @@ func (c *Control) editTTLs(ctx context.Context, bucket string, edit func(ttlEdit
 // those of [mgmt.Collections].
 func (c *Control) GuardManifest(ctx context.Context, bucket string, manifest []byte, set func() error) error {
 	return c.editTTLs(ctx, bucket, func(e ttlEdit) error {
-		next, err := settings.TTLsOf(e.stored.BucketSettings, manifest)
+		next, err := maxttl.Parse(settings.MaxTTL(e.stored.BucketSettings), manifest)
 		if err != nil {
 			return err
 		}
 		if err := e.check(ctx, next); err != nil {
 			return &mgmt.RefusedError{Reason: err.Error(), Temporary: !errors.Is(err, cluster.ErrInvalidSetting)}
 		}
+		if len(e.limits.Modified(next)) > 0 {
+			if err := e.saveHistory(ctx, e.history.After(e.limits, next, e.branches(ctx))); err != nil {
+				return err
+			}
+			defer c.orchestrator().Send(ttlsModified{})
+		} else if e.history == nil { // this is the first manifest, so no modification is unknown
+			if err := e.saveHistory(ctx, maxttl.History{}); err != nil {
+				return err
+			}
+		}
 		err = set()
-		if (err == nil || errors.Is(err, mgmt.ErrIncomplete)) && e.limits.AreRaisedBy(next) {
+		if (err == nil || errors.Is(err, mgmt.ErrIncomplete)) && next.Exceed(e.limits) {
 			if _, err := e.recordRaise(ctx, e.stored.TTLRaising); err != nil {
 				return err
 			}
@@ -86,11 +98,11 @@ func (e ttlEdit) editBucketTTL(ctx context.Context, edit cluster.BucketEdit) (ch
 	if err := e.checkEdit(ctx, e.doc, edit); err != nil {
 		return change, err
 	}
-	next := e.limits.With(edit.BucketSettings)
+	next := e.limits.WithBucket(settings.MaxTTL(edit.BucketSettings))
 	if err := e.check(ctx, next); err != nil {
 		return change, err
 	}
-	raises := e.limits.AreRaisedBy(next) || e.stored.TTLRaising
+	raises := next.Exceed(e.limits) || e.stored.TTLRaising
 	if e.stored.MaxTTL == "" { // only the engines know the old limit
 		raises = e.confirmServers(ctx, edit.BucketSettings) != nil
 	}
@@ -148,7 +160,7 @@ func (e ttlEdit) recordRaise(ctx context.Context, unconfirmed bool) (warning str
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), catalog.RecordLimit)
 	defer cancel()
 	now := time.Now()
-	warning = settings.RaisedTTLWarning(now)
+	warning = maxttl.RaisedWarning(now)
 	e.logLimits(e.doc.Name, []string{warning})
 	doc, err := e.Buckets.Get(ctx, e.doc.Name)
 	if err != nil {
@@ -161,81 +173,33 @@ func (e ttlEdit) recordRaise(ctx context.Context, unconfirmed bool) (warning str
 	})
 }
 
-// check refuses limits that a copy might apply wrongly.
-func (e ttlEdit) check(ctx context.Context, next settings.TTLs) error {
-	if err := e.limits.CheckChange(next); err != nil || !e.limits.MustReachCopiesBefore(next) {
-		return err
-	}
-	if err := e.awaitCopies(ctx); err != nil {
-		return fmt.Errorf("the maximum TTL can't be changed until all copies have the current limits on disk; try again later: %w", err)
+// checkLimits refuses limits that new copies would apply wrongly.
+func (e ttlEdit) checkLimits(next maxttl.Limits) error {
+	if err := e.history.Check(e.limits, next); err != nil {
+		return fmt.Errorf("%w: %w", cluster.ErrInvalidSetting, err)
 	}
 	return nil
 }
 
-// awaitCopies waits until all copies have persisted the stored manifest, including the copies that
-// a running rebalance builds or will reuse.
-func (e ttlEdit) awaitCopies(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, ttlCheckTimeout)
-	defer cancel()
-	doc := e.doc
-	if e.CurrentRun() == nil {
-		doc.Target = nil
-	}
-	if doc.Target != nil && e.stored.Copy == cluster.CopyFiles { // a file that is on its way is not a copy yet
-		return errors.New("a rebalance is copying files")
-	}
-	if err := e.Publisher.ShareManifest(ctx, doc.Name, doc.Servers); err != nil {
+// check also refuses limits that an existing copy might apply wrongly for now.
+func (e *ttlEdit) check(ctx context.Context, next maxttl.Limits) error {
+	if err := e.checkLimits(next); err != nil {
 		return err
 	}
-	answers, err := e.Workers.Query(ctx, doc.Name, doc.Servers)
-	if err != nil {
-		return err
-	}
-	goals := persistenceGoals(doc, answers)
-	for {
-		goals = slices.DeleteFunc(goals, func(g persistenceGoal) bool {
-			vbCopy, exists := answers[g.node].Copies[g.vb]
-			return !exists || vbCopy.Persisted >= g.seqno
-		})
-		if len(goals) == 0 {
-			return nil
+	raisesCollection := len(e.limits.Modified(next)) > 0 && next.Exceed(e.limits)
+	isMoving := e.doc.Target != nil && e.CurrentRun() != nil
+	switch {
+	case e.history.MustWait(e.limits, next), raisesCollection && isMoving:
+		if err := e.awaitCopies(ctx); err != nil {
+			return fmt.Errorf("the maximum TTL can't be changed until all copies have the current limits on disk; try again later: %w", err)
 		}
-		if timing.Sleep(ctx, ttlCheckInterval) {
-			answers, err = e.Workers.Query(ctx, doc.Name, doc.Servers)
-		}
-		if ctx.Err() != nil {
-			return fmt.Errorf("vb %d on %s has not caught up", goals[0].vb, goals[0].node)
-		}
-		if err != nil {
-			return err
+		e.history = e.history.Confirmed()
+	case raisesCollection: // an active that is cut off from the manager would go on applying the old limit
+		if _, err := e.askServers(ctx); err != nil {
+			return fmt.Errorf("a raise of the maximum TTL must reach all servers; repair them or fail them over: %w", err)
 		}
 	}
-}
-
-// persistenceGoal is a seqno that a copy must have on disk.
-type persistenceGoal struct {
-	node  string
-	vb    uint16
-	seqno uint64
-}
-
-// persistenceGoals asks of each copy in the map and its target what the vbucket has now.
-func persistenceGoals(doc store.BucketDoc, answers map[string]workercmd.Copies) (goals []persistenceGoal) {
-	for i, chain := range doc.Map {
-		vb := uint16(i)
-		holders := chain.Members()
-		if doc.Target != nil {
-			holders = lists.Union(holders, doc.Target[vb].Members())
-		}
-		var highest uint64
-		for _, node := range holders { // during a takeover, the map's active may not be ahead
-			highest = max(highest, answers[node].Copies[vb].HighSeqno)
-		}
-		for _, node := range holders {
-			goals = append(goals, persistenceGoal{node, vb, highest})
-		}
-	}
-	return goals
+	return nil
 }
 
 // expiryCheckTimeout is how long a store that hangs may delay the start of a rebalance.

@@ -1,9 +1,9 @@
-package janitor
+package maxttl
 
 import (
-	"encoding/json"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -24,11 +24,11 @@ func TestOldCopiesAreComparedByTheirEffectiveMaximumTTL(t *testing.T) {
 		"default collection raised":      {"0", "60", "90", 0, true},
 		"a new copy would be even lower": {"0", "60", "90", 30, false},
 	} {
-		limits := ttlLimits{bucket: c.bucket}
 		manifest := fmt.Appendf(nil, `{"uid":"f","scopes":[{"collections":[{"uid":%q,"maxTTL":%s}]}]}`, c.id, c.is)
-		require.NoError(t, json.Unmarshal(manifest, &limits))
+		limits, err := Parse(time.Duration(c.bucket)*time.Second, manifest)
+		require.NoError(t, err)
 		prefix := "vb_7:0x" + c.id
-		assert.Equal(t, c.lower, limits.exceed(7, map[string]string{prefix + ":name": "x", prefix + ":maxTTL": c.was}), name)
-		assert.False(t, limits.exceed(7, nil), "%s: the copy will get the collection's creation", name)
+		assert.Equal(t, c.lower, limits.ExceedCopy(7, map[string]string{prefix + ":name": "x", prefix + ":maxTTL": c.was}), name)
+		assert.False(t, limits.ExceedCopy(7, nil), "%s: the copy will get the collection's creation", name)
 	}
 }

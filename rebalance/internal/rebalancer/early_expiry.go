@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -22,7 +22,7 @@ func (w *bucketWork) checkExpiry(ctx context.Context) error {
 	if w.order.RefusesExpiry {
 		return ExpiryRefusal(w.name)
 	}
-	w.Log.With("part", "rebalancer", "bucket", w.name).Warn("bucket_limited", "limit", settings.ShortenedCopiesWarning(w.name))
+	w.Log.With("part", "rebalancer", "bucket", w.name).Warn("bucket_limited", "limit", maxttl.ShortenedCopiesWarning(w.name))
 	if w.order.Kind.Automatic() {
 		w.keepsActives = true
 		w.order.Leaving = nil // nodes can't leave with their actives
@@ -32,7 +32,7 @@ func (w *bucketWork) checkExpiry(ctx context.Context) error {
 
 // ExpiryRefusal is the error for a bucket whose new copies would let documents expire early.
 func ExpiryRefusal(bucket string) error {
-	return fmt.Errorf("%w (--allow-expiry): %s", cluster.ErrExpiryNotConfirmed, settings.ShortenedCopiesWarning(bucket))
+	return fmt.Errorf("%w (--allow-expiry): %s", cluster.ErrExpiryNotConfirmed, maxttl.ShortenedCopiesWarning(bucket))
 }
 
 // withActivesOf returns target with the actives of current. Where target wants another active, that

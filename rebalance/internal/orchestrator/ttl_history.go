@@ -1,0 +1,164 @@
+package orchestrator
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// This file gathers the facts for a [maxttl.History]. Modifications are confirmed in the
+// background, because a node that is down at the next edit can no longer say what it has.
+
+type (
+	// ttlsModified asks for a confirmation, and ttlsChecked means that one has ended.
+	ttlsModified struct{}
+	ttlsChecked  struct{ again bool }
+)
+
+// branchesTimeout is short, because an edit may go on without an answer.
+const branchesTimeout = 500 * time.Millisecond
+
+// confirmTTLs starts to confirm the pending modifications of all buckets. What fails is tried again
+// at the janitor's next tick.
+func (o *orchestrator) confirmTTLs(c *actors.Context) {
+	if o.confirmingTTLs {
+		return
+	}
+	o.confirmingTTLs = true
+	c.Go(func(ctx context.Context) any {
+		docs, err := o.Buckets.List(ctx)
+		for _, doc := range docs {
+			if len(doc.Collections) > 0 {
+				err = errors.Join(err, o.confirmTTLsOf(ctx, doc.Name))
+			}
+		}
+		if err != nil {
+			o.log.Debug("limits_not_confirmed", "err", err)
+		}
+		return ttlsChecked{again: errors.Is(err, errEditedMeanwhile)}
+	})
+}
+
+var errEditedMeanwhile = errors.New("the collections were edited meanwhile")
+
+// confirmTTLsOf doesn't hold up edits while it waits.
+func (c *Control) confirmTTLsOf(ctx context.Context, bucket string) error {
+	if stored, err := c.Creator.Stored(ctx, bucket); err != nil || (stored.TTLHistory != nil && !stored.TTLHistory.IsPending()) {
+		return err
+	}
+	var before ttlEdit
+	err := c.editTTLs(ctx, bucket, func(e ttlEdit) error {
+		before = e
+		return nil
+	})
+	if err == nil && before.history.IsPending() {
+		err = before.awaitCopies(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	return c.editTTLs(ctx, bucket, func(e ttlEdit) error {
+		if e.doc.UUID != before.doc.UUID || !bytes.Equal(e.doc.Collections, before.doc.Collections) {
+			return errEditedMeanwhile
+		}
+		return e.saveHistory(ctx, e.history.Confirmed())
+	})
+}
+
+func (e ttlEdit) saveHistory(ctx context.Context, h maxttl.History) error {
+	return e.Creator.Change(ctx, e.doc.Name, func(stored *nodes.StoredConfig) { stored.TTLHistory = h })
+}
+
+// branches returns a checksum of the UUIDs of the active vbuckets, or 0 if a server doesn't answer.
+func (e ttlEdit) branches(ctx context.Context) uint32 {
+	ctx, cancel := context.WithTimeout(ctx, branchesTimeout)
+	defer cancel()
+	answers, err := e.Workers.Query(ctx, e.doc.Name, e.doc.Servers)
+	if err != nil {
+		return 0
+	}
+	sum := crc32.NewIEEE()
+	for vb, chain := range e.doc.Map {
+		fmt.Fprintln(sum, answers[chain.Active()].Copies[uint16(vb)].UUID)
+	}
+	return sum.Sum32()
+}
+
+// awaitCopies waits until all copies have persisted the stored manifest, including the copies that
+// a running rebalance builds or will reuse.
+func (e ttlEdit) awaitCopies(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, ttlCheckTimeout)
+	defer cancel()
+	doc := e.doc
+	if e.CurrentRun() == nil {
+		doc.Target = nil
+	}
+	if doc.Target != nil && e.stored.Copy == cluster.CopyFiles { // a file that is on its way is not a copy yet
+		return errors.New("a rebalance is copying files")
+	}
+	if err := e.Publisher.ShareManifest(ctx, doc.Name, doc.Servers); err != nil {
+		return err
+	}
+	answers, err := e.Workers.Query(ctx, doc.Name, doc.Servers)
+	if err != nil {
+		return err
+	}
+	goals := persistenceGoals(doc, answers)
+	for {
+		goals = slices.DeleteFunc(goals, func(g persistenceGoal) bool {
+			vbCopy, exists := answers[g.node].Copies[g.vb]
+			return !exists || vbCopy.Persisted >= g.seqno
+		})
+		if len(goals) == 0 {
+			return nil
+		}
+		if timing.Sleep(ctx, ttlCheckInterval) {
+			answers, err = e.Workers.Query(ctx, doc.Name, doc.Servers)
+		}
+		if ctx.Err() != nil {
+			return fmt.Errorf("vb %d on %s has not caught up", goals[0].vb, goals[0].node)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// persistenceGoal is a seqno that a copy must have on disk.
+type persistenceGoal struct {
+	node  string
+	vb    uint16
+	seqno uint64
+}
+
+// persistenceGoals asks of each copy in the map and its target what the vbucket has now.
+func persistenceGoals(doc store.BucketDoc, answers map[string]workercmd.Copies) (goals []persistenceGoal) {
+	for i, chain := range doc.Map {
+		vb := uint16(i)
+		holders := chain.Members()
+		if doc.Target != nil {
+			holders = lists.Union(holders, doc.Target[vb].Members())
+		}
+		var highest uint64
+		for _, node := range holders { // during a takeover, the map's active may not be ahead
+			highest = max(highest, answers[node].Copies[vb].HighSeqno)
+		}
+		for _, node := range holders {
+			goals = append(goals, persistenceGoal{node, vb, highest})
+		}
+	}
+	return goals
+}
