@@ -3,7 +3,7 @@
 version: "2"
 
 run:
-  timeout: 10m
+  timeout: 1h # .ci/run lints at a low priority
   build-tags: [long]
   allow-parallel-runners: true
   modules-download-mode: readonly

@@ -23,7 +23,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5.0.0
         with:
-          fetch-depth: 0 # .ci/repeat compares with earlier commits
+          fetch-depth: 0 # .ci/run compares with earlier commits
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run

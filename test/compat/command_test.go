@@ -38,14 +38,9 @@ var shearpin = sync.OnceValues(func() (string, error) {
 	if err := readSources(); err != nil {
 		return "", err
 	}
-	return built(root, "shearpin")
+	path := filepath.Join(scratch, "shearpin")
+	return path, quietly(root, "go", "build", "-ldflags=-s -w", "-o", path, "./rebalance/cmd/shearpin")
 })
-
-// built builds the command from sources in a folder.
-func built(sources, name string) (path string, err error) {
-	path = filepath.Join(scratch, name)
-	return path, quietly(sources, "go", "build", "-ldflags=-s -w", "-o", path, "./rebalance/cmd/shearpin")
-}
 
 // quietly runs a command, and returns its output if it fails.
 func quietly(dir, name string, args ...string) error {

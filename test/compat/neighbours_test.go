@@ -55,7 +55,10 @@ var neighbour = sync.OnceValues(func() (string, error) {
 	if err := quietly(sources, "tar", "-xf", sources+".tar"); err != nil {
 		return "", err
 	}
-	return built(sources, "neighbour-shearpin")
+	// With the flags of the Debian package, Go's cache doesn't depend on the temporary folder.
+	path := filepath.Join(scratch, "neighbour-shearpin")
+	return path, quietly(sources, "env", "CGO_ENABLED=0",
+		"go", "build", "-trimpath", "-ldflags=-s -w", "-o", path, "./rebalance/cmd/shearpin")
 })
 
 // A manager and agents of neighbouring releases understand each other. The session has $manager and

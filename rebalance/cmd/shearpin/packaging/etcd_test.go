@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var buildEtcd = sync.OnceValues(func() (string, error) { return buildWith("debian/build-etcd") })
+var buildEtcd = sync.OnceValues(func() (string, error) { return buildWith("debian/build-etcd", *givenEtcd) })
 
 // etcdPackage returns the path of the package shearpin-etcd. Its files are in scratch.
 func etcdPackage(t *testing.T) string {

@@ -1,6 +1,7 @@
 package packaging
 
 import (
+	"flag"
 	"debug/buildinfo"
 	"io/fs"
 	"os"
@@ -17,6 +18,11 @@ import (
 
 // top is the root of the repository.
 const top = "../../../../"
+
+var (
+	given     = flag.String("package", "", "the Debian package to test; without, it is built from this source")
+	givenEtcd = flag.String("etcd-package", "", "the package shearpin-etcd to test; without, it is built from this source")
+)
 
 // scratch holds files that several tests share.
 var scratch string
@@ -58,16 +64,20 @@ func read(t *testing.T, file string) string {
 }
 
 // build makes the package once, and unpacks it into scratch.
-var build = sync.OnceValues(func() (string, error) { return buildWith("debian/build") })
+var build = sync.OnceValues(func() (string, error) { return buildWith("debian/build", *given) })
 
-func buildWith(script string) (deb string, err error) {
-	command := exec.Command("bash", script, scratch)
-	command.Stderr = os.Stderr
-	out, err := command.Output()
-	if deb = strings.TrimSpace(string(out)); err == nil {
-		err = exec.Command("dpkg-deb", "--extract", deb, scratch).Run()
+// buildWith only runs the script if deb is empty.
+func buildWith(script, deb string) (string, error) {
+	if deb == "" {
+		command := exec.Command("bash", script, scratch)
+		command.Stderr = os.Stderr
+		out, err := command.Output()
+		if err != nil {
+			return "", err
+		}
+		deb = strings.TrimSpace(string(out))
 	}
-	return deb, err
+	return deb, exec.Command("dpkg-deb", "--extract", deb, scratch).Run()
 }
 
 // packaged returns the path of a file of the package.
