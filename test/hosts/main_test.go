@@ -75,7 +75,7 @@ func runIsolated() (err error) {
 		if err != nil {
 			return err
 		}
-		given := map[string]string{lastRelease: *releaseDeb}[version]
+		given := map[string]string{releases.Last: *releaseDeb}[version]
 		if err := script(prepareRelease, "LAB="+dir, "VERSION="+version, "COMMIT="+commit, "DEB="+given); err != nil {
 			return err
 		}
@@ -88,13 +88,11 @@ func runIsolated() (err error) {
 	return isolated.Run()
 }
 
-const lastRelease = "0.8"
-
 // firstRelease has the earlier release that a test begins with. It takes long to build, so that is
 // only done if -run selects the test.
 var firstRelease = map[string]string{
-	"TestTheLastReleaseIsRestartedAndUpgraded":             lastRelease,
-	"TestTwoOperatorsReplaceAllMachinesAndKeepTheSettings": lastRelease,
+	"TestTheLastReleaseIsRestartedAndUpgraded":             releases.Last,
+	"TestTwoOperatorsReplaceAllMachinesAndKeepTheSettings": releases.Last,
 	"TestADowngradeThatCannotReadTheStore":                 "0.7",
 	"TestAClusterOfFormat1IsUpgradedAndReplaced":           "0.4",
 }

@@ -58,6 +58,7 @@ var releasedAlerts = map[string]string{
 	"f02865a610f2937b": "0.6",
 	"ec6f42446012b61b": "0.7",
 	"1c4cd0464b6199f2": "0.8",
+	"e677b96ed11c0a98": "0.9",
 }
 
 // UpgradeAlerts replaces an earlier release's alerts in a cluster's folder, unless they have been
