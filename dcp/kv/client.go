@@ -116,7 +116,7 @@ func Connect(ctx context.Context, ep Endpoint, bucket string) (*Client, error) {
 }
 
 // Close closes the connection and waits for its goroutines. It returns nil even if the connection
-// was broken.
+// was broken. Requests that are still in the buffer of a TCP socket are discarded.
 func (c *Client) Close() error {
 	c.fail(nil)
 	c.wg.Wait()
@@ -138,6 +138,17 @@ func (c *Client) Err() error {
 // It distinguishes a slow call from one that hangs.
 func (c *Client) Transferred() uint64 { return c.transferred.Load() }
 
+// Abandoned returns how many calls have returned early, and are still unanswered. The node may yet
+// execute them. It is 0 once the connection has ended. Since 1.0.
+func (c *Client) Abandoned() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.err != nil {
+		return 0
+	}
+	return c.abandoned
+}
+
 // fail ends the connection; only the first cause is kept. A nil cause is an orderly close.
 func (c *Client) fail(cause error) {
 	c.mu.Lock()
@@ -146,9 +157,29 @@ func (c *Client) fail(cause error) {
 		return
 	}
 	c.err = &closedError{node: c.node, cause: cause}
+	isBusy := len(c.calls) > 0
 	c.calls = nil
 	close(c.done)
+	if isBusy {
+		discardUnsent(c.conn)
+	}
 	Abort(c.conn)
+}
+
+// discardUnsent keeps the kernel from delivering requests after conn is closed. They could arrive
+// minutes later, and undo what the caller has done on a new connection.
+func discardUnsent(conn net.Conn) {
+	for {
+		switch c := conn.(type) {
+		case interface{ SetLinger(seconds int) error }:
+			_ = c.SetLinger(0) // only fails if the socket is closed already
+			return
+		case interface{ NetConn() net.Conn }:
+			conn = c.NetConn()
+		default:
+			return
+		}
+	}
 }
 
 // Do sends a request and returns its answer, regardless of the status. It sets the opaque. Use it

@@ -48,10 +48,22 @@ type Options struct {
 // Format shows the bucket, the user and the seeds for every verb, never the password.
 func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, verb) }
 
-// Client is safe for concurrent use. Calls of [Client.Get] share one connection to each node. Every
-// other request has a connection to itself while it runs, so that a durable write that waits for a
-// replica holds up nothing else. These connections are opened on demand: for each node, up to 16
-// for [Client.SetDurably], and 16 for the rest. Further requests wait for a free one.
+// Client is safe for concurrent use. Writes to one key take effect in the order in which they were
+// sent, whatever their durability, and even if a caller has given up. A connection that has left a
+// write unanswered for 10 s is reset, which discards what the kernel hasn't delivered. If
+// [Options].Dial wraps its connections, they need the method SetLinger or NetConn for that.
+//
+// A durable write that waits for a replica holds up its connection, so the client opens several to
+// each node, on demand:
+//
+//   - Calls of [Client.Get] are pipelined on one.
+//   - Calls of [Client.Set] and [Client.Delete] are pipelined on another.
+//   - Up to 16 durable writes have one each, and further ones wait. Under a minimum durability,
+//     that includes Set and Delete.
+//   - [Client.Do] and [Client.Batch] may send anything, so they are spread over 16 more, and
+//     pipelined beyond that. So are Set and Delete if the manager is older than 1.0.
+//
+// Each kind of writes may grow to 64 connections while some are stalled.
 //
 // An operation is retried as long as nodes report that they have not executed it, or cannot be
 // reached. If a node rejects it permanently, errors.Is finds the status, such as
@@ -107,7 +119,7 @@ func (c *Client) Get(ctx context.Context, key string) (item kv.Item, err error) 
 // Set writes a document and returns its new CAS. If item.CAS is not 0, it must match the document's
 // current CAS.
 func (c *Client) Set(ctx context.Context, key string, item kv.Item) (cas uint64, err error) {
-	err = c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
+	err = c.write(ctx, key, route.PlainWrite, func(ctx context.Context, node *kv.Client, vb uint16) error {
 		token, err := node.Set(ctx, vb, key, item.Value, item.CAS, item.Flags, 0)
 		cas = token.CAS
 		return err
@@ -128,7 +140,7 @@ func (c *Client) SetDurably(ctx context.Context, key string, item kv.Item) (cas 
 
 // Delete deletes a document. If cas is not 0, it must match the document's current CAS.
 func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
-	return c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
+	return c.write(ctx, key, route.PlainWrite, func(ctx context.Context, node *kv.Client, vb uint16) error {
 		_, err := node.Delete(ctx, vb, key, cas)
 		return err
 	})

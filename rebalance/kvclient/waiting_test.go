@@ -22,11 +22,15 @@ import (
 
 // withDeadReplica runs a test on a cluster in which n2 has just died. key returns a new key whose
 // active is n0, and whose replica is the given node.
-func withDeadReplica(t *testing.T, test func(t *testing.T, client *kvclient.Client, key func(replica string) string)) {
+func withDeadReplica(t *testing.T, minimum string, test func(t *testing.T, client *kvclient.Client, key func(replica string) string)) {
 	synctest.Test(t, func(t *testing.T) {
 		kit, manager := rebalancetest.Open(t, rebalancetest.Options{}, rebalance.BucketConfig{Name: "orders", VBuckets: 6, Replicas: 1})
 		m, err := manager.Map(t.Context(), "orders")
 		require.NoError(t, err)
+		edit := rebalance.BucketEdit{BucketSettings: rebalance.BucketSettings{MinDurability: minimum}}
+		_, err = manager.EditBucket(t.Context(), "orders", edit)
+		require.NoError(t, err)
+		actortest.Elapse(time.Second)
 		kit.Kill("n2")
 		last := 0
 		test(t, kit.Client("orders"), func(replica string) string {
@@ -42,11 +46,7 @@ func withDeadReplica(t *testing.T, test func(t *testing.T, client *kvclient.Clie
 	})
 }
 
-func aSecond(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	t.Cleanup(cancel)
-	return ctx
-}
+func aSecond(t *testing.T) context.Context { return within(t, time.Second) }
 
 func TestAWaitingDurableWriteBlocksNoOtherRequest(t *testing.T) {
 	for name, write := range map[string]func(context.Context, *kvclient.Client, string){
@@ -65,7 +65,7 @@ func TestAWaitingDurableWriteBlocksNoOtherRequest(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withDeadReplica(t, func(t *testing.T, client *kvclient.Client, key func(string) string) {
+			withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {
 				ctx, giveUp := context.WithCancel(t.Context())
 				defer giveUp()
 				stuck := key("n2")
@@ -91,7 +91,7 @@ func TestAWaitingDurableWriteBlocksNoOtherRequest(t *testing.T) {
 }
 
 func TestManyWaitingDurableWritesOnlyDelayDurableWrites(t *testing.T) {
-	withDeadReplica(t, func(t *testing.T, client *kvclient.Client, key func(string) string) {
+	withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {
 		var writers sync.WaitGroup
 		defer writers.Wait()
 		defer client.Close()
@@ -113,5 +113,30 @@ func TestManyWaitingDurableWritesOnlyDelayDurableWrites(t *testing.T) {
 		_, err = client.SetDurably(aSecond(t), key("n1"), kv.Item{})
 		require.ErrorContains(t, err, "all 16 connections")
 		assert.NotErrorAs(t, err, new(*kvclient.UnansweredError), "it was never sent")
+	})
+}
+
+func TestWritesRunInParallelUnderAMinimumDurability(t *testing.T) {
+	withDeadReplica(t, "majority", func(t *testing.T, client *kvclient.Client, key func(string) string) {
+		var writers sync.WaitGroup
+		defer writers.Wait()
+		stuck := key("n2")
+		writers.Go(func() { assert.Error(t, writes["Set"](within(t, 2*time.Second), client, stuck, "")) })
+		synctest.Wait()
+		for range 40 {
+			free := key("n1")
+			writers.Go(func() { assert.NoError(t, writes["Set"](aSecond(t), client, free, "")) })
+		}
+	})
+}
+
+func TestAbandonedDurableWritesDoNotUseUpTheConnections(t *testing.T) {
+	withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {
+		for range 80 {
+			_, err := client.SetDurably(within(t, 50*time.Millisecond), key("n2"), kv.Item{})
+			require.ErrorAs(t, err, new(*kvclient.UnansweredError))
+			_, err = client.SetDurably(aSecond(t), key("n1"), kv.Item{})
+			require.NoError(t, err)
+		}
 	})
 }

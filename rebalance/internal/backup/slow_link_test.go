@@ -3,6 +3,7 @@
 package backup_test
 
 import (
+	"bytes"
 	"context"
 	"net"
 	"slices"
@@ -14,8 +15,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/time/rate"
 
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	"github.com/shearpin/shearpin/test/support/lateconn"
 )
 
 // through wraps the connections of a backup or restore.
@@ -115,5 +118,28 @@ func TestAWriteWhoseAnswerIsLostCountsAsRestored(t *testing.T) {
 			require.LessOrEqual(w, losses.Load(), int32(0))
 			assert.Equal(w, []int64{60, 0}, []int64{done.Restored, done.Skipped.Exists}, bucket)
 		}
+	})
+}
+
+func TestAWriteThatARestoreHasGivenUpOnDoesNotArriveAfterwards(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.put(0, 1, 16)
+		w.create(backup.Schedule{})
+		saved := []byte(w.model["k0"])
+		var delayed atomic.Bool
+		to := w.through("orders", func(conn net.Conn) net.Conn {
+			return lateconn.New(conn, func(sent []byte) time.Duration {
+				if bytes.Contains(sent, saved) && !delayed.Swap(true) {
+					return time.Minute
+				}
+				return 0
+			})
+		})
+		_, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, to, backup.Policy{Overwrite: true}, nil)
+		require.NoError(w, err)
+		require.True(w, delayed.Load())
+		w.put(0, 1, 16)
+		actortest.Elapse(time.Minute)
+		assert.Equal(w, w.model, w.contents("orders"))
 	})
 }

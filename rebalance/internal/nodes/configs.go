@@ -71,7 +71,9 @@ func (c *Configs) Config(ctx context.Context, bucket string) (cluster.BucketConf
 // Published returns the settings that are published with a bucket's map.
 func (c *Configs) Published(ctx context.Context, bucket string) (publish.Settings, error) {
 	stored, err := c.Stored(ctx, bucket)
-	return publish.Settings{Kind: stored.Kind, TombstoneAge: stored.TombstoneAge, TombstoneEdit: stored.TombstoneEdit}, err
+	return publish.Settings{
+		Kind: stored.Kind, TombstoneAge: stored.TombstoneAge, TombstoneEdit: stored.TombstoneEdit, MinDurability: stored.MinDurability,
+	}, err
 }
 
 // TakenOver reports whether the bucket was taken over from a standalone node, and still has that

@@ -47,6 +47,8 @@ type Settings struct {
 	// TombstoneEdit is when that age was last changed. It tells backups that tombstones may have
 	// been purged sooner than today's age says.
 	TombstoneEdit time.Time
+	// MinDurability tells package route whether plain writes can wait for a replica.
+	MinDurability string
 }
 
 // The management ports to advertise if the manager does not serve clients. Clients reject a
@@ -73,6 +75,8 @@ type configJSON struct {
 	// TombstoneAge and TombstoneEdit are as in [Published]. Clients ignore them too.
 	TombstoneAge  cluster.Lifetime `json:"tombstoneAge,omitempty"`
 	TombstoneEdit time.Time        `json:"tombstoneEdit,omitzero"`
+	// MinDurability is as in [Settings]. SDKs ignore it.
+	MinDurability string `json:"minDurability,omitempty"`
 }
 
 type configNode struct {
@@ -140,7 +144,7 @@ func (m bucketMap) config() (configJSON, error) {
 		Revision: m.Revision, Epoch: max(m.Generation, firstGeneration),
 		Name: m.Bucket, UUID: m.UUID, Cluster: m.Cluster, Type: "membase", Locator: "vbucket",
 		Capabilities: m.Clients.Capabilities, VBuckets: vbucketTable{HashAlgorithm: "CRC", Replicas: m.Replicas},
-		TombstoneEdit: m.Settings.TombstoneEdit,
+		TombstoneEdit: m.Settings.TombstoneEdit, MinDurability: m.Settings.MinDurability,
 	}
 	if m.Settings.Kind == cluster.Ephemeral {
 		out.Type = "ephemeral"

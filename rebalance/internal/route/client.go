@@ -64,10 +64,10 @@ type Client struct {
 	// the first map arrives.
 	newest *Map
 	raw    []byte
-	// sessions are all that were created. Each is in shared, or belongs to one of the pools.
+	// sessions are all that were created. Each is in shared, or belongs to a lane.
 	sessions []*session
 	shared   map[string]*session
-	pools    map[poolKey]*pool
+	lanes    map[string]*lanes
 	closed   bool
 	// crash is the panic that has ended the polling for maps, if any.
 	crash error
@@ -81,6 +81,8 @@ type Client struct {
 	// closing stops the polling for maps, which begins once the first map has arrived.
 	closing chan struct{}
 	polling task.Group
+	// draining has a goroutine for each lane with abandoned writes.
+	draining task.Group
 }
 
 // errNewMap means that a request was not sent, because the map that routed it is outdated.
@@ -118,7 +120,7 @@ func New(o Options, features ...mcbp.Feature) *Client {
 	o.Dial = resolve.New(o.Dial, nil).Dial
 	return &Client{
 		opts: &o, features: features, errTimeout: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
-		shared: map[string]*session{}, pools: map[poolKey]*pool{}, fetching: make(chan struct{}, 1), closing: make(chan struct{}),
+		shared: map[string]*session{}, lanes: map[string]*lanes{}, fetching: make(chan struct{}, 1), closing: make(chan struct{}),
 	}
 }
 
@@ -136,6 +138,7 @@ func (c *Client) Close() {
 		_ = session.Close() // never fails
 	}
 	c.polling.Wait()
+	c.draining.Wait()
 }
 
 // Follow runs op on the active node of key's vbucket, and runs it again on the new active if the
@@ -166,7 +169,9 @@ func (c *Client) Follow(ctx context.Context, key string, kind Kind, op func(cont
 		}
 		refused = false
 		if ok {
-			err = c.attemptAs(ctx, kind, m, addr, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, vb) })
+			err = c.attemptAs(ctx, kind, m, addr, []string{key}, func(ctx context.Context, node *kv.Client, _ []string) error {
+				return op(ctx, node, vb)
+			})
 		} else {
 			err = fmt.Errorf("vbucket %d has no active", vb)
 		}
@@ -218,27 +223,6 @@ func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(
 	return c.attemptOn(ctx, session, routed, addr, op)
 }
 
-// attemptAs is like [Client.Attempt], but gives a write a connection of its own.
-func (c *Client) attemptAs(ctx context.Context, kind Kind, routed *Map, addr string, op func(context.Context, *kv.Client) error) error {
-	if kind == Read {
-		return c.Attempt(ctx, routed, addr, op)
-	}
-	pool := c.pool(poolKey{addr, kind})
-	session, err := c.borrow(ctx, pool, addr)
-	if err != nil {
-		return err
-	}
-	defer c.giveBack(pool, session)
-	err = c.attemptOn(ctx, session, routed, addr, op)
-	if errors.As(err, new(*UnansweredError)) {
-		session.Reset() // the write may still block the connection
-		if ctx.Err() == nil {
-			c.resetIdle(addr)
-		}
-	}
-	return err
-}
-
 func (c *Client) attemptOn(
 	ctx context.Context, session *session, routed *Map, addr string, op func(context.Context, *kv.Client) error,
 ) error {
@@ -249,7 +233,7 @@ func (c *Client) attemptOn(
 	}
 	connecting, cancel := context.WithTimeout(ctx, attemptLimit)
 	defer cancel()
-	node, err := session.Client(connecting)
+	node, err := session.connect(connecting)
 	if err != nil {
 		return err
 	}
@@ -342,21 +326,53 @@ func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp
 
 // SendAs is like [Client.Send], over the connections for the given kind of requests.
 func (c *Client) SendAs(ctx context.Context, kind Kind, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
-	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) (answers []mcbp.Frame, err error) {
-		send := func(ctx context.Context, node *kv.Client) (err error) {
-			answers, err = node.DoAll(ctx, batch)
-			return err
-		}
-		err = c.attemptAs(ctx, kind, m, addr, send)
-		if errors.Is(err, errNewMap) { // only a new connection stops for that, and most vbuckets haven't moved
-			err = c.attemptAs(ctx, kind, m, addr, send)
+	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
+		answers := make([]mcbp.Frame, len(batch))
+		var err error
+		for err == nil && slices.ContainsFunc(answers, func(f mcbp.Frame) bool { return f == nil }) {
+			err = c.sendPart(ctx, kind, m, addr, batch, answers)
+			if errors.Is(err, errNewMap) { // only a new connection stops for that, and most vbuckets haven't moved
+				err = c.sendPart(ctx, kind, m, addr, batch, answers)
+			}
 		}
 		for _, answer := range answers {
-			if answer.Status() == mcbp.StatusNotMyVBucket {
+			if answer != nil && answer.Status() == mcbp.StatusNotMyVBucket {
 				_ = c.adopt(answer.Value(), addr) // the answer may have no map
 			}
 		}
 		return answers, err
+	})
+}
+
+// sendPart sends as many of the requests without an answer as can take one connection, which is
+// usually all of them, and fills in their answers.
+func (c *Client) sendPart(ctx context.Context, kind Kind, m *Map, addr string, batch []mcbp.Packet, answers []mcbp.Frame) error {
+	var keys []string
+	if kind != Read && batch[0].Opcode != mcbp.OpGet {
+		for i := range batch {
+			if answers[i] == nil {
+				keys = append(keys, string(batch[i].Key))
+			}
+		}
+	}
+	return c.attemptAs(ctx, kind, m, addr, keys, func(ctx context.Context, node *kv.Client, allowed []string) error {
+		if keys == nil || len(allowed) == len(batch) {
+			received, err := node.DoAll(ctx, batch)
+			copy(answers, received)
+			return err
+		}
+		var part []mcbp.Packet
+		var indexes []int
+		for i := range batch {
+			if len(part) < len(allowed) && string(batch[i].Key) == allowed[len(part)] {
+				part, indexes = append(part, batch[i]), append(indexes, i)
+			}
+		}
+		received, err := node.DoAll(ctx, part)
+		for i, answer := range received {
+			answers[indexes[i]] = answer
+		}
+		return err
 	})
 }
 

@@ -20,6 +20,8 @@ type Map struct {
 	TombstoneEdit string
 	// ephemeral is false if the manager doesn't publish the kind of the bucket.
 	ephemeral bool
+	// minDurability is empty if the manager doesn't publish it.
+	minDurability string
 	// uuid distinguishes a bucket from others of the same name. cluster is its cluster's UUID,
 	// empty if the manager doesn't publish that.
 	uuid, cluster string
@@ -44,6 +46,7 @@ type clusterConfig struct {
 	Cluster       string `json:"clusterUUID"`
 	TombstoneEdit string `json:"tombstoneEdit"`
 	Type          string `json:"bucketType"`
+	MinDurability string `json:"minDurability"`
 	// Partial is only set in a node list. It means that the listed nodes may not admit clients to
 	// all buckets yet.
 	Partial  bool `json:"partial"`
@@ -76,6 +79,7 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 	m := &Map{Epoch: doc.RevEpoch, Rev: doc.Rev, uuid: doc.UUID, cluster: doc.Cluster, chains: doc.Map.Chains, forward: doc.Map.Forward}
 	m.TombstoneEdit = doc.TombstoneEdit
 	m.ephemeral = doc.Type == "ephemeral"
+	m.minDurability = doc.MinDurability
 	m.addrs, m.outside = o.addrs(&doc, from, before)
 	for _, chains := range [][][]int{m.chains, m.forward} {
 		for vb, chain := range chains {
@@ -148,6 +152,17 @@ func (m *Map) UUID() string { return m.uuid }
 
 // IsEphemeral reports whether the map says that the bucket has no disk.
 func (m *Map) IsEphemeral() bool { return m.ephemeral }
+
+// effective returns the kind that a request has under the bucket's minimum durability.
+func (m *Map) effective(kind Kind) Kind {
+	switch {
+	case kind != PlainWrite, m.minDurability == "none":
+		return kind
+	case m.minDurability == "":
+		return Write
+	}
+	return DurableWrite
+}
 
 // VBuckets is the number of vbuckets.
 func (m *Map) VBuckets() int { return len(m.chains) }

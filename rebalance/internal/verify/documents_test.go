@@ -186,18 +186,20 @@ func TestExpiriesOnlyDifferIfNeitherClocksNorLimitsExplainIt(t *testing.T) {
 		limits         maxttl.Limits
 		differs        bool
 	}{
-		"rounding":                     {earlier: 1100, later: 1101},
-		"a slow clock":                 {earlier: 1100, later: 1110, skew: 10 * time.Second},
-		"equal clocks":                 {earlier: 1100, later: 1110, differs: true},
-		"both have expired":            {earlier: 1010, later: 1020},
-		"one has expired":              {earlier: 1010, differs: true},
-		"the limit was removed":        {earlier: 1100, differs: true},
-		"the limit is in force":        {earlier: 1120, limits: maxttl.Limits{Bucket: 100}},
-		"an engine was stalled":        {earlier: 1093, later: 1100, limits: maxttl.Limits{Bucket: 100}},
-		"the limit was raised":         {earlier: 1100, later: 1200, limits: maxttl.Limits{Bucket: 200}, differs: true},
-		"the collection's limit":       {earlier: 1100, limits: maxttl.Limits{Bucket: 200, Collections: map[uint32]int64{8: 100}}},
-		"another collection's limit":   {earlier: 1100, limits: maxttl.Limits{Collections: map[uint32]int64{9: 100}}, differs: true},
-		"the collection is now exempt": {earlier: 1100, limits: maxttl.Limits{Bucket: 100, Collections: map[uint32]int64{8: 0}}, differs: true},
+		"rounding":                   {earlier: 1100, later: 1101},
+		"a slow clock":               {earlier: 1100, later: 1110, skew: 10 * time.Second},
+		"equal clocks":               {earlier: 1100, later: 1110, differs: true},
+		"both have expired":          {earlier: 1010, later: 1020},
+		"one has expired":            {earlier: 1010, differs: true},
+		"the limit was removed":      {earlier: 1100, differs: true},
+		"the limit is in force":      {earlier: 1120, limits: maxttl.Limits{Bucket: 100}},
+		"an engine was stalled":      {earlier: 1093, later: 1100, limits: maxttl.Limits{Bucket: 100}},
+		"the limit was raised":       {earlier: 1100, later: 1200, limits: maxttl.Limits{Bucket: 200}, differs: true},
+		"the collection's limit":     {earlier: 1100, limits: maxttl.Limits{Bucket: 200, Collections: map[uint32]int64{8: 100}}},
+		"another collection's limit": {earlier: 1100, limits: maxttl.Limits{Collections: map[uint32]int64{9: 100}}, differs: true},
+		"the collection is now exempt": {
+			earlier: 1100, limits: maxttl.Limits{Bucket: 100, Collections: map[uint32]int64{8: 0}}, differs: true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			original := Document{Key: "\x08k", Seqno: 1, CAS: written * 1e9, Expiration: c.later}

@@ -1,0 +1,172 @@
+package route
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// This file decides which connection a write takes.
+//
+// An engine executes a connection's requests in order, so a durable write that waits for a replica
+// holds up everything behind it. The engine's unordered execution would not be enough: it stops at
+// 32 waiting requests, and would reorder batches. So reads share one connection, and each kind of
+// writes has others, called lanes.
+//
+// Nothing orders the requests of different connections. So a key stays in its lane until the node
+// has answered all its writes, even those whose callers have given up.
+
+// Kind says which connections a request uses.
+type Kind uint8
+
+const (
+	// Read is for requests that never wait for a replica, and are safe to repeat.
+	Read Kind = iota
+	// PlainWrite asks for no durability. Such writes are pipelined in one lane.
+	PlainWrite
+	// Write may be any request. It only shares a lane if many are busy.
+	Write
+	// DurableWrite only shares a lane with writes to the same key.
+	DurableWrite
+	kinds
+)
+
+const (
+	// parallelWrites is how many lanes to a node one kind of writes keeps busy. maxLanes leaves
+	// room for those that are stalled, or whose callers have given up.
+	parallelWrites = 16
+	maxLanes       = 64
+	// stalledAfter is how long a busy lane may go without an answer before new keys avoid it.
+	stalledAfter = 250 * time.Millisecond
+	// evictAfter is how long an abandoned write keeps its lane if there is no other. By then it has
+	// reached the engine, which refuses further writes to its key, or it is discarded with the
+	// socket.
+	evictAfter = time.Second
+)
+
+// lane is a connection for writes.
+type lane struct {
+	*session
+	// load counts the lane's tickets, and mayWait those that may be durable.
+	load, mayWait int
+	// progress is when a ticket was last released, or the lane became busy.
+	progress time.Time
+	// abandoned are the tickets whose callers have left before the answer, the oldest first.
+	// drained is closed when some of them are released.
+	abandoned []*ticket
+	drained   chan struct{}
+}
+
+// ticket is one call's place in a lane.
+type ticket struct {
+	lane *lane
+	kind Kind
+	keys []string
+}
+
+// pin counts the tickets that keep a key in a lane.
+type pin struct {
+	lane               *lane
+	tickets, abandoned int
+}
+
+// lanes are those of one node. They are guarded by the client's mutex.
+type lanes struct {
+	pools [kinds][]*lane
+	pins  map[string]pin
+	// durable has an element for each durable write that has a lane to itself and a waiting caller.
+	durable chan struct{}
+}
+
+// obstacle returns a lane that must be drained before these keys are written, or nil. Behind an
+// abandoned durable write, a request could outlast its connection inside the engine. And after a
+// delay, many durable writes would follow abandoned plain ones into a single lane.
+func (n *lanes) obstacle(kind Kind, keys []string) *lane {
+	for _, key := range keys {
+		if p := n.pins[key]; p.abandoned > 0 && (kind == DurableWrite || p.lane.mayWait > 0) {
+			return p.lane
+		}
+	}
+	return nil
+}
+
+// choose returns the lane for keys that have none, or nil if all are taken. A new lane has no
+// session yet.
+func (n *lanes) choose(kind Kind, now time.Time) *lane {
+	pool := n.pools[kind]
+	var shortest *lane
+	for _, l := range pool {
+		if l.load == 0 || (kind == PlainWrite && l.mayWait == 0) {
+			return l
+		}
+		if now.Sub(l.progress) < stalledAfter && (shortest == nil || l.load < shortest.load) {
+			shortest = l
+		}
+	}
+	switch {
+	case kind != DurableWrite && len(pool) >= parallelWrites && shortest != nil:
+		return shortest
+	case len(pool) < maxLanes:
+		n.pools[kind] = append(pool, new(lane))
+		return n.pools[kind][len(pool)]
+	}
+	return nil
+}
+
+// evictable returns a lane that only waits for an old abandoned write, or nil.
+func (n *lanes) evictable(kind Kind, now time.Time) *lane {
+	for _, l := range n.pools[kind] {
+		if l.load == 1 && len(l.abandoned) == 1 && now.Sub(l.progress) >= evictAfter {
+			return l
+		}
+	}
+	return nil
+}
+
+// shortest returns the lane with the fewest tickets.
+func (n *lanes) shortest(kind Kind) *lane {
+	return slices.MinFunc(n.pools[kind], func(a, b *lane) int { return cmp.Compare(a.load, b.load) })
+}
+
+// issue adds a ticket to its lane. None of its keys may be in another.
+func (n *lanes) issue(t *ticket, now time.Time) {
+	if t.lane.load == 0 {
+		t.lane.progress = now
+	}
+	n.count(t, 1, 0)
+}
+
+// release removes a ticket whose requests have been answered.
+func (n *lanes) release(t *ticket, now time.Time) {
+	t.lane.progress = now
+	n.count(t, -1, 0)
+}
+
+// abandon keeps a ticket in its lane until [lanes.releaseAbandoned].
+func (n *lanes) abandon(t *ticket) {
+	t.lane.abandoned = append(t.lane.abandoned, t)
+	n.count(t, 0, 1)
+}
+
+// releaseAbandoned releases the oldest abandoned tickets of a lane.
+func (n *lanes) releaseAbandoned(l *lane, count int, now time.Time) {
+	for _, t := range l.abandoned[:count] {
+		n.count(t, -1, -1)
+	}
+	l.abandoned = slices.Delete(l.abandoned, 0, count)
+	l.progress = now
+}
+
+func (n *lanes) count(t *ticket, tickets, abandoned int) {
+	t.lane.load += tickets
+	if t.kind != PlainWrite {
+		t.lane.mayWait += tickets
+	}
+	for _, key := range t.keys {
+		if p := n.pins[key]; p.tickets+tickets > 0 {
+			n.pins[key] = pin{t.lane, p.tickets + tickets, p.abandoned + abandoned}
+		} else {
+			delete(n.pins, key)
+		}
+	}
+}
