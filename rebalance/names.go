@@ -139,6 +139,10 @@ type ClusterIdentity = cluster.ClusterIdentity
 // Compaction says when nodes compact vbucket files. See [cluster.Compaction].
 type Compaction = cluster.Compaction
 
+// Comparison is the state of the background comparison of a bucket's copies: see
+// [Config].VerifyInterval. See [cluster.Comparison].
+type Comparison = cluster.Comparison
+
 // Conflict means that no copy has all the data, so that any choice would lose acknowledged writes.
 // See [cluster.Conflict].
 type Conflict = cluster.Conflict
@@ -164,6 +168,10 @@ type CopyReport = cluster.CopyReport
 
 // DifferenceKind is the kind of a [ReplicaDifference]. See [cluster.DifferenceKind].
 type DifferenceKind = cluster.DifferenceKind
+
+// DifferingCopies are two copies of a vbucket that have different documents at the same seqno.
+// See [cluster.DifferingCopies].
+type DifferingCopies = cluster.DifferingCopies
 
 // DivergedCopies means that a rebalance would delete or overwrite copies with data that no active
 // has. See [cluster.DivergedCopies].
@@ -659,6 +667,7 @@ const (
 	MoveReplicas           = cluster.MoveReplicas
 	MoveStopped            = cluster.MoveStopped
 	MoveUnfinished         = cluster.MoveUnfinished
+	Never                  = cluster.Never
 	NodeAddition           = cluster.NodeAddition
 	NodeDiskFailing        = cluster.NodeDiskFailing
 	NodeDown               = cluster.NodeDown

@@ -57,6 +57,16 @@ func TestOpenAPIDescribesTheHandlers(t *testing.T) {
 	require.JSONEq(t, string(text), string(kept), "if the change is intended, run this test with -rewrite")
 }
 
+// Generated clients have a type for each schema.
+func TestReleasedSchemasAreKept(t *testing.T) {
+	released, err := os.ReadFile("testdata/released_schemas.txt")
+	require.NoError(t, err)
+	named := describeAPI(t)["components"].(object)["schemas"].(object)
+	for name := range strings.FieldsSeq(string(released)) {
+		assert.NotNil(t, named[name], name)
+	}
+}
+
 // streams are the media types of answers that are not one JSON value, with the type of a line if
 // they have lines of JSON.
 var streams = map[string]struct {
@@ -96,6 +106,7 @@ func describeAPI(t *testing.T) object {
 			s.of(r.json.in)
 		}
 	}
+	s.of(reflect.TypeFor[cluster.FailoverRequest]()) // no route names it any more, but generated clients do
 	s.answering = true
 	paths := object{}
 	for _, r := range routes {
