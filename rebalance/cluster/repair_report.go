@@ -199,6 +199,9 @@ type UnsafeFailover struct {
 	// Incomplete lists, by bucket, the vbuckets that would be left only with copies that may lack
 	// acknowledged changes.
 	Incomplete map[string][]PossibleLoss `json:"incomplete,omitempty"`
+	// HandedOver lists, by bucket, the nodes that may have older copies of the lost vbuckets, from
+	// before a handover. After the failover, their return would use those copies.
+	HandedOver map[string][]string `json:"handed_over,omitempty"`
 }
 
 func (e *UnsafeFailover) Error() string {
@@ -209,7 +212,13 @@ func (e *UnsafeFailover) Error() string {
 func (e *UnsafeFailover) Losses() string {
 	var texts []string
 	for _, bucket := range slices.Sorted(maps.Keys(e.Lost)) {
-		texts = append(texts, fmt.Sprintf("no other node has a copy of %s of %q", vbucketList(e.Lost[bucket]), bucket))
+		lost := fmt.Sprintf("%s of %q", vbucketList(e.Lost[bucket]), bucket)
+		if nodes := e.HandedOver[bucket]; len(nodes) > 0 {
+			texts = append(texts, fmt.Sprintf("at best, %s would fall back to the copies on %s, which lack the writes since the handover",
+				lost, strings.Join(nodes, ", ")))
+		} else {
+			texts = append(texts, "no other node has a copy of "+lost)
+		}
 	}
 	for _, bucket := range slices.Sorted(maps.Keys(e.Incomplete)) {
 		for _, loss := range e.Incomplete[bucket] {

@@ -77,6 +77,17 @@ func (h *Healing) AwaitedBy(doc store.BucketDoc, failedOver []string) []string {
 	})
 }
 
+// HandedOver returns the nodes that have left a bucket in a handover, and have yet to complete their
+// return to it.
+func (h *Healing) HandedOver(bucket string) (nodes []string) {
+	for _, p := range h.Returns {
+		if p.Planned && !slices.Contains(p.Without, bucket) {
+			nodes = append(nodes, p.Node)
+		}
+	}
+	return nodes
+}
+
 // Expects reports whether a node's return is pending.
 func (h *Healing) Expects(node string) bool { return h.Return(node).Node != "" }
 

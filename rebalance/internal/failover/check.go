@@ -125,8 +125,10 @@ func (f *Failovers) storedFacts(request catalog.Failover, docs []store.BucketDoc
 		request: request.FailoverRequest, docs: docs,
 		active: settings.NamesOf(f.Members.Active()), failedOver: settings.NamesOf(f.Members.FailedOver()),
 		statuses: map[string]cluster.NodeStatus{}, spared: map[string][]string{}, losses: map[string][]cluster.PossibleLoss{},
+		handedOver: map[string][]string{},
 	}
 	for _, doc := range docs {
+		known.handedOver[doc.Name] = f.Members.Latest().Healing.HandedOver(doc.Name)
 		known.spared[doc.Name] = f.Members.AwaitedBy(doc)
 		if !request.IsAutomatic() {
 			known.spared[doc.Name] = lists.Exclude(known.spared[doc.Name], request.Nodes...)

@@ -22,6 +22,8 @@ type facts struct {
 	statuses           map[string]cluster.NodeStatus
 	// spared are the nodes that keep their copies, by bucket, although they are failed over.
 	spared map[string][]string
+	// handedOver are the nodes that have left each bucket in a handover.
+	handedOver map[string][]string
 	// held is why a bucket must not be changed, or nil.
 	held error
 	// losses has the changes that the surviving copies may lack, by bucket.
@@ -101,6 +103,12 @@ func (f *facts) unacceptedLosses() *cluster.UnsafeFailover {
 			if len(chain.Members()) > 0 && len(lists.Exclude(chain, nodes...)) == 0 {
 				unsafe.Lost[doc.Name] = append(unsafe.Lost[doc.Name], uint16(vb))
 			}
+		}
+		if older := lists.Exclude(f.handedOver[doc.Name], unsafe.Nodes...); len(older) > 0 && unsafe.Lost[doc.Name] != nil {
+			if unsafe.HandedOver == nil {
+				unsafe.HandedOver = map[string][]string{}
+			}
+			unsafe.HandedOver[doc.Name] = older
 		}
 		accepted := func(l cluster.PossibleLoss) bool { return f.request.RiskDurable && l.InSync }
 		if losses := slices.DeleteFunc(slices.Clone(f.losses[doc.Name]), accepted); len(losses) > 0 {

@@ -107,7 +107,7 @@ func play(t *testing.T, d *datadriven.TestData, mode cluster.AutoFailoverMode) [
 		return usual
 	}
 	fc := &fakeCluster{t: t, memory: newMemory(), pending: map[string]health.Node{}, flapping: map[string]int{}, rebuilds: cluster.Complete}
-	fc.facts = facts{At: origin, State: cluster.Idle, HalfIsEnough: !d.HasArg("file"), Frozen: 5 * time.Second}
+	fc.facts = facts{At: origin, State: cluster.Idle, KnowsDamage: true, HalfIsEnough: !d.HasArg("file"), Frozen: 5 * time.Second}
 	fc.Settings = settings.MergeAutoFailover(cluster.AutoFailoverSettings{
 		Mode: mode, After: cluster.Seconds(number("after", 30)),
 		MaxNodes: number("max", 1), RebuildAfter: cluster.Seconds(number("rebuild", -1)),

@@ -20,7 +20,7 @@ import (
 // markedCluster returns three healthy nodes, of which a is stopping.
 func markedCluster() *facts {
 	f := &facts{
-		At: origin, State: cluster.Idle,
+		At: origin, State: cluster.Idle, KnowsDamage: true,
 		Settings: cluster.AutoFailoverSettings{Mode: cluster.AutoFailoverOn, MaxNodes: 1, AddBackAfter: 30, HandOver: new(true)},
 		Buckets:  []store.BucketDoc{{Name: "orders", Map: vbmap.Map{{"a", "b", "c"}, {"a", "b", "c"}, {"b", "a", "c"}}}},
 	}

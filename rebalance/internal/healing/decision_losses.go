@@ -1,6 +1,7 @@
 package healing
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -92,11 +93,20 @@ func (f *facts) missingWrites(node string) string {
 	return ""
 }
 
-// damage returns why no node can return to a bucket without an operator, or nil.
+var errDamageUnread = errors.New("the state of the copies has not been read")
+
+// damage returns why a bucket needs an operator, or nil.
 func (f *facts) damage(doc store.BucketDoc) error {
-	switch {
-	case slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined }):
+	if slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined }) {
 		return fmt.Errorf("vbuckets of %q are lost", doc.Name)
+	}
+	return f.conflictIn(doc)
+}
+
+func (f *facts) conflictIn(doc store.BucketDoc) error {
+	switch {
+	case !f.KnowsDamage:
+		return errDamageUnread
 	case slices.Contains(f.Conflicts, doc.Name):
 		return fmt.Errorf("vbuckets of %q are in conflict", doc.Name)
 	}
@@ -106,14 +116,32 @@ func (f *facts) damage(doc store.BucketDoc) error {
 // damageIn returns why a node's return to a bucket needs an operator, or nil.
 func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 	mayHave := func(loss cluster.PossibleLoss) bool { return f.mayHaveWrites(p.Node, doc.Name, loss) }
-	switch err := f.damage(doc); {
-	case err != nil:
-		return err
-	case !slices.Contains(p.Without, doc.Name) && slices.ContainsFunc(f.Losses[doc.Name], mayHave):
-		return fmt.Errorf("durable writes to %q may have been lost, "+
+	err := f.damage(doc)
+	switch {
+	case slices.Contains(p.Without, doc.Name):
+	case p.Planned:
+		err = f.damageAfterHandover(p.Node, doc)
+	case err == nil && slices.ContainsFunc(f.Losses[doc.Name], mayHave):
+		err = fmt.Errorf("durable writes to %q may have been lost, "+
 			"and the node may have some that would not be saved with its diverged changes", doc.Name)
-	case slices.Contains(f.incompleteFailovers(doc), p.Node):
+	}
+	if err == nil && slices.Contains(f.incompleteFailovers(doc), p.Node) {
 		return fmt.Errorf("the failover of %s is not complete", p.Node)
 	}
-	return nil
+	return err
+}
+
+// damageAfterHandover lets a node that has handed over rejoin a bucket despite losses. The janitor
+// then uses its copies for lost vbuckets, and keeps those that have lost writes. Only what is left
+// after that needs an operator.
+func (f *facts) damageAfterHandover(name string, doc store.BucketDoc) error {
+	if !catalog.Needs(doc, name) {
+		return f.conflictIn(doc)
+	}
+	for _, kept := range f.Diverged[doc.Name].On(name) {
+		if slices.ContainsFunc(f.Losses[doc.Name], func(loss cluster.PossibleLoss) bool { return slices.Contains(loss.VBuckets, kept.VB) }) {
+			return fmt.Errorf("the node has writes to %q that the other copies have lost", doc.Name)
+		}
+	}
+	return f.damage(doc)
 }

@@ -24,7 +24,7 @@ var start = time.Unix(1e9, 0)
 
 // factsOf parses the notation of testdata/wanted.txt.
 func factsOf(text string) *facts {
-	f := &facts{At: start, State: cluster.Idle, Buckets: []store.BucketDoc{{Name: "orders"}}}
+	f := &facts{At: start, State: cluster.Idle, KnowsDamage: true, Buckets: []store.BucketDoc{{Name: "orders"}}}
 	f.Goal = &goal{Now: start, Silent: map[string]error{}}
 	b := cluster.BucketStatus{Name: "orders", Checked: start, Map: cluster.MapSummary{Nodes: map[string]cluster.CopyCount{}}}
 	for word := range strings.FieldsSeq(text) {

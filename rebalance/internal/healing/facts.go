@@ -128,6 +128,7 @@ func (s *Service) readConfigs(ctx context.Context, f *facts) error {
 
 // findDamage sets f.Conflicts, f.Losses, f.OutOfSync and f.Diverged.
 func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.View) error {
+	f.KnowsDamage = true
 	f.Losses = map[string][]cluster.PossibleLoss{}
 	f.Diverged = map[string]cluster.Divergence{}
 	maySwap := len(f.Failbacks)+len(f.Marked) > 0
@@ -145,9 +146,7 @@ func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.Vi
 		if safety.OutOfSync > 0 {
 			f.OutOfSync = append(f.OutOfSync, doc.Name)
 		}
-		for _, loss := range safety.Losses {
-			f.Losses[doc.Name] = append(f.Losses[doc.Name], cluster.PossibleLoss{Since: loss.Since, Found: loss.Found})
-		}
+		f.Losses[doc.Name] = safety.Losses
 	}
 	return nil
 }

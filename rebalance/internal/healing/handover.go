@@ -12,7 +12,9 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -128,6 +130,20 @@ func (s *Service) prepareHandover(ctx context.Context, next *step) error {
 		for _, doc := range named(next.basis.Buckets, next.order.Buckets) {
 			h.AddFailback(catalog.Failback{Node: name, Bucket: doc.Name, VBuckets: activesOn(doc, name)})
 		}
+	})
+}
+
+// awaitInherited lets the durable writes commit that need the stopping node, as long as its
+// deadline allows.
+func (s *Service) awaitInherited(ctx context.Context, next *step) {
+	f, name := next.basis, next.nodes[0]
+	ctx, cancel := context.WithTimeout(ctx, max(f.timeLeft(f.member(name))-windDownTime/2, releaseTime))
+	defer cancel()
+	obstacles := f.leaveObstacles(name)
+	leaving := lists.Keep(f.bucketsOf(name), func(bucket string) bool { return obstacles[bucket] == nil })
+	_, _ = engineconn.Each(leaving, func(bucket string) (none struct{}, _ error) {
+		s.Janitor.AwaitInherited(ctx, named(f.Buckets, []string{bucket})[0], next.nodes)
+		return none, nil
 	})
 }
 

@@ -90,7 +90,9 @@ func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.P
 		}
 		left := lists.Exclude(chain.Members(), gone...)
 		if len(left) == 0 && !part.Emptied {
-			return refuse(cluster.RefusedNoCopy, "no other node has a copy of vb %d of %q", vb, doc.Name)
+			lost := cluster.UnsafeFailover{Lost: map[string][]uint16{doc.Name: {uint16(vb)}}}
+			lost.HandedOver = map[string][]string{doc.Name: lists.Exclude(f.HandedOver(doc.Name), gone...)}
+			return refuse(cluster.RefusedNoCopy, "%s", lost.Losses())
 		}
 		silent = lists.Union(silent, lists.Exclude(left, up...))
 		// A node with a bad disk still serves reads.

@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -95,6 +96,7 @@ func (p *process) Init(c *actors.Context) error {
 	p.Orchestrator.Runs.Forward(c.Self(), nil)
 	p.Failovers.Automatic.Forward(c.Self(), nil)
 	p.Janitor.Demotions.Forward(c.Self(), nil)
+	p.Janitor.Shortened.Forward(c.Self(), nil)
 	p.timer = c.SendAfter(0, pollDue{})
 	return nil
 }
@@ -136,6 +138,10 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	case catalog.Failback:
 		if addsBack(p.current()) {
 			p.record(c, func(h *catalog.Healing) { h.ExpectFailback(m, now) })
+		}
+	case janitor.ShortenedBucket:
+		if p.current().Mode == cluster.AutoFailoverOn {
+			p.record(c, func(h *catalog.Healing) { h.Rebuild = cmp.Or(h.Rebuild, &catalog.PendingRebuild{Since: now.UTC().Round(0)}) })
 		}
 	case edited:
 		if m.err != nil {

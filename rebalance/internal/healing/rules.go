@@ -39,10 +39,11 @@ type facts struct {
 	// are only set while an engine has exited, or a node is marked.
 	Ephemeral, MinDurable []string
 	// Conflicts are the buckets with vbuckets that an operator has to decide on, and Losses records
-	// when each bucket may have lost durable writes. Both are only set while a return or failback
-	// is pending, a node is marked, or a failover begins.
-	Conflicts []string
-	Losses    map[string][]cluster.PossibleLoss
+	// when each bucket may have lost durable writes. Both are only set if KnowsDamage is: while a
+	// return or failback is pending, a node is marked, or a failover begins.
+	KnowsDamage bool
+	Conflicts   []string
+	Losses      map[string][]cluster.PossibleLoss
 	// OutOfSync are the buckets with a replica that is not proved to be in sync, and Diverged has
 	// each bucket's diverged copies. They are set with Conflicts.
 	OutOfSync []string

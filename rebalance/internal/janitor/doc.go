@@ -15,18 +15,19 @@
 // snapshots count. The new chain depends on where the active copy is:
 //
 //   - On the first node of its chain: unchanged.
-//   - On the first node of the fast-forward chain: that chain, if its replicas exist.
+//   - On the first node of the fast-forward chain: that chain, if its replicas exist, or if it
+//     only reorders the current chain.
 //   - On another node of the chain: that node, and the nodes after it.
 //   - On a node outside both chains: only that node.
 //   - On several nodes: the copy that has all writes of the others stays active. Without one, the
 //     vbucket has a conflict and is not changed.
 //   - Nowhere: the first node of the chain becomes active, unless another copy has more data. If no
-//     node has any data, the vbucket is lost.
+//     node has any data, the vbucket is lost. It then waits for a node that has handed over, if any.
 //
 // If an active comes back with less data than its replicas, the copy with the most data becomes
 // active. If the old active has also changed before its admission, those changes are saved and its
 // copy is built from scratch. Chains keep their length: a missing copy leaves an empty slot, which
-// the next rebalance fills.
+// the automatic rebuild or the next rebalance fills.
 //
 // A vbucket is only repaired once every node of its current and target chains has answered. If none
 // of those nodes has the active copy, all nodes must answer. Failed-over nodes don't count, and

@@ -67,8 +67,13 @@ type Janitor struct {
 	Standalone *standaloneBuckets
 	// Demotions publishes the actives that a run has demoted in favour of their replicas.
 	Demotions actors.Bus[catalog.Failback]
+	// Shortened publishes the buckets in which a run has emptied replica slots.
+	Shortened actors.Bus[ShortenedBucket]
 	runs      atomic.Int64
 }
+
+// ShortenedBucket is the name of a bucket that needs a rebuild.
+type ShortenedBucket string
 
 // New returns a janitor. Its process must be started separately.
 func New(parts *Parts) *Janitor {
@@ -76,6 +81,7 @@ func New(parts *Parts) *Janitor {
 	j.Repairer = repair.New(repair.Env{
 		Workers: repairWorkers{parts}, Maps: repairMaps{parts.Buckets, parts}, Saver: saver{parts},
 		Limits: repair.Limits{Prepare: parts.Limits.Prepare, Query: parts.Limits.Query, Apply: parts.Limits.Apply}, Log: parts.Log,
+		HandedOver: func(bucket string) []string { return parts.Members.Latest().Healing.HandedOver(bucket) },
 		MayBeEphemeral: func(ctx context.Context, bucket string) bool {
 			config, err := parts.Creator.Config(ctx, bucket)
 			return err != nil || config.Kind == cluster.Ephemeral // a wrong guess only costs some reads
@@ -319,6 +325,9 @@ func (p *process) repair(ctx context.Context, request Request, bucket string, aw
 	result := p.Bucket(ctx, bucket, options)
 	for node, vbs := range result.Demoted {
 		p.Demotions.Publish(catalog.Failback{Node: node, Bucket: bucket, VBuckets: vbs})
+	}
+	if result.DroppedReplicas {
+		p.Shortened.Publish(ShortenedBucket(bucket))
 	}
 	report := janitorReport(bucket, result)
 	for i, err := range report.Errs {

@@ -58,6 +58,7 @@ type Janitor interface {
 	Moved(ctx context.Context, bucket string, changes ...store.ChainChange) error
 	RecordSources(ctx context.Context, bucket string, changes ...store.ChainChange) error
 	SaveCopies(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error
+	AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string)
 	ReleaseSnapshots(ctx context.Context, doc store.BucketDoc)
 }
 

@@ -211,10 +211,12 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 func (p *poll) decideAll(ctx context.Context) []Decision {
 	p.readTTLs(ctx, nil)
 	decisions := make([]Decision, len(p.doc.Map))
+	handedOver, discardable := p.oldCopiesOn(ctx), p.discardable()
 	p.decideEach(ctx, func(vb uint16) *Hold {
 		c := p.caseOf(vb)
 		c.Replaced = p.options.Replaced
-		c.Discard, c.Reserved = p.options.Discard, p.reservedNodes(p.bucket, vb)
+		c.HandedOver = handedOver
+		c.Discard, c.Reserved = discardable(vb), p.reservedNodes(p.bucket, vb)
 		decisions[vb] = Decide(c)
 		return decisions[vb].Hold
 	})

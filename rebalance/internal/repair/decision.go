@@ -117,12 +117,8 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	switch {
 	case len(holders) == 0 && len(v.halfBuiltNodes()) > 0:
 		return Decision{}, &Hold{Why: HalfBuilt, Nodes: sorted(v.halfBuiltNodes())}
-	case len(candidates) == 0 && len(holders) > 0:
-		return Decision{}, &Hold{Why: OrphanedData, Nodes: sorted(holders)}
-	case len(candidates) == 0 && v.chain.Active() == vbmap.Undefined:
-		return Decision{}, &Hold{Why: NoData}
 	case len(candidates) == 0:
-		return v.apply(v.chain.Active(), v.chain)
+		return v.decideWithoutData(holders)
 	}
 	best, hold := v.pickMember(candidates, holders)
 	switch {
@@ -145,6 +141,30 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 		}
 	}
 	return v.apply(best, v.chainWithActive(best))
+}
+
+// decideWithoutData decides if no member of the chains has data. holders are the other servers that
+// have some. A copy from before a handover is better than an empty one. While its node is away, the
+// chain is emptied, so that nothing recreates the vbucket without an operator's consent.
+func (v *view) decideWithoutData(holders []string) (Decision, *Hold) {
+	returned := lists.Keep(lists.Exclude(v.handedOver, v.members()...), func(node string) bool { return v.copies[node].exists() })
+	old, hold := v.pick(returned, holders)
+	active := v.chain.Active()
+	hasVanished := v.gaps[active].Forgot && !v.copies[active].exists()
+	isAway := len(lists.Exclude(v.handedOver, v.servers...)) > 0 && len(v.chain.Members()) < len(v.chain)
+	switch {
+	case hold != nil:
+		return Decision{}, hold
+	case old != vbmap.Undefined:
+		return v.apply(old, v.chainWithActive(old))
+	case len(holders) > 0:
+		return Decision{}, &Hold{Why: OrphanedData, Nodes: sorted(holders)}
+	case active == vbmap.Undefined:
+		return Decision{}, &Hold{Why: NoData}
+	case hasVanished && isAway:
+		return Decision{Chain: vbmap.Chain{}.Aligned(len(v.chain)), Again: true}, nil
+	}
+	return v.apply(active, v.chain)
 }
 
 // pickMember picks one of candidates, or else a copy outside the chains that was fed by an active:
@@ -287,13 +307,19 @@ func (v *view) chainFor(node string) vbmap.Chain {
 	switch position := slices.Index(v.chain, node); {
 	case position == 0:
 		return v.chain
-	case node == v.fastForward.Active() && v.fastForwardReady():
+	case node == v.fastForward.Active() && (v.fastForwardReady() || v.isSwap()):
 		return v.fastForward.Aligned(copies)
 	case position > 0:
 		return v.chain[position:].Aligned(copies)
 	default:
 		return vbmap.Chain{node}.Aligned(copies)
 	}
+}
+
+// isSwap reports whether the fast-forward chain only reorders the chain. Its replicas then belong
+// to the vbucket whatever has become of their copies.
+func (v *view) isSwap() bool {
+	return slices.Equal(sorted(v.chain.Members()), sorted(v.fastForward.Members()))
 }
 
 // fastForwardReady reports whether the replicas in the fast-forward chain are in replica state

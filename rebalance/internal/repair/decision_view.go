@@ -27,6 +27,9 @@ type Case struct {
 	// Replaced are nodes that were failed over earlier. They may still be servers, but don't get
 	// back a vbucket that another node has taken over.
 	Replaced []string
+	// HandedOver are nodes that may have a copy from before their handover. They are servers once
+	// their return has begun.
+	HandedOver []string
 	// Reserved are nodes whose copies are kept outside the chain for a move to reuse, unless they
 	// have diverged.
 	Reserved []string
@@ -57,6 +60,7 @@ type view struct {
 	servers     []string
 	discard     []string
 	replaced    []string
+	handedOver  []string
 	reserved    []string
 	unneeded    []string
 	replaceable []string
@@ -75,6 +79,7 @@ func newView(c Case) *view {
 		fastForward: c.FastForward.Without(c.FailedOver...),
 		discard:     c.Discard,
 		replaced:    c.Replaced,
+		handedOver:  c.HandedOver,
 		reserved:    c.Reserved,
 		unneeded:    c.Unneeded,
 		replaceable: c.Replaceable,

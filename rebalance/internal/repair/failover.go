@@ -65,6 +65,7 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 	if f.begin(ctx) {
 		r.promoting.add(bucket, f.doc.Servers...)
 		f.quiesce(ctx)
+		f.awaitDisks(ctx)
 		f.replace(ctx)
 		r.promoting.remove(bucket, f.doc.Servers...)
 		f.admit(ctx)

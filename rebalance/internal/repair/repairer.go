@@ -30,6 +30,9 @@ type Env struct {
 	Log     *slog.Logger
 	// MayBeEphemeral is nil if all buckets are persistent.
 	MayBeEphemeral func(ctx context.Context, bucket string) bool
+	// HandedOver returns the nodes that have left a bucket in a handover, until their return is
+	// complete. It may be nil.
+	HandedOver func(bucket string) []string
 }
 
 // Workers change the copies of buckets on nodes. Calls for different nodes are made concurrently.
@@ -140,6 +143,8 @@ type Result struct {
 	// Demoted has, by node, the actives that have become replicas because another copy
 	// had more data.
 	Demoted map[string][]uint16
+	// DroppedReplicas means that a chain has become shorter, and still has an active.
+	DroppedReplicas bool
 	// Losses are changes that may be missing now, because no better copy was left.
 	Losses []cluster.PossibleLoss
 	// Problems are errors that affect the whole bucket, and a *[cluster.NodesError] for each step
@@ -282,13 +287,14 @@ func (r *run) release(ctx context.Context) {
 // commit records the decisions in the tracker, and then stores the changed chains. It runs before
 // any action.
 func (r *run) commit(ctx context.Context, decisions []Decision, answers map[string]workercmd.Copies) error {
-	now := r.now().UTC()
+	now, handedOver := r.now().UTC(), r.oldCopiesOn(ctx)
 	if err := r.track(ctx, r.doc, func(t *insync.Tracker) {
 		for _, d := range decisions {
 			switch before := r.doc.Map[d.VB]; {
 			case d.Hold != nil:
 			case d.demotes(), d.Chain.Active() == vbmap.Undefined: // the active has yet to be chosen
 				t.Rechained(d.VB, before, d.Chain)
+				recordFallback(t, now, d, before, handedOver)
 			default:
 				if loss := t.Decided(now, d.VB, before, d.Chain, answers); loss != nil {
 					r.result.Losses = insync.AddLoss(r.result.Losses, *loss, d.VB)
@@ -322,6 +328,9 @@ func (r *run) commit(ctx context.Context, decisions []Decision, answers map[stri
 	for _, change := range changes {
 		r.doc.Map[change.VB] = change.New
 		old, heir := change.Old.Active(), change.New.Active()
+		if heir != vbmap.Undefined && len(change.New.Members()) < len(change.Old.Members()) {
+			r.result.DroppedReplicas = true
+		}
 		if moved := r.doc.Target != nil && r.doc.Target[change.VB].Active() == heir; !moved && slices.Contains(change.New.Replicas(), old) {
 			r.result.Demoted[old] = append(r.result.Demoted[old], uint16(change.VB))
 		}

@@ -108,8 +108,9 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string) e
 		return engineconn.NodesError("query", p.silent)
 	}
 	var tails []workercmd.Tail
+	isHandedOver := slices.Contains(run.handedOver(), node)
 	for vb, chain := range run.doc.Map {
-		if !differs[vb] {
+		if !differs[vb] || (isHandedOver && len(chain.Members()) == 0) { // its copy of a lost vbucket will be used
 			continue
 		}
 		copies := p.caseOf(uint16(vb)).Copies

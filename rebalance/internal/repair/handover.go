@@ -1,0 +1,150 @@
+package repair
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// A node that hands over takes working replicas out of their chains. If it had simply stopped, they
+// would have made up for a second fault, so these rules do that instead:
+//
+//   - The actives persist all that the node has before it leaves: [failover.awaitDisks].
+//   - If the remaining copies vanish, the vbucket waits for the node's: [view.decideWithoutData].
+//   - If the node still has more than an active that has lost writes, its return keeps that copy
+//     for the operator: [poll.discardable].
+
+// handedOver returns the nodes that have left the bucket in a handover, and whose return is not
+// complete.
+func (r *run) handedOver() []string {
+	if r.HandedOver == nil {
+		return nil
+	}
+	return r.HandedOver(r.bucket)
+}
+
+const (
+	// diskTimeout is short, because durable writes may hang during that wait.
+	diskTimeout      = 2 * time.Second
+	inheritedTimeout = time.Minute
+)
+
+// awaitDisks must be called after the streams into the leaving nodes have ended.
+func (f *failover) awaitDisks(ctx context.Context) {
+	leaving := lists.Intersect(f.nodes, f.handedOver())
+	concerns := func(c vbmap.Chain) bool {
+		return slices.ContainsFunc(leaving, c.Contains) && slices.Contains(f.ready, c.Active())
+	}
+	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
+	defer cancel()
+	isPersisted := func(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool { return active.Persisted >= high }
+	if err := f.awaitCopies(ctx, f.ready, concerns, isPersisted); err != nil { // the return compares the copies in any case
+		f.log("failover").Info("disks_not_awaited", "err", err)
+	}
+}
+
+// AwaitInherited waits until the durable writes that new actives have inherited from nodes are
+// committed, in the chains that have no majority without these nodes. Such writes have no timeout,
+// so their keys would refuse reads and writes until the chain has a majority again. It gives up
+// after a minute, because the nodes may be leaving for the very disk that the writes wait for.
+func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string) {
+	run := r.begin(doc.Name)
+	run.doc = doc
+	losesMajority := func(c vbmap.Chain) bool {
+		return insync.Durable(c) && !insync.Majority(len(lists.Exclude(c, nodes...)), len(c)) && !slices.Contains(nodes, c.Active())
+	}
+	ctx, cancel := context.WithTimeout(ctx, inheritedTimeout)
+	defer cancel()
+	for range 2 { // a replica only confirms whole snapshots, and the last may end after the first round's seqno
+		if err := run.awaitCopies(ctx, doc.Map.Nodes(), losesMajority, canCommit); err != nil {
+			run.log("failover").Warn("durable_writes_not_awaited", "nodes", nodes, "err", err)
+			return
+		}
+	}
+}
+
+// canCommit reports whether no durable write up to a seqno is waiting for a disk. The active's
+// seqnos can't always show that, because a backfill raises the prepared seqno too.
+func canCommit(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool {
+	isBehind := func(c workercmd.Copy) bool { return c.Persisted < high }
+	return !isBehind(active) && (active.Completed >= min(high, active.HighPrepared) || !slices.ContainsFunc(replicas, isBehind))
+}
+
+// awaitCopies polls nodes until isDone has been true for each vbucket whose chain is concerned.
+// high is the active's seqno in the first poll.
+func (r *run) awaitCopies(
+	ctx context.Context, nodes []string, concerns func(vbmap.Chain) bool,
+	isDone func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool,
+) error {
+	var pending []uint16
+	for vb, chain := range r.doc.Map {
+		if concerns(chain) {
+			pending = append(pending, uint16(vb))
+		}
+	}
+	var first map[string]workercmd.Copies
+	for delay := time.Duration(0); len(pending) > 0; delay = min(2*delay+10*time.Millisecond, 250*time.Millisecond) {
+		if !timing.Sleep(ctx, delay) {
+			return context.Cause(ctx)
+		}
+		answers, failed := r.query(ctx, nodes)
+		if len(failed) > 0 {
+			return engineconn.NodesError("query", failed)
+		}
+		if first == nil {
+			first = answers
+		}
+		pending = slices.DeleteFunc(pending, func(vb uint16) bool {
+			chain := r.doc.Map[vb]
+			var replicas []workercmd.Copy
+			for _, node := range chain.Replicas() {
+				replicas = append(replicas, answers[node].Copies[vb])
+			}
+			return isDone(first[chain.Active()].Copies[vb].HighSeqno, answers[chain.Active()].Copies[vb], replicas)
+		})
+	}
+	return nil
+}
+
+// oldCopiesOn returns the nodes that may have a copy from before their handover.
+func (r *run) oldCopiesOn(ctx context.Context) []string {
+	nodes := r.handedOver()
+	if len(nodes) > 0 && r.MayBeEphemeral != nil && r.MayBeEphemeral(ctx, r.bucket) {
+		return nil
+	}
+	return nodes
+}
+
+// recordFallback records a loss if a vbucket has only the old copies on nodes left.
+func recordFallback(t *insync.Tracker, now time.Time, d Decision, before vbmap.Chain, nodes []string) {
+	if copies := len(before.Members()); len(nodes) > 0 && len(d.Chain.Members()) == 0 && 0 < copies && copies < len(before) {
+		t.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Reason: "only the copies from before a handover were left"}, d.VB)
+	}
+}
+
+// discardable returns, by vbucket, the nodes whose diverged copies may be deleted.
+func (p *poll) discardable() func(vb uint16) []string {
+	spared, hasLoss := lists.Intersect(p.options.Discard, p.handedOver()), map[uint16]bool{}
+	if len(spared) > 0 {
+		for _, loss := range p.known.Safety(p.now(), p.doc.Map, func(string) bool { return false }).Losses {
+			for _, vb := range loss.VBuckets {
+				hasLoss[vb] = true
+			}
+		}
+	}
+	return func(vb uint16) []string {
+		if hasLoss[vb] {
+			return lists.Exclude(p.options.Discard, spared...)
+		}
+		return p.options.Discard
+	}
+}
