@@ -67,8 +67,7 @@ func TestShape_replica_replaced(t *testing.T) {
 // The replica's stream is live already, and durable writes already need both copies.
 func TestShape_replica_takes_over(t *testing.T) {
 	requireMoveStages(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeB, nodeA},
-		asked("state replica n1"), asked("estimate n0"), asked("seqno n0"), asked("persistence n1"),
-		asked("seqno n0"), asked("persistence n1"),
+		asked("estimate n0"), asked("seqno n0"), asked("persistence n1"),
 		asked("takeover n1"), asked("takeover with the consumer pending n1"),
 		asked("takeover with nobody active n1"), asked("takeover that has happened n1"),
 		asked("state active n1"), asked("state replica n0"), asked("open n0"))

@@ -52,7 +52,7 @@
 //     so the map may name either: [Tracker.Moved]. An aborted move never changes the map. A
 //     rebalance only begins once a repair has given each active the topology of its chain. If that
 //     chain has no majority, there are no later durable writes, so a move that keeps the active
-//     only waits, and changes no topology first. The same goes for a move that swaps a chain's only
+//     only waits once, and changes no topology first. So does a move that swaps a chain's only
 //     two copies, because a majority of either chain is both of them. A new active only gets its
 //     streams once the map names it, so until then no replica can confirm its writes. But one
 //     without replicas acknowledges writes alone. [TakenOver] reports those in its failover, and

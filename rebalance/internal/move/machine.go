@@ -23,13 +23,13 @@ func stepsOf(p Plan, v Verify) []cluster.Step {
 		return []cluster.Step{cluster.StepActivate, cluster.StepCommit, cluster.StepState, cluster.StepOpen}
 	}
 	steps := []cluster.Step{cluster.StepFiles, cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist}
+	switch {
+	case p.swapsTwoCopies(): // the replica exists, but it may lag
+		steps = []cluster.Step{cluster.StepStream, cluster.StepBackfill, cluster.StepPersist}
 	// An old chain without a majority, as after a failover, acknowledges no further durable writes.
 	// So in that case the new copies have already persisted every acknowledged durable write.
-	if p.hasOldMajority() || p.MovesActive() {
-		if p.needsBothChains() {
-			steps = append(steps, cluster.StepTopology)
-		}
-		steps = append(steps, cluster.StepBarrier)
+	case p.hasOldMajority(), p.MovesActive():
+		steps = append(steps, cluster.StepTopology, cluster.StepBarrier)
 	}
 	if v != VerifyNothing {
 		steps = append(steps, cluster.StepVerify)

@@ -42,6 +42,8 @@ type Mover struct {
 	mostSmall int
 	// onlySwaps means that no move creates or deletes a copy.
 	onlySwaps bool
+	// urgent is the last batch of swaps. It is nil without [Mover.Hurry].
+	urgent *urgentBatch
 
 	// inSet means that the moves in flight, if any, are a set.
 	inSet bool

@@ -17,7 +17,9 @@ func TestOnlyACopyOutsideTheOldChainRollsBack(t *testing.T) {
 	atStream := func(wanted ...string) *Machine {
 		c := &conversation{machine: newMachine(t, vbmap.Chain{"n0", "n1"}, wanted)}
 		c.show(c.machine.Begin())
-		c.run(t, cluster.StepStream)
+		if c.machine.step() != cluster.StepStream { // a swap begins there
+			c.run(t, cluster.StepStream)
+		}
 		return c.machine
 	}
 	assert.IsType(t, Finished{}, refuseLast(atStream("n1", "n0"))[0])

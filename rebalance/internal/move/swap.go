@@ -2,6 +2,7 @@ package move
 
 import (
 	"slices"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/schedule"
 )
@@ -17,6 +18,12 @@ const (
 	swapBatch = 6
 	// swapStragglers is how many slow swaps may still run when the next batch starts.
 	swapStragglers = 3
+	// An urgent batch is sized to take urgentBatchTime, which bounds the pause for its vbuckets,
+	// and the wait for a stop. Batches above mostUrgentBatch save little, and put more takeovers at
+	// risk.
+	urgentBatchTime  = 500 * time.Millisecond
+	firstUrgentBatch = 16
+	mostUrgentBatch  = 64
 )
 
 // isSwap reports whether both chains have the same nodes, and the same number of slots.
@@ -24,9 +31,9 @@ func (p Plan) isSwap() bool {
 	return !p.Creates() && len(p.Old) == len(p.New) && len(p.Drop)+len(p.NewCopies()) == 0
 }
 
-// needsBothChains reports whether the new chain must be added to the old active's topology. If two
-// copies swap, that would change nothing: every durable write already needs both.
-func (p Plan) needsBothChains() bool { return !p.isSwap() || len(p.Old.Members()) != 2 }
+// swapsTwoCopies reports whether a chain's only two copies swap. Every durable write already needs
+// both, so the move needs neither a topology with both chains, nor a barrier.
+func (p Plan) swapsTwoCopies() bool { return p.isSwap() && len(p.Old.Members()) == 2 }
 
 func onlySwaps(plans []Plan) bool {
 	return !slices.ContainsFunc(plans, func(p Plan) bool { return !p.isSwap() })
@@ -38,5 +45,30 @@ func (m *Mover) chooseSwaps() []schedule.Move {
 	if len(m.inFlight) > swapStragglers {
 		return nil
 	}
-	return m.chooseWider(swapBatch, m.mostAfterBackfill)
+	if m.urgent == nil {
+		return m.chooseWider(swapBatch, m.mostAfterBackfill)
+	}
+	size := m.urgent.nextSize(m.now)
+	starts := m.chooseWider(size, size)
+	*m.urgent = urgentBatch{len(starts), m.now}
+	return starts
+}
+
+// Hurry lets the batches of swaps grow, for a node that is about to stop: against an outage, longer
+// pauses are cheap. Call it before [Mover.Begin].
+func (m *Mover) Hurry() { m.urgent = &urgentBatch{} }
+
+// urgentBatch is a group of swaps that have started together.
+type urgentBatch struct {
+	size  int
+	began time.Time
+}
+
+// nextSize returns how many swaps fit into [urgentBatchTime], at the pace of b.
+func (b urgentBatch) nextSize(now time.Time) int {
+	if b.size == 0 {
+		return firstUrgentBatch
+	}
+	perSwap := max(now.Sub(b.began)/time.Duration(b.size), time.Microsecond)
+	return min(max(int(urgentBatchTime/perSwap), swapBatch), mostUrgentBatch)
 }

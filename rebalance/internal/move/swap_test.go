@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 
@@ -26,7 +27,8 @@ func TestOnlyASwapOfTwoCopiesKeepsItsTopologyUntilTheTakeover(t *testing.T) {
 		plan, _ := NewPlan(0, strings.Split(old, ","), strings.Split(new, ","))
 		steps := stepsOf(plan, VerifyNothing)
 		assert.Equal(t, needsBoth, slices.Contains(steps, cluster.StepTopology), chains)
-		assert.Contains(t, steps, cluster.StepBarrier, chains)
+		assert.Equal(t, needsBoth, slices.Contains(steps, cluster.StepBarrier), chains)
+		assert.Subset(t, stepsOf(plan, VerifyData), []cluster.Step{cluster.StepBackfill, cluster.StepPersist, cluster.StepVerify}, chains)
 	}
 }
 
@@ -78,4 +80,32 @@ func TestSwapsStartInBatchesUnlessALimitIsSet(t *testing.T) {
 		assert.Equal(t, c.batch, batches[1], name)
 		assert.Equal(t, c.most, most, name)
 	}
+}
+
+func TestUrgentBatchesFollowThePaceOfTheSwaps(t *testing.T) {
+	plans := make([]Plan, 400)
+	for vb := range plans {
+		plans[vb], _ = NewPlan(uint16(vb), vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n1", "n0"})
+	}
+	m, now := NewMover(plans, schedule.Limits{}), time.Unix(1, 0)
+	m.Hurry()
+	m.Carried(0, now)
+	effects := m.Begin(false)
+	var sizes []int
+	for _, perSwap := range []time.Duration{time.Millisecond, 25 * time.Millisecond, time.Second, 10 * time.Millisecond, 0} {
+		var vbs []uint16
+		for _, effect := range effects {
+			if start, ok := effect.(Start); ok {
+				vbs = append(vbs, start.Plan.VB)
+				now = now.Add(perSwap)
+				m.BackfillDone(start.Plan.VB)
+			}
+		}
+		sizes, effects = append(sizes, len(vbs)), nil
+		m.Carried(0, now)
+		for _, vb := range vbs {
+			effects = append(effects, m.Done(vb)...)
+		}
+	}
+	assert.Equal(t, []int{16, 64 - swapStragglers, 20, 6, 50}, sizes)
 }

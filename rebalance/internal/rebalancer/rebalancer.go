@@ -329,6 +329,9 @@ func (r *rebalancer) handlePrepared(c *actors.Context, m bucketPrepared) error {
 	r.machine.PlannedMoves(m.work.plans, c.Clock().Now())
 	r.countItems(c, m.work)
 	r.mover = NewMover(r.Tracker, m.work.name, m.work.servers, m.work.token, m.work.plans)
+	if r.order.Kind == Handover {
+		r.mover.machine.Hurry()
+	}
 	r.inMoves, r.abort.moving = true, true
 	r.Router.Expect(m.work.name, nil) // until the janitor has checked the new map
 	r.mover.Begin(c, r.paused)
