@@ -96,18 +96,25 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 // actives away; see [AutoFailoverSettings].HandOver. Afterwards stop the engine, whatever the
 // result, and then close the agent. An error says why the node hasn't left all its buckets.
 //
-// HandOver returns by the deadline of ctx, by default in 1 min, or after 10 s without an answer
-// from a manager. The node returns by itself when its engine has restarted, or if the engine still
-// runs 1 min later. If [AgentConfig].EngineFolder is set, it must be writable. No move starts in
-// the last 8 s before the deadline.
+// Nodes take turns, and HandOver waits for this node's turn. It returns by the deadline of ctx, by
+// default in 1 min; no move starts in the last 8 s. Unless a leader has told it to wait, it also
+// returns after 10 s without an answer. Calls that overlap share a handover.
+//
+// The node returns by itself when its engine has restarted, or if the engine still runs 1 min
+// later. A call that fails before anything has moved gives up its turn, and doesn't delay a
+// failover. If [AgentConfig].EngineFolder is set, it must be writable.
 func (a *Agent) HandOver(ctx context.Context) error {
 	if !a.host.Root().Alive() {
 		return a.closedError()
 	}
-	if err := a.host.HandOver(ctx); err != nil {
+	switch err := a.host.HandOver(ctx); {
+	case err == nil:
+		return nil
+	case !a.host.Root().Alive():
+		return a.closedError()
+	default:
 		return fmt.Errorf("rebalance: %w", err)
 	}
-	return nil
 }
 
 // Close stops the replications into the node, and all other work of the agent. The node itself is

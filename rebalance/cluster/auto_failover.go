@@ -103,7 +103,8 @@ type Incident struct {
 	Nodes []string `json:"nodes"`
 	// Refused is the reason for the latest refusal. It is empty if the nodes were failed over.
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
-	// Planned means that the failover was part of a handover.
+	// Planned means that the failover was part of a handover. Together with Refused, it means that
+	// the handover was declined or incomplete.
 	Planned bool `json:"planned,omitempty"`
 	// Steps are in chronological order.
 	Steps []IncidentStep `json:"steps"`

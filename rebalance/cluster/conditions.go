@@ -12,7 +12,7 @@ const (
 	// have nothing to move.
 	Balanced Condition = "balanced"
 	// Settled means that a machine can be taken away: the cluster is healthy and balanced, with no
-	// failed-over node and no maintenance window.
+	// failed-over or stopping node and no maintenance window.
 	Settled Condition = "settled"
 )
 

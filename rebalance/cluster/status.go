@@ -20,6 +20,9 @@ type Status struct {
 	// Failbacks names the nodes that will get actives back automatically, after a crash or an
 	// interrupted handover.
 	Failbacks []string `json:"failbacks,omitempty"`
+	// Stopping names the nodes that have announced a clean stop, until they have handed over or
+	// stopped.
+	Stopping []string `json:"stopping,omitempty"`
 
 	// Incidents are the automatic failovers and refusals of the last day, newest first. Older
 	// incidents and handovers are included if they still need an operator's action.

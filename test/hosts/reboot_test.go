@@ -224,6 +224,30 @@ func rebootInTurn(t *testing.T, replicas int) {
 	})
 }
 
+func TestAPatchingToolRebootsAllHostsInTurn(t *testing.T) {
+	const line = "shearpin engine --hand-over --timeout 30m && reboot"
+	page, err := os.ReadFile("../../docs/runbooks.md")
+	require.NoError(t, err)
+	require.Contains(t, string(page), line)
+	c := newIdle(t, 1)
+	a := c.startGocb()
+	for _, h := range c.hosts {
+		h.run("touch /run/rebooting")
+		h.runSoon("sh -c '" + line + "'")
+	}
+	for _, h := range c.hosts {
+		h.awaitLogin()
+	}
+	c.run("shearpin wait --settled")
+	a.stop()
+	for _, h := range c.hosts {
+		assert.Contains(t, h.lastStop(), handedOver)
+	}
+	assert.NotContains(t, c.run("shearpin reports"), "incomplete handover")
+	c.requireNoLoss()
+	a.judge(t, c.documents, 1)
+}
+
 // requireNoLoss requires that the cluster heals by itself, and suspects no loss.
 func (c *busyCluster) requireNoLoss() {
 	c.t.Helper()
@@ -231,7 +255,8 @@ func (c *busyCluster) requireNoLoss() {
 	require.NotRegexp(c.t, `may\s+(lack|have\s+lost)|diverged|acknowledge-loss`, c.run("shearpin status"))
 }
 
-// The delays let the other hosts stop before, during and after the first one's handover.
+// The delays let the other hosts stop before, during and after the first one's handover. They
+// then wait in vain for their turns.
 func TestAllHostsPowerOff(t *testing.T) {
 	c := newBusy(t, 3, "--host n2=10.0.0.3 --vbuckets 64")
 	for _, delay := range []time.Duration{0, 1500 * time.Millisecond, 8 * time.Second} {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"path/filepath"
 	"syscall"
 	"time"
 
@@ -24,7 +25,7 @@ type engineCommand struct {
 	Wait   bool   `help:"Start nothing, but wait up to a minute until the running engine uses the configured certificate and passwords."`
 	Former string `name:"former-password-file" placeholder:"FILE" help:"With --wait, also wait until the engine rejects the password in FILE."`
 
-	HandOver bool           `help:"Start nothing, but have the node's actives moved away, and wait until the engine may stop. For ExecStop and preStop hooks. Exits with 1 if the handover is declined or incomplete."`
+	HandOver bool           `help:"Start nothing, but have the node's actives moved away, and wait until the engine may stop. Machines take turns. For patching tools, ExecStop and preStop hooks; also looks for agent.yaml in /etc/shearpin. Exits with 1 if the handover is declined or incomplete."`
 	Timeout  *time.Duration `placeholder:"T" help:"How long --hand-over may take (1m). No move starts in the last 8s."`
 
 	// RecordErrors makes this process the reader of a daemon's standard error.
@@ -45,10 +46,21 @@ func (c *engineCommand) validate() error {
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--former-password-file", c.Former))
 }
 
+// installedAgentFile lets a patching tool ask for a handover from any folder.
+const installedAgentFile = "/etc/shearpin/agent.yaml"
+
+func isMissing(path string) bool {
+	_, err := os.Stat(path)
+	return errors.Is(err, os.ErrNotExist)
+}
+
 func (c *engineCommand) run(s streams) int {
 	if c.RecordErrors != "" {
 		signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE) // this process exits after the daemon does
 		return finish(daemon.RecordErrors(c.RecordErrors, os.Stdin, s.err), s)
+	}
+	if c.HandOver && c.Config == filepath.Base(installedAgentFile) && isMissing(c.Config) && !isMissing(installedAgentFile) {
+		c.Config = installedAgentFile
 	}
 	file, err := config.LoadAgent(c.Config)
 	if err != nil {
@@ -106,7 +118,11 @@ func (c *engineCommand) handOver(file *config.Agent, s streams) int {
 	defer done()
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("timed out after %v", timeout))
 	defer cancel()
-	if err := handover.Ask(ctx, handover.Folder(file.Resolve(file.Daemon.Folder))); err != nil {
+	call := handover.Call{
+		Certain:  os.Getenv("MAINPID") != "" && os.Getenv("SERVICE_RESULT") != "", // as systemd sets them for ExecStop
+		OnQueued: func(reason string) { fmt.Fprintln(s.err, "waiting:", reason) },
+	}
+	if err := call.Ask(ctx, handover.Folder(file.Resolve(file.Daemon.Folder))); err != nil {
 		return fail(err, exitFailed, s)
 	}
 	fmt.Fprintln(s.out, "the node has handed over, and its engine may stop")

@@ -302,6 +302,12 @@ func Leaving(nodes, keep, buckets []string) Advice {
 	return Advice{"Finish taking " + And(nodes) + " out; any other rebalance cancels the removal", command("rebalance", args...)}
 }
 
+// StoppedFailover is for nodes whose graceful failover had to make way for a handover.
+func StoppedFailover(nodes []string) Advice {
+	text := "A handover has stopped the graceful failover of " + And(nodes) + ". Cancel it with a rebalance, or continue it"
+	return Advice{text, command("failover --graceful", nodes...)}
+}
+
 // NotEmptied is for a node that should be empty but isn't, after a rebalance of some buckets only.
 func NotEmptied(node string) Advice {
 	return Advice{"To move that data too", command("rebalance", "--remove", node)}

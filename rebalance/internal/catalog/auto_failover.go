@@ -78,7 +78,9 @@ func (h *Healing) AddStep(incident int, at time.Time, text string) {
 // Begin adds an incident, and returns its index. Old handovers are dropped first, so that a round
 // of reboots doesn't erase the record of a failure.
 func (h *Healing) Begin(nodes []string) int {
-	isOldHandover := func(i cluster.Incident) bool { return i.Planned && !slices.ContainsFunc(i.Nodes, h.Expects) }
+	isOldHandover := func(i cluster.Incident) bool {
+		return i.Planned && (i.Refused != "" || !slices.ContainsFunc(i.Nodes, h.Expects))
+	}
 	if i := slices.IndexFunc(h.Incidents, isOldHandover); i >= 0 && len(h.Incidents) >= maxIncidents {
 		h.Incidents = slices.Delete(slices.Clone(h.Incidents), i, i+1)
 	}

@@ -77,8 +77,8 @@ func (h *Healing) AwaitedBy(doc store.BucketDoc, failedOver []string) []string {
 	})
 }
 
-// HandedOver returns the nodes that have left a bucket in a handover, and have yet to complete their
-// return to it.
+// HandedOver returns the nodes that have left a bucket in a handover, and have yet to complete
+// their return to it.
 func (h *Healing) HandedOver(bucket string) (nodes []string) {
 	for _, p := range h.Returns {
 		if p.Planned && !slices.Contains(p.Without, bucket) {

@@ -3,6 +3,8 @@ package catalog
 import (
 	"slices"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
 // CleanStop records that an engine is being shut down on purpose, until it is back. The next leader
@@ -29,4 +31,14 @@ func (h *Healing) SetStop(node string, at time.Time) {
 // EndStop removes a node's clean stop, if any.
 func (h *Healing) EndStop(node string) {
 	h.Stops = slices.DeleteFunc(slices.Clone(h.Stops), func(s CleanStop) bool { return s.Node == node })
+}
+
+// AddDeclined records why a node has not handed over, or not in all buckets.
+func (h *Healing) AddDeclined(node string, at time.Time, why string) {
+	i := h.Begin([]string{node})
+	h.Incidents[i].Planned, h.Incidents[i].Refused = true, cluster.RefusedOther
+	h.AddStep(i, at, why)
+	if i > 0 && h.Incidents[i-1].ToDo != "" { // an open refusal has to stay last
+		h.Incidents[i-1], h.Incidents[i] = h.Incidents[i], h.Incidents[i-1]
+	}
 }

@@ -51,6 +51,9 @@ func unsettled(s cluster.Status) (unmet []cluster.Unmet) {
 			unmet = append(unmet, cluster.Unmet{Condition: cluster.Settled, Node: m.Name, Reason: m.Name + " is failed over"})
 		}
 	}
+	for _, name := range s.Stopping {
+		unmet = append(unmet, cluster.Unmet{Condition: cluster.Settled, Node: name, Reason: name + " is stopping"})
+	}
 	if s.Maintenance != nil {
 		unmet = append(unmet, cluster.Unmet{Condition: cluster.Settled, Reason: "a maintenance window is open"})
 	}

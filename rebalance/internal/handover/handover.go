@@ -1,7 +1,7 @@
 // Package handover is the part of a handover that runs on the stopping machine. Package healing has
 // the leader's part.
 //
-// Whoever is about to stop an engine calls [Ask], which leaves a request in a [Mailbox]. The
+// Whoever is about to stop an engine calls [Call.Ask], which leaves a request in a [Mailbox]. The
 // agent's [Relay] adds the request to its machine reports, which marks the node as stopping, and
 // puts the leader's answers into the mailbox.
 package handover
@@ -38,52 +38,115 @@ type Answer struct {
 	Final bool `json:"final,omitempty"`
 	// Problem says why the node has not left all its buckets.
 	Problem string `json:"problem,omitempty"`
+	// Queued says what the handover is waiting for.
+	Queued string `json:"queued,omitempty"`
 }
 
 // delivery is an answer in a mailbox. At tells repeated answers apart.
 type delivery struct {
 	Answer
 	At time.Time `json:"at"`
+	// Removed answers every request: the node has been removed from its cluster.
+	Removed bool `json:"removed,omitempty"`
+}
+
+// Call has the options of a request. The zero value is valid.
+type Call struct {
+	// Certain is as in [hoststat.Stop].
+	Certain bool
+	// OnQueued is called with each new reason why the handover has to wait.
+	OnQueued func(reason string)
+	// AgentDone ends the call when it is closed.
+	AgentDone <-chan struct{}
 }
 
 // Ask asks the leader to move the node's actives away, and waits until the engine may stop. An
-// error says why the handover is incomplete; the engine may stop in that case too.
-func Ask(ctx context.Context, box Mailbox) error {
+// error says why the handover is incomplete. Calls that overlap share a handover.
+func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, DefaultTimeout)
 		defer cancel()
 	}
-	r := request{ID: rand.Text()}
-	r.Deadline, _ = ctx.Deadline()
-	if err := put(box, RequestFile, r); err != nil {
-		return fmt.Errorf("the handover can't be requested: %w", err)
-	}
-	err := await(ctx, box, r.ID)
-	if get[request](box, RequestFile).ID != r.ID { // it was cleared or replaced
+	w := waiter{Call: c, box: box}
+	if err := w.post(ctx); err != nil {
 		return err
 	}
-	r.Deadline = time.Now()
-	return errors.Join(err, put(box, RequestFile, r))
+	err := w.await(ctx)
+	if get[request](box, RequestFile).ID != w.own.ID { // it was cleared or replaced
+		return err
+	}
+	w.own.Deadline = time.Now()
+	return errors.Join(err, put(box, RequestFile, w.own))
 }
 
-func await(ctx context.Context, box Mailbox, id string) error {
-	var last delivery
-	heard := time.Now()
+// waiter is a call in progress.
+type waiter struct {
+	Call
+	box Mailbox
+	own request
+	// last is the latest answer, which arrived at heard.
+	last  delivery
+	heard time.Time
+	// queued is the latest reason to wait. Once there is one, silence doesn't end the call, because
+	// the only manager may be on the machine that reboots first.
+	queued string
+}
+
+func (w *waiter) post(ctx context.Context) error {
+	w.own, w.heard = request{ID: rand.Text(), Certain: w.Certain}, time.Now()
+	w.own.Deadline, _ = ctx.Deadline()
+	if err := put(w.box, RequestFile, w.own); err != nil {
+		return fmt.Errorf("the handover can't be requested: %w", err)
+	}
+	return nil
+}
+
+func (w *waiter) await(ctx context.Context) error {
 	for timing.Sleep(ctx, pollInterval) {
-		if next := get[delivery](box, AnswerFile); next.ID == id && (next.Final || !next.At.Equal(last.At)) {
-			last = next
-			heard = time.Now()
-		}
+		current := get[request](w.box, RequestFile)
+		w.read(current.ID)
+		isOwn := current.ID == w.own.ID
 		switch {
-		case last.Final && last.Problem == "":
+		case w.last.Removed, w.last.Final && w.last.Problem == "":
 			return nil
-		case last.Final:
-			return errors.New(printable.Line(last.Problem))
-		case time.Since(heard) >= maxSilence:
+		case current.ID == "":
+			return errors.New("the request is gone, probably because the engine has restarted")
+		case w.last.Final && isOwn:
+			return errors.New(printable.Line(w.last.Problem))
+		case !isOwn && (w.last.Final || !time.Now().Before(current.Deadline)): // a later call has failed, and may have had less time
+			w.last = delivery{}
+			if err := w.post(ctx); err != nil {
+				return err
+			}
+		case w.queued == "" && time.Since(w.heard) >= maxSilence:
 			return fmt.Errorf("no manager has answered for %v: there is no leader, the agent or the engine is down, "+
-				"or the leader or the agent is older than 0.9", maxSilence)
+				"the node is not a member, or the leader or the agent is older than 0.9", maxSilence)
+		}
+		select {
+		case <-w.AgentDone:
+			return errors.New("the agent has stopped")
+		default:
 		}
 	}
+	if w.last.Queued != "" {
+		return fmt.Errorf("the handover was still waiting (%s): %w", w.queued, context.Cause(ctx))
+	}
 	return fmt.Errorf("the handover is not complete: %w", context.Cause(ctx))
+}
+
+// read takes note of a new answer to the request with the given ID.
+func (w *waiter) read(id string) {
+	next := get[delivery](w.box, AnswerFile)
+	isNew := next.ID == id && (next.Final || !next.At.Equal(w.last.At))
+	if !isNew && !next.Removed {
+		return
+	}
+	w.last, w.heard = next, time.Now()
+	if reason := printable.Line(next.Queued); reason != "" && reason != w.queued {
+		w.queued = reason
+		if w.OnQueued != nil {
+			w.OnQueued(reason)
+		}
+	}
 }

@@ -17,7 +17,7 @@ import (
 // ask returns when the request is in the mailbox.
 func ask(ctx context.Context, r *Relay) <-chan error {
 	result := make(chan error, 1)
-	go func() { result <- Ask(ctx, r) }()
+	go func() { result <- Call{}.Ask(ctx, r) }()
 	synctest.Wait()
 	return result
 }
@@ -42,7 +42,7 @@ func TestAnAnswerOnlyReleasesItsOwnStop(t *testing.T) {
 func TestTheWaitIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, began := NewRelay(""), time.Now()
-		require.ErrorContains(t, Ask(t.Context(), r), "no manager has answered")
+		require.ErrorContains(t, Call{}.Ask(t.Context(), r), "no manager has answered")
 		assert.Equal(t, maxSilence, time.Since(began))
 
 		result := ask(t.Context(), r)
@@ -76,4 +76,43 @@ func TestAMarkEnds(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAQueuedCallWaitsThroughSilence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, began := NewRelay(""), time.Now()
+		result := ask(t.Context(), r)
+		require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Queued: "n0 goes first"}))
+		require.ErrorContains(t, <-result, "n0 goes first")
+		assert.Equal(t, DefaultTimeout, time.Since(began))
+	})
+}
+
+func TestOverlappingCallsShareAHandover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := NewRelay("")
+		first := ask(t.Context(), r)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.ErrorIs(t, <-ask(ctx, r), context.DeadlineExceeded)
+		actortest.Elapse(time.Second)
+		assert.Equal(t, DefaultTimeout-2*time.Second, time.Until(r.Mark().Deadline), "the first call goes on")
+
+		third := ask(t.Context(), r)
+		require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Final: true}))
+		assert.NoError(t, <-first)
+		assert.NoError(t, <-third)
+	})
+}
+
+func TestTheMarkOfAKilledCallerExpiresAfterItsAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := NewRelay("")
+		require.NoError(t, put(r, RequestFile, request{ID: "1", Deadline: time.Now().Add(time.Hour)}))
+		require.NoError(t, r.Deliver(Answer{ID: "1", Final: true}))
+		actortest.Elapse(Expiry)
+		require.NotZero(t, r.Mark())
+		actortest.Elapse(time.Second)
+		assert.Zero(t, r.Mark())
+	})
 }

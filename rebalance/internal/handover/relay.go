@@ -47,6 +47,12 @@ func (r *Relay) Mark() (none hoststat.Stop) {
 		return none
 	}
 	asked := get[request](r, RequestFile)
+	if asked.ID == "" {
+		return none
+	}
+	if last := get[delivery](r, AnswerFile); last.ID == asked.ID && last.Final && last.At.Before(asked.Deadline) {
+		asked.Deadline = last.At // the caller may have been killed before it could end its request
+	}
 	if time.Since(asked.Deadline) > Expiry || asked.Deadline.UnixNano() <= r.connected.Load() {
 		return none
 	}
@@ -60,8 +66,17 @@ func (r *Relay) Deliver(a Answer) error {
 		return errors.New("the previous answer is still being written")
 	}
 	defer r.delivering.Unlock()
-	if last := get[delivery](r, AnswerFile); get[request](r, RequestFile).ID != a.ID || last.ID == a.ID && last.Final {
+	if last := get[delivery](r, AnswerFile); get[request](r, RequestFile).ID != a.ID || (last.ID == a.ID && last.Final) {
 		return nil
 	}
-	return put(r, AnswerFile, delivery{a, time.Now()})
+	return put(r, AnswerFile, delivery{Answer: a, At: time.Now()})
+}
+
+// SetRemoved records whether the node has been removed from its cluster. No leader would answer its
+// requests then, and it has nothing to hand over. r may be nil.
+func (r *Relay) SetRemoved(isRemoved bool) error {
+	if r == nil || get[delivery](r, AnswerFile).Removed == isRemoved {
+		return nil
+	}
+	return put(r, AnswerFile, delivery{At: time.Now(), Removed: isRemoved})
 }

@@ -32,7 +32,7 @@ var priorities = []func(*decision){
 
 // decide returns the next step, if any, and what everything else waits for. It changes nothing.
 func decide(f *facts, m *memory) *decision {
-	d := &decision{facts: f, memory: m, waits: map[string]error{}}
+	d := &decision{facts: f, memory: m, waits: map[string]error{}, queued: map[string]error{}}
 	d.planReturns()
 	for _, offer := range priorities {
 		offer(d)
@@ -56,6 +56,9 @@ type decision struct {
 	// handover may start, and stopsHealing that the running automatic step has to end.
 	releases                 []release
 	awaitsStop, stopsHealing bool
+	// turn is the node whose handover is about to take a step, and queued says why others wait.
+	turn   string
+	queued map[string]error
 	// result and isBalanced are only set for a goal. isBalanced means that the data is where it
 	// should be.
 	result     cluster.Reconciliation
@@ -150,7 +153,7 @@ func (f *facts) forbids(s *step) error {
 		return errors.New("a maintenance window is open")
 	case !s.kind.isAutomatic():
 		return nil
-	case f.Retrying:
+	case f.Retry != "" && !s.kind.isForStop(): // a handover cancels the retry
 		return errors.New("a rebalance is waiting for its retry")
 	}
 	return f.Held

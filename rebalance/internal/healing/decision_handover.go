@@ -13,7 +13,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
-	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -26,6 +25,7 @@ import (
 //     would make durable writes hang, and those hold up all other requests on their connections.
 //
 // A return undoes both steps, and a failback undoes the first if the second never came.
+// decision_turns.go decides when a handover may begin.
 
 const (
 	// mapPollTime is how long clients get to fetch the map without the node. SDKs poll every 2.5 s.
@@ -42,6 +42,7 @@ type stopPhase int
 const (
 	stopWaiting   stopPhase = iota // no step has begun
 	stopMoving                     // the actives are moving
+	stopPreempted                  // they had to end early, and may go on
 	stopMoved                      // the moves have ended
 	stopLeaving                    // the node is being failed over
 	stopLeft                       // clients are fetching the map without the node
@@ -55,44 +56,56 @@ const (
 type stopProgress struct {
 	id    string
 	phase stopPhase
-	// endedAt is when the last step ended.
-	endedAt time.Time
-	// err is why a step has failed or, from [stopReleasing] on, the problem in the final answer.
+	// seenAt is when the mark was first seen, and endedAt when its last step ended.
+	seenAt, endedAt time.Time
+	// err is why a step has failed, or what the stop has last waited for.
 	err error
+	// release is set from [stopReleasing] on.
+	release release
 	// answered is when the node was last told to keep waiting.
 	answered time.Time
 }
 
-// release lets a node stop. problem says why it hasn't left all its buckets.
+// release lets a node stop.
 type release struct {
-	node    node
+	node node
+	// problem says why the node hasn't left all its buckets.
 	problem error
+	// keepsTurn means that the stop is stored, so that the node gets time for a restart.
+	keepsTurn bool
+	// isRepeated means that the call has been answered before, perhaps by another leader.
+	isRepeated bool
 }
 
 func handsOver(s cluster.AutoFailoverSettings) bool {
 	return addsBack(s) && s.HandOver != nil && *s.HandOver
 }
 
-var (
-	errNoTime   = errors.New("the deadline is too close")
-	errStillOut = errors.New("other nodes have handed over, and are not back yet")
-)
+var errNoTime = errors.New("the deadline is too close")
 
 func (d *decision) offerHandover() {
-	for _, n := range d.Marked {
+	byDeadline := func(a, b node) int { return a.Machine.Stop.Deadline.Compare(b.Machine.Stop.Deadline) }
+	for _, n := range slices.SortedStableFunc(slices.Values(d.Marked), byDeadline) {
 		d.advanceStop(n, d.memory.stops[n.Name])
 	}
 }
 
 // advanceStop offers the next step for a marked node, lets it wait, or releases it.
 func (d *decision) advanceStop(n node, progress *stopProgress) {
+	hasTime := d.timeLeft(n) > windDownTime
 	switch progress.phase {
 	case stopWaiting:
-		d.beginHandover(n)
+		d.awaitTurn(n, progress)
 	case stopMoving:
 		d.awaitsStop = true
-		if d.handoverRefusal(n) != nil || d.timeLeft(n) <= windDownTime {
+		if d.handoverRefusal(n) != nil || !hasTime {
 			d.stopsHealing = true
+		}
+	case stopPreempted:
+		if hasTime {
+			d.awaitTurn(n, progress)
+		} else {
+			d.offerLeave(n)
 		}
 	case stopMoved:
 		d.offerLeave(n)
@@ -105,35 +118,61 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 	case stopFailed:
 		d.decline(n, progress.err)
 	case stopUntold:
-		d.releases = append(d.releases, release{n, progress.err})
+		again := progress.release
+		again.node, again.isRepeated = n, true
+		d.releases = append(d.releases, again)
 	case stopReleased:
 	}
 }
 
 func (f *facts) timeLeft(n node) time.Duration { return n.Machine.Stop.Deadline.Sub(f.At) }
 
-func (d *decision) beginHandover(n node) {
-	refusal, hasTime := d.handoverRefusal(n), d.timeLeft(n) > windDownTime
-	mustWait := errors.Is(refusal, errStillOut) || (refusal == nil && (d.isReturnUnderWay() || slices.ContainsFunc(d.Nodes, node.isUnchecked)))
-	refusal = cmp.Or(refusal, d.clusterRefusal([]string{n.Name}))
-	switch order := d.handoverOrder(n.Name); {
+// awaitTurn begins a handover, unless it has to wait, or can't take place.
+func (d *decision) awaitTurn(n node, progress *stopProgress) {
+	switch refusal := d.handoverRefusal(n); {
 	case !handsOver(d.Settings) && d.Run != rebalancer.Handover, !d.takesPart(n.Name):
 		d.release(n, refusal)
-	case mustWait && hasTime:
-	case refusal != nil, !hasTime:
-		d.decline(n, cmp.Or(refusal, errNoTime))
-	case len(order.Buckets) == 0:
-		d.offerLeave(n)
-	case d.makeWay():
-		d.offer(&step{kind: handoverStep, nodes: []string{n.Name}, order: order})
+	case d.timeLeft(n) <= 0: // nobody waits for the answer, so there is no point in stopping other work
+		d.release(n, cmp.Or(refusal, progress.err, errors.New("the call has ended before the handover began")))
+	case refusal != nil:
+		d.decline(n, refusal)
+	case d.timeLeft(n) <= windDownTime:
+		d.decline(n, cmp.Or(progress.err, errNoTime))
+	default:
+		d.queued[n.Name] = d.beginHandover(n, progress)
 	}
 }
 
+// beginHandover offers the first step, or returns what the stop waits for.
+func (d *decision) beginHandover(n node, progress *stopProgress) error {
+	recovery := d.recovery(n)
+	if err := d.blockage(n); err != nil || (recovery != nil && d.canSpareTime(n, progress)) {
+		return cmp.Or(err, recovery)
+	}
+	switch order := d.handoverOrder(n.Name); {
+	case len(order.Buckets) > 0:
+		d.offerInTurn(&step{kind: handoverStep, nodes: []string{n.Name}, order: order})
+	case recovery != nil && !d.canLeave(n.Name):
+		return recovery
+	default:
+		d.offerLeave(n)
+	}
+	return nil
+}
+
 func (d *decision) offerLeave(n node) {
-	if refusal := cmp.Or(d.handoverRefusal(n), d.clusterRefusal([]string{n.Name})); refusal != nil || !d.canLeave(n.Name) {
+	if refusal := cmp.Or(d.handoverRefusal(n), d.blockage(n)); refusal != nil || !d.canLeave(n.Name) {
 		d.decline(n, refusal)
-	} else if d.makeWay() {
-		d.offer(&step{kind: leaveStep, nodes: []string{n.Name}})
+	} else {
+		d.offerInTurn(&step{kind: leaveStep, nodes: []string{n.Name}})
+	}
+}
+
+// offerInTurn first stops any rebalance, which would fail anyway once the node is gone.
+func (d *decision) offerInTurn(s *step) {
+	d.turn = s.nodes[0]
+	if d.makeWay() {
+		d.offer(s)
 	}
 }
 
@@ -152,54 +191,18 @@ func (d *decision) makeWay() bool {
 	return !d.isHealing()
 }
 
-// handoverRefusal returns why a node must stop without a handover, or nil.
-func (f *facts) handoverRefusal(n node) error {
-	var others []string
-	for _, other := range slices.Concat(f.Nodes, f.Away) {
-		if other.Name != n.Name && other.isStopping() && !other.hasRestarted() {
-			others = append(others, other.Name)
-		}
-	}
-	switch old := f.names(func(n node) bool { return n.HasOldAgent }); {
-	case !handsOver(f.Settings):
-		return errors.New("handovers are off: they need automatic failover with hand_over and add_back_after")
-	case !n.up():
-		return fmt.Errorf("%s is not up", n.Name)
-	case len(lists.Exclude(others, f.handedOverNodes()...)) > 0:
-		return fmt.Errorf("other nodes are stopping too: %s", strings.Join(others, ", "))
-	case len(old) > 0: // their engines could stop during the moves, without asking first
-		return fmt.Errorf("some agents are older than 0.9: %s", strings.Join(old, ", "))
-	case f.Run != "" && !f.Run.Automatic():
-		return errors.New("a rebalance is running")
-	case slices.Contains(f.Leaving.Nodes, n.Name): // it would not return
-		return fmt.Errorf("%s is being removed", n.Name)
-	}
-	if err := f.forbids(&step{kind: handoverStep}); err != nil || others == nil {
-		return err
-	}
-	return fmt.Errorf("%w: %s", errStillOut, strings.Join(others, ", "))
-}
-
-// handedOverNodes returns the nodes that are failed over because of a handover.
-func (f *facts) handedOverNodes() []string {
-	return lists.Keep(f.FailedOver, func(name string) bool { return f.Return(name).Planned })
+// stopsRun reports whether the running rebalance has to end.
+func (d *decision) stopsRun() bool {
+	return (d.stopsHealing && d.Run.Automatic()) || (d.turn != "" && d.Run != "")
 }
 
 // takesPart reports whether a node is an active member with a bucket, or is about to become one.
 func (d *decision) takesPart(name string) bool {
-	return d.memory.isRunning(returnStep, name) || !slices.Contains(d.FailedOver, name) && d.bucketsOf(name) != nil
+	return d.memory.isRunning(returnStep, name) || (!slices.Contains(d.FailedOver, name) && d.bucketsOf(name) != nil)
 }
 
 func (f *facts) bucketsOf(name string) []string {
 	return namesOf(slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool { return !catalog.Needs(doc, name) }))
-}
-
-// isReturnUnderWay reports whether a return is running, or about to start or to be recorded.
-func (d *decision) isReturnUnderWay() bool {
-	return slices.ContainsFunc(d.returns, func(r plannedReturn) bool {
-		n := d.member(r.Node)
-		return r.Running || r.step != nil && !d.At.Before(r.At) || n.HasStopped && n.hasRestarted() || d.Unsettled
-	})
 }
 
 func (d *decision) isHealing() bool {
@@ -209,7 +212,7 @@ func (d *decision) isHealing() bool {
 // release lets a node stop. why is the reason for all buckets that it hasn't left, or nil if each
 // has its own.
 func (d *decision) release(n node, why error) {
-	r := release{node: n}
+	r := release{node: n, isRepeated: n.HasStopped && n.Machine.Stop.Deadline.Before(d.memory.stops[n.Name].seenAt)}
 	switch buckets := d.bucketsOf(n.Name); {
 	case buckets == nil:
 	case why != nil:
@@ -221,13 +224,14 @@ func (d *decision) release(n node, why error) {
 		}
 		r.problem = fmt.Errorf("%s stays %s", n.Name, strings.Join(buckets, "; and "))
 	}
+	r.keepsTurn = r.problem == nil || n.Machine.Stop.Certain || d.hasMoved(n.Name)
 	d.releases = append(d.releases, r)
 }
 
 func (n node) isUnchecked() bool { return n.State == cluster.NodeUnknown && n.Problem == "" }
 
 // isStopping reports whether a node is about to stop, or is within the time for a restart.
-func (n node) isStopping() bool { return n.HasStopped || n.Machine.Stop.ID != "" && !n.Gone() }
+func (n node) isStopping() bool { return n.HasStopped || (n.Machine.Stop.ID != "" && !n.Gone()) }
 
 // hasRestarted reports whether a node's stop is over, or was called off.
 func (n node) hasRestarted() bool {
@@ -238,21 +242,24 @@ func (n node) hasRestarted() bool {
 // mark, and those whose stored stops are over.
 func (f *facts) stopChanges() (begun, over []string) {
 	for _, s := range f.Stops {
-		if n := f.member(s.Node); n.Name == "" || n.State == cluster.NodeUp && n.hasRestarted() {
+		if n := f.member(s.Node); n.Name == "" || (n.State == cluster.NodeUp && n.hasRestarted()) {
 			over = append(over, s.Node)
 		}
 	}
 	return f.names(func(n node) bool { return addsBack(f.Settings) && n.Stopping && f.StoppedAt(n.Name).IsZero() }), over
 }
 
-// observeMarks keeps an entry in m.stops for each mark.
+// observeMarks keeps an entry in m.stops for each mark. A new call joins a handover that is under
+// way.
 func (m *memory) observeMarks(f *facts) {
 	stops := map[string]*stopProgress{}
 	for _, n := range f.Marked {
-		stops[n.Name] = &stopProgress{id: n.Machine.Stop.ID}
-		if known := m.stops[n.Name]; known != nil && known.id == n.Machine.Stop.ID {
-			stops[n.Name] = known
+		progress := m.stops[n.Name]
+		if progress == nil || (progress.id != n.Machine.Stop.ID && progress.phase >= stopReleasing) {
+			progress = &stopProgress{seenAt: f.At}
 		}
+		progress.id = n.Machine.Stop.ID
+		stops[n.Name] = progress
 	}
 	m.stops = stops
 }
@@ -266,9 +273,9 @@ func (p *stopProgress) handleBegin(s *step) {
 }
 
 // handleEnd records the end of a step of a handover. There is no time for a backoff, so a step is
-// only repeated if it couldn't begin.
+// only repeated if it was preempted.
 func (p *stopProgress) handleEnd(s *step, err error, hasRun bool, now time.Time) {
-	if p == nil {
+	if p == nil || p.phase >= stopReleasing {
 		return
 	}
 	p.endedAt = now
@@ -278,8 +285,10 @@ func (p *stopProgress) handleEnd(s *step, err error, hasRun bool, now time.Time)
 		p.err = err
 	case s.kind == leaveStep && err == nil:
 		p.phase = stopLeft
-	case s.kind == leaveStep, hasRun:
+	case s.kind == leaveStep, err == nil:
 		p.phase = stopMoved
+	case hasRun:
+		p.phase = stopPreempted
 	default:
 		p.phase = stopWaiting
 	}

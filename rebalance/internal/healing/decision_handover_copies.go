@@ -30,7 +30,7 @@ func (f *facts) handoverOrder(name string) rebalancer.Order {
 		}
 	}
 	// Buckets take turns, and one that waits for a lagging replica could use up all the time.
-	order.Buckets = lists.Union(lists.Exclude(order.Buckets, f.OutOfSync...), order.Buckets)
+	order.Buckets = lists.Union(lists.Intersect(order.Buckets, f.InSync), order.Buckets)
 	return order
 }
 

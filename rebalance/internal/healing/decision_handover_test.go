@@ -24,6 +24,7 @@ func markedCluster() *facts {
 		Settings: cluster.AutoFailoverSettings{Mode: cluster.AutoFailoverOn, MaxNodes: 1, AddBackAfter: 30, HandOver: new(true)},
 		Buckets:  []store.BucketDoc{{Name: "orders", Map: vbmap.Map{{"a", "b", "c"}, {"a", "b", "c"}, {"b", "a", "c"}}}},
 	}
+	f.Settings.StopRebalance = new(true)
 	for _, name := range []string{"a", "b", "c"} {
 		f.Nodes = append(f.Nodes, node{Node: health.Node{Name: name, State: cluster.NodeUp}, HasAgent: true, Connected: true})
 	}
@@ -55,7 +56,18 @@ func TestDecisionsAboutAMarkedNode(t *testing.T) {
 		{func(f *facts, _ *memory) { f.Nodes[1].Problem = cluster.NodeFull }, "the handover of a [{c orders [0 1]}]"},
 		{func(f *facts, _ *memory) { f.Nodes[2].HasOldAgent = true }, "older than 0.9: c"},
 		{func(f *facts, _ *memory) { f.Conflicts = []string{"orders"} }, "are in conflict"},
-		{func(f *facts, _ *memory) { f.Leaving.Nodes = []string{"a"} }, "a is being removed"},
+		{func(f *facts, _ *memory) { f.Leaving.Nodes = []string{"a"} }, "the handover of a"},
+		{func(f *facts, _ *memory) { f.KnowsDamage = false }, "has not been read"},
+		{func(f *facts, _ *memory) { f.Count = 1 }, "the handover of a"},
+		{func(f *facts, _ *memory) { f.Retry = rebalancer.Rebalance }, "the handover of a"},
+		{func(f *facts, _ *memory) { f.Retry = rebalancer.KeepCopy }, "wait"},
+		{func(f *facts, _ *memory) { run(f, rebalancer.KeepCopy) }, "wait"},
+		{func(f *facts, _ *memory) { run(f, rebalancer.Rebalance) }, "interrupt"},
+		{func(f *facts, _ *memory) { run(f, rebalancer.Rebalance); f.Conflicts = []string{"orders"} }, "are in conflict"},
+		{func(f *facts, _ *memory) { run(f, rebalancer.Rebalance); *f.Settings.StopRebalance = false }, "wait"},
+		{func(f *facts, _ *memory) { run(f, rebalancer.Reconciliation); *f.Settings.StopRebalance = false }, "interrupt"},
+		{func(f *facts, _ *memory) { run(f, rebalancer.Rebuild); f.At = origin.Add(time.Minute) }, "the call has ended"},
+		{func(f *facts, m *memory) { endMoves(f, m, errPreempted) }, "the failover after a handover of a"},
 		{func(f *facts, _ *memory) { run(f, rebalancer.Rebuild) }, "interrupt"},
 		{func(f *facts, _ *memory) { run(f, rebalancer.Failback) }, "interrupt"},
 		{func(f *facts, _ *memory) { run(f, rebalancer.Rebuild); f.Settings.HandOver = nil }, "handovers are off"},
@@ -73,13 +85,34 @@ func TestDecisionsAboutAMarkedNode(t *testing.T) {
 		switch d := decide(f, m); {
 		case d.step != nil:
 			got = fmt.Sprint(d.step, d.step.order.Failbacks)
-		case d.stopsHealing:
+		case d.stopsRun():
 			got = "interrupt"
 		case d.releases != nil:
 			got = fmt.Sprint("release: ", d.releases[0].problem)
 		}
 		assert.Contains(t, got, c.want, "case %d", i)
 	}
+}
+
+func TestADeclinedStopOnlyKeepsItsTurnIfItIsCertainOrHasBegun(t *testing.T) {
+	keepsTurn := func(isCertain bool, owed ...uint16) bool {
+		f, m := markedCluster(), newMemory()
+		f.Maintenance = true
+		f.Nodes[0].Machine.Stop.Certain = isCertain
+		f.AddFailback(catalog.Failback{Node: "a", Bucket: "orders", VBuckets: owed})
+		m.observe(f)
+		return decide(f, m).releases[0].keepsTurn
+	}
+	assert.False(t, keepsTurn(false, 0, 1))
+	assert.True(t, keepsTurn(false, 0, 1, 2))
+	assert.True(t, keepsTurn(true))
+}
+
+func TestADeclinedStopLeavesARefusalOpen(t *testing.T) {
+	f := markedCluster()
+	f.Incidents = []cluster.Incident{{Nodes: []string{"b"}, Refused: cluster.RefusedNoCopy, ToDo: "Start b"}}
+	f.AddDeclined("a", origin, "b is down")
+	assert.Equal(t, "b came back", f.refusalOver())
 }
 
 func TestARebootedNodePreventsNoFailover(t *testing.T) {

@@ -139,7 +139,8 @@ func (f *facts) damageAfterHandover(name string, doc store.BucketDoc) error {
 		return f.conflictIn(doc)
 	}
 	for _, kept := range f.Diverged[doc.Name].On(name) {
-		if slices.ContainsFunc(f.Losses[doc.Name], func(loss cluster.PossibleLoss) bool { return slices.Contains(loss.VBuckets, kept.VB) }) {
+		concerns := func(loss cluster.PossibleLoss) bool { return slices.Contains(loss.VBuckets, kept.VB) }
+		if slices.ContainsFunc(f.Losses[doc.Name], concerns) {
 			return fmt.Errorf("the node has writes to %q that the other copies have lost", doc.Name)
 		}
 	}

@@ -184,7 +184,7 @@ func (f *facts) isDue(p catalog.Failback) bool {
 	switch at := f.fitAt(p.Node, f.CrashesOf(p.Node)-1); {
 	case at.IsZero(), f.At.Before(at), f.isObsolete(p), f.member(p.Node).IsFullFor(p.Bucket):
 		return false
-	case slices.Contains(f.FailedOver, p.Node), slices.Contains(f.OutOfSync, p.Bucket), slices.Contains(f.Conflicts, p.Bucket):
+	case slices.Contains(f.FailedOver, p.Node), !slices.Contains(f.InSync, p.Bucket), slices.Contains(f.Conflicts, p.Bucket):
 		return false
 	}
 	return f.bucketObstacle(named(f.Buckets, []string{p.Bucket})[0]) == nil

@@ -10,7 +10,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
@@ -26,7 +25,7 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 	f := &facts{
 		At: now, Settings: s.current(), Healing: doc.Healing, Goal: g, Members: s.Members.All(),
 		Maintenance: s.Maintenance.On(), HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
-		State: view.State, Retrying: view.Retry != nil, Dates: s.latestDecision().Dates.next(&doc.Healing, now), Saved: doc.Saved,
+		State: view.State, Retry: view.RetryKind, Dates: s.latestDecision().Dates.next(&doc.Healing, now), Saved: doc.Saved,
 	}
 	if view.Running != nil {
 		f.Run = view.Running.Kind
@@ -39,9 +38,9 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 			HasAgent: m.Agent != "", Connected: peer.State == remote.Connected,
 			HasStopped: f.Dates.isRecent(f.StoppedAt(m.Name), now), HasOldAgent: s.Agents.Lacks(m.Name, wire.HandoverRequest),
 		}
-		if now.Sub(n.Machine.Stop.Deadline) <= handover.Expiry {
+		if f.isMarked(n) {
 			f.Marked = append(f.Marked, n)
-		} else { // the agent may be unable to withdraw its mark
+		} else {
 			n.Machine.Stop.ID = ""
 		}
 		if m.Membership == cluster.Active {
@@ -126,12 +125,13 @@ func (s *Service) readConfigs(ctx context.Context, f *facts) error {
 	return nil
 }
 
-// findDamage sets f.Conflicts, f.Losses, f.OutOfSync and f.Diverged.
+// findDamage sets f.Conflicts, f.Losses, f.InSync and f.Diverged.
 func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.View) error {
 	f.KnowsDamage = true
 	f.Losses = map[string][]cluster.PossibleLoss{}
 	f.Diverged = map[string]cluster.Divergence{}
-	maySwap := len(f.Failbacks)+len(f.Marked) > 0
+	isDue := func(n node) bool { return n.Machine.Stop.ID != "" || slices.Contains(f.FailbackNodes(), n.Name) }
+	maySwap := f.State == cluster.Idle && slices.ContainsFunc(f.Nodes, isDue)
 	for _, doc := range f.Buckets {
 		f.Diverged[doc.Name] = view.Repairs[doc.Name].Bucket.KeptChanges
 		for _, hold := range view.Repairs[doc.Name].Bucket.Held {
@@ -143,8 +143,8 @@ func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.Vi
 		if err != nil {
 			return err
 		}
-		if safety.OutOfSync > 0 {
-			f.OutOfSync = append(f.OutOfSync, doc.Name)
+		if maySwap && safety.OutOfSync == 0 {
+			f.InSync = append(f.InSync, doc.Name)
 		}
 		f.Losses[doc.Name] = safety.Losses
 	}

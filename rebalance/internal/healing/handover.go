@@ -21,7 +21,7 @@ import (
 // This file carries out the decisions of decision_handover.go.
 
 const (
-	// stopPollInterval is the interval between snapshots while a node waits for its release.
+	// stopPollInterval is the interval between snapshots while a node hands over.
 	stopPollInterval = 200 * time.Millisecond
 	// releaseTimeout bounds each part of a release.
 	releaseTimeout = 5 * time.Second
@@ -39,19 +39,22 @@ func (p *process) serveStops(c *actors.Context, d *decision) {
 		p.record(c, func(h *catalog.Healing) {
 			for _, name := range begun {
 				h.SetStop(name, d.At)
+				if handsOver(d.Settings) && d.member(name).Machine.Stop.ID == "" {
+					h.AddDeclined(name, d.At, name+" was stopped, and the leader has no request for a handover from it")
+				}
 			}
 			for _, name := range over {
 				h.EndStop(name)
 			}
 		})
 	}
-	if d.stopsHealing && d.Run.Automatic() {
+	if d.stopsRun() {
 		p.Orchestrator.Interrupt(d.Run)
 	}
 	for _, r := range d.releases {
 		progress := p.memory.stops[r.node.Name]
 		progress.phase = stopReleasing
-		progress.err = r.problem
+		progress.release = r
 		progress.answered = d.At
 		c.Go(func(ctx context.Context) any {
 			err := p.release(ctx, d.facts, r)
@@ -59,10 +62,14 @@ func (p *process) serveStops(c *actors.Context, d *decision) {
 		})
 	}
 	for name, progress := range p.memory.stops {
+		a := handover.Answer{ID: progress.id}
+		if why := d.queued[name]; why != nil {
+			progress.err, a.Queued = why, why.Error()
+		}
 		if progress.phase != stopReleased && d.At.Sub(progress.answered) >= pollInterval {
 			progress.answered = d.At
 			c.Go(func(ctx context.Context) any {
-				_ = p.answer(ctx, name, handover.Answer{ID: progress.id}) // it is repeated, and the node reports a long silence
+				_ = p.answer(ctx, name, a) // it is repeated, and the node reports a long silence
 				return nil
 			})
 		}
@@ -77,7 +84,7 @@ func (s *Service) answer(ctx context.Context, node string, a handover.Answer) er
 
 func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	log := s.Log.With("part", Name, "node", r.node.Name)
-	if err := s.recordStop(ctx, r.node, f.At); err != nil {
+	if err := s.recordStop(ctx, r, f.At); err != nil {
 		log.Warn("stop_not_recorded", "err", err) // the node would stop anyway
 	}
 	a := handover.Answer{ID: r.node.Machine.Stop.ID, Final: true}
@@ -92,14 +99,24 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	return nil
 }
 
-func (s *Service) recordStop(ctx context.Context, n node, at time.Time) error {
-	timeout := releaseTimeout
+func (s *Service) recordStop(ctx context.Context, r release, at time.Time) error {
+	n, timeout := r.node, releaseTimeout
 	if left := n.Machine.Stop.Deadline.Sub(at); left > releaseTime/2 { // the answer can still arrive in time
 		timeout = min(timeout, left-releaseTime/4)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return errors.Join(s.edit(ctx, func(h *catalog.Healing) { h.SetStop(n.Name, at) }), s.recordBranches(ctx))
+	err := s.edit(ctx, func(h *catalog.Healing) {
+		if r.keepsTurn {
+			h.SetStop(n.Name, at)
+		} else {
+			h.EndStop(n.Name)
+		}
+		if r.problem != nil && !r.isRepeated {
+			h.AddDeclined(n.Name, at, r.problem.Error())
+		}
+	})
+	return errors.Join(err, s.recordBranches(ctx))
 }
 
 // recordBranches stores the failover log branches of all copies, which later prove that their
@@ -158,7 +175,7 @@ func (s *Service) leave(ctx context.Context, next *step) error {
 	a := &attempt{nodes: next.nodes, basis: *f, seen: []cluster.IncidentStep{{At: f.At, Text: name + " is stopping, and has handed over"}}}
 	obstacles := f.leaveObstacles(name)
 	p := f.plan(a.nodes, obstacles)
-	if err := cmp.Or(f.clusterRefusal(a.nodes), p.refusal()); err != nil {
+	if err := cmp.Or(f.clusterRefusal(nil), p.refusal()); err != nil {
 		return err
 	}
 	refused, err := s.check(ctx, a, p, false)

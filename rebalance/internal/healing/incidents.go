@@ -157,8 +157,13 @@ func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *
 	if len(p.waiting) > 0 && len(p.scope) > 0 {
 		subject += " only in " + advice.Buckets(slices.Sorted(maps.Keys(p.scope)))
 	}
-	h.AddStep(i, f.At, fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync%s. "+
-		"The count is now %d, and the limit is %s", subject, rest, h.Count, count(f.Settings.MaxNodes, "automatic failover")))
+	text := fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync%s", subject, rest)
+	if p.isHandover { // no limit applies, and even a node that is leaving returns, because its copies may be needed
+		h.AddStep(i, f.At, text)
+		return
+	}
+	h.AddStep(i, f.At,
+		fmt.Sprintf("%s. The count is now %d, and the limit is %s", text, h.Count, count(f.Settings.MaxNodes, "automatic failover")))
 	for _, name := range lists.Intersect(nodes, h.Leaving.Nodes) {
 		if len(catalog.InChains(named(f.Buckets, p.waiting.names()), []string{name})) > 0 {
 			continue // the node has to return before its removal can be finished

@@ -141,7 +141,9 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 	case janitor.ShortenedBucket:
 		if p.current().Mode == cluster.AutoFailoverOn {
-			p.record(c, func(h *catalog.Healing) { h.Rebuild = cmp.Or(h.Rebuild, &catalog.PendingRebuild{Since: now.UTC().Round(0)}) })
+			p.record(c, func(h *catalog.Healing) {
+				h.Rebuild = cmp.Or(h.Rebuild, &catalog.PendingRebuild{Since: now.UTC().Round(0)})
+			})
 		}
 	case edited:
 		if m.err != nil {
@@ -201,8 +203,8 @@ func (p *process) poll(c *actors.Context, now time.Time) {
 }
 
 func (p *process) untilPoll() time.Duration {
-	for _, progress := range p.memory.stops {
-		if progress.phase != stopReleased {
+	for name, progress := range p.memory.stops {
+		if progress.phase != stopReleased && p.latestDecision().queued[name] == nil {
 			return min(p.machine.wait(), stopPollInterval)
 		}
 	}
@@ -295,7 +297,7 @@ func (p *process) begin(c *actors.Context, f *facts, nodes []string) {
 	self := c.Self()
 	a := &attempt{
 		nodes: nodes, basis: *f, seen: p.machine.outageSteps(nodes), decided: func(p plan) { self.Send(decided{p}) },
-		dryRunFirst: f.State != cluster.Idle || f.Retrying || p.machine.decision != nil,
+		dryRunFirst: f.State != cluster.Idle || f.Retry != "" || p.machine.decision != nil,
 	}
 	c.Go(func(ctx context.Context) any {
 		result, err := p.try(ctx, a)

@@ -44,10 +44,11 @@ type facts struct {
 	KnowsDamage bool
 	Conflicts   []string
 	Losses      map[string][]cluster.PossibleLoss
-	// OutOfSync are the buckets with a replica that is not proved to be in sync, and Diverged has
-	// each bucket's diverged copies. They are set with Conflicts.
-	OutOfSync []string
-	Diverged  map[string]cluster.Divergence
+	// InSync are the buckets whose replicas are all proved to be in sync. That is expensive to find
+	// out, so it stays empty unless a failback or a handover could begin. Diverged has each
+	// bucket's diverged copies, and is set with Conflicts.
+	InSync   []string
+	Diverged map[string]cluster.Divergence
 	catalog.Healing
 	history
 	Dates dates
@@ -59,8 +60,8 @@ type facts struct {
 	// State is the orchestrator's state, and Run the kind of the running rebalance, if any.
 	State cluster.State
 	Run   rebalancer.Kind
-	// Retrying means that a failed rebalance is waiting to be retried.
-	Retrying bool
+	// Retry is the kind of the failed rebalance that is waiting to be retried, if any.
+	Retry rebalancer.Kind
 	// Unsettled means that a failover is being checked, or that Healing is being stored.
 	Unsettled bool
 	// HalfIsEnough means that half of the nodes count as a majority, because etcd elects the leader
@@ -185,7 +186,8 @@ func (f *facts) refusal(nodes []string) error {
 	return f.plan(nodes, nil).refusal()
 }
 
-// clusterRefusal is the part of [facts.refusal] that concerns all buckets.
+// clusterRefusal is the part of [facts.refusal] that concerns all buckets. Only nodes count
+// towards max_nodes, so a handover passes none.
 func (f *facts) clusterRefusal(nodes []string) error {
 	added := len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
 	switch {

@@ -201,6 +201,11 @@ func (s *Service) Failbacks() []string {
 	return lists.Exclude(last.FailbackNodes(), lists.Union(last.FailedOver, last.addedBackNodes())...)
 }
 
+// Stopping returns [cluster.Status].Stopping.
+func (s *Service) Stopping() []string {
+	return s.latestDecision().names(func(n node) bool { return n.Machine.Stop.ID != "" && !n.Gone() })
+}
+
 // Warning returns [cluster.AutoFailover].Warning. Failed-over nodes count as members, because they
 // may come back.
 func (s *Service) Warning() string {

@@ -3,6 +3,7 @@ package inspect
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -294,6 +295,19 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	}
 	p.leaving, p.finish = l.Nodes, remedies(advice.Leaving(l.Nodes, keep, buckets))
 	return p
+}
+
+// adviceForStoppedFailover says how to continue a graceful failover that a handover has stopped.
+func (in *Inspector) adviceForStoppedFailover(reports []cluster.Report, returns []cluster.Return) []cluster.Remedy {
+	l := in.Members.Latest().Healing.Leaving
+	nodes := lists.Intersect(l.Nodes, settings.NamesOf(in.Members.Active()))
+	wasStopped := slices.ContainsFunc(reports, func(r cluster.Report) bool {
+		return r.ID == l.Rebalance && r.Outcome == cluster.Stopped && !errors.As(r.Err, new(*cluster.StoppedByFailover))
+	})
+	if !wasStopped || len(nodes) == 0 || len(l.Emptying())+len(returns) > 0 {
+		return nil
+	}
+	return remedies(advice.StoppedFailover(nodes))
 }
 
 // isRebuildStuck reports whether the rebuild has failed while there are diverged copies, which no

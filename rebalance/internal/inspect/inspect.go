@@ -83,6 +83,7 @@ type Parts struct {
 		Incidents() []cluster.Incident
 		Returns() []cluster.Return
 		Failbacks() []string
+		Stopping() []string
 	}
 	Snapshot func() orchestrator.View
 	// Contested are the members whose standalone buckets can't be taken over.

@@ -27,6 +27,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		status.AutoFailover, status.Returns = &auto, in.AutoFailover.Returns()
 		status.Failbacks = in.AutoFailover.Failbacks()
 	}
+	status.Stopping = in.AutoFailover.Stopping()
 	for _, incident := range in.AutoFailover.Incidents() {
 		if incident.ToDo != "" || !incident.Planned && time.Since(incident.Steps[len(incident.Steps)-1].At) < 24*time.Hour {
 			status.Incidents = append(status.Incidents, incident)
@@ -125,7 +126,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			return err == nil && unsafe == nil && !slices.ContainsFunc(docs, awaits)
 		})
 		if len(status.Advice) == 0 && !held {
-			status.Advice = plans.remaining()
+			status.Advice = append(plans.remaining(), in.adviceForStoppedFailover(reports, status.Returns)...)
 		}
 	}
 	status.Advice = in.offerRebuild(ctx, docs, plans.reconcile(status.Advice))

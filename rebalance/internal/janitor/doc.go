@@ -22,7 +22,7 @@
 //   - On several nodes: the copy that has all writes of the others stays active. Without one, the
 //     vbucket has a conflict and is not changed.
 //   - Nowhere: the first node of the chain becomes active, unless another copy has more data. If no
-//     node has any data, the vbucket is lost. It then waits for a node that has handed over, if any.
+//     node has any data, the vbucket is lost. It then waits for a node that has handed over.
 //
 // If an active comes back with less data than its replicas, the copy with the most data becomes
 // active. If the old active has also changed before its admission, those changes are saved and its

@@ -73,7 +73,8 @@ func (r *records) save(report cluster.Report, then func()) {
 		ctx, cancel := context.WithTimeout(context.Background(), catalog.RecordLimit)
 		defer cancel()
 		var err error
-		if report.Outcome != cluster.Failed && !errors.As(report.Err, new(*cluster.StoppedByFailover)) {
+		wasPreempted := errors.As(report.Err, new(*cluster.StoppedByFailover)) || errors.Is(report.Err, ErrNodeStopping)
+		if report.Outcome != cluster.Failed && !wasPreempted {
 			err = r.Members.EndLeaving(ctx, report.ID)
 		}
 		if err = errors.Join(err, r.saveEnd(ctx, report)); err != nil {

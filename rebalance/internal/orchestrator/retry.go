@@ -73,7 +73,7 @@ func (o *orchestrator) performRetry(c *actors.Context, effects []retryEffect) {
 			o.forgetInherited()
 		}
 	}
-	o.Snapshot.setRetry(o.pendingRetry(c))
+	o.Snapshot.setRetry(o.pendingRetry(c), o.retry.wanted.Request.Kind)
 }
 
 // startRetry starts a rebalance again, or gives up if another operation is running.

@@ -22,7 +22,8 @@ type Snapshot struct {
 	runs    []*Run
 	reports []cluster.Report
 	// retry is the pending retry.
-	retry *cluster.PendingRetry
+	retry     *cluster.PendingRetry
+	retryKind rebalancer.Kind
 	// janitorRuns is the result of the janitor's last run, by bucket.
 	janitorRuns map[string]Repair
 }
@@ -47,10 +48,10 @@ func (s *Snapshot) setState(state cluster.State) {
 }
 
 // setRetry records the pending retry.
-func (s *Snapshot) setRetry(retry *cluster.PendingRetry) {
+func (s *Snapshot) setRetry(retry *cluster.PendingRetry, kind rebalancer.Kind) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.retry = retry
+	s.retry, s.retryKind = retry, kind
 }
 
 // addRun adds the handle of a rebalance.
@@ -110,6 +111,8 @@ type View struct {
 	// Reports are the most recent reports, newest first.
 	Reports []cluster.Report
 	Retry   *cluster.PendingRetry
+	// RetryKind is set with Retry.
+	RetryKind rebalancer.Kind
 	// Repairs are the latest results of the janitor, by bucket.
 	Repairs map[string]Repair
 }
@@ -129,6 +132,9 @@ func (s *Snapshot) View() View {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	view := View{State: s.state, Reports: slices.Clone(s.reports), Retry: s.retry, Repairs: maps.Clone(s.janitorRuns)}
+	if s.retry != nil {
+		view.RetryKind = s.retryKind
+	}
 	if run := s.current; run != nil {
 		view.Running = &Running{ID: run.id, Kind: run.kind, Origin: run.origin, Progress: run.state.View().Progress, Keep: run.state.Keep}
 	}

@@ -69,6 +69,8 @@ func newCase(t *testing.T, d *datadriven.TestData) FailoverCase {
 			c.FailedOver = arg.Vals
 		case "replaced":
 			c.Replaced = arg.Vals
+		case "handed-over":
+			c.HandedOver = arg.Vals
 		case "emptied":
 			c.Emptied = true
 		case "was-empty":

@@ -186,24 +186,24 @@ func TestHandoverIsDeclined(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ before, reason, after string }{
 		{"auto hand_over=false", "handovers are off", "wait 1ms"},
-		{"auto add_back_after_s=-1", "handovers are off", "boot n1"},
+		{"auto add_back_after_s=-1", "handovers are off", "wait 1ms"},
 		{"maintenance on", "a maintenance window is open", "maintenance off"},
-		{"stop-manager", "no manager has answered for 10s", "boot n1"},
+		{"stop-manager", "no manager has answered for 10s", "wait 1ms"},
 		{"announce n1 4s", "the deadline is too close", "wait 1ms"},
-		{"announce n0", "other nodes are stopping too: n0", "shut-down n0"},
 		{"shut-down n0, announce n1 15s", "are not back yet: n0", "wait 1ms"},
-		{"kill n0, wait 12s", "would exceed the limit of 1", "wait 1ms"},
-		{"kill-agent n0, wait 3s", "not all other nodes are up: n0", "start-agent n0"},
-		{"paused-graceful n0", "a rebalance is running", "wait 1ms"},
+		{"kill-agent n0, wait 3s, announce n1 15s", "not all other nodes are up: n0", "wait 1ms"},
+		{"auto stop_rebalance=false, paused-graceful n0, announce n1 15s", "stop_rebalance is off", "now stop"},
 	} {
 		t.Run(c.before, func(t *testing.T) {
 			withHandovers(t, "orders", func(t *testing.T, w *world) {
 				w.steps(c.before)
 				before := w.chains()
 				assert.Contains(t, w.shutDown("n1"), c.reason)
-				w.steps(c.after + ", stop-manager, start-manager, wait 15s")
-				assert.NotContains(t, w.failedOverNodes(), "n1", "the next leader knows of the stop")
 				assert.Equal(t, before, w.chains())
+				if w.manager != nil {
+					assert.Contains(t, w.manager.Incidents()[0].Steps[0].Text, c.reason)
+				}
+				w.steps(c.after)
 			})
 		})
 	}
@@ -247,9 +247,11 @@ func TestHandoverKeepsTheBucketsThatMetItsDeadline(t *testing.T) {
 func TestHandoverIsInterrupted(t *testing.T) {
 	t.Parallel()
 	for name, interrupt := range map[string]func(*testing.T, *world){
-		"all machines stop": func(t *testing.T, w *world) {
-			assert.Equal(t, 3, strings.Count(w.shutDown(w.names...), "other nodes are stopping too"))
-			assert.Equal(t, []string{"automatic handover: stopped"}, w.runs())
+		"all machines stop without time to wait": func(t *testing.T, w *world) {
+			w.steps("announce n0 8s, announce n2 8s")
+			assert.Equal(t, 2, strings.Count(w.shutDown("n0", "n2"), "the deadline is too close"))
+			assert.NotEmpty(t, w.shutDown("n1"))
+			assert.Equal(t, "automatic handover: stopped", w.runs()[0])
 			w.steps("stop-manager, start-manager")
 			assert.ErrorIs(t, w.reports()[0].Err, rebalance.ErrStopped)
 			w.step("wait 2s")

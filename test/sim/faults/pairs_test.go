@@ -127,3 +127,39 @@ func randomReboot(rng *rand.Rand) (s shape, story string) {
 	roles := strings.NewReplacer("A", fmt.Sprint("n", order[0]), "B", fmt.Sprint("n", order[1]))
 	return s, roles.Replace(story) + ", wait " + pick("1ms", "6s", "6s", "40s")
 }
+
+// withSecondFault lets n1 hand over and stop, after n2's files were saved and more was written.
+func withSecondFault(t *testing.T, test func(*testing.T, *world)) {
+	t.Parallel()
+	inTime(t, func(t *testing.T) {
+		w := newWorld(t, shape{nodes: 3, replicas: 1, agents: true, declared: []string{"orders"}}, 1, new(counts))
+		require.True(t, w.takesDurableWrites())
+		w.steps("stop n2, save n2, start n2, auto after_s=5 rebuild_after_s=1 add_back_after_s=3 hand_over=true, wait 8s")
+		require.True(t, w.takesDurableWrites())
+		require.Empty(t, w.shutDown("n1"))
+		test(t, w)
+	})
+}
+
+func TestHandoverLeavesOldCopiesToTheOperatorWhileNewerOnesAreSilent(t *testing.T) {
+	withSecondFault(t, func(t *testing.T, w *world) {
+		w.steps("kill n2, boot n1, wait 20s")
+		assert.Contains(t, w.status().AutoFailover.Decision.Reason, "would fall back to the copies on n1")
+		assert.Contains(t, w.status().Advice[0].Text, "would fall back to the copies on n1")
+		w.steps("shearpin failover n2 --allow-unsafe, wait 10s")
+		assert.Empty(t, w.check())
+		assert.Empty(t, w.ledger.lost)
+		assert.NotEmpty(t, w.status().Buckets[0].Losses)
+	})
+}
+
+func TestHandoverDiscardsNoCopyWithWritesThatOthersHaveLost(t *testing.T) {
+	withSecondFault(t, func(t *testing.T, w *world) {
+		w.steps("kill n2, restore n2, start n2, wait 4s")
+		require.NotEmpty(t, w.writeTo("n2"))
+		w.steps("boot n1, wait 10s")
+		assert.NotEmpty(t, w.status().Buckets[0].KeptChanges.On("n1"))
+		assert.True(t, w.status().Returns[0].Manual)
+		w.recover()
+	})
+}

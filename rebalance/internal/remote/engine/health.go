@@ -192,7 +192,7 @@ func (e *Engine) healthConnect(ctx context.Context, _ string, _ Question) (any, 
 	}
 	if a.err != nil {
 		trouble := health.Diagnose(a.err)
-		trouble.Stopping = e.Meter.Stopping() || e.Stops.Mark().ID != ""
+		trouble.Stopping = e.Meter.Stopping() || e.Stops.Mark().Certain
 		if trouble.Stopping {
 			select {
 			case e.ReportedStopping <- struct{}{}:

@@ -262,8 +262,10 @@ func (h *Host) Close(ctx context.Context) error {
 	return errors.Join(append(errs, h.system.Close(ctx))...)
 }
 
-// HandOver is [handover.Ask] for the agent's node.
-func (h *Host) HandOver(ctx context.Context) error { return handover.Ask(ctx, h.stops) }
+// HandOver is [handover.Call.Ask] for the agent's node.
+func (h *Host) HandOver(ctx context.Context) error {
+	return handover.Call{AgentDone: h.root.Done()}.Ask(ctx, h.stops)
+}
 
 // Addr is the host:port at which managers reach the agent.
 func (h *Host) Addr() string { return h.listener.Addr().String() }
@@ -313,7 +315,7 @@ func (s *serverProcess) Init(c *actors.Context) error {
 	var err error
 	s.server, err = newServer(serverOptions{
 		Node: h.Node, Release: h.Release, Engine: h.Engine, Workers: h.pool, Directory: h.nodes.follow, Requests: requests, State: h.State,
-		Returned: h.connections.Returned, Errors: h.Errors, Events: h.replicationEvents,
+		Returned: h.connections.Returned, Errors: h.Errors, Events: h.replicationEvents, Stops: h.stops,
 		SupervisorEvents: h.supervisorEvents, Log: h.Log.With("part", "server"),
 		User: func() string { return h.Endpoint(h.Node, h.Engine).Credentials.User },
 	})

@@ -33,6 +33,9 @@ func (s *server) hello(ctx context.Context, r *wire.Request, addr string, arrive
 	joins := next.Cluster != s.leadership.Cluster
 	s.mu.Unlock()
 	if err == nil && joins {
+		err = s.Stops.SetRemoved(false)
+	}
+	if err == nil && joins {
 		err = s.file.save(next)
 	}
 	if err != nil {
@@ -265,6 +268,9 @@ func (s *server) leave(ctx context.Context, _ string, _ struct{}) (any, error) {
 	}
 	if err := s.file.save(leader{}); err != nil {
 		return nil, err
+	}
+	if err := s.Stops.SetRemoved(true); err != nil { // a handover then ends in a timeout
+		s.Log.Warn("removal_not_recorded", "err", err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

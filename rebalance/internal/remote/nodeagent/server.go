@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
@@ -45,6 +46,8 @@ type serverOptions struct {
 	// server can have it open.
 	State  string
 	Errors *errdata.Codecs
+	// Stops is told when the node joins or leaves a cluster. It may be nil.
+	Stops *handover.Relay
 
 	// Events and SupervisorEvents are forwarded to the manager.
 	Events           *actors.Bus[dcp.Event]

@@ -75,6 +75,8 @@ type Stop struct {
 	// Deadline is when the engine stops even without the leader's answer. Once the wait is over, it
 	// is the end of the wait.
 	Deadline time.Time `json:"deadline"`
+	// Certain means that systemd is stopping the engine, whatever the answer.
+	Certain bool `json:"certain,omitempty"`
 }
 
 // Meter measures the machine of an engine. Its methods may be called from any goroutine. A nil

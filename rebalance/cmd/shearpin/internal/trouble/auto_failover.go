@@ -74,6 +74,9 @@ func AutoFailoverActivity(s cluster.Status) (found []Finding) {
 	if a.Rebuild != nil {
 		found = append(found, rebuild(s))
 	}
+	for _, node := range s.Stopping {
+		found = append(found, findingf(Note, "%s has announced a clean stop", node))
+	}
 	for _, r := range s.Returns {
 		found = append(found, addBack(r))
 	}
@@ -131,6 +134,9 @@ func rebuild(s cluster.Status) Finding {
 
 // Title names an incident.
 func Title(i cluster.Incident) string {
+	if i.Planned && i.Refused != "" {
+		return "Missing or incomplete handover of " + advice.And(i.Nodes)
+	}
 	if i.Refused != "" {
 		return "Refused automatic failover of " + advice.And(i.Nodes)
 	}

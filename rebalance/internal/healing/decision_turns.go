@@ -1,0 +1,158 @@
+package healing
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// This file decides when a handover may begin. Stops take turns, by their deadlines. A node has the
+// turn from its first step until it has restarted. That is stored as its clean stop, so the turn
+// outlasts the leader, and the node's next call inherits it.
+//
+// Three kinds of reason hold a handover back:
+//
+//   - [facts.handoverRefusal] is lasting, so the stop is declined at once.
+//   - [decision.blockage] may pass, so the stop waits, and is declined at its deadline.
+//   - [decision.recovery] makes a later handover safer or more complete. The stop waits while it
+//     can spare the time, and then does what it can.
+
+const (
+	// ampleTime is what a stop with a distant deadline reserves for its own handover.
+	ampleTime = 2 * time.Minute
+	// slowestBoot is how long such a stop waits for the previous machine.
+	slowestBoot = 15 * time.Minute
+	// givenUpExpiry is how long a mark lasts after its call has given up its turn. By then, a
+	// caller that stops the engine anyway has done so.
+	givenUpExpiry = 5 * time.Second
+)
+
+// isMarked reports whether a node's mark still counts. Its agent may be unable to withdraw it.
+func (f *facts) isMarked(n node) bool {
+	if n.Machine.Stop.Certain || !f.StoppedAt(n.Name).IsZero() {
+		return f.timeLeft(n) >= -handover.Expiry
+	}
+	return f.timeLeft(n) >= -givenUpExpiry
+}
+
+// handoverRefusal returns why a node must stop without a handover, or nil.
+func (f *facts) handoverRefusal(n node) error {
+	switch old := f.names(func(n node) bool { return n.HasOldAgent }); {
+	case !handsOver(f.Settings):
+		return errors.New("handovers are off: they need automatic failover with hand_over and add_back_after")
+	case !n.up() && !n.isUnchecked():
+		return fmt.Errorf("%s is not up", n.Name)
+	case len(old) > 0: // their engines could stop during the moves, without asking first
+		return fmt.Errorf("some agents are older than 0.9: %s", strings.Join(old, ", "))
+	case f.Maintenance:
+		return errors.New("a maintenance window is open")
+	}
+	return nil
+}
+
+// blockage returns why a handover can't begin yet, or nil.
+func (d *decision) blockage(n node) error {
+	switch ahead, run := d.stopsAhead(n), cmp.Or(d.Run, d.Retry); {
+	case len(ahead) > 0:
+		return fmt.Errorf("other nodes have stopped first, and are not back yet: %s", strings.Join(ahead, ", "))
+	case slices.ContainsFunc(d.Nodes, node.isUnchecked):
+		return errors.New("the leader has not checked all nodes yet")
+	case run == rebalancer.KeepCopy: // only that run knows the operator's choice
+		return errors.New("keep-copy has not finished")
+	case run.Resumes() && !*d.Settings.StopRebalance:
+		return errors.New("a rebalance has not finished, and stop_rebalance is off")
+	}
+	return d.clusterRefusal(nil)
+}
+
+// stopsAhead returns the nodes whose stops have to be over before n has its turn.
+func (d *decision) stopsAhead(n node) (names []string) {
+	for _, other := range slices.Concat(d.Nodes, d.Away) {
+		hasBegun := other.HasStopped || d.hasReached(other, stopMoving)
+		isAhead := other.Name == d.turn || (hasBegun && !other.hasRestarted() && !n.HasStopped)
+		if other.Name != n.Name && isAhead {
+			names = append(names, other.Name)
+		}
+	}
+	return names
+}
+
+// hasReached reports whether a node is stopping, and has reached a phase or is being released now.
+func (d *decision) hasReached(n node, phase stopPhase) bool {
+	progress := d.memory.stops[n.Name]
+	isReleased := slices.ContainsFunc(d.releases, func(r release) bool { return r.node.Name == n.Name })
+	return n.isStopping() && progress != nil && (progress.phase >= phase || isReleased)
+}
+
+// recovery returns what the cluster is still recovering from, or nil.
+func (d *decision) recovery(n node) error {
+	docs := named(d.Buckets, d.bucketsOf(n.Name))
+	booting := lists.Keep(d.FailedOver, func(name string) bool {
+		p := d.Return(name)
+		return p.Planned && !d.member(name).isHealthy() && d.At.Sub(d.Dates.of(p.Since)) < slowestBoot
+	})
+	awaitsReplicas := func(doc store.BucketDoc) bool { return d.getsReplicas(doc) && d.handoverObstacle(n.Name, doc) != nil }
+	released := d.names(func(other node) bool { return d.hasReached(other, stopReleasing) })
+	switch unhealthy := lists.Exclude(d.unhealthyNodes(docs...), n.Name); {
+	case len(unhealthy) > 0:
+		return fmt.Errorf("not all other nodes are up: %s", strings.Join(unhealthy, ", "))
+	case len(released) > 0:
+		return fmt.Errorf("other nodes may be about to stop: %s", strings.Join(released, ", "))
+	case n.HasStopped: // that holds up the remaining work
+		return nil
+	case d.isReturnUnderWay():
+		return errors.New("a node is being added back")
+	case len(booting) > 0 && d.timeLeft(n) > ampleTime:
+		return fmt.Errorf("other nodes have stopped first, and are not back yet: %s", strings.Join(booting, ", "))
+	case slices.ContainsFunc(docs, awaitsReplicas):
+		return errors.New("missing replicas have yet to be restored")
+	}
+	return nil
+}
+
+// isReturnUnderWay reports whether a return is running, or about to start or to be recorded.
+func (d *decision) isReturnUnderWay() bool {
+	return slices.ContainsFunc(d.returns, func(r plannedReturn) bool {
+		n := d.member(r.Node)
+		isDue := r.step != nil && !d.At.Before(r.At)
+		return r.Running || isDue || (n.HasStopped && n.hasRestarted()) || d.Unsettled
+	})
+}
+
+// getsReplicas reports whether running or pending work may fill a bucket's empty slots.
+func (d *decision) getsReplicas(doc store.BucketDoc) bool {
+	mayReturn := slices.ContainsFunc(d.returns, func(r plannedReturn) bool { return !r.Manual })
+	return planner.LacksReplicas(doc) && (d.State != cluster.Idle || mayReturn || !d.rebuildAt().IsZero())
+}
+
+// canSpareTime reports whether a stop has more left than it reserves for its handover: half of its
+// time, or [ampleTime] if that is less.
+func (f *facts) canSpareTime(n node, progress *stopProgress) bool {
+	return f.timeLeft(n) > min(f.At.Sub(progress.seenAt), ampleTime)
+}
+
+// hasMoved reports whether a handover has taken anything from a node.
+func (f *facts) hasMoved(name string) bool {
+	if f.Return(name).Planned && slices.Contains(f.FailedOver, name) {
+		return true
+	}
+	return slices.ContainsFunc(f.Failbacks, func(p catalog.Failback) bool {
+		docs := named(f.Buckets, []string{p.Bucket})
+		if p.Node != name || len(docs) == 0 {
+			return false
+		}
+		actives := activesOn(docs[0], name)
+		return slices.ContainsFunc(p.VBuckets, func(vb uint16) bool { return !slices.Contains(actives, vb) })
+	})
+}

@@ -1,0 +1,25 @@
+package repair
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+func TestInheritedWritesWaitForBothDisks(t *testing.T) {
+	for name, c := range map[string]struct {
+		active  workercmd.Copy
+		replica uint64
+		want    bool
+	}{
+		"no durable writes":           {workercmd.Copy{Persisted: 10}, 0, true},
+		"not even prepared":           {workercmd.Copy{Persisted: 9}, 10, false},
+		"waiting for the replica":     {workercmd.Copy{Persisted: 10, HighPrepared: 10, Completed: 8}, 9, false},
+		"only later writes wait":      {workercmd.Copy{Persisted: 14, HighPrepared: 14, Completed: 10}, 9, true},
+		"raised by an early backfill": {workercmd.Copy{Persisted: 10, HighPrepared: 5}, 10, true},
+	} {
+		assert.Equal(t, c.want, canCommit(10, c.active, []workercmd.Copy{{Persisted: c.replica}}), name)
+	}
+}
