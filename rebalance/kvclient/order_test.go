@@ -113,7 +113,9 @@ func TestAWriteDoesNotOvertakeAnEarlierOneToItsKey(t *testing.T) {
 		for first, early := range writes {
 			for second, next := range writes {
 				for _, timeout := range []time.Duration{50 * time.Millisecond, time.Second} {
-					go func() { assert.Equal(t, timeout < time.Second, early(within(t, timeout), c.Client, "k", "late") != nil) }()
+					go func() {
+						assert.Equal(t, timeout < time.Second, early(within(t, timeout), c.Client, "k", "late") != nil)
+					}()
 					actortest.Elapse(60 * time.Millisecond)
 					require.NoError(t, next(t.Context(), c.Client, "k", "newer"))
 					actortest.Elapse(400 * time.Millisecond)

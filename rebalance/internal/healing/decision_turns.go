@@ -65,7 +65,7 @@ func (f *facts) handoverRefusal(n node) error {
 func (d *decision) blockage(n node) error {
 	switch ahead, run := d.stopsAhead(n), cmp.Or(d.Run, d.Retry); {
 	case len(ahead) > 0:
-		return fmt.Errorf("other nodes have stopped first, and are not back yet: %s", strings.Join(ahead, ", "))
+		return notBackYet(ahead)
 	case slices.ContainsFunc(d.Nodes, node.isUnchecked):
 		return errors.New("the leader has not checked all nodes yet")
 	case run == rebalancer.KeepCopy: // only that run knows the operator's choice
@@ -74,6 +74,10 @@ func (d *decision) blockage(n node) error {
 		return errors.New("a rebalance has not finished, and stop_rebalance is off")
 	}
 	return d.clusterRefusal(nil)
+}
+
+func notBackYet(nodes []string) error {
+	return fmt.Errorf("other nodes have begun to stop first, and are not back yet: %s", strings.Join(nodes, ", "))
 }
 
 // stopsAhead returns the nodes whose stops have to be over before n has its turn.
@@ -98,10 +102,12 @@ func (d *decision) hasReached(n node, phase stopPhase) bool {
 // recovery returns what the cluster is still recovering from, or nil.
 func (d *decision) recovery(n node) error {
 	docs := named(d.Buckets, d.bucketsOf(n.Name))
-	booting := lists.Keep(d.FailedOver, func(name string) bool {
-		p := d.Return(name)
-		return p.Planned && !d.member(name).isHealthy() && d.At.Sub(d.Dates.of(p.Since)) < slowestBoot
-	})
+	var booting []string
+	for _, r := range d.returns {
+		if p := d.Return(r.Node); p.Planned && !r.Manual && p.Node != n.Name && d.At.Sub(d.Dates.of(p.Since)) < slowestBoot {
+			booting = append(booting, p.Node)
+		}
+	}
 	awaitsReplicas := func(doc store.BucketDoc) bool { return d.getsReplicas(doc) && d.handoverObstacle(n.Name, doc) != nil }
 	released := d.names(func(other node) bool { return d.hasReached(other, stopReleasing) })
 	switch unhealthy := lists.Exclude(d.unhealthyNodes(docs...), n.Name); {
@@ -114,7 +120,7 @@ func (d *decision) recovery(n node) error {
 	case d.isReturnUnderWay():
 		return errors.New("a node is being added back")
 	case len(booting) > 0 && d.timeLeft(n) > ampleTime:
-		return fmt.Errorf("other nodes have stopped first, and are not back yet: %s", strings.Join(booting, ", "))
+		return notBackYet(booting)
 	case slices.ContainsFunc(docs, awaitsReplicas):
 		return errors.New("missing replicas have yet to be restored")
 	}

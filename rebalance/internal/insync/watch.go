@@ -278,13 +278,17 @@ func (t *Tracker) isActiveDown(key Key) bool {
 // awaitsDisk reports whether a replica has received a durable write, but has neither confirmed nor
 // persisted it, although its active had already decided that write at an earlier poll. Such a
 // replica confirms no later write either. This is normal after a backfill, until the backfill is on
-// disk.
+// disk. A write that has been undecided for [maxLag] counts too: an inherited one never times out.
 func (t *Tracker) awaitsDisk(c member) bool {
 	latest := t.latest(c.Node)
 	vbCopy := latest.copies[c.VB]
+	isUnconfirmed := func(seqno uint64) bool {
+		return max(vbCopy.HighPrepared, vbCopy.Persisted) < seqno && seqno <= vbCopy.Complete
+	}
 	return vbCopy.Persisted < vbCopy.Complete && slices.ContainsFunc(t.node(c.active).snapshots, func(s snapshot) bool {
-		decided := s.copies[c.VB].Completed
-		return latest.at.Sub(s.at) >= snapshotSpacing && max(vbCopy.HighPrepared, vbCopy.Persisted) < decided && decided <= vbCopy.Complete
+		active, age := s.copies[c.VB], latest.at.Sub(s.at)
+		return (age >= snapshotSpacing && isUnconfirmed(active.Completed)) ||
+			(age > maxLag && active.Completed > 0 && isUnconfirmed(active.HighPrepared))
 	})
 }
 

@@ -57,6 +57,9 @@ func (f *failover) awaitDisks(ctx context.Context) {
 // so their keys would refuse reads and writes until the chain has a majority again. It gives up
 // after a minute, because the nodes may be leaving for the very disk that the writes wait for.
 func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string) {
+	if slices.ContainsFunc(nodes, r.Workers.WritesFail) {
+		return
+	}
 	run := r.begin(doc.Name)
 	run.doc = doc
 	losesMajority := func(c vbmap.Chain) bool {

@@ -81,7 +81,8 @@ func healthy(status rebalance.Status) bool {
 		return member && (n.State != rebalance.NodeUp || n.Problem != "" && n.Problem != rebalance.NodeSlow ||
 			n.Agent != nil && n.Agent.State != rebalance.AgentConnected)
 	}) && !slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
-		return b.Checked.IsZero() || unusableIn(status, b)+b.Map.Short+b.Map.NotDurable+b.Map.OutOfSync+len(b.Held)+len(b.Problems) > 0
+		return b.Checked.IsZero() || len(b.Map.AwaitingDisk) > 0 ||
+			unusableIn(status, b)+b.Map.Short+b.Map.NotDurable+b.Map.OutOfSync+len(b.Held)+len(b.Problems) > 0
 	})
 }
 

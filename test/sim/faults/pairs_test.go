@@ -5,6 +5,7 @@ package faults
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -12,7 +13,10 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/needs"
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
@@ -161,5 +165,53 @@ func TestHandoverDiscardsNoCopyWithWritesThatOthersHaveLost(t *testing.T) {
 		assert.NotEmpty(t, w.status().Buckets[0].KeptChanges.On("n1"))
 		assert.True(t, w.status().Returns[0].Manual)
 		w.recover()
+	})
+}
+
+func TestHandoverLetsInheritedWritesCommit(t *testing.T) {
+	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
+	withHandovers(t, "orders", func(t *testing.T, w *world) {
+		c, all := w.newClient(), w.allVBuckets()
+		defer c.close()
+		at := all[slices.IndexFunc(all, func(at vbucket) bool { return w.activeOf(at) == "n1" })]
+		w.step("disk-rate -1 n1")
+		_, err := c.change(at, documentID{key: "pending"}, document{presence: live, value: "value"}, mcbp.DurabilityPersistToMajority)
+		require.Error(t, err)
+		w.steps("announce n1, wait 8s")
+		require.NotEqual(t, "n1", w.activeOf(at))
+		assert.Contains(t, w.status().Buckets[0].Map.AwaitingDisk, "n1")
+		require.Empty(t, w.steps("disk-rate 0 n1, shut-down n1"))
+		assert.NoError(t, c.get(at, "pending"))
+	})
+}
+
+func TestHandoverKeepsTheReplicasUntilTheActivesHavePersistedAsMuch(t *testing.T) {
+	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
+	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
+		w.step("disk-rate -1 n2")
+		require.NotEmpty(t, w.writeTo("n2"))
+		w.step("announce n1")
+		w.await("the failover", 100*time.Millisecond, func() bool { return w.failedOverNodes() != nil })
+		elapse(time.Second)
+		assert.Contains(t, w.chains()["orders"].Nodes(), "n1")
+		require.Empty(t, w.steps("disk-rate 0 n2, shut-down n1"))
+	})
+}
+
+func TestASlotThatARepairEmptiesIsRebuilt(t *testing.T) {
+	withHandovers(t, "orders", func(t *testing.T, w *world) {
+		at := w.allVBuckets()[0]
+		chain := w.chainOf(at)
+		w.step("stop-manager")
+		for i, state := range []mcbp.VBucketState{mcbp.VBucketDead, mcbp.VBucketActive} { // a takeover that no map knows of
+			c, err := kv.Connect(t.Context(), w.observe(chain[i]), at.bucket)
+			require.NoError(t, err)
+			require.NoError(t, c.SetVBucket(t.Context(), at.vb, state, nil))
+			require.NoError(t, c.Close())
+		}
+		w.steps("start-manager, wait 10s")
+		assert.Equal(t, []string{"automatic failover: complete"}, w.runs())
+		assert.True(t, w.takesDurableWrite(at))
+		w.step("shearpin rebalance")
 	})
 }

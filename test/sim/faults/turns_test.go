@@ -36,7 +36,7 @@ func TestStopsTakeTurns(t *testing.T) {
 func TestStopsOfAllMachinesEndByTheirDeadlines(t *testing.T) {
 	withHandovers(t, "orders", func(t *testing.T, w *world) {
 		problems := w.steps("announce n0 20s, announce n1 20s, announce n2 20s, shut-down n0 n1 n2")
-		assert.Equal(t, 2, strings.Count(problems, "other nodes have stopped first"), problems)
+		assert.Equal(t, 2, strings.Count(problems, "other nodes have begun to stop first"), problems)
 		w.step("stop-manager")
 	})
 }

@@ -1,8 +1,8 @@
 package packaging
 
 import (
-	"flag"
 	"debug/buildinfo"
+	"flag"
 	"io/fs"
 	"os"
 	"os/exec"
