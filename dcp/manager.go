@@ -59,6 +59,13 @@ func Start(ctx context.Context, opts Options) (*Manager, error) {
 // Child returns a child spec that runs the replications of one bucket into one node under your own
 // supervisor. It passes the [Manager] to ready once, before the processes start. That Manager stays
 // valid across restarts.
+//
+// A restart closes all streams, and the new process knows neither the epoch nor the desired
+// streams. Nothing is replicated until you call [Manager.Prepare] with a new epoch, and then
+// [Manager.Resume] with all streams. Calls that were in flight have failed, and may or may not have
+// been carried out, so read the vbuckets' states again after Prepare. Your own supervisor doesn't
+// see restarts within the child: watch [Options].SupervisorEvents for a [supervisor.ChildStarted]
+// of "replication manager".
 func Child(id string, opts Options, ready func(*Manager)) (supervisor.ChildSpec, error) {
 	opts, err := opts.validate()
 	if err != nil {

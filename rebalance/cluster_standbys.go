@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -27,7 +28,7 @@ func (c *Cluster) watchOwnWork(ctx context.Context) {
 		HasFitStandby: func(ctx context.Context) bool {
 			ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 			defer cancel()
-			standbys, err := shared.Standbys(ctx)
+			standbys, err := c.listStandbys(ctx, shared)
 			return err == nil && slices.ContainsFunc(standbys, func(s store.Standby) bool { return s.Unfit == "" })
 		},
 	}
@@ -47,6 +48,15 @@ func (c *Cluster) watchOwnWork(ctx context.Context) {
 	}
 }
 
+// listStandbys turns a panic into an error, like the store's other reads.
+func (c *Cluster) listStandbys(ctx context.Context, shared store.Shared) (standbys []store.Standby, err error) {
+	err = task.Guard(c.log, func() error {
+		standbys, err = shared.Standbys(ctx)
+		return err
+	})
+	return standbys, err
+}
+
 // standbys lists the standby managers. There are none unless the store is shared. If the store
 // knows the number of managers, each one that isn't running is listed as a zero Standby.
 func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {
@@ -54,7 +64,7 @@ func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {
 	if !ok {
 		return nil, nil
 	}
-	standbys, err := shared.Standbys(ctx)
+	standbys, err := c.listStandbys(ctx, shared)
 	if counted, ok := shared.(interface{ Managers() int }); ok {
 		standbys = append(standbys, make([]store.Standby, max(0, counted.Managers()-1-len(standbys)))...)
 	}
@@ -75,7 +85,7 @@ func (c *Cluster) checkStandbys(ctx context.Context, bucket BucketConfig) error 
 	if _, err := c.buckets.Look(ctx, bucket.Name); !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
-	standbys, err := shared.Standbys(ctx)
+	standbys, err := c.listStandbys(ctx, shared)
 	if err != nil {
 		return fmt.Errorf("listing the standbys: %w", err)
 	}

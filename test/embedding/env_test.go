@@ -49,6 +49,8 @@ type testEnv struct {
 	store  store.Store
 	// earlyEnd ends a stream while it is being set up, once it is armed.
 	earlyEnd *fault.Plan
+	// tuneAgent, if set, changes the configuration of each new agent.
+	tuneAgent func(*rebalance.AgentConfig)
 	// machines has the latest machine of each node.
 	machines map[string]*machine
 
@@ -119,6 +121,9 @@ func (e *testEnv) start(name, host, disk string) *machine {
 		m.agent = e.bed.StartAgent(m.Node, host, func(c *rebalance.AgentConfig) {
 			c.State, c.Log = filepath.Join(disk, "agent"), e.log.With("on", host)
 			c.SetUsers = func(context.Context, []byte, []byte) error { return nil }
+			if e.tuneAgent != nil {
+				e.tuneAgent(c)
+			}
 		})
 		m.Agent = m.agent.Addr()
 	}
@@ -179,6 +184,18 @@ func (e *testEnv) rebalance(c *rebalance.Cluster, request rebalance.Request) *re
 	require.NoError(e.t, err)
 	require.NoError(e.t, report.Err)
 	return report
+}
+
+// reconcile calls Reconcile, whatever its errors, until it reports convergence.
+func (e *testEnv) reconcile(c *rebalance.Cluster, wanted []rebalance.Node) {
+	e.t.Helper()
+	for deadline := time.Now().Add(2 * time.Minute); ; actortest.Elapse(time.Second) {
+		result, err := c.Reconcile(e.ctx, wanted)
+		if result.Converged {
+			return
+		}
+		require.True(e.t, time.Now().Before(deadline), "no convergence: %+v, %v", result, err)
+	}
 }
 
 // client returns a client whose seeds are the nodes' latest addresses.

@@ -39,6 +39,12 @@ func (c *connection) Init(ctx *actors.Context) error {
 }
 
 func (p *peer) run(ctx context.Context) {
+	select {
+	case p.running <- struct{}{}:
+		defer func() { <-p.running }()
+	case <-ctx.Done():
+		return
+	}
 	p.closed.Store(false)
 	defer p.shutDown()
 	for pause := minBackoff; ctx.Err() == nil; {

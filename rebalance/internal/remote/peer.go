@@ -57,6 +57,9 @@ type peer struct {
 	// closed means that the [connection] process has ended, so a network connection opened by a
 	// late request would never be closed.
 	closed atomic.Bool
+	// running is a semaphore for [peer.run]. The goroutine of a killed process lingers, and would
+	// otherwise shut down its successor's session.
+	running chan struct{}
 
 	mu sync.Mutex
 	// changed is closed and replaced when something changes that requests may be waiting for.
@@ -107,6 +110,7 @@ func newPeer(o *Options, node string) *peer {
 	}
 	p.updates.due = make(chan struct{}, 1)
 	p.events = &eventStream{peer: p}
+	p.running = make(chan struct{}, 1)
 	p.control, p.orders = transport.Client(p.Name(p.node), p.dial, o.TLS), transport.Client(p.Name(p.node), p.dial, o.TLS)
 	return p
 }

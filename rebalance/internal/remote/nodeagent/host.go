@@ -90,6 +90,8 @@ type Host struct {
 	stops             *handover.Relay
 	// server handles managers' requests. It is nil while it restarts.
 	server atomic.Pointer[server]
+	// serverTurn is a semaphore that is held from the opening of a server until it is closed.
+	serverTurn chan struct{}
 
 	listener net.Listener
 	http     *http.Server
@@ -111,6 +113,7 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 		users:       &users{apply: o.SetUsers, lock: make(chan struct{}, 1)}, reportedStopping: make(chan struct{}),
 		stops: handover.NewRelay(o.EngineFolder),
 	}
+	h.serverTurn = make(chan struct{}, 1)
 	h.replicationEvents.Hear(func(e dcp.Event) { actors.Publish(h.system, e) })
 	h.dial = h.connections.Dial(func(node string) (func() kv.Endpoint, bool) {
 		_, ok := h.nodes.find(node)
@@ -284,13 +287,41 @@ func (h *Host) Status() Status {
 // serverProcess is the process that keeps a [server] open.
 type serverProcess struct {
 	actors.Base
-	host   *Host
-	engine *engine.Engine
-	server *server
+	host    *Host
+	engine  *engine.Engine
+	server  *server
+	closing sync.Once
 }
 
+// predecessorTimeout is how long a new server waits for a killed one to release the state file.
+const predecessorTimeout = 30 * time.Second
+
 func (s *serverProcess) Init(c *actors.Context) error {
-	c.TrapExits() // so that Terminate closes the state file before the next server opens it
+	c.TrapExits() // so that the server is closed before the bucket workers stop
+	select {
+	case s.host.serverTurn <- struct{}{}:
+	case <-c.Ctx().Done():
+		return context.Cause(c.Ctx())
+	case <-time.After(predecessorTimeout):
+		return fmt.Errorf("the previous server has not closed within %v", predecessorTimeout)
+	}
+	defer s.closeAtExit(c)
+	return s.open(c)
+}
+
+// closeAtExit covers a kill and a failed start, which both skip Terminate.
+func (s *serverProcess) closeAtExit(c *actors.Context) {
+	c.Go(func(ctx context.Context) any {
+		<-ctx.Done()
+		s.close()
+		return nil
+	})
+	if !c.Self().Alive() { // Go may have done nothing
+		s.close()
+	}
+}
+
+func (s *serverProcess) open(c *actors.Context) error {
 	h := s.host
 	s.engine = engine.New(engine.Options{
 		Node: h.Node, Certificate: h.Certificate, Dial: h.dial, Frozen: frozen,
@@ -320,7 +351,7 @@ func (s *serverProcess) Init(c *actors.Context) error {
 		User: func() string { return h.Endpoint(h.Node, h.Engine).Credentials.User },
 	})
 	if err != nil {
-		return errors.Join(err, s.engine.Close())
+		return err
 	}
 	if system := h.ActorSystem; system != nil {
 		marker, _ := system.ProcessRegistry.Add(system.DeadLetter, wire.InstanceID(s.server.leadership.instance))
@@ -334,9 +365,19 @@ func (s *serverProcess) Init(c *actors.Context) error {
 // frozen is how long the engine may send nothing before it counts as frozen.
 const frozen = 5 * time.Second
 
-func (s *serverProcess) Terminate(*actors.Context, error) {
-	s.host.server.Store(nil)
-	_ = errors.Join(s.server.Close(), s.engine.Close()) // the next server reports what is wrong
+func (s *serverProcess) Terminate(*actors.Context, error) { s.close() }
+
+func (s *serverProcess) close() {
+	s.closing.Do(func() {
+		defer func() { <-s.host.serverTurn }()
+		s.host.server.Store(nil)
+		if s.server != nil {
+			_ = s.server.Close() // the next server reports what is wrong
+		}
+		if s.engine != nil {
+			_ = s.engine.Close() // never fails
+		}
+	})
 }
 
 // reminderInterval is the time between two log messages about a missing manager.
