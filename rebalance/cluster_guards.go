@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"time"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/task"
@@ -44,7 +46,13 @@ func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
 type owner struct {
 	isProved   bool
 	configured []Node
+	// refused is the last list of wanted nodes of which none had the store's data. Looking for it
+	// creates buckets, so that list isn't checked again before retry.
+	refused []Node
+	retry   time.Time
 }
+
+const ownerRetryInterval = 30 * time.Second
 
 // ownerOf must be called before the configuration is stored.
 func ownerOf(ctx context.Context, config Config) (owner, error) {
@@ -55,27 +63,47 @@ func ownerOf(ctx context.Context, config Config) (owner, error) {
 	return owner{isProved: true}, err
 }
 
-// checkOwner returns [ErrForeignStore] until the name, or a configured or wanted node, has matched
-// the store. A member proves nothing if it is unused and may just have been added by [Open].
-func (c *Cluster) checkOwner(ctx context.Context, wanted []Node) error {
-	if c.owner.isProved {
-		return nil
+// proveOwner sets c.owner.isProved if it can, and otherwise returns what [Cluster.Reconcile] should
+// report. Node names are no proof, because many clusters have a "kv-0".
+func (c *Cluster) proveOwner(ctx context.Context, wanted []Node) (result Reconciliation, err error) {
+	o := c.owner
+	if o.isProved, err = c.hasMemberAt(ctx, slices.Concat(o.configured, wanted)); o.isProved || err != nil {
+		return result, err
 	}
+	foreign := fmt.Errorf("%w: no configured or wanted node has the address or the data of one of its members. "+
+		"If it is the right store, and all its data should move to the wanted nodes, set Config.Name to %q",
+		ErrForeignStore, c.nodes.Engines.Identity.Load().Name)
+	if slices.Equal(wanted, o.refused) && time.Now().Before(o.retry) {
+		return Reconciliation{Loss: foreign}, nil
+	}
+	hasData, silent, err := c.control.FindData(ctx, wanted)
+	if o.isProved = slices.Contains(slices.Collect(maps.Values(hasData)), true); o.isProved || err != nil {
+		return result, err
+	}
+	for _, name := range slices.Sorted(maps.Keys(silent)) {
+		result.Waiting = append(result.Waiting, fmt.Sprintf("%s has yet to show that it has this store's data: %v", name, silent[name]))
+	}
+	if len(silent) == 0 {
+		o.refused, o.retry = wanted, time.Now().Add(ownerRetryInterval)
+	}
+	if len(silent) == 0 || len(hasData) > 0 {
+		result.Loss = foreign
+	}
+	return result, nil
+}
+
+// hasMemberAt reports whether a member has the address of one of the given nodes. A member doesn't
+// count if it is unused and may just have been added by [Open].
+func (c *Cluster) hasMemberAt(ctx context.Context, given []Node) (bool, error) {
 	docs, err := c.buckets.List(ctx)
 	if err != nil {
-		return err
+		return false, err
 	}
-	for _, m := range c.members.All() {
-		matches := func(n Node) bool { return n.Name == m.Name || n.Addr == m.Addr }
+	return slices.ContainsFunc(c.members.All(), func(m Node) bool {
 		isUsed := len(docs) == 0 || slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, m.Name) })
-		if (isUsed || !slices.Contains(c.members.Latest().Configured, m)) &&
-			slices.ContainsFunc(slices.Concat(c.owner.configured, wanted), matches) {
-			c.owner.isProved = true
-			return nil
-		}
-	}
-	return fmt.Errorf("%w: it has none of the configured or wanted nodes. If it is the right store, and all its data should move "+
-		"to the wanted nodes, set Config.Name to %q", ErrForeignStore, c.nodes.Engines.Identity.Load().Name)
+		counts := isUsed || !slices.Contains(c.members.Latest().Configured, m)
+		return counts && slices.ContainsFunc(given, func(n Node) bool { return n.Addr == m.Addr })
+	}), nil
 }
 
 // checkNewAddresses refuses a configuration that changes a member's address while its engine is

@@ -207,7 +207,8 @@ func (c *Cluster) ResetAutoFailover(ctx context.Context) error {
 // stay missing until the next rebalance. A rebuild that is already running is an ordinary
 // rebalance: stop it with [Run.Stop].
 //
-// The next call of [Cluster.Reconcile] starts such a rebalance, unless RebuildAfter is Never.
+// [Cluster.Reconcile] then rebuilds nothing until another node is failed over. It still rebalances
+// once all wanted nodes are up.
 func (c *Cluster) CancelRebuild(ctx context.Context) error {
 	return c.change(ctx, c.autoFailover.CancelRebuild)
 }

@@ -2,7 +2,6 @@ package rebalance
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -24,34 +23,39 @@ type Reconciliation = cluster.Reconciliation
 //     itself, gets a placeholder in the domain "invalid".
 //   - fails over nodes that are dead and unwanted, or have a new address but not their data, and
 //     completes unfinished failovers. Like any failover, that may lose the latest plain writes. A
-//     wanted node that is merely down is left to automatic failover.
+//     wanted node that is merely down is left to automatic failover. A bucket that would lose data
+//     waits for the node, and doesn't hold up the others.
 //   - applies Group, Weight and External, adds nodes that answer, and adds back failed-over ones.
 //   - starts a rebalance once all wanted nodes are up, without waiting for its end.
 //   - rebuilds missing replicas on the nodes that are up while that rebalance has to wait, unless
-//     automatic failover is on and its RebuildAfter is Never. After an automatic failover, it
-//     waits for RebuildAfter.
+//     RebuildAfter is Never, or the rebuild was cancelled or stopped. After an automatic failover,
+//     it waits for RebuildAfter.
 //   - removes unwanted nodes. Keep them running until then, and set [Config].NodesOnlySeed, or the
 //     next [Open] may add them again.
 //
-// Reconcile never risks a durable write, recreates a lost vbucket, or removes a node that may hold
-// writes that are reported missing. It discards a returning node's diverged changes only under the
-// same restrictions, and only after saving them: see [Config].DivergedFolder. If these rules block
-// a step, the result's Loss field is set. Possible losses that block no step are only reported by
-// [Cluster.Status].
+// Reconcile never risks a durable write, recreates a persistent bucket's lost vbucket, or removes a
+// node that may hold writes that are reported missing. It discards a returning node's diverged
+// changes only under the same restrictions, and only after saving them: see
+// [Config].DivergedFolder. If these rules block a step, the result's Loss field is set. Possible
+// losses that block no step are only reported by [Cluster.Status].
 //
 // Loss is also set, and the cluster doesn't shrink, while too few nodes are wanted for a bucket's
-// replicas. To consent, lower them with [Cluster.EditBucket]. If neither [Config].Name nor any
-// configured or wanted node matches the store, Loss wraps [ErrForeignStore], and no step is taken.
+// replicas. To consent, lower them with [Cluster.EditBucket]. Dead nodes are still removed, unless
+// only one node is wanted.
+//
+// No step is taken until the store is proved to be the caller's own: by [Config].Name, by a
+// member's address among the configured or wanted nodes, or by a wanted node that has its data.
+// Otherwise Loss wraps [ErrForeignStore].
 //
 // Use agents if addresses are reused. Without agents, the manager assumes that an empty engine at a
 // member's address is that member with an empty disk, and may repair it before Reconcile has been
 // called.
 //
-// During a maintenance window, Reconcile only follows nodes that are down. It interrupts a rebuild
-// to follow, fail over or add back a node, and otherwise waits for the running operation. After a
-// step has failed, the result says why, and the step is retried with exponential backoff, or when
-// the nodes change. As with [Cluster.Unmet], the result may not show a fault of the last few
-// seconds.
+// During a maintenance window, Reconcile only follows and repairs nodes that are down. It
+// interrupts a rebuild to follow, fail over or add back a node, and otherwise waits for the running
+// operation. After a step has failed, the result says why, and the step is retried with exponential
+// backoff, or when the nodes change. As with [Cluster.Unmet], the result may not show a fault of
+// the last few seconds.
 //
 // Each call waits up to 5 s, or half of the time that ctx has left, for new addresses to answer.
 //
@@ -98,11 +102,10 @@ func (c *Cluster) reconcile(ctx context.Context, wanted []Node) (Reconciliation,
 	if err := c.store.Settle(ctx); err != nil { // the next manager must find the same nodes
 		return Reconciliation{}, err
 	}
-	switch err := c.checkOwner(ctx, wanted); {
-	case errors.Is(err, ErrForeignStore):
-		return Reconciliation{Loss: err}, nil
-	case err != nil:
-		return Reconciliation{}, err
+	if !c.owner.isProved {
+		if result, err := c.proveOwner(ctx, wanted); err != nil || !c.owner.isProved {
+			return result, err
+		}
 	}
 	return c.autoFailover.Reconcile(ctx, wanted, c.inspector.Status)
 }

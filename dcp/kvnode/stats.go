@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"hash"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -45,6 +46,7 @@ var statGroups = map[string]statGroup{
 	"vbucket-seqno":            statSeqnos,
 	"vbucket-digest":           perVBucket(statDigest),
 	"checkpoint":               perVBucket(statCheckpoint),
+	"failovers":                perVBucket(statFailovers),
 	"dcp-vbtakeover":           statTakeover,
 	"dcp":                      statDCP,
 	"config":                   statConfig,
@@ -574,6 +576,18 @@ func statCollectionDetails(v *vbucket, s stats, prefix string) {
 		if c.ttl.set {
 			s.addUint(one+"maxTTL", uint64(c.ttl.seconds))
 		}
+	}
+}
+
+// statFailovers lists the failover log, newest entry first.
+func statFailovers(v *vbucket, s stats, prefix string) {
+	v.mu.Lock()
+	log := slices.Clone(v.log)
+	v.mu.Unlock()
+	s.addUint(prefix+":num_entries", uint64(len(log)))
+	for i, entry := range log {
+		s.addUint(fmt.Sprintf("%s:%d:id", prefix, i), entry.UUID)
+		s.addUint(fmt.Sprintf("%s:%d:seq", prefix, i), entry.Seqno)
 	}
 }
 

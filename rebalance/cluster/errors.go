@@ -465,7 +465,8 @@ func (e *NodeRestartedError) Error() string {
 }
 
 // LostVBuckets means that a rebalance would recreate vbuckets empty while failed-over nodes may
-// still have their data. First add those nodes back, or remove them from the cluster.
+// still have their data. First add those nodes back, or remove them from the cluster. FailedOver is
+// empty if the only obstacle is that no operator has asked for the rebalance.
 type LostVBuckets struct {
 	Bucket string
 	// VBs is sorted and not empty.
@@ -474,6 +475,9 @@ type LostVBuckets struct {
 }
 
 func (e *LostVBuckets) Error() string {
+	if len(e.FailedOver) == 0 {
+		return fmt.Sprintf("%d vbuckets of %q are lost (the first is vb %d), and no node has their data", len(e.VBs), e.Bucket, e.VBs[0])
+	}
 	return fmt.Sprintf("%d vbuckets of %q are lost (the first is vb %d), "+
 		"but %s may still have their data: add back or remove these nodes first",
 		len(e.VBs), e.Bucket, e.VBs[0], strings.Join(e.FailedOver, ", "))

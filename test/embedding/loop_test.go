@@ -143,6 +143,14 @@ func (l *loop) want(names ...string) {
 	}
 }
 
+// reopen replaces the manager with one that has the given Config.Name.
+func (l *loop) reopen(name string) {
+	require.NoError(l.t, l.manager.Close(l.ctx))
+	config := l.config(l.wantNodes(l.wanted...)...)
+	config.Name, config.NodesOnlySeed = name, true
+	l.manager = l.open(config)
+}
+
 // keepCalling calls Reconcile once a second.
 func (l *loop) keepCalling(times int) {
 	ticker := time.NewTicker(time.Second)

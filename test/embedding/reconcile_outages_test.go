@@ -2,8 +2,12 @@ package embedding
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -12,6 +16,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // selfHealing waits long enough for Reconcile to fail an unwanted node over first.
@@ -105,12 +110,14 @@ func TestOutageEndsWhenANodeReturnsAtANewAddressDuringMaintenance(t *testing.T) 
 		_, err := l.manager.StartMaintenance(l.ctx, time.Hour, "new racks")
 		require.NoError(t, err)
 		l.kill["c"]()
+		l.cut("c", everybody, true)
 		l.boot("c", "c2")
-		l.until("the new address", func() bool {
-			return slices.Contains(l.manager.Nodes(), l.machines["c"].Node) && l.manager.NodeStatuses()[2].State == rebalance.NodeUp
-		})
-		_, err = l.manager.Janitor(l.ctx) // as after a restart at the old address
-		require.NoError(t, err)
+		l.until("the new address", func() bool { return slices.Contains(l.manager.Nodes(), l.machines["c"].Node) })
+		l.keepCalling(20)
+		l.requireData()
+		runs := l.manager.JanitorRuns()
+		l.keepCalling(10)
+		assert.Equal(t, runs, l.manager.JanitorRuns(), "the window is still open")
 	})
 }
 
@@ -159,6 +166,163 @@ func TestReconcileLeavesAnotherClustersStoreAlone(t *testing.T) {
 			require.ElementsMatch(t, []string{"a", "b", "c"}, l.status().Buckets[0].Servers)
 		}
 		reopen("shop", true)
+		l.until("convergence", l.hasConverged)
+	})
+}
+
+// loseDisk restarts c at a new address without its files, in a cluster that also has the given
+// bucket. The replicated bucket must recover without anybody's consent.
+func (l *loop) loseDisk(unreplicated rebalance.BucketConfig) {
+	require.NoError(l.t, l.manager.CreateBucket(l.ctx, unreplicated))
+	l.await(l.manager, rebalance.Settled)
+	l.kill["c"]()
+	delete(l.machines, "c")
+	l.boot("c", "c2")
+	l.keepCalling(30)
+	l.requireData()
+}
+
+func (l *loop) acknowledgeAndConverge(bucket string) {
+	l.until("the report of the loss", func() bool { return strings.Contains(fmt.Sprint(l.result.Loss), "call AcknowledgeLosses") })
+	_, err := l.manager.AcknowledgeLosses(l.ctx, bucket)
+	require.NoError(l.t, err)
+	l.until("convergence", l.hasConverged)
+}
+
+var sessions = rebalance.BucketConfig{Name: "sessions", VBuckets: 3, Kind: rebalance.Ephemeral}
+
+func TestOutageFromALostDiskEndsBesideACache(t *testing.T) {
+	withAndWithoutAutoFailover(t, func(_ *testing.T, l *loop) {
+		l.loseDisk(sessions)
+		l.acknowledgeAndConverge(sessions.Name)
+	})
+}
+
+func TestOutageFromALostDiskOnlyLastsInBucketsWithoutReplicas(t *testing.T) {
+	withAndWithoutAutoFailover(t, func(t *testing.T, l *loop) {
+		l.loseDisk(rebalance.BucketConfig{Name: "unreplicated", VBuckets: 3})
+		require.ErrorContains(t, l.result.Loss, "call Failover with AllowUnsafe")
+		require.Contains(t, l.status().Buckets[1].Servers, "c")
+
+		l.failOver(rebalance.FailoverRequest{Nodes: []string{"c"}, AllowUnsafe: true})
+		l.until("the advice", func() bool { return errors.As(l.result.Loss, new(*rebalance.LostVBuckets)) })
+		assert.ErrorContains(t, l.result.Loss, "no node has their data; to accept the loss, call Rebalance")
+		l.rebalance(l.manager, rebalance.Request{})
+		l.acknowledgeAndConverge("unreplicated")
+	})
+}
+
+func TestOutageOfACacheEndsOnceItsLossIsAccepted(t *testing.T) {
+	withLoop(t, func(t *testing.T, l *loop) {
+		require.NoError(t, l.manager.CreateBucket(l.ctx, sessions))
+		l.await(l.manager, rebalance.Settled)
+		l.kill["c"]()
+		l.want("a", "b")
+		l.until("the rebuild", l.isRebuiltWithout("c"))
+		require.ErrorContains(t, l.result.Loss, "call Failover with AllowUnsafe")
+		l.failOver(rebalance.FailoverRequest{Nodes: []string{"c"}, AllowUnsafe: true})
+		l.acknowledgeAndConverge(sessions.Name)
+	})
+}
+
+func TestABucketKeepsWaitingForItsNodeUnderTheNextManager(t *testing.T) {
+	withLoop(t, func(t *testing.T, l *loop) {
+		require.NoError(t, l.manager.CreateBucket(l.ctx, rebalance.BucketConfig{Name: "unreplicated", VBuckets: 3}))
+		l.await(l.manager, rebalance.Settled)
+		l.kill["c"]()
+		l.want("a", "b")
+		l.until("the rebuild", l.isRebuiltWithout("c"))
+		l.reopen("shop")
+		l.boot("c", "c2")
+		l.want("a", "b", "c")
+		l.until("convergence", l.hasConverged)
+	})
+}
+
+func TestReconcileObeysCancelRebuildUntilTheNextFailover(t *testing.T) {
+	withLoop(t, func(t *testing.T, l *loop) {
+		patient := selfHealing
+		patient.RebuildAfter = 3600
+		require.NoError(t, l.manager.SetAutoFailover(l.ctx, patient))
+		l.kill["c"]()
+		l.until("the failover", func() bool { return l.manager.AutoFailover().Rebuild != nil })
+		require.NoError(t, l.manager.CancelRebuild(l.ctx))
+		l.keepCalling(5)
+		l.reopen("shop")
+		l.keepCalling(10)
+		require.Positive(t, l.status().Buckets[0].Map.Short)
+		assert.Contains(t, fmt.Sprint(l.result.Waiting), "the rebuild was cancelled")
+
+		l.boot("c", "c")
+		l.until("convergence", l.hasConverged)
+		l.await(l.manager, rebalance.Settled)
+		l.kill["b"]()
+		l.want("a", "c", "d")
+		l.until("the rebuild", l.isRebuiltWithout("b"))
+	})
+}
+
+func TestReconcileDoesNotRestartAStoppedRebuild(t *testing.T) {
+	withLoop(t, func(t *testing.T, l *loop) {
+		require.NoError(t, l.manager.SetThrottle(l.ctx, rebalance.Throttle{MovesPerNode: 1, BytesPerSecond: 1000}))
+		l.kill["c"]()
+		l.want("a", "b", "d")
+		l.until("the rebuild", func() bool { return l.manager.CurrentRun() != nil })
+		require.NoError(t, l.manager.CurrentRun().Stop(l.ctx))
+		require.NoError(t, l.manager.SetThrottle(l.ctx, rebalance.Throttle{}))
+		l.keepCalling(40)
+		require.Positive(t, l.status().Buckets[0].Map.Short)
+		l.boot("d", "d")
+		l.until("convergence", l.hasConverged)
+	})
+}
+
+func TestNodeNamesDoNotClaimAnotherClustersStore(t *testing.T) {
+	withLoop(t, func(t *testing.T, l *loop) {
+		theirs := l.machines
+		l.machines = map[string]*machine{}
+		for _, name := range l.wanted {
+			l.boot(name, "our-"+name)
+		}
+		requireRefusal := func() {
+			l.reopen("")
+			l.keepCalling(3)
+			require.ErrorIs(t, l.result.Loss, rebalance.ErrForeignStore)
+		}
+		requireRefusal()
+
+		// The nodes are still free to join their own cluster.
+		config := l.config(l.wantNodes(l.wanted...)...)
+		config.Store = store.NewMemory()
+		ours := l.open(config)
+		require.NoError(t, ours.CreateBucket(l.ctx, orders))
+		requireRefusal()
+		l.await(ours, rebalance.Settled)
+		require.NoError(t, ours.Close(l.ctx))
+
+		// Only the failover logs tell these files from the other cluster's.
+		l.kill["a"]()
+		require.NoError(t, os.Remove(filepath.Join(l.machines["a"].disk, "agent")))
+		l.boot("a", "our-a")
+		requireRefusal()
+		l.machines = theirs
+	})
+}
+
+func TestOutageEndsWhenAllAddressesOfAnUnnamedClusterHaveChanged(t *testing.T) {
+	withLoop(t, func(t *testing.T, l *loop) {
+		l.keepCalling(3)
+		for _, name := range l.wanted {
+			l.kill[name]()
+			l.machines[name].Node = l.absent(name)
+		}
+		l.reopen("")
+		l.keepCalling(1)
+		require.NoError(t, l.result.Loss, "the nodes may just be starting")
+		require.NotEmpty(t, l.result.Waiting)
+		for _, name := range l.wanted {
+			l.boot(name, "new-"+name)
+		}
 		l.until("convergence", l.hasConverged)
 	})
 }

@@ -29,6 +29,9 @@ type Healing struct {
 	Count int `json:"count,omitempty"`
 	// Rebuild is nil unless replicas are still to be rebuilt.
 	Rebuild *PendingRebuild `json:"rebuild,omitempty"`
+	// RebuildCancelled keeps Reconcile from starting a rebuild that an operator has cancelled or
+	// stopped. It lasts until the next failover or complete rebalance.
+	RebuildCancelled bool `json:"rebuild_cancelled,omitempty"`
 	// Returns lists the nodes that may be added back automatically. Past lists the failovers of the
 	// last day.
 	Returns []PendingReturn `json:"returns,omitempty"`

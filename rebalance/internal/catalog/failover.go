@@ -1,6 +1,8 @@
 package catalog
 
-import "github.com/shearpin/shearpin/rebalance/cluster"
+import (
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
 
 // AutomaticOrigin is the Who of automatic failovers and rebuilds. Release 0.8 branches on it.
 const AutomaticOrigin = "automatic failover"
@@ -13,6 +15,9 @@ const (
 	RequestedFailover FailoverKind = "requested"
 	// AutomaticFailover skips the buckets that wait for its nodes.
 	AutomaticFailover FailoverKind = "automatic"
+	// PartialFailover skips those buckets too, but comes from Reconcile. Release 0.9 resumes it
+	// like a requested one, which it refuses if that would lose data.
+	PartialFailover FailoverKind = "partial"
 )
 
 // Failover is a failover as it is carried out and stored.
@@ -30,3 +35,7 @@ func Requested(request cluster.FailoverRequest) Failover { return Failover{reque
 func (f Failover) IsAutomatic() bool {
 	return f.Kind == AutomaticFailover || f.Kind == "" && f.Who == AutomaticOrigin
 }
+
+// SkipsWaitingBuckets reports whether the failover leaves alone the buckets that wait for its
+// nodes.
+func (f Failover) SkipsWaitingBuckets() bool { return f.IsAutomatic() || f.Kind == PartialFailover }

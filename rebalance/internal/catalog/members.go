@@ -303,9 +303,12 @@ func (ms *Members) RecordFailover(ctx context.Context, request Failover, also fu
 			if err != nil {
 				return err
 			}
+			if doc.Members[i].Membership == cluster.Active {
+				doc.Healing.RebuildCancelled = false
+			}
 			doc.Members[i].Membership = cluster.FailedOver
 			doc.Discard(i, false)
-			if !request.IsAutomatic() {
+			if !request.SkipsWaitingBuckets() {
 				doc.Healing.EndReturn(name)
 			}
 		}

@@ -130,7 +130,7 @@ func (f *Failovers) storedFacts(request catalog.Failover, docs []store.BucketDoc
 	for _, doc := range docs {
 		known.handedOver[doc.Name] = f.Members.Latest().Healing.HandedOver(doc.Name)
 		known.spared[doc.Name] = f.Members.AwaitedBy(doc)
-		if !request.IsAutomatic() {
+		if !request.SkipsWaitingBuckets() {
 			known.spared[doc.Name] = lists.Exclude(known.spared[doc.Name], request.Nodes...)
 		}
 	}

@@ -33,12 +33,23 @@ func (f *facts) rebuildAt() time.Time {
 	return f.Dates.of(f.Rebuild.Since).Add(f.Settings.RebuildAfter.Duration())
 }
 
+// refusesRebuild says how the operator has ruled out a rebuild, or returns "".
+func (f *facts) refusesRebuild() string {
+	switch {
+	case f.Settings.RebuildAfter == cluster.Never:
+		return "RebuildAfter is Never"
+	case f.RebuildCancelled && f.Rebuild == nil:
+		return "the rebuild was cancelled"
+	}
+	return ""
+}
+
 // wantsRebuild reports whether missing replicas should be built on the buckets' remaining nodes.
 // After an automatic failover, the settings say when. A goal asks for it after any other failover
 // too, unless the status can't tell yet whether a rebalance will do it.
 func (d *decision) wantsRebuild() bool {
 	switch at := d.rebuildAt(); {
-	case d.Run == rebalancer.Rebuild, d.Settings.Mode == cluster.AutoFailoverOn && d.Settings.RebuildAfter == cluster.Never:
+	case d.Run == rebalancer.Rebuild, d.refusesRebuild() != "":
 		return false
 	case !at.IsZero(): // after a failure under this manager, the memory has the backoff
 		return !d.At.Before(at) || d.memory.failures[subject{kind: rebuildStep}].cause != nil

@@ -161,13 +161,14 @@ func (d *decision) offerRebalance() {
 	case len(inTheWay) > 0: // a wanted node can only join once this one has left
 		offer(lists.Exclude(present, inTheWay[0]), nil) // its removal is a step of its own, because the rebalance may find a loss
 	case g.missing() != nil, g.has(isPending):
-		if len(present) > len(needed) && slices.ContainsFunc(d.Buckets, planner.LacksReplicas) { // a rebuild can't use the new nodes
+		needsRebuild := d.refusesRebuild() == "" && slices.ContainsFunc(d.Buckets, planner.LacksReplicas)
+		if needsRebuild && len(present) > len(needed) { // a rebuild can't use the new nodes
 			offer(present, nil)
 		}
 	case len(leaving) > 0, slices.ContainsFunc(g.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Moving > 0 }):
 		offer(keep, leaving)
-	default:
-		d.isBalanced = !slices.ContainsFunc(g.Buckets, g.isTooSmallFor)
+	default: // a single node has no replicas, so the old copies remain the last resort
+		d.isBalanced = len(g.Wanted) > 1 || !slices.ContainsFunc(g.Buckets, g.isTooSmallFor)
 	}
 }
 
@@ -217,6 +218,9 @@ func (d *decision) judgeGoal() {
 			d.waitf("the rebuild of %s is waiting: %v", b.Name, err)
 		}
 	}
+	if why := d.refusesRebuild(); why != "" && slices.ContainsFunc(d.Buckets, canFill) {
+		d.waitf("%s, so the missing replicas are left to the next rebalance", why)
+	}
 	for _, name := range slices.Sorted(maps.Keys(g.Silent)) {
 		d.waitf("%s does not answer at its wanted address: %v", name, g.Silent[name])
 	}
@@ -259,6 +263,7 @@ func (d *decision) explain(s *step, state string) {
 // is not a refusal that protects data.
 func consentFor(k kind, err error) string {
 	isDiverged := errors.Is(err, diverged.ErrCannotSave) || errors.As(err, new(*cluster.DivergedCopies))
+	lost, isLost := errors.AsType[*cluster.LostVBuckets](err)
 	unsafe := []cluster.AutoFailoverRefusal{
 		cluster.RefusedNoCopy, cluster.RefusedDurableMajority,
 		cluster.RefusedIncompleteCopy, cluster.RefusedStaleCopy, cluster.RefusedConflict,
@@ -270,7 +275,9 @@ func consentFor(k kind, err error) string {
 		return "RemoveNode"
 	case isDiverged:
 		return "AddBack with DiscardDiverged"
-	case errors.As(err, new(*cluster.LostVBuckets)):
+	case isLost && len(lost.FailedOver) == 0:
+		return "Rebalance"
+	case isLost:
 		return "RemoveNode for any failed-over node, and then Rebalance"
 	case errors.As(err, new(*cluster.HalfBuilt)):
 		return "Promote"

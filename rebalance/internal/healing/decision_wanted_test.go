@@ -44,6 +44,10 @@ func factsOf(text string) *facts {
 			f.Buckets[0].Map = vbmap.Map{{"a", vbmap.Undefined}}
 		case "never":
 			f.Settings = cluster.AutoFailoverSettings{Mode: cluster.AutoFailoverOn, RebuildAfter: cluster.Never}
+		case "off":
+			f.Settings.Mode = cluster.AutoFailoverOff
+		case "cancelled":
+			f.RebuildCancelled = true
 		case "unannounced":
 			f.Goal.Unannounced = true
 		case "unbalanced":

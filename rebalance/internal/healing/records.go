@@ -29,6 +29,8 @@ func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now
 		returnEnded(h, s, r)
 	case s.kind == failbackStep && !hasFailed:
 		endFailbacks(h, s.order.Failbacks)
+	case s.kind == rebuildStep && h.Rebuild == nil && !hasFailed && r.Outcome == cluster.Stopped: // Reconcile has started it
+		h.RebuildCancelled = true
 	case s.kind != rebuildStep, h.Rebuild == nil, s.basis.Rebuild == nil, !h.Rebuild.Since.Equal(s.basis.Rebuild.Since):
 	case s.order.Buckets == nil:
 		h.EndRebuild(now, s.basis.rebuildResult())
@@ -39,6 +41,7 @@ func recordEnd(h *catalog.Healing, s *step, r *cluster.Report, last failure, now
 			h.AddFailoverStep(now, fmt.Sprintf("any replicas that are still missing will be tried again: %v", last.cause))
 		}
 	case !hasFailed:
+		h.RebuildCancelled = true
 		h.EndRebuild(now, "the rebuild was stopped, so the replicas are left to the next rebalance")
 	default:
 		h.Rebuild = &catalog.PendingRebuild{Since: now.UTC().Round(0), Failures: last.rounds}
@@ -72,6 +75,7 @@ func returnEnded(h *catalog.Healing, s *step, r *cluster.Report) {
 	text := "the rebalance was stopped, so the rest is left to the next one"
 	if r.Outcome == cluster.Complete {
 		h.Count = min(h.Count, len(h.Returns))
+		h.RebuildCancelled = false
 		text = fmt.Sprintf("rebalance %s has restored the placement. The count is now %d", r.ID, h.Count)
 	}
 	if h.Rebuild != nil && s.basis.Rebuild != nil && h.Rebuild.Since.Equal(s.basis.Rebuild.Since) &&
@@ -177,6 +181,9 @@ func rebalanceEnded(h *catalog.Healing, r *cluster.Report, replaced *catalog.Pen
 	} else if replaced != nil && h.Rebuild == nil && isRefused {
 		h.Rebuild = replaced
 		h.AddFailoverStep(r.Ended, "that rebalance has failed before it moved anything in some buckets, so the rebuild goes on")
+	}
+	if r.Outcome == cluster.Complete && isWhole {
+		h.RebuildCancelled = false
 	}
 	if r.Outcome == cluster.Complete && isWhole && h.Count > 0 {
 		h.Count = 0

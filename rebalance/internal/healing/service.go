@@ -142,7 +142,9 @@ func (s *Service) Reset(ctx context.Context) error {
 
 // CancelRebuild implements Cluster.CancelRebuild.
 func (s *Service) CancelRebuild(ctx context.Context) error {
+	hasFailedOver := len(s.Members.FailedOver()) > 0 // Reconcile's rebuilds aren't stored as pending
 	return s.edit(ctx, func(h *catalog.Healing) {
+		h.RebuildCancelled = h.RebuildCancelled || h.Rebuild != nil || hasFailedOver
 		h.EndRebuild(time.Now(), "the rebuild was cancelled, so the replicas are left to the next rebalance")
 	})
 }

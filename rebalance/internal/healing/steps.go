@@ -232,11 +232,7 @@ func (s *Service) command(ctx context.Context, next *step) (*orchestrator.Run, e
 	case announceStep:
 		return nil, control.Republish(ctx)
 	case failoverStep:
-		report, err := control.Failover(ctx, cluster.FailoverRequest{Nodes: next.nodes})
-		if err != nil {
-			return nil, err
-		}
-		return nil, report.Err
+		return nil, s.failOverForGoal(ctx, next)
 	case rebalanceStep:
 		return control.CheckAndStart(ctx, next.order)
 	}

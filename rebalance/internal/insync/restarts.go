@@ -59,6 +59,9 @@ type Branch struct {
 	UUID uint64 `json:"uuid"`
 }
 
+// Sample returns a branch that a node's files are known to have. Its UUID is 0 if there is none.
+func (t *Tracker) Sample(node string) Branch { return t.traces[node].Sample }
+
 func traceOf(answer workercmd.Copies) (s branchSummary) {
 	s.Addr = answer.Addr
 	for _, vbCopy := range answer.Copies {

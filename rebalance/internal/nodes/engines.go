@@ -154,6 +154,17 @@ func (e *Engines) Ping(ctx context.Context, node string) error {
 	return e.editList(ctx, node, func(context.Context, *publish.List) error { return nil })
 }
 
+// RefuseForeign is like Ping, but also fails with a *[cluster.NodeTakenError] for another cluster's
+// engine.
+func (e *Engines) RefuseForeign(ctx context.Context, node string) error {
+	return e.editList(ctx, node, func(_ context.Context, list *publish.List) error {
+		if taken := e.checkNotForeign(node, list.Identity); taken != nil {
+			return taken
+		}
+		return nil
+	})
+}
+
 // identify is Identify, but with claim it also takes over an engine from another cluster.
 func (e *Engines) identify(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
 	err = e.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
@@ -441,8 +452,7 @@ func NewUUID() string { return RandomHex(16) }
 // CheckOwner refuses a store that shares neither its name nor any node with a configuration. It
 // changes nothing.
 //
-// Many clusters have a node "n0", so if the configuration and the store have different cluster
-// names, only addresses count.
+// Many clusters have a node "n0", so nodes are compared by their addresses.
 func CheckOwner(ctx context.Context, s store.Store, name string, configured []cluster.Node) error {
 	var known knownIdentity
 	var doc catalog.ClusterDocument
@@ -463,7 +473,7 @@ func CheckOwner(ctx context.Context, s store.Store, name string, configured []cl
 		return nil
 	}
 	for _, n := range configured {
-		if slices.ContainsFunc(stored, func(has cluster.Node) bool { return has.Addr == n.Addr || name == "" && has.Name == n.Name }) {
+		if slices.ContainsFunc(stored, func(has cluster.Node) bool { return has.Addr == n.Addr }) {
 			return nil
 		}
 	}

@@ -201,6 +201,7 @@ func (c *Control) applyAddresses(
 	if saved = err == nil; saved {
 		for _, ac := range changes {
 			c.Publisher.Moved(ac.from.Name)
+			c.orchestrator().Send(nodeMoved{ac.to})
 			c.log.Info("node_moved", "node", ac.from.Name, "from", ac.from.Addr, "to", ac.to.Addr, "agent", ac.to.Agent,
 				"system_port", ac.to.SystemPort)
 		}

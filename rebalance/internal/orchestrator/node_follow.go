@@ -32,11 +32,7 @@ func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[s
 	if err := c.leadAgents(ctx, changes); err != nil {
 		return nil, err
 	}
-	timeout := nodes.IdentifyTimeout
-	if deadline, ok := ctx.Deadline(); ok { // leave the caller time for a step
-		timeout = min(timeout, time.Until(deadline)/2)
-	}
-	limited, cancel := context.WithTimeout(ctx, timeout)
+	limited, cancel := trialContext(ctx)
 	defer cancel()
 	names := changes.names()
 	_, silent := engineconn.Each(names, func(name string) (struct{}, error) {
@@ -49,6 +45,15 @@ func (c *Control) SilentNodes(ctx context.Context, wanted []cluster.Node) (map[s
 		return struct{}{}, nil
 	})
 	return silent, context.Cause(ctx)
+}
+
+// trialContext limits the wait for wanted nodes, and leaves the caller time for a step.
+func trialContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	timeout := nodes.IdentifyTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(deadline)/2)
+	}
+	return context.WithTimeout(ctx, timeout)
 }
 
 func isReaddressed(from, to cluster.Node) bool {

@@ -88,6 +88,8 @@ type (
 	settingsChanged    struct{}
 	// replicationsCrashed is sent crashDelay after a crash.
 	replicationsCrashed struct{}
+	// nodeMoved means that a node has got a new address.
+	nodeMoved struct{ to cluster.Node }
 	// maintenanceChanged means that a maintenance window was opened, changed or closed.
 	// maintenanceDue means that it may have expired.
 	maintenanceChanged struct{}
@@ -323,6 +325,8 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 		if (o.window != nil || o.machine.isMoving()) && (len(o.Members.FailedOver()) > 0 || len(o.Eraser.Left()) > 0) {
 			o.perform(c, o.machine.wantJanitor(0, janitor.ReasonOutdated))
 		}
+	case nodeMoved:
+		o.handleNodeMoved(c, m)
 	case replicationsCrashed:
 		o.crashPending = false
 		o.perform(c, o.machine.wantJanitor(0, reasonCrashed))
@@ -348,6 +352,24 @@ func (o *orchestrator) handleReplicationChanged(c *actors.Context, event dcp.Eve
 			o.crashPending = true
 			c.SendAfter(crashDelay, replicationsCrashed{})
 		}
+	}
+}
+
+// movedNodeInterval is how often to check whether a node is up at its new address.
+const movedNodeInterval = time.Second
+
+// handleNodeMoved waits until the node can be repaired. Outside a maintenance window, the janitor's
+// own runs do that.
+func (o *orchestrator) handleNodeMoved(c *actors.Context, m nodeMoved) {
+	isUp := func(n cluster.NodeStatus) bool {
+		return n.Node == m.to.Name && n.State == cluster.NodeUp && (n.Agent == nil || n.Agent.State == cluster.AgentConnected)
+	}
+	switch now, _ := o.Members.Get(m.to.Name); {
+	case o.window == nil, isReaddressed(now, m.to):
+	case o.machine.state == cluster.Idle && slices.ContainsFunc(o.NodeStatuses(), isUp):
+		o.perform(c, o.machine.handleMovedNodeUp())
+	default:
+		c.SendAfter(movedNodeInterval, m)
 	}
 }
 

@@ -34,6 +34,9 @@ type orchestratorMachine struct {
 	// inMaintenance means that a maintenance window is open, so the janitor does not run
 	// automatically.
 	inMaintenance bool
+	// followUps is how many periodic runs are allowed during the window, to finish the repair of a
+	// node with a new address.
+	followUps int
 
 	// operation is the current failover or change of members. begun means that the janitor has
 	// stopped and the operation has started.
@@ -105,7 +108,7 @@ func isAutomatic(reason string) bool {
 // setMaintenance handles the beginning and the end of a maintenance window. At the end the janitor
 // runs, to catch up on everything it has missed.
 func (m *orchestratorMachine) setMaintenance(on bool) []orchestratorEffect {
-	m.inMaintenance = on
+	m.inMaintenance, m.followUps = on, 0
 	if !on {
 		return m.wantJanitor(0, reasonMaintenance)
 	}
@@ -193,7 +196,10 @@ func (m *orchestratorMachine) whyBusy() error {
 // because buckets that it has already checked may have changed.
 func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...string) []orchestratorEffect {
 	if caller == 0 && m.inMaintenance && isAutomatic(reason) {
-		return nil
+		if reason != janitor.ReasonPeriodic || m.followUps == 0 {
+			return nil
+		}
+		m.followUps--
 	}
 	if reason == janitor.ReasonOutdated && m.isMoving() { // that run touches no copy that a move may use
 		m.outdated = true
@@ -250,6 +256,16 @@ func (m *orchestratorMachine) handleNodeReturn(restarted bool) []orchestratorEff
 	return effects
 }
 
+// maxFollowUps keeps a replica that never catches up from undoing a maintenance window.
+const maxFollowUps = 30
+
+// handleMovedNodeUp repairs a node that has become reachable at its new address during a
+// maintenance window. The run that followed the change of address may have come too early.
+func (m *orchestratorMachine) handleMovedNodeUp() []orchestratorEffect {
+	m.retries, m.followUps = restartRetries, maxFollowUps
+	return m.wantJanitor(0, reasonMembers)
+}
+
 // catchUpInterval is the longest time between two runs of the janitor while replicas catch up. The
 // cluster is not healthy until they are known to have done so.
 const catchUpInterval = 2 * time.Second
@@ -269,6 +285,9 @@ func (m *orchestratorMachine) handleJanitorReported(report cluster.JanitorReport
 	case m.retries > 0:
 		m.retries--
 		soon = true
+	}
+	if !soon && m.rerun == "" {
+		m.followUps = 0
 	}
 	if soon && catchUpInterval < interval {
 		return []orchestratorEffect{rescheduleJanitor{catchUpInterval}}

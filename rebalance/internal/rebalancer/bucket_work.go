@@ -408,14 +408,15 @@ func (w *bucketWork) checkRepaired(ctx context.Context, report cluster.JanitorRe
 // checkLost returns lost unless the rebalance leaves these vbuckets alone, or may recreate them
 // empty. Only an operator's rebalance recreates them, and not while a failed-over node may have
 // their data. But a cache isn't worth waiting for, and no ephemeral bucket survives the restart of
-// a node that is down. If such a node was only cut off, its copies are kept as diverged.
+// a node that is down. If such a node was only cut off, its copies are kept as diverged. Reconcile
+// recreates the vbuckets of such buckets too, because their failover has accepted the loss.
 func (w *bucketWork) checkLost(ctx context.Context, lost *cluster.LostVBuckets) error {
 	switch kind := w.order.Kind; {
 	case len(lost.VBs) == 0, kind.Rebuilds():
 		return nil
-	case kind == Return, kind == Reconciliation:
+	case kind == Return:
 		return lost
-	case len(lost.FailedOver) == 0:
+	case kind != Reconciliation && len(lost.FailedOver) == 0:
 		return nil
 	}
 	config, err := w.Planner.Creator.Config(ctx, w.name)

@@ -235,3 +235,9 @@ func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (
 	})
 	return losses, err
 }
+
+// Sample is [insync.Tracker.Sample] for a bucket.
+func (r *Repairer) Sample(ctx context.Context, doc store.BucketDoc, node string) (sample insync.Branch, err error) {
+	err = r.peek(ctx, doc, func(t *insync.Tracker) { sample = t.Sample(node) })
+	return sample, err
+}

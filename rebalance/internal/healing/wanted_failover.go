@@ -1,0 +1,97 @@
+package healing
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/failover"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+)
+
+// This file carries out Reconcile's failovers. As in an automatic failover, a bucket that would
+// lose data waits for the nodes, and the other buckets don't.
+
+// failOverForGoal fails nodes over in every bucket in which that is safe. If any bucket has to
+// wait, it returns the refusal that the operator can override.
+func (s *Service) failOverForGoal(ctx context.Context, next *step) error {
+	report, refusal := s.Orchestrator.Failover(ctx, cluster.FailoverRequest{Nodes: next.nodes})
+	switch {
+	case refusal == nil:
+		return report.Err
+	case consentFor(failoverStep, refusal) == "":
+		return refusal
+	}
+	// Check first, so that a refused failover stops no rebuild.
+	p, err := s.safePart(ctx, next.basis, next.nodes, true)
+	if err == nil && len(p.scope) > 0 {
+		_, err = s.Orchestrator.AsFailover(ctx, p.nodes, func(ctx context.Context) (any, error) {
+			return nil, s.failOverSafePart(ctx, next)
+		})
+	}
+	return errors.Join(refusal, err)
+}
+
+func (s *Service) failOverSafePart(ctx context.Context, next *step) error {
+	f, err := s.recheck(ctx, next)
+	if err != nil {
+		return err
+	}
+	p, err := s.safePart(ctx, f, next.nodes, false)
+	if err != nil || len(p.scope) == 0 {
+		return err
+	}
+	if err := s.findDamage(ctx, f, s.Snapshot()); err != nil {
+		return err
+	}
+	report, err := s.Failovers.Execute(ctx, f.Goal.partialFailover(p.nodes), p.scope, func(h *catalog.Healing) { recordWaiting(h, p, f) })
+	if err != nil {
+		return err
+	}
+	return report.Err
+}
+
+func (g *goal) partialFailover(nodes []string) catalog.Failover {
+	request := cluster.FailoverRequest{Nodes: nodes, Who: g.Origin.Who, Reason: g.Origin.Reason}
+	return catalog.Failover{Kind: catalog.PartialFailover, FailoverRequest: request}
+}
+
+// safePart returns a plan for the buckets that the nodes can leave without a loss. forecast is as
+// in [failover.Failovers.CheckEach].
+func (s *Service) safePart(ctx context.Context, f *facts, nodes []string, forecast bool) (p plan, err error) {
+	p.scope = failover.Scope{}
+	leaving := map[string][]string{}
+	for _, doc := range f.Buckets {
+		if needed := lists.Keep(nodes, func(name string) bool { return catalog.Needs(doc, name) }); len(needed) > 0 {
+			leaving[doc.Name] = needed
+			p.scope[doc.Name] = failover.Part{Nodes: lists.Union(needed, lists.Exclude(f.FailedOver, f.AwaitedBy(doc, f.FailedOver)...))}
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	p.waiting, err = s.Failovers.CheckEach(ctx, f.Goal.partialFailover(nodes), p.scope, forecast)
+	for _, doc := range f.Buckets {
+		if p.waiting[doc.Name] == nil {
+			p.nodes = lists.Union(p.nodes, leaving[doc.Name])
+		} else {
+			delete(p.scope, doc.Name)
+		}
+	}
+	return p, err
+}
+
+// recordWaiting records which buckets wait for the nodes of a plan. A bucket can't wait for a node
+// whose failover has begun there, because the node's copies may be outdated.
+func recordWaiting(h *catalog.Healing, p plan, f *facts) {
+	for _, name := range p.nodes {
+		switch next := f.nextReturn(name, p); {
+		case !slices.Contains(f.FailedOver, name):
+			h.SetReturn(next)
+		case f.Expects(name):
+			next.Without = lists.Intersect(next.Without, f.Return(name).Without)
+			h.SetReturn(next)
+		}
+	}
+}
