@@ -13,6 +13,10 @@ import (
 // are deleted and built again, one replica after another. With one replica, durable writes to these
 // vbuckets fail meanwhile. The report lists the bucket once for each stage.
 //
+// The rebalance first reads each chosen copy in full. If one is unreadable, or a copy that may be
+// right has left its chain, the call or the rebalance fails with [ErrCopiesInDoubt], unless
+// choice.AllowLoss is set. Of an unreadable copy, only parts can be saved.
+//
 // KeepCopy fails with [ErrNotInSync], or if a node has no folder to save its copies to. Without
 // choice.Confirm, it then fails with [ErrChoiceNotConfirmed]. If the rebalance fails or is stopped,
 // replicas may be missing until the next one.

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/healing"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/inspect"
@@ -131,6 +132,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Gone: c.isGone, Cluster: func() string { return c.nodes.Engines.Identity.Load().UUID },
 	})
 	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
+	c.buckets.Findings = &findings.Records{Store: c.store, Log: c.log.With("part", scrub.Name)}
 	c.planner = &planner.Planner{
 		Members: c.members, Buckets: c.buckets, Workers: c.nodes.Workers, Seed: config.Seed, Log: c.log,
 		Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings,
@@ -143,7 +145,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.inspector = c.newInspector(snapshot)
 	c.scrubber = c.newScrubber(snapshot)
 	c.inspector.Comparison = c.scrubber.Status
-	c.events.Hear(c.scrubber.HandleEvent)
+	c.control.Rebalances.ReadCopy = c.inspector.ReadCopy
 	return c
 }
 
@@ -330,7 +332,7 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		Workers: n.Workers, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look), Access: c.router.Access,
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
 		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UsersBehind: c.users.Behind, AgentAnswers: c.router.Remote.Answers,
-		Differences:  n.Reported.Differences,
+		Differences: n.Reported.Differences, Findings: c.buckets.Findings,
 		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.View, Contested: c.janitor.Standalone.Contested,
 		Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
 	}, c.config.EventLog)
@@ -338,7 +340,7 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 
 func (c *Cluster) newScrubber(snapshot *orchestrator.Snapshot) *scrub.Scrubber {
 	return &scrub.Scrubber{
-		Store: c.store, Buckets: c.buckets.Buckets, Members: c.members, Maintenance: c.maintenance,
+		Store: c.store, Buckets: c.buckets, Members: c.members, Maintenance: c.maintenance,
 		Health: c.health, Guard: c.nodes.Guard, Inspector: c.inspector, Log: c.log.With("part", scrub.Name),
 		Interval: func() time.Duration { return c.settings.Load().VerifyInterval },
 		State:    func() State { return snapshot.View().State },

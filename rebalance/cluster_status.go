@@ -33,8 +33,12 @@ func (c *Cluster) AwaitNode(ctx context.Context, name string) error {
 
 // VerifyReplicas checks whether the replicas of a bucket equal their actives. Clients can keep
 // writing: each replica only has to reach the seqno that its active had at the start of the check.
-// Nothing is changed or blocked. Comparing seqnos takes at most a minute, and each poll reads two
+// No copy is changed or blocked. Comparing seqnos takes at most a minute, and each poll reads two
 // statistics per node. Replicas that could not be compared are listed as differences.
+//
+// If documents differ or are unreadable, the manager remembers that, and refuses steps that could
+// lose the right copy: see [ErrCopiesInDoubt].
+//
 // VerifyReplicas fails with an error that wraps store.ErrNotFound if there is no such bucket, and
 // with a *[NoSuchVBucketError] if there is no such vbucket.
 func (c *Cluster) VerifyReplicas(ctx context.Context, bucket string, request VerifyRequest) (*VerifyReport, error) {

@@ -580,6 +580,10 @@ type UnknownVBucket = cluster.UnknownVBucket
 // UnmetError means that a wait has ended before its conditions held. See [cluster.UnmetError].
 type UnmetError = cluster.UnmetError
 
+// UnreadableCopy is a copy with documents that its node can't read from disk. See
+// [cluster.UnreadableCopy].
+type UnreadableCopy = cluster.UnreadableCopy
+
 // VBucketReport says what happened to one vbucket. See [cluster.VBucketReport].
 type VBucketReport = cluster.VBucketReport
 
@@ -629,6 +633,7 @@ const (
 	DiffersExpiry          = cluster.DiffersExpiry
 	DiffersHistory         = cluster.DiffersHistory
 	DiffersMissing         = cluster.DiffersMissing
+	DiffersUnreadable      = cluster.DiffersUnreadable
 	DiskResource           = cluster.DiskResource
 	Ephemeral              = cluster.Ephemeral
 	FailNewData            = cluster.FailNewData
@@ -752,6 +757,7 @@ const (
 var (
 	ErrChoiceNotConfirmed = cluster.ErrChoiceNotConfirmed
 	ErrClosed             = cluster.ErrClosed
+	ErrCopiesInDoubt      = cluster.ErrCopiesInDoubt
 	ErrExpiryNotConfirmed = cluster.ErrExpiryNotConfirmed
 	ErrFailoverRunning    = cluster.ErrFailoverRunning
 	ErrForeignStore       = cluster.ErrForeignStore

@@ -297,6 +297,9 @@ type DCPOpen struct {
 	ConsumerName string
 	// WithoutValues, with the role Producer, has the node send documents without their values.
 	WithoutValues bool
+	// OnlyKeys is like WithoutValues, but the node doesn't even read the values from disk. It may
+	// then omit metadata, and send deletions as mutations. Since 1.0.
+	OnlyKeys bool
 	// RequireTraffic fails with mcbp.StatusTemporaryFailure unless the bucket's traffic is enabled.
 	// It needs the privilege SimpleStats.
 	RequireTraffic bool
@@ -354,6 +357,8 @@ func (h *handshake) openDCP(open DCPOpen) error {
 	p := &mcbp.Packet{Opcode: mcbp.OpDCPOpen, Key: []byte(open.Name)}
 	flags := mcbp.OpenFlagsReplicaConsumer
 	switch {
+	case open.Role == Producer && open.OnlyKeys:
+		flags = mcbp.OpenFlagProducer | mcbp.OpenFlagNoValue
 	case open.Role == Producer && open.WithoutValues:
 		// Avoid OpenFlagNoValue: with that flag, engines also omit the metadata of items that they
 		// read from disk, and send such deletions as mutations.

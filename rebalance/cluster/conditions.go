@@ -7,6 +7,7 @@ type Condition string
 const (
 	// Healthy means that all active nodes and their agents are up, and every vbucket has its active
 	// and all replicas, in sync. No durable writes wait for a backfill to reach a disk.
+	// No copy is known to be unreadable.
 	Healthy Condition = "healthy"
 	// Balanced means that no operation is running or pending, and a rebalance would
 	// have nothing to move.

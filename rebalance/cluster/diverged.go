@@ -66,6 +66,8 @@ type SavedChanges struct {
 	Changes int `json:"changes"`
 	// Whole means that copies were saved in full, because an operator kept others. Since 0.9.
 	Whole bool `json:"whole,omitempty"`
+	// Partial means that documents are missing, because a copy was unreadable. Since 1.0.
+	Partial bool `json:"partial,omitempty"`
 	// Machine is the host name of the machine that Folder is on: the node's machine if the node has
 	// an agent, and otherwise the manager's.
 	Machine string    `json:"machine"`
@@ -81,6 +83,9 @@ func (s SavedChanges) String() string {
 	}
 	if s.Whole {
 		changes = fmt.Sprintf("the former copies of %q on %s are", s.Bucket, s.Node)
+	}
+	if s.Partial {
+		changes = "parts of " + changes
 	}
 	return fmt.Sprintf("%s saved in %s on %s", changes, s.Folder, s.Machine)
 }

@@ -53,6 +53,9 @@ const (
 	// WarningResolver means that name lookups are slow or fail, in the manager or in
 	// the node's agent.
 	WarningResolver WarningKind = "resolver"
+	// WarningEngine means that the version of the node's engine has a defect that can lose data.
+	// Since 1.0.
+	WarningEngine WarningKind = "engine"
 	// WarningConfiguration means that the node's agent or engine has refused its configuration.
 	WarningConfiguration WarningKind = "configuration"
 )

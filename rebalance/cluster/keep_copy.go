@@ -10,7 +10,14 @@ type CopyChoice struct {
 	VBuckets []uint16 `json:"vbuckets"`
 	// Confirm accepts that the other copies are replaced.
 	Confirm bool `json:"confirm,omitempty"`
+	// AllowLoss accepts that the copy to keep loses its unreadable documents, and that copies which
+	// have left the chain are given up, although they may be right. Since 1.0.
+	AllowLoss bool `json:"allow_loss,omitempty"`
 }
+
+// ErrCopiesInDoubt means that a step was refused, because it could replace a good copy with a bad
+// one. rebalance.Cluster.KeepCopy ends the doubt. Since 1.0.
+var ErrCopiesInDoubt = errors.New("copies differ or are unreadable")
 
 // ErrChoiceNotConfirmed means that [CopyChoice].Confirm is not set. The error that wraps it says
 // what would happen.

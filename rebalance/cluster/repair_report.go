@@ -154,6 +154,9 @@ type BucketFailover struct {
 	// HalfBuilt are the vbuckets that had only an incomplete copy left. It became active, with
 	// documents missing, because the request allowed it.
 	HalfBuilt map[uint16]string `json:"half_built,omitempty"`
+	// InDoubt are the vbuckets whose new active is unreadable or may be the wrong one of copies
+	// that differ, sorted. No better copy was as safe for durable writes. Since 1.0.
+	InDoubt []uint16 `json:"in_doubt,omitempty"`
 	// Losses are changes that may have been lost in the failover. The request had
 	// accepted that risk.
 	Losses []PossibleLoss `json:"losses,omitempty"`

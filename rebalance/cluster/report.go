@@ -128,6 +128,9 @@ type BucketReport struct {
 	// Aborted are the vbuckets whose moves were aborted on request, sorted. Their chains are
 	// unchanged, so the nodes in those chains still serve the bucket.
 	Aborted []uint16 `json:"aborted,omitempty"`
+	// InDoubt are the vbuckets that didn't get their planned chains, because their copies differ or
+	// are unreadable. Since 1.0.
+	InDoubt []uint16 `json:"in_doubt,omitempty"`
 	// Steps summarises the duration of each step across all moves, including unfinished moves.
 	Steps map[Step]StepSummary `json:"steps,omitempty"`
 	// Move summarises the durations of the completed moves.

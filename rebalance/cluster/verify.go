@@ -9,7 +9,8 @@ type VerifyRequest struct {
 	// VBuckets are the vbuckets to compare; nil means all.
 	VBuckets []uint16
 	// Documents also compares each document: key, seqno, CAS, flags and expiry. For that, the nodes
-	// read all copies from disk, two vbuckets at a time.
+	// read all copies, two vbuckets at a time. They take resident values from memory, so damage to
+	// those on disk goes unnoticed.
 	Documents bool
 	// Values also compares the values, which the nodes then have to send.
 	Values bool
@@ -78,6 +79,9 @@ const (
 	// DiffersExpiry is like DiffersDocuments, but only expiries differ, and neither the nodes'
 	// clocks nor the current maximum TTL explain that. Since 0.9.
 	DiffersExpiry DifferenceKind = "expiry"
+	// DiffersUnreadable means that a node can't read all documents of the replica or of its active.
+	// Since 1.0.
+	DiffersUnreadable DifferenceKind = "unreadable"
 	// DiffersMissing means that there is no replica.
 	DiffersMissing DifferenceKind = "missing"
 	// NotCompared means that the replica could not be compared, so it may or may not be equal.
@@ -85,7 +89,7 @@ const (
 )
 
 // Comparison is the state of the background comparison of a bucket's copies: see
-// [Config].VerifyInterval. Since 0.9.
+// [Config].VerifyInterval. It also has what other comparisons have found. Since 0.9.
 type Comparison struct {
 	// Completed is when the last complete pass ended; zero if there was none.
 	Completed time.Time `json:"completed,omitzero"`
@@ -93,8 +97,10 @@ type Comparison struct {
 	Overdue bool `json:"overdue,omitempty"`
 	// Problem says why the comparison is waiting, or why a vbucket could not be compared.
 	Problem string `json:"problem,omitempty"`
-	// Differences are sorted by vbucket, and limited to 4096.
+	// Differences are sorted by vbucket, and limited to 4096 vbuckets.
 	Differences []DifferingCopies `json:"differences,omitempty"`
+	// Unreadable is sorted by vbucket. Since 1.0.
+	Unreadable []UnreadableCopy `json:"unreadable,omitempty"`
 }
 
 // DifferingCopies are two copies of a vbucket that have different documents at the same seqno.
@@ -105,4 +111,15 @@ type DifferingCopies struct {
 	Kind      DifferenceKind `json:"kind"`
 	Documents int            `json:"documents"`
 	Keep      string         `json:"keep,omitempty"`
+	// Outside is a node whose copy may be the right one, but has left the chain. Since 1.0.
+	Outside string `json:"outside,omitempty"`
+}
+
+// UnreadableCopy is a copy with documents that its node can't read from disk. Since 1.0.
+type UnreadableCopy struct {
+	VB   uint16 `json:"vb"`
+	Node string `json:"node"`
+	// Keep and Outside are as in [DifferingCopies].
+	Keep    string `json:"keep,omitempty"`
+	Outside string `json:"outside,omitempty"`
 }

@@ -28,7 +28,7 @@ var layers = [][]string{
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
 	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~mgmt", "~verify", "~remote/wire"},
-	{"rebalance/client", "~backup", "~conditions", "~settings", "~diverged", "~engineconn", "~health", "~insync", "~move"},
+	{"rebalance/client", "~backup", "~conditions", "~settings", "~diverged", "~engineconn", "~findings", "~health", "~insync", "~move"},
 
 	// Work on one node, or on one bucket.
 	{"~enginecmd", "~capacity", "~progress", "~repair"},

@@ -107,8 +107,10 @@ func TestTheBackgroundComparisonMakesWayAndBlocksNoFailover(t *testing.T) {
 		require.NoError(t, d.Cluster.EndMaintenance(d.Ctx))
 		require.Eventually(t, func() bool { return !d.comparison().Overdue }, 10*time.Second, time.Second)
 		require.Len(t, d.comparison().Differences, 1)
-		d.FailOver(d.Map()[d.vb].Active())
-		assert.Empty(t, d.comparison().Differences)
+		active := d.Map()[d.vb].Active()
+		d.FailOver(active)
+		require.Len(t, d.comparison().Differences, 1)
+		assert.Equal(t, active, d.comparison().Differences[0].Outside)
 	})
 }
 

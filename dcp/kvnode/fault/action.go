@@ -614,6 +614,9 @@ func (a EndStream) handleReceived(t *tap, _ *Fault, of *observedFrame) error {
 func (a EndStream) handleSent(t *tap, _ *Fault, of *observedFrame) error {
 	vb, f := uint16(of.vb), of.frame
 	opaque, ok := t.s.DropStream(vb)
+	if !ok && f.Opcode() == mcbp.OpDCPMutation { // a short stream is over before its changes are sent
+		opaque, ok = f.Opaque(), true
+	}
 	if !ok {
 		return t.pass(of)
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
+	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
 // Each story causes a problem, follows the advice as printed, and requires that no data is lost
@@ -202,6 +203,28 @@ var stories = map[string]func(t *testing.T){
 		c.follow(text, keep, "NODE", active+" --yes")
 		c.require(show.Command)
 		c.awaitOutput("shearpin status", "the former copies of", "the last complete comparison")
+		c.requireDocuments()
+	},
+	"a copy is unreadable": func(t *testing.T) {
+		c := newFaultyCluster(t, 2, 2, 1)
+		vb := vbmap.VBucketOf("rotten", 8)
+		chain, vbs := c.chains()[vb], []string{fmt.Sprint(vb)}
+		c.require("shearpin set orders rotten {}; shearpin verify orders")
+		damageReplica := func() {
+			clustertest.MakeUnreadable(t, c.faults, chain[1], "rotten", false)
+			c.awaitOutput("shearpin verify orders --documents", chain[1]+" can't read some documents")
+		}
+		damageReplica()
+		c.awaitOutput("shearpin wait --healthy --timeout 1s", "with a copy that can't be read")
+		text := c.awaitOutput("shearpin status", "can't be read from disk")
+		c.follow(text, advice.ReplaceUnreadable("orders", chain[0], vbs), "--vbuckets", "--yes --vbuckets")
+		c.healthy()
+
+		damageReplica()
+		c.require("shearpin failover " + chain[0])
+		text = c.awaitOutput("shearpin status", "has left the chain")
+		c.follow(text, advice.GiveUpCopy("orders", chain[0], vbs), "NODE", chain[1]+" --yes")
+		c.awaitOutput("shearpin status", "an operator has kept a copy that was damaged")
 		c.requireDocuments()
 	},
 	"a replica stays behind": func(t *testing.T) {

@@ -19,7 +19,7 @@ type verifyCommand struct {
 	managerFlags
 
 	Bucket    string `arg:"" help:"The bucket."`
-	Documents bool   `help:"Also compare the keys and metadata of all documents. The nodes read all copies from disk."`
+	Documents bool   `help:"Also compare the keys and metadata of all documents. The nodes read all copies, from memory where they can."`
 	Values    bool   `help:"Like --documents, but also compare the values. The nodes send every value over the network."`
 	VBuckets  string `name:"vbuckets" placeholder:"RANGES" help:"Compare only these vbuckets, such as 0-99,512."`
 	request   rebalance.VerifyRequest

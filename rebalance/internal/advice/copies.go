@@ -19,3 +19,22 @@ func KeepCopy(bucket, node string, vbuckets []string) Advice {
 	}
 	return Advice{text, command("keep-copy", bucket, cmp.Or(node, "NODE"), "--vbuckets", strings.Join(vbuckets, ","))}
 }
+
+// ReplaceUnreadable is for vbuckets with an unreadable copy. node has a good copy, or is empty.
+func ReplaceUnreadable(bucket, node string, vbuckets []string) Advice {
+	keep := KeepCopy(bucket, node, vbuckets).Command
+	if node == "" {
+		return Advice{"No copy is known to be intact. Choose which to keep, without its unreadable documents", keep + " --allow-loss"}
+	}
+	return Advice{"Rebuild the other copies from " + node + ", which can read all documents", keep}
+}
+
+// GiveUpCopy is for vbuckets whose right copy may be on the node outside, which a failover has
+// taken out of their chains.
+func GiveUpCopy(bucket, outside string, vbuckets []string) Advice {
+	return Advice{
+		outside + " may have the right copy, but has left the chain. Start it if you can, so that its copy is saved. " +
+			"Then keep one in the chain",
+		KeepCopy(bucket, "", vbuckets).Command + " --allow-loss",
+	}
+}

@@ -99,6 +99,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 		return made, fmt.Errorf("reading backup %d back: %w", c.number, err)
 	}
 	made.Summary = summaryOf(c.entry)
+	made.Warnings = append(made.Warnings, b.engineWarnings(ctx)...)
 	if when.Keep == 0 {
 		return made, nil
 	}

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"iter"
 	"os"
 	"path/filepath"
 	"time"
@@ -25,6 +26,10 @@ const DivergedConnection = "shearpin:diverged:"
 // and returns once they are on disk. The folder contains a single backup. An empty parent means
 // that there is nowhere to save the changes.
 func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what workercmd.Save) (saved workercmd.Saved, err error) {
+	if len(what.Prune) > 0 {
+		pruned, err := prune(ctx, node, what)
+		return workercmd.Saved{Pruned: &pruned}, err
+	}
 	if parent == "" || len(what.Tails) == 0 {
 		return workercmd.Saved{Nowhere: parent == ""}, nil
 	}
@@ -36,7 +41,7 @@ func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what wor
 		return saved, err
 	}
 	folder := filepath.Join(parent, x.Started.Format("20060102-150405-")+x.ID[:6])
-	if err = saveTails(ctx, node, dirOf(folder, 1), x, what); err != nil {
+	if err = saveTails(ctx, node, dirOf(folder, 1), x, what, &saved); err != nil {
 		return saved, errors.Join(err, os.RemoveAll(folder))
 	}
 	if saved.Changes = summaryOf(entry{index: x}).Changes; saved.Changes == 0 {
@@ -70,8 +75,8 @@ func manifestOfTails(ctx context.Context, node kv.Endpoint, what workercmd.Save)
 	return newest, nil
 }
 
-// saveTails writes and completes the backup x in dir.
-func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what workercmd.Save) error {
+// saveTails writes and completes the backup x in dir, and sets saved.Partial.
+func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what workercmd.Save, saved *workercmd.Saved) error {
 	const mostVBuckets = 1 << 16
 	for _, tail := range what.Tails {
 		if int(tail.VB) >= what.VBuckets || what.VBuckets > mostVBuckets {
@@ -85,19 +90,16 @@ func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what
 	if err := saveUnfinished(dir, x); err != nil {
 		return err
 	}
-	var p producer
-	defer p.close()
+	r := tailReader{node: &node, open: kv.DCPOpen{Bucket: what.Bucket}}
+	defer r.close()
 	var w changeWriter
 	for _, tail := range what.Tails {
-		if p.conn == nil {
-			conn, err := kv.OpenDCP(ctx, node, kv.DCPOpen{Bucket: what.Bucket, Name: DivergedConnection + rand.Text(), Role: kv.Producer})
-			if err != nil {
-				return err
-			}
-			p = producer{conn: conn, reader: vbstream.NewReader(conn), unwatch: context.AfterFunc(ctx, func() { kv.Abort(conn) })}
+		frames := r.read(ctx, tail)
+		if tail.Whole {
+			frames = r.salvage(ctx, tail, &saved.Partial)
 		}
 		start := position{UUID: tail.UUID, Seqno: tail.From}
-		end, f, err := w.save(pathOf(dir, int(tail.VB), 0), start, p.tail(tail), func(int) error { return nil })
+		end, f, err := w.save(pathOf(dir, int(tail.VB), 0), start, frames, func(int) error { return nil })
 		if err != nil {
 			return fmt.Errorf("vbucket %d: %w", tail.VB, cmp.Or(context.Cause(ctx), err))
 		}
@@ -105,6 +107,28 @@ func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what
 	}
 	x.Finished = time.Now().UTC()
 	return complete(dir, x)
+}
+
+// tailReader reads tails from one node, and connects whenever it has to.
+type tailReader struct {
+	producer
+	node *kv.Endpoint
+	open kv.DCPOpen
+}
+
+func (r *tailReader) read(ctx context.Context, t workercmd.Tail) iter.Seq2[mcbp.Frame, error] {
+	return func(yield func(mcbp.Frame, error) bool) {
+		if r.conn == nil {
+			r.open.Name, r.open.Role = DivergedConnection+rand.Text(), kv.Producer
+			conn, err := kv.OpenDCP(ctx, *r.node, r.open)
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			r.producer = producer{conn: conn, reader: vbstream.NewReader(conn), unwatch: context.AfterFunc(ctx, func() { kv.Abort(conn) })}
+		}
+		r.tail(t)(yield)
+	}
 }
 
 // tail streams the diverged changes of a copy. It doesn't fall back to a full read if the engine
@@ -116,7 +140,8 @@ func (p *producer) tail(t workercmd.Tail) func(yield func(mcbp.Frame, error) boo
 	return func(yield func(mcbp.Frame, error) bool) {
 		var at position
 		for f, err := range p.reader.Stream(request) {
-			if !yield(f, err) {
+			if !yield(f, err) || err != nil {
+				p.close() // more of its frames may arrive
 				return
 			}
 			if _, err := at.advance(f); err == nil && t.Open && at.Seqno >= t.To {

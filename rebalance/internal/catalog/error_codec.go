@@ -38,6 +38,7 @@ func ownCodecs() []errdata.Codec {
 		errdata.Sentinel("cluster_closed", cluster.ErrClosed),
 		errdata.Sentinel("cluster_unknown_node", cluster.ErrUnknownNode),
 		errdata.Sentinel("map_changed", cluster.ErrMapChanged),
+		errdata.Sentinel("copies_in_doubt", cluster.ErrCopiesInDoubt),
 		errdata.Sentinel("store_not_found", store.ErrNotFound),
 		errdata.Sentinel("store_conflict", store.ErrConflict),
 		errdata.Sentinel("store_closed", store.ErrClosed),

@@ -164,6 +164,10 @@ func unhealthyCopies(b cluster.BucketStatus, nodes int) (unmet []cluster.Unmet) 
 	if n := b.Map.OutOfSync; n > 0 {
 		add(n, ": %s with a replica that is not in sync; a failover may be refused", count(n, "vbucket"))
 	}
+	if c := b.Comparison; c != nil && len(c.Unreadable) > 0 {
+		n := len(slices.CompactFunc(slices.Clone(c.Unreadable), func(a, b cluster.UnreadableCopy) bool { return a.VB == b.VB }))
+		add(n, ": %s with a copy that can't be read from disk", count(n, "vbucket"))
+	}
 	if n := len(b.Held); n > 0 {
 		add(n, ": %d vbuckets are held: %s", n, b.Held[0].Reason)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -109,6 +110,9 @@ func (f *Failovers) Execute(
 	for _, b := range report.Buckets {
 		f.Log.With("part", "failover", "bucket", b.Name, "epoch", b.Epoch).Info("bucket_failed_over",
 			"promoted", len(b.Promoted), "shortened", b.Shortened, "lost", len(b.Lost), "refused", len(b.Refused), "errors", len(b.Errs))
+		if len(b.InDoubt) > 0 {
+			log.Warn("doubtful_copies_promoted", "bucket", b.Name, "vbs", lists.Ranges(b.InDoubt))
+		}
 	}
 	if report.Err != nil {
 		log.Warn("failover_incomplete", "err", report.Err)
@@ -149,7 +153,7 @@ func eachBucket(docs []store.BucketDoc, do func(doc store.BucketDoc) repair.Fail
 func bucketReport(bucket string, r repair.FailoverResult) cluster.BucketFailover {
 	report := cluster.BucketFailover{
 		Name: bucket, Epoch: r.Epoch, Promoted: r.Promoted, Shortened: r.Shortened,
-		Lost: r.Lost, Overruled: r.Overruled, HalfBuilt: r.HalfBuilt,
+		Lost: r.Lost, Overruled: r.Overruled, HalfBuilt: r.HalfBuilt, InDoubt: r.InDoubt,
 		NotDurable: r.NotDurable, Losses: r.Losses, Refused: r.HeldErrors(bucket), Errs: r.Problems,
 	}
 	for vb, err := range report.Refused {

@@ -24,9 +24,9 @@ import (
 func (f *facts) handoverOrder(name string) rebalancer.Order {
 	order := rebalancer.Handover.Order("because "+name+" is stopping", nil)
 	for _, doc := range f.Buckets {
-		if activesOn(doc, name) != nil && f.handoverObstacle(name, doc) == nil {
+		if swaps := f.successors(name, doc); swaps != nil && f.handoverObstacle(name, doc) == nil {
 			order.Buckets = append(order.Buckets, doc.Name)
-			order.Failbacks = append(order.Failbacks, f.successors(name, doc)...)
+			order.Failbacks = append(order.Failbacks, swaps...)
 		}
 	}
 	// Buckets take turns, and one that waits for a lagging replica could use up all the time.
@@ -56,7 +56,8 @@ func (f *facts) handoverObstacle(name string, doc store.BucketDoc) error {
 func (f *facts) leaveObstacles(name string) map[string]error {
 	obstacles := map[string]error{}
 	for _, doc := range f.Buckets {
-		if err := f.handoverObstacle(name, doc); err != nil {
+		found := f.Findings[doc.Name]
+		if err := cmp.Or(f.handoverObstacle(name, doc), found.Refusal(doc, found.Needing(doc.Map, name))); err != nil {
 			obstacles[doc.Name] = err
 		} else if actives := activesOn(doc, name); actives != nil {
 			obstacles[doc.Name] = fmt.Errorf("the moves have ended with %s left", count(len(actives), "active"))
@@ -74,13 +75,13 @@ func activesOn(doc store.BucketDoc, name string) (vbs []uint16) {
 	return vbs
 }
 
-// successors spreads a node's actives over their replicas. [facts.handoverObstacle] has checked
-// that each has a replica that takes writes.
+// successors spreads a node's actives over their replicas. It leaves out those without a good
+// replica that takes writes.
 func (f *facts) successors(name string, doc store.BucketDoc) (swaps []catalog.Failback) {
 	unfit := append(f.names(func(n node) bool { return n.IsFullFor(doc.Name) }), name)
 	shares := map[string][]uint16{}
 	for _, vb := range activesOn(doc, name) {
-		if fit := lists.Exclude(doc.Map[vb].Members(), unfit...); len(fit) > 0 {
+		if fit := lists.Keep(lists.Exclude(doc.Map[vb], unfit...), f.Findings[doc.Name][vb].IsGood); len(fit) > 0 {
 			next := slices.MinFunc(fit, func(a, b string) int { return cmp.Compare(len(shares[a]), len(shares[b])) })
 			shares[next] = append(shares[next], vb)
 		}

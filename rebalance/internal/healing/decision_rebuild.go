@@ -74,6 +74,8 @@ func (d *decision) offerRebuild() {
 			d.waits[doc.Name] = d.rebuildObstacle(doc)
 		case s != nil:
 			d.waits[doc.Name] = d.memory.failures[s.subject()].cause
+		case d.findingsObstacle(doc) != nil:
+			d.waits[doc.Name] = d.findingsObstacle(doc)
 		default:
 			d.waits[doc.Name] = fmt.Errorf("the missing replicas can only go to nodes that are full or have a failing disk: %s",
 				strings.Join(d.fullNodes(doc), ", "))
@@ -96,6 +98,29 @@ func (f *facts) fullNodes(doc store.BucketDoc) []string {
 	return f.names(func(n node) bool { return n.IsFullFor(doc.Name) || n.Problem == cluster.NodeDiskFailing })
 }
 
+// unbuildable returns the copies that could fill a bucket's empty slots, but for its findings.
+func (f *facts) unbuildable(doc store.BucketDoc) (copies []planner.Copy) {
+	found := f.Findings[doc.Name]
+	for _, vb := range found.Open() {
+		chain := doc.Map[vb]
+		for _, node := range lists.Exclude(doc.Servers, chain...) {
+			if len(chain.Members()) < len(chain) && !found[vb].MayBuild(node, chain) {
+				copies = append(copies, planner.Copy{Bucket: doc.Name, VB: vb, Node: node})
+			}
+		}
+	}
+	return copies
+}
+
+// findingsObstacle names the vbuckets of [facts.unbuildable], or returns nil.
+func (f *facts) findingsObstacle(doc store.BucketDoc) error {
+	var vbs []uint16
+	for _, c := range f.unbuildable(doc) {
+		vbs = append(vbs, c.VB)
+	}
+	return f.Findings[doc.Name].Refusal(doc, slices.Compact(vbs))
+}
+
 // rebuildOf returns the most urgent part of the rebuild of docs, or nil.
 func (f *facts) rebuildOf(docs []store.BucketDoc, failed []planner.Copy) *step {
 	order := rebalancer.Rebuild.Order("to rebuild the replicas", nil)
@@ -106,6 +131,7 @@ func (f *facts) rebuildOf(docs []store.BucketDoc, failed []planner.Copy) *step {
 	}
 	for _, doc := range docs {
 		order.Avoid.Nodes[doc.Name] = f.fullNodes(doc)
+		order.Avoid.Copies = slices.Concat(order.Avoid.Copies, f.unbuildable(doc))
 	}
 	docs = slices.DeleteFunc(docs, func(doc store.BucketDoc) bool { return !canFill(doc) })
 	order.Rebuild, order.Buckets = planner.NextRebuild(docs, f.Members, order.Avoid)

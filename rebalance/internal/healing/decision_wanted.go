@@ -60,7 +60,8 @@ func (d *decision) offerFailover() {
 // merely down, which is left to automatic failover.
 func (d *decision) needsFailover(m member) bool {
 	mayHelp := func(err error) bool {
-		return !errors.Is(err, cluster.ErrStopped) && !errors.As(err, new(*cluster.NoRoomError))
+		return !errors.Is(err, cluster.ErrStopped) && !errors.Is(err, cluster.ErrCopiesInDoubt) &&
+			!errors.As(err, new(*cluster.NoRoomError))
 	}
 	switch {
 	case !m.isActive && !m.isNeeded:
@@ -281,6 +282,8 @@ func consentFor(k kind, err error) string {
 		return "RemoveNode for any failed-over node, and then Rebalance"
 	case errors.As(err, new(*cluster.HalfBuilt)):
 		return "Promote"
+	case errors.Is(err, cluster.ErrCopiesInDoubt):
+		return "KeepCopy"
 	case errors.Is(err, cluster.ErrExpiryNotConfirmed):
 		return "Rebalance with AllowExpiry"
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
@@ -65,6 +66,12 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 	var err error
 	if f.Buckets, err = s.Buckets.List(ctx); err != nil {
 		return nil, err
+	}
+	f.Findings = map[string]findings.Bucket{}
+	for _, doc := range f.Buckets {
+		if f.Findings[doc.Name], err = s.Buckets.Findings.Of(ctx, doc); err != nil {
+			return nil, err
+		}
 	}
 	f.classifyFailedOver(automatic)
 	if f.Marked != nil || slices.ContainsFunc(slices.Concat(f.Nodes, f.Away), func(n node) bool { return n.Exited }) {

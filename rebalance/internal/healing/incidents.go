@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
@@ -184,6 +185,9 @@ func outcome(r *cluster.FailoverReport, isHandover bool) string {
 		promoted = promoted + len(b.Promoted)
 		notDurable = notDurable + b.NotDurable
 		left = left + len(b.Refused)
+		if len(b.InDoubt) > 0 {
+			losses = append(losses, fmt.Sprintf("In %q, %s", b.Name, findings.Promoted(b.InDoubt)))
+		}
 		for _, loss := range b.Losses {
 			losses = append(losses, fmt.Sprintf("In %q, %s", b.Name, loss))
 		}

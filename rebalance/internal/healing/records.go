@@ -76,7 +76,7 @@ func returnEnded(h *catalog.Healing, s *step, r *cluster.Report) {
 	if r.Outcome == cluster.Complete {
 		h.Count = min(h.Count, len(h.Returns))
 		h.RebuildCancelled = false
-		text = fmt.Sprintf("rebalance %s has restored the placement. The count is now %d", r.ID, h.Count)
+		text = fmt.Sprintf("rebalance %s has restored the placement%s. The count is now %d", r.ID, exceptInDoubt(r), h.Count)
 	}
 	if h.Rebuild != nil && s.basis.Rebuild != nil && h.Rebuild.Since.Equal(s.basis.Rebuild.Since) &&
 		(len(r.Buckets) >= len(s.basis.Buckets) || r.Outcome != cluster.Complete) {
@@ -85,6 +85,18 @@ func returnEnded(h *catalog.Healing, s *step, r *cluster.Report) {
 	for _, name := range ended {
 		h.AddReturnStep(name, r.Ended, text)
 	}
+}
+
+// exceptInDoubt returns a clause about the vbuckets that a rebalance has skipped, or "".
+func exceptInDoubt(r *cluster.Report) string {
+	skipped := 0
+	for _, b := range r.Buckets {
+		skipped += len(b.InDoubt)
+	}
+	if skipped == 0 {
+		return ""
+	}
+	return fmt.Sprintf(", except for %s whose %v", count(skipped, "vbucket"), cluster.ErrCopiesInDoubt)
 }
 
 // recordAddBack records a node's return in the incident of its failover. began is when the manager

@@ -8,6 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -49,6 +50,8 @@ type facts struct {
 	// bucket's diverged copies, and is set with Conflicts.
 	InSync   []string
 	Diverged map[string]cluster.Divergence
+	// Findings has the copies that differ or are unreadable. It is read together with Buckets.
+	Findings map[string]findings.Bucket
 	catalog.Healing
 	history
 	Dates dates

@@ -7,6 +7,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 )
 
 // This file interprets the measurements that agents report about their hosts.
@@ -81,6 +82,9 @@ func (n Node) Warnings() (all []cluster.NodeWarning) {
 			warn(cluster.WarningConnections, "its engine has %d of at most %d %s connections",
 				pool.Open, pool.Limit, []string{"user", "system"}[i])
 		}
+	}
+	if vbstream.SkipsUnreadable(n.Version) {
+		warn(cluster.WarningEngine, "upgrade its engine: %s", vbstream.SkipWarning)
 	}
 	if n.Machine.Problem != "" {
 		warn(cluster.WarningConfiguration, "%s", printable.Line(n.Machine.Problem))

@@ -2,17 +2,22 @@ package inspect
 
 import (
 	"context"
+	"maps"
 	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// Descriptions of the metrics of the background comparison. They are missing while it is off.
+// Descriptions of the metrics of the background comparison. They are missing while it is off,
+// unless there are findings.
 var (
 	differingDesc = newDesc("shearpin_verify_differing_vbuckets",
 		"VBuckets whose copy on the node has different documents than another copy.", "bucket", "node")
+	unreadableDesc = newDesc("shearpin_verify_unreadable_vbuckets",
+		"VBuckets whose copy on the node has documents that can't be read from disk.", "bucket", "node")
 	comparedDesc = newDesc("shearpin_verify_completed_timestamp_seconds",
 		"When the last complete comparison of a bucket's copies ended; missing if there was none.", "bucket")
 	overdueDesc = newDesc("shearpin_verify_overdue",
@@ -34,7 +39,12 @@ func (in *Inspector) collectComparison(ctx context.Context, out chan<- prometheu
 			vbs[node] = append(vbs[node], d.VB)
 		}
 	}
-	for _, node := range doc.Servers {
+	unreadable := map[string]int{}
+	for _, u := range c.Unreadable {
+		unreadable[u.Node]++
+	}
+	for _, node := range lists.Union(doc.Servers, slices.Collect(maps.Keys(vbs)), slices.Collect(maps.Keys(unreadable))) {
+		gauge(out, unreadableDesc, unreadable[node], doc.Name, node)
 		gauge(out, differingDesc, len(slices.Compact(vbs[node])), doc.Name, node)
 	}
 	if !c.Completed.IsZero() {

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -89,6 +90,8 @@ type Parts struct {
 	// Contested are the members whose standalone buckets can't be taken over.
 	Contested func() []cluster.ContestedMember
 	Safety    func(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (insync.Safety, error)
+	// Findings gets the results of all comparisons of documents.
+	Findings *findings.Records
 	// Comparison returns the results of the background comparison.
 	Comparison func(ctx context.Context, doc store.BucketDoc) (*cluster.Comparison, error)
 	// FailoverLosses returns the changes that a failover would lose.

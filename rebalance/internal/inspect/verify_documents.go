@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 const (
@@ -49,8 +50,11 @@ type documentCheck struct {
 }
 
 // verifyDocuments compares the documents of replicas that have caught up with their actives, and
-// corrects the report, which counts these replicas as equal.
-func (in *Inspector) verifyDocuments(ctx context.Context, values bool, replicas []verify.Verdict, report *cluster.VerifyReport) error {
+// corrects the report, which counts these replicas as equal. chains is from
+// [Inspector.awaitCatchUp].
+func (in *Inspector) verifyDocuments(
+	ctx context.Context, values bool, chains vbmap.Map, replicas []verify.Verdict, report *cluster.VerifyReport,
+) error {
 	doc, err := in.Buckets.Get(ctx, report.Bucket)
 	if err != nil {
 		return err
@@ -62,7 +66,16 @@ func (in *Inspector) verifyDocuments(ctx context.Context, values bool, replicas 
 		}
 	}
 	check := documentCheck{Inspector: in, bucket: doc.Name, values: values, skew: in.clockSkew(ctx, doc)}
+	found, err := in.Findings.Of(ctx, doc)
+	if err != nil {
+		return err
+	}
 	byVB := map[uint16][]verify.Replica{}
+	for vb, chain := range chains {
+		if check.readsAlone(chain, found[uint16(vb)]) {
+			byVB[uint16(vb)] = nil
+		}
+	}
 	for _, r := range replicas {
 		byVB[r.VB] = append(byVB[r.VB], r.Replica)
 	}
@@ -71,24 +84,15 @@ func (in *Inspector) verifyDocuments(ctx context.Context, values bool, replicas 
 	group.SetLimit(documentsAtOnce)
 	for _, vb := range slices.Sorted(maps.Keys(byVB)) {
 		group.Go(func() error {
-			var pairs []comparedPair
-			for _, r := range byVB[vb] {
-				result, err := check.compare(ctx, r)
-				pairs = append(pairs, comparedPair{r, result, err})
-			}
-			keep := ""
-			if int(vb) < len(doc.Map) && len(pairs) == len(doc.Map[vb].Replicas()) {
-				keep = bestCopy(pairs, func(r verify.Replica) (verify.Result, error) { return check.compareOnce(ctx, r, nil) })
+			check := check
+			check.values = values || found[vb].Values
+			e := check.examine(ctx, vb, chains[vb], byVB[vb], found[vb])
+			if err := check.record(ctx, e); err != nil && ctx.Err() == nil { // the report is true all the same
+				in.Findings.Log.Warn("findings_not_stored", "bucket", doc.Name, "vb", vb, "err", err)
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			for _, p := range pairs {
-				report.DocumentsRead += p.Read
-				if p.err != nil || p.Differing > 0 {
-					report.EqualReplicas--
-					report.Differences = append(report.Differences, p.describe(doc.Name, names, keep))
-				}
-			}
+			e.addTo(report, names)
 			return nil
 		})
 	}

@@ -60,7 +60,7 @@ func (in *Inspector) VerifyReplicas(ctx context.Context, bucket string, request 
 		if request.Values {
 			report.Compared = cluster.ComparedValues
 		}
-		if err := in.verifyDocuments(ctx, request.Values, equal, report); err != nil {
+		if err := in.verifyDocuments(ctx, request.Values, chains, equal, report); err != nil {
 			return nil, err
 		}
 	}

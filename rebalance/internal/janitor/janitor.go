@@ -79,7 +79,7 @@ type ShortenedBucket string
 func New(parts *Parts) *Janitor {
 	j := &Janitor{Parts: parts, Standalone: &standaloneBuckets{Parts: parts, logged: map[string]string{}}}
 	j.Repairer = repair.New(repair.Env{
-		Workers: repairWorkers{parts}, Maps: repairMaps{parts.Buckets, parts}, Saver: saver{parts},
+		Workers: repairWorkers{parts}, Maps: repairMaps{parts.Buckets, parts}, Saver: saver{parts}, Findings: parts.Buckets.Findings,
 		Limits: repair.Limits{Prepare: parts.Limits.Prepare, Query: parts.Limits.Query, Apply: parts.Limits.Apply}, Log: parts.Log,
 		HandedOver: func(bucket string) []string { return parts.Members.Latest().Healing.HandedOver(bucket) },
 		MayBeEphemeral: func(ctx context.Context, bucket string) bool {

@@ -40,12 +40,8 @@ func (s saver) KeepMarks(ctx context.Context, bucket string, marks []diverged.Ma
 	return s.marks(bucket).Save(ctx, marks)
 }
 
+// Save saves changes, and records where.
 func (s saver) Save(ctx context.Context, node string, request workercmd.Save) error {
-	return s.save(ctx, node, request, false)
-}
-
-// save saves changes, and records where. whole is as in [cluster.SavedChanges].
-func (s saver) save(ctx context.Context, node string, request workercmd.Save, whole bool) error {
 	p := s.parts
 	_, hasAgent := p.Members.AgentOf(node)
 	sent := enginecmd.Counters(p.Guard.SendFor(nodes.Look), node, request.Bucket, "dcp", func(name string) bool {
@@ -70,13 +66,22 @@ func (s saver) save(ctx context.Context, node string, request workercmd.Save, wh
 		return fmt.Errorf("%w: the agent has no state file, and so no folder to save the changes in", diverged.ErrCannotSave)
 	case saved.Nowhere:
 		return fmt.Errorf("%w: Config.DivergedFolder is empty", diverged.ErrCannotSave)
+	case err == nil && len(request.Prune) > 0 && saved.Pruned == nil:
+		return remote.ErrOldAgent
+	case saved.Pruned != nil:
+		p.Log.With("part", "janitor", "bucket", request.Bucket).Warn("unreadable_documents_deleted", "node", node,
+			"documents", *saved.Pruned)
+		return err
 	case err != nil || saved.Folder == "":
 		return err
 	}
 	p.Log.With("part", "janitor", "bucket", request.Bucket).Warn("diverged_changes_saved", "node", node,
 		"changes", saved.Changes, "folder", saved.Folder)
+	for _, tail := range request.Tails { // an old engine doesn't say that it has skipped documents
+		saved.Partial = saved.Partial || (tail.Whole && p.Buckets.Findings.Known(request.Bucket, tail.VB, nil).IsUnreadable(node))
+	}
 	return p.Members.RecordSaved(ctx, cluster.SavedChanges{
-		Bucket: request.Bucket, Node: node, Changes: saved.Changes, Whole: whole,
+		Bucket: request.Bucket, Node: node, Changes: saved.Changes, Whole: request.Tails[0].Whole, Partial: saved.Partial,
 		Machine: saved.Machine, Folder: saved.Folder, At: time.Now().UTC().Round(0),
 	})
 }
@@ -96,12 +101,12 @@ func (j *Janitor) Load(ctx context.Context, node string, docs []store.BucketDoc)
 }
 
 // SaveDiverged saves the changes of a bucket that only a failed-over node has. The node must have
-// loaded the bucket, and nothing else may run.
-func (j *Janitor) SaveDiverged(ctx context.Context, doc store.BucketDoc, node string) error {
+// loaded the bucket, and nothing else may run. whole is as in [repair.Repairer.Save].
+func (j *Janitor) SaveDiverged(ctx context.Context, doc store.BucketDoc, node string, whole ...uint16) error {
 	if err := j.Demoter.Demote(ctx, doc.Name, node, nodes.LostBy(doc, node)); err != nil {
 		return &cluster.NodeError{Node: node, Err: err}
 	}
-	err := j.Save(ctx, doc, node)
+	err := j.Save(ctx, doc, node, whole...)
 	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 	defer cancel()
 	if stopped := j.Workers.Stop(stopping, doc.Name, node); err == nil {

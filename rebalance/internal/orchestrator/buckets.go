@@ -519,7 +519,7 @@ func (e *erasure) erase(ctx context.Context) error {
 		return err
 	}
 	log := e.log.With("bucket", e.bucket)
-	if err := e.Janitor.Repairer.Forget(ctx, e.bucket); err != nil {
+	if err := errors.Join(e.Janitor.Repairer.Forget(ctx, e.bucket), e.Buckets.Findings.Forget(ctx, e.doc, e.deletes)); err != nil {
 		log.Warn("losses_not_forgotten", "err", err)
 	}
 	_, failed := engineconn.OnNodes(members, "deleting documents", func(node string) (struct{}, error) {

@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
@@ -34,9 +35,17 @@ func (c *Control) KeepCopy(
 	if err != nil {
 		return nil, err
 	}
+	found, err := c.Buckets.Findings.Of(ctx, doc)
+	if err != nil {
+		return nil, err
+	}
+	if err := chains.CheckConsent(doc, found, choice.AllowLoss); err != nil {
+		return nil, err
+	}
 	// A manager of release 0.8 that continues this rebalance only fills the empty replica slots.
 	order := rebalancer.Order{
-		Kind: rebalancer.KeepCopy, Chosen: chains, Request: cluster.Request{Buckets: []string{bucket}, RebuildOnly: true},
+		Kind: rebalancer.KeepCopy, Chosen: chains, AllowsLoss: choice.AllowLoss,
+		Request: cluster.Request{Buckets: []string{bucket}, RebuildOnly: true},
 	}
 	if err := c.refuseWaiting(ctx, order.Request); err != nil {
 		return nil, err
@@ -46,6 +55,9 @@ func (c *Control) KeepCopy(
 		return nil, err
 	}
 	for _, d := range report.Differences {
+		if d.Kind == cluster.DiffersBehind && d.Active == choice.Node && found[d.VB].IsUnreadable(d.Active) {
+			continue // the replica can't catch up until the unreadable documents are gone
+		}
 		// The other copies must have caught up too. Until then the active may have inherited
 		// durable writes, which it would abort when it loses its majority.
 		if d.Replica != "" || d.Kind == cluster.NotCompared {
@@ -65,9 +77,13 @@ func (c *Control) KeepCopy(
 	if err != nil {
 		return nil, err
 	}
+	warnings = append(warnings, c.lossWarnings(doc, found, choice.Node, vbs)...)
 	if !choice.Confirm {
-		effect := fmt.Sprintf("the copies of vb %s of %q on %s will be saved, deleted, and rebuilt from %s",
-			strings.Join(lists.Ranges(vbs), ", "), bucket, advice.And(others), choice.Node)
+		copies := fmt.Sprintf("the copies of vb %s of %q", strings.Join(lists.Ranges(vbs), ", "), bucket)
+		effect := fmt.Sprintf("%s on %s will be kept, without any unreadable documents", copies, choice.Node)
+		if len(others) > 0 {
+			effect = fmt.Sprintf("%s on %s will be saved, deleted, and rebuilt from %s", copies, advice.And(others), choice.Node)
+		}
 		return nil, fmt.Errorf("%s; %w", strings.Join(slices.Insert(warnings, 0, effect), "; "), cluster.ErrChoiceNotConfirmed)
 	}
 	order.Warning = strings.Join(warnings, "; ")
@@ -80,7 +96,7 @@ func (c *Control) keepCopyWarnings(ctx context.Context, doc store.BucketDoc, cha
 		return nil, err
 	}
 	for _, chain := range chains {
-		if !insync.Majority(len(chain.Members())-1, len(chain)) {
+		if len(chain.Replicas()) > 0 && !insync.Majority(len(chain.Members())-1, len(chain)) {
 			writes := conditions.DurableWrites(cluster.BucketStatus{BucketSettings: config.BucketSettings})
 			warnings = []string{"until their replicas are rebuilt, these vbuckets cannot accept " + writes}
 		}
@@ -90,4 +106,22 @@ func (c *Control) keepCopyWarnings(ctx context.Context, doc store.BucketDoc, cha
 		warnings = append(warnings, maxttl.ShortenedCopiesWarning(doc.Name))
 	}
 	return warnings, err
+}
+
+// lossWarnings says what is lost, or can't be saved, if node's copies of vbs are kept.
+func (c *Control) lossWarnings(doc store.BucketDoc, found findings.Bucket, node string, vbs []uint16) (warnings []string) {
+	for _, vb := range vbs {
+		if cost := found[vb].Cost(doc.Map[vb], node); cost != "" {
+			warnings = append(warnings, "documents may be lost, because "+cost)
+		}
+		for _, other := range lists.Keep(lists.Exclude(doc.Map[vb], node), found[vb].IsUnreadable) {
+			warnings = append(warnings, "at most parts of the unreadable copies on "+other+" can be saved")
+		}
+		for _, other := range found[vb].Outside(doc.Map[vb]) {
+			if !c.Rebalances.CanSave(other) {
+				warnings = append(warnings, other+" is down, so its copies are given up without being saved")
+			}
+		}
+	}
+	return lists.Union(warnings)
 }

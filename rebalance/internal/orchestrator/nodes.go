@@ -6,12 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
@@ -171,6 +173,11 @@ func (c *Control) withWarning(ctx context.Context, report cluster.FailoverReport
 		lost[b.Name] = b.Lost
 	}
 	report.Warning = c.Planner.FailoverWarning(ctx, report.Nodes, lost)
+	for _, b := range report.Buckets {
+		if len(b.InDoubt) > 0 {
+			report.Warning = strings.TrimSpace(report.Warning + "\n" + b.Name + ": " + findings.Promoted(b.InDoubt))
+		}
+	}
 	return &report
 }
 
@@ -237,7 +244,20 @@ func (c *Control) CheckGracefulFailover(ctx context.Context, names []string) (*c
 			}
 		}
 	}
+	if err := c.checkFindings(ctx, names); err != nil {
+		return nil, err
+	}
 	return c.CheckFailover(ctx, cluster.FailoverRequest{Nodes: names, Force: true})
+}
+
+// checkFindings refuses to let nodes leave if that would promote a copy that may be wrong, or give
+// up one that may be right.
+func (c *Control) checkFindings(ctx context.Context, leaving []string) error {
+	docs, err := c.Buckets.List(ctx)
+	for _, doc := range docs {
+		err = errors.Join(err, c.Planner.CheckFindings(ctx, doc, vbmap.GracefulFailover(doc.Map, leaving...), leaving))
+	}
+	return err
 }
 
 // GracefulFailover implements Cluster.GracefulFailover.
@@ -245,6 +265,9 @@ func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 	nodes = lists.Union(nodes)
 	// Force skips the check for full nodes, which is left to the rebalance.
 	if err := c.Failovers.Check(ctx, cluster.FailoverRequest{Nodes: nodes, Force: true}); err != nil {
+		return nil, err
+	}
+	if err := c.checkFindings(ctx, nodes); err != nil {
 		return nil, err
 	}
 	warning := c.Planner.FailoverWarning(ctx, nodes, nil)
@@ -273,6 +296,9 @@ func (c *Control) removeNode(ctx context.Context, name string) error {
 	}
 	if i := slices.IndexFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, name) }); i >= 0 {
 		return &cluster.NodeInUseError{Node: name, Bucket: docs[i].Name}
+	}
+	if err := c.checkFindings(ctx, []string{name}); err != nil {
+		return err
 	}
 	if node, ok := c.Members.Get(name); ok && c.Guard.Problem(nodes.Leave, "", name) == nil {
 		c.Engines.Release(ctx, node)

@@ -21,6 +21,7 @@ const rebuildRoomTimeout = 5 * time.Second
 func (c *Control) rebuild(ctx context.Context, request cluster.Request) (*Run, error) {
 	order := rebalancer.Order{Kind: rebalancer.RequestedRebuild, Request: request, Rebuild: planner.RebuildAll}
 	order.Avoid.Leaving = c.Members.Latest().Healing.Leaving.Emptying()
+	order.Warning = c.Planner.EngineWarning()
 	if request.Force {
 		return c.run(ctx, order)
 	}

@@ -396,6 +396,8 @@ type unfinishedRebalance struct {
 	// Chosen and RefusesExpiry are as in the order. Since 0.9.
 	Chosen        rebalancer.Chosen `json:"chosen,omitempty"`
 	RefusesExpiry bool              `json:"refuses_expiry,omitempty"`
+	// AllowsLoss is as in the order. Since 1.0.
+	AllowsLoss bool `json:"allows_loss,omitempty"`
 	// Targets are the maps to move to, by bucket, if they have been decided.
 	Targets map[string]vbmap.Map `json:"targets,omitempty"`
 	// First is the ID of the first rebalance that this one continues or retries.
@@ -421,7 +423,7 @@ func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinishedR
 	u := &unfinishedRebalance{
 		Keep: request.Keep, Buckets: request.Buckets, Graceful: request.Graceful,
 		Remove: request.Remove, Targets: maps.Clone(request.Targets),
-		First: request.First, Fruitless: request.Fruitless, Paused: request.Paused,
+		First: request.First, Fruitless: request.Fruitless, Paused: request.Paused, AllowsLoss: request.AllowsLoss,
 		RebuildOnly: request.RebuildOnly, Leaving: request.Avoid.Leaving, Chosen: request.Chosen, RefusesExpiry: request.RefusesExpiry,
 	}
 	if plan := request.Plan; plan != nil {
@@ -456,6 +458,7 @@ func (u *unfinishedRebalance) order(report cluster.Report) rebalancer.Order {
 	if u.Chosen != nil {
 		order.Kind = rebalancer.KeepCopy
 		order.Chosen = u.Chosen
+		order.AllowsLoss = u.AllowsLoss
 	}
 	return order
 }

@@ -120,7 +120,25 @@ func (p *Planner) Make(ctx context.Context, request cluster.Request) (*cluster.P
 		plan.Buckets = append(plan.Buckets, OfBucket(b.doc, b.target, moves, b.items))
 	}
 	plan.Warning = p.RebalanceWarning(ctx, cluster.Request{Plan: plan})
+	for _, b := range draft.buckets {
+		if err := p.CheckFindings(ctx, b.doc, b.target, lists.Exclude(b.doc.Servers, NodeNames(plan)...)); err != nil {
+			plan.Warning = strings.TrimSpace(plan.Warning + "\n" + err.Error())
+		}
+	}
 	return plan, nil
+}
+
+// CheckFindings refuses to move a bucket to target and then do without the leaving nodes, if that
+// could replace a good copy with a bad one.
+func (p *Planner) CheckFindings(ctx context.Context, doc store.BucketDoc, target vbmap.Map, leaving []string) error {
+	found, err := p.Buckets.Findings.Of(ctx, doc)
+	if err != nil {
+		return err
+	}
+	_, vbs := found.Restrict(doc.Map, target, nil)
+	vbs = append(vbs, found.Needing(target, leaving...)...)
+	slices.Sort(vbs)
+	return found.Refusal(doc, slices.Compact(vbs))
 }
 
 // draft is a plan without its moves, which is enough to tell whether the nodes have room.

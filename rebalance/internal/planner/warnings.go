@@ -8,9 +8,11 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -18,7 +20,8 @@ import (
 // Planned work may leave chains without a majority. That loses no data, and an operator may have no
 // choice, so the work goes ahead with a warning. Only the store is read.
 
-// RebalanceWarning returns a line for each bucket that a valid request leaves with too few copies.
+// RebalanceWarning returns a line for each bucket that a valid request leaves with too few copies,
+// and [Planner.EngineWarning].
 func (p *Planner) RebalanceWarning(ctx context.Context, request cluster.Request) string {
 	kept := lists.Union(request.Keep)
 	if request.Plan != nil {
@@ -27,7 +30,7 @@ func (p *Planner) RebalanceWarning(ctx context.Context, request cluster.Request)
 	} else if len(kept) == 0 {
 		kept = settings.NamesOf(p.Members.Active())
 	}
-	return p.warnings(ctx, func(doc store.BucketDoc, s cluster.BucketSettings) string {
+	copies := p.warnings(ctx, func(doc store.BucketDoc, s cluster.BucketSettings) string {
 		switch {
 		case (request.Plan != nil || len(request.Buckets) > 0) && !slices.Contains(request.Buckets, doc.Name):
 			return ""
@@ -36,6 +39,16 @@ func (p *Planner) RebalanceWarning(ctx context.Context, request cluster.Request)
 		}
 		return tooFewNodes(doc, s, kept)
 	})
+	return strings.TrimSpace(copies + "\n" + p.EngineWarning())
+}
+
+// EngineWarning names the nodes whose engines may build incomplete copies, or returns "".
+func (p *Planner) EngineWarning() string {
+	isOld := func(node string) bool { return vbstream.SkipsUnreadable(p.Health.Node(node).Version) }
+	if old := lists.Keep(settings.NamesOf(p.Members.Active()), isOld); old != nil {
+		return fmt.Sprintf("upgrade %s: %s", advice.And(old), vbstream.SkipWarning)
+	}
+	return ""
 }
 
 // FailoverWarning returns a line for each bucket that lacks a majority without the given nodes.

@@ -75,18 +75,23 @@ func (m *abortMachine) handlePrepared(err error) verdict {
 		}
 		return verdict{action: prepareAgain}
 	case m.skips && !m.stopping && isRefusal(err):
-		if failure := (&cluster.RebalanceError{Bucket: m.bucket, Err: err}); m.refused == nil {
-			m.refused = failure
-		} else {
-			m.refused.Err = fmt.Errorf("%w; %w", m.refused.Err, failure)
-		}
-		return verdict{skipBucket, err}
+		return m.skip(err)
 	case err != nil:
 		return verdict{abortWork, err}
 	case m.stopping:
 		return verdict{abortWork, cluster.ErrStopped}
 	}
 	return verdict{}
+}
+
+// skip goes on with the next bucket, but makes the rebalance fail in the end.
+func (m *abortMachine) skip(refusal error) verdict {
+	if failure := (&cluster.RebalanceError{Bucket: m.bucket, Err: refusal}); m.refused == nil {
+		m.refused = failure
+	} else {
+		m.refused.Err = fmt.Errorf("%w; %w", m.refused.Err, failure)
+	}
+	return verdict{skipBucket, refusal}
 }
 
 // isRefusal reports whether err only protects one bucket's data until an operator has decided. The
@@ -99,7 +104,7 @@ func isRefusal(err error) bool {
 	case *cluster.JanitorError:
 		return !slices.ContainsFunc(e.Errs, func(err error) bool { return !isRefusal(err) })
 	}
-	return false
+	return errors.Is(err, cluster.ErrCopiesInDoubt)
 }
 
 // handleNodeRestarted ends the moves, because the janitor has to compare the restarted node with

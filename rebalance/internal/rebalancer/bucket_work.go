@@ -53,6 +53,11 @@ type bucketWork struct {
 	discarded cluster.Divergence
 	// evicts is as in [cluster.BucketReport].
 	evicts uint64
+	// inDoubt are the vbuckets that findings keep from their planned chains, and staying the nodes
+	// that can't leave because of findings. refusal is to be reported after the other moves.
+	inDoubt []uint16
+	staying []string
+	refusal error
 }
 
 // resolve decides which nodes should hold the bucket.
@@ -81,6 +86,9 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		return err
 	}
 	if err := w.join(ctx); err != nil {
+		return err
+	}
+	if err := w.prepareChoice(ctx); err != nil {
 		return err
 	}
 	if err := w.narrowReservation(ctx); err != nil {
@@ -113,7 +121,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		return err
 	}
 	w.Events.Publish(cluster.TargetSet{Bucket: w.name, Moves: len(w.plans), At: time.Now()})
-	refusal := w.refuseDataLoss(report, lists.Exclude(target.Servers, settings.NamesOf(w.kept)...))
+	refusal := w.refuseDataLoss(report, lists.Exclude(target.Servers, w.remaining(target)...))
 	if refusal == nil {
 		refusal = w.prepareReplacement(ctx, target)
 	}
@@ -274,6 +282,9 @@ func (w *bucketWork) setTarget(ctx context.Context) (store.BucketDoc, error) {
 	} else if w.order.Kind.Balances() {
 		w.Planner.KeepMap(ctx, doc, target, w.kept)
 	}
+	if target, err = w.restrict(ctx, doc, target); err != nil {
+		return doc, err
+	}
 	return w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch, func(d *store.BucketDoc) error {
 		if w.order.Plan != nil {
 			if _, err := planner.PlannedTarget(w.order.Plan, *d); err != nil {
@@ -342,9 +353,9 @@ func (w *bucketWork) dropAborted(aborted []uint16) {
 }
 
 // remaining returns the nodes that should hold the bucket, and those that still have to because a
-// move was aborted.
+// move was aborted or skipped.
 func (w *bucketWork) remaining(doc store.BucketDoc) []string {
-	names := settings.NamesOf(w.kept)
+	names := lists.Union(settings.NamesOf(w.kept), w.staying)
 	for _, vb := range w.aborted {
 		names = lists.Union(names, doc.Map[vb].Members())
 	}

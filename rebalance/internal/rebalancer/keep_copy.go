@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -37,16 +38,35 @@ func Choose(doc store.BucketDoc, node string, vbs []uint16) (Chosen, error) {
 		}
 		chain := slices.Clone(doc.Map[vb])
 		at := slices.Index(chain, node)
-		switch {
-		case at < 0:
+		if at < 0 {
 			return nil, fmt.Errorf("%w: %q has no copy of vb %d, whose chain is %v", cluster.ErrInvalidSetting, node, vb, chain)
-		case len(chain.Members()) == 1:
-			return nil, fmt.Errorf("%w: %s has the only copy of vb %d", cluster.ErrInvalidSetting, node, vb)
 		}
 		chain[0], chain[at] = chain[at], chain[0]
 		chosen[vb] = chain
 	}
 	return chosen, nil
+}
+
+// CheckConsent refuses a choice that loses documents, unless the operator allows that. Keeping a
+// sole copy has no other purpose.
+func (c Chosen) CheckConsent(doc store.BucketDoc, found findings.Bucket, allowsLoss bool) error {
+	if allowsLoss {
+		return nil
+	}
+	for _, vb := range slices.Sorted(maps.Keys(c)) {
+		node := c[vb].Active()
+		if cost := found[vb].Cost(doc.Map[vb], node); cost != "" {
+			next := "to accept the loss, add --allow-loss"
+			if keep := found[vb].Keep(doc.Map[vb]); keep != "" {
+				next = "keep the copy on " + keep + " instead"
+			}
+			return fmt.Errorf("in vb %d, %w: %s; %s", vb, cluster.ErrCopiesInDoubt, cost, next)
+		}
+		if len(c[vb].Replicas()) == 0 {
+			return fmt.Errorf("%w: %s has the only copy of vb %d", cluster.ErrInvalidSetting, node, vb)
+		}
+	}
+	return nil
 }
 
 func (c Chosen) stages() int {
@@ -90,6 +110,94 @@ func (c Chosen) after(vb uint16, stage int) vbmap.Chain {
 		return vbmap.Chain(lists.Exclude(chain, replicas[stage/2])).Aligned(len(chain))
 	}
 	return chain
+}
+
+// prepareChoice reads the copies to keep in full before anything changes, and records the choice of
+// those that are active. That may be before or after the switchover.
+func (w *bucketWork) prepareChoice(ctx context.Context) error {
+	if w.order.Kind != KeepCopy || w.stage > 1 {
+		return nil
+	}
+	doc, err := w.Buckets.Get(ctx, w.name)
+	if err != nil {
+		return err
+	}
+	if _, err := w.target(ctx, doc); err != nil {
+		return err
+	}
+	vbs := slices.Sorted(maps.Keys(w.order.Chosen))
+	node := w.order.Chosen[vbs[0]].Active()
+	if w.stage == 0 {
+		for _, vb := range vbs {
+			if err := w.ReadCopy(ctx, w.name, node, vb); err != nil {
+				return fmt.Errorf("reading the copy of vb %d on %s: %w", vb, node, err)
+			}
+		}
+	}
+	found, err := w.Buckets.Findings.Of(ctx, doc)
+	if err != nil {
+		return err
+	}
+	if err := w.order.Chosen.CheckConsent(doc, found, w.order.AllowsLoss); err != nil {
+		return err
+	}
+	vbs = slices.DeleteFunc(vbs, func(vb uint16) bool { return doc.Map[vb].Active() != node })
+	if err := w.acceptLosses(ctx, doc, found, node, vbs); err != nil {
+		return err
+	}
+	return w.Buckets.Findings.Update(ctx, doc, func(found findings.Bucket) error {
+		for _, vb := range vbs {
+			found[vb] = found[vb].Chosen(doc.Map[vb], node)
+		}
+		return nil
+	})
+}
+
+// CanSave reports whether a [KeepCopy] saves a node's copies outside the chains before it gives
+// them up.
+func (p *Parts) CanSave(node string) bool {
+	_, isMember := p.Members.Get(node)
+	return isMember && !p.Health.Node(node).Gone()
+}
+
+// acceptLosses saves the copies that may have documents which node's actives lack, reports the
+// loss, and only then deletes the unreadable documents, since that deletes them from replicas too.
+func (w *bucketWork) acceptLosses(ctx context.Context, doc store.BucketDoc, found findings.Bucket, node string, vbs []uint16) error {
+	loss := cluster.PossibleLoss{Since: cluster.Unwatched, Reason: "an operator has kept a copy that was damaged, or may have been"}
+	var unreadable []uint16
+	outside, replicas := map[string][]uint16{}, map[string][]uint16{}
+	for _, vb := range vbs {
+		if found[vb].Cost(doc.Map[vb], node) == "" {
+			continue
+		}
+		loss.VBuckets = append(loss.VBuckets, vb)
+		for _, other := range lists.Keep(found[vb].Outside(doc.Map[vb]), w.CanSave) {
+			outside[other] = append(outside[other], vb)
+		}
+		if found[vb].IsUnreadable(node) {
+			unreadable = append(unreadable, vb)
+			for _, other := range doc.Map[vb].Replicas() {
+				replicas[other] = append(replicas[other], vb)
+			}
+		}
+	}
+	if loss.VBuckets == nil {
+		return nil
+	}
+	for other, vbs := range outside {
+		if err := w.Janitor.SaveOutside(ctx, doc, other, vbs); err != nil {
+			return err
+		}
+	}
+	for other, vbs := range replicas {
+		if err := w.Janitor.SaveCopies(ctx, doc, other, vbs); err != nil {
+			return err
+		}
+	}
+	if err := w.Janitor.Lose(ctx, doc, loss); err != nil || unreadable == nil {
+		return err
+	}
+	return w.Janitor.Prune(ctx, doc, node, unreadable)
 }
 
 // prepareReplacement saves the copies that this stage of a [KeepCopy] deletes, and makes sure that

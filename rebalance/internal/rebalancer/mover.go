@@ -22,6 +22,8 @@ import (
 // It runs in its owner's process, which must trap exits, pass its messages to [Mover.Handle], and
 // check Over after each call.
 type Mover struct {
+	// recheck may refuse a move just before it starts.
+	recheck func(move.Plan) error
 	// Over means that the moves have ended. Err is why, or nil if every move is done or aborted.
 	// Leftovers are the copies that could not be deleted.
 	Over      bool
@@ -73,7 +75,8 @@ type (
 // token's epoch.
 func NewMover(tracker *Tracker, bucket string, servers []string, token workercmd.Token, plans []move.Plan) *Mover {
 	return &Mover{
-		Parts: tracker.Parts, tracker: tracker, bucket: bucket, servers: servers, token: token,
+		recheck: func(move.Plan) error { return nil },
+		Parts:   tracker.Parts, tracker: tracker, bucket: bucket, servers: servers, token: token,
 		log:     tracker.Log.With("part", "mover", "bucket", bucket, "epoch", token.Epoch),
 		machine: move.NewMover(plans, tracker.Limits.Schedule), planned: len(plans),
 		moves: map[uint16]*actors.PID{}, vbs: map[*actors.PID][]uint16{}, callers: map[int]abortCaller{}, queried: map[string]time.Time{},
@@ -303,6 +306,11 @@ func (m *Mover) start(c *actors.Context, process actors.Process, plans ...move.P
 	for _, plan := range plans {
 		m.Events.Publish(cluster.MoveStarted{Bucket: m.bucket, VB: plan.VB, Old: plan.Old, New: plan.New, At: c.Clock().Now()})
 		m.tracker.machine.Began(plan.VB, c.Clock().Now()) // published together with the first step, which follows at once
+	}
+	for _, plan := range plans {
+		if err := m.recheck(plan); err != nil {
+			return m.machine.Failed(plan.VB, &cluster.MoveError{VB: plan.VB, From: plan.From, To: plan.Destination(), Err: err})
+		}
 	}
 	pid, err := c.StartLink(process, actors.WithKind("move"))
 	if err != nil {

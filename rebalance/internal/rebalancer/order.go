@@ -105,8 +105,10 @@ type Order struct {
 	Discard []string
 	// Failbacks are the replicas that a [Failback] or a [Handover] makes active.
 	Failbacks []catalog.Failback
-	// Chosen is for a [KeepCopy], which has one bucket.
-	Chosen Chosen
+	// Chosen is for a [KeepCopy], which has one bucket. AllowsLoss is
+	// [cluster.CopyChoice].AllowLoss.
+	Chosen     Chosen
+	AllowsLoss bool
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
 	Targets map[string]vbmap.Map
 	// First, Fruitless and Paused are set if this rebalance continues an earlier one. First is the

@@ -44,6 +44,8 @@ type Parts struct {
 	NodesChanged      *actors.Bus[cluster.NodeChanged]
 	Throttle          *atomic.Pointer[cluster.Throttle]
 	Settings          *atomic.Pointer[settings.Live]
+	// ReadCopy reads a copy in full, and records in the findings whether it is readable.
+	ReadCopy func(ctx context.Context, bucket, node string, vb uint16) error
 }
 
 // Janitor prepares a bucket for its moves, and keeps track of which copies are in sync.
@@ -59,6 +61,9 @@ type Janitor interface {
 	RecordSources(ctx context.Context, bucket string, changes ...store.ChainChange) error
 	SaveCopies(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error
 	AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string)
+	SaveOutside(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error
+	Prune(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error
+	Lose(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
 	ReleaseSnapshots(ctx context.Context, doc store.BucketDoc)
 }
 

@@ -120,6 +120,9 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 		if m.err != nil {
 			return r.end(c, m.err)
 		}
+		if r.current.refusal != nil {
+			return r.apply(c, r.abort.skip(r.current.refusal))
+		}
 		r.endBucket(c, nil)
 		return r.next(c)
 	case discardEnded:
@@ -324,6 +327,7 @@ func (r *rebalancer) handlePrepared(c *actors.Context, m bucketPrepared) error {
 	b.Epoch = m.work.token.Epoch
 	b.MovesPlanned = len(m.work.plans)
 	b.Evicts = m.work.evicts
+	b.InDoubt = m.work.inDoubt
 	r.report.MovesPlanned += b.MovesPlanned
 	r.saveDraft()
 	r.machine.PlannedMoves(m.work.plans, c.Clock().Now())
@@ -332,6 +336,7 @@ func (r *rebalancer) handlePrepared(c *actors.Context, m bucketPrepared) error {
 	if r.order.Kind == Handover {
 		r.mover.machine.Hurry()
 	}
+	r.mover.recheck = m.work.recheck
 	r.inMoves, r.abort.moving = true, true
 	r.Router.Expect(m.work.name, nil) // until the janitor has checked the new map
 	r.mover.Begin(c, r.paused)

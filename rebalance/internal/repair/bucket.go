@@ -100,7 +100,7 @@ func (r *run) needsNoRepair(ctx context.Context) bool {
 	if !matched && !copiesMatch(r.doc.Map, answers) {
 		return false
 	}
-	if r.observe(ctx, asked, answers) != nil {
+	if r.observe(ctx, asked, answers) != nil || r.updateFindings(ctx, answers) != nil {
 		return false // the full run reports the error
 	}
 	if !matched {
@@ -161,6 +161,9 @@ func (r *run) createAgain(ctx context.Context) {
 func (r *run) round(ctx context.Context, first bool) (again bool) {
 	l := r.poll(ctx, r.ready)
 	if !r.check(r.Maps.Check(ctx, r.doc, l.answers)) || !r.check(r.observe(ctx, l.asked, l.answers)) {
+		return false
+	}
+	if !r.check(r.updateFindings(ctx, l.answers)) {
 		return false
 	}
 	decisions := l.decideAll(ctx)

@@ -227,6 +227,9 @@ func (v *view) betterThan(active string) (string, *Hold) {
 	for _, node := range v.replicatedOnlyNodes(v.withData(rivals)) {
 		switch contains(v.copies[active], v.copies[node]) {
 		case no:
+			if v.outranks(active, node) {
+				continue
+			}
 			if _, shared := commonSeqno(v.copies[active], v.copies[node]); shared || v.chain.Contains(node) {
 				ahead = append(ahead, node)
 			}
@@ -352,6 +355,7 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 	if hold != nil {
 		return Decision{}, hold
 	}
+	chain = v.withoutUnbuildable(chain, stale)
 	decision := Decision{Chain: chain.Clone(), Stale: stale}
 	confirmed := v.copies[active].State == mcbp.VBucketActive
 	topology := v.topology(chain)
@@ -383,11 +387,18 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 		case !confirmed:
 			decision.Again = true
 		default:
+			isProtected := v.finding.Protects(node, chain)
+			drop := func() {
+				if !isProtected {
+					act(node, mcbp.VBucketMissing, nil)
+					decision.Again = decision.Again || v.finding.Names(node) // the next round clears the finding
+				}
+			}
 			switch contains(v.copies[active], c) {
 			case unread:
 				return Decision{}, v.needHistory([]string{active, node})
 			case no:
-				discard := slices.Contains(v.discard, node)
+				discard := slices.Contains(v.discard, node) && !isProtected
 				// lostTail covers a copy that a move was building when the active was killed.
 				if !lostTail(v.copies[active], c) && !isUncommitted(v.copies[active], c) {
 					if !discard {
@@ -396,10 +407,10 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 					}
 					decision.Discarded = append(decision.Discarded, node)
 				}
-				act(node, mcbp.VBucketMissing, nil)
+				drop()
 			case yes:
-				if !slices.Contains(v.reserved, node) || !c.hasData() || !canFollow(v.copies[active], c) {
-					act(node, mcbp.VBucketMissing, nil)
+				if !slices.Contains(v.reserved, node) || v.finding.Names(node) || !c.hasData() || !canFollow(v.copies[active], c) {
+					drop()
 				}
 			}
 		}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -130,6 +131,9 @@ func (v *view) replaceActive(c FailoverCase) (FailoverDecision, *Hold) {
 		return FailoverDecision{Decision: decision}, hold
 	}
 	best, hold := v.pickMember(candidates, holders)
+	if best != vbmap.Undefined {
+		best, hold = v.preferGood(best, lists.Union(candidates, []string{best}))
+	}
 	switch {
 	case hold != nil:
 		return FailoverDecision{}, hold
@@ -209,14 +213,16 @@ type ReadmitCase struct {
 	Joining []string
 	// Copies has the copies of the chain's active and of the joining nodes.
 	Copies map[string]Copy
+	// Finding is as in [Case].
+	Finding findings.Finding
 }
 
 // Readmit fills free slots in the chain with old copies that have no data beyond the active's: as
 // replicas they resume where they left off. Call it before the next [Decide], which deletes copies
 // that are in no chain. If the chain is empty, a copy that has the data of all others becomes its
-// active. Stale copies don't become replicas.
+// active. Stale copies, and those with a finding, don't become replicas.
 func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
-	v := &view{chain: c.Chain, servers: c.Joining, copies: c.Copies}
+	v := &view{chain: c.Chain, servers: c.Joining, copies: c.Copies, finding: c.Finding}
 	returning := v.withData(lists.Exclude(c.Joining, c.Chain...))
 	active := c.Chain.Active()
 	if len(c.Chain.Members()) == 0 && len(returning) > 0 {
@@ -240,7 +246,7 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 			if hold != nil {
 				return c.Chain, hold
 			}
-			if len(stale) == 0 && canFollow(c.Copies[active], c.Copies[node]) {
+			if len(stale) == 0 && !c.Finding.Names(node) && canFollow(c.Copies[active], c.Copies[node]) {
 				members = append(members, node)
 			}
 		case unread:

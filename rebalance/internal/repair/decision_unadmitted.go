@@ -54,7 +54,9 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 	case own.State == mcbp.VBucketActive:
 		return Decision{Chain: v.chain, Again: true, Actions: []Action{{Node: node, State: mcbp.VBucketDead}}}, nil, true
 	}
-	decision.Discarded = append(decision.Discarded, node)
+	if !v.finding.Protects(node, decision.Chain) {
+		decision.Discarded = append(decision.Discarded, node)
+	}
 	return decision, nil, true
 }
 

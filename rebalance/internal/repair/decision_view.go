@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -46,6 +47,8 @@ type Case struct {
 	Replaceable, Unsaved []string
 	// Refusing are the nodes of the chain that have refused admission.
 	Refusing []string
+	// Finding says which copies differ or are unreadable.
+	Finding findings.Finding
 	// Copies has an entry for every server that answered, even if it has no copy.
 	Copies map[string]Copy
 }
@@ -66,6 +69,7 @@ type view struct {
 	replaceable []string
 	unsaved     []string
 	refusing    []string
+	finding     findings.Finding
 	// superseded is the node whose copy is to be built from scratch, if any. It counts as empty.
 	superseded string
 	gaps       map[string]insync.Gap
@@ -85,6 +89,7 @@ func newView(c Case) *view {
 		replaceable: c.Replaceable,
 		unsaved:     c.Unsaved,
 		refusing:    c.Refusing,
+		finding:     c.Finding,
 		gaps:        c.Gaps,
 		copies:      c.Copies,
 	}
@@ -166,8 +171,10 @@ func (v *view) covers(node string, others []string) bool {
 }
 
 // pick returns the first of candidates that has the data of every node in others, or "" if there is
-// none. It tries copies in the middle of a snapshot last. It may need failover logs.
+// none. It tries good copies first, and copies in the middle of a snapshot last. It may need
+// failover logs.
 func (v *view) pick(candidates, others []string) (string, *Hold) {
+	candidates = v.goodFirst(candidates)
 	inside := func(node string) bool { return v.copies[node].Unfinished }
 	outside := func(node string) bool { return !inside(node) }
 	for _, node := range slices.Concat(lists.Keep(candidates, outside), lists.Keep(candidates, inside)) {

@@ -30,6 +30,8 @@ type FailoverResult struct {
 	NotDurable int
 	// Lost are the vbuckets without any copy.
 	Lost []uint16
+	// InDoubt are the promoted vbuckets whose new active has a finding.
+	InDoubt []uint16
 }
 
 // Risk is what a failover may lose.
@@ -260,6 +262,9 @@ func (p *poll) serves(key insync.Key) bool {
 }
 
 func (f *failover) decideAll(ctx context.Context, p *poll) []FailoverDecision {
+	if err := f.readFindings(ctx); err != nil { // a failover goes ahead: it deletes no copy
+		f.log("failover").Warn("findings_unreadable", "err", err)
+	}
 	decisions := make([]FailoverDecision, len(p.doc.Map))
 	p.decideEach(ctx, func(vb uint16) *Hold {
 		decisions[vb] = f.decide(p, vb)
@@ -298,6 +303,9 @@ func (f *failover) addToResult(d FailoverDecision) {
 		f.result.Lost = append(f.result.Lost, d.VB)
 	case d.Promoted:
 		f.result.Promoted[d.VB] = d.Chain.Active()
+		if !f.found[d.VB].IsGood(d.Chain.Active()) {
+			f.result.InDoubt = append(f.result.InDoubt, d.VB)
+		}
 	default:
 		f.result.Shortened++
 	}

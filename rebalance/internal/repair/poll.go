@@ -81,6 +81,7 @@ func (p *poll) tokenFor(node string) workercmd.Token {
 
 func (p *poll) caseOf(vb uint16) Case {
 	c := Case{VB: vb, Chain: p.doc.Map[vb], Servers: p.doc.Servers, Unfenced: p.unfenced[vb], Copies: make(map[string]Copy, len(p.answers))}
+	c.Finding = p.found[vb]
 	if p.known != nil {
 		c.Gaps, c.Unsaved = p.known.Gaps(vb, c.Chain), p.unsaved
 		c.Refusing = p.known.Refusing(c.Chain)
@@ -152,10 +153,13 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	if err := r.peek(ctx, doc, func(t *insync.Tracker) { run.known = t.Clone() }); err != nil {
 		return nil, err
 	}
+	if err := run.readFindings(ctx); err != nil {
+		return nil, err
+	}
 	p.readTTLs(ctx, joining)
 	updated := make([]vbmap.Chain, len(doc.Map))
 	p.decideEach(ctx, func(vb uint16) (hold *Hold) {
-		updated[vb], hold = Readmit(ReadmitCase{Chain: doc.Map[vb], Joining: joining, Copies: p.caseOf(vb).Copies})
+		updated[vb], hold = Readmit(ReadmitCase{Chain: doc.Map[vb], Joining: joining, Copies: p.caseOf(vb).Copies, Finding: p.found[vb]})
 		return hold
 	})
 	var changes []store.ChainChange

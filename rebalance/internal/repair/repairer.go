@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -23,11 +24,12 @@ import (
 
 // Env has the dependencies of a [Repairer].
 type Env struct {
-	Workers Workers
-	Maps    Maps
-	Saver   diverged.Saver
-	Limits  Limits
-	Log     *slog.Logger
+	Workers  Workers
+	Maps     Maps
+	Saver    diverged.Saver
+	Findings *findings.Records
+	Limits   Limits
+	Log      *slog.Logger
 	// MayBeEphemeral is nil if all buckets are persistent.
 	MayBeEphemeral func(ctx context.Context, bucket string) bool
 	// HandedOver returns the nodes that have left a bucket in a handover, until their return is
@@ -183,6 +185,8 @@ type run struct {
 	options  Options
 	// known is a copy of the tracker, as of the last poll. Decisions are based on it.
 	known *insync.Tracker
+	// found has the copies that differ or are unreadable.
+	found findings.Bucket
 }
 
 func (r *Repairer) begin(bucket string) *run {

@@ -79,7 +79,10 @@ func (p *poll) save(ctx context.Context, node string, tails []workercmd.Tail) (s
 // Save saves the diverged changes of a node that is not one of a bucket's servers, and deletes
 // nothing. The node must have the bucket, without active copies. Nothing else may change the bucket
 // meanwhile.
-func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string) error {
+//
+// If whole names vbuckets, Save instead saves all of these copies, which must be outside their
+// chains. The node may then be a server.
+func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string, whole ...uint16) error {
 	run := r.begin(doc.Name)
 	if err := r.Maps.Check(ctx, doc, nil); err != nil {
 		return err
@@ -93,6 +96,9 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string) e
 	p := run.poll(ctx, lists.Union(run.doc.Servers, []string{node}))
 	if problems := run.result.Problems; len(problems) > 0 {
 		return problems[0]
+	}
+	if len(whole) > 0 {
+		return p.saveWhole(ctx, node, whole)
 	}
 	differs := make([]bool, len(run.doc.Map))
 	p.decideEach(ctx, func(vb uint16) *Hold {
@@ -119,6 +125,18 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string) e
 			return fmt.Errorf("vb %d of %q has no active to compare the copy on %s with", vb, doc.Name, node)
 		}
 		tails = appendTail(tails, uint16(vb), active, copies[node])
+	}
+	_, err := p.save(ctx, node, tails)
+	return err
+}
+
+func (p *poll) saveWhole(ctx context.Context, node string, vbs []uint16) error {
+	var tails []workercmd.Tail
+	for _, vb := range vbs {
+		tails = appendTail(tails, vb, Copy{}, p.caseOf(vb).Copies[node])
+	}
+	for i := range tails {
+		tails[i].Whole = true
 	}
 	_, err := p.save(ctx, node, tails)
 	return err

@@ -7,16 +7,13 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// maxDifferences bounds the size of a record.
-const maxDifferences = 4096
-
-// record decides which vbucket of a bucket is compared next, and has the results. It is stored as
-// it is, since 0.9.
+// record decides which vbucket of a bucket is compared next. It is stored as it is, since 0.9.
 type record struct {
 	UUID string `json:"uuid"`
 	// Since is when the record was created.
@@ -34,21 +31,17 @@ type record struct {
 	// Ended is when a pass last reached its end. It becomes Completed once Skipped is empty.
 	Ended     time.Time `json:"ended,omitzero"`
 	Completed time.Time `json:"completed,omitzero"`
-	// Differences has the oldest results first.
+	// Recheck is where the search for the next finding to check again begins. Since 1.0.
+	Recheck uint16 `json:"recheck,omitempty"`
+	// Differences repeats the findings for a manager of release 0.9.
 	Differences []cluster.DifferingCopies `json:"differences,omitempty"`
 
 	// Limits and Servers are as last observed. Away are the former servers that may return with
-	// their old copies. Epoch is the bucket's, and is only updated while there are differences.
+	// their old copies. Epoch is the bucket's, and is only updated while there are findings.
 	Limits  maxttl.Limits `json:"limits,omitzero"`
 	Servers []string      `json:"servers"`
 	Away    []string      `json:"away,omitempty"`
 	Epoch   uint64        `json:"epoch,omitempty"`
-}
-
-// departure is a copy that has left its chain.
-type departure struct {
-	vb   uint16
-	node string
 }
 
 // facts is what the manager knows about a bucket.
@@ -57,6 +50,7 @@ type facts struct {
 	doc     store.BucketDoc
 	limits  maxttl.Limits
 	members []string
+	found   findings.Bucket
 	// idle means that no operation is changing the map.
 	idle bool
 }
@@ -83,22 +77,11 @@ func (r *record) observe(f facts) {
 			r.hurry(uint16(vb))
 		}
 	}
-	if f.idle && len(r.Differences) > 0 && r.Epoch != f.doc.Epoch { // copies may have been moved, rebuilt or flushed
+	r.Differences, _ = f.found.Describe(f.doc.Map)
+	if open := f.found.Open(); f.idle && len(open) > 0 && r.Epoch != f.doc.Epoch { // copies may have been moved or rebuilt
 		r.Epoch = f.doc.Epoch
-		for _, d := range r.Differences {
-			r.Urgent = slices.Insert(without(r.Urgent, d.VB), 0, d.VB)
-		}
-	}
-}
-
-// handleDepartures forgets the differences of copies that have left their chains. A later copy on
-// the same node is usually a new one, but it is compared soon in case it isn't.
-func (r *record) handleDepartures(departures []departure) {
-	for _, left := range departures {
-		isAffected := func(d cluster.DifferingCopies) bool { return d.VB == left.vb && slices.Contains(d.Nodes, left.node) }
-		if slices.ContainsFunc(r.Differences, isAffected) {
-			r.Differences = slices.DeleteFunc(r.Differences, isAffected)
-			r.hurry(left.vb)
+		for _, vb := range open {
+			r.Urgent = slices.Insert(without(r.Urgent, vb), 0, vb)
 		}
 	}
 }
@@ -115,10 +98,11 @@ func without(vbs []uint16, vb uint16) []uint16 {
 
 // take returns the vbucket to compare now, if one is due. gap is the time between two turns.
 //
-// With each turn, one skipped vbucket is retried, and one difference is checked again: clients may
+// With each turn, one skipped vbucket is retried, and one finding is checked again: clients may
 // have overwritten the documents. Turns that are due alternate with urgent vbuckets, so that
 // neither can hold up the other.
-func (r *record) take(now time.Time, gap time.Duration, vbuckets int) (vb uint16, due bool) {
+func (r *record) take(f facts, gap time.Duration) (vb uint16, due bool) {
+	now := f.now
 	waited := now.Sub(r.Stepped)
 	if len(r.Urgent) > 0 && (waited < gap || !r.WasUrgent) {
 		r.WasUrgent = true
@@ -130,41 +114,31 @@ func (r *record) take(now time.Time, gap time.Duration, vbuckets int) (vb uint16
 	if len(r.Skipped) > 0 {
 		r.hurry(r.Skipped[0])
 	}
-	if len(r.Differences) > 0 {
-		r.hurry(r.Differences[0].VB)
+	if open := f.found.Open(); len(open) > 0 {
+		i, _ := slices.BinarySearch(open, r.Recheck)
+		next := open[i%len(open)]
+		r.hurry(next)
+		r.Recheck = next + 1
 	}
 	vb = uint16(r.Next)
 	r.WasUrgent = false
 	r.Stepped = now
-	r.Next = (r.Next + 1) % vbuckets
+	r.Next = (r.Next + 1) % len(f.doc.Map)
 	if r.Next == 0 {
 		r.Ended = now
 	}
 	return vb, true
 }
 
-// handleCompared records the result for a vbucket that was taken. A known difference stays until
-// its vbucket is found equal, or other differences replace it.
-func (r *record) handleCompared(vb uint16, epoch uint64, result []cluster.ReplicaDifference) {
-	var found []cluster.DifferingCopies
+// handleCompared records the result for a vbucket that was taken.
+func (r *record) handleCompared(vb uint16, result []cluster.ReplicaDifference) {
 	isComplete := true
 	for _, d := range result {
-		switch {
-		case d.Documents > 0:
-			found = append(found, cluster.DifferingCopies{
-				VB: vb, Nodes: []string{d.Active, d.Replica}, Kind: d.Kind, Documents: d.Documents, Keep: d.Keep,
-			})
-		case d.Kind != cluster.DiffersMissing || d.Replica != "": // an empty slot has nothing to compare
+		isEmptySlot := d.Kind == cluster.DiffersMissing && d.Replica == ""
+		if d.Documents == 0 && !isEmptySlot {
 			isComplete = false
 			r.Problem = fmt.Sprintf("vb %d: %s", vb, d.Text)
 		}
-	}
-	if len(r.Differences) == 0 {
-		r.Epoch = epoch
-	}
-	if isComplete || found != nil {
-		r.Differences = append(slices.DeleteFunc(r.Differences, func(d cluster.DifferingCopies) bool { return d.VB == vb }), found...)
-		r.Differences = r.Differences[:min(len(r.Differences), maxDifferences)]
 	}
 	r.Urgent = without(r.Urgent, vb)
 	r.Skipped = without(r.Skipped, vb)
@@ -177,18 +151,6 @@ func (r *record) handleCompared(vb uint16, epoch uint64, result []cluster.Replic
 	}
 }
 
-// status leaves out the differences of copies that are no longer in the map.
-func (r *record) status(doc store.BucketDoc, now time.Time, interval time.Duration) *cluster.Comparison {
-	c := &cluster.Comparison{Completed: r.Completed, Problem: r.Problem, Overdue: now.Sub(cmp.Or(r.Completed, r.Since))/2 > interval}
-	for _, d := range r.Differences {
-		if int(d.VB) >= len(doc.Map) || len(lists.Exclude(d.Nodes, doc.Map[d.VB]...)) > 0 {
-			continue
-		}
-		if !doc.Map[d.VB].Contains(d.Keep) {
-			d.Keep = ""
-		}
-		c.Differences = append(c.Differences, d)
-	}
-	slices.SortStableFunc(c.Differences, func(a, b cluster.DifferingCopies) int { return cmp.Compare(a.VB, b.VB) })
-	return c
+func (r *record) status(now time.Time, interval time.Duration) *cluster.Comparison {
+	return &cluster.Comparison{Completed: r.Completed, Problem: r.Problem, Overdue: now.Sub(cmp.Or(r.Completed, r.Since))/2 > interval}
 }

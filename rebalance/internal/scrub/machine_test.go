@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -36,16 +37,16 @@ func (b *bucket) after(d time.Duration) (compared []uint16) {
 	b.now = b.now.Add(d)
 	for {
 		b.observe(b.facts)
-		vb, due := b.take(b.now, time.Hour, 4)
+		vb, due := b.take(b.facts, time.Hour)
 		if !due {
 			return compared
 		}
-		b.handleCompared(vb, b.doc.Epoch, b.results[vb])
+		b.handleCompared(vb, b.results[vb])
 		compared = append(compared, vb)
 	}
 }
 
-func (b *bucket) shown() *cluster.Comparison { return b.status(b.doc, b.now, 4*time.Hour) }
+func (b *bucket) shown() *cluster.Comparison { return b.status(b.now, 4*time.Hour) }
 
 func TestAPassIsSpreadOverTheInterval(t *testing.T) {
 	b := newBucket()
@@ -101,19 +102,16 @@ func TestTheCopiesOfAReturnedNodeComeFirst(t *testing.T) {
 	assert.Equal(t, []uint16{1, 3}, b.after(0))
 }
 
-func TestADifferenceStaysUntilItIsDisproved(t *testing.T) {
+func TestFindingsAreCheckedAgainInTurnAndAfterChanges(t *testing.T) {
 	b := newBucket()
-	b.results[0] = []cluster.ReplicaDifference{{Active: "n0", Replica: "n1", Documents: 1}}
+	differs := findings.Finding{Copies: map[string]findings.Copy{"n0": {Variant: 1}, "n1": {Variant: 2}}}
+	b.found = findings.Bucket{0: differs, 2: differs}
 	b.after(time.Hour)
-	b.results[0] = []cluster.ReplicaDifference{{Kind: cluster.NotCompared}}
-	assert.Equal(t, []uint16{1, 0}, b.after(time.Hour))
-	assert.Len(t, b.shown().Differences, 1)
-	b.doc.Map[0] = vbmap.Chain{"n0", "n2"}
-	assert.Empty(t, b.shown().Differences, "n1 no longer has a copy")
-	clear(b.results)
+	assert.Equal(t, []uint16{1, 2}, b.after(time.Hour))
+	assert.Equal(t, []uint16{2, 0}, b.after(time.Hour))
+	assert.Len(t, b.Differences, 2, "release 0.9 reads them here")
 	b.doc.Epoch++
-	assert.Equal(t, []uint16{0}, b.after(0))
-	assert.Empty(t, b.Differences)
+	assert.ElementsMatch(t, []uint16{0, 2}, b.after(0))
 }
 
 func TestStoredRecordsStillOpen(t *testing.T) {

@@ -3,7 +3,7 @@
 //
 // A pass over a bucket is spread evenly over the configured interval. Vbuckets are compared ahead
 // of their turn after a maximum TTL was raised, or a node has returned with its old copies. The
-// package only reports differences: it can rarely know which copy is right.
+// package repairs nothing. What it finds is kept by package findings.
 package scrub
 
 import (
@@ -14,21 +14,19 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/deep"
-	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -39,7 +37,7 @@ const Name = "scrubber"
 
 const (
 	// keyPrefix is followed by a bucket's name, in the store.
-	keyPrefix = "scrub/"
+	keyPrefix = findings.ScrubPrefix
 	// minPollInterval and maxPollInterval bound the time between two rounds.
 	minPollInterval, maxPollInterval = 10 * time.Millisecond, 5 * time.Second
 	// yieldInterval is how often a running comparison checks whether it has to make way.
@@ -48,10 +46,10 @@ const (
 	restFactor = 49
 )
 
-// Scrubber compares copies, and keeps the results.
+// Scrubber compares copies, and keeps track of its passes.
 type Scrubber struct {
 	Store       store.Store
-	Buckets     *store.Buckets
+	Buckets     *catalog.Buckets
 	Members     *catalog.Members
 	Maintenance *catalog.MaintenanceWindow
 	Health      *health.Monitor
@@ -64,52 +62,31 @@ type Scrubber struct {
 		VerifyReplicas(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error)
 		MaxTTLs(ctx context.Context, doc store.BucketDoc) (maxttl.Limits, error)
 	}
-
-	mu sync.Mutex
-	// departures have not been applied to the stored records yet. They are keyed by bucket.
-	departures map[string][]departure
 }
 
-// HandleEvent notes the copies that leave their chains. Polls would miss a quick rebuild.
-func (s *Scrubber) HandleEvent(event cluster.Event) {
-	e, ok := event.(cluster.ChainChanged)
-	if !ok || s.Interval() == 0 {
-		return
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.departures == nil {
-		s.departures = map[string][]departure{}
-	}
-	for _, node := range lists.Exclude(e.Before, e.After...) {
-		s.departures[e.Bucket] = append(s.departures[e.Bucket], departure{e.VB, node})
-	}
-}
-
-// read returns a bucket's record, which is empty if there is none, and the number of departures
-// that it has applied to it.
-func (s *Scrubber) read(ctx context.Context, bucket string) (r record, applied int, err error) {
-	s.mu.Lock()
-	departures := slices.Clone(s.departures[bucket])
-	s.mu.Unlock()
+// read returns a bucket's record, which is empty if there is none.
+func (s *Scrubber) read(ctx context.Context, bucket string) (r record, err error) {
 	_, err = catalog.ReadJSON(ctx, s.Store, keyPrefix+bucket, &r)
-	r.handleDepartures(departures)
-	return r, len(departures), catalog.IgnoreNotFound(err)
+	return r, catalog.IgnoreNotFound(err)
 }
 
-// Status returns the results for a bucket, or nil if its copies aren't compared.
+// Status returns the results for a bucket, or nil if its copies aren't compared and it has no
+// findings.
 func (s *Scrubber) Status(ctx context.Context, doc store.BucketDoc) (*cluster.Comparison, error) {
 	interval := s.Interval()
-	if interval == 0 || !hasReplicas(doc) {
-		return nil, nil
+	isCompared := interval > 0 && hasReplicas(doc)
+	found, err := s.Buckets.Findings.Of(ctx, doc)
+	if err != nil || (!isCompared && len(found.Open()) == 0) {
+		return nil, err
 	}
-	r, _, err := s.read(ctx, doc.Name)
-	if err != nil || r.UUID != doc.UUID || r.Since.IsZero() {
-		return &cluster.Comparison{}, err
+	status := &cluster.Comparison{}
+	r, err := s.read(ctx, doc.Name)
+	if isCompared && r.UUID == doc.UUID && !r.Since.IsZero() {
+		status = r.status(time.Now(), interval)
+		status.Problem = cmp.Or(s.obstacle(doc), status.Problem)
 	}
-	status := r.status(doc, time.Now(), interval)
-	status.Problem = cmp.Or(s.obstacle(doc), status.Problem)
-	return status, nil
+	status.Differences, status.Unreadable = found.Describe(doc.Map)
+	return status, err
 }
 
 func hasReplicas(doc store.BucketDoc) bool {
@@ -218,28 +195,25 @@ func (p *process) advance(ctx context.Context, bucket string, gap time.Duration,
 	if f.limits, err = p.Inspector.MaxTTLs(ctx, f.doc); err != nil {
 		return false, err
 	}
-	r, applied, err := p.read(ctx, bucket)
+	if f.found, err = p.Buckets.Findings.Of(ctx, f.doc); err != nil {
+		return false, err
+	}
+	r, err := p.read(ctx, bucket)
 	if err != nil {
 		return false, err
 	}
 	r.observe(f)
 	if isRested && hasReplicas(f.doc) && p.obstacle(f.doc) == "" {
 		next := deep.Copy(r)
-		if vb, due := next.take(f.now, gap, f.doc.VBuckets); due {
+		if vb, due := next.take(f, gap); due {
 			var result []cluster.ReplicaDifference
 			if result, compared = p.compare(ctx, f.doc, vb); compared {
-				next.handleCompared(vb, f.doc.Epoch, result)
+				next.handleCompared(vb, result)
 				r = next
 			}
 		}
 	}
-	if err := p.save(ctx, bucket, r); err != nil || applied == 0 {
-		return compared, err
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.departures[bucket] = slices.Delete(p.departures[bucket], 0, applied)
-	return compared, nil
+	return compared, p.save(ctx, bucket, r)
 }
 
 // save stores a record, unless it is unchanged.
@@ -277,11 +251,6 @@ func (p *process) compare(ctx context.Context, doc store.BucketDoc, vb uint16) (
 	if err != nil {
 		return []cluster.ReplicaDifference{{Kind: cluster.NotCompared, Text: err.Error()}}, true
 	}
-	for _, d := range report.Differences {
-		if d.Documents > 0 {
-			p.Log.Warn("copies_differ", "bucket", doc.Name, "vb", vb, "active", d.Active, "replica", d.Replica, "documents", d.Documents)
-		}
-	}
 	return report.Differences, true
 }
 
@@ -292,9 +261,6 @@ func (p *process) forgetDeleted(ctx context.Context, docs []store.BucketDoc) err
 	isDeleted := func(bucket string) bool {
 		return !slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.Name == bucket })
 	}
-	p.mu.Lock()
-	maps.DeleteFunc(p.departures, func(bucket string, _ []departure) bool { return isDeleted(bucket) })
-	p.mu.Unlock()
 	entries, err := p.Store.List(ctx, keyPrefix)
 	for _, entry := range entries {
 		if isDeleted(entry.Key[len(keyPrefix):]) {

@@ -9,6 +9,9 @@ type Save struct {
 	UUID     string `json:"uuid"`
 	VBuckets int    `json:"vbuckets"`
 	Tails    []Tail `json:"tails,omitempty"`
+	// Prune lists active copies whose unreadable documents are to be deleted. Agents before 1.0
+	// ignore it.
+	Prune []Tail `json:"prune,omitempty"`
 }
 
 // Tail is the part of a copy that its active lacks: the changes after the seqno From, up to To.
@@ -21,6 +24,9 @@ type Tail struct {
 	// Open means that To may not be the end of a snapshot, in which case the engine might never end
 	// the stream.
 	Open bool `json:"open,omitempty"`
+	// Whole means that the tail is all of a copy that an operator has given up. Unreadable parts
+	// are then skipped. Since 1.0.
+	Whole bool `json:"whole,omitempty"`
 }
 
 // Saved is the answer to [Save]. Folder is empty if there was no document to save.
@@ -30,4 +36,8 @@ type Saved struct {
 	Machine string `json:"machine,omitempty"`
 	Folder  string `json:"folder,omitempty"`
 	Changes int    `json:"changes,omitempty"`
+	// Partial means that unreadable parts were skipped. Pruned counts the documents that
+	// [Save].Prune has deleted, and is nil if it was ignored. Since 1.0.
+	Partial bool `json:"partial,omitempty"`
+	Pruned  *int `json:"pruned,omitempty"`
 }

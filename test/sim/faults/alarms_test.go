@@ -9,7 +9,8 @@ import (
 )
 
 // The manager compares copies in the background. The only difference that it may find is an expiry
-// from a limit that was raised later. Any other alarm is false, or shows a copy that was damaged.
+// from a limit that was raised later, or what the story has damaged. Any other alarm is false, or
+// shows a bug.
 
 // verifyInterval fits several passes into a story.
 const verifyInterval = 6 * time.Second
@@ -19,7 +20,11 @@ func (w *world) checkAlarms(b rebalance.BucketStatus) {
 	if !w.verifies || b.Comparison == nil || w.t.Failed() { // once is enough
 		return
 	}
+	w.checkDamage(b)
 	for _, d := range b.Comparison.Differences {
+		if w.isDamaged(b.Name, d.VB) {
+			continue
+		}
 		if d.Kind != cluster.DiffersExpiry || !w.ledger.rules[b.Name].wasRaised {
 			w.accusef("the background comparison of %s reports %+v", b.Name, d)
 		}

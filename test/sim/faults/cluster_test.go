@@ -93,6 +93,8 @@ type world struct {
 	history
 	driver
 	archives map[string]*archive
+	// damaged is nil unless the story has damaged a copy.
+	damaged *damage
 	// quiet means that the clients make no changes.
 	quiet atomic.Bool
 	// restarts notifies the clients with sessions when an engine has restarted, and touches counts

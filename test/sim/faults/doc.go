@@ -49,6 +49,7 @@
 // the manager, Reconcile or an operator replace a node, with one that may come late or never.
 // TestRandomStops reboots machines with handovers, and puts a fault between two of their steps.
 // TestRandomPairs requires that such a story ends no worse than it would without handovers.
+// TestRandomDamage gives one copy a lost change or an unreadable value before its other steps.
 //
 // "-args -h" explains these flags. With -lulls, clients pause half of the time, so that buckets
 // become idle. A failure prints its steps, which can be pasted into testdata.

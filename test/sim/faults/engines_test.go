@@ -138,6 +138,8 @@ type realEngine struct {
 	deaf atomic.Bool
 	// withholds drops the frames that [isWithheld] matches.
 	withholds atomic.Bool
+	// losesChange drops the next frame that [isDamagedChange] matches.
+	losesChange atomic.Bool
 }
 
 func (w *world) startDaemon(m *machine) *realEngine {

@@ -27,6 +27,8 @@ import (
 //	backup, restore-backup BUCKET
 //	empty NODE                       rebalance onto the other active nodes
 //	graceful NODE                    fail it over gracefully
+//	damage KIND SLOT NODE            see [world.damageCopy]
+//	forced                           the following steps may leave only the damaged copy
 //	recover                          end all faults, and follow the advice
 //
 // [world.drive] has further steps.
@@ -41,6 +43,12 @@ func (w *world) use(words []string) (outcome string) {
 		return ""
 	case "purge":
 		w.purge(w.bucket(words[1]))
+		return ""
+	case "damage":
+		w.damageCopy(words[1], words[2], words[3])
+		return ""
+	case "forced":
+		w.damaged.isForced = true
 		return ""
 	case "recover":
 		w.recover()

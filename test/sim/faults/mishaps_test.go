@@ -91,7 +91,7 @@ func (e *realEngine) forward(server io.Writer, client io.Reader) {
 		for consumer && e.deaf.Load() {
 			elapse(10 * time.Millisecond)
 		}
-		if e.withholds.Load() && isWithheld(frame) {
+		if (e.withholds.Load() && isWithheld(frame)) || (isDamagedChange(frame) && e.losesChange.Swap(false)) {
 			continue
 		}
 		if _, err := server.Write(frame); err != nil {

@@ -379,8 +379,9 @@ func (w *world) recover() {
 				w.step("edit " + b.Name + " tombstone_age=1s")
 			}
 		}
+		hadFinding := w.keepCopy()
 		outcome := w.followAdvice()
-		if outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() &&
+		if !hadFinding && outcome == "no command is advised" && len(w.check()) == 0 && w.takesDurableWrites() &&
 			w.manager.CurrentRun() == nil && w.status().Returns == nil {
 			// A disk that works again may still cause an automatic failover, because the engine
 			// reports the error until it retries the write.

@@ -78,6 +78,9 @@ func (w *world) shutDown(names ...string) string {
 			return true
 		})
 	}
+	if w.damaged != nil {
+		w.check() // the node's return could hide that a wrong copy was promoted
+	}
 	return strings.Join(problems, "\n")
 }
 

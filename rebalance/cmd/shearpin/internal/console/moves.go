@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
@@ -157,6 +158,9 @@ func (c *Console) Report(r *rebalance.Report) {
 	for _, bucket := range r.Buckets {
 		if len(bucket.Discarded) > 0 {
 			fmt.Fprintf(&b, "  deleted diverged copies of %s: %s\n", bucket.Name, bucket.Discarded)
+		}
+		if vbs := lists.Ranges(bucket.InDoubt); vbs != nil {
+			fmt.Fprintf(&b, "  vb %s of %s did not move as planned: %v\n", strings.Join(vbs, ", "), bucket.Name, rebalance.ErrCopiesInDoubt)
 		}
 		if bucket.Evicts > 0 && bucket.Moves > 0 {
 			fmt.Fprintf(&b, "  %s evicts about %d documents to make room for the planned copies\n", bucket.Name, bucket.Evicts)

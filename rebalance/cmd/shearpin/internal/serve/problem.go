@@ -55,6 +55,7 @@ var kinds = []struct {
 	{as[*rebalance.DocumentsLostError], http.StatusConflict, client.CodeNotConfirmed},
 	{matches(rebalance.ErrExpiryNotConfirmed), http.StatusConflict, client.CodeNotConfirmed},
 	{matches(rebalance.ErrChoiceNotConfirmed), http.StatusConflict, client.CodeNotConfirmed},
+	{matches(rebalance.ErrCopiesInDoubt), http.StatusConflict, client.CodeUnsafe},
 	{matches(rebalance.ErrNotInSync), http.StatusConflict, client.CodeUnsafe},
 	{as[*rebalance.PromotionNotConfirmedError], http.StatusConflict, client.CodeNotConfirmed},
 	{as[*rebalance.NoKeptCopyError], http.StatusNotFound, client.CodeNotFound},

@@ -2,7 +2,6 @@ package trouble
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -11,14 +10,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Comparisons names the copies that differ, and says when each bucket's copies were last compared.
+// Comparisons names the copies that differ or are unreadable, and says when each bucket's copies
+// were last compared.
 func Comparisons(buckets []cluster.BucketStatus) (found []Finding) {
 	for _, b := range buckets {
 		c := b.Comparison
 		if c == nil {
 			continue
 		}
-		found = append(found, differingCopies(b.Name, c.Differences)...)
+		found = slices.Concat(found, unreadableCopies(b.Name, c.Unreadable), differingCopies(b.Name, c.Differences))
 		f := findingf(Note, "%s: the last complete comparison of its copies ended at %s", b.Name, Stamp(c.Completed))
 		if c.Completed.IsZero() {
 			f = findingf(Note, "%s: its copies have not all been compared yet", b.Name)
@@ -34,22 +34,61 @@ func Comparisons(buckets []cluster.BucketStatus) (found []Finding) {
 	return found
 }
 
-// differingCopies returns one finding for all vbuckets that need the same command.
-func differingCopies(bucket string, all []cluster.DifferingCopies) (found []Finding) {
-	vbs := map[string][]uint16{}
-	names := map[string][]string{}
-	for _, d := range all {
-		vbs[d.Keep] = append(vbs[d.Keep], d.VB)
-		names[d.Keep] = append(names[d.Keep], fmt.Sprintf("vb %d on %s", d.VB, advice.And(d.Nodes)))
+// cure has what determines the advice for a bad copy. The fields are as in
+// [cluster.DifferingCopies].
+type cure struct{ keep, outside string }
+
+// copyGroup has the vbuckets that need the same command, and the names of their copies.
+type copyGroup struct {
+	cure
+	vbs   []uint16
+	names []string
+}
+
+func addCopy(groups []copyGroup, c cure, vb uint16, nodes ...string) []copyGroup {
+	i := slices.IndexFunc(groups, func(g copyGroup) bool { return g.cure == c })
+	if i < 0 {
+		i, groups = len(groups), append(groups, copyGroup{cure: c})
 	}
-	for _, keep := range slices.Sorted(maps.Keys(vbs)) {
-		distinct := slices.Compact(vbs[keep])
-		next := advice.ShowDifferences(bucket, lists.Ranges(distinct))
-		if keep != "" {
-			next = advice.KeepCopy(bucket, keep, lists.Ranges(distinct))
+	groups[i].vbs = slices.Compact(append(groups[i].vbs, vb))
+	groups[i].names = append(groups[i].names, fmt.Sprintf("vb %d on %s", vb, advice.And(nodes)))
+	return groups
+}
+
+func differingCopies(bucket string, all []cluster.DifferingCopies) (found []Finding) {
+	var groups []copyGroup
+	for _, d := range all {
+		groups = addCopy(groups, cure{d.Keep, d.Outside}, d.VB, d.Nodes...)
+	}
+	for _, g := range groups {
+		wasChosen := func(d cluster.DifferingCopies) bool { return d.Keep == g.keep && d.Kind == cluster.DiffersDocuments }
+		next := advice.KeepCopy(bucket, g.keep, lists.Ranges(g.vbs))
+		switch {
+		case g.outside != "":
+			next = advice.GiveUpCopy(bucket, g.outside, lists.Ranges(g.vbs))
+		case g.keep == "":
+			next = advice.ShowDifferences(bucket, lists.Ranges(g.vbs))
+		case slices.ContainsFunc(all, wasChosen): // by a keep-copy that was interrupted
+			next.Text = "Rebuild the other copies from " + g.keep
 		}
 		found = append(found, findingf(Warning, "%s: the copies of %s have different documents (%s). %v",
-			bucket, Count(len(distinct), "vbucket"), FirstOf(names[keep]), next))
+			bucket, Count(len(g.vbs), "vbucket"), FirstOf(g.names), next))
+	}
+	return found
+}
+
+func unreadableCopies(bucket string, all []cluster.UnreadableCopy) (found []Finding) {
+	var groups []copyGroup
+	for _, u := range all {
+		groups = addCopy(groups, cure{u.Keep, u.Outside}, u.VB, u.Node)
+	}
+	for _, g := range groups {
+		next := advice.ReplaceUnreadable(bucket, g.keep, lists.Ranges(g.vbs))
+		if g.outside != "" {
+			next = advice.GiveUpCopy(bucket, g.outside, lists.Ranges(g.vbs))
+		}
+		found = append(found, findingf(Critical, "%s: documents of %s can't be read from disk (%s). %v",
+			bucket, Count(len(g.vbs), "vbucket"), FirstOf(g.names), next))
 	}
 	return found
 }

@@ -576,10 +576,20 @@ tests:
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
   - input_series:
       - {series: 'shearpin_verify_differing_vbuckets{bucket="orders",node="n1"}', values: 0x5 2x5}
+      - {series: 'shearpin_verify_unreadable_vbuckets{bucket="orders",node="n1"}', values: 0x5 1x5}
       - {series: 'shearpin_verify_overdue{bucket="orders"}', values: 0x5 1x5}
     alert_rule_test:
       - {alertname: ShearpinCopiesDiffer, eval_time: 4m}
       - {alertname: ShearpinComparisonOverdue, eval_time: 4m}
+      - {alertname: ShearpinCopyUnreadable, eval_time: 4m}
+      - alertname: ShearpinCopyUnreadable
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: critical, bucket: orders, node: n1}
+            exp_annotations:
+              summary: Documents of orders on n1 cannot be read from disk
+              description: shearpin status names the vbuckets, and the copies to keep. Check the disk too.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#copies-that-differ
       - alertname: ShearpinCopiesDiffer
         eval_time: 8m
         exp_alerts:

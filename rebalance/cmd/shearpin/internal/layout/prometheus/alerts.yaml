@@ -353,6 +353,13 @@ groups:
           summary: Copies of {{ $labels.bucket }} on {{ $labels.node }} differ from other copies
           description: Either side may be right. shearpin status names the vbuckets. Choose before the next rebalance.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#copies-that-differ
+      - alert: ShearpinCopyUnreadable
+        expr: shearpin_verify_unreadable_vbuckets > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Documents of {{ $labels.bucket }} on {{ $labels.node }} cannot be read from disk
+          description: shearpin status names the vbuckets, and the copies to keep. Check the disk too.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#copies-that-differ
       - alert: ShearpinComparisonOverdue
         expr: shearpin_verify_overdue == 1
         labels: {severity: warning}

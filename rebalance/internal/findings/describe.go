@@ -1,0 +1,84 @@
+package findings
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// Keep returns the first node of a chain that has a good copy, or "".
+func (f Finding) Keep(chain vbmap.Chain) string {
+	return cmp.Or(lists.Keep(chain.Members(), f.IsGood)...)
+}
+
+// Describe returns the findings as the status lists them.
+func (b Bucket) Describe(chains vbmap.Map) (differing []cluster.DifferingCopies, unreadable []cluster.UnreadableCopy) {
+	for _, vb := range b.Open() {
+		f := b[vb]
+		keep, outside := f.Keep(chains[vb]), ""
+		if keep == "" {
+			outside = cmp.Or(f.Outside(chains[vb])...)
+		}
+		base := f.Base
+		if _, exists := f.Copies[base]; !exists {
+			base = cmp.Or(keep, f.nodes()[0])
+		}
+		for _, node := range f.nodes() {
+			c := f.Copies[node]
+			if c.Variant != f.Copies[base].Variant {
+				differing = append(differing, cluster.DifferingCopies{
+					VB: vb, Nodes: []string{base, node}, Kind: f.Kind, Documents: cmp.Or(c.Documents, f.Copies[base].Documents, 1),
+					Keep: keep, Outside: outside,
+				})
+			}
+			if c.Unreadable {
+				unreadable = append(unreadable, cluster.UnreadableCopy{VB: vb, Node: node, Keep: keep, Outside: outside})
+			}
+		}
+	}
+	return differing, unreadable
+}
+
+// Refusal returns the error for a step that the findings of vbs rule out, or nil if vbs is empty.
+func (b Bucket) Refusal(doc store.BucketDoc, vbs []uint16) error {
+	if len(vbs) == 0 {
+		return nil
+	}
+	byKeep := map[string][]uint16{}
+	for _, vb := range vbs {
+		keep := b[vb].Keep(doc.Map[vb])
+		byKeep[keep] = append(byKeep[keep], vb)
+	}
+	var commands []string
+	for _, keep := range slices.Sorted(maps.Keys(byKeep)) {
+		commands = append(commands, advice.KeepCopy(doc.Name, keep, lists.Ranges(byKeep[keep])).Command)
+	}
+	return fmt.Errorf("in vb %s of %q, %w; first run %s",
+		strings.Join(lists.Ranges(vbs), ", "), doc.Name, cluster.ErrCopiesInDoubt, strings.Join(commands, ", and "))
+}
+
+// Promoted describes the vbuckets in which a failover makes a copy active that isn't good.
+func Promoted(vbs []uint16) string {
+	return fmt.Sprintf("the new active of vb %s is unreadable, or differs from a copy that may be right",
+		strings.Join(lists.Ranges(vbs), ", "))
+}
+
+// Cost says what an operator loses by keeping a node's copy, or returns "".
+func (f Finding) Cost(chain vbmap.Chain, node string) string {
+	var costs []string
+	if f.IsUnreadable(node) {
+		costs = append(costs, "the copy on "+node+" has unreadable documents")
+	}
+	if outside := f.Outside(chain); outside != nil && !f.IsGood(node) {
+		costs = append(costs, "the right copy may be on "+advice.And(outside)+", outside the chain")
+	}
+	return strings.Join(costs, ", and ")
+}

@@ -1,0 +1,26 @@
+// Package findings remembers which copies of a vbucket differ or can't be read, and decides what
+// may then happen to them. Such copies have equal histories and seqnos, so no other check tells
+// them apart.
+//
+// # The rule
+//
+// A copy is good if it is readable, and either no copy differs from it or it is known to be the
+// right one. While a vbucket has a finding, no voluntary step may:
+//
+//   - make a copy active unless it is good;
+//   - drop or overwrite a copy that may be the right one, unless the active is good;
+//   - build a copy from an unreadable active. Engines before 7.6.4 would leave documents out.
+//
+// [Finding.Allows] is that rule. A hard failover isn't bound by it, but prefers a good copy. If it
+// takes a protected copy out of its chain, that copy is neither reused nor deleted: as a replica
+// it could be rolled back, or get the deletions of an active whose documents expire too early.
+//
+// # How a finding ends
+//
+// The copies are shown to be equal and readable, or those that weren't are gone. A timeout changes
+// nothing. If a protected copy disappears and no good one is left, the caller reports a loss. An
+// operator can always decide which copy is right: see [Finding.Chosen].
+//
+// Once the chain has only good copies, all that remains of a finding is the list of bad copies
+// outside it, so that a node that returns doesn't bring them back.
+package findings

@@ -1,0 +1,194 @@
+package findings
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"reflect"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+const (
+	// keyPrefix and ScrubPrefix are followed by a bucket's name, in the store. The second is for
+	// the record of the background comparison, which is where release 0.9 keeps its differences.
+	keyPrefix   = "findings/"
+	ScrubPrefix = "scrub/"
+	// maxFindings keeps a record below the size limit of common stores.
+	maxFindings = 4096
+	// storeTimeout bounds each access to the store.
+	storeTimeout = 5 * time.Second
+)
+
+// Records keeps the findings of all buckets, in the store and in memory. It is safe for concurrent
+// use, and reads don't wait for writes. A nil *Records has no findings.
+type Records struct {
+	Store store.Store
+	Log   *slog.Logger
+
+	buckets sync.Map // from a bucket's name to its *entry
+}
+
+type entry struct {
+	latest atomic.Pointer[record]
+	// writing guards isUnsaved, which means that the store may not have the latest record.
+	writing   sync.Mutex
+	isUnsaved bool
+}
+
+// record is the stored form of a bucket's findings. It is replaced, and never modified.
+type record struct {
+	UUID     string `json:"uuid"`
+	VBuckets Bucket `json:"vbuckets,omitempty"`
+}
+
+func (r *Records) entry(bucket string) *entry {
+	found, _ := r.buckets.LoadOrStore(bucket, &entry{})
+	return found.(*entry)
+}
+
+// Of returns the findings of a bucket with the map in doc. Only the first call reads the store.
+func (r *Records) Of(ctx context.Context, doc store.BucketDoc) (Bucket, error) {
+	if r == nil {
+		return nil, nil
+	}
+	e := r.entry(doc.Name)
+	if e.latest.Load() == nil {
+		stored, err := r.load(ctx, doc)
+		if err != nil {
+			return nil, fmt.Errorf("reading the findings of %q: %w", doc.Name, err)
+		}
+		e.latest.CompareAndSwap(nil, stored)
+	}
+	b := Bucket{}
+	if latest := e.latest.Load(); latest.UUID == doc.UUID {
+		for vb, f := range latest.VBuckets {
+			if int(vb) < len(doc.Map) {
+				b[vb] = f.in(doc.Map[vb])
+			}
+		}
+	}
+	return b, nil
+}
+
+// Known returns the finding of one vbucket, and never waits. [Records.Update] must have been called
+// for its bucket, as every repair does.
+func (r *Records) Known(bucket string, vb uint16, chain vbmap.Chain) Finding {
+	if latest := r.entry(bucket).latest.Load(); latest != nil {
+		return latest.VBuckets[vb].in(chain)
+	}
+	return Finding{}
+}
+
+func (r *Records) load(ctx context.Context, doc store.BucketDoc) (*record, error) {
+	var stored record
+	if found, err := r.read(ctx, keyPrefix+doc.Name, &stored); found || err != nil {
+		return &stored, err
+	}
+	var old struct {
+		UUID        string                    `json:"uuid"`
+		Differences []cluster.DifferingCopies `json:"differences"`
+	}
+	_, err := r.read(ctx, ScrubPrefix+doc.Name, &old)
+	stored = record{UUID: old.UUID, VBuckets: Bucket{}}
+	for _, d := range old.Differences {
+		if len(d.Nodes) == 2 {
+			stored.VBuckets[d.VB] = stored.VBuckets[d.VB].withReported(d)
+		}
+	}
+	return &stored, err
+}
+
+// read skips a record that can't be decoded. It would otherwise stop all repairs for good, whereas
+// the next comparison finds the same differences again.
+func (r *Records) read(ctx context.Context, key string, into any) (found bool, err error) {
+	value, _, err := r.Store.Get(ctx, key)
+	if err != nil {
+		return false, ignoreNotFound(err)
+	}
+	if err := json.Unmarshal(value, into); err != nil {
+		r.Log.Error("findings_unreadable", "key", key, "err", err)
+		return false, nil
+	}
+	return true, nil
+}
+
+func ignoreNotFound(err error) error {
+	if errors.Is(err, store.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
+// ErrNotStored means that only this manager knows the latest findings.
+var ErrNotStored = errors.New("the findings could not be stored")
+
+// Update lets edit change a bucket's findings, and stores them if it has. If the store fails, they
+// apply all the same, and the next call tries again.
+func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Bucket) error) error {
+	if r == nil {
+		return nil
+	}
+	e := r.entry(doc.Name)
+	e.writing.Lock()
+	defer e.writing.Unlock()
+	b, err := r.Of(ctx, doc)
+	if err != nil {
+		return err
+	}
+	if err := edit(b); err != nil {
+		return err
+	}
+	maps.DeleteFunc(b, func(_ uint16, f Finding) bool { return !f.IsOpen() && len(f.Obsolete) == 0 })
+	if len(b) > maxFindings {
+		return fmt.Errorf("%q has findings in more than %d vbuckets", doc.Name, maxFindings)
+	}
+	next, latest := &record{doc.UUID, b}, e.latest.Load()
+	if len(b)+len(latest.VBuckets) > 0 && !reflect.DeepEqual(next, latest) {
+		e.latest.Store(next)
+		e.isUnsaved = true
+	}
+	if !e.isUnsaved {
+		return nil
+	}
+	if err := r.save(ctx, keyPrefix+doc.Name, next); err != nil {
+		return fmt.Errorf("%w: %w", ErrNotStored, err)
+	}
+	e.isUnsaved = false
+	return nil
+}
+
+func (r *Records) save(ctx context.Context, key string, next *record) error {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	value, err := json.Marshal(next)
+	if err != nil {
+		return err
+	}
+	_, revision, err := r.Store.Get(ctx, key)
+	if ignoreNotFound(err) == nil {
+		_, err = r.Store.CompareAndSet(ctx, key, value, revision)
+	}
+	return err
+}
+
+// Forget drops the findings of a bucket that has been flushed or deleted.
+func (r *Records) Forget(ctx context.Context, doc store.BucketDoc, isDeleted bool) error {
+	if !isDeleted {
+		return r.Update(ctx, doc, func(b Bucket) error { clear(b); return nil })
+	}
+	defer r.buckets.Delete(doc.Name)
+	_, revision, err := r.Store.Get(ctx, keyPrefix+doc.Name)
+	if err != nil {
+		return ignoreNotFound(err)
+	}
+	return r.Store.Delete(ctx, keyPrefix+doc.Name, revision)
+}

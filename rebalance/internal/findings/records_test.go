@@ -1,0 +1,72 @@
+package findings
+
+import (
+	"context"
+	"encoding/json"
+	"os"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+var orders = store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"a", "b"}}}
+
+func storeWith(t *testing.T, key, value string) store.Store {
+	s := store.NewMemory()
+	t.Cleanup(func() { assert.NoError(t, s.Close()) })
+	_, err := s.CompareAndSet(t.Context(), key, []byte(value), 0)
+	require.NoError(t, err)
+	return s
+}
+
+// reopened returns the findings as the next manager sees them.
+func reopened(t *testing.T, s store.Store, doc store.BucketDoc) Bucket {
+	found, err := (&Records{Store: s}).Of(t.Context(), doc)
+	require.NoError(t, err)
+	return found
+}
+
+func TestStoredFindingsStillOpen(t *testing.T) {
+	stored, err := os.ReadFile("testdata/1.0.json")
+	require.NoError(t, err)
+	s := storeWith(t, "findings/orders", string(stored))
+	again, err := json.Marshal(record{"u", reopened(t, s, orders)})
+	require.NoError(t, err)
+	assert.JSONEq(t, string(stored), string(again))
+
+	recreated := orders
+	recreated.UUID = "another"
+	assert.Empty(t, reopened(t, s, recreated))
+}
+
+func TestTheDifferencesOfRelease09CountUntilTheyEnd(t *testing.T) {
+	s := storeWith(t, "scrub/orders", `{"uuid":"u","differences":[{"vb":0,"nodes":["a","b"],"kind":"expiry","documents":2,"keep":"b"}]}`)
+	differing, _ := reopened(t, s, orders).Describe(orders.Map)
+	assert.Equal(t, []cluster.DifferingCopies{{Nodes: []string{"a", "b"}, Kind: "expiry", Documents: 2, Keep: "b"}}, differing)
+	require.NoError(t, (&Records{Store: s}).Forget(t.Context(), orders, false))
+	assert.Empty(t, reopened(t, s, orders))
+}
+
+type readOnly struct{ store.Store }
+
+func (readOnly) CompareAndSet(context.Context, string, []byte, uint64) (uint64, error) {
+	return 0, os.ErrPermission
+}
+
+func TestAFindingAppliesBeforeItCanBeStored(t *testing.T) {
+	s := storeWith(t, "findings/orders", "{}")
+	r := &Records{Store: readOnly{s}}
+	require.ErrorIs(t, r.Update(t.Context(), orders, func(b Bucket) error {
+		b[0] = b[0].With(orders.Map[0], Evidence{Readable: map[string]bool{"b": false}})
+		return nil
+	}), os.ErrPermission)
+	assert.True(t, r.Known("orders", 0, orders.Map[0]).IsUnreadable("b"))
+	r.Store = s
+	require.NoError(t, r.Update(t.Context(), orders, func(Bucket) error { return nil }))
+	assert.True(t, reopened(t, s, orders)[0].IsUnreadable("b"))
+}

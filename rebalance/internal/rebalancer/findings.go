@@ -1,0 +1,49 @@
+package rebalancer
+
+import (
+	"context"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/move"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// This file applies the rule of package findings to every kind of rebalance but [KeepCopy], in
+// which an operator has chosen the copy.
+
+// restrict returns as much of target as the findings allow. Automatic kinds and rebuilds go on
+// without the rest. The others are refused, but only after their moves if those restore replicas.
+func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target vbmap.Map) (vbmap.Map, error) {
+	found, err := w.Buckets.Findings.Of(ctx, doc)
+	if err != nil || w.order.Kind == KeepCopy || len(found.Open()) == 0 {
+		return target, err
+	}
+	kept := settings.NamesOf(w.kept)
+	allowed, skipped := found.Restrict(doc.Map, target, kept)
+	if !w.order.Kind.Automatic() && !w.order.Kind.Rebuilds() {
+		w.refusal = w.Planner.CheckFindings(ctx, doc, target, lists.Union(w.order.Graceful, lists.Exclude(doc.Servers, kept...)))
+		addsReplica := func(c vbmap.Change) bool { return len(c.New.Members()) > len(c.Old.Members()) }
+		if w.refusal != nil && (w.order.Plan != nil || !slices.ContainsFunc(vbmap.Diff(doc.Map, allowed), addsReplica)) {
+			return nil, w.refusal
+		}
+	}
+	for _, vb := range found.Open() {
+		w.staying = lists.Union(w.staying, allowed[vb].Members(), lists.Intersect(found[vb].Outside(allowed[vb]), doc.Servers))
+	}
+	if w.inDoubt = skipped; skipped != nil {
+		w.Log.With("part", "rebalancer", "bucket", w.name).Warn("moves_skipped", "err", found.Refusal(doc, skipped))
+	}
+	return allowed, nil
+}
+
+// recheck refuses a move because of a finding that was made after it was planned.
+func (w *bucketWork) recheck(plan move.Plan) error {
+	if w.order.Kind == KeepCopy || w.Buckets.Findings.Known(w.name, plan.VB, plan.Old).Allows(plan.Old, plan.New) {
+		return nil
+	}
+	return cluster.ErrCopiesInDoubt
+}

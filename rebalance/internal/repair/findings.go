@@ -1,0 +1,46 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// readFindings sets r.found.
+func (r *run) readFindings(ctx context.Context) (err error) {
+	r.found, err = r.Findings.Of(ctx, r.doc)
+	return err
+}
+
+// updateFindings removes the copies that no longer exist from the findings, and sets r.found. It
+// must precede the creation of any copy, which would be mistaken for the one before it.
+func (r *run) updateFindings(ctx context.Context, answers map[string]workercmd.Copies) error {
+	err := r.Findings.Update(ctx, r.doc, func(found findings.Bucket) error {
+		r.found = found
+		loss := cluster.PossibleLoss{Since: cluster.Unwatched, Reason: "a copy is gone that may have been the only intact one"}
+		for _, vb := range slices.Sorted(maps.Keys(found)) {
+			rest, isLoss := found[vb].Without(r.doc.Map[vb], func(node string) bool {
+				answer, hasAnswered := answers[node]
+				return hasAnswered && answer.Copies[vb].HighSeqno == 0
+			})
+			found[vb] = rest
+			if isLoss {
+				loss.VBuckets = append(loss.VBuckets, vb)
+			}
+		}
+		if loss.VBuckets == nil {
+			return nil
+		}
+		return r.Lose(ctx, r.doc, loss)
+	})
+	if errors.Is(err, findings.ErrNotStored) { // clients may be waiting for this repair
+		r.log("janitor").Warn("findings_not_stored", "err", err)
+		return nil
+	}
+	return err
+}

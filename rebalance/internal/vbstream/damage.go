@@ -1,0 +1,28 @@
+package vbstream
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// This file knows what an engine does with a stream if it can't read a document from disk.
+
+// IsUnreadable reports whether a node has ended a stream because it couldn't read its file. It goes
+// by the text, which is all that an agent passes on of an [EndedError].
+func IsUnreadable(err error) bool {
+	return err != nil && strings.Contains(err.Error(), (&EndedError{mcbp.EndBackfillFailed}).Error())
+}
+
+// SkipsUnreadable reports whether engines of a version leave such documents out instead, and end
+// the stream as if it were complete (MB-62727). Builds without a version call themselves 0.0.0.
+func SkipsUnreadable(version string) bool {
+	var major, minor, patch int
+	_, err := fmt.Sscanf(version, "%d.%d.%d", &major, &minor, &patch)
+	return err == nil && major > 0 && slices.Compare([]int{major, minor, patch}, []int{7, 6, 4}) < 0
+}
+
+// SkipWarning describes the engines of [SkipsUnreadable].
+const SkipWarning = "engines before 7.6.4 silently leave documents out of moves and backups if they can't read them from disk"
