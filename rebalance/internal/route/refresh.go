@@ -150,7 +150,7 @@ func (c *Client) adopt(raw []byte, addr string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.newest == nil && !c.closed {
-		c.polling.Start(func() error { c.poll(); return nil }, c.pollingEnded)
+		c.polling.Start(c.poll, c.pollingEnded)
 	}
 	switch {
 	case c.newest != nil && !m.isRelated(c.newest):
@@ -164,18 +164,18 @@ func (c *Client) adopt(raw []byte, addr string) error {
 // poll fetches the map periodically until the client is closed. Errors alone would not reveal every
 // change: a node that is cut off only from the manager goes on accepting writes after its failover.
 // Each round asks two nodes, in case one of them is such a node.
-func (c *Client) poll() {
+func (c *Client) poll() error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for turn := rand.IntN(1 << 16); ; turn += 2 {
 		select {
 		case <-ticker.C:
 		case <-c.closing:
-			return
+			return nil
 		}
 		m, err := c.latest()
 		if err != nil {
-			return
+			return nil //nolint:nilerr // the client is closed
 		}
 		addrs := c.candidateNodes(m)
 		c.ask(context.Background(), slices.Compact([]string{addrs[turn%len(addrs)], addrs[(turn+1)%len(addrs)]}))

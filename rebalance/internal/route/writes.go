@@ -33,7 +33,7 @@ func (c *Client) attemptAs(
 	if err != nil {
 		return err
 	}
-	defer func() { c.leave(n, t, err) }()
+	defer func() { c.leave(ctx, n, t, err) }()
 	return c.attemptOn(ctx, t.lane.session, routed, addr, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, t.keys) })
 }
 
@@ -114,7 +114,7 @@ func (c *Client) tryEnter(n *lanes, kind Kind, addr string, keys []string) (*tic
 
 // leave releases a ticket, or has its lane drained if the node may yet execute one of its requests.
 // Only a plain write's success rules that out, because a callback may hide a timeout.
-func (c *Client) leave(n *lanes, t *ticket, err error) {
+func (c *Client) leave(ctx context.Context, n *lanes, t *ticket, err error) {
 	node := t.lane.last.Load()
 	isInDoubt := node != nil && (err != nil || t.kind != PlainWrite)
 	c.mu.Lock()
@@ -122,7 +122,7 @@ func (c *Client) leave(n *lanes, t *ticket, err error) {
 	if isInDoubt && node.Abandoned() > 0 && !c.closed {
 		n.abandon(t)
 		if len(t.lane.abandoned) == 1 {
-			c.draining.Go(func() { c.drain(n, t.lane) })
+			c.draining.Go(func() { c.drain(context.WithoutCancel(ctx), n, t.lane) })
 		}
 		return
 	}
@@ -134,10 +134,10 @@ func (c *Client) leave(n *lanes, t *ticket, err error) {
 
 // drain releases a lane's abandoned tickets once the node has answered a later request. If it stays
 // silent, the connection is closed, which discards what hasn't been sent.
-func (c *Client) drain(n *lanes, l *lane) {
+func (c *Client) drain(ctx context.Context, n *lanes, l *lane) {
 	for count := 1; count > 0; {
 		node := l.last.Load()
-		ctx, cancel := context.WithTimeout(context.Background(), attemptLimit)
+		ctx, cancel := context.WithTimeout(ctx, attemptLimit)
 		_, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpNoop})
 		cancel()
 		if err != nil {
