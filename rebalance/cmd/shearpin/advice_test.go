@@ -24,6 +24,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/support/clustertest"
+	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
 // Each story causes a problem, follows the advice as printed, and requires that no data is lost
@@ -139,6 +140,43 @@ var stories = map[string]func(t *testing.T){
 		assert.NotContains(t, text, "shearpin add-back")
 		require.NoError(t, c.nodes[1].Restart())
 		c.healthy()
+		c.requireDocuments()
+	},
+	"a handover stops a graceful failover": func(t *testing.T) {
+		c := newFaultyCluster(t, 3, 3, 1)
+		var agents []*rebalance.Agent
+		for _, node := range c.nodes {
+			listener, err := net.Listen("unix", filepath.Join(c.dir, node.Name()+".sock"))
+			require.NoError(t, err)
+			config := rebalance.AgentConfig{Node: node.Name(), Engine: node.Addr(), Listener: listener}
+			agent, err := rebalance.OpenAgent(t.Context(), config)
+			require.NoError(t, err)
+			t.Cleanup(func() { assert.NoError(t, testbed.Close(agent)) })
+			agents = append(agents, agent)
+			c.require(fmt.Sprintf("shearpin nodes edit %s --agent unix:%s", node.Name(), listener.Addr()))
+		}
+		c.healthy()
+		c.require("shearpin auto-failover on --add-back-after 1s --hand-over && shearpin throttle --moves-per-node 1")
+		for _, node := range c.nodes { // so that the first move waits
+			node.SetDiskRate(kvnode.DiskStalled)
+		}
+		for i := range 32 {
+			c.require(fmt.Sprintf("shearpin set orders unsaved%d value", i))
+		}
+		printed := make(chan string, 1)
+		go func() {
+			text, _ := c.run("shearpin failover --graceful n2") // its output says how it has ended
+			printed <- text
+		}()
+		require.Eventually(t, func() bool { _, err := c.run("shearpin pause"); return err == nil }, within, slow)
+		for _, node := range c.nodes {
+			node.SetDiskRate(0)
+		}
+		require.NoError(t, agents[1].HandOver(t.Context()))
+		assert.Contains(t, <-printed, "about to shut down")
+		require.NoError(t, c.nodes[1].Stop())
+		require.NoError(t, c.nodes[1].Restart())
+		c.follow(c.awaitOutput("shearpin status", "A handover has stopped"), advice.StoppedFailover([]string{"n2"}))
 		c.requireDocuments()
 	},
 	"a node dies while it is being removed": func(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -144,6 +145,9 @@ func outcomeMessage(r *cluster.Report) string {
 	case cluster.Partial:
 		return fmt.Sprintf("Rebalance completed, except for moves that were aborted on request: %s.", moves)
 	case cluster.Stopped:
+		if r.Err != nil && strings.HasPrefix(r.Err.Error(), cluster.ErrStopped.Error()) { // it may say whose request that was
+			return fmt.Sprintf("Rebalance %v: %s.", r.Err, moves)
+		}
 		return fmt.Sprintf("Rebalance stopped on request: %s.", moves)
 	case cluster.Interrupted:
 		return fmt.Sprintf("Rebalance interrupted, because %v. At least %d of %d moves were done.",
