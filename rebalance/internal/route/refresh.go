@@ -175,7 +175,7 @@ func (c *Client) poll() error {
 		}
 		m, err := c.latest()
 		if err != nil {
-			return nil //nolint:nilerr // the client is closed
+			return nil
 		}
 		addrs := c.candidateNodes(m)
 		c.ask(context.Background(), slices.Compact([]string{addrs[turn%len(addrs)], addrs[(turn+1)%len(addrs)]}))
