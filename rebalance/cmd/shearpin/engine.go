@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // engineCommand replaces this process with the daemon of a real KV engine, or runs the embedded
@@ -25,8 +26,8 @@ type engineCommand struct {
 	Wait   bool   `help:"Start nothing, but wait up to a minute until the running engine uses the configured certificate and passwords."`
 	Former string `name:"former-password-file" placeholder:"FILE" help:"With --wait, also wait until the engine rejects the password in FILE."`
 
-	HandOver bool           `help:"Start nothing, but have the node's actives moved away, and wait until the engine may stop. Machines take turns. For patching tools, ExecStop and preStop hooks; also looks for agent.yaml in /etc/shearpin. Exits with 1 if the handover is declined or incomplete."`
-	Timeout  *time.Duration `placeholder:"T" help:"How long --hand-over may take (1m). No move starts in the last 8s."`
+	HandOver bool         `help:"Start nothing, but have the node's actives moved away, and wait until the engine may stop. Machines take turns. For patching tools, ExecStop and preStop hooks; also looks for agent.yaml in /etc/shearpin. Exits with 1 if the handover is declined or incomplete."`
+	Timeout  *timing.Span `placeholder:"T" help:"How long --hand-over may take (1m). No move starts in the last 8s."`
 
 	// RecordErrors makes this process the reader of a daemon's standard error.
 	RecordErrors string `hidden:""`
@@ -41,7 +42,7 @@ func (c *engineCommand) validate() error {
 	case c.Timeout != nil && !c.HandOver:
 		return errors.New("--timeout needs --hand-over")
 	case c.Timeout != nil && *c.Timeout <= 0:
-		return checkPositive("--timeout", *c.Timeout)
+		return checkPositive("--timeout", time.Duration(*c.Timeout))
 	}
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--former-password-file", c.Former))
 }
@@ -112,7 +113,7 @@ func (c *engineCommand) handOver(file *config.Agent, s streams) int {
 	}
 	timeout := handover.DefaultTimeout
 	if c.Timeout != nil {
-		timeout = *c.Timeout
+		timeout = time.Duration(*c.Timeout)
 	}
 	ctx, done := interruptible(s)
 	defer done()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -39,6 +40,9 @@ func (p *Period) UnmarshalText(text []byte) error {
 	*p = Period(d.Seconds())
 	return nil
 }
+
+// orZero returns 0 for "never".
+func (p Period) orZero() time.Duration { return max(0, cluster.Seconds(p)).Duration() }
 
 // Settings converts the auto_failover section to the cluster's settings type.
 func (a AutoFailover) Settings() cluster.AutoFailoverSettings {

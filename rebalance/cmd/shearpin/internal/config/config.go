@@ -51,8 +51,8 @@ type Config struct {
 	Throttle Throttle `yaml:"throttle"`
 	Limits   Limits   `yaml:"limits"`
 
-	// VerifyInterval is how often all copies are compared in the background; 0 means never.
-	VerifyInterval Duration `yaml:"verify_interval"`
+	// VerifyInterval is how often all copies are compared in the background; by default, never.
+	VerifyInterval Period `yaml:"verify_interval"`
 
 	AutoFailover AutoFailover `yaml:"auto_failover"`
 

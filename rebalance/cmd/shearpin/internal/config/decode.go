@@ -18,7 +18,6 @@ import (
 	"github.com/goccy/go-yaml/parser"
 	"github.com/goccy/go-yaml/token"
 
-	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
@@ -182,8 +181,9 @@ func (d *decoder) value(field string, n ast.Node, to reflect.Value) {
 		d.sequence(field, n, to)
 	case reflect.String:
 		text, ok := textOf(n)
-		if to.Type() == reflect.TypeFor[cluster.Lifetime]() && (n.Type() == ast.IntegerType || n.Type() == ast.FloatType) {
-			text = n.GetToken().Value // the setting decides whether it needs a unit
+		isLiteral := n.Type() == ast.IntegerType || n.Type() == ast.FloatType || n.Type() == ast.BoolType
+		if isLiteral && slices.Contains(restrictedKeys, field[strings.LastIndex(field, ".")+1:]) {
+			text = n.GetToken().Value
 		} else if !ok {
 			d.fail(field, n, "must be text; put numbers and words like true in quotes")
 		}
@@ -211,6 +211,13 @@ func (d *decoder) value(field string, n ast.Node, to reflect.Value) {
 	default:
 		panic(fmt.Sprintf("config: %s is a %v", field, to.Type()))
 	}
+}
+
+// restrictedKeys only take certain texts, so quotes would not mend a number or a boolean. Their own
+// checks say what is valid.
+var restrictedKeys = []string{
+	"backend", "compression", "conflict_resolution", "copy", "eviction", "format", "kind", "max_ttl", "min_durability", "mode",
+	"tombstone_age", "verify",
 }
 
 // unmarshalText fills a field that parses its own text.

@@ -1,6 +1,7 @@
 package config_test
 
 import (
+	"log/slog"
 	"testing"
 	"time"
 
@@ -36,5 +37,26 @@ func TestATombstoneAgeNeedsAUnit(t *testing.T) {
 	for _, age := range []string{"3", "0.04", `"3600"`} {
 		_, err := config.Parse("c.yaml", []byte(small+"buckets: [{name: a, tombstone_age: "+age+"}]"))
 		assert.ErrorContains(t, err, "with a unit")
+	}
+}
+
+func TestABooleanInPlaceOfAChoiceGetsTheChoices(t *testing.T) {
+	for text, choice := range map[string]string{
+		"buckets: [{name: a, compression: false}]":   "passive",
+		"buckets: [{name: a, min_durability: true}]": "majority",
+		"auto_failover: {mode: true}":                "watch",
+	} {
+		_, err := config.Parse("c.yaml", []byte(small+text))
+		assert.ErrorContains(t, err, choice, text)
+	}
+}
+
+func TestTheVerifyIntervalMayBeNever(t *testing.T) {
+	for text, want := range map[string]time.Duration{"never": 0, "7d": 168 * time.Hour} {
+		file, err := config.Parse("c.yaml", []byte(small+"verify_interval: "+text))
+		require.NoError(t, err)
+		c, err := file.Cluster(slog.New(slog.DiscardHandler))
+		require.NoError(t, err)
+		assert.Equal(t, want, c.VerifyInterval)
 	}
 }

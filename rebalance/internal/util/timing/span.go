@@ -1,0 +1,54 @@
+package timing
+
+import (
+	"errors"
+	"regexp"
+	"strings"
+	"time"
+)
+
+// Span is a duration that a systemd unit passes on, so people spell it like the unit's own
+// timeouts: "90", "2min" or "1min 30s". It also takes everything that [ParseDuration] does.
+type Span time.Duration
+
+// longestWait stands in for systemd's "infinity", because nothing waits forever.
+const longestWait = time.Hour
+
+var (
+	spanTerm  = regexp.MustCompile(`([0-9.]+)\s*([a-z]*)\s*`)
+	spanUnits = map[string]string{
+		"usec": "us", "msec": "ms",
+		"": "s", "sec": "s", "second": "s", "seconds": "s",
+		"min": "m", "minute": "m", "minutes": "m",
+		"hr": "h", "hour": "h", "hours": "h",
+		"day": "d", "days": "d",
+	}
+)
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (s *Span) UnmarshalText(raw []byte) error {
+	text := strings.TrimSpace(string(raw))
+	if text == "infinity" {
+		*s = Span(longestWait)
+		return nil
+	}
+	d, err := ParseDuration(text)
+	if err != nil {
+		d, err = ParseDuration(spanTerm.ReplaceAllStringFunc(text, abbreviate))
+	}
+	if err != nil {
+		return errors.New("must be a duration such as 90s, 2m or 2min")
+	}
+	*s = Span(d)
+	return nil
+}
+
+// abbreviate turns a term such as "2 minutes " into "2m".
+func abbreviate(term string) string {
+	match := spanTerm.FindStringSubmatch(term)
+	number, unit := match[1], match[2]
+	if short, ok := spanUnits[unit]; ok {
+		return number + short
+	}
+	return number + unit
+}
