@@ -3,6 +3,7 @@ package handover
 import (
 	"encoding/json"
 	"errors"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -43,8 +44,17 @@ func put(box Mailbox, name string, message any) error {
 // socket nor its keys.
 type Folder string
 
+// maxMessage is how many bytes of a file are read. A longer one is damaged.
+const maxMessage = 1 << 20
+
+// read drops errors, because the caller of Ask reports the silence.
 func (f Folder) read(name string) []byte {
-	content, _ := os.ReadFile(filepath.Join(string(f), name)) // the caller of Ask reports the silence
+	file, err := os.Open(filepath.Join(string(f), name))
+	if err != nil {
+		return nil
+	}
+	defer file.Close() //nolint:errcheck // it was only read
+	content, _ := io.ReadAll(io.LimitReader(file, maxMessage))
 	return content
 }
 

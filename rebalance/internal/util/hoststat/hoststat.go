@@ -4,6 +4,7 @@ package hoststat
 
 import (
 	"errors"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -191,6 +192,11 @@ const maxText = 500
 
 // readText returns the text of a file up to maxText, or "" if there is no such file.
 func (m *Meter) readText(name string) string {
-	text, _ := os.ReadFile(filepath.Join(m.folder, name))
-	return strings.ToValidUTF8(string(text[:min(len(text), maxText)]), "")
+	file, err := os.Open(filepath.Join(m.folder, name))
+	if err != nil {
+		return ""
+	}
+	defer file.Close() //nolint:errcheck // it was only read
+	text, _ := io.ReadAll(io.LimitReader(file, maxText))
+	return strings.ToValidUTF8(string(text), "")
 }
