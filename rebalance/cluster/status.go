@@ -148,8 +148,9 @@ type MapSummary struct {
 	// Lost counts the vbuckets without an active. Short counts those with too few replicas.
 	Lost  int `json:"lost"`
 	Short int `json:"short"`
-	// Dead counts the vbuckets whose active copy doesn't serve clients although its node is up.
-	// This usually lasts until another node that is down returns or is failed over.
+	// Dead counts the vbuckets whose active copy doesn't serve clients although its engine runs.
+	// Either the engine has yet to load the bucket, or the copy waits until another node that is
+	// down returns or is failed over.
 	Dead int `json:"dead,omitempty"`
 	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less
 	// than a majority of their chain is up.

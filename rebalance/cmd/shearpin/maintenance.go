@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/client"
@@ -34,9 +35,14 @@ func (c *maintenanceOnCommand) validate() error {
 }
 
 func (c *maintenanceOnCommand) run(s streams) int {
-	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Maintenance, error) {
+	exit := call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Maintenance, error) {
 		return api.StartMaintenance(ctx, c.For)
 	}, (*console.Console).Maintenance)
+	if exit == exitComplete && !c.JSON {
+		fmt.Fprintln(s.err, "warning: don't reboot machines or restart engines in this window: "+
+			"they won't hand over, and their vbuckets stay offline until it ends")
+	}
+	return exit
 }
 
 func (c *maintenanceOffCommand) run(s streams) int {

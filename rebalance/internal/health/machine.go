@@ -408,6 +408,10 @@ func (m *machine) updateState(n *node, now time.Time) []effect {
 	if node.Problem == cluster.NodeFull && n.Refuses+n.Machine.Unwritable+n.Unreadable+n.outages.whyFlapping(now) == "" {
 		n.FullBuckets = outOfMemory(n.buckets.signs)
 	}
+	n.unserved = ""
+	if node.Starting() {
+		n.unserved = strings.Join(slices.Sorted(maps.Keys(n.buckets.unready)), " ")
+	}
 	if n.Node == n.shown {
 		return nil
 	}
@@ -525,7 +529,7 @@ func (c bucketCheck) trouble(now time.Time) Trouble {
 		return Trouble{Problem: cluster.NodeWarmingUp, Reason: "it is loading from disk: " + strings.Join(loading, ", ")}
 	case missing != nil:
 		return Trouble{Problem: cluster.NodeNoBucket, Reason: "it has no bucket " +
-			strings.Join(missing, ", ") + " at the moment: the manager creates it again"}
+			strings.Join(missing, ", ") + " at the moment: the manager has yet to create it again"}
 	}
 	return Trouble{}
 }

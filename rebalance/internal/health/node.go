@@ -33,6 +33,8 @@ type Node struct {
 	// FullBuckets is a space-separated list of the buckets that lack memory, if lack of memory is
 	// the only problem of a full node. It is a string so that Node values are comparable.
 	FullBuckets string
+	// unserved lists, in the same way, the buckets that a starting node lacks or is still loading.
+	unserved string
 	// DiskWasFull means that writes to the node's disk failed when it last had a bucket, and that
 	// no agent has measured the disk since.
 	DiskWasFull bool
@@ -69,6 +71,11 @@ func (n Node) Gone() bool {
 // Starting reports whether the node is about to serve its buckets.
 func (n Node) Starting() bool {
 	return n.State == cluster.NodeDown && (n.Problem == cluster.NodeWarmingUp || n.Problem == cluster.NodeNoBucket)
+}
+
+// HasNotLoaded reports whether the node's engine runs, but lacks a bucket or is still loading it.
+func (n Node) HasNotLoaded(bucket string) bool {
+	return slices.Contains(strings.Fields(n.unserved), bucket)
 }
 
 // IsFullFor reports whether the node takes no more data for a bucket. Each bucket has its own

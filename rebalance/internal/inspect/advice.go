@@ -135,6 +135,18 @@ func startOrFailOver(docs []store.BucketDoc, statuses []cluster.NodeStatus, down
 	return cluster.Remedy(advice.NodesDown(down))
 }
 
+// adviceForMaintenance says how a restarted engine gets its buckets back while a maintenance window
+// is open.
+func adviceForMaintenance(status cluster.Status, docs []store.BucketDoc) []cluster.Remedy {
+	lacksBuckets := func(n cluster.NodeStatus) bool {
+		return n.Problem == cluster.NodeNoBucket && len(catalog.InMaps(docs, []string{n.Node})) > 0
+	}
+	if status.Maintenance == nil || !slices.ContainsFunc(status.Nodes, lacksBuckets) {
+		return nil
+	}
+	return remedies(advice.WrongInMaintenance()...)
+}
+
 // takeoverStall is how long a takeover may go without progress before the status gives advice.
 // Clients may be unable to use the vbucket meanwhile, so Limits.Stuck would be far too long.
 const takeoverStall = 5 * time.Second

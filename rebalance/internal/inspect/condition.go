@@ -19,17 +19,18 @@ type condition struct {
 }
 
 func (in *Inspector) conditionOf(ctx context.Context, doc store.BucketDoc, statuses []cluster.NodeStatus) (condition condition, err error) {
-	running := map[string]bool{}
+	running, unloaded := map[string]bool{}, map[string]bool{}
 	for _, n := range statuses {
 		running[n.Node] = n.State != cluster.NodeDown
+		unloaded[n.Node] = !n.Gone() && in.Health.Node(n.Node).HasNotLoaded(doc.Name)
 	}
 	condition.Safety, err = in.Safety(ctx, doc, func(node string) bool { return running[node] })
 	condition.noActive = condition.Dead
 	for _, chain := range doc.Map {
 		if !running[chain.Active()] {
 			condition.noActive++
-			if n := in.Health.Node(chain.Active()); n.Problem == cluster.NodeNoBucket && n.Machine.Unwritable != "" {
-				condition.Dead++ // its engine runs, but won't get its buckets back
+			if unloaded[chain.Active()] {
+				condition.Dead++
 			}
 		}
 	}

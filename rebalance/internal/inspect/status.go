@@ -133,6 +133,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	if len(status.Advice) == 0 && status.Progress != nil {
 		status.Advice = adviceForStalledTakeover(status.Progress.InFlight, time.Now())
 	}
+	status.Advice = append(adviceForMaintenance(status, docs), status.Advice...)
 	for _, n := range status.Nodes {
 		if n.Problem == cluster.NodeFull && len(catalog.InMaps(docs, []string{n.Node})) > 0 {
 			status.Advice = append(status.Advice, cluster.Remedy(advice.Full(n.Node)))

@@ -132,6 +132,8 @@ func (w *world) enter(words []string) string {
 		mib, unreadable := strconv.ParseInt(strings.TrimSuffix(words[4], "MiB"), 10, 64)
 		require.NoError(w.t, unreadable)
 		_, err = w.manager.EditBucket(ctx, words[2], rebalance.BucketEdit{QuotaBytes: new(mib << 20)})
+	case words[0] == "maintenance":
+		w.maintain(false)
 	case words[0] == "auto-failover":
 		err = w.manager.ResetAutoFailover(ctx)
 	case words[0] == "stop":
