@@ -10,7 +10,7 @@ engine: 127.0.0.1:11210 # the node's KV service, seen from here
 
 # The agent's user, on its own node and on those from which it replicates.
 credentials:
-  user: "@shearpin"
+  user: "@ns_server" # engines refuse the streams of other users when a bucket is nearly full
   password_file: secrets/password
 
 # Where managers reach the agent. shearpin certificates makes the files.

@@ -15,7 +15,7 @@ nodes:
     group: rack-b
 
 credentials:
-  user: "@shearpin"
+  user: "@ns_server" # engines refuse the streams of other users when a bucket is nearly full
   password_file: secrets/password # or password_env: NAME
 
 # Leave the section out for plain TCP.

@@ -326,6 +326,8 @@ type Reloaded struct {
 	// Errors are the changes that could not be applied, such as adding a node that belongs to
 	// another cluster.
 	Errors []string `json:"errors,omitempty"`
+	// Leader is the manager that has read its file, if there may be standbys. Since 1.0.
+	Leader string `json:"leader,omitempty"`
 }
 
 // Move names one move of a rebalance.

@@ -23,7 +23,7 @@ nodes:
 
 # The manager's user on every node. Without it, the manager doesn't log in.
 #credentials:
-#  user: "@shearpin"
+#  user: "@ns_server" # engines refuse the streams of other users when a bucket is nearly full
 #  password_file: password
 
 # Encrypts the connections to the nodes. Their addresses must then have the port for TLS.

@@ -127,7 +127,26 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 	if exit := f.execute(plan, s); exit != exitComplete {
 		return exit
 	}
+	if work.Package != "" && !work.StoreTooNew {
+		for _, note := range unusedSafeguards(status.Status) {
+			fmt.Fprintln(s.err, note)
+		}
+	}
 	return finish(errors.Join(folder.WriteAccess(f.Folder), folder.RememberUser(f.Folder, f.SSHUser)), s)
+}
+
+// unusedSafeguards describes what init turns on for a new cluster, and an upgrade leaves off.
+func unusedSafeguards(s rebalance.Status) (notes []string) {
+	const where = " in each manager's cluster.yaml, and reload them. That needs release 0.9 or later."
+	if auto := s.AutoFailover; auto == nil || auto.HandOver == nil || !*auto.HandOver {
+		notes = append(notes, "Handovers are off, so a reboot takes the machine's vbuckets offline. To turn them on, "+
+			"set hand_over: true, with mode: on and an add_back_after, under auto_failover"+where)
+	}
+	if slices.ContainsFunc(s.Buckets, func(b rebalance.BucketStatus) bool { return b.Replicas > 0 && b.Comparison == nil }) {
+		notes = append(notes, "The background comparison is off, so copies that differ go unnoticed. To turn it on, "+
+			"set verify_interval: 168h"+where)
+	}
+	return notes
 }
 
 // rollingPlan checks the work against the running cluster, and returns its plan with notes on what

@@ -134,3 +134,10 @@ func TestARestartGoesOnIfTheManagerIsTooOldToRecordIt(t *testing.T) {
 		assert.Equal(t, exit, start("", "machines", "record-restart", "--unfinished", "--config", dir).wait(t), code)
 	}
 }
+
+func TestAnUpgradeNamesTheSafeguardsThatAreOff(t *testing.T) {
+	s := rebalance.Status{Buckets: []rebalance.BucketStatus{{Replicas: 1}, {Replicas: 0}}, AutoFailover: &rebalance.AutoFailover{}}
+	assert.Regexp(t, "hand_over: true.*verify_interval: 168h", unusedSafeguards(s))
+	s.AutoFailover.HandOver, s.Buckets[0].Comparison = new(true), &rebalance.Comparison{}
+	assert.Empty(t, unusedSafeguards(s))
+}

@@ -26,6 +26,8 @@ import (
 
 const (
 	defaultConfig = "cluster.yaml"
+	// packagedConfig is the file that the systemd service reads.
+	packagedConfig = "/etc/shearpin/" + defaultConfig
 	// defaultFolder is where init writes the files of a whole cluster.
 	defaultFolder = "cluster"
 )
@@ -137,6 +139,36 @@ func connectConfigured(c *config.Config) (*client.Client, error) {
 		return local, err
 	}
 	return connectManagers(c, local)
+}
+
+// leaderBehindSocket returns a client for the leader if refusal came from a standby's socket, and
+// that standby's configuration is in one of the usual places. Otherwise it returns nil, and the
+// refusal stands.
+func (f *managerFlags) leaderBehindSocket(refusal error) *client.Client {
+	if p, ok := errors.AsType[*client.Problem](refusal); !ok || p.Code != client.CodeNotLeader || isRetired(p) || f.Config != "" {
+		return nil
+	}
+	for _, path := range []string{defaultConfig, packagedConfig} {
+		c, err := config.LoadControl(path)
+		if err != nil || !isSameFile(f.Control, c.Resolve(c.Control.Socket)) {
+			continue
+		}
+		if api, err := connectConfigured(c); err == nil {
+			return api
+		}
+	}
+	return nil
+}
+
+// isRetired reports whether a manager has refused because it no longer belongs to the cluster.
+func isRetired(p *client.Problem) bool {
+	return strings.Contains(p.Text, "lead: its machine was retired")
+}
+
+func isSameFile(a, b string) bool {
+	first, firstErr := os.Stat(a)
+	second, secondErr := os.Stat(b)
+	return firstErr == nil && secondErr == nil && os.SameFile(first, second)
 }
 
 // connectManagers connects to the leader. The candidates are the managers that c lists, and the
@@ -260,7 +292,7 @@ func (f *managerFlags) withFolderAdvice(err error) error {
 	c, unreadable := config.LoadControl(f.inFolder())
 	if unreadable == nil && slices.ContainsFunc(answers, func(answer error) bool {
 		p, ok := errors.AsType[*client.Problem](answer)
-		return ok && (p.Leader != "" && !slices.Contains(c.Managers, p.Leader) || strings.Contains(p.Text, "lead: its machine was retired"))
+		return ok && ((p.Leader != "" && !slices.Contains(c.Managers, p.Leader)) || isRetired(p))
 	}) {
 		return fmt.Errorf("%w\n%s", err, advice.OutdatedFolder(cmp.Or(f.Config, defaultFolder)))
 	}

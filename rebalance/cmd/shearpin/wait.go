@@ -71,10 +71,10 @@ func (c *waitCommand) await(s streams) (status client.Status, exit int) {
 	if err != nil {
 		return status, reportError(err, exitUsage, c.JSON, s)
 	}
-	defer api.Close()
+	defer func() { api.Close() }() // it may be replaced
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout)
 	defer cancel()
-	began, answered := time.Now(), false
+	began, answered, followsLeader := time.Now(), false, false
 	nextReport := began.Add(quietPeriod)
 	err = conditions.Await(ctx, c.Settled, func(ctx context.Context) (unmet []rebalance.Unmet, err error) {
 		select {
@@ -86,6 +86,12 @@ func (c *waitCommand) await(s streams) (status client.Status, exit int) {
 		status, missing, err = c.poll(ctx, api, time.Since(began))
 		if hasCode(err, client.CodeUnauthorised) || errors.Is(err, fs.ErrPermission) || ctx.Err() != nil {
 			return nil, err
+		}
+		if !followsLeader {
+			if leader := c.leaderBehindSocket(err); leader != nil {
+				api.Close()
+				api, followsLeader = leader, true
+			}
 		}
 		answered = !errors.As(err, new(*client.UnreachableError))
 		if err != nil {

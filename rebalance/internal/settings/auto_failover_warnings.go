@@ -85,9 +85,5 @@ func AutoFailoverWarnings(s cluster.AutoFailoverSettings, c Shape) (all []Warnin
 	if s.MaxNodes > most {
 		warn("max_nodes", "max_nodes is %d, but no more than %d can be failed over automatically: %s", s.MaxNodes, most, why)
 	}
-	if s.Mode == cluster.AutoFailoverOn && s.RebuildAfter != cluster.Never && len(replicas) > 0 && fewest+1 >= c.Nodes {
-		warn("rebuild_after", "no replica can be rebuilt after a failover, because all %d nodes already have a copy of every vbucket",
-			c.Nodes)
-	}
 	return all
 }

@@ -23,7 +23,7 @@ func TestIneffectiveSettingsCauseWarning(t *testing.T) {
 		"one node":                  {given{}, Shape{Nodes: 1, Shared: true}, `^mode: .*never act with a single node$`},
 		"two nodes":                 {given{After: 1}, Shape{Nodes: 2}, `^mode: .*never act with 2 nodes.*$`},
 		"the watch of two nodes":    {given{Mode: cluster.AutoFailoverWatch}, Shape{Nodes: 2}, `^mode: `},
-		"two nodes and etcd":        {given{}, Shape{Nodes: 2, Shared: true, Replicas: replicas(1, 1)}, `^rebuild_after: .*$`},
+		"two nodes and etcd":        {given{}, Shape{Nodes: 2, Shared: true, Replicas: replicas(1, 1)}, `^$`},
 		"a bucket without replicas": {given{}, Shape{Nodes: 5, Replicas: replicas(1, 0)}, `^mode: .*bucket "b".*$`},
 		"and one that fails over":   {given{After: 2}, Shape{Nodes: 5, Replicas: replicas(1, 0)}, `^mode: .*bucket "b".*\nafter: .*$`},
 		"a manager beside a node":   {given{}, Shape{Nodes: 3, ManagerOn: "n0"}, `^mode: .*machine of n0.*$`},
@@ -39,7 +39,7 @@ func TestIneffectiveSettingsCauseWarning(t *testing.T) {
 		"a group without a rebuild": {
 			given{MaxNodes: 2, RebuildAfter: cluster.Never}, Shape{Nodes: 6, Grouped: true, Replicas: replicas(1, 2)}, `^$`,
 		},
-		"copies on all nodes":       {given{}, Shape{Nodes: 3, Replicas: replicas(2, 2)}, `^rebuild_after: .*$`},
+		"copies on all nodes":       {given{}, Shape{Nodes: 3, Replicas: replicas(2, 2)}, `^$`},
 		"one bucket can be rebuilt": {given{}, Shape{Nodes: 3, Replicas: replicas(1, 2)}, `^$`},
 	} {
 		var lines []string

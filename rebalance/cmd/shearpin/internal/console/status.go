@@ -225,6 +225,9 @@ func (c *Console) ManagerBuckets(s client.Status) {
 
 // Reloaded prints the result of reloading the configuration.
 func (c *Console) Reloaded(r client.Reloaded) {
+	if r.Leader != "" {
+		c.Step("only the leader, " + r.Leader + ", has read its file; to reload a standby, run there: systemctl reload shearpin")
+	}
 	if len(r.Changed) > 0 {
 		c.Step("changed: " + strings.Join(r.Changed, ", "))
 	}
@@ -232,7 +235,7 @@ func (c *Console) Reloaded(r client.Reloaded) {
 		c.Step("needs a restart: " + strings.Join(r.Restart, ", "))
 	}
 	if len(r.Changed)+len(r.Restart)+len(r.Errors) == 0 {
-		c.Step("nothing has changed in the file; passwords, tokens and certificates were read again")
+		c.Step("nothing has changed in the manager's file; passwords, tokens and certificates were read again")
 	}
 	if len(r.Errors) > 0 {
 		c.Step("not applied:")

@@ -110,7 +110,11 @@ func (m *Manager) reloadFile(ctx context.Context) (client.Reloaded, error) {
 	m.configuration.recordAcceptance(file, restart, errs)
 	m.log.Info("configuration_reloaded", "file", m.config.Path, "changed", changed, "restart", restart, "errors", errs)
 	m.logDifferences(ctx)
-	return client.Reloaded{Changed: slices.Concat([]string{}, changed), Restart: restart, Errors: errs}, nil
+	done := client.Reloaded{Changed: slices.Concat([]string{}, changed), Restart: restart, Errors: errs}
+	if managers := m.managers.Load(); managers != nil {
+		done.Leader = managers.Leader.Name
+	}
+	return done, nil
 }
 
 // errNotReloaded is reported for changes that a reload ignores.
