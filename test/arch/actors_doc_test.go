@@ -48,11 +48,14 @@ func TestActorsDocShowsCodeThatRuns(t *testing.T) {
 
 func TestEmbeddingDocShowsCodeThatRuns(t *testing.T) {
 	sources := readDoc(t, "rebalance/example_protoactor_test.go") + readDoc(t, "rebalance/example_embedding_test.go") +
-		readDoc(t, "test/embedding/reconciler.go") + readDoc(t, "rebalance/rebalancetest/example_test.go")
-	blocks := regexp.MustCompile("(?ms)^```go\n(.*?)^```").FindAllStringSubmatch(readDoc(t, "docs/embedding.md"), -1)
-	require.NotEmpty(t, blocks)
-	for _, block := range blocks {
-		assert.Truef(t, containsIndented(sources, block[1]), "no example has this:\n%s", block[1])
+		readDoc(t, "test/embedding/reconciler.go") + readDoc(t, "rebalance/rebalancetest/example_test.go") +
+		readDoc(t, "test/arch/grow_test.go")
+	for _, page := range []string{"README.md", "docs/embedding.md"} {
+		blocks := regexp.MustCompile("(?ms)^```go\n(.*?)^```").FindAllStringSubmatch(readDoc(t, page), -1)
+		require.NotEmpty(t, blocks)
+		for _, block := range blocks {
+			assert.Truef(t, containsIndented(sources, block[1]), "%s: no example has this:\n%s", page, block[1])
+		}
 	}
 }
 

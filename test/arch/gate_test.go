@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/test/needs"
 )
 
-// gateShell returns a function that runs scripts in an empty folder, with the functions of .ci/changes.
+// gateShell returns a function that runs scripts in an empty folder, after .ci/changes.
 func gateShell(t *testing.T) func(script string) string {
 	bash, dir, home := needs.Program(t, "bash"), t.TempDir(), t.TempDir()
 	prelude := readDoc(t, ".ci/changes") + `

@@ -7,8 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -57,18 +55,9 @@ func grow(ctx context.Context, out io.Writer, nodes []rebalance.Node, added reba
 	return report.Err // it names every cause, down to the frame
 }
 
-// The README's example is the code above, and it works.
-func TestReadmeExample(t *testing.T) {
+// The manual shows the code above.
+func TestTheManualsProgramGrowsACluster(t *testing.T) {
 	defer goleak.VerifyNone(t)
-	readme, err := os.ReadFile(filepath.Join(root, "README.md"))
-	require.NoError(t, err)
-	source, err := os.ReadFile("readme_test.go")
-	require.NoError(t, err)
-	_, rest, found := strings.Cut(string(readme), "\n```go\n")
-	require.True(t, found, "README.md has no example")
-	example, _, _ := strings.Cut(rest, "```")
-	assert.Contains(t, string(source), example)
-
 	admin := kv.Credentials{User: "manager", Password: "secret"}
 	var nodes []rebalance.Node
 	for i := range 3 {
