@@ -152,9 +152,9 @@ func TestRollingRestarts(t *testing.T) {
 func TestARollingRestartIsInterruptedInsideItsLongSteps(t *testing.T) {
 	const restart = "shearpin machines restart --yes"
 	c := newCloud(t, 3).busy("--host n2=10.0.0.3")
-	c.step("the handover", func(*deployment) {
+	c.step("the graceful failover", func(*deployment) {
 		c.run("cp -a cluster other; shearpin throttle --moves-per-node 1")
-		c.interruptAt(restart, `hand over its vbuckets\n.*, [1-9]\d* of \d+ moves`)
+		c.interruptAt(restart, `fail over gracefully\n.*, [1-9]\d* of \d+ moves`)
 		c.run("shearpin wait --idle --healthy; shearpin throttle --moves-per-node 0")
 		assert.NotContains(c.t, c.run("shearpin status"), "failed over")
 		c.stops("shearpin wait --balanced --timeout 5s", "have to move")

@@ -39,7 +39,7 @@ type (
 
 		Run     string `placeholder:"COMMAND" help:"A shell command to run as root on each machine while its engine is stopped. It runs to its end even if the connection is lost."`
 		Reboot  bool   `help:"Reboot each machine, after --run, instead of only restarting its engine."`
-		InPlace bool   `help:"Don't hand over a node's vbuckets first. Clients can't use them while it restarts."`
+		InPlace bool   `help:"Don't fail a node over gracefully first. Clients can't use its vbuckets while it restarts."`
 		Abandon bool   `help:"Abandon an unfinished restart or upgrade, whoever started it: bring back the node that is out, and restart no others."`
 	}
 	machinesUpgradeCommand struct {
@@ -60,7 +60,7 @@ type (
 		Unfinished bool `help:"A rolling restart is unfinished. Without this flag, its record is cleared."`
 		Run        bool `help:"It runs a command."`
 		Reboot     bool `help:"It reboots the machines."`
-		InPlace    bool `help:"It leaves out the handover."`
+		InPlace    bool `help:"It leaves out the graceful failover."`
 	}
 )
 
@@ -197,10 +197,10 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 			return nil, fmt.Errorf("%s has no replicas that could take over: add one, or accept the downtime with --in-place", b.Name)
 		case !keepsMajority && b.HasMinDurability():
 			note("%s has a minimum durability and no copy to spare, so all writes to a node's vbuckets fail "+
-				"from its handover until its rebalance. Reads keep working.", b.Name)
+				"from its failover until its rebalance. Reads keep working.", b.Name)
 		case !keepsMajority:
 			note("%s has no copy to spare, so durable writes to a node's vbuckets pause: "+
-				"they fail from its handover until its rebalance. Reads and other writes keep working.", b.Name)
+				"they fail from its failover until its rebalance. Reads and other writes keep working.", b.Name)
 		default:
 			note("%s: reads and writes keep working, including durable ones.", b.Name)
 		}
@@ -301,7 +301,7 @@ func handedOver(status client.Status, node string) (out bool, missing []string) 
 		!slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
 			return b.Map.Lost > 0 || b.Map.Nodes[node] != rebalance.CopyCount{}
 		})
-		// a handover that was interrupted leaves the cluster unbalanced, and only the rebalance
+		// a failover that was interrupted leaves the cluster unbalanced, and only the rebalance
 		// after the machine's restart repairs that
 	if !out {
 		status.Buckets = slices.Clone(status.Buckets)

@@ -40,7 +40,7 @@ func TestAMachineIsOnlyRestartedIfTheClusterCanSpareIt(t *testing.T) {
 	}{
 		{false, func(*client.Status) {}, "^$"},
 		{false, func(s *client.Status) { s.Members[2].Membership = rebalance.FailedOver }, "n2 is failed over"},
-		{false, func(s *client.Status) { s.Buckets[0].Map.Moving = 5 }, "^$"}, // as after a handover that was interrupted
+		{false, func(s *client.Status) { s.Buckets[0].Map.Moving = 5 }, "^$"}, // as after a failover that was interrupted
 		{false, func(s *client.Status) { s.State = rebalance.Rebalancing }, "the manager is"},
 		{false, func(s *client.Status) { s.Buckets[0].Map.OutOfSync = 1 }, "not in sync"},
 		{false, func(s *client.Status) { s.Managers.Missing = 1 }, "standbys are missing"},

@@ -40,7 +40,7 @@ func (pl Planner) ChangePlan() *Plan {
 	pl.changeManagers(p)
 	p.rebalance()
 	if len(change.Leaving) > 0 {
-		p.Notes = append(p.Notes, "A node that leaves hands over its data if it is up, and is failed over if it is down.")
+		p.Notes = append(p.Notes, "A node that leaves is rebalanced out if it is up, and failed over if it is down.")
 	}
 	if change.ChangesManagers() {
 		p.add("Wait for all managers", onManager("shearpin wait --managers"))

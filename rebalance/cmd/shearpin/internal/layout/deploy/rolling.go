@@ -248,7 +248,7 @@ func (r *roller) restart(h layout.Host) {
 		r.add(h.Name+": check the cluster again", locally(r.wait("--healthy --managers")+";", begin),
 			before, Condition{Command: on(h, "systemctl --quiet is-active shearpin-engine")})
 	} else {
-		r.add(h.Name+": hand over its vbuckets",
+		r.add(h.Name+": fail over gracefully",
 			locally(begin+"; confirm_lock;", r.shearpin("machines hand-over "+h.Name+" --timeout "+r.Timeout.String())),
 			before)
 	}

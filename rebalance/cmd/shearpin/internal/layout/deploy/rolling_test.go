@@ -46,7 +46,7 @@ func TestRollingRestartResumesAfterFailure(t *testing.T) {
 		after, err := roll("n1")
 		require.NoError(t, err, after)
 		first, second := c.Hosts[0], c.Hosts[1]
-		if strings.Contains(before, "n1: hand over") {
+		if strings.Contains(before, "n1: fail over") {
 			first, second = second, first
 		}
 		assert.Equal(t, slices.Concat(turn(first), turn(second), []string{"wait --settled"}),
