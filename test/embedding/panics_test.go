@@ -49,7 +49,8 @@ func (s site) String() string {
 
 // bug panics at the first call from one site.
 type bug struct {
-	at site
+	at  site
+	log *bytes.Buffer
 
 	mu   sync.Mutex
 	seen map[site]bool
@@ -156,6 +157,7 @@ func (b *bug) play(t *testing.T, e *testEnv) {
 			require.NoError(t, call(), "the first attempt has failed with: %v", err)
 		}
 	}
+	b.log = &e.lines
 	log := slog.New(buggyHandler{e.log.Handler(), b})
 	e.tuneAgent = func(c *rebalance.AgentConfig) {
 		c.Log, c.Dial = log, b.dial(c.Dial)
@@ -194,25 +196,19 @@ func TestAPanicAtAnyPointIsSurvived(t *testing.T) {
 	long.Only(t)
 	total := 0
 	for _, agents := range []bool{false, true} {
-		play := func(t *testing.T, at site) (b *bug, log string) {
-			b = &bug{at: at, seen: map[site]bool{}}
-			var env *testEnv
-			withEnv(t, agents, func(t *testing.T, e *testEnv) {
-				env = e
-				b.play(t, e)
-			})
-			return b, env.lines.String()
-		}
-		survey, _ := play(t, site{})
+		survey := &bug{seen: map[site]bool{}}
+		withEnv(t, agents, survey.play)
 		sites := slices.SortedFunc(maps.Keys(survey.seen), func(a, b site) int { return slices.Compare(a[:], b[:]) })
 		rand.New(rand.NewPCG(seeds.First(), 0)).Shuffle(len(sites), func(i, j int) { sites[i], sites[j] = sites[j], sites[i] })
 		struck := 0
 		for i, at := range sites[:min(len(sites), cmp.Or(*panics, len(sites)))] {
 			t.Run(fmt.Sprint("agents ", agents, " ", i), func(t *testing.T) {
 				t.Log(at)
-				if b, log := play(t, at); b.seen[at] { // some sites depend on the order of goroutines
+				b := &bug{at: at, seen: map[site]bool{}}
+				withEnv(t, agents, b.play)
+				if b.seen[at] { // some sites depend on the order of goroutines
 					struck++
-					assert.Regexp(t, bugText+`.* stack=.*\.strike`, log)
+					assert.Regexp(t, bugText+`.* stack=.*\.strike`, b.log.String())
 				}
 			})
 		}
