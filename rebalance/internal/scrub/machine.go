@@ -55,6 +55,12 @@ type facts struct {
 	idle bool
 }
 
+// mayRead reports whether a node is fit for a comparison. Failed reads don't count: the comparison
+// of a damaged copy causes them itself, and would never get to its result.
+func mayRead(state cluster.NodeState, problem cluster.NodeProblem) bool {
+	return state == cluster.NodeUp && (problem == "" || problem == cluster.NodeDiskFailing)
+}
+
 // observe marks the vbuckets as urgent whose copies are in doubt.
 func (r *record) observe(f facts) {
 	if r.UUID != f.doc.UUID || r.Since.IsZero() {
@@ -81,7 +87,10 @@ func (r *record) observe(f facts) {
 	if open := f.found.Open(); f.idle && len(open) > 0 && r.Epoch != f.doc.Epoch { // copies may have been moved or rebuilt
 		r.Epoch = f.doc.Epoch
 		for _, vb := range open {
-			r.Urgent = slices.Insert(without(r.Urgent, vb), 0, vb)
+			// Unreadable copies wait for their turn, or their disks could seem to keep failing.
+			if !slices.ContainsFunc(f.doc.Map[vb], f.found[vb].IsUnreadable) {
+				r.Urgent = slices.Insert(without(r.Urgent, vb), 0, vb)
+			}
 		}
 	}
 }

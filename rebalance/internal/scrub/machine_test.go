@@ -112,6 +112,14 @@ func TestFindingsAreCheckedAgainInTurnAndAfterChanges(t *testing.T) {
 	assert.Len(t, b.Differences, 2, "release 0.9 reads them here")
 	b.doc.Epoch++
 	assert.ElementsMatch(t, []uint16{0, 2}, b.after(0))
+	b.found[2] = findings.Finding{Copies: map[string]findings.Copy{"n0": {Variant: 1, Unreadable: true}}}
+	b.doc.Epoch++
+	assert.Equal(t, []uint16{0}, b.after(0))
+}
+
+func TestFailedReadsDoNotStopTheComparisonThatCausesThem(t *testing.T) {
+	assert.True(t, mayRead(cluster.NodeUp, cluster.NodeDiskFailing))
+	assert.False(t, mayRead(cluster.NodeUp, cluster.NodeFull))
 }
 
 func TestStoredRecordsStillOpen(t *testing.T) {

@@ -102,7 +102,7 @@ func (s *Scrubber) obstacle(doc store.BucketDoc) string {
 		return "a maintenance window is open"
 	}
 	for _, name := range doc.Servers {
-		if node := s.Health.Node(name); node.State != cluster.NodeUp || node.Problem != "" {
+		if node := s.Health.Node(name); !mayRead(node.State, node.Problem) {
 			return name + " is not healthy"
 		}
 	}
