@@ -55,6 +55,17 @@ type facts struct {
 	idle bool
 }
 
+// restPeriod is the pause after a comparison, and the interval that it was calculated for.
+type restPeriod struct {
+	until    time.Time
+	interval time.Duration
+}
+
+// isOver reports whether the next comparison may begin, given the current interval.
+func (r restPeriod) isOver(now time.Time, interval time.Duration) bool {
+	return interval < r.interval || !now.Before(r.until)
+}
+
 // mayRead reports whether a node is fit for a comparison. Failed reads don't count: the comparison
 // of a damaged copy causes them itself, and would never get to its result.
 func mayRead(state cluster.NodeState, problem cluster.NodeProblem) bool {

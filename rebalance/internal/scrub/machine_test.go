@@ -117,6 +117,14 @@ func TestFindingsAreCheckedAgainInTurnAndAfterChanges(t *testing.T) {
 	assert.Equal(t, []uint16{0}, b.after(0))
 }
 
+func TestAShorterIntervalEndsTheRest(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	rest := restPeriod{until: now.Add(time.Hour), interval: 168 * time.Hour}
+	assert.False(t, rest.isOver(now, rest.interval))
+	assert.True(t, rest.isOver(rest.until, rest.interval))
+	assert.True(t, rest.isOver(now, time.Minute))
+}
+
 func TestFailedReadsDoNotStopTheComparisonThatCausesThem(t *testing.T) {
 	assert.True(t, mayRead(cluster.NodeUp, cluster.NodeDiskFailing))
 	assert.False(t, mayRead(cluster.NodeUp, cluster.NodeFull))

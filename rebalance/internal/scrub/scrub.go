@@ -119,8 +119,7 @@ func (s *Scrubber) Process() actors.Process { return &process{Scrubber: s} }
 type process struct {
 	actors.Base
 	*Scrubber
-	// rested is when the next comparison may begin.
-	rested time.Time
+	rest restPeriod
 	// isFailing keeps a lasting failure from being logged in every round.
 	isFailing bool
 }
@@ -171,7 +170,7 @@ func (p *process) round(ctx context.Context) (pause time.Duration, err error) {
 	for _, doc := range docs {
 		gap := interval / time.Duration(doc.VBuckets)
 		shortest = min(shortest, gap)
-		compared, failed := p.advance(ctx, doc.Name, gap, !began.Before(p.rested))
+		compared, failed := p.advance(ctx, doc.Name, gap, p.rest.isOver(began, interval))
 		hasCompared = hasCompared || compared
 		err = errors.Join(err, catalog.IgnoreNotFound(failed))
 	}
@@ -180,7 +179,7 @@ func (p *process) round(ctx context.Context) (pause time.Duration, err error) {
 		if err != nil { // the result may not be stored, so the same vbucket would be compared again
 			rest = shortest
 		}
-		p.rested = time.Now().Add(rest)
+		p.rest = restPeriod{until: time.Now().Add(rest), interval: interval}
 		return min(rest, maxPollInterval), err
 	}
 	return min(shortest/2, maxPollInterval), err
