@@ -140,7 +140,7 @@ func (l *link) carry(near net.Conn) {
 	if err != nil {
 		return
 	}
-	client := bytes.Contains(first[:n], []byte("gocb"))
+	client := bytes.Contains(first[:n], []byte("gocb")) && !bytes.Contains(first[:n], []byte(distantSDK))
 	if !client {
 		l.wait()
 	}
@@ -235,3 +235,6 @@ func TestConnectionsSurviveHangingLink(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "held", string(echo))
 }
+
+// distantSDK is the user agent of an SDK that links treat like any other connection.
+const distantSDK = "distant"
