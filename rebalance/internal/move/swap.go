@@ -18,10 +18,10 @@ const (
 	swapBatch = 6
 	// swapStragglers is how many slow swaps may still run when the next batch starts.
 	swapStragglers = 3
-	// An urgent batch is sized to take urgentBatchTime, which bounds the pause for its vbuckets,
-	// and the wait for a stop. Batches above mostUrgentBatch save little, and put more takeovers at
-	// risk.
-	urgentBatchTime  = 500 * time.Millisecond
+	// An urgent batch is sized to take urgentBatchTime. Its vbuckets pause for about half as long,
+	// and an interruption waits for its end. Batches above mostUrgentBatch save little, and put
+	// more takeovers at risk.
+	urgentBatchTime  = 750 * time.Millisecond
 	firstUrgentBatch = 16
 	mostUrgentBatch  = 64
 )

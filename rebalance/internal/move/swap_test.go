@@ -92,7 +92,7 @@ func TestUrgentBatchesFollowThePaceOfTheSwaps(t *testing.T) {
 	m.Carried(0, now)
 	effects := m.Begin(false)
 	var sizes []int
-	for _, perSwap := range []time.Duration{time.Millisecond, 25 * time.Millisecond, time.Second, 10 * time.Millisecond, 0} {
+	for _, perSwap := range []time.Duration{time.Millisecond, 25 * time.Millisecond, time.Second, 15 * time.Millisecond, 0} {
 		var vbs []uint16
 		for _, effect := range effects {
 			if start, ok := effect.(Start); ok {
@@ -107,5 +107,5 @@ func TestUrgentBatchesFollowThePaceOfTheSwaps(t *testing.T) {
 			effects = append(effects, m.Done(vb)...)
 		}
 	}
-	assert.Equal(t, []int{16, 64 - swapStragglers, 20, 6, 50}, sizes)
+	assert.Equal(t, []int{16, 64 - swapStragglers, 30, 6, 50}, sizes)
 }
