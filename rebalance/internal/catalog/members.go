@@ -477,9 +477,9 @@ var ErrNoNodes = errors.New("rebalance: Config.Nodes is empty, and the store kno
 func CheckNewName(name string) error {
 	switch {
 	case strings.ContainsFunc(name, unicode.IsSpace):
-		return &cluster.NodeError{Node: name, Err: errors.New("a node's name must not contain blanks")}
+		return settings.InvalidNode(name, "a node's name must not contain blanks")
 	case !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) }):
-		return &cluster.NodeError{Node: fmt.Sprintf("%q", name), Err: errors.New("a node's name must consist of printable characters")}
+		return settings.InvalidNode(fmt.Sprintf("%q", name), "a node's name must consist of printable characters")
 	}
 	return nil
 }

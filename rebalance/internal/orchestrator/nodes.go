@@ -50,7 +50,7 @@ func (c *Control) AddNode(ctx context.Context, node cluster.Node) error {
 				return nil
 			}
 			if known.Name == node.Name {
-				return fmt.Errorf("node name %q is taken by %s", node.Name, known.Addr)
+				return fmt.Errorf("%w: node name %q is taken by %s", cluster.ErrInvalidSetting, node.Name, known.Addr)
 			}
 		}
 		if err := catalog.CheckNewName(node.Name); err != nil {

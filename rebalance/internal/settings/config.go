@@ -25,16 +25,16 @@ import (
 // CheckNode refuses a node with unusable settings.
 func CheckNode(n cluster.Node) error {
 	if n.Name == "" {
-		return errors.New("node without a name")
+		return invalidSetting("node without a name")
 	}
 	if n.Weight < 0 || n.Weight > vbmap.MaxWeight {
-		return &cluster.NodeError{Node: n.Name, Err: fmt.Errorf("weight %d, must be 0 to %d", n.Weight, vbmap.MaxWeight)}
+		return InvalidNode(n.Name, fmt.Sprintf("weight %d, must be 0 to %d", n.Weight, vbmap.MaxWeight))
 	}
 	if _, _, err := net.SplitHostPort(n.Addr); err != nil {
 		return &cluster.NodeError{Node: n.Name, Err: err}
 	}
 	if n.SystemPort < 0 || n.SystemPort > math.MaxUint16 {
-		return &cluster.NodeError{Node: n.Name, Err: fmt.Errorf("system port %d, must be 0 to %d", n.SystemPort, math.MaxUint16)}
+		return InvalidNode(n.Name, fmt.Sprintf("system port %d, must be 0 to %d", n.SystemPort, math.MaxUint16))
 	}
 	if n.Agent != "" {
 		if _, _, err := net.SplitHostPort(n.Agent); err != nil {
@@ -45,6 +45,11 @@ func CheckNode(n cluster.Node) error {
 		return &cluster.NodeError{Node: n.Name, Err: fmt.Errorf("its external address: %w", err)}
 	}
 	return nil
+}
+
+// InvalidNode returns an error about a node that also matches [cluster.ErrInvalidSetting].
+func InvalidNode(name, why string) error {
+	return &cluster.NodeError{Node: name, Err: invalidSetting(why)}
 }
 
 // Encrypted reports whether connections to nodes are encrypted.
