@@ -446,6 +446,7 @@ var stories = map[string]func(t *testing.T){
 		c.requireDocuments()
 		text = c.awaitOutput("shearpin explain orders 0", "that the active lacks")
 		assert.Regexp(t, name+` +- +dead +7 `, text, "what would be given up")
+		c.awaitOutput("shearpin status", "First choose whether to keep the diverged copies on "+name)
 		c.follow(text, advice.Diverged(name))
 		c.require("shearpin buckets create carts --vbuckets 4; shearpin rebalance --bucket carts") // this node has no such copy
 		c.require("shearpin rebalance")

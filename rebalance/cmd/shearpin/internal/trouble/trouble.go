@@ -163,9 +163,23 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 func Advice(s cluster.Status) []cluster.Remedy {
 	s.Advice = allowForRestart(s)
 	if slices.ContainsFunc(s.Advice, func(r cluster.Remedy) bool { return strings.HasPrefix(r.Command, advice.Unfinished().Command) }) {
-		return append(fixEngineFirst(s.LastReport), s.Advice...)
+		return slices.Concat(fixEngineFirst(s.LastReport), chooseCopyFirst(s), s.Advice)
 	}
 	return s.Advice
+}
+
+// chooseCopyFirst returns advice if a rebalance may be refused because of a diverged copy.
+func chooseCopyFirst(s cluster.Status) []cluster.Remedy {
+	for _, b := range s.Buckets {
+		for _, c := range b.KeptChanges {
+			isUndecided := func(m cluster.Member) bool { return m.Name == c.Node && m.Membership == cluster.Active && !m.DiscardDiverged }
+			if slices.ContainsFunc(s.Members, isUndecided) {
+				return []cluster.Remedy{{Text: fmt.Sprintf("First choose whether to keep the diverged copies on %s, because a rebalance "+
+					"that would overwrite them is refused; explain shows the choices for vb %d of %q", c.Node, c.VB, b.Name)}}
+			}
+		}
+	}
+	return nil
 }
 
 // fixEngineFirst returns advice if a rebalance has failed because an engine refused to load a
