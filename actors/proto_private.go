@@ -53,7 +53,7 @@ func privateField[T any](pointer any, fields ...string) (func() T, error) {
 		if found {
 			field, found = t.Elem().FieldByName(name)
 		}
-		if !found || i == len(fields)-1 && !field.Type.AssignableTo(reflect.TypeFor[T]()) {
+		if !found || (i == len(fields)-1 && !field.Type.AssignableTo(reflect.TypeFor[T]())) {
 			owner := strings.TrimPrefix(reflect.TypeOf(pointer).String(), "*")
 			return nil, &unsupportedError{field: owner + "." + strings.Join(fields[:i+1], ".")}
 		}

@@ -162,7 +162,7 @@ func Replace[P Process](ctx context.Context, pid *PID, f func(P) P) error {
 		if err := runRecovering(func() { next = f(state) }); err != nil {
 			return nil, err
 		}
-		if v := reflect.ValueOf(next); !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
+		if v := reflect.ValueOf(next); !v.IsValid() || (v.Kind() == reflect.Pointer && v.IsNil()) {
 			return nil, ErrNoState
 		}
 		p.impl = next

@@ -345,7 +345,7 @@ func (cc *consumerConn) handleRelayStopped(c *actors.Context, err error) {
 		cause = failure.Err
 	}
 	cause = closedSocket(cause)
-	if failure == nil || failure.Side != relay.Producer || !cc.producer.Alive() && actors.IsNormal(cc.producer.Reason()) {
+	if failure == nil || failure.Side != relay.Producer || (!cc.producer.Alive() && actors.IsNormal(cc.producer.Reason())) {
 		cc.handleCrashed(RoleConsumer, cause)
 		return
 	}

@@ -919,7 +919,7 @@ func (m *consumerMachine) tick(now time.Time, seen sockets) {
 		if n := seen.progress(op.vb.vb); n != op.progress {
 			op.progress, op.moved = n, now
 		}
-		if seen.hasUnwritten(relay.Consumer) || op.kind == opClose && seen.hasUnwritten(relay.Producer) {
+		if seen.hasUnwritten(relay.Consumer) || (op.kind == opClose && seen.hasUnwritten(relay.Producer)) {
 			op.moved = now
 		}
 		if !m.hasExpired(op, now) {

@@ -81,7 +81,7 @@ func (e engines) admits(ctx context.Context, node string) bool {
 	defer client.Close()
 	shut := false
 	err = client.Stats(ctx, "", func(key, value string) {
-		shut = shut || key == "ep_degraded_mode" && value != "false" && value != "0"
+		shut = shut || (key == "ep_degraded_mode" && value != "false" && value != "0")
 	})
 	var refused mcbp.Status
 	return !shut && (err == nil || errors.As(err, &refused))

@@ -192,7 +192,7 @@ func (m *managerMachine) retain(id callID, epoch uint64, owner string, wanted ma
 	for _, r := range m.replicas {
 		keep := wanted[r.vb]
 		r.owner, r.epoch = owner, epoch
-		if r.desired != "" && r.desired != keep || r.has && r.on != m.key(keep, r.vb) || r.work != nil || r.next != nil {
+		if (r.desired != "" && r.desired != keep) || (r.has && r.on != m.key(keep, r.vb)) || r.work != nil || r.next != nil {
 			changes[r.vb] = ""
 		}
 	}
@@ -943,7 +943,7 @@ func (m *managerMachine) fenceAll() {
 	}
 	for _, key := range slices.SortedFunc(maps.Keys(m.unfenced), compareKeys) {
 		u, s := m.unfenced[key], m.replications[key]
-		if u.asked || s != nil && s.phase == replicationStarting {
+		if u.asked || (s != nil && s.phase == replicationStarting) {
 			// If the replication is starting, wait until it runs.
 			continue
 		}

@@ -241,7 +241,7 @@ func (s *managerSim) check() {
 	}
 	for vb, on := range s.streams {
 		r := s.m.replicas[vb]
-		require.True(s.t, r != nil && (r.has && r.on == on || r.work != nil), "the stream of vb %d is forgotten", vb)
+		require.True(s.t, r != nil && ((r.has && r.on == on) || r.work != nil), "the stream of vb %d is forgotten", vb)
 	}
 }
 

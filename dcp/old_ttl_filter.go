@@ -52,7 +52,7 @@ func (t *oldTTLFilter) apply(ctx context.Context, f mcbp.Frame) error {
 		return nil //nolint:nilerr // the consumer may know events that we don't
 	}
 	created, ok := event.CreatedCollection()
-	if !ok || created.HasMaxTTL && created.MaxTTL == 0 {
+	if !ok || (created.HasMaxTTL && created.MaxTTL == 0) {
 		return nil
 	}
 	if err := t.refresh(ctx, event.VBucket, created.ID); err != nil {

@@ -81,7 +81,7 @@ func (t *opaqueTable[R]) lookup(o mcbp.Opaque) (request R, fate opaqueStatus) {
 	if request, ok := t.outstanding[value]; ok {
 		return request, opaqueOutstanding
 	}
-	if t.wrapped || value != 0 && value <= t.last {
+	if t.wrapped || (value != 0 && value <= t.last) {
 		return request, opaqueRetired
 	}
 	return request, opaqueNeverIssued

@@ -300,7 +300,7 @@ func selfSigned(t *testing.T) *tls.Config {
 	require.NoError(t, err)
 	return &tls.Config{
 		Certificates:       []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}},
-		InsecureSkipVerify: true, //nolint:gosec // who the peer is does not matter here
+		InsecureSkipVerify: true, // who the peer is does not matter here
 		MinVersion:         tls.VersionTLS12,
 	}
 }

@@ -472,7 +472,7 @@ func (c *Cluster) Throttle() Throttle { return *c.throttle.Load() }
 // A kill during Close counts as closed, because Close kills the tree when its context ends.
 func whyEnded(root *actors.PID, closing *atomic.Bool) error {
 	reason := root.Reason()
-	if reason == actors.Shutdown || reason == actors.Killed && closing.Load() { //nolint:errorlint // a supervisor that gave up shuts down too, and says why
+	if reason == actors.Shutdown || (reason == actors.Killed && closing.Load()) { //nolint:errorlint // a supervisor that gave up shuts down too, and says why
 		return nil
 	}
 	return reason

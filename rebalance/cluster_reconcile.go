@@ -90,7 +90,7 @@ func (c *Cluster) checkWanted(wanted []Node) error {
 			}
 		}
 		for _, other := range wanted[:i] {
-			if other.Name == node.Name || other.Addr == node.Addr || node.Agent != "" && other.Agent == node.Agent {
+			if other.Name == node.Name || other.Addr == node.Addr || (node.Agent != "" && other.Agent == node.Agent) {
 				return fmt.Errorf("%q and %q have the same name, address or agent", other.Name, node.Name)
 			}
 		}

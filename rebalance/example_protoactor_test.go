@@ -120,7 +120,8 @@ func (m *clusterManager) start(c actor.Context) {
 // are dead by now.
 func (m *clusterManager) supervised(c actor.Context, e supervisor.Event) {
 	replication := dcp.Replication{Bucket: "orders", Producer: "old", Consumer: "new"}
-	if e.Kind != supervisor.ChildStarted || e.Supervisor != replication.Supervisor() && e.Supervisor != replication.ConnectionSupervisor() {
+	isOurs := e.Supervisor == replication.Supervisor() || e.Supervisor == replication.ConnectionSupervisor()
+	if e.Kind != supervisor.ChildStarted || !isOurs {
 		return
 	}
 	switch {

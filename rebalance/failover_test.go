@@ -273,7 +273,7 @@ func TestUnresponsiveSurvivorDelaysOnlyItsOwnVBuckets(t *testing.T) {
 		assert.Equal(t, []string{"n1"}, waiting.Nodes)
 		for vb, chain := range old {
 			refused := report.Buckets[0].Refused[uint16(vb)]
-			if chain.Active() == "n0" && chain.Contains("n1") || chain.Active() == "n1" && chain.Contains("n0") {
+			if (chain.Active() == "n0" && chain.Contains("n1")) || (chain.Active() == "n1" && chain.Contains("n0")) {
 				require.Error(t, refused)
 				assert.Equal(t, chain, fc.chains()[vb])
 			} else {

@@ -265,7 +265,7 @@ func (w *fakeWorld) write(documents uint64) {
 	served := map[uint16]bool{}
 	for node, n := range w.nodes {
 		for vb, c := range n.copies {
-			served[vb] = served[vb] || c.state == mcbp.VBucketActive && !w.down[node]
+			served[vb] = served[vb] || (c.state == mcbp.VBucketActive && !w.down[node])
 		}
 	}
 	for node, n := range w.nodes {
@@ -378,7 +378,7 @@ func (k *fakeKV) selectError() error {
 	k.world.mu.Lock()
 	defer k.world.mu.Unlock()
 	n := k.world.nodes[k.node]
-	if k.bucket == "" || n.exists && n.state == "" {
+	if k.bucket == "" || (n.exists && n.state == "") {
 		return nil
 	}
 	refused := &kv.StatusError{Op: mcbp.OpSelectBucket, Status: mcbp.StatusKeyNotFound}

@@ -571,7 +571,7 @@ func (m *machine) count() Counts {
 func (m *machine) handleDeath(c *child, reason error) {
 	lived := m.now.Sub(c.since)
 	m.markDead(c, reason)
-	if c.spec.Restart == Permanent || c.spec.Restart == Transient && !actors.IsNormal(reason) {
+	if c.spec.Restart == Permanent || (c.spec.Restart == Transient && !actors.IsNormal(reason)) {
 		if lived >= m.spec.Backoff.Max {
 			c.row = 0
 		}

@@ -688,8 +688,8 @@ func (s *naiveSup) find(o op) (*naiveChild, error) {
 		return nil, ErrSimpleOneForOne
 	}
 	for _, nc := range s.kids {
-		if !byPID && nc.n.child.ID == o.id || byPID && nc.p != nil && nc.p.label == o.child ||
-			byPID && nc.state == "restarting" && nc.former.label == o.child {
+		if (!byPID && nc.n.child.ID == o.id) || (byPID && nc.p != nil && nc.p.label == o.child) ||
+			(byPID && nc.state == "restarting" && nc.former.label == o.child) {
 			return nc, nil
 		}
 	}

@@ -21,7 +21,7 @@ import (
 
 // Errors in an endpoint are reported before anything is dialled, with the name of the field.
 func TestAnEndpointIsCheckedBeforeItIsUsed(t *testing.T) {
-	source := func() (*tls.Config, error) { return nil, nil } //nolint:nilnil // never called
+	source := func() (*tls.Config, error) { return nil, nil }
 	for _, c := range []struct {
 		field, why string
 		change     func(*kv.Endpoint)

@@ -91,7 +91,7 @@ func MayReturn(err error) bool {
 		return errors.Is(failed.Err, context.DeadlineExceeded) || isConnectionLost(failed.Err)
 	}
 	if errors.As(err, &status) {
-		return status.Status.Temporary() || failed.Step == StepSelectBucket && status.Status == mcbp.StatusKeyNotFound
+		return status.Status.Temporary() || (failed.Step == StepSelectBucket && status.Status == mcbp.StatusKeyNotFound)
 	}
 	return !errors.As(err, &feature)
 }
@@ -103,7 +103,7 @@ func isConnectionLost(err error) bool {
 	}
 	var socket *net.OpError
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
-		errors.As(err, &socket) && (socket.Op == "read" || socket.Op == "write")
+		(errors.As(err, &socket) && (socket.Op == "read" || socket.Op == "write"))
 }
 
 // EndpointError reports an invalid field of an [Endpoint].

@@ -238,7 +238,7 @@ func TestHandshakeTimesOutOnConnWithoutDeadlineSupport(t *testing.T) {
 
 func TestANilConnectionFromTheDialerIsAnError(t *testing.T) {
 	ep := kv.Endpoint{Node: "n0", Addr: "n0.example:11210"}
-	ep.Dial = func(context.Context, string, string) (net.Conn, error) { return nil, nil } //nolint:nilnil // the mistake
+	ep.Dial = func(context.Context, string, string) (net.Conn, error) { return nil, nil } // the mistake
 	_, err := kv.Connect(t.Context(), ep, "")
 	assert.Equal(t, kv.StepDial, step(t, err))
 }

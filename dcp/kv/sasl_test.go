@@ -184,7 +184,7 @@ func TestANodeCannotForceADowngradeToPLAIN(t *testing.T) {
 			var none *kv.MechanismError
 			require.ErrorAs(t, err, &none)
 			assert.NotContains(t, none.Allowed, kv.Plain)
-			meant := strings.Contains(listed, "PLAIN") && len(use) != 2 || strings.Contains(listed, "PLAIN") && use[0] == kv.Plain
+			meant := (strings.Contains(listed, "PLAIN") && len(use) != 2) || (strings.Contains(listed, "PLAIN") && use[0] == kv.Plain)
 			assert.Equal(t, meant, none.PlainRefused)
 			if meant {
 				assert.ErrorIs(t, err, kv.ErrPlainRefused)

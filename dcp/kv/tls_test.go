@@ -236,7 +236,7 @@ func TestMissingTLSConfigDoesNotFallBackToPlainTCP(t *testing.T) {
 	reason := errors.New("no such file")
 	ep.TLSSource = func() (*tls.Config, error) { return nil, reason }
 	assert.ErrorIs(t, tlsStep(t, s, ep), reason)
-	ep.TLSSource = func() (*tls.Config, error) { return nil, nil } //nolint:nilnil // the mistake
+	ep.TLSSource = func() (*tls.Config, error) { return nil, nil } // the mistake
 	assert.ErrorContains(t, tlsStep(t, s, ep), "no configuration")
 	assert.Empty(t, s.receivedRequests())
 }

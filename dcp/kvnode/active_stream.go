@@ -294,7 +294,7 @@ func (s *activeStream) encode(b []byte, it *item) []byte {
 	if !s.p.collections && len(key) > 0 {
 		key = key[1:]
 	}
-	if it.kind != document || s.syncWrites && it.prior != 0 && it.prior <= s.from {
+	if it.kind != document || (s.syncWrites && it.prior != 0 && it.prior <= s.from) {
 		return s.encodeSyncWrite(b, it, key)
 	}
 	value, datatype := s.p.visibleValue(it)
@@ -421,7 +421,7 @@ func parseStreamOptions(value []byte) (o streamOptions, status mcbp.Status) {
 	}
 	err := json.Unmarshal(value, &from)
 	switch {
-	case err != nil || from.Collections != nil && from.Scope != nil:
+	case err != nil || (from.Collections != nil && from.Scope != nil):
 		return o, mcbp.StatusInvalid
 	case from.StreamID != nil:
 		return o, mcbp.StatusStreamIDInvalid
@@ -493,7 +493,7 @@ func (f *streamFilter) admits(it *item) bool {
 	known := slices.Contains(f.collections, e.collection)
 	switch e.kind {
 	case mcbp.EventScopeCreate, mcbp.EventScopeDrop:
-		f.gone = f.gone || inScope && e.drops()
+		f.gone = f.gone || (inScope && e.drops())
 		return inScope
 	case mcbp.EventCollectionEnd:
 		f.collections = slices.DeleteFunc(f.collections, func(id uint32) bool { return id == e.collection })
@@ -584,7 +584,7 @@ func (b *backfill) countSent() {
 // checkpoints. The caller holds mu.
 func (v *vbucket) outOfMemory(seqno uint64) bool {
 	limit := v.bucket.node.opts.CheckpointItems
-	return seqno < v.purged || v.high > seqno && v.high-seqno > uint64(limit) && v.items.countSince(seqno, limit+1) > limit
+	return seqno < v.purged || (v.high > seqno && v.high-seqno > uint64(limit) && v.items.countSince(seqno, limit+1) > limit)
 }
 
 // estimate returns the answer to dcp-vbtakeover for a live stream. The item count is meaningless

@@ -533,7 +533,7 @@ func (b *bucket) checkQuota(size int64) mcbp.Status {
 // shortage returns and logs a message if a request was refused because the bucket's memory is full.
 // Otherwise it returns "".
 func (b *bucket) shortage(f mcbp.Frame, status mcbp.Status) string {
-	if status != mcbp.StatusNoMemory && status != mcbp.StatusTemporaryFailure ||
+	if (status != mcbp.StatusNoMemory && status != mcbp.StatusTemporaryFailure) ||
 		b.checkQuota(itemSize(0, int(f.BodyLen()))) == mcbp.StatusSuccess {
 		return ""
 	}

@@ -84,13 +84,13 @@ func (c *clusterConfig) equal(other *clusterConfig) bool {
 }
 
 func (c *clusterConfig) newerThan(other *clusterConfig) bool {
-	return c.epoch > other.epoch || c.epoch == other.epoch && c.revision > other.revision
+	return c.epoch > other.epoch || (c.epoch == other.epoch && c.revision > other.revision)
 }
 
 // attachConfig adds config to the answer p, unless the client already has that configuration and
 // has negotiated not to receive duplicates.
 func (c *conn) attachConfig(p *mcbp.Packet, config *clusterConfig) {
-	if config == nil || c.sent == config && c.features.has(mcbp.FeatureDedupeNotMyVBucket) {
+	if config == nil || (c.sent == config && c.features.has(mcbp.FeatureDedupeNotMyVBucket)) {
 		return
 	}
 	c.withJSON(p, config.json)

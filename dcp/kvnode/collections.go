@@ -118,7 +118,7 @@ func (c *conn) collectionID(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if f.Opcode() == mcbp.OpGetScopeID {
 		wanted = min(len(names), 2)
 	}
-	if f.KeyLen() != 0 && len(f.Value()) != 0 || f.VBucket() != 0 || len(names) != wanted {
+	if (f.KeyLen() != 0 && len(f.Value()) != 0) || f.VBucket() != 0 || len(names) != wanted {
 		return c.answer(f, mcbp.StatusInvalid)
 	}
 	m := b.currentManifest()
@@ -272,7 +272,7 @@ func parseManifest(text []byte) (*manifest, mcbp.Status) {
 		m.scopes = append(m.scopes, added)
 	}
 	m.complete()
-	if !ids[defaultScope] || uid == 0 && !bytes.Equal(m.text, firstManifest.text) {
+	if !ids[defaultScope] || (uid == 0 && !bytes.Equal(m.text, firstManifest.text)) {
 		return nil, mcbp.StatusInvalid
 	}
 	return m, mcbp.StatusSuccess
@@ -283,7 +283,7 @@ func parseManifest(text []byte) (*manifest, mcbp.Status) {
 func parseID(text, name string) (id uint32, ok bool) {
 	parsed, err := strconv.ParseUint(text, 16, 32)
 	id = uint32(parsed)
-	return id, err == nil && validName(name) && (id >= firstFreeID || id == 0 && name == defaultName)
+	return id, err == nil && validName(name) && (id >= firstFreeID || (id == 0 && name == defaultName))
 }
 
 func (c collectionJSON) parse(scope uint32, scopeName string) (collection, bool) {
@@ -743,7 +743,7 @@ func (v *vbucket) followManifest() {
 func (v *vbucket) record(e collectionEvent, seqno uint64) {
 	// A replica that was offline may see a collection created again, without seeing the
 	// drop in between.
-	if e.kind == mcbp.EventCollectionEnd || e.kind == mcbp.EventCollectionBegin && v.open().has(e.collection) {
+	if e.kind == mcbp.EventCollectionEnd || (e.kind == mcbp.EventCollectionBegin && v.open().has(e.collection)) {
 		v.purge(e.collection)
 	}
 	it := e.item()

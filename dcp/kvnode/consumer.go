@@ -217,7 +217,7 @@ func (c *consumer) tick(now time.Time) {
 		c.c.close()
 	case !c.b.takesReplicas():
 		c.b.warnFull(now) // the producer stops when the buffer is full
-	case c.negotiation.buffer > 0 && (c.processed > c.negotiation.buffer/5 || c.processed > 0 && now.Sub(c.acked) >= ackInterval):
+	case c.negotiation.buffer > 0 && (c.processed > c.negotiation.buffer/5 || (c.processed > 0 && now.Sub(c.acked) >= ackInterval)):
 		c.acknowledge(now)
 		c.c.signal()
 	}
@@ -563,7 +563,7 @@ func (c *consumer) applyStreamAnswer(s *passiveStream, answer mcbp.StreamRequest
 		s.acknowledges = c.negotiation.syncWrites
 		v.acknowledge()
 	case mcbp.StatusRollback:
-		if answer.Rollback >= s.start && answer.Rollback > 0 || s.start == 0 {
+		if (answer.Rollback >= s.start && answer.Rollback > 0) || s.start == 0 {
 			return mcbp.StatusRange
 		}
 		if answer.Rollback == 0 && len(v.log) > 1 && v.log[0].Seqno == s.start {

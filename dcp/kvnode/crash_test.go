@@ -395,7 +395,7 @@ func (cc *crashCluster) compare(vb int, how []string) {
 		cc.acked[vb], cc.durable[vb] = maps.Clone(active.docs), maps.Clone(active.docs) // everything that a restart finds is on disk
 	}
 	old, next := cc.active[vb], cc.active[vb]
-	if cc.rng.IntN(4) == 0 || how[old] == "killed" && cc.rng.IntN(2) == 0 {
+	if cc.rng.IntN(4) == 0 || (how[old] == "killed" && cc.rng.IntN(2) == 0) {
 		next = cc.best(vb)
 	}
 	cc.what[vb], cc.kept[vb] = fmt.Sprintf("%s, then on n%d", what, next), cc.keeps(old, next, how)
@@ -537,7 +537,7 @@ func (cc *crashCluster) durableWriter(vb int, h attemptLog, keys []string, rng *
 // all later ones.
 func possible(list []attempt, kept func(attempt) bool) []attempt {
 	for i, a := range slices.Backward(list) {
-		if a.level == onEveryDisk || a.acked && kept(a) {
+		if a.level == onEveryDisk || (a.acked && kept(a)) {
 			return list[i:]
 		}
 	}
@@ -560,7 +560,7 @@ func (cc *crashCluster) keeps(old, next int, how []string) func(attempt) bool {
 		if next == old {
 			return how[old] != "killed" || a.level != mcbp.DurabilityMajority
 		}
-		return killed == 0 || a.level == mcbp.DurabilityPersistToMajority && a.cycle == cycle
+		return killed == 0 || (a.level == mcbp.DurabilityPersistToMajority && a.cycle == cycle)
 	}
 }
 

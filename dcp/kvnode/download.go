@@ -51,7 +51,7 @@ const downloadAttempts = 5
 // an engine would crash.
 func (c *conn) downloadSnapshot(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	var order downloadOrder
-	if json.Unmarshal(f.Value(), &order) != nil || order.FsyncInterval != nil && *order.FsyncInterval == 0 {
+	if json.Unmarshal(f.Value(), &order) != nil || (order.FsyncInterval != nil && *order.FsyncInterval == 0) {
 		return c.answer(f, mcbp.StatusInvalid)
 	}
 	s, vb := &b.snapshots, f.VBucket()

@@ -81,7 +81,7 @@ func (d *durability) isPossible() bool {
 				defined++
 			}
 		}
-		if defined < c.majority() || d.copies > 0 && uint64(defined) > d.copies {
+		if defined < c.majority() || (d.copies > 0 && uint64(defined) > d.copies) {
 			return false
 		}
 	}
@@ -150,7 +150,7 @@ func (d *durability) has(w preparedWrite) bool {
 
 // needsDisk reports whether writes of a level have to be on this copy's disk.
 func (d *durability) needsDisk(level mcbp.DurabilityLevel) bool {
-	return level == mcbp.DurabilityPersistToMajority || level == mcbp.DurabilityMajorityAndPersist && d.active
+	return level == mcbp.DurabilityPersistToMajority || (level == mcbp.DurabilityMajorityAndPersist && d.active)
 }
 
 // recordCompletion records that the write with this seqno was committed or aborted, by
@@ -218,7 +218,7 @@ func (d *durability) commits() (ends []completion) {
 func (d *durability) aborts(now time.Time) (ends []completion) {
 	possible := d.isPossible()
 	for _, w := range d.queue {
-		if w.deadline.IsZero() || possible && now.Before(w.deadline) {
+		if w.deadline.IsZero() || (possible && now.Before(w.deadline)) {
 			continue
 		}
 		if d.abortsOldest && !possible {

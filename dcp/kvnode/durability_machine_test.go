@@ -207,7 +207,7 @@ func (m *durabilityModel) decide(t *rapid.T) {
 		require.False(t, m.allows(m.d.queue[0]), "the first could have been committed")
 	}
 	for _, w := range m.d.queue {
-		require.True(t, w.deadline.IsZero() || m.now.Before(w.deadline) && m.d.isPossible(), "%d could have been aborted", w.seqno)
+		require.True(t, w.deadline.IsZero() || (m.now.Before(w.deadline) && m.d.isPossible()), "%d could have been aborted", w.seqno)
 	}
 }
 

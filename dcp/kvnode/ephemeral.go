@@ -83,7 +83,7 @@ func (b *bucket) reclaim(now time.Time) {
 			v.purgeTombstones(now.Unix() - age)
 		}
 	}
-	if b.isCache() && (isUrgent || isDue(&r.watermarkChecked, watermarkInterval) && b.isAboveWatermark()) {
+	if b.isCache() && (isUrgent || (isDue(&r.watermarkChecked, watermarkInterval) && b.isAboveWatermark())) {
 		b.evict(now)
 	}
 	if isDue(&r.quotaChecked, quotaInterval) {

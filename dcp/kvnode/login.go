@@ -84,7 +84,7 @@ func (c *conn) authPlain(f mcbp.Frame) *mcbp.Packet {
 	}
 	user := subtle.ConstantTimeCompare(parts[1], []byte(c.node.opts.User))
 	password := subtle.ConstantTimeCompare(parts[2], []byte(c.node.opts.Password))
-	if user != 1 && !c.node.opts.open() || password != 1 || c.node.opts.onlyFiles() {
+	if (user != 1 && !c.node.opts.open()) || password != 1 || c.node.opts.onlyFiles() {
 		return c.refuseLogin(f)
 	}
 	return c.letIn("", mcbp.Response(f, mcbp.StatusSuccess))
@@ -138,7 +138,7 @@ func (c *conn) saslStep(f mcbp.Frame) *mcbp.Packet {
 	for _, steps := range l.steps {
 		final, err := steps.Step(string(f.Value()))
 		other := steps.AuthzID() != "" && steps.AuthzID() != steps.Username()
-		known := l.user != "" || c.node.opts.open() || steps.Username() == c.node.opts.User && !c.node.opts.onlyFiles()
+		known := l.user != "" || c.node.opts.open() || (steps.Username() == c.node.opts.User && !c.node.opts.onlyFiles())
 		if err == nil && steps.Valid() && !other && known {
 			return c.letIn(l.user, success(f, []byte(final)))
 		}

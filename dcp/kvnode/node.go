@@ -766,7 +766,7 @@ func (n *Node) Resume() { n.resume(nil) }
 func (n *Node) resume(one chan struct{}) {
 	n.gate.mu.Lock()
 	defer n.gate.mu.Unlock()
-	if n.gate.shut == nil || one != nil && one != n.gate.shut {
+	if n.gate.shut == nil || (one != nil && one != n.gate.shut) {
 		return
 	}
 	n.paused.Store(false)

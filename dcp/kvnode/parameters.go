@@ -159,12 +159,12 @@ func (b *bucket) setParameter(key, value string) mcbp.Status {
 		return mcbp.StatusSuccess
 	}
 	needsDisk := slices.Index(durabilityLevels, value) > int(mcbp.DurabilityMajority)
-	if p, known := parameters[key]; !known || p.fixed || !p.appliesTo(b) || !p.allows(value) || needsDisk && b.ephemeral {
+	if p, known := parameters[key]; !known || p.fixed || !p.appliesTo(b) || !p.allows(value) || (needsDisk && b.ephemeral) {
 		return mcbp.StatusInvalid
 	}
 	b.admin.Lock()
 	defer b.admin.Unlock()
-	if key == purgeInterval || key == purgeAge && value == "-1" {
+	if key == purgeInterval || (key == purgeAge && value == "-1") {
 		b.reclaimer.isPurgerOff.Store(key == purgeAge)
 	}
 	return b.saveParameters(withParameter(b.parameters().given, key, value))

@@ -55,7 +55,7 @@ func validOpen(open mcbp.Open) bool {
 		has(mcbp.OpenFlagDeletedUserXattrs) && !has(mcbp.OpenFlagXattrs):
 		return false
 	}
-	return len(open.Value) == 0 || open.ConsumerName != "" && !has(mcbp.OpenFlagProducer)
+	return len(open.Value) == 0 || (open.ConsumerName != "" && !has(mcbp.OpenFlagProducer))
 }
 
 // streamFlags are the flags of ADD_STREAM and STREAM_REQ that this node supports.

@@ -312,7 +312,7 @@ func scanLimitsIn(extras []byte, now time.Time) (l scanLimits) {
 
 // isReached reports whether any limit has been reached.
 func (l *scanLimits) isReached(documents, size uint32, now time.Time) bool {
-	return l.documents > 0 && documents >= l.documents || l.bytes > 0 && size >= l.bytes || !l.until.IsZero() && !now.Before(l.until)
+	return (l.documents > 0 && documents >= l.documents) || (l.bytes > 0 && size >= l.bytes) || (!l.until.IsZero() && !now.Before(l.until))
 }
 
 // continueScan answers RANGE_SCAN_CONTINUE with documents, in as many answers as it takes. The last

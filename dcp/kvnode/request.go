@@ -233,7 +233,7 @@ func (c *conn) createBucket(f mcbp.Frame) *mcbp.Packet {
 		return c.answer(f, mcbp.StatusInvalid)
 	}
 	settings, ok := parseBucketConfig(config)
-	if !ok || settings.since80 && c.node.opts.Version == Version72 {
+	if !ok || (settings.since80 && c.node.opts.Version == Version72) {
 		return c.answer(f, mcbp.StatusNotStored)
 	}
 	b, err := newBucket(c.node, string(f.Key()), settings.vbuckets, settings.quota, settings.traffic)
@@ -317,7 +317,7 @@ func (c *conn) validateRequest(f mcbp.Frame) (status mcbp.Status) {
 	if status := c.checkConfigOnly(op); status != mcbp.StatusSuccess {
 		return status
 	}
-	if l := commands[op].layout; l != nil && !l.allows(f) || f.Datatype()&^c.features.datatypes() != 0 || isStreamCommand(op) {
+	if l := commands[op].layout; (l != nil && !l.allows(f)) || f.Datatype()&^c.features.datatypes() != 0 || isStreamCommand(op) {
 		return mcbp.StatusInvalid
 	}
 	c.asked, status = c.framing(f)
@@ -402,7 +402,7 @@ func canKeepExpiry(op mcbp.Opcode) bool {
 
 // changesParts reports whether a command changes parts of documents.
 func changesParts(op mcbp.Opcode) bool {
-	return op >= mcbp.OpSubdocDictAdd && op <= mcbp.OpSubdocCounter || op == mcbp.OpSubdocMultiMutation || op == mcbp.OpSubdocReplaceBody
+	return (op >= mcbp.OpSubdocDictAdd && op <= mcbp.OpSubdocCounter) || op == mcbp.OpSubdocMultiMutation || op == mcbp.OpSubdocReplaceBody
 }
 
 // featureSet holds the features that a connection has negotiated with HELLO, one bit per feature.
@@ -511,7 +511,7 @@ func (c *conn) compatibleStatus(f mcbp.Frame, status mcbp.Status) mcbp.Status {
 	switch status {
 	case mcbp.StatusLocked:
 		op := f.Opcode()
-		if op == mcbp.OpGetLocked || op == mcbp.OpUnlockKey || changesParts(op) || nonQuietOpcode(op) == mcbp.OpDelete && f.CAS() != 0 {
+		if op == mcbp.OpGetLocked || op == mcbp.OpUnlockKey || changesParts(op) || (nonQuietOpcode(op) == mcbp.OpDelete && f.CAS() != 0) {
 			return mcbp.StatusTemporaryFailure
 		}
 		return mcbp.StatusKeyExists

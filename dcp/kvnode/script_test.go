@@ -605,7 +605,7 @@ func TestARuleEndsItsOwnPausesOnly(t *testing.T) {
 
 func ends(frames []relayedFrame, vb uint16) (story []string) {
 	for _, s := range frames {
-		if s.from != kvnode.RoleProducer || s.frame.IsResponse() && s.frame.Opcode() != mcbp.OpDCPStreamReq {
+		if s.from != kvnode.RoleProducer || (s.frame.IsResponse() && s.frame.Opcode() != mcbp.OpDCPStreamReq) {
 			continue
 		}
 		switch s.frame.Opcode() {

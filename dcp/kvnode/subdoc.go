@@ -260,7 +260,7 @@ func (r *subdocRequest) parseExtras(x []byte) mcbp.Status {
 	switch {
 	case len(x) == 0:
 		return mcbp.StatusSuccess
-	case !r.changes || len(x) != 4 && len(x) != 8:
+	case !r.changes || (len(x) != 4 && len(x) != 8):
 		return mcbp.StatusInvalid
 	}
 	r.expiry = binary.BigEndian.Uint32(x)
@@ -419,7 +419,7 @@ func isXattrKey(key string) bool {
 	case c < ' ', c > '~' && c < utf8.RuneSelf:
 		return false
 	case c < utf8.RuneSelf:
-		return c == ' ' || '0' <= c && c <= '9' || 'A' <= c && c <= 'Z' || 'a' <= c && c <= 'z'
+		return c == ' ' || ('0' <= c && c <= '9') || ('A' <= c && c <= 'Z') || ('a' <= c && c <= 'z')
 	}
 	return true
 }
@@ -726,7 +726,7 @@ func (d *openDocument) finish(r *subdocRequest, preserveExpiry bool) (*item, mcb
 	if len(system) > maxSystemXattrs || len(section)+len(d.body)-len(system) > maxValue {
 		return nil, mcbp.StatusTooBig
 	}
-	it := &item{value: slices.Concat(section, d.body), flags: d.it.flags, deleted: stays || d.removed && !r.has(mcbp.SubdocRevive)}
+	it := &item{value: slices.Concat(section, d.body), flags: d.it.flags, deleted: stays || (d.removed && !r.has(mcbp.SubdocRevive))}
 	if r.userFlags != nil {
 		it.flags = *r.userFlags
 	}

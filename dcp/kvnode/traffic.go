@@ -43,7 +43,7 @@ func (b *bucket) shutsOut(op mcbp.Opcode) bool {
 // failure. An engine with value eviction may not have loaded a key yet, and an ephemeral bucket may
 // not have been given its vbuckets yet.
 func (b *bucket) tempFailIfDegraded(status mcbp.Status) mcbp.Status {
-	unsure := status == mcbp.StatusKeyNotFound && !b.FullEviction || status == mcbp.StatusNotMyVBucket && b.ephemeral
+	unsure := (status == mcbp.StatusKeyNotFound && !b.FullEviction) || (status == mcbp.StatusNotMyVBucket && b.ephemeral)
 	if unsure && b.isDegraded() {
 		return mcbp.StatusTemporaryFailure
 	}

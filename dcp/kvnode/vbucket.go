@@ -231,7 +231,7 @@ func (v *vbucket) rollback(seqno uint64) uint64 {
 		seqno, v.purged = 0, 0
 	}
 	for _, it := range itemsOf(v.items.since(nil, seqno)) {
-		if it.kind == document && it.rev != 1 || it.since != 0 && it.since <= seqno {
+		if (it.kind == document && it.rev != 1) || (it.since != 0 && it.since <= seqno) {
 			seqno = 0
 			break
 		}
@@ -392,11 +392,11 @@ func (c *conn) allVBSeqnos(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		if !c.features.has(mcbp.FeatureCollections) && !c.features.has(mcbp.FeatureSyncReplication) {
 			high = v.visible
 		}
-		if one || v.collections.Load() != nil && !c.features.has(mcbp.FeatureCollections) {
+		if one || (v.collections.Load() != nil && !c.features.has(mcbp.FeatureCollections)) {
 			high = v.newestIn(collection) // without collections, the default one
 		}
 		v.mu.Unlock()
-		if has == state || state == mcbp.VBucketMissing && has != mcbp.VBucketDead {
+		if has == state || (state == mcbp.VBucketMissing && has != mcbp.VBucketDead) {
 			p.Value = binary.BigEndian.AppendUint16(p.Value, v.id)
 			p.Value = binary.BigEndian.AppendUint64(p.Value, high)
 		}

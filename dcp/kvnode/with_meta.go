@@ -104,7 +104,7 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 		return 0, mcbp.StatusKeyExists
 	case held != 0 && cas != held:
 		return 0, mcbp.StatusLocked
-	case cas != 0 && (old == nil || old.deleted && cas != old.cas):
+	case cas != 0 && (old == nil || (old.deleted && cas != old.cas)):
 		return 0, mcbp.StatusKeyNotFound
 	case held == 0 && cas != 0 && cas != old.cas:
 		return 0, mcbp.StatusKeyExists

@@ -58,7 +58,7 @@ func TestReplicationAndTakeoverBetweenEmbeddedNodes(t *testing.T) {
 	answers := make(chan mcbp.Frame, 10)
 	cfg.Decider = deciderFunc(func(ctx context.Context, side relay.Side, frames []mcbp.Frame, verdicts []relay.Verdict) error {
 		for _, f := range frames {
-			if f.IsResponse() && side == relay.Consumer && f.Opcode() != mcbp.OpDCPSetVBucketState || f.Opcode() == mcbp.OpDCPStreamEnd {
+			if (f.IsResponse() && side == relay.Consumer && f.Opcode() != mcbp.OpDCPSetVBucketState) || f.Opcode() == mcbp.OpDCPStreamEnd {
 				answers <- append(mcbp.Frame(nil), f...)
 			}
 		}

@@ -142,7 +142,7 @@ func FuzzStream(f *testing.F) {
 			frame, next, err := mcbp.Parse(rest, maxBody)
 			asked := err == nil && relay.DefaultTable(relay.Producer).Action(frame.Magic(), frame.Opcode()) == relay.ActionAsk
 			refusal := asked && frame.IsResponse() && frame.Status() != mcbp.StatusSuccess && frame.Status() != mcbp.StatusRollback
-			if err != nil || asked && !refusal && frame.BodyLen() > relay.MaxAskBody {
+			if err != nil || (asked && !refusal && frame.BodyLen() > relay.MaxAskBody) {
 				break
 			}
 			whole, rest = append(whole, frame...), next

@@ -179,7 +179,7 @@ func (s *splicer) acquire() bool {
 // peek returns the header at offset in the unread bytes, or nil if it has not arrived completely.
 // It is valid until the next call.
 func (s *splicer) peek(offset int) mcbp.Frame {
-	if s == nil || s.unusable || s.near && offset > 0 {
+	if s == nil || s.unusable || (s.near && offset > 0) {
 		return nil
 	}
 	s.offset, s.done = int32(offset), 0

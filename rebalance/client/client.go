@@ -201,7 +201,7 @@ const livenessTimeout = 2 * time.Second
 func (c *Client) send(ctx context.Context, method, path string, in any) (*http.Response, error) {
 	names, _, _ := strings.Cut(path, "?")
 	switch {
-	case strings.Contains(names, "//") || len(names) > 1 && strings.HasSuffix(names, "/"):
+	case strings.Contains(names, "//") || (len(names) > 1 && strings.HasSuffix(names, "/")):
 		// an empty name, probably from an unset variable in a script
 		return nil, &Problem{Code: CodeBadRequest, Text: "a name is empty"}
 	case len(c.managers) == 0:

@@ -56,7 +56,7 @@ func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error
 				}
 			}
 			var refused *Problem
-			if interrupted || errors.As(lost, &refused) && refused.Code == CodeNoRebalance {
+			if interrupted || (errors.As(lost, &refused) && refused.Code == CodeNoRebalance) {
 				var report *cluster.Report
 				if report, lost = c.reportUnlessPending(ctx, id); report != nil {
 					yield(Update{Report: report}, nil)
@@ -66,7 +66,7 @@ func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error
 					answered = time.Now()
 				}
 			}
-			if errors.As(lost, &refused) && !isTemporary(refused) || ctx.Err() != nil || time.Since(answered) > maxOutage {
+			if (errors.As(lost, &refused) && !isTemporary(refused)) || ctx.Err() != nil || time.Since(answered) > maxOutage {
 				yield(Update{}, lost)
 				return
 			}

@@ -13,7 +13,7 @@ func (s *Schedule) Compactions() []string {
 	for number := range s.nodes {
 		n := &s.nodes[number]
 		begun := n.countdown < s.limits.group() && n.handovers == 0
-		if n.moves > 0 || n.compacting || n.countdown > 0 && !begun {
+		if n.moves > 0 || n.compacting || (n.countdown > 0 && !begun) {
 			continue
 		}
 		n.compacting = true

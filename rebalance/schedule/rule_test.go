@@ -133,7 +133,7 @@ func (r *rule) canStart(m Move, countdowns map[string]int, compacting map[string
 				inFlight++
 			}
 		}
-		if inFlight >= r.limits.MovesPerNode || compacting[end] || r.limits.MovesPerCompaction > 0 && countdowns[end] <= 0 {
+		if inFlight >= r.limits.MovesPerNode || compacting[end] || (r.limits.MovesPerCompaction > 0 && countdowns[end] <= 0) {
 			return false
 		}
 	}

@@ -129,7 +129,7 @@ func ReadFile(path string) (*Memory, error) {
 		// A copy of a file that is being written may mix old and new content. The
 		// checksums detect this.
 		after, stat := os.Stat(path)
-		if attempt == readAttempts || stat == nil && after.ModTime().Equal(before.ModTime()) && after.Size() == before.Size() {
+		if attempt == readAttempts || (stat == nil && after.ModTime().Equal(before.ModTime()) && after.Size() == before.Size()) {
 			return nil, err
 		}
 	}

@@ -228,7 +228,7 @@ func (d *fileDisk) Commit(changes []Change) error {
 		return nil
 	}
 	err = &FileError{Path: d.path, Err: fmt.Errorf("store: not written: %w", err)}
-	if d.stuck || begun && !nothingWritten(err) {
+	if d.stuck || (begun && !nothingWritten(err)) {
 		d.failed = &FileError{Path: d.path, Err: fmt.Errorf("store: accepts no more writes until it is reopened: %w", err)}
 	}
 	return err
@@ -239,7 +239,7 @@ func (d *fileDisk) Commit(changes []Change) error {
 // file would contain after a crash.
 func nothingWritten(err error) bool {
 	var refused *fs.PathError
-	return errors.Is(err, bbolterrors.ErrMaxSizeReached) || errors.As(err, &refused) && refused.Op == "write"
+	return errors.Is(err, bbolterrors.ErrMaxSizeReached) || (errors.As(err, &refused) && refused.Op == "write")
 }
 
 // Close implements [Disk]. It releases the file.

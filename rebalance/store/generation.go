@@ -26,7 +26,7 @@ type Version struct {
 
 // Newer reports whether v is newer than other.
 func (v Version) Newer(other Version) bool {
-	return v.Generation > other.Generation || v.Generation == other.Generation && v.Revision > other.Revision
+	return v.Generation > other.Generation || (v.Generation == other.Generation && v.Revision > other.Revision)
 }
 
 // Generation returns the store's generation: the first part of a map's [Version], which increases

@@ -139,7 +139,7 @@ func (p *plan) copiesToBuild(vb, node int) int {
 		switch {
 		case held == node:
 			built--
-		case p.replicaNodes == nil || node != nobody && slices.Contains(p.replicaNodes[node], held):
+		case p.replicaNodes == nil || (node != nobody && slices.Contains(p.replicaNodes[node], held)):
 			stay++
 		}
 	}

@@ -152,7 +152,7 @@ func (p Params) check() error {
 		return fmt.Errorf("%d vbuckets, not 1 to %d", p.VBuckets, MaxVBuckets)
 	case p.Replicas < 0 || p.Replicas > MaxReplicas:
 		return fmt.Errorf("%d replicas, not 0 to %d", p.Replicas, MaxReplicas)
-	case p.MaxSlaves < NoLimit || p.MaxSlaves > 0 && p.MaxSlaves < p.Replicas:
+	case p.MaxSlaves < NoLimit || (p.MaxSlaves > 0 && p.MaxSlaves < p.Replicas):
 		return fmt.Errorf("MaxSlaves %d is less than %d replicas", p.MaxSlaves, p.Replicas)
 	case len(p.Nodes) == 0:
 		return errors.New("no nodes")

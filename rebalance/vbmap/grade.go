@@ -139,7 +139,7 @@ const evenTolerance = 16
 // isPerfect reports whether the plan is optimal, apart from the cost of reaching it.
 func (p *plan) isPerfect() bool {
 	grade := p.grade()
-	return grade[gradeGroups] == 0 && (grade[gradeEven] == 0 || p.kept && p.evenEnough())
+	return grade[gradeGroups] == 0 && (grade[gradeEven] == 0 || (p.kept && p.evenEnough()))
 }
 
 // betterThan reports whether p is better than other; both must be finished. If limits make perfect

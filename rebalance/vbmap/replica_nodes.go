@@ -179,7 +179,7 @@ func (r *relation) dispensable(node int) (activeNode, place int) {
 			}
 			use := r.uses[candidate][replicaNode]
 			left := r.surplus[replicaNode] - r.supply(candidate, replicaNode)
-			if left > most || left == most && use < least {
+			if left > most || (left == most && use < least) {
 				activeNode = candidate
 				place = i
 				most = left

@@ -70,7 +70,7 @@ func (w world) kill(t *testing.T, name string, restarted bool) {
 	old.Kill()
 	require.Eventually(t, func() bool {
 		pid := w.system.Whereis(name)
-		return !w.top.Alive() || pid != nil == restarted && pid != old
+		return !w.top.Alive() || (pid != nil == restarted && pid != old)
 	}, testTimeout, time.Millisecond)
 }
 

@@ -142,6 +142,6 @@ func (d declarations) has(pkg string, names []string) bool {
 func (d declarations) hasMember(owner, member string, seen map[string]bool) bool {
 	seen[owner] = true
 	return slices.Contains(d.members[owner], member) || slices.ContainsFunc(d.inherits[owner], func(parent string) bool {
-		return parent == member || !seen[parent] && d.hasMember(parent, member, seen)
+		return parent == member || (!seen[parent] && d.hasMember(parent, member, seen))
 	})
 }

@@ -17,7 +17,7 @@ func TestEachPublicPackageHasAnExample(t *testing.T) {
 		found := examples[s.dir]
 		for _, d := range s.ast.Decls {
 			f, ok := d.(*ast.FuncDecl)
-			found = found || ok && s.test && strings.HasPrefix(f.Name.Name, "Example")
+			found = found || (ok && s.test && strings.HasPrefix(f.Name.Name, "Example"))
 		}
 		examples[s.dir] = found
 	}

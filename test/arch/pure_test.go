@@ -48,7 +48,7 @@ func TestStateMachinesHaveNoSideEffects(t *testing.T) {
 	types := machineTypes(sources)
 	assert.NotEmpty(t, types, "no file is named for a machine")
 	for _, s := range sources {
-		if s.test || !slices.Contains(purePackages, s.dir) && !partOfMachine(s, types) {
+		if s.test || (!slices.Contains(purePackages, s.dir) && !partOfMachine(s, types)) {
 			continue
 		}
 		for _, imported := range s.imports() {
@@ -79,7 +79,7 @@ func act(n ast.Node) string {
 		}
 		allowed, limited := only[from.Name]
 		clock := from.Name == "time" && slices.Contains(clocks, n.Sel.Name)
-		if clock || limited && !slices.Contains(allowed, n.Sel.Name) {
+		if clock || (limited && !slices.Contains(allowed, n.Sel.Name)) {
 			return "uses " + from.Name + "." + n.Sel.Name
 		}
 	}

@@ -103,7 +103,7 @@ func (c testCommand) covers(s source, flags ...string) bool {
 	return s.nested == (c.module != ".") &&
 		!slices.ContainsFunc(flags, func(flag string) bool { return !slices.Contains(c.flags, flag) }) &&
 		slices.ContainsFunc(c.packages, func(p string) bool {
-			return p == s.dir || p == "..." || path.Base(p) == "..." && within(s.dir, path.Dir(p))
+			return p == s.dir || p == "..." || (path.Base(p) == "..." && within(s.dir, path.Dir(p)))
 		})
 }
 

@@ -47,7 +47,7 @@ func unbreakableLines(s source) map[int]bool {
 		}
 	}
 	for n := range ast.Preorder(s.ast) {
-		if l, ok := n.(*ast.BasicLit); ok && (l.Value[0] == '`' || len(l.Value) > maxCodeWidth/2 && !strings.Contains(l.Value, " ")) {
+		if l, ok := n.(*ast.BasicLit); ok && (l.Value[0] == '`' || (len(l.Value) > maxCodeWidth/2 && !strings.Contains(l.Value, " "))) {
 			add(l)
 		}
 	}

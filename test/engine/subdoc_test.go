@@ -72,7 +72,7 @@ func parsePart(t *testing.T, line string) (p part) {
 	require.Truef(t, known, "%s", line)
 	p.op = op
 	path, value, hasPath := strings.Cut(rest, " ")
-	if op < mcbp.OpSubdocGet || op >= mcbp.OpSubdocArrayPushLast && op <= mcbp.OpSubdocArrayAddUnique && !hasPath {
+	if op < mcbp.OpSubdocGet || (op >= mcbp.OpSubdocArrayPushLast && op <= mcbp.OpSubdocArrayAddUnique && !hasPath) {
 		path, value = "", rest // of the whole document
 	}
 	p.path, p.value = path, value

@@ -172,7 +172,7 @@ func (w *world) strangeActions(on func(may bool, kind, a, b uint8)) {
 // isRetired reports whether one of our opaques was used and has been answered.
 func (r *referee) isRetired(o mcbp.Opaque) bool {
 	for _, v := range r.vbs {
-		if v.add && v.addOpaque == o || v.closing[0] && v.closeOpaque[0] == o || v.closing[1] && v.closeOpaque[1] == o {
+		if (v.add && v.addOpaque == o) || (v.closing[0] && v.closeOpaque[0] == o) || (v.closing[1] && v.closeOpaque[1] == o) {
 			return false
 		}
 	}
@@ -476,7 +476,7 @@ func (w *world) someoneWaits() bool {
 func (w *world) checkInvariants() {
 	w.tally.count(invTimer)
 	moving := len(w.restart)+len(w.toConn)+len(w.toReplicator) > 0 || w.lost
-	timer := moving || w.replicator.Waits() || w.isJoined() && w.conn.Awaits()
+	timer := moving || w.replicator.Waits() || (w.isJoined() && w.conn.Awaits())
 	if w.someoneWaits() && !timer {
 		w.failf(invTimer, "somebody waits without a timer")
 	}

@@ -212,7 +212,7 @@ func (w *world) consumerTakes(c choice) {
 		default:
 			// A complete takeover only waits for the answer to its ADD_STREAM, and nothing shows
 			// that this was forgotten.
-			e.mute = e.mute || c == chooseForget && s.active
+			e.mute = e.mute || (c == chooseForget && s.active)
 			*s = passiveStream{}
 		}
 	case f.Opcode() == mcbp.OpDCPSetVBucketState:

@@ -181,7 +181,7 @@ func chosen(t *testing.T) []config {
 	t.Helper()
 	var some []config
 	for _, cfg := range small {
-		if *only == "small" && (thorough || quick[cfg.name]) || named(cfg.name) {
+		if (*only == "small" && (thorough || quick[cfg.name])) || named(cfg.name) {
 			some = append(some, cfg)
 		}
 	}

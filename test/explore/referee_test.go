@@ -107,8 +107,8 @@ func (r *referee) handleInjected(w *world, to relay.Side, f mcbp.Frame) {
 	}
 	w.tally.count(invOpaques)
 	for _, other := range r.vbs {
-		if other.add && other.addOpaque == o || other.closing[0] && other.closeOpaque[0] == o ||
-			other.closing[1] && other.closeOpaque[1] == o {
+		if (other.add && other.addOpaque == o) || (other.closing[0] && other.closeOpaque[0] == o) ||
+			(other.closing[1] && other.closeOpaque[1] == o) {
 			w.failf(invOpaques, "the opaque %v is in use", o)
 		}
 	}
@@ -236,7 +236,7 @@ func (r *referee) judgeAdd(w *world, f mcbp.Frame, out *verdict) {
 // takeoverMoved ends a takeover if it is complete.
 func (r *referee) takeoverMoved(w *world, vb int) {
 	v := &r.vbs[vb]
-	if !v.answered || !v.acked && !v.failed {
+	if !v.answered || (!v.acked && !v.failed) {
 		return
 	}
 	v.takeover = false
@@ -418,7 +418,7 @@ func (r *referee) overdue(w *world) (adds, takeovers, closes []uint16) {
 		if v.add && v.rolled {
 			limit = rollbackSteps
 		}
-		late := w.now-v.moved >= limit || v.add && v.isAccepted && w.now-v.accepted >= timeoutSteps
+		late := w.now-v.moved >= limit || (v.add && v.isAccepted && w.now-v.accepted >= timeoutSteps)
 		switch {
 		case !late || !r.busy(vb):
 		case v.add:
@@ -546,7 +546,7 @@ func (r *referee) checkCallerAnswer(w *world, c *caller, errs map[uint16]error) 
 		// must be live.
 		now := c.alone || len(last) == 1
 		switch {
-		case kind == dcp.RawAdd && (!v.live || now && closing):
+		case kind == dcp.RawAdd && (!v.live || (now && closing)):
 			w.failf(invTruth, "vb %d is told to be streaming, and is not", vb)
 		case kind == dcp.RawClose && now && (v.live || v.add || closing):
 			w.failf(invTruth, "vb %d is told to be closed, and is not", vb)

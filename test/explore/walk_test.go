@@ -63,7 +63,7 @@ func TestRandomWalks(t *testing.T) {
 				break
 			}
 			a := choices[rng.IntN(len(choices))]
-			for try := 0; try < 12 && (rare(a) && rng.IntN(temper) != 0 || a.kind == actStop && rng.IntN(100) != 0); try++ {
+			for try := 0; try < 12 && ((rare(a) && rng.IntN(temper) != 0) || (a.kind == actStop && rng.IntN(100) != 0)); try++ {
 				a = choices[rng.IntN(len(choices))]
 			}
 			path = append(path, a)

@@ -139,7 +139,7 @@ func (a *application) judge(t *testing.T, documents *gocb.Collection, replicas i
 	for _, r := range a.requests {
 		name := r.kind + ": " + r.outcome
 		outcomes[name] = append(outcomes[name], r.ended.Format(time.TimeOnly))
-		if r.outcome != succeeded && (r.kind != "durable" || replicas > 1 && r.outcome != ambiguous) {
+		if r.outcome != succeeded && (r.kind != "durable" || (replicas > 1 && r.outcome != ambiguous)) {
 			broken++
 		}
 		if r.outcome == succeeded && r.kind != "read" {

@@ -41,7 +41,7 @@ func (c *busyCluster) killAtEveryStep(command string) {
 		cancel()
 		// The last steps may be quicker than the kill. If it struck between the end of a recovery
 		// and the exit, the next attempt has to say so.
-		if err == nil || kills > 0 && strings.Contains(text.String(), "recovery has already finished") {
+		if err == nil || (kills > 0 && strings.Contains(text.String(), "recovery has already finished")) {
 			c.t.Logf("killed in each of %d steps, and then:\n%s", kills, &text)
 			return
 		}

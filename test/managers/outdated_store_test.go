@@ -166,7 +166,7 @@ func republish(t *testing.T, node rebalance.Node, older float64) {
 	require.NoError(t, json.Unmarshal(text, &whole))
 	slices.Reverse(config.Table.Map[0])
 	whole["rev"] = config.Revision - older
-	whole["vBucketServerMap"].(map[string]any)["vBucketMap"] = config.Table.Map //nolint:forcetypeassert // it was read just now
+	whole["vBucketServerMap"].(map[string]any)["vBucketMap"] = config.Table.Map
 	text, err = json.Marshal(whole)
 	require.NoError(t, err)
 	require.NoError(t, client.SetClusterConfig(t.Context(), "orders", 1, int64(config.Revision-older), text))

@@ -89,7 +89,7 @@ func TestThePlanBalancesVBucketsOfDifferentSizes(t *testing.T) {
 	documents := map[uint16]int{}
 	for i := 0; len(documents) < 24 || documents[emptiestOf(documents, large)] < 20; i++ {
 		key := fmt.Sprint("key ", i)
-		if vb := w.VB(key); large[vb] && documents[vb] < 20 || documents[vb] == 0 {
+		if vb := w.VB(key); (large[vb] && documents[vb] < 20) || documents[vb] == 0 {
 			require.NoError(t, w.Set(key, "value"))
 			documents[vb]++
 		}

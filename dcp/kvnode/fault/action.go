@@ -713,7 +713,7 @@ func (a Seqnos) falsify(of *observedFrame, vbs []uint16) mcbp.Frame {
 		Magic: f.Magic(), Opcode: f.Opcode(), Datatype: f.Datatype(), Opaque: f.Opaque(), CAS: f.CAS(),
 		FramingExtras: f.FramingExtras(), Extras: f.Extras(), Key: f.Key(),
 	}
-	about := func(vb int) bool { return vbs == nil || vb >= 0 && slices.Contains(vbs, uint16(vb)) }
+	about := func(vb int) bool { return vbs == nil || (vb >= 0 && slices.Contains(vbs, uint16(vb))) }
 	changed := false
 	switch f.Opcode() {
 	case mcbp.OpGetAllVBSeqnos:

@@ -249,11 +249,11 @@ func (f *Fault) strike(r Strike) int {
 	s := f.script
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if f.gone || f.rule.Times > 0 && f.struck >= f.rule.Times {
+	if f.gone || (f.rule.Times > 0 && f.struck >= f.rule.Times) {
 		return 0
 	}
 	f.seen++
-	if f.seen <= f.rule.After || f.rule.Probability > 0 && f.random.Float64() >= f.rule.Probability {
+	if f.seen <= f.rule.After || (f.rule.Probability > 0 && f.random.Float64() >= f.rule.Probability) {
 		return 0
 	}
 	r.Rule = f.id

@@ -350,7 +350,7 @@ func usageError(err error, command string, s streams) int {
 func wantsJSON(args []string) bool {
 	return slices.ContainsFunc(args, func(arg string) bool {
 		value, found := strings.CutPrefix(arg, "--json=")
-		return arg == "--json" || found && slices.Contains([]string{"true", "1", "yes"}, strings.ToLower(value))
+		return arg == "--json" || (found && slices.Contains([]string{"true", "1", "yes"}, strings.ToLower(value)))
 	})
 }
 

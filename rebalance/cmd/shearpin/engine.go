@@ -153,5 +153,5 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 		return exitComplete, nil
 	}
 	ctx := context.Background()
-	return exitFailed, engine.Become(ctx, exec.CommandContext(ctx, self, "engine", "--record-errors", engine.Folder)) //nolint:gosec // this program
+	return exitFailed, engine.Become(ctx, exec.CommandContext(ctx, self, "engine", "--record-errors", engine.Folder))
 }

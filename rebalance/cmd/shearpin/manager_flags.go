@@ -215,7 +215,7 @@ func connectLocal(c *config.Config) (*client.Client, error) {
 // connectTo connects to the value of --control.
 func (f *managerFlags) connectTo(where string) (*client.Client, error) {
 	scheme, addr, isURL := strings.Cut(where, "://")
-	if !isURL || scheme != "http" && scheme != "https" {
+	if !isURL || (scheme != "http" && scheme != "https") {
 		return client.NewSocketClient(where), nil
 	}
 	addr = strings.TrimSuffix(addr, "/")
@@ -281,7 +281,7 @@ func (f *managerFlags) status(err error, s streams) int {
 // withFolderAdvice adds advice to err if the answers of the folder's managers show that the folder
 // is outdated.
 func (f *managerFlags) withFolderAdvice(err error) error {
-	if f.Config == "" && f.Control != "" || f.inFolder() == "" {
+	if (f.Config == "" && f.Control != "") || f.inFolder() == "" {
 		return err
 	}
 	answers := []error{err}

@@ -105,7 +105,7 @@ func (c *nodesAddCommand) awaitContact(ctx context.Context, api *client.Client) 
 				last = node
 			}
 		}
-		if last.State == rebalance.NodeUp || last.State == rebalance.NodeDown && !mayBeStarting(last) {
+		if last.State == rebalance.NodeUp || (last.State == rebalance.NodeDown && !mayBeStarting(last)) {
 			return last
 		}
 		select {

@@ -59,7 +59,7 @@ func (c *rebalanceCommand) validate() error {
 		}
 		c.add = append(c.add, node)
 	}
-	if c.Standalone && (c.Detach || c.Control != "" && c.Config == "") {
+	if c.Standalone && (c.Detach || (c.Control != "" && c.Config == "")) {
 		return badFlag("--standalone", "true", "needs --config, and cannot be combined with --control or --detach")
 	}
 	if c.RebuildOnly && (c.Plan != "" || len(c.Keep)+len(c.Remove)+len(c.Add) > 0) {

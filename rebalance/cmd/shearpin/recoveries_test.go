@@ -350,7 +350,7 @@ func TestRecoveryFindsNoRecordsOfDeletedBuckets(t *testing.T) {
 		require.NoError(t, err)
 		var keys []string
 		for _, e := range entries {
-			if strings.Contains(e.Key, "/") && !strings.HasSuffix(e.Key, "/stock") || strings.Contains(string(e.Value), uuid) {
+			if (strings.Contains(e.Key, "/") && !strings.HasSuffix(e.Key, "/stock")) || strings.Contains(string(e.Value), uuid) {
 				keys = append(keys, e.Key)
 			}
 		}

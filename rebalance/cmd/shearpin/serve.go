@@ -86,7 +86,7 @@ func reportCheck(path string, warnings config.Errors, err error, s streams) int 
 // logOf returns the configured logger, at the given level.
 func logOf(c config.Log, level slog.Leveler, w io.Writer) *slog.Logger {
 	options := &slog.HandlerOptions{Level: level}
-	if c.Format == config.FormatText || c.Format == "" && isTerminal(w) {
+	if c.Format == config.FormatText || (c.Format == "" && isTerminal(w)) {
 		return slog.New(slog.NewTextHandler(w, options))
 	}
 	return slog.New(slog.NewJSONHandler(w, options))

@@ -68,7 +68,7 @@ func checkReplaceable(path string) error {
 	}
 	defer func() { _ = file.Close() }() // it was only read
 	start := make([]byte, len(store.BackupPrefix))
-	if n, err := io.ReadFull(file, start); n > 0 && string(start) != store.BackupPrefix || n == 0 && !errors.Is(err, io.EOF) {
+	if n, err := io.ReadFull(file, start); (n > 0 && string(start) != store.BackupPrefix) || (n == 0 && !errors.Is(err, io.EOF)) {
 		return fmt.Errorf("%s exists and is not a backup; move it away first", path)
 	}
 	return nil

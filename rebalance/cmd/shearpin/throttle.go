@@ -27,7 +27,7 @@ func (c *throttleCommand) validate() error {
 func (c *throttleCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.Throttle, error) {
 		now, err := api.Throttle(ctx)
-		if err != nil || c.MovesPerNode == nil && c.BytesPerSecond == nil {
+		if err != nil || (c.MovesPerNode == nil && c.BytesPerSecond == nil) {
 			return now, err
 		}
 		if c.MovesPerNode != nil {

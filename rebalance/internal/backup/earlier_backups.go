@@ -87,7 +87,7 @@ func (s *source) suggestEarlier(ctx context.Context, wanted func(change) bool, f
 	}
 	byKey := len(s.Keys)+len(s.Prefixes) > 0
 	empty := func(x *index, vb int) bool {
-		return !foundAny || !byKey && x.identity() == s.index.identity() && s.empty[vb]
+		return !foundAny || (!byKey && x.identity() == s.index.identity() && s.empty[vb])
 	}
 	switch number, vb := s.search(ctx, empty, wanted); {
 	case number == 0:

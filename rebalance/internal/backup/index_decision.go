@@ -252,7 +252,7 @@ func (pi planInputs) plan() index {
 		incremental = age >= 0 && age < pi.fullAfter // a date in the future says nothing about the age
 	}
 	if u := pi.unfinished; u != nil && u.identity() == pi.bucket &&
-		(u.Parent == "" || incremental && u.Parent == pi.base.newest().index.ID) {
+		(u.Parent == "" || (incremental && u.Parent == pi.base.newest().index.ID)) {
 		return *u
 	}
 	x := index{UUID: pi.bucket.uuid, VBuckets: slices.Repeat([]vbucket{fromScratch()}, pi.bucket.vbuckets)}

@@ -379,7 +379,9 @@ func (r *restoration) confirm(ctx context.Context, progress Progress) error {
 func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt) (_ []*receipt, reason error) {
 	behind := map[*receipt]bool{}
 	for position := range maxChain {
-		asked := slices.DeleteFunc(slices.Clone(open), func(v *receipt) bool { return behind[v] || position > 0 && !m.Has(v.vb, position) })
+		asked := slices.DeleteFunc(slices.Clone(open), func(v *receipt) bool {
+			return behind[v] || (position > 0 && !m.Has(v.vb, position))
+		})
 		requests := make([]mcbp.Packet, len(asked))
 		for at, v := range asked {
 			requests[at] = v.request()

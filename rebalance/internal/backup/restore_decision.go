@@ -263,7 +263,7 @@ func (w *write) handleExisting(f mcbp.Frame, p Policy) (outcome, error) {
 	}
 	present, rev := binary.BigEndian.Uint32(x) == 0, binary.BigEndian.Uint64(x[12:])
 	switch result := p.outcomeOf(w.change, present); {
-	case present && (w.unanswered == opAddWithMeta && f.CAS() == w.cas+casOffset || w.unanswered == opSetWithMeta && rev == w.rev):
+	case present && ((w.unanswered == opAddWithMeta && f.CAS() == w.cas+casOffset) || (w.unanswered == opSetWithMeta && rev == w.rev)):
 		return restored, nil
 	case p.DryRun, result == exists, result == deleted:
 		return result, nil

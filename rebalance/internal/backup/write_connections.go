@@ -87,7 +87,7 @@ func (b *bucket) awaitAnswers(ctx context.Context, addr string, node *kv.Client,
 			m, err := b.routes.Map(ctx)
 			if now := node.Transferred(); now != transferred {
 				transferred, since = now, time.Now()
-			} else if time.Since(since) >= b.stallLimit() || err == nil && !slices.Contains(actives(m), addr) {
+			} else if time.Since(since) >= b.stallLimit() || (err == nil && !slices.Contains(actives(m), addr)) {
 				cancel(fmt.Errorf("%s has stopped answering", addr))
 			}
 		}

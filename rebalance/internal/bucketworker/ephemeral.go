@@ -45,7 +45,7 @@ func (e *ephemeralCopies) isEphemeral(ctx context.Context, client *kv.Client) (b
 	if kind == nil || kind.client != client {
 		kind = &bucketKind{client: client}
 		err := client.Stats(ctx, "config", func(key, value string) {
-			kind.ephemeral = kind.ephemeral || key == "ep_bucket_type" && value == string(cluster.Ephemeral)
+			kind.ephemeral = kind.ephemeral || (key == "ep_bucket_type" && value == string(cluster.Ephemeral))
 		})
 		if err != nil {
 			return false, err

@@ -168,7 +168,7 @@ func (t *snapshotTracker) hasOnlyGrown(vb uint16, earlier, later *snapshotReadin
 	if earlier == nil || later.client == nil || earlier.client != later.client {
 		return false
 	}
-	if r := t.resets[vb]; r != nil && (r.running > 0 || r.last > min(earlier.resets, later.resets) || r.failed && !earlier.live[vb]) {
+	if r := t.resets[vb]; r != nil && (r.running > 0 || r.last > min(earlier.resets, later.resets) || (r.failed && !earlier.live[vb])) {
 		return false
 	}
 	was, now := earlier.copies[vb], later.copies[vb]

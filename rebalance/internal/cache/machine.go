@@ -58,7 +58,7 @@ type facts struct {
 func (f facts) producersOf(node string) map[string]bool {
 	producers := map[string]bool{}
 	for vb, chain := range f.chains {
-		if chain.Active() != node && (chain.Contains(node) || vb < len(f.target) && f.target[vb].Contains(node)) {
+		if chain.Active() != node && (chain.Contains(node) || (vb < len(f.target) && f.target[vb].Contains(node))) {
 			producers[chain.Active()] = true
 		}
 	}

@@ -33,7 +33,7 @@ func Requested(request cluster.FailoverRequest) Failover { return Failover{reque
 
 // IsAutomatic reports whether the manager has started the failover by itself.
 func (f Failover) IsAutomatic() bool {
-	return f.Kind == AutomaticFailover || f.Kind == "" && f.Who == AutomaticOrigin
+	return f.Kind == AutomaticFailover || (f.Kind == "" && f.Who == AutomaticOrigin)
 }
 
 // SkipsWaitingBuckets reports whether the failover leaves alone the buckets that wait for its

@@ -303,7 +303,7 @@ func (p *process) compact(ctx context.Context, f compactFile, purges purges) end
 		e.before, e.after = result.Before, result.After
 		return err
 	})
-	if errors.Is(e.err, mcbp.StatusNotMyVBucket) || e.err != nil && p.holds.has(f.Bucket, f.VB) { // a move has deleted the copy
+	if errors.Is(e.err, mcbp.StatusNotMyVBucket) || (e.err != nil && p.holds.has(f.Bucket, f.VB)) { // a move has deleted the copy
 		e.skipped, e.err = true, nil
 	}
 	return e

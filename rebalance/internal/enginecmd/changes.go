@@ -66,7 +66,7 @@ func (c Publish) compare(ctx context.Context, at Engine) error {
 	var refused *kv.StatusError
 	switch {
 	case err == nil:
-		if epoch, revision := versionOf(has); epoch > c.Epoch || epoch == c.Epoch && revision > c.Revision {
+		if epoch, revision := versionOf(has); epoch > c.Epoch || (epoch == c.Epoch && revision > c.Revision) {
 			return &OldMapError{Bucket: c.Bucket, Epoch: c.Epoch, Revision: c.Revision, HasEpoch: epoch, HasRevision: revision}
 		}
 	case engineconn.WithoutBucket(err): // a node without the bucket can still get its map

@@ -193,7 +193,7 @@ func (c DeleteEmpty) Do(ctx context.Context, at Engine) (none None, err error) {
 		return none, err
 	}
 	published, err := at.ClusterConfig(ctx)
-	if err != nil && !errors.As(err, new(mcbp.Status)) || uuidOf(published, c.Bucket) != "" {
+	if (err != nil && !errors.As(err, new(mcbp.Status))) || uuidOf(published, c.Bucket) != "" {
 		return none, err
 	}
 	server, err := at.Server()

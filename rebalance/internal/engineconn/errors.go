@@ -28,7 +28,7 @@ func WarmedUp(ctx context.Context, bucket KV) error {
 // WithoutBucket reports whether a node answered but does not have the bucket, or has only its map.
 func WithoutBucket(err error) bool {
 	var refused *kv.ConnectError
-	return errors.As(err, &refused) && refused.Step == kv.StepSelectBucket && errors.Is(refused, mcbp.StatusKeyNotFound) ||
+	return (errors.As(err, &refused) && refused.Step == kv.StepSelectBucket && errors.Is(refused, mcbp.StatusKeyNotFound)) ||
 		errors.Is(err, mcbp.StatusConfigOnly)
 }
 

@@ -122,7 +122,7 @@ func (s *step) String() string {
 func (d *decision) offer(s *step) (isChosen bool) {
 	s.basis = d.facts
 	isReady := d.memory.running[s.kind] == nil && d.obstacle(s) == nil && !d.At.Before(d.memory.retryAt(s))
-	isHeldUp := d.Unsettled && s.kind.isAutomatic() || d.awaitsStop && !s.kind.isForStop()
+	isHeldUp := (d.Unsettled && s.kind.isAutomatic()) || (d.awaitsStop && !s.kind.isForStop())
 	if d.step == nil && isReady && !isHeldUp {
 		d.step = s
 	} else if !s.kind.isAutomatic() {
@@ -192,7 +192,7 @@ func (f *facts) bucketObstacle(doc store.BucketDoc) error {
 // about to stop, or whose agents don't answer.
 func (f *facts) unhealthyNodes(docs ...store.BucketDoc) []string {
 	return f.names(func(n node) bool {
-		return (!n.up() || n.HasStopped || n.HasAgent && !n.Connected) &&
+		return (!n.up() || n.HasStopped || (n.HasAgent && !n.Connected)) &&
 			slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Name) })
 	})
 }

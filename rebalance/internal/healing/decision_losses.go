@@ -58,7 +58,7 @@ func (f *facts) observeCopies() {
 			isInMap := n.isActive && b.Map.Nodes[n.Name] != (cluster.CopyCount{})
 			isClean := isInMap && len(b.KeptChanges.On(n.Name)) == 0
 			isCompared := isClean && n.isUp() && f.Goal.State == cluster.Idle && !b.Checked.IsZero() && len(b.Problems)+len(b.Held) == 0
-			if !isInMap || f.Rejoining[n.Name] && !isCompared {
+			if !isInMap || (f.Rejoining[n.Name] && !isCompared) {
 				rejoining[n.Name] = true
 			}
 			for _, loss := range b.Losses {

@@ -173,7 +173,7 @@ func resultOf(r *cluster.Report) error {
 	restarted, ok := errors.AsType[*cluster.NodeRestartedError](r.Err)
 	if r.Outcome == cluster.Interrupted || errors.As(r.Err, new(*cluster.StoppedByFailover)) ||
 		errors.Is(r.Err, orchestrator.ErrYielded) || errors.Is(r.Err, orchestrator.ErrNodeStopping) ||
-		ok && slices.Contains(r.Nodes.Failed, restarted.Node) {
+		(ok && slices.Contains(r.Nodes.Failed, restarted.Node)) {
 		return errPreempted
 	}
 	return r.Err
@@ -261,9 +261,9 @@ func (m *memory) observe(f *facts) (crashed []string) {
 		case of.kind == rebuildStep && f.Rebuild != nil:
 			return false
 		}
-		return m.situation != before || f.Goal != nil && f.Goal.isReached()
+		return m.situation != before || (f.Goal != nil && f.Goal.isReached())
 	})
-	if r := f.Rebuild; r != nil && (m.last.Rebuild == nil || r.Failures == 0 && !r.Since.Equal(m.last.Rebuild.Since)) {
+	if r := f.Rebuild; r != nil && (m.last.Rebuild == nil || (r.Failures == 0 && !r.Since.Equal(m.last.Rebuild.Since))) {
 		m.failures[subject{kind: rebuildStep}] = failure{rounds: r.Failures}
 	}
 	m.last = *f

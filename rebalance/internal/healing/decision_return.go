@@ -26,7 +26,7 @@ func addsBack(s cluster.AutoFailoverSettings) bool {
 // isHealthy reports whether a node is fit to take data: it is not down, stopping, full or
 // flapping. A lack of memory doesn't count, because it only affects the bucket that has run out.
 func (n node) isHealthy() bool {
-	return n.up() && n.Connected && !n.isStopping() && (n.Problem == "" || n.Problem == cluster.NodeFull && n.FullBuckets != "")
+	return n.up() && n.Connected && !n.isStopping() && (n.Problem == "" || (n.Problem == cluster.NodeFull && n.FullBuckets != ""))
 }
 
 // fitAt returns when a node will have been healthy for long enough, or zero if it is unhealthy. The
@@ -158,7 +158,7 @@ func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
 func (f *facts) isObsolete(p catalog.Failback) bool {
 	docs := named(f.Buckets, []string{p.Bucket})
 	return !addsBack(f.Settings) || slices.Contains(f.Leaving.Nodes, p.Node) || len(docs) == 0 ||
-		!f.member(p.Node).isStopping() && len(vbmap.Diff(docs[0].Map, planner.FailbackTarget(docs[0], p))) == 0
+		(!f.member(p.Node).isStopping() && len(vbmap.Diff(docs[0].Map, planner.FailbackTarget(docs[0], p))) == 0)
 }
 
 func (d *decision) offerFailback() {

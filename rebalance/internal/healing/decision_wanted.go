@@ -69,11 +69,11 @@ func (d *decision) needsFailover(m member) bool {
 	case m.isWanted:
 		awaits := func(doc store.BucketDoc) bool { return d.AwaitedBy(doc, []string{m.Name}) != nil }
 		isUnfinished := !m.isActive && !d.isReturning(m) && !slices.ContainsFunc(d.Buckets, awaits)
-		return d.isReplaced(m) || isUnfinished && m.isDead()
+		return d.isReplaced(m) || (isUnfinished && m.isDead())
 	case !m.isNeeded: // if it can't be removed, it must at least not count when balance is judged
 		return d.missingWrites(m.Name) != "" || d.memory.hasFailed(removeStep, mayHelp)
 	}
-	return m.isDead() || m.hasBadDisk() && (!m.isActive || d.memory.hasFailed(rebalanceStep, mayHelp))
+	return m.isDead() || (m.hasBadDisk() && (!m.isActive || d.memory.hasFailed(rebalanceStep, mayHelp)))
 }
 
 // refusedAddresses says why nodes could not be given their wanted addresses.
@@ -92,13 +92,13 @@ func (d *decision) isReplaced(m member) bool {
 	// Without an agent, an engine that has taken over the member's old address is mistaken for the
 	// member. But if the new address belongs to a member with data, the caller may just have mixed
 	// up two working nodes.
-	return isAnotherEngine && (m.isDead() || m.isInTheWay && conditions.BucketsOn(d.Goal.Status, d.Goal.memberAt(m.wanted.Addr)) == nil)
+	return isAnotherEngine && (m.isDead() || (m.isInTheWay && conditions.BucketsOn(d.Goal.Status, d.Goal.memberAt(m.wanted.Addr)) == nil))
 }
 
 // isReturning reports whether the manager is about to add m back by itself.
 func (d *decision) isReturning(m member) bool {
 	return slices.ContainsFunc(d.returns, func(r plannedReturn) bool {
-		return r.Node == m.Name && (r.Obstacle == "" || r.step != nil && d.Run.Yields())
+		return r.Node == m.Name && (r.Obstacle == "" || (r.step != nil && d.Run.Yields()))
 	})
 }
 
@@ -144,7 +144,7 @@ func (d *decision) offerRebalance() {
 		return
 	}
 	isReady := func(m member) bool { return m.isUsable() && m.Node == m.wanted && !d.isReturning(m) }
-	isPending := func(m member) bool { return m.isWanted && !isReady(m) || !m.isWanted && m.isActive && !m.isNeeded }
+	isPending := func(m member) bool { return (m.isWanted && !isReady(m)) || (!m.isWanted && m.isActive && !m.isNeeded) }
 	needed := g.names(func(m member) bool { return m.isNeeded })
 	present := g.names(func(m member) bool { return m.isNeeded || isReady(m) })
 	keep := g.names(func(m member) bool { return m.isWanted })

@@ -126,7 +126,7 @@ func (m member) isUsable() bool { return m.isActive && m.isUp() }
 // credentials will fix.
 func (m member) isDead() bool {
 	isBroken := m.hasBadDisk() || m.health.Problem == cluster.NodeForeign || m.health.Problem == cluster.NodeWarmupOOM
-	return m.health.Gone() || m.health.State == cluster.NodeDown && isBroken
+	return m.health.Gone() || (m.health.State == cluster.NodeDown && isBroken)
 }
 
 func (m member) hasBadDisk() bool {

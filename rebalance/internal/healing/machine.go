@@ -119,7 +119,7 @@ func (m *machine) mustReset(f *facts) bool {
 	all := func(node) bool { return true }
 	joined := len(lists.Exclude(f.names(all), m.last.names(all)...)) > 0
 	return f.At.Sub(m.last.At) > suspendGap || joined || !reflect.DeepEqual(f.Settings, m.last.Settings) ||
-		m.last.Maintenance && !f.Maintenance || f.Count < m.last.Count
+		(m.last.Maintenance && !f.Maintenance) || f.Count < m.last.Count
 }
 
 // follow updates when each suspect node last worked, and which nodes are down.

@@ -29,7 +29,7 @@ type probeOrder struct {
 func (p *probes) findWitnesses(f *facts) (start []probeOrder) {
 	next := probes{}
 	for i, n := range f.Nodes {
-		if n.Connected && n.Problem != cluster.NodeNoAgent || !n.HasAgent {
+		if (n.Connected && n.Problem != cluster.NodeNoAgent) || !n.HasAgent {
 			continue
 		}
 		// A single witness may have a fault in its own network.

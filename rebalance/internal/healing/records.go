@@ -152,7 +152,7 @@ func (f *facts) nextReturn(name string, p plan) catalog.PendingReturn {
 			next.Emptied = append(next.Emptied, doc.Name)
 		}
 		for _, loss := range f.Losses[doc.Name] {
-			if !leftEarlier && len(f.Diverged[doc.Name].On(name)) == 0 || !f.mayHaveWrites(name, doc.Name, loss) {
+			if (!leftEarlier && len(f.Diverged[doc.Name].On(name)) == 0) || !f.mayHaveWrites(name, doc.Name, loss) {
 				next.Known = append(next.Known, loss.Found)
 			}
 		}

@@ -98,7 +98,7 @@ type node struct {
 // isSuspect reports whether a node has a problem that a failover would solve. Wrong credentials
 // don't count: they affect many nodes at once.
 func (n node) isSuspect() bool {
-	return n.hasBadDisk() || n.Gone() || n.Starting() || n.State == cluster.NodeDown && n.Problem == cluster.NodeWarmupOOM
+	return n.hasBadDisk() || n.Gone() || n.Starting() || (n.State == cluster.NodeDown && n.Problem == cluster.NodeWarmupOOM)
 }
 
 // isDown reports whether a suspect node is confirmed down. If its agent is unresponsive, a witness
@@ -111,7 +111,7 @@ func (n node) up() bool { return n.State == cluster.NodeUp && !n.hasBadDisk() }
 
 // hasBadDisk reports whether the node's disk counts as bad. An engine that has started on a full
 // disk serves no clients, so its disk counts at once, without waiting for disk_period.
-func (n node) hasBadDisk() bool { return n.BadDisk || n.State == cluster.NodeUp && n.Refuses != "" }
+func (n node) hasBadDisk() bool { return n.BadDisk || (n.State == cluster.NodeUp && n.Refuses != "") }
 
 func (f *facts) names(which func(node) bool) (names []string) {
 	for _, n := range f.Nodes {
@@ -158,7 +158,7 @@ func (f *facts) countUp() int { return len(lists.Union(f.names(node.up), f.reboo
 // hasMajority reports whether enough nodes are up. Otherwise it may be the manager that is cut off.
 func (f *facts) hasMajority() bool {
 	up, down := f.countUp(), len(f.suspects())
-	return up > down || up == down && f.HalfIsEnough
+	return up > down || (up == down && f.HalfIsEnough)
 }
 
 // refusal is why nodes are not failed over.

@@ -37,7 +37,7 @@ func (s *Service) take(ctx context.Context, next *step) (run *orchestrator.Run, 
 		run = s.Orchestrator.NewRun()
 		err = s.Orchestrator.Start(context.WithoutCancel(ctx), run, order) // the process must learn whether it has started
 	}
-	if err != nil && ctx.Err() != nil && next.kind.isAutomatic() || errors.Is(err, cluster.ErrRebalanceRunning) ||
+	if (err != nil && ctx.Err() != nil && next.kind.isAutomatic()) || errors.Is(err, cluster.ErrRebalanceRunning) ||
 		errors.Is(err, cluster.ErrFailoverRunning) || errors.Is(err, cluster.ErrMembersChanging) {
 		err = errPreempted
 	}

@@ -199,7 +199,7 @@ func (c *connection) idleSince(ctx context.Context, bucket string) time.Time {
 
 // Machine has nothing to report, because engines have no statistics about their machines.
 func (c *connection) Machine(context.Context) (*hoststat.Report, error) {
-	return nil, nil //nolint:nilnil // no report
+	return nil, nil // no report
 }
 
 // printableText returns the printable characters of a text from a node, and shortens it.

@@ -189,7 +189,7 @@ func (m *machine) inspect(now time.Time) (effects []effect) {
 	for _, name := range m.order {
 		n := m.nodes[name]
 		urgent := !n.buckets.done || len(n.buckets.unready) > 0
-		if !n.connected || n.buckets.running || now.Before(n.buckets.next) || !urgent && begun == maxBucketChecks {
+		if !n.connected || n.buckets.running || now.Before(n.buckets.next) || (!urgent && begun == maxBucketChecks) {
 			continue
 		}
 		if !urgent {
@@ -236,7 +236,7 @@ func (m *machine) needsLastHeard(now time.Time) bool {
 	again := now.Sub(m.collected) >= m.interval
 	for _, n := range m.nodes {
 		if !n.asked.IsZero() &&
-			(n.State == cluster.NodeDown && again || n.State != cluster.NodeDown && now.Sub(m.silentSince(n)) >= m.frozen-tickTime) {
+			((n.State == cluster.NodeDown && again) || (n.State != cluster.NodeDown && now.Sub(m.silentSince(n)) >= m.frozen-tickTime)) {
 			m.collected = now
 			return true
 		}
@@ -359,7 +359,7 @@ func (m *machine) handleInspection(name string, found map[string]bool, usage map
 		n.buckets.signs, n.Full, n.Unreadable = readSigns(n.buckets.signs, usage, now)
 		n.DiskFails, n.OpsPerSecond = activity(n.buckets.signs)
 		n.DiskFails = n.DiskFails || n.Machine.Unwritable != ""
-		n.DiskWasFull = writesFail(n.buckets.signs, now) || n.DiskWasFull && len(usage) == 0 && n.Machine.Disk.Size == 0
+		n.DiskWasFull = writesFail(n.buckets.signs, now) || (n.DiskWasFull && len(usage) == 0 && n.Machine.Disk.Size == 0)
 	}
 	return m.updateState(n, now)
 }
@@ -482,7 +482,7 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	if n.failure.Problem != "" && !n.failure.isSilent() {
 		return down(n.failure, now)
 	}
-	if !n.connected && n.State != cluster.NodeUp || n.connected && !n.buckets.done {
+	if (!n.connected && n.State != cluster.NodeUp) || (n.connected && !n.buckets.done) {
 		return n.Node // unchanged until the next answer
 	}
 	if f := n.buckets.trouble(now); f.Problem != "" {

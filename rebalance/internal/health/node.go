@@ -65,7 +65,7 @@ func (n Node) Silent() bool {
 // Gone reports whether the node serves no connections at all. Nodes that are down for other reasons
 // may still serve existing connections.
 func (n Node) Gone() bool {
-	return n.Silent() || n.State == cluster.NodeDown && n.Problem == cluster.NodeRefused
+	return n.Silent() || (n.State == cluster.NodeDown && n.Problem == cluster.NodeRefused)
 }
 
 // Starting reports whether the node is about to serve its buckets.

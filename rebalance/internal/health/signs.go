@@ -64,7 +64,7 @@ func (m Memory) aboveLimit() bool { return m.Full > 0 && m.Used > m.Full }
 // enough for a bucket that ejects documents, which often exceeds its limit briefly, even under a
 // read-only load.
 func (c failureCounters) isOutOfMemory() bool {
-	return c.staysAbove || c.Memory.aboveLimit() && (c.Memory.Ejects == EjectsNothing || c.Memory.Documents > c.Memory.Full)
+	return c.staysAbove || (c.Memory.aboveLimit() && (c.Memory.Ejects == EjectsNothing || c.Memory.Documents > c.Memory.Full))
 }
 
 // diskFailure returns why the bucket's disk takes no more data, or "".

@@ -166,7 +166,7 @@ func adviceForStalledTakeover(moves []cluster.MoveStatus, now time.Time) []clust
 // a missed poll better than a slow link does.
 func lacksAgent(statuses []cluster.NodeStatus, node string) bool {
 	return slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool {
-		return n.Node == node && (n.Problem == cluster.NodeUnresolved || n.Agent != nil && n.Agent.State != cluster.AgentConnected)
+		return n.Node == node && (n.Problem == cluster.NodeUnresolved || (n.Agent != nil && n.Agent.State != cluster.AgentConnected))
 	})
 }
 
@@ -277,7 +277,7 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	active, rebuild := settings.NamesOf(in.Members.Active()), in.AutoFailover.Status().Rebuild
 	p.imminent = rebuild != nil && rebuild.Obstacle == "" && !in.isRebuildStuck(docs)
 	for _, r := range returns {
-		p.halfBack = p.halfBack || r.Manual && slices.Contains(active, r.Node)
+		p.halfBack = p.halfBack || (r.Manual && slices.Contains(active, r.Node))
 		if !r.Manual {
 			p.awaited = append(p.awaited, r.Node)
 			if r.At.IsZero() {
@@ -285,14 +285,15 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 			}
 			node := in.Health.Node(r.Node)
 			away := node.State == cluster.NodeDown || node.Problem == cluster.NodeUnresolved // any other unknown state ends within seconds
-			p.imminent = p.imminent || r.Obstacle == "" && (slices.Contains(active, r.Node) || !away)
+			p.imminent = p.imminent || (r.Obstacle == "" && (slices.Contains(active, r.Node) || !away))
 		}
 	}
 	l := in.Members.Latest().Healing.Leaving
 	keep, failedOver := lists.Intersect(l.Keep, active), lists.Exclude(l.Nodes, active...)
 	needs := func(doc store.BucketDoc) bool {
 		safety, err := in.Safety(ctx, doc, func(string) bool { return true })
-		mayHaveData := summarise(doc).Lost > 0 || (err != nil || len(safety.Losses) > 0) && len(lists.Exclude(l.Nodes, doc.Servers...)) > 0
+		mayLackWrites := err != nil || len(safety.Losses) > 0
+		mayHaveData := summarise(doc).Lost > 0 || (mayLackWrites && len(lists.Exclude(l.Nodes, doc.Servers...)) > 0)
 		return mayHaveData || len(keep) < min(len(l.Keep), doc.Replicas+1) || !insync.Majority(len(keep), doc.Replicas+1)
 	}
 	buckets := lists.Keep(l.Buckets, func(name string) bool {

@@ -172,7 +172,7 @@ func (f *vbucketFacts) explain() *cluster.Explanation {
 		if e.Served && c.Node != active.Node && active.Seqno > c.Seqno {
 			c.Behind = active.Seqno - c.Seqno
 		}
-		if c.Role+c.Next != "" || copyExists(c) || slices.Contains(f.failedOver, c.Node) && c.Error != "" {
+		if c.Role+c.Next != "" || copyExists(c) || (slices.Contains(f.failedOver, c.Node) && c.Error != "") {
 			e.Copies = append(e.Copies, c)
 		}
 	}
@@ -327,7 +327,7 @@ func (f *vbucketFacts) explainSilent(e *cluster.Explanation) (found []cluster.Fi
 		if c.Error != "" && c.Role+c.Next != "" {
 			silent = append(silent, c.Node)
 		}
-		others = others || c.Role != "" && copyExists(c)
+		others = others || (c.Role != "" && copyExists(c))
 	}
 	for _, c := range e.Copies {
 		if !slices.Contains(silent, c.Node) {
@@ -391,7 +391,7 @@ func (f *vbucketFacts) repairAdvice() []cluster.Remedy {
 // explainStreams finds replicas that get no changes.
 func (f *vbucketFacts) explainStreams(e *cluster.Explanation) (found []cluster.Finding) {
 	for _, c := range e.Copies {
-		if e.Move != nil || !e.Served || c.Role != roleReplica || c.State != roleReplica || c.Stream != nil && c.Stream.Live {
+		if e.Move != nil || !e.Served || c.Role != roleReplica || c.State != roleReplica || (c.Stream != nil && c.Stream.Live) {
 			continue
 		}
 		text := fmt.Sprintf("%s gets no changes from %s", c.Node, e.Chain.Active())

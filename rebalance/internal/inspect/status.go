@@ -29,7 +29,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	}
 	status.Stopping = in.AutoFailover.Stopping()
 	for _, incident := range in.AutoFailover.Incidents() {
-		if incident.ToDo != "" || !incident.Planned && time.Since(incident.Steps[len(incident.Steps)-1].At) < 24*time.Hour {
+		if incident.ToDo != "" || (!incident.Planned && time.Since(incident.Steps[len(incident.Steps)-1].At) < 24*time.Hour) {
 			status.Incidents = append(status.Incidents, incident)
 		}
 	}
@@ -103,7 +103,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			// Two kinds of hold don't count: the nodes that the janitor was waiting for are up or
 			// failed over by now, and lost vbuckets already show in the map.
 			kind := cluster.KindOfHold(why)
-			held = held || kind != cluster.HeldWaiting && kind != cluster.HeldLost
+			held = held || (kind != cluster.HeldWaiting && kind != cluster.HeldLost)
 			waited = waited || kind == cluster.HeldWaiting
 		}
 	}

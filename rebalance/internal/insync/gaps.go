@@ -153,7 +153,7 @@ func (t *Tracker) Observe(in Poll) {
 		if known && p.restarts[name] != none && answer.Load != "" && !answer.Admits {
 			t.noteUnadmitted(p, name)
 		}
-		p.suspect = p.suspect || p.restarts[name].mayBeCrash() && (known && admitted || !known && len(answer.Copies) > 0)
+		p.suspect = p.suspect || (p.restarts[name].mayBeCrash() && ((known && admitted) || (!known && len(answer.Copies) > 0)))
 		t.node(name).confirmed, t.node(name).unanswered = nil, time.Time{}
 	}
 	for _, name := range p.Map.Nodes() {
@@ -269,11 +269,11 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	case restart != intact:
 		// Only mark the gap as undecided if it has no cause other than this restart: the answers of
 		// the other copies couldn't close it otherwise.
-		waits := restart == undecided && (!behind || gap.Undecided || !gap.Forgot && c.Node != c.active)
+		waits := restart == undecided && (!behind || gap.Undecided || (!gap.Forgot && c.Node != c.active))
 		return Gap{Since: since, Forgot: true, Undecided: waits, Excluded: gap.Excluded}, true
 	case gap.Undecided && p.hasAnswered(c.Node): // a replica still has to show that it has caught up
 		return Gap{Since: since, Excluded: gap.Excluded}, c.Node != c.active
-	case !behind && (lagging || c.Node != c.active && p.serves(c.VB, c.active) && !p.isStreaming(c)):
+	case !behind && (lagging || (c.Node != c.active && p.serves(c.VB, c.active) && !p.isStreaming(c))):
 		return Gap{Since: since}, true
 	}
 	return gap, behind
@@ -286,7 +286,7 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 func (t *Tracker) hasCaughtUp(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]
-	return p.Answers[c.Node].Admits && (has >= p.copy(c.VB, c.active).HighSeqno || hasGoal && has >= goal)
+	return p.Answers[c.Node].Admits && (has >= p.copy(c.VB, c.active).HighSeqno || (hasGoal && has >= goal))
 }
 
 // Unsettled reports whether further polls may close a gap, or complete a proof or an

@@ -110,7 +110,7 @@ func (t *Tracker) noteSignsOfLife(p *poll) {
 		for producer := range answer.Heard {
 			// a restarted producer talks to its replicas before it serves clients
 			restarted := p.hasAnswered(producer) && !p.Answers[producer].Admits
-			if at := (link{producer, name}); t.heard[at].IsZero() || producer != name && streamsFrom(answer, producer) && !restarted {
+			if at := (link{producer, name}); t.heard[at].IsZero() || (producer != name && streamsFrom(answer, producer) && !restarted) {
 				t.heard[at] = later(t.heard[at], p.At.Add(-silence(answer, producer)))
 			}
 		}
@@ -212,7 +212,7 @@ func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
 		}
 	}
 	judged = t.node(c.active).goneAtHandover && !t.node(c.Node).goneAtHandover && at.Sub(t.handover) <= maxLag
-	judged = judged || t.isShutSinceRefusal(c.active) && !t.silent[c.Node]
+	judged = judged || (t.isShutSinceRefusal(c.active) && !t.silent[c.Node])
 	if !witnessed {
 		at = now
 	}

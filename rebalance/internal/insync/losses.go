@@ -170,7 +170,7 @@ func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *
 // its predecessor.
 func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies) {
 	active := answer.Copies[vb]
-	if answer.Admits && active.State == mcbp.VBucketActive || active.LastDurable() == 0 {
+	if (answer.Admits && active.State == mcbp.VBucketActive) || active.LastDurable() == 0 {
 		return
 	}
 	inheritance := inheritance{active.LastDurable(), t.inSyncUntil(predecessor)}
@@ -202,7 +202,7 @@ func (t *Tracker) forgetRecommitted(p *poll, vb uint16, chain vbmap.Chain) {
 // backfill, and other copies then only reach it with the next durable write. But a replica that has
 // whole snapshots on disk has confirmed every durable write in them.
 func hasConfirmed(replica workercmd.Copy, seqno uint64) bool {
-	return replica.HighPrepared >= seqno || replica.Complete >= seqno && replica.Persisted >= replica.Complete
+	return replica.HighPrepared >= seqno || (replica.Complete >= seqno && replica.Persisted >= replica.Complete)
 }
 
 // SoleSuccessor returns the node to which an unfinished rebalance is moving the active of vb, if
@@ -312,7 +312,7 @@ func (t *Tracker) reportableLosses(now time.Time, chains vbmap.Map) []cluster.Po
 // unexpired drops the losses that have expired, or that list no vbuckets.
 func unexpired(losses []cluster.PossibleLoss, now time.Time) []cluster.PossibleLoss {
 	return slices.DeleteFunc(losses, func(l cluster.PossibleLoss) bool {
-		return len(l.VBuckets) == 0 || !l.Emptied && now.Sub(l.Found) > lossRetention
+		return len(l.VBuckets) == 0 || (!l.Emptied && now.Sub(l.Found) > lossRetention)
 	})
 }
 

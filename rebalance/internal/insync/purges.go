@@ -91,7 +91,7 @@ func (t *Tracker) noteUnwatchedBuild(vb uint16, before, after vbmap.Chain, high 
 func (t *Tracker) boundPurges(p *poll) {
 	for i, chain := range p.Map {
 		vb := uint16(i)
-		if t.purges[vb].known || t.tracking && !p.serves(vb, chain.Active()) {
+		if t.purges[vb].known || (t.tracking && !p.serves(vb, chain.Active())) {
 			continue
 		}
 		if !all(chain.Members(), func(node string) bool { return p.hasAnswered(node) && t.inSync(Key{vb, node}) }) {

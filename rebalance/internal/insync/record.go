@@ -63,7 +63,7 @@ const untracked = "/untracked"
 // TakeRecord returns the record to store for a bucket, or nil if nothing has changed. If storing it
 // fails, call [Tracker.NotStored].
 func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
-	if !t.dirty || !t.tracking && len(t.incarnations) == 0 {
+	if !t.dirty || (!t.tracking && len(t.incarnations) == 0) {
 		return nil, nil
 	}
 	t.dirty = false

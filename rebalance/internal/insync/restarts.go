@@ -171,7 +171,7 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 		found = killed
 	case noLess && t.HasRefused(name): // it had nothing but its files
 		found = clean
-	case noLess && (swapped || summary.Branches != 0 && summary.Branches == was.Branches) && !t.hasOlderFiles(name, answer):
+	case noLess && (swapped || (summary.Branches != 0 && summary.Branches == was.Branches)) && !t.hasOlderFiles(name, answer):
 		found = clean
 		if loaded.Written == was.Started && summary.Branched == 0 && !t.wasNeverAdmitted(name) {
 			found = unchanged
@@ -189,7 +189,7 @@ func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found res
 	if found != none && !answer.Admits {
 		summary.Started = loaded.Written
 	}
-	now := incarnation{ID: answer.Load, Admitted: answer.Admits || found == none && before.Admitted}
+	now := incarnation{ID: answer.Load, Admitted: answer.Admits || (found == none && before.Admitted)}
 	if !answer.Admits {
 		now.Refused = before.Refused
 	}
@@ -251,7 +251,7 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	if t.wasNeverAdmitted(name) { // the janitor may have demoted its actives since
 		return summary.Seqnos < was.OnDisk
 	} else if !n.lastAdmitting.Admits {
-		return summary.Written < was.Saved && !summary.hasSwappedSince(was) || summary.Seqnos < was.OnDisk
+		return (summary.Written < was.Saved && !summary.hasSwappedSince(was)) || summary.Seqnos < was.OnDisk
 	}
 	for vb, vbCopy := range answer.Copies {
 		if vbCopy.HighSeqno < n.lastAdmitting.Copies[vb].Persisted {
@@ -271,7 +271,7 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 			continue
 		}
 		n, sample := t.node(name), t.traces[name].Sample
-		if t.hasOlderFiles(name, answer) || !t.wasNeverAdmitted(name) && !n.lastAdmitting.Admits && len(answer.Copies) > 0 {
+		if t.hasOlderFiles(name, answer) || (!t.wasNeverAdmitted(name) && !n.lastAdmitting.Admits && len(answer.Copies) > 0) {
 			aged = append(aged, name)
 		}
 		// An incarnation that has refused admission couldn't write its branch to disk.
@@ -338,7 +338,7 @@ func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 		wanted = p.copy(c.VB, c.active).HighSeqno
 	}
 	orphaned := c.Node != c.active && !p.serves(c.VB, c.active) // it may never have got its active's last changes
-	if !p.hasAnswered(c.Node) || saved >= wanted && !orphaned {
+	if !p.hasAnswered(c.Node) || (saved >= wanted && !orphaned) {
 		return
 	}
 	if disks[c.Node] == nil {

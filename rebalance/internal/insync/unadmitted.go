@@ -43,9 +43,9 @@ func (t *Tracker) noteUnadmitted(p *poll, name string) {
 func (t *Tracker) pruneUnadmitted(p *poll) {
 	for key := range t.unadmitted {
 		chain := p.Map[key.VB]
-		gone := !chain.Contains(key.Node) || p.hasAnswered(key.Node) && p.copy(key.VB, key.Node).State == mcbp.VBucketMissing
+		gone := !chain.Contains(key.Node) || (p.hasAnswered(key.Node) && p.copy(key.VB, key.Node).State == mcbp.VBucketMissing)
 		streams := func(other string) bool { // a newer agent may only have yet to notice that its stream is gone
-			return p.follows(key.VB, key.Node, other) || p.follows(key.VB, other, key.Node) && p.Answers[other].Load == ""
+			return p.follows(key.VB, key.Node, other) || (p.follows(key.VB, other, key.Node) && p.Answers[other].Load == "")
 		}
 		if gone || p.serves(key.VB, key.Node) || slices.ContainsFunc(chain.Members(), streams) {
 			t.Compared(key)

@@ -44,7 +44,7 @@ func (t *Tracker) judgeRestart(p *poll, key Key, chain vbmap.Chain) verdict {
 	if t.isDamaged(p, key, chain) || t.isOvertaken(p, key, chain) {
 		return damaged
 	}
-	if p.restarts[key.Node] != unchanged && !p.before[key].Undecided || len(chain) == 1 {
+	if (p.restarts[key.Node] != unchanged && !p.before[key].Undecided) || len(chain) == 1 {
 		return intact
 	}
 	others, result := lists.Exclude(chain, key.Node), intact
@@ -79,7 +79,7 @@ func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 		// writes. The exception is an operator's promotion, which doesn't wait; it leaves a chain
 		// with only one member.
 		loaded, unadmitted := t.unadmitted[key]
-		waiting := p.before[key].Undecided || unadmitted && now.HighSeqno >= loaded
+		waiting := p.before[key].Undecided || (unadmitted && now.HighSeqno >= loaded)
 		return !waiting || len(chain.Members()) == 1
 	default:
 		return restart == killed

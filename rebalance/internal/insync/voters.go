@@ -181,7 +181,7 @@ type proof struct {
 // prove advances the proof for a vbucket by one poll.
 func (t *Tracker) prove(p *poll, vb uint16, chain vbmap.Chain) {
 	proof, active := t.proofs[vb], p.copy(vb, chain.Active())
-	if proof.excludes == "" && len(t.departed[vb]) == 0 || p.At.Before(proof.sent) {
+	if (proof.excludes == "" && len(t.departed[vb]) == 0) || p.At.Before(proof.sent) {
 		return
 	}
 	delete(t.proofs, vb)
@@ -200,7 +200,7 @@ func (t *Tracker) prove(p *poll, vb uint16, chain vbmap.Chain) {
 	}
 	reached := func(node string) bool {
 		return node == proof.excludes || t.gaps[Key{vb, node}].Excluded ||
-			p.follows(vb, node, proof.active) && p.copy(vb, node).Complete >= proof.seqno
+			(p.follows(vb, node, proof.active) && p.copy(vb, node).Complete >= proof.seqno)
 	}
 	if !all(chain.Replicas(), reached) {
 		t.proofs[vb] = proof
@@ -248,7 +248,7 @@ func (t *Tracker) NextTopology(
 	keepsUp := func(node string) bool { return follows(node) && t.inSync(Key{vb, node}) }
 	topology = Topology(chain, func(node string) bool {
 		return t.gaps[Key{vb, node}].Excluded ||
-			node == t.proofs[vb].excludes && !follows(node) && all(chain.Without(node).Replicas(), keepsUp)
+			(node == t.proofs[vb].excludes && !follows(node) && all(chain.Without(node).Replicas(), keepsUp))
 	})
 	for _, node := range topology.Replicas() {
 		since, without := t.node(node).unanswered, Topology(topology, func(other string) bool { return other == node })

@@ -55,7 +55,7 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	t.watched.at, t.watched.missed = p.At, lists.Keep(asked, func(node string) bool { return !p.hasAnswered(node) })
 	t.noteSignsOfLife(p)
 	defer t.takeSnapshots(p)
-	if stale || !t.tracking && !p.hasDocuments() {
+	if stale || (!t.tracking && !p.hasDocuments()) {
 		return
 	} else if !t.tracking {
 		t.tracking = true
@@ -246,7 +246,7 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 		high := t.latest(active).copies[vb].HighSeqno
 		for _, node := range replicas {
 			gap, behind := gaps[node]
-			if len(gaps) == 0 && slow(node) || behind && !gap.Forgot && !gap.Excluded && now.Sub(gap.Since) >= longLag {
+			if (len(gaps) == 0 && slow(node)) || (behind && !gap.Forgot && !gap.Excluded && now.Sub(gap.Since) >= longLag) {
 				s.addLagging(vbmap.Stream{VB: i, Producer: active, Consumer: node})
 			}
 			if vbCopy, seen := t.latest(node).copies[vb]; seen { // a copy that a move has just built is not in the snapshot yet

@@ -82,7 +82,7 @@ func Without(text []byte, name string) ([]byte, error) {
 	}
 	m.advance(uid)
 	inside, own, isCollection := strings.Cut(name, ".")
-	if isCollection && m.dropCollection(inside, own) == nil || !isCollection && m.dropScope(inside) == nil {
+	if (isCollection && m.dropCollection(inside, own) == nil) || (!isCollection && m.dropScope(inside) == nil) {
 		return json.Marshal(m)
 	}
 	return text, nil

@@ -46,7 +46,7 @@ type Server struct {
 	host      string
 	logins    logins
 	http      http.Server
-	life      context.Context //nolint:containedctx // the parent of all requests and feeds
+	life      context.Context // the parent of all requests and feeds
 	end       context.CancelFunc
 	handling  sync.WaitGroup
 	work      task.Group

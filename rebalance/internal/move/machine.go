@@ -451,7 +451,7 @@ func (m *Machine) StreamEnded(producer, consumer string, cause error) []Effect {
 // Stop ends the move. If its switch has begun, the move completes instead, which does not take
 // long, unless a producer refuses a stream.
 func (m *Machine) Stop() []Effect {
-	if m.over || m.isSwitching() && !m.waits.isPostponed() {
+	if m.over || (m.isSwitching() && !m.waits.isPostponed()) {
 		m.stopping = true
 		return nil
 	}

@@ -35,7 +35,7 @@ const (
 func shortOfMemory(command workercmd.Command, err error) string {
 	var refused *dcp.StreamStatusError
 	if !errors.As(err, &refused) || refused.Op != mcbp.OpDCPAddStream ||
-		refused.Status != mcbp.StatusNoMemory && refused.Status != mcbp.StatusTemporaryFailure {
+		(refused.Status != mcbp.StatusNoMemory && refused.Status != mcbp.StatusTemporaryFailure) {
 		return ""
 	}
 	switch c := command.(type) {

@@ -42,7 +42,7 @@ func (p Plan) Items() (count uint64, small bool) { return p.items, p.small }
 func (m *Mover) mayStartSet() bool {
 	return len(m.inFlight) == 0 && m.now.Sub(m.began) < sizesValidFor &&
 		m.limits.MovesPerNode <= 0 && m.limits.BackfillsPerNode <= 0 &&
-		(m.bytes.rate == 0 || m.bytes.rate >= slowestSetRate && m.bytes.allows())
+		(m.bytes.rate == 0 || (m.bytes.rate >= slowestSetRate && m.bytes.allows()))
 }
 
 // chooseSet returns the moves of the set that starts now, if any. With a throttle, a set contains
@@ -63,7 +63,7 @@ func (m *Mover) chooseSet() (set []Plan) {
 		}
 		traffic := p.bytes * uint64(len(p.Build))
 		isFull := func(node string) bool { return moves[node] == setMovesPerNode || bytes[node]+traffic > setBytesPerNode }
-		if slices.ContainsFunc(p.New.Members(), isFull) || m.bytes.rate > 0 && total+traffic > uint64(m.bytes.rate) {
+		if slices.ContainsFunc(p.New.Members(), isFull) || (m.bytes.rate > 0 && total+traffic > uint64(m.bytes.rate)) {
 			continue
 		}
 		for _, node := range p.New.Members() {

@@ -62,7 +62,7 @@ type call struct {
 func (c call) isObsolete() bool {
 	_, open := c.move.waits.open[c.id]
 	_, probe := c.move.waits.probes[c.id]
-	return c.move.over || !open && !probe
+	return c.move.over || (!open && !probe)
 }
 
 // batch is one combined request of the set, together with the moves' calls that it serves.
@@ -177,7 +177,7 @@ func (s *Set) collect(m *Machine, effects []Effect) {
 			continue
 		case Finished:
 			s.running--
-			s.hasFailure = s.hasFailure || e.Failure != nil && e.Failure.Why != Aborted && e.Failure.Why != Stopped
+			s.hasFailure = s.hasFailure || (e.Failure != nil && e.Failure.Why != Aborted && e.Failure.Why != Stopped)
 		}
 		s.effects = append(s.effects, OfMove{m.plan.VB, effect})
 	}
@@ -214,7 +214,7 @@ func (s *Set) flush() (effects []Effect) {
 		}
 	}
 	s.commits = slices.DeleteFunc(s.commits, call.isObsolete)
-	if len(s.commits) > 0 && (s.commitDue || !s.hasFailure && !s.isBuilding()) {
+	if len(s.commits) > 0 && (s.commitDue || (!s.hasFailure && !s.isBuilding())) {
 		s.sendCommits()
 	}
 	if s.running == 0 {
@@ -330,7 +330,7 @@ func (s *Set) handleReading(b batch, value any, err error) {
 	case err != nil:
 	case !ok:
 		err = fmt.Errorf("the response to %v has the unexpected type %T", b.command, value)
-	case !reading.Admits || n.hasReading && reading.Load != n.load:
+	case !reading.Admits || (n.hasReading && reading.Load != n.load):
 		err = &cluster.NodeRestartedError{Node: b.node}
 	}
 	n.polling = false

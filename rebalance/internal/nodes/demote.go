@@ -136,7 +136,7 @@ func (d *Demoter) Quiesce(
 		block.UUIDs[vb] = info.UUID
 	}
 	for copies := result.Copies; ; {
-		if err != nil || copies != nil && enough(ctx, copies) {
+		if err != nil || (copies != nil && enough(ctx, copies)) {
 			return block, err
 		}
 		if !pause(ctx, quiesceInterval) {

@@ -18,7 +18,7 @@ import (
 func (c *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 	for {
 		doc, err := c.buckets.Get(ctx, bucket)
-		if errors.Is(err, store.ErrNotFound) || err == nil && doc.UUID != uuid {
+		if errors.Is(err, store.ErrNotFound) || (err == nil && doc.UUID != uuid) {
 			break
 		}
 		if err == nil {

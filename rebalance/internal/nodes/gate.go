@@ -149,7 +149,7 @@ func gate(p Purpose, facts nodeFacts) (next step, err error) {
 	}
 	switch err := facts.engine.err; {
 	case p.engine == anyEngine:
-	case !facts.engine.asked && (p.engine == ifStillOurs || p.engine == ifOurs && errors.Is(err, errNotIdentified)):
+	case !facts.engine.asked && (p.engine == ifStillOurs || (p.engine == ifOurs && errors.Is(err, errNotIdentified))):
 		return askEngine, nil
 	case err != nil && (p.engine != unlessForeign || isForeign(err, p.twoNames)):
 		return decided, err
@@ -182,7 +182,7 @@ func gate(p Purpose, facts nodeFacts) (next step, err error) {
 func isForeign(err error, twoNames bool) bool {
 	var taken *cluster.NodeTakenError
 	var names *cluster.TwoNamesError
-	return errors.As(err, &taken) || !twoNames && errors.As(err, &names)
+	return errors.As(err, &taken) || (!twoNames && errors.As(err, &names))
 }
 
 // newer reports whether a bucket's nodes have, or may have, something newer than the store.

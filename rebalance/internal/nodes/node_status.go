@@ -167,8 +167,8 @@ func copiesOf(doc store.BucketDoc, node string) map[uint16]string {
 func countReady(wanted map[uint16]string, copies workercmd.Copies) (ready int) {
 	for vb, producer := range wanted {
 		state := copies.Copies[vb].State
-		if producer == "" && state == mcbp.VBucketActive && copies.Admits ||
-			producer != "" && state == mcbp.VBucketReplica && copies.Streams[vb] == producer {
+		if (producer == "" && state == mcbp.VBucketActive && copies.Admits) ||
+			(producer != "" && state == mcbp.VBucketReplica && copies.Streams[vb] == producer) {
 			ready++
 		}
 	}

@@ -109,7 +109,7 @@ func fitsQuota(m health.Memory, quota uint64, isShrinking bool) bool {
 func (c *Creator) quotaDiffers(ctx context.Context, at bucketOn) (differs bool) {
 	config, err := c.Config(ctx, at.bucket)
 	c.reported.visit(at, func(r *report) {
-		differs = err == nil && r.Quota > 0 && r.Quota != config.QuotaBytes || r.quotaProblem != ""
+		differs = (err == nil && r.Quota > 0 && r.Quota != config.QuotaBytes) || r.quotaProblem != ""
 	})
 	return differs
 }

@@ -27,7 +27,7 @@ func (s StoredConfig) MissedTTLRaise(nodes []string) []string {
 // because they were joining at that time. They would apply the old limit to their new copies.
 func (c *Creator) ApplyRaisedTTL(ctx context.Context, bucket string, servers []string) error {
 	stored, err := c.Stored(ctx, bucket)
-	if err != nil || stored.TTLRaised.IsZero() && !stored.TTLRaising {
+	if err != nil || (stored.TTLRaised.IsZero() && !stored.TTLRaising) {
 		return err
 	}
 	_, err = engineconn.OnNodes(servers, "correcting max_ttl", func(node string) (none struct{}, err error) {

@@ -156,7 +156,7 @@ func (r *Retirer) dismiss(ctx context.Context, former catalog.FormerAgent) error
 	err := r.router.Remote.Leave(ctx, name)
 	var refused *cluster.AgentError
 	var taken *cluster.NodeTakenError
-	if errors.As(err, &refused) && refused.Refused || errors.As(err, &taken) {
+	if (errors.As(err, &refused) && refused.Refused) || errors.As(err, &taken) {
 		return nil // it belongs to another cluster or node
 	}
 	return errors.Join(notDemoted, err)

@@ -68,7 +68,7 @@ func checkSwappedAddresses(doc store.BucketDoc, nodes []cluster.Node, answers ma
 				continue
 			}
 			name := vbmap.Chain(c.Topology[0]).Active()
-			if name == node.Name || name != doc.Map[vb].Active() || current != "" && name != current {
+			if name == node.Name || name != doc.Map[vb].Active() || (current != "" && name != current) {
 				current = ""
 				break
 			}

@@ -186,7 +186,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 			admission, err = enginecmd.Ask(ctx, w.send, 0, w.node, w.bucket, enginecmd.ReadAdmission{})
 		}
 		w.publisher.SetAdmission(ctx, w.bucket, w.node, err == nil && admission.Admits)
-		if engineconn.WithoutBucket(err) || err == nil && !admission.Admits {
+		if engineconn.WithoutBucket(err) || (err == nil && !admission.Admits) {
 			w.refused(w.bucket, w.node, asked)
 		}
 		if engineconn.WithoutBucket(err) {
@@ -210,7 +210,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 		w.warmups.forget(w.bucketOn)
 		w.durable.note(w.bucketOn, admission.DurableReplicas)
 		restarted := !admission.Admits && !w.admitted.Load() &&
-			(lostBucket || last != nil && (admission.Load != last.Load || admission.Load == ""))
+			(lostBucket || (last != nil && (admission.Load != last.Load || admission.Load == "")))
 		last = &admission
 		if away || restarted {
 			w.log.Info("node_returned", "restarted", restarted)

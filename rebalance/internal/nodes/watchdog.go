@@ -86,7 +86,7 @@ func (r *workRecord) judge(now time.Time, reachesAgent bool, unfit error) error 
 		if now.Sub(r.reached) >= idleTimeout {
 			return errCutOff
 		}
-	case led >= firstContactTimeout || led >= idleTimeout && unfit != nil:
+	case led >= firstContactTimeout || (led >= idleTimeout && unfit != nil):
 		return errors.Join(errNeverReached, unfit)
 	}
 	return nil

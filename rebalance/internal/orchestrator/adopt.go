@@ -160,7 +160,7 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 		for _, other := range members {
 			info, best := answers[other][uint16(vb)], answers[node][uint16(vb)]
 			if info.State == mcbp.VBucketActive &&
-				(best.State != mcbp.VBucketActive || node != chain.Active() && info.HighSeqno > best.HighSeqno) {
+				(best.State != mcbp.VBucketActive || (node != chain.Active() && info.HighSeqno > best.HighSeqno)) {
 				node = other
 			}
 		}
@@ -204,7 +204,7 @@ func replicasOf(vb uint16, members []string, copies map[string]map[uint16]kv.VBu
 func (a *adoption) configure(ctx context.Context) error {
 	stored, err := a.Creator.Stored(ctx, a.bucket)
 	known := err == nil
-	if a.from == "" || !known && !errors.Is(err, store.ErrNotFound) {
+	if a.from == "" || (!known && !errors.Is(err, store.ErrNotFound)) {
 		return err
 	}
 	config := stored.BucketConfig

@@ -186,7 +186,7 @@ func (c *Control) applyEdit(ctx context.Context, doc store.BucketDoc, edit clust
 	// An edit that affects the engines also gives the map a new revision. A manager with an older
 	// store then treats the bucket as held, instead of restoring the old value.
 	if nodes.EngineConfig(before) != nodes.EngineConfig(after) || before.TombstoneAge != after.TombstoneAge ||
-		edit.Replicas != nil && *edit.Replicas != doc.Replicas {
+		(edit.Replicas != nil && *edit.Replicas != doc.Replicas) {
 		doc, err = c.Buckets.Update(ctx, bucket, func(doc *store.BucketDoc) error {
 			doc.Replicas = *cmp.Or(edit.Replicas, &doc.Replicas)
 			return nil

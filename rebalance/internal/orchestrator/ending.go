@@ -89,7 +89,7 @@ func (o *orchestrator) finish(c *actors.Context, report cluster.Report) {
 		report.Err = o.run.stopped
 		progress.FinishReport(&report)
 	}
-	if report.Outcome == cluster.Failed || report.Outcome == cluster.Stopped && !o.Resumes() {
+	if report.Outcome == cluster.Failed || (report.Outcome == cluster.Stopped && !o.Resumes()) {
 		o.announceEnd(c, report)
 		o.records.save(report, func() {})
 		return

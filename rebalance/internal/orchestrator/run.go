@@ -82,7 +82,7 @@ func (r *Run) Wait(ctx context.Context) (*cluster.Report, error) {
 func (r *Run) await(ctx context.Context, orRecorded bool) (*cluster.Report, error) {
 	for {
 		view := r.state.View()
-		if view.Report != nil || orRecorded && view.Recorded {
+		if view.Report != nil || (orRecorded && view.Recorded) {
 			return view.Report, nil
 		}
 		select {

@@ -47,7 +47,7 @@ func (p *Planner) othersWithFiles(ctx context.Context, bucket string) ([]string,
 	all, err := p.Buckets.Choose(ctx, nil)
 	return slices.DeleteFunc(all, func(other string) bool {
 		config, err := p.Creator.Config(ctx, other)
-		return other == bucket || err == nil && config.Eviction != cluster.FullEviction
+		return other == bucket || (err == nil && config.Eviction != cluster.FullEviction)
 	}), err
 }
 

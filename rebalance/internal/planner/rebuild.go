@@ -73,7 +73,7 @@ func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoi
 		for _, node := range chain.Members() {
 			inShort[node] -= len(chain) - has
 		}
-		if has == 0 || which == RebuildDurable && insync.Majority(has, len(chain)) {
+		if has == 0 || (which == RebuildDurable && insync.Majority(has, len(chain))) {
 			continue
 		}
 		crowd := func(n cluster.Node) int {

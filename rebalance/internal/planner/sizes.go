@@ -50,5 +50,5 @@ func (p *Planner) SetSizes(ctx context.Context, bucket string, plans []move.Plan
 
 // hasSize reports whether the sizes that an engine reports for a copy cover all its documents.
 func hasSize(c capacity.Size) bool {
-	return c.Items == 0 || c.DiskBytes > 0 || c.MemoryBytes > 0 && c.NonResident == 0
+	return c.Items == 0 || c.DiskBytes > 0 || (c.MemoryBytes > 0 && c.NonResident == 0)
 }

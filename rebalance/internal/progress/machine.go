@@ -301,7 +301,7 @@ func (m *Machine) Building() map[string][]uint16 {
 // ReceivedBy lists the vbuckets whose moves give a node a copy, or make its copy the active.
 func (m *Machine) ReceivedBy(node string) (vbs []uint16) {
 	for _, vb := range slices.Sorted(maps.Keys(m.inFlight)) {
-		if plan := m.inFlight[vb].plan; plan.Build.Contains(node) || plan.MovesActive() && plan.To == node {
+		if plan := m.inFlight[vb].plan; plan.Build.Contains(node) || (plan.MovesActive() && plan.To == node) {
 			vbs = append(vbs, vb)
 		}
 	}

@@ -123,7 +123,7 @@ func (p *moveProgress) setTotal(node string, items uint64) {
 	left := c.items.total - c.items.done
 	c.items.total, c.items.counted = max(c.items.total, items), 1
 	switch {
-	case p.isBackfilled() || p.over() && p.err == nil:
+	case p.isBackfilled() || (p.over() && p.err == nil):
 		c.items.done = c.items.total
 	case left > 0:
 		c.items.done = max(c.items.done, c.items.total-left)

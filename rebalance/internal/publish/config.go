@@ -180,7 +180,7 @@ func (m bucketMap) config() (configJSON, error) {
 // nodes that have none, and the indices in the map would then refer to the wrong nodes.
 func configNodesExt(nodes []Node, tls bool, m manager) ([]configNodeExt, error) {
 	list, err := listNodes(nodes, tls, m.addr)
-	if err != nil || m.external == "" && !slices.ContainsFunc(nodes, func(n Node) bool { return n.External != "" }) {
+	if err != nil || (m.external == "" && !slices.ContainsFunc(nodes, func(n Node) bool { return n.External != "" })) {
 		return list, err
 	}
 	nodes = slices.Clone(nodes)

@@ -114,7 +114,7 @@ func (l *List) replace(ctx context.Context, generation int64, ready config) erro
 	list.Standalone = l.Standalone
 	list.Stored = ready.stored
 	list.Partial = ready.partial
-	if l.Epoch > list.Epoch || l.Epoch == list.Epoch && cmp.Or(l.Stored, l.Revision) > list.Stored {
+	if l.Epoch > list.Epoch || (l.Epoch == list.Epoch && cmp.Or(l.Stored, l.Revision) > list.Stored) {
 		return nil
 	}
 	if l.Epoch == list.Epoch && l.Revision >= list.Revision { // an earlier manager may have counted further

@@ -214,7 +214,7 @@ func (m *machine) publication(bucket string) *publication {
 
 func (m *machine) read(bucket string) {
 	pub := m.publication(bucket)
-	if pub.reading || pub.batching && len(pub.nextRead) == 0 {
+	if pub.reading || (pub.batching && len(pub.nextRead) == 0) {
 		pub.again = true
 		return
 	}

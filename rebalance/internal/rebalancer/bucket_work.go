@@ -435,7 +435,7 @@ func (w *bucketWork) checkLost(ctx context.Context, lost *cluster.LostVBuckets) 
 		return err
 	}
 	mayRun := func(node string) bool { return !w.Health.Node(node).Gone() }
-	if config.Eviction == cluster.AutoDelete || config.Kind == cluster.Ephemeral && !slices.ContainsFunc(lost.FailedOver, mayRun) {
+	if config.Eviction == cluster.AutoDelete || (config.Kind == cluster.Ephemeral && !slices.ContainsFunc(lost.FailedOver, mayRun)) {
 		return nil
 	}
 	return lost

@@ -201,8 +201,8 @@ func (ag *Agents) Answers(other, node string) bool {
 	var wrong *wire.WrongNode
 	var certificate *transport.IdentityError
 	err := p.snapshot().Err
-	return errors.As(err, &wrong) && wrong.Is == other ||
-		errors.As(err, &certificate) && slices.Contains(certificate.Is, transport.Agent(other))
+	return (errors.As(err, &wrong) && wrong.Is == other) ||
+		(errors.As(err, &certificate) && slices.Contains(certificate.Is, transport.Agent(other)))
 }
 
 // EverReached reports whether any of the agents has accepted this manager, now or earlier.

@@ -98,7 +98,7 @@ func (e *exchange) routeAnswer(line []byte) bool {
 	id, answer, _ := bytes.Cut(line, []byte(" "))
 	answered, ok := e.answers.LoadAndDelete(string(id))
 	if ok {
-		answered.(chan []byte) <- bytes.Clone(answer) //nolint:forcetypeassert // ask stores only these
+		answered.(chan []byte) <- bytes.Clone(answer)
 	}
 	return ok || line[0] != '{'
 }

@@ -233,7 +233,7 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 		if broken.IsZero() || now.Sub(began) > retryTimeout {
 			broken = now
 		}
-		if now.Sub(broken) > retryTimeout || r.onlyStops && errors.Is(err, syscall.ECONNREFUSED) {
+		if now.Sub(broken) > retryTimeout || (r.onlyStops && errors.Is(err, syscall.ECONNREFUSED)) {
 			return nil, &UnreachableError{p.node, err}
 		}
 		var changed chan struct{}

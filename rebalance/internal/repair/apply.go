@@ -353,7 +353,7 @@ func (p *phases) admit(ctx context.Context) {
 // can delete stale replicas, or put those that had refused admission back into their topologies.
 func (p *phases) awaitedAdmission() bool {
 	hasStale := slices.ContainsFunc(p.decisions, func(d Decision) bool { return len(d.Stale) > 0 })
-	return len(p.opened) > 0 && hasStale || len(p.known.Refusing(p.opened)) > 0
+	return (len(p.opened) > 0 && hasStale) || len(p.known.Refusing(p.opened)) > 0
 }
 
 // admitOn makes the undecided copies on a node dead, and then admits clients there.

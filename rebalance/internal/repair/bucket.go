@@ -48,7 +48,7 @@ var errNotSettled = errors.New("the vbuckets are still changing after several ro
 func (r *Repairer) Bucket(ctx context.Context, bucket string, o Options) Result {
 	run := r.begin(bucket)
 	run.options = o
-	if !run.open(ctx) || o.OnlyIfNeeded && run.needsNoRepair(ctx) {
+	if !run.open(ctx) || (o.OnlyIfNeeded && run.needsNoRepair(ctx)) {
 		return run.result
 	}
 	if o.AwaitTurn != nil {
@@ -63,7 +63,7 @@ func (r *Repairer) Bucket(ctx context.Context, bucket string, o Options) Result 
 // open reads the bucket's document, and reports whether the bucket can be repaired.
 func (r *run) open(ctx context.Context) bool {
 	var err error
-	if r.doc, err = r.Maps.Get(ctx, r.bucket); errors.Is(err, store.ErrNotFound) || err == nil && r.doc.Map == nil {
+	if r.doc, err = r.Maps.Get(ctx, r.bucket); errors.Is(err, store.ErrNotFound) || (err == nil && r.doc.Map == nil) {
 		return false
 	}
 	return r.check(err) && r.check(r.Maps.Check(ctx, r.doc, nil))
@@ -205,9 +205,9 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	}
 	problems := len(r.result.Problems)
 	refused := p.openStreams(ctx)
-	again = again || p.streamsToExcluded() && len(r.result.Problems) == problems && !r.reinstating
-	r.reinstating = r.reinstating || p.streamsToExcluded() && !refused
-	return refused || again && len(p.broken) == 0 // refused streams involve no broken node
+	again = again || (p.streamsToExcluded() && len(r.result.Problems) == problems && !r.reinstating)
+	r.reinstating = r.reinstating || (p.streamsToExcluded() && !refused)
+	return refused || (again && len(p.broken) == 0) // refused streams involve no broken node
 }
 
 // decideAll makes a decision for each vbucket, reading failover logs as needed.

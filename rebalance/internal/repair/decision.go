@@ -379,7 +379,7 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 			decision.Again = true
 			act(node, mcbp.VBucketMissing, nil)
 		case chain.Contains(node):
-			decision.Again = decision.Again || !confirmed && slices.Contains(stale, node)
+			decision.Again = decision.Again || (!confirmed && slices.Contains(stale, node))
 			if c.State != mcbp.VBucketReplica {
 				act(node, mcbp.VBucketReplica, nil)
 			}

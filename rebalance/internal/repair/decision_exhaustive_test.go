@@ -445,7 +445,7 @@ func (m *janitorModel) checkOutcome(after *janitorModel) error {
 		return fmt.Errorf("%d actives at the end, %q is %v", after.actives(), node, active.State)
 	}
 	excluded := insync.Topology(after.chain, func(node string) bool { return m.on(node).excluded })
-	if len(active.Topology) != 1 || !slices.Equal(active.Topology[0], after.chain) && !slices.Equal(active.Topology[0], excluded) {
+	if len(active.Topology) != 1 || (!slices.Equal(active.Topology[0], after.chain) && !slices.Equal(active.Topology[0], excluded)) {
 		return fmt.Errorf("topology %v of chain %v", active.Topology, after.chain)
 	}
 	members := lists.Union(m.chain.Members(), m.fast.Members())
@@ -512,7 +512,7 @@ func (m *janitorModel) act(a Action) {
 		*c = modelCopy{}
 		return
 	}
-	if !c.exists() || a.State == mcbp.VBucketActive && c.State != mcbp.VBucketActive {
+	if !c.exists() || (a.State == mcbp.VBucketActive && c.State != mcbp.VBucketActive) {
 		m.branches++
 		c.UUID = 100 + m.branches
 		c.FailoverLog = append([]kv.FailoverEntry{{UUID: c.UUID, Seqno: c.completeSeqno()}}, c.FailoverLog...)
@@ -560,7 +560,7 @@ func (m *janitorModel) checkSilence(t *testing.T, members []string, mask int) {
 	}
 	decision := m.decide(silent...)
 	waits := decision.Hold != nil && decision.Hold.Why == NoAnswer
-	if waits != (len(missed) > 0) || waits && !slices.Equal(decision.Hold.Nodes, missed) {
+	if waits != (len(missed) > 0) || (waits && !slices.Equal(decision.Hold.Nodes, missed)) {
 		require.Failf(t, "wrong nodes waited for", "%v: %v silent: %+v", m, silent, decision)
 	}
 	for _, action := range decision.Actions {

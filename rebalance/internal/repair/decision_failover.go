@@ -73,7 +73,7 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 		serving := c.isServing()
 		c.Unneeded = lists.Keep(c.Chain.Members(), func(node string) bool {
 			mayBeBest := c.Emptied && c.Lacks != nil
-			return c.Gaps[node].Excluded && !mayBeBest || serving && node != c.Chain.Active()
+			return (c.Gaps[node].Excluded && !mayBeBest) || (serving && node != c.Chain.Active())
 		})
 	}
 	v := newView(c.Case)
@@ -83,7 +83,7 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 		}
 	}
 	survivors := v.chain.Members()
-	accepted := c.Lacks == nil || c.AllowUnsafe || c.Emptied || c.RiskDurable && c.Lacks.InSync
+	accepted := c.Lacks == nil || c.AllowUnsafe || c.Emptied || (c.RiskDurable && c.Lacks.InSync)
 	if !accepted && len(survivors) > 0 && len(v.silentNodes(survivors)) == 0 && !c.isServing() { // a silent survivor may have everything
 		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: sorted(survivors), Since: c.Lacks.Since}
 	}

@@ -59,7 +59,7 @@ func (m failoverModel) check() (what string, err error) {
 	}
 	d := DecideFailover(c)
 	for _, a := range d.Actions {
-		if a.State == mcbp.VBucketMissing || m.copies[a.Node].State == mcbp.VBucketMissing && a.State == mcbp.VBucketActive {
+		if a.State == mcbp.VBucketMissing || (m.copies[a.Node].State == mcbp.VBucketMissing && a.State == mcbp.VBucketActive) {
 			return "", fmt.Errorf("%v on %s", a.State, a.Node)
 		}
 	}

@@ -17,7 +17,7 @@ func (v *view) isStale(active, node string) verdict {
 	if old.MarkedStale {
 		return yes
 	}
-	if old.HighSeqno == 0 || old.Producer == active || old.ResumesFrom == 0 && !old.HasLowerTTL {
+	if old.HighSeqno == 0 || old.Producer == active || (old.ResumesFrom == 0 && !old.HasLowerTTL) {
 		return no
 	}
 	if old.hasData() && source.hasData() && old.UUID != source.UUID && (old.FailoverLog == nil || source.FailoverLog == nil) {

@@ -54,7 +54,7 @@ func (p *phases) exclude(ctx context.Context) {
 // and setting that copy's topology would reactivate it.
 func (p *phases) awaitsReplica(d Decision) bool {
 	active := d.Chain.Active()
-	if d.Hold == nil || d.Hold.Why != NoAnswer || p.doc.Target != nil && !p.doc.Target[d.VB].Equal(d.Chain) {
+	if d.Hold == nil || d.Hold.Why != NoAnswer || (p.doc.Target != nil && !p.doc.Target[d.VB].Equal(d.Chain)) {
 		return false
 	}
 	for node, answer := range p.answers {

@@ -224,7 +224,7 @@ func (a modelWorkers) Ask(_ context.Context, _ time.Duration, _, node string, c 
 		n.wanted, n.live = c.Streams[0], n.live && n.wanted == c.Streams[0]
 		return nil, a.connect(n, !c.Resume)
 	}
-	return nil, nil //nolint:nilnil // the other commands have no answer
+	return nil, nil // the other commands have no answer
 }
 
 func (a modelWorkers) Stop(ctx context.Context, bucket, node string) error {

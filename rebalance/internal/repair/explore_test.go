@@ -121,7 +121,7 @@ func newModel(replicas int) model {
 	return m
 }
 
-func withOldAgents(m model) model { //nolint:gocritic // the copy is the point
+func withOldAgents(m model) model {
 	m.oldAgents = true
 	m.janitor()
 	return m
@@ -428,7 +428,7 @@ func (m *model) steps() (all []step) {
 }
 
 // after returns the next state. It includes the violated invariant, if any.
-func (m model) after(s step) model { //nolint:gocritic // the copy is the point
+func (m model) after(s step) model {
 	s.do(&m)
 	m.listen()
 	if n := m.isServing(); n != nil && slices.ContainsFunc(m.promised, func(c modelChange) bool { return !slices.Contains(n.changes, c) }) {
@@ -441,7 +441,7 @@ func (m model) after(s step) model { //nolint:gocritic // the copy is the point
 	return m
 }
 
-func (m model) key(seed maphash.Seed) uint64 { //nolint:gocritic // it changes its copy
+func (m model) key(seed maphash.Seed) uint64 {
 	gaps := m.gaps
 	m.gaps = nil
 	return maphash.String(seed, fmt.Sprint(m)) + Fingerprint(seed, gaps)

@@ -129,7 +129,7 @@ func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration
 	var answers map[string]workercmd.Copies
 	err := r.update(ctx, func(*insync.Tracker) {}) // r.known is from before the change
 	for _, delay := range confirmDelays {
-		if err != nil || delay == 0 && !changed && !r.known.Unsettled() || delay > 0 && !r.known.Proving(r.doc.Map, answers) {
+		if err != nil || (delay == 0 && !changed && !r.known.Unsettled()) || (delay > 0 && !r.known.Proving(r.doc.Map, answers)) {
 			break
 		}
 		if !timing.Sleep(ctx, delay) {

@@ -107,7 +107,7 @@ func countUnreplicated(
 func hasUndecidedWrites(active kv.VBucketInfo, persists bool) bool {
 	durable := active.HighPreparedSeqno > 0
 	return active.HighPreparedSeqno > active.HighCompletedSeqno ||
-		durable && persists && active.PersistedSeqno > 0 && active.PersistedSeqno < active.HighSeqno
+		(durable && persists && active.PersistedSeqno > 0 && active.PersistedSeqno < active.HighSeqno)
 }
 
 // stallTimeout is how long to wait for replicas that make no progress. It is shorter than the

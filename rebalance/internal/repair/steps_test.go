@@ -262,7 +262,7 @@ func (x *explorer) steps(s *state, r request, try attempt) {
 	}
 	mayBeLate := slices.Contains([]verb{"apply", "set", "delete", "stream", "take over", "admit"}, r.verb)
 	// a late command may also never arrive
-	try(done != s.world && !mayBeLate || r.verb == "query" || x.free, of("NODE: COMMAND fails", true), fail)
+	try((done != s.world && !mayBeLate) || r.verb == "query" || x.free, of("NODE: COMMAND fails", true), fail)
 	try(done != s.world, of("NODE: COMMAND, but the answer is lost", true), func(s *state) { s.execute(r.to, r.command); fail(s) })
 	try(done != s.world && mayBeLate, of("NODE: COMMAND is delayed", true), func(s *state) {
 		s.arrive(r.to)
@@ -318,7 +318,7 @@ func (x *explorer) involves(s *state, node string) bool {
 		return true
 	}
 	next := s.manager.pending[0]
-	return next.to == node || next.nodes == node && (next.verb == "stream" || next.verb == "take over")
+	return next.to == node || (next.nodes == node && (next.verb == "stream" || next.verb == "take over"))
 }
 
 // traffic explores fault-free network events.
@@ -326,8 +326,8 @@ func (x *explorer) traffic(s *state, try attempt) {
 	behind := false
 	for i := range s.nodes {
 		node, n := nodeNames[i:i+1], &s.nodes[i]
-		behind = behind || n.live && s.receives(node, n.wanted) && n.high() < s.node(n.wanted).high()
-		mayArrive := n.late.verb != "" && (x.involves(s, node) || n.late.verb == "take over" && x.involves(s, n.late.nodes))
+		behind = behind || (n.live && s.receives(node, n.wanted) && n.high() < s.node(n.wanted).high())
+		mayArrive := n.late.verb != "" && (x.involves(s, node) || (n.late.verb == "take over" && x.involves(s, n.late.nodes)))
 		try(mayArrive, event{what: "NODE: COMMAND arrives", node: node, command: n.late}, func(s *state) { s.arrive(node) })
 		mayTouch := s.left.touches > 0 && n.up && !n.admits && n.state == mcbp.VBucketActive && !s.anyHas(touch)
 		try(mayTouch && x.involves(s, node), event{what: "a document is touched on NODE", node: node}, func(s *state) {

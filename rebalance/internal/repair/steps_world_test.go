@@ -430,7 +430,8 @@ func (w *world) execute(to string, c command) reply {
 	default:
 		w.arrive(to) // a worker keeps the order of commands
 	}
-	if ofMove := c.verb == "set" || c.verb == "delete"; ofMove && !n.admits || c.incarnation != "" && c.incarnation != n.incarnationID() {
+	ofMove := c.verb == "set" || c.verb == "delete"
+	if (ofMove && !n.admits) || (c.incarnation != "" && c.incarnation != n.incarnationID()) {
 		return reply{status: failed}
 	}
 	return w.change(to, c)

@@ -263,7 +263,7 @@ func (c *Client) checkBucket(ctx context.Context, session *session, node *kv.Cli
 		return err
 	}
 	raw, err := node.ClusterConfig(ctx)
-	if errors.As(err, new(*kv.StatusError)) || err == nil && len(raw) == 0 {
+	if errors.As(err, new(*kv.StatusError)) || (err == nil && len(raw) == 0) {
 		// don't wrap the status, which the caller would mistake for the answer to its own request
 		return fmt.Errorf("%s: %w", addr, ErrNoMap)
 	}

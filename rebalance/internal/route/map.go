@@ -119,10 +119,10 @@ func (o *Options) addrs(doc *clusterConfig, from string, before *Map) (addrs []s
 		inner := join(node.Hostname, node.Services[service])
 		outer := join(cmp.Or(other.Hostname, node.Hostname), cmp.Or(other.Ports[service], node.Services[service]))
 		own, external = append(own, inner), append(external, outer)
-		outside = outside || outer != inner && slices.Contains(o.Seeds, outer)
+		outside = outside || (outer != inner && slices.Contains(o.Seeds, outer))
 	}
 	inside := slices.ContainsFunc(o.Seeds, func(seed string) bool { return slices.Contains(own, seed) })
-	if outside || before == nil && !inside && !slices.Equal(own, external) {
+	if outside || (before == nil && !inside && !slices.Equal(own, external)) {
 		return external, true
 	}
 	return own, false
@@ -136,7 +136,7 @@ func (m *Map) NewerThan(old *Map) bool {
 // isRelated reports whether m and other describe the same bucket, or successive buckets with the
 // same name in the same cluster. Only the versions of related maps can be compared.
 func (m *Map) isRelated(other *Map) bool {
-	return m.uuid == other.uuid || m.cluster != "" && m.cluster == other.cluster
+	return m.uuid == other.uuid || (m.cluster != "" && m.cluster == other.cluster)
 }
 
 // identity distinguishes a bucket from another of the same name.

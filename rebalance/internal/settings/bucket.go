@@ -29,7 +29,7 @@ func (s Setting) fieldIn(carrier any) reflect.Value {
 // lookup returns the setting's value in a carrier, and whether it is given.
 func (s Setting) lookup(carrier any) (value string, given bool) {
 	field := s.fieldIn(carrier)
-	if !field.IsValid() || field.IsZero() && (s.initial != "0" || field.Kind() == reflect.Pointer) {
+	if !field.IsValid() || (field.IsZero() && (s.initial != "0" || field.Kind() == reflect.Pointer)) {
 		return "", false
 	}
 	if field = reflect.Indirect(field); field.CanInt() {

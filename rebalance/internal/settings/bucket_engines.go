@@ -110,7 +110,7 @@ func (s Setting) isMetBy(b cluster.BucketConfig, stats Stats) bool {
 		return true // it is raised step by step, as far as there is room
 	}
 	value := s.reportedValue(b, stats)
-	return value == s.OrDefault(b) || value == "" && s.IsDefault(b)
+	return value == s.OrDefault(b) || (value == "" && s.IsDefault(b))
 }
 
 // tally maps each value of a setting to the nodes that report it.
@@ -213,7 +213,7 @@ func Adopt(b cluster.BucketConfig, reports Reports, chosenAge cluster.Lifetime) 
 func Corrections(b cluster.BucketConfig, stats Stats, edited cluster.BucketSettings) []Setting {
 	return slices.DeleteFunc(tracked(b.Kind), func(s Setting) bool {
 		key, value := s.Parameter(b)
-		return !s.Changes || s.In(b) == "" || stats["ep_"+key] == value || s.In(edited) == "" && s.isMetBy(b, stats)
+		return !s.Changes || s.In(b) == "" || stats["ep_"+key] == value || (s.In(edited) == "" && s.isMetBy(b, stats))
 	})
 }
 

@@ -72,7 +72,7 @@ func (c choice) check(value string) (string, *WrongKey) {
 	var words []string
 	for _, entry := range c {
 		word, _, _ := strings.Cut(entry, "=")
-		if word == value || word != "" && fold(word) == cmp.Or(synonyms[fold(value)], fold(value)) {
+		if word == value || (word != "" && fold(word) == cmp.Or(synonyms[fold(value)], fold(value))) {
 			return word, nil
 		}
 		words = append(words, cmp.Or(word, "empty"))
@@ -152,6 +152,6 @@ func parseSeconds(text string) (seconds int64, ok bool) {
 // formatSeconds uses the largest unit that gives a whole number.
 func formatSeconds(seconds int64) string {
 	units := []int64{secondsPerDay, 60 * 60, 60, 1}
-	i := slices.IndexFunc(units, func(unit int64) bool { return unit == 1 || seconds != 0 && seconds%unit == 0 })
+	i := slices.IndexFunc(units, func(unit int64) bool { return unit == 1 || (seconds != 0 && seconds%unit == 0) })
 	return fmt.Sprintf("%d%c", seconds/units[i], "dhms"[i])
 }

@@ -285,7 +285,7 @@ func checkManagement(m cluster.Management, encrypted bool) error {
 		if err != nil {
 			return wrong("Listen", err)
 		}
-		if ip := net.ParseIP(host); m.Advertise == "" && (host == "" || ip != nil && ip.IsUnspecified()) {
+		if ip := net.ParseIP(host); m.Advertise == "" && (host == "" || (ip != nil && ip.IsUnspecified())) {
 			return wrong("Advertise", fmt.Errorf("is missing: clients cannot connect to %q", m.Listen))
 		}
 	}
@@ -358,7 +358,7 @@ func Encryption(c *cluster.Config) func() (*tls.Config, error) {
 // HasClientCertificate reports whether the manager may authenticate to nodes with a certificate.
 func HasClientCertificate(c *cluster.Config) bool {
 	config, err := Encryption(c)()
-	return err != nil || config != nil && (len(config.Certificates) > 0 || config.GetClientCertificate != nil)
+	return err != nil || (config != nil && (len(config.Certificates) > 0 || config.GetClientCertificate != nil))
 }
 
 // defaultEventLog is the default number of events to keep: enough for a rebalance that moves all

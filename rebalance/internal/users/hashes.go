@@ -3,7 +3,7 @@ package users
 import (
 	"crypto/hmac"
 	"crypto/pbkdf2"
-	"crypto/sha1" //nolint:gosec // older SDKs only know SCRAM-SHA1
+	"crypto/sha1" // older SDKs only know SCRAM-SHA1
 	"crypto/sha256"
 	"crypto/sha512"
 	"errors"

@@ -37,7 +37,7 @@ func streamOf(history []Document, disk, purged uint64) (sent []Document) {
 		}
 	}
 	for _, d := range history {
-		if d.Seqno > disk || last[d.Key] == d.Seqno && (!d.Deleted || d.Seqno > purged) {
+		if d.Seqno > disk || (last[d.Key] == d.Seqno && (!d.Deleted || d.Seqno > purged)) {
 			sent = append(sent, d)
 		}
 	}

@@ -27,7 +27,7 @@ func ReadDocuments(conn net.Conn, vb uint16, end uint64) iter.Seq2[Document, err
 			if err == nil {
 				d, found, err = documentIn(f)
 			}
-			if (err != nil || found) && !yield(d, err) || err != nil {
+			if ((err != nil || found) && !yield(d, err)) || err != nil {
 				return
 			}
 		}

@@ -58,7 +58,7 @@ type client struct {
 	// cluster is the ID that the members have agreed on.
 	cluster atomic.Uint64
 
-	life context.Context //nolint:containedctx // ends when the client is closed
+	life context.Context // ends when the client is closed
 	// asking tracks the goroutines that query several members at once, because their caller might
 	// return before the slowest has finished.
 	asking task.Group

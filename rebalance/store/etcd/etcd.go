@@ -170,7 +170,7 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 		if w.failures == 1 {
 			w.since = time.Now()
 		}
-		if isPermanent(err) && !w.loggedIn || w.noWait && w.failures == maxFailures {
+		if (isPermanent(err) && !w.loggedIn) || (w.noWait && w.failures == maxFailures) {
 			return nil, w.handleFailure(err)
 		}
 		if w.failures >= maxFailures {

@@ -26,7 +26,7 @@ type member struct {
 	endpoint string
 	timeouts *timeouts
 	// life ends when the client is closed.
-	life context.Context //nolint:containedctx // of the connections
+	life context.Context
 
 	mu     sync.Mutex
 	client *clientv3.Client

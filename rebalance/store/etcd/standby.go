@@ -95,7 +95,7 @@ func (w *waiter) storeAnnouncement(ctx context.Context, under string, standby St
 			return renew(ctx)
 		})
 	}
-	if err != nil || a.stored != nil && *a.stored == standby {
+	if err != nil || (a.stored != nil && *a.stored == standby) {
 		return err
 	}
 	value, err := json.Marshal(standby)

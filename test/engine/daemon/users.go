@@ -4,7 +4,7 @@ import (
 	"crypto/hmac"
 	"crypto/pbkdf2"
 	"crypto/rand"
-	"crypto/sha1" //nolint:gosec // one of the hashes by which engines know a password
+	"crypto/sha1" // one of the hashes by which engines know a password
 	"crypto/sha256"
 	"crypto/sha512"
 	"hash"

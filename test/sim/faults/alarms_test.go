@@ -39,7 +39,7 @@ func (w *world) checkComparison() {
 		if !within(time.Minute, func() bool {
 			status := w.status()
 			c = statusOf(status, b.Name).Comparison
-			return c == nil || !healthy(status) || time.Since(c.Completed) < verifyInterval && w.doExpiriesDiffer(b.Name, c.Differences)
+			return c == nil || !healthy(status) || (time.Since(c.Completed) < verifyInterval && w.doExpiriesDiffer(b.Name, c.Differences))
 		}) {
 			w.accusef("the background comparison of %s is stuck, or names equal copies: %+v", b.Name, *c)
 		}

@@ -78,8 +78,8 @@ func healthy(status rebalance.Status) bool {
 		member := slices.ContainsFunc(status.Members, func(m rebalance.Member) bool {
 			return m.Name == n.Node && m.Membership == rebalance.Active
 		})
-		return member && (n.State != rebalance.NodeUp || n.Problem != "" && n.Problem != rebalance.NodeSlow ||
-			n.Agent != nil && n.Agent.State != rebalance.AgentConnected)
+		return member && (n.State != rebalance.NodeUp || (n.Problem != "" && n.Problem != rebalance.NodeSlow) ||
+			(n.Agent != nil && n.Agent.State != rebalance.AgentConnected))
 	}) && !slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
 		return b.Checked.IsZero() || len(b.Map.AwaitingDisk) > 0 ||
 			unusableIn(status, b)+b.Map.Short+b.Map.NotDurable+b.Map.OutOfSync+len(b.Held)+len(b.Problems) > 0
@@ -205,12 +205,12 @@ func (w *world) checkAdvised() {
 	if !within(settleTime, func() bool {
 		status := w.status()
 		returning := slices.ContainsFunc(status.Returns, func(r cluster.Return) bool { return !r.Manual && !r.At.IsZero() })
-		if auto := status.AutoFailover; len(status.Advice) > 0 || returning || auto != nil && auto.Rebuild != nil {
+		if auto := status.AutoFailover; len(status.Advice) > 0 || returning || (auto != nil && auto.Rebuild != nil) {
 			return true
 		}
 		broken = slices.DeleteFunc(w.allVBuckets(), func(at vbucket) bool {
 			chain := w.chainOf(at)
-			return len(chain.Members()) == len(chain) && w.takesDurableWrite(at) || !healthy(status) && w.hasRemedy(at)
+			return (len(chain.Members()) == len(chain) && w.takesDurableWrite(at)) || (!healthy(status) && w.hasRemedy(at))
 		})
 		return len(broken) == 0
 	}) {

@@ -30,7 +30,7 @@ const (
 var lulls = flag.Bool("lulls", false, "make the clients pause half of the time")
 
 func (w *world) isLull() bool {
-	return w.quiet.Load() || *lulls && time.Now().Unix()/lullSeconds%2 == 1
+	return w.quiet.Load() || (*lulls && time.Now().Unix()/lullSeconds%2 == 1)
 }
 
 // client sends requests to the active that the current map names. Faults of the network don't
@@ -174,13 +174,13 @@ func (c *client) change(at vbucket, id documentID, d document, level mcbp.Durabi
 	v := version{document: d, sent: time.Now()}
 	node, err := c.do(at, request)
 	assert.NotErrorIs(c.t, err, mcbp.StatusInvalid)
-	if errors.Is(err, errNotSent) || errors.As(err, new(mcbp.Status)) && !errors.Is(err, mcbp.StatusSyncWriteAmbiguous) {
+	if errors.Is(err, errNotSent) || (errors.As(err, new(mcbp.Status)) && !errors.Is(err, mcbp.StatusSyncWriteAmbiguous)) {
 		return v, err
 	}
 	v.ack = write{key: id.key, node: node, durable: level != 0, deletes: d.presence == tombstone, at: time.Now()}
 	// A frozen node that wakes up after its failover still takes plain writes, until it is demoted.
 	// The manual says so.
-	v.ambiguous = err != nil || level == 0 && c.activeOf(at) != node
+	v.ambiguous = err != nil || (level == 0 && c.activeOf(at) != node)
 	c.ledger.recordVersion(at, id, v)
 	return v, err
 }

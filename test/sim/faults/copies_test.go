@@ -65,7 +65,7 @@ func (w *world) compareCopies(bucket string) map[string][]string {
 				}
 				if why := rules.mismatch(id, found, possible); versions != nil && why != "" {
 					complain(why, possible[0].document)
-				} else if found.content() != active.content() || found.expiry != active.expiry && !rules.wasLimited(id.collection) {
+				} else if found.content() != active.content() || (found.expiry != active.expiry && !rules.wasLimited(id.collection)) {
 					complain("a replica differs from its active", active)
 				}
 			}

@@ -149,7 +149,7 @@ func (w *world) overfill(b bucket) {
 // Left alone, they would only do so after minutes, or once the files have grown.
 func (w *world) purge(b bucket) {
 	rules := w.ledger.rules[b.Name]
-	if !rules.purgesSoon() || *program == "" && b.Kind != rebalance.Ephemeral { // embedded nodes purge no files
+	if !rules.purgesSoon() || (*program == "" && b.Kind != rebalance.Ephemeral) { // embedded nodes purge no files
 		return
 	}
 	elapse(rules.tombstoneAge + clockSlack)

@@ -104,7 +104,7 @@ func (w *world) converge() {
 		var err error
 		result, err = w.manager.Reconcile(w.t.Context(), w.wanted)
 		require.NoError(w.t, err)
-		return result.Converged || result.Loss != nil && slices.ContainsFunc(w.buckets, mayLose)
+		return result.Converged || (result.Loss != nil && slices.ContainsFunc(w.buckets, mayLose))
 	}) {
 		require.FailNowf(w.t, "Reconcile does not converge", "%+v\n%s", result, w.statusJSON())
 	}

@@ -219,7 +219,7 @@ func (a *author) purge() {
 		age = "1m"
 	}
 	a.add("edit B tombstone_age=" + age + ", write")
-	if a.kind == rebalance.Ephemeral || a.away != "" && !slices.Contains(a.story, "purge "+firstBucket) { // it takes a minute
+	if a.kind == rebalance.Ephemeral || (a.away != "" && !slices.Contains(a.story, "purge "+firstBucket)) { // it takes a minute
 		a.add("purge B" + a.pick("", ", edit B tombstone_age=2h", ", edit B tombstone_age=default"))
 	}
 }

@@ -132,7 +132,7 @@ func (l *ledger) isNamed(in vbucket, w write) bool {
 }
 
 // isPromised reports whether a write may only be lost with a warning.
-func (l *ledger) isPromised(w write) bool { return w.durable || !l.lastMoments(w) && !l.cutOff(w) }
+func (l *ledger) isPromised(w write) bool { return w.durable || (!l.lastMoments(w) && !l.cutOff(w)) }
 
 // findMissing looks for every acknowledged write as a client would. It also returns the vbuckets
 // that it could not read.

@@ -87,7 +87,7 @@ func (e *realEngine) forward(server io.Writer, client io.Reader) {
 		if _, err := io.ReadFull(client, frame[mcbp.HeaderLen:]); err != nil {
 			return
 		}
-		consumer = consumer || frame.Opcode() == mcbp.OpDCPOpen && frame.Extras()[7]&1 == 0 // the lowest flag is for producers
+		consumer = consumer || (frame.Opcode() == mcbp.OpDCPOpen && frame.Extras()[7]&1 == 0) // the lowest flag is for producers
 		for consumer && e.deaf.Load() {
 			elapse(10 * time.Millisecond)
 		}

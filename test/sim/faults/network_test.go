@@ -40,17 +40,17 @@ func (w wiring) sound(from, to string) bool {
 
 // reaches reports whether the manager can query a node's engine, if that runs.
 func (w *world) reaches(node string) bool {
-	if !w.around.knows(managerHost, node) || w.agents && !w.around.knows(node, node) {
+	if !w.around.knows(managerHost, node) || (w.agents && !w.around.knows(node, node)) {
 		return false
 	}
-	return w.wiring.sound(managerHost, node) && (!w.agents || w.machines[node].agent != nil && w.wiring.sound(node, node))
+	return w.wiring.sound(managerHost, node) && (!w.agents || (w.machines[node].agent != nil && w.wiring.sound(node, node)))
 }
 
 // wellConnected reports whether the manager reaches all nodes of a chain, and the replicas reach
 // their active.
 func (w *world) wellConnected(chain vbmap.Chain) bool {
 	return !slices.ContainsFunc(chain.Members(), func(node string) bool {
-		return !w.reaches(node) || !w.wiring.sound(node, chain.Active()) || w.agents && !w.around.knows(node, chain.Active())
+		return !w.reaches(node) || !w.wiring.sound(node, chain.Active()) || (w.agents && !w.around.knows(node, chain.Active()))
 	})
 }
 
@@ -123,7 +123,7 @@ func (w *world) updateIsolation(m *machine) {
 	if w.agents { // an agent that takes seconds to answer counts as gone
 		works = w.wiring.sound
 	}
-	unreachable := !works(managerHost, m.name) || !works(m.name, m.name) || w.agents && m.agent == nil
+	unreachable := !works(managerHost, m.name) || !works(m.name, m.name) || (w.agents && m.agent == nil)
 	isolated := unreachable && !slices.ContainsFunc(w.allVBuckets(), func(at vbucket) bool {
 		chain := w.chainOf(at)
 		return chain.Active() == m.name && slices.ContainsFunc(chain.Replicas(), func(replica string) bool {

@@ -84,11 +84,11 @@ func limitOf(s rebalance.BucketSettings) time.Duration {
 func (r *rules) adopt(b rebalance.BucketConfig) {
 	r.tombstoneAge = bridge.TombstoneAge(b)
 	r.purges = r.purges || r.purgesSoon()
-	r.hadMinimum = r.hadMinimum || b.MinDurability != "" && b.MinDurability != "none"
+	r.hadMinimum = r.hadMinimum || (b.MinDurability != "" && b.MinDurability != "none")
 }
 
 func (r *rules) mayPurge(deletion write) bool {
-	return r.purges || r.purgesDurable && (deletion.durable || r.hadMinimum)
+	return r.purges || (r.purgesDurable && (deletion.durable || r.hadMinimum))
 }
 
 func (r *rules) purgesSoon() bool { return r.tombstoneAge >= 0 && r.tombstoneAge <= shortAge }
@@ -162,14 +162,14 @@ func (r *rules) wrongExpiry(id uint32, found document, v version) string {
 	since := slices.DeleteFunc(r.effective(id), func(l limit) bool { return l.until.Before(v.sent) })
 	isAtWrite := func(l limit) bool { return v.ambiguous || !l.from.After(v.ack.at) }
 	allows := func(l limit) bool {
-		return isAtWrite(l) && (l.ttl == unlimited || found.expiry != 0 && time.Until(found.expiresAt()) <= l.ttl+clockSlack)
+		return isAtWrite(l) && (l.ttl == unlimited || (found.expiry != 0 && time.Until(found.expiresAt()) <= l.ttl+clockSlack))
 	}
 	switch {
 	case !slices.ContainsFunc(since, allows):
 		return "a document outlives the limit under which it was written"
 	case found.expiry == v.expiry:
 		return ""
-	case found.expiry == 0 || v.expiry != 0 && found.expiry > v.expiry:
+	case found.expiry == 0 || (v.expiry != 0 && found.expiry > v.expiry):
 		return "a document expires too late"
 	}
 	if id == 0 { // it has no creation event, so a new copy applies the bucket's limit until the collection's own arrives

@@ -111,7 +111,7 @@ func (w *world) isUnresolved(name string) bool {
 	})
 	w.around.mu.Lock()
 	defer w.around.mu.Unlock()
-	return says && (w.around.answers[managerHost][name] == "" || w.agents && w.around.answers[name][name] == "")
+	return says && (w.around.answers[managerHost][name] == "" || (w.agents && w.around.answers[name][name] == ""))
 }
 
 // refusesLeader reports whether the status rightly says that a node is up, but that its agent can't

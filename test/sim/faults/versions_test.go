@@ -94,14 +94,14 @@ func (l *ledger) possible(in vbucket, versions []version) (possible []version) {
 		if v.ambiguous || !isReplaced {
 			possible = append(possible, v)
 		}
-		isReplaced = isReplaced || !v.ambiguous && l.isPromised(v.ack) && !l.isNamed(in, v.ack)
+		isReplaced = isReplaced || (!v.ambiguous && l.isPromised(v.ack) && !l.isNamed(in, v.ack))
 	}
 	return possible
 }
 
 // mayVanish reports whether a version may have expired or been evicted.
 func (r *rules) mayVanish(v version) bool {
-	return r.evicts || v.expiry != 0 && time.Until(v.expiresAt()) < clockSlack
+	return r.evicts || (v.expiry != 0 && time.Until(v.expiresAt()) < clockSlack)
 }
 
 // mismatch says why a copy's document is none of the possible versions, or returns "".

@@ -80,7 +80,7 @@ func Check(t *testing.T, path string, messages []Message) {
 		}
 	}
 	if *update {
-		if err := os.WriteFile(path, kept, 0o644); err != nil { //nolint:gosec // it has no secrets
+		if err := os.WriteFile(path, kept, 0o644); err != nil { // it has no secrets
 			t.Fatal(err)
 		}
 	}

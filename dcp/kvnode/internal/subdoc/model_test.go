@@ -90,7 +90,7 @@ func mutate(op mcbp.Opcode, doc any, path []any, value any) (any, bool) {
 		_, isObject := container.(map[string]any)
 		switch op {
 		case mcbp.OpSubdocDictUpsert, mcbp.OpSubdocDictAdd:
-			if !isObject || !isKey || exists && op == mcbp.OpSubdocDictAdd {
+			if !isObject || !isKey || (exists && op == mcbp.OpSubdocDictAdd) {
 				return nil, false
 			}
 		case mcbp.OpSubdocReplace:
@@ -116,7 +116,7 @@ func mutate(op mcbp.Opcode, doc any, path []any, value any) (any, bool) {
 		case mcbp.OpSubdocCounter:
 			n, isNumber := old.(float64)
 			delta, _ := value.(float64)
-			if exists && !isNumber || !exists && (!isObject || !isKey) || delta == 0 {
+			if (exists && !isNumber) || (!exists && (!isObject || !isKey)) || delta == 0 {
 				return nil, false
 			}
 			value = n + delta

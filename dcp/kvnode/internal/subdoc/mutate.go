@@ -131,7 +131,7 @@ func (m *mutation) store(onlyNew bool) ([]byte, mcbp.Status) {
 // only the path's last key may be missing.
 func (m *mutation) extend(value ...[]byte) ([]byte, mcbp.Status) {
 	inArray := func(s step) bool { return s.inArray }
-	if len(m.missing) > 1 && !m.create || slices.ContainsFunc(m.missing, inArray) {
+	if (len(m.missing) > 1 && !m.create) || slices.ContainsFunc(m.missing, inArray) {
 		return nil, mcbp.StatusSubdocPathNotFound
 	}
 	var entry []byte

@@ -90,7 +90,7 @@ func (e *Engine) documents(ctx context.Context, bucket string, q Question) (any,
 
 // read opens a copy. The reader outlives the request.
 func (e *Engine) read(ctx context.Context, of Copy) (*reader, error) {
-	life, end := context.WithCancel(e.life) //nolint:gosec // the reader ends it
+	life, end := context.WithCancel(e.life)
 	stop := context.AfterFunc(ctx, end)
 	all, done, err := e.direct().Documents(life, of) //nolint:contextcheck // the connection outlives the request
 	if !stop() && err == nil {

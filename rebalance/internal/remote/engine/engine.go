@@ -77,7 +77,7 @@ type Engine struct {
 	// and replace it.
 	publishing enginecmd.KeyedLock
 
-	life     context.Context //nolint:containedctx // the parent of all requests
+	life     context.Context // the parent of all requests
 	end      context.CancelFunc
 	mu       sync.Mutex
 	handling sync.WaitGroup

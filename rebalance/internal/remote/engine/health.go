@@ -25,7 +25,7 @@ import (
 // While the engine is frozen, the connection attempt stays pending, so that the engine counts as up
 // as soon as it responds.
 type healthChecker struct {
-	life    context.Context //nolint:containedctx // the parent of all attempts
+	life    context.Context // the parent of all attempts
 	connect func(ctx context.Context) (health.Connection, error)
 	// timeout is the timeout of the first request.
 	timeout time.Duration
@@ -175,7 +175,7 @@ func (e *Engine) handshake(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	client := tls.Client(conn, &tls.Config{InsecureSkipVerify: true}) //nolint:gosec // nothing is sent, and the certificate is for another address
+	client := tls.Client(conn, &tls.Config{InsecureSkipVerify: true}) // nothing is sent, and the certificate is for another address
 	defer func() { _ = client.Close() }()
 	return client.HandshakeContext(ctx)
 }
@@ -389,7 +389,7 @@ func (h *remoteHealth) Usage(ctx context.Context, buckets []string) (usage map[s
 
 func (h *remoteHealth) Machine(ctx context.Context) (report *hoststat.Report, err error) {
 	if h.oldAgent.Load() {
-		return nil, nil //nolint:nilnil // no report
+		return nil, nil // no report
 	}
 	err = h.call(ctx, h.node, "health_machine", "", Question{}, &report)
 	h.oldAgent.Store(errors.As(err, new(*wire.UnknownRequest)))

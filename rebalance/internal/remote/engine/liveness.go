@@ -16,7 +16,7 @@ type LivenessConn struct {
 	node, bucket string
 
 	mu   sync.Mutex
-	life context.Context //nolint:containedctx // the parent of all requests
+	life context.Context // the parent of all requests
 	end  context.CancelCauseFunc
 	// lost is closed when the latest connection to the engine breaks.
 	lost <-chan struct{}

@@ -281,7 +281,7 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 		if err == nil {
 			s.beginNext(r)
 		}
-		s.end(one, r, value, err, errors.Is(err, dcp.ErrSuspended) || err != nil && ctx.Err() != nil)
+		s.end(one, r, value, err, errors.Is(err, dcp.ErrSuspended) || (err != nil && ctx.Err() != nil))
 		return nil
 	}, func(crash error) { task.Report(s.Log, crash) })
 	return one, nil

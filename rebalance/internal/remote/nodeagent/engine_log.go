@@ -53,7 +53,7 @@ func logTail(folder string, size int) (text []byte, err error) {
 }
 
 func fileTail(path string, size int64) ([]byte, error) {
-	file, err := os.Open(path) //nolint:gosec // the folder is from the agent's configuration
+	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}

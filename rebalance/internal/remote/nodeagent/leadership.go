@@ -57,7 +57,7 @@ func (l *leadership) hello(r *wire.Request, h *wire.Hello) (next leader, protoco
 		err = errNoSender
 	case h.Node != l.node:
 		err = &wire.WrongNode{Wanted: h.Node, Is: l.node}
-	case l.Cluster == "" || changesSides && l.Cluster != r.Cluster:
+	case l.Cluster == "" || (changesSides && l.Cluster != r.Cluster):
 		left := strings.Fields(l.Left + " " + abbreviated(l.Cluster))
 		next.Left = strings.Join(left[max(0, len(left)-maxLeft):], " ")
 	default:

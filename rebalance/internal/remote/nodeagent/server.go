@@ -215,7 +215,7 @@ func (s *server) tick() {
 // schedule sets the timer for the next tick, if one is needed. Timers stop while the machine is
 // suspended, so the delay is always short. s.mu must be held.
 func (s *server) schedule(now time.Time) {
-	if s.timer != nil || s.closed || s.leadership.session == "" && len(s.orders.answered) == 0 {
+	if s.timer != nil || s.closed || (s.leadership.session == "" && len(s.orders.answered) == 0) {
 		return
 	}
 	pause := time.Second

@@ -230,7 +230,7 @@ func (rt *roundTripper) open(ctx context.Context, c *connection) (net.Conn, erro
 // request, and closes the connection.
 func withLikelyCause(err error) error {
 	var broken *net.OpError
-	hungUp := errors.Is(err, io.EOF) || errors.As(err, &broken) && broken.Op == "read" && !broken.Timeout()
+	hungUp := errors.Is(err, io.EOF) || (errors.As(err, &broken) && broken.Op == "read" && !broken.Timeout())
 	if hungUp || errors.As(err, new(tls.RecordHeaderError)) {
 		return fmt.Errorf("the agent may have no TLS certificates configured (peer_tls): %w", err)
 	}

@@ -25,7 +25,7 @@ func DecodeCommand(name string, args json.RawMessage) (c workercmd.Command, ok b
 			if err != nil {
 				return nil, true, err
 			}
-			return value.(workercmd.Command), true, nil //nolint:forcetypeassert // the table has commands
+			return value.(workercmd.Command), true, nil
 		}
 	}
 	return nil, false, nil
@@ -38,12 +38,12 @@ func DecodeValue(c workercmd.Command, value json.RawMessage) (any, error) {
 		if err != nil {
 			return nil, err
 		}
-		return packed.(packedCopies).unpack() //nolint:forcetypeassert // it has the type that was asked for
+		return packed.(packedCopies).unpack()
 	}
 	if answer := workercmd.SpecOf(c).Answer; answer != nil {
 		return decodeAs(answer, value)
 	}
-	return nil, nil //nolint:nilnil // the command has no answer
+	return nil, nil // the command has no answer
 }
 
 // decodeAs decodes text into a new value with the same type as the parameter like.

@@ -191,7 +191,7 @@ func layer[E error](code string, leastCauses int, fields []string) Codec {
 			if len(causes) == 1 && causes[0] != nil {
 				e.Elem().Field(cause).Set(reflect.ValueOf(causes[0]))
 			}
-			return e.Interface().(E), nil //nolint:forcetypeassert // it was made as one
+			return e.Interface().(E), nil
 		},
 	}
 }

@@ -17,7 +17,7 @@ func Is(addr string) bool {
 		host = strings.Trim(addr, "[]")
 	}
 	ip := net.ParseIP(host)
-	return host == "localhost" || ip != nil && ip.IsLoopback()
+	return host == "localhost" || (ip != nil && ip.IsLoopback())
 }
 
 // maxSocketPath is the longest path of a unix socket, in bytes. It leaves room for the

@@ -201,7 +201,7 @@ func (d *Dialer) ForGRPC(endpoint string) func(context.Context, string) (net.Con
 func (d *Dialer) Unresolved(addr string) error { return d.host(d.nameIn(addr)).lookupError() }
 
 func (h host) lookupError() error {
-	if dns, ok := errors.AsType[*net.DNSError](h.err); h.name == "" || h.ips != nil || ok && dns.IsNotFound {
+	if dns, ok := errors.AsType[*net.DNSError](h.err); h.name == "" || h.ips != nil || (ok && dns.IsNotFound) {
 		return nil
 	} else if h.err != nil {
 		return fmt.Errorf("%w: %w", ErrUnresolved, h.err)

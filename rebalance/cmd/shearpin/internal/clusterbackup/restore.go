@@ -245,7 +245,7 @@ func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets [
 	}
 	ours := func(b backup.Summary) bool {
 		return s.hasUUID(b.UUID) ||
-			b.Started.After(s.Saved) && !slices.ContainsFunc(all, func(other *settings) bool { return other.hasUUID(b.UUID) })
+			(b.Started.After(s.Saved) && !slices.ContainsFunc(all, func(other *settings) bool { return other.hasUUID(b.UUID) }))
 	}
 	for i := range buckets {
 		b := &buckets[i]

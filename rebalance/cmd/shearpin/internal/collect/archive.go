@@ -84,7 +84,7 @@ func Archive(ctx context.Context, w io.Writer, about string, parts []Part, hide 
 // buffer holds a part while it is being written. If its writer hangs, the partial content is used.
 type buffer struct {
 	done   chan error
-	ctx    context.Context //nolint:containedctx // of the part
+	ctx    context.Context
 	cancel context.CancelFunc
 
 	mu   sync.Mutex

@@ -89,7 +89,7 @@ func parent(field string) string { return field[:max(strings.LastIndexAny(field,
 
 // checkRange checks that n, if it is set, is between low and high.
 func (ck *checker) checkRange(field string, n, low, high int) {
-	if _, given := ck.c.at[field]; !given || low <= n && n <= high {
+	if _, given := ck.c.at[field]; !given || (low <= n && n <= high) {
 		return
 	}
 	if high == math.MaxInt {

@@ -94,7 +94,7 @@ func (c *comparison) bucket(field string, bucket Bucket, buckets []rebalance.Buc
 	}
 	for _, s := range settings.Table(buckets[i].Kind) {
 		configured, actual := s.In(bucket), s.In(buckets[i])
-		if configured == "" || configured == actual || configured == settings.Couchstore && actual == "" {
+		if configured == "" || configured == actual || (configured == settings.Couchstore && actual == "") {
 			continue
 		}
 		editable := s.Changes

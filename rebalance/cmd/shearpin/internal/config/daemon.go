@@ -102,7 +102,7 @@ func (a *Agent) DaemonConfig() (*daemon.Config, error) {
 		c.CA = a.TLS.CA
 	}
 	for _, path := range []*string{&c.Command, &c.Folder, &c.CA, &c.Certificate, &c.Key} {
-		if *path == "" || path == &c.Command && *path == daemon.Embedded {
+		if *path == "" || (path == &c.Command && *path == daemon.Embedded) {
 			continue
 		}
 		if *path, err = filepath.Abs(a.Resolve(*path)); err != nil { // the daemon runs in another folder

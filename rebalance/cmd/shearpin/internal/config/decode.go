@@ -81,7 +81,7 @@ func tooDeep(tokens token.Tokens) *token.Position {
 	brackets := 0
 	var indents []int // the columns of the open blocks
 	for _, t := range tokens {
-		switch t.Type { //nolint:exhaustive // other tokens don't change the depth
+		switch t.Type {
 		case token.SequenceStartType, token.MappingStartType:
 			brackets++
 		case token.SequenceEndType, token.MappingEndType:
@@ -174,7 +174,7 @@ func (d *decoder) value(field string, n ast.Node, to reflect.Value) {
 		d.unmarshalText(field, n, own)
 		return
 	}
-	switch to.Kind() { //nolint:exhaustive // only the kinds that occur in a Config
+	switch to.Kind() {
 	case reflect.Struct:
 		d.mapping(field, n, to)
 	case reflect.Slice:

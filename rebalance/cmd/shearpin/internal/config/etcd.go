@@ -80,7 +80,7 @@ func (ck *checker) checkManagers() {
 // checkURL checks the URL of a server, and returns nil if it is wrong.
 func (ck *checker) checkURL(field, text string) *url.URL {
 	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" ||
+	if err != nil || (u.Scheme != "http" && u.Scheme != "https") ||
 		AddrProblem(u.Host) != "" || *u != (url.URL{Scheme: u.Scheme, Host: u.Host}) {
 		ck.errorf(field, "%q must be https://HOST:PORT or http://HOST:PORT", text)
 		return nil

@@ -53,7 +53,7 @@ func resemblesAddress(group, host string) bool {
 		group = name
 	}
 	_, domain, _ := strings.Cut(host, ".")
-	return net.ParseIP(group) != nil || domain != "" && strings.HasSuffix(group, "."+domain)
+	return net.ParseIP(group) != nil || (domain != "" && strings.HasSuffix(group, "."+domain))
 }
 
 // warnOfSuspectSettings warns of the suspect settings of all nodes, and of system ports that the

@@ -20,7 +20,7 @@ type Monitoring struct {
 }
 
 // Remote reports whether other machines may connect.
-func (m Monitoring) Remote() bool { return m.Anywhere || m.TokenFile != "" && m.TLS != nil }
+func (m Monitoring) Remote() bool { return m.Anywhere || (m.TokenFile != "" && m.TLS != nil) }
 
 func (m Monitoring) check(ck *checker) {
 	if m.Listen == "" {

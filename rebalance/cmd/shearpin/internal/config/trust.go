@@ -50,7 +50,7 @@ func (a *Agent) TrustEngine() (*tls.Config, error) {
 		return nil, fmt.Errorf("%s: daemon.certificate: %s has no certificate", a.Path, a.Daemon.Certificate)
 	}
 	return &tls.Config{
-		MinVersion: tls.VersionTLS12, InsecureSkipVerify: true, //nolint:gosec // VerifyConnection is stricter
+		MinVersion: tls.VersionTLS12, InsecureSkipVerify: true, // VerifyConnection is stricter
 		VerifyConnection: func(server tls.ConnectionState) error {
 			if !server.PeerCertificates[0].Equal(own[0]) {
 				return fmt.Errorf("its certificate differs from %s", a.Daemon.Certificate)

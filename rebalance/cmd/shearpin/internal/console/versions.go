@@ -37,7 +37,7 @@ func versions(s client.Status) string {
 // reported the placeholder or pseudo-version that the go command had recorded.
 func versionOf(release string) string {
 	version, isOurs := strings.CutPrefix(release, "shearpin ")
-	if version == "" || isOurs && (strings.HasPrefix(version, "(") || strings.HasPrefix(version, "v0.0.0-")) {
+	if version == "" || (isOurs && (strings.HasPrefix(version, "(") || strings.HasPrefix(version, "v0.0.0-"))) {
 		return "0.7 or older"
 	}
 	return version

@@ -68,7 +68,7 @@ func (c *Config) Check(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	output, err := exec.CommandContext(ctx, c.Command, "-h").CombinedOutput() //nolint:gosec // the operator has named it
+	output, err := exec.CommandContext(ctx, c.Command, "-h").CombinedOutput()
 	found := versionLine.FindSubmatch(output)
 	switch {
 	case found == nil && err != nil:

@@ -116,7 +116,7 @@ func (c *Config) readUsers() (accounts, error) {
 	if err == nil {
 		err = json.Unmarshal(text, &all)
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) || all.Hashes == nil || all.Privileges == nil {
+	if (err != nil && !errors.Is(err, fs.ErrNotExist)) || all.Hashes == nil || all.Privileges == nil {
 		return all, fmt.Errorf("%s cannot be read. Delete it, and the manager will send the users again: %w",
 			c.path(usersFile), cmp.Or(err, fs.ErrInvalid))
 	}
@@ -127,7 +127,7 @@ func (c *Config) readUsers() (accounts, error) {
 // holds the lock.
 func (c *Config) keeperPassword() (string, error) {
 	text, err := os.ReadFile(c.path(keeperFile))
-	if errors.Is(err, fs.ErrNotExist) || err == nil && len(text) == 0 {
+	if errors.Is(err, fs.ErrNotExist) || (err == nil && len(text) == 0) {
 		text = []byte(rand.Text())
 		err = replace(c.path(keeperFile), text)
 	}

@@ -151,7 +151,7 @@ const noBucket = "@no bucket@"
 func (k *Keeper) admitsClients(ctx context.Context, bucket string) (admits bool, err error) {
 	if err = k.client.SelectBucket(ctx, bucket); err == nil {
 		err = k.client.Stats(ctx, "", func(key, value string) {
-			admits = admits || key == "ep_degraded_mode" && (value == "false" || value == "0")
+			admits = admits || (key == "ep_degraded_mode" && (value == "false" || value == "0"))
 		})
 	}
 	switch {

@@ -70,7 +70,7 @@ func isCount(value any) bool {
 
 func isCountOrWord(value any) bool {
 	word, ok := value.(string)
-	return isCount(value) || ok && !isCount(json.Number(word))
+	return isCount(value) || (ok && !isCount(json.Number(word)))
 }
 
 // CheckSettings returns an error if text can't be used as [Config].Settings.

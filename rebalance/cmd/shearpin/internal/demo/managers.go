@@ -35,7 +35,7 @@ func (d *Demo) startEtcd(ctx context.Context, deployment *processes.Cluster) err
 		}
 		d.step("building etcd from %s, which takes a few minutes the first time", etcdSource)
 		program = filepath.Join(deployment.Dir(), "etcd")
-		build := exec.CommandContext(ctx, "go", "build", "-o", program, ".") //nolint:gosec // into our own folder
+		build := exec.CommandContext(ctx, "go", "build", "-o", program, ".")
 		build.Dir = source
 		if fields, err := build.CombinedOutput(); err != nil {
 			return fmt.Errorf("go build: %w: %s", err, fields)

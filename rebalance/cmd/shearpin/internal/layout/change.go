@@ -188,13 +188,13 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 // repeats reports whether a request just repeats the latest change. After that change has finished,
 // retiring a reused name is a new request.
 func (c *Cluster) repeats(retire []string, hosts []Host, managers int) bool {
-	if c.Change == nil || len(retire) == 0 && (managers == 0 || !c.Change.IntoEtcd) {
+	if c.Change == nil || (len(retire) == 0 && (managers == 0 || !c.Change.IntoEtcd)) {
 		return false
 	}
 	for _, name := range retire {
 		reused := slices.Contains(Names(c.Hosts), name)
 		if !slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Name == name }) ||
-			reused && (!c.unfinished || !slices.Contains(Names(hosts), name)) {
+			(reused && (!c.unfinished || !slices.Contains(Names(hosts), name))) {
 			return false
 		}
 	}

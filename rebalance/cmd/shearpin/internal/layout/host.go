@@ -37,7 +37,7 @@ var (
 // IsHost reports whether a text looks like a host name or an IP address.
 func IsHost(text string) bool {
 	ip, err := netip.ParseAddr(text)
-	return err == nil && ip.Zone() == "" || hostCharacters().MatchString(text)
+	return (err == nil && ip.Zone() == "") || hostCharacters().MatchString(text)
 }
 
 // pasted names the invisible characters that come along with copied text.
@@ -146,7 +146,7 @@ func (c *Cluster) SetAddresses(others map[string][]string) (renew bool, err erro
 		if !slices.Contains(Names(c.Hosts), name) {
 			return false, fmt.Errorf("there is no host %q for the addresses: the hosts are %s", name, strings.Join(Names(c.Hosts), ", "))
 		}
-		renew = renew || !slices.Contains(c.Request.Added, name) && !slices.Equal(c.Addresses[name], others[name])
+		renew = renew || (!slices.Contains(c.Request.Added, name) && !slices.Equal(c.Addresses[name], others[name]))
 		c.setAddresses(name, others[name])
 	}
 	// Hosts may share additional addresses, such as a gateway's. But a certificate for another

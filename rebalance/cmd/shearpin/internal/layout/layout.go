@@ -99,7 +99,7 @@ func Read(dir string) (*Cluster, error) {
 	path := filepath.Join(dir, Private, Description)
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil //nolint:nilnil // a new cluster
+		return nil, nil // a new cluster
 	} else if err != nil {
 		return nil, err
 	}

@@ -34,7 +34,7 @@ func (ch *Change) AllLost() bool { return ch.Recovery != nil && ch.Recovery.Lost
 // DeclareLost is like [Cluster.Alter], for machines whose loss has cost etcd its quorum. It reports
 // whether the call begins a new recovery, rather than repeating one.
 func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup string) (begins bool, err error) {
-	if c.Managers == 1 || c.unfinished && c.Change.IntoEtcd {
+	if c.Managers == 1 || (c.unfinished && c.Change.IntoEtcd) {
 		return false, errors.New(`this cluster has only one manager: see the runbook "The only manager is lost"`)
 	}
 	// etcd may lose its quorum again if a new machine fails before the change is finished.

@@ -35,7 +35,7 @@ const shownEvents = 100
 func (n *notableEvents) add(events []cluster.LoggedEvent) []sentence {
 	for _, e := range events {
 		n.last = e.Seq
-		routine := e.HasVB && len(e.Cause) == 0 && !strings.HasPrefix(e.Type, "dcpStream") || e.Type == "dcpReplicatorStart"
+		routine := (e.HasVB && len(e.Cause) == 0 && !strings.HasPrefix(e.Type, "dcpStream")) || e.Type == "dcpReplicatorStart"
 		if !routine && !n.fold(e) {
 			n.events = append(n.events, sentence{At: e.At, Text: sentenceOf(e), Cause: e.Cause, kind: e.Type})
 		}

@@ -65,7 +65,7 @@ type Cluster struct {
 
 // passwordVariable is the environment variable that passes the password to engines, agents and
 // managers.
-const passwordVariable = "SHEARPIN_PASSWORD" //nolint:gosec // its name
+const passwordVariable = "SHEARPIN_PASSWORD"
 
 // New returns a cluster without processes. Close it when done.
 func New(opts Options) (*Cluster, error) {

@@ -37,7 +37,7 @@ func (c *Cluster) start(ctx context.Context, name, program string, args ...strin
 	}
 	defer func() { _ = log.Close() }() // the process has its own descriptor by then
 	up := &firstLine{complete: make(chan struct{})}
-	p.cmd = exec.Command(program, args...) //nolint:gosec,noctx // ours; it outlives ctx
+	p.cmd = exec.Command(program, args...) //nolint:noctx // ours; it outlives ctx
 	p.cmd.Args[0] = "shearpin"
 	p.cmd.Dir = c.dir
 	p.cmd.Stdout = up

@@ -99,7 +99,7 @@ func TestEachTokenGrantsOnlyItsRole(t *testing.T) {
 	for _, route := range serve.Routes() {
 		method, path, _ := strings.Cut(route, " ")
 		path = strings.NewReplacer("{id}", "none", "{name}", "none").Replace(path)
-		reads := method == http.MethodGet && path != "/api/v1/store/backup" || path == "/api/v1/plan" || strings.HasSuffix(path, "/check")
+		reads := (method == http.MethodGet && path != "/api/v1/store/backup") || path == "/api/v1/plan" || strings.HasSuffix(path, "/check")
 		if probe := path == "/healthz" || path == "/readyz"; !probe {
 			assert.Equal(t, client.CodeUnauthorised, codeOf(t, as(token+"0"), method, path), route)
 		}

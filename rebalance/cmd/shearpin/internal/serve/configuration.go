@@ -144,7 +144,7 @@ func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs 
 	options, err := file.Cluster(m.log)
 	if m.config.Etcd != nil {
 		options.Nodes = nil
-		if changed, _ := before.Changes(file); slices.Contains(changed, "nodes") && !m.hasNodesOf(ctx, file) ||
+		if changed, _ := before.Changes(file); (slices.Contains(changed, "nodes") && !m.hasNodesOf(ctx, file)) ||
 			slices.Contains(changed, "buckets") {
 			note(errNotReloaded)
 		}

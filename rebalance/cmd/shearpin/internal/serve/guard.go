@@ -86,7 +86,7 @@ func (g *guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // checked for requests from browsers: ssh may have forwarded a port to the socket, which requires
 // no token, and any web site can point its domain name at that port.
 func (g *guard) check(r *http.Request) *client.Problem {
-	if status, err := web.Check(r, web.Callers{AnyHost: g.anyHost || g.access == nil && !fromBrowser(r), OwnPage: true}); err != nil {
+	if status, err := web.Check(r, web.Callers{AnyHost: g.anyHost || (g.access == nil && !fromBrowser(r)), OwnPage: true}); err != nil {
 		p := &client.Problem{Code: client.CodeForbidden, Text: err.Error(), Field: err.Field, Value: fmt.Sprint(err.Value)}
 		if status == http.StatusUnsupportedMediaType {
 			p.Code = client.CodeNotJSON
@@ -105,7 +105,7 @@ func (g *guard) check(r *http.Request) *client.Problem {
 func fromBrowser(r *http.Request) bool {
 	_, port, _ := net.SplitHostPort(r.Host)
 	return r.Header.Get("Origin") != "" || strings.HasPrefix(r.UserAgent(), "Mozilla/") ||
-		port != "" && strings.EqualFold(r.Header.Get("Connection"), "keep-alive")
+		(port != "" && strings.EqualFold(r.Header.Get("Connection"), "keep-alive"))
 }
 
 // closeListeners closes listeners that have not been served yet.

@@ -65,7 +65,7 @@ type Manager struct {
 	// addr is the address of the TCP listener, if there is one.
 	addr string
 	// life is cancelled when the manager closes, which also cancels every request.
-	life       context.Context //nolint:containedctx // of the background work and of all requests
+	life       context.Context
 	end        context.CancelFunc
 	background sync.WaitGroup
 	failed     chan error

@@ -175,7 +175,7 @@ func (m *Manager) events(w http.ResponseWriter, r *http.Request) {
 	for {
 		select {
 		case event, more := <-pending:
-			if !more || lines.write(event) != nil || len(pending) == 0 && lines.flush() != nil {
+			if !more || lines.write(event) != nil || (len(pending) == 0 && lines.flush() != nil) {
 				return
 			}
 		case <-pulse.C:

@@ -110,7 +110,7 @@ func addBack(r cluster.Return) Finding {
 
 // rebalancePending reports whether the manager will start a rebalance by itself.
 func rebalancePending(s cluster.Status) bool {
-	return s.AutoFailover != nil && s.AutoFailover.Rebuild != nil ||
+	return (s.AutoFailover != nil && s.AutoFailover.Rebuild != nil) ||
 		slices.ContainsFunc(s.Returns, func(r cluster.Return) bool { return r.Running || !r.At.IsZero() })
 }
 

@@ -23,7 +23,7 @@ const (
 func Issue(c *layout.Cluster, privateDir string, renew bool) error {
 	own := transport.Pairs{Servers: map[string][]string{}, Valid: valid, Renew: renew}
 	control := transport.Pairs{
-		Servers: map[string][]string{}, Valid: validInBrowsers, Renew: renew || c.IsUnfinished() && c.Change.ChangesManagers(),
+		Servers: map[string][]string{}, Valid: validInBrowsers, Renew: renew || (c.IsUnfinished() && c.Change.ChangesManagers()),
 	}
 	etcd := transport.Pairs{Servers: map[string][]string{}, Mutual: true, Valid: valid, Renew: renew}
 	for _, h := range c.Hosts {

@@ -108,7 +108,7 @@ func restoreSecrets(c *layout.Cluster, dir string) error {
 	}
 	for _, name := range layout.Secrets {
 		from := filepath.Join(dir, c.Hosts[0].Name, name)
-		if layout.Exists(privateDir, name) || name == layout.ReadToken && !layout.Exists(from) {
+		if layout.Exists(privateDir, name) || (name == layout.ReadToken && !layout.Exists(from)) {
 			continue
 		}
 		if err := layout.CopyFile(from, filepath.Join(privateDir, name), 0o600); err != nil {

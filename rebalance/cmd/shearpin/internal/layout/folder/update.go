@@ -113,7 +113,7 @@ func Update(c *layout.Cluster, dir, fetched, from string) (change string, err er
 	hasAll := func(h layout.Changes) bool {
 		return !slices.ContainsFunc(records, func(r record) bool { return !h.DescendsFrom(r.lines) })
 	}
-	newest := slices.IndexFunc(records, func(r record) bool { return r.host == from || from == "" && hasAll(r.lines) })
+	newest := slices.IndexFunc(records, func(r record) bool { return r.host == from || (from == "" && hasAll(r.lines)) })
 	switch {
 	case hasAll(own):
 		return "", nil
