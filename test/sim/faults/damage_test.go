@@ -67,7 +67,9 @@ func (w *world) damageCopy(kind, slot, active string) {
 	v, err := c.change(at, documentID{key: damagedKey}, d, 0)
 	require.NoError(w.t, err)
 	w.ledger.recordAck(at, v.ack)
-	require.NoError(w.t, c.write(at, 0)) // this hides the gap
+	// This hides the gap. It is durable because a warm-up reads the changes since the last durable
+	// write, and may not get past a damaged one.
+	require.NoError(w.t, c.write(at, mcbp.DurabilityMajority))
 	elapse(lastMoments + time.Second)
 	if kind == "unreadable" && isReal {
 		w.flipBit(m, at, marker)
