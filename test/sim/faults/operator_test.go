@@ -40,6 +40,16 @@ func (w *world) status() rebalance.Status {
 	return status
 }
 
+// await waits for a condition, which it checks at intervals of step.
+func (w *world) await(what string, step time.Duration, condition func() bool) {
+	w.t.Helper()
+	for end := time.Now().Add(3 * time.Minute); !condition(); elapse(step) {
+		if time.Now().After(end) {
+			require.FailNow(w.t, "waited in vain for "+what, "%s", w.statusJSON())
+		}
+	}
+}
+
 // check audits the ledger. Losses that no command caused are in the status before clients are
 // admitted, so it is read first.
 func (w *world) check() (unread []vbucket) {

@@ -97,18 +97,6 @@ func (w *world) whole() bool {
 		})
 }
 
-// await waits for a condition, which it checks at intervals of step.
-func (w *world) await(what string, step time.Duration, condition func() bool) {
-	w.t.Helper()
-	for end := time.Now().Add(3 * time.Minute); !condition(); elapse(step) {
-		if time.Now().After(end) {
-			status, err := json.Marshal(w.status())
-			require.NoError(w.t, err)
-			require.FailNow(w.t, "waited in vain for "+what, "%s", status)
-		}
-	}
-}
-
 func (w *world) awaitWhole() { w.await("the return", time.Second, w.whole) }
 
 func (w *world) chains() map[string]vbmap.Map {
