@@ -47,7 +47,7 @@ func (s site) String() string {
 	return strings.Join(places, " ")
 }
 
-// bug panics at the first call from one site.
+// A bug panics at the first call from one site.
 type bug struct {
 	at  site
 	log *bytes.Buffer

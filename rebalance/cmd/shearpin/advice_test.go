@@ -446,7 +446,6 @@ var stories = map[string]func(t *testing.T){
 		c.requireDocuments()
 		text = c.awaitOutput("shearpin explain orders 0", "that the active lacks")
 		assert.Regexp(t, name+` +- +dead +7 `, text, "what would be given up")
-		c.awaitOutput("shearpin status", "First choose whether to keep the diverged copies on "+name)
 		c.follow(text, advice.Diverged(name))
 		c.require("shearpin buckets create carts --vbuckets 4; shearpin rebalance --bucket carts") // this node has no such copy
 		c.require("shearpin rebalance")
@@ -471,6 +470,7 @@ var stories = map[string]func(t *testing.T){
 		text, err := c.run("shearpin rebalance")
 		require.Error(t, err)
 		assert.Regexp(t, `in 8 vbuckets \(0-7\), up to [24]00 changes are only on n0, and up to 501 only on the active`, text)
+		c.awaitOutput("shearpin status", "First choose whether to keep the diverged copies on n0")
 		promote := advice.DivergedHasMore("orders", "n0")
 		c.reads(text, promote)
 		text, err = c.run(promote.Command)

@@ -172,7 +172,9 @@ func Advice(s cluster.Status) []cluster.Remedy {
 func chooseCopyFirst(s cluster.Status) []cluster.Remedy {
 	for _, b := range s.Buckets {
 		for _, c := range b.KeptChanges {
-			isUndecided := func(m cluster.Member) bool { return m.Name == c.Node && m.Membership == cluster.Active && !m.DiscardDiverged }
+			isUndecided := func(m cluster.Member) bool {
+				return m.Name == c.Node && m.Membership == cluster.Active && !m.DiscardDiverged
+			}
 			if slices.ContainsFunc(s.Members, isUndecided) {
 				return []cluster.Remedy{{Text: fmt.Sprintf("First choose whether to keep the diverged copies on %s, because a rebalance "+
 					"that would overwrite them is refused; explain shows the choices for vb %d of %q", c.Node, c.VB, b.Name)}}
