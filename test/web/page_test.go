@@ -128,6 +128,15 @@ func TestThePageExplainsACrash(t *testing.T) {
 	p.readable("crash")
 }
 
+func TestPageExplainsTheVBucketInItsForm(t *testing.T) {
+	p := newTestManager(t, "shop").page(adminToken)
+	p.shows("#bucket", "orders")
+	p.do(chromedp.SetValue(chromedp.ID("vb"), "17"))
+	p.tabTo("#vb")
+	p.press(kb.Enter)
+	p.shows("#explanation", "Clients can use vb 17")
+}
+
 func TestPageShowsAdviceForDeadNode(t *testing.T) {
 	m := newTestManager(t, "shop")
 	p := m.page(adminToken)
