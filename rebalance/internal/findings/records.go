@@ -24,7 +24,7 @@ const (
 	ScrubPrefix = "scrub/"
 	// maxFindings keeps a record below the size limit of common stores.
 	maxFindings = 4096
-	// storeTimeout bounds each access to the store.
+	// storeTimeout bounds the saving of a record. Other accesses end with the caller's context.
 	storeTimeout = 5 * time.Second
 )
 

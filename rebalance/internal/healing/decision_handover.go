@@ -42,7 +42,7 @@ type stopPhase int
 const (
 	stopWaiting   stopPhase = iota // no step has begun
 	stopMoving                     // the actives are moving
-	stopPreempted                  // they had to end early, and may go on
+	stopPreempted                  // the moves were interrupted, and may resume
 	stopMoved                      // the moves have ended
 	stopLeaving                    // the node is being failed over
 	stopLeft                       // clients are fetching the map without the node

@@ -115,7 +115,7 @@ func (d *decision) recovery(n node) error {
 		return fmt.Errorf("not all other nodes are up: %s", strings.Join(unhealthy, ", "))
 	case len(released) > 0:
 		return fmt.Errorf("other nodes may be about to stop: %s", strings.Join(released, ", "))
-	case n.HasStopped: // that holds up the remaining work
+	case n.HasStopped: // the work below is waiting for this node's own stop
 		return nil
 	case d.isReturnUnderWay():
 		return errors.New("a node is being added back")
