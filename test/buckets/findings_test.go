@@ -193,6 +193,23 @@ func TestWithoutAnIntactCopyTheOperatorCanKeepADamagedOne(t *testing.T) {
 	})
 }
 
+func TestOnlyAReadErrorLetsKeepCopyDeleteADocument(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		d := newUnreadable(t, kvnode.Version80, 0)
+		node := d.Map()[d.vb].Active()
+		_, err := d.faults.Add(fault.Rule{
+			Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpGet}},
+			Do:    fault.Answer{Status: mcbp.StatusBusy}, Times: 1,
+		})
+		require.NoError(t, err)
+		clustertest.MakeUnreadable(t, d.faults, node, "lost", false)
+		d.verify()
+		require.ErrorContains(t, d.choose(node, true), mcbp.StatusBusy.Error())
+		assert.Equal(t, rebalance.DiffersUnreadable, d.verify().Differences[0].Kind, "the document is still there")
+		require.NoError(t, d.choose(node, true))
+	})
+}
+
 func TestAHardFailoverPrefersAGoodCopyUnlessItLacksDurableWrites(t *testing.T) {
 	for lacks, heir := range map[string]int{"nothing": 2, "a plain write": 2, "a durable write": 1} {
 		t.Run(lacks, func(t *testing.T) {

@@ -121,8 +121,11 @@ func deleteUnreadable(ctx context.Context, node kv.Endpoint, bucket string, t wo
 	if err := do(mcbp.Packet{Opcode: mcbp.OpHello, Value: mcbp.AppendFeatures(nil, features)}); err != nil {
 		return err
 	}
-	if err := do(mcbp.Packet{Opcode: mcbp.OpGet, VBucket: t.VB, Key: doc.Key}); !errors.As(err, new(mcbp.Status)) {
-		return cmp.Or(err, fmt.Errorf("streams fail at seqno %d, but that document is readable", seqno))
+	switch err := do(mcbp.Packet{Opcode: mcbp.OpGet, VBucket: t.VB, Key: doc.Key}); {
+	case err == nil:
+		return fmt.Errorf("streams fail at seqno %d, but that document is readable", seqno)
+	case !errors.Is(err, mcbp.StatusTemporaryFailure): // an engine's answer to a read error
+		return fmt.Errorf("checking whether the document at seqno %d is readable: %w", seqno, err)
 	}
 	if err := do(mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: t.VB, Key: doc.Key, CAS: doc.CAS}); err != nil {
 		return fmt.Errorf("deleting the unreadable document at seqno %d: %w", seqno, err)
