@@ -24,7 +24,7 @@ const (
 	ScrubPrefix = "scrub/"
 	// maxFindings keeps a record below the size limit of common stores.
 	maxFindings = 4096
-	// storeTimeout bounds the saving of a record. Other accesses end with the caller's context.
+	// storeTimeout bounds the loading, saving or deletion of a record.
 	storeTimeout = 5 * time.Second
 )
 
@@ -89,6 +89,8 @@ func (r *Records) Known(bucket string, vb uint16, chain vbmap.Chain) Finding {
 }
 
 func (r *Records) load(ctx context.Context, doc store.BucketDoc) (*record, error) {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
 	var stored record
 	if found, err := r.read(ctx, keyPrefix+doc.Name, &stored); found || err != nil {
 		return &stored, err
@@ -186,6 +188,8 @@ func (r *Records) Forget(ctx context.Context, doc store.BucketDoc, isDeleted boo
 		return r.Update(ctx, doc, func(b Bucket) error { clear(b); return nil })
 	}
 	defer r.buckets.Delete(doc.Name)
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
 	_, revision, err := r.Store.Get(ctx, keyPrefix+doc.Name)
 	if err != nil {
 		return ignoreNotFound(err)

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"os"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -69,4 +70,20 @@ func TestAFindingAppliesBeforeItCanBeStored(t *testing.T) {
 	r.Store = s
 	require.NoError(t, r.Update(t.Context(), orders, func(Bucket) error { return nil }))
 	assert.True(t, reopened(t, s, orders)[0].IsUnreadable("b"))
+}
+
+type silent struct{ store.Store }
+
+func (silent) Get(ctx context.Context, _ string) ([]byte, uint64, error) {
+	<-ctx.Done()
+	return nil, 0, ctx.Err()
+}
+
+func TestASilentStoreTimesOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := &Records{Store: silent{}}
+		_, err := r.Of(t.Context(), orders)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorIs(t, r.Forget(t.Context(), orders, true), context.DeadlineExceeded)
+	})
 }
