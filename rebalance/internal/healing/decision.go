@@ -49,9 +49,10 @@ type decision struct {
 	memory *memory
 
 	step *step
-	// waits says why each bucket's rebuild is waiting.
-	waits   map[string]error
-	returns []plannedReturn
+	// waits says why each bucket's rebuild is waiting, and rebuildBlocked why all of them are.
+	waits          map[string]error
+	rebuildBlocked error
+	returns        []plannedReturn
 	// releases are the marked nodes that may stop now. awaitsStop means that only the steps of a
 	// handover may start, and stopsHealing that the running automatic step has to end.
 	releases                 []release

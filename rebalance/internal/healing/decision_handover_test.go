@@ -150,3 +150,22 @@ func TestRebootsDoNotPushOutTheIncidentOfAFailure(t *testing.T) {
 	assert.Len(t, h.Incidents, 10)
 	assert.Equal(t, []string{"crashed"}, h.Incidents[0].Nodes)
 }
+
+func TestAnOverdueRebuildSaysWhatItWaitsFor(t *testing.T) {
+	for want, change := range map[string]func(*facts){
+		"a node is stopping": func(f *facts) {
+			f.Buckets = append(f.Buckets, store.BucketDoc{Name: "carts", Map: vbmap.Map{{"b", "c"}, {"c", ""}}})
+		},
+		"a maintenance window is open": func(f *facts) { f.Marked, f.Maintenance = nil, true },
+		"not all remaining nodes are up: b": func(f *facts) {
+			f.Marked, f.Nodes[0].Machine.Stop, f.Nodes[1].Connected = nil, hoststat.Stop{}, false
+		},
+	} {
+		f, m := markedCluster(), newMemory()
+		f.Members = []cluster.Node{{Name: "a"}, {Name: "b"}, {Name: "c"}}
+		f.Rebuild = &catalog.PendingRebuild{Since: origin.Add(-time.Hour)}
+		change(f)
+		m.observe(f)
+		assert.Equal(t, want, decide(f, m).rebuildWaitsFor())
+	}
+}

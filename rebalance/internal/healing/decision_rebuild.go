@@ -64,6 +64,9 @@ func (d *decision) offerRebuild() {
 		return
 	}
 	free, blocked := unobstructed(d.Buckets, d.rebuildObstacle)
+	if d.rebuildBlocked = blocked; blocked == nil && d.awaitsStop {
+		d.rebuildBlocked = errors.New("a node is stopping")
+	}
 	s := d.memory.nextAttempt(subject{kind: rebuildStep}, func(failed round) *step {
 		return d.rebuildOf(except(free, failed.buckets), failed.copies)
 	})
@@ -161,10 +164,16 @@ func (d *decision) rebuildObstacle(doc store.BucketDoc) error {
 
 // rebuildWaitsFor returns why the pending rebuild hasn't started although it is due, or "".
 func (d *decision) rebuildWaitsFor() string {
+	if d.Rebuild == nil || d.At.Before(d.rebuildAt()) {
+		return ""
+	}
 	for _, doc := range d.Buckets {
-		if err := d.waits[doc.Name]; err != nil && d.Rebuild != nil && !d.At.Before(d.rebuildAt()) {
+		if err := d.waits[doc.Name]; err != nil {
 			return err.Error()
 		}
+	}
+	if d.rebuildBlocked != nil {
+		return d.rebuildBlocked.Error()
 	}
 	return ""
 }
