@@ -22,7 +22,7 @@ func (w *world) sdk() sdkClient {
 // connectBy connects to the cluster with a scheme, as applications do first.
 func (w *world) connectBy(scheme string, security gocb.SecurityConfig) *gocb.Cluster {
 	w.t.Helper()
-	cluster, err := gocb.Connect(scheme+"://"+strings.Join(w.seeds(), ","), gocb.ClusterOptions{
+	cluster, err := connectCluster(scheme+"://"+strings.Join(w.seeds(), ","), gocb.ClusterOptions{
 		Username: user, Password: password, SecurityConfig: security,
 		// This is far longer than any move takes, so reaching it is a failure.
 		TimeoutsConfig:     gocb.TimeoutsConfig{KVTimeout: testTimeout / 2, ConnectTimeout: testTimeout / 2},

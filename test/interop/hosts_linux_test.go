@@ -185,7 +185,7 @@ func (h *hosts) sdk(login kv.Credentials) *gocb.Bucket {
 }
 
 func (h *hosts) connectSDK(login kv.Credentials) *gocb.Cluster {
-	cluster, err := gocb.Connect("couchbases://"+h.endpoint(0, login).Addr+h.sdkOptions, gocb.ClusterOptions{
+	cluster, err := connectCluster("couchbases://"+h.endpoint(0, login).Addr+h.sdkOptions, gocb.ClusterOptions{
 		Username: login.User, Password: login.Password, SecurityConfig: gocb.SecurityConfig{TLSRootCAs: h.trusted},
 		TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: time.Minute}, // a durable write cannot wait much longer
 	})

@@ -35,7 +35,7 @@ func TestTheSDKUsesANodeWithoutAManager(t *testing.T) {
 				pc.nodes = append(pc.nodes, p)
 				p.start()
 			}
-			cluster, err := gocb.Connect("couchbase://"+pc.nodes[0].addr, gocb.ClusterOptions{
+			cluster, err := connectCluster("couchbase://"+pc.nodes[0].addr, gocb.ClusterOptions{
 				Username: account.user, Password: account.password,
 				TimeoutsConfig: gocb.TimeoutsConfig{
 					KVTimeout: killTimeout / 2, KVDurableTimeout: killTimeout / 2, ConnectTimeout: killTimeout / 2,
