@@ -196,7 +196,11 @@ func Differences(wanted vbmap.Map, answers map[string]workercmd.Copies, leaving 
 			if vBucketState := answers[node].Copies[uint16(vb)].State; vBucketState != state {
 				problems = append(problems, fmt.Sprintf("vb %d on %s is %v, not %v", vb, node, vBucketState, state))
 			}
-			if from := answers[node].Streams[uint16(vb)]; i > 0 && from != chain.Active() {
+			switch from := answers[node].Streams[uint16(vb)]; {
+			case i == 0, from == chain.Active():
+			case from == "":
+				problems = append(problems, fmt.Sprintf("vb %d on %s has no stream from %s", vb, node, chain.Active()))
+			default:
 				problems = append(problems, fmt.Sprintf("vb %d on %s streams from %q, not %q", vb, node, from, chain.Active()))
 			}
 		}
