@@ -134,7 +134,7 @@ func (w *world) checkDamage(b rebalance.BucketStatus) {
 // manager can't tell which copy is right, it chooses one that has the document.
 func (w *world) keepCopy() bool {
 	if w.damaged == nil {
-		return false
+		return w.giveUpCopies()
 	}
 	at := w.damaged.at
 	choice, isFound := w.finding(statusOf(w.status(), at.bucket))
@@ -152,17 +152,39 @@ func (w *world) keepCopy() bool {
 		deleted := version{document: document{presence: tombstone}, sent: time.Now(), ack: write{at: time.Now()}, ambiguous: true}
 		w.ledger.recordVersion(at, documentID{key: damagedKey}, deleted)
 	}
+	w.choose(at.bucket, choice)
+	return true
+}
+
+// giveUpCopies follows the advice about copies that have left their chains with other expiries,
+// after a maximum TTL was raised. No comparison can end such a finding.
+func (w *world) giveUpCopies() (found bool) {
+	for _, b := range w.status().Buckets {
+		if b.Comparison == nil {
+			continue
+		}
+		for _, d := range b.Comparison.Differences {
+			if d.Outside != "" {
+				node := w.activeOf(vbucket{b.Name, d.VB})
+				w.choose(b.Name, rebalance.CopyChoice{Node: node, VBuckets: []uint16{d.VB}, Confirm: true, AllowLoss: true})
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (w *world) choose(bucket string, choice rebalance.CopyChoice) {
 	w.intervened = true
 	ctx, cancel := context.WithTimeout(w.t.Context(), commandTimeout)
 	defer cancel()
-	run, err := w.manager.KeepCopy(ctx, at.bucket, choice)
+	run, err := w.manager.KeepCopy(ctx, bucket, choice)
 	if err == nil {
 		report, failed := run.Wait(ctx)
 		require.NoError(w.t, failed)
 		err = report.Err
 	}
 	w.outcome(fmt.Sprintf("keep-copy (with a loss: %v)", choice.AllowLoss), err)
-	return true
 }
 
 func TestRandomDamage(t *testing.T) {
