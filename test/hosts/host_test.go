@@ -295,7 +295,8 @@ ip -n "h$N" link set lo up
 mkdir -p "$GROUP"
 `
 
-// powerOn runs until the host is off. nspawn exits with 133 if the host reboots.
+// powerOn runs until the host is off. nspawn exits with 133 if the host reboots. It has to read the
+// console, or the progress messages of a long shutdown fill it up, and block systemd.
 const powerOn = `
 status=133
 while [ $status = 133 ]; do
@@ -305,7 +306,7 @@ while [ $status = 133 ]; do
     mkdir -p /run/systemd/nspawn
     mount -t tmpfs none /run/systemd/nspawn
     echo $$ > "$GROUP/cgroup.procs"
-    exec systemd-nspawn --boot -D "$DIR/root" -M "h$N" --register=no --keep-unit --console=passive --resolv-conf=off --link-journal=no \
+    exec systemd-nspawn --boot -D "$DIR/root" -M "h$N" --register=no --keep-unit --console=read-only --resolv-conf=off --link-journal=no \
       --network-namespace-path="/run/netns/h$N" ${ENGINE:+"--bind-ro=$ENGINE:/opt/couchbase"}' >> "$DIR/console.log" 2>&1 || status=$?
   [ ! -e "$DIR/stay-off" ] || exec rm "$DIR/stay-off"
 done

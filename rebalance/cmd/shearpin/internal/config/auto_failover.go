@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"slices"
-	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -41,8 +40,13 @@ func (p *Period) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// orZero returns 0 for "never".
-func (p Period) orZero() time.Duration { return max(0, cluster.Seconds(p)).Duration() }
+// MarshalYAML writes the period in the form that the file uses.
+func (p Period) MarshalYAML() (any, error) {
+	if p == Period(cluster.Never) {
+		return "never", nil
+	}
+	return cluster.Seconds(p).Duration().String(), nil
+}
 
 // Settings converts the auto_failover section to the cluster's settings type.
 func (a AutoFailover) Settings() cluster.AutoFailoverSettings {

@@ -20,7 +20,7 @@ func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 	out := rebalance.Config{
 		Name: c.Name, Nodes: c.nodes(), KeepRemoved: true, AutoFailover: c.AutoFailover.Settings(),
 		AllowPlainAuth: c.AllowPlainAuth, Connections: c.Connections, JanitorInterval: c.JanitorInterval.Of(),
-		Seed: c.Seed, Verify: rebalance.Verification(c.Verify), VerifyInterval: c.VerifyInterval.orZero(),
+		Seed: c.Seed, Verify: rebalance.Verification(c.Verify), VerifyInterval: Duration(c.VerifyInterval).Of(),
 		Limits: c.limits(), Log: log,
 		Compaction: rebalance.Compaction{
 			Disabled: c.Compaction.Disabled, Threshold: c.Compaction.Threshold, PerNode: c.Compaction.PerNode,

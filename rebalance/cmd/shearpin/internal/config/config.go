@@ -52,7 +52,7 @@ type Config struct {
 	Limits   Limits   `yaml:"limits"`
 
 	// VerifyInterval is how often all copies are compared in the background; by default, never.
-	VerifyInterval Period `yaml:"verify_interval"`
+	VerifyInterval Interval `yaml:"verify_interval"`
 
 	AutoFailover AutoFailover `yaml:"auto_failover"`
 

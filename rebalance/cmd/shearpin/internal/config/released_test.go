@@ -1,6 +1,7 @@
 package config
 
 import (
+	"encoding"
 	"os"
 	"reflect"
 	"strings"
@@ -31,4 +32,32 @@ func keyPaths(path string, t reflect.Type) (keys []string) {
 		}
 	}
 	return keys
+}
+
+// Managers of two releases compare these digests during an upgrade, so a key's type must keep its
+// JSON. The file has the digests of 0.9.
+func TestEqualSettingsKeepTheirReleasedDigests(t *testing.T) {
+	released, err := os.ReadFile("testdata/released_digests.txt")
+	require.NoError(t, err)
+	var c Config
+	setKeysWithUnits(reflect.ValueOf(&c).Elem())
+	assert.Subset(t, strings.Fields(c.SharedSettings(&c, nil)), strings.Fields(string(released)))
+}
+
+// setKeysWithUnits gives each key that has a unit the first value that it accepts.
+func setKeysWithUnits(v reflect.Value) {
+	if !v.CanSet() {
+		return
+	}
+	if key, ok := reflect.TypeAssert[encoding.TextUnmarshaler](v.Addr()); ok {
+		for _, text := range []string{"90s", "5MiB"} {
+			if key.UnmarshalText([]byte(text)) == nil {
+				return
+			}
+		}
+	} else if v.Kind() == reflect.Struct {
+		for _, field := range v.Fields() {
+			setKeysWithUnits(field)
+		}
+	}
 }

@@ -30,6 +30,19 @@ func (d *Duration) UnmarshalText(text []byte) error {
 	return nil
 }
 
+// Interval is a [Duration], or 0 for "never".
+type Interval Duration
+
+// UnmarshalText parses an interval.
+func (i *Interval) UnmarshalText(text []byte) error {
+	if string(text) == "never" {
+		*i = 0
+	} else if (*Duration)(i).UnmarshalText(text) != nil {
+		return errors.New("must be a duration such as 24h or 7d, or never")
+	}
+	return nil
+}
+
 // Bytes is a number of bytes, with or without a unit: 1048576, 512KiB, 1.5 GiB, 20MB.
 type Bytes int64
 
@@ -141,6 +154,9 @@ func (l *Level) UnmarshalText(text []byte) error {
 
 // MarshalYAML writes the duration in the form that the file uses.
 func (d Duration) MarshalYAML() (any, error) { return time.Duration(d).String(), nil }
+
+// MarshalYAML writes the interval in the form that the file uses.
+func (i Interval) MarshalYAML() (any, error) { return Duration(i).MarshalYAML() }
 
 // MarshalYAML writes the level in the form that the file uses.
 func (l Level) MarshalYAML() (any, error) { return strings.ToLower(slog.Level(l).String()), nil }

@@ -2,6 +2,7 @@ package config_test
 
 import (
 	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -58,5 +59,15 @@ func TestTheVerifyIntervalMayBeNever(t *testing.T) {
 		c, err := file.Cluster(slog.New(slog.DiscardHandler))
 		require.NoError(t, err)
 		assert.Equal(t, want, c.VerifyInterval)
+	}
+}
+
+func TestTimesAreWrittenAsTheFileSpellsThem(t *testing.T) {
+	file, err := config.Parse("c.yaml", []byte(small+"verify_interval: 7d\nauto_failover: {rebuild_after: never, add_back_after: 30s}"))
+	require.NoError(t, err)
+	var text strings.Builder
+	require.NoError(t, file.Write(&text))
+	for _, want := range []string{"verify_interval: 168h", "rebuild_after: never", "add_back_after: 30s"} {
+		assert.Contains(t, text.String(), want)
 	}
 }
