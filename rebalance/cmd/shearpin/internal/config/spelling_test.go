@@ -63,7 +63,8 @@ func TestTheVerifyIntervalMayBeNever(t *testing.T) {
 }
 
 func TestTimesAreWrittenAsTheFileSpellsThem(t *testing.T) {
-	file, err := config.Parse("c.yaml", []byte(small+"verify_interval: 7d\nauto_failover: {rebuild_after: never, add_back_after: 30s}"))
+	const times = "verify_interval: 7d\nauto_failover: {mode: off, rebuild_after: never, add_back_after: 30s}"
+	file, err := config.Parse("c.yaml", []byte(small+times))
 	require.NoError(t, err)
 	var text strings.Builder
 	require.NoError(t, file.Write(&text))
