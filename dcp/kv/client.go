@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -63,12 +64,16 @@ type Client struct {
 	noDownload error
 	// transferred counts the bytes of requests and answers.
 	transferred atomic.Uint64
+	// firstWaiting is the argument of [Client.HoldBack]. turn is the right to send while it is set.
+	firstWaiting atomic.Pointer[func([]mcbp.Packet) int]
+	turn         chan struct{}
 
-	mu        sync.Mutex
-	calls     map[mcbp.Opaque]*call
-	abandoned int
-	next      uint32
-	err       error
+	mu         sync.Mutex
+	calls      map[mcbp.Opaque]*call
+	abandoned  int
+	lastAnswer time.Time
+	next       uint32
+	err        error
 	// config is the latest cluster configuration that came with a NOT_MY_VBUCKET. Every such answer
 	// includes a configuration, which may be megabytes long, so the errors share this one copy.
 	config []byte
@@ -89,6 +94,7 @@ type call struct {
 	bytes     int
 	abandoned bool
 	overrun   bool // there were too many answers; they are lost
+	holdsTurn bool // until its last answer
 
 	ready chan struct{} // signalled when the caller has work to do
 }
@@ -105,6 +111,7 @@ func Connect(ctx context.Context, ep Endpoint, bucket string) (*Client, error) {
 		conn:  h.conn,
 		send:  make(chan []byte, sendQueue),
 		done:  make(chan struct{}),
+		turn:  make(chan struct{}, 1),
 		calls: make(map[mcbp.Opaque]*call),
 		// A func, so that formatting the client cannot print the secrets.
 		redact: h.secrets.redact,
@@ -149,6 +156,13 @@ func (c *Client) Abandoned() int {
 	return c.abandoned
 }
 
+// LastAnswer returns when the node last answered any request, or the zero time. Since 1.0.
+func (c *Client) LastAnswer() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.lastAnswer
+}
+
 // fail ends the connection; only the first cause is kept. A nil cause is an orderly close.
 func (c *Client) fail(cause error) {
 	c.mu.Lock()
@@ -156,13 +170,14 @@ func (c *Client) fail(cause error) {
 	if c.err != nil {
 		return
 	}
+	if len(c.calls) > 0 {
+		if crash := task.Guard(nil, func() error { discardUnsent(c.conn); return nil }); crash != nil {
+			cause = errors.Join(cause, crash)
+		}
+	}
 	c.err = &closedError{node: c.node, cause: cause}
-	isBusy := len(c.calls) > 0
 	c.calls = nil
 	close(c.done)
-	if isBusy {
-		discardUnsent(c.conn)
-	}
 	Abort(c.conn)
 }
 
@@ -201,10 +216,18 @@ func (c *Client) DoAll(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Fram
 	if len(requests) == 0 {
 		return nil, nil
 	}
+	if firstWaiting := c.firstWaiting.Load(); firstWaiting != nil {
+		return c.doInTurns(ctx, requests, *firstWaiting)
+	}
 	call, err := c.begin(ctx, requests, false)
 	if err != nil {
 		return nil, err
 	}
+	return c.collect(ctx, call)
+}
+
+// collect waits for the answers to call, and puts them in the order of its requests.
+func (c *Client) collect(ctx context.Context, call *call) ([]mcbp.Frame, error) {
 	answers, err := c.wait(ctx, call)
 	if err != nil {
 		return nil, err
@@ -389,6 +412,10 @@ func (c *Client) answer(f mcbp.Frame, further []byte) error {
 		if call.abandoned && call.open == 0 {
 			c.abandoned--
 		}
+		if call.holdsTurn && call.open == 0 {
+			<-c.turn
+		}
+		c.lastAnswer = time.Now()
 	}
 	if call.abandoned || call.overrun {
 		return nil

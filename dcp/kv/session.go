@@ -217,6 +217,7 @@ func (s *Session) Reset() {
 	s.mu.Unlock()
 	if client != nil {
 		_ = client.Close()
+		task.Report(s.log, client.Err())
 	}
 }
 
@@ -231,6 +232,7 @@ func (s *Session) Close() error {
 	s.cancel()
 	if client != nil {
 		_ = client.Close()
+		task.Report(s.log, client.Err())
 	}
 	s.wg.Wait()
 	return nil

@@ -49,8 +49,8 @@ type Options struct {
 func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, verb) }
 
 // Client is safe for concurrent use. Writes to one key take effect in the order in which they were
-// sent, whatever their durability, and even if a caller has given up. A connection that has left a
-// write unanswered for 10 s is reset, which discards what the kernel hasn't delivered. If
+// sent, whatever their durability, and even if a caller has given up. A connection that leaves its
+// writes without any answer for 10 s is reset, which discards what the kernel hasn't delivered. If
 // [Options].Dial wraps its connections, they need the method SetLinger or NetConn for that.
 //
 // A durable write that waits for a replica holds up its connection, so the client opens several to
@@ -60,8 +60,12 @@ func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, ver
 //   - Calls of [Client.Set] and [Client.Delete] are pipelined on another.
 //   - Up to 16 durable writes have one each, and further ones wait. Under a minimum durability,
 //     that includes Set and Delete.
-//   - [Client.Do] and [Client.Batch] may send anything, so they are spread over 16 more, and
-//     pipelined beyond that. So are Set and Delete if the manager is older than 1.0.
+//   - Batches without durable writes are spread over 16 more, and pipelined beyond that.
+//   - So are other batches and calls of [Client.Do], over another 16. But nothing is sent after a
+//     durable write until it is answered, because engine 7.6 would execute it even after a reset.
+//
+// A manager that is older than 1.0 doesn't publish the minimum durability. Then Set and Delete go
+// with Do, and every call that writes counts as one durable write.
 //
 // Each kind of writes may grow to 64 connections while some are stalled.
 //
@@ -168,6 +172,9 @@ func (c *Client) write(ctx context.Context, key string, kind route.Kind, request
 // answers in the same order. This is much cheaper than sending them one by one, but nothing is
 // retried: an answer may be NOT_MY_VBUCKET, and a missing answer is nil. Batch sets the VBucket
 // field of each request.
+//
+// Only requests for the same key are sure to be executed in order. Each durable write takes a round
+// trip of its own.
 func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	m, err := c.router().Map(ctx)
 	if err != nil {

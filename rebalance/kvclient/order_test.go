@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -33,30 +35,35 @@ type distant struct {
 	logins atomic.Int64
 }
 
+func connectFromAfar(t *testing.T, config rebalance.Config) *distant {
+	c := new(distant)
+	c.Client = connect(t, kvclient.Options{
+		Bucket: "orders", Seeds: []string{config.Nodes[0].Addr}, Credentials: config.Credentials,
+		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			c.logins.Add(1)
+			conn, err := config.Dial(ctx, network, addr)
+			if err != nil {
+				return nil, err
+			}
+			return lateconn.New(conn, func(sent []byte) time.Duration {
+				switch {
+				case bytes.HasSuffix(sent, []byte("late")):
+					return 300 * time.Millisecond
+				case bytes.HasSuffix(sent, []byte("lost")):
+					return time.Minute
+				}
+				return roundTrip
+			}), nil
+		},
+	})
+	return c
+}
+
 func withDistantClient(t *testing.T, test func(t *testing.T, c *distant)) {
 	synctest.Test(t, func(t *testing.T) {
 		kit, _ := rebalancetest.Open(t, rebalancetest.Options{}, rebalance.BucketConfig{Name: "orders", VBuckets: 1, Replicas: 1})
 		t.Cleanup(func() { actortest.Elapse(time.Second) }) // for what is in transit
-		config, c := kit.Config(), new(distant)
-		c.Client = connect(t, kvclient.Options{
-			Bucket: "orders", Seeds: []string{config.Nodes[0].Addr}, Credentials: config.Credentials,
-			Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-				c.logins.Add(1)
-				conn, err := config.Dial(ctx, network, addr)
-				if err != nil {
-					return nil, err
-				}
-				return lateconn.New(conn, func(sent []byte) time.Duration {
-					switch {
-					case bytes.HasSuffix(sent, []byte("late")):
-						return 300 * time.Millisecond
-					case bytes.HasSuffix(sent, []byte("lost")):
-						return time.Minute
-					}
-					return roundTrip
-				}), nil
-			},
-		})
+		c := connectFromAfar(t, kit.Config())
 		for _, write := range writes {
 			require.NoError(t, write(t.Context(), c.Client, "k", ""))
 		}
@@ -182,5 +189,43 @@ func TestACallbackCanWriteItsOwnKeyThroughTheClient(t *testing.T) {
 			require.NoError(t, c.Do(aSecond(t), "k", nested))
 			assert.Equal(t, name, c.value(t, "k"))
 		}
+	})
+}
+
+// narrowConn sends 1,000 bytes a second.
+type narrowConn struct{ net.Conn }
+
+func (c narrowConn) Write(p []byte) (sent int, err error) {
+	for chunk := range slices.Chunk(p, 500) {
+		<-time.After(time.Duration(len(chunk)) * time.Millisecond)
+		n, err := c.Conn.Write(chunk)
+		if sent += n; err != nil {
+			return sent, err
+		}
+	}
+	return sent, nil
+}
+
+func TestAConnectionThatKeepsAnsweringIsNotReset(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		kit, _ := rebalancetest.Open(t, rebalancetest.Options{}, rebalance.BucketConfig{Name: "orders", VBuckets: 1})
+		config := kit.Config()
+		client := connect(t, kvclient.Options{
+			Bucket: "orders", Seeds: []string{config.Nodes[0].Addr}, Credentials: config.Credentials,
+			Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+				conn, err := config.Dial(ctx, network, addr)
+				return narrowConn{conn}, err
+			},
+		})
+		require.NoError(t, writes["Set"](t.Context(), client, "k", ""))
+		var writers sync.WaitGroup
+		for i := range 15 {
+			writers.Go(func() {
+				assert.NoError(t, writes["Set"](t.Context(), client, fmt.Sprint(i), strings.Repeat("v", 1000)))
+			})
+		}
+		synctest.Wait()
+		assert.Error(t, writes["Set"](aSecond(t), client, "abandoned", ""))
+		writers.Wait()
 	})
 }

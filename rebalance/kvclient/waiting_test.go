@@ -23,6 +23,13 @@ import (
 // withDeadReplica runs a test on a cluster in which n2 has just died. key returns a new key whose
 // active is n0, and whose replica is the given node.
 func withDeadReplica(t *testing.T, minimum string, test func(t *testing.T, client *kvclient.Client, key func(replica string) string)) {
+	withDeadNode(t, minimum, func(t *testing.T, kit *rebalancetest.Kit, key func(string) string) {
+		test(t, kit.Client("orders"), key)
+	})
+}
+
+// withDeadNode is like [withDeadReplica], for tests that make their own client.
+func withDeadNode(t *testing.T, minimum string, test func(t *testing.T, kit *rebalancetest.Kit, key func(replica string) string)) {
 	synctest.Test(t, func(t *testing.T) {
 		kit, manager := rebalancetest.Open(t, rebalancetest.Options{}, rebalance.BucketConfig{Name: "orders", VBuckets: 6, Replicas: 1})
 		m, err := manager.Map(t.Context(), "orders")
@@ -33,7 +40,8 @@ func withDeadReplica(t *testing.T, minimum string, test func(t *testing.T, clien
 		actortest.Elapse(time.Second)
 		kit.Kill("n2")
 		last := 0
-		test(t, kit.Client("orders"), func(replica string) string {
+		t.Cleanup(func() { actortest.Elapse(time.Second) }) // for what is in transit
+		test(t, kit, func(replica string) string {
 			chain := vbmap.Chain{"n0", replica}
 			require.Contains(t, m, chain)
 			for {
@@ -48,22 +56,27 @@ func withDeadReplica(t *testing.T, minimum string, test func(t *testing.T, clien
 
 func aSecond(t *testing.T) context.Context { return within(t, time.Second) }
 
+func durablePacket(key string) mcbp.Packet {
+	p := setPacket(key, "")
+	p.Magic, p.FramingExtras = mcbp.MagicFramingRequest, mcbp.Durability{Level: mcbp.DurabilityMajority}.AppendInfo(nil)
+	return p
+}
+
+var durableWrites = map[string]func(context.Context, *kvclient.Client, string){
+	"SetDurably": func(ctx context.Context, c *kvclient.Client, key string) { _, _ = c.SetDurably(ctx, key, kv.Item{}) },
+	"Do": func(ctx context.Context, c *kvclient.Client, key string) {
+		_ = c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
+			_, err := node.SetDurably(ctx, vb, key, nil, 0, 0, 0)
+			return err
+		})
+	},
+	"Batch": func(ctx context.Context, c *kvclient.Client, key string) {
+		_, _ = c.Batch(ctx, []mcbp.Packet{durablePacket(key)})
+	},
+}
+
 func TestAWaitingDurableWriteBlocksNoOtherRequest(t *testing.T) {
-	for name, write := range map[string]func(context.Context, *kvclient.Client, string){
-		"SetDurably": func(ctx context.Context, c *kvclient.Client, key string) { _, _ = c.SetDurably(ctx, key, kv.Item{}) },
-		"Do": func(ctx context.Context, c *kvclient.Client, key string) {
-			_ = c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
-				_, err := node.SetDurably(ctx, vb, key, nil, 0, 0, 0)
-				return err
-			})
-		},
-		"Batch": func(ctx context.Context, c *kvclient.Client, key string) {
-			_, _ = c.Batch(ctx, []mcbp.Packet{{
-				Magic: mcbp.MagicFramingRequest, FramingExtras: mcbp.Durability{Level: mcbp.DurabilityMajority}.AppendInfo(nil),
-				Opcode: mcbp.OpSet, Key: []byte(key), Extras: make([]byte, 8),
-			}})
-		},
-	} {
+	for name, write := range durableWrites {
 		t.Run(name, func(t *testing.T) {
 			withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {
 				ctx, giveUp := context.WithCancel(t.Context())
@@ -137,6 +150,82 @@ func TestAbandonedDurableWritesDoNotUseUpTheConnections(t *testing.T) {
 			require.ErrorAs(t, err, new(*kvclient.UnansweredError))
 			_, err = client.SetDurably(aSecond(t), key("n1"), kv.Item{})
 			require.NoError(t, err)
+		}
+	})
+}
+
+// Like engine 7.6, an embedded node executes what it has received behind a waiting durable write,
+// even if the connection has been reset since.
+func TestAWriteBehindADurableOneDoesNotOutlastItsConnection(t *testing.T) {
+	for minimum, waiting := range map[string]func(string) mcbp.Packet{
+		"none":     durablePacket,
+		"majority": func(key string) mcbp.Packet { return setPacket(key, "") },
+	} {
+		t.Run(minimum, func(t *testing.T) {
+			withDeadReplica(t, minimum, func(t *testing.T, client *kvclient.Client, key func(string) string) {
+				k := key("n1")
+				batch := []mcbp.Packet{waiting(key("n2")), setPacket(k, "older")}
+				go func() { _, _ = client.Batch(t.Context(), batch) }()
+				actortest.Elapse(time.Second)
+				require.Error(t, client.Do(aSecond(t), k, func(ctx context.Context, node *kv.Client, vb uint16) error {
+					before := node.Transferred()
+					_, err := node.Set(ctx, vb, k, []byte("older"), 0, 0, 0)
+					assert.Equal(t, before, node.Transferred(), "a later call is held back too")
+					return err
+				}))
+				actortest.Elapse(10 * time.Second)
+				require.NoError(t, writes["SetDurably"](t.Context(), client, k, "newer"))
+				actortest.Elapse(30 * time.Second) // the node gives up on the first write
+				item, err := client.Get(t.Context(), k)
+				require.NoError(t, err)
+				assert.Equal(t, "newer", string(item.Value))
+			})
+		})
+	}
+}
+
+func TestADurableWriteToABusyKeyNeitherStarvesNorBlocksOtherKeys(t *testing.T) {
+	for name, write := range durableWrites {
+		t.Run(name, func(t *testing.T) {
+			withDeadNode(t, "none", func(t *testing.T, kit *rebalancetest.Kit, key func(string) string) {
+				client := connectFromAfar(t, kit.Config()).Client
+				stuck, free := key("n2"), key("n1")
+				require.NoError(t, writes["Set"](t.Context(), client, free, ""))
+				var writers sync.WaitGroup
+				defer writers.Wait()
+				busy := aSecond(t)
+				for _, k := range []string{stuck, free, stuck, free} {
+					writers.Go(func() {
+						for busy.Err() == nil {
+							if err := writes["Set"](aSecond(t), client, k, ""); k == free {
+								assert.NoError(t, err)
+							}
+						}
+					})
+					actortest.Elapse(roundTrip / 4)
+				}
+				write(within(t, 30*roundTrip), client, stuck)
+				require.NoError(t, writes["SetDurably"](busy, client, free, ""))
+			})
+		})
+	}
+}
+
+func TestAKeyThatWaitsDoesNotHoldUpTheRestOfABatch(t *testing.T) {
+	withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {
+		stuck := key("n2")
+		require.Error(t, writes["SetDurably"](aSecond(t), client, stuck, ""))
+		batch := []mcbp.Packet{setPacket(stuck, "")}
+		for i := range 20 {
+			batch = append(batch, setPacket(fmt.Sprint("k", i), ""))
+		}
+		alone, err := client.Batch(within(t, 3*time.Second), batch[1:])
+		require.NoError(t, err)
+		answers, err := client.Batch(within(t, 3*time.Second), batch)
+		require.NoError(t, err)
+		assert.Nil(t, answers[0])
+		for i, answer := range alone { // the dead node's keys get no answer
+			require.Equal(t, answer == nil, answers[i+1] == nil, i)
 		}
 	})
 }

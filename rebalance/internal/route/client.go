@@ -23,7 +23,8 @@ import (
 )
 
 const (
-	// attemptLimit is how long a request may stay unanswered before its connection is closed.
+	// attemptLimit is how long a read may stay unanswered, or a busy lane silent, before the
+	// connection is closed.
 	attemptLimit = 10 * time.Second
 	// defaultTimeout is long enough for a few attempts that each run into attemptLimit.
 	defaultTimeout = 30 * time.Second
@@ -243,7 +244,7 @@ func (c *Client) attemptOn(
 			return err
 		}
 	}
-	asking, cancel := context.WithTimeout(ctx, attemptLimit)
+	asking, cancel := session.limit(ctx, node)
 	defer cancel()
 	if err = op(asking, node); err == nil || errors.As(err, new(*kv.StatusError)) {
 		return err
@@ -321,11 +322,36 @@ func (c *Client) Endpoint(addr string) kv.Endpoint {
 // requests. Nothing is retried: an answer may be NOT_MY_VBUCKET, or it may be nil, in which case
 // the error gives the reason.
 func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
-	return c.SendAs(ctx, Read, m, position, requests)
+	return c.sendAll(ctx, Read, m, position, requests)
 }
 
-// SendAs is like [Client.Send], over the connections for the given kind of requests.
+// SendAs is like [Client.Send], over the connections for the given kind of requests. Those that
+// may have to wait for an earlier write are sent last, so that they don't hold up the others.
 func (c *Client) SendAs(ctx context.Context, kind Kind, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
+	if kind == Write && len(requests) > 0 && m.firstWaiting(requests) < 0 {
+		kind = plainBatch
+	}
+	free, heldUp := c.splitHeldUp(m, requests)
+	if len(heldUp) == 0 {
+		return c.sendAll(ctx, kind, m, position, requests)
+	}
+	answers := make([]mcbp.Frame, len(requests))
+	var failed error
+	for _, indexes := range [][]int{free, heldUp} {
+		group := make([]mcbp.Packet, len(indexes))
+		for i, index := range indexes {
+			group[i] = requests[index]
+		}
+		received, err := c.sendAll(ctx, kind, m, position, group)
+		for i, index := range indexes {
+			answers[index] = received[i]
+		}
+		failed = cmp.Or(err, failed)
+	}
+	return answers, failed
+}
+
+func (c *Client) sendAll(ctx context.Context, kind Kind, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
 		answers := make([]mcbp.Frame, len(batch))
 		var err error

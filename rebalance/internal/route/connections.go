@@ -2,14 +2,19 @@ package route
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
+	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // session keeps one connection to a node.
 type session struct {
 	*kv.Session
+	isForWrites bool
 	// last is the newest connection that was used. All earlier ones are closed.
 	last atomic.Pointer[kv.Client]
 	// checked is the last connection over which the node has sent its map.
@@ -25,6 +30,45 @@ func (s *session) connect(ctx context.Context) (*kv.Client, error) {
 			return node, err
 		}
 	}
+}
+
+// limit returns the context for one attempt. A write can't be repeated, and may be queued behind
+// many others on a slow link, so it waits as long as the node keeps answering.
+func (s *session) limit(ctx context.Context, node *kv.Client) (context.Context, context.CancelFunc) {
+	if s.isForWrites {
+		return untilSilent(ctx, node)
+	}
+	return context.WithTimeout(ctx, attemptLimit)
+}
+
+// untilSilent returns a context that times out once node has answered nothing for attemptLimit,
+// counted from now at the earliest.
+func untilSilent(ctx context.Context, node *kv.Client) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	watch := func() error {
+		for left := time.Duration(0); timing.Sleep(ctx, left); {
+			if left = attemptLimit - time.Since(node.LastAnswer()); left <= 0 {
+				break
+			}
+		}
+		return context.DeadlineExceeded
+	}
+	timer := time.AfterFunc(attemptLimit, func() { cancel(task.Guard(nil, watch)) })
+	return timeoutContext{ctx}, func() {
+		timer.Stop()
+		cancel(nil)
+	}
+}
+
+// timeoutContext reports a timeout as such, although it was brought about by a cancellation.
+type timeoutContext struct{ context.Context }
+
+func (c timeoutContext) Err() error {
+	err := c.Context.Err()
+	if err != nil && errors.Is(context.Cause(c.Context), context.DeadlineExceeded) {
+		return context.DeadlineExceeded
+	}
+	return err
 }
 
 // checkedConnection records which bucket a connection is bound to. The bucket can't change, because

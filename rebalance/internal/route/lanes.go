@@ -14,7 +14,8 @@ import (
 // writes has others, called lanes.
 //
 // Nothing orders the requests of different connections. So a key stays in its lane until the node
-// has answered all its writes, even those whose callers have given up.
+// has answered all its writes, even those whose callers have given up. A write that doesn't belong
+// in that lane waits in the key's queue until then, and later writes to the key wait behind it.
 
 // Kind says which connections a request uses.
 type Kind uint8
@@ -28,8 +29,14 @@ const (
 	Write
 	// DurableWrite only shares a lane with writes to the same key.
 	DurableWrite
+	// plainBatch is a batch without durable requests. Batches may be large, so they are spread over
+	// lanes like those of kind Write.
+	plainBatch
 	kinds
 )
+
+// mayWait reports whether such requests may wait for a replica.
+func (k Kind) mayWait() bool { return k == Write || k == DurableWrite }
 
 const (
 	// parallelWrites is how many lanes to a node one kind of writes keeps busy. maxLanes leaves
@@ -47,9 +54,10 @@ const (
 // lane is a connection for writes.
 type lane struct {
 	*session
-	// load counts the lane's tickets, and mayWait those that may be durable.
-	load, mayWait int
-	// progress is when a ticket was last released, or the lane became busy.
+	kind Kind
+	// load counts the lane's tickets.
+	load int
+	// progress is when the node last answered, or the lane became busy.
 	progress time.Time
 	// abandoned are the tickets whose callers have left before the answer, the oldest first.
 	// drained is closed when some of them are released.
@@ -60,7 +68,6 @@ type lane struct {
 // ticket is one call's place in a lane.
 type ticket struct {
 	lane *lane
-	kind Kind
 	keys []string
 }
 
@@ -70,25 +77,40 @@ type pin struct {
 	tickets, abandoned int
 }
 
+// queue has the calls that wait to write one key.
+type queue struct {
+	length int
+	// head is a semaphore that the first call holds. released wakes that call when one of the key's
+	// tickets is released.
+	head, released chan struct{}
+}
+
 // lanes are those of one node. They are guarded by the client's mutex.
 type lanes struct {
-	pools [kinds][]*lane
-	pins  map[string]pin
+	pools  [kinds][]*lane
+	pins   map[string]pin
+	queues map[string]*queue
 	// durable has an element for each durable write that has a lane to itself and a waiting caller.
 	durable chan struct{}
 }
 
-// obstacle returns a lane that must be drained before these keys are written, or nil. Behind an
-// abandoned durable write, a request could outlast its connection inside the engine. And after a
-// delay, many durable writes would follow abandoned plain ones into a single lane.
-func (n *lanes) obstacle(kind Kind, keys []string) *lane {
-	for _, key := range keys {
-		if p := n.pins[key]; p.abandoned > 0 && (kind == DurableWrite || p.lane.mayWait > 0) {
-			return p.lane
-		}
+// admits reports whether a write may follow the earlier ones to its key without waiting for their
+// answers.
+func (p pin) admits(kind Kind) bool {
+	switch {
+	case p.lane == nil:
+		return true
+	case !p.lane.kind.mayWait(): // a durable write would hold up the lane's other keys
+		return !kind.mayWait()
+	case p.abandoned > 0: // the connection may be about to be reset
+		return false
 	}
-	return nil
+	// In a lane of kind Write, the caller may be a callback that would wait for itself.
+	return p.lane.kind == kind || p.lane.kind == Write
 }
+
+// mayWait reports whether an earlier write to the key may be waiting for a replica.
+func (p pin) mayWait() bool { return p.lane != nil && p.lane.kind.mayWait() }
 
 // choose returns the lane for keys that have none, or nil if all are taken. A new lane has no
 // session yet.
@@ -96,7 +118,7 @@ func (n *lanes) choose(kind Kind, now time.Time) *lane {
 	pool := n.pools[kind]
 	var shortest *lane
 	for _, l := range pool {
-		if l.load == 0 || (kind == PlainWrite && l.mayWait == 0) {
+		if l.load == 0 || kind == PlainWrite {
 			return l
 		}
 		if now.Sub(l.progress) < stalledAfter && (shortest == nil || l.load < shortest.load) {
@@ -107,7 +129,7 @@ func (n *lanes) choose(kind Kind, now time.Time) *lane {
 	case kind != DurableWrite && len(pool) >= parallelWrites && shortest != nil:
 		return shortest
 	case len(pool) < maxLanes:
-		n.pools[kind] = append(pool, new(lane))
+		n.pools[kind] = append(pool, &lane{kind: kind})
 		return n.pools[kind][len(pool)]
 	}
 	return nil
@@ -136,9 +158,11 @@ func (n *lanes) issue(t *ticket, now time.Time) {
 	n.count(t, 1, 0)
 }
 
-// release removes a ticket whose requests have been answered.
-func (n *lanes) release(t *ticket, now time.Time) {
-	t.lane.progress = now
+// release removes a ticket whose requests have been answered, or were never sent.
+func (n *lanes) release(t *ticket, lastAnswer time.Time) {
+	if lastAnswer.After(t.lane.progress) {
+		t.lane.progress = lastAnswer
+	}
 	n.count(t, -1, 0)
 }
 
@@ -159,14 +183,14 @@ func (n *lanes) releaseAbandoned(l *lane, count int, now time.Time) {
 
 func (n *lanes) count(t *ticket, tickets, abandoned int) {
 	t.lane.load += tickets
-	if t.kind != PlainWrite {
-		t.lane.mayWait += tickets
-	}
 	for _, key := range t.keys {
 		if p := n.pins[key]; p.tickets+tickets > 0 {
 			n.pins[key] = pin{t.lane, p.tickets + tickets, p.abandoned + abandoned}
 		} else {
 			delete(n.pins, key)
+		}
+		if q := n.queues[key]; q != nil && tickets < 0 && len(q.released) == 0 {
+			q.released <- struct{}{}
 		}
 	}
 }

@@ -153,17 +153,6 @@ func (m *Map) UUID() string { return m.uuid }
 // IsEphemeral reports whether the map says that the bucket has no disk.
 func (m *Map) IsEphemeral() bool { return m.ephemeral }
 
-// effective returns the kind that a request has under the bucket's minimum durability.
-func (m *Map) effective(kind Kind) Kind {
-	switch {
-	case kind != PlainWrite, m.minDurability == "none":
-		return kind
-	case m.minDurability == "":
-		return Write
-	}
-	return DurableWrite
-}
-
 // VBuckets is the number of vbuckets.
 func (m *Map) VBuckets() int { return len(m.chains) }
 

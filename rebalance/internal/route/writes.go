@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
@@ -22,8 +23,8 @@ func (c *Client) attemptAs(
 		return c.Attempt(ctx, routed, addr, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, keys) })
 	}
 	kind = routed.effective(kind)
-	n, isPinned := c.lanesTo(addr, keys)
-	if kind == DurableWrite && !isPinned {
+	n, hasLane := c.lanesTo(addr, keys)
+	if kind == DurableWrite && !hasLane {
 		if !n.admitDurable(ctx) {
 			return fmt.Errorf("all %d connections to %s are busy with earlier writes", parallelWrites, addr)
 		}
@@ -34,18 +35,39 @@ func (c *Client) attemptAs(
 		return err
 	}
 	defer func() { c.leave(ctx, n, t, err) }()
-	return c.attemptOn(ctx, t.lane.session, routed, addr, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, t.keys) })
+	return c.attemptOn(ctx, t.lane.session, routed, addr, func(ctx context.Context, node *kv.Client) error {
+		if t.lane.kind.mayWait() {
+			node.HoldBack(routed.firstWaiting)
+		}
+		return op(ctx, node, t.keys)
+	})
 }
 
-// lanesTo returns a node's lanes, and whether the first key is in one of them.
-func (c *Client) lanesTo(addr string, keys []string) (n *lanes, isPinned bool) {
+// lanesTo returns a node's lanes, and whether the first key is in one for durable writes.
+func (c *Client) lanesTo(addr string, keys []string) (n *lanes, hasLane bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.lanes[addr] == nil {
-		c.lanes[addr] = &lanes{pins: map[string]pin{}, durable: make(chan struct{}, parallelWrites)}
+		c.lanes[addr] = &lanes{pins: map[string]pin{}, queues: map[string]*queue{}, durable: make(chan struct{}, parallelWrites)}
 	}
 	n = c.lanes[addr]
-	return n, len(keys) > 0 && n.pins[keys[0]].lane != nil
+	return n, len(keys) > 0 && n.pins[keys[0]].mayWait()
+}
+
+// splitHeldUp returns the indexes of the requests in two groups. Those of the second may have to
+// wait long for an earlier write to their key.
+func (c *Client) splitHeldUp(m *Map, requests []mcbp.Packet) (free, heldUp []int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for i := range requests {
+		addr, _ := m.Active(requests[i].VBucket)
+		if n := c.lanes[addr]; n != nil && n.pins[string(requests[i].Key)].mayWait() {
+			heldUp = append(heldUp, i)
+		} else {
+			free = append(free, i)
+		}
+	}
+	return free, heldUp
 }
 
 // admitDurable gives up after attemptLimit, because the vbucket may have a new active by then.
@@ -61,36 +83,78 @@ func (n *lanes) admitDurable(ctx context.Context) bool {
 
 // enter returns a ticket, which the caller must pass to [Client.leave].
 func (c *Client) enter(ctx context.Context, n *lanes, kind Kind, addr string, keys []string) (*ticket, error) {
-	for {
-		t, drained, err := c.tryEnter(n, kind, addr, keys)
-		if drained == nil {
-			return t, err
-		}
+	t, wait, err := c.tryEnter(n, kind, addr, keys, nil)
+	if t != nil || err != nil {
+		return t, err
+	}
+	errWaiting := fmt.Errorf("%s has yet to answer an earlier write", addr)
+	var q *queue
+	if len(keys) > 0 {
+		q = c.enqueue(n, keys[0])
+		defer c.dequeue(n, keys[0])
 		select {
-		case <-drained: // within attemptLimit
+		case q.head <- struct{}{}:
+			defer func() { <-q.head }()
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%s has yet to answer an earlier write", addr)
+			return nil, errWaiting
 		}
+		if wait == nil {
+			t, wait, err = c.tryEnter(n, kind, addr, keys, q)
+		}
+	}
+	for wait != nil {
+		select {
+		case <-wait: // a lane that stays silent is reset
+		case <-ctx.Done():
+			return nil, errWaiting
+		}
+		t, wait, err = c.tryEnter(n, kind, addr, keys, q)
+	}
+	return t, err
+}
+
+func (c *Client) enqueue(n *lanes, key string) *queue {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n.queues[key] == nil {
+		n.queues[key] = &queue{head: make(chan struct{}, 1), released: make(chan struct{}, 1)}
+	}
+	n.queues[key].length++
+	return n.queues[key]
+}
+
+func (c *Client) dequeue(n *lanes, key string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n.queues[key].length--; n.queues[key].length == 0 {
+		delete(n.queues, key)
 	}
 }
 
-// tryEnter returns a ticket, or a channel to wait for first.
-func (c *Client) tryEnter(n *lanes, kind Kind, addr string, keys []string) (*ticket, <-chan struct{}, error) {
+// tryEnter returns a ticket, or a channel to wait for first, or neither if the caller has to join
+// the first key's queue. q is that queue once the caller is at its head, and otherwise nil.
+func (c *Client) tryEnter(n *lanes, kind Kind, addr string, keys []string, q *queue) (*ticket, <-chan struct{}, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return nil, nil, ErrClosed
 	}
 	now := time.Now()
-	t := &ticket{kind: kind, keys: keys}
-	if len(keys) > 0 {
+	t := &ticket{keys: keys}
+	mustWait := func(key string) bool {
+		return !n.pins[key].admits(kind) || (n.queues[key] != nil && n.queues[key] != q)
+	}
+	switch {
+	case len(keys) == 0:
+	case !mustWait(keys[0]):
 		t.lane = n.pins[keys[0]].lane
+	case q == nil:
+		return nil, nil, nil
+	default:
+		return nil, q.released, nil
 	}
 	if len(keys) > 1 {
-		t.keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return n.pins[key].lane != t.lane })
-	}
-	if l := n.obstacle(kind, t.keys); l != nil {
-		return nil, l.drained, nil
+		t.keys = slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return n.pins[key].lane != t.lane || mustWait(key) })
 	}
 	if t.lane == nil {
 		t.lane = n.choose(kind, now)
@@ -107,6 +171,7 @@ func (c *Client) tryEnter(n *lanes, kind Kind, addr string, keys []string) (*tic
 	}
 	if t.lane.session == nil {
 		t.lane.session, t.lane.drained = c.newSession(addr), make(chan struct{})
+		t.lane.isForWrites = true
 	}
 	n.issue(t, now)
 	return t, nil, nil
@@ -116,7 +181,11 @@ func (c *Client) tryEnter(n *lanes, kind Kind, addr string, keys []string) (*tic
 // Only a plain write's success rules that out, because a callback may hide a timeout.
 func (c *Client) leave(ctx context.Context, n *lanes, t *ticket, err error) {
 	node := t.lane.last.Load()
-	isInDoubt := node != nil && (err != nil || t.kind != PlainWrite)
+	isInDoubt := node != nil && (err != nil || t.lane.kind.mayWait())
+	var lastAnswer time.Time
+	if node != nil {
+		lastAnswer = node.LastAnswer()
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if isInDoubt && node.Abandoned() > 0 && !c.closed {
@@ -126,7 +195,7 @@ func (c *Client) leave(ctx context.Context, n *lanes, t *ticket, err error) {
 		}
 		return
 	}
-	n.release(t, time.Now())
+	n.release(t, lastAnswer)
 	if errors.As(err, new(*UnansweredError)) && node.Err() != nil {
 		n.resetIdle()
 	}
@@ -136,15 +205,23 @@ func (c *Client) leave(ctx context.Context, n *lanes, t *ticket, err error) {
 // silent, the connection is closed, which discards what hasn't been sent.
 func (c *Client) drain(ctx context.Context, n *lanes, l *lane) {
 	for count := 1; count > 0; {
-		node := l.last.Load()
-		ctx, cancel := context.WithTimeout(ctx, attemptLimit)
-		_, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpNoop})
-		cancel()
-		if err != nil {
-			_ = node.Close() // never fails
+		err := task.Guard(task.GuardLog(c.opts.Log), func() error { return ping(ctx, l.last.Load()) })
+		if errors.As(err, new(*task.Panic)) {
+			l.Reset()
 		}
 		count = c.finishDrain(n, l, count, errors.Is(err, context.DeadlineExceeded))
 	}
+}
+
+// ping closes the connection unless the node answers a NOOP.
+func ping(ctx context.Context, node *kv.Client) error {
+	ctx, cancel := untilSilent(ctx, node)
+	defer cancel()
+	_, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpNoop})
+	if err != nil {
+		_ = node.Close() // never fails
+	}
+	return err
 }
 
 // finishDrain releases count abandoned tickets, and returns how many have been added since.
