@@ -303,6 +303,9 @@ func (s *activeStream) encode(b []byte, it *item) []byte {
 			VBucket: s.vb.id, Opaque: s.request.Opaque, Datatype: datatype, CAS: it.cas, BySeqno: it.seqno,
 			RevSeqno: it.rev, Flags: it.flags, Expiration: it.expiry, Key: key, Value: value,
 		}
+		if s.p.flags&mcbp.OpenFlagNoValue != 0 && !s.p.xattrs && s.backfill.in() == fromDisk { // as engines do
+			m.CAS = 0
+		}
 		return m.Append(b)
 	}
 	m := mcbp.Deletion{

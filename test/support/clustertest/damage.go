@@ -11,6 +11,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
+const opSetWithMeta mcbp.Opcode = 0xa2
+
 // MakeUnreadable makes an embedded node behave as if a value were damaged on its disk, until the
 // document is written, deleted or replicated to the node again. Streams fail at the document, or
 // with skips leave it out, as engines before 7.6.4 do.
@@ -34,5 +36,6 @@ func MakeUnreadable(t testing.TB, faults *fault.Script, node, key string, skips 
 			isReplaced.Store(true)
 		}
 		return isDamaged(f)
-	}, fault.Answer{Status: mcbp.StatusTemporaryFailure}, mcbp.OpGet, mcbp.OpSet, mcbp.OpDelete, mcbp.OpDCPMutation, mcbp.OpDCPDeletion)
+	}, fault.Answer{Status: mcbp.StatusTemporaryFailure},
+		mcbp.OpGet, mcbp.OpSet, opSetWithMeta, mcbp.OpDelete, mcbp.OpDCPMutation, mcbp.OpDCPDeletion)
 }

@@ -1,0 +1,207 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// This file deletes the unreadable documents of an active that an operator has chosen to keep. No
+// replica can be built from a copy that has any.
+
+var (
+	errNoDocument = errors.New("there is no document")
+	errReadable   = errors.New("that document is readable")
+)
+
+// pruner works on the copies of one bucket on one node.
+type pruner struct {
+	client *kv.Client
+	// The streams of values make the engine read each value, and those of keys don't.
+	values, keys tailReader
+	deleted      int
+}
+
+// prune deletes the unreadable documents of the copies in what.Prune, and returns their number.
+func prune(ctx context.Context, node kv.Endpoint, what workercmd.Save) (deleted int, err error) {
+	p := pruner{
+		values: tailReader{node: &node, open: kv.DCPOpen{Bucket: what.Bucket, WithoutValues: true}},
+		keys:   tailReader{node: &node, open: kv.DCPOpen{Bucket: what.Bucket, OnlyKeys: true}},
+	}
+	defer p.values.close()
+	defer p.keys.close()
+	if p.client, err = kv.Connect(ctx, node, what.Bucket); err != nil {
+		return 0, err
+	}
+	defer func() { err = cmp.Or(err, p.client.Close()) }()
+	if _, err := p.do(ctx, mcbp.Packet{Opcode: mcbp.OpHello, Value: mcbp.AppendFeatures(nil, features)}); err != nil {
+		return 0, err
+	}
+	for _, t := range what.Prune {
+		if err = p.deleteFailing(ctx, t); err == nil {
+			err = p.deleteSkipped(ctx, t)
+		}
+		if err != nil {
+			return p.deleted, fmt.Errorf("vbucket %d: %w", t.VB, err)
+		}
+	}
+	return p.deleted, nil
+}
+
+// deleteFailing removes whatever makes a copy's streams fail.
+func (p *pruner) deleteFailing(ctx context.Context, t workercmd.Tail) error {
+	hasCompacted := false
+	for seqno := t.To; ; seqno-- {
+		fails, err := p.values.fails(ctx, t, 0)
+		if err != nil || !fails {
+			return err
+		}
+		if seqno == 0 || hasCompacted {
+			return errors.New("the damage is not confined to the values of documents")
+		}
+		if seqno, err = p.values.lastUnreadable(ctx, t, seqno); err != nil {
+			return err
+		}
+		err = p.deleteAt(ctx, t, seqno)
+		if errors.Is(err, errNoDocument) {
+			// A durable write leaves its prepare in the file, with a second copy of the value. A
+			// compaction drops that without reading it, but fails at any other damage.
+			hasCompacted = true
+			p.values.close() // nobody would answer its NOOPs
+			err = p.client.Compact(ctx, t.VB, time.Time{})
+		}
+		if err != nil {
+			return fmt.Errorf("streams fail at seqno %d: %w", seqno, err)
+		}
+	}
+}
+
+// deleteSkipped deletes the documents that an engine before 7.6.4 leaves out of its streams. They
+// would otherwise stay in its count, and the copy would be found unreadable again.
+func (p *pruner) deleteSkipped(ctx context.Context, t workercmd.Tail) error {
+	seqnos, err := p.skipped(ctx, t)
+	if err != nil {
+		return err
+	}
+	for _, seqno := range seqnos {
+		err := p.deleteAt(ctx, t, seqno)
+		hasChanged := errors.Is(err, errNoDocument) || errors.Is(err, errReadable) || errors.Is(err, mcbp.StatusKeyNotFound)
+		if err != nil && !hasChanged {
+			return fmt.Errorf("streams skip seqno %d: %w", seqno, err)
+		}
+	}
+	return nil
+}
+
+// skipped returns the seqnos that only a stream of keys has.
+func (p *pruner) skipped(ctx context.Context, t workercmd.Tail) (seqnos []uint64, err error) {
+	defer p.keys.close()
+	defer p.values.close()
+	next, stop := iter.Pull2(p.values.changes(ctx, t))
+	defer stop()
+	readable, err, hasMore := next()
+	for c, keysErr := range p.keys.changes(ctx, t) {
+		for hasMore && err == nil && readable.seqno < c.seqno {
+			readable, err, hasMore = next()
+		}
+		if err = cmp.Or(err, keysErr); err != nil || c.seqno > t.To {
+			break
+		}
+		if readable.seqno != c.seqno {
+			seqnos = append(seqnos, c.seqno)
+		}
+	}
+	return seqnos, err
+}
+
+// changes is like read, but only yields the changes of documents.
+func (r *tailReader) changes(ctx context.Context, t workercmd.Tail) iter.Seq2[change, error] {
+	return func(yield func(change, error) bool) {
+		for f, err := range r.read(ctx, t) {
+			if err != nil {
+				yield(change{}, err)
+				return
+			}
+			isChange := f.Opcode() == mcbp.OpDCPMutation || f.Opcode() == mcbp.OpDCPDeletion
+			if isChange && !yield(parseChange(f)) {
+				return
+			}
+		}
+	}
+}
+
+// keyAt returns the key of the document with a seqno, with its collection.
+func (p *pruner) keyAt(ctx context.Context, t workercmd.Tail, seqno uint64) ([]byte, error) {
+	defer p.keys.close()
+	t.From = seqno - 1
+	for f, err := range p.keys.read(ctx, t) {
+		if err != nil {
+			return nil, fmt.Errorf("reading its key: %w", err)
+		}
+		if f.Opcode() != mcbp.OpDCPMutation {
+			continue
+		}
+		if m, err := mcbp.ParseMutation(f); err != nil || m.BySeqno == seqno {
+			return m.Key, err
+		}
+		break
+	}
+	return nil, errNoDocument
+}
+
+// deleteAt deletes the document with a seqno, and returns once that is on disk. Streams can fail
+// for other reasons too, so it refuses a document that a client can read.
+func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) error {
+	key, err := p.keyAt(ctx, t, seqno)
+	if err != nil {
+		return err
+	}
+	// A stream of keys has no CAS. It must be from before the read, to belong to the version that fails.
+	cas, err := p.do(ctx, mcbp.Packet{Opcode: mcbp.OpGetMeta, VBucket: t.VB, Key: key})
+	if err != nil {
+		return fmt.Errorf("reading the document's metadata: %w", err)
+	}
+	switch _, err := p.do(ctx, mcbp.Packet{Opcode: mcbp.OpGet, VBucket: t.VB, Key: key}); {
+	case err == nil:
+		return errReadable
+	case !errors.Is(err, mcbp.StatusTemporaryFailure): // an engine's answer to a read error
+		return fmt.Errorf("checking whether the document is readable: %w", err)
+	}
+	_, err = p.do(ctx, mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: t.VB, Key: key, CAS: cas})
+	if errors.Is(err, mcbp.StatusTemporaryFailure) {
+		// A deletion reads a value that has extended attributes, to keep those of the system. This
+		// write doesn't, and leaves an empty version that has already expired.
+		expired := write{change: change{key: key, expiry: 1}, vb: t.VB, step: opSetWithMeta, replaces: cas}
+		expired.rev = 2 // a rollback would take revision 1 for the key's first version
+		_, err = p.do(ctx, expired.request())
+	}
+	if err == nil {
+		p.deleted++
+	} else if !errors.Is(err, mcbp.StatusKeyExists) { // otherwise a client has replaced it
+		return fmt.Errorf("deleting the document: %w", err)
+	}
+	seqnos, err := p.client.VBucketSeqno(ctx, t.VB)
+	if err != nil {
+		return err
+	}
+	return p.client.SeqnoPersistence(ctx, t.VB, seqnos.High)
+}
+
+// do returns the CAS in the answer to a request, or its status as an error.
+func (p *pruner) do(ctx context.Context, request mcbp.Packet) (cas uint64, err error) {
+	answer, err := p.client.Do(ctx, &request)
+	if err != nil {
+		return 0, err
+	}
+	if answer.Status() != mcbp.StatusSuccess {
+		return 0, answer.Status()
+	}
+	return answer.CAS(), nil
+}

@@ -1,0 +1,91 @@
+//go:build long
+
+package buckets
+
+import (
+	"bytes"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/support/clustertest"
+)
+
+// These tests keep a sole copy that is damaged, which deletes its unreadable documents.
+
+func (d *damaged) inject(way fault.Direction, op mcbp.Opcode, do fault.Action, where func(mcbp.Frame) bool) {
+	_, err := d.faults.Add(fault.Rule{Match: fault.Match{Direction: way, Opcodes: []mcbp.Opcode{op}, Where: where}, Do: do})
+	require.NoError(d.T, err)
+}
+
+func (d *damaged) requireRepairOfSoleCopy() {
+	actortest.Elapse(2 * time.Second)
+	require.Len(d.T, d.verify().Differences, 1)
+	require.NoError(d.T, d.choose(d.Map()[d.vb].Active(), true))
+	assert.Empty(d.T, d.verify().Differences)
+	d.RequireDocuments(d.written)
+}
+
+func TestAnAcceptedLossIsNotFoundAgain(t *testing.T) {
+	onBothEngines(t, 1, func(t *testing.T, version kvnode.Version, _ int) {
+		newUnreadable(t, version, 0, 0).requireRepairOfSoleCopy()
+	})
+}
+
+func TestADocumentIsRemovedEvenIfADeletionWouldHaveToReadIt(t *testing.T) {
+	onBothEngines(t, 1, func(t *testing.T, version kvnode.Version, _ int) {
+		d := newUnreadable(t, version, 0)
+		node := d.Map()[d.vb].Active()
+		d.inject(fault.Received, mcbp.OpDelete, fault.Answer{Status: mcbp.StatusTemporaryFailure}, nil)
+		clustertest.MakeUnreadable(t, d.faults, node, "lost", version == kvnode.Version72)
+		d.requireRepairOfSoleCopy()
+		answer, err := d.Client(node).Do(d.Ctx, &mcbp.Packet{Opcode: mcbp.OpGet, VBucket: d.vb, Key: []byte("lost")})
+		require.NoError(t, err)
+		assert.Equal(t, mcbp.StatusKeyNotFound, answer.Status())
+	})
+}
+
+// Streams don't send a completed prepare, but they read it until a compaction has dropped it.
+func TestDamageToTheLeftoverOfADurableWriteIsCompactedAway(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		d := newUnreadable(t, kvnode.Version80, 0)
+		var isCompacted atomic.Bool
+		isPrepare := func(f mcbp.Frame) bool { return !isCompacted.Load() && bytes.HasSuffix(f.Key(), []byte("lost")) }
+		d.inject(fault.Sent, mcbp.OpDCPMutation, fault.Drop{}, func(f mcbp.Frame) bool { return isPrepare(f) && f.Datatype() == 0 })
+		d.inject(fault.Sent, mcbp.OpDCPMutation, fault.EndStream{Reason: mcbp.EndBackfillFailed, Before: true}, isPrepare)
+		d.inject(fault.Received, mcbp.OpCompactDB, fault.Answer{}, func(mcbp.Frame) bool { isCompacted.Store(true); return true })
+		d.written["lost"] = "{}"
+		d.requireRepairOfSoleCopy()
+	})
+}
+
+func TestKeepCopyDoesNotDeleteWhatAClientHasJustRewritten(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		d := &damaged{faults: fault.NewScript(1)}
+		d.World = clustertest.NewWith(t, 1, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 1},
+			func(o *kvnode.Options) { o.Faults, o.CheckpointItems = d.faults, 1 }, // keys from disk come without their CAS
+			func(c *rebalance.Config) { c.DivergedFolder = t.TempDir() })
+		require.NoError(t, d.Set("lost", "{}"))
+		d.written = d.Write(4, "later ")
+		node := d.Map()[d.vb].Active()
+		var isDeleting atomic.Bool
+		d.inject(fault.Received, mcbp.OpDelete, fault.Delay{For: time.Second}, func(mcbp.Frame) bool { return !isDeleting.Swap(true) })
+		clustertest.MakeUnreadable(t, d.faults, node, "lost", false)
+		choice := rebalance.CopyChoice{Node: node, VBuckets: []uint16{d.vb}, Confirm: true, AllowLoss: true}
+		run, err := d.Cluster.KeepCopy(d.Ctx, "orders", choice)
+		require.NoError(t, err)
+		require.Eventually(t, isDeleting.Load, time.Minute, 10*time.Millisecond)
+		d.written["lost"] = "rewritten"
+		require.NoError(t, d.Set("lost", "rewritten"))
+		require.NoError(t, d.outcome(run))
+		d.RequireDocuments(d.written)
+	})
+}
