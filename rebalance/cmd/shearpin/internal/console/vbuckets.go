@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -92,9 +93,9 @@ func formatHistory(log []rebalance.HistoryBranch) string {
 func (c *Console) Verified(r rebalance.VerifyReport) {
 	if r.Replicas == 0 {
 		c.Step(r.Bucket + " has no replicas, so there is nothing to compare")
-		return
+	} else {
+		c.Step(fmt.Sprintf("%s: %d of %d replicas equal their actives; compared %s", r.Bucket, r.EqualReplicas, r.Replicas, r.Compared))
 	}
-	c.Step(fmt.Sprintf("%s: %d of %d replicas equal their actives; compared %s", r.Bucket, r.EqualReplicas, r.Replicas, r.Compared))
 	// Differences with the same reason share a line.
 	type group struct {
 		kind      rebalance.DifferenceKind
@@ -104,9 +105,13 @@ func (c *Console) Verified(r rebalance.VerifyReport) {
 	groups := map[group][]rebalance.ReplicaDifference{}
 	for _, d := range r.Differences {
 		g := group{kind: d.Kind, node: d.Replica}
-		if d.Kind == rebalance.NotCompared {
+		switch {
+		case d.Kind == rebalance.NotCompared:
 			g = group{kind: d.Kind, why: d.Text}
-		} else if d.Documents > 0 {
+		case d.Kind == rebalance.DiffersUnreadable:
+			d.Replica = cmp.Or(d.Replica, d.Active) // a sole copy is read too
+			g.why = d.Text + d.Keep
+		case d.Documents > 0:
 			g.why = fmt.Sprint(d.VB) // each needs a decision of its own
 		}
 		if groups[g] == nil {
