@@ -93,6 +93,7 @@ func TestARebalanceTimesOutIfAWarmUpHangsOrExceedsTheLimit(t *testing.T) {
 				require.NoError(t, w.Cluster.AddBack(w.Ctx, "n1"))
 				report := w.Rebalance(rebalance.Request{})
 				require.ErrorContains(t, report.Err, "still being read from disk")
+				assert.Equal(t, test.rate == kvnode.DiskStalled, strings.Contains(report.Err.Error(), "damaged file"), report.Err)
 				assert.WithinDuration(t, report.Started.Add(test.takes), report.Ended, 5*time.Second)
 			})
 		})
@@ -117,5 +118,23 @@ func TestTheStatusShowsTheProgressOfAWarmUp(t *testing.T) {
 			actortest.Elapse(50 * time.Second)
 			requireLoading(w)
 		}
+	})
+}
+
+// An engine abandons its warm-up at a damaged file, but goes on reporting it as running.
+func TestTheStatusSaysWhenAWarmUpHasStopped(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		w, _ := slowToLoad(t, true)
+		w.Nodes["n1"].SetDiskRate(kvnode.DiskStalled)
+		require.NoError(t, w.Nodes["n1"].Restart())
+		for range 3 {
+			actortest.Elapse(50 * time.Second)
+			status, err := w.Cluster.Status(w.Ctx)
+			require.NoError(t, err)
+			assert.Regexp(t, "no progress.*damaged file", status.Nodes[1].Reason)
+		}
+		w.Nodes["n1"].SetDiskRate(1000)
+		actortest.Elapse(20 * time.Second)
+		requireLoading(w)
 	})
 }

@@ -36,7 +36,17 @@ type Warmups struct {
 type warmup struct {
 	text string
 	at   time.Time
+	// idle is how long progress has had the same readings.
+	progress stall.Watch[string]
+	idle     time.Duration
 }
+
+// An engine that abandons its warm-up only says so in its log, and goes on reporting it as running.
+// So a warm-up without progress for warmupStalled gets the remark stalledWarmup.
+const (
+	warmupStalled = 30 * time.Second
+	stalledWarmup = "the warm-up makes no progress, so look for a damaged file in the engine's log, as the runbooks describe"
+)
 
 // warmupShown is how long a warm-up's last reported progress is displayed if no update follows.
 const warmupShown = 3 * stall.Interval
@@ -46,19 +56,11 @@ const warmupShown = 3 * stall.Interval
 func (w *Warmups) Await(ctx context.Context, node string, buckets []string, work func(context.Context) error) error {
 	err := stall.Limit{After: w.limits.Ready, Total: w.Total}.Run(ctx, func(ctx context.Context) (all string, err error) {
 		for _, bucket := range buckets {
-			at := bucketOn{bucket, node}
-			reading, err := w.read(ctx, at)
-			if err != nil {
-				continue
-			}
-			// In the first phases an engine opens every file, but loads no key.
-			disk, err := enginecmd.Counters(w.send, node, bucket, "", func(name string) bool {
-				return name == "ep_io_total_read_bytes" || name == "ep_io_total_write_bytes"
-			})(ctx)
-			if err != nil && !errors.As(err, new(mcbp.Status)) { // a node need not offer them during a warm-up
+			reading, err := w.read(ctx, bucketOn{bucket, node})
+			if err != nil && reading != "" { // an incomplete reading would look like progress
 				return "", err
 			}
-			all += reading + disk
+			all += reading
 		}
 		if all == "" {
 			return "", errNotLoading
@@ -69,13 +71,22 @@ func (w *Warmups) Await(ctx context.Context, node string, buckets []string, work
 		for _, bucket := range buckets {
 			w.forget(bucketOn{bucket, node})
 		}
+	} else if slices.ContainsFunc(buckets, func(bucket string) bool { return w.isStalled(bucketOn{bucket, node}) }) {
+		return fmt.Errorf("%s: %w", stalledWarmup, err)
 	}
 	return err
 }
 
+func (w *Warmups) isStalled(at bucketOn) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.last[at].idle >= warmupStalled && time.Since(w.last[at].at) <= warmupShown
+}
+
 var errNotLoading = errors.New("the bucket is not being loaded")
 
-// read queries the progress of a warm-up, and remembers the answer.
+// read queries the progress of a warm-up, and remembers the answer. If only the disk's counters
+// are missing, it returns the rest with the error.
 func (w *Warmups) read(ctx context.Context, at bucketOn) (string, error) {
 	stats, err := StatsOn(ctx, w.send, w.limits.Query, at.node, at.bucket, "warmup")
 	if err != nil {
@@ -87,10 +98,22 @@ func (w *Warmups) read(ctx context.Context, at bucketOn) (string, error) {
 	}
 	text := fmt.Sprintf("%s, %s of %s keys, %s values",
 		stats["ep_warmup_state"], stats["ep_warmup_key_count"], stats["ep_warmup_estimated_key_count"], stats["ep_warmup_value_count"])
+	// In the first phases an engine opens every file, but loads no key.
+	disk, err := enginecmd.Counters(w.send, at.node, at.bucket, "", func(name string) bool {
+		return name == "ep_io_total_read_bytes" || name == "ep_io_total_write_bytes"
+	})(ctx)
+	if errors.As(err, new(mcbp.Status)) { // a node need not offer them during a warm-up
+		err = nil
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.last[at] = warmup{printable.Line(text), time.Now()}
-	return text, nil
+	current := w.last[at]
+	current.text, current.at = printable.Line(text), time.Now()
+	if err == nil {
+		current.idle = current.progress.Idle(text+disk, current.at)
+	}
+	w.last[at] = current
+	return text + disk, err
 }
 
 func (w *Warmups) forget(at bucketOn) {
@@ -107,6 +130,9 @@ func (w *Warmups) Of(node string) string {
 	maps.DeleteFunc(w.last, func(_ bucketOn, current warmup) bool { return time.Since(current.at) > warmupShown })
 	var texts []string
 	for at, warmup := range w.last {
+		if warmup.idle >= warmupStalled {
+			warmup.text += "; " + stalledWarmup
+		}
 		if at.node == node {
 			texts = append(texts, fmt.Sprintf("%q (%s)", at.bucket, warmup.text))
 		}
