@@ -75,7 +75,9 @@ func (p *pruner) deleteFailing(ctx context.Context, t workercmd.Tail) error {
 			// compaction drops that without reading it, but fails at any other damage.
 			hasCompacted = true
 			p.values.close() // nobody would answer its NOOPs
-			err = p.client.Compact(ctx, t.VB, time.Time{})
+			if err = p.client.Compact(ctx, t.VB, time.Time{}); err != nil {
+				err = fmt.Errorf("it has no document, and the damaged file can't be compacted: %w", err)
+			}
 		}
 		if err != nil {
 			return fmt.Errorf("streams fail at seqno %d: %w", seqno, err)
@@ -163,7 +165,7 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	if err != nil {
 		return err
 	}
-	// A stream of keys has no CAS. It must be from before the read, to belong to the version that fails.
+	// A stream of keys has no CAS. Fetch it before the read, so that a later write is safe.
 	cas, err := p.do(ctx, mcbp.Packet{Opcode: mcbp.OpGetMeta, VBucket: t.VB, Key: key})
 	if err != nil {
 		return fmt.Errorf("reading the document's metadata: %w", err)
