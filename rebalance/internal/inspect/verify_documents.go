@@ -47,6 +47,8 @@ type documentCheck struct {
 	bucket string
 	values bool
 	skew   time.Duration
+	// onlyKeys is as in [engine.Copy].
+	onlyKeys bool
 }
 
 // verifyDocuments compares the documents of replicas that have caught up with their actives, and
@@ -183,6 +185,6 @@ func (c documentCheck) open(ctx context.Context, node string, vb uint16) (docs v
 	if !known {
 		return docs, nil, fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)
 	}
-	all, done, err := copies.Documents(ctx, engine.Copy{Bucket: c.bucket, VB: vb, End: now.High, Values: c.values})
+	all, done, err := copies.Documents(ctx, engine.Copy{Bucket: c.bucket, VB: vb, End: now.High, Values: c.values, OnlyKeys: c.onlyKeys})
 	return verify.Documents{All: all, End: now.High}, done, err
 }

@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -171,8 +172,12 @@ const rereadInterval = 250 * time.Millisecond
 // isReadable reports whether a node can read all documents of a copy. One failure proves nothing:
 // the engine may have been unable to open the file, or its count may have lagged.
 func (c documentCheck) isReadable(ctx context.Context, node string, vb uint16) (bool, error) {
+	var end uint64
 	for round := 1; ; round++ {
 		isComplete, err := c.readOnce(ctx, node, vb)
+		if isComplete && c.skipsUnreadable(node) {
+			isComplete, err = c.hasAllKeys(ctx, node, vb, &end)
+		}
 		if vbstream.IsUnreadable(err) {
 			err = nil
 		}
@@ -206,6 +211,29 @@ func (c documentCheck) readOnce(ctx context.Context, node string, vb uint16) (is
 	}
 	after, err := c.expectedCount(ctx, node, vb)
 	return err == nil && read >= min(before, after), err
+}
+
+// hasAllKeys reports whether a copy's stream has a document for each of its keys. Counting is all
+// that an agent before 1.0 allows, but new writes make up for skipped documents. The first call
+// sets end, so that later ones ignore the changes that clients have made since.
+func (c documentCheck) hasAllKeys(ctx context.Context, node string, vb uint16, end *uint64) (bool, error) {
+	if config, err := c.BucketConfig(ctx, c.bucket); err != nil || config.Kind == cluster.Ephemeral {
+		return err == nil, err
+	}
+	docs, closeDocs, err := c.open(ctx, node, vb)
+	if err != nil {
+		return false, err
+	}
+	defer closeDocs()
+	c.onlyKeys = true
+	keys, closeKeys, err := c.open(ctx, node, vb)
+	if err != nil {
+		return false, err
+	}
+	defer closeKeys()
+	*end = cmp.Or(*end, docs.End)
+	skips, err := verify.Skips(docs, keys, *end)
+	return err == nil && !skips, err
 }
 
 // expectedCount returns how many documents a copy has, or 0 if its engine would report those that

@@ -34,6 +34,8 @@ type Copy struct {
 	VB     uint16
 	End    uint64
 	Values bool
+	// OnlyKeys is as in [kv.DCPOpen]. Agents before 1.0 ignore it.
+	OnlyKeys bool
 }
 
 // Direct returns access to an engine over direct connections. certificate means that the engine may
@@ -127,6 +129,7 @@ func (d direct) MayChange(ctx context.Context, user kv.Credentials, bucket strin
 func (d direct) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Document, error], func(), error) {
 	conn, err := kv.OpenDCP(ctx, d.endpoint, kv.DCPOpen{
 		Bucket: of.Bucket, Name: "shearpin:verify:" + rand.Text(), Role: kv.Producer, WithoutValues: !of.Values, WithoutSnappy: true,
+		OnlyKeys: of.OnlyKeys,
 	})
 	if err != nil {
 		return nil, nil, err

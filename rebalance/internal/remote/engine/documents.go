@@ -54,7 +54,7 @@ var errReader = errors.New("the agent has stopped reading the copy")
 // open if the connection to the manager breaks, so that the manager can ask again.
 func (e *Engine) documents(ctx context.Context, bucket string, q Question) (any, error) {
 	if q.Connection == 0 {
-		r, err := e.read(ctx, Copy{Bucket: bucket, VB: q.VB, End: q.Seqno, Values: q.Values})
+		r, err := e.read(ctx, Copy{Bucket: bucket, VB: q.VB, End: q.Seqno, Values: q.Values, OnlyKeys: q.OnlyKeys})
 		if err != nil {
 			return nil, err
 		}
@@ -131,7 +131,7 @@ func (a viaAgent) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Docu
 		err = a.call(ctx, a.node, "documents", of.Bucket, q, &p)
 		return p, err
 	}
-	first, err := ask(Question{VB: of.VB, Seqno: of.End, Values: of.Values})
+	first, err := ask(Question{VB: of.VB, Seqno: of.End, Values: of.Values, OnlyKeys: of.OnlyKeys})
 	if err != nil {
 		return nil, nil, err
 	}

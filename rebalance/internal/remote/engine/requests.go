@@ -54,10 +54,11 @@ type Question struct {
 	// Name is the address of an engine.
 	Name string `json:"name,omitempty"`
 	// The remaining fields are for reading documents.
-	VB     uint16 `json:"vb,omitempty"`
-	Seqno  uint64 `json:"seqno,omitempty"`
-	Values bool   `json:"values,omitempty"`
-	Page   uint64 `json:"page,omitempty"`
+	VB       uint16 `json:"vb,omitempty"`
+	Seqno    uint64 `json:"seqno,omitempty"`
+	Values   bool   `json:"values,omitempty"`
+	Page     uint64 `json:"page,omitempty"`
+	OnlyKeys bool   `json:"only_keys,omitempty"`
 }
 
 // Limit is how long the engine may take.
