@@ -344,5 +344,6 @@ func (c *Cluster) newScrubber(snapshot *orchestrator.Snapshot) *scrub.Scrubber {
 		Health: c.health, Guard: c.nodes.Guard, Inspector: c.inspector, Log: c.log.With("part", scrub.Name),
 		Interval: func() time.Duration { return c.settings.Load().VerifyInterval },
 		State:    func() State { return snapshot.View().State },
+		Reports:  func() []Report { return snapshot.View().Reports },
 	}
 }

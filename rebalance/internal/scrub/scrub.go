@@ -56,8 +56,10 @@ type Scrubber struct {
 	Guard       *nodes.Guard
 	Log         *slog.Logger
 	// Interval returns the time for one pass, or 0 if comparisons are off.
-	Interval  func() time.Duration
-	State     func() cluster.State
+	Interval func() time.Duration
+	State    func() cluster.State
+	// Reports returns the reports of the latest rebalances, newest first.
+	Reports   func() []cluster.Report
 	Inspector interface {
 		VerifyReplicas(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error)
 		MaxTTLs(ctx context.Context, doc store.BucketDoc) (maxttl.Limits, error)
@@ -122,6 +124,8 @@ type process struct {
 	rest restPeriod
 	// isFailing keeps a lasting failure from being logged in every round.
 	isFailing bool
+	// examined is the ID of the last rebalance whose failed move was examined.
+	examined string
 }
 
 type (
@@ -168,6 +172,7 @@ func (p *process) round(ctx context.Context) (pause time.Duration, err error) {
 	shortest := interval
 	hasCompared := false
 	for _, doc := range docs {
+		p.examineFailedMove(ctx, doc)
 		gap := interval / time.Duration(doc.VBuckets)
 		shortest = min(shortest, gap)
 		compared, failed := p.advance(ctx, doc.Name, gap, p.rest.isOver(began, interval))

@@ -1,0 +1,37 @@
+package scrub
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// A move may be the first to run into a damaged copy. Without a finding, it would keep failing
+// until that vbucket's turn, and nothing would protect the other copies.
+
+// examineFailedMove reads the copies of a vbucket if the last rebalance couldn't read its active.
+func (p *process) examineFailedMove(ctx context.Context, doc store.BucketDoc) {
+	reports := p.Reports()
+	if len(reports) == 0 || reports[0].ID == p.examined {
+		return
+	}
+	if vb, ok := failedBackfill(reports[0].Err, doc.Name); ok && p.obstacle(doc) == "" {
+		if _, done := p.compare(ctx, doc, vb); done {
+			p.examined = reports[0].ID
+		}
+	}
+}
+
+// failedBackfill returns the vbucket of a bucket whose backfill has made a rebalance fail with err.
+func failedBackfill(err error, bucket string) (vb uint16, ok bool) {
+	var run *cluster.RebalanceError
+	var move *cluster.MoveError
+	if !errors.As(err, &run) || run.Bucket != bucket || !errors.As(err, &move) {
+		return 0, false
+	}
+	return move.VB, strings.Contains(move.Error(), mcbp.EndBackfillFailed.String())
+}
