@@ -4,7 +4,9 @@ package buckets
 
 import (
 	"fmt"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -128,6 +130,8 @@ func TestACopyThatHasLeftItsChainIsKeptUntilItIsGivenUp(t *testing.T) {
 					assert.Zero(t, d.status().Buckets[0].Map.Short, "empty slots are filled all the same")
 					assert.True(t, d.verify().Equal, "the copies in the chain are equally wrong")
 					d.Janitor()
+				} else {
+					require.ErrorIs(t, d.rebalance(right), rebalance.ErrCopiesInDoubt)
 				}
 				require.ErrorContains(t, d.choose(wrong, false), "--allow-loss")
 				require.NoError(t, d.choose(wrong, true))
@@ -274,5 +278,67 @@ func TestOldEnginesAreWarnedOfButNotRefused(t *testing.T) {
 		run, err := d.Cluster.Rebalance(d.Ctx, rebalance.Request{})
 		require.NoError(t, d.result(run, err))
 		assert.Equal(t, version == kvnode.Version72, strings.Contains(run.Warning(), "7.6.4"))
+	})
+}
+
+func TestAnOldCopyIsKeptIfTheActiveTurnsOutToBeUnreadable(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		d := newUnreadable(t, kvnode.Version80, 1, 1)
+		intact, bad := d.Map()[d.vb][0], d.Map()[d.vb][1]
+		d.FailOver(intact)
+		old := d.Client(intact)
+		require.NoError(t, old.SetVBucket(d.Ctx, d.vb, mcbp.VBucketActive, nil))
+		answer, err := old.Do(d.Ctx, &mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: d.vb, Key: []byte("lost")})
+		require.NoError(t, err)
+		require.Equal(t, mcbp.StatusSuccess, answer.Status(), "the copy has diverged, so it can't rejoin its chain")
+		d.verify()
+		_, err = d.Cluster.KeepCopy(d.Ctx, "orders", rebalance.CopyChoice{Node: bad, VBuckets: []uint16{d.vb}, AllowLoss: true})
+		assert.Contains(t, fmt.Sprint(err), "add "+intact+" back first")
+
+		require.NoError(t, d.Cluster.AddBack(d.Ctx, intact, rebalance.DiscardDiverged()))
+		require.ErrorIs(t, d.rebalance(), rebalance.ErrCopiesInDoubt)
+		require.Equal(t, intact, d.comparison().Unreadable[0].Outside)
+		require.NoError(t, d.choose(bad, true))
+		isWhole := func(s cluster.SavedChanges) bool { return s.Node == intact && s.Whole }
+		assert.True(t, slices.ContainsFunc(d.status().Saved, isWhole))
+		require.NoError(t, d.rebalance())
+		assert.True(t, d.verify().Equal)
+	})
+}
+
+func TestWritesDoNotHideTheDocumentsThatAnOldEngineSkips(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		d := newUnreadable(t, kvnode.Version72, 0, 0)
+		actortest.Elapse(2 * time.Second)
+		_, err := d.faults.Add(fault.Rule{ // leaves time for inserts between the count and the stream
+			Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpStat}},
+			Do:    fault.Delay{For: 100 * time.Millisecond},
+		})
+		require.NoError(t, err)
+		var writing sync.WaitGroup
+		defer writing.Wait()
+		writing.Go(func() {
+			pace := time.NewTicker(10 * time.Millisecond)
+			defer pace.Stop()
+			for i := range 500 {
+				assert.NoError(t, d.Set(fmt.Sprint("new ", i), "{}"))
+				<-pace.C
+			}
+		})
+		differences := d.verify().Differences
+		require.Len(t, differences, 1)
+		assert.Equal(t, d.vb, differences[0].VB)
+	})
+}
+
+func TestACopyIsReadOnceAMoveHasFailedToReadIt(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		d := newUnreadable(t, kvnode.Version80, 0, 0)
+		d.config.VerifyInterval = 7 * 24 * time.Hour
+		d.replaceManager()
+		bad := d.Map()[d.vb].Active()
+		require.ErrorContains(t, d.rebalance(bad), "backfill failed")
+		actortest.Elapse(time.Minute)
+		assert.Equal(t, &cluster.Comparison{Unreadable: []cluster.UnreadableCopy{{VB: d.vb, Node: bad}}}, d.comparison())
 	})
 }

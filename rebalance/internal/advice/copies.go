@@ -24,13 +24,17 @@ func KeepCopy(bucket, node string, vbuckets []string) Advice {
 func ReplaceUnreadable(bucket, node string, vbuckets []string) Advice {
 	keep := KeepCopy(bucket, node, vbuckets).Command
 	if node == "" {
-		return Advice{"No copy is known to be intact. Choose which to keep, without its unreadable documents", keep + " --allow-loss"}
+		return Advice{
+			"No copy is known to be intact. If a failed-over node may have one, add it back and rebalance. " +
+				"Otherwise choose which to keep, without its unreadable documents",
+			keep + " --allow-loss",
+		}
 	}
 	return Advice{"Rebuild the other copies from " + node + ", which can read all documents", keep}
 }
 
-// GiveUpCopy is for vbuckets whose right copy may be on the node outside, which a failover has
-// taken out of their chains.
+// GiveUpCopy is for vbuckets whose right copy may be on the node outside, which has left their
+// chains.
 func GiveUpCopy(bucket, outside string, vbuckets []string) Advice {
 	return Advice{
 		outside + " may have the right copy, but has left the chain. Start it if you can, so that its copy is saved. " +

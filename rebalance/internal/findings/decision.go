@@ -74,6 +74,8 @@ func (f Finding) Protects(node string, chain vbmap.Chain) bool {
 	switch {
 	case !f.IsOpen(), chain.Active() == vbmap.Undefined, f.IsGood(chain.Active()):
 		return false
+	case f.IsUnreadable(chain.Active()) && chain.Contains(node) && f.Keep(chain) == "":
+		return true // a good copy outside the chain lacks the newer documents
 	case f.hasGoodCopy():
 		return f.IsGood(node)
 	}
@@ -83,6 +85,20 @@ func (f Finding) Protects(node string, chain vbmap.Chain) bool {
 // Outside returns the nodes whose protected copies have left the chain.
 func (f Finding) Outside(chain vbmap.Chain) []string {
 	return lists.Keep(lists.Exclude(f.nodes(), chain...), func(node string) bool { return f.Protects(node, chain) })
+}
+
+// Shielded returns the chain to use if its active had to be promoted. An active whose documents
+// expire too early deletes them from its replicas too, so one protected copy has to stay outside.
+func (f Finding) Shielded(chain vbmap.Chain) vbmap.Chain {
+	if f.Kind != cluster.DiffersExpiry || len(f.Outside(chain)) > 0 {
+		return chain
+	}
+	for _, node := range lists.Intersect(chain.Replicas(), f.nodes()) {
+		if f.Protects(node, chain) && f.Copies[node].Variant != f.Copies[chain.Active()].Variant {
+			return chain.Without(node)
+		}
+	}
+	return chain
 }
 
 // MayBuild reports whether the active of chain may build a copy on a node.

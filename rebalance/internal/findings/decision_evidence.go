@@ -69,7 +69,8 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	}
 	equal := append(lists.Exclude(compared, differing...), chain.Active())
 	shared := f.Copies[chain.Active()]
-	if slices.ContainsFunc(equal, func(node string) bool { return f.Copies[node].Variant == f.Right }) {
+	// A wrong active may have spoiled a right replica, but not the copy that has left the chain.
+	if !hasRival && slices.ContainsFunc(equal, func(node string) bool { return f.Copies[node].Variant == f.Right }) {
 		shared.Variant = f.Right
 	}
 	for _, node := range equal {
@@ -92,6 +93,22 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 		}
 	}
 	return f.in(chain)
+}
+
+// WithOldCopies returns the finding after copies outside the chain have turned up on nodes. They
+// may have the documents that an unreadable active has lost, although nobody could read them when
+// the finding was made.
+func (f Finding) WithOldCopies(chain vbmap.Chain, nodes []string) Finding {
+	if !f.IsUnreadable(chain.Active()) || f.Keep(chain) != "" {
+		return f
+	}
+	f = f.clone()
+	for _, node := range nodes {
+		if !f.Names(node) {
+			f.Copies[node] = Copy{Variant: f.presumedVariant()}
+		}
+	}
+	return f
 }
 
 // Without returns the finding after the copies for which isGone returns true have been deleted.

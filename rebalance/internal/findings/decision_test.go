@@ -62,6 +62,8 @@ func TestTheRule(t *testing.T) {
 				f = f.With(chain, parseEvidence(chain.Active(), args))
 			case "choose":
 				f = f.Chosen(chain, args[0])
+			case "old":
+				f = f.WithOldCopies(chain, args)
 			case "gone":
 				var isLoss bool
 				if f, isLoss = f.Without(chain, parseChain(args).Contains); isLoss {

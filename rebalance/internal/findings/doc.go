@@ -13,7 +13,8 @@
 //
 // [Finding.Allows] is that rule. A hard failover isn't bound by it, but prefers a good copy. If it
 // takes a protected copy out of its chain, that copy is neither reused nor deleted: as a replica
-// it could be rolled back, or get the deletions of an active whose documents expire too early.
+// it could be rolled back, or get the deletions of an active whose documents expire too early. The
+// janitor isn't bound by it either, after an active has lost writes: see [Finding.Shielded].
 //
 // # How a finding ends
 //

@@ -117,6 +117,11 @@ func (c *Control) lossWarnings(doc store.BucketDoc, found findings.Bucket, node 
 		for _, other := range lists.Keep(lists.Exclude(doc.Map[vb], node), found[vb].IsUnreadable) {
 			warnings = append(warnings, "at most parts of the unreadable copies on "+other+" can be saved")
 		}
+		for _, other := range c.Members.FailedOver() {
+			if found[vb].IsUnreadable(node) && !found[vb].Names(other.Name) {
+				warnings = append(warnings, "if you can, add "+other.Name+" back first, because it may have an intact copy")
+			}
+		}
 		for _, other := range found[vb].Outside(doc.Map[vb]) {
 			if !c.Rebalances.CanSave(other) {
 				warnings = append(warnings, other+" is down, so its copies are given up without being saved")

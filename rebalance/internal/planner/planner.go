@@ -121,7 +121,8 @@ func (p *Planner) Make(ctx context.Context, request cluster.Request) (*cluster.P
 	}
 	plan.Warning = p.RebalanceWarning(ctx, cluster.Request{Plan: plan})
 	for _, b := range draft.buckets {
-		if err := p.CheckFindings(ctx, b.doc, b.target, lists.Exclude(b.doc.Servers, NodeNames(plan)...)); err != nil {
+		leaving := lists.Union(request.Remove, lists.Exclude(b.doc.Servers, NodeNames(plan)...))
+		if err := p.CheckFindings(ctx, b.doc, b.target, leaving); err != nil {
 			plan.Warning = strings.TrimSpace(plan.Warning + "\n" + err.Error())
 		}
 	}

@@ -25,7 +25,8 @@ func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target v
 	kept := settings.NamesOf(w.kept)
 	allowed, skipped := found.Restrict(doc.Map, target, kept)
 	if !w.order.Kind.Automatic() && !w.order.Kind.Rebuilds() {
-		w.refusal = w.Planner.CheckFindings(ctx, doc, target, lists.Union(w.order.Graceful, lists.Exclude(doc.Servers, kept...)))
+		leaving := lists.Union(w.order.Graceful, w.order.Remove, lists.Exclude(doc.Servers, kept...))
+		w.refusal = w.Planner.CheckFindings(ctx, doc, target, leaving)
 		addsReplica := func(c vbmap.Change) bool { return len(c.New.Members()) > len(c.Old.Members()) }
 		if w.refusal != nil && (w.order.Plan != nil || !slices.ContainsFunc(vbmap.Diff(doc.Map, allowed), addsReplica)) {
 			return nil, w.refusal

@@ -140,7 +140,11 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 			return Decision{}, v.conflict(lists.Union([]string{best}, beyond)...)
 		}
 	}
-	return v.apply(best, v.chainWithActive(best))
+	chain := v.chainWithActive(best)
+	if best != v.chain.Active() && best != v.fastForward.Active() {
+		chain = v.finding.Shielded(chain)
+	}
+	return v.apply(best, chain)
 }
 
 // decideWithoutData decides if no member of the chains has data. holders are the other servers that

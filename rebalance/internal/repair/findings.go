@@ -8,6 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -17,8 +18,9 @@ func (r *run) readFindings(ctx context.Context) (err error) {
 	return err
 }
 
-// updateFindings removes the copies that no longer exist from the findings, and sets r.found. It
-// must precede the creation of any copy, which would be mistaken for the one before it.
+// updateFindings removes the copies that no longer exist from the findings, adds those that have
+// turned up, and sets r.found. It must precede the creation of any copy, which would be mistaken
+// for the one before it.
 func (r *run) updateFindings(ctx context.Context, answers map[string]workercmd.Copies) error {
 	err := r.Findings.Update(ctx, r.doc, func(found findings.Bucket) error {
 		r.found = found
@@ -28,7 +30,7 @@ func (r *run) updateFindings(ctx context.Context, answers map[string]workercmd.C
 				answer, hasAnswered := answers[node]
 				return hasAnswered && answer.Copies[vb].HighSeqno == 0
 			})
-			found[vb] = rest
+			found[vb] = rest.WithOldCopies(r.doc.Map[vb], r.holdersOutside(vb, answers))
 			if isLoss {
 				loss.VBuckets = append(loss.VBuckets, vb)
 			}
@@ -43,4 +45,13 @@ func (r *run) updateFindings(ctx context.Context, answers map[string]workercmd.C
 		return nil
 	}
 	return err
+}
+
+// holdersOutside returns the nodes that have data of a vbucket, but are in neither of its chains.
+func (r *run) holdersOutside(vb uint16, answers map[string]workercmd.Copies) []string {
+	nodes := lists.Exclude(slices.Sorted(maps.Keys(answers)), r.doc.Map[vb]...)
+	if r.doc.Target != nil {
+		nodes = lists.Exclude(nodes, r.doc.Target[vb]...)
+	}
+	return lists.Keep(nodes, func(node string) bool { return answers[node].Copies[vb].Complete > 0 })
 }
