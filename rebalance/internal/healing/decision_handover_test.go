@@ -48,6 +48,10 @@ func TestDecisionsAboutAMarkedNode(t *testing.T) {
 		f.Returns = []catalog.PendingReturn{{Node: "b"}}
 		m.running[returnStep] = &step{kind: returnStep, nodes: []string{"b"}}
 	}
+	restarting := func(f *facts, _ *memory) {
+		f.Restarting = true
+		f.Buckets[0].Map = vbmap.Failover(f.Buckets[0].Map, "c")
+	}
 	for i, c := range []struct {
 		change func(*facts, *memory)
 		want   string
@@ -71,6 +75,10 @@ func TestDecisionsAboutAMarkedNode(t *testing.T) {
 		{func(f *facts, _ *memory) { run(f, rebalancer.Rebuild) }, "interrupt"},
 		{func(f *facts, _ *memory) { run(f, rebalancer.Failback) }, "interrupt"},
 		{func(f *facts, _ *memory) { run(f, rebalancer.Rebuild); f.Settings.HandOver = nil }, "handovers are off"},
+		{func(f *facts, _ *memory) { f.Restarting = true }, "the handover of a"},
+		{func(f *facts, _ *memory) { f.Restarting = true; run(f, rebalancer.Rebalance) }, "wait"},
+		{restarting, "wait"},
+		{func(f *facts, m *memory) { restarting(f, m); f.At = origin.Add(31 * time.Second) }, "the handover of a"},
 		{returning, "wait"},
 		{func(f *facts, m *memory) { returning(f, m); f.At = origin.Add(56 * time.Second) }, "interrupt"},
 		{func(f *facts, m *memory) { endMoves(f, m, nil) }, "the failover after a handover of a"},

@@ -119,6 +119,8 @@ func (d *decision) recovery(n node) error {
 		return nil
 	case d.isReturnUnderWay():
 		return errors.New("a node is being added back")
+	case d.isRestartUnderWay(docs):
+		return errors.New("a rolling restart has not brought its node back yet")
 	case len(booting) > 0 && d.timeLeft(n) > ampleTime:
 		return notBackYet(booting)
 	case slices.ContainsFunc(docs, awaitsReplicas):
@@ -134,6 +136,12 @@ func (d *decision) isReturnUnderWay() bool {
 		isDue := r.step != nil && !d.At.Before(r.At)
 		return r.Running || isDue || (n.HasStopped && n.hasRestarted()) || d.Unsettled
 	})
+}
+
+// isRestartUnderWay reports whether a rolling restart is between a node's graceful failover and the
+// end of its rebalance. Before its next machine, the restart waits for all announced stops.
+func (f *facts) isRestartUnderWay(docs []store.BucketDoc) bool {
+	return f.Restarting && (f.Run.Resumes() || slices.ContainsFunc(docs, planner.LacksReplicas))
 }
 
 // getsReplicas reports whether running or pending work may fill a bucket's empty slots.

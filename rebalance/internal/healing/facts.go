@@ -25,7 +25,7 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 	doc, view := s.Members.Latest(), s.Snapshot()
 	f := &facts{
 		At: now, Settings: s.current(), Healing: doc.Healing, Goal: g, Members: s.Members.All(),
-		Maintenance: s.Maintenance.On(), HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
+		Maintenance: s.Maintenance.On(), Restarting: doc.RollingRestart.Unfinished, HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
 		State: view.State, Retry: view.RetryKind, Dates: s.latestDecision().Dates.next(&doc.Healing, now), Saved: doc.Saved,
 	}
 	if view.Running != nil {

@@ -58,6 +58,8 @@ type facts struct {
 	Saved []cluster.SavedChanges
 
 	Maintenance bool
+	// Restarting means that a rolling restart is unfinished.
+	Restarting bool
 	// Held is why a bucket is held, or nil.
 	Held error
 	// State is the orchestrator's state, and Run the kind of the running rebalance, if any.

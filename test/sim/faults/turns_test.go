@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
 // The only manager goes down with n0, and the second machine takes longer than a rebuild waits.
@@ -30,6 +31,16 @@ func TestStopsTakeTurns(t *testing.T) {
 			assert.Empty(t, w.unusable())
 			w.step("boot " + m.name)
 		}
+	})
+}
+
+func TestStopsWaitForTheNodeOfARollingRestart(t *testing.T) {
+	withHandovers(t, "orders", func(t *testing.T, w *world) {
+		require.NoError(t, w.manager.SetRollingRestart(t.Context(), cluster.RollingRestart{Unfinished: true}))
+		w.steps("graceful n1, announce n2 30m, wait 5s, shearpin add-back n1, wait 3s")
+		require.Empty(t, w.machines["n2"].handover, "the call has ended")
+		require.Empty(t, w.steps("shearpin rebalance, shut-down n2"))
+		require.NoError(t, w.manager.SetRollingRestart(t.Context(), cluster.RollingRestart{}))
 	})
 }
 
