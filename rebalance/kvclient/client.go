@@ -63,6 +63,8 @@ func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, ver
 //   - Batches without durable writes are spread over 16 more, and pipelined beyond that.
 //   - So are other batches and calls of [Client.Do], over another 16. But nothing is sent after a
 //     durable write until it is answered, because engine 7.6 would execute it even after a reset.
+//   - A batch with more than two durable writes for the node is split by vbucket, and takes up to 16
+//     out of a further 64.
 //
 // A manager that is older than 1.0 doesn't publish the minimum durability. Then Set and Delete go
 // with Do, and every call that writes counts as one durable write.
@@ -174,7 +176,7 @@ func (c *Client) write(ctx context.Context, key string, kind route.Kind, request
 // field of each request.
 //
 // Only requests for the same key are sure to be executed in order. Each durable write takes a round
-// trip of its own.
+// trip of its own, but up to 16 vbuckets are written in parallel.
 func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	m, err := c.router().Map(ctx)
 	if err != nil {

@@ -62,6 +62,12 @@ func durablePacket(key string) mcbp.Packet {
 	return p
 }
 
+// durableUnder makes a durable request for each minimum durability.
+var durableUnder = map[string]func(key string) mcbp.Packet{
+	"none":     durablePacket,
+	"majority": func(key string) mcbp.Packet { return setPacket(key, "") },
+}
+
 var durableWrites = map[string]func(context.Context, *kvclient.Client, string){
 	"SetDurably": func(ctx context.Context, c *kvclient.Client, key string) { _, _ = c.SetDurably(ctx, key, kv.Item{}) },
 	"Do": func(ctx context.Context, c *kvclient.Client, key string) {
@@ -157,10 +163,7 @@ func TestAbandonedDurableWritesDoNotUseUpTheConnections(t *testing.T) {
 // Like engine 7.6, an embedded node executes what it has received behind a waiting durable write,
 // even if the connection has been reset since.
 func TestAWriteBehindADurableOneDoesNotOutlastItsConnection(t *testing.T) {
-	for minimum, waiting := range map[string]func(string) mcbp.Packet{
-		"none":     durablePacket,
-		"majority": func(key string) mcbp.Packet { return setPacket(key, "") },
-	} {
+	for minimum, waiting := range durableUnder {
 		t.Run(minimum, func(t *testing.T) {
 			withDeadReplica(t, minimum, func(t *testing.T, client *kvclient.Client, key func(string) string) {
 				k := key("n1")
@@ -227,5 +230,56 @@ func TestAKeyThatWaitsDoesNotHoldUpTheRestOfABatch(t *testing.T) {
 		for i, answer := range alone { // the dead node's keys get no answer
 			require.Equal(t, answer == nil, answers[i+1] == nil, i)
 		}
+	})
+}
+
+// Each durable write takes a round trip, so a single connection would be slow.
+func TestADurableBatchWritesItsVBucketsInParallelAndEachInOrder(t *testing.T) {
+	for minimum, packet := range durableUnder {
+		t.Run(minimum, func(t *testing.T) {
+			withDeadReplica(t, minimum, func(t *testing.T, client *kvclient.Client, key func(string) string) {
+				var batch []mcbp.Packet
+				for range 20 {
+					batch = append(batch, packet(key("n2")), packet(key("n1")))
+				}
+				answers, err := client.Batch(aSecond(t), batch)
+				require.NoError(t, err)
+				var last uint64
+				for i := 0; i < len(batch); i += 2 {
+					assert.Nil(t, answers[i])
+					require.NotNil(t, answers[i+1])
+					item, err := client.Get(t.Context(), string(batch[i+1].Key))
+					require.NoError(t, err)
+					assert.Equal(t, item.CAS, answers[i+1].CAS())
+					assert.Greater(t, item.CAS, last)
+					last = item.CAS
+				}
+			})
+		})
+	}
+}
+
+func TestWaitingDurableBatchesDoNotHoldUpOtherWrites(t *testing.T) {
+	withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {
+		batchFor := func(replicas ...string) (batch []mcbp.Packet) {
+			for _, replica := range replicas {
+				batch = append(batch, durablePacket(key(replica)))
+			}
+			return batch
+		}
+		var writers sync.WaitGroup
+		defer writers.Wait()
+		for range 16 {
+			stuck := batchFor("n2", "n2", "n2", "n1")
+			writers.Go(func() { _, _ = client.Batch(within(t, 2*time.Second), stuck) })
+		}
+		synctest.Wait()
+		for _, name := range []string{"Set", "SetDurably", "Do"} {
+			free := key("n1")
+			writers.Go(func() { assert.NoError(t, writes[name](aSecond(t), client, free, ""), name) })
+		}
+		answers, err := client.Batch(aSecond(t), batchFor("n1", "n1", "n1"))
+		require.NoError(t, err)
+		assert.NotContains(t, answers, mcbp.Frame(nil))
 	})
 }

@@ -338,11 +338,7 @@ func (c *Client) SendAs(ctx context.Context, kind Kind, m *Map, position int, re
 	answers := make([]mcbp.Frame, len(requests))
 	var failed error
 	for _, indexes := range [][]int{free, heldUp} {
-		group := make([]mcbp.Packet, len(indexes))
-		for i, index := range indexes {
-			group[i] = requests[index]
-		}
-		received, err := c.sendAll(ctx, kind, m, position, group)
+		received, err := c.sendAll(ctx, kind, m, position, pick(requests, indexes))
 		for i, index := range indexes {
 			answers[index] = received[i]
 		}
@@ -351,23 +347,56 @@ func (c *Client) SendAs(ctx context.Context, kind Kind, m *Map, position int, re
 	return answers, failed
 }
 
+func pick(requests []mcbp.Packet, indexes []int) []mcbp.Packet {
+	picked := make([]mcbp.Packet, len(indexes))
+	for i, index := range indexes {
+		picked[i] = requests[index]
+	}
+	return picked
+}
+
 func (c *Client) sendAll(ctx context.Context, kind Kind, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
-		answers := make([]mcbp.Frame, len(batch))
-		var err error
-		for err == nil && slices.ContainsFunc(answers, func(f mcbp.Frame) bool { return f == nil }) {
-			err = c.sendPart(ctx, kind, m, addr, batch, answers)
-			if errors.Is(err, errNewMap) { // only a new connection stops for that, and most vbuckets haven't moved
-				err = c.sendPart(ctx, kind, m, addr, batch, answers)
+		if kind == Write {
+			if groups := m.spread(batch); groups != nil {
+				return c.sendInParallel(ctx, m, addr, batch, groups)
 			}
 		}
-		for _, answer := range answers {
-			if answer != nil && answer.Status() == mcbp.StatusNotMyVBucket {
-				_ = c.adopt(answer.Value(), addr) // the answer may have no map
-			}
-		}
-		return answers, err
+		return c.sendTo(ctx, kind, m, addr, batch)
 	})
+}
+
+// sendInParallel sends each group of a node's batch over a lane of its own.
+func (c *Client) sendInParallel(ctx context.Context, m *Map, addr string, batch []mcbp.Packet, groups [][]int) ([]mcbp.Frame, error) {
+	answers := make([]mcbp.Frame, len(batch))
+	var senders task.ErrGroup
+	for _, indexes := range groups {
+		senders.Go(func() error {
+			received, err := c.sendTo(ctx, durableBatch, m, addr, pick(batch, indexes))
+			for i, index := range indexes {
+				answers[index] = received[i]
+			}
+			return err
+		})
+	}
+	return answers, senders.Wait()
+}
+
+func (c *Client) sendTo(ctx context.Context, kind Kind, m *Map, addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
+	answers := make([]mcbp.Frame, len(batch))
+	var err error
+	for err == nil && slices.ContainsFunc(answers, func(f mcbp.Frame) bool { return f == nil }) {
+		err = c.sendPart(ctx, kind, m, addr, batch, answers)
+		if errors.Is(err, errNewMap) { // only a new connection stops for that, and most vbuckets haven't moved
+			err = c.sendPart(ctx, kind, m, addr, batch, answers)
+		}
+	}
+	for _, answer := range answers {
+		if answer != nil && answer.Status() == mcbp.StatusNotMyVBucket {
+			_ = c.adopt(answer.Value(), addr) // the answer may have no map
+		}
+	}
+	return answers, err
 }
 
 // sendPart sends as many of the requests without an answer as can take one connection, which is

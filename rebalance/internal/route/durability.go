@@ -36,6 +36,33 @@ func (m *Map) firstWaiting(requests []mcbp.Packet) int {
 	return first
 }
 
+// spread returns the indexes of a node's batch in groups that are sent in parallel, because each
+// durable write takes a round trip. A vbucket's requests stay together and in order. The result is
+// nil if there are too few durable writes to be worth more connections.
+func (m *Map) spread(batch []mcbp.Packet) [][]int {
+	const writesPerLane = 2
+	durable := 0
+	for _, request := range batch {
+		if m.effective(PlainWrite) == DurableWrite || asksForDurability(request) {
+			durable++
+		}
+	}
+	if durable <= writesPerLane {
+		return nil
+	}
+	groups := make([][]int, min(parallelWrites, (durable+writesPerLane-1)/writesPerLane))
+	groupOf := map[uint16]int{}
+	for i, request := range batch {
+		group, ok := groupOf[request.VBucket]
+		if !ok {
+			group = len(groupOf) % len(groups)
+			groupOf[request.VBucket] = group
+		}
+		groups[group] = append(groups[group], i)
+	}
+	return groups[:min(len(groups), len(groupOf))]
+}
+
 func asksForDurability(request mcbp.Packet) bool {
 	for extras := request.FramingExtras; len(extras) > 0; {
 		info, rest, err := mcbp.NextFrameInfo(extras)

@@ -32,11 +32,14 @@ const (
 	// plainBatch is a batch without durable requests. Batches may be large, so they are spread over
 	// lanes like those of kind Write.
 	plainBatch
+	// durableBatch is a group from [Map.spread]. One batch may stall many lanes, so these have their
+	// own, and only share one if all are taken.
+	durableBatch
 	kinds
 )
 
 // mayWait reports whether such requests may wait for a replica.
-func (k Kind) mayWait() bool { return k == Write || k == DurableWrite }
+func (k Kind) mayWait() bool { return k == Write || k == DurableWrite || k == durableBatch }
 
 const (
 	// parallelWrites is how many lanes to a node one kind of writes keeps busy. maxLanes leaves
@@ -126,7 +129,7 @@ func (n *lanes) choose(kind Kind, now time.Time) *lane {
 		}
 	}
 	switch {
-	case kind != DurableWrite && len(pool) >= parallelWrites && shortest != nil:
+	case kind != DurableWrite && kind != durableBatch && len(pool) >= parallelWrites && shortest != nil:
 		return shortest
 	case len(pool) < maxLanes:
 		n.pools[kind] = append(pool, &lane{kind: kind})
