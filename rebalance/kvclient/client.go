@@ -63,13 +63,14 @@ func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, ver
 //   - Batches without durable writes are spread over 16 more, and pipelined beyond that.
 //   - So are other batches and calls of [Client.Do], over another 16. But nothing is sent after a
 //     durable write until it is answered, because engine 7.6 would execute it even after a reset.
-//   - A batch with more than two durable writes for the node is split by vbucket, and takes up to 16
-//     out of a further 64.
+//   - A batch with more than two durable writes for the node is split by vbucket, and takes up to
+//     16 out of a further 64.
 //
 // A manager that is older than 1.0 doesn't publish the minimum durability. Then Set and Delete go
 // with Do, and every call that writes counts as one durable write.
 //
-// Each kind of writes may grow to 64 connections while some are stalled.
+// Each kind of writes may grow to 64 connections while some are stalled. Writes that were sent just
+// before the client learnt of a minimum durability get 40 s instead of 10 s.
 //
 // An operation is retried as long as nodes report that they have not executed it, or cannot be
 // reached. If a node rejects it permanently, errors.Is finds the status, such as

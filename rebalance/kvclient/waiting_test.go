@@ -23,13 +23,13 @@ import (
 // withDeadReplica runs a test on a cluster in which n2 has just died. key returns a new key whose
 // active is n0, and whose replica is the given node.
 func withDeadReplica(t *testing.T, minimum string, test func(t *testing.T, client *kvclient.Client, key func(replica string) string)) {
-	withDeadNode(t, minimum, func(t *testing.T, kit *rebalancetest.Kit, key func(string) string) {
+	withDeadNode(t, minimum, func(t *testing.T, kit *rebalancetest.Kit, _ *rebalance.Cluster, key func(string) string) {
 		test(t, kit.Client("orders"), key)
 	})
 }
 
 // withDeadNode is like [withDeadReplica], for tests that make their own client.
-func withDeadNode(t *testing.T, minimum string, test func(t *testing.T, kit *rebalancetest.Kit, key func(replica string) string)) {
+func withDeadNode(t *testing.T, minimum string, test func(*testing.T, *rebalancetest.Kit, *rebalance.Cluster, func(string) string)) {
 	synctest.Test(t, func(t *testing.T) {
 		kit, manager := rebalancetest.Open(t, rebalancetest.Options{}, rebalance.BucketConfig{Name: "orders", VBuckets: 6, Replicas: 1})
 		m, err := manager.Map(t.Context(), "orders")
@@ -41,7 +41,7 @@ func withDeadNode(t *testing.T, minimum string, test func(t *testing.T, kit *reb
 		kit.Kill("n2")
 		last := 0
 		t.Cleanup(func() { actortest.Elapse(time.Second) }) // for what is in transit
-		test(t, kit, func(replica string) string {
+		test(t, kit, manager, func(replica string) string {
 			chain := vbmap.Chain{"n0", replica}
 			require.Contains(t, m, chain)
 			for {
@@ -190,7 +190,7 @@ func TestAWriteBehindADurableOneDoesNotOutlastItsConnection(t *testing.T) {
 func TestADurableWriteToABusyKeyNeitherStarvesNorBlocksOtherKeys(t *testing.T) {
 	for name, write := range durableWrites {
 		t.Run(name, func(t *testing.T) {
-			withDeadNode(t, "none", func(t *testing.T, kit *rebalancetest.Kit, key func(string) string) {
+			withDeadNode(t, "none", func(t *testing.T, kit *rebalancetest.Kit, _ *rebalance.Cluster, key func(string) string) {
 				client := connectFromAfar(t, kit.Config()).Client
 				stuck, free := key("n2"), key("n1")
 				require.NoError(t, writes["Set"](t.Context(), client, free, ""))
@@ -282,4 +282,33 @@ func TestWaitingDurableBatchesDoNotHoldUpOtherWrites(t *testing.T) {
 		require.NoError(t, err)
 		assert.NotContains(t, answers, mcbp.Frame(nil))
 	})
+}
+
+// Until its next poll, the client pipelines writes that have become durable.
+func TestWritesStayInOrderWhenTheMinimumDurabilityIsRaised(t *testing.T) {
+	for _, patience := range []time.Duration{time.Second, 15 * time.Second} {
+		t.Run(patience.String(), func(t *testing.T) {
+			withDeadNode(t, "none", func(t *testing.T, kit *rebalancetest.Kit, manager *rebalance.Cluster, key func(string) string) {
+				client, stuck, k := kit.Client("orders"), key("n2"), key("n1")
+				batch := []mcbp.Packet{setPacket(stuck, ""), setPacket(k, "older")}
+				_, err := client.Batch(t.Context(), batch) // a new connection would fetch the map
+				require.NoError(t, err)
+				edit := rebalance.BucketEdit{BucketSettings: rebalance.BucketSettings{MinDurability: "majority"}}
+				go func() {
+					_, err := manager.EditBucket(t.Context(), "orders", edit)
+					assert.NoError(t, err)
+				}()
+				actortest.Elapse(time.Second)
+				_, err = client.Batch(within(t, patience), batch)
+				require.NoError(t, err)
+				actortest.Elapse(5 * time.Second)
+				require.NoError(t, writes["Set"](aSecond(t), client, key("n1"), ""), "other keys don't wait")
+				require.NoError(t, writes["Set"](t.Context(), client, k, "newer"))
+				actortest.Elapse(25 * time.Second) // the node gives up on the first write
+				item, err := client.Get(t.Context(), k)
+				require.NoError(t, err)
+				assert.Equal(t, "newer", string(item.Value))
+			})
+		})
+	}
 }

@@ -26,6 +26,8 @@ const (
 	// attemptLimit is how long a read may stay unanswered, or a busy lane silent, before the
 	// connection is closed.
 	attemptLimit = 10 * time.Second
+	// durableLimit is longer than the 30 s after which an engine gives up on a durable write.
+	durableLimit = 40 * time.Second
 	// defaultTimeout is long enough for a few attempts that each run into attemptLimit.
 	defaultTimeout = 30 * time.Second
 	// maxKey is the maximum key length that KV engines accept, in bytes.
@@ -244,7 +246,7 @@ func (c *Client) attemptOn(
 			return err
 		}
 	}
-	asking, cancel := session.limit(ctx, node)
+	asking, cancel := c.limit(ctx, session, node)
 	defer cancel()
 	if err = op(asking, node); err == nil || errors.As(err, new(*kv.StatusError)) {
 		return err

@@ -15,6 +15,9 @@ import (
 type session struct {
 	*kv.Session
 	isForWrites bool
+	// assumesPlain means that the writes in flight may have been pipelined, because the map had no
+	// minimum durability.
+	assumesPlain atomic.Bool
 	// last is the newest connection that was used. All earlier ones are closed.
 	last atomic.Pointer[kv.Client]
 	// checked is the last connection over which the node has sent its map.
@@ -34,20 +37,30 @@ func (s *session) connect(ctx context.Context) (*kv.Client, error) {
 
 // limit returns the context for one attempt. A write can't be repeated, and may be queued behind
 // many others on a slow link, so it waits as long as the node keeps answering.
-func (s *session) limit(ctx context.Context, node *kv.Client) (context.Context, context.CancelFunc) {
+func (c *Client) limit(ctx context.Context, s *session, node *kv.Client) (context.Context, context.CancelFunc) {
 	if s.isForWrites {
-		return untilSilent(ctx, node)
+		return c.untilSilent(ctx, s, node)
 	}
 	return context.WithTimeout(ctx, attemptLimit)
 }
 
-// untilSilent returns a context that times out once node has answered nothing for attemptLimit,
-// counted from now at the earliest.
-func untilSilent(ctx context.Context, node *kv.Client) (context.Context, context.CancelFunc) {
+// silenceLimit returns how long a lane may go without an answer. If its pipelined writes have
+// turned out to be durable, it waits for each of them, because a reset wouldn't stop the others.
+func (c *Client) silenceLimit(s *session) time.Duration {
+	if m, err := c.latest(); err == nil && m != nil && m.hasMinimum() && s.assumesPlain.Load() {
+		return durableLimit
+	}
+	return attemptLimit
+}
+
+// untilSilent returns a context that times out once node has answered nothing for
+// [Client.silenceLimit], counted from now at the earliest.
+func (c *Client) untilSilent(ctx context.Context, s *session, node *kv.Client) (context.Context, context.CancelFunc) {
+	began := time.Now()
 	ctx, cancel := context.WithCancelCause(ctx)
 	watch := func() error {
 		for left := time.Duration(0); timing.Sleep(ctx, left); {
-			if left = attemptLimit - time.Since(node.LastAnswer()); left <= 0 {
+			if left = c.silenceLimit(s) - min(time.Since(began), time.Since(node.LastAnswer())); left <= 0 {
 				break
 			}
 		}

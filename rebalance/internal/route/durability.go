@@ -19,6 +19,9 @@ func (m *Map) effective(kind Kind) Kind {
 	return DurableWrite
 }
 
+// hasMinimum reports whether the bucket is known to have a minimum durability.
+func (m *Map) hasMinimum() bool { return m.effective(PlainWrite) == DurableWrite }
+
 // firstWaiting returns the index of the first request that may be durable, or -1. All must have the
 // same command. If the minimum durability is unknown, a plain batch counts as one such request,
 // because it would otherwise take a round trip for each document.
@@ -26,7 +29,7 @@ func (m *Map) firstWaiting(requests []mcbp.Packet) int {
 	switch {
 	case !supportsDurability(requests[0].Opcode):
 		return -1
-	case m.effective(PlainWrite) == DurableWrite:
+	case m.hasMinimum():
 		return 0
 	}
 	first := slices.IndexFunc(requests, asksForDurability)
@@ -43,7 +46,7 @@ func (m *Map) spread(batch []mcbp.Packet) [][]int {
 	const writesPerLane = 2
 	durable := 0
 	for _, request := range batch {
-		if m.effective(PlainWrite) == DurableWrite || asksForDurability(request) {
+		if m.hasMinimum() || asksForDurability(request) {
 			durable++
 		}
 	}

@@ -32,8 +32,8 @@ const (
 	// plainBatch is a batch without durable requests. Batches may be large, so they are spread over
 	// lanes like those of kind Write.
 	plainBatch
-	// durableBatch is a group from [Map.spread]. One batch may stall many lanes, so these have their
-	// own, and only share one if all are taken.
+	// durableBatch is a group from [Map.spread]. One batch may stall many lanes, so these have
+	// their own, and only share one if all are taken.
 	durableBatch
 	kinds
 )
@@ -157,6 +157,7 @@ func (n *lanes) shortest(kind Kind) *lane {
 func (n *lanes) issue(t *ticket, now time.Time) {
 	if t.lane.load == 0 {
 		t.lane.progress = now
+		t.lane.assumesPlain.Store(false)
 	}
 	n.count(t, 1, 0)
 }

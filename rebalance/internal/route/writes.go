@@ -36,6 +36,9 @@ func (c *Client) attemptAs(
 	}
 	defer func() { c.leave(ctx, n, t, err) }()
 	return c.attemptOn(ctx, t.lane.session, routed, addr, func(ctx context.Context, node *kv.Client) error {
+		if kind != DurableWrite && !routed.hasMinimum() {
+			t.lane.assumesPlain.Store(true)
+		}
 		if t.lane.kind.mayWait() {
 			node.HoldBack(routed.firstWaiting)
 		}
@@ -205,7 +208,7 @@ func (c *Client) leave(ctx context.Context, n *lanes, t *ticket, err error) {
 // silent, the connection is closed, which discards what hasn't been sent.
 func (c *Client) drain(ctx context.Context, n *lanes, l *lane) {
 	for count := 1; count > 0; {
-		err := task.Guard(task.GuardLog(c.opts.Log), func() error { return ping(ctx, l.last.Load()) })
+		err := task.Guard(task.GuardLog(c.opts.Log), func() error { return c.ping(ctx, l.session) })
 		if errors.As(err, new(*task.Panic)) {
 			l.Reset()
 		}
@@ -214,8 +217,9 @@ func (c *Client) drain(ctx context.Context, n *lanes, l *lane) {
 }
 
 // ping closes the connection unless the node answers a NOOP.
-func ping(ctx context.Context, node *kv.Client) error {
-	ctx, cancel := untilSilent(ctx, node)
+func (c *Client) ping(ctx context.Context, s *session) error {
+	node := s.last.Load()
+	ctx, cancel := c.untilSilent(ctx, s, node)
 	defer cancel()
 	_, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpNoop})
 	if err != nil {
