@@ -39,7 +39,8 @@ type Options struct {
 	Mechanisms     []kv.Mechanism
 	AllowPlainAuth bool
 	Dial           func(ctx context.Context, network, addr string) (net.Conn, error)
-	// Timeout limits the total time of each operation, including retries; 0 means 30 s.
+	// Timeout limits the total time of each operation, including retries; 0 means 30 s. For
+	// [Client.Batch], it only limits the wait for the first map.
 	Timeout time.Duration
 	// Log records when connections are opened and lost; nil disables logging.
 	Log *slog.Logger

@@ -3,7 +3,9 @@ package kvclient_test
 import (
 	"context"
 	"fmt"
+	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -311,4 +313,71 @@ func TestWritesStayInOrderWhenTheMinimumDurabilityIsRaised(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Lowering the minimum doesn't end the wait of a write that has already become durable.
+func TestWritesStayInOrderWhenTheMinimumDurabilityIsLoweredAgain(t *testing.T) {
+	withDeadNode(t, "none", func(t *testing.T, kit *rebalancetest.Kit, manager *rebalance.Cluster, key func(string) string) {
+		setMinimum := func(minimum string) {
+			edit := rebalance.BucketEdit{BucketSettings: rebalance.BucketSettings{MinDurability: minimum}, Confirm: true}
+			_, err := manager.EditBucket(t.Context(), "orders", edit)
+			assert.NoError(t, err)
+		}
+		client, k := kit.Client("orders"), key("n1")
+		write := func(value string) error {
+			_, err := client.Batch(aSecond(t), []mcbp.Packet{setPacket(key("n2"), ""), setPacket(k, value)})
+			require.NoError(t, err)
+			return writes["Set"](aSecond(t), client, key("n2"), "")
+		}
+		require.NoError(t, write(""))
+		go setMinimum("majority")
+		actortest.Elapse(time.Second)
+		require.Error(t, write("older"))
+		actortest.Elapse(3 * time.Second)
+		go setMinimum("none")
+		actortest.Elapse(4 * time.Second)
+		assert.NoError(t, writes["Set"](aSecond(t), client, key("n1"), ""), "other keys don't wait")
+		assert.ErrorContains(t, writes["Set"](aSecond(t), client, k, "older"), "has yet to answer an earlier write")
+		require.NoError(t, writes["SetDurably"](t.Context(), client, k, "newer"))
+		actortest.Elapse(25 * time.Second) // the node gives up on the first write
+		item, err := client.Get(t.Context(), k)
+		require.NoError(t, err)
+		assert.Equal(t, "newer", string(item.Value))
+	})
+}
+
+// Plain and durable writes to one key take turns, and each turn at a silent node lasts 10 s.
+func TestQueuedWritesDoNotTryANodeThatWasFailedOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		kit, manager := rebalancetest.Open(t, rebalancetest.Options{}, rebalance.BucketConfig{Name: "orders", VBuckets: 1, Replicas: 2})
+		m, err := manager.Map(t.Context(), "orders")
+		require.NoError(t, err)
+		config, active := kit.Config(), m[0][0]
+		var silent atomic.Value
+		client := connect(t, kvclient.Options{
+			Bucket: "orders", Seeds: []string{config.Nodes[0].Addr}, Credentials: config.Credentials,
+			Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+				if silent.Load() == addr {
+					<-ctx.Done()
+					return nil, ctx.Err()
+				}
+				return config.Dial(ctx, network, addr)
+			},
+		})
+		published, err := client.Map(t.Context())
+		require.NoError(t, err)
+		addr, _ := published.Active(0)
+		silent.Store(addr)
+		kit.Kill(active)
+		var writers sync.WaitGroup
+		defer writers.Wait()
+		for range 5 {
+			for _, name := range []string{"Set", "SetDurably"} {
+				writers.Go(func() { assert.NoError(t, writes[name](t.Context(), client, "k", ""), name) })
+				synctest.Wait()
+			}
+		}
+		_, err = manager.Failover(t.Context(), rebalance.FailoverRequest{Nodes: []string{active}})
+		require.NoError(t, err)
+	})
 }

@@ -389,7 +389,7 @@ func (c *Client) sendTo(ctx context.Context, kind Kind, m *Map, addr string, bat
 	var err error
 	for err == nil && slices.ContainsFunc(answers, func(f mcbp.Frame) bool { return f == nil }) {
 		err = c.sendPart(ctx, kind, m, addr, batch, answers)
-		if errors.Is(err, errNewMap) { // only a new connection stops for that, and most vbuckets haven't moved
+		if errors.Is(err, errNewMap) { // a new connection stops for that, but most vbuckets haven't moved
 			err = c.sendPart(ctx, kind, m, addr, batch, answers)
 		}
 	}

@@ -18,6 +18,9 @@ type session struct {
 	// assumesPlain means that the writes in flight may have been pipelined, because the map had no
 	// minimum durability.
 	assumesPlain atomic.Bool
+	// outlastsMinimum means that those writes may be durable, under a minimum that has been lifted
+	// since. The lane should take no more until they are answered.
+	outlastsMinimum atomic.Bool
 	// last is the newest connection that was used. All earlier ones are closed.
 	last atomic.Pointer[kv.Client]
 	// checked is the last connection over which the node has sent its map.
@@ -47,10 +50,21 @@ func (c *Client) limit(ctx context.Context, s *session, node *kv.Client) (contex
 // silenceLimit returns how long a lane may go without an answer. If its pipelined writes have
 // turned out to be durable, it waits for each of them, because a reset wouldn't stop the others.
 func (c *Client) silenceLimit(s *session) time.Duration {
-	if m, err := c.latest(); err == nil && m != nil && m.hasMinimum() && s.assumesPlain.Load() {
+	m, err := c.latest()
+	hasMinimum := err == nil && m != nil && m.hasMinimum()
+	if (hasMinimum && s.assumesPlain.Load()) || s.outlastsMinimum.Load() {
 		return durableLimit
 	}
 	return attemptLimit
+}
+
+// noteLiftedMinimum is called before next replaces the newest map. The caller holds mu.
+func (c *Client) noteLiftedMinimum(next *Map) {
+	if c.newest != nil && c.newest.hasMinimum() && !next.hasMinimum() {
+		for _, s := range c.sessions {
+			s.outlastsMinimum.Store(s.assumesPlain.Load())
+		}
+	}
 }
 
 // untilSilent returns a context that times out once node has answered nothing for

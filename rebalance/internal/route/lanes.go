@@ -104,7 +104,7 @@ func (p pin) admits(kind Kind) bool {
 	case p.lane == nil:
 		return true
 	case !p.lane.kind.mayWait(): // a durable write would hold up the lane's other keys
-		return !kind.mayWait()
+		return !kind.mayWait() && !p.lane.outlastsMinimum.Load()
 	case p.abandoned > 0: // the connection may be about to be reset
 		return false
 	}
@@ -121,7 +121,7 @@ func (n *lanes) choose(kind Kind, now time.Time) *lane {
 	pool := n.pools[kind]
 	var shortest *lane
 	for _, l := range pool {
-		if l.load == 0 || kind == PlainWrite {
+		if l.load == 0 || (kind == PlainWrite && !l.outlastsMinimum.Load()) {
 			return l
 		}
 		if now.Sub(l.progress) < stalledAfter && (shortest == nil || l.load < shortest.load) {
@@ -158,6 +158,7 @@ func (n *lanes) issue(t *ticket, now time.Time) {
 	if t.lane.load == 0 {
 		t.lane.progress = now
 		t.lane.assumesPlain.Store(false)
+		t.lane.outlastsMinimum.Store(false)
 	}
 	n.count(t, 1, 0)
 }

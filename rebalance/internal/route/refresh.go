@@ -89,6 +89,12 @@ func (c *Client) hasNewer(old *Map) bool {
 	return m != nil && m != old
 }
 
+// hasLeft reports whether there is a newer map than old, which lacks the node at addr.
+func (c *Client) hasLeft(old *Map, addr string) bool {
+	m, _ := c.latest() // a closed client has no map
+	return m != nil && m != old && !slices.Contains(m.addrs, addr)
+}
+
 // candidateNodes lists the nodes that may have a newer map than m. All nodes of an old map may be
 // gone, so the seeds count too.
 func (c *Client) candidateNodes(m *Map) []string {
@@ -156,6 +162,7 @@ func (c *Client) adopt(raw []byte, addr string) error {
 	case c.newest != nil && !m.isRelated(c.newest):
 		c.disputed = c.disputed || slices.Contains(c.newest.addrs, addr)
 	case m.NewerThan(c.newest):
+		c.noteLiftedMinimum(m)
 		c.newest, c.raw = m, raw
 	}
 	return nil

@@ -35,6 +35,9 @@ func (c *Client) attemptAs(
 		return err
 	}
 	defer func() { c.leave(ctx, n, t, err) }()
+	if c.hasLeft(routed, addr) { // or else each call in a key's queue would wait for a dead node in turn
+		return errNewMap
+	}
 	return c.attemptOn(ctx, t.lane.session, routed, addr, func(ctx context.Context, node *kv.Client) error {
 		if kind != DurableWrite && !routed.hasMinimum() {
 			t.lane.assumesPlain.Store(true)
