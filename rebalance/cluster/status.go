@@ -238,8 +238,8 @@ type PendingRetry struct {
 	Nodes   []string `json:"nodes,omitempty"`
 }
 
-// RollingRestart describes a restart of all engines in turn. It is only a note for operators, and
-// has no effect on the manager.
+// RollingRestart describes a restart of all engines in turn. The manager doesn't carry it out, but
+// while it is unfinished, handovers wait for its node and for operators' rebalances.
 type RollingRestart struct {
 	// Unfinished is false if there is no such restart.
 	Unfinished bool `json:"unfinished,omitempty"`

@@ -102,6 +102,35 @@ func TestDecisionsAboutAMarkedNode(t *testing.T) {
 	}
 }
 
+// The record of an interrupted restart may stay for months, in which other things go wrong.
+func TestAStopOnlyWaitsForWhatARollingRestartMayHaveCaused(t *testing.T) {
+	waitsFor := func(change func(*facts)) error {
+		f, m := markedCluster(), newMemory()
+		f.Restarting = true
+		change(f)
+		m.observe(f)
+		return decide(f, m).queued["a"]
+	}
+	addedBack := func(f *facts) { f.Buckets[0].Map = vbmap.Failover(f.Buckets[0].Map, "c") }
+	takenOut := func(f *facts) {
+		addedBack(f)
+		f.Nodes, f.FailedOver = f.Nodes[:2], []string{"c"}
+	}
+	dead := func(f *facts) {
+		takenOut(f)
+		f.Away = []node{{Node: health.Node{Name: "c", State: cluster.NodeDown, Problem: cluster.NodeRefused}}}
+		f.Returns = []catalog.PendingReturn{{Node: "c"}}
+	}
+	tooFewNodes := func(f *facts) { f.Buckets[0].Map = vbmap.Map{{"a", "b", "c", ""}} }
+	rebalancing := func(f *facts) { f.State, f.Run = cluster.Rebalancing, rebalancer.Rebalance }
+
+	assert.NoError(t, waitsFor(dead))
+	assert.NoError(t, waitsFor(tooFewNodes))
+	assert.EqualError(t, waitsFor(takenOut), "a rolling restart is unfinished, and some nodes are not in the map: c")
+	assert.EqualError(t, waitsFor(addedBack), "a rolling restart is unfinished, and some nodes are not in the map: c")
+	assert.EqualError(t, waitsFor(rebalancing), "a rolling restart is unfinished, and a rebalance is running")
+}
+
 func TestADeclinedStopOnlyKeepsItsTurnIfItIsCertainOrHasBegun(t *testing.T) {
 	keepsTurn := func(isCertain bool, owed ...uint16) bool {
 		f, m := markedCluster(), newMemory()

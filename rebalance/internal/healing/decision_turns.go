@@ -110,6 +110,7 @@ func (d *decision) recovery(n node) error {
 	}
 	awaitsReplicas := func(doc store.BucketDoc) bool { return d.getsReplicas(doc) && d.handoverObstacle(n.Name, doc) != nil }
 	released := d.names(func(other node) bool { return d.hasReached(other, stopReleasing) })
+	restart := d.restartUnderWay(docs)
 	switch unhealthy := lists.Exclude(d.unhealthyNodes(docs...), n.Name); {
 	case len(unhealthy) > 0:
 		return fmt.Errorf("not all other nodes are up: %s", strings.Join(unhealthy, ", "))
@@ -119,8 +120,8 @@ func (d *decision) recovery(n node) error {
 		return nil
 	case d.isReturnUnderWay():
 		return errors.New("a node is being added back")
-	case d.isRestartUnderWay(docs):
-		return errors.New("a rolling restart has not brought its node back yet")
+	case restart != nil:
+		return restart
 	case len(booting) > 0 && d.timeLeft(n) > ampleTime:
 		return notBackYet(booting)
 	case slices.ContainsFunc(docs, awaitsReplicas):
@@ -138,10 +139,24 @@ func (d *decision) isReturnUnderWay() bool {
 	})
 }
 
-// isRestartUnderWay reports whether a rolling restart is between a node's graceful failover and the
-// end of its rebalance. Before its next machine, the restart waits for all announced stops.
-func (f *facts) isRestartUnderWay(docs []store.BucketDoc) bool {
-	return f.Restarting && (f.Run.Resumes() || slices.ContainsFunc(docs, planner.LacksReplicas))
+// restartUnderWay returns why a rolling restart may be between a node's graceful failover and the
+// end of its rebalance, or nil. Before its next machine, the restart waits for all announced stops.
+// Its record outlasts an interruption, so replicas that are missing for other reasons don't count.
+func (f *facts) restartUnderWay(docs []store.BucketDoc) error {
+	if !f.Restarting {
+		return nil
+	}
+	if f.Run.Resumes() {
+		return errors.New("a rolling restart is unfinished, and a rebalance is running")
+	}
+	// A node with a pending return was failed over by the manager, not by the restart.
+	candidates := slices.DeleteFunc(lists.Union(f.names(node.up), f.FailedOver), f.Expects)
+	for _, doc := range docs {
+		if out := lists.Exclude(candidates, doc.Map.Nodes()...); len(out) > 0 && planner.LacksReplicas(doc) {
+			return fmt.Errorf("a rolling restart is unfinished, and some nodes are not in the map: %s", strings.Join(out, ", "))
+		}
+	}
+	return nil
 }
 
 // getsReplicas reports whether running or pending work may fill a bucket's empty slots.
