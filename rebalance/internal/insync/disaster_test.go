@@ -54,3 +54,17 @@ func TestAnEmptiedVBucketIsReportedUntilItIsAcknowledged(t *testing.T) {
 	require.Len(t, losses, 1)
 	assert.True(t, losses[0].Emptied)
 }
+
+func TestLossesWithOneReasonDoNotCrowdOutEachOther(t *testing.T) {
+	now, tracker := time.Unix(1e9, 0), New()
+	var want, got []uint16
+	for vb := range uint16(2 * maxLosses) {
+		now = now.Add(time.Minute)
+		tracker.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Reason: "expired"}, vb)
+		want = append(want, vb)
+	}
+	for _, loss := range tracker.losses {
+		got = append(got, loss.VBuckets...)
+	}
+	assert.ElementsMatch(t, want, got)
+}

@@ -241,7 +241,8 @@ func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16
 		like.VBuckets = nil
 		i, losses = len(losses), append(losses, like)
 	}
-	losses[i].VBuckets = append(losses[i].VBuckets, vb)
+	at, _ := slices.BinarySearch(losses[i].VBuckets, vb)
+	losses[i].VBuckets = slices.Insert(losses[i].VBuckets, at, vb)
 	return losses
 }
 
@@ -263,9 +264,28 @@ func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 	t.losses = unexpired(AddLoss(t.losses, loss, vb), loss.Found)
 	t.tracking, t.dirty = true, true
 	if len(t.losses) > maxLosses {
+		t.losses = merged(t.losses)
+	}
+	if len(t.losses) > maxLosses {
 		oldest := max(0, slices.IndexFunc(t.losses[:maxLosses], func(l cluster.PossibleLoss) bool { return !l.Emptied }))
 		t.losses = slices.Delete(t.losses, oldest, oldest+1)
 	}
+}
+
+// merged makes room in a history, by joining the last loss with those that differ from it only in
+// their vbuckets and in when they were found.
+func merged(losses []cluster.PossibleLoss) []cluster.PossibleLoss {
+	last := losses[len(losses)-1]
+	var others []cluster.PossibleLoss
+	for _, l := range losses[:len(losses)-1] {
+		if l.Reason != "" && l.Reason == last.Reason && l.Since.Equal(last.Since) && l.Emptied == last.Emptied {
+			last.VBuckets = append(last.VBuckets, l.VBuckets...)
+		} else {
+			others = append(others, l)
+		}
+	}
+	slices.Sort(last.VBuckets)
+	return append(others, last)
 }
 
 // Recreating records the loss of the vbuckets that have no chain. It must be called before a
