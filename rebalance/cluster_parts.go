@@ -139,6 +139,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	}
 	snapshot := orchestrator.NewSnapshot()
 	c.janitor = c.newJanitor(snapshot)
+	c.buckets.Findings.Lose = c.janitor.Repairer.Lose
 	c.compactor = c.newCompactor(documents)
 	c.control = c.newControl(snapshot)
 	c.autoFailover = c.newAutoFailover(snapshot)

@@ -294,6 +294,8 @@ func TestAnOldCopyIsKeptIfTheActiveTurnsOutToBeUnreadable(t *testing.T) {
 		d.verify()
 		_, err = d.Cluster.KeepCopy(d.Ctx, "orders", rebalance.CopyChoice{Node: bad, VBuckets: []uint16{d.vb}, AllowLoss: true})
 		assert.Contains(t, fmt.Sprint(err), "add "+intact+" back first")
+		require.ErrorContains(t, d.Cluster.RemoveNode(d.Ctx, intact), intact+" may have an intact copy")
+		require.ErrorIs(t, d.rebalance(intact), rebalance.ErrCopiesInDoubt)
 
 		require.NoError(t, d.Cluster.AddBack(d.Ctx, intact, rebalance.DiscardDiverged()))
 		require.ErrorIs(t, d.rebalance(), rebalance.ErrCopiesInDoubt)

@@ -24,6 +24,10 @@ type Finding struct {
 	Values bool `json:"values,omitempty"`
 	// Obsolete are the nodes outside the chain whose copies must not be reused.
 	Obsolete []string `json:"obsolete,omitempty"`
+	// Due is [Copy].Expires of the active as of the last update, unless that copy was good.
+	// Reported is the latest such time for which a loss has been reported.
+	Due      int64 `json:"due,omitempty"`
+	Reported int64 `json:"reported,omitempty"`
 }
 
 // Copy is what is known about one copy.
@@ -33,6 +37,9 @@ type Copy struct {
 	// Documents is how many documents differ from those on [Finding].Base.
 	Documents  int  `json:"documents,omitempty"`
 	Unreadable bool `json:"unreadable,omitempty"`
+	// Expires is the first Unix time at which a document may expire earlier than in another copy,
+	// or 0.
+	Expires int64 `json:"expires,omitempty"`
 }
 
 // IsOpen reports whether copies differ or are unreadable.
@@ -90,7 +97,8 @@ func (f Finding) Outside(chain vbmap.Chain) []string {
 // Shielded returns the chain to use if its active had to be promoted. An active whose documents
 // expire too early deletes them from its replicas too, so one protected copy has to stay outside.
 func (f Finding) Shielded(chain vbmap.Chain) vbmap.Chain {
-	if f.Kind != cluster.DiffersExpiry || len(f.Outside(chain)) > 0 {
+	mayExpireEarly := f.Kind == cluster.DiffersExpiry || f.Copies[chain.Active()].Expires != 0
+	if !mayExpireEarly || len(f.Outside(chain)) > 0 {
 		return chain
 	}
 	for _, node := range lists.Intersect(chain.Replicas(), f.nodes()) {
@@ -157,5 +165,13 @@ func (b Bucket) Needing(chains vbmap.Map, nodes ...string) []uint16 {
 	return slices.DeleteFunc(b.Open(), func(vb uint16) bool {
 		isNeeded := func(node string) bool { return node == chains[vb].Active() || b[vb].Protects(node, chains[vb]) }
 		return !slices.ContainsFunc(nodes, isNeeded)
+	})
+}
+
+// WithoutIntactCopy returns the vbuckets whose active is unreadable, and of which no good copy is
+// known, although node may have an old one that nobody has looked at.
+func (b Bucket) WithoutIntactCopy(chains vbmap.Map, node string) []uint16 {
+	return slices.DeleteFunc(b.Open(), func(vb uint16) bool {
+		return !b[vb].IsUnreadable(chains[vb].Active()) || b[vb].hasGoodCopy() || b[vb].Names(node)
 	})
 }

@@ -22,6 +22,9 @@ type Evidence struct {
 	Kind   cluster.DifferenceKind
 	Keep   string
 	Values bool
+
+	// expires is filled by [Evidence.ExpiresEarly].
+	expires map[string]int64
 }
 
 func (f Finding) clone() Finding {
@@ -69,6 +72,7 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	}
 	equal := append(lists.Exclude(compared, differing...), chain.Active())
 	shared := f.Copies[chain.Active()]
+	shared.Expires = f.expiry(chain, chain.Active(), e)
 	// A wrong active may have spoiled a right replica, but not the copy that has left the chain.
 	if !hasRival && slices.ContainsFunc(equal, func(node string) bool { return f.Copies[node].Variant == f.Right }) {
 		shared.Variant = f.Right
@@ -82,7 +86,7 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 			variant = f.unusedVariant()
 			f.Right = 0
 		}
-		f.Copies[node] = Copy{Variant: variant, Documents: e.Differing[node]}
+		f.Copies[node] = Copy{Variant: variant, Documents: e.Differing[node], Expires: f.expiry(chain, node, e)}
 	}
 	if len(differing) > 0 {
 		f.Kind = e.Kind
@@ -143,7 +147,7 @@ func (f Finding) Chosen(chain vbmap.Chain, node string) Finding {
 func (f Finding) in(chain vbmap.Chain) Finding {
 	bad := lists.Keep(f.nodes(), func(node string) bool { return !f.IsGood(node) })
 	if len(bad) == 0 || (f.IsGood(chain.Active()) && !slices.ContainsFunc(bad, chain.Contains)) {
-		f = Finding{Obsolete: lists.Union(f.Obsolete, bad)}
+		f = Finding{Obsolete: lists.Union(f.Obsolete, bad), Due: f.Due, Reported: f.Reported}
 	}
 	// An obsolete copy only gets back into its chain as the last one, or under an older manager.
 	f.Obsolete = lists.Keep(f.Obsolete, func(node string) bool { return !chain.Contains(node) })

@@ -85,3 +85,11 @@ func TestTheRule(t *testing.T) {
 		return ""
 	})
 }
+
+func TestACopyIsShieldedIfMoreThanExpiriesDiffer(t *testing.T) {
+	e := parseEvidence("a", []string{"b=differs"})
+	e.ExpiresEarly("b", 100)
+	f := Finding{}.With(vbmap.Chain{"a", "b"}, e)
+	assert.Equal(t, vbmap.Chain{"b", ""}, f.Shielded(vbmap.Chain{"b", "a"}))
+	assert.Equal(t, vbmap.Chain{"a", "b"}, f.Shielded(vbmap.Chain{"a", "b"}))
+}

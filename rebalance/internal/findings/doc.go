@@ -20,7 +20,8 @@
 //
 // The copies are shown to be equal and readable, or those that weren't are gone. A timeout changes
 // nothing. If a protected copy disappears and no good one is left, the caller reports a loss. An
-// operator can always decide which copy is right: see [Finding.Chosen].
+// operator can always decide which copy is right: see [Finding.Chosen]. Early expiries on an
+// active make the copies equal too, so [Records.Update] reports a loss once they are due.
 //
 // Once the chain has only good copies, all that remains of a finding is the list of bad copies
 // outside it, so that a node that returns doesn't bring them back.

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"maps"
 	"reflect"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,6 +34,8 @@ const (
 type Records struct {
 	Store store.Store
 	Log   *slog.Logger
+	// Lose reports a possible loss.
+	Lose func(context.Context, store.BucketDoc, cluster.PossibleLoss) error
 
 	buckets sync.Map // from a bucket's name to its *entry
 }
@@ -149,7 +152,8 @@ func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Buc
 	if err := edit(b); err != nil {
 		return err
 	}
-	maps.DeleteFunc(b, func(_ uint16, f Finding) bool { return !f.IsOpen() && len(f.Obsolete) == 0 })
+	r.reportExpiries(ctx, doc, b)
+	maps.DeleteFunc(b, func(_ uint16, f Finding) bool { return !f.IsOpen() && len(f.Obsolete) == 0 && f.Due == 0 })
 	if len(b) > maxFindings {
 		return fmt.Errorf("%q has findings in more than %d vbuckets", doc.Name, maxFindings)
 	}
@@ -166,6 +170,26 @@ func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Buc
 	}
 	e.isUnsaved = false
 	return nil
+}
+
+// reportExpiries reports the vbuckets whose early expiries have become due, and notes that in b.
+// If it fails, b stays as it is, so that the next update tries again.
+func (r *Records) reportExpiries(ctx context.Context, doc store.BucketDoc, b Bucket) {
+	loss := cluster.PossibleLoss{Since: cluster.Unwatched, Reason: "documents may have expired earlier on the active than in another copy"}
+	next := Bucket{}
+	for _, vb := range slices.Sorted(maps.Keys(b)) {
+		var isLoss bool
+		if next[vb], isLoss = b[vb].at(time.Now(), doc.Map[vb]); isLoss {
+			loss.VBuckets = append(loss.VBuckets, vb)
+		}
+	}
+	if loss.VBuckets != nil {
+		if err := r.Lose(ctx, doc, loss); err != nil {
+			r.Log.Warn("findings_not_stored", "bucket", doc.Name, "err", err)
+			return
+		}
+	}
+	maps.Copy(b, next)
 }
 
 func (r *Records) save(ctx context.Context, key string, next *record) error {

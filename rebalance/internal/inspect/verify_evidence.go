@@ -75,6 +75,8 @@ func (c documentCheck) examine(
 	for _, p := range e.pairs {
 		if p.err == nil && e.Readable[p.Active] && e.Readable[p.Node] {
 			e.Differing[p.Node] = p.Differing
+			e.ExpiresEarly(p.Active, p.ActiveExpiry)
+			e.ExpiresEarly(p.Node, p.ReplicaExpiry)
 			if p.Differing > 0 && p.OtherFields {
 				e.Kind = cluster.DiffersDocuments
 			}

@@ -136,6 +136,12 @@ func (p *Planner) CheckFindings(ctx context.Context, doc store.BucketDoc, target
 	if err != nil {
 		return err
 	}
+	for _, node := range leaving {
+		if vbs := found.WithoutIntactCopy(doc.Map, node); len(vbs) > 0 && p.HasReturning(ctx, doc, []string{node}) {
+			return fmt.Errorf("%s may have an intact copy, so if you can, add it back and rebalance before anything else: %w",
+				node, found.Refusal(doc, vbs))
+		}
+	}
 	_, vbs := found.Restrict(doc.Map, target, nil)
 	vbs = append(vbs, found.Needing(target, leaving...)...)
 	slices.Sort(vbs)

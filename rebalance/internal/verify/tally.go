@@ -34,6 +34,8 @@ type Result struct {
 	// document, and OtherFields whether anything else may differ. They cover all documents, even if
 	// the result is truncated.
 	ActiveExpiresFirst, ReplicaExpiresFirst, OtherFields bool
+	// ActiveExpiry and ReplicaExpiry are the first of those earlier expiries, in Unix time, or 0.
+	ActiveExpiry, ReplicaExpiry int64
 
 	// open has the differences by the hash of their key.
 	open map[uint64]mark
@@ -79,10 +81,11 @@ type tally struct {
 	// earlier is the comparison that this one checks, if any.
 	earlier *Result
 
-	open       map[uint64]mark
-	sample     map[uint64]Difference
-	counts     [kinds]int
-	overflowed [kinds]bool
+	open        map[uint64]mark
+	sample      map[uint64]Difference
+	counts      [kinds]int
+	overflowed  [kinds]bool
+	firstExpiry [kinds]int64
 }
 
 // take removes and returns what is known about a document's earlier versions.
@@ -100,16 +103,19 @@ func (t *tally) take(key string) (mark, Difference) {
 
 func (t *tally) add(m mark, d Difference) {
 	hash := maphash.String(keySeed, d.Key())
-	switch {
-	case !t.isSuspect(hash, m):
-	case t.counts[m.kind] == maxOpen:
+	if !t.isSuspect(hash, m) {
+		return
+	}
+	expiry := min(d.Active.Expiry(), d.Replica.Expiry())
+	t.firstExpiry[m.kind] = min(expiry, cmp.Or(t.firstExpiry[m.kind], expiry))
+	if t.counts[m.kind] == maxOpen {
 		t.overflowed[m.kind] = true
-	default:
-		t.counts[m.kind]++
-		t.open[hash] = m
-		if len(t.sample) < maxSample {
-			t.sample[hash] = d
-		}
+		return
+	}
+	t.counts[m.kind]++
+	t.open[hash] = m
+	if len(t.sample) < maxSample {
+		t.sample[hash] = d
 	}
 }
 
@@ -130,6 +136,11 @@ func (t *tally) result(read int, end uint64) Result {
 		t.overflowed[otherFields] = t.overflowed[otherFields] || t.earlier.incomplete
 	}
 	has := func(k kind) bool { return t.counts[k] > 0 || t.overflowed[k] }
+	for k := range kinds {
+		if !has(k) { // later versions have resolved them all
+			t.firstExpiry[k] = 0
+		}
+	}
 	return Result{
 		Read:                read,
 		Differing:           len(t.open),
@@ -138,6 +149,8 @@ func (t *tally) result(read int, end uint64) Result {
 		ActiveExpiresFirst:  has(activeExpiresFirst),
 		ReplicaExpiresFirst: has(replicaExpiresFirst),
 		OtherFields:         has(otherFields),
+		ActiveExpiry:        t.firstExpiry[activeExpiresFirst],
+		ReplicaExpiry:       t.firstExpiry[replicaExpiresFirst],
 		open:                t.open,
 		incomplete:          t.overflowed[otherFields],
 		end:                 end,
