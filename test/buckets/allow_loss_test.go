@@ -40,16 +40,32 @@ func TestAnAcceptedLossIsNotFoundAgain(t *testing.T) {
 	})
 }
 
-func TestADocumentIsRemovedEvenIfADeletionWouldHaveToReadIt(t *testing.T) {
-	onBothEngines(t, 1, func(t *testing.T, version kvnode.Version, _ int) {
+// A deletion may have to read the value, or need a majority for the bucket's minimum durability.
+func TestADocumentIsRemovedEvenIfItsDeletionIsRefused(t *testing.T) {
+	refusals := []mcbp.Status{mcbp.StatusTemporaryFailure, mcbp.StatusDurabilityImpossible}
+	onBothEngines(t, len(refusals), func(t *testing.T, version kvnode.Version, n int) {
 		d := newUnreadable(t, version, 0)
 		node := d.Map()[d.vb].Active()
-		d.inject(fault.Received, mcbp.OpDelete, fault.Answer{Status: mcbp.StatusTemporaryFailure}, nil)
+		d.inject(fault.Received, mcbp.OpDelete, fault.Answer{Status: refusals[n]}, nil)
 		clustertest.MakeUnreadable(t, d.faults, node, "lost", version == kvnode.Version72)
 		d.requireRepairOfSoleCopy()
 		answer, err := d.Client(node).Do(d.Ctx, &mcbp.Packet{Opcode: mcbp.OpGet, VBucket: d.vb, Key: []byte("lost")})
 		require.NoError(t, err)
 		assert.Equal(t, mcbp.StatusKeyNotFound, answer.Status())
+	})
+}
+
+// An expired document stays in the file until something reads it.
+func TestADamagedDocumentMayHaveExpired(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		d := newUnreadable(t, kvnode.Version80, 0)
+		var wasRead atomic.Bool
+		isDamaged := func(f mcbp.Frame) bool { return !wasRead.Load() && bytes.HasSuffix(f.Key(), []byte("lost")) }
+		d.inject(fault.Sent, mcbp.OpDCPMutation, fault.EndStream{Reason: mcbp.EndBackfillFailed, Before: true},
+			func(f mcbp.Frame) bool { return isDamaged(f) && f.Datatype() != 0 })
+		d.inject(fault.Received, mcbp.OpGet, fault.Answer{Status: mcbp.StatusKeyNotFound},
+			func(f mcbp.Frame) bool { return isDamaged(f) && !wasRead.Swap(true) })
+		d.requireRepairOfSoleCopy()
 	})
 }
 

@@ -173,13 +173,16 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	switch _, err := p.do(ctx, mcbp.Packet{Opcode: mcbp.OpGet, VBucket: t.VB, Key: key}); {
 	case err == nil:
 		return errReadable
+	case errors.Is(err, mcbp.StatusKeyNotFound): // it had expired, and the read has deleted it
+		return p.awaitPersistence(ctx, t.VB)
 	case !errors.Is(err, mcbp.StatusTemporaryFailure): // an engine's answer to a read error
 		return fmt.Errorf("checking whether the document is readable: %w", err)
 	}
 	_, err = p.do(ctx, mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: t.VB, Key: key, CAS: cas})
-	if errors.Is(err, mcbp.StatusTemporaryFailure) {
-		// A deletion reads a value that has extended attributes, to keep those of the system. This
-		// write doesn't, and leaves an empty version that has already expired.
+	if errors.Is(err, mcbp.StatusTemporaryFailure) || errors.Is(err, mcbp.StatusDurabilityImpossible) {
+		// A deletion reads a value that has extended attributes, to keep those of the system, and
+		// needs a majority if the bucket has a minimum durability. This write does neither, and
+		// leaves an empty version that has already expired.
 		expired := write{change: change{key: key, expiry: 1}, vb: t.VB, step: opSetWithMeta, replaces: cas}
 		expired.rev = 2 // a rollback would take revision 1 for the key's first version
 		_, err = p.do(ctx, expired.request())
@@ -189,11 +192,15 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	} else if !errors.Is(err, mcbp.StatusKeyExists) { // otherwise a client has replaced it
 		return fmt.Errorf("deleting the document: %w", err)
 	}
-	seqnos, err := p.client.VBucketSeqno(ctx, t.VB)
+	return p.awaitPersistence(ctx, t.VB)
+}
+
+func (p *pruner) awaitPersistence(ctx context.Context, vb uint16) error {
+	seqnos, err := p.client.VBucketSeqno(ctx, vb)
 	if err != nil {
 		return err
 	}
-	return p.client.SeqnoPersistence(ctx, t.VB, seqnos.High)
+	return p.client.SeqnoPersistence(ctx, vb, seqnos.High)
 }
 
 // do returns the CAS in the answer to a request, or its status as an error.
