@@ -34,9 +34,14 @@ func Comparisons(buckets []cluster.BucketStatus) (found []Finding) {
 	return found
 }
 
-// cure has what determines the advice for a bad copy. The fields are as in
+// cure has what determines the advice for a bad copy. keep and outside are as in
 // [cluster.DifferingCopies].
-type cure struct{ keep, outside string }
+type cure struct {
+	keep, outside string
+	// holders names the copies' nodes if the operator has to choose one, because that node needs a
+	// copy of every vbucket in the command.
+	holders string
+}
 
 // copyGroup has the vbuckets that need the same command, and the names of their copies.
 type copyGroup struct {
@@ -58,7 +63,11 @@ func addCopy(groups []copyGroup, c cure, vb uint16, nodes ...string) []copyGroup
 func differingCopies(bucket string, all []cluster.DifferingCopies) (found []Finding) {
 	var groups []copyGroup
 	for _, d := range all {
-		groups = addCopy(groups, cure{d.Keep, d.Outside}, d.VB, d.Nodes...)
+		c := cure{keep: d.Keep, outside: d.Outside}
+		if d.Outside != "" {
+			c.holders = advice.And(d.Nodes)
+		}
+		groups = addCopy(groups, c, d.VB, d.Nodes...)
 	}
 	for _, g := range groups {
 		wasChosen := func(d cluster.DifferingCopies) bool { return d.Keep == g.keep && d.Kind == cluster.DiffersDocuments }
@@ -80,7 +89,11 @@ func differingCopies(bucket string, all []cluster.DifferingCopies) (found []Find
 func unreadableCopies(bucket string, all []cluster.UnreadableCopy) (found []Finding) {
 	var groups []copyGroup
 	for _, u := range all {
-		groups = addCopy(groups, cure{u.Keep, u.Outside}, u.VB, u.Node)
+		c := cure{keep: u.Keep, outside: u.Outside}
+		if u.Keep == "" {
+			c.holders = u.Node
+		}
+		groups = addCopy(groups, c, u.VB, u.Node)
 	}
 	for _, g := range groups {
 		next := advice.ReplaceUnreadable(bucket, g.keep, lists.Ranges(g.vbs))
