@@ -248,6 +248,28 @@ func TestAHardFailoverPrefersAGoodCopyUnlessItLacksDurableWrites(t *testing.T) {
 	}
 }
 
+func TestAHardFailoverPrefersTheReplicaThatEqualsItsActive(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		d := newUnreadable(t, kvnode.Version80, 2)
+		chain := d.Map()[d.vb]
+		_, err := d.faults.Add(fault.Rule{Do: fault.Drop{}, Times: 1, Match: fault.Match{
+			Node: chain[1], Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpDCPMutation},
+		}})
+		require.NoError(t, err)
+		require.NoError(t, d.Set("lost", "newer"))
+		actortest.Elapse(time.Second)
+		d.Write(40, "last ") // these writes hide the gap
+		require.False(t, d.verify().Equal)
+		_, err = d.Cluster.Failover(d.Ctx, rebalance.FailoverRequest{Nodes: chain[:1]})
+		require.NoError(t, err)
+		d.Janitor()
+		assert.Equal(t, []string{chain[2], chain[1]}, d.Map()[d.vb].Members())
+		doc, err := d.Client(chain[2]).Get(d.Ctx, d.vb, "lost")
+		require.NoError(t, err)
+		assert.Equal(t, "newer", string(doc.Value))
+	})
+}
+
 func TestABusyEngineIsNoFinding(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		d := newUnreadable(t, kvnode.Version80, 1)

@@ -65,6 +65,12 @@ func (f Finding) IsGood(node string) bool {
 	return isKnown && !c.Unreadable && (c.Variant == f.Right || !f.hasVariants())
 }
 
+// EqualsBase reports whether a node's copy is readable, and was equal to that on [Finding].Base.
+func (f Finding) EqualsBase(node string) bool {
+	c, isKnown := f.Copies[node]
+	return isKnown && !c.Unreadable && c.Variant == f.Copies[f.Base].Variant
+}
+
 func (f Finding) hasGoodCopy() bool { return slices.ContainsFunc(f.nodes(), f.IsGood) }
 
 // Names reports whether the finding is about a node's copy. Outside the chain, such a copy must not

@@ -9,12 +9,13 @@ import (
 
 // This file applies the rule of package findings to repairs and failovers.
 
-// goodFirst moves the nodes with good copies to the front.
+// goodFirst moves the nodes with good copies to the front. Next come those that were equal to their
+// active, because clients then keep seeing the same documents.
 func (v *view) goodFirst(nodes []string) []string {
 	if !v.finding.IsOpen() {
 		return nodes
 	}
-	return lists.Union(lists.Keep(nodes, v.finding.IsGood), nodes)
+	return lists.Union(lists.Keep(nodes, v.finding.IsGood), lists.Keep(nodes, v.finding.EqualsBase), nodes)
 }
 
 // outranks reports whether node's copy is a better active than other's, even if that has received
