@@ -37,7 +37,7 @@ func ReplaceUnreadable(bucket, node string, vbuckets []string) Advice {
 // chains.
 func GiveUpCopy(bucket, outside string, vbuckets []string) Advice {
 	return Advice{
-		outside + " may have the right copy, but has left the chain. Start it if you can, so that its copy is saved. " +
+		outside + " may have the right copy, but has left the chain. Start it if it is down, so that its copy is saved. " +
 			"Then keep one in the chain",
 		KeepCopy(bucket, "", vbuckets).Command + " --allow-loss",
 	}

@@ -173,7 +173,7 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	switch _, err := p.do(ctx, mcbp.Packet{Opcode: mcbp.OpGet, VBucket: t.VB, Key: key}); {
 	case err == nil:
 		return errReadable
-	case errors.Is(err, mcbp.StatusKeyNotFound): // it had expired, and the read has deleted it
+	case errors.Is(err, mcbp.StatusKeyNotFound): // it is gone, perhaps because the read found it expired
 		return p.awaitPersistence(ctx, t.VB)
 	case !errors.Is(err, mcbp.StatusTemporaryFailure): // an engine's answer to a read error
 		return fmt.Errorf("checking whether the document is readable: %w", err)
