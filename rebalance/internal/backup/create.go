@@ -95,7 +95,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 		_ = saveUnfinished(c.dir, c.index) // if that fails too, the next backup continues from an earlier save
 		return made, err
 	}
-	if err := verify(ctx, chain{c.entry}, checkContent, progress); err != nil {
+	if err := checkChain(ctx, chain{c.entry}, checkContent, progress); err != nil {
 		return made, fmt.Errorf("reading backup %d back: %w", c.number, err)
 	}
 	made.Summary = summaryOf(c.entry)
@@ -106,7 +106,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 	entries, err := scan(folder)
 	var old []entry
 	old, made.Foreign = obsoleteBackups(entries, c.index.UUID, when.Keep, func(e entry) bool {
-		return e.number == c.number || verify(ctx, chain{e}, checkContent, progress) == nil
+		return e.number == c.number || checkChain(ctx, chain{e}, checkContent, progress) == nil
 	})
 	if len(old) > 0 {
 		var histories map[uint16][]mcbp.FailoverEntry
@@ -196,7 +196,7 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 			check = checkSize
 		}
 		if pi.base, err = chainOf(entries); err == nil {
-			err = verify(ctx, pi.base, check, progress)
+			err = checkChain(ctx, pi.base, check, progress)
 		}
 		if ctx.Err() != nil {
 			return context.Cause(ctx)

@@ -74,8 +74,8 @@ func summaryOf(e entry) Summary {
 	return s
 }
 
-// verify checks the files of a chain, and returns the first problem.
-func verify(ctx context.Context, c chain, check func(locatedFile) error, progress Progress) error {
+// checkChain checks the files of a chain, and returns the first problem.
+func checkChain(ctx context.Context, c chain, check func(locatedFile) error, progress Progress) error {
 	job := func(_ context.Context, f locatedFile) error { return check(f) }
 	return inParallel(ctx, progress, "checking files", c.allFiles(), func() func(context.Context, locatedFile) error { return job })
 }

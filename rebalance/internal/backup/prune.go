@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/verify"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -106,33 +107,23 @@ func (p *pruner) deleteSkipped(ctx context.Context, t workercmd.Tail) error {
 func (p *pruner) skipped(ctx context.Context, t workercmd.Tail) (seqnos []uint64, err error) {
 	defer p.keys.close()
 	defer p.values.close()
-	next, stop := iter.Pull2(p.values.changes(ctx, t))
-	defer stop()
-	readable, err, hasMore := next()
-	for c, keysErr := range p.keys.changes(ctx, t) {
-		for hasMore && err == nil && readable.seqno < c.seqno {
-			readable, err, hasMore = next()
-		}
-		if err = cmp.Or(err, keysErr); err != nil || c.seqno > t.To {
-			break
-		}
-		if readable.seqno != c.seqno {
-			seqnos = append(seqnos, c.seqno)
-		}
-	}
+	add := func(seqno uint64) { seqnos = append(seqnos, seqno) }
+	err = verify.FindSkipped(p.values.seqnos(ctx, t), p.keys.seqnos(ctx, t), t.To, add)
 	return seqnos, err
 }
 
-// changes is like read, but only yields the changes of documents.
-func (r *tailReader) changes(ctx context.Context, t workercmd.Tail) iter.Seq2[change, error] {
-	return func(yield func(change, error) bool) {
+// seqnos is like read, but only yields the changes of documents, with nothing but their seqnos.
+func (r *tailReader) seqnos(ctx context.Context, t workercmd.Tail) iter.Seq2[verify.Document, error] {
+	return func(yield func(verify.Document, error) bool) {
 		for f, err := range r.read(ctx, t) {
 			if err != nil {
-				yield(change{}, err)
+				yield(verify.Document{}, err)
 				return
 			}
-			isChange := f.Opcode() == mcbp.OpDCPMutation || f.Opcode() == mcbp.OpDCPDeletion
-			if isChange && !yield(parseChange(f)) {
+			if f.Opcode() != mcbp.OpDCPMutation && f.Opcode() != mcbp.OpDCPDeletion {
+				continue
+			}
+			if c, err := parseChange(f); !yield(verify.Document{Seqno: c.seqno}, err) {
 				return
 			}
 		}

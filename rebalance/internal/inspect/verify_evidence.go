@@ -234,7 +234,8 @@ func (c documentCheck) hasAllKeys(ctx context.Context, node string, vb uint16, e
 	}
 	defer closeKeys()
 	*end = cmp.Or(*end, docs.End)
-	skips, err := verify.Skips(docs, keys, *end)
+	skips := false
+	err = verify.FindSkipped(docs.All, keys.All, *end, func(uint64) { skips = true })
 	return err == nil && !skips, err
 }
 

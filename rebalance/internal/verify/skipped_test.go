@@ -19,15 +19,15 @@ func TestOnlyAKeyWithoutItsDocumentCountsAsSkipped(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		docs, keys Documents
-		want       bool
+		want       []uint64
 	}{
-		"nothing is missing":     {at(1, 2, 3), at(1, 2, 3), false},
-		"a version was replaced": {at(1, 2, 3), at(1, 3, 4), false},
-		"the first is missing":   {at(2, 3, 4), at(1, 2, 3), true},
-		"the last is missing":    {at(1, 2), at(1, 2, 3), true},
+		"nothing is missing":     {at(1, 2, 3), at(1, 2, 3), nil},
+		"a version was replaced": {at(1, 2, 3), at(1, 3, 4), nil},
+		"the first is missing":   {at(2, 3, 4), at(1, 2, 3), []uint64{1}},
+		"the last is missing":    {at(1, 2), at(1, 2, 3), []uint64{3}},
 	} {
-		skips, err := Skips(c.docs, c.keys, 3)
-		require.NoError(t, err)
-		assert.Equal(t, c.want, skips, name)
+		var skipped []uint64
+		require.NoError(t, FindSkipped(c.docs.All, c.keys.All, 3, func(seqno uint64) { skipped = append(skipped, seqno) }))
+		assert.Equal(t, c.want, skipped, name)
 	}
 }
