@@ -265,6 +265,29 @@ var stories = map[string]func(t *testing.T){
 		c.awaitOutput("shearpin status", "an operator has kept a copy that was damaged")
 		c.requireDocuments()
 	},
+	"sole copies on two nodes are unreadable": func(t *testing.T) {
+		c := newFaultyCluster(t, 3, 3, 0)
+		damaged := map[string]string{} // the vbucket on each node
+		for i := 0; len(damaged) < 2; i++ {
+			key := fmt.Sprint("rotten-", i)
+			vb := vbmap.VBucketOf(key, 8)
+			if node := c.chains()[vb].Active(); node != "n0" && damaged[node] == "" {
+				damaged[node] = fmt.Sprint(vb)
+				c.require("shearpin set orders " + key + " {}")
+				clustertest.MakeUnreadable(t, c.faults, node, key, false)
+				c.awaitOutput("shearpin verify orders --documents", node+" can't read some documents")
+			}
+		}
+		const shrink = "shearpin rebalance --remove n1 --remove n2"
+		show := advice.ShowCopiesInDoubt()
+		c.reads(c.awaitOutput(shrink, "unreadable"), show)
+		text := c.awaitOutput(show.Command, "can't be read from disk")
+		for node, vb := range damaged {
+			c.follow(text, advice.ReplaceUnreadable("orders", "", []string{vb}), "NODE", node+" --yes")
+		}
+		c.require(shrink)
+		c.requireDocuments()
+	},
 	"a replica stays behind": func(t *testing.T) {
 		c := newFaultyCluster(t, 2, 2, 1)
 		deaf, err := c.faults.Add(fault.Rule{

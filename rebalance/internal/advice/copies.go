@@ -5,6 +5,10 @@ import (
 	"strings"
 )
 
+// ShowCopiesInDoubt is for vbuckets whose copies differ or are unreadable, if one [KeepCopy] can't
+// cover them all.
+func ShowCopiesInDoubt() Advice { return Advice{"See what each vbucket needs", command("status")} }
+
 // ShowDifferences is for vbuckets whose copies have different documents.
 func ShowDifferences(bucket string, vbuckets []string) Advice {
 	return Advice{"See how they differ", command("verify", bucket, "--documents", "--vbuckets", strings.Join(vbuckets, ","))}

@@ -52,17 +52,30 @@ func (b Bucket) Refusal(doc store.BucketDoc, vbs []uint16) error {
 	if len(vbs) == 0 {
 		return nil
 	}
+	return fmt.Errorf("in vb %s of %q, %w; first %s",
+		strings.Join(lists.Ranges(vbs), ", "), doc.Name, cluster.ErrCopiesInDoubt, b.remedy(doc, vbs))
+}
+
+// remedy says what an operator has to do about the findings of vbs.
+func (b Bucket) remedy(doc store.BucketDoc, vbs []uint16) string {
 	byKeep := map[string][]uint16{}
 	for _, vb := range vbs {
 		keep := b[vb].Keep(doc.Map[vb])
 		byKeep[keep] = append(byKeep[keep], vb)
 	}
+	// The node that the operator chooses needs a copy of every vbucket in the command.
+	members := func(vb uint16) []string { return slices.Sorted(slices.Values(doc.Map[vb].Members())) }
+	undecided := byKeep[""]
+	for _, vb := range undecided {
+		if !slices.Equal(members(vb), members(undecided[0])) {
+			return "follow the advice of " + advice.ShowCopiesInDoubt().Command
+		}
+	}
 	var commands []string
 	for _, keep := range slices.Sorted(maps.Keys(byKeep)) {
 		commands = append(commands, advice.KeepCopy(doc.Name, keep, lists.Ranges(byKeep[keep])).Command)
 	}
-	return fmt.Errorf("in vb %s of %q, %w; first run %s",
-		strings.Join(lists.Ranges(vbs), ", "), doc.Name, cluster.ErrCopiesInDoubt, strings.Join(commands, ", and "))
+	return "run " + strings.Join(commands, ", and ")
 }
 
 // Promoted describes the vbuckets in which a failover makes a copy active that isn't good.

@@ -61,11 +61,15 @@ func addCopy(groups []copyGroup, c cure, vb uint16, nodes ...string) []copyGroup
 }
 
 func differingCopies(bucket string, all []cluster.DifferingCopies) (found []Finding) {
+	holders := map[uint16][]string{}
+	for _, d := range all {
+		holders[d.VB] = lists.Union(holders[d.VB], d.Nodes)
+	}
 	var groups []copyGroup
 	for _, d := range all {
 		c := cure{keep: d.Keep, outside: d.Outside}
 		if d.Outside != "" {
-			c.holders = advice.And(d.Nodes)
+			c.holders = advice.And(holders[d.VB])
 		}
 		groups = addCopy(groups, c, d.VB, d.Nodes...)
 	}
@@ -87,11 +91,15 @@ func differingCopies(bucket string, all []cluster.DifferingCopies) (found []Find
 }
 
 func unreadableCopies(bucket string, all []cluster.UnreadableCopy) (found []Finding) {
+	holders := map[uint16][]string{}
+	for _, u := range all {
+		holders[u.VB] = append(holders[u.VB], u.Node)
+	}
 	var groups []copyGroup
 	for _, u := range all {
 		c := cure{keep: u.Keep, outside: u.Outside}
 		if u.Keep == "" {
-			c.holders = u.Node
+			c.holders = advice.And(holders[u.VB])
 		}
 		groups = addCopy(groups, c, u.VB, u.Node)
 	}
