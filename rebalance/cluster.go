@@ -229,7 +229,7 @@ func (c *Cluster) tree() supervisor.Spec {
 						return c.nodes.Watcher(c.publisher, c.maintenance, c.handleNodeReturn, c.nodesReturned)
 					}),
 					worker(janitor.Name, c.janitor.Process),
-					worker(orchestrator.Name, c.control.Process),
+					c.control.Child(),
 					worker(healing.Name, c.autoFailover.Process),
 					worker(users.Name, c.users.Process),
 					worker(scrub.Name, c.scrubber.Process),

@@ -2,14 +2,18 @@ package embedding
 
 import (
 	"cmp"
+	"context"
 	"flag"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -98,5 +102,50 @@ func TestKilledProcessesMakeWayForTheirSuccessors(t *testing.T) {
 	long.Only(t)
 	for _, kind := range []string{"agent,server", "manager,remote agents"} {
 		withEnv(t, true, func(_ *testing.T, e *testEnv) { e.killAndRecover(kind, false) })
+	}
+}
+
+// slowHandler holds up the process that logs a certain message.
+type slowHandler struct {
+	slog.Handler
+	message string
+	delay   time.Duration
+}
+
+func (h slowHandler) Handle(ctx context.Context, record slog.Record) error {
+	if record.Message == h.message {
+		<-time.After(h.delay)
+	}
+	return h.Handler.Handle(ctx, record)
+}
+
+func (h slowHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	h.Handler = h.Handler.WithAttrs(attrs)
+	return h
+}
+
+// The orchestrator traps exits, so it keeps its name until it has handled its supervisor's death.
+func TestASupervisorMayBeKilledWhileTheOrchestratorIsBusy(t *testing.T) {
+	long.Only(t)
+	for _, delay := range []time.Duration{time.Second, 20 * time.Second} {
+		withEnv(t, false, func(t *testing.T, e *testEnv) {
+			config := e.config(e.startNew("n0", "n1")...)
+			config.Log = slog.New(slowHandler{e.log.Handler(), "throttle_changed", delay})
+			c := e.open(config)
+			require.NoError(t, c.CreateBucket(e.ctx, orders))
+			control := e.processes(c)["manager,control"]
+			var busy sync.WaitGroup
+			defer busy.Wait()
+			busy.Go(func() { _ = c.SetThrottle(e.ctx, rebalance.Throttle{MovesPerNode: 1}) }) // it may fail with the orchestrator
+			synctest.Wait()
+
+			control.Kill()
+			actortest.Elapse(6 * time.Second)
+			require.NoError(t, c.Err())
+			require.NoError(t, c.AddNode(e.ctx, e.startNew("n2")[0]))
+			e.rebalance(c, rebalance.Request{})
+			actortest.Elapse(delay)
+			e.write(e.client("n0"), "after")
+		})
 	}
 }

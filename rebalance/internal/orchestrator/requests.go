@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync/atomic"
+	"time"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
@@ -25,6 +26,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/supervisor"
 )
 
 // Parts are the components that a manager controls, and their dependencies.
@@ -93,10 +95,27 @@ func New(parts *Parts) *Control {
 	return c
 }
 
-// Process returns a new orchestrator process, which serialises the requests.
-func (c *Control) Process() actors.Process {
-	return &orchestrator{
-		Control: c, machine: newOrchestratorMachine(), callers: newCallers(), retry: newRetryMachine(c.Settings.Load().Retry),
+// Child describes the orchestrator process, which serialises the requests.
+func (c *Control) Child() supervisor.ChildSpec {
+	return supervisor.ChildSpec{ID: Name, Start: func(parent *actors.Context) (*actors.PID, error) {
+		c.endOrphan(parent.Ctx())
+		o := &orchestrator{
+			Control: c, machine: newOrchestratorMachine(), callers: newCallers(), retry: newRetryMachine(c.Settings.Load().Retry),
+		}
+		return parent.StartLink(o, actors.WithName(Name), actors.WithKind(Name))
+	}}
+}
+
+// orphanTimeout matches the time that a supervisor gives a worker to stop.
+const orphanTimeout = 5 * time.Second
+
+// endOrphan ends the orchestrator of a supervisor that was killed. It traps exits, so it may still
+// have its name, and failed starts would use up the tree's restarts at once.
+func (c *Control) endOrphan(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, orphanTimeout)
+	defer cancel()
+	if orphan := c.orchestrator(); orphan.Alive() && orphan.Stop(ctx, actors.Shutdown) != nil {
+		orphan.Kill()
 	}
 }
 
