@@ -107,6 +107,16 @@ func TestAVBucketHasNoRequestCountWhileItsRequestIsUnanswered(t *testing.T) {
 	assert.Equal(t, map[uint16]uint64{1: 1, 2: 2}, h.m.status().VBucketRequests, "a count outlasts its stream")
 }
 
+// The event of a crash reaches the manager after the answers to the calls that have failed.
+func TestACallerThatHasSeenACrashFindsNoLiveStreams(t *testing.T) {
+	h := newManagerHarness(t)
+	h.live("n1", 5)
+	call := h.apply(1, "move", map[uint16]string{6: "n1"})
+	h.replicatorAnswer(nil, ErrSocketClosed)
+	require.ErrorIs(t, h.answer(call), ErrSocketClosed)
+	assert.Empty(t, h.m.status().Links[0].Streams)
+}
+
 func TestAFailedTakeoverLeavesNoStaleStream(t *testing.T) {
 	h := newManagerHarness(t)
 	h.live("n1", 5)

@@ -85,12 +85,21 @@ func (m *managerMachine) status() Status {
 			Producer: s.key.producer, Conn: s.key.conn, State: s.phase.String(), Incarnation: s.incarnation,
 			Streams: streams[s.key], LastError: s.lastErr, Outdated: s.outdated, Backlog: s.backlog,
 		}
+		if s.awaitsCrashEvent() {
+			one.Streams = nil
+		}
 		if s.phase == replicationDown {
 			one.RetryAt = s.retryAt
 		}
 		status.Links = append(status.Links, one)
 	}
 	return status
+}
+
+// awaitsCrashEvent reports whether a failed call has revealed a crash. The event that follows sets
+// lastErr, and ends the streams.
+func (s *replicationState) awaitsCrashEvent() bool {
+	return s.phase == replicationConnecting && s.upAs != 0 && s.lastErr == nil
 }
 
 // answeredRequests returns [Status].VBucketRequests.
