@@ -188,6 +188,7 @@ func (c *Cluster) handleAgentChanged(peer remote.Peer) {
 	if node, _ := c.members.Get(peer.Node); node.Agent == "" {
 		return // it was only queried, or is no longer used
 	}
+	c.janitor.Repairer.StreamsInterrupted(peer.Node)
 	changed := AgentChanged{Node: peer.Node, Agent: nodes.AgentStatus(peer), At: time.Now()}
 	c.log.With("part", "agents").Info("agent_changed", "node", peer.Node,
 		"state", string(changed.Agent.State), "reason", changed.Agent.Reason)

@@ -118,17 +118,22 @@ func (e *testEnv) start(name, host, disk string) *machine {
 	m.engine = e.bed.StartEngine(name, host, filepath.Join(disk, "data"), func(o *kvnode.Options) { o.Hooks = e.earlyEnd.For(name) })
 	e.t.Cleanup(func() { e.stop(m) }) // the test may have replaced the agent
 	if e.agents {
-		m.agent = e.bed.StartAgent(m.Node, host, func(c *rebalance.AgentConfig) {
-			c.State, c.Log = filepath.Join(disk, "agent"), e.log.With("on", host)
-			c.SetUsers = func(context.Context, []byte, []byte) error { return nil }
-			if e.tuneAgent != nil {
-				e.tuneAgent(c)
-			}
-		})
-		m.Agent = m.agent.Addr()
+		e.startAgent(m)
 	}
 	e.machines[name] = m
 	return m
+}
+
+func (e *testEnv) startAgent(m *machine) {
+	e.t.Helper()
+	m.agent = e.bed.StartAgent(m.Node, m.host, func(c *rebalance.AgentConfig) {
+		c.State, c.Log = filepath.Join(m.disk, "agent"), e.log.With("on", m.host)
+		c.SetUsers = func(context.Context, []byte, []byte) error { return nil }
+		if e.tuneAgent != nil {
+			e.tuneAgent(c)
+		}
+	})
+	m.Agent = m.agent.Addr()
 }
 
 // startNew starts nodes with new disks, on hosts that have the nodes' names.

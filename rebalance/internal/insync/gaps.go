@@ -163,6 +163,7 @@ func (t *Tracker) Observe(in Poll) {
 	}
 	t.pruneUnadmitted(p)
 	t.noteSignsOfLife(p)
+	t.noteResumed(p)
 	defer t.takeSnapshots(p)
 	defer t.boundPurges(p)
 	if !t.track(p) {

@@ -86,6 +86,8 @@ type node struct {
 	stoppedCleanly bool
 	// refused is when the node was last found to refuse clients, outside of a poll.
 	refused time.Time
+	// interruption is set while the streams into the node are in doubt: see interrupted.go.
+	interruption interruption
 	// unanswered is when the node stopped answering, and serving is the last time at which it is
 	// known to have admitted clients. Either may be zero.
 	unanswered, serving time.Time

@@ -54,6 +54,7 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	p := &poll{Poll: in}
 	t.watched.at, t.watched.missed = p.At, lists.Keep(asked, func(node string) bool { return !p.hasAnswered(node) })
 	t.noteSignsOfLife(p)
+	t.noteResumed(p)
 	defer t.takeSnapshots(p)
 	if stale || (!t.tracking && !p.hasDocuments()) {
 		return
@@ -212,7 +213,6 @@ const longLag = 20 * time.Second
 // whose active is down.
 func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) bool) Safety {
 	s := Safety{Losses: t.reportableLosses(now, chains), Unpolled: lists.Keep(lists.Keep(t.watched.missed, up), t.MissedPoll)}
-	unproved := func(node string) bool { return t.MissedPoll(node) || t.refuses(node) }
 	for i, chain := range chains {
 		vb, active := uint16(i), chain.Active()
 		if !up(active) {
@@ -235,6 +235,9 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 		}
 		slow := func(node string) bool {
 			return stuck || t.MissedPoll(active) || t.slowLink(member{Key{vb, node}, active})
+		}
+		unproved := func(node string) bool {
+			return t.MissedPoll(node) || t.refuses(node) || t.isInterrupted(member{Key{vb, node}, active})
 		}
 		unheard := t.watched.actives[Key{vb, active}].unheard
 		if unheard != "" && up(unheard) {

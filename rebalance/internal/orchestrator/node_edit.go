@@ -240,6 +240,7 @@ func (c *Control) withdrawIDs(ctx context.Context, changes addressChanges) {
 // dropped.
 func (c *Control) stopReplications(ctx context.Context, ac addressChange, buckets []string) error {
 	name := ac.from.Name
+	defer c.Janitor.Repairer.StreamsInterrupted(name)
 	var err error
 	for _, bucket := range buckets {
 		if ac.from.Agent == "" {

@@ -26,6 +26,9 @@ type record struct {
 	// matched is the last poll in which the copies and topologies matched the map. It saves
 	// comparing them again while the bucket is idle.
 	matched atomic.Pointer[insync.Poll]
+	// interrupted maps nodes to the times of interruptions that the tracker has yet to be told of.
+	// It doesn't need mu, which is held during writes to the store.
+	interrupted sync.Map
 }
 
 func (r *Repairer) record(bucket string) *record {
@@ -59,6 +62,10 @@ func (r *Repairer) withRecord(ctx context.Context, doc store.BucketDoc, f func(*
 		record.uuid, record.tracker = doc.UUID, tracker
 	}
 	record.tracker.CheckEpoch(doc)
+	for node, at := range record.interrupted.Range {
+		record.interrupted.CompareAndDelete(node, at)
+		record.tracker.StreamsInterrupted(node.(string), at.(time.Time))
+	}
 	return f(record)
 }
 
@@ -108,6 +115,13 @@ func (r *Repairer) Refused(bucket, node string, at time.Time) {
 		if record.tracker != nil {
 			record.tracker.Refused(node, at)
 		}
+	}
+}
+
+// StreamsInterrupted is [insync.Tracker.StreamsInterrupted] for all buckets. It never waits.
+func (r *Repairer) StreamsInterrupted(node string) {
+	for _, found := range r.records.Range {
+		found.(*record).interrupted.Store(node, r.now())
 	}
 }
 
