@@ -7,8 +7,8 @@ import (
 
 // The streams into a node end with its workers: when its agent restarts, or its address or agent
 // changes. The manager knows of that seconds before a poll opens the gaps. Meanwhile the status
-// must not call the replicas in sync, or a script would go on to stop the next node. Only the
-// status is affected, because a failover makes its own poll.
+// must not call the replicas in sync, or a script would go on to stop the next node. Handovers and
+// failbacks use the same count. A failover doesn't, because it makes its own poll.
 
 // interruption is the state of a node whose streams may have ended. The zero value means that they
 // haven't, or are all back.
