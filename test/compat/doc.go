@@ -21,7 +21,7 @@
 //
 // To add a release's exported names, use a worktree of that release:
 //
-//	go test ./test/compat -run TestExportedNamesAreKept -released ../released
+//	go test -tags long ./test/compat -run TestExportedNamesAreKept -released ../released
 //
 // Record sessions with the released command, at least twice, so that whatever differs between runs
 // is left out:
@@ -46,5 +46,5 @@
 // A manager works with agents of the release before its own, and the other way round. The tests
 // build that release if git has its commit. To name one, or a command:
 //
-//	go test -tags long ./test/compat -run TestNeighbouringReleases -neighbour 0.9
+//	go test -tags long ./test/compat -run TestNeighbouringReleases -neighbour 1.0
 package compat

@@ -59,6 +59,7 @@ var releasedAlerts = map[string]string{
 	"ec6f42446012b61b": "0.7",
 	"1c4cd0464b6199f2": "0.8",
 	"e677b96ed11c0a98": "0.9",
+	"17deb252a1b62864": "1.0",
 }
 
 // UpgradeAlerts replaces an earlier release's alerts in a cluster's folder, unless they have been

@@ -42,8 +42,8 @@ func TestAnUpgradeOnlyReplacesUneditedAlerts(t *testing.T) {
 
 func TestTheAlertsOfEveryReleaseAreKnown(t *testing.T) {
 	var released []string
-	for minor := 5; ; minor++ {
-		version := fmt.Sprint("0.", minor)
+	for tenths := 5; ; tenths++ {
+		version := fmt.Sprintf("%d.%d", tenths/10, tenths%10)
 		if _, err := releases.Commit("../../../../../..", version); err != nil {
 			break
 		}
