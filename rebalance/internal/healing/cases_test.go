@@ -260,7 +260,7 @@ func (fc *fakeCluster) set(name, what string) {
 	case what == "flapping":
 		node.Problem, node.Reason = cluster.NodeFlapping, "it is flapping"
 	case what == "stopping":
-		node.State, node.Problem, node.Stopping = cluster.NodeDown, cluster.NodeRefused, true
+		node.State, node.Problem, node.WasShutDown = cluster.NodeDown, cluster.NodeRefused, true
 	case what == "exited":
 		node.State, node.Problem, node.Reason, node.Exited = cluster.NodeDown, cluster.NodeRefused, "it has exited", true
 	case what == "b-full":

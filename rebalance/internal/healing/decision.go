@@ -193,7 +193,7 @@ func (f *facts) bucketObstacle(doc store.BucketDoc) error {
 // about to stop, or whose agents don't answer.
 func (f *facts) unhealthyNodes(docs ...store.BucketDoc) []string {
 	return f.names(func(n node) bool {
-		return (!n.up() || n.HasStopped || (n.HasAgent && !n.Connected)) &&
+		return (!n.up() || n.InRestartWindow || (n.HasAgent && !n.Connected)) &&
 			slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Name) })
 	})
 }

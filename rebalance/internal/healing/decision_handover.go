@@ -36,36 +36,6 @@ const (
 	windDownTime = 8 * time.Second
 )
 
-// stopPhase is how far a stop has come. A stop can skip phases.
-type stopPhase int
-
-const (
-	stopWaiting   stopPhase = iota // no step has begun
-	stopMoving                     // the actives are moving
-	stopPreempted                  // the moves were interrupted, and may resume
-	stopMoved                      // the moves have ended
-	stopLeaving                    // the node is being failed over
-	stopLeft                       // clients are fetching the map without the node
-	stopFailed                     // a step has failed
-	stopReleasing                  // the final answer is on its way
-	stopUntold                     // the final answer has to be sent again
-	stopReleased
-)
-
-// stopProgress is what this manager has done about a mark. The next one starts over from the maps.
-type stopProgress struct {
-	id    string
-	phase stopPhase
-	// seenAt is when the mark was first seen, and endedAt when its last step ended.
-	seenAt, endedAt time.Time
-	// err is why a step has failed, or what the stop has last waited for.
-	err error
-	// release is set from [stopReleasing] on.
-	release release
-	// answered is when the node was last told to keep waiting.
-	answered time.Time
-}
-
 // release lets a node stop.
 type release struct {
 	node node
@@ -212,7 +182,7 @@ func (d *decision) isHealing() bool {
 // release lets a node stop. why is the reason for all buckets that it hasn't left, or nil if each
 // has its own.
 func (d *decision) release(n node, why error) {
-	r := release{node: n, isRepeated: n.HasStopped && n.Machine.Stop.Deadline.Before(d.memory.stops[n.Name].seenAt)}
+	r := release{node: n, isRepeated: n.InRestartWindow && n.Machine.Stop.Deadline.Before(d.memory.stops[n.Name].seenAt)}
 	switch buckets := d.bucketsOf(n.Name); {
 	case buckets == nil:
 	case why != nil:
@@ -231,7 +201,7 @@ func (d *decision) release(n node, why error) {
 func (n node) isUnchecked() bool { return n.State == cluster.NodeUnknown && n.Problem == "" }
 
 // isStopping reports whether a node is about to stop, or is within the time for a restart.
-func (n node) isStopping() bool { return n.HasStopped || (n.Machine.Stop.ID != "" && !n.Gone()) }
+func (n node) isStopping() bool { return n.InRestartWindow || (n.Machine.Stop.ID != "" && !n.Gone()) }
 
 // hasRestarted reports whether a node's stop is over, or was called off.
 func (n node) hasRestarted() bool {
@@ -246,50 +216,5 @@ func (f *facts) stopChanges() (begun, over []string) {
 			over = append(over, s.Node)
 		}
 	}
-	return f.names(func(n node) bool { return addsBack(f.Settings) && n.Stopping && f.StoppedAt(n.Name).IsZero() }), over
-}
-
-// observeMarks keeps an entry in m.stops for each mark. A new call joins a handover that is under
-// way.
-func (m *memory) observeMarks(f *facts) {
-	stops := map[string]*stopProgress{}
-	for _, n := range f.Marked {
-		progress := m.stops[n.Name]
-		if progress == nil || (progress.id != n.Machine.Stop.ID && progress.phase >= stopReleasing) {
-			progress = &stopProgress{seenAt: f.At}
-		}
-		progress.id = n.Machine.Stop.ID
-		stops[n.Name] = progress
-	}
-	m.stops = stops
-}
-
-// handleBegin records the beginning of a step of a handover.
-func (p *stopProgress) handleBegin(s *step) {
-	p.phase = stopMoving
-	if s.kind == leaveStep {
-		p.phase = stopLeaving
-	}
-}
-
-// handleEnd records the end of a step of a handover. There is no time for a backoff, so a step is
-// only repeated if it was preempted.
-func (p *stopProgress) handleEnd(s *step, err error, hasRun bool, now time.Time) {
-	if p == nil || p.phase >= stopReleasing {
-		return
-	}
-	p.endedAt = now
-	switch {
-	case err != nil && !errors.Is(err, errPreempted):
-		p.phase = stopFailed
-		p.err = err
-	case s.kind == leaveStep && err == nil:
-		p.phase = stopLeft
-	case s.kind == leaveStep, err == nil:
-		p.phase = stopMoved
-	case hasRun:
-		p.phase = stopPreempted
-	default:
-		p.phase = stopWaiting
-	}
+	return f.names(func(n node) bool { return addsBack(f.Settings) && n.WasShutDown && f.StoppedAt(n.Name).IsZero() }), over
 }

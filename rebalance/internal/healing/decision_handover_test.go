@@ -166,7 +166,7 @@ func TestARebootedNodePreventsNoFailover(t *testing.T) {
 
 func TestAStopWithoutAMarkIsStoredUntilTheNodeIsBack(t *testing.T) {
 	f := markedCluster()
-	f.Nodes[1].Node = health.Node{Name: "b", State: cluster.NodeDown, Problem: cluster.NodeRefused, Stopping: true}
+	f.Nodes[1].Node = health.Node{Name: "b", State: cluster.NodeDown, Problem: cluster.NodeRefused, WasShutDown: true}
 	f.Nodes[0].Machine.Reported = true
 	f.Nodes[2].Machine.Reported = true
 	for _, name := range []string{"a", "c", "removed"} {

@@ -83,8 +83,8 @@ func notBackYet(nodes []string) error {
 // stopsAhead returns the nodes whose stops have to be over before n has its turn.
 func (d *decision) stopsAhead(n node) (names []string) {
 	for _, other := range slices.Concat(d.Nodes, d.Away) {
-		hasBegun := other.HasStopped || d.hasReached(other, stopMoving)
-		isAhead := other.Name == d.turn || (hasBegun && !other.hasRestarted() && !n.HasStopped)
+		hasBegun := other.InRestartWindow || d.hasReached(other, stopPhase.hasBegun)
+		isAhead := other.Name == d.turn || (hasBegun && !other.hasRestarted() && !n.InRestartWindow)
 		if other.Name != n.Name && isAhead {
 			names = append(names, other.Name)
 		}
@@ -93,10 +93,10 @@ func (d *decision) stopsAhead(n node) (names []string) {
 }
 
 // hasReached reports whether a node is stopping, and has reached a phase or is being released now.
-func (d *decision) hasReached(n node, phase stopPhase) bool {
+func (d *decision) hasReached(n node, isReached func(stopPhase) bool) bool {
 	progress := d.memory.stops[n.Name]
 	isReleased := slices.ContainsFunc(d.releases, func(r release) bool { return r.node.Name == n.Name })
-	return n.isStopping() && progress != nil && (progress.phase >= phase || isReleased)
+	return n.isStopping() && progress != nil && (isReached(progress.phase) || isReleased)
 }
 
 // recovery returns what the cluster is still recovering from, or nil.
@@ -109,14 +109,14 @@ func (d *decision) recovery(n node) error {
 		}
 	}
 	awaitsReplicas := func(doc store.BucketDoc) bool { return d.getsReplicas(doc) && d.handoverObstacle(n.Name, doc) != nil }
-	released := d.names(func(other node) bool { return d.hasReached(other, stopReleasing) })
+	released := d.names(func(other node) bool { return d.hasReached(other, stopPhase.isDecided) })
 	restart := d.restartUnderWay(docs)
 	switch unhealthy := lists.Exclude(d.unhealthyNodes(docs...), n.Name); {
 	case len(unhealthy) > 0:
 		return fmt.Errorf("not all other nodes are up: %s", strings.Join(unhealthy, ", "))
 	case len(released) > 0:
 		return fmt.Errorf("other nodes may be about to stop: %s", strings.Join(released, ", "))
-	case n.HasStopped: // the work below is waiting for this node's own stop
+	case n.InRestartWindow: // the work below is waiting for this node's own stop
 		return nil
 	case d.isReturnUnderWay():
 		return errors.New("a node is being added back")
@@ -135,7 +135,7 @@ func (d *decision) isReturnUnderWay() bool {
 	return slices.ContainsFunc(d.returns, func(r plannedReturn) bool {
 		n := d.member(r.Node)
 		isDue := r.step != nil && !d.At.Before(r.At)
-		return r.Running || isDue || (n.HasStopped && n.hasRestarted()) || d.Unsettled
+		return r.Running || isDue || (n.InRestartWindow && n.hasRestarted()) || d.Unsettled
 	})
 }
 

@@ -37,7 +37,7 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 		n := node{
 			Node: s.Health.Node(m.Name), Heard: s.Health.LastHeard(m.Name),
 			HasAgent: m.Agent != "", Connected: peer.State == remote.Connected,
-			HasStopped: f.Dates.isRecent(f.StoppedAt(m.Name), now), HasOldAgent: s.Agents.Lacks(m.Name, wire.HandoverRequest),
+			InRestartWindow: f.Dates.isRecent(f.StoppedAt(m.Name), now), HasOldAgent: s.Agents.Lacks(m.Name, wire.HandoverRequest),
 		}
 		if f.isMarked(n) {
 			f.Marked = append(f.Marked, n)

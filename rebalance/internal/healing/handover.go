@@ -30,7 +30,7 @@ const (
 // releaseEnded is the message that ends an attempt to release a node.
 type releaseEnded struct {
 	progress *stopProgress
-	retry    bool
+	event    stopEvent
 }
 
 // serveStops stores clean stops, and answers the marked nodes.
@@ -53,12 +53,14 @@ func (p *process) serveStops(c *actors.Context, d *decision) {
 	}
 	for _, r := range d.releases {
 		progress := p.memory.stops[r.node.Name]
-		progress.phase = stopReleasing
+		progress.handle(answerSent)
 		progress.release = r
 		progress.answered = d.At
 		c.Go(func(ctx context.Context) any {
-			err := p.release(ctx, d.facts, r)
-			return releaseEnded{progress, err != nil && r.node.Connected && d.At.Before(r.node.Machine.Stop.Deadline)}
+			if p.release(ctx, d.facts, r) != nil && r.node.Connected && d.At.Before(r.node.Machine.Stop.Deadline) {
+				return releaseEnded{progress, answerFailed}
+			}
+			return releaseEnded{progress, answerEnded}
 		})
 	}
 	for name, progress := range p.memory.stops {

@@ -161,7 +161,7 @@ func (m *machine) follow(f *facts) {
 // be failed over.
 func (m *machine) deadline(name string) time.Time {
 	after := m.last.Settings.After.Duration()
-	if n := m.last.member(name); m.last.Settings.AddBackAfter > 0 && (n.Starting() || n.Stopping || n.HasStopped) {
+	if n := m.last.member(name); m.last.Settings.AddBackAfter > 0 && (n.Starting() || n.WasShutDown || n.InRestartWindow) {
 		after = max(after, restartTime)
 	}
 	return m.since[name].Add(after)

@@ -131,10 +131,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 		p.endStep(c, m.step, m.report, err)
 	case releaseEnded:
-		m.progress.phase = stopReleased
-		if m.retry {
-			m.progress.phase = stopUntold
-		}
+		m.progress.handle(m.event)
 	case catalog.Failback:
 		if addsBack(p.current()) {
 			p.record(c, func(h *catalog.Healing) { h.ExpectFailback(m, now) })

@@ -90,9 +90,9 @@ type node struct {
 	BadDisk bool
 	// Loading means that the node is failed over, and has been loading a bucket for some time.
 	Loading bool
-	// HasStopped means that a clean stop was stored less than [restartTime] ago. The engine may
-	// still be up.
-	HasStopped bool
+	// InRestartWindow means that a clean stop was stored less than [restartTime] ago. The engine
+	// may still be up.
+	InRestartWindow bool
 	// HasOldAgent means that the agent can't announce a stop.
 	HasOldAgent bool
 }

@@ -101,11 +101,11 @@ func TestAShutdownIsRememberedUntilTheNodeIsUp(t *testing.T) {
 	c := newClinic()
 	for _, stopping := range []bool{true, false} {
 		c.pass(time.Minute, c.answers)
-		assert.False(t, c.nodes["n1"].Stopping)
+		assert.False(t, c.nodes["n1"].WasShutDown)
 		c.handleDisconnect("n1", c.now)
 		c.take(c.handleConnectFailure("n1", Trouble{Problem: cluster.NodeRefused, Stopping: stopping}, c.now))
 		c.pass(10*time.Second, c.refuses) // its agent no longer knows, or is gone too
-		assert.Equal(t, stopping, c.nodes["n1"].Stopping)
+		assert.Equal(t, stopping, c.nodes["n1"].WasShutDown)
 	}
 }
 

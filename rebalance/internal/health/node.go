@@ -24,9 +24,9 @@ type Node struct {
 	// sentence.
 	Problem cluster.NodeProblem
 	Reason  string
-	// Stopping means that the node is down, and that its outage began with an orderly shutdown of
-	// its engine.
-	Stopping bool
+	// WasShutDown means that the node is down, and that its outage began with an orderly shutdown
+	// of its engine.
+	WasShutDown bool
 	// Exited means that the node is down, and that its agent has proof that the engine's process
 	// has ended.
 	Exited bool
