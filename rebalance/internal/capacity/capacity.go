@@ -54,7 +54,7 @@ func Judge(buckets []Bucket) []cluster.NodeRoom {
 	for _, b := range buckets {
 		for node, vbs := range copies(b.Target) {
 			has, answered := b.Nodes[node]
-			growth := b.growth(has, vbs)
+			growth := b.growth(node, has, vbs)
 			if room, grows := b.memory(node, has, growth); grows || !answered {
 				if !answered {
 					room.Verdict = cluster.RoomUnknown
@@ -99,13 +99,18 @@ type growth struct {
 	known bool
 }
 
-func (b *Bucket) growth(has Node, vbs []uint16) growth {
+func (b *Bucket) growth(node string, has Node, vbs []uint16) growth {
 	g := growth{known: true}
 	for _, vb := range vbs {
 		size, known := b.size(vb)
 		if !known {
 			size = has.Copies[vb]
 			g.known = false
+		}
+		if own, exists := has.Copies[vb]; exists && b.Map[vb].Contains(node) && own.Items >= size.Items-size.Items/10 {
+			// A copy that stays receives nothing, unless it is far behind. It may be much smaller
+			// in memory than its active, because replicas are evicted first.
+			size = own
 		}
 		g.add(size, 1)
 	}

@@ -184,3 +184,14 @@ func TestBucketsShareDiskSpaceOnlyWithinFileSystem(t *testing.T) {
 	assert.True(t, slices.ContainsFunc(Judge([]Bucket{on(1), on(1)}), short))
 	assert.False(t, slices.ContainsFunc(Judge([]Bucket{on(1), on(2)}), short))
 }
+
+func TestANodeThatOnlyDropsCopiesReceivesNothing(t *testing.T) {
+	replicas := has(size, bytes(0), health.EjectsDocuments, 0, 1, 2)
+	for vb := range replicas.Copies {
+		replicas.Copies[vb] = Size{Items: 10, MemoryBytes: 1, DiskBytes: size, NonResident: 10}
+	}
+	assert.Empty(t, Judge([]Bucket{{
+		Map: vbmap.Map{{"a", "b"}, {"a", "b"}, {"a", "b"}}, Target: vbmap.Map{{"a", "b"}, {"b", "a"}, {"a", ""}},
+		Nodes: map[string]Node{"a": has(1000, bytes(0), health.EjectsDocuments, 0, 1, 2), "b": replicas},
+	}}))
+}
