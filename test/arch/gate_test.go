@@ -66,3 +66,13 @@ func TestTheGateWatchesPathsThatExist(t *testing.T) {
 		assert.NotEmpty(t, found, path)
 	}
 }
+
+func TestAChangeToAnInternalPackageRacesItsPublicFace(t *testing.T) {
+	long.Only(t)
+	needs.Program(t, "git")
+	assert.Equal(t, "internal/route kvclient", gateShell(t)(`
+		export GOTOOLCHAIN=local; go telemetry off; git init -q
+		edit go.mod 'module example.com/m'; edit other/a.go 'package other'; edit internal/route/a.go 'package route'
+		commit kvclient/a.go 'package kvclient; import _ "example.com/m/internal/route"'
+		edit internal/route/a.go '// changed'; changed_packages HEAD`))
+}
