@@ -30,6 +30,8 @@ import (
 // Each story causes a problem, follows the advice as printed, and requires that no data is lost
 // without a warning.
 var stories = map[string]func(t *testing.T){
+	"the replicas need a larger quota":                   replicasNeedALargerQuota,
+	"the default collection outlives the bucket's limit": defaultCollectionOutlivesTheBucketsLimit,
 	"a node is down": func(t *testing.T) {
 		c := newFaultyCluster(t, 4, 3, 1)
 		c.nodes[1].Kill()
@@ -740,10 +742,18 @@ func TestAdviceHelps(t *testing.T) {
 
 // New advice needs a story that shows that it helps.
 func TestAllAdviceIsTested(t *testing.T) {
-	parse := func(name string) *ast.File {
-		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
-		require.NoError(t, err)
-		return file
+	parse := func(patterns ...string) (all []ast.Decl) {
+		for _, pattern := range patterns {
+			names, err := filepath.Glob(pattern)
+			require.NoError(t, err)
+			require.NotEmpty(t, names, pattern)
+			for _, name := range names {
+				file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
+				require.NoError(t, err)
+				all = append(all, file.Decls...)
+			}
+		}
+		return all
 	}
 	followed := map[string]bool{}
 	note := func(n ast.Node) bool {
@@ -755,12 +765,12 @@ func TestAllAdviceIsTested(t *testing.T) {
 		}
 		return true
 	}
-	ast.Inspect(parse("advice_test.go"), note)
-	ast.Inspect(parse("recoveries_test.go"), note)
-	ast.Inspect(parse("machines_status_test.go"), note)
-	for _, d := range parse(filepath.Join("..", "..", "internal", "advice", "advice.go")).Decls {
+	for _, d := range parse("advice*_test.go", "recoveries_test.go", "machines_status_test.go") {
+		ast.Inspect(d, note)
+	}
+	for _, d := range parse(filepath.Join("..", "..", "internal", "advice", "*.go")) {
 		if f, ok := d.(*ast.FuncDecl); ok && f.Recv == nil && f.Name.IsExported() &&
-			!slices.Contains([]string{"And", "Once", "Word"}, f.Name.Name) {
+			!slices.Contains([]string{"And", "Buckets", "Once", "Word"}, f.Name.Name) {
 			assert.True(t, followed[f.Name.Name], "advice.%s needs a story", f.Name.Name)
 		}
 	}
