@@ -71,6 +71,10 @@ func (p *process) Init(c *actors.Context) error {
 	}
 	p.nodes = nodeConnections{main: connections[0], files: newDownloads(connections[1]), persistence: newPersistenceWaits(connections[2:])}
 	p.fence, p.endFence = context.WithCancelCause(c.Ctx())
+	c.Go(func(ctx context.Context) any {
+		p.nodes.persistence.poll(ctx, p.readPersisted)
+		return nil
+	})
 	if p.PollsProducers {
 		c.Go(func(ctx context.Context) any {
 			p.pollProducers(ctx)

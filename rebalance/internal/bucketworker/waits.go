@@ -3,19 +3,32 @@ package bucketworker
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sync/singleflight"
 
+	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// persistenceConnections is the number of connections for persistence waits.
-const persistenceConnections = 4
+const (
+	// persistenceConnections is the number of connections for persistence waits.
+	persistenceConnections = 4
+	// queuePollInterval is the interval between polls for the waits that have no connection.
+	queuePollInterval = 250 * time.Millisecond
+)
 
 // persistenceWaits queues the waits for a node to persist writes. Such a wait blocks its connection
 // for up to 30 s, and the node speeds up persistence only for the first vbucket. So each connection
-// has one wait at a time.
+// has one wait at a time. The disk doesn't follow the order of the queue, so the other waits share
+// a poll meanwhile.
 type persistenceWaits struct {
 	all  []engineconn.KV
 	free chan engineconn.KV
@@ -23,10 +36,33 @@ type persistenceWaits struct {
 	// resets counts the calls of reset, to distinguish the waits before a reset from
 	// those after it.
 	resets atomic.Int64
+
+	mu     sync.Mutex
+	queued map[*queuedWait]bool
+	// pollWanted wakes [persistenceWaits.poll].
+	pollWanted chan struct{}
+}
+
+// queuedWait is a wait that has no connection yet.
+type queuedWait struct {
+	vb    uint16
+	seqno uint64
+	ended chan error
+}
+
+// end ends the wait. Only the first result counts.
+func (q *queuedWait) end(err error) {
+	select {
+	case q.ended <- err:
+	default:
+	}
 }
 
 func newPersistenceWaits(connections []engineconn.KV) *persistenceWaits {
-	w := &persistenceWaits{all: connections, free: make(chan engineconn.KV, len(connections))}
+	w := &persistenceWaits{
+		all: connections, free: make(chan engineconn.KV, len(connections)),
+		queued: map[*queuedWait]bool{}, pollWanted: make(chan struct{}, 1),
+	}
 	for _, c := range connections {
 		w.free <- c
 	}
@@ -42,9 +78,15 @@ func (w *persistenceWaits) wait(ctx context.Context, vb uint16, seqno uint64) er
 }
 
 func (w *persistenceWaits) ask(ctx context.Context, vb uint16, seqno uint64) error {
+	q := &queuedWait{vb, seqno, make(chan error, 1)}
+	w.enqueue(q)
+	defer w.dequeue(q)
 	var c engineconn.KV
 	select {
 	case c = <-w.free:
+		w.dequeue(q)
+	case err := <-q.ended:
+		return err
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
@@ -56,9 +98,78 @@ func (w *persistenceWaits) ask(ctx context.Context, vb uint16, seqno uint64) err
 	return err
 }
 
+func (w *persistenceWaits) enqueue(q *queuedWait) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.queued[q] = true
+	select {
+	case w.pollWanted <- struct{}{}:
+	default:
+	}
+}
+
+func (w *persistenceWaits) dequeue(q *queuedWait) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	delete(w.queued, q)
+}
+
+func (w *persistenceWaits) queue() []*queuedWait {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Collect(maps.Keys(w.queued))
+}
+
+// poll ends the queued waits whose seqnos are on disk, until ctx ends. read returns the persisted
+// seqnos by vbucket.
+func (w *persistenceWaits) poll(ctx context.Context, read func(context.Context) map[uint16]uint64) {
+	for {
+		select {
+		case <-w.pollWanted:
+		case <-ctx.Done():
+			return
+		}
+		for timing.Sleep(ctx, queuePollInterval) {
+			queue := w.queue() // for a later wait, the reading could show a copy that has been replaced
+			if len(queue) == 0 {
+				break
+			}
+			persisted := read(ctx)
+			for _, q := range queue {
+				if seqno, exists := persisted[q.vb]; exists && seqno >= q.seqno {
+					q.end(nil)
+				}
+			}
+		}
+	}
+}
+
+// readPersisted returns the persisted seqnos of the node's copies, or nil if they can't be read.
+func (w *worker) readPersisted(ctx context.Context) map[uint16]uint64 {
+	ctx, cancel := context.WithTimeout(ctx, w.Limits.Query)
+	defer cancel()
+	persisted := map[uint16]uint64{}
+	err := w.nodes.main.Stats(ctx, "vbucket-seqno", func(key, value string) {
+		if name, ok := strings.CutSuffix(key, ":last_persisted_seqno"); ok {
+			vb, badVB := strconv.ParseUint(strings.TrimPrefix(name, "vb_"), 10, 16)
+			if seqno, badSeqno := strconv.ParseUint(value, 10, 64); badVB == nil && badSeqno == nil {
+				persisted[uint16(vb)] = seqno
+			}
+		}
+	})
+	if err != nil { // each wait still gets a connection in its turn, and any error from there
+		w.log.Debug("persisted_seqnos_not_read", "err", err)
+		return nil
+	}
+	return persisted
+}
+
 // reset ends all waits.
 func (w *persistenceWaits) reset() {
 	w.resets.Add(1)
+	for _, q := range w.queue() {
+		q.end(dcp.ErrSuperseded)
+	}
 	for _, c := range w.all {
 		c.Reset()
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
@@ -80,6 +81,31 @@ func TestEqualPersistenceWaitsShareOneRequest(t *testing.T) {
 		node.answer <- nil
 		require.NoError(t, <-outcomes)
 		require.NoError(t, <-outcomes)
+		assert.Equal(t, []uint16{1}, node.asked)
+	})
+}
+
+func TestQueuedPersistenceWaitsEndWithoutAConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node := &waitingKV{answer: make(chan error)}
+		w := newPersistenceWaits([]engineconn.KV{node})
+		readings := make(chan map[uint16]uint64)
+		go w.poll(t.Context(), func(context.Context) map[uint16]uint64 { return <-readings })
+		begin := func(vb uint16, seqno uint64) chan error {
+			ended := make(chan error, 1)
+			go func() { ended <- w.wait(t.Context(), vb, seqno) }()
+			synctest.Wait()
+			return ended
+		}
+		begin(1, 10)
+		onDisk, behind, missing := begin(2, 10), begin(3, 10), begin(4, 0)
+
+		readings <- map[uint16]uint64{2: 10, 3: 9}
+		require.NoError(t, <-onDisk)
+		synctest.Wait()
+		w.reset()
+		require.ErrorIs(t, <-behind, dcp.ErrSuperseded, "it would delay the waits of the next epoch")
+		require.ErrorIs(t, <-missing, dcp.ErrSuperseded)
 		assert.Equal(t, []uint16{1}, node.asked)
 	})
 }
