@@ -52,10 +52,16 @@ func (f *failover) awaitDisks(ctx context.Context) {
 	}
 }
 
-// AwaitInherited waits until the durable writes that new actives have inherited from nodes are
-// committed, in the chains that have no majority without these nodes. Such writes have no timeout,
-// so their keys would refuse reads and writes until the chain has a majority again. It gives up
-// after a minute, because the nodes may be leaving for the very disk that the writes wait for.
+// AwaitInherited waits until the durable writes that new actives have inherited from nodes no
+// longer depend on these nodes:
+//
+//   - They are on the new active's disk. A write that only had to be persisted by its active may
+//     otherwise be on no disk that stays.
+//   - They are committed, in the chains that have no majority without these nodes. Such writes have
+//     no timeout, so their keys would refuse reads and writes until the chain has a majority again.
+//
+// The nodes still replicate meanwhile, so clients don't notice the wait. It gives up after a
+// minute, because the nodes may be leaving for the very disk that the writes wait for.
 func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string) {
 	if slices.ContainsFunc(nodes, r.Workers.WritesFail) {
 		return
@@ -67,12 +73,23 @@ func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, node
 	}
 	ctx, cancel := context.WithTimeout(ctx, inheritedTimeout)
 	defer cancel()
-	for range 2 { // a replica only confirms whole snapshots, and the last may end after the first round's seqno
-		if err := run.awaitCopies(ctx, doc.Map.Nodes(), losesMajority, canCommit); err != nil {
-			run.log("failover").Warn("durable_writes_not_awaited", "nodes", nodes, "err", err)
-			return
-		}
+	isLeft := func(c vbmap.Chain) bool { return slices.ContainsFunc(nodes, c.Contains) && !slices.Contains(nodes, c.Active()) }
+	// A replica only confirms whole snapshots, and the last may end after the first round's seqno.
+	err := run.awaitCopies(ctx, doc.Map.Nodes(), losesMajority, canCommit)
+	if err == nil {
+		err = run.awaitCopies(ctx, doc.Map.Nodes(), losesMajority, canCommit)
 	}
+	if err == nil {
+		err = run.awaitCopies(ctx, doc.Map.Nodes(), func(c vbmap.Chain) bool { return isLeft(c) && !losesMajority(c) }, hasDurableOnDisk)
+	}
+	if err != nil {
+		run.log("failover").Warn("durable_writes_not_awaited", "nodes", nodes, "err", err)
+	}
+}
+
+// hasDurableOnDisk reports whether the active has persisted its durable writes up to a seqno.
+func hasDurableOnDisk(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool {
+	return active.Persisted >= min(high, active.HighPrepared)
 }
 
 // canCommit reports whether no durable write up to a seqno is waiting for a disk. The active's
