@@ -421,12 +421,14 @@ func TestHistory_14_ABackfillIsNotCompleteBeforeItsItemsAreCounted(t *testing.T)
 	})
 }
 
-// A backfill keeps its slot until its data is on disk, so that a slow disk is not flooded.
+// A backfill keeps its slot until its data is on disk, so that a slow disk is not flooded. Only
+// small vbuckets give it up earlier, within a limit on their bytes.
 func TestHistory_15_ABackfillKeepsItsSlotUntilItIsPersisted(t *testing.T) {
 	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		fc := newFakeCluster(t, 64)
 		defer func() { fc.close() }()
+		fc.world.write(20 << 20 / documentBytes)
 		limit := 4 // of schedule.Limits
 		var mu sync.Mutex
 		held, most := map[string]map[uint16]bool{}, 0

@@ -50,8 +50,6 @@ throttle:
   bytes_per_second: 200MiB
 
 limits:
-  moves_per_node: 64
-  backfills_per_node: 4
   stop: 8s
   move:
     backfill: 2m

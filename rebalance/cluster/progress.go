@@ -171,7 +171,7 @@ const (
 	// StepBackfill waits until the new copies have nearly all data, so that the takeover is short.
 	StepBackfill Step = "backfill"
 	// StepPersist waits until the new copies have persisted all of the active's data. The next
-	// backfill may start only then, so that the disks can keep up.
+	// backfill only starts earlier if that data is small, so that the disks can keep up.
 	StepPersist Step = "persist"
 	// StepTopology makes durable writes wait for the old and the new chain.
 	StepTopology Step = "topology"

@@ -21,8 +21,8 @@ type Limits struct {
 	// node if the moves only reorder chains.
 	BackfillsPerNode int
 	// MovesPerNode bounds the moves in flight that have one node as their old or new active; 0
-	// means 64. If both limits are 0, a rebalance rebuilds up to 512 nearly empty vbuckets per node
-	// together.
+	// means 64, or 512 in a rebalance, where most of them only wait for disks. If both limits are
+	// 0, a rebalance rebuilds up to 512 nearly empty vbuckets per node together.
 	MovesPerNode int
 	// MovesPerCompaction is how many moves of actives a node may take part in before it has to be
 	// compacted; see [Schedule.Compactions]. Only view indexes need that; 0 means never.

@@ -45,6 +45,11 @@ type (
 	}
 	// BackfillDone reports that the new copies have their data, so that another backfill may start.
 	BackfillDone struct{}
+	// AwaitsDisk reports that the copies have received what the step waits for, but have yet to
+	// persist it.
+	AwaitsDisk struct{}
+	// Ready reports that the move waits for [Machine.Proceed]. It only follows an [AwaitsDisk].
+	Ready struct{}
 	// SetTimer starts a timer, whose expiry is reported to [Machine.Fired]. It replaces any timer
 	// with the same kind and node.
 	SetTimer struct {
@@ -63,6 +68,8 @@ func (e Began) String() string      { return "step " + string(e.Step) }
 func (e Ask) String() string        { return fmt.Sprintf("ask %d %s: %s", e.ID, e.Node, e.Command) }
 func (e Commit) String() string     { return fmt.Sprintf("commit %d", e.ID) }
 func (BackfillDone) String() string { return "filled" }
+func (AwaitsDisk) String() string   { return "awaits disk" }
+func (Ready) String() string        { return "ready" }
 func (e SetTimer) String() string   { return fmt.Sprintf("timer %s %v", e.Timer, e.After) }
 
 func (e OfMove) String() string    { return fmt.Sprintf("vb %d: %s", e.VB, e.Effect) }
@@ -103,11 +110,15 @@ const (
 	Poll
 	// Probe queries the progress of the nodes that a step is waiting for.
 	Probe
+	// DiskCheck queries whether a step only waits for disks.
+	DiskCheck
 	// Repeat retries a stream request that was refused.
 	Repeat
 )
 
-func (k TimerKind) String() string { return [...]string{"watchdog", "poll", "probe", "repeat"}[k] }
+func (k TimerKind) String() string {
+	return [...]string{"watchdog", "poll", "probe", "disk", "repeat"}[k]
+}
 
 func (t Timer) String() string {
 	if t.Node == "" {

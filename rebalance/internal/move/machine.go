@@ -174,6 +174,9 @@ type Machine struct {
 	// leftovers are copies that could not be deleted.
 	leftovers []Failure
 
+	// inSet means that the move is part of a [Set]. needsTurn means that it has reported
+	// [AwaitsDisk].
+	inSet, needsTurn bool
 	// stopping means that the move was asked to stop during its switch.
 	stopping bool
 	// aborted means that the steps now undo the move. abortedAt is the step at which it
@@ -203,8 +206,13 @@ func (m *Machine) Begin() []Effect { return m.advance() }
 // advance goes to the next step that has something to do.
 func (m *Machine) advance() (effects []Effect) {
 	for {
-		if m.step() == cluster.StepPersist {
+		if m.step() == cluster.StepPersist && !m.waits.turn {
 			effects = append(effects, BackfillDone{})
+		}
+		if m.needsTurn && !m.aborted && m.hasPassedDisks() {
+			m.waits = newWaits(m.step())
+			m.waits.turn = true
+			return append(effects, Ready{})
 		}
 		m.at++
 		m.waits = newWaits(m.step())
@@ -252,8 +260,9 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 	if m.over {
 		return nil
 	}
-	if m.waits.handleProbeAnswer(id, value, err) {
-		return []Effect{m.watchdog()}
+	if node, isProbe := m.waits.probes[id]; isProbe {
+		delete(m.waits.probes, id)
+		return m.handleProbeAnswer(node, value, err)
 	}
 	r, ok := m.waits.open[id]
 	if !ok {
@@ -322,9 +331,7 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 	case workercmd.ReadSeqno:
 		var answer workercmd.Seqnos
 		if answer, understood = value.(workercmd.Seqnos); understood {
-			for _, node := range m.plan.persisting() {
-				more = append(more, m.ask(node, workercmd.AwaitPersisted{VB: m.plan.VB, Seqno: answer.High}))
-			}
+			more = m.awaitPersisted(answer.High)
 		}
 	case workercmd.AwaitPersisted:
 		var answer workercmd.Persisted
@@ -373,8 +380,12 @@ func (m *Machine) Fired(t Timer, late time.Duration) []Effect {
 	switch {
 	case m.over || t.Step != m.step():
 		return nil
+	case m.waits.turn: // the moves ahead of it have their own watchdogs
+		return nil
 	case t.Kind == Probe:
-		return m.probe()
+		return append([]Effect{m.timer(Probe, "", probePause)}, m.probe()...)
+	case t.Kind == DiskCheck:
+		return m.checkDisks()
 	case t.Kind == Repeat:
 		return m.repeat(t.Node)
 	case t.Kind == Poll && t.Step == cluster.StepVerify:
@@ -388,12 +399,23 @@ func (m *Machine) Fired(t Timer, late time.Duration) []Effect {
 }
 
 // probe queries the progress of all nodes that the step is waiting for.
-func (m *Machine) probe() []Effect {
-	effects := []Effect{m.timer(Probe, "", probePause)}
+func (m *Machine) probe() (effects []Effect) {
 	for _, node := range m.waits.nodes() {
 		m.lastID++
 		m.waits.probes[m.lastID] = node
 		effects = append(effects, Ask{ID: m.lastID, Node: node, Command: workercmd.ReadSeqno{VB: m.plan.VB}})
+	}
+	return effects
+}
+
+func (m *Machine) handleProbeAnswer(node string, value any, err error) []Effect {
+	has, ok := value.(workercmd.Seqnos)
+	if !ok || err != nil {
+		return nil
+	}
+	effects := m.noteReceived(node, has)
+	if m.waits.hasAdvanced(node, has) {
+		effects = append(effects, m.watchdog())
 	}
 	return effects
 }

@@ -31,6 +31,7 @@ import (
 //	                                      a timer of the current step, or of S
 //	ended producer=A consumer=B           a stream ends by itself
 //	digest id=1 high=N uuid=N [digest=S]  answers with a copy's digest
+//	proceed                               the mover lets the move switch
 //	abort                                 the operator aborts this move
 //	stop                                  the operator stops the rebalance
 func TestMachine(t *testing.T) {
@@ -157,6 +158,8 @@ func (c *conversation) command(t *testing.T, d *datadriven.TestData) string {
 			return "refused\n"
 		}
 		return c.show(effects)
+	case "proceed":
+		return c.show(c.machine.Proceed())
 	case "stop":
 		return c.show(c.machine.Stop())
 	case "run":
@@ -277,7 +280,7 @@ func TestStalledPersistenceIsNotProgress(t *testing.T) {
 	for round := range uint64(1000) {
 		for _, effect := range m.Fired(Timer{Step: cluster.StepPersist, Kind: Probe}, 0) {
 			if ask, ok := effect.(Ask); ok {
-				require.Empty(t, m.Answered(ask.ID, workercmd.Seqnos{High: 10 + round, Persisted: 3}, nil))
+				require.Subset(t, []Effect{AwaitsDisk{}}, m.Answered(ask.ID, workercmd.Seqnos{High: 10 + round, Persisted: 3}, nil))
 			}
 		}
 	}

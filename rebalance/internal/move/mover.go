@@ -17,10 +17,11 @@ type Mover struct {
 	limits   schedule.Limits
 	plans    map[uint16]Plan
 	inFlight map[uint16]Plan
-	// mostAfterBackfill limits the moves that are in flight without a running backfill. If the
+	// mostAfterBackfill limits the moves that are neither backfilling nor parked. If the
 	// store stops answering, all of them reach the point where only the new active serves the
 	// vbucket, while clients still have the old map.
 	mostAfterBackfill int
+	parked            parking
 
 	paused bool
 	// stopping is why no more moves start, or nil.
@@ -42,8 +43,9 @@ type Mover struct {
 	mostSmall int
 	// onlySwaps means that no move creates or deletes a copy.
 	onlySwaps bool
-	// urgent is the last batch of swaps. It is nil without [Mover.Hurry].
-	urgent *urgentBatch
+	// starts and switches size the batches of new and of parked swaps. They are nil without
+	// [Mover.Hurry].
+	starts, switches *urgentBatch
 
 	// inSet means that the moves in flight, if any, are a set.
 	inSet bool
@@ -60,7 +62,7 @@ func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 		moves[i] = schedule.Move{VB: int(p.VB), Old: p.Old, New: p.New}
 		nodes = lists.Union(nodes, p.Old.Members(), p.New.Members())
 	}
-	m.schedule, m.limits = schedule.New(moves, limits), limits
+	m.schedule, m.limits, m.parked = schedule.New(moves, withParked(limits)), limits, newParking()
 	m.mostAfterBackfill = max(8, 2*len(nodes))
 	m.onlySwaps = onlySwaps(plans)
 	m.mostSmall = smallBackfills
@@ -68,6 +70,14 @@ func NewMover(plans []Plan, limits schedule.Limits) *Mover {
 		m.mostSmall = smallBesideTakeovers
 	}
 	return m
+}
+
+// withParked raises the default limit on a node's moves, which counts parked moves too.
+func withParked(l schedule.Limits) schedule.Limits {
+	if l.MovesPerNode <= 0 {
+		l.MovesPerNode = mostParked
+	}
+	return l
 }
 
 // MoverEffect is an action that a [Mover] asks its process to carry out.
@@ -79,6 +89,8 @@ type (
 	Start struct{ Plan Plan }
 	// StartSet starts moves as a [Set]. Each reports its result like a single move.
 	StartSet struct{ Plans []Plan }
+	// Proceed answers [Mover.Ready]: the move may begin its switch.
+	Proceed struct{ VB uint16 }
 	// StopMove asks a move to stop if it still can.
 	StopMove struct{ VB uint16 }
 	// AbortMove asks a move to abort. If it refuses, that is reported to [Mover.AbortRefused].
@@ -104,6 +116,7 @@ type (
 
 func (Start) isMoverEffect()       {}
 func (StartSet) isMoverEffect()    {}
+func (Proceed) isMoverEffect()     {}
 func (StopMove) isMoverEffect()    {}
 func (AbortMove) isMoverEffect()   {}
 func (AnswerAbort) isMoverEffect() {}
@@ -144,8 +157,10 @@ func (m *Mover) next(effects ...MoverEffect) []MoverEffect {
 	case m.stopping != nil:
 		return effects
 	}
-	if !m.paused && len(m.inFlight)-len(m.backfills) < m.mostAfterBackfill {
-		effects = append(effects, m.start()...)
+	if m.onlySwaps && m.limits.BackfillsPerNode <= 0 {
+		effects = append(effects, m.nextSwaps()...)
+	} else {
+		effects = append(effects, m.nextMoves()...)
 	}
 	if m.schedule.Done() && len(m.inFlight) == 0 {
 		return m.end(effects, nil)
@@ -153,8 +168,22 @@ func (m *Mover) next(effects ...MoverEffect) []MoverEffect {
 	return m.checkLater(effects)
 }
 
+// nextMoves gives the free places to ready moves first, and then to new ones.
+func (m *Mover) nextMoves() []MoverEffect {
+	room := func() int { return m.mostAfterBackfill - (m.running() - len(m.backfills)) }
+	effects := m.proceed(m.mostSmall, room())
+	if m.mayStart() && room() > 0 {
+		effects = append(effects, m.start()...)
+	}
+	return effects
+}
+
+func (m *Mover) mayStart() bool {
+	return !m.paused && len(m.parked.all) < mostParked && len(m.parked.ready) < m.mostAfterBackfill
+}
+
 // start starts a set, or else single moves. No move starts while a set is running.
-func (m *Mover) start() (effects []MoverEffect) {
+func (m *Mover) start() []MoverEffect {
 	if m.inSet && len(m.inFlight) > 0 {
 		return nil
 	}
@@ -165,7 +194,11 @@ func (m *Mover) start() (effects []MoverEffect) {
 		}
 		return []MoverEffect{StartSet{set}}
 	}
-	for _, next := range m.choose() {
+	return m.startEach(m.choose())
+}
+
+func (m *Mover) startEach(moves []schedule.Move) (effects []MoverEffect) {
+	for _, next := range moves {
 		plan := m.plans[uint16(next.VB)]
 		m.inFlight[plan.VB] = plan
 		effects = append(effects, Start{plan})
@@ -188,9 +221,6 @@ func (m *Mover) progress() MoverEffect {
 
 // choose returns the moves that start now.
 func (m *Mover) choose() (starts []schedule.Move) {
-	if m.onlySwaps && m.limits.BackfillsPerNode <= 0 {
-		return m.chooseSwaps()
-	}
 	if m.bytes.rate == 0 {
 		starts = m.schedule.Next()
 		for _, move := range starts {
@@ -225,10 +255,10 @@ func (m *Mover) chooseSmall() []schedule.Move {
 
 // chooseWider returns at most count moves, under another limit on the backfills of a node.
 func (m *Mover) chooseWider(backfillsPerNode, count int) []schedule.Move {
-	wider := m.limits
+	wider := withParked(m.limits)
 	wider.BackfillsPerNode = backfillsPerNode
 	m.schedule.SetLimits(wider)
-	defer m.schedule.SetLimits(m.limits)
+	defer m.schedule.SetLimits(withParked(m.limits))
 	starts := m.schedule.NextFew(count)
 	for _, move := range starts {
 		m.beginBackfill(move)
@@ -263,11 +293,12 @@ func (m *Mover) checkLater(effects []MoverEffect) []MoverEffect {
 	return append(effects, CheckLater{m.bytes.pause()})
 }
 
-// BackfillDone records that a move's new copies have their data.
+// BackfillDone records that a move's new copies have their data on disk.
 func (m *Mover) BackfillDone(vb uint16) []MoverEffect {
 	if _, ok := m.inFlight[vb]; !ok || m.over || m.inSet {
 		return nil
 	}
+	delete(m.parked.unpersisted, vb)
 	m.schedule.BackfillDone(int(vb))
 	m.endBackfill(vb)
 	return m.next()
@@ -317,6 +348,7 @@ func (m *Mover) remove(vb uint16) bool {
 		return false
 	}
 	m.endBackfill(vb)
+	m.parked.remove(vb)
 	delete(m.inFlight, vb)
 	delete(m.plans, vb)
 	return true
@@ -413,7 +445,7 @@ func (m *Mover) Blame(producer, consumer string, named []uint16) (p Plan, ok boo
 // per second means no limit.
 func (m *Mover) Throttle(limits schedule.Limits, bytesPerSecond int64, now time.Time) {
 	m.limits = limits
-	m.schedule.SetLimits(limits)
+	m.schedule.SetLimits(withParked(limits))
 	m.bytes.set(bytesPerSecond, now)
 }
 

@@ -113,6 +113,7 @@ func NewSet(plans []Plan, t workercmd.Token, l Limits, v Verify) *Set {
 	}
 	for _, p := range plans {
 		s.moves[p.VB] = New(p, t, l, v)
+		s.moves[p.VB].inSet = true
 		for _, name := range p.New.Members() {
 			if s.nodes[name] == nil {
 				s.nodes[name] = &setNode{retain: map[uint16]string{}, streamless: map[uint16]time.Duration{}}

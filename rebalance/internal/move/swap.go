@@ -3,8 +3,6 @@ package move
 import (
 	"slices"
 	"time"
-
-	"github.com/shearpin/shearpin/rebalance/schedule"
 )
 
 // A swap is a move that only reorders a chain, as in a graceful failover. Its streams already
@@ -24,6 +22,9 @@ const (
 	urgentBatchTime  = 750 * time.Millisecond
 	firstUrgentBatch = 16
 	mostUrgentBatch  = 64
+	// urgentSwitchTime replaces urgentBatchTime for parked swaps, which only have their switch
+	// left.
+	urgentSwitchTime = 300 * time.Millisecond
 )
 
 // isSwap reports whether both chains have the same nodes, and the same number of slots.
@@ -39,36 +40,61 @@ func onlySwaps(plans []Plan) bool {
 	return !slices.ContainsFunc(plans, func(p Plan) bool { return !p.isSwap() })
 }
 
-// chooseSwaps returns the next batch, once the last one is nearly done. A batch grows with a
-// large cluster, but no node's share of it does.
-func (m *Mover) chooseSwaps() []schedule.Move {
-	if len(m.inFlight) > swapStragglers {
+// nextSwaps begins the next batch, once the last one is nearly done or parked. A batch consists
+// either of new swaps or of ready ones. It grows with a large cluster, but no node's share of it
+// does.
+func (m *Mover) nextSwaps() []MoverEffect {
+	if m.running() > swapStragglers {
 		return nil
 	}
-	if m.urgent == nil {
-		return m.chooseWider(swapBatch, m.mostAfterBackfill)
+	m.starts.end(m.now)
+	m.switches.end(m.now)
+	if m.mayStart() {
+		if effects := m.startEach(m.chooseWider(m.batchLimits(m.starts))); len(effects) > 0 {
+			m.starts.begin(len(effects), m.now)
+			return effects
+		}
 	}
-	size := m.urgent.nextSize(m.now)
-	starts := m.chooseWider(size, size)
-	*m.urgent = urgentBatch{len(starts), m.now}
-	return starts
+	perNode, count := m.batchLimits(m.switches)
+	effects := m.proceed(perNode+m.running(), count)
+	m.switches.begin(len(effects), m.now)
+	return effects
+}
+
+// batchLimits returns a node's share of the next batch, and its total size.
+func (m *Mover) batchLimits(urgent *urgentBatch) (perNode, count int) {
+	if urgent == nil {
+		return swapBatch, m.mostAfterBackfill
+	}
+	return urgent.limit, min(urgent.limit, mostUrgentBatch-m.running())
 }
 
 // Hurry lets the batches of swaps grow, for a node that is about to stop: against an outage, longer
 // pauses are cheap. Call it before [Mover.Begin].
-func (m *Mover) Hurry() { m.urgent = &urgentBatch{} }
-
-// urgentBatch is a group of swaps that have started together.
-type urgentBatch struct {
-	size  int
-	began time.Time
+func (m *Mover) Hurry() {
+	m.starts = &urgentBatch{target: urgentBatchTime, limit: firstUrgentBatch}
+	m.switches = &urgentBatch{target: urgentSwitchTime, limit: firstUrgentBatch}
 }
 
-// nextSize returns how many swaps fit into [urgentBatchTime], at the pace of b.
-func (b urgentBatch) nextSize(now time.Time) int {
-	if b.size == 0 {
-		return firstUrgentBatch
+// urgentBatch sizes each batch to take the target time, at the pace of the last one. The methods of
+// a nil urgentBatch do nothing.
+type urgentBatch struct {
+	target time.Duration
+	// limit is the size of the next batch, and size that of the running one, if any.
+	limit, size int
+	began       time.Time
+}
+
+func (b *urgentBatch) begin(size int, now time.Time) {
+	if b != nil && size >= swapBatch { // a smaller one is nearly done from the start
+		b.size, b.began = size, now
+	}
+}
+
+func (b *urgentBatch) end(now time.Time) {
+	if b == nil || b.size == 0 {
+		return
 	}
 	perSwap := max(now.Sub(b.began)/time.Duration(b.size), time.Microsecond)
-	return min(max(int(urgentBatchTime/perSwap), swapBatch), mostUrgentBatch)
+	b.limit, b.size = min(max(int(b.target/perSwap), swapBatch), mostUrgentBatch), 0
 }

@@ -27,6 +27,9 @@ type waits struct {
 	queues   map[string]*queue
 	// refusals are keyed by consumer.
 	refusals map[string]refusal
+	disk     diskWait
+	// turn means that the step is complete, and the move waits for [Machine.Proceed].
+	turn bool
 }
 
 // request is an [Ask], or the commit if it has no command.
@@ -77,6 +80,9 @@ func (w *waits) nodes() (nodes []string) {
 }
 
 func (w *waits) String() string {
+	if w.turn {
+		return "its turn: other vbuckets are switching"
+	}
 	var texts []string
 	for _, b := range w.backfills {
 		if !b.done {
@@ -107,14 +113,8 @@ func (w *waits) usesProbes() bool {
 	return false
 }
 
-// handleProbeAnswer handles the answer to a probe, and reports whether the node has made progress.
-func (w *waits) handleProbeAnswer(id int, value any, err error) bool {
-	node, probed := w.probes[id]
-	now, ok := value.(workercmd.Seqnos)
-	delete(w.probes, id)
-	if !probed || !ok || err != nil {
-		return false
-	}
+// hasAdvanced records the answer to a probe, and reports whether the node has made progress.
+func (w *waits) hasAdvanced(node string, now workercmd.Seqnos) bool {
 	switch w.step {
 	case cluster.StepPersist, cluster.StepBarrier:
 		now.High = 0 // a disk that persists nothing makes no progress, however much is written

@@ -96,6 +96,7 @@ type (
 	}
 	moveBegin       struct{}
 	waitReportDue   struct{}
+	moveProceed     struct{}
 	moveStop        struct{}
 	moveAbort       struct{}
 	moveStreamEnded struct{ event dcp.StreamEnded }
@@ -103,7 +104,9 @@ type (
 		id  int
 		err error
 	}
-	backfillDone struct{ vb uint16 }
+	backfillDone   struct{ vb uint16 }
+	moveAwaitsDisk struct{ vb uint16 }
+	moveReady      struct{ vb uint16 }
 	// moveAbortRefused means that the switch has begun.
 	moveAbortRefused struct{ vb uint16 }
 	moveEnded        struct {
@@ -181,6 +184,8 @@ func (m *runningMove) handleEvent(c *actors.Context, event any) []move.Effect {
 			c.Send(m.parent, moveAbortRefused{m.plan.VB})
 		}
 		return effects
+	case moveProceed:
+		return m.machine.Proceed()
 	case moveStop:
 		return m.machine.Stop()
 	}
@@ -223,6 +228,10 @@ func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished boo
 		c.Send(m.parent, moveCopied{m.plan.VB, e})
 	case move.BackfillDone:
 		c.Send(m.parent, backfillDone{m.plan.VB})
+	case move.AwaitsDisk:
+		c.Send(m.parent, moveAwaitsDisk{m.plan.VB})
+	case move.Ready:
+		c.Send(m.parent, moveReady{m.plan.VB})
 	case move.SetTimer:
 		now := c.Clock().Now()
 		if e.Timer.Kind == move.Watchdog {

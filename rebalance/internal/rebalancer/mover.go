@@ -22,7 +22,7 @@ import (
 // It runs in its owner's process, which must trap exits, pass its messages to [Mover.Handle], and
 // check Over after each call.
 type Mover struct {
-	// recheck may refuse a move just before it starts.
+	// recheck may refuse a move just before it starts, and again after it has waited for disks.
 	recheck func(move.Plan) error
 	// Over means that the moves have ended. Err is why, or nil if every move is done or aborted.
 	// Leftovers are the copies that could not be deleted.
@@ -114,6 +114,10 @@ func (m *Mover) Handle(c *actors.Context, msg any) {
 		effects = m.machine.Check()
 	case backfillDone:
 		effects = m.machine.BackfillDone(msg.vb)
+	case moveAwaitsDisk:
+		effects = m.machine.AwaitsDisk(msg.vb)
+	case moveReady:
+		effects = m.machine.Ready(msg.vb)
 	case copiesWanted:
 		m.readCopies(c, msg.nodes)
 	case copiesRead:
@@ -258,6 +262,8 @@ func (m *Mover) perform(c *actors.Context, effects []move.MoverEffect) {
 		case move.StartSet:
 			effects = append(effects, m.start(c, newSet(m.env(c), e.Plans), e.Plans...)...)
 			m.set = m.moves[e.Plans[0].VB]
+		case move.Proceed:
+			effects = append(m.proceed(c, e.VB), effects...) // no switch begins after a refusal
 		case move.StopMove:
 			c.Send(m.moves[e.VB], toMove{e.VB, moveStop{}})
 		case move.AbortMove:
@@ -309,18 +315,31 @@ func (m *Mover) start(c *actors.Context, process actors.Process, plans ...move.P
 	}
 	for _, plan := range plans {
 		if err := m.recheck(plan); err != nil {
-			return m.machine.Failed(plan.VB, &cluster.MoveError{VB: plan.VB, From: plan.From, To: plan.Destination(), Err: err})
+			return m.refuse(plan, err)
 		}
 	}
 	pid, err := c.StartLink(process, actors.WithKind("move"))
 	if err != nil {
-		plan := plans[0]
-		return m.machine.Failed(plan.VB, &cluster.MoveError{VB: plan.VB, From: plan.From, To: plan.Destination(), Err: err})
+		return m.refuse(plans[0], err)
 	}
 	for _, plan := range plans {
 		m.moves[plan.VB], m.vbs[pid] = pid, append(m.vbs[pid], plan.VB)
 	}
 	return nil
+}
+
+// proceed lets a move begin its switch. If it may not, it returns the effects of the failure.
+func (m *Mover) proceed(c *actors.Context, vb uint16) []move.MoverEffect {
+	plan, _ := m.machine.InFlight(vb)
+	if err := m.recheck(plan); err != nil {
+		return m.refuse(plan, err)
+	}
+	c.Send(m.moves[vb], toMove{vb, moveProceed{}})
+	return nil
+}
+
+func (m *Mover) refuse(plan move.Plan, err error) []move.MoverEffect {
+	return m.machine.Failed(plan.VB, &cluster.MoveError{VB: plan.VB, From: plan.From, To: plan.Destination(), Err: err})
 }
 
 // End ends the moves in progress. The workers finish the commands that they have already received.

@@ -141,7 +141,8 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 		return r.apply(c, r.abort.handleNodeRestarted(m.Node))
 	case Stop:
 		r.stop(c)
-	case ThrottleChanged, replicationEvent, throttleDue, copiesWanted, copiesRead, backfillDone, moveEnded, moveAbortRefused, actors.Exit:
+	case ThrottleChanged, replicationEvent, throttleDue, copiesWanted, copiesRead,
+		backfillDone, moveAwaitsDisk, moveReady, moveEnded, moveAbortRefused, actors.Exit:
 		if r.mover != nil {
 			r.mover.Handle(c, m)
 		}

@@ -142,11 +142,12 @@ func vbucketsOf(bucket string) (all []vbucket) {
 
 // allVBuckets alternates between the buckets, so that writers do too.
 func (w *world) allVBuckets() (all []vbucket) {
-	for vb := range uint16(vbuckets) {
-		for _, b := range w.buckets {
+	for _, b := range w.buckets {
+		for vb := range uint16(b.VBuckets) {
 			all = append(all, vbucket{b.Name, vb})
 		}
 	}
+	slices.SortStableFunc(all, func(a, b vbucket) int { return int(a.vb) - int(b.vb) })
 	return all
 }
 

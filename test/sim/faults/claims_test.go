@@ -327,7 +327,7 @@ func (w *world) checkReport(report *rebalance.FailoverReport, before map[vbucket
 		}
 		w.counts.claims.add("failover report")
 		promoted, shortened, notDurable := map[uint16]string{}, 0, 0
-		for vb := range uint16(vbuckets) {
+		for vb := range uint16(w.bucket(b.Name).VBuckets) {
 			was, chain := before[vbucket{b.Name, vb}], w.chainOf(vbucket{b.Name, vb})
 			switch {
 			case chain.Equal(was) || chain.Active() == vbmap.Undefined:

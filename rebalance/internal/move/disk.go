@@ -1,0 +1,88 @@
+package move
+
+import (
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// A busy engine flushes one vbucket after another, and may need seconds for a round. A wait for its
+// disk takes up to a round, however many moves share it. So a move whose copies have received their
+// data, but not yet persisted it, reports [AwaitsDisk], and the [Mover] may start other moves
+// meanwhile. Many such moves can become ready at once, so each then needs [Machine.Proceed] before
+// its switch. A move whose disks answer promptly does neither.
+
+// A move first checks what it is waiting for after firstDiskCheck. The interval then doubles, up to
+// lastDiskCheck.
+const (
+	firstDiskCheck = 50 * time.Millisecond
+	lastDiskCheck  = time.Second
+)
+
+// diskWait tells a wait for disks from a wait for data that is still in transit, which does load
+// the network.
+type diskWait struct {
+	seqno uint64
+	// interval is the time until the next check, or 0 if no more checks are needed.
+	interval time.Duration
+	// received are the nodes that are known to have seqno.
+	received []string
+}
+
+// awaitPersisted asks the copies to persist seqno.
+func (m *Machine) awaitPersisted(seqno uint64) (effects []Effect) {
+	for _, node := range m.plan.persisting() {
+		effects = append(effects, m.ask(node, workercmd.AwaitPersisted{VB: m.plan.VB, Seqno: seqno}))
+	}
+	if m.inSet { // its moves wait together anyway
+		return effects
+	}
+	m.waits.disk = diskWait{seqno: seqno, interval: firstDiskCheck}
+	return append(effects, m.timer(DiskCheck, "", firstDiskCheck))
+}
+
+// checkDisks asks the copies how much they have received, unless they have yet to answer that.
+func (m *Machine) checkDisks() []Effect {
+	d := &m.waits.disk
+	if d.interval == 0 {
+		return nil
+	}
+	d.interval = min(2*d.interval, lastDiskCheck)
+	effects := []Effect{m.timer(DiskCheck, "", d.interval)}
+	if len(m.waits.probes) > 0 {
+		return effects
+	}
+	return append(effects, m.probe()...)
+}
+
+// noteReceived handles a node's answer to a probe.
+func (m *Machine) noteReceived(node string, has workercmd.Seqnos) []Effect {
+	d := &m.waits.disk
+	if d.interval == 0 || has.High < d.seqno {
+		return nil
+	}
+	if !slices.Contains(d.received, node) {
+		d.received = append(d.received, node)
+	}
+	if len(exclude(m.waits.nodes(), d.received...)) > 0 {
+		return nil
+	}
+	d.interval, m.needsTurn = 0, true
+	return []Effect{AwaitsDisk{}}
+}
+
+// hasPassedDisks reports whether no later step waits for a disk.
+func (m *Machine) hasPassedDisks() bool {
+	return !slices.Contains(m.steps[m.at+1:], cluster.StepBarrier)
+}
+
+// Proceed lets a move continue that has reported [Ready].
+func (m *Machine) Proceed() []Effect {
+	if m.over || !m.waits.turn {
+		return nil
+	}
+	m.needsTurn = false
+	return m.advance()
+}

@@ -1,0 +1,118 @@
+package move
+
+import "slices"
+
+// A move that only waits for disks is parked: it stays in flight, but no longer counts against the
+// default limits on backfills and switches. Once it is ready, it queues for its switch. Ready moves
+// come before new ones, so no more are open than it takes to keep the switches going.
+
+const (
+	// mostParked bounds the work that a pause has to finish, and the topologies that the janitor
+	// has to undo after a failure. It is also the default limit on the moves of a node.
+	mostParked = 512
+	// mostUnpersistedBytes bounds the data of parked moves that is only in memory, because clients'
+	// writes queue behind it for the disk.
+	mostUnpersistedBytes = 16 << 20
+	// mostParkedBytes bounds all their data, which takes space twice until the old copies are
+	// deleted.
+	mostParkedBytes = 128 << 20
+)
+
+// parking is the state of the parked moves.
+type parking struct {
+	// all has every parked move, building those with new copies, and unpersisted those of them
+	// whose backfill isn't on disk yet.
+	all, building, unpersisted map[uint16]bool
+	// ready is the queue for the switch.
+	ready []uint16
+}
+
+func newParking() parking {
+	return parking{all: map[uint16]bool{}, building: map[uint16]bool{}, unpersisted: map[uint16]bool{}}
+}
+
+func (p *parking) remove(vb uint16) {
+	delete(p.all, vb)
+	delete(p.building, vb)
+	delete(p.unpersisted, vb)
+	p.ready = slices.DeleteFunc(p.ready, func(other uint16) bool { return other == vb })
+}
+
+// running counts the moves in flight that aren't parked.
+func (m *Mover) running() int { return len(m.inFlight) - len(m.parked.all) }
+
+// AwaitsDisk parks a move, if there is room for its data.
+func (m *Mover) AwaitsDisk(vb uint16) []MoverEffect {
+	plan, ok := m.inFlight[vb]
+	if !ok || m.over || m.parked.all[vb] {
+		return nil
+	}
+	if len(plan.NewCopies()) > 0 {
+		if !m.hasRoomToPark(m.backfills[vb]) {
+			return nil
+		}
+		m.parked.building[vb] = true
+	}
+	if m.backfills[vb] {
+		m.parked.unpersisted[vb] = true
+	}
+	m.parked.all[vb] = true
+	m.schedule.BackfillDone(int(vb))
+	m.endBackfill(vb)
+	return m.next()
+}
+
+// hasRoomToPark reports whether one more move with new copies may be parked. Keys are hashed, so
+// the mean traffic of a move is a good estimate of its size. A user's limit on backfills holds
+// until their data is on disk.
+func (m *Mover) hasRoomToPark(isUnpersisted bool) bool {
+	size := (m.bytes.carried - m.bytes.afterSet) / uint64(max(m.bytes.done, 1))
+	fits := func(moves map[uint16]bool, most uint64) bool { return uint64(len(moves)+1)*size <= most }
+	switch {
+	case size == 0: // no traffic has been reported yet
+		return false
+	case isUnpersisted && (m.limits.BackfillsPerNode > 0 || !fits(m.parked.unpersisted, mostUnpersistedBytes)):
+		return false
+	}
+	return fits(m.parked.building, mostParkedBytes)
+}
+
+// Ready records that a move waits for [Proceed].
+func (m *Mover) Ready(vb uint16) []MoverEffect {
+	if _, ok := m.inFlight[vb]; !ok || m.over || m.stopping != nil {
+		return nil
+	}
+	if !m.parked.all[vb] { // it has kept its place
+		return []MoverEffect{Proceed{vb}}
+	}
+	m.parked.ready = append(m.parked.ready, vb)
+	return m.next()
+}
+
+// proceed lets at most count ready moves continue, oldest first. It skips a move if its old or new
+// active already has perNode running moves that are past their backfill.
+func (m *Mover) proceed(perNode, count int) (effects []MoverEffect) {
+	if len(m.parked.ready) == 0 || count <= 0 {
+		return nil
+	}
+	load := map[string]int{}
+	add := func(p Plan) {
+		load[p.From]++
+		if p.MovesActive() {
+			load[p.To]++
+		}
+	}
+	for vb, plan := range m.inFlight {
+		if !m.parked.all[vb] && !m.backfills[vb] {
+			add(plan)
+		}
+	}
+	for _, vb := range slices.Clone(m.parked.ready) {
+		if plan := m.inFlight[vb]; len(effects) < count && max(load[plan.From], load[plan.To]) < perNode {
+			add(plan)
+			m.parked.remove(vb)
+			effects = append(effects, Proceed{vb})
+		}
+	}
+	return effects
+}

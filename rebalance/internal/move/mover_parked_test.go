@@ -1,0 +1,130 @@
+package move
+
+import (
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/schedule"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// busyDisks drives a mover whose moves all have to wait for the next round of a flusher.
+type busyDisks struct {
+	m *Mover
+	// size is the traffic of each move.
+	size, carried      uint64
+	waiting, switching []uint16
+	mostSwitching      int
+}
+
+func newBusyDisks(moves int, to vbmap.Chain, size uint64, limits schedule.Limits) *busyDisks {
+	plans := make([]Plan, moves)
+	for vb := range plans {
+		plans[vb], _ = NewPlan(uint16(vb), vbmap.Chain{"n0", "n1"}, to)
+	}
+	return &busyDisks{m: NewMover(plans, limits), size: size}
+}
+
+func (b *busyDisks) take(effects []MoverEffect) {
+	for ; len(effects) > 0; effects = effects[1:] {
+		switch e := effects[0].(type) {
+		case Start:
+			b.carried += b.size
+			b.m.Carried(b.carried, time.Time{})
+			b.waiting = append(b.waiting, e.Plan.VB)
+			effects = append(effects, b.m.AwaitsDisk(e.Plan.VB)...)
+		case Proceed:
+			b.switching = append(b.switching, e.VB)
+			b.mostSwitching = max(b.mostSwitching, len(b.switching))
+		}
+	}
+}
+
+// flush ends all waits, and completes the switches.
+func (b *busyDisks) flush() {
+	flushed := b.waiting
+	b.waiting = nil
+	for _, vb := range flushed {
+		b.take(b.m.BackfillDone(vb))
+		b.take(b.m.Ready(vb))
+	}
+	for len(b.switching) > 0 {
+		vb := b.switching[0]
+		b.switching = b.switching[1:]
+		b.take(b.m.Done(vb))
+	}
+}
+
+func TestMovesWaitForTheDiskTogetherButSwitchInSmallGroups(t *testing.T) {
+	swap, newActive := vbmap.Chain{"n1", "n0"}, vbmap.Chain{"n2", "n1"}
+	for name, c := range map[string]struct {
+		to                 vbmap.Chain
+		size               uint64
+		limits             schedule.Limits
+		waiting, switching int
+	}{
+		"swaps":                {swap, 0, schedule.Limits{}, 512, 9},
+		"urgent swaps":         {swap, 0, schedule.Limits{}, 512, 64},
+		"small vbuckets":       {newActive, 10 << 10, schedule.Limits{}, 512, 8},
+		"vbuckets of 1 MiB":    {newActive, 1 << 20, schedule.Limits{}, 18, 12},
+		"large vbuckets":       {newActive, 1 << 30, schedule.Limits{}, 4, 4},
+		"an unknown size":      {newActive, 0, schedule.Limits{}, 4, 8},
+		"a limit on moves":     {swap, 0, schedule.Limits{MovesPerNode: 20}, 20, 9},
+		"a limit on backfills": {newActive, 10 << 10, schedule.Limits{BackfillsPerNode: 3}, 3, 3},
+		"a throttle":           {swap, 0, schedule.Limits{}.Tightened(2), 2, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			const moves = 700
+			b := newBusyDisks(moves, c.to, c.size, c.limits)
+			if name == "urgent swaps" {
+				b.m.Hurry()
+			}
+			b.take(b.m.Begin(false))
+			assert.Len(t, b.waiting, c.waiting)
+			for len(b.waiting) > 0 {
+				b.flush()
+			}
+			assert.Equal(t, moves, b.m.done)
+			assert.Equal(t, c.switching, b.mostSwitching)
+		})
+	}
+}
+
+func TestTheDataOfMovesAtTheirBarrierIsBounded(t *testing.T) {
+	const size = 4 << 20
+	b := newBusyDisks(500, vbmap.Chain{"n2", "n1"}, size, schedule.Limits{})
+	b.take(b.m.Begin(false))
+	for i := 0; i < len(b.waiting); i++ { //nolint:intrange // waiting grows
+		b.take(b.m.BackfillDone(b.waiting[i]))
+		b.take(b.m.AwaitsDisk(b.waiting[i]))
+	}
+	assert.InDelta(t, mostParkedBytes/size+b.m.mostAfterBackfill, len(b.waiting), 4, "4 backfills may have begun")
+}
+
+func TestOneReadyMoveSwitchesWhileTheOthersWait(t *testing.T) {
+	b := newBusyDisks(100, vbmap.Chain{"n1", "n0"}, 0, schedule.Limits{})
+	b.take(b.m.Begin(false))
+	assert.Equal(t, []MoverEffect{Proceed{17}}, b.m.Ready(17))
+}
+
+func TestParkedMovesFinishInAPauseButNotAfterAStop(t *testing.T) {
+	b := newBusyDisks(600, vbmap.Chain{"n1", "n0"}, 0, schedule.Limits{})
+	b.take(b.m.Begin(false))
+	b.take(b.m.Pause(true))
+	b.flush()
+	require.Empty(t, b.m.inFlight)
+	require.Equal(t, mostParked, b.m.done)
+
+	b.take(b.m.Pause(false))
+	assert.Len(t, b.m.Stop(errStopped), 600-mostParked)
+	var effects []MoverEffect
+	for _, vb := range slices.Sorted(maps.Keys(b.m.inFlight)) {
+		effects = slices.Concat(effects, b.m.Ready(vb), b.m.Failed(vb, errStopped))
+	}
+	assert.Equal(t, []MoverEffect{Over{errStopped}}, effects)
+}

@@ -1,0 +1,89 @@
+//go:build long
+
+package faults
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/needs"
+)
+
+const (
+	stallDisks   = "disk-rate -1 n0, disk-rate -1 n1, disk-rate -1 n2, disk-rate -1 n3"
+	releaseDisks = "disk-rate 0 n0, disk-rate 0 n1, disk-rate 0 n2, disk-rate 0 n3"
+)
+
+func TestHandoversAndRebalancesSurviveAFaultWhileManyMovesWait(t *testing.T) {
+	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
+	t.Parallel()
+	for _, run := range []string{"announce n1", "start-rebalance n1"} {
+		for _, fault := range []string{"wait 1s", "stop-manager", "kill n1", "kill n2"} {
+			for _, waitsFor := range []string{"disks", "turns"} {
+				t.Run(run+"/"+fault+"/"+waitsFor, func(t *testing.T) {
+					t.Parallel()
+					inTime(t, func(t *testing.T) { interruptWaitingMoves(t, run, fault, waitsFor == "turns") })
+				})
+			}
+		}
+	}
+}
+
+// interruptWaitingMoves causes a fault while more moves are open than may switch at once. If
+// afterBarrier is set, they already have both chains in their topology.
+func interruptWaitingMoves(t *testing.T, run, fault string, afterBarrier bool) {
+	w := newWorld(t, shape{nodes: 4, replicas: 2, agents: true, declared: []string{"orders:vbuckets=96"}}, 1, new(counts))
+	require.True(t, w.takesDurableWrites())
+	w.steps("auto after_s=30 rebuild_after_s=1 add_back_after_s=3 hand_over=true, wait 3s, " + stallDisks)
+	for _, node := range w.names {
+		require.NotEmpty(t, w.writeTo(node))
+	}
+	awaitMovesAt := func(step rebalance.Step, least int) {
+		w.await("many waiting moves", 50*time.Millisecond, func() bool {
+			var moves []rebalance.MoveStatus
+			if progress := w.status().Progress; progress != nil {
+				moves = slices.Clone(progress.InFlight)
+			}
+			return len(slices.DeleteFunc(moves, func(m rebalance.MoveStatus) bool { return m.Step != step })) >= least
+		})
+	}
+	w.step(run)
+	awaitMovesAt(rebalance.StepPersist, 24)
+	stop := w.startWriters()
+	if afterBarrier {
+		w.steps("latency 20ms, " + releaseDisks)
+		awaitMovesAt(rebalance.StepBarrier, 12)
+	}
+	w.steps(fault + ", latency 1ms, " + releaseDisks + ", start-manager, wait 3s")
+	stop()
+	if run == "announce n1" {
+		w.step("shut-down n1")
+	}
+	w.steps("boot n0 n1 n2 n3, wait 3s")
+	w.await("a healthy cluster", time.Second, func() bool { return w.status().State == rebalance.Idle && healthy(w.status()) })
+	assert.Empty(t, w.check())
+	assert.True(t, w.takesDurableWrites())
+}
+
+// Two replicas keep the majority, so no write waits for the node that leaves. But one that only its
+// active had to persist may be on no other disk.
+func TestHandoverWaitsUntilTheActivesHaveTheirDurableWritesOnDisk(t *testing.T) {
+	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
+	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
+		c, all := w.newClient(), w.allVBuckets()
+		defer c.close()
+		at := all[slices.IndexFunc(all, func(at vbucket) bool { return w.activeOf(at) == "n2" })]
+		w.step("disk-rate -1 n2")
+		require.NoError(t, c.write(at, mcbp.DurabilityMajority))
+		w.steps("announce n1, wait 8s")
+		assert.False(t, slices.ContainsFunc(all, func(at vbucket) bool { return w.activeOf(at) == "n1" }))
+		assert.Empty(t, w.failedOverNodes())
+		require.Empty(t, w.steps("disk-rate 0 n2, shut-down n1"))
+	})
+}
