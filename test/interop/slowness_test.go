@@ -23,6 +23,7 @@ import (
 var (
 	diskRate = flag.Int64("disk.rate", 0,
 		"the bytes per second that each node's disk writes; nodes that are processes need -engine and a C compiler")
+	diskSync  = flag.Duration("disk.sync", 0, "the time that each sync takes on top of that, such as 5ms; it needs the same")
 	linkRate  = flag.Int64("link.rate", 0, "the bytes per second that pass through each node's ports, in each direction")
 	linkDelay = flag.Duration("link.delay", 0, "the round trip from a manager or an agent to another machine")
 	linkLoss  = flag.Float64("link.loss", 0, "the share of packets that are lost there, such as 0.005")
@@ -31,20 +32,20 @@ var (
 // slowness describes the disks and links of a cluster. Zero values mean no limit.
 type slowness struct {
 	diskRate, linkRate int64
-	delay              time.Duration
+	sync, delay        time.Duration
 	loss               float64
 }
 
 // slowness returns the values of the flags, until [processCluster.setSlowness] is called.
 func (pc *processCluster) slowness() slowness {
-	return *cmp.Or(pc.slow.Load(), &slowness{*diskRate, *linkRate, *linkDelay, *linkLoss})
+	return *cmp.Or(pc.slow.Load(), &slowness{*diskRate, *linkRate, *diskSync, *linkDelay, *linkLoss})
 }
 
 // setSlowness takes effect at once. But only disks and links that were slow when their node was
 // created can be slowed down.
 func (pc *processCluster) setSlowness(slow slowness) {
 	pc.slow.Store(&slow)
-	require.NoError(pc.t, os.WriteFile(pc.path("disk-rate.new"), fmt.Append(nil, slow.diskRate), 0o600))
+	require.NoError(pc.t, os.WriteFile(pc.path("disk-rate.new"), fmt.Append(nil, slow.diskRate, slow.sync.Nanoseconds()), 0o600))
 	require.NoError(pc.t, os.Rename(pc.path("disk-rate.new"), pc.path("disk-rate")))
 }
 
@@ -58,7 +59,7 @@ var slowDiskLibrary = sync.OnceValues(func() (string, error) {
 
 // slowDisk returns the environment that slows down an engine's disk, if disks are slow.
 func (pc *processCluster) slowDisk() []string {
-	if pc.slowness().diskRate == 0 {
+	if slow := pc.slowness(); slow.diskRate == 0 && slow.sync == 0 {
 		return nil
 	}
 	needs.That(pc.t, *engine != "", "-engine for a slow disk") // the embedded node doesn't use the C library

@@ -1,5 +1,6 @@
 // Preloaded into a real engine, this library limits the speed of its disk. As with a page cache, a write returns at once, and a sync waits
-// until all earlier writes would have reached the disk. The file $SLOW_DISK_RATE has the bytes per second, so a test can change them.
+// until all earlier writes would have reached the disk. The file $SLOW_DISK_RATE has the bytes per second and the nanoseconds that
+// each sync takes on top of that, so a test can change them.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <pthread.h>
@@ -13,11 +14,11 @@ static const long long second = 1000000000;
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static long long busy_until;
 
-// enqueue returns when the disk will have written that many more bytes.
+// enqueue returns when a sync would end if the disk got that many more bytes.
 static struct timespec enqueue(size_t bytes) {
-	long long rate = 0;
+	long long rate = 0, latency = 0;
 	FILE *file = fopen(getenv("SLOW_DISK_RATE"), "re");
-	if (file == NULL || fscanf(file, "%lld", &rate) != 1) abort();
+	if (file == NULL || fscanf(file, "%lld %lld", &rate, &latency) != 2) abort();
 	fclose(file);
 
 	struct timespec at;
@@ -26,7 +27,7 @@ static struct timespec enqueue(size_t bytes) {
 	pthread_mutex_lock(&mutex);
 	if (busy_until < now) busy_until = now;
 	if (rate > 0) busy_until += bytes * second / rate;
-	at = (struct timespec){busy_until / second, busy_until % second};
+	at = (struct timespec){(busy_until + latency) / second, (busy_until + latency) % second};
 	pthread_mutex_unlock(&mutex);
 	return at;
 }
