@@ -116,7 +116,7 @@ func startDaemon(dir, name string, settings map[string]any) (*node, error) {
 		return kv.Endpoint{Node: name, Addr: prepared.Addr, Credentials: kv.Credentials{User: user, Password: password}}
 	}
 	return &node{
-		name: name, endpoint: login(daemon.User), system: prepared.Local, kill: kill,
+		name: name, endpoint: login(daemon.User), system: prepared.Local, dir: prepared.Dir, kill: kill,
 		stop: endBy(syscall.SIGTERM), start: start, close: func() { _ = kill() },
 		stallDisk: func(b *bucket) {
 			const stopPersistence = 0x80

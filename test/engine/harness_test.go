@@ -35,6 +35,8 @@ type node struct {
 	endpoint kv.Endpoint
 	// system is the address of a system port. Only real engines that we started have one.
 	system string
+	// dir has a folder for each bucket of such an engine.
+	dir string
 	// kill ends the node without warning, and stop cleanly; start starts it again on its files.
 	// They are nil for nodes that we did not start.
 	kill, stop, start func() error

@@ -22,14 +22,17 @@ type peer struct {
 }
 
 func (b *bucket) dcp(name string, role kv.Role) *peer {
-	conn, err := kv.OpenDCP(b.t.Context(), b.node.endpoint, kv.DCPOpen{
-		Bucket: b.name, Name: name, Role: role, ConsumerName: consumerName(role, b.node),
-	})
+	return b.openDCP(kv.DCPOpen{Name: name, Role: role, ConsumerName: consumerName(role, b.node)})
+}
+
+func (b *bucket) openDCP(open kv.DCPOpen) *peer {
+	open.Bucket = b.name
+	conn, err := kv.OpenDCP(b.t.Context(), b.node.endpoint, open)
 	require.NoError(b.t, err)
 	b.t.Cleanup(func() { _ = conn.Close() })
 	require.NoError(b.t, conn.SetDeadline(time.Now().Add(testTimeout)))
 	p := &peer{b.t, conn, bufio.NewReader(conn)}
-	if role == kv.Producer {
+	if open.Role == kv.Producer {
 		p.send(mcbp.Control{Key: "enable_noop", Value: "true"}.Append(nil))
 		require.Equal(b.t, mcbp.StatusSuccess, p.until(mcbp.OpDCPControl, true).Status())
 	}

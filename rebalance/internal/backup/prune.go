@@ -107,8 +107,11 @@ func (p *pruner) deleteSkipped(ctx context.Context, t workercmd.Tail) error {
 func (p *pruner) skipped(ctx context.Context, t workercmd.Tail) (seqnos []uint64, err error) {
 	defer p.keys.close()
 	defer p.values.close()
-	add := func(seqno uint64) { seqnos = append(seqnos, seqno) }
-	err = verify.FindSkipped(p.values.seqnos(ctx, t), p.keys.seqnos(ctx, t), t.To, add)
+	err = verify.MatchKeys(p.values.seqnos(ctx, t), p.keys.seqnos(ctx, t), t.To, func(key verify.Document, isSkipped bool) {
+		if isSkipped {
+			seqnos = append(seqnos, key.Seqno)
+		}
+	})
 	return seqnos, err
 }
 

@@ -105,6 +105,8 @@ type ReadPosition struct {
 type Position struct {
 	High   uint64 `json:"high"`
 	Purged uint64 `json:"purged,omitempty"`
+	// UUID is the newest entry of the copy's failover log. Agents before 1.1 leave it out.
+	UUID uint64 `json:"uuid,omitempty"`
 }
 
 // Do implements [Command].
@@ -113,7 +115,7 @@ func (c ReadPosition) Do(ctx context.Context, at Engine) (position Position, err
 	if err != nil {
 		return position, err
 	}
-	position.High = seqnos.High
+	position.High, position.UUID = seqnos.High, seqnos.UUID
 	return position, at.Stats(ctx, fmt.Sprintf("vbucket-seqno %d", c.VB), func(key, value string) {
 		if seqno, ok := verify.PurgeSeqno(c.VB, key, value); ok {
 			position.Purged = seqno

@@ -1,10 +1,7 @@
 package inspect
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -16,21 +13,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
-	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-const (
-	// documentsAtOnce is how many vbuckets have their documents compared at the same time.
-	documentsAtOnce = 2
-	// documentRounds is how many times the documents of a vbucket are compared before differences
-	// count as real.
-	documentRounds = 3
-)
+// documentsAtOnce is how many vbuckets have their documents compared at the same time.
+const documentsAtOnce = 2
 
 // MaxTTLs returns the limits that are in force in a bucket.
 func (in *Inspector) MaxTTLs(ctx context.Context, doc store.BucketDoc) (limits maxttl.Limits, err error) {
@@ -47,8 +37,6 @@ type documentCheck struct {
 	bucket string
 	values bool
 	skew   time.Duration
-	// onlyKeys is as in [engine.Copy].
-	onlyKeys bool
 }
 
 // verifyDocuments compares the documents of replicas that have caught up with their actives, and
@@ -119,72 +107,4 @@ func (in *Inspector) clockSkew(ctx context.Context, doc store.BucketDoc) time.Du
 	}
 	reading.Wait()
 	return time.Duration(slices.Max(offsets)-slices.Min(offsets)) * time.Second
-}
-
-// compare compares two copies, several times if they differ, and returns the differences that
-// remain.
-func (c documentCheck) compare(ctx context.Context, r verify.Replica) (verify.Result, error) {
-	result, err := c.compareOnce(ctx, r, nil)
-	for round := 1; round < documentRounds && err == nil && result.Differing > 0; round++ {
-		if !timing.Sleep(ctx, minPollInterval) { // gives writes that are in progress time to arrive
-			return result, context.Cause(ctx)
-		}
-		if round == documentRounds-1 {
-			if err := c.requireCaughtUp(ctx, r); err != nil {
-				return result, err
-			}
-		}
-		result, err = c.compareOnce(ctx, r, &result)
-	}
-	if err == nil && result.Truncated && result.Differing == 0 {
-		err = errors.New("they change too fast")
-	}
-	return result, err
-}
-
-// requireCaughtUp rules out that the copies differ because the replica has stalled or moved, or
-// because a node has restarted.
-func (c documentCheck) requireCaughtUp(ctx context.Context, r verify.Replica) error {
-	verdicts, _, err := c.awaitCatchUp(ctx, c.bucket, []uint16{r.VB})
-	if err == nil && !slices.ContainsFunc(verdicts, func(v verify.Verdict) bool { return v.Replica == r && v.Why == verify.Equal }) {
-		err = errors.New("the replica has stopped following its active")
-	}
-	return err
-}
-
-func (c documentCheck) compareOnce(ctx context.Context, r verify.Replica, earlier *verify.Result) (result verify.Result, err error) {
-	doc, err := c.Buckets.Get(ctx, c.bucket)
-	if err != nil {
-		return result, err
-	}
-	limits, err := c.MaxTTLs(ctx, doc) // they may have changed since the last round
-	if err != nil {
-		return result, err
-	}
-	active, closeActive, err := c.open(ctx, r.Active, r.VB)
-	if err != nil {
-		return result, &cluster.NodeError{Node: r.Active, Err: err}
-	}
-	defer closeActive()
-	replica, closeReplica, err := c.open(ctx, r.Node, r.VB)
-	if err != nil {
-		return result, &cluster.NodeError{Node: r.Node, Err: err}
-	}
-	defer closeReplica()
-	result, err = verify.Compare(active, replica, verify.Expiries{Now: time.Now(), Skew: c.skew, Limits: limits}, earlier)
-	return result, cmp.Or(context.Cause(ctx), err)
-}
-
-// open opens a stream of a copy's documents, up to its current high seqno.
-func (c documentCheck) open(ctx context.Context, node string, vb uint16) (docs verify.Documents, done func(), err error) {
-	now, err := enginecmd.Ask(ctx, c.Engines, explainTimeout, node, c.bucket, enginecmd.ReadPosition{VB: vb})
-	if err != nil {
-		return docs, nil, err
-	}
-	copies, known := c.Access(node, false)
-	if !known {
-		return docs, nil, fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)
-	}
-	all, done, err := copies.Documents(ctx, engine.Copy{Bucket: c.bucket, VB: vb, End: now.High, Values: c.values, OnlyKeys: c.onlyKeys})
-	return verify.Documents{All: all, End: now.High}, done, err
 }

@@ -6,16 +6,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
-	"strings"
-	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
-	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
-	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -57,6 +52,14 @@ func (c documentCheck) examine(
 		suspects = []string{chain.Active()}
 	}
 	for _, r := range replicas {
+		// It may be long since the replica caught up. If it has been emptied since, it would seem
+		// equal, and end the finding.
+		if before.IsOpen() {
+			if err := c.requireCaughtUp(ctx, vb, r.Active, r.Node); err != nil {
+				e.pairs = append(e.pairs, comparedPair{Replica: r, err: err})
+				continue
+			}
+		}
 		result, err := c.compare(ctx, r)
 		e.pairs = append(e.pairs, comparedPair{r, result, err})
 		both := []string{r.Active, r.Node}
@@ -67,12 +70,15 @@ func (c documentCheck) examine(
 			e.Readable[r.Active], e.Readable[r.Node] = true, true
 		}
 	}
+	unknown := map[string]error{}
 	for _, node := range suspects {
-		if isReadable, err := c.isReadable(ctx, node, vb); err == nil { // otherwise nothing is learned
-			e.Readable[node] = isReadable
+		if e.Readable[node], unknown[node] = c.isReadable(ctx, node, vb); unknown[node] != nil {
+			delete(e.Readable, node)
 		}
 	}
-	for _, p := range e.pairs {
+	for i := range e.pairs {
+		p := &e.pairs[i]
+		p.err = cmp.Or(p.err, unknown[p.Active], unknown[p.Node])
 		if p.err == nil && e.Readable[p.Active] && e.Readable[p.Node] {
 			e.Differing[p.Node] = p.Differing
 			e.ExpiresEarly(p.Active, p.ActiveExpiry)
@@ -83,7 +89,7 @@ func (c documentCheck) examine(
 		}
 	}
 	if len(e.pairs) > 0 && len(e.pairs) == len(chain.Replicas()) {
-		e.Keep = bestCopy(e.pairs, func(r verify.Replica) (verify.Result, error) { return c.compareOnce(ctx, r, nil) })
+		e.Keep = bestCopy(e.pairs, func(r verify.Replica) (verify.Result, error) { return c.compare(ctx, r) })
 	}
 	return e
 }
@@ -162,97 +168,4 @@ func (in *Inspector) ReadCopy(ctx context.Context, bucket, node string, vb uint1
 		_, err = in.VerifyReplicas(ctx, bucket, cluster.VerifyRequest{VBuckets: []uint16{vb}, Documents: true})
 	}
 	return err
-}
-
-func (c documentCheck) skipsUnreadable(node string) bool {
-	return vbstream.SkipsUnreadable(c.Health.Node(node).Version)
-}
-
-// rereadInterval is the pause before a copy that seems unreadable is read again.
-const rereadInterval = 250 * time.Millisecond
-
-// isReadable reports whether a node can read all documents of a copy. One failure proves nothing:
-// the engine may have been unable to open the file, or its count may have lagged.
-func (c documentCheck) isReadable(ctx context.Context, node string, vb uint16) (bool, error) {
-	var end uint64
-	for round := 1; ; round++ {
-		isComplete, err := c.readOnce(ctx, node, vb)
-		if isComplete && c.skipsUnreadable(node) {
-			isComplete, err = c.hasAllKeys(ctx, node, vb, &end)
-		}
-		if vbstream.IsUnreadable(err) {
-			err = nil
-		}
-		if isComplete || err != nil || round == documentRounds {
-			return isComplete, err
-		}
-		if !timing.Sleep(ctx, rereadInterval) {
-			return false, context.Cause(ctx)
-		}
-	}
-}
-
-func (c documentCheck) readOnce(ctx context.Context, node string, vb uint16) (isComplete bool, err error) {
-	before, err := c.expectedCount(ctx, node, vb)
-	if err != nil {
-		return false, err
-	}
-	docs, done, err := c.open(ctx, node, vb)
-	if err != nil {
-		return false, err
-	}
-	defer done()
-	read := 0
-	for d, err := range docs.All {
-		if err != nil {
-			return false, err
-		}
-		if d.Exists() {
-			read++
-		}
-	}
-	after, err := c.expectedCount(ctx, node, vb)
-	return err == nil && read >= min(before, after), err
-}
-
-// hasAllKeys reports whether a copy's stream has a document for each of its keys. Counting is all
-// that an agent before 1.0 allows, but new writes make up for skipped documents. The first call
-// sets end, so that later ones ignore the changes that clients have made since.
-func (c documentCheck) hasAllKeys(ctx context.Context, node string, vb uint16, end *uint64) (bool, error) {
-	if config, err := c.BucketConfig(ctx, c.bucket); err != nil || config.Kind == cluster.Ephemeral {
-		return err == nil, err
-	}
-	docs, closeDocs, err := c.open(ctx, node, vb)
-	if err != nil {
-		return false, err
-	}
-	defer closeDocs()
-	c.onlyKeys = true
-	keys, closeKeys, err := c.open(ctx, node, vb)
-	if err != nil {
-		return false, err
-	}
-	defer closeKeys()
-	*end = cmp.Or(*end, docs.End)
-	skips := false
-	err = verify.FindSkipped(docs.All, keys.All, *end, func(uint64) { skips = true })
-	return err == nil && !skips, err
-}
-
-// expectedCount returns how many documents a copy has, or 0 if its engine would report those that
-// it can't read. It adds up the collections, because the vbucket's count includes dropped ones.
-func (c documentCheck) expectedCount(ctx context.Context, node string, vb uint16) (count int, err error) {
-	if !c.skipsUnreadable(node) {
-		return 0, nil
-	}
-	if config, err := c.BucketConfig(ctx, c.bucket); err != nil || config.Kind == cluster.Ephemeral {
-		return 0, err
-	}
-	stats, err := nodes.StatsOn(ctx, c.Engines, explainTimeout, node, c.bucket, fmt.Sprint("collections-details ", vb))
-	for name, value := range stats {
-		if items, err := strconv.Atoi(value); err == nil && strings.HasSuffix(name, ":items") {
-			count += items
-		}
-	}
-	return count, err
 }

@@ -62,7 +62,7 @@ func Compare(active, replica Documents, expiries Expiries, earlier *Result) (res
 		return result, err
 	}
 	r, err, moreR := nextReplica()
-	found := tally{earlier: earlier, open: map[uint64]mark{}, sample: map[uint64]Difference{}}
+	found := newTally(earlier)
 	for err == nil && (moreA || moreR) {
 		result.Read++
 		a.Rev, r.Rev = 0, 0
@@ -71,16 +71,19 @@ func Compare(active, replica Documents, expiries Expiries, earlier *Result) (res
 		switch {
 		case both:
 			found.take(a.Key)
+			if expiries.mayHaveExpired(a) {
+				a.Value, r.Value = 0, 0
+			}
 			if d := (Difference{a, r}); a != r && !expiries.explain(d) {
 				found.add(markOf(d), d)
 			}
 		case fromActive:
 			if was, d := found.take(a.Key); a.Seqno <= replica.End && (a.Exists() || was.inReplica) {
-				found.add(mark{a.Seqno, otherFields, a.Exists(), was.inReplica}, Difference{a, d.Replica})
+				found.add(mark{seqno: a.Seqno, inActive: a.Exists(), inReplica: was.inReplica}, Difference{a, d.Replica})
 			}
 		default:
 			if was, d := found.take(r.Key); r.Seqno <= active.End && (r.Exists() || was.inActive) {
-				found.add(mark{r.Seqno, otherFields, was.inActive, r.Exists()}, Difference{d.Active, r})
+				found.add(mark{seqno: r.Seqno, inActive: was.inActive, inReplica: r.Exists()}, Difference{d.Active, r})
 			}
 		}
 		if fromActive {
@@ -93,5 +96,5 @@ func Compare(active, replica Documents, expiries Expiries, earlier *Result) (res
 	if err != nil {
 		return result, err
 	}
-	return found.result(result.Read, min(active.End, replica.End)), nil
+	return found.result(result.Read), nil
 }

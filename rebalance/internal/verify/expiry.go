@@ -28,12 +28,17 @@ const clockResolution = 3 * time.Second
 // the requests that have waited before it advances its clock.
 const maxStall = 60
 
+// slack is how many seconds two engines' clocks may be apart.
+func (e Expiries) slack() int64 { return int64((e.Skew + clockResolution).Seconds()) }
+
+func (e Expiries) mayHaveExpired(d Document) bool { return d.Expiry() <= e.Now.Unix()+e.slack() }
+
 // explain reports whether healthy copies can differ as in d.
 func (e Expiries) explain(d Difference) bool {
 	if !d.OnlyInExpiry() {
 		return false
 	}
-	slack := int64((e.Skew + clockResolution).Seconds())
+	slack := e.slack()
 	earlier, later := min(d.Active.Expiry(), d.Replica.Expiry()), max(d.Active.Expiry(), d.Replica.Expiry())
 	if later-earlier <= slack || later < e.Now.Unix() {
 		return true

@@ -1,6 +1,3 @@
-// Package verify finds out whether replicas are equal to their actives while clients keep writing.
-// It compares answers that its callers have got from the nodes, and reads the documents of copies
-// over DCP.
 package verify
 
 import (

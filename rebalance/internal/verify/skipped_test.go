@@ -27,7 +27,11 @@ func TestOnlyAKeyWithoutItsDocumentCountsAsSkipped(t *testing.T) {
 		"the last is missing":    {at(1, 2), at(1, 2, 3), []uint64{3}},
 	} {
 		var skipped []uint64
-		require.NoError(t, FindSkipped(c.docs.All, c.keys.All, 3, func(seqno uint64) { skipped = append(skipped, seqno) }))
+		require.NoError(t, MatchKeys(c.docs.All, c.keys.All, 3, func(key Document, isSkipped bool) {
+			if isSkipped {
+				skipped = append(skipped, key.Seqno)
+			}
+		}))
 		assert.Equal(t, c.want, skipped, name)
 	}
 }

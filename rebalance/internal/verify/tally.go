@@ -19,7 +19,7 @@ const (
 	maxSample = 1000
 )
 
-// Result is the outcome of [Compare].
+// Result is the outcome of [Compare] or [CheckKeys].
 type Result struct {
 	// Read is the number of documents seen.
 	Read int
@@ -31,19 +31,24 @@ type Result struct {
 	Sample []Difference
 
 	// ActiveExpiresFirst and ReplicaExpiresFirst say which copies have the earlier expiry of some
-	// document, and OtherFields whether anything else may differ. They cover all documents, even if
-	// the result is truncated.
+	// document, and OtherFields whether anything else differs. If the result is truncated, they also
+	// cover the differences that were only seen once.
 	ActiveExpiresFirst, ReplicaExpiresFirst, OtherFields bool
 	// ActiveExpiry and ReplicaExpiry are the first of those earlier expiries, in Unix time, or 0.
 	ActiveExpiry, ReplicaExpiry int64
 
-	// open has the differences by the hash of their key.
-	open map[uint64]mark
-	// incomplete means that open lacks some differences in other fields.
-	incomplete bool
-	// end is a seqno that both copies had reached.
-	end uint64
+	// open has the differences by the hash of their key, and overflow sums up those that didn't fit.
+	open     map[uint64]mark
+	overflow [kinds]summary
 }
+
+// summary describes any number of differences of one kind.
+type summary struct {
+	exists      bool
+	firstExpiry uint32
+}
+
+func (s *summary) add(m mark) { *s = summary{true, min(m.expiry, cmp.Or(s.firstExpiry, m.expiry))} }
 
 type kind uint8
 
@@ -56,7 +61,9 @@ const (
 
 // mark is the outline of a [Difference].
 type mark struct {
-	seqno               uint64
+	seqno uint64
+	// expiry is the earlier of the two, or 0 if other fields differ.
+	expiry              uint32
 	kind                kind
 	inActive, inReplica bool
 }
@@ -67,9 +74,9 @@ func markOf(d Difference) mark {
 	case !d.OnlyInExpiry():
 		m.kind = otherFields
 	case d.Active.Expiry() < d.Replica.Expiry():
-		m.kind = activeExpiresFirst
+		m.kind, m.expiry = activeExpiresFirst, d.Active.Expiration
 	default:
-		m.kind = replicaExpiresFirst
+		m.kind, m.expiry = replicaExpiresFirst, d.Replica.Expiration
 	}
 	return m
 }
@@ -81,11 +88,18 @@ type tally struct {
 	// earlier is the comparison that this one checks, if any.
 	earlier *Result
 
-	open        map[uint64]mark
-	sample      map[uint64]Difference
-	counts      [kinds]int
-	overflowed  [kinds]bool
-	firstExpiry [kinds]int64
+	open     map[uint64]mark
+	sample   map[uint64]Difference
+	counts   [kinds]int
+	overflow [kinds]summary
+}
+
+func newTally(earlier *Result) *tally {
+	t := &tally{earlier: earlier, open: map[uint64]mark{}, sample: map[uint64]Difference{}}
+	if earlier != nil {
+		t.overflow = earlier.overflow
+	}
+	return t
 }
 
 // take removes and returns what is known about a document's earlier versions.
@@ -106,10 +120,8 @@ func (t *tally) add(m mark, d Difference) {
 	if !t.isSuspect(hash, m) {
 		return
 	}
-	expiry := min(d.Active.Expiry(), d.Replica.Expiry())
-	t.firstExpiry[m.kind] = min(expiry, cmp.Or(t.firstExpiry[m.kind], expiry))
 	if t.counts[m.kind] == maxOpen {
-		t.overflowed[m.kind] = true
+		t.overflow[m.kind].add(m)
 		return
 	}
 	t.counts[m.kind]++
@@ -119,41 +131,37 @@ func (t *tally) add(m mark, d Difference) {
 	}
 }
 
-// isSuspect reports whether a difference may be, or lead to, one that the earlier comparison saw.
+// isSuspect reports whether a difference is one that the earlier comparison saw. An older version
+// of that document counts too: it may lead to the same difference, or be all that is left of it
+// after a purge.
 func (t *tally) isSuspect(hash uint64, m mark) bool {
-	switch {
-	case t.earlier == nil:
+	if t.earlier == nil {
 		return true
-	case m.kind == otherFields:
-		return m.seqno <= t.earlier.open[hash].seqno
 	}
-	return m.seqno <= t.earlier.end // a version's expiry never changes
+	was := t.earlier.open[hash]
+	return m.seqno < was.seqno || (m.seqno == was.seqno && m.kind == was.kind && m.expiry == was.expiry)
 }
 
-func (t *tally) result(read int, end uint64) Result {
+func (t *tally) result(read int) Result {
 	if t.earlier != nil {
 		read += t.earlier.Read
-		t.overflowed[otherFields] = t.overflowed[otherFields] || t.earlier.incomplete
 	}
-	has := func(k kind) bool { return t.counts[k] > 0 || t.overflowed[k] }
-	for k := range kinds {
-		if !has(k) { // later versions have resolved them all
-			t.firstExpiry[k] = 0
-		}
+	all := t.overflow
+	for _, m := range t.open {
+		all[m.kind].add(m)
 	}
 	return Result{
 		Read:                read,
 		Differing:           len(t.open),
-		Truncated:           slices.Contains(t.overflowed[:], true),
+		Truncated:           t.overflow != [kinds]summary{},
 		Sample:              slices.SortedFunc(maps.Values(t.sample), bySeqno),
-		ActiveExpiresFirst:  has(activeExpiresFirst),
-		ReplicaExpiresFirst: has(replicaExpiresFirst),
-		OtherFields:         has(otherFields),
-		ActiveExpiry:        t.firstExpiry[activeExpiresFirst],
-		ReplicaExpiry:       t.firstExpiry[replicaExpiresFirst],
+		ActiveExpiresFirst:  all[activeExpiresFirst].exists,
+		ReplicaExpiresFirst: all[replicaExpiresFirst].exists,
+		OtherFields:         all[otherFields].exists,
+		ActiveExpiry:        int64(all[activeExpiresFirst].firstExpiry),
+		ReplicaExpiry:       int64(all[replicaExpiresFirst].firstExpiry),
 		open:                t.open,
-		incomplete:          t.overflowed[otherFields],
-		end:                 end,
+		overflow:            t.overflow,
 	}
 }
 

@@ -86,6 +86,12 @@ func TestDocumentsCanBeReadThroughTheAgent(t *testing.T) {
 		assert.Equal(t, direct, collected(t, Through(b.call, "n1"), of))
 	}
 
+	for range maxReaders + 1 {
+		_, done, err := Through(b.call, "n1").Documents(t.Context(), Copy{Bucket: "orders", End: written})
+		require.NoError(t, err, "a reader that is abandoned makes room for the next")
+		done()
+	}
+
 	// A lost answer is sent again.
 	first, err := b.engine.documents(t.Context(), "orders", Question{Seqno: written})
 	require.NoError(t, err)

@@ -14,6 +14,9 @@ const (
 	// copies being read at once.
 	pageSize   = 1000
 	maxReaders = 16
+	// noMorePages is the number of the page to ask for to close a reader. Agents before 1.1 refuse
+	// it, and keep the reader until it times out.
+	noMorePages = 0
 )
 
 // page is a part of a copy's documents. Reader identifies the reader in the request for the next
@@ -73,6 +76,10 @@ func (e *Engine) documents(ctx context.Context, bucket string, q Question) (any,
 	defer done()
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if q.Page == noMorePages {
+		e.readers.Drop(q.Connection)
+		return page{}, nil
+	}
 	if q.Page == r.number {
 		return r.last, nil
 	}
@@ -135,8 +142,13 @@ func (a viaAgent) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Docu
 	if err != nil {
 		return nil, nil, err
 	}
+	now := first
+	done := func() {
+		if now.Reader != 0 {
+			_, _ = ask(Question{Connection: now.Reader, Page: noMorePages}) // otherwise it times out
+		}
+	}
 	return func(yield func(verify.Document, error) bool) {
-		now := first
 		for number := uint64(2); ; number++ {
 			for _, d := range now.Documents {
 				if !yield(verify.Document{
@@ -154,5 +166,5 @@ func (a viaAgent) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Docu
 				return
 			}
 		}
-	}, func() {}, nil
+	}, done, nil
 }

@@ -1,0 +1,255 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/actors/task"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
+	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
+	"github.com/shearpin/shearpin/rebalance/internal/verify"
+)
+
+// This file reads copies as often as the argument in package verify requires.
+
+const (
+	// documentRounds is how many readings must agree on a fault. The first weeds out most changes in
+	// flight, without waiting for the replica. The other two are the proof.
+	documentRounds = 3
+	// rereadInterval is the pause before a copy that seems unreadable is read again.
+	rereadInterval = 250 * time.Millisecond
+	// historyInterval is how often the history of a copy is checked while it is being read.
+	historyInterval = time.Second
+)
+
+var (
+	errTooFast      = errors.New("they change too fast")
+	errOtherHistory = errors.New("its copy was flushed, rolled back or replaced meanwhile")
+)
+
+// readings is a series of readings of a vbucket's copies, all in the same history.
+type readings struct {
+	documentCheck
+	vb uint16
+
+	mu        sync.Mutex
+	positions map[string]enginecmd.Position
+}
+
+// beginReadings returns a context that ends if the copy on one of holders changes its history. A
+// stream would then wait for a seqno that the copy no longer has.
+func (c documentCheck) beginReadings(ctx context.Context, vb uint16, holders ...string) (_ context.Context, _ *readings, done func()) {
+	s := &readings{documentCheck: c, vb: vb, positions: map[string]enginecmd.Position{}}
+	ctx, cancel := context.WithCancelCause(ctx)
+	watching := task.Group{Cancel: func() { cancel(nil) }}
+	watching.Go(func() {
+		for timing.Sleep(ctx, historyInterval) {
+			if err := s.requireSameHistory(ctx, holders...); errors.Is(err, errOtherHistory) {
+				cancel(err)
+			}
+		}
+	})
+	return ctx, s, func() {
+		cancel(nil)
+		watching.Wait()
+	}
+}
+
+// highSeqno fails if a copy has changed its history since the last call.
+func (s *readings) highSeqno(ctx context.Context, node string) (uint64, error) {
+	s.mu.Lock()
+	was, isKnown := s.positions[node] // before the query, so that it is the older answer
+	s.mu.Unlock()
+	now, err := enginecmd.Ask(ctx, s.Engines, explainTimeout, node, s.bucket, enginecmd.ReadPosition{VB: s.vb})
+	if err != nil {
+		return 0, err
+	}
+	if isKnown && (now.UUID != was.UUID || now.High < was.High) {
+		return 0, errOtherHistory
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.positions[node] = now
+	return now.High, nil
+}
+
+func (s *readings) requireSameHistory(ctx context.Context, holders ...string) error {
+	for _, node := range holders {
+		if _, err := s.highSeqno(ctx, node); err != nil {
+			return &cluster.NodeError{Node: node, Err: err}
+		}
+	}
+	return nil
+}
+
+// open opens a stream of a copy's documents, up to its current high seqno. onlyKeys is as in
+// [engine.Copy].
+func (s *readings) open(ctx context.Context, node string, onlyKeys bool) (docs verify.Documents, done func(), err error) {
+	if docs.End, err = s.highSeqno(ctx, node); err != nil {
+		return docs, nil, err
+	}
+	copies, known := s.Access(node, false)
+	if !known {
+		return docs, nil, fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)
+	}
+	docs.All, done, err = copies.Documents(ctx, engine.Copy{Bucket: s.bucket, VB: s.vb, End: docs.End, Values: s.values, OnlyKeys: onlyKeys})
+	return docs, done, err
+}
+
+// skipDropped limits streams to the collections that a node's copy has now.
+func (s *readings) skipDropped(ctx context.Context, node string, streams ...*verify.Documents) error {
+	stats, err := nodes.StatsOn(ctx, s.Engines, explainTimeout, node, s.bucket, fmt.Sprint("collections-details ", s.vb))
+	if err != nil {
+		return err
+	}
+	collections, err := verify.ParseCollections(s.vb, stats)
+	if err != nil {
+		return err
+	}
+	for _, docs := range streams {
+		*docs = docs.In(collections)
+	}
+	return nil
+}
+
+// compare compares two copies, several times if they differ, and returns the differences that
+// remain.
+func (c documentCheck) compare(ctx context.Context, r verify.Replica) (verify.Result, error) {
+	ctx, s, done := c.beginReadings(ctx, r.VB, r.Active, r.Node)
+	defer done()
+	result, err := s.compareOnce(ctx, r, nil)
+	for round := 1; round < documentRounds && err == nil && result.Differing > 0; round++ {
+		if !timing.Sleep(ctx, minPollInterval) { // gives writes that are in progress time to arrive
+			break
+		}
+		if round == documentRounds-1 {
+			if err = c.requireCaughtUp(ctx, r.VB, r.Active, r.Node); err != nil {
+				break
+			}
+		}
+		result, err = s.compareOnce(ctx, r, &result)
+	}
+	switch err = cmp.Or(context.Cause(ctx), err); {
+	case err != nil:
+		return result, err
+	case result.Differing > 0:
+		return result, s.requireSameHistory(ctx, r.Active, r.Node)
+	case result.Truncated:
+		return result, errTooFast
+	}
+	return result, nil
+}
+
+// requireCaughtUp waits until the copies on holders have everything that their active has now. It
+// fails if one has stalled or left the chain.
+func (c documentCheck) requireCaughtUp(ctx context.Context, vb uint16, holders ...string) error {
+	verdicts, _, err := c.awaitCatchUp(ctx, c.bucket, []uint16{vb})
+	for _, node := range holders {
+		hasCaughtUp := func(v verify.Verdict) bool { return v.Why == verify.Equal && (v.Node == node || v.Active == node) }
+		if err == nil && !slices.ContainsFunc(verdicts, hasCaughtUp) {
+			err = errors.New("the replica has stopped following its active")
+		}
+	}
+	return err
+}
+
+func (s *readings) compareOnce(ctx context.Context, r verify.Replica, earlier *verify.Result) (result verify.Result, err error) {
+	doc, err := s.Buckets.Get(ctx, s.bucket)
+	if err != nil {
+		return result, err
+	}
+	limits, err := s.MaxTTLs(ctx, doc) // they may have changed since the last round
+	if err != nil {
+		return result, err
+	}
+	active, closeActive, err := s.open(ctx, r.Active, false)
+	if err != nil {
+		return result, &cluster.NodeError{Node: r.Active, Err: err}
+	}
+	defer closeActive()
+	replica, closeReplica, err := s.open(ctx, r.Node, false)
+	if err != nil {
+		return result, &cluster.NodeError{Node: r.Node, Err: err}
+	}
+	defer closeReplica()
+	if earlier != nil {
+		if err := s.skipDropped(ctx, r.Active, &active, &replica); err != nil {
+			return result, &cluster.NodeError{Node: r.Active, Err: err}
+		}
+	}
+	return verify.Compare(active, replica, verify.Expiries{Now: time.Now(), Skew: s.skew, Limits: limits}, earlier)
+}
+
+// isReadable reports whether a node can read all documents of a copy. An error means that the
+// answer is unknown.
+func (c documentCheck) isReadable(ctx context.Context, node string, vb uint16) (bool, error) {
+	ctx, s, done := c.beginReadings(ctx, vb, node)
+	defer done()
+	var skipped *verify.Result
+	for failures, skips := 0, 0; max(failures, skips) < documentRounds; {
+		if failures+skips > 0 && !timing.Sleep(ctx, rereadInterval) {
+			return false, context.Cause(ctx)
+		}
+		switch result, err := s.readOnce(ctx, node, skipped); {
+		case vbstream.IsUnreadable(err):
+			failures++
+		case err != nil:
+			return false, cmp.Or(context.Cause(ctx), err)
+		case result.Differing > 0:
+			skips++
+			skipped = &result
+		case result.Truncated:
+			return false, errTooFast
+		default:
+			return true, nil
+		}
+	}
+	return false, s.requireSameHistory(ctx, node)
+}
+
+// readOnce reads a copy, and returns the documents that its engine seems to have skipped.
+func (s *readings) readOnce(ctx context.Context, node string, earlier *verify.Result) (skipped verify.Result, err error) {
+	config, err := s.BucketConfig(ctx, s.bucket)
+	if err != nil {
+		return skipped, err
+	}
+	docs, closeDocs, err := s.open(ctx, node, false)
+	if err != nil {
+		return skipped, err
+	}
+	defer closeDocs()
+	// The engine's version may be unknown, so a finding doesn't end on the strength of it.
+	maySkip := s.skipsUnreadable(node) || s.Findings.Known(s.bucket, s.vb, nil).IsUnreadable(node)
+	if !maySkip || config.Kind == cluster.Ephemeral {
+		for _, err := range docs.All {
+			if err != nil {
+				return skipped, err
+			}
+		}
+		return skipped, nil
+	}
+	keys, closeKeys, err := s.open(ctx, node, true)
+	if err != nil {
+		return skipped, err
+	}
+	defer closeKeys()
+	if earlier != nil {
+		if err := s.skipDropped(ctx, node, &keys); err != nil {
+			return skipped, err
+		}
+	}
+	return verify.CheckKeys(docs, keys, earlier)
+}
+
+func (c documentCheck) skipsUnreadable(node string) bool {
+	return vbstream.SkipsUnreadable(c.Health.Node(node).Version)
+}

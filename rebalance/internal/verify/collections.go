@@ -1,0 +1,48 @@
+package verify
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// Collections has the seqno at which each collection of a copy was created or last flushed, by its
+// number.
+type Collections map[uint32]uint64
+
+// ParseCollections reads the statistics collections-details of a vbucket.
+func ParseCollections(vb uint16, stats map[string]string) (Collections, error) {
+	prefix := fmt.Sprintf("vb_%d:", vb)
+	if stats[prefix+"manifest:uid"] == "" {
+		return nil, fmt.Errorf("the collections of vb %d are not reported", vb)
+	}
+	collections := Collections{}
+	for key := range stats {
+		var id uint32
+		if _, err := fmt.Sscanf(key, prefix+"0x%x:name", &id); err == nil { // a dropped collection has no name
+			start := cmp.Or(stats[fmt.Sprintf("%s%#x:start_seqno", prefix, id)], "0") // embedded nodes have none
+			if collections[id], err = strconv.ParseUint(start, 10, 64); err != nil {
+				return nil, fmt.Errorf("the first seqno of collection %#x: %w", id, err)
+			}
+		}
+	}
+	return collections, nil
+}
+
+// In leaves out the documents whose collections have been dropped or flushed.
+func (d Documents) In(collections Collections) Documents {
+	isGone := func(doc Document) bool {
+		id, _, err := mcbp.SplitCollection([]byte(doc.Key))
+		start, exists := collections[id]
+		return err == nil && (!exists || doc.Seqno < start)
+	}
+	return Documents{End: d.End, All: func(yield func(Document, error) bool) {
+		for doc, err := range d.All {
+			if (err != nil || !isGone(doc)) && !yield(doc, err) {
+				return
+			}
+		}
+	}}
+}
