@@ -18,7 +18,8 @@
 //
 // # How a finding ends
 //
-// The copies are shown to be equal and readable, or those that weren't are gone. A timeout changes
+// The copies are shown to be equal and readable, or those that weren't are gone. Package scrub
+// keeps checking that, and package verify says what counts as proof. A timeout changes
 // nothing. If a protected copy disappears and no good one is left, the caller reports a loss. An
 // operator can always decide which copy is right: see [Finding.Chosen]. Early expiries on an
 // active make the copies equal too, so [Records.Update] reports a loss once they are due.

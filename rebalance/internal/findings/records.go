@@ -91,6 +91,16 @@ func (r *Records) Known(bucket string, vb uint16, chain vbmap.Chain) Finding {
 	return Finding{}
 }
 
+// IsEmpty reports whether no bucket has a finding, under the same condition as [Records.Known].
+func (r *Records) IsEmpty() bool {
+	for _, e := range r.buckets.Range {
+		if latest := e.(*entry).latest.Load(); latest != nil && len(latest.VBuckets) > 0 {
+			return false
+		}
+	}
+	return true
+}
+
 func (r *Records) load(ctx context.Context, doc store.BucketDoc) (*record, error) {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()

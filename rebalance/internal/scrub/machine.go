@@ -31,8 +31,6 @@ type record struct {
 	// Ended is when a pass last reached its end. It becomes Completed once Skipped is empty.
 	Ended     time.Time `json:"ended,omitzero"`
 	Completed time.Time `json:"completed,omitzero"`
-	// Recheck is where the search for the next finding to check again begins. Since 1.0.
-	Recheck uint16 `json:"recheck,omitempty"`
 	// Differences repeats the findings for a manager of release 0.9.
 	Differences []cluster.DifferingCopies `json:"differences,omitempty"`
 
@@ -118,9 +116,8 @@ func without(vbs []uint16, vb uint16) []uint16 {
 
 // take returns the vbucket to compare now, if one is due. gap is the time between two turns.
 //
-// With each turn, one skipped vbucket is retried, and one finding is checked again: clients may
-// have overwritten the documents. Turns that are due alternate with urgent vbuckets, so that
-// neither can hold up the other.
+// With each turn, one skipped vbucket is retried. Turns that are due alternate with urgent vbuckets,
+// so that neither can hold up the other.
 func (r *record) take(f facts, gap time.Duration) (vb uint16, due bool) {
 	now := f.now
 	waited := now.Sub(r.Stepped)
@@ -133,12 +130,6 @@ func (r *record) take(f facts, gap time.Duration) (vb uint16, due bool) {
 	}
 	if len(r.Skipped) > 0 {
 		r.hurry(r.Skipped[0])
-	}
-	if open := f.found.Open(); len(open) > 0 {
-		i, _ := slices.BinarySearch(open, r.Recheck)
-		next := open[i%len(open)]
-		r.hurry(next)
-		r.Recheck = next + 1
 	}
 	vb = uint16(r.Next)
 	r.WasUrgent = false

@@ -102,13 +102,11 @@ func TestTheCopiesOfAReturnedNodeComeFirst(t *testing.T) {
 	assert.Equal(t, []uint16{1, 3}, b.after(0))
 }
 
-func TestFindingsAreCheckedAgainInTurnAndAfterChanges(t *testing.T) {
+func TestFindingsAreCheckedAgainAfterChanges(t *testing.T) {
 	b := newBucket()
 	differs := findings.Finding{Copies: map[string]findings.Copy{"n0": {Variant: 1}, "n1": {Variant: 2}}}
 	b.found = findings.Bucket{0: differs, 2: differs}
 	b.after(time.Hour)
-	assert.Equal(t, []uint16{1, 2}, b.after(time.Hour))
-	assert.Equal(t, []uint16{2, 0}, b.after(time.Hour))
 	assert.Len(t, b.Differences, 2, "release 0.9 reads them here")
 	b.doc.Epoch++
 	assert.ElementsMatch(t, []uint16{0, 2}, b.after(0))

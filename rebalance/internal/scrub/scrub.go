@@ -3,7 +3,8 @@
 //
 // A pass over a bucket is spread evenly over the configured interval. Vbuckets are compared ahead
 // of their turn after a maximum TTL was raised, or a node has returned with its old copies. The
-// package repairs nothing. What it finds is kept by package findings.
+// package repairs nothing. What it finds is kept by package findings, and checked again with a
+// growing delay, whoever has found it.
 package scrub
 
 import (
@@ -96,19 +97,21 @@ func hasReplicas(doc store.BucketDoc) bool {
 }
 
 // obstacle says why a bucket's copies must not be compared now, or returns "".
-func (s *Scrubber) obstacle(doc store.BucketDoc) string {
+func (s *Scrubber) obstacle(doc store.BucketDoc) string { return s.obstacleOn(doc.Name, doc.Servers) }
+
+func (s *Scrubber) obstacleOn(bucket string, servers []string) string {
 	if state := s.State(); state != cluster.Idle {
 		return fmt.Sprintf("the manager is %s", state)
 	}
 	if s.Maintenance.On() {
 		return "a maintenance window is open"
 	}
-	for _, name := range doc.Servers {
+	for _, name := range servers {
 		if node := s.Health.Node(name); !mayRead(node.State, node.Problem) {
 			return name + " is not healthy"
 		}
 	}
-	if err := s.Guard.Problem(nodes.Change, doc.Name, ""); err != nil {
+	if err := s.Guard.Problem(nodes.Change, bucket, ""); err != nil {
 		return err.Error()
 	}
 	return ""
@@ -121,7 +124,8 @@ func (s *Scrubber) Process() actors.Process { return &process{Scrubber: s} }
 type process struct {
 	actors.Base
 	*Scrubber
-	rest restPeriod
+	rest     restPeriod
+	rechecks rechecks
 	// isFailing keeps a lasting failure from being logged in every round.
 	isFailing bool
 	// examined is the ID of the last rebalance whose failed move was examined.
@@ -157,15 +161,30 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// round compares at most one vbucket of each bucket, and returns the time until the next round.
+// round checks at most one finding again, and advances the passes. It returns the time until the
+// next round.
 func (p *process) round(ctx context.Context) (pause time.Duration, err error) {
-	interval := p.Interval()
-	if interval == 0 {
+	if p.Interval() == 0 && p.Buckets.Findings.IsEmpty() {
+		p.rechecks = rechecks{}
 		return maxPollInterval, nil
 	}
 	docs, err := p.Buckets.List(ctx)
 	if err != nil {
 		return maxPollInterval, err
+	}
+	pause, err = p.advanceAll(ctx, docs)
+	hasRead, failed := p.recheck(ctx, docs)
+	if hasRead {
+		pause = minPollInterval
+	}
+	return pause, errors.Join(err, failed)
+}
+
+// advanceAll compares at most one vbucket of each bucket, and returns the time until its next call.
+func (p *process) advanceAll(ctx context.Context, docs []store.BucketDoc) (pause time.Duration, err error) {
+	interval := p.Interval()
+	if interval == 0 {
+		return maxPollInterval, nil
 	}
 	err = p.forgetDeleted(ctx, docs)
 	began := time.Now()
@@ -237,19 +256,23 @@ func (p *process) save(ctx context.Context, bucket string, r record) error {
 
 // compare compares the copies of a vbucket. It returns false if it had to make way for other work.
 func (p *process) compare(ctx context.Context, doc store.BucketDoc, vb uint16) (result []cluster.ReplicaDifference, done bool) {
+	return p.compareUnless(ctx, vbucket{doc.Name, vb}, func() bool { return p.obstacle(doc) != "" || p.Interval() == 0 })
+}
+
+func (p *process) compareUnless(ctx context.Context, at vbucket, mustYield func() bool) (result []cluster.ReplicaDifference, done bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	watching := task.Group{Cancel: cancel}
 	defer watching.Wait()
 	defer cancel()
 	watching.Go(func() {
 		for timing.Sleep(ctx, yieldInterval) {
-			if p.obstacle(doc) != "" || p.Interval() == 0 {
+			if mustYield() {
 				cancel()
 			}
 		}
 	})
-	report, err := p.Inspector.VerifyReplicas(ctx, doc.Name, cluster.VerifyRequest{VBuckets: []uint16{vb}, Documents: true})
-	if ctx.Err() != nil || p.obstacle(doc) != "" {
+	report, err := p.Inspector.VerifyReplicas(ctx, at.bucket, cluster.VerifyRequest{VBuckets: []uint16{at.vb}, Documents: true})
+	if ctx.Err() != nil || mustYield() {
 		return nil, false
 	}
 	if err != nil {
