@@ -11,6 +11,18 @@ import (
 
 // Finding is what is known about the copies of one vbucket. The zero value allows everything. Its
 // methods don't modify it. It is stored as it is, since 1.0.
+//
+// Provided that each fault has been seen by a reading, these invariants hold after every step
+// (TestTheInvariantsHoldInAllShortHistories):
+//
+//  1. It is open exactly if [Bucket.Describe] lists something, so it blocks nothing in silence.
+//  2. Copies only names copies that exist, and Obsolete only nodes outside the chain.
+//  3. If the active is good, all good copies are readable and equal to it.
+//  4. A good copy in the chain is right.
+//  5. A right copy is in the chain, or is protected.
+//  6. It ends if the whole chain is read and found equal, unless a protected copy is outside.
+//
+// 3 to 5 hold until a loss is reported, or an operator keeps a wrong copy.
 type Finding struct {
 	// Copies has the copies that were read, by node. It is empty unless some of them differ or are
 	// unreadable.

@@ -115,6 +115,20 @@ func (f Finding) WithOldCopies(chain vbmap.Chain, nodes []string) Finding {
 	return f
 }
 
+// WithNewCopies returns the finding after replicas have been filled. Until they are compared, they
+// share the doubt about their active. Otherwise they would count as good once that has left.
+func (f Finding) WithNewCopies(chain vbmap.Chain, hasData func(node string) bool) Finding {
+	source, isKnown := f.Copies[chain.Active()]
+	if !isKnown || source.Unreadable || f.IsGood(chain.Active()) {
+		return f
+	}
+	f = f.clone()
+	for _, node := range lists.Keep(lists.Exclude(chain.Replicas(), f.nodes()...), hasData) {
+		f.Copies[node] = source
+	}
+	return f
+}
+
 // Without returns the finding after the copies for which isGone returns true have been deleted.
 // isLoss means that the right copy may have been among them.
 func (f Finding) Without(chain vbmap.Chain, isGone func(node string) bool) (_ Finding, isLoss bool) {

@@ -30,6 +30,7 @@ func (r *run) updateFindings(ctx context.Context, answers map[string]workercmd.C
 				answer, hasAnswered := answers[node]
 				return hasAnswered && answer.Copies[vb].HighSeqno == 0
 			})
+			rest = rest.WithNewCopies(r.doc.Map[vb], func(node string) bool { return answers[node].Copies[vb].Complete > 0 })
 			found[vb] = rest.WithOldCopies(r.doc.Map[vb], r.holdersOutside(vb, answers))
 			if isLoss {
 				loss.VBuckets = append(loss.VBuckets, vb)
