@@ -158,7 +158,14 @@ func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
 func (f *facts) isObsolete(p catalog.Failback) bool {
 	docs := named(f.Buckets, []string{p.Bucket})
 	return !addsBack(f.Settings) || slices.Contains(f.Leaving.Nodes, p.Node) || len(docs) == 0 ||
-		(!f.member(p.Node).isStopping() && len(vbmap.Diff(docs[0].Map, planner.FailbackTarget(docs[0], p))) == 0)
+		(!f.member(p.Node).isStopping() && !mayOwe(docs[0], p))
+}
+
+// mayOwe reports whether a failback has anything to move, or may have after the next repair: the
+// map doesn't show a takeover whose move was interrupted.
+func mayOwe(doc store.BucketDoc, p catalog.Failback) bool {
+	wasMoving := func(vb uint16) bool { return int(vb) < len(doc.Target) && doc.Target[vb].Active() != doc.Map[vb].Active() }
+	return slices.ContainsFunc(p.VBuckets, wasMoving) || len(vbmap.Diff(doc.Map, planner.FailbackTarget(doc, p))) > 0
 }
 
 func (d *decision) offerFailback() {

@@ -358,3 +358,12 @@ func TestHandoverDoesNotPostponeTheRebuildAfterACrash(t *testing.T) {
 		assert.Equal(t, due, w.status().AutoFailover.Rebuild.At)
 	})
 }
+
+// Until a repair has finished the takeover, the map suggests that nothing has moved.
+func TestHandoverWhoseMachineDiesInATakeoverEndsInAFailback(t *testing.T) {
+	withHandovers(t, "orders", func(t *testing.T, w *world) {
+		w.steps("announce n1, aim state 1 halt-manager, spring, stop-manager, wait 1s, kill n1, kill-agent n1, shut-down n1")
+		w.steps("latency 60ms, start-manager, wait 10s, boot n1, wait 10s")
+		assert.Equal(t, []string{"n1"}, w.status().Failbacks)
+	})
+}
