@@ -84,7 +84,8 @@ type AgentConfig struct {
 	Release string
 	// ActorSystem is as in [Config]. Process names have the form "shearpin-agent/NODE/…".
 	ActorSystem *actor.ActorSystem
-	// Log gets one line per state change; nil discards them.
+	// Log gets one line per state change; nil discards them. Its handler must not block, because
+	// the work that logs a line waits for it.
 	Log *slog.Logger
 	// Metrics registers the metrics of docs/monitoring.md while the agent is open; nil means none.
 	Metrics prometheus.Registerer

@@ -76,7 +76,8 @@ type Config struct {
 	// manager changes no bucket until it has checked whether the bucket's nodes have a newer map;
 	// see rebalance.Cluster.Adopt.
 	Supersede bool
-	// Log gets one line per state change; nil discards them.
+	// Log gets one line per state change; nil discards them. Its handler must not block, because
+	// the work that logs a line waits for it.
 	Log *slog.Logger
 	// Metrics registers the metrics of docs/monitoring.md while the cluster is open; nil means
 	// none. Clusters that share a registerer need prometheus.WrapRegistererWith to tell them apart.

@@ -56,7 +56,7 @@ func (c *agentCommand) run(s streams) int {
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
-	return runService(file, file.Log, s, func(log *slog.Logger, level *slog.LevelVar) error { return c.replicate(file, log, level, s) })
+	return runService(file, file.Log, s, c.replicate)
 }
 
 func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *slog.LevelVar, s streams) error {

@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // On a loopback port any local user can command the agent, which has the engine's password. On a
@@ -137,4 +138,21 @@ func TestAnAgentsMetricsNeedTheTokenAndTLS(t *testing.T) {
 	assert.Equal(t, http.StatusOK, status("https", "/healthz", ""), "probes need no token")
 	agent.signals <- os.Interrupt
 	assert.Equal(t, exitComplete, agent.wait(t), agent.err.String())
+}
+
+// Managers share this code.
+func TestAStalledLogStopsNoService(t *testing.T) {
+	long.Only(t)
+	t.Parallel()
+	dir := t.TempDir()
+	file, up := filepath.Join(dir, "a.yaml"), filepath.Join(dir, "up")
+	require.NoError(t, os.WriteFile(file, []byte("node: n1\nengine: 127.0.0.1:1\nlisten: 127.0.0.1:0\nstate: a.state\n"), 0o600))
+	unread, log := io.Pipe()
+	defer unread.Close()
+	s, exit := streams{out: log, err: log, signals: make(chan os.Signal, 1)}, make(chan int, 1)
+	go func() { exit <- run([]string{"agent", "--config", file, "--ready", up}, s) }()
+	require.Eventually(t, func() bool { return !isMissing(up) }, within, time.Millisecond)
+	s.signals <- os.Interrupt
+	require.Eventually(t, func() bool { return len(exit) > 0 }, within, time.Millisecond)
+	assert.Equal(t, exitComplete, <-exit)
 }

@@ -133,6 +133,8 @@ type nodeStartup struct {
 // process exit at once.
 func (c *kvnodeCommand) run(s streams) int {
 	collectGarbageOften()
+	s, flush := s.queued(textLog)
+	defer flush()
 	script := fault.NewScript(c.Seed)
 	node, err := c.start(script, s)
 	if err != nil {

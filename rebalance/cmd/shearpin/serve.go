@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/logqueue"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 )
 
@@ -44,14 +45,19 @@ func (c *serveCommand) run(s streams) int {
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
-	return runService(file, file.Log, s, func(log *slog.Logger, level *slog.LevelVar) error { return c.serve(file, log, level, s) })
+	return runService(file, file.Log, s, c.serve)
 }
 
 // runService checks the files that a loaded configuration refers to, and then runs a
 // manager or an agent.
-func runService(
-	file interface{ CheckFiles() (config.Errors, error) }, logging config.Log, s streams, run func(*slog.Logger, *slog.LevelVar) error,
+func runService[File interface{ CheckFiles() (config.Errors, error) }](
+	file File, logging config.Log, s streams, run func(File, *slog.Logger, *slog.LevelVar, streams) error,
 ) int {
+	if logging.Format == "" && isTerminal(s.err) { // the queue hides the terminal
+		logging.Format = config.FormatText
+	}
+	s, flush := s.queued(logging)
+	defer flush()
 	warnings, err := file.CheckFiles()
 	if err == nil {
 		level := new(slog.LevelVar)
@@ -66,10 +72,25 @@ func runService(
 		if err := setTimerSlack(); err != nil {
 			log.Debug("timer_slack_not_set", "part", "serve", "err", err)
 		}
-		err = run(log, level)
+		err = run(file, log, level, s)
 	}
 	return finish(err, s)
 }
+
+// queued returns streams that don't block if their reader stalls. Call flush before the exit.
+func (s streams) queued(logging config.Log) (_ streams, flush func()) {
+	direct := logOf(logging, slog.LevelWarn, s.err)
+	report := func(dropped int) { direct.Warn("log_lines_dropped", "part", "log", "lines", dropped) }
+	stdout, stderr := logqueue.New(s.out, report), logqueue.New(s.err, report)
+	s.out, s.err = stdout, stderr
+	return s, func() {
+		stdout.Flush()
+		stderr.Flush()
+	}
+}
+
+// textLog is the log format of engines.
+var textLog = config.Log{Format: config.FormatText}
 
 // reportCheck prints the result of --check, and returns the exit status.
 func reportCheck(path string, warnings config.Errors, err error, s streams) int {

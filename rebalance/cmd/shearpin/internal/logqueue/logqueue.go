@@ -1,0 +1,112 @@
+// Package logqueue keeps a service working while the reader of its output stalls, as a container's
+// log driver can.
+package logqueue
+
+import (
+	"bytes"
+	"io"
+	"sync"
+	"time"
+)
+
+const (
+	// maxQueued is the size of the backlog, in bytes, at which the queue is full.
+	maxQueued = 4 << 20
+	// writeTimeout is how long a line waits for a reader without a backlog. Such a reader then has
+	// all lines even if the process crashes.
+	writeTimeout = 10 * time.Millisecond
+	// fullTimeout is how long a reader gets to catch up with a burst, before lines are dropped.
+	fullTimeout = 500 * time.Millisecond
+	// A flush ends after stallTimeout without progress, and after flushTimeout in any case.
+	stallTimeout = time.Second
+	flushTimeout = 10 * time.Second
+)
+
+// Writer passes lines on in order. Once its queue is full, it drops lines until the reader has
+// caught up. Its methods may be called from any goroutine. Its own goroutine ends whenever the
+// queue is empty.
+type Writer struct {
+	out    io.Writer
+	report func(dropped int)
+
+	mu    sync.Mutex
+	lines [][]byte
+	// queued is the size of lines, in bytes. taken and dropped count lines.
+	queued, taken, dropped int
+	// drained is closed when the goroutine ends, and is nil while there is none.
+	drained chan struct{}
+}
+
+// New returns a writer for out. report is called in place of the lines that were dropped, and may
+// write to out.
+func New(out io.Writer, report func(dropped int)) *Writer { return &Writer{out: out, report: report} }
+
+// Write takes one line, and never fails.
+func (w *Writer) Write(line []byte) (int, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	isFull := w.queued >= maxQueued
+	if isFull && w.dropped == 0 {
+		w.await(fullTimeout)
+		isFull = w.queued > maxQueued/2 // or a slow reader would hold up every few lines
+	}
+	if isFull || w.dropped > 0 {
+		w.dropped++
+		return len(line), nil
+	}
+	w.lines = append(w.lines, bytes.Clone(line))
+	w.queued += len(line)
+	if w.drained == nil {
+		w.drained = make(chan struct{})
+		go w.drain()
+		w.await(writeTimeout)
+	}
+	return len(line), nil
+}
+
+// Flush waits until all lines are written, unless the reader stalls. Call it before an exit.
+func (w *Writer) Flush() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	deadline := time.Now().Add(flushTimeout)
+	for before := -1; w.drained != nil && w.taken > before && time.Now().Before(deadline); {
+		before = w.taken
+		w.await(stallTimeout)
+	}
+}
+
+// await releases w.mu until the queue is empty, or the timeout is over.
+func (w *Writer) await(timeout time.Duration) {
+	drained := w.drained
+	w.unlocked(func() {
+		select {
+		case <-drained:
+		case <-time.After(timeout):
+		}
+	})
+}
+
+func (w *Writer) unlocked(f func()) {
+	w.mu.Unlock()
+	defer w.mu.Lock()
+	f()
+}
+
+func (w *Writer) drain() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for len(w.lines) > 0 || w.dropped > 0 {
+		if dropped := w.dropped; len(w.lines) == 0 {
+			w.dropped = 0
+			w.unlocked(func() { w.report(dropped) })
+			continue
+		}
+		line := w.lines[0]
+		w.lines[0], w.lines = nil, w.lines[1:]
+		w.queued -= len(line)
+		w.taken++
+		w.unlocked(func() { _, _ = w.out.Write(line) }) // there is nowhere to report an error
+	}
+	close(w.drained)
+	w.lines, w.drained = nil, nil
+}
