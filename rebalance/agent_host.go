@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/nodeagent"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/release"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/supervisor"
@@ -103,11 +104,31 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 // The node returns by itself when its engine has restarted, or if the engine still runs 1 min
 // later. A call that fails before anything has moved gives up its turn, and doesn't delay a
 // failover. If [AgentConfig].EngineFolder is set, it must be writable.
-func (a *Agent) HandOver(ctx context.Context) error {
+func (a *Agent) HandOver(ctx context.Context) error { return a.HandOverWith(ctx, HandOverOptions{}) }
+
+// HandOverOptions are the options of [Agent.HandOverWith].
+type HandOverOptions struct {
+	// AskPermission means that the caller only stops the engine if there is no error.
+	//
+	// The call then waits while another member is down, stopping or not back yet, while replicas
+	// are missing or a rebalance is unfinished, and while the stop would cost etcd a quorum that it
+	// would keep with all members up. Meanwhile it moves and delays nothing. If the cluster can no
+	// longer spare the node after the handover, the call fails and the actives come back.
+	//
+	// A leader older than 1.1 ignores this option.
+	AskPermission bool
+}
+
+// HandOverWith is [Agent.HandOver] with options.
+func (a *Agent) HandOverWith(ctx context.Context, options HandOverOptions) error {
 	if !a.host.Root().Alive() {
 		return a.closedError()
 	}
-	switch err := a.host.HandOver(ctx); {
+	kind := hoststat.StopAnyway
+	if options.AskPermission {
+		kind = hoststat.StopOnPermission
+	}
+	switch err := a.host.HandOver(ctx, kind); {
 	case err == nil:
 		return nil
 	case !a.host.Root().Alive():

@@ -57,6 +57,17 @@ func (c *Cluster) listStandbys(ctx context.Context, shared store.Shared) (standb
 	return standbys, err
 }
 
+// voters lists the store's voters. There are none unless the store is replicated.
+func (c *Cluster) voters(ctx context.Context) (voters []store.Voter, err error) {
+	if replicated, ok := c.store.Unwrap().(store.Replicated); ok {
+		err = task.Guard(c.log, func() error {
+			voters, err = replicated.Voters(ctx)
+			return err
+		})
+	}
+	return voters, err
+}
+
 // standbys lists the standby managers. There are none unless the store is shared. If the store
 // knows the number of managers, each one that isn't running is listed as a zero Standby.
 func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {

@@ -96,6 +96,9 @@ type Return struct {
 	// Planned means that the node has handed over for a clean stop, and isn't overdue: that was
 	// less than 2 min ago, or it is being added back.
 	Planned bool `json:"planned,omitempty"`
+	// Leaving means that the node is being removed. It only rejoins because its copies may be
+	// needed.
+	Leaving bool `json:"leaving,omitempty"`
 }
 
 // Incident is the timeline of an automatic failover, or of one that was refused.

@@ -96,6 +96,21 @@ type Shared interface {
 	Standbys(ctx context.Context) ([]Standby, error)
 }
 
+// Replicated is a store that needs a majority of its voters. A machine gets no permission to stop
+// while that would cost the majority, unless it would do so even with all voters up.
+type Replicated interface {
+	Store
+	// Voters asks each voter whether it works.
+	Voters(ctx context.Context) ([]Voter, error)
+}
+
+// Voter is a server of a [Replicated] store.
+type Voter struct {
+	// Hosts are the names and addresses of its machine, without ports.
+	Hosts []string
+	Works bool
+}
+
 // Standby is a manager that is waiting to become the leader.
 type Standby struct {
 	Name string `json:"name"`

@@ -224,16 +224,22 @@ func rebootInTurn(t *testing.T, replicas int) {
 	})
 }
 
+const patchingLine = "shearpin engine --hand-over --timeout 30m && reboot"
+
+// patch starts a command that ends in a reboot. [host.awaitLogin] waits for that.
+func (h *host) patch(line string) {
+	h.run("touch /run/rebooting")
+	h.runSoon("sh -c '" + line + "'")
+}
+
 func TestAPatchingToolRebootsAllHostsInTurn(t *testing.T) {
-	const line = "shearpin engine --hand-over --timeout 30m && reboot"
 	page, err := os.ReadFile("../../docs/runbooks.md")
 	require.NoError(t, err)
-	require.Contains(t, string(page), line)
+	require.Contains(t, string(page), patchingLine)
 	c := newIdle(t, 1)
 	a := c.startGocb()
 	for _, h := range c.hosts {
-		h.run("touch /run/rebooting")
-		h.runSoon("sh -c '" + line + "'")
+		h.patch(patchingLine)
 	}
 	for _, h := range c.hosts {
 		h.awaitLogin()
@@ -246,6 +252,43 @@ func TestAPatchingToolRebootsAllHostsInTurn(t *testing.T) {
 	assert.NotContains(t, c.run("shearpin reports"), "incomplete handover")
 	c.requireNoLoss()
 	a.judge(t, c.documents, 1)
+}
+
+func TestPatchingStopsUntilAHostThatStaysOffIsReplaced(t *testing.T) {
+	c := newIdle(t, 2)
+	dead, others := c.hosts[1], []*host{c.hosts[0], c.hosts[2]}
+	requireRefusal := func(cause string) {
+		output, err := others[0].try("shearpin engine --hand-over --timeout 30s")
+		require.Error(t, err, output)
+		require.Regexp(t, "must not stop now: .*"+cause, output)
+	}
+	a := c.startGocb()
+
+	// The quorum can then only spare this host, so it goes first.
+	dead.run("systemctl stop shearpin-etcd")
+	requireRefusal("etcd could lose its quorum")
+	for _, h := range others {
+		h.patch(patchingLine)
+	}
+	dead.patch(strings.Replace(patchingLine, "reboot", "poweroff", 1))
+	dead.awaitOff()
+	c.awaitStatus("once it is healthy again") // its time for a restart is over
+	requireRefusal("not all other nodes are up: n1")
+
+	dead.reinstall()
+	c.run("shearpin machines replace n1 n1=10.0.0.2 --yes")
+	for _, h := range others {
+		h.run("test -e /run/rebooting")
+	}
+	for _, h := range others {
+		h.awaitLogin()
+		assert.Contains(t, h.lastStop(), handedOver)
+	}
+	c.run("shearpin wait --settled")
+	a.stop()
+	t.Log(c.run("shearpin reports"))
+	c.requireNoLoss()
+	a.judge(t, c.documents, 2)
 }
 
 // requireNoLoss requires that the cluster heals by itself, and suspects no loss.

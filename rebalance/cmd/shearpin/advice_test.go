@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -202,6 +203,18 @@ var stories = map[string]func(t *testing.T){
 		text := c.awaitOutput("shearpin status", "shearpin rebalance")
 		assert.NotContains(t, text, "--remove")
 		c.follow(text, advice.LostReturned())
+		c.requireDocuments()
+	},
+	"a full disk has no room for a handover": func(t *testing.T) {
+		c := newFaultyCluster(t, 3, 3, 1)
+		full, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n1"}, Do: fault.FullDisk{}})
+		require.NoError(t, err)
+		defer full.Remove()
+		for i := range 8 {
+			c.require(fmt.Sprintf("shearpin set orders unsaved%d value", i))
+		}
+		c.awaitOutput("shearpin status", "Make room")
+		c.follow(withDiskAdvice(syscall.ENOSPC, "n1").Error(), advice.FullDiskHandover("n1"))
 		c.requireDocuments()
 	},
 	"a node is failed over for its disk": func(t *testing.T) {

@@ -15,7 +15,9 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
@@ -27,7 +29,8 @@ type engineCommand struct {
 	Former string `name:"former-password-file" placeholder:"FILE" help:"With --wait, also wait until the engine rejects the password in FILE."`
 
 	HandOver bool         `help:"Start nothing, but have the node's actives moved away, and wait until the engine may stop. Machines take turns. For patching tools, ExecStop and preStop hooks; also looks for agent.yaml in /etc/shearpin. Exits with 1 if the handover is declined or incomplete."`
-	Timeout  *timing.Span `placeholder:"T" help:"How long --hand-over may take (1m). No move starts in the last 8s."`
+	Timeout  *timing.Span `placeholder:"T" help:"How long --hand-over may take (1m). No move starts in the last 8s. 0 and infinity mean 1h, or 9m for a certain stop."`
+	Certain  *bool        `negatable:"" help:"With --hand-over: the engine will stop whatever the result, as in a stop hook. Otherwise the call asks for permission, and waits until the cluster can spare the machine. By default, only calls in ExecStop or in a pod count as certain."`
 
 	// RecordErrors makes this process the reader of a daemon's standard error.
 	RecordErrors string `hidden:""`
@@ -41,8 +44,10 @@ func (c *engineCommand) validate() error {
 		return errors.New("--wait can't be combined with --hand-over")
 	case c.Timeout != nil && !c.HandOver:
 		return errors.New("--timeout needs --hand-over")
-	case c.Timeout != nil && *c.Timeout <= 0:
-		return checkPositive("--timeout", time.Duration(*c.Timeout))
+	case c.Certain != nil && !c.HandOver:
+		return errors.New("--certain and --no-certain need --hand-over")
+	case c.Timeout != nil && *c.Timeout < 0:
+		return badFlag("--timeout", time.Duration(*c.Timeout).String(), "must not be negative")
 	}
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--former-password-file", c.Former))
 }
@@ -56,6 +61,8 @@ func isMissing(path string) bool {
 }
 
 func (c *engineCommand) run(s streams) int {
+	s, flush := s.queued(textLog)
+	defer flush()
 	if c.RecordErrors != "" {
 		signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE) // this process exits after the daemon does
 		return finish(daemon.RecordErrors(c.RecordErrors, os.Stdin, s.err), s)
@@ -106,28 +113,62 @@ func (c *engineCommand) await(file *config.Agent, s streams) int {
 	return exitComplete
 }
 
+// call finds out from the flag, or else from the environment, whether the stop is certain.
+func (c *engineCommand) call(getenv func(string) string) handover.Call {
+	inExecStop := getenv("MAINPID") != "" && getenv("SERVICE_RESULT") != ""
+	switch {
+	case *cmp.Or(c.Certain, &inExecStop):
+		return handover.Call{Kind: hoststat.StopAnyway, Certain: inExecStop}
+	case c.Certain == nil && getenv("KUBERNETES_SERVICE_HOST") != "": // probably a preStop hook, but it may be a patching tool
+		return handover.Call{Kind: hoststat.StopAdvisory}
+	}
+	return handover.Call{Kind: hoststat.StopOnPermission}
+}
+
+// These stand in for a timeout without a limit. A certain stop may wait until shortly before its
+// deadline, which therefore has to come before the unit's TimeoutStopSec.
+const (
+	longestHandover    = time.Hour
+	longestCertainStop = 9 * time.Minute
+)
+
+func (c *engineCommand) timeout(kind hoststat.StopKind) time.Duration {
+	switch {
+	case c.Timeout == nil:
+		return handover.DefaultTimeout
+	case *c.Timeout > 0:
+		return time.Duration(*c.Timeout)
+	case kind == hoststat.StopOnPermission:
+		return longestHandover
+	}
+	return longestCertainStop
+}
+
 // handOver only needs the engine's folder, so it also works while a password or key is unreadable.
 func (c *engineCommand) handOver(file *config.Agent, s streams) int {
 	if file.Daemon == nil {
 		return fail(fmt.Errorf("%s has no daemon section, so the engine's folder is unknown", c.Config), exitUsage, s)
 	}
-	timeout := handover.DefaultTimeout
-	if c.Timeout != nil {
-		timeout = time.Duration(*c.Timeout)
-	}
+	call := c.call(os.Getenv)
+	call.OnQueued = func(reason string) { fmt.Fprintln(s.err, "waiting:", reason) }
+	timeout := c.timeout(call.Kind)
 	ctx, done := interruptible(s)
 	defer done()
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("timed out after %v", timeout))
 	defer cancel()
-	call := handover.Call{
-		Certain:  os.Getenv("MAINPID") != "" && os.Getenv("SERVICE_RESULT") != "", // as systemd sets them for ExecStop
-		OnQueued: func(reason string) { fmt.Fprintln(s.err, "waiting:", reason) },
-	}
 	if err := call.Ask(ctx, handover.Folder(file.Resolve(file.Daemon.Folder))); err != nil {
-		return fail(err, exitFailed, s)
+		return fail(withDiskAdvice(err, file.Node), exitFailed, s)
 	}
 	fmt.Fprintln(s.out, "the node has handed over, and its engine may stop")
 	return exitComplete
+}
+
+// withDiskAdvice adds the way out to the error of a handover, if the engine's disk is full.
+func withDiskAdvice(err error, node string) error {
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		return fmt.Errorf("%w. %v", err, advice.FullDiskHandover(node))
+	}
+	return err
 }
 
 // serve runs the engine. If the engine fails, serve returns the exit status to use and the error.

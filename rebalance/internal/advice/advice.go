@@ -302,6 +302,11 @@ func Leaving(nodes, keep, buckets []string) Advice {
 	return Advice{"Finish taking " + And(nodes) + " out; any other rebalance cancels the removal", command("rebalance", args...)}
 }
 
+// FullDiskHandover is for a node whose disk has no room for the request for a handover.
+func FullDiskHandover(node string) Advice {
+	return Advice{"Once all other machines are up, take the node out by hand, and add it back later", command("failover --graceful", node)}
+}
+
 // StoppedFailover is for nodes whose graceful failover had to make way for a handover.
 func StoppedFailover(nodes []string) Advice {
 	text := "A handover has stopped the graceful failover of " + And(nodes) + ". Cancel it with a rebalance, or continue it"

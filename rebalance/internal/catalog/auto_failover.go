@@ -43,6 +43,8 @@ type Healing struct {
 	Crashes   []pastFailover `json:"crashes,omitempty"`
 	// Stops lists the engines that were stopped cleanly, and are not back yet.
 	Stops []CleanStop `json:"stops,omitempty"`
+	// MembersChanged is when the members last changed while a stop was waiting for permission.
+	MembersChanged time.Time `json:"members_changed,omitzero"`
 	// Incidents are the most recent incidents, oldest first.
 	Incidents []cluster.Incident `json:"incidents,omitempty"`
 }

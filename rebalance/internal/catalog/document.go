@@ -26,7 +26,8 @@ const (
 //
 // Older releases drop the fields that they don't know. Release 0.6 added healing.leaving and a
 // pending return's known; 0.7 added restoring.folder, former_engines and old_streams; 0.8 added
-// failbacks, crashes, emptied and awaits_rebuild; 0.9 added failover.kind, stops and planned.
+// failbacks, crashes, emptied and awaits_rebuild; 0.9 added failover.kind, stops and planned; 1.1
+// added members_changed.
 type ClusterDocument struct {
 	Schema  int              `json:"schema"`
 	Members []cluster.Member `json:"members"`

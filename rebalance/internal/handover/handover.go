@@ -52,8 +52,9 @@ type delivery struct {
 
 // Call has the options of a request. The zero value is valid.
 type Call struct {
-	// Certain is as in [hoststat.Stop].
+	// Certain and Kind are as in [hoststat.Stop].
 	Certain bool
+	Kind    hoststat.StopKind
 	// OnQueued is called with each new reason why the handover has to wait.
 	OnQueued func(reason string)
 	// AgentDone ends the call when it is closed.
@@ -61,12 +62,16 @@ type Call struct {
 }
 
 // Ask asks the leader to move the node's actives away, and waits until the engine may stop. An
-// error says why the handover is incomplete. Calls that overlap share a handover.
+// error says why the handover is incomplete. Calls that overlap share a handover, except that a
+// call for permission yields to any other kind.
 func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, DefaultTimeout)
 		defer cancel()
+	}
+	if other := pending(box); c.yieldsTo(other) && time.Now().Before(other.Deadline) {
+		return errStoppingAnyway
 	}
 	w := waiter{Call: c, box: box}
 	if err := w.post(ctx); err != nil {
@@ -78,6 +83,14 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	}
 	w.own.Deadline = time.Now()
 	return errors.Join(err, put(box, RequestFile, w.own))
+}
+
+var errStoppingAnyway = errors.New("another call is stopping the engine without asking for permission")
+
+// yieldsTo reports whether c must neither hold up another request, nor take its answer for a
+// permission.
+func (c Call) yieldsTo(other request) bool {
+	return c.Kind == hoststat.StopOnPermission && other.ID != "" && other.Kind != c.Kind
 }
 
 // waiter is a call in progress.
@@ -94,7 +107,7 @@ type waiter struct {
 }
 
 func (w *waiter) post(ctx context.Context) error {
-	w.own, w.heard = request{ID: rand.Text(), Certain: w.Certain}, time.Now()
+	w.own, w.heard = request{ID: rand.Text(), Certain: w.Certain, Kind: w.Kind}, time.Now()
 	w.own.Deadline, _ = ctx.Deadline()
 	if err := put(w.box, RequestFile, w.own); err != nil {
 		return fmt.Errorf("the handover can't be requested: %w", err)
@@ -108,6 +121,8 @@ func (w *waiter) await(ctx context.Context) error {
 		w.read(current.ID)
 		isOwn := current.ID == w.own.ID
 		switch {
+		case w.yieldsTo(current):
+			return errStoppingAnyway
 		case w.last.Removed, w.last.Final && w.last.Problem == "":
 			return nil
 		case current.ID == "":

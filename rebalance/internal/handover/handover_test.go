@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
 // ask returns when the request is in the mailbox.
@@ -114,5 +115,21 @@ func TestTheMarkOfAKilledCallerExpiresAfterItsAnswer(t *testing.T) {
 		require.NotZero(t, r.Mark())
 		actortest.Elapse(time.Second)
 		assert.Zero(t, r.Mark())
+	})
+}
+
+func TestACallForPermissionYieldsToACertainStop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, polite, earlier := NewRelay(""), Call{Kind: hoststat.StopOnPermission}, make(chan error)
+		go func() { earlier <- polite.Ask(t.Context(), r) }()
+		synctest.Wait()
+		require.Equal(t, hoststat.StopOnPermission, r.Mark().Kind)
+
+		certain := ask(t.Context(), r)
+		require.ErrorIs(t, polite.Ask(t.Context(), r), errStoppingAnyway)
+		assert.Equal(t, hoststat.StopAnyway, r.Mark().Kind)
+		require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Final: true}))
+		assert.NoError(t, <-certain)
+		assert.ErrorIs(t, <-earlier, errStoppingAnyway, "that answer is no permission")
 	})
 }

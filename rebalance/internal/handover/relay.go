@@ -46,15 +46,22 @@ func (r *Relay) Mark() (none hoststat.Stop) {
 	if r.readers.Add(1) > maxReaders {
 		return none
 	}
-	asked := get[request](r, RequestFile)
+	asked := pending(r)
+	if asked.ID == "" || time.Since(asked.Deadline) > Expiry || asked.Deadline.UnixNano() <= r.connected.Load() {
+		return none
+	}
+	return asked
+}
+
+// pending returns the latest request, if any. Its final answer ends it, because the caller may have
+// been killed before it could do so.
+func pending(box Mailbox) request {
+	asked := get[request](box, RequestFile)
 	if asked.ID == "" {
-		return none
+		return asked
 	}
-	if last := get[delivery](r, AnswerFile); last.ID == asked.ID && last.Final && last.At.Before(asked.Deadline) {
-		asked.Deadline = last.At // the caller may have been killed before it could end its request
-	}
-	if time.Since(asked.Deadline) > Expiry || asked.Deadline.UnixNano() <= r.connected.Load() {
-		return none
+	if last := get[delivery](box, AnswerFile); last.ID == asked.ID && last.Final && last.At.Before(asked.Deadline) {
+		asked.Deadline = last.At
 	}
 	return asked
 }

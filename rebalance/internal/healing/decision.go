@@ -60,6 +60,8 @@ type decision struct {
 	// turn is the node whose handover is about to take a step, and queued says why others wait.
 	turn   string
 	queued map[string]error
+	// permitted names the nodes whose calls for permission have the turn.
+	permitted []string
 	// result and isBalanced are only set for a goal. isBalanced means that the data is where it
 	// should be.
 	result     cluster.Reconciliation

@@ -36,13 +36,21 @@ const (
 	windDownTime = 8 * time.Second
 )
 
-// release lets a node stop.
+// turnOutcome says what a release does with the node's stored stop.
+type turnOutcome int
+
+const (
+	turnGivenUp turnOutcome = iota // it is deleted
+	turnKept                       // it is stored, so that the node gets time for a restart
+	turnUnused                     // the call has only waited, so any stored stop is another call's
+)
+
+// release is the final answer to a marked node.
 type release struct {
 	node node
-	// problem says why the node hasn't left all its buckets.
+	// problem says why the node hasn't left all its buckets, or shouldn't stop.
 	problem error
-	// keepsTurn means that the stop is stored, so that the node gets time for a restart.
-	keepsTurn bool
+	turn    turnOutcome
 	// isRepeated means that the call has been answered before, perhaps by another leader.
 	isRepeated bool
 }
@@ -54,6 +62,11 @@ func handsOver(s cluster.AutoFailoverSettings) bool {
 var errNoTime = errors.New("the deadline is too close")
 
 func (d *decision) offerHandover() {
+	for _, n := range d.Marked {
+		if progress := d.memory.stops[n.Name]; n.asksPermission() && progress.hasTurn && progress.phase.hasBegun() {
+			d.permitted = append(d.permitted, n.Name)
+		}
+	}
 	byDeadline := func(a, b node) int { return a.Machine.Stop.Deadline.Compare(b.Machine.Stop.Deadline) }
 	for _, n := range slices.SortedStableFunc(slices.Values(d.Marked), byDeadline) {
 		d.advanceStop(n, d.memory.stops[n.Name])
@@ -63,24 +76,30 @@ func (d *decision) offerHandover() {
 // advanceStop offers the next step for a marked node, lets it wait, or releases it.
 func (d *decision) advanceStop(n node, progress *stopProgress) {
 	hasTime := d.timeLeft(n) > windDownTime
+	isRefused := n.asksPermission() && d.absentMembers(n) != nil
 	switch progress.phase {
 	case stopWaiting:
-		d.awaitTurn(n, progress)
+		if n.asksPermission() {
+			d.awaitPermission(n, progress)
+		} else {
+			d.awaitTurn(n, progress)
+		}
 	case stopMoving:
 		d.awaitsStop = true
-		if d.handoverRefusal(n) != nil || !hasTime {
+		if d.handoverRefusal(n) != nil || !hasTime || isRefused {
 			d.stopsHealing = true
 		}
-	case stopPreempted:
-		if hasTime {
+	case stopPreempted, stopMoved:
+		switch {
+		case isRefused:
+			d.release(n, nil)
+		case progress.phase == stopPreempted && hasTime:
 			d.awaitTurn(n, progress)
-		} else {
+		default:
 			d.offerLeave(n)
 		}
-	case stopMoved:
-		d.offerLeave(n)
 	case stopLeaving, stopReleasing:
-		d.awaitsStop = true
+		d.awaitsStop = d.awaitsStop || progress.hasTurn || !n.asksPermission()
 	case stopLeft:
 		if d.At.Sub(progress.endedAt) >= mapPollTime || d.timeLeft(n) <= releaseTime {
 			d.release(n, nil)
@@ -90,7 +109,7 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 	case stopUntold:
 		again := progress.release
 		again.node, again.isRepeated = n, true
-		d.releases = append(d.releases, again)
+		d.sendVerdict(again)
 	case stopReleased:
 	}
 }
@@ -141,8 +160,8 @@ func (d *decision) offerLeave(n node) {
 // offerInTurn first stops any rebalance, which would fail anyway once the node is gone.
 func (d *decision) offerInTurn(s *step) {
 	d.turn = s.nodes[0]
-	if d.makeWay() {
-		d.offer(s)
+	if d.makeWay() && d.offer(s) && d.member(d.turn).asksPermission() {
+		d.permitted = append(d.permitted, d.turn)
 	}
 }
 
@@ -194,8 +213,10 @@ func (d *decision) release(n node, why error) {
 		}
 		r.problem = fmt.Errorf("%s stays %s", n.Name, strings.Join(buckets, "; and "))
 	}
-	r.keepsTurn = r.problem == nil || n.Machine.Stop.Certain || d.hasMoved(n.Name)
-	d.releases = append(d.releases, r)
+	if r.problem == nil || n.Machine.Stop.Certain || d.hasMoved(n.Name) {
+		r.turn = turnKept
+	}
+	d.sendVerdict(r)
 }
 
 func (n node) isUnchecked() bool { return n.State == cluster.NodeUnknown && n.Problem == "" }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
@@ -44,7 +43,7 @@ func (f *facts) canLeave(name string) bool {
 func (f *facts) handoverObstacle(name string, doc store.BucketDoc) error {
 	losesMajority := func(c vbmap.Chain) bool { return c.Contains(name) && !insync.Majority(len(c.Members())-1, len(c)) }
 	if unhealthy := lists.Exclude(f.unhealthyNodes(doc), name); len(unhealthy) > 0 {
-		return fmt.Errorf("not all other nodes are up: %s", strings.Join(unhealthy, ", "))
+		return notAllUp(unhealthy)
 	}
 	if slices.Contains(f.MinDurable, doc.Name) && slices.ContainsFunc(doc.Map, losesMajority) {
 		return errors.New("too few copies would be left for its minimum durability")

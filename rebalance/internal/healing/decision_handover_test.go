@@ -138,7 +138,7 @@ func TestADeclinedStopOnlyKeepsItsTurnIfItIsCertainOrHasBegun(t *testing.T) {
 		f.Nodes[0].Machine.Stop.Certain = isCertain
 		f.AddFailback(catalog.Failback{Node: "a", Bucket: "orders", VBuckets: owed})
 		m.observe(f)
-		return decide(f, m).releases[0].keepsTurn
+		return decide(f, m).releases[0].turn == turnKept
 	}
 	assert.False(t, keepsTurn(false, 0, 1))
 	assert.True(t, keepsTurn(false, 0, 1, 2))

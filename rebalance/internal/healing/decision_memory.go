@@ -21,6 +21,8 @@ type memory struct {
 	running  map[kind]*step
 	failures map[subject]failure
 	stops    map[string]*stopProgress
+	// membersChanged is when [quietTime] last began.
+	membersChanged time.Time
 	// situation summarises the members and the goal. When it changes, the failures of steps towards
 	// the goal no longer predict the result of a new attempt.
 	situation string
@@ -247,6 +249,7 @@ func (m *memory) observe(f *facts) (crashed []string) {
 		}
 	}
 	m.observeMarks(f)
+	m.observeMembers(f)
 	before := m.situation
 	if f.Goal != nil {
 		f.observeCopies()

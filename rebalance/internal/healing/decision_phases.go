@@ -4,6 +4,8 @@ import (
 	"errors"
 	"slices"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
 // This file has the phases of a stop. [decision.advanceStop] says what happens in each, and only
@@ -72,7 +74,12 @@ var stopTransitions = map[stopEvent]struct {
 // stopProgress is what this manager has done about a mark. The next one starts over from the maps.
 type stopProgress struct {
 	id    string
+	kind  hoststat.StopKind
 	phase stopPhase
+	// hasTurn means that this stop has been stored, or is about to be.
+	hasTurn bool
+	// shortage is the result of [facts.missingReplicas] when the stop took the turn.
+	shortage error
 	// seenAt is when the mark was first seen, and endedAt when its last step ended.
 	seenAt, endedAt time.Time
 	// err is why a step has failed, or what the stop has last waited for.
@@ -91,6 +98,9 @@ func (p *stopProgress) handle(e stopEvent) {
 
 // handleBegin records the beginning of a step of a handover.
 func (p *stopProgress) handleBegin(s *step) {
+	if !p.hasTurn {
+		p.hasTurn, p.shortage = true, s.basis.missingReplicas(s.nodes[0])
+	}
 	if s.kind == leaveStep {
 		p.handle(leaveBegan)
 	} else {
@@ -121,16 +131,26 @@ func (p *stopProgress) handleEnd(s *step, err error, hasRun bool, now time.Time)
 	}
 }
 
-// observeMarks keeps an entry in m.stops for each mark. A new call joins a handover that is under
-// way.
+func (p *stopProgress) handleRelease(r release, now time.Time) {
+	p.handle(answerSent)
+	p.release, p.answered, p.hasTurn = r, now, r.turn == turnKept
+}
+
+// continuesWith reports whether a mark belongs to this stop. A new call joins a handover that is
+// under way, or the wait of a call of its own kind.
+func (p *stopProgress) continuesWith(mark hoststat.Stop) bool {
+	return p.id == mark.ID || (!p.phase.isDecided() && (p.phase.hasBegun() || p.kind == mark.Kind))
+}
+
+// observeMarks keeps an entry in m.stops for each mark.
 func (m *memory) observeMarks(f *facts) {
 	stops := map[string]*stopProgress{}
 	for _, n := range f.Marked {
 		progress := m.stops[n.Name]
-		if progress == nil || (progress.id != n.Machine.Stop.ID && progress.phase.isDecided()) {
+		if progress == nil || !progress.continuesWith(n.Machine.Stop) {
 			progress = &stopProgress{phase: stopWaiting, seenAt: f.At}
 		}
-		progress.id = n.Machine.Stop.ID
+		progress.id, progress.kind = n.Machine.Stop.ID, n.Machine.Stop.Kind
 		stops[n.Name] = progress
 	}
 	m.stops = stops

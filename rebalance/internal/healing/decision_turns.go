@@ -27,6 +27,8 @@ import (
 //   - [decision.blockage] may pass, so the stop waits, and is declined at its deadline.
 //   - [decision.recovery] makes a later handover safer or more complete. The stop waits while it
 //     can spare the time, and then does what it can.
+//
+// A call for permission first has to pass the stricter rules in decision_permission.go.
 
 const (
 	// ampleTime is what a stop with a distant deadline reserves for its own handover.
@@ -67,13 +69,22 @@ func (d *decision) blockage(n node) error {
 	case len(ahead) > 0:
 		return notBackYet(ahead)
 	case slices.ContainsFunc(d.Nodes, node.isUnchecked):
-		return errors.New("the leader has not checked all nodes yet")
+		return errUnchecked
 	case run == rebalancer.KeepCopy: // only that run knows the operator's choice
 		return errors.New("keep-copy has not finished")
 	case run.Resumes() && !*d.Settings.StopRebalance:
 		return errors.New("a rebalance has not finished, and stop_rebalance is off")
 	}
 	return d.clusterRefusal(nil)
+}
+
+var (
+	errUnchecked = errors.New("the leader has not checked all nodes yet")
+	errReturning = errors.New("a node is being added back")
+)
+
+func notAllUp(nodes []string) error {
+	return fmt.Errorf("not all other nodes are up: %s", strings.Join(nodes, ", "))
 }
 
 func notBackYet(nodes []string) error {
@@ -113,13 +124,13 @@ func (d *decision) recovery(n node) error {
 	restart := d.restartUnderWay(docs)
 	switch unhealthy := lists.Exclude(d.unhealthyNodes(docs...), n.Name); {
 	case len(unhealthy) > 0:
-		return fmt.Errorf("not all other nodes are up: %s", strings.Join(unhealthy, ", "))
+		return notAllUp(unhealthy)
 	case len(released) > 0:
 		return fmt.Errorf("other nodes may be about to stop: %s", strings.Join(released, ", "))
 	case n.InRestartWindow: // the work below is waiting for this node's own stop
 		return nil
 	case d.isReturnUnderWay():
-		return errors.New("a node is being added back")
+		return errReturning
 	case restart != nil:
 		return restart
 	case len(booting) > 0 && d.timeLeft(n) > ampleTime:

@@ -41,7 +41,8 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 		}
 		if f.isMarked(n) {
 			f.Marked = append(f.Marked, n)
-		} else {
+		}
+		if !f.isMarked(n) || (n.asksPermission() && !f.hasTurn(m.Name, s.latestDecision())) {
 			n.Machine.Stop.ID = ""
 		}
 		if m.Membership == cluster.Active {
@@ -52,6 +53,8 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 		if f.Expects(m.Name) {
 			n.Loading = s.Warmups.Of(m.Name) != ""
 			f.Away = append(f.Away, n)
+		} else {
+			f.Out = append(f.Out, n)
 		}
 		names := func(i cluster.Incident) bool { return i.Refused == "" && slices.Contains(i.Nodes, m.Name) }
 		if f.Expects(m.Name) || slices.ContainsFunc(f.Incidents, names) {
@@ -132,13 +135,14 @@ func (s *Service) readConfigs(ctx context.Context, f *facts) error {
 	return nil
 }
 
-// findDamage sets f.Conflicts, f.Losses, f.InSync and f.Diverged.
+// findDamage sets f.Conflicts, f.Losses, f.InSync, f.Refilling and f.Diverged.
 func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.View) error {
 	f.KnowsDamage = true
 	f.Losses = map[string][]cluster.PossibleLoss{}
 	f.Diverged = map[string]cluster.Divergence{}
-	isDue := func(n node) bool { return n.Machine.Stop.ID != "" || slices.Contains(f.FailbackNodes(), n.Name) }
-	maySwap := f.State == cluster.Idle && slices.ContainsFunc(f.Nodes, isDue)
+	f.Refilling = map[string][]string{}
+	isDue := func(n node) bool { return slices.Contains(f.FailbackNodes(), n.Name) }
+	maySwap := f.State == cluster.Idle && (f.Marked != nil || slices.ContainsFunc(f.Nodes, isDue))
 	for _, doc := range f.Buckets {
 		f.Diverged[doc.Name] = view.Repairs[doc.Name].Bucket.KeptChanges
 		for _, hold := range view.Repairs[doc.Name].Bucket.Held {
@@ -153,6 +157,7 @@ func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.Vi
 		if maySwap && safety.OutOfSync == 0 {
 			f.InSync = append(f.InSync, doc.Name)
 		}
+		f.Refilling[doc.Name] = safety.Refilling
 		f.Losses[doc.Name] = safety.Losses
 	}
 	return nil

@@ -25,12 +25,33 @@ const (
 	stopPollInterval = 200 * time.Millisecond
 	// releaseTimeout bounds each part of a release.
 	releaseTimeout = 5 * time.Second
+	// surveyTimeout is longer than the timeouts of the calls to etcd in a survey.
+	surveyTimeout = 15 * time.Second
 )
 
 // releaseEnded is the message that ends an attempt to release a node.
 type releaseEnded struct {
 	progress *stopProgress
 	event    stopEvent
+}
+
+// surveyQuorum sets f.Quorum, and keeps it up to date while a stop needs a verdict.
+func (p *process) surveyQuorum(c *actors.Context, f *facts) {
+	if !slices.ContainsFunc(f.Marked, node.needsVerdict) {
+		p.quorum = quorum{}
+		return
+	}
+	f.Quorum = p.quorum
+	if p.isSurveying || f.At.Sub(p.quorum.At) < pollInterval {
+		return
+	}
+	p.isSurveying = true
+	c.Go(func(ctx context.Context) any {
+		ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+		defer cancel()
+		voters, err := p.Voters(ctx)
+		return quorum{f.At, voters, err}
+	})
 }
 
 // serveStops stores clean stops, and answers the marked nodes.
@@ -48,14 +69,15 @@ func (p *process) serveStops(c *actors.Context, d *decision) {
 			}
 		})
 	}
+	if d.HasNewMembers {
+		p.record(c, func(h *catalog.Healing) { h.MembersChanged = d.At.UTC().Round(0) })
+	}
 	if d.stopsRun() {
 		p.Orchestrator.Interrupt(d.Run)
 	}
 	for _, r := range d.releases {
 		progress := p.memory.stops[r.node.Name]
-		progress.handle(answerSent)
-		progress.release = r
-		progress.answered = d.At
+		progress.handleRelease(r, d.At)
 		c.Go(func(ctx context.Context) any {
 			if p.release(ctx, d.facts, r) != nil && r.node.Connected && d.At.Before(r.node.Machine.Stop.Deadline) {
 				return releaseEnded{progress, answerFailed}
@@ -109,15 +131,20 @@ func (s *Service) recordStop(ctx context.Context, r release, at time.Time) error
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	err := s.edit(ctx, func(h *catalog.Healing) {
-		if r.keepsTurn {
+		switch r.turn {
+		case turnKept:
 			h.SetStop(n.Name, at)
-		} else {
+		case turnGivenUp:
 			h.EndStop(n.Name)
+		case turnUnused:
 		}
 		if r.problem != nil && !r.isRepeated {
 			h.AddDeclined(n.Name, at, r.problem.Error())
 		}
 	})
+	if n.asksPermission() && r.turn != turnKept { // no stop follows
+		return err
+	}
 	return errors.Join(err, s.recordBranches(ctx))
 }
 

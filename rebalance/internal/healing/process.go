@@ -34,6 +34,9 @@ type process struct {
 	timer   actors.Timer
 	probes  probes
 	memory  *memory
+	// quorum is the result of the last survey.
+	quorum      quorum
+	isSurveying bool
 	// operatorRun is the ID of an operator's last rebalance. replaced is the rebuild that was
 	// pending when that rebalance started.
 	operatorRun string
@@ -132,6 +135,8 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		p.endStep(c, m.step, m.report, err)
 	case releaseEnded:
 		m.progress.handle(m.event)
+	case quorum:
+		p.quorum, p.isSurveying = m, false
 	case catalog.Failback:
 		if addsBack(p.current()) {
 			p.record(c, func(h *catalog.Healing) { h.ExpectFailback(m, now) })
@@ -222,6 +227,7 @@ func (p *process) heal(c *actors.Context, f *facts) *decision {
 			health.CheckNow(c.System(), awaited)
 		}
 	}
+	p.surveyQuorum(c, f)
 	for _, name := range p.memory.observe(f) {
 		p.record(c, func(h *catalog.Healing) { h.CountCrash(name, f.At) })
 	}

@@ -25,10 +25,14 @@ type facts struct {
 	Members []cluster.Node
 	// Nodes are the active members, and the failed-over members that a bucket is waiting for.
 	Nodes []node
-	// Away are the other members whose return is pending.
-	Away []node
-	// Marked are the members whose agents have announced a clean stop.
+	// Away are the other members whose return is pending, and Out the rest.
+	Away, Out []node
+	// Marked are the members whose agents have announced a clean stop, or ask for permission.
 	Marked []node
+	// Quorum is only set while a stop needs a verdict. HasNewMembers means that the members or the
+	// voters have changed since the last snapshot, during a call for permission.
+	Quorum        quorum
+	HasNewMembers bool
 	// FailedOver names all failed-over members.
 	FailedOver []string
 	// Unfinished are nodes whose automatic failover has begun in a bucket, but left some of its
@@ -50,6 +54,8 @@ type facts struct {
 	// bucket's diverged copies, and is set with Conflicts.
 	InSync   []string
 	Diverged map[string]cluster.Divergence
+	// Refilling has, by bucket, the nodes with replicas that have lost data. It is set with InSync.
+	Refilling map[string][]string
 	// Findings has the copies that differ or are unreadable. It is read together with Buckets.
 	Findings map[string]findings.Bucket
 	catalog.Healing

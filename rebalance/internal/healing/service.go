@@ -25,6 +25,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // Parts are the dependencies of a [Service].
@@ -40,6 +41,8 @@ type Parts struct {
 	Commanded   *catalog.Cached[catalog.CommandedAutoFailover]
 	// Shared means that several managers share the store, which elects the leader.
 	Shared bool
+	// Voters is as in [store.Replicated]. Other stores have none.
+	Voters func(context.Context) ([]store.Voter, error)
 
 	Health  *health.Monitor
 	Agents  *remote.Agents
@@ -181,13 +184,14 @@ func (s *Service) Returns() (all []cluster.Return) {
 		return nil
 	}
 	last := s.latestDecision()
-	statuses := last.returns
-	for _, p := range s.Members.Latest().Healing.Returns {
+	statuses, healing := last.returns, s.Members.Latest().Healing
+	for _, p := range healing.Returns {
 		next := cluster.Return{Node: p.Node}
 		if i := slices.IndexFunc(statuses, func(r plannedReturn) bool { return r.Node == p.Node }); i >= 0 {
 			next = statuses[i].Return
 		}
 		next.Planned = p.Planned && (next.Running || last.Dates.isRecent(p.Since, time.Now()))
+		next.Leaving = slices.Contains(healing.Leaving.Emptying(), p.Node)
 		all = append(all, next)
 	}
 	return all

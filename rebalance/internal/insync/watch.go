@@ -179,6 +179,8 @@ type Safety struct {
 	// it keeps up. Lag counts the changes that replicas had yet to receive.
 	OutOfSync int
 	Lag       uint64
+	// Refilling are the nodes with a replica that is new or has lost data, and is catching up.
+	Refilling []string
 	// Dead counts the vbuckets whose active node is up, but refuses clients or doesn't have the
 	// copy in active state. NotDurable counts the other vbuckets whose active node is up, but that
 	// can't take durable writes.
@@ -249,6 +251,9 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 		high := t.latest(active).copies[vb].HighSeqno
 		for _, node := range replicas {
 			gap, behind := gaps[node]
+			if gap.Forgot && !slices.Contains(s.Refilling, node) {
+				s.Refilling = append(s.Refilling, node)
+			}
 			if (len(gaps) == 0 && slow(node)) || (behind && !gap.Forgot && !gap.Excluded && now.Sub(gap.Since) >= longLag) {
 				s.addLagging(vbmap.Stream{VB: i, Producer: active, Consumer: node})
 			}

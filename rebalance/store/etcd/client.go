@@ -28,6 +28,8 @@ type calls interface {
 	Members(ctx context.Context) []Member
 	// Peers returns the peer URL of each member of the etcd cluster.
 	Peers(ctx context.Context) ([]string, error)
+	// Voters asks each voting member whether it works.
+	Voters(ctx context.Context) ([]store.Voter, error)
 	// Read returns up to limit keys in the range [from, before). It sees all earlier writes.
 	Read(ctx context.Context, from, before string, limit int) ([]pair, error)
 	// Write applies all changes if all conditions hold. Otherwise it applies none, and returns the

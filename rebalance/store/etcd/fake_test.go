@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // fakeEtcd simulates the part of etcd's API that we use.
@@ -222,3 +224,5 @@ func (l *link) Agree(context.Context) error { return nil }
 func (l *link) Members(context.Context) []Member { return nil }
 
 func (l *link) Peers(context.Context) ([]string, error) { return nil, nil }
+
+func (l *link) Voters(context.Context) ([]store.Voter, error) { return nil, nil }

@@ -63,21 +63,12 @@ func (c *client) Peers(ctx context.Context) ([]string, error) {
 			return urls, nil
 		}
 	}
-	return nil, cmp.Or(ctx.Err(), errors.New("no endpoint of etcd lists its members"))
+	return nil, cmp.Or(ctx.Err(), errNoMemberList)
 }
 
-// listPeers asks m for the peer URLs. It returns nil if m doesn't answer, or doesn't belong to the
-// agreed cluster. The request is linearizable, so a member that has been removed doesn't answer it.
 func (c *client) listPeers(ctx context.Context, m *member) (urls []string) {
-	cluster, err := m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
-		list, err := pb.NewClusterClient(c.ActiveConnection()).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
-		for _, one := range list.GetMembers() {
-			urls = append(urls, strings.Join(one.GetPeerURLs(), ","))
-		}
-		return list.GetHeader(), err
-	})
-	if err != nil || c.checkCluster(m, cluster) != nil {
-		return nil
+	for _, one := range c.listMembers(ctx, m).GetMembers() {
+		urls = append(urls, strings.Join(one.GetPeerURLs(), ","))
 	}
 	slices.Sort(urls)
 	return urls

@@ -88,6 +88,8 @@ type world struct {
 	// aimed is the trap that has been set, if any. The manager only sees it while it is armed.
 	aimed *trap
 	armed atomic.Pointer[trap]
+	// voterIsDown means that the store reports one of its three voters as down.
+	voterIsDown atomic.Bool
 
 	ledger *ledger
 	history
@@ -347,7 +349,12 @@ var errLeaseLost = errors.New("the lease has ended")
 // leased is a manager's hold on the store.
 type leased struct {
 	store.Store
-	lost chan struct{}
+	lost        chan struct{}
+	voterIsDown *atomic.Bool
+}
+
+func (l leased) Voters(context.Context) ([]store.Voter, error) {
+	return []store.Voter{{Works: true}, {Works: true}, {Hosts: []string{"etcd2"}, Works: !l.voterIsDown.Load()}}, nil
 }
 
 func (leased) Until() time.Time        { return time.Now().Add(5 * time.Second) }
@@ -366,7 +373,7 @@ func (w *world) startManager() {
 	if w.manager != nil {
 		return
 	}
-	lease := leased{trappedStore{surroundedStore{w.store, w.around}, w}, make(chan struct{})}
+	lease := leased{trappedStore{surroundedStore{w.store, w.around}, w}, make(chan struct{}), &w.voterIsDown}
 	config := rebalance.Config{
 		Dial: w.dialer("manager"), LookupHost: w.resolver(managerHost), Store: lease.Store, Log: w.log, Seed: 1,
 		Management: rebalance.Management{Listener: w.net.Listen(managementAddr)},

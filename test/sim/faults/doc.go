@@ -48,6 +48,7 @@
 // and mixes faults with edits, collections, purges, full caches and backups. TestRandomDrivers lets
 // the manager, Reconcile or an operator replace a node, with one that may come late or never.
 // TestRandomStops reboots machines with handovers, and puts a fault between two of their steps.
+// Some of its calls ask for permission.
 // TestRandomPairs requires that such a story ends no worse than it would without handovers.
 // TestRandomDamage gives one copy a lost change or an unreadable value before its other steps.
 //

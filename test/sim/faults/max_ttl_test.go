@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -46,7 +47,7 @@ func withTTLCluster(t *testing.T, kind string, test func(t *testing.T, c *ttlClu
 
 func (c *ttlCluster) restartManager() {
 	c.stopManager()
-	lease := leased{c.store, make(chan struct{})}
+	lease := leased{c.store, make(chan struct{}), new(atomic.Bool)}
 	manager, err := rebalance.Open(c.t.Context(), rebalance.Config{
 		Dial: c.dialer(managerHost), LookupHost: c.resolver(managerHost), Store: lease, Log: c.log, Seed: 1, Credentials: credentials(),
 		Management: rebalance.Management{Listener: c.net.Listen(managerHost + ":8091")},

@@ -68,7 +68,7 @@ func checkNeverWorse(t *testing.T, s shape, seed uint64, story string) {
 	if with == (harm{}) { // the other run can't be better
 		return
 	}
-	without := harmOf(t, s, seed, story, false)
+	without := harmOf(t, s, seed, strings.ReplaceAll(story, "ask ", "announce "), false) // or no machine would reboot
 	assert.False(t, with.needsOperator && !without.needsOperator, "only the run with handovers needs an operator")
 	assert.LessOrEqual(t, with.short, without.short, "vbuckets that lack a replica")
 	assert.LessOrEqual(t, with.lost, without.lost, "lost documents")
@@ -129,7 +129,11 @@ func randomReboot(rng *rand.Rand) (s shape, story string) {
 	)
 	order := rng.Perm(s.nodes)
 	roles := strings.NewReplacer("A", fmt.Sprint("n", order[0]), "B", fmt.Sprint("n", order[1]))
-	return s, roles.Replace(story) + ", wait " + pick("1ms", "6s", "6s", "40s")
+	story += ", wait " + pick("1ms", "6s", "6s", "40s")
+	if rng.IntN(3) == 0 {
+		story = "ask A 30s, " + strings.TrimPrefix(story, "announce A 30s, ")
+	}
+	return s, roles.Replace(story)
 }
 
 // withSecondFault lets n1 hand over and stop, after n2's files were saved and more was written.

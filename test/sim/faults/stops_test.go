@@ -2,6 +2,7 @@ package faults
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -11,22 +12,24 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/long"
 )
 
 // stopCleanly carries out the steps of clean stops.
 //
 //	announce NODE [TIMEOUT]   ask for a handover, without waiting for it
-//	shut-down NODE...         announce the stops if necessary, and stop each machine when it is released
+//	ask NODE [TIMEOUT]        the same, as a call for permission
+//	shut-down NODE...         announce the stops if necessary, and stop each machine when it is released, unless permission is refused
 //	boot NODE...
 //
 // [world.surround] has further steps.
 func (w *world) stopCleanly(words []string) (outcome string) {
 	switch words[0] {
-	case "announce":
+	case "announce", "ask":
 		timeout, err := time.ParseDuration(append(words, "1m")[2])
 		require.NoError(w.t, err)
-		w.announce(w.machines[words[1]], timeout)
+		w.announce(w.machines[words[1]], timeout, words[0] == "ask")
 	case "shut-down":
 		return w.shutDown(words[1:]...)
 	case "boot":
@@ -40,7 +43,9 @@ func (w *world) stopCleanly(words []string) (outcome string) {
 	return ""
 }
 
-func (w *world) announce(m *machine, timeout time.Duration) {
+var errNoPermission = errors.New("the machine stays up")
+
+func (w *world) announce(m *machine, timeout time.Duration, asks bool) {
 	if m.handover != nil || m.agent == nil || m.engine == nil {
 		return
 	}
@@ -49,32 +54,39 @@ func (w *world) announce(m *machine, timeout time.Duration) {
 	go func() {
 		ctx, cancel := context.WithTimeout(w.t.Context(), timeout)
 		defer cancel()
-		result <- agent.HandOver(ctx)
+		err := agent.HandOverWith(ctx, rebalance.HandOverOptions{AskPermission: asks})
+		if err != nil && asks {
+			err = fmt.Errorf("%w: %w", errNoPermission, err)
+		}
+		result <- err
 	}()
 }
 
 // shutDown returns the errors of the handovers, one on each line.
 func (w *world) shutDown(names ...string) string {
 	for _, name := range names {
-		w.announce(w.machines[name], time.Minute)
+		w.announce(w.machines[name], time.Minute, false)
 	}
 	var problems []string
 	for left := slices.Clone(names); len(left) > 0; elapse(20 * time.Millisecond) {
 		left = slices.DeleteFunc(left, func(name string) bool {
 			m := w.machines[name]
+			var err error
 			if m.handover != nil {
 				if len(m.handover) == 0 {
 					return false
 				}
-				if err := <-m.handover; err != nil {
+				if err = <-m.handover; err != nil {
 					problems = append(problems, err.Error())
 				} else {
 					w.counts.events.add("complete handovers")
 				}
 			}
 			m.handover = nil
-			w.step("stop " + name)
-			w.step("kill-agent " + name)
+			if !errors.Is(err, errNoPermission) {
+				w.step("stop " + name)
+				w.step("kill-agent " + name)
+			}
 			return true
 		})
 	}
@@ -133,5 +145,8 @@ func randomStops(rng *rand.Rand) (s shape, story []string, single bool) {
 	most := map[string]int{afterWrite: 40, afterChain: 8, afterState: 16, afterMove: 24}[kind]
 	add(fmt.Sprintf("aim %s %d %s, spring, %s, %s", kind, 1+rng.IntN(most), fault[0], fault[1], rest))
 	add("latency 1ms, " + pick("wait 1s", "wait 20s", "wait 20s", "settle") + ", boot EVERY, settle")
+	for i, line := range story {
+		story[i] = strings.Replace(line, "announce", pick("announce", "announce", "ask"), 1)
+	}
 	return s, story, false
 }

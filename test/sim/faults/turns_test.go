@@ -69,6 +69,7 @@ func TestStopsEndARebalanceAndTheStatusSaysHowToContinue(t *testing.T) {
 			withHandovers(t, "orders", func(t *testing.T, w *world) {
 				defer w.demandService(0)()
 				require.Empty(t, w.steps(step+", shut-down n1"))
+				assert.Equal(t, step == "paused-removal n1", w.status().Returns[0].Leaving)
 				w.step("boot n1")
 				w.await("the return", time.Second, func() bool { return w.status().Returns == nil })
 				assert.Equal(t, command, w.advisedCommand())

@@ -266,8 +266,8 @@ func (h *Host) Close(ctx context.Context) error {
 }
 
 // HandOver is [handover.Call.Ask] for the agent's node.
-func (h *Host) HandOver(ctx context.Context) error {
-	return handover.Call{AgentDone: h.root.Done()}.Ask(ctx, h.stops)
+func (h *Host) HandOver(ctx context.Context, kind hoststat.StopKind) error {
+	return handover.Call{Kind: kind, AgentDone: h.root.Done()}.Ask(ctx, h.stops)
 }
 
 // Addr is the host:port at which managers reach the agent.

@@ -8,11 +8,9 @@ import (
 )
 
 // Span is a duration that a systemd unit passes on, so people spell it like the unit's own
-// timeouts: "90", "2min" or "1min 30s". It also takes everything that [ParseDuration] does.
+// timeouts: "90", "2min" or "1min 30s". It also takes everything that [ParseDuration] does. As in
+// systemd, 0 and "infinity" are the same, and mean no limit.
 type Span time.Duration
-
-// longestWait stands in for systemd's "infinity", because nothing waits forever.
-const longestWait = time.Hour
 
 var (
 	spanTerm  = regexp.MustCompile(`([0-9.]+)\s*([a-z]*)\s*`)
@@ -29,7 +27,7 @@ var (
 func (s *Span) UnmarshalText(raw []byte) error {
 	text := strings.TrimSpace(string(raw))
 	if text == "infinity" {
-		*s = Span(longestWait)
+		*s = 0
 		return nil
 	}
 	d, err := ParseDuration(text)

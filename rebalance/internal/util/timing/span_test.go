@@ -11,7 +11,7 @@ import (
 func TestSpansMayBeSpelledAsInSystemd(t *testing.T) {
 	var s Span
 	for text, seconds := range map[string]int{
-		"90": 90, "2min": 120, "1min 30s": 90, " 2 minutes ": 120, "1min30": 90, "1.5 hr": 5400, "2000msec": 2, "infinity": 3600,
+		"90": 90, "2min": 120, "1min 30s": 90, " 2 minutes ": 120, "1min30": 90, "1.5 hr": 5400, "2000msec": 2, "infinity": 0, "0": 0,
 		"1m30s": 90, "1H": 3600, "-1s": -1,
 	} {
 		require.NoError(t, s.UnmarshalText([]byte(text)), text)

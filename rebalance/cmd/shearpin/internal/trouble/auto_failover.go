@@ -28,8 +28,9 @@ func AutoFailover(a cluster.AutoFailover) string {
 			rebuild += ", clean stops hand over"
 		}
 	}
+	used := min(a.Count, a.MaxNodes) // handovers count, but may exceed the limit
 	return fmt.Sprintf("on: after %v, %d of %d used, %s%s",
-		a.After.Duration(), a.Count, a.MaxNodes, rebuild, unusualSettings(a.AutoFailoverSettings))
+		a.After.Duration(), used, a.MaxNodes, rebuild, unusualSettings(a.AutoFailoverSettings))
 }
 
 // unusualSettings names the rarely changed settings that are not at their defaults.
@@ -96,6 +97,10 @@ func AutoFailoverActivity(s cluster.Status) (found []Finding) {
 
 func addBack(r cluster.Return) Finding {
 	switch {
+	case r.Leaving && r.Running:
+		return findingf(Note, "%s is being removed, and has only rejoined because its copies may be needed", r.Node)
+	case r.Leaving && r.Obstacle == "":
+		return findingf(Note, "%s is being removed, but will first rejoin once it is up, because its copies may be needed", r.Node)
 	case r.Running:
 		return findingf(Note, "%s is being added back", r.Node)
 	case r.Obstacle != "":
