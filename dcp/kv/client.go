@@ -28,10 +28,10 @@ const (
 	maxAbandoned = 4096
 	// sendQueue is how many requests can wait for the socket; after that, callers block.
 	sendQueue = 256
-	// sendStall is how long writing sendChunk bytes may take.
-	sendStall = 30 * time.Second
-	sendChunk = 64 << 10
-	ioBuffer  = 32 << 10
+	// defaultSendTimeout is how long writing sendChunk bytes may take.
+	defaultSendTimeout = 30 * time.Second
+	sendChunk          = 64 << 10
+	ioBuffer           = 32 << 10
 )
 
 // clientFeatures are requested by a [Client]. JSON is required, because topologies are
@@ -118,7 +118,7 @@ func Connect(ctx context.Context, ep Endpoint, bucket string) (*Client, error) {
 		bucket: bucket, engineTLS: ep.EngineTLS, noDownload: ep.checkDownload(),
 	}
 	c.wg.Start(c.read, c.fail)
-	c.wg.Start(c.write, c.fail)
+	c.wg.Start(func() error { return c.write(cmp.Or(ep.SendTimeout, defaultSendTimeout)) }, c.fail)
 	return c, nil
 }
 
@@ -300,8 +300,8 @@ func (c *Client) forget(call *call) {
 }
 
 // wait returns all the answers to call. For a STAT, it instead returns the answers received since
-// the previous wait, blocking until there is at least one. If ctx ends first, the call is
-// abandoned.
+// the previous wait, blocking until there is at least one. If ctx ends first or there are too many
+// answers, the call is abandoned.
 func (c *Client) wait(ctx context.Context, call *call) ([]mcbp.Frame, error) {
 	for {
 		var ended error
@@ -314,8 +314,12 @@ func (c *Client) wait(ctx context.Context, call *call) ([]mcbp.Frame, error) {
 			return nil, context.Cause(ctx)
 		}
 		answers, err := c.take(call)
-		if err != nil || len(answers) > 0 {
-			return answers, err
+		if err != nil {
+			c.abandon(call)
+			return nil, err
+		}
+		if len(answers) > 0 {
+			return answers, nil
 		}
 		if ended != nil {
 			return nil, ended
@@ -445,7 +449,7 @@ func isLastStat(f mcbp.Frame) bool {
 }
 
 // write is the writer goroutine. It writes all waiting requests together, and returns why it ended.
-func (c *Client) write() error {
+func (c *Client) write(timeout time.Duration) error {
 	out := bufio.NewWriterSize(c.conn, ioBuffer)
 	for {
 		var request []byte
@@ -456,7 +460,7 @@ func (c *Client) write() error {
 		}
 		for more := true; more; {
 			for chunk := range slices.Chunk(request, sendChunk) {
-				if err := c.conn.SetWriteDeadline(time.Now().Add(sendStall)); err != nil {
+				if err := c.conn.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
 					return err
 				}
 				if _, err := out.Write(chunk); err != nil {

@@ -444,6 +444,20 @@ func TestOversizedStatsFailOnlyTheirOwnCall(t *testing.T) {
 	require.NoError(t, err)
 }
 
+func TestABatchWithOversizedAnswersCountsAsAbandoned(t *testing.T) {
+	s := newServer(t)
+	c := s.connect()
+	s.on(mcbp.OpNoop, func(_ net.Conn, request mcbp.Frame) [][]byte {
+		if request.KeyLen() > 0 {
+			return nil
+		}
+		return answer(request, mcbp.Packet{Value: make([]byte, 22<<20)})
+	})
+	_, err := c.DoAll(t.Context(), []mcbp.Packet{*noop(), *noop(), *noop(), {Opcode: mcbp.OpNoop, Key: []byte("unanswered")}})
+	require.ErrorIs(t, err, kv.ErrBacklog)
+	assert.Equal(t, 1, c.Abandoned())
+}
+
 func TestStatusErrorIncludesTheResponseOfTheNode(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()

@@ -60,6 +60,9 @@ type Endpoint struct {
 	// StepTimeout limits the total time of each step of connecting, even if the peer keeps sending.
 	// 0 means [DefaultStepTimeout].
 	StepTimeout time.Duration
+	// SendTimeout is how long a [Client] waits for its socket to take the next 64 KiB, before it
+	// closes the connection. 0 means 30 s. Since 1.1.
+	SendTimeout time.Duration
 	// BeforeDCP, if set, is called before a DCP connection is opened, with the bucket's statistic
 	// "uuid" as read over that connection. If it returns an error, connecting fails. It must be
 	// safe for concurrent use and must not block.
@@ -77,6 +80,8 @@ func (e *Endpoint) Validate() error {
 		return &EndpointError{Field: "TLSSource", Err: errors.New("cannot be combined with TLS")}
 	case e.StepTimeout < 0:
 		return &EndpointError{Field: "StepTimeout", Err: fmt.Errorf("%v is negative", e.StepTimeout)}
+	case e.SendTimeout < 0:
+		return &EndpointError{Field: "SendTimeout", Err: fmt.Errorf("%v is negative", e.SendTimeout)}
 	}
 	if e.TLS != nil {
 		if err := validateTLS(e.TLS); err != nil {

@@ -37,6 +37,7 @@ func TestAnEndpointIsCheckedBeforeItIsUsed(t *testing.T) {
 		{"Addr", "no port from 1", func(e *kv.Endpoint) { e.Addr = "n0.example:memcache" }},
 		{"TLSSource", "cannot be combined with TLS", func(e *kv.Endpoint) { e.TLS, e.TLSSource = &tls.Config{}, source }},
 		{"TLS", "below TLS 1.2", func(e *kv.Endpoint) { e.TLS = &tls.Config{MaxVersion: tls.VersionTLS11} }},
+		{"SendTimeout", "-1s", func(e *kv.Endpoint) { e.SendTimeout = -time.Second }},
 		{"StepTimeout", "-1s", func(e *kv.Endpoint) { e.StepTimeout = -time.Second }},
 		{"Mechanisms", `"SCRAM-SHA-512" must be one of`, func(e *kv.Endpoint) { e.Mechanisms = []kv.Mechanism{"SCRAM-SHA-512"} }},
 		{"Mechanisms", `"" must be one of`, func(e *kv.Endpoint) { e.Mechanisms = []kv.Mechanism{kv.Plain, ""} }},

@@ -8,6 +8,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -57,6 +58,8 @@ type conn struct {
 	// wrote is when the last write started, in Unix nanoseconds.
 	wrote atomic.Int64
 	once  sync.Once
+	// stalled is set once a client's request has waited for a pause, a takeover or a replica.
+	stalled atomic.Bool
 
 	// The fields below belong to the reader.
 	authenticated bool
@@ -167,6 +170,7 @@ func (c *conn) read() error {
 			continue
 		}
 		if c.node.paused.Load() {
+			c.stalled.Store(true)
 			c.node.waitResumed(c.done)
 		}
 		if f.BodyLen() > r.keep {
@@ -243,8 +247,15 @@ func (c *conn) drainOutbox() {
 }
 
 // flush writes the pending output. On an error it closes the connection, which the reader notices.
+// But like an engine, the node still executes the requests that have piled up during a stall, even
+// if their client has gone.
 func (c *conn) flush() {
-	if err := c.out.flush(c.writer()); err != nil {
+	err := c.out.flush(c.writer())
+	if err == nil {
+		return
+	}
+	isGone := errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET)
+	if !isGone || !c.stalled.Load() || c.end() != nil {
 		c.close()
 	}
 }

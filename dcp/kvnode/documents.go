@@ -49,6 +49,7 @@ func (c *conn) hold(v *vbucket) (alive bool) {
 	}
 	released := v.released
 	v.mu.Unlock()
+	c.stalled.Store(true)
 	c.flush()
 	v.bucket.held.Add(1)
 	defer v.bucket.held.Add(-1)

@@ -85,6 +85,7 @@ func (c *conn) writeDurably(
 	if status != mcbp.StatusSuccess {
 		return nil, 0, status
 	}
+	c.stalled.Store(true)
 	c.flush()
 	if !v.waitFor(w, d.Timeout, c.done) {
 		return nil, 0, mcbp.StatusSyncWriteAmbiguous // the client has gone, so nobody reads this status

@@ -49,29 +49,26 @@ type Options struct {
 // Format shows the bucket, the user and the seeds for every verb, never the password.
 func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, verb) }
 
-// Client is safe for concurrent use. Writes to one key take effect in the order in which they were
-// sent, whatever their durability, and even if a caller has given up. A connection that leaves its
-// writes without any answer for 10 s is reset, which discards what the kernel hasn't delivered. If
-// [Options].Dial wraps its connections, they need the method SetLinger or NetConn for that.
+// Client is safe for concurrent use. If one call returns before another begins, their writes to a
+// key take effect in that order, even if the first has timed out. Calls that overlap have no order.
 //
-// A durable write that waits for a replica holds up its connection, so the client opens several to
-// each node, on demand:
+// A call that returns unanswered leaves its keys in doubt. Nothing more is written to them on that
+// node until it has answered a NOOP behind that call. If the connection ends first, writes resume.
+// Reads and other keys don't wait for that, and nor does a vbucket's new active.
 //
-//   - Calls of [Client.Get] are pipelined on one.
-//   - Calls of [Client.Set] and [Client.Delete] are pipelined on another.
-//   - Up to 16 durable writes have one each, and further ones wait. Under a minimum durability,
-//     that includes Set and Delete.
-//   - Batches without durable writes are spread over 16 more, and pipelined beyond that.
-//   - So are other batches and calls of [Client.Do], over another 16. But nothing is sent after a
-//     durable write until it is answered, because engine 7.6 would execute it even after a reset.
-//   - A batch with more than two durable writes for the node is split by vbucket, and takes up to
-//     16 out of a further 64.
+// So there are two exceptions, in which only a CAS keeps an unanswered write from overwriting a
+// later one:
 //
-// A manager that is older than 1.0 doesn't publish the minimum durability. Then Set and Delete go
-// with Do, and every call that writes counts as one durable write.
+//   - Its connection has ended. The client itself only gives up such a connection after a minute of
+//     silence, and logs kv_connection_given_up with the number of writes in doubt.
+//   - Its vbucket comes to that node while the write is still on its way.
 //
-// Each kind of writes may grow to 64 connections while some are stalled. Writes that were sent just
-// before the client learnt of a minimum durability get 40 s instead of 10 s.
+// A write returns unanswered when its context ends, or its connection has been silent for 10 s.
+// Closing that connection discards what the kernel hasn't delivered. If [Options].Dial wraps its
+// connections, they need the method SetLinger or NetConn for that.
+//
+// Reads and plain writes are pipelined. A durable write holds up its connection, so the client
+// opens more on demand, up to a limit. Beyond that, new writes wait.
 //
 // An operation is retried as long as nodes report that they have not executed it, or cannot be
 // reached. If a node rejects it permanently, errors.Is finds the status, such as
@@ -174,11 +171,11 @@ func (c *Client) write(ctx context.Context, key string, kind route.Kind, request
 
 // Batch sends requests of the same command, each to the active node of its key, and returns the
 // answers in the same order. This is much cheaper than sending them one by one, but nothing is
-// retried: an answer may be NOT_MY_VBUCKET, and a missing answer is nil. Batch sets the VBucket
-// field of each request.
+// retried: an answer may be NOT_MY_VBUCKET, or SYNC_WRITE_IN_PROGRESS if another call is writing
+// the key durably, and a missing answer is nil. Batch sets the VBucket field of each request.
 //
-// Only requests for the same key are sure to be executed in order. Each durable write takes a round
-// trip of its own, but up to 16 vbuckets are written in parallel.
+// Only requests for the same key are sure to be executed in order. Those whose keys are in doubt
+// are sent last. Durable writes to different vbuckets run in parallel.
 func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	m, err := c.router().Map(ctx)
 	if err != nil {
@@ -190,8 +187,7 @@ func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Fram
 		}
 		requests[i].VBucket = m.VBucketOf(string(requests[i].Key))
 	}
-	answers, _ := c.router().SendAs(ctx, route.Write, m, 0, requests) // missing answers are nil
-	return answers, nil
+	return c.router().Batch(ctx, m, requests), nil
 }
 
 // Map says where the active of each vbucket is, as published by a node. A Map is immutable. Its

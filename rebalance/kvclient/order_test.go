@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"slices"
 	"strings"
@@ -23,22 +24,26 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/rebalancetest"
+	"github.com/shearpin/shearpin/test/memnet"
 	"github.com/shearpin/shearpin/test/support/lateconn"
+	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
 const roundTrip = 10 * time.Millisecond
 
-// distant is a client whose requests take roundTrip. The value "late" takes 300 ms, and "lost" a
-// minute.
+// distant is a client whose requests take roundTrip. The value "late" takes 300 ms, and "lost" 90 s.
 type distant struct {
 	*kvclient.Client
 	logins atomic.Int64
+	// log may be read once the client is closed.
+	log bytes.Buffer
 }
 
 func connectFromAfar(t *testing.T, config rebalance.Config) *distant {
 	c := new(distant)
 	c.Client = connect(t, kvclient.Options{
 		Bucket: "orders", Seeds: []string{config.Nodes[0].Addr}, Credentials: config.Credentials,
+		Log: slog.New(slog.NewTextHandler(&c.log, nil)),
 		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			c.logins.Add(1)
 			conn, err := config.Dial(ctx, network, addr)
@@ -50,7 +55,7 @@ func connectFromAfar(t *testing.T, config rebalance.Config) *distant {
 				case bytes.HasSuffix(sent, []byte("late")):
 					return 300 * time.Millisecond
 				case bytes.HasSuffix(sent, []byte("lost")):
-					return time.Minute
+					return 90 * time.Second
 				}
 				return roundTrip
 			}), nil
@@ -120,10 +125,7 @@ func TestAWriteDoesNotOvertakeAnEarlierOneToItsKey(t *testing.T) {
 		for first, early := range writes {
 			for second, next := range writes {
 				for _, timeout := range []time.Duration{50 * time.Millisecond, time.Second} {
-					go func() {
-						assert.Equal(t, timeout < time.Second, early(within(t, timeout), c.Client, "k", "late") != nil)
-					}()
-					actortest.Elapse(60 * time.Millisecond)
+					assert.Equal(t, timeout < time.Second, early(within(t, timeout), c.Client, "k", "late") != nil)
 					require.NoError(t, next(t.Context(), c.Client, "k", "newer"))
 					actortest.Elapse(400 * time.Millisecond)
 					assert.Equal(t, "newer", c.value(t, "k"), "%s with a timeout of %v, then %s", first, timeout, second)
@@ -133,19 +135,99 @@ func TestAWriteDoesNotOvertakeAnEarlierOneToItsKey(t *testing.T) {
 	})
 }
 
-func TestASilentConnectionIsReplacedAndDeliversNothingMore(t *testing.T) {
-	for name, write := range writes {
+func TestOnlyKeysInDoubtWaitUntilASilentConnectionIsGivenUp(t *testing.T) {
+	for name, inDoubt := range map[string]int{"Set": 1, "SetDurably": 1, "Do": 1, "Batch": 2} {
 		t.Run(name, func(t *testing.T) {
 			withDistantClient(t, func(t *testing.T, c *distant) {
+				write := writes[name]
 				require.Error(t, write(aSecond(t), c.Client, "k", "lost"))
-				for failures := 0; write(aSecond(t), c.Client, "k", "newer") != nil; failures++ {
-					require.Less(t, failures, 12)
+				require.NoError(t, write(aSecond(t), c.Client, "other", ""))
+				assert.Empty(t, c.value(t, "k"))
+				for range 2 {
+					err := write(within(t, 29*time.Second), c.Client, "k", "held")
+					require.Error(t, err)
+					assert.NotErrorAs(t, err, new(*kvclient.UnansweredError), "it was never sent")
 				}
-				actortest.Elapse(time.Minute)
-				assert.Equal(t, "newer", c.value(t, "k"))
+				require.NoError(t, write(within(t, 3*time.Second), c.Client, "k", "newer"))
+				actortest.Elapse(30 * time.Second)
+				assert.Equal(t, "newer", c.value(t, "k"), "the reset has discarded the first write")
+				c.Close()
+				assert.Regexp(t, fmt.Sprintf("kv_connection_given_up .* writes_in_doubt=%d ", inDoubt), c.log.String())
 			})
 		})
 	}
+}
+
+func TestANewActiveTakesWritesToAKeyInDoubt(t *testing.T) {
+	for name, write := range writes {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				kit, manager := rebalancetest.Open(t, rebalancetest.Options{Nodes: 2}, rebalance.BucketConfig{Name: "orders", VBuckets: 1})
+				m, err := manager.Map(t.Context(), "orders")
+				require.NoError(t, err)
+				c := connectFromAfar(t, kit.Config())
+				require.Error(t, write(aSecond(t), c.Client, "k", "lost"))
+				other := map[string]string{"n0": "n1", "n1": "n0"}[m[0].Active()]
+				_, err = manager.Rebalance(t.Context(), rebalance.Request{Keep: []string{other}})
+				require.NoError(t, err)
+				require.NoError(t, write(aSecond(t), c.Client, "k", ""), "before the next regular poll")
+			})
+		})
+	}
+}
+
+// withLosableConnections runs a test on one node. lose makes the client's open connections silent
+// for ever, but new ones work.
+func withLosableConnections(t *testing.T, test func(t *testing.T, client *kvclient.Client, lose func())) {
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(func() { actortest.Elapse(time.Second) }) // for what is in transit
+		bed := testbed.New(t, memnet.New(1, time.Millisecond))
+		kit, _ := rebalancetest.Open(t, rebalancetest.Options{Nodes: 1}, rebalance.BucketConfig{Name: "orders", VBuckets: 1})
+		test(t, kit.Client("orders"), func() { bed.Net.Lose("client", kit.Engine("n0").Addr()) })
+	})
+}
+
+// Package kv has limits of its own for both.
+func TestNeitherAFullSocketNorManyTimeoutsEndADoubt(t *testing.T) {
+	for writers, size := range map[int]int{1: 1 << 20, 5000: 0} {
+		withLosableConnections(t, func(t *testing.T, client *kvclient.Client, lose func()) {
+			require.NoError(t, writes["Set"](t.Context(), client, "k", ""))
+			lose()
+			require.Error(t, writes["Set"](within(t, time.Millisecond), client, "k", ""))
+			ctx := aSecond(t)
+			for i := range writers {
+				go func() { _, _ = client.Set(ctx, fmt.Sprint(i), kv.Item{Value: make([]byte, size)}) }()
+			}
+			actortest.Elapse(55 * time.Second)
+			assert.ErrorContains(t, writes["Set"](aSecond(t), client, "k", ""), "has yet to answer", "%d writers", writers)
+			assert.NoError(t, writes["Set"](t.Context(), client, "k", ""))
+		})
+	}
+}
+
+func TestIdleConnectionsAreReplacedWhenABusyOneIsSilent(t *testing.T) {
+	withLosableConnections(t, func(t *testing.T, client *kvclient.Client, lose func()) {
+		for name, write := range writes {
+			require.NoError(t, write(t.Context(), client, name, ""))
+		}
+		lose()
+		require.ErrorAs(t, writes["Set"](t.Context(), client, "k", ""), new(*kvclient.UnansweredError))
+		for name, write := range writes {
+			assert.NoError(t, write(aSecond(t), client, name, ""), name)
+		}
+	})
+}
+
+func TestCloseEndsTheWaitForAKeyInDoubt(t *testing.T) {
+	withDistantClient(t, func(t *testing.T, c *distant) {
+		require.Error(t, writes["Set"](aSecond(t), c.Client, "k", "lost"))
+		var writers sync.WaitGroup
+		writers.Go(func() { assert.ErrorIs(t, writes["Set"](t.Context(), c.Client, "k", ""), kvclient.ErrClosed) })
+		writers.Go(func() { assert.Error(t, writes["Batch"](t.Context(), c.Client, "k", "")) })
+		synctest.Wait()
+		c.Close()
+		writers.Wait()
+	})
 }
 
 func TestPlainWritesArePipelined(t *testing.T) {

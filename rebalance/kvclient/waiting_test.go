@@ -1,6 +1,7 @@
 package kvclient_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net"
@@ -20,6 +21,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/rebalancetest"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/support/lateconn"
+	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
 // withDeadReplica runs a test on a cluster in which n2 has just died. key returns a new key whose
@@ -155,38 +158,76 @@ func TestAbandonedDurableWritesDoNotUseUpTheConnections(t *testing.T) {
 	withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {
 		for range 80 {
 			_, err := client.SetDurably(within(t, 50*time.Millisecond), key("n2"), kv.Item{})
-			require.ErrorAs(t, err, new(*kvclient.UnansweredError))
+			require.ErrorIs(t, err, context.DeadlineExceeded)
 			_, err = client.SetDurably(aSecond(t), key("n1"), kv.Item{})
 			require.NoError(t, err)
 		}
 	})
 }
 
-// Like engine 7.6, an embedded node executes what it has received behind a waiting durable write,
-// even if the connection has been reset since.
-func TestAWriteBehindADurableOneDoesNotOutlastItsConnection(t *testing.T) {
-	for minimum, waiting := range durableUnder {
-		t.Run(minimum, func(t *testing.T) {
-			withDeadReplica(t, minimum, func(t *testing.T, client *kvclient.Client, key func(string) string) {
-				k := key("n1")
-				batch := []mcbp.Packet{waiting(key("n2")), setPacket(k, "older")}
-				go func() { _, _ = client.Batch(t.Context(), batch) }()
-				actortest.Elapse(time.Second)
-				require.Error(t, client.Do(aSecond(t), k, func(ctx context.Context, node *kv.Client, vb uint16) error {
-					before := node.Transferred()
-					_, err := node.Set(ctx, vb, k, []byte("older"), 0, 0, 0)
-					assert.Equal(t, before, node.Transferred(), "a later call is held back too")
-					return err
-				}))
-				actortest.Elapse(10 * time.Second)
-				require.NoError(t, writes["SetDurably"](t.Context(), client, k, "newer"))
-				actortest.Elapse(30 * time.Second) // the node gives up on the first write
-				item, err := client.Get(t.Context(), k)
-				require.NoError(t, err)
-				assert.Equal(t, "newer", string(item.Value))
-			})
-		})
+func TestAWriteBehindADurableOneStaysInDoubtUntilThatTimesOut(t *testing.T) {
+	withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {
+		k := key("n2")
+		answers, err := client.Batch(t.Context(), []mcbp.Packet{durablePacket(key("n2")), setPacket(k, "older")})
+		require.NoError(t, err)
+		require.Nil(t, answers[1])
+		require.NoError(t, writes["Set"](t.Context(), client, k, "newer"))
+		actortest.Elapse(30 * time.Second)
+		item, err := client.Get(t.Context(), k)
+		require.NoError(t, err)
+		assert.Equal(t, "newer", string(item.Value))
+	})
+}
+
+func TestSetsToAPendingVBucketHoldUpNoOthers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		kit, manager := rebalancetest.Open(t, rebalancetest.Options{Nodes: 2}, rebalance.BucketConfig{Name: "orders", VBuckets: 2})
+		m, err := manager.Map(t.Context(), "orders")
+		require.NoError(t, err)
+		require.NoError(t, manager.Close(t.Context()))
+		config := kit.Config()
+		dial := config.Dial
+		config.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			conn, err := dial(ctx, network, addr)
+			if err != nil {
+				return nil, err
+			}
+			return lateconn.New(conn, delayActivation), nil
+		}
+		manager = testbed.OpenManager(t, config)
+		_, err = manager.Rebalance(t.Context(), rebalance.Request{Keep: []string{"n0"}})
+		require.NoError(t, err)
+		actortest.Elapse(2 * time.Second)
+		client := kit.Client("orders")
+		for i := range 100 {
+			key := fmt.Sprint(i)
+			err := writes["Set"](within(t, 100*time.Millisecond), client, key, "")
+			require.Equal(t, m[vbmap.VBucketOf(key, 2)].Active() == "n0", err == nil, "%s: %v", key, err)
+		}
+	})
+}
+
+// delayActivation keeps the vbucket of a takeover pending for 15 s.
+func delayActivation(sent []byte) time.Duration {
+	i := bytes.LastIndex(sent, []byte{byte(mcbp.MagicRequest), byte(mcbp.OpDCPSetVBucketState), 0, 0, 1})
+	if i >= 0 && sent[i+mcbp.HeaderLen] == byte(mcbp.VBucketActive) {
+		return 15 * time.Second
 	}
+	return 0
+}
+
+func TestWritersOfAKeyWithDurableWritesDoNotStarve(t *testing.T) {
+	withDistantClient(t, func(t *testing.T, c *distant) {
+		var writers sync.WaitGroup
+		for i := range 16 {
+			writers.Go(func() {
+				for range 20 {
+					assert.NoError(t, writes[[]string{"Set", "SetDurably"}[i%2]](within(t, 10*roundTrip), c.Client, "k", ""))
+				}
+			})
+		}
+		writers.Wait()
+	})
 }
 
 func TestADurableWriteToABusyKeyNeitherStarvesNorBlocksOtherKeys(t *testing.T) {
@@ -235,7 +276,7 @@ func TestAKeyThatWaitsDoesNotHoldUpTheRestOfABatch(t *testing.T) {
 	})
 }
 
-// Each durable write takes a round trip, so a single connection would be slow.
+// An engine executes the durable writes of one connection one at a time.
 func TestADurableBatchWritesItsVBucketsInParallelAndEachInOrder(t *testing.T) {
 	for minimum, packet := range durableUnder {
 		t.Run(minimum, func(t *testing.T) {
@@ -346,7 +387,6 @@ func TestWritesStayInOrderWhenTheMinimumDurabilityIsLoweredAgain(t *testing.T) {
 	})
 }
 
-// Plain and durable writes to one key take turns, and each turn at a silent node lasts 10 s.
 func TestQueuedWritesDoNotTryANodeThatWasFailedOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		kit, manager := rebalancetest.Open(t, rebalancetest.Options{}, rebalance.BucketConfig{Name: "orders", VBuckets: 1, Replicas: 2})

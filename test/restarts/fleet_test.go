@@ -44,6 +44,9 @@ type host struct {
 	addr, dir string
 	faults    *fault.Script
 	daemon    *daemon.Node
+	// The latest engine is either embedded or a process.
+	embedded *kvnode.Node
+	process  *os.Process
 	// end stops the engine. It is nil unless the engine is running.
 	end func(signal syscall.Signal)
 }
@@ -106,6 +109,7 @@ func (f *fleet) start(name string) {
 			o.AbortsWrongWrites = true
 			o.CheckpointItems = 2 // so that replicas catch up by backfill
 		})
+		h.embedded = node
 		h.end = func(signal syscall.Signal) {
 			if signal == syscall.SIGKILL {
 				node.Kill()
@@ -117,6 +121,7 @@ func (f *fleet) start(name string) {
 	require.NoError(f.t, os.RemoveAll(h.daemon.Ready))
 	process := exec.Command(h.daemon.Command[0], h.daemon.Command[1:]...)
 	require.NoError(f.t, process.Start())
+	h.process = process.Process
 	h.end = func(signal syscall.Signal) {
 		assert.NoError(f.t, process.Process.Signal(signal))
 		if err := process.Wait(); signal != syscall.SIGKILL {

@@ -1,5 +1,3 @@
-// Package route sends requests to the nodes that have a bucket's vbuckets. It follows the map that
-// the nodes publish, so it needs no manager. Package kvclient and backups are built on it.
 package route
 
 import (
@@ -9,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -23,11 +20,8 @@ import (
 )
 
 const (
-	// attemptLimit is how long a read may stay unanswered, or a busy lane silent, before the
-	// connection is closed.
+	// attemptLimit is how long a read waits for its answer, and a write on a silent connection.
 	attemptLimit = 10 * time.Second
-	// durableLimit is longer than the 30 s after which an engine gives up on a durable write.
-	durableLimit = 40 * time.Second
 	// defaultTimeout is long enough for a few attempts that each run into attemptLimit.
 	defaultTimeout = 30 * time.Second
 	// maxKey is the maximum key length that KV engines accept, in bytes.
@@ -72,6 +66,10 @@ type Client struct {
 	shared   map[string]*session
 	lanes    map[string]*lanes
 	closed   bool
+	// inDoubt counts each key's writes among the doubts of all lanes. settled is closed and replaced
+	// whenever doubts end.
+	inDoubt map[nodeKey]int
+	settled chan struct{}
 	// crash is the panic that has ended the polling for maps, if any.
 	crash error
 	// disputed means that one of the map's nodes has sent the map of a different bucket. nextSurvey
@@ -84,8 +82,10 @@ type Client struct {
 	// closing stops the polling for maps, which begins once the first map has arrived.
 	closing chan struct{}
 	polling task.Group
-	// draining has a goroutine for each lane with abandoned writes.
-	draining task.Group
+	// hurry asks for an early poll.
+	hurry chan struct{}
+	// probing has a goroutine for each lane with doubts.
+	probing task.Group
 }
 
 // errNewMap means that a request was not sent, because the map that routed it is outdated.
@@ -124,6 +124,7 @@ func New(o Options, features ...mcbp.Feature) *Client {
 	return &Client{
 		opts: &o, features: features, errTimeout: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
 		shared: map[string]*session{}, lanes: map[string]*lanes{}, fetching: make(chan struct{}, 1), closing: make(chan struct{}),
+		inDoubt: map[nodeKey]int{}, settled: make(chan struct{}), hurry: make(chan struct{}, 1),
 	}
 }
 
@@ -141,7 +142,7 @@ func (c *Client) Close() {
 		_ = session.Close() // never fails
 	}
 	c.polling.Wait()
-	c.draining.Wait()
+	c.probing.Wait()
 }
 
 // Follow runs op on the active node of key's vbucket, and runs it again on the new active if the
@@ -172,9 +173,8 @@ func (c *Client) Follow(ctx context.Context, key string, kind Kind, op func(cont
 		}
 		refused = false
 		if ok {
-			err = c.attemptAs(ctx, kind, m, addr, []string{key}, func(ctx context.Context, node *kv.Client, _ []string) error {
-				return op(ctx, node, vb)
-			})
+			w := &call{kind: m.effective(kind, forward), routed: m, addr: addr, keys: []string{key}, vb: vb, hidesErrors: kind == Write}
+			err = c.attempt(ctx, w, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, vb) })
 		} else {
 			err = fmt.Errorf("vbucket %d has no active", vb)
 		}
@@ -223,36 +223,31 @@ func (c *Client) Attempt(ctx context.Context, routed *Map, addr string, op func(
 	if err != nil {
 		return err
 	}
-	return c.attemptOn(ctx, session, routed, addr, op)
-}
-
-func (c *Client) attemptOn(
-	ctx context.Context, session *session, routed *Map, addr string, op func(context.Context, *kv.Client) error,
-) error {
-	resetIfSilent := func(limited context.Context) {
-		if limited.Err() != nil && ctx.Err() == nil {
-			session.Reset()
-		}
-	}
-	connecting, cancel := context.WithTimeout(ctx, attemptLimit)
-	defer cancel()
-	node, err := session.connect(connecting)
-	if err != nil {
-		return err
-	}
-	if routed != nil {
-		if err := c.checkBucket(connecting, session, node, addr, routed); err != nil {
-			resetIfSilent(connecting)
+	node, isSilent, err := c.connect(ctx, session, routed, addr)
+	if err == nil {
+		asking, cancel := context.WithTimeout(ctx, attemptLimit)
+		defer cancel()
+		if err = op(asking, node); err == nil || errors.As(err, new(*kv.StatusError)) {
 			return err
 		}
+		err, isSilent = &UnansweredError{Err: err}, asking.Err() != nil
 	}
-	asking, cancel := c.limit(ctx, session, node)
+	if isSilent && ctx.Err() == nil {
+		session.Reset()
+	}
+	return err
+}
+
+// connect returns a session's connection, even if [Client.checkBucket] fails. isSilent means that
+// this check has timed out.
+func (c *Client) connect(ctx context.Context, session *session, routed *Map, addr string) (node *kv.Client, isSilent bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, attemptLimit)
 	defer cancel()
-	if err = op(asking, node); err == nil || errors.As(err, new(*kv.StatusError)) {
-		return err
+	if node, err = session.Client(ctx); err != nil || routed == nil {
+		return node, false, err
 	}
-	resetIfSilent(asking)
-	return &UnansweredError{Err: err}
+	err = c.checkBucket(ctx, session, node, addr, routed)
+	return node, ctx.Err() != nil, err
 }
 
 // checkBucket returns an error unless the connection is bound to the bucket that routed describes.
@@ -317,144 +312,4 @@ func (c *Client) Endpoint(addr string) kv.Endpoint {
 		Node: addr, Addr: addr, Credentials: o.Credentials, TLS: o.TLS,
 		Mechanisms: o.Mechanisms, AllowPlainAuth: o.AllowPlainAuth, Dial: o.Dial,
 	}
-}
-
-// Send sends requests, which must all have the same command, each to the copy at position in its
-// vbucket's chain in m: 0 is the active, 1 the first replica. The answers are in the order of
-// requests. Nothing is retried: an answer may be NOT_MY_VBUCKET, or it may be nil, in which case
-// the error gives the reason.
-func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
-	return c.sendAll(ctx, Read, m, position, requests)
-}
-
-// SendAs is like [Client.Send], over the connections for the given kind of requests. Those that
-// may have to wait for an earlier write are sent last, so that they don't hold up the others.
-func (c *Client) SendAs(ctx context.Context, kind Kind, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
-	if kind == Write && len(requests) > 0 && m.firstWaiting(requests) < 0 {
-		kind = plainBatch
-	}
-	free, heldUp := c.splitHeldUp(m, requests)
-	if len(heldUp) == 0 {
-		return c.sendAll(ctx, kind, m, position, requests)
-	}
-	answers := make([]mcbp.Frame, len(requests))
-	var failed error
-	for _, indexes := range [][]int{free, heldUp} {
-		received, err := c.sendAll(ctx, kind, m, position, pick(requests, indexes))
-		for i, index := range indexes {
-			answers[index] = received[i]
-		}
-		failed = cmp.Or(err, failed)
-	}
-	return answers, failed
-}
-
-func pick(requests []mcbp.Packet, indexes []int) []mcbp.Packet {
-	picked := make([]mcbp.Packet, len(indexes))
-	for i, index := range indexes {
-		picked[i] = requests[index]
-	}
-	return picked
-}
-
-func (c *Client) sendAll(ctx context.Context, kind Kind, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
-	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
-		if kind == Write {
-			if groups := m.spread(batch); groups != nil {
-				return c.sendInParallel(ctx, m, addr, batch, groups)
-			}
-		}
-		return c.sendTo(ctx, kind, m, addr, batch)
-	})
-}
-
-// sendInParallel sends each group of a node's batch over a lane of its own.
-func (c *Client) sendInParallel(ctx context.Context, m *Map, addr string, batch []mcbp.Packet, groups [][]int) ([]mcbp.Frame, error) {
-	answers := make([]mcbp.Frame, len(batch))
-	var senders task.ErrGroup
-	for _, indexes := range groups {
-		senders.Go(func() error {
-			received, err := c.sendTo(ctx, durableBatch, m, addr, pick(batch, indexes))
-			for i, index := range indexes {
-				answers[index] = received[i]
-			}
-			return err
-		})
-	}
-	return answers, senders.Wait()
-}
-
-func (c *Client) sendTo(ctx context.Context, kind Kind, m *Map, addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
-	answers := make([]mcbp.Frame, len(batch))
-	var err error
-	for err == nil && slices.ContainsFunc(answers, func(f mcbp.Frame) bool { return f == nil }) {
-		err = c.sendPart(ctx, kind, m, addr, batch, answers)
-		if errors.Is(err, errNewMap) { // a new connection stops for that, but most vbuckets haven't moved
-			err = c.sendPart(ctx, kind, m, addr, batch, answers)
-		}
-	}
-	for _, answer := range answers {
-		if answer != nil && answer.Status() == mcbp.StatusNotMyVBucket {
-			_ = c.adopt(answer.Value(), addr) // the answer may have no map
-		}
-	}
-	return answers, err
-}
-
-// sendPart sends as many of the requests without an answer as can take one connection, which is
-// usually all of them, and fills in their answers.
-func (c *Client) sendPart(ctx context.Context, kind Kind, m *Map, addr string, batch []mcbp.Packet, answers []mcbp.Frame) error {
-	var keys []string
-	if kind != Read && batch[0].Opcode != mcbp.OpGet {
-		for i := range batch {
-			if answers[i] == nil {
-				keys = append(keys, string(batch[i].Key))
-			}
-		}
-	}
-	return c.attemptAs(ctx, kind, m, addr, keys, func(ctx context.Context, node *kv.Client, allowed []string) error {
-		if keys == nil || len(allowed) == len(batch) {
-			received, err := node.DoAll(ctx, batch)
-			copy(answers, received)
-			return err
-		}
-		var part []mcbp.Packet
-		var indexes []int
-		for i := range batch {
-			if len(part) < len(allowed) && string(batch[i].Key) == allowed[len(part)] {
-				part, indexes = append(part, batch[i]), append(indexes, i)
-			}
-		}
-		received, err := node.DoAll(ctx, part)
-		for i, answer := range received {
-			answers[indexes[i]] = answer
-		}
-		return err
-	})
-}
-
-// Scatter is [Client.Send] over the caller's own connections: it calls send for one node after
-// another, with that node's requests.
-func (m *Map) Scatter(
-	position int, requests []mcbp.Packet, send func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error),
-) (answers []mcbp.Frame, err error) {
-	batches, indexes := map[string][]mcbp.Packet{}, map[string][]int{}
-	for i, request := range requests {
-		if addr, ok := m.at(m.chains, request.VBucket, position); ok {
-			batches[addr], indexes[addr] = append(batches[addr], request), append(indexes[addr], i)
-		} else if position == 0 {
-			err = fmt.Errorf("vbucket %d has no active", request.VBucket)
-		} else {
-			err = fmt.Errorf("vbucket %d has no replica %d", request.VBucket, position)
-		}
-	}
-	answers = make([]mcbp.Frame, len(requests))
-	for _, addr := range slices.Sorted(maps.Keys(batches)) {
-		received, failed := send(addr, batches[addr])
-		for i, answer := range received {
-			answers[indexes[addr][i]] = answer
-		}
-		err = cmp.Or(failed, err)
-	}
-	return answers, err
 }

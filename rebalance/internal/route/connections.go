@@ -14,73 +14,23 @@ import (
 // session keeps one connection to a node.
 type session struct {
 	*kv.Session
-	isForWrites bool
-	// assumesPlain means that the writes in flight may have been pipelined, because the map had no
-	// minimum durability.
-	assumesPlain atomic.Bool
-	// outlastsMinimum means that those writes may be durable, under a minimum that has been lifted
-	// since. The lane should take no more until they are answered.
-	outlastsMinimum atomic.Bool
-	// last is the newest connection that was used. All earlier ones are closed.
-	last atomic.Pointer[kv.Client]
 	// checked is the last connection over which the node has sent its map.
 	checked atomic.Pointer[checkedConnection]
 }
 
-// connect returns the session's connection, and records it in last.
-func (s *session) connect(ctx context.Context) (*kv.Client, error) {
-	for {
-		before := s.last.Load()
-		node, err := s.Client(ctx)
-		if err != nil || s.last.CompareAndSwap(before, node) {
-			return node, err
-		}
-	}
-}
-
-// limit returns the context for one attempt. A write can't be repeated, and may be queued behind
-// many others on a slow link, so it waits as long as the node keeps answering.
-func (c *Client) limit(ctx context.Context, s *session, node *kv.Client) (context.Context, context.CancelFunc) {
-	if s.isForWrites {
-		return c.untilSilent(ctx, s, node)
-	}
-	return context.WithTimeout(ctx, attemptLimit)
-}
-
-// silenceLimit returns how long a lane may go without an answer. If its pipelined writes have
-// turned out to be durable, it waits for each of them, because a reset wouldn't stop the others.
-func (c *Client) silenceLimit(s *session) time.Duration {
-	m, err := c.latest()
-	hasMinimum := err == nil && m != nil && m.hasMinimum()
-	if (hasMinimum && s.assumesPlain.Load()) || s.outlastsMinimum.Load() {
-		return durableLimit
-	}
-	return attemptLimit
-}
-
-// noteLiftedMinimum is called before next replaces the newest map. The caller holds mu.
-func (c *Client) noteLiftedMinimum(next *Map) {
-	if c.newest != nil && c.newest.hasMinimum() && !next.hasMinimum() {
-		for _, s := range c.sessions {
-			s.outlastsMinimum.Store(s.assumesPlain.Load())
-		}
-	}
-}
-
-// untilSilent returns a context that times out once node has answered nothing for
-// [Client.silenceLimit], counted from now at the earliest.
-func (c *Client) untilSilent(ctx context.Context, s *session, node *kv.Client) (context.Context, context.CancelFunc) {
-	began := time.Now()
+// untilSilent returns a context that times out once node has answered nothing for limit, counted
+// from now at the earliest.
+func untilSilent(ctx context.Context, node *kv.Client, limit time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	watch := func() error {
 		for left := time.Duration(0); timing.Sleep(ctx, left); {
-			if left = c.silenceLimit(s) - min(time.Since(began), time.Since(node.LastAnswer())); left <= 0 {
+			if left = limit - time.Since(node.LastAnswer()); left <= 0 {
 				break
 			}
 		}
 		return context.DeadlineExceeded
 	}
-	timer := time.AfterFunc(attemptLimit, func() { cancel(task.Guard(nil, watch)) })
+	timer := time.AfterFunc(limit, func() { cancel(task.Guard(nil, watch)) })
 	return timeoutContext{ctx}, func() {
 		timer.Stop()
 		cancel(nil)
@@ -113,14 +63,14 @@ func (c *Client) session(addr string) (*session, error) {
 		return nil, ErrClosed
 	}
 	if c.shared[addr] == nil {
-		c.shared[addr] = c.newSession(addr)
+		c.shared[addr] = c.newSession(c.Endpoint(addr))
 	}
 	return c.shared[addr], nil
 }
 
 // newSession returns a session that is closed with the client. The caller holds mu.
-func (c *Client) newSession(addr string) *session {
-	s := &session{Session: kv.NewSession(c.Endpoint(addr), c.opts.Bucket, c.opts.Log)}
+func (c *Client) newSession(endpoint kv.Endpoint) *session {
+	s := &session{Session: kv.NewSession(endpoint, c.opts.Bucket, c.opts.Log)}
 	c.sessions = append(c.sessions, s)
 	return s
 }

@@ -1,16 +1,19 @@
 package route
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file tells which requests may wait for a replica.
+// This file tells which requests may wait inside an engine.
 
-// effective returns the kind that a request has under the bucket's minimum durability.
-func (m *Map) effective(kind Kind) Kind {
+// effective returns the kind that a request has during a move, or under a minimum durability.
+func (m *Map) effective(kind Kind, isForwarded bool) Kind {
 	switch {
+	case kind != Read && isForwarded:
+		return forwarded
 	case kind != PlainWrite, m.minDurability == "none":
 		return kind
 	case m.minDurability == "":
@@ -19,51 +22,36 @@ func (m *Map) effective(kind Kind) Kind {
 	return DurableWrite
 }
 
-// hasMinimum reports whether the bucket is known to have a minimum durability.
-func (m *Map) hasMinimum() bool { return m.effective(PlainWrite) == DurableWrite }
-
-// firstWaiting returns the index of the first request that may be durable, or -1. All must have the
-// same command. If the minimum durability is unknown, a plain batch counts as one such request,
-// because it would otherwise take a round trip for each document.
-func (m *Map) firstWaiting(requests []mcbp.Packet) int {
-	switch {
-	case !supportsDurability(requests[0].Opcode):
-		return -1
-	case m.hasMinimum():
-		return 0
-	}
-	first := slices.IndexFunc(requests, asksForDurability)
-	if first < 0 && m.minDurability == "" {
-		return len(requests) - 1
-	}
-	return first
-}
-
-// spread returns the indexes of a node's batch in groups that are sent in parallel, because each
-// durable write takes a round trip. A vbucket's requests stay together and in order. The result is
-// nil if there are too few durable writes to be worth more connections.
-func (m *Map) spread(batch []mcbp.Packet) [][]int {
+// spread returns the indexes of a node's batch in groups that are sent in parallel, or nil if it
+// has no durable writes. A vbucket's requests stay together and in order. Each group needs only one
+// replica, so that a dead one doesn't hold up the keys of the others.
+func (m *Map) spread(batch []mcbp.Packet) (groups [][]int) {
 	const writesPerLane = 2
+	hasMinimum := m.effective(PlainWrite, false) == DurableWrite && supportsDurability(batch[0].Opcode)
 	durable := 0
 	for _, request := range batch {
-		if m.hasMinimum() || asksForDurability(request) {
+		if hasMinimum || asksForDurability(request) {
 			durable++
 		}
 	}
-	if durable <= writesPerLane {
+	if durable == 0 {
 		return nil
 	}
-	groups := make([][]int, min(parallelWrites, (durable+writesPerLane-1)/writesPerLane))
-	groupOf := map[uint16]int{}
+	byVBucket := map[uint16][]int{}
 	for i, request := range batch {
-		group, ok := groupOf[request.VBucket]
-		if !ok {
-			group = len(groupOf) % len(groups)
-			groupOf[request.VBucket] = group
-		}
-		groups[group] = append(groups[group], i)
+		byVBucket[request.VBucket] = append(byVBucket[request.VBucket], i)
 	}
-	return groups[:min(len(groups), len(groupOf))]
+	size := max((len(batch)+parallelWrites-1)/parallelWrites, writesPerLane*len(batch)/durable)
+	filling := map[string]int{}
+	for _, vb := range slices.Sorted(maps.Keys(byVBucket)) {
+		if group, ok := filling[m.replica(vb)]; ok && len(groups[group])+len(byVBucket[vb])/2 < size {
+			groups[group] = append(groups[group], byVBucket[vb]...)
+		} else {
+			filling[m.replica(vb)] = len(groups)
+			groups = append(groups, byVBucket[vb])
+		}
+	}
+	return groups
 }
 
 func asksForDurability(request mcbp.Packet) bool {

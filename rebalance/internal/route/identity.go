@@ -120,7 +120,7 @@ func (c *Client) resolveDispute(ctx context.Context) {
 			}
 		}
 		if 2*votes > len(old.Addrs()) {
-			c.newest, c.raw = a.m, a.raw
+			c.setMap(a.m, a.raw)
 			return
 		}
 	}

@@ -8,194 +8,168 @@ import (
 
 // This file decides which connection a write takes.
 //
-// An engine executes a connection's requests in order, so a durable write that waits for a replica
-// holds up everything behind it. The engine's unordered execution would not be enough: it stops at
-// 32 waiting requests, and would reorder batches. So reads share one connection, and each kind of
-// writes has others, called lanes.
-//
-// Nothing orders the requests of different connections. So a key stays in its lane until the node
-// has answered all its writes, even those whose callers have given up. A write that doesn't belong
-// in that lane waits in the key's queue until then, and later writes to the key wait behind it.
+// An engine executes a connection's requests in order, so a write that waits for a replica or a
+// takeover holds up everything behind it. The engine's unordered execution would not be enough: it
+// stops at 32 waiting requests, and would reorder batches. So reads share one connection, and each
+// kind of writes has others, called lanes.
 
 // Kind says which connections a request uses.
 type Kind uint8
 
 const (
-	// Read is for requests that never wait for a replica, and are safe to repeat.
+	// Read changes nothing, so it is repeated if it gets no answer.
 	Read Kind = iota
-	// PlainWrite asks for no durability. Such writes are pipelined in one lane.
+	// PlainWrite asks for no durability, although the bucket's minimum may add it.
 	PlainWrite
-	// Write may be any request. It only shares a lane if many are busy.
+	// Write may be any request, from a callback that need not report its errors.
 	Write
-	// DurableWrite only shares a lane with writes to the same key.
+	// DurableWrite waits for a lane of its own.
 	DurableWrite
-	// plainBatch is a batch without durable requests. Batches may be large, so they are spread over
-	// lanes like those of kind Write.
+	// forwarded goes to the node that a vbucket is moving to, and waits there during the takeover.
+	forwarded
+	// plainBatch and durableBatch are for [Client.Batch].
 	plainBatch
-	// durableBatch is a group from [Map.spread]. One batch may stall many lanes, so these have
-	// their own, and only share one if all are taken.
 	durableBatch
 	kinds
 )
 
-// mayWait reports whether such requests may wait for a replica.
-func (k Kind) mayWait() bool { return k == Write || k == DurableWrite || k == durableBatch }
+// widths says how many lanes to a node each kind keeps busy before its calls share them.
+var widths = [kinds]int{
+	PlainWrite: 1, Write: parallelWrites, DurableWrite: parallelWrites, forwarded: parallelWrites,
+	plainBatch: parallelWrites, durableBatch: 4 * parallelWrites,
+}
 
 const (
-	// parallelWrites is how many lanes to a node one kind of writes keeps busy. maxLanes leaves
-	// room for those that are stalled, or whose callers have given up.
 	parallelWrites = 16
-	maxLanes       = 64
-	// stalledAfter is how long a busy lane may go without an answer before new keys avoid it.
+	// spareLanes is how many lanes each kind may add to its width, in place of stalled ones. The
+	// doubts for one replica only get sparesPerReplica, or a dead one would stop all durable writes.
+	spareLanes       = 48
+	sparesPerReplica = 16
+	// maxLoad keeps a lane below the number of abandoned calls at which package kv disconnects.
+	maxLoad = 3000
+	// stalledAfter is how long a busy lane may go without an answer before writes avoid it.
 	stalledAfter = 250 * time.Millisecond
-	// evictAfter is how long an abandoned write keeps its lane if there is no other. By then it has
-	// reached the engine, which refuses further writes to its key, or it is discarded with the
-	// socket.
-	evictAfter = time.Second
 )
 
-// lane is a connection for writes.
+// lane is a connection for writes. The client's mutex guards its fields.
 type lane struct {
 	*session
-	kind Kind
-	// load counts the lane's tickets.
-	load int
-	// progress is when the node last answered, or the lane became busy.
+	addr string
+	// calls counts the callers that are waiting. doubts are oldest first, and while there are any,
+	// exactly one [Client.probe] runs.
+	calls  int
+	doubts []doubt
+	// progress is when the lane became busy, or a later time at which the node answered.
 	progress time.Time
-	// abandoned are the tickets whose callers have left before the answer, the oldest first.
-	// drained is closed when some of them are released.
-	abandoned []*ticket
-	drained   chan struct{}
+	// key and replica are those of the latest call. key is empty if that has several.
+	key, replica string
 }
 
-// ticket is one call's place in a lane.
-type ticket struct {
-	lane *lane
-	keys []string
-}
+func (l *lane) load() int { return l.calls + len(l.doubts) }
 
-// pin counts the tickets that keep a key in a lane.
-type pin struct {
-	lane               *lane
-	tickets, abandoned int
-}
-
-// queue has the calls that wait to write one key.
-type queue struct {
-	length int
-	// head is a semaphore that the first call holds. released wakes that call when one of the key's
-	// tickets is released.
-	head, released chan struct{}
+// isSilent reports whether the node has answered nothing for the given time. A login doesn't count
+// as silence, because another would be no faster.
+func (l *lane) isSilent(now time.Time, period time.Duration) bool {
+	if now.Sub(l.progress) < period {
+		return false
+	}
+	checked := l.checked.Load()
+	if checked == nil || checked.node.Err() != nil {
+		return len(l.doubts) > 0
+	}
+	if last := checked.node.LastAnswer(); last.After(l.progress) {
+		l.progress = last
+	}
+	return now.Sub(l.progress) >= period
 }
 
 // lanes are those of one node. They are guarded by the client's mutex.
 type lanes struct {
-	pools  [kinds][]*lane
-	pins   map[string]pin
-	queues map[string]*queue
-	// durable has an element for each durable write that has a lane to itself and a waiting caller.
+	pools [kinds][]*lane
+	// durable has an element for each durable write that has taken a lane of its own.
 	durable chan struct{}
 }
 
-// admits reports whether a write may follow the earlier ones to its key without waiting for their
-// answers.
-func (p pin) admits(kind Kind) bool {
-	switch {
-	case p.lane == nil:
-		return true
-	case !p.lane.kind.mayWait(): // a durable write would hold up the lane's other keys
-		return !kind.mayWait() && !p.lane.outlastsMinimum.Load()
-	case p.abandoned > 0: // the connection may be about to be reset
-		return false
+// writing returns a lane in which key may be getting a durable write, or nil. In any other lane,
+// the node would refuse further writes to it, and their retries could starve.
+func (n *lanes) writing(key string, now time.Time) *lane {
+	for _, kind := range []Kind{DurableWrite, Write, durableBatch} {
+		for _, l := range n.pools[kind] {
+			if l.calls > 0 && key != "" && l.key == key && l.load() < maxLoad && !l.isSilent(now, stalledAfter) {
+				return l
+			}
+		}
 	}
-	// In a lane of kind Write, the caller may be a callback that would wait for itself.
-	return p.lane.kind == kind || p.lane.kind == Write
+	return nil
 }
 
-// mayWait reports whether an earlier write to the key may be waiting for a replica.
-func (p pin) mayWait() bool { return p.lane != nil && p.lane.kind.mayWait() }
-
-// choose returns the lane for keys that have none, or nil if all are taken. A new lane has no
-// session yet.
-func (n *lanes) choose(kind Kind, now time.Time) *lane {
-	pool := n.pools[kind]
-	var shortest *lane
+// choose returns the lane for a call, or nil if it has to wait. A new lane has no session yet.
+func (n *lanes) choose(kind Kind, replica string, now time.Time) *lane {
+	pool, width := n.pools[kind], widths[kind]
+	if n.countInDoubt(kind, replica) >= width+sparesPerReplica {
+		return nil
+	}
+	var shortest, lastResort *lane
+	answering, period := 0, stalledAfter
 	for _, l := range pool {
-		if l.load == 0 || (kind == PlainWrite && !l.outlastsMinimum.Load()) {
+		switch {
+		case l.load() == 0:
+			if n.isSuspect(l, now) {
+				l.Reset()
+			}
+			l.progress = now
 			return l
-		}
-		if now.Sub(l.progress) < stalledAfter && (shortest == nil || l.load < shortest.load) {
-			shortest = l
+		case l.load() >= maxLoad:
+		case kind != DurableWrite && !l.isSilent(now, period):
+			shortest = shorter(shortest, l)
+			if answering++; answering == width {
+				return shortest
+			}
+		case len(l.doubts) == 0:
+			lastResort = shorter(lastResort, l)
+			if kind == PlainWrite { // the link may just be slow, and each further lane would slow the others
+				period = min(2*period, attemptLimit)
+			}
 		}
 	}
-	switch {
-	case kind != DurableWrite && kind != durableBatch && len(pool) >= parallelWrites && shortest != nil:
-		return shortest
-	case len(pool) < maxLanes:
-		n.pools[kind] = append(pool, &lane{kind: kind})
-		return n.pools[kind][len(pool)]
+	if len(pool) == width+spareLanes {
+		return cmp.Or(shortest, lastResort)
 	}
-	return nil
+	n.pools[kind] = append(pool, new(lane))
+	return n.pools[kind][len(pool)]
 }
 
-// evictable returns a lane that only waits for an old abandoned write, or nil.
-func (n *lanes) evictable(kind Kind, now time.Time) *lane {
+func (n *lanes) countInDoubt(kind Kind, replica string) (count int) {
 	for _, l := range n.pools[kind] {
-		if l.load == 1 && len(l.abandoned) == 1 && now.Sub(l.progress) >= evictAfter {
-			return l
+		if len(l.doubts) > 0 && l.replica == replica {
+			count++
 		}
 	}
-	return nil
+	return count
 }
 
-// shortest returns the lane with the fewest tickets.
-func (n *lanes) shortest(kind Kind) *lane {
-	return slices.MinFunc(n.pools[kind], func(a, b *lane) int { return cmp.Compare(a.load, b.load) })
-}
-
-// issue adds a ticket to its lane. None of its keys may be in another.
-func (n *lanes) issue(t *ticket, now time.Time) {
-	if t.lane.load == 0 {
-		t.lane.progress = now
-		t.lane.assumesPlain.Store(false)
-		t.lane.outlastsMinimum.Store(false)
+// shorter returns the lane with the lower load. a may be nil.
+func shorter(a, b *lane) *lane {
+	if a == nil || b.load() < a.load() {
+		return b
 	}
-	n.count(t, 1, 0)
+	return a
 }
 
-// release removes a ticket whose requests have been answered, or were never sent.
-func (n *lanes) release(t *ticket, lastAnswer time.Time) {
-	if lastAnswer.After(t.lane.progress) {
-		t.lane.progress = lastAnswer
-	}
-	n.count(t, -1, 0)
+// isSuspect reports whether an idle lane may have been lost along with a busy one, as happens when
+// a firewall drops its state.
+func (n *lanes) isSuspect(idle *lane, now time.Time) bool {
+	return idle.isSilent(now, attemptLimit) && slices.ContainsFunc(slices.Concat(n.pools[:]...), func(l *lane) bool {
+		return l.load() > 0 && l.isSilent(now, attemptLimit)
+	})
 }
 
-// abandon keeps a ticket in its lane until [lanes.releaseAbandoned].
-func (n *lanes) abandon(t *ticket) {
-	t.lane.abandoned = append(t.lane.abandoned, t)
-	n.count(t, 0, 1)
-}
-
-// releaseAbandoned releases the oldest abandoned tickets of a lane.
-func (n *lanes) releaseAbandoned(l *lane, count int, now time.Time) {
-	for _, t := range l.abandoned[:count] {
-		n.count(t, -1, -1)
-	}
-	l.abandoned = slices.Delete(l.abandoned, 0, count)
-	l.progress = now
-}
-
-func (n *lanes) count(t *ticket, tickets, abandoned int) {
-	t.lane.load += tickets
-	for _, key := range t.keys {
-		if p := n.pins[key]; p.tickets+tickets > 0 {
-			n.pins[key] = pin{t.lane, p.tickets + tickets, p.abandoned + abandoned}
-		} else {
-			delete(n.pins, key)
-		}
-		if q := n.queues[key]; q != nil && tickets < 0 && len(q.released) == 0 {
-			q.released <- struct{}{}
+// resetIdle closes the idle lanes after another has broken. Nothing else would notice if they are
+// broken too, and each would cost another write.
+func (n *lanes) resetIdle() {
+	for _, l := range slices.Concat(n.pools[:]...) {
+		if l.load() == 0 {
+			l.Reset()
 		}
 	}
 }

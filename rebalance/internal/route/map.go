@@ -33,6 +33,8 @@ type Map struct {
 	forward [][]int
 	// outside means that addrs are the external ones.
 	outside bool
+	// replaced is closed when the client has a newer map.
+	replaced chan struct{}
 }
 
 // ErrNoMap means that a node has no vbucket map: no manager has given it one for this bucket.
@@ -166,6 +168,12 @@ func (m *Map) Active(vb uint16) (addr string, ok bool) { return m.at(m.chains, v
 // next returns the address of the node that a rebalance will make active for vb. ok is false if no
 // rebalance is running.
 func (m *Map) next(vb uint16) (addr string, ok bool) { return m.at(m.forward, vb, 0) }
+
+// replica returns the address of the first replica of vb, or "".
+func (m *Map) replica(vb uint16) string {
+	addr, _ := m.at(m.chains, vb, 1)
+	return addr
+}
 
 // Has reports whether the chain of vb has a node at this position: 0 for the active, 1 for the
 // first replica.

@@ -89,12 +89,6 @@ func (c *Client) hasNewer(old *Map) bool {
 	return m != nil && m != old
 }
 
-// hasLeft reports whether there is a newer map than old, which lacks the node at addr.
-func (c *Client) hasLeft(old *Map, addr string) bool {
-	m, _ := c.latest() // a closed client has no map
-	return m != nil && m != old && !slices.Contains(m.addrs, addr)
-}
-
 // candidateNodes lists the nodes that may have a newer map than m. All nodes of an old map may be
 // gone, so the seeds count too.
 func (c *Client) candidateNodes(m *Map) []string {
@@ -162,10 +156,18 @@ func (c *Client) adopt(raw []byte, addr string) error {
 	case c.newest != nil && !m.isRelated(c.newest):
 		c.disputed = c.disputed || slices.Contains(c.newest.addrs, addr)
 	case m.NewerThan(c.newest):
-		c.noteLiftedMinimum(m)
-		c.newest, c.raw = m, raw
+		c.setMap(m, raw)
 	}
 	return nil
+}
+
+// setMap replaces the newest map. The caller holds mu.
+func (c *Client) setMap(m *Map, raw []byte) {
+	if c.newest != nil {
+		close(c.newest.replaced)
+	}
+	m.replaced = make(chan struct{})
+	c.newest, c.raw = m, raw
 }
 
 // poll fetches the map periodically until the client is closed. Errors alone would not reveal every
@@ -174,9 +176,14 @@ func (c *Client) adopt(raw []byte, addr string) error {
 func (c *Client) poll() error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
-	for turn := rand.IntN(1 << 16); ; turn += 2 {
+	var last time.Time
+	for turn := rand.IntN(1 << 16); ; {
 		select {
 		case <-ticker.C:
+		case <-c.hurry:
+			if time.Since(last) < stalledAfter {
+				continue
+			}
 		case <-c.closing:
 			return nil
 		}
@@ -184,9 +191,17 @@ func (c *Client) poll() error {
 		if err != nil {
 			return nil
 		}
+		turn, last = turn+2, time.Now()
 		addrs := c.candidateNodes(m)
 		c.ask(context.Background(), slices.Compact([]string{addrs[turn%len(addrs)], addrs[(turn+1)%len(addrs)]}))
 		c.resolveDispute(context.Background())
+	}
+}
+
+func (c *Client) pollSoon() {
+	select {
+	case c.hurry <- struct{}{}:
+	default:
 	}
 }
 

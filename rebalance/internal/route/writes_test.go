@@ -21,14 +21,12 @@ import (
 
 func TestLanesAreEmptyAfterTimeoutsAndPanics(t *testing.T) {
 	n := startOneNode(t)
-	m := *n.first
-	m.minDurability = "none"
 	var writers sync.WaitGroup
 	for writer := range 20 {
 		writers.Go(func() {
 			for i := range 50 {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(i)*20*time.Microsecond)
-				_, _ = n.client.SendAs(ctx, PlainWrite+Kind(i%3), &m, 0, []mcbp.Packet{ // any outcome will do
+				_, _ = n.client.sendTo(ctx, PlainWrite+Kind(i)%(kinds-1), n.first, n.node.Addr(), []mcbp.Packet{ // any outcome will do
 					{Opcode: mcbp.OpDelete, Key: fmt.Append(nil, writer)}, {Opcode: mcbp.OpDelete, Key: fmt.Append(nil, i)},
 				})
 				cancel()
@@ -39,13 +37,12 @@ func TestLanesAreEmptyAfterTimeoutsAndPanics(t *testing.T) {
 	require.Panics(t, func() {
 		_ = n.client.Follow(t.Context(), "k", DurableWrite, func(context.Context, *kv.Client, uint16) error { panic("callback") })
 	})
-	n.client.draining.Wait()
+	n.client.probing.Wait()
 	all := n.client.lanes[n.node.Addr()]
-	assert.Empty(t, all.pins)
-	assert.Empty(t, all.queues)
+	assert.Empty(t, n.client.inDoubt)
 	assert.Empty(t, all.durable)
 	for _, l := range slices.Concat(all.pools[:]...) {
-		assert.Equal(t, []int{0, 0}, []int{l.load, len(l.abandoned)})
+		assert.Zero(t, l.load())
 	}
 }
 
@@ -74,22 +71,48 @@ func TestAPanicInSetLingerOnlyEndsTheConnection(t *testing.T) {
 	m, err := client.Map(t.Context())
 	require.NoError(t, err)
 	for _, key := range []string{"lost", "k"} {
-		_, err := client.SendAs(t.Context(), Write, m, 0, []mcbp.Packet{{Opcode: mcbp.OpDelete, Key: []byte(key)}})
-		assert.Equal(t, key == "lost", err != nil, "%s: %v", key, err)
+		answers := client.Batch(t.Context(), m, []mcbp.Packet{{Opcode: mcbp.OpDelete, Key: []byte(key)}})
+		assert.Equal(t, key == "lost", answers[0] == nil, key)
 	}
 	client.Close()
 	assert.Contains(t, log.String(), "brokenConn.SetLinger")
 }
 
-func TestAPanicInADrainIsLoggedAndReleasesTheKeys(t *testing.T) {
+func TestAPanicInAProbeIsLoggedAndReleasesTheKeys(t *testing.T) {
+	n := startOneNode(t)
 	var log bytes.Buffer
-	c := New(Options{Log: slog.New(slog.NewTextHandler(&log, nil))})
-	defer c.Close()
-	n, _ := c.lanesTo("n0", nil)
-	ticket, err := c.enter(t.Context(), n, PlainWrite, "n0", []string{"k"})
-	require.NoError(t, err)
-	n.abandon(ticket)
-	assert.NotPanics(t, func() { c.drain(t.Context(), n, ticket.lane) }, "the lane's connection is nil")
-	assert.Empty(t, n.pins)
+	c := New(Options{Bucket: "orders", Seeds: []string{n.node.Addr()}, Log: slog.New(slog.NewTextHandler(&log, nil))})
+	defer n.node.Resume()
+	require.Error(t, c.Follow(t.Context(), "k", Write, func(ctx context.Context, node *kv.Client, vb uint16) (err error) {
+		n.node.Pause()
+		for node.Abandoned() == 0 {
+			ctx, cancel := context.WithTimeout(ctx, time.Millisecond)
+			_, err = node.Delete(ctx, vb, "k", 0)
+			cancel()
+		}
+		node.HoldBack(func([]mcbp.Packet) int { panic("callback") })
+		return err
+	}))
+	c.probing.Wait()
+	c.Close()
+	assert.Empty(t, c.inDoubt)
 	assert.Contains(t, log.String(), "panic_recovered")
+}
+
+func TestLanesAreBounded(t *testing.T) {
+	for kind := PlainWrite; kind < kinds; kind++ {
+		var n lanes
+		fill := func(replica string) (taken int) {
+			for ; ; taken++ {
+				l := n.choose(kind, replica, time.Now())
+				if l == nil {
+					return taken
+				}
+				require.Zero(t, l.load(), "a silent lane with doubts takes no more")
+				*l = lane{session: new(session), replica: replica, doubts: make([]doubt, 1)}
+			}
+		}
+		assert.Equal(t, widths[kind]+sparesPerReplica, fill("n1"))
+		assert.Equal(t, spareLanes-sparesPerReplica, fill("n2")+fill("n3")+fill("n4"))
+	}
 }

@@ -55,6 +55,17 @@ func (c *conn) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// Read hides the deadline with which Close interrupts it, or a reader might try again for ever.
+func (c *conn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return 0, net.ErrClosed
+	}
+	return n, err
+}
+
 // SetWriteDeadline has nothing to do, because Write never blocks.
 func (*conn) SetWriteDeadline(time.Time) error { return nil }
 
