@@ -32,3 +32,15 @@ jobs:
         env:
           DEBIAN_FRONTEND: noninteractive
       - run: .ci/soak ${{ matrix.part }}
+
+  vulnerabilities:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container:
+      image: golang:1.26.8-bookworm
+    steps:
+      - uses: actions/checkout@v5.0.0
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./...
