@@ -26,7 +26,7 @@ import (
 //	apply VB=NODE...|takeover VB|fence VB|shut|stop   a call; "VB=" closes
 //	exit PROCESS: REASON                a process exits
 //	pass DURATION                       time passes
-//	NODE EVENT [+ EVENT]...             sends frames in one write; see TestRows
+//	NODE EVENT [+ EVENT]...             sends frames in one write; see TestStories
 //	NODE hangs up [at OPCODE]           closes its connection, or will when it gets that request
 //	NODE refuses OPCODE: STATUS         from now on, until it "recovers OPCODE"
 type processes struct {

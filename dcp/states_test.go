@@ -21,7 +21,9 @@ import (
 
 // Differs: the time is read from the relays on demand, exact to the last read. Judging a node's
 // health from it is left to callers.
-func TestState_2_12_heard_TheStatusSaysWhenEachNodeLastSentData(t *testing.T) {
+//
+// Rows: traffic.last_data
+func TestTheStatusSaysWhenEachNodeLastSentData(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		actortest.Elapse(time.Minute)
@@ -44,13 +46,14 @@ func TestState_2_12_heard_TheStatusSaysWhenEachNodeLastSentData(t *testing.T) {
 	})
 }
 
-// The manager of a node's replicators, and nuking: sections 2.9 and 2.10 of the reference's state
-// tables, as far as they are about processes.
+// The manager of a node's replicators.
 
 func nobody(string) (kv.Endpoint, bool) { return kv.Endpoint{}, false }
 
 // Differs: it is an option with a default.
-func TestState_2_9_connection_count_IsAnOptionFrom1To64(t *testing.T) {
+//
+// Rows: manager.connection_count
+func TestTheNumberOfConnectionsIsAnOptionFrom1To64(t *testing.T) {
 	for n, want := range map[int]int{0: 1, 1: 1, 64: 64} {
 		opts, err := Options{Bucket: "orders", Consumer: "n1", Endpoints: nobody, Connections: n}.validate()
 		require.NoError(t, err)
@@ -85,7 +88,9 @@ func TestRestartedManagerKnowsItsConnectionCount(t *testing.T) {
 
 // Differs: features are negotiated as for any connection, and this happens in the first epoch of a
 // manager, not in every rebalance.
-func TestState_2_10_left_over_ConnectionsOfEarlierManagersAreClosed(t *testing.T) {
+//
+// Rows: supervisor.leftover_connections
+func TestConnectionsOfEarlierManagersAreClosed(t *testing.T) {
 	stats := []string{
 		"eq_dcpq:replication:n7->n1:orders:type", "consumer",
 		"eq_dcpq:replication:n1->n8:orders:type", "producer",
@@ -106,11 +111,12 @@ func TestState_2_10_left_over_ConnectionsOfEarlierManagersAreClosed(t *testing.T
 	})
 }
 
-// The reference's proxies and replicator: sections 2.5, 2.7 and 2.8 of its state tables, as far as
-// they are about processes.
+// The processes of one replication.
 
 // Differs: both processes exist before their sockets.
-func TestState_2_5_start_ProcessesExistBeforeTheirSockets(t *testing.T) {
+//
+// Rows: proxy.start
+func TestProcessesExistBeforeTheirSockets(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		for _, n := range s.nodes {
 			n.mu.Lock()
@@ -130,7 +136,9 @@ func TestState_2_5_start_ProcessesExistBeforeTheirSockets(t *testing.T) {
 }
 
 // Frames are passed on whole and in order, however the bytes were split.
-func TestState_2_5_data_chunk_FramesAreRelayedWholeAndInOrder(t *testing.T) {
+//
+// Rows: proxy.split_frames
+func TestFramesAreRelayedWholeAndInOrder(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		var sent []mcbp.Frame
@@ -158,8 +166,10 @@ func toBytes(frames []mcbp.Frame) (all [][]byte) {
 	return all
 }
 
-// Differs: there are more valid magics (k2, k3). An invalid one crashes the end that read it.
-func TestState_2_5_bad_magic_CrashesTheEndThatReadIt(t *testing.T) {
+// Differs: there are more valid magics. An invalid one crashes the end that read it.
+//
+// Rows: proxy.bad_magic
+func TestABadMagicCrashesTheEndThatReadIt(t *testing.T) {
 	for _, role := range []string{RoleConsumer, RoleProducer} {
 		withScriptedCluster(t, nil, func(s *scriptedCluster) {
 			s.up(0)
@@ -176,7 +186,8 @@ func TestState_2_5_bad_magic_CrashesTheEndThatReadIt(t *testing.T) {
 	}
 }
 
-func TestState_2_5_closed_AClosedSocketCrashesItsConnection(t *testing.T) {
+// Rows: proxy.socket_closed
+func TestAClosedSocketCrashesItsConnection(t *testing.T) {
 	for _, role := range []string{RoleConsumer, RoleProducer} {
 		withScriptedCluster(t, nil, func(s *scriptedCluster) {
 			s.up(0)
@@ -200,9 +211,11 @@ func TestState_2_5_closed_AClosedSocketCrashesItsConnection(t *testing.T) {
 	require.NotErrorIs(t, closedSocket(relay.ErrStalled), ErrSocketClosed)
 }
 
-func TestState_2_5_tls_error_ReachesTheCaller(t *testing.T) { brokenTLS(t, RoleProducer) }
+// Rows: proxy.tls_error
+func TestATLSErrorReachesTheCaller(t *testing.T) { brokenTLS(t, RoleProducer) }
 
-func TestState_2_5_other_AConnectionRefusesUnknownCalls(t *testing.T) {
+// Rows: proxy.unknown_call
+func TestAConnectionRefusesUnknownCalls(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		for _, id := range []string{"consumer connection", "producer connection"} {
@@ -214,7 +227,9 @@ func TestState_2_5_other_AConnectionRefusesUnknownCalls(t *testing.T) {
 }
 
 // Differs: frames are never logged, at any level.
-func TestState_2_5_frame_log_FramesAreNeverLogged(t *testing.T) {
+//
+// Rows: proxy.frame_log
+func TestFramesAreNeverLogged(t *testing.T) {
 	var log bytes.Buffer
 	handler := slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug - 8})
 	withScriptedCluster(t, func(s *scriptedCluster) { s.log = slog.New(handler) }, func(s *scriptedCluster) {
@@ -230,7 +245,8 @@ func TestState_2_5_frame_log_FramesAreNeverLogged(t *testing.T) {
 	})
 }
 
-func TestState_2_7_other_frame_IsRelayedWithoutADecision(t *testing.T) {
+// Rows: producer.other_frame
+func TestAnyOtherFrameIsRelayedWithoutADecision(t *testing.T) {
 	table := relay.DefaultTable(relay.Producer)
 	for _, op := range []mcbp.Opcode{mcbp.OpDCPMutation, mcbp.OpDCPSnapshotMarker, mcbp.OpDCPNoop, mcbp.OpDCPPrepare, 0xee} {
 		assert.Equal(t, relay.ActionPass, table.Action(mcbp.MagicRequest, op))
@@ -239,7 +255,9 @@ func TestState_2_7_other_frame_IsRelayedWithoutADecision(t *testing.T) {
 
 // Differs: the relay passes a frame on only after the decision, so the answer can't come too early.
 // Even the fastest answer completes the takeover.
-func TestState_2_7_order_TheFastestAnswerStillCompletesATakeover(t *testing.T) {
+//
+// Rows: producer.state_before_its_answer
+func TestTheFastestAnswerStillCompletesATakeover(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		done := s.takeover(3)
 		s.replication()
@@ -258,7 +276,8 @@ func TestState_2_7_order_TheFastestAnswerStillCompletesATakeover(t *testing.T) {
 	})
 }
 
-func TestState_2_8_other_call_AReplicatorRefusesUnknownCalls(t *testing.T) {
+// Rows: replicator.unknown_call
+func TestAReplicatorRefusesUnknownCalls(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		_, err := s.process("replicator").Call(s.ctx, struct{}{})

@@ -55,7 +55,7 @@ func TestRule_nobody_active_all_answered(t *testing.T) {
 	})
 }
 
-// The disk of the active was wiped: the reference would make it active again, and its replicas roll
+// The disk of the active was wiped: ns_server would make it active again, and its replicas roll
 // back to nothing.
 func TestRule_no_empty_active(t *testing.T) {
 	for name, left := range map[string]mcbp.VBucketState{"as a replica": isReplica, "dead": isDead} {

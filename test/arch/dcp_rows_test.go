@@ -13,32 +13,20 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// referenceRow is a row of the reference's recorded behaviour, or of its state tables.
-type referenceRow struct {
-	id string
-	// mark is P, D or N: see the file.
-	mark string
-}
-
-// name is the row's part of a test's name.
-func (r referenceRow) name() string { return strings.ReplaceAll(r.id, ".", "_") }
-
-// referenceRows reads the list, by kind: trace and state.
-func referenceRows(t *testing.T) map[string][]referenceRow {
+// nsServerRows returns the mark of each row in the list of ns_server's behaviour.
+func nsServerRows(t *testing.T) map[string]string {
 	t.Helper()
-	rows := map[string][]referenceRow{}
-	for line := range strings.Lines(readDoc(t, "dcp/testdata/reference_rows.txt")) {
+	marks := map[string]string{}
+	for line := range strings.Lines(readDoc(t, "dcp/testdata/ns_server.txt")) {
 		if strings.HasPrefix(line, "#") {
 			continue
 		}
+		require.Regexp(t, `^[a-z_]+\.[a-z_]+ (same|differs|none .+)\n$`, line)
 		fields := strings.Fields(line)
-		require.GreaterOrEqualf(t, len(fields), 3, "%q", line)
-		require.Contains(t, []string{"trace", "state"}, fields[0])
-		require.Contains(t, []string{"P", "D", "N"}, fields[2])
-		require.Equalf(t, fields[2] == "N", len(fields) > 3, "what has no counterpart has a reason, and nothing else does: %q", line)
-		rows[fields[0]] = append(rows[fields[0]], referenceRow{id: fields[1], mark: fields[2]})
+		require.NotContains(t, marks, fields[0])
+		marks[fields[0]] = fields[1]
 	}
-	return rows
+	return marks
 }
 
 // testFunctions are the tests of a folder and below, by name.
@@ -56,83 +44,51 @@ func testFunctions(t *testing.T, dir string) map[string]*ast.FuncDecl {
 }
 
 // withoutRule removes the rule in words that may end the name of a numbered test:
-// "h3_AResetFailsAdds" becomes "h3".
+// "7_EveryStopHasATimeout" becomes "7".
 func withoutRule(name string) string {
 	return regexp.MustCompile(`_[A-Z][A-Za-z0-9]*$`).ReplaceAllString(name, "")
 }
 
-// rowsOf takes a test's name apart into the rows that it is named after; nil if it names something
-// else too.
-func rowsOf(name string, rows []referenceRow) []referenceRow {
-	longest := slices.SortedFunc(slices.Values(rows), func(a, b referenceRow) int { return len(b.id) - len(a.id) })
-	var named []referenceRow
-	for name != "" {
-		i := slices.IndexFunc(longest, func(r referenceRow) bool { return name == r.name() || strings.HasPrefix(name, r.name()+"_") })
-		if i < 0 {
-			return nil
-		}
-		named = append(named, longest[i])
-		name = strings.TrimPrefix(strings.TrimPrefix(name, longest[i].name()), "_")
-	}
-	return named
-}
-
-// A story shows rows of the reference: one written in Go is named after them, one in dcp/testdata
-// names them in its first line.
+// story is a test of some rows, in Go or in dcp/testdata.
 type story struct {
 	name, comment string
-	rows          []referenceRow
+	rows          []string
 }
 
-func storiesOf(t *testing.T, kind string, rows []referenceRow) []story {
+func dcpStories(t *testing.T) (stories []story) {
 	t.Helper()
-	prefix, dir := "TestReference_", "reference"
-	if kind == "state" {
-		prefix, dir = "TestState_", "states"
-	}
-	var stories []story
 	for name, f := range testFunctions(t, "dcp") {
-		if rest, ok := strings.CutPrefix(name, prefix); ok {
-			stories = append(stories, story{name: name, comment: f.Doc.Text(), rows: rowsOf(withoutRule(rest), rows)})
+		if comment, rows, ok := strings.Cut(f.Doc.Text(), "Rows: "); ok {
+			stories = append(stories, story{name, comment, strings.Fields(rows)})
 		}
 	}
-	files, err := filepath.Glob(filepath.Join(root, "dcp/testdata", dir, "*"))
+	files, err := filepath.Glob(filepath.Join(root, "dcp/testdata/*/*"))
 	require.NoError(t, err)
-	require.NotEmpty(t, files)
+	heading := regexp.MustCompile(`(?m)((?:^#.*\n)*)^(?:connection|replicator|manager|processes) (.*)$`)
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		require.NoError(t, err)
-		for _, m := range regexp.MustCompile(`(?m)((?:^#.*\n)*)^(?:connection|replicator|manager|processes) (.*)$`).
-			FindAllStringSubmatch(string(text), -1) {
-			s := story{name: filepath.Base(file) + ": " + m[2], comment: m[1]}
-			for _, id := range strings.Fields(m[2]) {
-				i := slices.IndexFunc(rows, func(r referenceRow) bool { return r.id == id })
-				require.GreaterOrEqualf(t, i, 0, "%s: the reference has no row %s", file, id)
-				s.rows = append(s.rows, rows[i])
-			}
-			stories = append(stories, s)
+		for _, m := range heading.FindAllStringSubmatch(string(text), -1) {
+			stories = append(stories, story{filepath.Base(file) + ": " + m[2], m[1], strings.Fields(m[2])})
 		}
 	}
 	return stories
 }
 
-// Every row of the reference has its story, or the list says why not; and where a row differs on
-// purpose a story says how.
-func TestEveryReferenceRowIsTestedOrExempt(t *testing.T) {
-	for kind, rows := range referenceRows(t) {
-		reported, explained := map[string]bool{}, map[string]bool{}
-		for _, s := range storiesOf(t, kind, rows) {
-			require.NotEmptyf(t, s.rows, "%s is named after rows that the reference does not have", s.name)
-			says := strings.Contains(s.comment, "Differs")
-			purpose := slices.ContainsFunc(s.rows, func(r referenceRow) bool { return r.mark == "D" })
-			assert.Truef(t, purpose || !says, "%s says that it differs, and the list does not", s.name)
-			for _, r := range s.rows {
-				reported[r.id], explained[r.id] = true, explained[r.id] || says
-			}
+// Every row has a story, or the list says why not. If a row differs on purpose, a story says how.
+func TestEveryBehaviourOfNSServerIsTestedOrExempt(t *testing.T) {
+	marks, tested, explained := nsServerRows(t), map[string]bool{}, map[string]bool{}
+	for _, s := range dcpStories(t) {
+		says := strings.Contains(s.comment, "Differs")
+		differs := slices.ContainsFunc(s.rows, func(row string) bool { return marks[row] == "differs" })
+		assert.Truef(t, differs || !says, "%s says that it differs, and the list does not", s.name)
+		for _, row := range s.rows {
+			assert.NotEmptyf(t, marks[row], "%s: the list has no row %s", s.name, row)
+			tested[row], explained[row] = true, explained[row] || says
 		}
-		for _, r := range rows {
-			assert.Equalf(t, r.mark != "N", reported[r.id], "%s is marked %s; has a story: %v", r.id, r.mark, reported[r.id])
-			assert.Truef(t, r.mark != "D" || explained[r.id], "no story says how %s differs", r.id)
-		}
+	}
+	for row, mark := range marks {
+		assert.Equalf(t, mark != "none", tested[row], "%s is marked %q; has a story: %v", row, mark, tested[row])
+		assert.Truef(t, mark != "differs" || explained[row], "no story says how %s differs", row)
 	}
 }

@@ -17,10 +17,12 @@ var rowPrefixes = map[string]string{
 	"rule": "TestRule_", "watchdog": "TestWatchdog_",
 }
 
+type markedRow struct{ id, mark string }
+
 // rebalanceRows reads the rows, by kind. A mark is P, D or S; the file explains.
-func rebalanceRows(t *testing.T) map[string][]referenceRow {
+func rebalanceRows(t *testing.T) map[string][]markedRow {
 	t.Helper()
-	rows := map[string][]referenceRow{}
+	rows := map[string][]markedRow{}
 	for line := range strings.Lines(readDoc(t, "rebalance/testdata/rows.txt")) {
 		if strings.HasPrefix(line, "#") {
 			continue
@@ -29,7 +31,7 @@ func rebalanceRows(t *testing.T) map[string][]referenceRow {
 		require.Lenf(t, fields, 4, "%q", line)
 		require.Contains(t, rowPrefixes, fields[0])
 		require.Contains(t, []string{"P", "D", "S"}, fields[2])
-		rows[fields[0]] = append(rows[fields[0]], referenceRow{id: fields[1], mark: fields[2]})
+		rows[fields[0]] = append(rows[fields[0]], markedRow{id: fields[1], mark: fields[2]})
 	}
 	return rows
 }

@@ -21,7 +21,9 @@ import (
 // isn't up.
 
 // Differs: both ends connect at the same time, and the agent's name differs.
-func TestReference_s0_BothEndsLogInAndOpenTheirConnection(t *testing.T) {
+//
+// Rows: handshake.succeeds
+func TestBothEndsLogInAndOpenTheirConnection(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		for node, end := range map[string]struct {
@@ -105,7 +107,9 @@ func without(refused mcbp.Feature) reply {
 }
 
 // Differs: nothing dies.
-func TestReference_s0d_AMissingFeatureFailsTheHandshake(t *testing.T) {
+//
+// Rows: handshake.feature_missing
+func TestAMissingFeatureFailsTheHandshake(t *testing.T) {
 	handshakeFails(t, "n1", mcbp.OpHello, without(mcbp.FeatureXattr), kv.StepHello, func(err error) {
 		var missing *kv.FeatureError
 		require.ErrorAs(t, err, &missing)
@@ -115,7 +119,9 @@ func TestReference_s0d_AMissingFeatureFailsTheHandshake(t *testing.T) {
 
 // Differs if only the consumer refuses: the producer's connection is closed and reopened without
 // the feature.
-func TestReference_s0e_SnappyIsOnlyUsedIfBothEndsAgree(t *testing.T) {
+//
+// Rows: handshake.snappy_missing
+func TestSnappyIsOnlyUsedIfBothEndsAgree(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		for _, n := range s.nodes {
 			n.on(mcbp.OpHello, without(mcbp.FeatureSnappy))
@@ -157,7 +163,9 @@ func TestReference_s0e_SnappyIsOnlyUsedIfBothEndsAgree(t *testing.T) {
 
 // Differs: a producer that never answers costs one attempt after another. Meanwhile, the consumer's
 // frames wait in its socket.
-func TestReference_s0j_AnUnansweredOpenTimesOutAndIsRetried(t *testing.T) {
+//
+// Rows: handshake.open_unanswered
+func TestAnUnansweredOpenTimesOutAndIsRetried(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		n := s.nodes["n0"]
 		n.on(mcbp.OpDCPOpen, silent)

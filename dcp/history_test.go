@@ -268,8 +268,8 @@ func TestHistory_7_EveryStopHasATimeout(t *testing.T) {
 	}
 }
 
-// No. 8: a caller also learns of it when TLS breaks. Rows h1, h3, h5 and g5 are the other ways in
-// which a connection can end.
+// No. 8: a caller also learns of it when TLS breaks. The rows socket.* and shutdown.* cover the
+// other ways in which a connection can end.
 func TestHistory_8_CallersLearnOfABrokenTLSConnection(t *testing.T) { brokenTLS(t, RoleConsumer) }
 
 func brokenTLS(t *testing.T, role string) {

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Rows about sockets and processes that do not fit into testdata/reference/processes: they need
+// Rows about sockets and processes that do not fit into testdata/recorded/processes: they need
 // TCP, raw bytes or every opcode, or processes race and only the outcome is certain.
 
 func noop(n byte) *mcbp.Packet { return &mcbp.Packet{Opcode: mcbp.OpDCPNoop, Opaque: mcbp.Opaque{n}} }
@@ -50,7 +50,9 @@ func broken(s *scriptedCluster, role string, inFlight func() <-chan error, hangU
 
 // Differs: the caller always gets the same kind of error, and the connections are restarted by
 // themselves.
-func TestReference_0_direct_AClosedProducerSocketEndsCallsToTheConsumer(t *testing.T) {
+//
+// Rows: crash.fails_pending_calls
+func TestAClosedProducerSocketEndsCallsToTheConsumer(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		s.quiet()
@@ -69,7 +71,8 @@ func TestReference_0_direct_AClosedProducerSocketEndsCallsToTheConsumer(t *testi
 	})
 }
 
-func TestReference_h3_AResetByTheConsumerFailsPendingAdds(t *testing.T) {
+// Rows: socket.reset
+func TestAResetByTheConsumerFailsPendingAdds(t *testing.T) {
 	onTCP(t, func(s *scriptedCluster) {
 		broken(s, RoleConsumer, func() <-chan error { return s.apply(0, 1) }, func() {
 			require.NoError(t, s.c.raw.(*net.TCPConn).SetLinger(0))
@@ -78,7 +81,8 @@ func TestReference_h3_AResetByTheConsumerFailsPendingAdds(t *testing.T) {
 	})
 }
 
-func TestReference_h5_AHalfCloseByTheProducerFailsPendingAdds(t *testing.T) {
+// Rows: socket.half_closed
+func TestAHalfCloseByTheProducerFailsPendingAdds(t *testing.T) {
 	onTCP(t, func(s *scriptedCluster) {
 		broken(s, RoleProducer, func() <-chan error { return s.apply(0, 1) }, func() {
 			require.NoError(t, s.p.raw.(*net.TCPConn).CloseWrite())
@@ -86,7 +90,8 @@ func TestReference_h5_AHalfCloseByTheProducerFailsPendingAdds(t *testing.T) {
 	})
 }
 
-func TestReference_h6_FramesBeforeAHalfCloseAreStillRelayed(t *testing.T) {
+// Rows: socket.frames_before_half_close
+func TestFramesBeforeAHalfCloseAreStillRelayed(t *testing.T) {
 	onTCP(t, func(s *scriptedCluster) {
 		s.up(0)
 		s.p.write(noop(1), noop(2))
@@ -97,7 +102,8 @@ func TestReference_h6_FramesBeforeAHalfCloseAreStillRelayed(t *testing.T) {
 	})
 }
 
-func TestReference_h8_ShutFailsIfTheConsumerClosesItsSocket(t *testing.T) {
+// Rows: socket.closed_during_stop
+func TestShutFailsIfTheConsumerClosesItsSocket(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0, 1)
 		done := s.in(func() error { return s.manager.Shut(s.ctx) })
@@ -112,7 +118,9 @@ func TestReference_h8_ShutFailsIfTheConsumerClosesItsSocket(t *testing.T) {
 
 // Differs: a frame that is longer than the buffer is streamed. dcp/relay tests that several frames
 // are written at once.
-func TestReference_k1_APartialFrameIsHeldBack(t *testing.T) {
+//
+// Rows: relay.partial_frame
+func TestAPartialFrameIsHeldBack(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		whole := frames(noop(1))[0]
@@ -126,7 +134,9 @@ func TestReference_k1_APartialFrameIsHeldBack(t *testing.T) {
 
 // Differs: frames with framing extras and requests from the server are passed on. Other
 // magics are invalid.
-func TestReference_k2_k3_KnownMagicsAreRelayedAndOthersCrash(t *testing.T) {
+//
+// Rows: relay.server_request_magic relay.framing_extras_magic
+func TestKnownMagicsAreRelayedAndOthersCrash(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		for _, magic := range []mcbp.Magic{0x82, 0x83, 0x08, 0x18} {
@@ -151,7 +161,8 @@ func TestReference_k2_k3_KnownMagicsAreRelayedAndOthersCrash(t *testing.T) {
 	})
 }
 
-func TestReference_k4_k5_UnknownOpcodesAreRelayed(t *testing.T) {
+// Rows: relay.unknown_opcode relay.keeps_order
+func TestUnknownOpcodesAreRelayed(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		var odd []*mcbp.Packet
@@ -172,7 +183,9 @@ func TestReference_k4_k5_UnknownOpcodesAreRelayed(t *testing.T) {
 }
 
 // Differs: a message that only a bug of ours could send crashes the process.
-func TestReference_k7_UnexpectedCallsAreRefusedAndUnexpectedMessagesCrash(t *testing.T) {
+//
+// Rows: process.unexpected_messages
+func TestUnexpectedCallsAreRefusedAndUnexpectedMessagesCrash(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		for _, id := range []string{"consumer connection", "producer connection", "replicator"} {
@@ -189,7 +202,9 @@ func TestReference_k7_UnexpectedCallsAreRefusedAndUnexpectedMessagesCrash(t *tes
 }
 
 // Answers to our own requests are not relayed; everything else is.
-func TestReference_k_only_AnswersToOurOwnRequestsAreNotRelayed(t *testing.T) {
+//
+// Rows: relay.withholds_own_answers
+func TestAnswersToOurOwnRequestsAreNotRelayed(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		done := s.apply(-1)
@@ -207,7 +222,8 @@ func TestReference_k_only_AnswersToOurOwnRequestsAreNotRelayed(t *testing.T) {
 	})
 }
 
-func TestReference_g6_ShutTimesOutIfNobodyAnswers(t *testing.T) {
+// Rows: stop.unanswered
+func TestShutTimesOutIfNobodyAnswers(t *testing.T) {
 	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0, 1)
 		since := time.Now()

@@ -20,15 +20,14 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// TestRows runs the stories in testdata/reference and testdata/states: what ns_server's DCP proxy
-// was recorded doing, and the rows of its state tables. Where Shearpin behaves differently on
-// purpose, the story says "Differs" and how.
+// TestStories runs the stories in testdata/recorded and testdata/states, which cover the rows of
+// testdata/ns_server.txt. Where Shearpin behaves differently on purpose, the story says "Differs"
+// and how.
 //
-// A story begins with a machine and the rows it shows: "connection a1 a2", "replicator a6" or
-// "manager b5". Each line after that is an event. Below the dashes is everything the machine does
-// about these events: pass or drop for a frame, then the rest, and its state if that has changed. A
-// status or reason follows a colon; the default is success, or "state changed". A stream opaque is
-// #N or opaque=HEX.
+// A story begins with "connection", "replicator" or "manager", and the rows that it shows. Each
+// line after that is an event. Below the dashes is everything the machine does about these events:
+// pass or drop for a frame, then the rest, and its state if that has changed. A status or reason
+// follows a colon; the default is success, or "state changed". A stream opaque is #N or opaque=HEX.
 //
 // Events of a connection:
 //
@@ -64,8 +63,8 @@ import (
 //	pass DURATION
 //
 // A story that begins with "processes" runs on a manager with all its processes: see [processes].
-func TestRows(t *testing.T) {
-	for _, dir := range []string{"testdata/reference", "testdata/states"} {
+func TestStories(t *testing.T) {
+	for _, dir := range []string{"testdata/recorded", "testdata/states"} {
 		datadriven.Walk(t, dir, func(t *testing.T, path string) {
 			var play *player
 			datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
