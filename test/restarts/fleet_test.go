@@ -150,6 +150,10 @@ func (f *fleet) await(what string, done func() bool) {
 	}
 }
 
+// elapse keeps a fault going, or paces a client. That takes no time unless the engines are real. To
+// wait for work, use await.
+func (*fleet) elapse(d time.Duration) { <-time.After(d) }
+
 // awaitInSync waits until the copies match the map, and every replica is in sync.
 func (f *fleet) awaitInSync() {
 	f.t.Helper()

@@ -53,7 +53,6 @@ func TestAFrozenEngineExecutesWritesAfterTheirConnectionWasReset(t *testing.T) {
 		require.NoError(t, f.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1}))
 		writer, reader := f.connect("n0"), f.connect("n0")
 		thaw := f.freeze("n0")
-		<-time.After(time.Second) // a signal takes a moment to stop all threads
 		for _, key := range []string{"first", "second", "third"} {
 			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 			_, err := writer.Set(ctx, 0, key, nil, 0, 0, 0)
@@ -76,6 +75,8 @@ func (f *fleet) freeze(name string) (thaw func()) {
 		return h.embedded.Resume
 	}
 	assert.NoError(f.t, h.process.Signal(syscall.SIGSTOP))
+	_, err := syscall.Wait4(h.process.Pid, nil, syscall.WUNTRACED, nil) // until all its threads have stopped
+	assert.NoError(f.t, err)
 	return func() { assert.NoError(f.t, h.process.Signal(syscall.SIGCONT)) }
 }
 
@@ -161,13 +162,13 @@ func (h *history) run() {
 	for i, fault := range []func(*rand.Rand){h.disturbLinks, h.disturbEngine, h.move, h.changeMinimum} {
 		faults.Go(func() {
 			for rng := h.rand(i); time.Now().Before(end); {
-				<-time.After(oneOf(rng, 2*time.Second, 5*time.Second, 12*time.Second))
+				h.elapse(oneOf(rng, 2*time.Second, 5*time.Second, 12*time.Second))
 				fault(rng)
 			}
 		})
 	}
 	faults.Wait()
-	<-time.After(time.Until(h.lastStallEnds()))
+	h.elapse(time.Until(h.lastStallEnds()))
 	isOver.Store(true)
 	writers.Wait()
 	h.t.Log(h.counts)
@@ -189,7 +190,7 @@ func (h *history) disturbLinks(rng *rand.Rand) {
 	}
 	h.mu.Unlock()
 	if breaks {
-		<-time.After(2 * time.Second)
+		h.elapse(2 * time.Second)
 		for _, l := range hit {
 			_ = l.end(0) // the client may have closed it already
 		}
@@ -206,7 +207,7 @@ func (h *history) lastStallEnds() time.Time {
 func (h *history) disturbEngine(rng *rand.Rand) {
 	if rng.IntN(3) == 0 {
 		thaw := h.freeze(oneOf(rng, h.config.Nodes...).Name)
-		<-time.After(oneOf(rng, 2*time.Second, 14*time.Second))
+		h.elapse(oneOf(rng, 2*time.Second, 14*time.Second))
 		thaw()
 	}
 }
@@ -242,7 +243,7 @@ func (c managerConn) Write(p []byte) (int, error) {
 	start := []byte{byte(mcbp.MagicRequest), byte(mcbp.OpDCPSetVBucketState), 0, 0, 1}
 	if i := bytes.LastIndex(p, start); i >= 0 && len(p) > i+mcbp.HeaderLen && p[i+mcbp.HeaderLen] == byte(mcbp.VBucketActive) {
 		c.history.count("takeovers")
-		<-time.After(time.Duration(c.history.takeoverStall.Swap(0)))
+		c.history.elapse(time.Duration(c.history.takeoverStall.Swap(0)))
 	}
 	return c.Conn.Write(p)
 }
@@ -362,7 +363,7 @@ func (w *writer) step() {
 		w.record(r, value, w.write(ctx, r.key, value) == nil)
 	}
 	if pause := oneOf(w.rng, 0, 400*time.Millisecond, 2*time.Second); pause > 0 {
-		<-time.After(pause)
+		w.elapse(pause)
 		for _, r := range w.keys {
 			_ = w.check(r, 200*time.Millisecond) // its node may be frozen
 		}
