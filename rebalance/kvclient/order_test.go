@@ -31,7 +31,8 @@ import (
 
 const roundTrip = 10 * time.Millisecond
 
-// distant is a client whose requests take roundTrip. The value "late" takes 300 ms, and "lost" 90 s.
+// distant is a client whose requests take roundTrip. The value "late" takes 300 ms, and "lost" 90
+// s.
 type distant struct {
 	*kvclient.Client
 	logins atomic.Int64

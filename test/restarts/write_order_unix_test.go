@@ -203,7 +203,8 @@ func (h *history) lastStallEnds() time.Time {
 	return slices.MaxFunc(h.links, func(a, b *link) int { return a.stalledUntil.Compare(b.stalledUntil) }).stalledUntil
 }
 
-// disturbEngine may freeze an engine. That also stalls the durable writes for which it is the replica.
+// disturbEngine may freeze an engine. That also stalls the durable writes for which it is the
+// replica.
 func (h *history) disturbEngine(rng *rand.Rand) {
 	if rng.IntN(3) == 0 {
 		thaw := h.freeze(oneOf(rng, h.config.Nodes...).Name)

@@ -66,8 +66,8 @@ type Client struct {
 	shared   map[string]*session
 	lanes    map[string]*lanes
 	closed   bool
-	// inDoubt counts each key's writes among the doubts of all lanes. settled is closed and replaced
-	// whenever doubts end.
+	// inDoubt counts each key's writes among the doubts of all lanes. settled is closed and
+	// replaced whenever doubts end.
 	inDoubt map[nodeKey]int
 	settled chan struct{}
 	// crash is the panic that has ended the polling for maps, if any.

@@ -42,7 +42,8 @@ var widths = [kinds]int{
 const (
 	parallelWrites = 16
 	// spareLanes is how many lanes each kind may add to its width, in place of stalled ones. The
-	// doubts for one replica only get sparesPerReplica, or a dead one would stop all durable writes.
+	// doubts for one replica only get sparesPerReplica, or a dead one would stop all durable
+	// writes.
 	spareLanes       = 48
 	sparesPerReplica = 16
 	// maxLoad keeps a lane below the number of abandoned calls at which package kv disconnects.
