@@ -127,7 +127,7 @@ func (w *waiter) await(ctx context.Context) error {
 			return nil
 		case current.ID == "":
 			return errors.New("the request is gone, probably because the engine has restarted")
-		case w.last.Final && isOwn:
+		case w.last.Final && w.last.ID == w.own.ID:
 			return errors.New(printable.Line(w.last.Problem))
 		case !isOwn && (w.last.Final || !time.Now().Before(current.Deadline)): // a later call has failed, and may have had less time
 			w.last = delivery{}
@@ -150,10 +150,11 @@ func (w *waiter) await(ctx context.Context) error {
 	return fmt.Errorf("the handover is not complete: %w", context.Cause(ctx))
 }
 
-// read takes note of a new answer to the request with the given ID.
+// read takes note of a new answer to the request with the given ID, or to the call's own, which
+// an overlapping call may have replaced since.
 func (w *waiter) read(id string) {
 	next := get[delivery](w.box, AnswerFile)
-	isNew := next.ID == id && (next.Final || !next.At.Equal(w.last.At))
+	isNew := (next.ID == id || next.ID == w.own.ID) && (next.Final || !next.At.Equal(w.last.At))
 	if !isNew && !next.Removed {
 		return
 	}

@@ -133,3 +133,16 @@ func TestACallForPermissionYieldsToACertainStop(t *testing.T) {
 		assert.ErrorIs(t, <-earlier, errStoppingAnyway, "that answer is no permission")
 	})
 }
+
+func TestACallGetsItsAnswerEvenIfAnotherHasReadItFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := NewRelay("")
+		first := ask(t.Context(), r)
+		actortest.Elapse(pollInterval / 2)
+		second := ask(t.Context(), r)
+		require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Final: true, Problem: "declined"}))
+		require.EqualError(t, <-second, "declined")
+		require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Final: true}))
+		assert.NoError(t, <-first)
+	})
+}
