@@ -230,6 +230,8 @@ func (p *process) logEnd(c *actors.Context, report cluster.JanitorReport) {
 	fixes := report.Fixes()
 	level := slog.LevelInfo
 	switch {
+	case len(p.interrupts) > 0 && errors.Is(problem, context.Canceled): // the next run does the rest
+		problem = errInterrupted
 	case problem != nil:
 		level = slog.LevelWarn
 	case fixes == 0 && isRoutine(report.Reason):
