@@ -9,8 +9,23 @@
 // the history of its durable changes. Applications on the Node.js SDK, which npm installs, start
 // while nodes restart.
 //
+// TestTheSDKWorksThroughOrdinaryLife runs a cluster as users do. A shop keeps sessions, a queue and
+// orders in three buckets, and checks every read against a ledger. Meanwhile the cluster is backed up,
+// compared and compacted, its machines reboot in turn, an engine crashes, and a machine is replaced.
+// Only this is allowed:
+//
+//   - While the cluster changes, a durable write may be ambiguous.
+//   - A crash may fail requests to the engine's actives, and lose their plain writes of the last 5 s.
+//   - Status and logs may warn of the node that is away, until the cluster has settled.
+//
+// The manager and one agent run throughout, so that their leaks show. The cluster has the files of
+// init, with a shorter add_back_after and verify_interval. Under the same shop, comparisons must find
+// nothing in equal copies, and every difference that is planted.
+//
 // Longer runs, with real engines:
 //
+//	go test -v -run OrdinaryLife -life.for 1h -life.orders 10000000 -life.vbuckets 1024 -shop.rate 333 -disk.sync 5ms -timeout 0 -engine PATH
+//	go test -v -run ComparisonsUnderLoad -compare.documents 30000 -compare.times 100 -compare.planted 20 -shop.rate 1000 -timeout 0 -engine PATH
 //	go test -run SingleCrashes -kills 50 -app.vbuckets 1024 -timeout 0 -engine PATH
 //	go test -run NodeJS -nodejs.starts 10 -engine PATH
 //	go test -run LevelOff -endure 1h -app.rate 100 -timeout 0 -engine PATH

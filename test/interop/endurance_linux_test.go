@@ -94,20 +94,20 @@ func (c *crashCluster) usage() map[string]float64 {
 	return usage
 }
 
-func (c *crashCluster) addMetrics(usage map[string]float64, owner, addr string) {
-	request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "https://"+addr+"/metrics", nil)
-	require.NoError(c.t, err)
-	request.Header.Set("Authorization", "Bearer "+strings.TrimSpace(c.read("cluster/n0/read.token")))
-	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.trusted, MinVersion: tls.VersionTLS12}, DisableKeepAlives: true}
+func (h *hosts) addMetrics(usage map[string]float64, owner, addr string) {
+	request, err := http.NewRequestWithContext(h.t.Context(), http.MethodGet, "https://"+addr+"/metrics", nil)
+	require.NoError(h.t, err)
+	request.Header.Set("Authorization", "Bearer "+strings.TrimSpace(h.read("cluster/n0/read.token")))
+	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: h.trusted, MinVersion: tls.VersionTLS12}, DisableKeepAlives: true}
 	response, err := (&http.Client{Transport: transport, Timeout: killTimeout}).Do(request)
-	require.NoError(c.t, err)
+	require.NoError(h.t, err)
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
-	require.NoError(c.t, err)
+	require.NoError(h.t, err)
 	metric := func(name string) (value float64) {
 		_, line, _ := strings.Cut(string(text), "\n"+name+" ")
 		_, err := fmt.Sscan(line, &value)
-		require.NoError(c.t, err, "%s at %s: %s", name, addr, response.Status)
+		require.NoError(h.t, err, "%s at %s: %s", name, addr, response.Status)
 		return value
 	}
 	// roughly the live heap after the last garbage collection

@@ -74,7 +74,7 @@ type process struct {
 
 // untilEOF runs a program until standard input ends. The program gets only the signals whose names
 // are written there.
-const untilEOF = `trap '' HUP INT TERM; "$@" >&2 & while read -r signal; do kill -"$signal" $!; echo; done; kill -9 $!; wait $!`
+const untilEOF = `trap '' HUP INT TERM; "$@" >&2 & while read -r signal; do kill -"$signal" $!; echo; done; kill -9 $! 2>&-; wait $!`
 
 func newProcessCluster(t *testing.T) *processCluster {
 	t.Helper()
