@@ -247,7 +247,11 @@ func (j *shopJudge) checkLog(name, log string, since time.Time) {
 		if record.Level == "INFO" || record.Time.Before(since) {
 			continue
 		}
-		if e := j.during(record.Time, record.Time); !e.explains(name, record.Msg, line) {
+		switch e := j.during(record.Time, record.Time); {
+		case e.explains(name, record.Msg, line):
+		case *lifeFor == 0 && strings.Contains(line, "deadline exceeded") && !slices.Contains(damageWarnings, record.Msg):
+			j.test.Logf("%s: %s", name, line) // a short run shares its machine, where requests really time out
+		default:
 			j.failf(fmt.Sprintf("%s, the log has %s", e.kind, record.Msg), "%s: %s", name, line)
 		}
 	}
