@@ -15,7 +15,9 @@ import (
 //
 // The rebalance first reads each chosen copy in full. If one is unreadable, or a copy that may be
 // right has left its chain, the call or the rebalance fails with [ErrCopiesInDoubt], unless
-// choice.AllowLoss is set. Of an unreadable copy, only parts can be saved.
+// choice.AllowLoss is set. Even then, an unreadable copy is refused if a good one is in sync. Of an
+// unreadable copy, only parts can be saved. [Status].Deleted says where to find the keys of the
+// documents that were given up. Finally, the vbuckets get any replicas that they lacked.
 //
 // KeepCopy fails with [ErrNotInSync], or if a node has no folder to save its copies to. Without
 // choice.Confirm, it then fails with [ErrChoiceNotConfirmed]. If the rebalance fails or is stopped,

@@ -146,6 +146,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.inspector = c.newInspector(snapshot)
 	c.scrubber = c.newScrubber(snapshot)
 	c.inspector.Comparison = c.scrubber.Status
+	c.inspector.FailingCompactions = c.compactor.Failing
 	c.control.Rebalances.ReadCopy = c.inspector.ReadCopy
 	return c
 }

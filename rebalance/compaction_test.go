@@ -2,6 +2,7 @@ package rebalance
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -97,5 +98,31 @@ func TestOnlyARunningMoveHoldsBackCompaction(t *testing.T) {
 		require.NoError(t, err)
 		<-time.After(compaction.Interval + time.Second)
 		assert.Empty(t, fragmented())
+	})
+}
+
+func TestCompactionsThatKeepFailingAreReportedUntilTheFileIsReplaced(t *testing.T) {
+	inFakes(t, 2, 2, BucketConfig{VBuckets: 8, Replicas: 1}, func(t *testing.T, fc *fakeCluster) {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
+			if op.What == "compact" {
+				return errors.New("checksum fail")
+			}
+			return nil
+		})
+		statusWithFile := func(size uint64) Status {
+			fc.world.mu.Lock()
+			fc.world.nodes["n1"].files = map[uint16]kv.FileSize{3: {File: size, Data: mib}}
+			fc.world.mu.Unlock()
+			<-time.After(compaction.Interval + time.Second)
+			status, err := fc.cluster.Status(t.Context())
+			require.NoError(t, err)
+			return status
+		}
+		assert.Empty(t, statusWithFile(10*mib).Warnings, "once is not enough")
+		status := statusWithFile(20 * mib)
+		require.Len(t, status.Warnings, 1)
+		assert.Regexp(t, "checksum fail.* keep-copy .* n0 --vbuckets 3", status.Warnings[0].Text)
+		assert.Nil(t, status.Buckets[0].Comparison, "it is no finding")
+		assert.Empty(t, statusWithFile(mib).Warnings)
 	})
 }

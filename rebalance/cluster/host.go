@@ -56,6 +56,11 @@ const (
 	// WarningEngine means that the version of the node's engine has a defect that can lose data.
 	// Since 1.0.
 	WarningEngine WarningKind = "engine"
+	// WarningCompaction means that files keep growing, because their compactions fail. Since 1.1.
+	WarningCompaction WarningKind = "compaction"
+	// WarningFile means that an engine can't load a bucket, and has a copy of it that was found
+	// faulty before. Since 1.1.
+	WarningFile WarningKind = "file"
 	// WarningConfiguration means that the node's agent or engine has refused its configuration.
 	WarningConfiguration WarningKind = "configuration"
 )

@@ -140,8 +140,8 @@ const (
 	// NodeFull means that the node has no memory or disk left for more data, or that writes to its
 	// disk fail or hang. It counts as up.
 	NodeFull NodeProblem = "full"
-	// NodeWarmupOOM means that the keys of a bucket did not fit its quota when the node loaded them
-	// from disk. The bucket accepts no clients.
+	// NodeWarmupOOM means that the node ran out of memory for the keys of a bucket when it loaded
+	// them from disk. The bucket accepts no clients.
 	NodeWarmupOOM NodeProblem = "warmup_oom"
 	// NodeDiskFailing means that reads from the node's disk fail or hang. The node counts as up.
 	NodeDiskFailing NodeProblem = "disk"

@@ -30,6 +30,9 @@ type Status struct {
 
 	// Saved says where the changes of diverged copies were saved in the last week, newest first.
 	Saved []SavedChanges `json:"saved,omitempty"`
+	// Deleted lists the unreadable documents that operators gave up in the last week, newest first.
+	// Since 1.1.
+	Deleted []DeletedDocuments `json:"deleted,omitempty"`
 
 	// Restoring is set while a restore of a whole cluster is unfinished, for a week at most.
 	Restoring Restoring `json:"restoring,omitzero"`

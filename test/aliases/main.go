@@ -25,7 +25,7 @@ const output = "names.go"
 // omitted names get no alias, because few programs need them. Nor do the constants of these types.
 var omitted = strings.Fields(`
 	Role User Users NewUser UserEdit ErrUnknownUser ErrUserExists
-	BackupAttempt BackupStatus Restoring SavedUsers SavedChanges
+	BackupAttempt BackupStatus Restoring SavedUsers SavedChanges DeletedDocuments
 	NodeMachine NodeConnections ConnectionPool NodeWarning WarningKind
 	Rebuild Return Incident IncidentStep Unwatched RollingRestart`)
 

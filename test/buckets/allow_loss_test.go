@@ -4,6 +4,7 @@ package buckets
 
 import (
 	"bytes"
+	"os"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -19,7 +20,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// These tests keep a sole copy that is damaged, which deletes its unreadable documents.
+// These tests keep a copy that is damaged, which deletes its unreadable documents.
 
 func (d *damaged) inject(way fault.Direction, op mcbp.Opcode, do fault.Action, where func(mcbp.Frame) bool) {
 	_, err := d.faults.Add(fault.Rule{Match: fault.Match{Direction: way, Opcodes: []mcbp.Opcode{op}, Where: where}, Do: do})
@@ -102,6 +103,53 @@ func TestKeepCopyDoesNotDeleteWhatAClientHasJustRewritten(t *testing.T) {
 		d.written["lost"] = "rewritten"
 		require.NoError(t, d.Set("lost", "rewritten"))
 		require.NoError(t, d.outcome(run))
+		assert.Empty(t, d.status().Deleted)
 		d.RequireDocuments(d.written)
+	})
+}
+
+func TestAnUnreadableCopyIsNotKeptWhileAGoodOneCanBeRead(t *testing.T) {
+	onBothEngines(t, 2, func(t *testing.T, version kvnode.Version, slot int) {
+		d := newUnreadable(t, version, 1, slot)
+		bad, good := d.Map()[d.vb][slot], d.Map()[d.vb][1-slot]
+		actortest.Elapse(2 * time.Second)
+		require.ErrorContains(t, d.choose(bad, true), "keep the copy on "+good, "the rebalance finds it out")
+		_, err := d.Cluster.KeepCopy(d.Ctx, "orders", rebalance.CopyChoice{Node: bad, VBuckets: []uint16{d.vb}, AllowLoss: true})
+		require.ErrorIs(t, err, rebalance.ErrCopiesInDoubt, "now it is known before the confirmation")
+		assert.Empty(t, d.status().Buckets[0].Losses)
+
+		clustertest.MakeUnreadable(t, d.faults, good, "lost", version == kvnode.Version72)
+		require.NoError(t, d.choose(bad, true), "the finding that calls the other copy good is out of date")
+	})
+}
+
+func TestAfterALossTheKeysAreSavedAndTheReplicaIsRebuilt(t *testing.T) {
+	onBothEngines(t, 1, func(t *testing.T, version kvnode.Version, _ int) {
+		d := newUnreadable(t, version, 1, 0)
+		bad, good := d.Map()[d.vb][0], d.Map()[d.vb][1]
+		actortest.Elapse(2 * time.Second)
+		d.verify()
+		d.FailOver(good)
+		require.NoError(t, d.choose(bad, true))
+		assert.Len(t, d.Map()[d.vb].Replicas(), 1)
+
+		d.replaceManager()
+		status := d.status()
+		require.Len(t, status.Deleted, 1)
+		keys, err := os.ReadFile(status.Deleted[0].Keys["_default._default"])
+		require.NoError(t, err)
+		assert.Equal(t, "lost\n", string(keys))
+		require.Len(t, status.Deleted[0].Copies, 1)
+		assert.Equal(t, good, status.Deleted[0].Copies[0].Node)
+	})
+}
+
+func TestADocumentIsNotDeletedUnlessItsKeyIsSaved(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		d := newUnreadable(t, kvnode.Version80, 0, 0)
+		require.NoError(t, os.Remove(d.config.DivergedFolder))
+		require.NoError(t, os.WriteFile(d.config.DivergedFolder, nil, 0o600))
+		require.ErrorContains(t, d.choose(d.Map()[d.vb].Active(), true), "saving the document's key")
+		assert.Equal(t, rebalance.DiffersUnreadable, d.verify().Differences[0].Kind, "the document is still there")
 	})
 }

@@ -86,7 +86,7 @@ func TestNoVoluntaryStepGivesUpACopyThatMayBeRight(t *testing.T) {
 			plan, err := d.Cluster.Plan(d.Ctx, rebalance.Request{Remove: []string{node}})
 			require.NoError(t, err)
 			assert.Contains(t, plan.Warning, "keep-copy")
-			require.ErrorContains(t, d.rebalance(node), fmt.Sprint("first run shearpin keep-copy orders NODE --vbuckets ", d.vb))
+			require.ErrorContains(t, d.rebalance(node), fmt.Sprint("and then shearpin keep-copy orders NODE --vbuckets ", d.vb))
 		}
 		assert.Equal(t, before, d.Map())
 		require.NoError(t, d.choose(before[d.vb][0], false))
@@ -364,5 +364,24 @@ func TestACopyIsReadOnceAMoveHasFailedToReadIt(t *testing.T) {
 		require.ErrorContains(t, d.rebalance(bad), "backfill failed")
 		actortest.Elapse(time.Minute)
 		assert.Equal(t, &cluster.Comparison{Unreadable: []cluster.UnreadableCopy{{VB: d.vb, Node: bad}}}, d.comparison())
+	})
+}
+
+func TestReconcileSpeaksOfNoLossIfAGoodCopyCanBeKept(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		d := newUnreadable(t, kvnode.Version80, 1, 0)
+		d.verify()
+		good := d.Map()[d.vb][1]
+		wanted := slices.DeleteFunc(slices.Clone(d.config.Nodes), func(n rebalance.Node) bool { return n.Name == good })
+		var result rebalance.Reconciliation
+		for i := 0; i < 60 && result.Loss == nil; i++ {
+			actortest.Elapse(time.Second)
+			var err error
+			result, err = d.Cluster.Reconcile(d.Ctx, wanted)
+			require.NoError(t, err)
+		}
+		require.ErrorIs(t, result.Loss, rebalance.ErrCopiesInDoubt)
+		assert.Contains(t, result.Loss.Error(), "call KeepCopy")
+		assert.NotContains(t, result.Loss.Error(), "loss")
 	})
 }

@@ -58,7 +58,7 @@ func TestAComparisonEndsIfItsBucketIsFlushed(t *testing.T) {
 		var flushing sync.WaitGroup
 		defer flushing.Wait()
 		flushing.Go(func() {
-			<-time.After(time.Second)
+			actortest.Elapse(time.Second)
 			_, err := d.Cluster.FlushBucket(d.Ctx, "orders", rebalance.DiscardDocuments())
 			assert.NoError(t, err)
 		})

@@ -61,8 +61,8 @@ func TestABucketWhoseKeysDoNotFitInMemoryAdmitsNoClients(t *testing.T) {
 		status := restart(true)
 		assert.Equal(t, rebalance.NodeDown, status.State)
 		assert.Equal(t, rebalance.NodeWarmupOOM, status.Problem)
-		assert.Contains(t, status.Reason, "raise the quota")
-		require.ErrorContains(t, w.Janitor().Problem(), "did not fit in its memory quota")
+		assert.Contains(t, status.Reason, "damaged file", "twenty documents don't fill the quota")
+		require.ErrorContains(t, w.Janitor().Problem(), "ran out of memory")
 		_, err := w.Client("n0").Set(w.Ctx, 0, "key", []byte("value"), 0, 0, 0)
 		require.ErrorIs(t, err, mcbp.StatusTemporaryFailure)
 

@@ -276,8 +276,28 @@ var stories = map[string]func(t *testing.T){
 		damageReplica()
 		c.require("shearpin failover " + chain[0])
 		text = c.awaitOutput("shearpin status", "has left the chain")
-		c.follow(text, advice.GiveUpCopy("orders", chain[0], vbs), "NODE", chain[1]+" --yes")
+		giveUp := advice.GiveUpCopy("orders", chain[0], vbs)
+		require.Contains(t, text, advice.AfterVerifying("orders", vbs, giveUp).String())
+		text, _ = c.run(strings.Replace(giveUp.Command, "NODE", chain[1]+" --yes", 1))
+		restores := advised(text, "backup restore ")
+		require.NotEmpty(t, restores, text)
+		c.require("! shearpin get orders rotten")
+		words := strings.Fields(restores[0])
+		c.follow(text, advice.RestoreKeys(words[2], "orders", "_default._default", words[len(words)-1]))
+		c.require("shearpin get orders rotten")
 		c.awaitOutput("shearpin status", "an operator has kept a copy that was damaged")
+		c.requireDocuments()
+	},
+	// Embedded nodes need no compaction, so this only shows that the commands work. The warning is
+	// in TestCompactionsThatKeepFailingAreReportedUntilTheFileIsReplaced.
+	"compactions fail": func(t *testing.T) {
+		c := newFaultyCluster(t, 2, 2, 1)
+		c.require("shearpin set orders rotten {}")
+		vb := vbmap.VBucketOf("rotten", 8)
+		chain, vbs := c.chains()[vb], []string{fmt.Sprint(vb)}
+		c.require(advice.CompactionFails("orders", "", vbs).Command)
+		c.require(advice.CompactionFails("orders", chain[1], vbs).Command + " --yes")
+		c.awaitOutput("shearpin status", "was last backed up", `the former copies of "orders" on `+chain[0])
 		c.requireDocuments()
 	},
 	"sole copies on two nodes are unreadable": func(t *testing.T) {

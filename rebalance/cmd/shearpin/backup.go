@@ -5,11 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/clusterbackup"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
@@ -291,7 +289,7 @@ func (f *sourceFlags) source(s streams) (backup.Source, error) {
 	}
 	keys := f.Key
 	if f.KeysFile != nil {
-		listed, err := readKeys(*f.KeysFile)
+		listed, err := backup.ReadKeys(*f.KeysFile)
 		if err != nil {
 			return from, fmt.Errorf("--keys-file: %w", err)
 		}
@@ -304,26 +302,6 @@ func (f *sourceFlags) source(s streams) (backup.Source, error) {
 		from.Collections = []string{"_default._default"}
 	}
 	return from, nil
-}
-
-// readKeys reads a file with one key per line. A text file may have a byte order mark and CRLF line
-// endings; in a file with binary keys, every byte except LF is part of a key.
-func readKeys(path string) ([]string, error) {
-	content, err := os.ReadFile(path)
-	text := string(content)
-	switch {
-	case err != nil:
-		return nil, err
-	case utf8.ValidString(text):
-		text = strings.ReplaceAll(strings.TrimPrefix(text, "\uFEFF"), "\r\n", "\n")
-	case strings.HasPrefix(text, "\xff\xfe"), strings.HasPrefix(text, "\xfe\xff"):
-		return nil, fmt.Errorf("%s is UTF-16; save it as UTF-8. If its first key is binary, put an empty line before it", path)
-	}
-	keys := strings.FieldsFunc(text, func(r rune) bool { return r == '\n' })
-	if len(keys) == 0 { // an empty list would select everything
-		return nil, fmt.Errorf("%s has no keys", path)
-	}
-	return keys, nil
 }
 
 func (c *backupShowCommand) run(s streams) int {

@@ -3,9 +3,12 @@ package main
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 )
 
 // keepCopyCommand resolves differences between the documents of a vbucket's copies.
@@ -26,6 +29,38 @@ func (c *keepCopyCommand) validate() (err error) {
 }
 
 func (c *keepCopyCommand) run(s streams) int {
+	if !c.AllowLoss {
+		return c.keep(s)
+	}
+	before, _ := c.deleted() // if the manager doesn't answer, keep says so
+	status := c.keep(s)
+	after, err := c.deleted()
+	screen := console.New(s.out, false)
+	if c.JSON {
+		screen = console.New(s.err, false)
+	}
+	if err != nil && status == exitComplete {
+		screen.Warn("the status, which shows how to restore any deleted documents, could not be read: " + err.Error())
+	}
+	screen.Deleted(slices.DeleteFunc(after, func(d cluster.DeletedDocuments) bool {
+		return slices.ContainsFunc(before, func(old cluster.DeletedDocuments) bool { return old.Folder == d.Folder })
+	}))
+	return status
+}
+
+func (c *keepCopyCommand) deleted() ([]cluster.DeletedDocuments, error) {
+	api, err := c.client()
+	if err != nil {
+		return nil, err
+	}
+	defer api.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
+	defer cancel()
+	status, err := api.Status(ctx)
+	return status.Deleted, err
+}
+
+func (c *keepCopyCommand) keep(s streams) int {
 	return c.follow(func(api *client.Client, ctx context.Context) (started client.Started, err error) {
 		err = c.confirmation.ask(ctx, c.Bucket, c.JSON, s, func(confirmed bool) (err error) {
 			choice := rebalance.CopyChoice{Node: c.Node, VBuckets: c.vbs, Confirm: confirmed, AllowLoss: c.AllowLoss}

@@ -46,3 +46,29 @@ func GiveUpCopy(bucket, outside string, vbuckets []string) Advice {
 		KeepCopy(bucket, "", vbuckets).Command + " --allow-loss",
 	}
 }
+
+// AfterVerifying puts a comparison before advice that gives up copies because of a stored finding,
+// whose cause may have passed.
+func AfterVerifying(bucket string, vbuckets []string, next Advice) Advice {
+	next.Text = "First check that this is still so (" + ShowDifferences(bucket, vbuckets).Command + "). " + next.Text
+	return next
+}
+
+// RestoreKeys is for the documents of one collection that keep-copy has deleted. folder has a saved
+// copy or a backup.
+func RestoreKeys(folder, bucket, collection, keysFile string) Advice {
+	return Advice{"In " + collection, command("backup restore", folder, bucket, "--collection", collection, "--keys-file", keysFile)}
+}
+
+// CompactionFails is for files whose compactions keep failing. node has other copies of their
+// vbuckets that are not in doubt, or is empty.
+func CompactionFails(bucket, node string, vbuckets []string) Advice {
+	const cause = "If the disk has room, the files may be damaged; the engine's log says why. "
+	if node == "" {
+		return Advice{
+			cause + "No other copy is known to be intact, so back up what is in memory before the engine restarts",
+			command("backup create", bucket, "FOLDER", "--full"),
+		}
+	}
+	return Advice{cause + "To rebuild them from " + node, KeepCopy(bucket, node, vbuckets).Command}
+}

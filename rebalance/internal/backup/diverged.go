@@ -27,8 +27,7 @@ const DivergedConnection = "shearpin:diverged:"
 // that there is nowhere to save the changes.
 func SaveDiverged(ctx context.Context, node kv.Endpoint, parent string, what workercmd.Save) (saved workercmd.Saved, err error) {
 	if len(what.Prune) > 0 {
-		pruned, err := prune(ctx, node, what)
-		return workercmd.Saved{Pruned: &pruned}, err
+		return pruneAndSave(ctx, node, parent, what)
 	}
 	if parent == "" || len(what.Tails) == 0 {
 		return workercmd.Saved{Nowhere: parent == ""}, nil

@@ -27,12 +27,14 @@ type pruner struct {
 	client *kv.Client
 	// The streams of values make the engine read each value, and those of keys don't.
 	values, keys tailReader
+	saved        prunedKeys
 	deleted      int
 }
 
 // prune deletes the unreadable documents of the copies in what.Prune, and returns their number.
-func prune(ctx context.Context, node kv.Endpoint, what workercmd.Save) (deleted int, err error) {
+func prune(ctx context.Context, node kv.Endpoint, what workercmd.Save, saved prunedKeys) (deleted int, err error) {
 	p := pruner{
+		saved:  saved,
 		values: tailReader{node: &node, open: kv.DCPOpen{Bucket: what.Bucket, WithoutValues: true}},
 		keys:   tailReader{node: &node, open: kv.DCPOpen{Bucket: what.Bucket, OnlyKeys: true}},
 	}
@@ -86,8 +88,8 @@ func (p *pruner) deleteFailing(ctx context.Context, t workercmd.Tail) error {
 	}
 }
 
-// deleteSkipped deletes the documents that an engine before 7.6.4 leaves out of its streams. They
-// would otherwise stay in its count, and the copy would be found unreadable again.
+// deleteSkipped deletes the documents that an engine before 7.6.4 leaves out of its streams. The
+// copy would otherwise be found unreadable again.
 func (p *pruner) deleteSkipped(ctx context.Context, t workercmd.Tail) error {
 	seqnos, err := p.skipped(ctx, t)
 	if err != nil {
@@ -172,6 +174,10 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	case !errors.Is(err, mcbp.StatusTemporaryFailure): // an engine's answer to a read error
 		return fmt.Errorf("checking whether the document is readable: %w", err)
 	}
+	forget, err := p.saved.add(key)
+	if err != nil {
+		return fmt.Errorf("saving the document's key: %w", err)
+	}
 	_, err = p.do(ctx, mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: t.VB, Key: key, CAS: cas})
 	if errors.Is(err, mcbp.StatusTemporaryFailure) || errors.Is(err, mcbp.StatusDurabilityImpossible) {
 		// A deletion reads a value that has extended attributes, to keep those of the system, and
@@ -183,7 +189,10 @@ func (p *pruner) deleteAt(ctx context.Context, t workercmd.Tail, seqno uint64) e
 	}
 	if err == nil {
 		p.deleted++
-	} else if !errors.Is(err, mcbp.StatusKeyExists) { // otherwise a client has replaced it
+	} else if errors.Is(err, mcbp.StatusKeyExists) || errors.Is(err, mcbp.StatusKeyNotFound) { // a client has replaced or deleted it
+		err = forget()
+	}
+	if err != nil {
 		return fmt.Errorf("deleting the document: %w", err)
 	}
 	return p.awaitPersistence(ctx, t.VB)

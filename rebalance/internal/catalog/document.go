@@ -51,6 +51,8 @@ type ClusterDocument struct {
 	Healing  Healing         `json:"healing,omitzero"`
 	// Saved says where diverged changes were saved recently, newest first.
 	Saved []cluster.SavedChanges `json:"saved,omitempty"`
+	// Deleted is like Saved for the keys of unreadable documents. Since 1.1.
+	Deleted []cluster.DeletedDocuments `json:"deleted_documents,omitempty"`
 	// Backups are keyed by bucket UUID, because the backups of a deleted bucket don't cover a new
 	// one with its name.
 	Backups map[string]cluster.BackupStatus `json:"backups,omitempty"`
@@ -169,11 +171,30 @@ type StoredThrottle struct {
 const (
 	savedRetention = 7 * 24 * time.Hour
 	maxSaved       = 100
+	maxDeleted     = 20
 )
 
 // RecentlySaved returns the entries of Saved that are recent enough to show.
 func (d *ClusterDocument) RecentlySaved(now time.Time) []cluster.SavedChanges {
 	return slices.DeleteFunc(slices.Clone(d.Saved), func(s cluster.SavedChanges) bool { return now.Sub(s.At) > savedRetention })
+}
+
+// RecentlyDeleted returns the entries of Deleted that are recent enough to show.
+func (d *ClusterDocument) RecentlyDeleted(now time.Time) []cluster.DeletedDocuments {
+	return slices.DeleteFunc(slices.Clone(d.Deleted), func(s cluster.DeletedDocuments) bool { return now.Sub(s.At) > savedRetention })
+}
+
+// RecordDeleted records where the keys of deleted documents were saved. It adds the saved copies of
+// holders, the other nodes that had their vbuckets.
+func (ms *Members) RecordDeleted(ctx context.Context, holders []string, deleted cluster.DeletedDocuments) error {
+	return ms.Change(ctx, func(doc *ClusterDocument) error {
+		deleted.Copies = slices.DeleteFunc(doc.RecentlySaved(deleted.At), func(s cluster.SavedChanges) bool {
+			return !s.Whole || s.Bucket != deleted.Bucket || !slices.Contains(holders, s.Node)
+		})
+		doc.Deleted = slices.Insert(doc.RecentlyDeleted(deleted.At), 0, deleted)
+		doc.Deleted = doc.Deleted[:min(len(doc.Deleted), maxDeleted)]
+		return nil
+	})
 }
 
 // RecordSaved records where diverged changes were saved.

@@ -72,7 +72,8 @@ type Result struct {
 // Compactor controls the process that makes nodes compact their files.
 type Compactor struct {
 	Options
-	holds holds
+	holds    holds
+	failures failures
 }
 
 // New returns a compactor. It does nothing until its [Compactor.Child] runs.
@@ -145,12 +146,14 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		disabled, threshold, perNode := p.Default()
 		p.machine.threshold, p.machine.perNode = threshold, perNode
 		if disabled {
+			p.failures.retain(nil, threshold)
 			c.SendAfter(Interval, due{})
 			break
 		}
 		purges := p.purges
 		c.Go(func(ctx context.Context) any { return p.findFiles(ctx, purges) })
 	case filesListed:
+		p.failures.retain(m.found, p.machine.threshold)
 		p.purges, p.machine.free = m.purges, map[bucketOnNode]uint64{}
 		for _, f := range m.found {
 			if free := p.FreeDisk(f.at.Node, f.at.Bucket); free != nil {
@@ -188,9 +191,10 @@ func (p *process) chooseForExpiry(f found) []uint16 {
 	return chosen
 }
 
-var errNoRoom = errors.New("the free disk space is less than twice the file's live data")
-
 func (p *process) addResult(m ended) {
+	if !m.skipped {
+		p.failures.record(m.file, m.err)
+	}
 	sum := p.done[m.file.bucketOnNode]
 	if sum == nil {
 		sum = &outcome{Result: Result{Bucket: m.file.Bucket, Node: m.file.Node}}
@@ -217,7 +221,7 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 			purges := p.purges
 			c.Go(func(ctx context.Context) any { return p.compact(ctx, e, purges) })
 		case noRoom:
-			p.addResult(ended{file: e.compactFile, err: errNoRoom})
+			p.addResult(ended{file: e.compactFile, err: ErrNoRoom})
 		case waveEnded:
 			sum := p.done[e.bucketOnNode]
 			delete(p.done, e.bucketOnNode)

@@ -14,7 +14,7 @@ var ErrLoading = fmt.Errorf("the bucket is still being read from disk: %w", mcbp
 
 // ErrWarmupOOM means that a bucket could not load all its keys, so clients must not be admitted;
 // see [kv.Warmup].OutOfMemory.
-var ErrWarmupOOM = errors.New("the bucket's keys did not fit in its memory quota when it was loaded from disk")
+var ErrWarmupOOM = errors.New("the engine ran out of memory while it loaded the bucket's keys from disk")
 
 // WarmedUp returns nil if a bucket has been loaded from disk, and a temporary failure otherwise.
 func WarmedUp(ctx context.Context, bucket KV) error {

@@ -72,10 +72,13 @@ func (b Bucket) remedy(doc store.BucketDoc, vbs []uint16) string {
 		}
 	}
 	var commands []string
+	if undecided != nil { // the choice may give up data
+		commands = append(commands, advice.ShowDifferences(doc.Name, lists.Ranges(undecided)).Command)
+	}
 	for _, keep := range slices.Sorted(maps.Keys(byKeep)) {
 		commands = append(commands, advice.KeepCopy(doc.Name, keep, lists.Ranges(byKeep[keep])).Command)
 	}
-	return "run " + strings.Join(commands, ", and ")
+	return "run " + strings.Join(commands, ", and then ")
 }
 
 // Promoted describes the vbuckets in which a failover makes a copy active that isn't good.
@@ -94,4 +97,24 @@ func (f Finding) Cost(chain vbmap.Chain, node string) string {
 		costs = append(costs, "the right copy may be on "+advice.And(outside)+", outside the chain")
 	}
 	return strings.Join(costs, ", and ")
+}
+
+// Avoidable returns the vbuckets of vbs in which node's copy is unreadable although the chain has a
+// good one, and the error that refuses to keep it. A replica doesn't count if report says that it
+// doesn't answer or lacks changes: it couldn't be kept either.
+func (b Bucket) Avoidable(chains vbmap.Map, node string, vbs []uint16, report *cluster.VerifyReport) (refused []uint16, err error) {
+	outOfSync := map[uint16][]string{}
+	for _, d := range report.Differences {
+		if d.Kind != cluster.DiffersUnreadable && d.Documents == 0 {
+			outOfSync[d.VB] = append(outOfSync[d.VB], d.Replica)
+		}
+	}
+	for _, vb := range vbs {
+		if keep := b[vb].Keep(lists.Exclude(chains[vb], outOfSync[vb]...)); keep != "" && b[vb].IsUnreadable(node) {
+			refused = append(refused, vb)
+			err = cmp.Or(err, fmt.Errorf("in vb %d, %w: the copy on %s has unreadable documents, but %s can read all; "+
+				"keep the copy on %[4]s instead", vb, cluster.ErrCopiesInDoubt, node, keep))
+		}
+	}
+	return refused, err
 }

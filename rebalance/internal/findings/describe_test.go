@@ -16,9 +16,20 @@ func TestARefusalOnlyAsksForOneNodeIfAllVBucketsHaveTheSameNodes(t *testing.T) {
 	for vb, chain := range doc.Map {
 		found[uint16(vb)] = Finding{}.With(chain, parseEvidence(chain.Active(), []string{chain[1] + "=differs"}))
 	}
-	require.ErrorContains(t, found.Refusal(doc, []uint16{0, 1}), "first run shearpin keep-copy orders NODE --vbuckets 0-1")
+	require.ErrorContains(t, found.Refusal(doc, []uint16{0, 1}),
+		"first run shearpin verify orders --documents --vbuckets 0-1, and then shearpin keep-copy orders NODE --vbuckets 0-1")
 
 	err := found.Refusal(doc, []uint16{0, 1, 2})
 	require.ErrorIs(t, err, cluster.ErrCopiesInDoubt)
 	require.ErrorContains(t, err, "first follow the advice of shearpin status")
+}
+
+func TestALossIsOnlyAvoidableIfTheGoodCopyIsInSync(t *testing.T) {
+	chains := vbmap.Map{{"a", "b"}}
+	found := Bucket{0: Finding{}.With(chains[0], parseEvidence("a", []string{"a=unreadable", "b=readable"}))}
+	for kind, isRefused := range map[cluster.DifferenceKind]bool{cluster.DiffersUnreadable: true, cluster.DiffersBehind: false} {
+		report := &cluster.VerifyReport{Differences: []cluster.ReplicaDifference{{Active: "a", Replica: "b", Kind: kind}}}
+		_, err := found.Avoidable(chains, "a", []uint16{0}, report)
+		require.Equal(t, isRefused, err != nil, kind)
+	}
 }

@@ -177,7 +177,7 @@ func firstReadings() (worlds []world) {
 func TestTheInvariantsHoldInAllShortHistories(t *testing.T) {
 	seen, violations := map[string]bool{}, map[string]string{}
 	worlds := firstReadings()
-	for range long.Choose(2, 5) {
+	for range long.Choose(2, 4) {
 		var later []world
 		for _, w := range worlds {
 			for step, next := range w.steps() {

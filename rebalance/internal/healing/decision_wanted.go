@@ -251,6 +251,8 @@ func (d *decision) reportEmptied(b cluster.BucketStatus, loss cluster.PossibleLo
 func (d *decision) explain(s *step, state string) {
 	cause := d.memory.failures[s.subject()].cause
 	switch call := consentFor(s.kind, cause); {
+	case call == "KeepCopy": // keeping a good copy loses nothing
+		d.result.Loss = errors.Join(d.result.Loss, fmt.Errorf("%w; to choose the copies to keep, call %s", cause, call))
 	case call != "":
 		d.askConsent(cause, call)
 	case cause != nil:

@@ -149,9 +149,11 @@ func (c *connection) Unready(ctx context.Context, buckets []string) (map[string]
 		}
 		switch {
 		case err == nil && warmup.OutOfMemory:
-			return nil, &Trouble{Problem: cluster.NodeWarmupOOM, Reason: fmt.Sprintf(
-				"the keys of bucket %q did not fit its quota, so clients would be told that documents don't exist: "+
-					"raise the quota, then restart the engine", name)}
+			usage, err := ReadUsage(ctx, client)
+			if err != nil {
+				return nil, err
+			}
+			return nil, &Trouble{Problem: cluster.NodeWarmupOOM, Reason: whyOutOfMemory(name, usage.Memory)}
 		case err == nil && !warmup.Complete:
 			loading[name] = true
 		case errors.Is(err, mcbp.StatusKeyNotFound), errors.Is(err, mcbp.StatusConfigOnly):
@@ -167,6 +169,18 @@ func (c *connection) Unready(ctx context.Context, buckets []string) (map[string]
 	}
 	c.loaded = loaded
 	return loading, nil
+}
+
+// whyOutOfMemory explains why an engine has stopped loading a bucket's keys. Keys that didn't fit
+// leave the quota about full. A damaged file doesn't: the engine briefly allocates whatever length
+// it reads there.
+func whyOutOfMemory(bucket string, m Memory) string {
+	const effect = "so clients would be told that documents don't exist"
+	if m.Quota/2 < m.Used && m.Used < m.Quota/2*3 {
+		return fmt.Sprintf("the keys of bucket %q did not fit its quota, %s: raise the quota, then restart the engine", bucket, effect)
+	}
+	return fmt.Sprintf("it ran out of memory while loading the keys of bucket %q, %s. The keys don't fill the quota: "+
+		"if you have just raised that, restart the engine; otherwise look for a damaged file in the engine's log", bucket, effect)
 }
 
 func (c *connection) Usage(ctx context.Context, buckets []string) (map[string]Usage, error) {

@@ -124,3 +124,9 @@ func TestTotal(t *testing.T) {
 	assert.Equal(t, `bucket "b" has used up its memory; its disk accepts no writes: disk is full`, full)
 	assert.Equal(t, Resources{}, total(nil))
 }
+
+func TestTheQuotaIsOnlyBlamedForAWarmUpIfItIsAboutFull(t *testing.T) {
+	for used, want := range map[uint64]string{5: "damaged file", 93: "raise the quota", 105: "raise the quota", 800: "damaged file"} {
+		assert.Contains(t, whyOutOfMemory("orders", Memory{Used: used, Quota: 100}), want, used)
+	}
+}

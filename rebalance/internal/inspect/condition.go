@@ -60,6 +60,7 @@ func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
 	for _, doc := range docs {
 		collectBackup(out, doc.Name, in.Members.Latest().Backups[doc.UUID])
 		in.collectComparison(ctx, out, doc)
+		in.collectCompactions(out, doc)
 		condition, err := in.conditionOf(ctx, doc, statuses)
 		if err != nil {
 			out <- prometheus.NewInvalidMetric(vbucketsDesc, err)

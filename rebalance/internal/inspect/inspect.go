@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/compaction"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
@@ -94,6 +95,8 @@ type Parts struct {
 	Findings *findings.Records
 	// Comparison returns the results of the background comparison.
 	Comparison func(ctx context.Context, doc store.BucketDoc) (*cluster.Comparison, error)
+	// FailingCompactions is [compaction.Compactor.Failing].
+	FailingCompactions func(bucket string) []compaction.Failure
 	// FailoverLosses returns the changes that a failover would lose.
 	FailoverLosses func(ctx context.Context, docs []store.BucketDoc, nodes []string) (*cluster.UnsafeFailover, error)
 }

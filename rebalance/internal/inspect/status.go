@@ -48,6 +48,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		return status, err
 	}
 	status.Members, status.Saved = doc.Members, doc.RecentlySaved(time.Now())
+	status.Deleted = doc.RecentlyDeleted(time.Now())
 	status.Nodes = in.NodeStatuses()
 	status.UsersBehind = in.UsersBehind()
 	status.RollingRestart = doc.RollingRestart
@@ -171,6 +172,11 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		if bucket.Comparison, err = in.Comparison(ctx, doc); err != nil {
 			return status, err
 		}
+		warnings, err := in.fileWarnings(ctx, doc, status.Nodes)
+		if err != nil {
+			return status, err
+		}
+		status.Warnings = append(status.Warnings, warnings...)
 		bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now)
 		status.Buckets = append(status.Buckets, bucket)
 	}

@@ -150,7 +150,8 @@ func (c documentCheck) record(ctx context.Context, e *examination) error {
 }
 
 // ReadCopy reads a copy in full, and records whether it is readable. If it isn't, the other copies
-// are read too, to find a better one. An error means that the answer is unknown.
+// are read too, and it fails with [cluster.ErrCopiesInDoubt] if one of them is good. Any other
+// error means that the answer is unknown.
 func (in *Inspector) ReadCopy(ctx context.Context, bucket, node string, vb uint16) error {
 	isReadable, err := documentCheck{Inspector: in, bucket: bucket}.isReadable(ctx, node, vb)
 	if err != nil {
@@ -164,8 +165,16 @@ func (in *Inspector) ReadCopy(ctx context.Context, bucket, node string, vb uint1
 		found[vb] = found[vb].With(doc.Map[vb], findings.Evidence{Readable: map[string]bool{node: isReadable}})
 		return nil
 	})
-	if err == nil && !isReadable {
-		_, err = in.VerifyReplicas(ctx, bucket, cluster.VerifyRequest{VBuckets: []uint16{vb}, Documents: true})
+	if err != nil || isReadable {
+		return err
+	}
+	report, err := in.VerifyReplicas(ctx, bucket, cluster.VerifyRequest{VBuckets: []uint16{vb}, Documents: true})
+	if err != nil {
+		return err
+	}
+	found, err := in.Findings.Of(ctx, doc)
+	if err == nil {
+		_, err = found.Avoidable(doc.Map, node, []uint16{vb}, report)
 	}
 	return err
 }

@@ -22,8 +22,8 @@ import (
 // This file reads copies as often as the argument in package verify requires.
 
 const (
-	// documentRounds is how many readings must agree on a fault. The first weeds out most changes in
-	// flight, without waiting for the replica. The other two are the proof.
+	// documentRounds is how many readings must agree on a fault. The first weeds out most changes
+	// in flight, without waiting for the replica. The other two are the proof.
 	documentRounds = 3
 	// rereadInterval is the pause before a copy that seems unreadable is read again.
 	rereadInterval = 250 * time.Millisecond
@@ -101,7 +101,8 @@ func (s *readings) open(ctx context.Context, node string, onlyKeys bool) (docs v
 	if !known {
 		return docs, nil, fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)
 	}
-	docs.All, done, err = copies.Documents(ctx, engine.Copy{Bucket: s.bucket, VB: s.vb, End: docs.End, Values: s.values, OnlyKeys: onlyKeys})
+	of := engine.Copy{Bucket: s.bucket, VB: s.vb, End: docs.End, Values: s.values, OnlyKeys: onlyKeys}
+	docs.All, done, err = copies.Documents(ctx, of)
 	return docs, done, err
 }
 

@@ -4,8 +4,11 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -36,16 +39,36 @@ func (j *Janitor) SaveOutside(ctx context.Context, doc store.BucketDoc, node str
 	return j.SaveDiverged(ctx, doc, node, vbs...)
 }
 
-// Prune deletes the unreadable documents of a node's actives.
+// Prune deletes the unreadable documents of a node's actives, and records how to restore them. The
+// other copies must have been saved.
 func (j *Janitor) Prune(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error {
 	tails, err := j.wholeCopies(ctx, doc, node, vbs)
-	if err != nil {
+	if err != nil || tails == nil {
 		return err
 	}
-	if err := j.Saver.Save(ctx, node, workercmd.Save{Bucket: doc.Name, Prune: tails}); err != nil {
+	p := j.Parts
+	saved, err := saver{p}.send(ctx, node, workercmd.Save{Bucket: doc.Name, Prune: tails})
+	if saved.Pruned != nil {
+		p.Log.With("part", "janitor", "bucket", doc.Name).Warn("unreadable_documents_deleted", "node", node,
+			"documents", *saved.Pruned, "keys", saved.Folder)
+	} else if err == nil {
+		err = remote.ErrOldAgent
+	}
+	if err != nil {
 		return &cluster.NodeError{Node: node, Err: fmt.Errorf("deleting its unreadable documents: %w", err)}
 	}
-	return nil
+	if saved.Folder == "" {
+		return nil
+	}
+	var holders []string
+	for _, vb := range vbs {
+		chain := doc.Map[vb]
+		holders = lists.Union(holders, chain.Replicas(), p.Buckets.Findings.Known(doc.Name, vb, chain).Outside(chain))
+	}
+	return p.Members.RecordDeleted(ctx, holders, cluster.DeletedDocuments{
+		Bucket: doc.Name, Node: node, Documents: *saved.Pruned, Machine: saved.Machine, Folder: saved.Folder, Keys: saved.Keys,
+		At: time.Now().UTC().Round(0),
+	})
 }
 
 func (j *Janitor) wholeCopies(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) (tails []workercmd.Tail, err error) {

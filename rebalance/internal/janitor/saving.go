@@ -40,15 +40,14 @@ func (s saver) KeepMarks(ctx context.Context, bucket string, marks []diverged.Ma
 	return s.marks(bucket).Save(ctx, marks)
 }
 
-// Save saves changes, and records where.
-func (s saver) Save(ctx context.Context, node string, request workercmd.Save) error {
+// send has a request carried out by a node's agent, or does it itself.
+func (s saver) send(ctx context.Context, node string, request workercmd.Save) (saved workercmd.Saved, err error) {
 	p := s.parts
 	_, hasAgent := p.Members.AgentOf(node)
 	sent := enginecmd.Counters(p.Guard.SendFor(nodes.Look), node, request.Bucket, "dcp", func(name string) bool {
 		return strings.Contains(name, backup.DivergedConnection) && strings.HasSuffix(name, ":items_sent")
 	})
-	var saved workercmd.Saved
-	err := stall.Limit{After: p.Limits.Apply, Total: p.TotalSave}.Run(ctx, sent, func(ctx context.Context) (err error) {
+	err = stall.Limit{After: p.Limits.Apply, Total: p.TotalSave}.Run(ctx, sent, func(ctx context.Context) (err error) {
 		ctx, done := p.Health.While(ctx, node)
 		defer done()
 		if hasAgent {
@@ -61,18 +60,20 @@ func (s saver) Save(ctx context.Context, node string, request workercmd.Save) er
 	})
 	switch {
 	case errors.Is(err, remote.ErrOldAgent):
-		return fmt.Errorf("%w: %w", diverged.ErrCannotSave, err)
+		err = fmt.Errorf("%w: %w", diverged.ErrCannotSave, err)
 	case saved.Nowhere && hasAgent:
-		return fmt.Errorf("%w: the agent has no state file, and so no folder to save the changes in", diverged.ErrCannotSave)
+		err = fmt.Errorf("%w: the agent has no state file, and so no folder to save the changes in", diverged.ErrCannotSave)
 	case saved.Nowhere:
-		return fmt.Errorf("%w: Config.DivergedFolder is empty", diverged.ErrCannotSave)
-	case err == nil && len(request.Prune) > 0 && saved.Pruned == nil:
-		return remote.ErrOldAgent
-	case saved.Pruned != nil:
-		p.Log.With("part", "janitor", "bucket", request.Bucket).Warn("unreadable_documents_deleted", "node", node,
-			"documents", *saved.Pruned)
-		return err
-	case err != nil || saved.Folder == "":
+		err = fmt.Errorf("%w: Config.DivergedFolder is empty", diverged.ErrCannotSave)
+	}
+	return saved, err
+}
+
+// Save saves changes, and records where.
+func (s saver) Save(ctx context.Context, node string, request workercmd.Save) error {
+	p := s.parts
+	saved, err := s.send(ctx, node, request)
+	if err != nil || saved.Folder == "" {
 		return err
 	}
 	p.Log.With("part", "janitor", "bucket", request.Bucket).Warn("diverged_changes_saved", "node", node,

@@ -3,6 +3,7 @@ package orchestrator
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -62,6 +63,17 @@ func (c *Control) KeepCopy(
 		// durable writes, which it would abort when it loses its majority.
 		if d.Replica != "" || d.Kind == cluster.NotCompared {
 			return nil, fmt.Errorf("the copy of vb %d on %s %w: %s", d.VB, cmp.Or(d.Replica, choice.Node), cluster.ErrNotInSync, d.Text)
+		}
+	}
+	if refused, refusal := found.Avoidable(doc.Map, choice.Node, vbs, report); refusal != nil { // the findings may be out of date
+		if _, err := verify(ctx, bucket, cluster.VerifyRequest{VBuckets: refused, Documents: true}); err != nil {
+			return nil, errors.Join(refusal, err)
+		}
+		if found, err = c.Buckets.Findings.Of(ctx, doc); err != nil {
+			return nil, err
+		}
+		if _, err := found.Avoidable(doc.Map, choice.Node, refused, report); err != nil {
+			return nil, err
 		}
 	}
 	var others []string

@@ -17,9 +17,13 @@ import (
 
 // restrict returns as much of target as the findings allow. Automatic kinds and rebuilds go on
 // without the rest. The others are refused, but only after their moves if those restore replicas.
+// A [KeepCopy] ends the findings instead, and adds the replicas that they have ruled out.
 func (w *bucketWork) restrict(ctx context.Context, doc store.BucketDoc, target vbmap.Map) (vbmap.Map, error) {
+	if w.order.Kind == KeepCopy {
+		return w.fillChosen(ctx, doc, target)
+	}
 	found, err := w.Buckets.Findings.Of(ctx, doc)
-	if err != nil || w.order.Kind == KeepCopy || len(found.Open()) == 0 {
+	if err != nil || len(found.Open()) == 0 {
 		return target, err
 	}
 	kept := settings.NamesOf(w.kept)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/findings"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -21,6 +22,8 @@ import (
 // The switchover comes first, because an active with wrong expiries deletes documents from all
 // copies. Only one replica is missing at a time, so that three copies keep their majority. A retry
 // or the next manager begins again at the first stage, which also fills an empty slot.
+//
+// If a chain was short to begin with, a last stage fills it. Its finding may have prevented that.
 
 // Chosen has the chains that a [KeepCopy] ends with, by vbucket. Their actives are the copies to
 // keep.
@@ -70,6 +73,15 @@ func (c Chosen) CheckConsent(doc store.BucketDoc, found findings.Bucket, allowsL
 }
 
 func (c Chosen) stages() int {
+	for _, chain := range c {
+		if len(chain.Members()) < len(chain) {
+			return c.fillStage() + 1
+		}
+	}
+	return c.fillStage()
+}
+
+func (c Chosen) fillStage() int {
 	replicas := 0
 	for _, chain := range c {
 		replicas = max(replicas, len(chain.Replicas()))
@@ -112,10 +124,36 @@ func (c Chosen) after(vb uint16, stage int) vbmap.Chain {
 	return chain
 }
 
+// fillChosen returns target with the empty slots of the chosen vbuckets filled, if this is the
+// stage for that. It avoids nodes that still have a copy, because the janitor keeps those for a
+// reason.
+func (w *bucketWork) fillChosen(ctx context.Context, doc store.BucketDoc, target vbmap.Map) (vbmap.Map, error) {
+	if w.stage != w.order.Chosen.fillStage() {
+		return target, nil
+	}
+	answers, err := w.Workers.Query(ctx, w.name, doc.Servers)
+	if err != nil {
+		return nil, err
+	}
+	var avoid planner.Avoid
+	for node, answer := range answers {
+		for vb := range w.order.Chosen {
+			if _, exists := answer.Copies[vb]; exists || w.Health.Node(node).IsFullFor(w.name) {
+				avoid.Copies = append(avoid.Copies, planner.Copy{Bucket: w.name, VB: vb, Node: node})
+			}
+		}
+	}
+	filled := planner.Fill(doc, w.kept, planner.RebuildAll, avoid)
+	for vb := range w.order.Chosen {
+		target[vb] = filled[vb]
+	}
+	return target, nil
+}
+
 // prepareChoice reads the copies to keep in full before anything changes, and records the choice of
 // those that are active. That may be before or after the switchover.
 func (w *bucketWork) prepareChoice(ctx context.Context) error {
-	if w.order.Kind != KeepCopy || w.stage > 1 {
+	if w.order.Kind != KeepCopy || w.stage > 1 || w.stage == w.order.Chosen.fillStage() {
 		return nil
 	}
 	doc, err := w.Buckets.Get(ctx, w.name)

@@ -116,8 +116,8 @@ func without(vbs []uint16, vb uint16) []uint16 {
 
 // take returns the vbucket to compare now, if one is due. gap is the time between two turns.
 //
-// With each turn, one skipped vbucket is retried. Turns that are due alternate with urgent vbuckets,
-// so that neither can hold up the other.
+// With each turn, one skipped vbucket is retried. Turns that are due alternate with urgent
+// vbuckets, so that neither can hold up the other.
 func (r *record) take(f facts, gap time.Duration) (vb uint16, due bool) {
 	now := f.now
 	waited := now.Sub(r.Stepped)

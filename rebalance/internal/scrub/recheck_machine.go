@@ -15,9 +15,9 @@ import (
 const (
 	// A finding is checked again after firstDelay, which doubles each time up to maxDelay.
 	firstDelay, maxDelay = 15 * time.Second, 6 * time.Hour
-	// A check that doesn't end its finding is followed by a pause of pauseFactor times its length, up
-	// to maxPause. An unreadable copy always gets maxPause: its engine counts the failed reads, and a
-	// disk that keeps failing gets its node failed over.
+	// A check that doesn't end its finding is followed by a pause of pauseFactor times its length,
+	// up to maxPause. An unreadable copy always gets maxPause: its engine counts the failed reads,
+	// and a disk that keeps failing gets its node failed over.
 	pauseFactor = 4
 	maxPause    = 30 * time.Second
 )

@@ -17,8 +17,8 @@ func CheckKeys(docs, keys Documents, earlier *Result) (Result, error) {
 }
 
 // MatchKeys calls each for every entry of keys, and says whether docs lacks it although its seqno
-// is at most end. Both are streams of the same copy, but the engine reads no values for keys, and so
-// has no reason to leave any out.
+// is at most end. Both are streams of the same copy, but the engine reads no values for keys, and
+// so has no reason to leave any out.
 //
 // docs is started first, so that a version which is replaced meanwhile is rarely missing from docs
 // alone.

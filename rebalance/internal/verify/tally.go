@@ -31,13 +31,14 @@ type Result struct {
 	Sample []Difference
 
 	// ActiveExpiresFirst and ReplicaExpiresFirst say which copies have the earlier expiry of some
-	// document, and OtherFields whether anything else differs. If the result is truncated, they also
-	// cover the differences that were only seen once.
+	// document, and OtherFields whether anything else differs. If the result is truncated, they
+	// also cover the differences that were only seen once.
 	ActiveExpiresFirst, ReplicaExpiresFirst, OtherFields bool
 	// ActiveExpiry and ReplicaExpiry are the first of those earlier expiries, in Unix time, or 0.
 	ActiveExpiry, ReplicaExpiry int64
 
-	// open has the differences by the hash of their key, and overflow sums up those that didn't fit.
+	// open has the differences by the hash of their key, and overflow sums up those that didn't
+	// fit.
 	open     map[uint64]mark
 	overflow [kinds]summary
 }

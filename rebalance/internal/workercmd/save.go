@@ -40,4 +40,7 @@ type Saved struct {
 	// [Save].Prune has deleted, and is nil if it was ignored. Since 1.0.
 	Partial bool `json:"partial,omitempty"`
 	Pruned  *int `json:"pruned,omitempty"`
+	// Keys has the files with the keys of those documents, by SCOPE.COLLECTION. They are in Folder.
+	// Since 1.1.
+	Keys map[string]string `json:"keys,omitempty"`
 }

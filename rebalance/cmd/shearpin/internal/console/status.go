@@ -73,6 +73,7 @@ func (c *Console) Status(whole client.Status) {
 	c.findings(trouble.Comparisons(s.Buckets))
 	c.findings(trouble.Erasing(s.Erasing))
 	c.findings(trouble.Saved(s.Saved))
+	c.Deleted(s.Deleted)
 	c.Incidents(s.Incidents[:min(len(s.Incidents), 1)])
 	if more := len(s.Incidents) - 1; more > 0 {
 		c.Step(fmt.Sprintf("the reports list %s", trouble.Count(more, "more incident")))
@@ -80,6 +81,16 @@ func (c *Console) Status(whole client.Status) {
 	for _, finding := range trouble.Configuration(whole) {
 		c.Step(finding.Text)
 		c.list(finding.Details)
+	}
+}
+
+// Deleted prints how to restore the documents that keep-copy has deleted.
+func (c *Console) Deleted(all []cluster.DeletedDocuments) {
+	for _, finding := range trouble.Deleted(all) {
+		c.Step(finding.Text)
+		for _, command := range finding.Details {
+			c.Step("  " + command)
+		}
 	}
 }
 

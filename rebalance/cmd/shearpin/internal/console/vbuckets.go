@@ -8,6 +8,8 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -110,7 +112,7 @@ func (c *Console) Verified(r rebalance.VerifyReport) {
 			g = group{kind: d.Kind, why: d.Text}
 		case d.Kind == rebalance.DiffersUnreadable:
 			d.Replica = cmp.Or(d.Replica, d.Active) // a sole copy is read too
-			g.why = d.Text + d.Keep
+			g.why = d.Text + d.Keep + " " + d.Active
 		case d.Documents > 0:
 			g.why = fmt.Sprint(d.VB) // each needs a decision of its own
 		}
@@ -124,9 +126,20 @@ func (c *Console) Verified(r rebalance.VerifyReport) {
 		which := fmt.Sprintf("vb %d on %s", first.VB, orDash(first.Replica))
 		if more := len(groups[g]) - 1; more > 0 {
 			which += fmt.Sprintf(" and %d more like it", more)
+			first.Consequence = consequenceOfAll(r.Bucket, groups[g])
 		}
 		c.Step(fmt.Sprintf("%s: %s; %s", which, first.Text, first.Consequence))
 	}
+}
+
+// consequenceOfAll returns the first consequence of a group, with a command that covers all of it.
+func consequenceOfAll(bucket string, group []rebalance.ReplicaDifference) string {
+	var vbs []uint16
+	for _, d := range group {
+		vbs = append(vbs, d.VB)
+	}
+	keep := func(vbs []uint16) string { return advice.KeepCopy(bucket, group[0].Keep, lists.Ranges(vbs)).Command }
+	return strings.Replace(group[0].Consequence, keep(vbs[:1]), keep(vbs), 1)
 }
 
 // Map prints the chain of every vbucket.

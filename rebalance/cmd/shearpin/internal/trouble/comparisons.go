@@ -84,6 +84,9 @@ func differingCopies(bucket string, all []cluster.DifferingCopies) (found []Find
 		case slices.ContainsFunc(all, wasChosen): // by a keep-copy that was interrupted
 			next.Text = "Rebuild the other copies from " + g.keep
 		}
+		if g.keep != "" || g.outside != "" {
+			next = advice.AfterVerifying(bucket, lists.Ranges(g.vbs), next)
+		}
 		found = append(found, findingf(Warning, "%s: the copies of %s have different documents (%s). %v",
 			bucket, Count(len(g.vbs), "vbucket"), FirstOf(g.names), next))
 	}
@@ -108,6 +111,7 @@ func unreadableCopies(bucket string, all []cluster.UnreadableCopy) (found []Find
 		if g.outside != "" {
 			next = advice.GiveUpCopy(bucket, g.outside, lists.Ranges(g.vbs))
 		}
+		next = advice.AfterVerifying(bucket, lists.Ranges(g.vbs), next)
 		found = append(found, findingf(Critical, "%s: documents of %s can't be read from disk (%s). %v",
 			bucket, Count(len(g.vbs), "vbucket"), FirstOf(g.names), next))
 	}

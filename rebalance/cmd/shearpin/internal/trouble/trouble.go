@@ -144,6 +144,7 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	}
 	r.add(AutoFailoverActivity(s.Status)...)
 	r.add(Saved(s.Saved)...)
+	r.add(Deleted(s.Deleted)...)
 	r.add(Restoring(s.Restoring)...)
 	r.add(slices.DeleteFunc(Backups(s.Buckets, time.Now()), func(f Finding) bool { return f.Level == Note })...)
 	r.add(slices.DeleteFunc(Comparisons(s.Buckets), func(f Finding) bool { return f.Level == Note })...)

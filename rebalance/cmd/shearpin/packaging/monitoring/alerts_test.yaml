@@ -575,6 +575,18 @@ tests:
               description: shearpin status says why. The next complete backup ends this alert.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/backup.md#when-backups-stop
   - input_series:
+      - {series: 'shearpin_compaction_failing_files{bucket="orders",node="n1"}', values: 0x5 1x5}
+    alert_rule_test:
+      - {alertname: ShearpinCompactionFailing, eval_time: 4m}
+      - alertname: ShearpinCompactionFailing
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, bucket: orders, node: n1}
+            exp_annotations:
+              summary: Files of orders on n1 cannot be compacted, and keep growing
+              description: The disk lacks room, or the files are damaged. shearpin status names the vbuckets, and what to do.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#compactions-that-fail
+  - input_series:
       - {series: 'shearpin_verify_differing_vbuckets{bucket="orders",node="n1"}', values: 0x5 2x5}
       - {series: 'shearpin_verify_unreadable_vbuckets{bucket="orders",node="n1"}', values: 0x5 1x5}
       - {series: 'shearpin_verify_overdue{bucket="orders"}', values: 0x5 1x5}

@@ -360,6 +360,13 @@ groups:
           summary: Documents of {{ $labels.bucket }} on {{ $labels.node }} cannot be read from disk
           description: shearpin status names the vbuckets, and the copies to keep. Check the disk too.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#copies-that-differ
+      - alert: ShearpinCompactionFailing
+        expr: shearpin_compaction_failing_files > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Files of {{ $labels.bucket }} on {{ $labels.node }} cannot be compacted, and keep growing
+          description: The disk lacks room, or the files are damaged. shearpin status names the vbuckets, and what to do.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/runbooks.md#compactions-that-fail
       - alert: ShearpinComparisonOverdue
         expr: shearpin_verify_overdue == 1
         labels: {severity: warning}
