@@ -164,7 +164,9 @@ func (f *facts) isObsolete(p catalog.Failback) bool {
 // mayOwe reports whether a failback has anything to move, or may have after the next repair: the
 // map doesn't show a takeover whose move was interrupted.
 func mayOwe(doc store.BucketDoc, p catalog.Failback) bool {
-	wasMoving := func(vb uint16) bool { return int(vb) < len(doc.Target) && doc.Target[vb].Active() != doc.Map[vb].Active() }
+	wasMoving := func(vb uint16) bool {
+		return int(vb) < len(doc.Target) && doc.Target[vb].Active() != doc.Map[vb].Active()
+	}
 	return slices.ContainsFunc(p.VBuckets, wasMoving) || len(vbmap.Diff(doc.Map, planner.FailbackTarget(doc, p))) > 0
 }
 
