@@ -84,7 +84,8 @@ func (c *Cluster) AcknowledgeLosses(ctx context.Context, bucket string) ([]Possi
 	})
 }
 
-// EraseOption is an option of [Cluster.FlushBucket] and [Cluster.DeleteBucket].
+// EraseOption is an option of [Cluster.FlushBucket], [Cluster.DeleteBucket] and
+// [Cluster.DeleteCollection].
 type EraseOption func(*erasing)
 
 // DiscardDocuments confirms that the documents may be deleted.
@@ -112,15 +113,19 @@ func (c *Cluster) DeleteBucket(ctx context.Context, bucket string, options ...Er
 	return c.erase(ctx, bucket, true, options)
 }
 
-func (c *Cluster) erase(ctx context.Context, bucket string, deletes bool, options []EraseOption) (BucketChange, error) {
+func isConfirmed(options []EraseOption) bool {
 	var e erasing
 	for _, option := range options {
 		if option != nil {
 			option(&e)
 		}
 	}
+	return e.confirmed
+}
+
+func (c *Cluster) erase(ctx context.Context, bucket string, deletes bool, options []EraseOption) (BucketChange, error) {
 	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
-		return c.control.Erase(ctx, bucket, deletes, e.confirmed)
+		return c.control.Erase(ctx, bucket, deletes, isConfirmed(options))
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/actors/task"
@@ -110,8 +111,13 @@ const enginesTimeout = 2 * time.Second
 // Engines implements [mgmt.Source].
 func (p *clientPort) Engines(ctx context.Context, bucket string) (all []mgmt.Engine, err error) {
 	if bucket == "" {
-		for _, node := range p.nodes.Members.Active() {
-			all = append(all, mgmt.Engine{Addr: node.Addr, Stats: map[string]string{"version": p.nodes.Health.Node(node.Name).Version}})
+		active, failedOver := p.nodes.Members.ByMembership()
+		for i, node := range slices.Concat(active, failedOver) {
+			health := p.nodes.Health.Node(node.Name)
+			all = append(all, mgmt.Engine{
+				Addr: node.Addr, Name: node.Name, IsDown: health.State != NodeUp, IsFailedOver: i >= len(active),
+				Stats: map[string]string{"version": health.Version},
+			})
 		}
 		return all, nil
 	}

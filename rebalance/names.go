@@ -136,6 +136,13 @@ type ChainChanged = cluster.ChainChanged
 // ClusterIdentity identifies a cluster. See [cluster.ClusterIdentity].
 type ClusterIdentity = cluster.ClusterIdentity
 
+// Collection is a set of documents in a scope. See [cluster.Collection].
+type Collection = cluster.Collection
+
+// CollectionChange is the result of changing a scope or a collection. See
+// [cluster.CollectionChange].
+type CollectionChange = cluster.CollectionChange
+
 // Compaction says when nodes compact vbucket files. See [cluster.Compaction].
 type Compaction = cluster.Compaction
 
@@ -508,6 +515,9 @@ type RoomVerdict = cluster.RoomVerdict
 // [cluster.SameEngineError].
 type SameEngineError = cluster.SameEngineError
 
+// Scope is a group of collections in a bucket. See [cluster.Scope].
+type Scope = cluster.Scope
+
 // Seconds is a duration in seconds. See [cluster.Seconds].
 type Seconds = cluster.Seconds
 
@@ -755,26 +765,27 @@ const (
 
 // Sentinel errors and other variables. Package [cluster] explains them under the same names.
 var (
-	ErrChoiceNotConfirmed = cluster.ErrChoiceNotConfirmed
-	ErrClosed             = cluster.ErrClosed
-	ErrCopiesInDoubt      = cluster.ErrCopiesInDoubt
-	ErrExpiryNotConfirmed = cluster.ErrExpiryNotConfirmed
-	ErrFailoverRunning    = cluster.ErrFailoverRunning
-	ErrForeignStore       = cluster.ErrForeignStore
-	ErrInterrupted        = cluster.ErrInterrupted
-	ErrInvalidSetting     = cluster.ErrInvalidSetting
-	ErrMapChanged         = cluster.ErrMapChanged
-	ErrMembersChanging    = cluster.ErrMembersChanging
-	ErrMoveAborted        = cluster.ErrMoveAborted
-	ErrNoNodesLeft        = cluster.ErrNoNodesLeft
-	ErrNoPublishedMap     = cluster.ErrNoPublishedMap
-	ErrNoReport           = cluster.ErrNoReport
-	ErrNotInSync          = cluster.ErrNotInSync
-	ErrNotMoving          = cluster.ErrNotMoving
-	ErrNotRunning         = cluster.ErrNotRunning
-	ErrRebalanceRunning   = cluster.ErrRebalanceRunning
-	ErrSteppingDown       = cluster.ErrSteppingDown
-	ErrStopped            = cluster.ErrStopped
-	ErrSwitchBegun        = cluster.ErrSwitchBegun
-	ErrUnknownNode        = cluster.ErrUnknownNode
+	ErrChoiceNotConfirmed   = cluster.ErrChoiceNotConfirmed
+	ErrClosed               = cluster.ErrClosed
+	ErrCopiesInDoubt        = cluster.ErrCopiesInDoubt
+	ErrDeletionNotConfirmed = cluster.ErrDeletionNotConfirmed
+	ErrExpiryNotConfirmed   = cluster.ErrExpiryNotConfirmed
+	ErrFailoverRunning      = cluster.ErrFailoverRunning
+	ErrForeignStore         = cluster.ErrForeignStore
+	ErrInterrupted          = cluster.ErrInterrupted
+	ErrInvalidSetting       = cluster.ErrInvalidSetting
+	ErrMapChanged           = cluster.ErrMapChanged
+	ErrMembersChanging      = cluster.ErrMembersChanging
+	ErrMoveAborted          = cluster.ErrMoveAborted
+	ErrNoNodesLeft          = cluster.ErrNoNodesLeft
+	ErrNoPublishedMap       = cluster.ErrNoPublishedMap
+	ErrNoReport             = cluster.ErrNoReport
+	ErrNotInSync            = cluster.ErrNotInSync
+	ErrNotMoving            = cluster.ErrNotMoving
+	ErrNotRunning           = cluster.ErrNotRunning
+	ErrRebalanceRunning     = cluster.ErrRebalanceRunning
+	ErrSteppingDown         = cluster.ErrSteppingDown
+	ErrStopped              = cluster.ErrStopped
+	ErrSwitchBegun          = cluster.ErrSwitchBegun
+	ErrUnknownNode          = cluster.ErrUnknownNode
 )

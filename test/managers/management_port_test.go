@@ -75,6 +75,23 @@ func TestTheManagementPortOnlyServesUsersOfTheNodes(t *testing.T) {
 	assert.JSONEq(t, string(published), string(text), "it is what the nodes hand out")
 }
 
+func TestCouchbaseCLILearnsTheStateOfEachMember(t *testing.T) {
+	w := clustertest.New(t, 2, 2, clustertest.Orders)
+	type member struct{ OTPNode, ConfiguredHostname, Status, ClusterMembership string }
+	want := []member{
+		{"n0@127.0.0.1", w.Nodes["n0"].Addr(), "healthy", "active"}, {"n1@127.0.0.1", w.Nodes["n1"].Addr(), "unhealthy", "inactiveFailed"},
+	}
+	w.Kill("n1")
+	_, err := w.Cluster.Failover(w.Ctx, rebalance.FailoverRequest{Nodes: []string{"n1"}, AllowUnsafe: true})
+	require.NoError(t, err)
+	require.EventuallyWithT(t, func(t *assert.CollectT) {
+		var pool struct{ Nodes []member }
+		answer := askManager(w, "GET", "/pools/default", clustertest.Admin.User, clustertest.Admin.Password, nil) //nolint:bodyclose // askManager has it closed
+		require.NoError(t, json.NewDecoder(answer.Body).Decode(&pool))
+		assert.Equal(t, want, pool.Nodes)
+	}, time.Minute, 100*time.Millisecond)
+}
+
 // Connectors for Kafka, Elasticsearch and others ask for these before they open a stream.
 func TestConnectorsLearnTheVersionAndTheBucket(t *testing.T) {
 	w := clustertest.New(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1})
@@ -89,7 +106,7 @@ func TestConnectorsLearnTheVersionAndTheBucket(t *testing.T) {
 		return string(body)
 	}
 	require.Eventually(t, func() bool { return get("/pools") != "" }, 10*time.Second, 10*time.Millisecond, "the nodes tell their version")
-	assert.JSONEq(t, `{"implementationVersion":"8.0.0-0000-shearpin"}`, get("/pools"))
+	assert.Contains(t, get("/pools"), `"implementationVersion":"8.0.0-0000-shearpin"`)
 	type node struct{ Hostname, Status string }
 	nodes := func() []node {
 		var bucket struct{ Nodes []node }

@@ -64,12 +64,13 @@ type commandLine struct {
 	Tree    treeCommand    `cmd:"" group:"Inspect" help:"Show the supervision tree."`
 	Collect collectCommand `cmd:"" group:"Inspect" help:"Collect everything for a bug report in one file."`
 
-	Nodes   nodesCommand   `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit, remove and retire nodes."`
-	Buckets bucketsCommand `cmd:"" group:"Nodes, buckets, users and documents" help:"List, create, edit, flush, delete and adopt buckets."`
-	Users   usersCommand   `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit and remove application users."`
-	Get     getCommand     `cmd:"" group:"Nodes, buckets, users and documents" help:"Print the value of a document."`
-	Set     setCommand     `cmd:"" group:"Nodes, buckets, users and documents" help:"Create or replace a document."`
-	Backup  backupCommand  `cmd:"" group:"Nodes, buckets, users and documents" help:"Back up and restore a bucket or the whole cluster."`
+	Nodes       nodesCommand       `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit, remove and retire nodes."`
+	Buckets     bucketsCommand     `cmd:"" group:"Nodes, buckets, users and documents" help:"List, create, edit, flush, delete and adopt buckets."`
+	Collections collectionsCommand `cmd:"" group:"Nodes, buckets, users and documents" help:"List, create, edit and delete scopes and collections."`
+	Users       usersCommand       `cmd:"" group:"Nodes, buckets, users and documents" help:"List, add, edit and remove application users."`
+	Get         getCommand         `cmd:"" group:"Nodes, buckets, users and documents" help:"Print the value of a document."`
+	Set         setCommand         `cmd:"" group:"Nodes, buckets, users and documents" help:"Create or replace a document."`
+	Backup      backupCommand      `cmd:"" group:"Nodes, buckets, users and documents" help:"Back up and restore a bucket or the whole cluster."`
 
 	Plan      planCommand      `cmd:"" group:"Rebalance" help:"Show what a rebalance would do."`
 	Rebalance rebalanceCommand `cmd:"" group:"Rebalance" help:"Spread the vbuckets over the nodes."`

@@ -27,6 +27,10 @@ type bucketInfo struct {
 		Total   uint64 `json:"ram"`
 		PerNode uint64 `json:"rawRAM"`
 	} `json:"quota"`
+	// Stats only counts the nodes that answer.
+	Stats struct {
+		Memory uint64 `json:"memUsed"`
+	} `json:"basicStats"`
 	Eviction    string `json:"evictionPolicy"`
 	Conflicts   string `json:"conflictResolutionType"`
 	Compression string `json:"compressionMode,omitempty"`
@@ -89,6 +93,8 @@ func (s *Server) bucket(ctx context.Context, name string) ([]byte, error) {
 	}
 	for _, engine := range engines {
 		info.Nodes = append(info.Nodes, engine.info())
+		used, _ := strconv.ParseUint(engine.Stats["mem_used"], 10, 64) // 0 if it isn't reported
+		info.Stats.Memory += used
 		if info.Type == "" {
 			info.readSettings(engine.Stats)
 		}

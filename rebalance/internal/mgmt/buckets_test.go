@@ -13,7 +13,7 @@ import (
 
 // engine reports the statistics, which are given as key=value.
 func engine(addr, stats string) mgmt.Engine {
-	e := mgmt.Engine{Addr: addr, Stats: map[string]string{"version": "8.0.1"}}
+	e := mgmt.Engine{Addr: addr, Stats: map[string]string{"version": "8.0.1", "mem_used": "7"}}
 	for stat := range strings.FieldsSeq(stats) {
 		key, value, _ := strings.Cut(stat, "=")
 		e.Stats["ep_"+key] = value
@@ -29,14 +29,15 @@ func TestBucketDescriptionContainsAllFieldsThatSDKsRequire(t *testing.T) {
 	}
 	const magma = "bucket_type=persistent backend=magma max_size=100 item_eviction_policy=full_eviction conflict_resolution_type=lww " +
 		"compression_mode=passive durability_min_level=majority_and_persist_on_master max_ttl=60 persistent_metadata_purge_age=43200"
-	alone := `,"nodes":[` + node("a:1", "healthy", "8.0.1") + "]"
+	alone := `,"basicStats":{"memUsed":7},"nodes":[` + node("a:1", "healthy", "8.0.1") + "]"
 	for _, c := range []struct {
 		engines []mgmt.Engine
 		want    string
 	}{
 		{
 			[]mgmt.Engine{{Addr: "a:1"}, engine("b:1", magma+" degraded_mode=false"), engine("c:1", magma+" degraded_mode=true")},
-			`"bucketType":"membase","storageBackend":"magma","quota":{"ram":300,"rawRAM":100},"evictionPolicy":"fullEviction",
+			`"basicStats":{"memUsed":14},
+			"bucketType":"membase","storageBackend":"magma","quota":{"ram":300,"rawRAM":100},"evictionPolicy":"fullEviction",
 			"conflictResolutionType":"lww","compressionMode":"passive","durabilityMinLevel":"majorityAndPersistActive","maxTTL":60,"purgeInterval":0.5,
 			"nodes":[` + node("a:1", "unhealthy", "") + "," + node("b:1", "healthy", "8.0.1") + "," + node("c:1", "warmup", "8.0.1") + "]",
 		},

@@ -133,7 +133,7 @@ func (s *Server) change(
 	}
 	uid := ""
 	if err == nil {
-		uid, err = s.edit(ctx, bucket, func(m *manifest, id string) error { return edit(r, m, id) })
+		uid, err = s.editor.edit(ctx, bucket, func(m *manifest, id string) error { return edit(r, m, id) })
 	}
 	if err != nil && !errors.Is(err, ErrIncomplete) {
 		s.explain(w, r, err)
@@ -145,37 +145,6 @@ func (s *Server) change(
 	writeJSON(w, struct {
 		UID string `json:"uid"`
 	}{uid})
-}
-
-// edit applies change to the bucket's manifest, and retries if another manager has changed the
-// manifest meanwhile. Edits run one at a time.
-func (s *Server) edit(ctx context.Context, bucket string, change func(m *manifest, id string) error) (uid string, err error) {
-	select {
-	case s.editing <- struct{}{}:
-		defer func() { <-s.editing }()
-	case <-ctx.Done():
-		return "", context.Cause(ctx)
-	}
-	for range changeAttempts {
-		text, err := s.manifests.Manifest(ctx, bucket)
-		if err != nil {
-			return "", err
-		}
-		m, old, err := parseManifest(text)
-		if err != nil {
-			return "", err
-		}
-		if err = change(&m, m.advance(old)); err != nil {
-			return "", err
-		}
-		if text, err = json.Marshal(m); err != nil {
-			return "", err
-		}
-		if err = s.manifests.SetManifest(ctx, bucket, text); !errors.Is(err, ErrManifestChanged) {
-			return m.UID, err
-		}
-	}
-	return "", ErrManifestChanged
 }
 
 // ensure responds once all nodes have the manifest with the requested uid, or a newer one.

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // manifest lists the scopes and collections of a bucket, in the format that nodes and clients use.
@@ -50,6 +52,11 @@ type problem struct {
 }
 
 func (p *problem) Error() string { return p.text }
+
+// Is makes a missing scope or collection match [store.ErrNotFound].
+func (p *problem) Is(target error) bool {
+	return p.status == http.StatusNotFound && target == store.ErrNotFound
+}
 
 func parseManifest(text []byte) (m manifest, uid uint64, err error) {
 	if err = json.Unmarshal(text, &m); err == nil {

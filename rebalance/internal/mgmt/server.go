@@ -52,8 +52,7 @@ type Server struct {
 	work      task.Group
 	requests  chan struct{}
 	streams   chan struct{}
-	// editing is held while collections are being changed.
-	editing chan struct{}
+	editor    *Editor
 
 	mu     sync.Mutex
 	closed bool
@@ -69,7 +68,6 @@ func Start(listener net.Listener, encrypt *tls.Config, host string, source Sourc
 	s := &Server{
 		source: source, log: log, host: host, feeds: map[string]*feed{},
 		requests: make(chan struct{}, maxRequests), streams: make(chan struct{}, maxStreams),
-		editing: make(chan struct{}, 1),
 	}
 	s.logins.init(source)
 	s.life, s.end = context.WithCancel(context.Background())
@@ -127,6 +125,7 @@ func (s *Server) handler() http.Handler {
 	}))
 	for path, find := range map[string]finder{
 		"/pools":                          s.version,
+		"/pools/default":                  s.nodes,
 		"/pools/default/nodeServices":     s.source.ClientMap,
 		"/pools/default/b/{bucket}":       s.source.ClientMap,
 		"/pools/default/buckets/{bucket}": s.bucket,
@@ -141,6 +140,7 @@ func (s *Server) handler() http.Handler {
 	mux.HandleFunc("GET /pools/default/bucketsStreaming/{bucket}", s.stream) // SDKs try this after a 404 from the route above
 	mux.Handle("/v1/", http.NotFoundHandler())                               // the control API has another port
 	if s.manifests, _ = s.source.(Collections); s.manifests != nil {
+		s.editor = NewEditor(s.manifests)
 		s.collectionRoutes(mux)
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -158,21 +158,6 @@ func (s *Server) handler() http.Handler {
 		}
 		mux.ServeHTTP(w, r)
 	})
-}
-
-const unsupported = "Shearpin's management port does not support this request; use its command line for buckets, users and nodes"
-
-// refuseUnsupported answers a request that has no route. It avoids status 404, which SDKs take for
-// a missing bucket or user.
-func refuseUnsupported(w http.ResponseWriter, r *http.Request, mux *http.ServeMux) {
-	status := http.StatusNotImplemented
-	for _, method := range []string{http.MethodGet, http.MethodPost, http.MethodPatch, http.MethodDelete} {
-		if _, pattern := mux.Handler(&http.Request{Method: method, URL: r.URL}); pattern != "" {
-			w.Header().Add("Allow", method)
-			status = http.StatusMethodNotAllowed
-		}
-	}
-	refuse(w, status, unsupported)
 }
 
 // isLocalHost reports whether a request is addressed to this machine. It prevents DNS rebinding: a

@@ -27,6 +27,9 @@ type Source interface {
 // Engine is a node and the statistics that it reports.
 type Engine struct {
 	Addr string
+	// Name, IsDown and IsFailedOver are only set if no bucket was named.
+	Name                 string
+	IsDown, IsFailedOver bool
 	// Stats are the statistics of the engine and the bucket, or nil if the node doesn't answer. If
 	// no bucket was named, they include at least the version.
 	Stats map[string]string

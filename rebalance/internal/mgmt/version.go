@@ -25,14 +25,18 @@ func (s *Server) version(ctx context.Context, _ string) ([]byte, error) {
 	var oldest string
 	for _, engine := range engines {
 		current := engine.Stats["version"]
-		if n := versionNumbers(current); n != nil && (oldest == "" || slices.Compare(n, versionNumbers(oldest)) < 0) {
+		if n := versionNumbers(current); n != nil && !engine.IsFailedOver && (oldest == "" || slices.Compare(n, versionNumbers(oldest)) < 0) {
 			oldest = current
 		}
 	}
 	if oldest == "" {
 		return nil, errSilent
 	}
-	return json.Marshal(map[string]string{"implementationVersion": oldest})
+	return json.Marshal(map[string]any{
+		"implementationVersion": oldest,
+		// couchbase-cli needs these. Without a pool, it takes the cluster for uninitialised.
+		"pools": []map[string]string{{"name": "default", "uri": "/pools/default"}}, "isEnterprise": false,
+	})
 }
 
 // versionNumbers returns the numbers at the beginning of a version such as 7.6.2-3721-enterprise.

@@ -17,7 +17,7 @@ func TestConnectorsLearnTheOldestVersion(t *testing.T) {
 		"7.6.2-9-enterprise": {"7.6.10-1", "7.6.2-9-enterprise"},
 		"":                   {"", "unknown"},
 	} {
-		k.engines = nil
+		k.engines = []mgmt.Engine{{IsFailedOver: true, Stats: map[string]string{"version": "7.2.0"}}}
 		for _, version := range versions {
 			k.engines = append(k.engines, mgmt.Engine{Stats: map[string]string{"version": version}})
 		}
@@ -26,6 +26,6 @@ func TestConnectorsLearnTheOldestVersion(t *testing.T) {
 			assert.Equal(t, http.StatusServiceUnavailable, status, text)
 			continue
 		}
-		assert.JSONEq(t, `{"implementationVersion":"`+want+`"}`, text)
+		assert.JSONEq(t, `{"implementationVersion":"`+want+`","isEnterprise":false,"pools":[{"name":"default","uri":"/pools/default"}]}`, text)
 	}
 }

@@ -54,6 +54,7 @@ var kinds = []struct {
 	{as[*rebalance.TwoNamesError], http.StatusConflict, client.CodeSameEngine},
 	{as[*rebalance.DocumentsLostError], http.StatusConflict, client.CodeNotConfirmed},
 	{matches(rebalance.ErrExpiryNotConfirmed), http.StatusConflict, client.CodeNotConfirmed},
+	{matches(cluster.ErrDeletionNotConfirmed), http.StatusConflict, client.CodeNotConfirmed},
 	{matches(rebalance.ErrChoiceNotConfirmed), http.StatusConflict, client.CodeNotConfirmed},
 	{matches(rebalance.ErrCopiesInDoubt), http.StatusConflict, client.CodeUnsafe},
 	{matches(rebalance.ErrNotInSync), http.StatusConflict, client.CodeUnsafe},

@@ -143,7 +143,7 @@ func (s source) ClientMap(_ context.Context, bucket string) ([]byte, error) {
 func (s source) Buckets(context.Context) ([]string, error) { return s.Node.Buckets(), nil }
 
 func (s source) Engines(_ context.Context, bucket string) ([]mgmt.Engine, error) {
-	return []mgmt.Engine{{Addr: s.Node.Addr(), Stats: s.Node.Statistics(bucket)}}, nil
+	return []mgmt.Engine{{Addr: s.Node.Addr(), Name: s.Node.Name(), Stats: s.Node.Statistics(bucket)}}, nil
 }
 
 // watchInterval is the interval at which the node is polled for clients that follow a map.

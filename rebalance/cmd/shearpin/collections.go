@@ -1,0 +1,115 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
+)
+
+type collectionsCommand struct {
+	List   collectionsListCommand   `cmd:"" help:"Show the scopes and collections of a bucket."`
+	Create collectionsCreateCommand `cmd:"" help:"Create a scope, or a collection in an existing scope."`
+	Edit   collectionsEditCommand   `cmd:"" help:"Change the maximum TTL of a collection."`
+	Delete collectionsDeleteCommand `cmd:"" help:"Delete a scope or a collection with all its documents. Asks for confirmation."`
+}
+
+type collectionsListCommand struct {
+	managerFlags
+
+	Bucket string `arg:"" help:"The bucket."`
+}
+
+func (c *collectionsListCommand) run(s streams) int {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) ([]cluster.Scope, error) {
+		return api.Collections(ctx, c.Bucket)
+	}, (*console.Console).Collections)
+}
+
+// collectionArgs name a scope or a collection.
+type collectionArgs struct {
+	Bucket string `arg:"" help:"The bucket."`
+	Name   string `arg:"" help:"A scope such as shop, or a collection such as shop.carts or _default.carts."`
+}
+
+func (a *collectionArgs) announce(done string) func(*console.Console, cluster.CollectionChange) {
+	return func(screen *console.Console, change cluster.CollectionChange) {
+		kind := " the scope "
+		if strings.Contains(a.Name, ".") {
+			kind = " the collection "
+		}
+		screen.Step(done + kind + a.Name + " in " + a.Bucket)
+		if change.Pending {
+			screen.Step("still pending on some nodes, until they answer")
+		}
+	}
+}
+
+// collectionTTL is the flag value for [cluster.Collection].MaxTTL.
+type collectionTTL struct{ seconds int64 }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (c *collectionTTL) UnmarshalText(text []byte) (err error) {
+	word := string(text)
+	if seconds, isWord := map[string]int64{"bucket": 0, "none": -1}[word]; isWord {
+		c.seconds = seconds
+		return nil
+	}
+	if c.seconds, err = strconv.ParseInt(word, 10, 64); err == nil {
+		return nil
+	}
+	limit, err := timing.ParseDuration(word)
+	if err != nil || limit <= 0 || limit%time.Second != 0 {
+		return errors.New("must be a time in whole seconds such as 7200, 90m or 30d, or bucket, or none")
+	}
+	c.seconds = int64(limit / time.Second)
+	return nil
+}
+
+type collectionsCreateCommand struct {
+	managerFlags
+	collectionArgs
+
+	MaxTTL collectionTTL `name:"max-ttl" placeholder:"TIME" help:"Maximum lifetime of a document, such as 7200 or 30d; bucket for the bucket's limit (default), or none."`
+}
+
+func (c *collectionsCreateCommand) run(s streams) int {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (cluster.CollectionChange, error) {
+		return api.CreateCollection(ctx, c.Bucket, cluster.Collection{Name: c.Name, MaxTTL: c.MaxTTL.seconds})
+	}, c.announce("created"))
+}
+
+type collectionsEditCommand struct {
+	managerFlags
+	collectionArgs
+
+	MaxTTL collectionTTL `name:"max-ttl" required:"" placeholder:"TIME" help:"Maximum lifetime of a document, such as 7200 or 30d; bucket for the bucket's limit, or none."`
+}
+
+func (c *collectionsEditCommand) run(s streams) int {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (cluster.CollectionChange, error) {
+		return api.EditCollection(ctx, c.Bucket, client.CollectionEdit{Name: c.Name, MaxTTL: &c.MaxTTL.seconds})
+	}, c.announce("changed"))
+}
+
+type collectionsDeleteCommand struct {
+	managerFlags
+	collectionArgs
+	confirmation
+}
+
+func (c *collectionsDeleteCommand) run(s streams) int {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (change cluster.CollectionChange, err error) {
+		err = c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) (err error) {
+			change, err = api.DeleteCollection(ctx, c.Bucket, client.CollectionDeletion{Name: c.Name, Confirm: confirmed})
+			return err
+		})
+		return change, err
+	}, c.announce("deleted"))
+}
