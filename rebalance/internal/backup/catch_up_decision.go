@@ -61,7 +61,12 @@ func changesSince(entries []entry, applied int) ([]sourceVBucket, error) {
 	return all, nil
 }
 
-const startOver = "to start over, flush the bucket and restore without --catch-up"
+// startOver doesn't suggest a flush, because the collections would keep their limits, and apply
+// them to older documents.
+const startOver = "to start over, delete the bucket (shearpin buckets delete), create it again, and restore without --catch-up; " +
+	onlyBeforeClients
+
+const onlyBeforeClients = "that is only safe before clients write to the bucket"
 
 // layout is the content of a collections manifest.
 type layout struct {
@@ -111,7 +116,8 @@ func (p *checkpoint) obsolete(target layout, history []layout) (drops []string, 
 			return nil, fmt.Errorf("the bucket has the collection %s, which the backup lacks; drop it if it is unused, and repeat", name)
 		case p.Begun > p.Applied && target.maxTTL(id) == 0 && limit > 0: // the limit is postponed
 		case target.maxTTL(id) != limit:
-			return nil, fmt.Errorf("the collection %s has another limit than in the backup; set its maxTTL to %d, and repeat", name, limit)
+			return nil, fmt.Errorf("the collection %s has another limit than in the backup; set its maxTTL to %d "+
+				"(shearpin collections edit), and repeat. If that value is refused: %s", name, limit, startOver)
 		}
 	}
 	for _, scope := range target.scopes {

@@ -175,7 +175,7 @@ func (r *restoration) setLimits(ctx context.Context, limits map[uint32]int64) er
 func (s *source) warnOfBucketLimit(documents, seconds int64) {
 	if documents > 0 {
 		s.warnf("%d documents expire earlier than in the backup, because the bucket has a max_ttl of %d seconds; "+
-			"to keep their expiry, remove that limit and restore the bucket's folder with --overwrite", documents, seconds)
+			"to keep their expiry, remove that limit and restore the bucket's folder with --overwrite; %s", documents, seconds, onlyBeforeClients)
 	}
 }
 
@@ -185,7 +185,8 @@ func (r *restoration) reportShortened() {
 	for _, old := range slices.Sorted(maps.Keys(r.collections)) {
 		if to := r.collections[old]; to.shortened.Load() > 0 {
 			r.source.warnf("%d documents in %s expire earlier than in the backup, because the collection has a maxTTL of %d seconds; "+
-				"to keep their expiry, remove that limit while you restore them", to.shortened.Load(), to.name, to.limit)
+				"to keep their expiry, remove that limit (shearpin collections edit), restore the bucket's folder with --overwrite, "+
+				"and then set a different limit, such as %d; %s", to.shortened.Load(), to.name, to.limit, to.limit+1, onlyBeforeClients)
 		}
 	}
 }

@@ -1,0 +1,92 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestScopesAndCollectionsAreManagedByCommand(t *testing.T) {
+	rc := inDrill(t, 2, "--replicas 1")
+	assert.Contains(t, rc.run("collections create orders shop"), "created the scope shop")
+	rc.run("collections create orders _default.carts --max-ttl 1d")
+	assert.EqualValues(t, 86400, rc.collections("orders")["carts"])
+	assert.Regexp(t, `_default._default +bucket\s+_default.carts +86400s\s+shop \(empty scope\)`, rc.run("collections list orders"))
+	rc.run("collections edit orders _default.carts --max-ttl none")
+	listed := rc.run("collections list orders")
+	assert.Regexp(t, `carts +none`, listed)
+
+	for line, refusal := range map[string]string{
+		"list other":                               "other",
+		"create orders shop":                       "already exists",
+		"create orders other.carts":                "not found",
+		"create orders shop.a/b":                   "Can only contain",
+		"create orders other --max-ttl 60":         "a scope has no maximum TTL",
+		"create orders shop.a --max-ttl=-2":        "must be in range",
+		"edit orders _default.carts":               "--max-ttl",
+		"edit orders _default.carts --max-ttl 1ms": "whole seconds",
+		"edit orders _default.carts --max-ttl 1d":  "such as 86401",
+		"delete orders _default.carts":             "--yes",
+		"delete orders shop":                       "all its collections",
+		"delete orders _default._default":          "can't be created again",
+		"delete orders _default --yes":             "not allowed",
+		"delete orders shop. --yes":                "not found",
+	} {
+		printed, status := rc.enter(new(transcript), "collections %s", line)
+		assert.NotEqual(t, exitComplete, status, line)
+		assert.Contains(t, printed, refusal, line)
+	}
+	assert.Equal(t, listed, rc.run("collections list orders"))
+
+	rc.run("collections delete orders _default.carts --yes")
+	assert.NotContains(t, rc.collections("orders"), "carts")
+	rc.stopNodes(rc.nodes[1])
+	assert.Contains(t, rc.run("collections delete orders shop --yes"), "still pending")
+	assert.NotContains(t, rc.run("collections list orders"), "shop")
+}
+
+// withOlderDocuments backs up permanent documents whose collection has since got a limit. It also
+// creates the empty bucket "new".
+func withOlderDocuments(t *testing.T) (rc *recoveryCluster, want map[place]version) {
+	rc = inDrill(t, 1, "--replicas 0")
+	rc.run("collections create orders _default.carts")
+	want = rc.fill("orders", "carts", "k", 20, 8)
+	rc.run("collections edit orders _default.carts --max-ttl 7200")
+	rc.run("backup create orders %s", rc.path("move"))
+	rc.run("buckets create new --vbuckets 4 --replicas 0")
+	return rc, want
+}
+
+func TestTheAdviceToStartAMoveOverWorks(t *testing.T) {
+	rc, want := withOlderDocuments(t)
+	rc.run("backup restore %s new", rc.path("move"))
+	rc.run("backup restore %s new --catch-up", rc.path("move"))
+	rc.run("buckets flush new --yes")
+	rc.run("backup restore %s new", rc.path("move"))
+	refusal := rc.fails("backup restore %s new --catch-up", rc.path("move"))
+	require.Contains(t, refusal, "shearpin buckets delete")
+	require.Contains(t, refusal, "only safe before clients")
+
+	rc.run("buckets delete new --yes")
+	rc.run("buckets create new --vbuckets 4 --replicas 0")
+	rc.run("backup restore %s new", rc.path("move"))
+	rc.run("backup restore %s new --catch-up", rc.path("move"))
+	rc.requireDocuments("new", want)
+	assert.EqualValues(t, 7200, rc.collections("new")["carts"])
+}
+
+func TestTheAdviceAboutShortenedExpiriesWorks(t *testing.T) {
+	rc, want := withOlderDocuments(t)
+	rc.run("collections create new _default.carts --max-ttl 7200")
+	warning := rc.run("backup restore %s new", rc.path("move"))
+	require.Regexp(t, `(?s)remove that limit.*--overwrite.*7201.*only safe before clients`, warning)
+
+	rc.run("collections edit new _default.carts --max-ttl bucket")
+	rc.run("backup restore %s new --overwrite", rc.path("move"))
+	rc.run("collections edit new _default.carts --max-ttl 7201")
+	rc.requireDocuments("new", want)
+	rc.addNode()
+	rc.requireDocuments("new", want)
+	assert.Contains(t, rc.fails("backup restore %s new --catch-up", rc.path("move")), "shearpin buckets delete", "7200 would be refused")
+}
