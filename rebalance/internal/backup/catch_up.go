@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
@@ -164,7 +165,7 @@ func (c *catchUp) resume(ctx context.Context) (bool, error) {
 	}
 	if isDifference(err) {
 		err = fmt.Errorf("clients have written to it since the last catch-up: %w. If they have switched, the move is over. "+
-			"Otherwise undo their changes and delete %s; or, %s", err, c.path(checkpointName), startOver)
+			"Otherwise undo their changes and delete %s; or, %s", err, c.path(checkpointName), advice.StartOver)
 	}
 	return true, err
 }
@@ -205,7 +206,7 @@ func (c *catchUp) identify(ctx context.Context) error {
 	err := closest.verdict(ctx)
 	if isDifference(err) {
 		return fmt.Errorf("it equals none of the backups: compared with backup %d, %w. Either no restore has completed, or %s. "+
-			"If clients have switched, the move is over; %s", c.Applied, err, causes, startOver)
+			"If clients have switched, the move is over; %s", c.Applied, err, causes, advice.StartOver)
 	}
 	return err
 }

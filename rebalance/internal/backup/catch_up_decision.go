@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
 // checkpoint records what catch-ups have verified about their target. Its JSON is part of the file
@@ -36,7 +38,8 @@ func changesSince(entries []entry, applied int) ([]sourceVBucket, error) {
 	at := slices.IndexFunc(entries, func(e entry) bool { return e.number == applied })
 	unusable := func(e entry) bool { return !e.complete() || e.index.identity() != last.index.identity() }
 	if at < 0 || len(entries)-1-at != last.number-applied || slices.ContainsFunc(entries[at:], unusable) {
-		return nil, fmt.Errorf("one of the backups %d to %d is missing, damaged or of another bucket; %s", applied, last.number, startOver)
+		return nil, fmt.Errorf("one of the backups %d to %d is missing, damaged or of another bucket; %s",
+			applied, last.number, advice.StartOver)
 	}
 	base, err := chainOf(entries[:at+1])
 	if err != nil {
@@ -60,13 +63,6 @@ func changesSince(entries []entry, applied int) ([]sourceVBucket, error) {
 	}
 	return all, nil
 }
-
-// startOver doesn't suggest a flush, because the collections would keep their limits, and apply
-// them to older documents.
-const startOver = "to start over, delete the bucket (shearpin buckets delete), create it again, and restore without --catch-up; " +
-	onlyBeforeClients
-
-const onlyBeforeClients = "that is only safe before clients write to the bucket"
 
 // layout is the content of a collections manifest.
 type layout struct {
@@ -100,7 +96,7 @@ func (p *checkpoint) obsolete(target layout, history []layout) (drops []string, 
 	wanted := history[len(history)-1]
 	for _, id := range slices.Sorted(maps.Keys(p.Collections)) {
 		if name := wanted.names[p.Collections[id]]; name != "" && target.names[id] == "" {
-			return nil, fmt.Errorf("the collection %s was dropped from the bucket; %s", name, startOver)
+			return nil, fmt.Errorf("the collection %s was dropped from the bucket; %s", name, advice.StartOver)
 		}
 	}
 	ids := wanted.ids()
@@ -116,8 +112,7 @@ func (p *checkpoint) obsolete(target layout, history []layout) (drops []string, 
 			return nil, fmt.Errorf("the bucket has the collection %s, which the backup lacks; drop it if it is unused, and repeat", name)
 		case p.Begun > p.Applied && target.maxTTL(id) == 0 && limit > 0: // the limit is postponed
 		case target.maxTTL(id) != limit:
-			return nil, fmt.Errorf("the collection %s has another limit than in the backup; set its maxTTL to %d "+
-				"(shearpin collections edit), and repeat. If that value is refused: %s", name, limit, startOver)
+			return nil, fmt.Errorf("the collection %s has another limit than in the backup; %s", name, advice.OtherLimit(limit))
 		}
 	}
 	for _, scope := range target.scopes {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
@@ -175,7 +176,8 @@ func (r *restoration) setLimits(ctx context.Context, limits map[uint32]int64) er
 func (s *source) warnOfBucketLimit(documents, seconds int64) {
 	if documents > 0 {
 		s.warnf("%d documents expire earlier than in the backup, because the bucket has a max_ttl of %d seconds; "+
-			"to keep their expiry, remove that limit and restore the bucket's folder with --overwrite; %s", documents, seconds, onlyBeforeClients)
+			"to keep their expiry, remove that limit and restore the bucket's folder with --overwrite; %s",
+			documents, seconds, advice.OnlyBeforeClients)
 	}
 }
 
@@ -184,9 +186,8 @@ func (r *restoration) reportShortened() {
 	r.source.warnOfBucketLimit(r.shortened.Load(), r.maxTTL)
 	for _, old := range slices.Sorted(maps.Keys(r.collections)) {
 		if to := r.collections[old]; to.shortened.Load() > 0 {
-			r.source.warnf("%d documents in %s expire earlier than in the backup, because the collection has a maxTTL of %d seconds; "+
-				"to keep their expiry, remove that limit (shearpin collections edit), restore the bucket's folder with --overwrite, "+
-				"and then set a different limit, such as %d; %s", to.shortened.Load(), to.name, to.limit, to.limit+1, onlyBeforeClients)
+			r.source.warnf("%d documents in %s expire earlier than in the backup, because the collection has a maxTTL of %d seconds; %s",
+				to.shortened.Load(), to.name, to.limit, advice.Shortened(to.limit))
 		}
 	}
 }

@@ -2,28 +2,12 @@ package mgmt
 
 import (
 	"net/http"
-	"regexp"
 	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
 const unsupported = "Shearpin's management port does not support this request"
-
-// alternatives name our commands for ns_server's routes. The first match wins.
-var alternatives = []struct {
-	path     *regexp.Regexp
-	commands string
-}{
-	{regexp.MustCompile(`^/controller/rebalance`), "shearpin rebalance"},
-	{regexp.MustCompile(`^/controller/stopRebalance`), "shearpin stop"},
-	{regexp.MustCompile(`^/controller/(failOver|startFailover|startGracefulFailover)`), "shearpin failover"},
-	{regexp.MustCompile(`^/controller/(reAddNode|setRecoveryType)`), "shearpin add-back"},
-	{regexp.MustCompile(`^/controller/addNode|/serverGroups`), "shearpin machines or shearpin nodes"},
-	{regexp.MustCompile(`^/controller/\w+LogsCollection`), "shearpin collect"},
-	{regexp.MustCompile(`^/pools/default/buckets`), "shearpin buckets"},
-	{regexp.MustCompile(`^/pools/default/tasks|^/nodes/self`), "shearpin status"},
-	{regexp.MustCompile(`^/settings/rbac|^/controller/changePassword`), "shearpin users"},
-	{regexp.MustCompile(`^/settings/autoFailover`), "shearpin auto-failover"},
-}
 
 // refuseUnsupported answers a request that has no route. It avoids status 404, which SDKs take for
 // a missing bucket or user.
@@ -38,11 +22,5 @@ func refuseUnsupported(w http.ResponseWriter, r *http.Request, mux *http.ServeMu
 			status = http.StatusMethodNotAllowed
 		}
 	}
-	for _, a := range alternatives {
-		if a.path.MatchString(r.URL.Path) {
-			refuse(w, status, unsupported+"; use "+a.commands)
-			return
-		}
-	}
-	refuse(w, status, unsupported+"; see shearpin --help")
+	refuse(w, status, unsupported+"; "+advice.UnsupportedRoute(r.URL.Path))
 }

@@ -10,7 +10,8 @@ import (
 
 func TestCouchbaseCLIGetsAStatusWhoseTextItPrints(t *testing.T) {
 	for path, advice := range map[string]string{
-		"/controller/rebalance": "use shearpin rebalance", "/settings/rbac/users": "use shearpin users", "/settings/ldap": "see shearpin --help",
+		"/controller/rebalance": "use shearpin rebalance", "/settings/rbac/users": "use shearpin users",
+		"/settings/ldap": "see shearpin --help",
 	} {
 		for agent, status := range map[string]int{"couchbase-cli  8.0.1": http.StatusBadRequest, "gocb": http.StatusNotImplemented} {
 			w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, path, nil)

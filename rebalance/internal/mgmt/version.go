@@ -24,8 +24,11 @@ func (s *Server) version(ctx context.Context, _ string) ([]byte, error) {
 	}
 	var oldest string
 	for _, engine := range engines {
+		if engine.IsFailedOver {
+			continue
+		}
 		current := engine.Stats["version"]
-		if n := versionNumbers(current); n != nil && !engine.IsFailedOver && (oldest == "" || slices.Compare(n, versionNumbers(oldest)) < 0) {
+		if n := versionNumbers(current); n != nil && (oldest == "" || slices.Compare(n, versionNumbers(oldest)) < 0) {
 			oldest = current
 		}
 	}

@@ -1,0 +1,57 @@
+package advice
+
+import (
+	"fmt"
+	"regexp"
+)
+
+// This advice only names commands, because their arguments aren't known: a restore's target may
+// even be a Couchbase Server.
+
+// OnlyBeforeClients goes with advice to overwrite or recreate a bucket.
+const OnlyBeforeClients = "that is only safe before clients write to the bucket"
+
+// StartOver is for a bucket that a catch-up can't complete. After a flush, the collections would
+// keep their limits, and apply them to older documents.
+const StartOver = "to start over, delete the bucket (shearpin buckets delete), create it again, and restore without --catch-up; " +
+	OnlyBeforeClients
+
+// OtherLimit is for a catch-up into a collection whose maxTTL isn't the backup's.
+func OtherLimit(seconds int64) string {
+	return fmt.Sprintf("set its maxTTL to %d (shearpin collections edit), and repeat. If that value is refused: %s", seconds, StartOver)
+}
+
+// Shortened is for restored documents whose collection has shortened their lives. The collection
+// may be unable to return to the same limit.
+func Shortened(seconds int64) string {
+	return fmt.Sprintf("to keep their expiry, remove that limit (shearpin collections edit), restore the bucket's folder with "+
+		"--overwrite, and then set a different limit, such as %d; %s", seconds+1, OnlyBeforeClients)
+}
+
+// alternatives name our commands for ns_server's routes. The first match wins.
+var alternatives = []struct {
+	path     *regexp.Regexp
+	commands string
+}{
+	{regexp.MustCompile(`^/controller/rebalance`), "shearpin rebalance"},
+	{regexp.MustCompile(`^/controller/stopRebalance`), "shearpin stop"},
+	{regexp.MustCompile(`^/controller/(failOver|startFailover|startGracefulFailover)`), "shearpin failover"},
+	{regexp.MustCompile(`^/controller/(reAddNode|setRecoveryType)`), "shearpin add-back"},
+	{regexp.MustCompile(`^/controller/addNode|/serverGroups`), "shearpin machines or shearpin nodes"},
+	{regexp.MustCompile(`^/controller/\w+LogsCollection`), "shearpin collect"},
+	{regexp.MustCompile(`^/pools/default/buckets`), "shearpin buckets"},
+	{regexp.MustCompile(`^/pools/default/tasks|^/nodes/self`), "shearpin status"},
+	{regexp.MustCompile(`^/settings/rbac|^/controller/changePassword`), "shearpin users"},
+	{regexp.MustCompile(`^/settings/indexes`), "shearpin machines to add a node; there are no indexes"}, // server-add begins here
+	{regexp.MustCompile(`^/settings/autoFailover`), "shearpin auto-failover"},
+}
+
+// UnsupportedRoute is for a request that only ns_server would answer.
+func UnsupportedRoute(path string) string {
+	for _, a := range alternatives {
+		if a.path.MatchString(path) {
+			return "use " + a.commands
+		}
+	}
+	return "see shearpin --help"
+}
