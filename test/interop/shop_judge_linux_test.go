@@ -199,7 +199,8 @@ func unexplained(s rebalance.Status, e episode) map[string]any {
 		for _, held := range b.Held {
 			note(e.kind == calm || held.Kind == rebalance.HeldConflict, "a held vbucket in "+b.Name, held)
 		}
-		note(e.kind != crashing && b.Map.Lost+b.Map.Dead > 0, "an outage of "+b.Name, b.Map)
+		// The old active is dead during a slow takeover. The requests show whether that hurts.
+		note(b.Map.Lost > 0 || e.kind == calm && b.Map.Dead > 0, "an outage of "+b.Name, b.Map)
 		if e.kind == calm {
 			note(len(b.Problems) > 0, "problems in "+b.Name, b.Problems)
 			note(len(b.Kept) > 0, "diverged copies in "+b.Name, b.Kept)
