@@ -64,6 +64,10 @@ func BenchmarkCosts(b *testing.B) {
 		{"graceful-ten-buckets", func(t *turn) map[string]float64 { return t.graceful(10) }},
 		{"graceful-load", (*turn).gracefulUnderLoad},
 		{"handover", func(t *turn) map[string]float64 { return t.handover(10) }},
+		{"busy-one-replica", func(t *turn) map[string]float64 { return t.busyReboot(1, 1) }},
+		{"busy-two-replicas", func(t *turn) map[string]float64 { return t.busyReboot(1, 2) }},
+		{"busy-three-buckets", func(t *turn) map[string]float64 { return t.busyReboot(3, 2) }},
+		{"busy-growth", (*turn).busyGrowth},
 		{"kill-one-bucket", func(t *turn) map[string]float64 { return t.failover(1) }},
 		{"kill-ten-buckets", func(t *turn) map[string]float64 { return t.failover(10) }},
 		{"rebuild-one-bucket", func(t *turn) map[string]float64 { return t.rebuild(1) }},
@@ -156,17 +160,21 @@ func (t *turn) admin(node int) kv.Endpoint {
 func (t *turn) prepareSwap(vbuckets, documents, size int) {
 	require.Equal(t.t, 4, *costsNodes, "-costs.nodes")
 	t.startCluster(vbuckets, `- {name: "n3"`, "#", "256MiB", fmt.Sprint(256+2*documents*size>>20, "MiB"))
-	system, err := strconv.Atoi(t.system)
-	require.NoError(t.t, err)
+	t.addFourthNode()
 	at := t.admin(0)
-	_, err = t.api.AddNode(t.t.Context(), rebalance.Node{
-		Name: "n3", Addr: t.admin(3).Addr, SystemPort: system, Agent: hostAddress(3) + ":" + t.agent,
-	})
-	require.NoError(t.t, err)
 	data := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{at.Addr}, Credentials: at.Credentials, TLS: at.TLS})
 	defer data.Close()
 	t.writeDocuments(data, documents, size)
 	t.awaitQuiet(t.engines)
+}
+
+func (t *turn) addFourthNode() {
+	system, err := strconv.Atoi(t.system)
+	require.NoError(t.t, err)
+	_, err = t.api.AddNode(t.t.Context(), rebalance.Node{
+		Name: "n3", Addr: t.admin(3).Addr, SystemPort: system, Agent: hostAddress(3) + ":" + t.agent,
+	})
+	require.NoError(t.t, err)
 }
 
 // swap replaces the third node with the fourth, and returns the report and the CPU time.
