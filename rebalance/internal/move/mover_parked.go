@@ -13,6 +13,9 @@ const (
 	// mostUnpersistedBytes bounds the data of parked moves that is only in memory, because clients'
 	// writes queue behind it for the disk.
 	mostUnpersistedBytes = 16 << 20
+	// That data may also take at most 1/quotaShare of the bucket's quota. It can't be
+	// evicted, and a node that is full refuses writes.
+	quotaShare = 16
 	// mostParkedBytes bounds all their data, which takes space twice until the old copies are
 	// deleted.
 	mostParkedBytes = 128 << 20
@@ -25,10 +28,14 @@ type parking struct {
 	all, building, unpersisted map[uint16]bool
 	// ready is the queue for the switch.
 	ready []uint16
+	// unpersistedLimit is [mostUnpersistedBytes], or less in a small bucket.
+	unpersistedLimit uint64
 }
 
 func newParking() parking {
-	return parking{all: map[uint16]bool{}, building: map[uint16]bool{}, unpersisted: map[uint16]bool{}}
+	return parking{
+		all: map[uint16]bool{}, building: map[uint16]bool{}, unpersisted: map[uint16]bool{}, unpersistedLimit: mostUnpersistedBytes,
+	}
 }
 
 func (p *parking) remove(vb uint16) {
@@ -36,6 +43,13 @@ func (p *parking) remove(vb uint16) {
 	delete(p.building, vb)
 	delete(p.unpersisted, vb)
 	p.ready = slices.DeleteFunc(p.ready, func(other uint16) bool { return other == vb })
+}
+
+// FitQuota adapts the limits to the bucket's memory quota on a node. 0 means that it is unknown.
+func (m *Mover) FitQuota(bytes uint64) {
+	if bytes > 0 {
+		m.parked.unpersistedLimit = min(m.parked.unpersistedLimit, bytes/quotaShare)
+	}
 }
 
 // running counts the moves in flight that aren't parked.
@@ -71,7 +85,7 @@ func (m *Mover) hasRoomToPark(isUnpersisted bool) bool {
 	switch {
 	case size == 0: // no traffic has been reported yet
 		return false
-	case isUnpersisted && (m.limits.BackfillsPerNode > 0 || !fits(m.parked.unpersisted, mostUnpersistedBytes)):
+	case isUnpersisted && (m.limits.BackfillsPerNode > 0 || !fits(m.parked.unpersisted, m.parked.unpersistedLimit)):
 		return false
 	}
 	return fits(m.parked.building, mostParkedBytes)

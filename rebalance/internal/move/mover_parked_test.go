@@ -128,3 +128,11 @@ func TestParkedMovesFinishInAPauseButNotAfterAStop(t *testing.T) {
 	}
 	assert.Equal(t, []MoverEffect{Over{errStopped}}, effects)
 }
+
+func TestUnpersistedDataTakesOnlyASmallPartOfTheQuota(t *testing.T) {
+	b := newBusyDisks(500, vbmap.Chain{"n2", "n1"}, 100<<10, schedule.Limits{})
+	b.m.FitQuota(32 << 20)
+	b.m.FitQuota(0)
+	b.take(b.m.Begin(false))
+	assert.InDelta(t, 20, len(b.waiting), 4, "2 MiB, and 4 backfills")
+}

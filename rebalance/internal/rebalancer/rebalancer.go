@@ -337,6 +337,9 @@ func (r *rebalancer) handlePrepared(c *actors.Context, m bucketPrepared) error {
 	if r.order.Kind == Handover {
 		r.mover.machine.Hurry()
 	}
+	for _, node := range m.work.servers {
+		r.mover.machine.FitQuota(r.Health.Memory(node, m.work.name).Quota)
+	}
 	r.mover.recheck = m.work.recheck
 	r.inMoves, r.abort.moving = true, true
 	r.Router.Expect(m.work.name, nil) // until the janitor has checked the new map
