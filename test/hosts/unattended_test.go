@@ -108,7 +108,7 @@ func TestWritesToANodeThatWasCutOffAreSavedAndRestored(t *testing.T) {
 	require.NoError(t, err)
 
 	folder := regexp.MustCompile(`/var/lib/shearpin-agent/diverged/\S+`).FindString(c.run("shearpin status"))
-	output := h.run("cd /etc/shearpin; " + strings.ReplaceAll(block(t, "operations.md", "backup restore FOLDER"), "FOLDER", folder))
+	output := h.run("cd /etc/shearpin; " + strings.ReplaceAll(block(t, "copies.md", "backup restore FOLDER"), "FOLDER", folder))
 	assert.Contains(t, output, "restored 99 documents")
 	for i, key := range keys {
 		assert.Contains(t, output, `"key":"`+key+`"`)

@@ -14,7 +14,13 @@
 // [Finding.Allows] is that rule. A hard failover isn't bound by it, but prefers a good copy. If it
 // takes a protected copy out of its chain, that copy is neither reused nor deleted: as a replica
 // it could be rolled back, or get the deletions of an active whose documents expire too early. The
-// janitor isn't bound by it either, after an active has lost writes: see [Finding.Shielded].
+// janitor isn't bound by it either, after an active has lost writes: see [Finding.Shielded]. It
+// makes the copy with the most data active, and if that one's documents expire too early, it takes
+// a right copy out of the chain.
+//
+// A node that has left may have the only intact copy of a vbucket whose active is unreadable. So
+// until a good copy is known, the node can't be removed, and if it returns but can't rejoin the
+// chain, its old copy stays untouched.
 //
 // # How a finding ends
 //

@@ -85,7 +85,7 @@ tests:
             exp_annotations:
               summary: Node n1 uses most of its quota
               description: It will soon be full. Raise the quota, or add a node.
-              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#buckets
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/buckets.md#buckets
   - input_series:
       - {series: 'shearpin_node_disk_free_bytes{node="n1"}', values: 10000x30 10000-100x60}
     alert_rule_test:
@@ -139,7 +139,7 @@ tests:
             exp_annotations:
               summary: orders is not replicated from n0 to n1
               description: Replicas fall behind. shearpin tree has the last error.
-              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#are-the-replicas-complete
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/copies.md#are-the-replicas-complete
   - input_series:
       - {series: 'shearpin_replication_streams{bucket="orders",producer="n0",consumer="n1",state="adding"}', values: 3x90}
       - {series: 'shearpin_rebalance_in_progress', values: 1x30 0x60}
@@ -153,7 +153,7 @@ tests:
             exp_annotations:
               summary: Streams of orders from n0 to n1 do not come up
               description: Replicas fall behind. shearpin explain says what a vbucket waits for.
-              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#are-the-replicas-complete
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/copies.md#are-the-replicas-complete
   - input_series:
       - {series: 'shearpin_replication_restarts_total{bucket="orders",consumer="n1",reason="unknown_opaque"}', values: _x35 1x60}
       - {series: 'shearpin_replication_restarts_total{bucket="orders",consumer="n1",reason="fenced"}', values: 0+1x90}
@@ -208,7 +208,7 @@ tests:
             exp_annotations:
               summary: 'Vbuckets of orders are held: conflict'
               description: Somebody has to decide what happens to their data. shearpin explain lists the choices.
-              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/copies.md#copies-that-have-diverged
   - input_series:
       - {series: 'shearpin_janitor_kept_vbuckets{bucket="orders"}', values: 0x30 2x60}
     alert_rule_test:
@@ -221,7 +221,7 @@ tests:
             exp_annotations:
               summary: Extra copies of orders have data that their actives lack
               description: They stay until somebody decides. shearpin explain lists the choices.
-              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/copies.md#copies-that-have-diverged
   - input_series:
       - {series: 'shearpin_janitor_held_vbuckets{bucket="orders",reason="waiting"}', values: 0x10 4x5 0x13 4x60}
     alert_rule_test:
@@ -320,7 +320,7 @@ tests:
             exp_annotations:
               summary: orders may have lost acknowledged writes
               description: shearpin status has the vbuckets and the time. shearpin buckets acknowledge-loss ends this alert.
-              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/copies.md#copies-that-have-diverged
   - input_series:
       - {series: 'shearpin_node_problem{node="n1",problem="flapping"}', values: _x30 1x27 stale}
       - {series: 'shearpin_node_up{node="n1"}', values: 1x90}

@@ -115,7 +115,7 @@ groups:
         annotations:
           summary: '{{ $labels.bucket }} may have lost acknowledged writes'
           description: shearpin status has the vbuckets and the time. shearpin buckets acknowledge-loss ends this alert.
-          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/copies.md#copies-that-have-diverged
       - alert: ShearpinNodeFull
         expr: shearpin_node_problem{problem="full"} == 1 unless on (node) shearpin_node_failed_over
         for: 1m
@@ -138,7 +138,7 @@ groups:
         annotations:
           summary: 'Node {{ $labels.node }} uses most of its quota'
           description: It will soon be full. Raise the quota, or add a node.
-          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#buckets
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/buckets.md#buckets
       - alert: ShearpinNodeDiskFilling
         expr: predict_linear(shearpin_node_disk_free_bytes[6h], 86400) < 0 and shearpin_node_disk_free_bytes
         for: 15m
@@ -218,7 +218,7 @@ groups:
         annotations:
           summary: '{{ $labels.bucket }} is not replicated from {{ $labels.producer }} to {{ $labels.consumer }}'
           description: Replicas fall behind. shearpin tree has the last error.
-          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#are-the-replicas-complete
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/copies.md#are-the-replicas-complete
       - alert: ShearpinStreamsNotComingUp
         expr: shearpin_replication_streams{state="adding"} > 0 unless on () shearpin_rebalance_in_progress == 1
         for: 10m
@@ -226,7 +226,7 @@ groups:
         annotations:
           summary: 'Streams of {{ $labels.bucket }} from {{ $labels.producer }} to {{ $labels.consumer }} do not come up'
           description: Replicas fall behind. shearpin explain says what a vbucket waits for.
-          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#are-the-replicas-complete
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/copies.md#are-the-replicas-complete
       - alert: ShearpinConnectionOutOfStep
         expr: |
           increase(shearpin_replication_restarts_total{reason!~"fenced|socket_closed"}[30m]) > 0 and shearpin_replication_restarts_total
@@ -259,7 +259,7 @@ groups:
         annotations:
           summary: 'Vbuckets of {{ $labels.bucket }} are held: {{ $labels.reason }}'
           description: Somebody has to decide what happens to their data. shearpin explain lists the choices.
-          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/copies.md#copies-that-have-diverged
       - alert: ShearpinCopiesKept
         expr: shearpin_janitor_kept_vbuckets > 0
         for: 1m
@@ -267,7 +267,7 @@ groups:
         annotations:
           summary: 'Extra copies of {{ $labels.bucket }} have data that their actives lack'
           description: They stay until somebody decides. shearpin explain lists the choices.
-          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/operations.md#copies-that-have-diverged
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/copies.md#copies-that-have-diverged
       - alert: ShearpinVBucketsWaitForNodes
         expr: shearpin_janitor_held_vbuckets{reason=~"unknown|waiting"} > 0
         for: 10m
