@@ -73,7 +73,9 @@ func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, node
 	}
 	ctx, cancel := context.WithTimeout(ctx, inheritedTimeout)
 	defer cancel()
-	isLeft := func(c vbmap.Chain) bool { return slices.ContainsFunc(nodes, c.Contains) && !slices.Contains(nodes, c.Active()) }
+	isLeft := func(c vbmap.Chain) bool {
+		return slices.ContainsFunc(nodes, c.Contains) && !slices.Contains(nodes, c.Active())
+	}
 	// A replica only confirms whole snapshots, and the last may end after the first round's seqno.
 	err := run.awaitCopies(ctx, doc.Map.Nodes(), losesMajority, canCommit)
 	if err == nil {
