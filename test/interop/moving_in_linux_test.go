@@ -54,7 +54,7 @@ func TestMovingInAndBackAsInTheManual(t *testing.T) {
 	page, err := os.ReadFile("../../docs/moving-in.md")
 	require.NoError(t, err)
 	blocks := regexp.MustCompile("(?s)```\n(.*?)```").FindAllStringSubmatch(strings.NewReplacer(
-		"cb1:11207", theirs.endpoint(0, login).Addr, "couchbase.pem", theirs.path("cluster/n0/ca.pem"), "Administrator", login.User,
+		"cb1:11207", theirs.endpoint(0, login).Addr, "couchbase.pem", theirs.path("cluster/n0/ca.pem"), "--user mover", "--user "+login.User,
 	).Replace(string(page)), -1)
 	const copyAll, catchUp, moveBack = 0, 1, 2
 	require.Len(t, blocks, 3)
