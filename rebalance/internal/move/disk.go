@@ -70,7 +70,18 @@ func (m *Machine) noteReceived(node string, has workercmd.Seqnos) []Effect {
 		return nil
 	}
 	d.interval, m.needsTurn = 0, true
+	if m.leavesDisksToBarrier() {
+		return append([]Effect{AwaitsDisk{}}, m.advance()...)
+	}
 	return []Effect{AwaitsDisk{}}
+}
+
+// leavesDisksToBarrier reports whether the step may end once the copies have received the data,
+// which saves an urgent swap one of two rounds. No write depends on the first round, because the
+// barrier waits for a later seqno on the same disks. It only keeps a copy that is still persisting
+// its backfill from delaying durable writes, and such a delay costs less than a missed deadline.
+func (m *Machine) leavesDisksToBarrier() bool {
+	return m.plan.urgent && m.plan.isSwap() && !m.hasPassedDisks()
 }
 
 // hasPassedDisks reports whether no later step waits for a disk.

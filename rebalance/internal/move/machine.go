@@ -413,11 +413,11 @@ func (m *Machine) handleProbeAnswer(node string, value any, err error) []Effect 
 	if !ok || err != nil {
 		return nil
 	}
-	effects := m.noteReceived(node, has)
+	var effects []Effect
 	if m.waits.hasAdvanced(node, has) {
 		effects = append(effects, m.watchdog())
 	}
-	return effects
+	return append(effects, m.noteReceived(node, has)...)
 }
 
 // handleStall handles a step that makes no progress, usually by failing the move. The move

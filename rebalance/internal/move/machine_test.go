@@ -21,7 +21,7 @@ import (
 
 // TestMachine runs the conversations in testdata/machine. The commands:
 //
-//	move vb=17 old=(n0,n1) new=(n3,n1) [verify=seqnos|data] [files=(n3)]
+//	move vb=17 old=(n0,n1) new=(n3,n1) [verify=seqnos|data] [files=(n3)] [urgent]
 //	                                      a new machine begins ("-" is an undefined member)
 //	answer id=1 [high=N persisted=N] [status=S items=N] [again] [error=TEXT] [no_memory [midway]]
 //	                                      without more than the id it is a good answer
@@ -73,6 +73,7 @@ func newConversation(t *testing.T, d *datadriven.TestData) *conversation {
 	d.MaybeScanArgs(t, "verify", &verify)
 	plan, ok := NewPlan(uint16(vb), scanChain(t, d, "old"), scanChain(t, d, "new"))
 	require.True(t, ok)
+	plan.urgent = d.HasArg("urgent")
 	if d.HasArg("files") {
 		plan.Files = scanChain(t, d, "files")
 	}

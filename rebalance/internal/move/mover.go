@@ -200,6 +200,7 @@ func (m *Mover) start() []MoverEffect {
 func (m *Mover) startEach(moves []schedule.Move) (effects []MoverEffect) {
 	for _, next := range moves {
 		plan := m.plans[uint16(next.VB)]
+		plan.urgent = m.starts != nil
 		m.inFlight[plan.VB] = plan
 		effects = append(effects, Start{plan})
 	}

@@ -34,6 +34,8 @@ type Plan struct {
 	// items, bytes and small are from [Plan.SetSize].
 	items, bytes uint64
 	small        bool
+	// urgent is set after [Mover.Hurry].
+	urgent bool
 }
 
 // NewPlan plans the move of vb from the old chain to the new one. It returns false if the new chain

@@ -70,7 +70,7 @@ func (m *Mover) batchLimits(urgent *urgentBatch) (perNode, count int) {
 }
 
 // Hurry lets the batches of swaps grow, for a node that is about to stop: against an outage, longer
-// pauses are cheap. Call it before [Mover.Begin].
+// pauses are cheap. Each swap also waits for a busy disk only once. Call it before [Mover.Begin].
 func (m *Mover) Hurry() {
 	m.starts = &urgentBatch{target: urgentBatchTime, limit: firstUrgentBatch}
 	m.switches = &urgentBatch{target: urgentSwitchTime, limit: firstUrgentBatch}
