@@ -311,16 +311,23 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 }
 
 // adviceForStoppedFailover says how to continue a graceful failover that a handover has stopped.
-func (in *Inspector) adviceForStoppedFailover(reports []cluster.Report, returns []cluster.Return) []cluster.Remedy {
+func (in *Inspector) adviceForStoppedFailover(ctx context.Context, returns []cluster.Return) ([]cluster.Remedy, error) {
 	l := in.Members.Latest().Healing.Leaving
 	nodes := lists.Intersect(l.Nodes, settings.NamesOf(in.Members.Active()))
+	if len(nodes) == 0 || len(l.Emptying())+len(returns) > 0 {
+		return nil, nil
+	}
+	reports, err := in.Orchestrator.Reports(ctx)
+	if err != nil {
+		return nil, err
+	}
 	wasStopped := slices.ContainsFunc(reports, func(r cluster.Report) bool {
 		return r.ID == l.Rebalance && r.Outcome == cluster.Stopped && !errors.As(r.Err, new(*cluster.StoppedByFailover))
 	})
-	if !wasStopped || len(nodes) == 0 || len(l.Emptying())+len(returns) > 0 {
-		return nil
+	if !wasStopped {
+		return nil, nil
 	}
-	return remedies(advice.StoppedFailover(nodes))
+	return remedies(advice.StoppedFailover(nodes)), nil
 }
 
 // isRebuildStuck reports whether the rebuild has failed while there are diverged copies, which no

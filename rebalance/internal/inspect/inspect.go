@@ -78,6 +78,7 @@ type Parts struct {
 	Orchestrator interface {
 		HasAddedBack(ctx context.Context, doc store.BucketDoc) bool
 		LimitsOf(doc store.BucketDoc) []string
+		LastReport(ctx context.Context) (*cluster.Report, error)
 		Reports(ctx context.Context) ([]cluster.Report, error)
 	}
 	AutoFailover interface {

@@ -12,7 +12,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
-	"github.com/shearpin/shearpin/rebalance/internal/progress"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -69,12 +68,8 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			status.Erasing = append(status.Erasing, erasing)
 		}
 	}
-	reports, err := in.Orchestrator.Reports(ctx)
-	if err != nil {
+	if status.LastReport, err = in.Orchestrator.LastReport(ctx); err != nil {
 		return status, err
-	}
-	if len(reports) > 0 {
-		status.LastReport = new(progress.WithoutMoves(reports[0]))
 	}
 	docs, err := in.Buckets.List(ctx)
 	if err != nil {
@@ -127,7 +122,11 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			return err == nil && unsafe == nil && !slices.ContainsFunc(docs, awaits)
 		})
 		if len(status.Advice) == 0 && !held {
-			status.Advice = append(plans.remaining(), in.adviceForStoppedFailover(reports, status.Returns)...)
+			stopped, err := in.adviceForStoppedFailover(ctx, status.Returns)
+			if err != nil {
+				return status, err
+			}
+			status.Advice = append(plans.remaining(), stopped...)
 		}
 	}
 	status.Advice = in.offerRebuild(ctx, docs, plans.reconcile(status.Advice))

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/actors/task"
@@ -62,7 +63,8 @@ func reportKey(r cluster.Report) string {
 // the background, so that no process waits for a disk, and saving continues if a process ends.
 type records struct {
 	*Parts
-	saving task.Group
+	saving     task.Group
+	lastStored atomic.Pointer[reportSummary]
 }
 
 // save stores a report, deletes the record of the running rebalance, and finally calls the function
@@ -150,17 +152,50 @@ func (r *records) reports(ctx context.Context) ([]cluster.Report, error) {
 		return nil, err
 	}
 	for _, entry := range slices.Backward(entries) {
-		var stored storedReport
-		if json.Unmarshal(entry.Value, &stored) != nil || stored.Schema != recordSchema {
-			continue
+		report, ok := decodeReport(entry)
+		if ok && !slices.ContainsFunc(reports, func(r cluster.Report) bool { return r.ID == report.ID }) {
+			reports = append(reports, report)
 		}
-		if slices.ContainsFunc(reports, func(r cluster.Report) bool { return r.ID == stored.Report.ID }) {
-			continue
-		}
-		stored.Report.Err = catalog.Errors.Decode(stored.Err)
-		reports = append(reports, stored.Report)
 	}
 	return reports[:min(len(reports), maxReports)], nil
+}
+
+func decodeReport(entry store.Entry) (_ cluster.Report, ok bool) {
+	var stored storedReport
+	if json.Unmarshal(entry.Value, &stored) != nil || stored.Schema != recordSchema {
+		return cluster.Report{}, false
+	}
+	stored.Report.Err = catalog.Errors.Decode(stored.Err)
+	return stored.Report, true
+}
+
+// reportSummary is a stored report without its moves.
+type reportSummary struct {
+	revision uint64
+	report   cluster.Report
+}
+
+// lastReport returns the newest report without its moves, or nil. Every status needs it, and a
+// report may have megabytes, so it is decoded at most once.
+func (r *records) lastReport(ctx context.Context) (*cluster.Report, error) {
+	if own := r.Snapshot.View().Reports; len(own) > 0 {
+		return new(progress.WithoutMoves(own[0])), nil
+	}
+	entries, err := r.storedReports(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, entry := range slices.Backward(entries) {
+		if known := r.lastStored.Load(); known != nil && known.revision == entry.Revision {
+			return new(known.report), nil
+		}
+		if report, ok := decodeReport(entry); ok {
+			report = progress.WithoutMoves(report)
+			r.lastStored.Store(&reportSummary{entry.Revision, report})
+			return &report, nil
+		}
+	}
+	return nil, nil
 }
 
 // saveRunning records that a rebalance runs. next is nil if another manager could not continue it.

@@ -98,6 +98,25 @@ func TestAnInterruptedRetryNamesTheFirstRebalance(t *testing.T) {
 	assert.Equal(t, "r1", record.Report.RetryOf)
 }
 
+func TestTheLastReportFollowsTheStoreAndIsDecodedOnce(t *testing.T) {
+	r := recordsIn(t)
+	last := func() *cluster.Report {
+		report, err := r.lastReport(t.Context())
+		require.NoError(t, err)
+		return report
+	}
+	assert.Nil(t, last())
+	for _, id := range []string{"r1", "r2"} {
+		buckets := []cluster.BucketReport{{Name: "b", VBuckets: make([]cluster.VBucketReport, 20)}}
+		require.NoError(t, r.saveEnd(t.Context(), cluster.Report{ID: id, Buckets: buckets}))
+		require.NoError(t, r.put(t.Context(), reportPrefix+"damaged", []byte("{")))
+		first := last()
+		assert.Equal(t, id, first.ID)
+		assert.Empty(t, first.Buckets[0].VBuckets)
+		assert.Same(t, &first.Buckets[0], &last().Buckets[0])
+	}
+}
+
 // smallStore refuses values of more than 1000 bytes.
 type smallStore struct{ store.Store }
 

@@ -341,3 +341,8 @@ func (c *Control) Run(id string) *Run {
 func (c *Control) Reports(ctx context.Context) ([]cluster.Report, error) {
 	return c.records.reports(ctx)
 }
+
+// LastReport returns the newest report without its moves, or nil if there is none.
+func (c *Control) LastReport(ctx context.Context) (*cluster.Report, error) {
+	return c.records.lastReport(ctx)
+}
