@@ -58,8 +58,9 @@
 //     without replicas acknowledges writes alone. [TakenOver] reports those in its failover, and
 //     [poll.successorForgot] after its crash. A move may queue between its last wait and its
 //     takeover. Writes still need both chains meanwhile, in memory or on disk as their level
-//     demands. One that only its active had to persist is then on the old active's disk, and
-//     reaches the new one's with its next flush, however long the move has queued.
+//     demands. One that only its active had to persist reaches the new active's disk with its next
+//     flush, however long the move has queued. Until then it is in the memory of a majority, and
+//     on the old active's disk unless the move deletes that copy.
 //  5. A voter may lose writes that it has confirmed, in a crash or a rollback.
 //     [Tracker.detectRestart] and [Tracker.MayRollBack] then set [Gap].Forgot until it has caught
 //     up. Every answer has the ID of its incarnation, and a new or unknown ID counts as a crash

@@ -3,8 +3,8 @@ package move
 import "slices"
 
 // A move that only waits for disks is parked: it stays in flight, but no longer counts against the
-// default limits on backfills and switches. Once it is ready, it queues for its switch. Ready moves
-// come before new ones, so no more are open than it takes to keep the switches going.
+// default limits on backfills and switches. Once it is ready, it queues for its switch. No move
+// starts while that queue is full, so no more are open than it takes to keep the switches going.
 
 const (
 	// mostParked bounds the work that a pause has to finish, and the topologies that the janitor
@@ -55,10 +55,11 @@ func (m *Mover) FitQuota(bytes uint64) {
 // running counts the moves in flight that aren't parked.
 func (m *Mover) running() int { return len(m.inFlight) - len(m.parked.all) }
 
-// AwaitsDisk parks a move, if there is room for its data.
+// AwaitsDisk parks a move, if there is room for its data. Under a user's limit on backfills, each
+// move keeps its place.
 func (m *Mover) AwaitsDisk(vb uint16) []MoverEffect {
 	plan, ok := m.inFlight[vb]
-	if !ok || m.over || m.parked.all[vb] {
+	if !ok || m.over || m.parked.all[vb] || m.limits.BackfillsPerNode > 0 {
 		return nil
 	}
 	if len(plan.NewCopies()) > 0 {
@@ -77,15 +78,14 @@ func (m *Mover) AwaitsDisk(vb uint16) []MoverEffect {
 }
 
 // hasRoomToPark reports whether one more move with new copies may be parked. Keys are hashed, so
-// the mean traffic of a move is a good estimate of its size. A user's limit on backfills holds
-// until their data is on disk.
+// the mean traffic of a move is a good estimate of its size.
 func (m *Mover) hasRoomToPark(isUnpersisted bool) bool {
 	size := (m.bytes.carried - m.bytes.afterSet) / uint64(max(m.bytes.done, 1))
 	fits := func(moves map[uint16]bool, most uint64) bool { return uint64(len(moves)+1)*size <= most }
 	switch {
 	case size == 0: // no traffic has been reported yet
 		return false
-	case isUnpersisted && (m.limits.BackfillsPerNode > 0 || !fits(m.parked.unpersisted, m.parked.unpersistedLimit)):
+	case isUnpersisted && !fits(m.parked.unpersisted, m.parked.unpersistedLimit):
 		return false
 	}
 	return fits(m.parked.building, mostParkedBytes)
@@ -109,6 +109,7 @@ func (m *Mover) proceed(perNode, count int) (effects []MoverEffect) {
 	if len(m.parked.ready) == 0 || count <= 0 {
 		return nil
 	}
+	perNode = min(perNode, withParked(m.limits).MovesPerNode) // a throttle may be newer than the moves
 	load := map[string]int{}
 	add := func(p Plan) {
 		load[p.From]++

@@ -76,6 +76,7 @@ func TestMovesWaitForTheDiskTogetherButSwitchInSmallGroups(t *testing.T) {
 		"an unknown size":      {newActive, 0, schedule.Limits{}, 4, 8},
 		"a limit on moves":     {swap, 0, schedule.Limits{MovesPerNode: 20}, 20, 9},
 		"a limit on backfills": {newActive, 10 << 10, schedule.Limits{BackfillsPerNode: 3}, 3, 3},
+		"the same for swaps":   {swap, 0, schedule.Limits{BackfillsPerNode: 1}, 1, 1},
 		"a throttle":           {swap, 0, schedule.Limits{}.Tightened(2), 2, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -110,6 +111,15 @@ func TestOneReadyMoveSwitchesWhileTheOthersWait(t *testing.T) {
 	b := newBusyDisks(100, vbmap.Chain{"n1", "n0"}, 0, schedule.Limits{})
 	b.take(b.m.Begin(false))
 	assert.Equal(t, []MoverEffect{Proceed{17}}, b.m.Ready(17))
+}
+
+func TestANewThrottleAppliesToParkedMoves(t *testing.T) {
+	b := newBusyDisks(100, vbmap.Chain{"n1", "n0"}, 0, schedule.Limits{})
+	b.take(b.m.Begin(false))
+	b.m.Throttle(schedule.Limits{}.Tightened(1), 0, time.Time{})
+	b.flush()
+	assert.Equal(t, 100, b.m.done)
+	assert.Equal(t, 1, b.mostSwitching)
 }
 
 func TestParkedMovesFinishInAPauseButNotAfterAStop(t *testing.T) {
