@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"maps"
 	"regexp"
 	"slices"
@@ -113,7 +112,7 @@ func (j *shopJudge) failf(kind, format string, args ...any) {
 // hits reports whether a key's active has crashed.
 func (e episode) hits(bucket, key string) bool {
 	m := e.maps[bucket]
-	return e.kind == crashing && m[int(crc32.ChecksumIEEE([]byte(key))>>16&0x7fff)%len(m)].Active() == e.node
+	return e.kind == crashing && m[shopVBucket(key, len(m))].Active() == e.node
 }
 
 // mayBeLost reports whether a plain write was made just before its active crashed.

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -87,6 +88,10 @@ type shopDocument struct {
 
 func shopKey(bucket string, i int) string { return fmt.Sprint(bucket, "-", i) }
 
+func shopVBucket(key string, vbuckets int) int {
+	return int(crc32.ChecksumIEEE([]byte(key))>>16&0x7fff) % vbuckets
+}
+
 // newShopDocument derives a document from its key and version. It compresses to about half.
 func newShopDocument(key string, version int64) shopDocument {
 	var seed [32]byte
@@ -108,15 +113,21 @@ func (s *shop) kvClient(bucket string) *kvclient.Client {
 	return kvclient.New(kvclient.Options{Bucket: bucket, Seeds: []string{at.Addr}, Credentials: at.Credentials, TLS: at.TLS})
 }
 
-// load fills a bucket in batches, which is much faster than through the SDK.
+// load fills a bucket in batches, which is much faster than through the SDK. It goes through the
+// vbuckets in order, so that the engines write each file only a few times.
 func (s *shop) load(bucket string) {
 	const batchSize, jsonFlags = 1000, 2 << 24
 	data := s.kvClient(bucket)
 	defer data.Close()
 	extras := binary.BigEndian.AppendUint64(nil, jsonFlags<<32|uint64(s.expiryIn(bucket).Seconds()))
-	for first := 0; first < s.documents[bucket]; first += batchSize {
+	byVBucket := make([][]int, 1024)
+	for i := range s.documents[bucket] {
+		vb := shopVBucket(shopKey(bucket, i), len(byVBucket))
+		byVBucket[vb] = append(byVBucket[vb], i)
+	}
+	for numbers := range slices.Chunk(slices.Concat(byVBucket...), batchSize) {
 		var batch []mcbp.Packet
-		for i := first; i < min(first+batchSize, s.documents[bucket]); i++ {
+		for _, i := range numbers {
 			key := shopKey(bucket, i)
 			value, err := json.Marshal(newShopDocument(key, loadedVersion))
 			require.NoError(s.t, err)
