@@ -17,4 +17,26 @@
 // begin where the histories diverge.
 //
 // The files named *_decision.go decide what to read and write; the others do the I/O.
+//
+// # When an increment isn't enough
+//
+// A backup is full if an earlier file is damaged, the bucket is a cache or was created anew, or the
+// previous backup is older than the tombstone age or its last edit. With a maximum age for full
+// backups, it is also full if the last full one is dated in the future.
+//
+// An increment reads a vbucket from seqno 0 if a failover has lost writes, the bucket was flushed,
+// or tombstones were purged. After any change to the map of an ephemeral bucket it does so for all
+// vbuckets, because engines may purge durable deletes at once. It still counts as an increment when
+// old backups are deleted.
+//
+// # Restores
+//
+// If documents would outlive a new collection's maximum TTL, and the bucket has none, the
+// collection only gets its limit after they are written. Engine 7.2 can't do that, and leaves it
+// unlimited. The default collection gets its limit if it is restored into another bucket that is
+// empty. Other existing collections keep theirs, with a warning.
+//
+// A collection that can't be created is left out, which is an error unless it is empty. Tombstones
+// with extended attributes are restored, because SDKs need them to finish transactions. For single
+// keys, only their vbuckets are read and checked, unless a key is missing there.
 package backup

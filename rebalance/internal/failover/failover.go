@@ -1,6 +1,3 @@
-// Package failover decides whether nodes may be failed over, and fails them over, bucket by bucket.
-// Package repair chooses the new active of each vbucket, and the orchestrator ensures that nothing
-// else runs meanwhile.
 package failover
 
 import (

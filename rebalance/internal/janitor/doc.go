@@ -48,4 +48,14 @@
 //
 // An old copy that has missed a purged deletion, or a raise of a maximum TTL, gets no stream. It is
 // deleted and rebuilt once its active serves.
+//
+// An interrupted rebalance may delete old copies of a returning node that it hasn't used yet. If an
+// engine crashes just after its return, diverged copies that were saved and deleted may reappear.
+//
+// # Warnings without a loss
+//
+// If no copy is in sync after a restart, the best one becomes active, and a possible loss is
+// reported. That includes an empty bucket, which may have lost its first writes. It also includes
+// clean stops that can't be proved: those during a takeover, within 2 s of moving data, or without
+// any write since a crash.
 package janitor

@@ -1,6 +1,13 @@
 // Package publish sends KV nodes everything that they pass on to clients: the map of each bucket,
 // the list of nodes, and the capabilities that clients may use. Nodes accept even a map older than
 // their own, so the package makes sure that an older map never permanently replaces a newer one.
+//
+// Engines lose their collections manifest when they restart, so the newest one is stored and sent
+// to all nodes. If manifests contradict each other, the log says collections_not_shared, and
+// changes are refused until all nodes accept the newest one.
+//
+// Some SDKs give up on a node that refuses a bucket. So the list of nodes leaves out a node until
+// it serves all buckets, unless no other node serves more.
 package publish
 
 import (

@@ -9,6 +9,11 @@
 //
 // Each cluster has a directory of its own, so that the first backup of a new, empty cluster can't
 // replace the users of the lost one.
+//
+// A restore checks the quotas before it writes any document. An empty bucket gets the saved
+// settings, even the number of vbuckets, but keeps a higher quota. Replicas are reduced if there
+// are too few nodes. If a bucket fails, the others are still restored, and a repeat skips them
+// unless they are empty.
 package clusterbackup
 
 import (
