@@ -23,3 +23,10 @@ func TestInheritedWritesWaitForBothDisks(t *testing.T) {
 		assert.Equal(t, c.want, canCommit(10, c.active, []workercmd.Copy{{Persisted: c.replica}}), name)
 	}
 }
+
+// A copy confirms nothing behind a write that waits for its disk, but the other copies may.
+func TestAWriteThatOthersHaveConfirmedIsAwaitedOnTheNewActivesDisk(t *testing.T) {
+	for persisted, want := range map[uint64]bool{5: false, 8: true} {
+		assert.Equal(t, want, hasDurableOnDisk(10, workercmd.Copy{HighPrepared: 4, Completed: 8, Persisted: persisted}, nil), persisted)
+	}
+}
