@@ -76,7 +76,7 @@ func (d *decision) offerHandover() {
 // advanceStop offers the next step for a marked node, lets it wait, or releases it.
 func (d *decision) advanceStop(n node, progress *stopProgress) {
 	hasTime := d.timeLeft(n) > windDownTime
-	isRefused := n.asksPermission() && d.absentMembers(n) != nil
+	isRefused := n.asksPermission() && d.dataRisk(n) != nil
 	switch progress.phase {
 	case stopWaiting:
 		if n.asksPermission() {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -69,7 +70,7 @@ func (d *decision) awaitPermission(n node, progress *stopProgress) {
 
 // permissionObstacle returns what a call for permission waits for, or nil.
 func (d *decision) permissionObstacle(n node, progress *stopProgress) error {
-	switch err := cmp.Or(d.objection(n), d.missingReplicas(n.Name), d.restartUnderWay(d.Buckets)); {
+	switch err := cmp.Or(d.objection(n), d.restartUnderWay(d.Buckets)); {
 	case err != nil:
 		return err
 	case d.isReturnUnderWay():
@@ -85,7 +86,12 @@ func (d *decision) permissionObstacle(n node, progress *stopProgress) error {
 }
 
 // objection returns why the other machines can't do without n now, or nil.
-func (d *decision) objection(n node) error { return cmp.Or(d.absentMembers(n), d.quorumRisk(n.Name)) }
+func (d *decision) objection(n node) error { return cmp.Or(d.dataRisk(n), d.quorumRisk(n.Name)) }
+
+// dataRisk is the part of [decision.objection] that also ends a handover that is under way.
+func (d *decision) dataRisk(n node) error {
+	return cmp.Or(d.absentMembers(n), d.missingReplicas(n.Name))
+}
 
 // absentMembers names the other members that are down, stopping or not back yet, or returns nil.
 func (d *decision) absentMembers(n node) error {
@@ -113,11 +119,15 @@ func (d *decision) absentMembers(n node) error {
 	return nil
 }
 
-// missingReplicas names a bucket of the node that has fewer complete copies than the members could
-// hold, or returns nil.
+// missingReplicas names a bucket that has fewer complete copies than the members could hold, or
+// returns nil. Once the named node has left a bucket, one empty slot in a chain counts as its own.
 func (f *facts) missingReplicas(name string) error {
-	isShort := func(c vbmap.Chain) bool { return len(c.Members()) < min(len(c), len(f.Members)) }
-	for _, doc := range named(f.Buckets, f.bucketsOf(name)) {
+	for _, doc := range f.Buckets {
+		own := 1
+		if catalog.Needs(doc, name) {
+			own = 0
+		}
+		isShort := func(c vbmap.Chain) bool { return len(c.Members())+own < min(len(c), len(f.Members)) }
 		if slices.ContainsFunc(doc.Map, isShort) || len(lists.Exclude(f.Refilling[doc.Name], name)) > 0 {
 			return fmt.Errorf("replicas of %q have yet to be restored", doc.Name)
 		}
@@ -200,7 +210,7 @@ func (d *decision) sendVerdict(r release) {
 	case r.problem == nil:
 		objection = d.verdict(n, progress)
 	case n.asksPermission() && progress.hasTurn:
-		objection = d.absentMembers(n)
+		objection = d.dataRisk(n)
 	case n.asksPermission():
 		r.turn = turnUnused
 	}

@@ -89,6 +89,7 @@ func TestTheConditionsAreCheckedAgainAfterTheHandover(t *testing.T) {
 	nothing := func(*facts) {}
 	loseVoter := func(f *facts) { f.Quorum.Voters = voters("a b -c") }
 	loseReplicas := func(f *facts) { f.Buckets[0].Map = vbmap.Failover(f.Buckets[0].Map, "c") }
+	emptyReplicas := func(f *facts) { f.Refilling = map[string][]string{"orders": {"c"}} }
 	queuePod := func(f *facts) { f.Nodes[1].Machine.Stop = hoststat.Stop{ID: "2", Kind: hoststat.StopAdvisory} }
 	for i, c := range []struct {
 		kind          hoststat.StopKind
@@ -97,6 +98,8 @@ func TestTheConditionsAreCheckedAgainAfterTheHandover(t *testing.T) {
 	}{
 		{hoststat.StopOnPermission, nothing, nothing, "keeps=true <nil>"},
 		{hoststat.StopOnPermission, nothing, loseVoter, "keeps=false a must not stop now: etcd"},
+		{hoststat.StopOnPermission, nothing, loseReplicas, "keeps=false a must not stop now: replicas"},
+		{hoststat.StopOnPermission, nothing, emptyReplicas, "keeps=false a must not stop now: replicas"},
 		{hoststat.StopOnPermission, nothing, queuePod, "keeps=false a must not stop now: other nodes are stopping"},
 		{hoststat.StopOnPermission, nothing, func(f *facts) { f.Nodes[1].Heard = origin.Add(-time.Second) }, "wait"},
 		{hoststat.StopOnPermission, nothing, func(f *facts) { f.Quorum.At = origin.Add(-time.Second) }, "wait"},
@@ -123,4 +126,20 @@ func TestTheConditionsAreCheckedAgainAfterTheHandover(t *testing.T) {
 		}
 		assert.Contains(t, got, c.want, "case %d", i)
 	}
+}
+
+func TestACallForPermissionEndsIfAFailoverInterruptsItsMoves(t *testing.T) {
+	f, m := askingCluster(hoststat.StopOnPermission), newMemory()
+	m.observe(f)
+	moves := decide(f, m).step
+	m.handleBegin(moves)
+	f.Nodes, f.Out, f.FailedOver = f.Nodes[:2], f.Nodes[2:], []string{"c"} // c is still up
+	f.Buckets[0].Map = vbmap.Failover(f.Buckets[0].Map, "c")
+	m.handleEnd(moves, errPreempted, true, f.At)
+
+	d := decide(f, m)
+	assert.Nil(t, d.step)
+	require.Len(t, d.releases, 1)
+	assert.ErrorContains(t, d.releases[0].problem, "a must not stop now: replicas")
+	assert.Equal(t, turnGivenUp, d.releases[0].turn)
 }
