@@ -40,6 +40,8 @@ type Answer struct {
 	Problem string `json:"problem,omitempty"`
 	// Queued says what the handover is waiting for.
 	Queued string `json:"queued,omitempty"`
+	// Kind repeats the request's, unless the leader or the agent is older than 1.1.
+	Kind hoststat.StopKind `json:"kind,omitempty"`
 }
 
 // delivery is an answer in a mailbox. At tells repeated answers apart.
@@ -57,6 +59,8 @@ type Call struct {
 	Kind    hoststat.StopKind
 	// OnQueued is called with each new reason why the handover has to wait.
 	OnQueued func(reason string)
+	// OnUnchecked is called once if an older release treats a call for permission as a certain stop.
+	OnUnchecked func()
 	// AgentDone ends the call when it is closed.
 	AgentDone <-chan struct{}
 }
@@ -159,6 +163,10 @@ func (w *waiter) read(id string) {
 		return
 	}
 	w.last, w.heard = next, time.Now()
+	if w.OnUnchecked != nil && w.Kind == hoststat.StopOnPermission && next.ID == w.own.ID && next.Kind != w.Kind {
+		w.OnUnchecked()
+		w.OnUnchecked = nil
+	}
 	if reason := printable.Line(next.Queued); reason != "" && reason != w.queued {
 		w.queued = reason
 		if w.OnQueued != nil {

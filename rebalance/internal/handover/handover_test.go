@@ -146,3 +146,19 @@ func TestACallGetsItsAnswerEvenIfAnotherHasReadItFirst(t *testing.T) {
 		assert.NoError(t, <-first)
 	})
 }
+
+func TestACallLearnsThatAnOlderReleaseIgnoresItsKind(t *testing.T) {
+	for answered, want := range map[hoststat.StopKind]int{hoststat.StopOnPermission: 0, hoststat.StopAnyway: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			r, result, warnings := NewRelay(""), make(chan error), 0
+			call := Call{Kind: hoststat.StopOnPermission, OnUnchecked: func() { warnings++ }}
+			go func() { result <- call.Ask(t.Context(), r) }()
+			for _, isFinal := range []bool{false, false, true} {
+				actortest.Elapse(time.Second)
+				require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Kind: answered, Final: isFinal}))
+			}
+			require.NoError(t, <-result)
+			assert.Equal(t, want, warnings)
+		})
+	}
+}

@@ -86,7 +86,7 @@ func (p *process) serveStops(c *actors.Context, d *decision) {
 		})
 	}
 	for name, progress := range p.memory.stops {
-		a := handover.Answer{ID: progress.id}
+		a := handover.Answer{ID: progress.id, Kind: progress.kind}
 		if why := d.queued[name]; why != nil {
 			progress.err, a.Queued = why, why.Error()
 		}
@@ -111,7 +111,7 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	if err := s.recordStop(ctx, r, f.At); err != nil {
 		log.Warn("stop_not_recorded", "err", err) // the node would stop anyway
 	}
-	a := handover.Answer{ID: r.node.Machine.Stop.ID, Final: true}
+	a := handover.Answer{ID: r.node.Machine.Stop.ID, Kind: r.node.Machine.Stop.Kind, Final: true}
 	if r.problem != nil {
 		a.Problem = r.problem.Error()
 	}
