@@ -59,7 +59,7 @@ type Call struct {
 	Kind    hoststat.StopKind
 	// OnQueued is called with each new reason why the handover has to wait.
 	OnQueued func(reason string)
-	// OnUnchecked is called once if an older release treats a call for permission as a certain stop.
+	// OnUnchecked is called once if an older release treats a call for permission as certain.
 	OnUnchecked func()
 	// AgentDone ends the call when it is closed.
 	AgentDone <-chan struct{}

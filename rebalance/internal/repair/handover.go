@@ -90,7 +90,7 @@ func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, node
 }
 
 // hasDurableOnDisk reports whether the active has persisted its durable writes up to a seqno. Its
-// prepared seqno stops at a write that waits for its disk, even if other copies have confirmed more.
+// prepared seqno stops at a write that waits for its disk, even if others have confirmed more.
 func hasDurableOnDisk(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool {
 	return active.Persisted >= min(high, max(active.HighPrepared, active.Completed))
 }
