@@ -113,6 +113,24 @@ func TestOneReadyMoveSwitchesWhileTheOthersWait(t *testing.T) {
 	assert.Equal(t, []MoverEffect{Proceed{17}}, b.m.Ready(17))
 }
 
+func TestSlowRoundTripsDoNotShrinkUrgentSwitches(t *testing.T) {
+	b := newBusyDisks(100, vbmap.Chain{"n1", "n0"}, 0, schedule.Limits{})
+	b.m.Hurry()
+	b.take(b.m.Begin(false))
+	for _, vb := range b.waiting {
+		b.take(b.m.Ready(vb))
+	}
+	for seconds := range int64(4) {
+		b.m.Carried(0, time.Unix(seconds, 0))
+		batch := b.switching
+		b.switching = nil
+		for _, vb := range batch {
+			b.take(b.m.Done(vb))
+		}
+		assert.Len(t, b.switching, firstUrgentBatch)
+	}
+}
+
 func TestANewThrottleAppliesToParkedMoves(t *testing.T) {
 	b := newBusyDisks(100, vbmap.Chain{"n1", "n0"}, 0, schedule.Limits{})
 	b.take(b.m.Begin(false))

@@ -23,7 +23,8 @@ const (
 	firstUrgentBatch = 16
 	mostUrgentBatch  = 64
 	// urgentSwitchTime replaces urgentBatchTime for parked swaps, which only have their switch
-	// left.
+	// left. On overloaded nodes, the round trips alone take that long, and a smaller batch would be
+	// no faster. So these batches never shrink below the first.
 	urgentSwitchTime = 300 * time.Millisecond
 )
 
@@ -72,14 +73,15 @@ func (m *Mover) batchLimits(urgent *urgentBatch) (perNode, count int) {
 // Hurry lets the batches of swaps grow, for a node that is about to stop: against an outage, longer
 // pauses are cheap. Each swap also waits for a busy disk only once. Call it before [Mover.Begin].
 func (m *Mover) Hurry() {
-	m.starts = &urgentBatch{target: urgentBatchTime, limit: firstUrgentBatch}
-	m.switches = &urgentBatch{target: urgentSwitchTime, limit: firstUrgentBatch}
+	m.starts = &urgentBatch{target: urgentBatchTime, least: swapBatch, limit: firstUrgentBatch}
+	m.switches = &urgentBatch{target: urgentSwitchTime, least: firstUrgentBatch, limit: firstUrgentBatch}
 }
 
 // urgentBatch sizes each batch to take the target time, at the pace of the last one. The methods of
 // a nil urgentBatch do nothing.
 type urgentBatch struct {
 	target time.Duration
+	least  int
 	// limit is the size of the next batch, and size that of the running one, if any.
 	limit, size int
 	began       time.Time
@@ -96,5 +98,5 @@ func (b *urgentBatch) end(now time.Time) {
 		return
 	}
 	perSwap := max(now.Sub(b.began)/time.Duration(b.size), time.Microsecond)
-	b.limit, b.size = min(max(int(b.target/perSwap), swapBatch), mostUrgentBatch), 0
+	b.limit, b.size = min(max(int(b.target/perSwap), b.least), mostUrgentBatch), 0
 }
