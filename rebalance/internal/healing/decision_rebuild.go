@@ -20,6 +20,8 @@ import (
 // That node only has to catch up, whereas a rebuild copies whole vbuckets.
 const rebuildYields = time.Minute
 
+var errReturnIsFaster = errors.New("adding it back is faster than rebuilding its replicas")
+
 // rebuildAt returns when the pending rebuild is due, or zero if there is none.
 func (f *facts) rebuildAt() time.Time {
 	switch {
@@ -152,7 +154,7 @@ func (d *decision) rebuildObstacle(doc store.BucketDoc) error {
 		case r.step == nil || !slices.Contains(r.step.order.Returning[doc.Name], r.Node):
 		case d.member(r.Node).Loading && (d.Rebuild == nil || d.At.After(limit)): // a warm-up may take hours
 		case r.Running, r.Obstacle == "" && !r.At.After(limit):
-			return fmt.Errorf("%s is back, and adding it back is faster than rebuilding its replicas", r.Node)
+			return fmt.Errorf("%s is back, and %w", r.Node, errReturnIsFaster)
 		}
 	}
 	err := cmp.Or(d.obstacle(&step{kind: rebuildStep}), d.bucketObstacle(doc))
@@ -162,18 +164,23 @@ func (d *decision) rebuildObstacle(doc store.BucketDoc) error {
 	return err
 }
 
-// rebuildWaitsFor returns why the pending rebuild hasn't started although it is due, or "".
-func (d *decision) rebuildWaitsFor() string {
+// rebuildWait returns why the pending rebuild hasn't started although it is due, or nil.
+func (d *decision) rebuildWait() error {
 	if d.Rebuild == nil || d.At.Before(d.rebuildAt()) {
-		return ""
+		return nil
 	}
 	for _, doc := range d.Buckets {
 		if err := d.waits[doc.Name]; err != nil {
-			return err.Error()
+			return err
 		}
 	}
-	if d.rebuildBlocked != nil {
-		return d.rebuildBlocked.Error()
+	return d.rebuildBlocked
+}
+
+// rebuildWaitsFor returns the text of [decision.rebuildWait], or "".
+func (d *decision) rebuildWaitsFor() string {
+	if err := d.rebuildWait(); err != nil {
+		return err.Error()
 	}
 	return ""
 }

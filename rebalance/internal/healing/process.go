@@ -241,7 +241,11 @@ func (p *process) heal(c *actors.Context, f *facts) *decision {
 	}
 	d := decide(f, p.memory)
 	if why := d.rebuildWaitsFor(); why != "" && why != p.latestDecision().rebuildWaitsFor() {
-		p.log.Warn("rebuild_waits", "reason", why)
+		if errors.Is(d.rebuildWait(), errReturnIsFaster) { // as in any long return
+			p.log.Info("rebuild_waits", "reason", why)
+		} else {
+			p.log.Warn("rebuild_waits", "reason", why)
+		}
 	}
 	p.latest.Store(d)
 	p.serveStops(c, d)
