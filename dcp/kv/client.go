@@ -74,6 +74,8 @@ type Client struct {
 	lastAnswer time.Time
 	next       uint32
 	err        error
+	// abandonedKeys counts the requests for each key in the abandoned calls.
+	abandonedKeys map[string]int
 	// config is the latest cluster configuration that came with a NOT_MY_VBUCKET. Every such answer
 	// includes a configuration, which may be megabytes long, so the errors share this one copy.
 	config []byte
@@ -86,6 +88,9 @@ type call struct {
 	multi bool // STAT: many answers, the last one with an empty key
 	// first is the opaque of the first request. The remaining requests have consecutive opaques.
 	first uint32
+	// requests belong to the caller, so an abandoned call only keeps copies of their keys.
+	requests []mcbp.Packet
+	keys     []string
 
 	// Guarded by Client.mu. open is the number of requests whose last answer is missing. For a
 	// STAT, an element of answers may have several frames.
@@ -112,7 +117,7 @@ func Connect(ctx context.Context, ep Endpoint, bucket string) (*Client, error) {
 		send:  make(chan []byte, sendQueue),
 		done:  make(chan struct{}),
 		turn:  make(chan struct{}, 1),
-		calls: make(map[mcbp.Opaque]*call),
+		calls: make(map[mcbp.Opaque]*call), abandonedKeys: map[string]int{},
 		// A func, so that formatting the client cannot print the secrets.
 		redact: h.secrets.redact,
 		bucket: bucket, engineTLS: ep.EngineTLS, noDownload: ep.checkDownload(),
@@ -154,6 +159,14 @@ func (c *Client) Abandoned() int {
 		return 0
 	}
 	return c.abandoned
+}
+
+// HasAbandoned reports whether a call that [Client.Abandoned] counts has a request for key. Since
+// 1.1.
+func (c *Client) HasAbandoned(key string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.err == nil && c.abandonedKeys[key] > 0
 }
 
 // LastAnswer returns when the node last answered any request, or the zero time. Since 1.0.
@@ -244,7 +257,7 @@ func (c *Client) begin(ctx context.Context, requests []mcbp.Packet, multi bool) 
 		return nil, context.Cause(ctx)
 	}
 	call := &call{
-		op: requests[0].Opcode, multi: multi, open: len(requests),
+		op: requests[0].Opcode, multi: multi, open: len(requests), requests: requests,
 		answers: make([]mcbp.Frame, 0, len(requests)), ready: make(chan struct{}, 1),
 	}
 	if err := c.register(call); err != nil {
@@ -347,7 +360,13 @@ func (c *Client) abandon(call *call) {
 	call.abandoned, call.answers = true, nil
 	if call.open > 0 {
 		c.abandoned++
+		for i := range call.requests {
+			key := string(call.requests[i].Key)
+			call.keys = append(call.keys, key)
+			c.abandonedKeys[key]++
+		}
 	}
+	call.requests = nil
 	tooMany := c.abandoned > maxAbandoned
 	c.mu.Unlock()
 	if tooMany {
@@ -415,6 +434,11 @@ func (c *Client) answer(f mcbp.Frame, further []byte) error {
 		call.open--
 		if call.abandoned && call.open == 0 {
 			c.abandoned--
+			for _, key := range call.keys {
+				if c.abandonedKeys[key]--; c.abandonedKeys[key] == 0 {
+					delete(c.abandonedKeys, key)
+				}
+			}
 		}
 		if call.holdsTurn && call.open == 0 {
 			<-c.turn

@@ -458,6 +458,30 @@ func TestABatchWithOversizedAnswersCountsAsAbandoned(t *testing.T) {
 	assert.Equal(t, 1, c.Abandoned())
 }
 
+func TestAKeyIsAbandonedUntilItsAnswerArrives(t *testing.T) {
+	s := newServer(t)
+	c := s.connect()
+	ctx, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	var late [][]byte
+	s.on(mcbp.OpNoop, func(_ net.Conn, request mcbp.Frame) [][]byte {
+		if late = append(late, answer(request, mcbp.Packet{})...); request.KeyLen() == 0 {
+			return late
+		}
+		giveUp()
+		return nil
+	})
+	key := []byte("a")
+	_, err := c.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpNoop, Key: key})
+	require.ErrorIs(t, err, context.Canceled)
+	key[0] = 'b'
+	assert.True(t, c.HasAbandoned("a"))
+	assert.False(t, c.HasAbandoned("b"))
+	_, err = c.Do(t.Context(), noop())
+	require.NoError(t, err)
+	assert.False(t, c.HasAbandoned("a"))
+}
+
 func TestStatusErrorIncludesTheResponseOfTheNode(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()

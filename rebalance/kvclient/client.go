@@ -171,11 +171,11 @@ func (c *Client) write(ctx context.Context, key string, kind route.Kind, request
 
 // Batch sends requests of the same command, each to the active node of its key, and returns the
 // answers in the same order. This is much cheaper than sending them one by one, but nothing is
-// retried: an answer may be NOT_MY_VBUCKET, or SYNC_WRITE_IN_PROGRESS if another call is writing
+// retried: an answer may be NOT_MY_VBUCKET, or SYNC_WRITE_IN_PROGRESS if another client is writing
 // the key durably, and a missing answer is nil. Batch sets the VBucket field of each request.
 //
 // Only requests for the same key are sure to be executed in order. Those whose keys are in doubt
-// are sent last. Durable writes to different vbuckets run in parallel.
+// wait without holding up the rest. Durable writes to different vbuckets run in parallel.
 func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	m, err := c.router().Map(ctx)
 	if err != nil {

@@ -31,11 +31,13 @@ import (
 
 const roundTrip = 10 * time.Millisecond
 
-// distant is a client whose requests take roundTrip. The value "late" takes 300 ms, and "lost" 90
-// s.
+// distant is a client whose requests take roundTrip. The value "late" takes 300 ms, "slow" 15 s,
+// and "lost" 90 s.
 type distant struct {
 	*kvclient.Client
 	logins atomic.Int64
+	// Adding to losses makes the open connections treat every request as lost.
+	losses atomic.Int64
 	// log may be read once the client is closed.
 	log bytes.Buffer
 }
@@ -51,11 +53,14 @@ func connectFromAfar(t *testing.T, config rebalance.Config) *distant {
 			if err != nil {
 				return nil, err
 			}
+			losses := c.losses.Load()
 			return lateconn.New(conn, func(sent []byte) time.Duration {
 				switch {
 				case bytes.HasSuffix(sent, []byte("late")):
 					return 300 * time.Millisecond
-				case bytes.HasSuffix(sent, []byte("lost")):
+				case bytes.HasSuffix(sent, []byte("slow")):
+					return 15 * time.Second
+				case bytes.HasSuffix(sent, []byte("lost")), c.losses.Load() > losses:
 					return 90 * time.Second
 				}
 				return roundTrip

@@ -19,53 +19,97 @@ import (
 // the error gives the reason.
 func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
-		return c.sendTo(ctx, Read, m, addr, batch)
+		w := &call{kind: Read, routed: m, addr: addr}
+		answers, err := c.sendTo(ctx, w, batch)
+		if errors.Is(err, errNewMap) { // a new connection stops for that, but most vbuckets haven't moved
+			return c.sendTo(ctx, w, batch)
+		}
+		return answers, err
 	})
 }
 
-// Batch is like [Client.Send] to the actives, for requests that may write. Those whose keys are in
-// doubt follow later, by the newest map.
+// Batch is like [Client.Send] to the actives, for requests that may write. Those that have to wait
+// don't hold up the others, and follow the newest map.
 func (c *Client) Batch(ctx context.Context, m *Map, requests []mcbp.Packet) []mcbp.Frame {
-	answers, left := make([]mcbp.Frame, len(requests)), make([]int, len(requests))
-	for i := range left {
-		left[i] = i
+	return inParallel(requests, m.byNode(0, requests), func(addr string, batch []mcbp.Packet) []mcbp.Frame {
+		w := call{kind: plainBatch, routed: m, addr: addr}
+		switch groups := m.spread(batch); {
+		case addr == "":
+			return nil
+		case groups != nil:
+			w.kind = durableBatch
+			return inParallel(batch, groups, func(_ int, group []mcbp.Packet) []mcbp.Frame { return c.sendPart(ctx, w, group) })
+		case m.minDurability == "" && supportsDurability(batch[0].Opcode):
+			w.kind = Write
+		}
+		return c.sendPart(ctx, w, batch)
+	})
+}
+
+// sendPart sends requests to one node, in one lane if their keys allow it.
+func (c *Client) sendPart(ctx context.Context, to call, batch []mcbp.Packet) []mcbp.Frame {
+	w := &call{kind: to.kind, routed: to.routed, addr: to.addr, vb: batch[0].VBucket}
+	if !slices.Contains(reads, batch[0].Opcode) {
+		for i := range batch {
+			w.keys = append(w.keys, string(batch[i].Key))
+		}
 	}
-	for len(left) > 0 && ctx.Err() == nil {
-		free, later, settled := c.splitByDoubt(m, requests, left)
-		if len(free) == 0 {
-			_ = c.await(ctx, m, settled) // both of its errors are checked below
-		}
-		received, _ := m.Scatter(0, pick(requests, free), func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
-			return c.sendSpread(ctx, m, addr, batch)
-		})
-		place(answers, free, received)
-		newest, err := c.latest()
-		if err != nil || newest.identity() != m.identity() {
-			break
-		}
-		m, left = newest, later
+	answers, err := c.sendTo(ctx, w, batch)
+	if w.parts != nil {
+		return inParallel(batch, w.parts, func(_ placement, part []mcbp.Packet) []mcbp.Frame { return c.sendPart(ctx, to, part) })
+	}
+	if newest, _ := c.latest(); errors.Is(err, errNewMap) && newest != nil && newest.identity() == w.routed.identity() {
+		return c.Batch(ctx, newest, batch)
 	}
 	return answers
 }
 
-// splitByDoubt divides indexes of requests. Those for one key stay together, and in order.
-func (c *Client) splitByDoubt(m *Map, requests []mcbp.Packet, indexes []int) (free, later []int, settled <-chan struct{}) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, i := range indexes {
-		if addr, _ := m.Active(requests[i].VBucket); requests[i].Opcode != mcbp.OpGet && c.isInDoubt(addr, string(requests[i].Key)) {
-			later = append(later, i)
-		} else {
-			free = append(free, i)
+func (c *Client) sendTo(ctx context.Context, w *call, batch []mcbp.Packet) (answers []mcbp.Frame, err error) {
+	err = c.attempt(ctx, w, func(ctx context.Context, node *kv.Client) (err error) {
+		answers, err = node.DoAll(ctx, batch)
+		return err
+	})
+	for _, answer := range answers {
+		if answer.Status() == mcbp.StatusNotMyVBucket {
+			_ = c.adopt(answer.Value(), w.addr) // the answer may have no map
 		}
 	}
-	return free, later, c.settled
+	return answers, err
 }
 
-func pick(requests []mcbp.Packet, indexes []int) []mcbp.Packet {
-	picked := make([]mcbp.Packet, len(indexes))
+// groupBy returns the indexes of the items with each label, in order.
+func groupBy[Item any, L comparable](items []Item, label func(Item) L) map[L][]int {
+	groups := map[L][]int{}
+	for i, item := range items {
+		l := label(item)
+		groups[l] = append(groups[l], i)
+	}
+	return groups
+}
+
+// byNode groups requests by the address at position in their chains, which is "" if there is none.
+func (m *Map) byNode(position int, requests []mcbp.Packet) map[string][]int {
+	return groupBy(requests, func(request mcbp.Packet) string {
+		addr, _ := m.at(m.chains, request.VBucket, position)
+		return addr
+	})
+}
+
+// inParallel sends each group, and returns the answers in the order of requests.
+func inParallel[L comparable](requests []mcbp.Packet, groups map[L][]int, send func(L, []mcbp.Packet) []mcbp.Frame) []mcbp.Frame {
+	answers := make([]mcbp.Frame, len(requests))
+	var senders task.Group
+	for label, indexes := range groups {
+		senders.Go(func() { place(answers, indexes, send(label, pick(requests, indexes))) })
+	}
+	senders.Wait()
+	return answers
+}
+
+func pick[Item any](items []Item, indexes []int) []Item {
+	picked := make([]Item, len(indexes))
 	for i, index := range indexes {
-		picked[i] = requests[index]
+		picked[i] = items[index]
 	}
 	return picked
 }
@@ -77,61 +121,18 @@ func place(answers []mcbp.Frame, indexes []int, received []mcbp.Frame) {
 	}
 }
 
-// sendSpread sends a node's batch, over several lanes if it is durable.
-func (c *Client) sendSpread(ctx context.Context, m *Map, addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
-	groups := m.spread(batch)
-	if groups == nil {
-		return c.sendTo(ctx, plainBatch, m, addr, batch)
-	}
-	answers := make([]mcbp.Frame, len(batch))
-	var senders task.ErrGroup
-	for _, indexes := range groups {
-		senders.Go(func() error {
-			received, err := c.sendTo(ctx, durableBatch, m, addr, pick(batch, indexes))
-			place(answers, indexes, received)
-			return err
-		})
-	}
-	return answers, senders.Wait()
-}
-
-func (c *Client) sendTo(ctx context.Context, kind Kind, m *Map, addr string, batch []mcbp.Packet) (answers []mcbp.Frame, err error) {
-	w := &call{kind: kind, routed: m, addr: addr, vb: batch[0].VBucket}
-	if kind != Read && batch[0].Opcode != mcbp.OpGet {
-		for i := range batch {
-			w.keys = append(w.keys, string(batch[i].Key))
-		}
-	}
-	send := func(ctx context.Context, node *kv.Client) (err error) {
-		answers, err = node.DoAll(ctx, batch)
-		return err
-	}
-	if err = c.attempt(ctx, w, send); errors.Is(err, errNewMap) { // a new connection stops for that, but most vbuckets haven't moved
-		err = c.attempt(ctx, w, send)
-	}
-	for _, answer := range answers {
-		if answer.Status() == mcbp.StatusNotMyVBucket {
-			_ = c.adopt(answer.Value(), addr) // the answer may have no map
-		}
-	}
-	return answers, err
-}
-
 // Scatter is [Client.Send] over the caller's own connections: it calls send for one node after
 // another, with that node's requests.
 func (m *Map) Scatter(
 	position int, requests []mcbp.Packet, send func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error),
 ) (answers []mcbp.Frame, err error) {
-	indexes := map[string][]int{}
-	for i, request := range requests {
-		if addr, ok := m.at(m.chains, request.VBucket, position); ok {
-			indexes[addr] = append(indexes[addr], i)
-		} else if position == 0 {
-			err = fmt.Errorf("vbucket %d has no active", request.VBucket)
-		} else {
-			err = fmt.Errorf("vbucket %d has no replica %d", request.VBucket, position)
+	indexes := m.byNode(position, requests)
+	for _, i := range indexes[""] {
+		if err = fmt.Errorf("vbucket %d has no active", requests[i].VBucket); position > 0 {
+			err = fmt.Errorf("vbucket %d has no replica %d", requests[i].VBucket, position)
 		}
 	}
+	delete(indexes, "")
 	answers = make([]mcbp.Frame, len(requests))
 	for _, addr := range slices.Sorted(maps.Keys(indexes)) {
 		received, failed := send(addr, pick(requests, indexes[addr]))

@@ -67,9 +67,10 @@ type Client struct {
 	lanes    map[string]*lanes
 	closed   bool
 	// inDoubt counts each key's writes among the doubts of all lanes. settled is closed and
-	// replaced whenever doubts end.
+	// replaced by [Client.wake].
 	inDoubt map[nodeKey]int
 	settled chan struct{}
+	claims  map[nodeKey]claim
 	// crash is the panic that has ended the polling for maps, if any.
 	crash error
 	// disputed means that one of the map's nodes has sent the map of a different bucket. nextSurvey
@@ -124,7 +125,7 @@ func New(o Options, features ...mcbp.Feature) *Client {
 	return &Client{
 		opts: &o, features: features, errTimeout: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
 		shared: map[string]*session{}, lanes: map[string]*lanes{}, fetching: make(chan struct{}, 1), closing: make(chan struct{}),
-		inDoubt: map[nodeKey]int{}, settled: make(chan struct{}), hurry: make(chan struct{}, 1),
+		inDoubt: map[nodeKey]int{}, claims: map[nodeKey]claim{}, settled: make(chan struct{}), hurry: make(chan struct{}, 1),
 	}
 }
 
@@ -173,7 +174,7 @@ func (c *Client) Follow(ctx context.Context, key string, kind Kind, op func(cont
 		}
 		refused = false
 		if ok {
-			w := &call{kind: m.effective(kind, forward), routed: m, addr: addr, keys: []string{key}, vb: vb, hidesErrors: kind == Write}
+			w := &call{kind: m.effective(kind, forward), routed: m, addr: addr, keys: []string{key}, vb: vb, isCallback: kind == Write}
 			err = c.attempt(ctx, w, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, vb) })
 		} else {
 			err = fmt.Errorf("vbucket %d has no active", vb)

@@ -16,6 +16,8 @@ type session struct {
 	*kv.Session
 	// checked is the last connection over which the node has sent its map.
 	checked atomic.Pointer[checkedConnection]
+	// doubted is the connection of a lane's latest doubt. The client's mutex guards it.
+	doubted *kv.Client
 }
 
 // untilSilent returns a context that times out once node has answered nothing for limit, counted

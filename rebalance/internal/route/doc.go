@@ -27,6 +27,6 @@
 //   - The vbucket comes to A's node after B, while A is still on its way. Ruling that out would
 //     make every new active wait for the node that it replaces.
 //
-// The rule is in doubts.go. It doesn't depend on the connection that a write takes, so lanes.go
-// only affects speed, and a wrong guess about durability reorders nothing.
+// The rule is in doubts.go. It doesn't depend on the connection that a write takes, so nothing in
+// lanes.go or claims.go, such as a wrong guess about durability, can reorder writes.
 package route

@@ -19,46 +19,23 @@ const doubtLimit = time.Minute
 // nodeKey is a document's key on one node.
 type nodeKey struct{ addr, key string }
 
-// doubt is a call that has returned, although conn may still deliver its writes.
-type doubt struct {
-	conn *kv.Client
-	keys []string
-}
-
-// isInDoubt reports whether writes to key have to wait. The caller holds mu.
-func (c *Client) isInDoubt(addr, key string) bool { return c.inDoubt[nodeKey{addr, key}] > 0 }
-
-// await returns when a waiting write should look again. Such a write gets no NOT_MY_VBUCKET, so
-// only a poll can reveal that its vbucket has moved.
-func (c *Client) await(ctx context.Context, routed *Map, settled <-chan struct{}) error {
-	select {
-	case <-routed.replaced:
-		return errNewMap
-	case <-c.closing:
-		return ErrClosed
-	case <-settled:
-	case <-ctx.Done():
-	case <-time.After(stalledAfter):
-		c.pollSoon()
-	}
-	return nil
-}
-
-// leave ends a call. open has the writes that aren't known to be answered. A connection only counts
-// its abandoned calls, so a callback's key may also be in doubt because of a neighbour's.
-func (c *Client) leave(l *lane, open doubt) {
+// leave ends a call. conn is nil unless some of its requests may be unanswered.
+func (c *Client) leave(w *call, l *lane, conn *kv.Client) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.countClaims(w, l, -1)
 	switch {
-	case open.conn == nil, c.closed:
-	case open.conn.Abandoned() > 0:
-		for _, key := range open.keys {
+	case conn == nil, c.closed:
+	case conn.Abandoned() > 0:
+		keys := slices.DeleteFunc(w.keys, func(key string) bool { return !conn.HasAbandoned(key) })
+		for _, key := range keys {
 			c.inDoubt[nodeKey{l.addr, key}]++
 		}
-		if l.doubts = append(l.doubts, open); len(l.doubts) == 1 {
+		l.doubted = conn
+		if l.doubts = append(l.doubts, keys); len(l.doubts) == 1 {
 			c.probe(l)
 		}
-	case open.conn.Err() != nil:
+	case conn.Err() != nil:
 		c.lanes[l.addr].resetIdle()
 	}
 	l.calls--
@@ -67,45 +44,34 @@ func (c *Client) leave(l *lane, open doubt) {
 // probe sends one NOOP behind all of a lane's doubts. If they are on several connections, all but
 // the last have ended. The caller holds mu.
 func (c *Client) probe(l *lane) {
-	count := len(l.doubts)
-	conn := l.doubts[count-1].conn
+	count, conn := len(l.doubts), l.doubted
 	c.probing.Start(func() error {
 		ctx, cancel := untilSilent(context.Background(), conn, doubtLimit)
 		defer cancel()
 		_, err := conn.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpNoop})
 		return err
 	}, func(err error) {
-		if err != nil && conn.Err() == nil {
-			c.giveUp(l, conn, err)
+		givesUp := err != nil && conn.Err() == nil
+		if givesUp {
+			_ = conn.Close() // never fails
 		}
-		c.settle(l, count, err != nil)
+		if writes := c.settle(l, count, err != nil); givesUp {
+			log := task.GuardLog(c.opts.Log)
+			task.Report(log, err)
+			log.Warn("kv_connection_given_up", "node", l.addr, "bucket", c.opts.Bucket, "writes_in_doubt", writes, "err", err)
+		}
 	})
 }
 
-// giveUp closes a connection that hasn't answered its NOOP.
-func (c *Client) giveUp(l *lane, conn *kv.Client, cause error) {
-	_ = conn.Close() // never fails
-	writes := 0
-	c.mu.Lock()
-	for _, d := range l.doubts {
-		writes += len(d.keys)
-	}
-	c.mu.Unlock()
-	log := task.GuardLog(c.opts.Log)
-	task.Report(log, cause)
-	log.Warn("kv_connection_given_up", "node", l.addr, "bucket", c.opts.Bucket, "writes_in_doubt", writes, "err", cause)
-}
-
-// settle ends a lane's oldest doubts.
-func (c *Client) settle(l *lane, count int, isBroken bool) {
+// settle ends a lane's oldest doubts. It returns how many writes the lane had in doubt before.
+func (c *Client) settle(l *lane, count int, isBroken bool) (writes int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, d := range l.doubts[:count] {
-		for _, key := range d.keys {
-			at := nodeKey{l.addr, key}
-			if c.inDoubt[at]--; c.inDoubt[at] == 0 {
-				delete(c.inDoubt, at)
-			}
+	writes = len(slices.Concat(l.doubts...))
+	for _, key := range slices.Concat(l.doubts[:count]...) {
+		at := nodeKey{l.addr, key}
+		if c.inDoubt[at]--; c.inDoubt[at] == 0 {
+			delete(c.inDoubt, at)
 		}
 	}
 	if l.doubts = slices.Delete(l.doubts, 0, count); len(l.doubts) > 0 {
@@ -114,6 +80,12 @@ func (c *Client) settle(l *lane, count int, isBroken bool) {
 	if isBroken {
 		c.lanes[l.addr].resetIdle()
 	}
+	c.wake()
+	return writes
+}
+
+// wake makes the waiting writes look again. The caller holds mu.
+func (c *Client) wake() {
 	close(c.settled)
 	c.settled = make(chan struct{})
 }

@@ -25,7 +25,7 @@ func (m *Map) effective(kind Kind, isForwarded bool) Kind {
 // spread returns the indexes of a node's batch in groups that are sent in parallel, or nil if it
 // has no durable writes. A vbucket's requests stay together and in order. Each group needs only one
 // replica, so that a dead one doesn't hold up the keys of the others.
-func (m *Map) spread(batch []mcbp.Packet) (groups [][]int) {
+func (m *Map) spread(batch []mcbp.Packet) map[int][]int {
 	const writesPerLane = 2
 	hasMinimum := m.effective(PlainWrite, false) == DurableWrite && supportsDurability(batch[0].Opcode)
 	durable := 0
@@ -37,19 +37,15 @@ func (m *Map) spread(batch []mcbp.Packet) (groups [][]int) {
 	if durable == 0 {
 		return nil
 	}
-	byVBucket := map[uint16][]int{}
-	for i, request := range batch {
-		byVBucket[request.VBucket] = append(byVBucket[request.VBucket], i)
-	}
+	byVBucket := groupBy(batch, func(request mcbp.Packet) uint16 { return request.VBucket })
 	size := max((len(batch)+parallelWrites-1)/parallelWrites, writesPerLane*len(batch)/durable)
-	filling := map[string]int{}
+	groups, filling := map[int][]int{}, map[string]int{}
 	for _, vb := range slices.Sorted(maps.Keys(byVBucket)) {
-		if group, ok := filling[m.replica(vb)]; ok && len(groups[group])+len(byVBucket[vb])/2 < size {
-			groups[group] = append(groups[group], byVBucket[vb]...)
-		} else {
-			filling[m.replica(vb)] = len(groups)
-			groups = append(groups, byVBucket[vb])
+		group, ok := filling[m.replica(vb)]
+		if !ok || len(groups[group])+len(byVBucket[vb])/2 >= size {
+			group = len(groups)
 		}
+		groups[group], filling[m.replica(vb)] = append(groups[group], byVBucket[vb]...), group
 	}
 	return groups
 }
@@ -66,6 +62,10 @@ func asksForDurability(request mcbp.Packet) bool {
 		extras = rest
 	}
 	return false
+}
+
+var reads = []mcbp.Opcode{
+	mcbp.OpGet, mcbp.OpGetK, mcbp.OpGetMeta, mcbp.OpSubdocGet, mcbp.OpSubdocExists, mcbp.OpSubdocGetCount, mcbp.OpSubdocMultiLookup,
 }
 
 func supportsDurability(op mcbp.Opcode) bool {

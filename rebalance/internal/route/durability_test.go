@@ -14,11 +14,11 @@ func TestDurableBatchesAreSpreadByVBucketAndReplica(t *testing.T) {
 		batch[i] = mcbp.Packet{Opcode: mcbp.OpSet, VBucket: uint16(i % 64)}
 	}
 	m := &Map{minDurability: "majority"}
-	assert.Equal(t, [][]int{{0, 1}, {2, 3}}, m.spread(batch[:4]))
+	assert.Equal(t, map[int][]int{0: {0, 1}, 1: {2, 3}}, m.spread(batch[:4]))
 	assert.Equal(t, []int{0, 64, 1, 65, 2, 66, 3, 67}, m.spread(batch)[0])
 	assert.Len(t, m.spread(batch), parallelWrites)
 	m.addrs, m.chains = []string{"n0", "n1", "n2"}, [][]int{{0, 1}, {0, 2}, {0, 1}, {0, 2}}
-	assert.Equal(t, [][]int{{0, 2}, {1, 3}}, m.spread(batch[:4]))
+	assert.Equal(t, map[int][]int{0: {0, 2}, 1: {1, 3}}, m.spread(batch[:4]))
 }
 
 func TestTheMinimumDurabilityDecidesWhichBatchesAreDurable(t *testing.T) {

@@ -64,17 +64,11 @@ func (c *Client) bootstrap(ctx context.Context) (failed []error, hopeless bool, 
 // agree. Empty UUIDs are ignored.
 func Disagreement(seeds, uuids []string) string {
 	var groups []string
+	byUUID := groupBy(uuids, func(uuid string) string { return uuid })
 	for i, uuid := range uuids {
-		if uuid == "" || slices.Index(uuids, uuid) < i {
-			continue
+		if same := byUUID[uuid]; uuid != "" && same[0] == i {
+			groups = append(groups, fmt.Sprintf("UUID %q on %s", uuid, strings.Join(pick(seeds, same), ", ")))
 		}
-		var same []string
-		for j, seed := range seeds {
-			if uuids[j] == uuid {
-				same = append(same, seed)
-			}
-		}
-		groups = append(groups, fmt.Sprintf("UUID %q on %s", uuid, strings.Join(same, ", ")))
 	}
 	if len(groups) < 2 {
 		return ""
@@ -112,16 +106,9 @@ func (c *Client) resolveDispute(ctx context.Context) {
 	if slices.ContainsFunc(answers, func(a answer) bool { return a.m.isRelated(old) }) {
 		return
 	}
-	for _, a := range answers {
-		votes := 0
-		for _, other := range answers {
-			if other.m.uuid == a.m.uuid {
-				votes++
-			}
-		}
-		if 2*votes > len(old.Addrs()) {
-			c.setMap(a.m, a.raw)
-			return
+	for _, votes := range groupBy(answers, func(a answer) string { return a.m.uuid }) {
+		if 2*len(votes) > len(old.Addrs()) {
+			c.setMap(answers[votes[0]].m, answers[votes[0]].raw)
 		}
 	}
 }

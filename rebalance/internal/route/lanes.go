@@ -44,8 +44,8 @@ const (
 	// spareLanes is how many lanes each kind may add to its width, in place of stalled ones. The
 	// doubts for one replica only get sparesPerReplica, or a dead one would stop all durable
 	// writes.
-	spareLanes       = 48
-	sparesPerReplica = 16
+	spareLanes       = 80
+	sparesPerReplica = 48
 	// maxLoad keeps a lane below the number of abandoned calls at which package kv disconnects.
 	maxLoad = 3000
 	// stalledAfter is how long a busy lane may go without an answer before writes avoid it.
@@ -56,14 +56,15 @@ const (
 type lane struct {
 	*session
 	addr string
-	// calls counts the callers that are waiting. doubts are oldest first, and while there are any,
-	// exactly one [Client.probe] runs.
+	kind Kind
+	// calls counts the callers that are waiting. doubts has the keys of each call that has returned
+	// unanswered, oldest first. While there are any, exactly one [Client.probe] runs.
 	calls  int
-	doubts []doubt
+	doubts [][]string
 	// progress is when the lane became busy, or a later time at which the node answered.
 	progress time.Time
-	// key and replica are those of the latest call. key is empty if that has several.
-	key, replica string
+	// replica is that of the latest call.
+	replica string
 }
 
 func (l *lane) load() int { return l.calls + len(l.doubts) }
@@ -91,23 +92,11 @@ type lanes struct {
 	durable chan struct{}
 }
 
-// writing returns a lane in which key may be getting a durable write, or nil. In any other lane,
-// the node would refuse further writes to it, and their retries could starve.
-func (n *lanes) writing(key string, now time.Time) *lane {
-	for _, kind := range []Kind{DurableWrite, Write, durableBatch} {
-		for _, l := range n.pools[kind] {
-			if l.calls > 0 && key != "" && l.key == key && l.load() < maxLoad && !l.isSilent(now, stalledAfter) {
-				return l
-			}
-		}
-	}
-	return nil
-}
-
 // choose returns the lane for a call, or nil if it has to wait. A new lane has no session yet.
 func (n *lanes) choose(kind Kind, replica string, now time.Time) *lane {
 	pool, width := n.pools[kind], widths[kind]
-	if n.countInDoubt(kind, replica) >= width+sparesPerReplica {
+	inDoubt := n.countInDoubt(kind, replica)
+	if inDoubt >= width+sparesPerReplica {
 		return nil
 	}
 	var shortest, lastResort *lane
@@ -115,7 +104,7 @@ func (n *lanes) choose(kind Kind, replica string, now time.Time) *lane {
 	for _, l := range pool {
 		switch {
 		case l.load() == 0:
-			if n.isSuspect(l, now) {
+			if n.isSuspect(l, now, attemptLimit) || (inDoubt >= parallelWrites && n.isSuspect(l, now, stalledAfter)) {
 				l.Reset()
 			}
 			l.progress = now
@@ -136,7 +125,7 @@ func (n *lanes) choose(kind Kind, replica string, now time.Time) *lane {
 	if len(pool) == width+spareLanes {
 		return cmp.Or(shortest, lastResort)
 	}
-	n.pools[kind] = append(pool, new(lane))
+	n.pools[kind] = append(pool, &lane{kind: kind})
 	return n.pools[kind][len(pool)]
 }
 
@@ -159,9 +148,9 @@ func shorter(a, b *lane) *lane {
 
 // isSuspect reports whether an idle lane may have been lost along with a busy one, as happens when
 // a firewall drops its state.
-func (n *lanes) isSuspect(idle *lane, now time.Time) bool {
-	return idle.isSilent(now, attemptLimit) && slices.ContainsFunc(slices.Concat(n.pools[:]...), func(l *lane) bool {
-		return l.load() > 0 && l.isSilent(now, attemptLimit)
+func (n *lanes) isSuspect(idle *lane, now time.Time, period time.Duration) bool {
+	return idle.isSilent(now, period) && slices.ContainsFunc(slices.Concat(n.pools[:]...), func(l *lane) bool {
+		return l.load() > 0 && l.isSilent(now, period)
 	})
 }
 

@@ -101,19 +101,11 @@ func (c *Client) anyNode(m *Map) string {
 }
 
 // refresh asks a node for its map, and reports whether there is now a newer one than old. If not,
-// the caller tries again anyway.
+// the caller tries again anyway. It doesn't ask if another goroutine has fetched one meanwhile.
 func (c *Client) refresh(ctx context.Context, old *Map, addr string) bool {
-	c.fetch(ctx, old, addr)
-	c.resolveDispute(ctx)
-	return c.hasNewer(old)
-}
-
-// fetch asks a node for its map, unless another goroutine has fetched a newer one than old in the
-// meantime.
-func (c *Client) fetch(ctx context.Context, old *Map, addr string) {
-	ctx, cancel := context.WithTimeout(ctx, fetchLimit)
+	asking, cancel := context.WithTimeout(ctx, fetchLimit)
 	defer cancel()
-	_ = c.Attempt(ctx, nil, addr, func(ctx context.Context, node *kv.Client) error {
+	_ = c.Attempt(asking, nil, addr, func(ctx context.Context, node *kv.Client) error {
 		select {
 		case c.fetching <- struct{}{}:
 			defer func() { <-c.fetching }()
@@ -129,6 +121,8 @@ func (c *Client) fetch(ctx context.Context, old *Map, addr string) {
 		}
 		return c.adopt(raw, addr)
 	})
+	c.resolveDispute(ctx)
+	return c.hasNewer(old)
 }
 
 // adopt keeps the map that the node at addr has sent, if it is newer and belongs to the
@@ -198,13 +192,6 @@ func (c *Client) poll() error {
 	}
 }
 
-func (c *Client) pollSoon() {
-	select {
-	case c.hurry <- struct{}{}:
-	default:
-	}
-}
-
 // Newest is like [Client.Map], but first asks every node that it knows of. A single node may not
 // know that it was failed over.
 func (c *Client) Newest(ctx context.Context) (*Map, error) {
@@ -223,11 +210,7 @@ func (c *Client) ask(ctx context.Context, addrs []string) []answer {
 	return c.survey(ctx, fetchLimit, addrs, c.adoptAnswer) // one by one, so that a frozen node doesn't delay the map that replaces it
 }
 
-func (c *Client) adoptAnswer(a answer) {
-	if a.err == nil {
-		_ = c.adopt(a.raw, a.addr) // can't fail: the map has just been parsed
-	}
-}
+func (c *Client) adoptAnswer(a answer) { _ = c.adopt(a.raw, a.addr) } // only fails if a.err is set
 
 // answer holds a node's map, or the error from fetching it.
 type answer struct {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
@@ -20,8 +21,10 @@ type call struct {
 	// keys are those that it may write, and vb is the vbucket of the first request.
 	keys []string
 	vb   uint16
-	// hidesErrors means that requests may be unanswered even if the call succeeds.
-	hidesErrors bool
+	// isCallback means that requests may be unanswered even if the call succeeds.
+	isCallback bool
+	// parts is set instead of sending, if the keys can't share a lane. It has indexes of keys.
+	parts map[placement][]int
 	// slot is [lanes.durable] while the call has an element in it.
 	slot chan struct{}
 }
@@ -41,63 +44,87 @@ func (c *Client) attempt(ctx context.Context, w *call, op func(context.Context, 
 	}
 	defer w.releaseSlot()
 	l, err := c.enter(ctx, w)
-	if err != nil {
+	if l == nil {
 		return err
 	}
-	var open doubt
-	defer func() { c.leave(l, open) }() //nolint:contextcheck // a doubt outlasts its call
-	if open.conn, _, err = c.connect(ctx, l.session, w.routed, w.addr); err != nil {
+	var conn *kv.Client
+	defer func() { c.leave(w, l, conn) }() //nolint:contextcheck // a doubt outlasts its call
+	for settled := c.earlierBatches(w); settled != nil; settled = c.earlierBatches(w) {
+		if err := c.await(ctx, w, nil, settled); err != nil {
+			return err
+		}
+	}
+	if conn, _, err = c.connect(ctx, l.session, w.routed, w.addr); err != nil {
 		return err
 	}
-	open.keys = w.keys
-	ctx, cancel := untilSilent(ctx, open.conn, attemptLimit)
+	ctx, cancel := untilSilent(ctx, conn, attemptLimit)
 	defer cancel()
-	if err = op(ctx, open.conn); err != nil && !errors.As(err, new(*kv.StatusError)) {
+	if err = op(ctx, conn); err != nil && !errors.As(err, new(*kv.StatusError)) {
 		return &UnansweredError{Err: err}
 	}
-	if !w.hidesErrors {
-		open = doubt{}
+	if !w.isCallback {
+		conn = nil
 	}
 	return err
 }
 
-// enter waits for a lane, which the caller must pass to [Client.leave].
+// enter waits for a lane, which the caller must pass to [Client.leave], or sets w.parts.
 func (c *Client) enter(ctx context.Context, w *call) (*lane, error) {
 	for {
 		l, slots, settled := c.tryEnter(w)
-		if l != nil {
+		if l != nil || w.parts != nil {
 			return l, nil
 		}
 		w.releaseSlot()
-		if slots == nil {
-			if err := c.await(ctx, w.routed, settled); err != nil {
-				return nil, err
-			}
-			if ctx.Err() != nil {
-				return nil, fmt.Errorf("%s has yet to answer an earlier write", w.addr)
-			}
-			continue
-		}
-		select {
-		case slots <- struct{}{}:
-			w.slot = slots
-		case <-w.routed.replaced:
-			return nil, errNewMap
-		case <-ctx.Done():
-			return nil, fmt.Errorf("all %d connections to %s are busy with earlier writes", parallelWrites, w.addr)
+		if err := c.await(ctx, w, slots, settled); err != nil {
+			return nil, err
 		}
 	}
 }
 
+// await returns nil when a waiting write should look again. Such a write gets no NOT_MY_VBUCKET, so
+// only a poll can reveal that its vbucket has moved. Either slots or settled is nil.
+func (c *Client) await(ctx context.Context, w *call, slots chan struct{}, settled <-chan struct{}) error {
+	poll, timedOut := time.After(stalledAfter), fmt.Errorf("%s has yet to answer an earlier write", w.addr)
+	if slots != nil { // a poll would cost the call its place in the queue
+		poll, timedOut = nil, fmt.Errorf("all %d connections to %s are busy with earlier writes", parallelWrites, w.addr)
+	}
+	select {
+	case <-w.routed.replaced:
+		return errNewMap
+	case <-c.closing:
+		return ErrClosed
+	case <-ctx.Done():
+		return timedOut
+	case slots <- struct{}{}:
+		w.slot = slots
+	case <-settled:
+	case <-poll:
+		select {
+		case c.hurry <- struct{}{}:
+		default:
+		}
+	}
+	return nil
+}
+
 // tryEnter returns a lane, or else what to wait for: a slot, or the end of some doubts.
 func (c *Client) tryEnter(w *call) (l *lane, slots, settled chan struct{}) {
-	key, replica, now := "", w.routed.replica(w.vb), time.Now()
-	if len(w.keys) == 1 { // a batch has checked its keys already
-		key = w.keys[0]
-	}
+	replica, now := w.routed.replica(w.vb), time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.closed || c.isInDoubt(w.addr, key) {
+	var placed placement
+	byKey := map[string]placement{} // a key's requests stay together, even if a lane answers meanwhile
+	for _, key := range w.keys {
+		if p := c.placeKey(w, key, now); p != (placement{}) {
+			byKey[key], placed = p, p
+		}
+	}
+	if slices.ContainsFunc(w.keys, func(key string) bool { return byKey[key] != placed }) {
+		w.parts = groupBy(w.keys, func(key string) placement { return byKey[key] })
+		return nil, nil, nil
+	}
+	if c.closed || placed.waits {
 		return nil, nil, c.settled
 	}
 	n := c.lanes[w.addr]
@@ -105,7 +132,7 @@ func (c *Client) tryEnter(w *call) (l *lane, slots, settled chan struct{}) {
 		n = &lanes{durable: make(chan struct{}, parallelWrites)}
 		c.lanes[w.addr] = n
 	}
-	if l = n.writing(key, now); l == nil {
+	if l = placed.lane; l == nil {
 		if w.kind == DurableWrite && w.slot == nil {
 			return nil, n.durable, nil
 		}
@@ -119,6 +146,7 @@ func (c *Client) tryEnter(w *call) (l *lane, slots, settled chan struct{}) {
 		l.session, l.addr, l.progress = c.newSession(endpoint), w.addr, now
 	}
 	l.calls++
-	l.key, l.replica = key, replica
+	l.replica = replica
+	c.countClaims(w, l, 1)
 	return l, nil, nil
 }

@@ -26,7 +26,8 @@ func TestLanesAreEmptyAfterTimeoutsAndPanics(t *testing.T) {
 		writers.Go(func() {
 			for i := range 50 {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(i)*20*time.Microsecond)
-				_, _ = n.client.sendTo(ctx, PlainWrite+Kind(i)%(kinds-1), n.first, n.node.Addr(), []mcbp.Packet{ // any outcome will do
+				to := call{kind: PlainWrite + Kind(i)%(kinds-1), routed: n.first, addr: n.node.Addr()}
+				n.client.sendPart(ctx, to, []mcbp.Packet{ // any outcome will do
 					{Opcode: mcbp.OpDelete, Key: fmt.Append(nil, writer)}, {Opcode: mcbp.OpDelete, Key: fmt.Append(nil, i)},
 				})
 				cancel()
@@ -40,6 +41,7 @@ func TestLanesAreEmptyAfterTimeoutsAndPanics(t *testing.T) {
 	n.client.probing.Wait()
 	all := n.client.lanes[n.node.Addr()]
 	assert.Empty(t, n.client.inDoubt)
+	assert.Empty(t, n.client.claims)
 	assert.Empty(t, all.durable)
 	for _, l := range slices.Concat(all.pools[:]...) {
 		assert.Zero(t, l.load())
@@ -109,7 +111,7 @@ func TestLanesAreBounded(t *testing.T) {
 					return taken
 				}
 				require.Zero(t, l.load(), "a silent lane with doubts takes no more")
-				*l = lane{session: new(session), replica: replica, doubts: make([]doubt, 1)}
+				*l = lane{session: new(session), replica: replica, doubts: make([][]string, 1)}
 			}
 		}
 		assert.Equal(t, widths[kind]+sparesPerReplica, fill("n1"))
