@@ -122,12 +122,15 @@ func (d *decision) absentMembers(n node) error {
 // missingReplicas names a bucket that has fewer complete copies than the members could hold, or
 // returns nil. Once the named node has left a bucket, one empty slot in a chain counts as its own.
 func (f *facts) missingReplicas(name string) error {
+	leaving := lists.Exclude(f.FailedOver, name) // a failover changes the maps last
 	for _, doc := range f.Buckets {
 		own := 1
 		if catalog.Needs(doc, name) {
 			own = 0
 		}
-		isShort := func(c vbmap.Chain) bool { return len(c.Members())+own < min(len(c), len(f.Members)) }
+		isShort := func(c vbmap.Chain) bool {
+			return len(lists.Exclude(c.Members(), leaving...))+own < min(len(c), len(f.Members))
+		}
 		if slices.ContainsFunc(doc.Map, isShort) || len(lists.Exclude(f.Refilling[doc.Name], name)) > 0 {
 			return fmt.Errorf("replicas of %q have yet to be restored", doc.Name)
 		}

@@ -134,12 +134,13 @@ func TestACallForPermissionEndsIfAFailoverInterruptsItsMoves(t *testing.T) {
 	moves := decide(f, m).step
 	m.handleBegin(moves)
 	f.Nodes, f.Out, f.FailedOver = f.Nodes[:2], f.Nodes[2:], []string{"c"} // c is still up
-	f.Buckets[0].Map = vbmap.Failover(f.Buckets[0].Map, "c")
 	m.handleEnd(moves, errPreempted, true, f.At)
 
-	d := decide(f, m)
-	assert.Nil(t, d.step)
-	require.Len(t, d.releases, 1)
-	assert.ErrorContains(t, d.releases[0].problem, "a must not stop now: replicas")
-	assert.Equal(t, turnGivenUp, d.releases[0].turn)
+	for _, f.Buckets[0].Map = range []vbmap.Map{f.Buckets[0].Map, vbmap.Failover(f.Buckets[0].Map, "c")} { // the map changes last
+		d := decide(f, m)
+		assert.Nil(t, d.step)
+		require.Len(t, d.releases, 1)
+		assert.ErrorContains(t, d.releases[0].problem, "a must not stop now: replicas")
+		assert.Equal(t, turnGivenUp, d.releases[0].turn)
+	}
 }
