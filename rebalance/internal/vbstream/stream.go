@@ -50,6 +50,14 @@ type Reader struct {
 	// Timeout is how long to wait for a stream's next frame. The default is 5 min, because an
 	// engine may queue a backfill behind others.
 	Timeout time.Duration
+	// KeepsCursor forbids the engine to free the changes that a stream has yet to send. Set it to
+	// read a replica that receives changes, and read promptly, since they stay in memory meanwhile.
+	//
+	// A replica announces its file and its memory as one snapshot. If it dropped the cursor, it
+	// would begin a second backfill inside that snapshot, and fail an assertion. The stream would
+	// then hang, and so would the engine's shutdown. See
+	// TestAReplicaThatKeepsTheCursorEndsItsStreamUnderMemoryPressure in test/engine.
+	KeepsCursor bool
 
 	conn net.Conn
 	in   *bufio.Reader
@@ -122,6 +130,9 @@ func (r *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error]
 			frames = appendControl(frames, "connection_buffer_size", strconv.Itoa(bufferSize))
 			frames = appendControl(frames, "set_noop_interval", "10")
 			frames = appendControl(frames, "enable_noop", "true") // engines insist on NOOPs
+			if r.KeepsCursor {
+				frames = appendControl(frames, "supports_cursor_dropping", "false")
+			}
 			r.ready = true
 		}
 		request.Opaque, r.busy = streamOpaque, true

@@ -21,7 +21,9 @@ func ReadDocuments(conn net.Conn, vb uint16, end uint64) iter.Seq2[Document, err
 		if end == 0 {
 			return
 		}
-		for f, err := range vbstream.NewReader(conn).Stream(mcbp.StreamRequest{VBucket: vb, End: end}) {
+		reader := vbstream.NewReader(conn)
+		reader.KeepsCursor = true
+		for f, err := range reader.Stream(mcbp.StreamRequest{VBucket: vb, End: end}) {
 			var d Document
 			found := false
 			if err == nil {
