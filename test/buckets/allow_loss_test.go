@@ -153,3 +153,19 @@ func TestADocumentIsNotDeletedUnlessItsKeyIsSaved(t *testing.T) {
 		assert.Equal(t, rebalance.DiffersUnreadable, d.verify().Differences[0].Kind, "the document is still there")
 	})
 }
+
+func TestNothingIsDeletedWhileAReplicaInSyncHasNotBeenRead(t *testing.T) {
+	onBothEngines(t, 1, func(t *testing.T, version kvnode.Version, _ int) {
+		d := newUnreadable(t, version, 1, 0)
+		bad, good := d.Map()[d.vb][0], d.Map()[d.vb][1]
+		actortest.Elapse(2 * time.Second)
+		readings := map[kvnode.Version]int{kvnode.Version72: 2, kvnode.Version80: 1} // saving it would then succeed
+		d.addFault(fault.Rule{
+			Match: fault.Match{Node: good, Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpDCPStreamReq}},
+			Do:    fault.Answer{Status: mcbp.StatusTemporaryFailure}, Times: readings[version],
+		})
+		assert.ErrorIs(t, d.choose(bad, true), rebalance.ErrCopiesInDoubt)
+		require.Empty(t, d.status().Deleted)
+		assert.ErrorContains(t, d.choose(bad, true), "keep the copy on "+good)
+	})
+}

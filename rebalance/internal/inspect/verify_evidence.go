@@ -150,8 +150,8 @@ func (c documentCheck) record(ctx context.Context, e *examination) error {
 }
 
 // ReadCopy reads a copy in full, and records whether it is readable. If it isn't, the other copies
-// are read too, and it fails with [cluster.ErrCopiesInDoubt] if one of them is good. Any other
-// error means that the answer is unknown.
+// are read too, and it fails with [cluster.ErrCopiesInDoubt] if one of them is good, or may be. Any
+// other error means that the answer is unknown.
 func (in *Inspector) ReadCopy(ctx context.Context, bucket, node string, vb uint16) error {
 	isReadable, err := documentCheck{Inspector: in, bucket: bucket}.isReadable(ctx, node, vb)
 	if err != nil {
@@ -173,8 +173,25 @@ func (in *Inspector) ReadCopy(ctx context.Context, bucket, node string, vb uint1
 		return err
 	}
 	found, err := in.Findings.Of(ctx, doc)
-	if err == nil {
-		_, err = found.Avoidable(doc.Map, node, []uint16{vb}, report)
+	if err != nil {
+		return err
 	}
-	return err
+	_, err = found.Avoidable(doc.Map, node, []uint16{vb}, report)
+	return cmp.Or(err, requireAllRead(found[vb], report))
+}
+
+// requireAllRead fails if a report on one vbucket leaves open whether a copy that may be in sync is
+// readable.
+func requireAllRead(f findings.Finding, report *cluster.VerifyReport) error {
+	for _, d := range report.Differences {
+		if d.Kind == cluster.NotCompared {
+			return fmt.Errorf("%w, and the copy on %s could not be checked: %s", cluster.ErrCopiesInDoubt, d.Replica, d.Text)
+		}
+		for _, node := range []string{d.Active, d.Replica} {
+			if d.Kind == cluster.DiffersUnreadable && node != "" && !f.Names(node) {
+				return fmt.Errorf("%w: the copy on %s may be intact, but could not be checked; try again", cluster.ErrCopiesInDoubt, node)
+			}
+		}
+	}
+	return nil
 }
