@@ -110,3 +110,20 @@ func TestRealDamageOutlastsItsRechecksUntilAClientReplacesTheDocument(t *testing
 		})
 	}
 }
+
+func TestACopyThatWasBuiltDuringAFindingIsComparedEvenIfTheFindingHasEnded(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		d := newUnreadable(t, kvnode.Version80, 1, 1)
+		d.verify()
+		actortest.Elapse(10 * time.Second)
+		d.addFault(fault.Rule{Do: fault.Drop{}, Match: fault.Match{
+			Role: fault.Consumer, Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpDCPMutation},
+			Where: func(f mcbp.Frame) bool { return bytes.HasSuffix(f.Key(), []byte("lost")) },
+		}})
+		require.NoError(t, d.rebalance(d.Map()[d.vb][1]))
+		require.Nil(t, d.comparison())
+		actortest.Elapse(time.Minute)
+		require.NotNil(t, d.comparison())
+		assert.Len(t, d.comparison().Differences, 1)
+	})
+}

@@ -34,6 +34,8 @@ type world struct {
 	Finding Finding
 	// IsLossKnown means that a loss was reported, or that an operator has kept a wrong copy.
 	IsLossKnown bool
+	// New are the nodes whose copies were built, and have not been in a complete comparison since.
+	New []string
 
 	history string
 	// hasReadAll means that the last step has read all copies in the chain.
@@ -63,6 +65,9 @@ func (w world) read(replicas ...string) world {
 		e.Keep = slices.MinFunc(w.Chain.Members(), func(x, y string) int { return w.on(x).Flaw - w.on(y).Flaw })
 	}
 	w.Finding = w.Finding.With(w.Chain, e)
+	if len(e.Differing) == len(w.Chain.Replicas()) {
+		w.New = lists.Exclude(w.New, w.Chain...)
+	}
 	w.hasReadAll = len(replicas) == len(w.Chain.Replicas())
 	return w
 }
@@ -126,6 +131,7 @@ func (w world) stepsOutside(node string, add func(string, world)) {
 	if built := erased.withChain(append(w.Chain.Members(), node)...); w.Finding.Allows(w.Chain, built.Chain) {
 		*built.on(node) = *w.on(w.Chain.Active())
 		built.Finding = built.Finding.WithNewCopies(built.Chain, func(string) bool { return true })
+		built.New = lists.Union(w.New, []string{node})
 		add("build", built)
 	}
 	erased.IsLossKnown = w.IsLossKnown || isLoss
@@ -146,10 +152,12 @@ func (w world) violation() string {
 		return "2: it only names copies that exist, and obsolete ones are outside the chain"
 	case w.hasReadAll && f.IsOpen() && len(f.Outside(w.Chain)) == 0 && !exists(members, isUnlikeActive):
 		return "6: a complete reading of equal copies ends it"
-	case w.IsLossKnown:
+	case w.IsLossKnown && len(w.New) > 0:
 		return ""
 	case exists(threeNodes, func(n string) bool { return w.on(n).Exists && isUnlikeActive(n) && f.IsGood(n) && f.IsGood(members[0]) }):
 		return "3: good copies are equal and readable"
+	case w.IsLossKnown:
+		return ""
 	case exists(members, func(n string) bool { return f.IsGood(n) && !w.isIntact(n) }):
 		return "4: a good copy is right"
 	case !exists(threeNodes, func(n string) bool { return w.on(n).Exists && w.on(n).Flaw == 0 && isKept(n) }):

@@ -141,12 +141,17 @@ func (r *record) take(f facts, gap time.Duration) (vb uint16, due bool) {
 	return vb, true
 }
 
+// isSkipped reports whether d is about a replica whose documents were not compared.
+func isSkipped(d cluster.ReplicaDifference) bool {
+	isEmptySlot := d.Kind == cluster.DiffersMissing && d.Replica == ""
+	return d.Documents == 0 && !isEmptySlot
+}
+
 // handleCompared records the result for a vbucket that was taken.
 func (r *record) handleCompared(vb uint16, result []cluster.ReplicaDifference) {
 	isComplete := true
 	for _, d := range result {
-		isEmptySlot := d.Kind == cluster.DiffersMissing && d.Replica == ""
-		if d.Documents == 0 && !isEmptySlot {
+		if isSkipped(d) {
 			isComplete = false
 			r.Problem = fmt.Sprintf("vb %d: %s", vb, d.Text)
 		}

@@ -6,11 +6,15 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // The cause of a finding may pass: a file can be opened again, or clients replace the documents.
 // Since findings block handovers and rebalances, they are checked again even if the passes are off.
+//
+// A finding knows little about copies that were built since. If it ends because other copies are
+// gone, those that remain may still differ. So a new copy is compared even then.
 
 const (
 	// A finding is checked again after firstDelay, which doubles each time up to maxDelay.
@@ -39,16 +43,23 @@ type recheck struct {
 	chain vbmap.Chain
 	delay time.Duration
 	due   time.Time
+	// hasNewCopy means that a node has joined the chain since the last complete check.
+	hasNewCopy bool
 }
 
-// observe takes the chains of all vbuckets with findings. A new chain starts over, because it may
-// have a copy that hasn't been read.
+// isOwed reports whether a vbucket with this chain must be checked even if its finding has ended.
+func (r recheck) isOwed(chain vbmap.Chain) bool {
+	return r.hasNewCopy || (r.chain != nil && len(lists.Exclude(chain.Members(), r.chain...)) > 0)
+}
+
+// observe takes the chains of all vbuckets that have findings or are owed a check. A new chain
+// starts over, because it may have a copy that hasn't been read.
 func (r *rechecks) observe(now time.Time, chains map[vbucket]vbmap.Chain) {
 	open := map[vbucket]recheck{}
 	for at, chain := range chains {
 		open[at] = r.open[at]
 		if !slices.Equal(open[at].chain, chain) {
-			open[at] = recheck{chain, firstDelay, now.Add(firstDelay)}
+			open[at] = recheck{chain, firstDelay, now.Add(firstDelay), open[at].isOwed(chain)}
 		}
 	}
 	r.open = open
@@ -68,7 +79,14 @@ func (r *rechecks) due(now time.Time) []vbucket {
 	return due
 }
 
-// handleStillOpen handles a check that has not ended its finding.
+// handleComplete handles a check that has read all copies.
+func (r *rechecks) handleComplete(at vbucket) {
+	next := r.open[at]
+	next.hasNewCopy = false
+	r.open[at] = next
+}
+
+// handleStillOpen handles a check that has not ended a finding.
 func (r *rechecks) handleStillOpen(at vbucket, began, now time.Time, isUnreadable bool) {
 	next := r.open[at]
 	next.delay = min(2*next.delay, maxDelay)
