@@ -23,8 +23,8 @@ import (
 //  6. It ends if the whole chain is read and found equal, unless a protected copy is outside.
 //
 // Once a loss is reported, or an operator keeps a wrong copy, no right copy need exist, so 4 and 5
-// no longer apply. 3 then holds as soon as new copies have been compared. Package scrub compares
-// those in the chain even if the finding has ended.
+// no longer apply. 3 then holds once new copies have been compared with all others. Package scrub
+// compares those in the chain even if the finding has ended.
 type Finding struct {
 	// Copies has the copies that were read, by node. It is empty unless some of them differ or are
 	// unreadable.

@@ -34,8 +34,8 @@ type world struct {
 	Finding Finding
 	// IsLossKnown means that a loss was reported, or that an operator has kept a wrong copy.
 	IsLossKnown bool
-	// New are the nodes whose copies were built, and have not been in a complete comparison since.
-	New []string
+	// HasNewCopy means that a copy was built since all that exist were last compared.
+	HasNewCopy bool
 
 	history string
 	// hasReadAll means that the last step has read all copies in the chain.
@@ -65,9 +65,8 @@ func (w world) read(replicas ...string) world {
 		e.Keep = slices.MinFunc(w.Chain.Members(), func(x, y string) int { return w.on(x).Flaw - w.on(y).Flaw })
 	}
 	w.Finding = w.Finding.With(w.Chain, e)
-	if len(e.Differing) == len(w.Chain.Replicas()) {
-		w.New = lists.Exclude(w.New, w.Chain...)
-	}
+	existing := lists.Keep(threeNodes, func(node string) bool { return w.on(node).Exists })
+	w.HasNewCopy = w.HasNewCopy && 1+len(e.Differing) < len(existing)
 	w.hasReadAll = len(replicas) == len(w.Chain.Replicas())
 	return w
 }
@@ -131,7 +130,7 @@ func (w world) stepsOutside(node string, add func(string, world)) {
 	if built := erased.withChain(append(w.Chain.Members(), node)...); w.Finding.Allows(w.Chain, built.Chain) {
 		*built.on(node) = *w.on(w.Chain.Active())
 		built.Finding = built.Finding.WithNewCopies(built.Chain, func(string) bool { return true })
-		built.New = lists.Union(w.New, []string{node})
+		built.HasNewCopy = true
 		add("build", built)
 	}
 	erased.IsLossKnown = w.IsLossKnown || isLoss
@@ -152,7 +151,7 @@ func (w world) violation() string {
 		return "2: it only names copies that exist, and obsolete ones are outside the chain"
 	case w.hasReadAll && f.IsOpen() && len(f.Outside(w.Chain)) == 0 && !exists(members, isUnlikeActive):
 		return "6: a complete reading of equal copies ends it"
-	case w.IsLossKnown && len(w.New) > 0:
+	case w.IsLossKnown && w.HasNewCopy:
 		return ""
 	case exists(threeNodes, func(n string) bool { return w.on(n).Exists && isUnlikeActive(n) && f.IsGood(n) && f.IsGood(members[0]) }):
 		return "3: good copies are equal and readable"
