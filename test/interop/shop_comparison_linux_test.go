@@ -28,6 +28,8 @@ type comparedShop struct {
 	api *control.Client
 }
 
+// A large sample needs spare CPU. Engines run backfills at the lowest priority, so readings crawl
+// once the shop saturates the machine.
 func TestComparisonsUnderLoadFindOnlyRealDifferences(t *testing.T) {
 	n := *compareDocuments
 	h := initHosts(newEmptyCluster(t), 3, 1, orderSettings(1, n)...)
@@ -66,8 +68,16 @@ func (s comparedShop) verify(bucket string, request rebalance.VerifyRequest) *re
 
 // compareIntact fails on any finding, and returns how often the copies were shown to be equal.
 func (s comparedShop) compareIntact(bucket string) (equal int) {
+	var total, longest time.Duration
+	read := 0
 	for i := range *compareTimes {
 		report := s.verify(bucket, rebalance.VerifyRequest{Documents: true, Values: i%2 == 1})
+		took := report.Ended.Sub(report.Started)
+		total, longest, read = total+took, max(longest, took), read+report.DocumentsRead
+		if done := i + 1; done%10 == 0 || done == *compareTimes {
+			s.t.Logf("%s: %d comparisons have read %d versions in %.0f s; the longest took %.1f s",
+				bucket, done, read, total.Seconds(), longest.Seconds())
+		}
 		if report.Equal {
 			equal++
 		}
