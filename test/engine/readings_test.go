@@ -66,7 +66,7 @@ func (b *bucket) reading() map[string]streamed {
 
 // forceBackfills makes streams of vbucket 3 come from a backfill instead of checkpoints.
 func (b *bucket) forceBackfills() {
-	if *program == "" && *endpoints == "" {
+	if isEmbedded() {
 		return // the embedded node has no checkpoints
 	}
 	eventually(b.t, "the first checkpoint is gone", func() bool {

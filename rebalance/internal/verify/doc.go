@@ -49,12 +49,15 @@
 //   - The documents of a dropped collection vanish from backfills once that copy has stored the
 //     drop, but stay in its checkpoints (TestADroppedCollectionLeavesNoTombstones). See
 //     [Documents.In].
-//   - Each engine applies the maximum TTL by its own clock. See [Expiries].
+//   - Each engine applies the maximum TTL by its own clock
+//     (TestAReplicaAppliesItsOwnMaximumTTLWhenADocumentArrives). See [Expiries].
 //   - The active empties an expired document, and may then find that a pending durable write keeps
-//     it from deleting it. So the values of expired documents are not compared.
-//   - A durable delete raises the active's revision, even if it is aborted. Revisions are not
-//     compared.
-//   - Each engine compresses values when it likes. They are read uncompressed, without datatypes.
+//     it from deleting it (TestAnExpiredDocumentWithAPendingWriteLosesOnlyItsValue). So the values
+//     of expired documents are not compared.
+//   - A durable delete raises the active's revision, even if it is aborted
+//     (TestAnAbortedDurableDeleteChangesOnlyTheRevision). Revisions are not compared.
+//   - Each engine compresses values when it likes. They are read uncompressed, without datatypes
+//     (TestCompressionDoesNotShowInAReading).
 //
 // Locks, evictions and pending durable writes don't show in a reading. The test of 2 covers them.
 //
