@@ -82,6 +82,22 @@ func TestABatchWaitsForASlowDurableWriteButItsOtherKeysDoNot(t *testing.T) {
 	}
 }
 
+// In the engine, each of them would wait for its own timeout, with the key in doubt all along.
+func TestAbandonedDurableWritesToOneKeyDoNotPileUp(t *testing.T) {
+	for name, write := range durableWrites {
+		t.Run(name, func(t *testing.T) {
+			withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {
+				hot := key("n2")
+				for range 10 {
+					go write(aSecond(t), client, hot)
+				}
+				actortest.Elapse(65 * time.Second) // two of them were sent
+				assert.NoError(t, writes["Set"](aSecond(t), client, hot, ""))
+			})
+		})
+	}
+}
+
 func TestASlowCallbackDoesNotHoldUpItsKey(t *testing.T) {
 	withDistantClient(t, func(t *testing.T, c *distant) {
 		for name, write := range writes {

@@ -89,10 +89,7 @@ func groupBy[Item any, L comparable](items []Item, label func(Item) L) map[L][]i
 
 // byNode groups requests by the address at position in their chains, which is "" if there is none.
 func (m *Map) byNode(position int, requests []mcbp.Packet) map[string][]int {
-	return groupBy(requests, func(request mcbp.Packet) string {
-		addr, _ := m.at(m.chains, request.VBucket, position)
-		return addr
-	})
+	return groupBy(requests, func(request mcbp.Packet) string { return m.at(m.chains, request.VBucket, position) })
 }
 
 // inParallel sends each group, and returns the answers in the order of requests.

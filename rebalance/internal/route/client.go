@@ -167,10 +167,9 @@ func (c *Client) Follow(ctx context.Context, key string, kind Kind, op func(cont
 		}
 		vb := m.VBucketOf(key)
 		addr, ok := m.Active(vb)
-		next, moving := m.next(vb)
-		forward := refused && moving
+		forward := refused && m.next(vb) != ""
 		if forward {
-			addr, ok = next, true
+			addr, ok = m.next(vb), true
 		}
 		refused = false
 		if ok {

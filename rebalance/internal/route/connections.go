@@ -14,6 +14,7 @@ import (
 // session keeps one connection to a node.
 type session struct {
 	*kv.Session
+	durableCalls atomic.Uint64
 	// checked is the last connection over which the node has sent its map.
 	checked atomic.Pointer[checkedConnection]
 	// doubted is the connection of a lane's latest doubt. The client's mutex guards it.

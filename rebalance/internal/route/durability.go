@@ -27,10 +27,9 @@ func (m *Map) effective(kind Kind, isForwarded bool) Kind {
 // replica, so that a dead one doesn't hold up the keys of the others.
 func (m *Map) spread(batch []mcbp.Packet) map[int][]int {
 	const writesPerLane = 2
-	hasMinimum := m.effective(PlainWrite, false) == DurableWrite && supportsDurability(batch[0].Opcode)
 	durable := 0
 	for _, request := range batch {
-		if hasMinimum || asksForDurability(request) {
+		if m.isDurable(request) {
 			durable++
 		}
 	}
@@ -50,18 +49,15 @@ func (m *Map) spread(batch []mcbp.Packet) map[int][]int {
 	return groups
 }
 
-func asksForDurability(request mcbp.Packet) bool {
+func (m *Map) isDurable(request mcbp.Packet) bool {
 	for extras := request.FramingExtras; len(extras) > 0; {
 		info, rest, err := mcbp.NextFrameInfo(extras)
-		if err != nil {
-			return false // the node refuses the request
-		}
-		if info.ID == mcbp.FrameInfoDurability {
-			return true
+		if err != nil || info.ID == mcbp.FrameInfoDurability {
+			return err == nil // the node refuses a malformed request
 		}
 		extras = rest
 	}
-	return false
+	return m.effective(PlainWrite, false) == DurableWrite && supportsDurability(request.Opcode)
 }
 
 var reads = []mcbp.Opcode{

@@ -163,31 +163,23 @@ func (m *Map) VBucketOf(key string) uint16 { return vbmap.VBucketOf(key, len(m.c
 
 // Active returns the address of the node that is active for vb. ok is false if the vbucket
 // currently has no active.
-func (m *Map) Active(vb uint16) (addr string, ok bool) { return m.at(m.chains, vb, 0) }
+func (m *Map) Active(vb uint16) (addr string, ok bool) { return m.at(m.chains, vb, 0), m.Has(vb, 0) }
 
-// next returns the address of the node that a rebalance will make active for vb. ok is false if no
-// rebalance is running.
-func (m *Map) next(vb uint16) (addr string, ok bool) { return m.at(m.forward, vb, 0) }
+// next returns the address of the node that a rebalance will make active for vb, or "".
+func (m *Map) next(vb uint16) string { return m.at(m.forward, vb, 0) }
 
 // replica returns the address of the first replica of vb, or "".
-func (m *Map) replica(vb uint16) string {
-	addr, _ := m.at(m.chains, vb, 1)
-	return addr
-}
+func (m *Map) replica(vb uint16) string { return m.at(m.chains, vb, 1) }
 
 // Has reports whether the chain of vb has a node at this position: 0 for the active, 1 for the
 // first replica.
-func (m *Map) Has(vb uint16, position int) bool {
-	_, ok := m.at(m.chains, vb, position)
-	return ok
-}
+func (m *Map) Has(vb uint16, position int) bool { return m.at(m.chains, vb, position) != "" }
 
-func (m *Map) at(chains [][]int, vb uint16, position int) (addr string, ok bool) {
+func (m *Map) at(chains [][]int, vb uint16, position int) string {
 	if int(vb) >= len(chains) || position >= len(chains[vb]) || chains[vb][position] < 0 {
-		return "", false
+		return ""
 	}
-	addr = m.addrs[chains[vb][position]]
-	return addr, addr != ""
+	return m.addrs[chains[vb][position]]
 }
 
 // Addrs are the addresses of all nodes with the data service.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
 // This file sends writes through the lanes that lanes.go chooses.
@@ -56,6 +57,16 @@ func (c *Client) attempt(ctx context.Context, w *call, op func(context.Context, 
 	}
 	if conn, _, err = c.connect(ctx, l.session, w.routed, w.addr); err != nil {
 		return err
+	}
+	if l.kind != PlainWrite && l.kind != plainBatch {
+		// Abandoned durable calls wait for a dead replica one after another, for 30 s each. So
+		// nothing is sent behind every second one, which still hides half of the round trips.
+		conn.HoldBack(func(requests []mcbp.Packet) int {
+			if slices.ContainsFunc(requests, w.routed.isDurable) && l.durableCalls.Add(1)%2 == 0 {
+				return len(requests) - 1
+			}
+			return -1
+		})
 	}
 	ctx, cancel := untilSilent(ctx, conn, attemptLimit)
 	defer cancel()
