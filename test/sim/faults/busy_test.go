@@ -54,15 +54,22 @@ func interruptWaitingMoves(t *testing.T, run, fault string, afterBarrier bool) {
 		})
 	}
 	w.step(run)
-	awaitMovesAt(rebalance.StepPersist, 24)
+	isHandover := run == "announce n1"
+	if isHandover { // it only waits for disks once
+		awaitMovesAt(rebalance.StepBarrier, 24)
+	} else {
+		awaitMovesAt(rebalance.StepPersist, 24)
+	}
 	stop := w.startWriters()
-	if afterBarrier {
+	if afterBarrier && isHandover {
+		w.steps("latency 20ms, " + releaseDisks + ", wait 300ms")
+	} else if afterBarrier {
 		w.steps("latency 20ms, " + releaseDisks)
 		awaitMovesAt(rebalance.StepBarrier, 12)
 	}
 	w.steps(fault + ", latency 1ms, " + releaseDisks + ", start-manager, wait 3s")
 	stop()
-	if run == "announce n1" {
+	if isHandover {
 		w.step("shut-down n1")
 	}
 	w.steps("boot n0 n1 n2 n3, wait 3s")
