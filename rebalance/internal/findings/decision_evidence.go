@@ -16,7 +16,7 @@ type Evidence struct {
 	// Readable says for each copy whether its node could read all of it.
 	Readable map[string]bool
 	// Differing counts, for each replica that was compared with the active, the documents that
-	// differ.
+	// differ. If one of the two is unreadable, it only has those that the other lacks, and no 0.
 	Differing map[string]int
 	// Kind and Keep are as in [cluster.ReplicaDifference]. Values means that values were compared.
 	Kind   cluster.DifferenceKind
@@ -86,7 +86,9 @@ func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 			variant = f.unusedVariant()
 			f.Right = 0
 		}
-		f.Copies[node] = Copy{Variant: variant, Documents: e.Differing[node], Expires: f.expiry(chain, node, e)}
+		f.Copies[node] = Copy{
+			Variant: variant, Documents: e.Differing[node], Unreadable: f.IsUnreadable(node), Expires: f.expiry(chain, node, e),
+		}
 	}
 	if len(differing) > 0 {
 		f.Kind = e.Kind

@@ -19,6 +19,14 @@ func (f Finding) Keep(chain vbmap.Chain) string {
 	return cmp.Or(lists.Keep(chain.Members(), f.IsGood)...)
 }
 
+// substitute returns a node of chain whose copy is good, or else readable and like node's, or "".
+func (f Finding) substitute(node string, chain vbmap.Chain) string {
+	isAlike := func(other string) bool {
+		return f.Copies[other].Variant == f.Copies[node].Variant && !f.IsUnreadable(other)
+	}
+	return cmp.Or(f.Keep(chain), cmp.Or(lists.Keep(chain.Members(), isAlike)...))
+}
+
 // Describe returns the findings as the status lists them.
 func (b Bucket) Describe(chains vbmap.Map) (differing []cluster.DifferingCopies, unreadable []cluster.UnreadableCopy) {
 	for _, vb := range b.Open() {
@@ -93,6 +101,12 @@ func (f Finding) Cost(chain vbmap.Chain, node string) string {
 	if f.IsUnreadable(node) {
 		costs = append(costs, "the copy on "+node+" has unreadable documents")
 	}
+	isRival := func(other string) bool {
+		return f.IsUnreadable(other) && f.Copies[other].Variant != f.Copies[node].Variant
+	}
+	if rivals := lists.Keep(chain.Members(), isRival); rivals != nil && f.Kind == cluster.DiffersDocuments && !f.IsGood(node) {
+		costs = append(costs, "the copy on "+node+" may lack documents that "+advice.And(rivals)+" can't read")
+	}
 	if outside := f.Outside(chain); outside != nil && !f.IsGood(node) {
 		costs = append(costs, "the right copy may be on "+advice.And(outside)+", outside the chain")
 	}
@@ -100,7 +114,7 @@ func (f Finding) Cost(chain vbmap.Chain, node string) string {
 }
 
 // Avoidable returns the vbuckets of vbs in which node's copy is unreadable although the chain has a
-// good one, and the error that refuses to keep it. A replica doesn't count if report says that it
+// better one, and the error that refuses to keep it. A replica doesn't count if report says that it
 // doesn't answer or lacks changes: it couldn't be kept either.
 func (b Bucket) Avoidable(chains vbmap.Map, node string, vbs []uint16, report *cluster.VerifyReport) (refused []uint16, err error) {
 	outOfSync := map[uint16][]string{}
@@ -110,7 +124,7 @@ func (b Bucket) Avoidable(chains vbmap.Map, node string, vbs []uint16, report *c
 		}
 	}
 	for _, vb := range vbs {
-		if keep := b[vb].Keep(lists.Exclude(chains[vb], outOfSync[vb]...)); keep != "" && b[vb].IsUnreadable(node) {
+		if keep := b[vb].substitute(node, lists.Exclude(chains[vb], outOfSync[vb]...)); keep != "" && b[vb].IsUnreadable(node) {
 			refused = append(refused, vb)
 			err = cmp.Or(err, fmt.Errorf("in vb %d, %w: the copy on %s has unreadable documents, but %s can read all; "+
 				"keep the copy on %[4]s instead", vb, cluster.ErrCopiesInDoubt, node, keep))

@@ -27,6 +27,9 @@ type contents struct {
 	Flaw int
 }
 
+// skipped is the flaw of a copy that an old engine has built from an unreadable one.
+const skipped = 3
+
 type world struct {
 	Kind    cluster.DifferenceKind
 	Copies  [3]contents
@@ -56,9 +59,12 @@ func (w world) withChain(members ...string) world {
 func (w world) read(replicas ...string) world {
 	active := w.Chain.Active()
 	e := Evidence{Readable: map[string]bool{active: !w.on(active).Unreadable}, Differing: map[string]int{}, Kind: w.Kind}
+	lacks := func(a, b string) bool { return e.Readable[a] && w.on(a).Flaw == skipped && w.on(b).Flaw != skipped }
 	for _, node := range replicas {
 		if e.Readable[node] = !w.on(node).Unreadable; e.Readable[node] && e.Readable[active] {
 			e.Differing[node] = max(w.on(node).Flaw-w.on(active).Flaw, w.on(active).Flaw-w.on(node).Flaw)
+		} else if lacks(node, active) || lacks(active, node) {
+			e.Differing[node] = 1
 		}
 	}
 	if w.Kind == cluster.DiffersExpiry && len(e.Differing) == len(w.Chain.Replicas()) {
@@ -66,7 +72,7 @@ func (w world) read(replicas ...string) world {
 	}
 	w.Finding = w.Finding.With(w.Chain, e)
 	existing := lists.Keep(threeNodes, func(node string) bool { return w.on(node).Exists })
-	w.HasNewCopy = w.HasNewCopy && 1+len(e.Differing) < len(existing)
+	w.HasNewCopy = w.HasNewCopy && (1+len(e.Differing) < len(existing) || slices.ContainsFunc(existing, w.Finding.IsUnreadable))
 	w.hasReadAll = len(replicas) == len(w.Chain.Replicas())
 	return w
 }
@@ -132,6 +138,10 @@ func (w world) stepsOutside(node string, add func(string, world)) {
 		built.Finding = built.Finding.WithNewCopies(built.Chain, func(string) bool { return true })
 		built.HasNewCopy = true
 		add("build", built)
+		if active := built.on(w.Chain.Active()); w.Kind == cluster.DiffersDocuments && active.Flaw != skipped {
+			active.Unreadable, built.on(node).Flaw = true, skipped
+			add("build from a damaged active, and read", built.read(built.Chain.Replicas()...))
+		}
 	}
 	erased.IsLossKnown = w.IsLossKnown || isLoss
 	add("wipe", erased)

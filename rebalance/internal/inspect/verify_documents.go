@@ -36,7 +36,9 @@ type documentCheck struct {
 	*Inspector
 	bucket string
 	values bool
-	skew   time.Duration
+	// onlyKeys means that comparisons read streams of keys.
+	onlyKeys bool
+	skew     time.Duration
 }
 
 // verifyDocuments compares the documents of replicas that have caught up with their actives, and

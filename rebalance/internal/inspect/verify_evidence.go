@@ -60,7 +60,7 @@ func (c documentCheck) examine(
 				continue
 			}
 		}
-		result, err := c.compare(ctx, r)
+		result, err := c.compareAll(ctx, r)
 		e.pairs = append(e.pairs, comparedPair{r, result, err})
 		both := []string{r.Active, r.Node}
 		mayHaveSkipped := result.Differing > 0 && result.OtherFields && slices.ContainsFunc(both, c.skipsUnreadable)
@@ -86,12 +86,32 @@ func (c documentCheck) examine(
 			if p.Differing > 0 && p.OtherFields {
 				e.Kind = cluster.DiffersDocuments
 			}
+		} else if lacks := c.lacking(ctx, e, p.Replica); lacks.Differing > 0 {
+			p.Result, p.err = lacks, nil
+			e.Differing[p.Node], e.Kind = lacks.Differing, cluster.DiffersDocuments
 		}
 	}
 	if len(e.pairs) > 0 && len(e.pairs) == len(chain.Replicas()) {
 		e.Keep = bestCopy(e.pairs, func(r verify.Replica) (verify.Result, error) { return c.compare(ctx, r) })
 	}
 	return e
+}
+
+// lacking returns the documents that an unreadable copy lists, but its readable partner lacks. That
+// happens if an old engine has built one from the other. The reverse proves nothing, and neither
+// does an error, since the damage may affect the keys too.
+func (c documentCheck) lacking(ctx context.Context, e *examination, r verify.Replica) verify.Result {
+	if !(e.isUnreadable(r.Active) && e.Readable[r.Node]) && !(e.isUnreadable(r.Node) && e.Readable[r.Active]) {
+		return verify.Result{}
+	}
+	keys, err := c.compareKeys(ctx, r)
+	if err != nil {
+		return verify.Result{}
+	}
+	if keys.Differing = keys.ReplicaLacks; e.Readable[r.Active] {
+		keys.Differing = keys.ActiveLacks
+	}
+	return keys
 }
 
 // addTo corrects a report that counts the compared replicas as equal. collections has the names of
@@ -114,6 +134,9 @@ func (e *examination) addTo(report *cluster.VerifyReport, collections map[uint32
 		switch unreadable := lists.Keep([]string{p.Active, p.Node}, e.isUnreadable); {
 		case unreadable != nil:
 			addUnreadable(p.Node, unreadable)
+			if e.Differing[p.Node] > 0 {
+				report.Differences = append(report.Differences, p.describe(report.Bucket, collections, ""))
+			}
 		case p.err != nil || p.Differing > 0:
 			report.Differences = append(report.Differences, p.describe(report.Bucket, collections, e.Keep))
 		default:

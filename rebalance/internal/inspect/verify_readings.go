@@ -102,7 +102,9 @@ func (s *readings) open(ctx context.Context, node string, onlyKeys bool) (docs v
 		return docs, nil, fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)
 	}
 	of := engine.Copy{Bucket: s.bucket, VB: s.vb, End: docs.End, Values: s.values, OnlyKeys: onlyKeys}
-	docs.All, done, err = copies.Documents(ctx, of)
+	if docs.All, done, err = copies.Documents(ctx, of); onlyKeys {
+		docs = docs.Keys()
+	}
 	return docs, done, err
 }
 
@@ -150,6 +152,26 @@ func (c documentCheck) compare(ctx context.Context, r verify.Replica) (verify.Re
 	return result, nil
 }
 
+// compareKeys is like compare, but also sees the documents that an engine can't read.
+func (c documentCheck) compareKeys(ctx context.Context, r verify.Replica) (verify.Result, error) {
+	c.onlyKeys = true
+	return c.compare(ctx, r)
+}
+
+// compareAll is like compare, but isn't fooled if one copy skips the documents that the other lacks.
+func (c documentCheck) compareAll(ctx context.Context, r verify.Replica) (verify.Result, error) {
+	result, err := c.compare(ctx, r)
+	if err != nil || result.Differing > 0 || !(c.skipsUnreadable(r.Active) || c.skipsUnreadable(r.Node)) {
+		return result, err
+	}
+	if config, err := c.BucketConfig(ctx, c.bucket); err != nil || config.Kind == cluster.Ephemeral {
+		return result, err
+	}
+	keys, err := c.compareKeys(ctx, r)
+	keys.Read = result.Read
+	return keys, err
+}
+
 // requireCaughtUp waits until the copies on holders have everything that their active has now. It
 // fails if one has stalled or left the chain.
 func (c documentCheck) requireCaughtUp(ctx context.Context, vb uint16, holders ...string) error {
@@ -172,12 +194,12 @@ func (s *readings) compareOnce(ctx context.Context, r verify.Replica, earlier *v
 	if err != nil {
 		return result, err
 	}
-	active, closeActive, err := s.open(ctx, r.Active, false)
+	active, closeActive, err := s.open(ctx, r.Active, s.onlyKeys)
 	if err != nil {
 		return result, &cluster.NodeError{Node: r.Active, Err: err}
 	}
 	defer closeActive()
-	replica, closeReplica, err := s.open(ctx, r.Node, false)
+	replica, closeReplica, err := s.open(ctx, r.Node, s.onlyKeys)
 	if err != nil {
 		return result, &cluster.NodeError{Node: r.Node, Err: err}
 	}

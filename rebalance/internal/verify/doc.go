@@ -70,6 +70,9 @@
 // reading, and be the latest of its key. A tombstone that was purged between the two streams is in
 // neither the next time (TestTwoReadingsFindExactlyTheSkippedDocuments).
 //
-// That proves that the copy can't be read now, but not that the cause will last. Package scrub
+// A copy that is built from such a stream lacks the document, and so seems equal to its source.
+// Their streams of keys still differ, and are compared by the same rule.
+//
+// All that proves that the copy can't be read now, but not that the cause will last. Package scrub
 // reads it again later.
 package verify

@@ -16,6 +16,17 @@ func CheckKeys(docs, keys Documents, earlier *Result) (Result, error) {
 	return found.result(read), err
 }
 
+// Keys reduces a stream of keys to what every such stream has: those from disk lack the metadata.
+func (d Documents) Keys() Documents {
+	return Documents{End: d.End, All: func(yield func(Document, error) bool) {
+		for doc, err := range d.All {
+			if !yield(Document{Key: doc.Key, Deleted: doc.Deleted, Seqno: doc.Seqno}, err) {
+				return
+			}
+		}
+	}}
+}
+
 // MatchKeys calls each for every entry of keys, and says whether docs lacks it although its seqno
 // is at most end. Both are streams of the same copy, but the engine reads no values for keys, and
 // so has no reason to leave any out.

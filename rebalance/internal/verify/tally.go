@@ -25,6 +25,8 @@ type Result struct {
 	Read int
 	// Differing is the number of documents that differ.
 	Differing int
+	// ActiveLacks and ReplicaLacks count those of them whose latest version that copy lacks.
+	ActiveLacks, ReplicaLacks int
 	// Truncated means that there may be more, even if Differing is 0.
 	Truncated bool
 	// Sample has some of the differences, sorted by seqno. Under heavy writes, it may have none.
@@ -67,7 +69,17 @@ type mark struct {
 	expiry              uint32
 	kind                kind
 	inActive, inReplica bool
+	// lacking is the copy that doesn't have seqno, if any.
+	lacking side
 }
+
+type side uint8
+
+const (
+	activeSide side = iota + 1
+	replicaSide
+	sides
+)
 
 func markOf(d Difference) mark {
 	m := mark{seqno: d.seqno(), inActive: d.Active.Exists(), inReplica: d.Replica.Exists()}
@@ -147,13 +159,16 @@ func (t *tally) result(read int) Result {
 	if t.earlier != nil {
 		read += t.earlier.Read
 	}
-	all := t.overflow
+	all, lacks := t.overflow, [sides]int{}
 	for _, m := range t.open {
 		all[m.kind].add(m)
+		lacks[m.lacking]++
 	}
 	return Result{
 		Read:                read,
 		Differing:           len(t.open),
+		ActiveLacks:         lacks[activeSide],
+		ReplicaLacks:        lacks[replicaSide],
 		Truncated:           t.overflow != [kinds]summary{},
 		Sample:              slices.SortedFunc(maps.Values(t.sample), bySeqno),
 		ActiveExpiresFirst:  all[activeExpiresFirst].exists,
