@@ -21,8 +21,11 @@ import (
 const (
 	// persistenceConnections is the number of connections for persistence waits.
 	persistenceConnections = 4
-	// queuePollInterval is the interval between polls for the waits that have no connection.
-	queuePollInterval = 250 * time.Millisecond
+	// The waits that have no connection are polled every queuePollInterval. An engine flushes at
+	// its lowest priority, so on a busy machine the polls would delay what they wait for. There, the
+	// interval is queuePollFactor times the length of the last poll, up to maxQueuePollInterval.
+	queuePollInterval, maxQueuePollInterval = 250 * time.Millisecond, 2 * time.Second
+	queuePollFactor                         = 15
 )
 
 // persistenceWaits queues the waits for a node to persist writes. Such a wait blocks its connection
@@ -129,12 +132,14 @@ func (w *persistenceWaits) poll(ctx context.Context, read func(context.Context) 
 		case <-ctx.Done():
 			return
 		}
-		for timing.Sleep(ctx, queuePollInterval) {
+		for interval := queuePollInterval; timing.Sleep(ctx, interval); {
 			queue := w.queue() // for a later wait, the reading could show a copy that has been replaced
 			if len(queue) == 0 {
 				break
 			}
+			began := time.Now()
 			persisted := read(ctx)
+			interval = min(max(queuePollFactor*time.Since(began), queuePollInterval), maxQueuePollInterval)
 			for _, q := range queue {
 				if seqno, exists := persisted[q.vb]; exists && seqno >= q.seqno {
 					q.end(nil)

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
@@ -107,5 +109,29 @@ func TestQueuedPersistenceWaitsEndWithoutAConnection(t *testing.T) {
 		require.ErrorIs(t, <-behind, dcp.ErrSuperseded, "it would delay the waits of the next epoch")
 		require.ErrorIs(t, <-missing, dcp.ErrSuperseded)
 		assert.Equal(t, []uint16{1}, node.asked)
+	})
+}
+
+func TestASlowPollOfPersistenceWaitsIsRepeatedLessOften(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newPersistenceWaits(nil)
+		polls, answers := make(chan time.Time), make(chan map[uint16]uint64)
+		go w.poll(t.Context(), func(context.Context) map[uint16]uint64 {
+			polls <- time.Now()
+			return <-answers
+		})
+		ended := make(chan error, 1)
+		go func() { ended <- w.wait(t.Context(), 1, 10) }()
+		<-polls
+		for took, interval := range map[time.Duration]time.Duration{
+			time.Millisecond: 250 * time.Millisecond, 50 * time.Millisecond: 750 * time.Millisecond, time.Second: 2 * time.Second,
+		} {
+			actortest.Elapse(took)
+			answers <- nil
+			answered := time.Now()
+			assert.Equal(t, interval, (<-polls).Sub(answered))
+		}
+		answers <- map[uint16]uint64{1: 10}
+		require.NoError(t, <-ended)
 	})
 }
