@@ -129,7 +129,13 @@ func (f *facts) missingReplicas(name string) error {
 			own = 0
 		}
 		isShort := func(c vbmap.Chain) bool {
-			return len(lists.Exclude(c.Members(), leaving...))+own < min(len(c), len(f.Members))
+			copies := own
+			for _, node := range c { // this runs for every vbucket, several times a second
+				if node != vbmap.Undefined && !slices.Contains(leaving, node) {
+					copies++
+				}
+			}
+			return copies < min(len(c), len(f.Members))
 		}
 		if slices.ContainsFunc(doc.Map, isShort) || len(lists.Exclude(f.Refilling[doc.Name], name)) > 0 {
 			return fmt.Errorf("replicas of %q have yet to be restored", doc.Name)
