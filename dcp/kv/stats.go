@@ -308,6 +308,8 @@ type SeqnoInfo struct {
 	UUID                          uint64
 	// SnapshotEnd is the end of a partly received snapshot; otherwise 0.
 	SnapshotEnd uint64
+	// HighCompleted is the newest durable write that was committed or aborted.
+	HighCompleted uint64
 }
 
 // VBucketSeqno returns the progress of one vbucket. If it is dead or not on the node, the error is
@@ -317,7 +319,7 @@ func (c *Client) VBucketSeqno(ctx context.Context, vb uint16) (SeqnoInfo, error)
 	var info SeqnoInfo
 	numbers := map[string]*uint64{
 		"high_seqno": &info.SnapshotEnd, "abs_high_seqno": &info.High, "last_persisted_seqno": &info.Persisted,
-		"high_prepared_seqno": &info.HighPrepared, "uuid": &info.UUID,
+		"high_prepared_seqno": &info.HighPrepared, "high_completed_seqno": &info.HighCompleted, "uuid": &info.UUID,
 	}
 	group, reported := "vbucket-seqno "+strconv.Itoa(int(vb)), map[string]bool{}
 	err := c.vbStats(ctx, group, vb, func(of uint16, name, value string) (err error) {

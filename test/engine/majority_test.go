@@ -108,6 +108,29 @@ func TestADurableWriteNeedsAMajorityOfEachChain(t *testing.T) {
 	}
 }
 
+// A handover relies on this to know that a vbucket has had no durable write for a while.
+func TestOnlyDurableWritesMoveTheDurableSeqnos(t *testing.T) {
+	b := createServing(t)
+	b.chain(3, b.node.name, "b")
+	replica := b.replica(3, "b")
+	durableSeqnos := func() [2]uint64 {
+		info, err := b.VBucketSeqno(t.Context(), 3)
+		require.NoError(t, err)
+		return [2]uint64{info.HighPrepared, info.HighCompleted}
+	}
+	client := b.beginDurably(mcbp.OpSet, 3, "durable")
+	seqno := replica.awaitPrepare()
+	assert.Equal(t, [2]uint64{seqno, 0}, durableSeqnos())
+	replica.confirm(3, seqno)
+	require.Equal(t, mcbp.StatusSuccess, client.until(mcbp.OpSet, true).Status())
+	eventually(t, "the write counts as completed", func() bool { return durableSeqnos() == [2]uint64{seqno, seqno} })
+
+	_, err := b.Set(t.Context(), 3, "plain", nil, 0, 0, 0)
+	require.NoError(t, err)
+	b.chain(3, b.node.name, "b")
+	assert.Equal(t, [2]uint64{seqno, seqno}, durableSeqnos())
+}
+
 func TestAnActiveWithoutReplicasAcknowledgesAloneUnlessItsChainHasEmptySlots(t *testing.T) {
 	b := createServing(t)
 	assert.Equal(t, mcbp.StatusSuccess, b.durableSet(3, "k"))

@@ -30,7 +30,8 @@ func (w *worker) read(ctx context.Context, r workercmd.Command) (any, error) {
 			return workercmd.Seqnos{}, err
 		}
 		info, err := node.VBucketSeqno(ctx, r.VB)
-		return workercmd.Seqnos{High: info.High, Persisted: info.Persisted}, err
+		durable := workercmd.DurablePosition{UUID: info.UUID, Prepared: info.HighPrepared, Completed: info.HighCompleted}
+		return workercmd.Seqnos{High: info.High, Persisted: info.Persisted, Durable: durable}, err
 	case workercmd.ReadBackfill:
 		connection := dcp.ConnectionName(w.node, r.Consumer, w.bucket, int(r.VB)%w.Connections)
 		estimate, err := w.nodes.main.TakeoverEstimate(ctx, r.VB, connection)

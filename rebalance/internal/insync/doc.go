@@ -60,7 +60,8 @@
 //     takeover. Writes still need both chains meanwhile, in memory or on disk as their level
 //     demands. One that only its active had to persist reaches the new active's disk with its next
 //     flush, however long the move has queued. Until then it is in the memory of a majority, and
-//     on the old active's disk unless the move deletes that copy.
+//     on the old active's disk unless the move deletes that copy. In a handover, a vbucket that has
+//     had no durable write since it began only waits for the writes from before that.
 //  5. A voter may lose writes that it has confirmed, in a crash or a rollback.
 //     [Tracker.detectRestart] and [Tracker.MayRollBack] then set [Gap].Forgot until it has caught
 //     up. Every answer has the ID of its incarnation, and a new or unknown ID counts as a crash
@@ -113,6 +114,8 @@
 //   - A replica confirms only what it has: TestReplicaConfirmsPrepareOnlyAfterCompleteSnapshot. But
 //     it may have durable writes that it hasn't confirmed:
 //     TestAReplicaConfirmsNothingUntilItsBackfillIsOnDisk.
+//   - An active's seqnos show whether it has had a durable write:
+//     TestOnlyDurableWritesMoveTheDurableSeqnos.
 //   - Only an active without replicas acknowledges alone:
 //     TestAnActiveWithoutReplicasAcknowledgesAloneUnlessItsChainHasEmptySlots,
 //     TestAnActiveWithoutATopologyRefusesDurableWrites and

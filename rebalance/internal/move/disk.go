@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
@@ -29,6 +30,21 @@ type diskWait struct {
 	interval time.Duration
 	// received are the nodes that are known to have seqno.
 	received []string
+}
+
+// seqnoToPersist returns the seqno that the copies must persist, if the old active is at now.
+//
+// Buckets hand over in turn, but share the disks. So all swaps of a handover wait for the same
+// round: for the writes from before it began. That is as if they had passed their barriers then,
+// and queued since. But a durable write that was acknowledged meanwhile has not needed the new
+// chain, so its vbucket waits for all writes up to now.
+func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
+	was := p.earlier
+	unchanged := now.Durable == workercmd.DurablePosition{UUID: was.UUID, Prepared: was.HighPrepared, Completed: was.Completed}
+	if p.isSwap() && was.State == mcbp.VBucketActive && was.UUID != 0 && unchanged {
+		return min(was.HighSeqno, now.High)
+	}
+	return now.High
 }
 
 // awaitPersisted asks the copies to persist seqno.

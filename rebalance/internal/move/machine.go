@@ -331,7 +331,7 @@ func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed
 	case workercmd.ReadSeqno:
 		var answer workercmd.Seqnos
 		if answer, understood = value.(workercmd.Seqnos); understood {
-			more = m.awaitPersisted(answer.High)
+			more = m.awaitPersisted(m.plan.seqnoToPersist(answer))
 		}
 	case workercmd.AwaitPersisted:
 		var answer workercmd.Persisted

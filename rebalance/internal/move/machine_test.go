@@ -21,9 +21,9 @@ import (
 
 // TestMachine runs the conversations in testdata/machine. The commands:
 //
-//	move vb=17 old=(n0,n1) new=(n3,n1) [verify=seqnos|data] [files=(n3)] [urgent]
+//	move vb=17 old=(n0,n1) new=(n3,n1) [verify=seqnos|data] [files=(n3)] [urgent [earlier=SEQNO DURABLE]]
 //	                                      a new machine begins ("-" is an undefined member)
-//	answer id=1 [high=N persisted=N] [status=S items=N] [again] [error=TEXT] [no_memory [midway]]
+//	answer id=1 [high=N persisted=N DURABLE] [status=S items=N] [again] [error=TEXT] [no_memory [midway]]
 //	                                      without more than the id it is a good answer
 //	answer id=1 download=STATUS [bytes=N] [received=N] [reason=TEXT]
 //	run until=STEP                        answers everything well until the step begins
@@ -34,6 +34,8 @@ import (
 //	proceed                               the mover lets the move switch
 //	abort                                 the operator aborts this move
 //	stop                                  the operator stops the rebalance
+//
+// DURABLE is [uuid=N prepared=N completed=N].
 func TestMachine(t *testing.T) {
 	datadriven.Walk(t, "testdata/machine", func(t *testing.T, path string) {
 		var play *conversation
@@ -74,11 +76,23 @@ func newConversation(t *testing.T, d *datadriven.TestData) *conversation {
 	plan, ok := NewPlan(uint16(vb), scanChain(t, d, "old"), scanChain(t, d, "new"))
 	require.True(t, ok)
 	plan.urgent = d.HasArg("urgent")
+	if d.MaybeScanArgs(t, "earlier", &plan.earlier.HighSeqno) {
+		was := scanDurable(t, d)
+		plan.earlier.State = mcbp.VBucketActive
+		plan.earlier.UUID, plan.earlier.HighPrepared, plan.earlier.Completed = was.UUID, was.Prepared, was.Completed
+	}
 	if d.HasArg("files") {
 		plan.Files = scanChain(t, d, "files")
 	}
 	v := map[string]Verify{"seqnos": VerifySeqnos, "data": VerifyData}[verify]
 	return &conversation{machine: New(plan, workercmd.Token{Epoch: 5, Owner: "rebalance"}, testLimits, v)}
+}
+
+func scanDurable(t *testing.T, d *datadriven.TestData) (p workercmd.DurablePosition) {
+	d.MaybeScanArgs(t, "uuid", &p.UUID)
+	d.MaybeScanArgs(t, "prepared", &p.Prepared)
+	d.MaybeScanArgs(t, "completed", &p.Completed)
+	return p
 }
 
 func scanChain(t *testing.T, d *datadriven.TestData, key string) vbmap.Chain {
@@ -258,7 +272,7 @@ func scanAnswer(t *testing.T, d *datadriven.TestData) (value any, err error) {
 	case d.HasArg("again"):
 		return workercmd.Persisted{Again: true}, nil
 	case d.HasArg("high"):
-		return workercmd.Seqnos{High: uint64(high), Persisted: uint64(persisted)}, nil
+		return workercmd.Seqnos{High: uint64(high), Persisted: uint64(persisted), Durable: scanDurable(t, d)}, nil
 	}
 	return nil, nil
 }

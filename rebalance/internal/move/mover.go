@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/schedule"
 )
 
@@ -46,6 +47,8 @@ type Mover struct {
 	// starts and switches size the batches of new and of parked swaps. They are nil without
 	// [Mover.Hurry].
 	starts, switches *urgentBatch
+	// earlier is from [Mover.Hurry].
+	earlier map[string]workercmd.Copies
 
 	// inSet means that the moves in flight, if any, are a set.
 	inSet bool
@@ -200,7 +203,7 @@ func (m *Mover) start() []MoverEffect {
 func (m *Mover) startEach(moves []schedule.Move) (effects []MoverEffect) {
 	for _, next := range moves {
 		plan := m.plans[uint16(next.VB)]
-		plan.urgent = m.starts != nil
+		plan.urgent, plan.earlier = m.starts != nil, m.earlier[plan.From].Copies[plan.VB]
 		m.inFlight[plan.VB] = plan
 		effects = append(effects, Start{plan})
 	}

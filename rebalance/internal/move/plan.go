@@ -3,6 +3,7 @@ package move
 import (
 	"slices"
 
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -34,8 +35,10 @@ type Plan struct {
 	// items, bytes and small are from [Plan.SetSize].
 	items, bytes uint64
 	small        bool
-	// urgent is set after [Mover.Hurry].
-	urgent bool
+	// urgent and earlier are set after [Mover.Hurry]. earlier is the old active when the handover
+	// began, or zero.
+	urgent  bool
+	earlier workercmd.Copy
 }
 
 // NewPlan plans the move of vb from the old chain to the new one. It returns false if the new chain

@@ -88,7 +88,7 @@ func TestUrgentBatchesFollowThePaceOfTheSwaps(t *testing.T) {
 		plans[vb], _ = NewPlan(uint16(vb), vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n1", "n0"})
 	}
 	m, now := NewMover(plans, schedule.Limits{}), time.Unix(1, 0)
-	m.Hurry()
+	m.Hurry(nil)
 	m.Carried(0, now)
 	effects := m.Begin(false)
 	var sizes []int

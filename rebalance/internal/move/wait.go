@@ -115,6 +115,7 @@ func (w *waits) usesProbes() bool {
 
 // hasAdvanced records the answer to a probe, and reports whether the node has made progress.
 func (w *waits) hasAdvanced(node string, now workercmd.Seqnos) bool {
+	now.Durable = workercmd.DurablePosition{} // it moves with clients' writes
 	switch w.step {
 	case cluster.StepPersist, cluster.StepBarrier:
 		now.High = 0 // a disk that persists nothing makes no progress, however much is written

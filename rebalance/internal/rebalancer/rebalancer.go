@@ -29,6 +29,8 @@ type rebalancer struct {
 	// discarded holds the copies that were deleted when nodes rejoined the pending buckets. It is
 	// nil until the first preparation has ended.
 	discarded map[string]cluster.Divergence
+	// earlier has the copies of all buckets at the start of a handover.
+	earlier map[string]nodeCopies
 	// mover moves the vbuckets of the current bucket. It may already have finished.
 	mover *Mover
 	// cancel cancels the current background work, such as preparing or finishing a bucket.
@@ -47,9 +49,10 @@ type rebalancer struct {
 type (
 	rebalanceBegin struct{}
 	bucketsListed  struct {
-		names  []string
-		report cluster.Report
-		err    error
+		names   []string
+		report  cluster.Report
+		earlier map[string]nodeCopies
+		err     error
 	}
 	bucketPrepared struct {
 		work      *bucketWork
@@ -110,7 +113,7 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 		report := r.report
 		r.run(c, func(ctx context.Context) any {
 			names, report, err := r.recordStart(ctx, report, r.order)
-			return bucketsListed{names, report, err}
+			return bucketsListed{names, report, r.readEarlier(ctx, r.order, names), err}
 		})
 	case bucketsListed:
 		return r.handleBucketList(c, m)
@@ -160,7 +163,7 @@ func (r *rebalancer) handleBucketList(c *actors.Context, m bucketsListed) error 
 		return r.end(c, m.err)
 	}
 	r.state.change(func(v *RunView) { v.Recorded = true })
-	r.pending, r.report = m.names, m.report
+	r.pending, r.report, r.earlier = m.names, m.report, m.earlier
 	r.saveDraft()
 	r.Events.Publish(cluster.RebalanceBegan{ID: r.report.ID, Buckets: m.names, Nodes: r.report.Nodes, At: c.Clock().Now()})
 	r.machine.Listed(len(m.names), c.Clock().Now())
@@ -335,7 +338,7 @@ func (r *rebalancer) handlePrepared(c *actors.Context, m bucketPrepared) error {
 	r.countItems(c, m.work)
 	r.mover = NewMover(r.Tracker, m.work.name, m.work.servers, m.work.token, m.work.plans)
 	if r.order.Kind == Handover {
-		r.mover.machine.Hurry()
+		r.mover.machine.Hurry(r.earlier[m.work.name])
 	}
 	for _, node := range m.work.servers {
 		r.mover.machine.FitQuota(r.Health.Memory(node, m.work.name).Quota)

@@ -250,6 +250,15 @@ func (Query) String() string            { return "its vbucket states" }
 type Seqnos struct {
 	High      uint64 `json:"high"`
 	Persisted uint64 `json:"persisted"`
+	// Durable is zero if an agent before 1.1 has answered.
+	Durable DurablePosition `json:"durable,omitzero"`
+}
+
+// DurablePosition changes whenever an active acknowledges a durable write, or loses its history.
+type DurablePosition struct {
+	UUID      uint64 `json:"uuid"`
+	Prepared  uint64 `json:"prepared"`
+	Completed uint64 `json:"completed"`
 }
 
 // Persisted is the answer to [AwaitPersisted]. Again means that the engine timed out before the

@@ -94,3 +94,23 @@ func TestHandoverWaitsUntilTheActivesHaveTheirDurableWritesOnDisk(t *testing.T) 
 		require.Empty(t, w.steps("disk-rate 0 n2, shut-down n1"))
 	})
 }
+
+func TestHandoverOfALaterBucketOnlyWaitsAgainAfterADurableWrite(t *testing.T) {
+	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
+	withHandovers(t, "a b c:replicas=2:vbuckets=12", func(t *testing.T, w *world) {
+		c := w.newClient()
+		defer c.close()
+		last := slices.DeleteFunc(w.allVBuckets(), func(at vbucket) bool { return at.bucket != "c" || w.activeOf(at) != "n1" })
+		plain, durable := last[0], last[1]
+		w.step("announce n1")
+		w.awaitMoves()
+		w.steps("disk-rate -1 n0, disk-rate -1 n2")
+		require.NoError(t, c.write(plain, 0))
+		require.NoError(t, c.write(durable, mcbp.DurabilityMajority))
+		require.Equal(t, "n1", w.activeOf(plain))
+		w.steps("latency 1ms, wait 15s")
+		assert.NotEqual(t, "n1", w.activeOf(plain))
+		assert.Equal(t, "n1", w.activeOf(durable))
+		require.Empty(t, w.steps("disk-rate 0 n0, disk-rate 0 n2, shut-down n1"))
+	})
+}
