@@ -19,29 +19,12 @@ const (
 	noMorePages = 0
 )
 
-// page is a part of a copy's documents. Reader identifies the reader in the request for the next
-// page, and is 0 on the last page.
-type page struct {
-	Reader    uint64     `json:"reader,omitempty"`
-	Documents []document `json:"documents,omitempty"`
-}
-
-// document is a [verify.Document] with a binary key.
-type document struct {
-	Key     []byte `json:"k"`
-	Deleted bool   `json:"d,omitempty"`
-	Seqno   uint64 `json:"s"`
-	CAS     uint64 `json:"c,omitempty"`
-	Rev     uint64 `json:"r,omitempty"`
-	Flags   uint32 `json:"f,omitempty"`
-	Expires uint32 `json:"e,omitempty"`
-	Value   uint64 `json:"v,omitempty"`
-}
-
 // reader reads a copy for a manager, page by page.
 type reader struct {
 	next func() (verify.Document, error, bool)
 	end  func()
+	// packs is [Question].Packed.
+	packs bool
 
 	mu sync.Mutex
 	// number is the number of the last page, which is kept in case the answer gets lost.
@@ -61,6 +44,7 @@ func (e *Engine) documents(ctx context.Context, bucket string, q Question) (any,
 		if err != nil {
 			return nil, err
 		}
+		r.packs = q.Packed
 		more, err := r.nextPage()
 		if err != nil || !more {
 			r.end()
@@ -119,16 +103,13 @@ func (e *Engine) read(ctx context.Context, of Copy) (*reader, error) {
 // nextPage reads the next page, and reports whether there may be more.
 func (r *reader) nextPage() (more bool, err error) {
 	r.number++
-	r.last = page{Documents: make([]document, 0, pageSize)}
-	for len(r.last.Documents) < pageSize {
+	r.last = page{}
+	for range pageSize {
 		d, err, found := r.next()
 		if err != nil || !found {
 			return false, err
 		}
-		r.last.Documents = append(r.last.Documents, document{
-			Key: []byte(d.Key), Deleted: d.Deleted, Seqno: d.Seqno, CAS: d.CAS,
-			Rev: d.Rev, Flags: d.Flags, Expires: d.Expiration, Value: d.Value,
-		})
+		r.last.add(d, r.packs)
 	}
 	return true, nil
 }
@@ -138,7 +119,7 @@ func (a viaAgent) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Docu
 		err = a.call(ctx, a.node, "documents", of.Bucket, q, &p)
 		return p, err
 	}
-	first, err := ask(Question{VB: of.VB, Seqno: of.End, Values: of.Values, OnlyKeys: of.OnlyKeys})
+	first, err := ask(Question{VB: of.VB, Seqno: of.End, Values: of.Values, OnlyKeys: of.OnlyKeys, Packed: true})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -150,11 +131,13 @@ func (a viaAgent) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Docu
 	}
 	return func(yield func(verify.Document, error) bool) {
 		for number := uint64(2); ; number++ {
-			for _, d := range now.Documents {
-				if !yield(verify.Document{
-					Key: string(d.Key), Deleted: d.Deleted, Seqno: d.Seqno, CAS: d.CAS,
-					Rev: d.Rev, Flags: d.Flags, Expiration: d.Expires, Value: d.Value,
-				}, nil) {
+			docs, err := now.documents()
+			if err != nil {
+				yield(verify.Document{}, err)
+				return
+			}
+			for _, d := range docs {
+				if !yield(d, nil) {
 					return
 				}
 			}

@@ -59,6 +59,8 @@ type Question struct {
 	Values   bool   `json:"values,omitempty"`
 	Page     uint64 `json:"page,omitempty"`
 	OnlyKeys bool   `json:"only_keys,omitempty"`
+	// Packed asks for [page].Packed. Agents before 1.1 ignore it.
+	Packed bool `json:"packed,omitempty"`
 }
 
 // Limit is how long the engine may take.
