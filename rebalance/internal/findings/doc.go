@@ -18,6 +18,9 @@
 // makes the copy with the most data active, and if that one's documents expire too early, it takes
 // a right copy out of the chain.
 //
+// A copy that such an engine has built before the damage was found lacks those documents. It counts
+// as different from the unreadable one, so keeping it is a loss too.
+//
 // A node that has left may have the only intact copy of a vbucket whose active is unreadable. So
 // until a good copy is known, the node can't be removed, and if it returns but can't rejoin the
 // chain, its old copy stays untouched.

@@ -135,7 +135,9 @@ func (e *examination) addTo(report *cluster.VerifyReport, collections map[uint32
 		case unreadable != nil:
 			addUnreadable(p.Node, unreadable)
 			if e.Differing[p.Node] > 0 {
-				report.Differences = append(report.Differences, p.describe(report.Bucket, collections, ""))
+				d := p.describe(report.Bucket, collections, "")
+				d.Consequence = "keeping the copy that lacks them loses them"
+				report.Differences = append(report.Differences, d)
 			}
 		case p.err != nil || p.Differing > 0:
 			report.Differences = append(report.Differences, p.describe(report.Bucket, collections, e.Keep))
