@@ -38,7 +38,7 @@ func (f Finding) expiry(chain vbmap.Chain, node string, e Evidence) int64 {
 	}
 	isLeftOut := func(other string) bool {
 		_, wasCompared := e.Differing[other]
-		return !wasCompared && other != chain.Active()
+		return (!wasCompared && other != chain.Active()) || f.IsUnreadable(other) // only its keys were compared
 	}
 	if slices.ContainsFunc(f.nodes(), isLeftOut) {
 		return earliest(expires, f.Copies[node].Expires)

@@ -33,3 +33,11 @@ func TestALossIsOnlyAvoidableIfTheGoodCopyIsInSync(t *testing.T) {
 		require.Equal(t, isRefused, err != nil, kind)
 	}
 }
+
+func TestAComparisonOfKeysDoesNotClearAnEarlyExpiry(t *testing.T) {
+	chain := vbmap.Chain{"a", "b"}
+	expiries := Evidence{Readable: map[string]bool{"a": true, "b": true}, Differing: map[string]int{"b": 1}, Kind: cluster.DiffersExpiry}
+	expiries.ExpiresEarly("a", 100)
+	keys := Evidence{Readable: map[string]bool{"a": false, "b": true}, Differing: map[string]int{"b": 1}, Kind: cluster.DiffersDocuments}
+	require.EqualValues(t, 100, Finding{}.With(chain, expiries).With(chain, keys).Copies["a"].Expires)
+}
