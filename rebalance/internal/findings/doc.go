@@ -18,8 +18,8 @@
 // makes the copy with the most data active, and if that one's documents expire too early, it takes
 // a right copy out of the chain.
 //
-// A copy that such an engine has built before the damage was found lacks those documents. It counts
-// as different from the unreadable one, so keeping it is a loss too.
+// If an engine before 7.6.4 has built a copy before the damage was found, that copy lacks the
+// unreadable documents. It counts as different from its source, so keeping it is a loss too.
 //
 // A node that has left may have the only intact copy of a vbucket whose active is unreadable. So
 // until a good copy is known, the node can't be removed, and if it returns but can't rejoin the

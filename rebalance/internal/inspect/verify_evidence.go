@@ -101,7 +101,8 @@ func (c documentCheck) examine(
 // happens if an old engine has built one from the other. The reverse proves nothing, and neither
 // does an error, since the damage may affect the keys too.
 func (c documentCheck) lacking(ctx context.Context, e *examination, r verify.Replica) verify.Result {
-	if !(e.isUnreadable(r.Active) && e.Readable[r.Node]) && !(e.isUnreadable(r.Node) && e.Readable[r.Active]) {
+	hasOneReadable := (e.isUnreadable(r.Active) && e.Readable[r.Node]) || (e.isUnreadable(r.Node) && e.Readable[r.Active])
+	if !hasOneReadable {
 		return verify.Result{}
 	}
 	keys, err := c.compareKeys(ctx, r)
@@ -136,7 +137,7 @@ func (e *examination) addTo(report *cluster.VerifyReport, collections map[uint32
 			addUnreadable(p.Node, unreadable)
 			if e.Differing[p.Node] > 0 {
 				d := p.describe(report.Bucket, collections, "")
-				d.Consequence = "keeping the copy that lacks them loses them"
+				d.Consequence = "they are lost if you keep the copy that lacks them"
 				report.Differences = append(report.Differences, d)
 			}
 		case p.err != nil || p.Differing > 0:

@@ -158,10 +158,11 @@ func (c documentCheck) compareKeys(ctx context.Context, r verify.Replica) (verif
 	return c.compare(ctx, r)
 }
 
-// compareAll is like compare, but isn't fooled if one copy skips the documents that the other lacks.
+// compareAll is like compare, but also notices if one copy skips documents that the other lacks.
 func (c documentCheck) compareAll(ctx context.Context, r verify.Replica) (verify.Result, error) {
 	result, err := c.compare(ctx, r)
-	if err != nil || result.Differing > 0 || !(c.skipsUnreadable(r.Active) || c.skipsUnreadable(r.Node)) {
+	maySkip := c.skipsUnreadable(r.Active) || c.skipsUnreadable(r.Node)
+	if err != nil || result.Differing > 0 || !maySkip {
 		return result, err
 	}
 	if config, err := c.BucketConfig(ctx, c.bucket); err != nil || config.Kind == cluster.Ephemeral {

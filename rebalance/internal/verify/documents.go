@@ -79,11 +79,13 @@ func Compare(active, replica Documents, expiries Expiries, earlier *Result) (res
 			}
 		case fromActive:
 			if was, d := found.take(a.Key); a.Seqno <= replica.End && (a.Exists() || was.inReplica) {
-				found.add(mark{seqno: a.Seqno, inActive: a.Exists(), inReplica: was.inReplica, lacking: replicaSide}, Difference{a, d.Replica})
+				m := mark{seqno: a.Seqno, inActive: a.Exists(), inReplica: was.inReplica, lacking: replicaSide}
+				found.add(m, Difference{a, d.Replica})
 			}
 		default:
 			if was, d := found.take(r.Key); r.Seqno <= active.End && (r.Exists() || was.inActive) {
-				found.add(mark{seqno: r.Seqno, inActive: was.inActive, inReplica: r.Exists(), lacking: activeSide}, Difference{d.Active, r})
+				m := mark{seqno: r.Seqno, inActive: was.inActive, inReplica: r.Exists(), lacking: activeSide}
+				found.add(m, Difference{d.Active, r})
 			}
 		}
 		if fromActive {

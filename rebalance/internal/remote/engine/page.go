@@ -46,7 +46,8 @@ func (p *page) add(d verify.Document, packs bool) {
 	if d.Deleted {
 		deleted = 1
 	}
-	for _, n := range [packedFields]uint64{deleted, d.Seqno, d.CAS, d.Rev, uint64(d.Flags), uint64(d.Expiration), d.Value, uint64(len(d.Key))} {
+	fields := [packedFields]uint64{deleted, d.Seqno, d.CAS, d.Rev, uint64(d.Flags), uint64(d.Expiration), d.Value, uint64(len(d.Key))}
+	for _, n := range fields {
 		p.Packed = binary.AppendUvarint(p.Packed, n)
 	}
 	p.Packed = append(p.Packed, d.Key...)

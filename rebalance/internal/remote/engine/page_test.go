@@ -11,7 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
-var everyField = verify.Document{Key: "\x00\xffkey", Deleted: true, Seqno: 1, CAS: math.MaxUint64, Rev: 3, Flags: 4, Expiration: 5, Value: 6}
+var everyField = verify.Document{
+	Key: "\x00\xffkey", Deleted: true, Seqno: 1, CAS: math.MaxUint64, Rev: 3, Flags: 4, Expiration: 5, Value: 6,
+}
 
 func TestBothFormsOfAPageKeepEveryField(t *testing.T) {
 	for _, packs := range []bool{false, true} {
