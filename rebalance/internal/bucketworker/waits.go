@@ -22,8 +22,8 @@ const (
 	// persistenceConnections is the number of connections for persistence waits.
 	persistenceConnections = 4
 	// The waits that have no connection are polled every queuePollInterval. An engine flushes at
-	// its lowest priority, so on a busy machine the polls would delay what they wait for. There, the
-	// interval is queuePollFactor times the length of the last poll, up to maxQueuePollInterval.
+	// its lowest priority, so on a busy machine the polls would delay what they wait for. There,
+	// the interval is queuePollFactor times the length of the last poll, up to the maximum.
 	queuePollInterval, maxQueuePollInterval = 250 * time.Millisecond, 2 * time.Second
 	queuePollFactor                         = 15
 )

@@ -16,8 +16,8 @@ type Evidence struct {
 	// Readable says for each copy whether its node could read all of it.
 	Readable map[string]bool
 	// Differing counts, for each replica that was compared with the active, the documents that
-	// differ. If one of the two is unreadable, it counts those that the other lacks, and only has an
-	// entry if there are any.
+	// differ. If one of the two is unreadable, it counts those that the other lacks, and only has
+	// an entry if there are any.
 	Differing map[string]int
 	// Kind and Keep are as in [cluster.ReplicaDifference]. Values means that values were compared.
 	Kind   cluster.DifferenceKind
