@@ -54,4 +54,7 @@ func TestAReplicaThatKeepsTheCursorEndsItsStreamUnderMemoryPressure(t *testing.T
 	assert.Equal(t, mcbp.EndOK, reason)
 	assert.Len(t, latest, 6)
 	assert.Equal(t, "1", b.stat("", "ep_cursors_dropped"))
+	for _, key := range []string{"ep_checkpoint_memory", "ep_checkpoint_memory_recovery_upper_mark_bytes"} {
+		assert.Regexp(t, `^[1-9]\d*$`, b.stat("", key), "a reading that keeps its cursor watches %s", key)
+	}
 }

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -10,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
@@ -24,7 +26,8 @@ type Access interface {
 	Login(ctx context.Context, user kv.Credentials, bucket string) error
 	// MayChange is like Login, but checks whether a user may change a bucket's collections.
 	MayChange(ctx context.Context, user kv.Credentials, bucket string) error
-	// Documents reads the documents of a copy. done must be called afterwards.
+	// Documents reads the documents of a copy, and fails if the engine runs short of memory for new
+	// changes meanwhile. done must be called afterwards.
 	Documents(ctx context.Context, of Copy) (all iter.Seq2[verify.Document, error], done func(), err error)
 }
 
@@ -134,10 +137,25 @@ func (d direct) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Docume
 	if err != nil {
 		return nil, nil, err
 	}
-	stop := context.AfterFunc(ctx, func() { kv.Abort(conn) })
-	return verify.ReadDocuments(conn, of.VB, of.End), func() {
-		stop()
-		kv.Abort(conn)
+	ctx, cancel := context.WithCancelCause(ctx)
+	watching := task.Group{Cancel: func() { cancel(nil) }}
+	watching.Go(func() {
+		defer kv.Abort(conn)
+		cancel(d.watchCheckpoints(ctx, of.Bucket))
+	})
+	all := func(yield func(verify.Document, error) bool) {
+		for doc, err := range verify.ReadDocuments(conn, of.VB, of.End) {
+			if err != nil {
+				err = cmp.Or(context.Cause(ctx), err)
+			}
+			if !yield(doc, err) {
+				return
+			}
+		}
+	}
+	return all, func() {
+		cancel(nil)
+		watching.Wait()
 	}, nil
 }
 
