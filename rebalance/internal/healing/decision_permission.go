@@ -90,7 +90,18 @@ func (d *decision) objection(n node) error { return cmp.Or(d.dataRisk(n), d.quor
 
 // dataRisk is the part of [decision.objection] that also ends a handover that is under way.
 func (d *decision) dataRisk(n node) error {
-	return cmp.Or(d.absentMembers(n), d.missingReplicas(n.Name))
+	return cmp.Or(d.absentMembers(n), d.missingReplicas(n.Name), d.badDisk(n.Name))
+}
+
+// badDisk names another node that can't store writes, or returns nil. Its copies would be the only
+// ones of some writes, and only in memory. A lack of memory is no such risk.
+func (f *facts) badDisk(name string) error {
+	for _, other := range f.Nodes {
+		if other.Name != name && other.Problem == cluster.NodeFull && other.FullBuckets == "" {
+			return fmt.Errorf("%s takes no more data: %s", other.Name, other.Reason)
+		}
+	}
+	return nil
 }
 
 // absentMembers names the other members that are down, stopping or not back yet, or returns nil.

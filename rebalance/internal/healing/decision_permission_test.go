@@ -44,16 +44,17 @@ func voters(hosts string) (all []store.Voter) {
 
 func TestACallForPermissionWaitsUntilItsDeadlineAndStopsNothing(t *testing.T) {
 	for cause, change := range map[string]func(*facts){
-		"nodes are up: b":     func(f *facts) { f.Nodes[1].State = cluster.NodeDown },
-		"nodes are up: c":     func(f *facts) { f.Nodes[2].Connected = false },
-		"nodes are up: d":     func(f *facts) { f.Out = []node{{Node: health.Node{Name: "d", State: cluster.NodeDown}}} },
-		"not back yet: b":     func(f *facts) { f.Nodes[1].Machine.Stop.ID = "2" },
-		"not back yet: c":     func(f *facts) { f.Returns = []catalog.PendingReturn{{Node: "c", Planned: true}} },
-		"yet to be restored":  func(f *facts) { f.Buckets[0].Map = vbmap.Failover(f.Buckets[0].Map, "c") },
-		`of "orders"`:         func(f *facts) { f.Refilling = map[string][]string{"orders": {"c"}} },
-		"lose its quorum":     func(f *facts) { f.Quorum.Voters = voters("a b -c") },
-		"can't be checked":    func(f *facts) { f.Quorum.Err = errors.New("no answer") },
-		"a rebalance has not": func(*facts) {},
+		"nodes are up: b":      func(f *facts) { f.Nodes[1].State = cluster.NodeDown },
+		"nodes are up: c":      func(f *facts) { f.Nodes[2].Connected = false },
+		"nodes are up: d":      func(f *facts) { f.Out = []node{{Node: health.Node{Name: "d", State: cluster.NodeDown}}} },
+		"not back yet: b":      func(f *facts) { f.Nodes[1].Machine.Stop.ID = "2" },
+		"not back yet: c":      func(f *facts) { f.Returns = []catalog.PendingReturn{{Node: "c", Planned: true}} },
+		"yet to be restored":   func(f *facts) { f.Buckets[0].Map = vbmap.Failover(f.Buckets[0].Map, "c") },
+		"c takes no more data": func(f *facts) { f.Nodes[2].Problem = cluster.NodeFull },
+		`of "orders"`:          func(f *facts) { f.Refilling = map[string][]string{"orders": {"c"}} },
+		"lose its quorum":      func(f *facts) { f.Quorum.Voters = voters("a b -c") },
+		"can't be checked":     func(f *facts) { f.Quorum.Err = errors.New("no answer") },
+		"a rebalance has not":  func(*facts) {},
 	} {
 		f, m := askingCluster(hoststat.StopOnPermission), newMemory()
 		f.State, f.Run = cluster.Rebalancing, rebalancer.Rebuild
@@ -90,6 +91,8 @@ func TestTheConditionsAreCheckedAgainAfterTheHandover(t *testing.T) {
 	loseVoter := func(f *facts) { f.Quorum.Voters = voters("a b -c") }
 	loseReplicas := func(f *facts) { f.Buckets[0].Map = vbmap.Failover(f.Buckets[0].Map, "c") }
 	emptyReplicas := func(f *facts) { f.Refilling = map[string][]string{"orders": {"c"}} }
+	hangDisk := func(f *facts) { f.Nodes[1].Problem = cluster.NodeFull }
+	fillMemory := func(f *facts) { f.Nodes[1].Problem, f.Nodes[1].FullBuckets = cluster.NodeFull, "cache" }
 	queuePod := func(f *facts) { f.Nodes[1].Machine.Stop = hoststat.Stop{ID: "2", Kind: hoststat.StopAdvisory} }
 	for i, c := range []struct {
 		kind          hoststat.StopKind
@@ -100,6 +103,9 @@ func TestTheConditionsAreCheckedAgainAfterTheHandover(t *testing.T) {
 		{hoststat.StopOnPermission, nothing, loseVoter, "keeps=false a must not stop now: etcd"},
 		{hoststat.StopOnPermission, nothing, loseReplicas, "keeps=false a must not stop now: replicas"},
 		{hoststat.StopOnPermission, nothing, emptyReplicas, "keeps=false a must not stop now: replicas"},
+		{hoststat.StopOnPermission, nothing, hangDisk, "keeps=false a must not stop now: b takes no more data"},
+		{hoststat.StopOnPermission, nothing, fillMemory, "keeps=true <nil>"},
+		{hoststat.StopOnPermission, nothing, func(f *facts) { f.Nodes[0].Problem = cluster.NodeFull }, "keeps=true <nil>"},
 		{hoststat.StopOnPermission, nothing, queuePod, "keeps=false a must not stop now: other nodes are stopping"},
 		{hoststat.StopOnPermission, nothing, func(f *facts) { f.Nodes[1].Heard = origin.Add(-time.Second) }, "wait"},
 		{hoststat.StopOnPermission, nothing, func(f *facts) { f.Quorum.At = origin.Add(-time.Second) }, "wait"},

@@ -12,7 +12,6 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -180,17 +179,18 @@ func (s *Service) prepareHandover(ctx context.Context, next *step) error {
 }
 
 // awaitInherited lets the durable writes commit that need the stopping node, as long as its
-// deadline allows.
-func (s *Service) awaitInherited(ctx context.Context, next *step) {
+// deadline allows. It fails if some may be on no other disk.
+func (s *Service) awaitInherited(ctx context.Context, next *step) error {
 	f, name := next.basis, next.nodes[0]
 	ctx, cancel := context.WithTimeout(ctx, max(f.timeLeft(f.member(name))-windDownTime/2, releaseTime))
 	defer cancel()
 	obstacles := f.leaveObstacles(name)
 	leaving := lists.Keep(f.bucketsOf(name), func(bucket string) bool { return obstacles[bucket] == nil })
-	_, _ = engineconn.Each(leaving, func(bucket string) (none struct{}, _ error) {
-		s.Janitor.AwaitInherited(ctx, named(f.Buckets, []string{bucket})[0], next.nodes)
-		return none, nil
-	})
+	var waits task.ErrGroup
+	for _, doc := range named(f.Buckets, leaving) {
+		waits.Go(func() error { return s.Janitor.AwaitInherited(ctx, doc, next.nodes) })
+	}
+	return waits.Wait()
 }
 
 // leave fails a stopping node over in the buckets where it has no active. No other operation may be

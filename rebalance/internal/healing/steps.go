@@ -28,7 +28,9 @@ func (s *Service) take(ctx context.Context, next *step) (run *orchestrator.Run, 
 	case next.kind == handoverStep:
 		err = s.prepareHandover(ctx, next)
 	case next.kind == leaveStep:
-		s.awaitInherited(ctx, next)
+		if err := s.awaitInherited(ctx, next); err != nil && next.basis.member(next.nodes[0]).asksPermission() {
+			return nil, err // any other stop happens anyway
+		}
 		_, err = s.Orchestrator.AsFailover(ctx, next.nodes, func(ctx context.Context) (any, error) { return nil, s.leave(ctx, next) })
 	case !next.kind.isAutomatic():
 		run, err = s.command(cluster.WithOrigin(ctx, next.basis.Goal.Origin), next)

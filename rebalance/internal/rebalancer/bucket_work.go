@@ -325,7 +325,9 @@ func (w *bucketWork) finish(ctx context.Context) error {
 	if err := w.verify(ctx, doc, leaving); err != nil {
 		return err
 	}
-	w.Janitor.AwaitInherited(ctx, doc, w.order.Graceful)
+	if err := w.Janitor.AwaitInherited(ctx, doc, w.order.Graceful); err != nil {
+		return err
+	}
 	w.Janitor.ReleaseSnapshots(ctx, doc) // the janitor will no longer check the nodes that leave
 	w.publish(ctx)                       // the last map that the leaving nodes get
 	if !timing.Sleep(ctx, LastMapPause) {

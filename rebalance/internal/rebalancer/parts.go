@@ -60,7 +60,7 @@ type Janitor interface {
 	Moved(ctx context.Context, bucket string, changes ...store.ChainChange) error
 	RecordSources(ctx context.Context, bucket string, changes ...store.ChainChange) error
 	SaveCopies(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error
-	AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string)
+	AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string) error
 	SaveOutside(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error
 	Prune(ctx context.Context, doc store.BucketDoc, node string, vbs []uint16) error
 	Lose(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error

@@ -1,11 +1,16 @@
 package repair
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -34,9 +39,12 @@ func (r *run) handedOver() []string {
 
 const (
 	// diskTimeout is short, because durable writes may hang during that wait.
-	diskTimeout      = 2 * time.Second
-	inheritedTimeout = time.Minute
+	diskTimeout = 2 * time.Second
+	// diskStallTimeout is how long a wait for disks goes on while no vbucket finishes it.
+	diskStallTimeout = time.Minute
 )
+
+var errDisksStalled = errors.New("no progress for a minute")
 
 // awaitDisks must be called after the streams into the leaving nodes have ended.
 func (f *failover) awaitDisks(ctx context.Context) {
@@ -47,7 +55,7 @@ func (f *failover) awaitDisks(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()
 	isPersisted := func(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool { return active.Persisted >= high }
-	if err := f.awaitCopies(ctx, f.ready, concerns, isPersisted); err != nil { // the return compares the copies in any case
+	if _, err := f.awaitCopies(ctx, f.ready, concerns, isPersisted); err != nil { // the return compares the copies in any case
 		f.log("failover").Info("disks_not_awaited", "err", err)
 	}
 }
@@ -60,33 +68,51 @@ func (f *failover) awaitDisks(ctx context.Context) {
 //   - They are committed, in the chains that have no majority without these nodes. Such writes have
 //     no timeout, so their keys would refuse reads and writes until the chain has a majority again.
 //
-// The nodes still replicate meanwhile, so clients don't notice the wait. It gives up after a
-// minute, because the nodes may be leaving for the very disk that the writes wait for.
-func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string) {
+// The nodes still replicate meanwhile, so clients don't notice the wait. It only fails for the first
+// reason, because the nodes may be leaving for the very disk that a commit waits for.
+func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string) error {
 	if slices.ContainsFunc(nodes, r.Workers.WritesFail) {
-		return
+		return nil
 	}
 	run := r.begin(doc.Name)
 	run.doc = doc
-	losesMajority := func(c vbmap.Chain) bool {
-		return insync.Durable(c) && !insync.Majority(len(lists.Exclude(c, nodes...)), len(c)) && !slices.Contains(nodes, c.Active())
-	}
-	ctx, cancel := context.WithTimeout(ctx, inheritedTimeout)
-	defer cancel()
-	isLeft := func(c vbmap.Chain) bool {
-		return slices.ContainsFunc(nodes, c.Contains) && !slices.Contains(nodes, c.Active())
-	}
-	// A replica only confirms whole snapshots, and the last may end after the first round's seqno.
-	err := run.awaitCopies(ctx, doc.Map.Nodes(), losesMajority, canCommit)
-	if err == nil {
-		err = run.awaitCopies(ctx, doc.Map.Nodes(), losesMajority, canCommit)
-	}
-	if err == nil {
-		err = run.awaitCopies(ctx, doc.Map.Nodes(), func(c vbmap.Chain) bool { return isLeft(c) && !losesMajority(c) }, hasDurableOnDisk)
-	}
-	if err != nil {
+	var waits task.Group
+	var uncommitted, unpersisted error
+	waits.Go(func() { uncommitted = run.awaitCommits(ctx, nodes) })
+	waits.Go(func() { unpersisted = run.awaitDurableOnDisk(ctx, nodes) })
+	waits.Wait()
+	if err := cmp.Or(unpersisted, uncommitted); err != nil {
 		run.log("failover").Warn("durable_writes_not_awaited", "nodes", nodes, "err", err)
 	}
+	return unpersisted
+}
+
+func (r *run) awaitCommits(ctx context.Context, leaving []string) error {
+	losesMajority := func(c vbmap.Chain) bool {
+		return insync.Durable(c) && !insync.Majority(len(lists.Exclude(c, leaving...)), len(c)) && !slices.Contains(leaving, c.Active())
+	}
+	// A replica only confirms whole snapshots, and the last may end after the first round's seqno.
+	for range 2 {
+		if _, err := r.awaitCopies(ctx, r.doc.Map.Nodes(), losesMajority, canCommit); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *run) awaitDurableOnDisk(ctx context.Context, leaving []string) error {
+	isLeft := func(c vbmap.Chain) bool {
+		return slices.ContainsFunc(leaving, c.Contains) && !slices.Contains(leaving, c.Active())
+	}
+	pending, err := r.awaitCopies(ctx, lists.Exclude(r.doc.Map.Nodes(), leaving...), isLeft, hasDurableOnDisk)
+	if len(pending) == 0 {
+		return err
+	}
+	var slow []string
+	for _, vb := range pending {
+		slow = lists.Union(slow, r.doc.Map[vb][:1])
+	}
+	return fmt.Errorf("in %q, durable writes have not reached the disk of %s: %w", r.bucket, advice.And(slow), err)
 }
 
 // hasDurableOnDisk reports whether the active has persisted its durable writes up to a seqno. Its
@@ -103,29 +129,31 @@ func canCommit(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bo
 }
 
 // awaitCopies polls nodes until isDone has been true for each vbucket whose chain is concerned.
-// high is the active's seqno in the first poll.
+// high is the active's seqno in the first poll. If time runs out, it also returns the vbuckets that
+// are known to be unfinished.
 func (r *run) awaitCopies(
 	ctx context.Context, nodes []string, concerns func(vbmap.Chain) bool,
 	isDone func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool,
-) error {
-	var pending []uint16
+) (pending []uint16, err error) {
 	for vb, chain := range r.doc.Map {
 		if concerns(chain) {
 			pending = append(pending, uint16(vb))
 		}
 	}
 	var first map[string]workercmd.Copies
+	progressed := time.Now()
 	for delay := time.Duration(0); len(pending) > 0; delay = min(2*delay+10*time.Millisecond, 250*time.Millisecond) {
-		if !timing.Sleep(ctx, delay) {
-			return context.Cause(ctx)
-		}
+		timing.Sleep(ctx, delay)
 		answers, failed := r.query(ctx, nodes)
-		if len(failed) > 0 {
-			return engineconn.NodesError("query", failed)
-		}
-		if first == nil {
+		switch {
+		case ctx.Err() != nil && first != nil:
+			return pending, context.Cause(ctx)
+		case len(failed) > 0:
+			return nil, engineconn.NodesError("query", failed)
+		case first == nil:
 			first = answers
 		}
+		before := len(pending)
 		pending = slices.DeleteFunc(pending, func(vb uint16) bool {
 			chain := r.doc.Map[vb]
 			var replicas []workercmd.Copy
@@ -134,8 +162,13 @@ func (r *run) awaitCopies(
 			}
 			return isDone(first[chain.Active()].Copies[vb].HighSeqno, answers[chain.Active()].Copies[vb], replicas)
 		})
+		if len(pending) < before {
+			progressed = time.Now()
+		} else if time.Since(progressed) >= diskStallTimeout {
+			return pending, errDisksStalled
+		}
 	}
-	return nil
+	return nil, nil
 }
 
 // oldCopiesOn returns the nodes that may have a copy from before their handover.

@@ -3,6 +3,7 @@
 package faults
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -81,17 +82,51 @@ func interruptWaitingMoves(t *testing.T, run, fault string, afterBarrier bool) {
 // Two replicas keep the majority, so no write waits for the node that leaves. But one that only its
 // active had to persist may be on no other disk.
 func TestHandoverWaitsUntilTheActivesHaveTheirDurableWritesOnDisk(t *testing.T) {
-	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
 	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
-		c, all := w.newClient(), w.allVBuckets()
-		defer c.close()
-		at := all[slices.IndexFunc(all, func(at vbucket) bool { return w.activeOf(at) == "n2" })]
-		w.step("disk-rate -1 n2")
-		require.NoError(t, c.write(at, mcbp.DurabilityMajority))
+		w.stallWithDurableWrite("n2")
 		w.steps("announce n1, wait 8s")
-		assert.False(t, slices.ContainsFunc(all, func(at vbucket) bool { return w.activeOf(at) == "n1" }))
+		assert.False(t, slices.ContainsFunc(w.allVBuckets(), func(at vbucket) bool { return w.activeOf(at) == "n1" }))
 		assert.Empty(t, w.failedOverNodes())
 		require.Empty(t, w.steps("disk-rate 0 n2, shut-down n1"))
+	})
+}
+
+// stallWithDurableWrite stalls a node's disk, and then writes to one of n2's actives.
+func (w *world) stallWithDurableWrite(node string) {
+	needs.That(w.t, *program == "", "embedded nodes, whose disks can be stalled")
+	c, all := w.newClient(), w.allVBuckets()
+	defer c.close()
+	at := all[slices.IndexFunc(all, func(at vbucket) bool { return w.activeOf(at) == "n2" })]
+	w.step("disk-rate -1 " + node)
+	require.NoError(w.t, c.write(at, mcbp.DurabilityMajority))
+}
+
+// The node that leaves may have the only disk with these writes.
+func TestHandoverIsRefusedIfAnActiveCannotPersistItsDurableWrites(t *testing.T) {
+	t.Parallel()
+	for name, leave := range map[string]func(*world) string{
+		"by the deadline":   func(w *world) string { return w.steps("ask n1 30s, shut-down n1") },
+		"without progress":  func(w *world) string { return w.steps("ask n1 30m, shut-down n1") },
+		"graceful failover": func(w *world) string { return fmt.Sprint(w.complete("graceful", []string{"n1"})) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
+				w.stallWithDurableWrite("n2")
+				assert.Contains(t, leave(w), "durable writes have not reached the disk of n2")
+				assert.Empty(t, w.failedOverNodes())
+				w.steps("disk-rate 0 n2, boot n1, wait 15s, shearpin rebalance")
+			})
+		})
+	}
+}
+
+func TestHandoverIsNotRefusedForTheDiskOfTheNodeThatLeaves(t *testing.T) {
+	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
+		w.stallWithDurableWrite("n1")
+		w.step("ask n1 30s")
+		require.NoError(t, <-w.machines["n1"].handover)
+		w.machines["n1"].handover = nil
+		w.steps("disk-rate 0 n1, shut-down n1")
 	})
 }
 
