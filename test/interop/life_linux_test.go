@@ -60,9 +60,9 @@ func TestTheSDKWorksThroughOrdinaryLife(t *testing.T) {
 		run  func()
 	}{
 		{"backup", l.backUp},
-		{"first reboot", func() { l.reboot(l.members[0]) }},
-		{"second reboot", func() { l.reboot(l.members[1]) }},
-		{"third reboot", func() { l.reboot(l.members[2]) }},
+		{"first reboot", func() { l.reboot(l.members[0], "--certain", *lifeHandover) }},
+		{"second reboot", func() { l.reboot(l.members[1], "--no-certain", l.timeout()) }},
+		{"third reboot", func() { l.reboot(l.members[2], "--certain", *lifeHandover) }},
 		{"comparison", l.compare},
 		{"crash", l.crash},
 		{"backup", l.backUp},
@@ -117,14 +117,18 @@ func (*life) timeout() time.Duration {
 	return 2*killTimeout + time.Duration(*lifeOrders)*time.Millisecond/2
 }
 
-// runOn runs a command in a machine's folder.
-func (l *life) runOn(node int, args ...string) {
+func (l *life) runOn(node int, args ...string) { require.NoError(l.t, l.tryOn(node, args...)) }
+
+// tryOn runs a command in a machine's folder.
+func (l *life) tryOn(node int, args ...string) error {
 	ctx, cancel := context.WithTimeout(l.t.Context(), l.timeout()+killTimeout)
 	defer cancel()
 	command := exec.CommandContext(ctx, l.path("shearpin"), args...)
 	command.Dir = l.path("cluster/" + l.engines[node].name)
-	output, err := command.CombinedOutput()
-	require.NoError(l.t, err, "shearpin %s: %s", strings.Join(args, " "), output)
+	if output, err := command.CombinedOutput(); err != nil {
+		return fmt.Errorf("shearpin %s: %w: %s", strings.Join(args, " "), err, output)
+	}
+	return nil
 }
 
 func (l *life) clusterStatus() rebalance.Status {
@@ -175,13 +179,15 @@ func (l *life) compare() {
 	}
 }
 
-// reboot does what a patching tool and the package's units do. The machine stays off until the
-// applications have shown that they don't need it.
-func (l *life) reboot(node int) {
+// reboot does what the package's units do, which are certain to stop, or a patching tool. The
+// machine stays off until the applications have shown that they don't need it.
+func (l *life) reboot(node int, mode string, timeout time.Duration) {
 	engine, agent, began := l.engines[node], l.agents[node], time.Now()
 	l.begin(episode{kind: rebooting, node: engine.name})
-	l.runOn(node, "engine", "--hand-over", "--timeout", lifeHandover.String())
-	l.t.Logf("%s has handed over in %v", engine.name, time.Since(began).Round(100*time.Millisecond))
+	if err := l.tryOn(node, "engine", "--hand-over", mode, "--timeout", timeout.String()); err != nil {
+		l.failf("incomplete handover", "%v", err) // a long run has more to show
+	}
+	l.t.Logf("the handover of %s took %v", engine.name, time.Since(began).Round(100*time.Millisecond))
 	engine.terminate()
 	require.NoError(l.t, os.WriteFile(l.path("cluster/"+engine.name+"/engine/stopped"), nil, 0o600))
 	if node != 0 {
