@@ -68,8 +68,8 @@ func (f *failover) awaitDisks(ctx context.Context) {
 //   - They are committed, in the chains that have no majority without these nodes. Such writes have
 //     no timeout, so their keys would refuse reads and writes until the chain has a majority again.
 //
-// The nodes still replicate meanwhile, so clients don't notice the wait. It only fails for the first
-// reason, because the nodes may be leaving for the very disk that a commit waits for.
+// The nodes still replicate meanwhile, so clients don't notice the wait. Only the first condition
+// can make it fail, because the nodes may be leaving for the very disk that a commit waits for.
 func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, nodes []string) error {
 	if slices.ContainsFunc(nodes, r.Workers.WritesFail) {
 		return nil
