@@ -34,6 +34,11 @@ const (
 	logInterval = time.Minute
 )
 
+// notRunning stands for all failures to reach the daemon, which differ in their details.
+const notRunning = "the engine is not running"
+
+var errNeverStarted = errors.New("the engine has never been started")
+
 // The commands that make the daemon reload its files.
 const (
 	opConfigValidate   mcbp.Opcode = 0x25
@@ -132,7 +137,13 @@ func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 		switch {
 		case err == nil:
 			problem = ""
-		case ctx.Err() == nil && err.Error() != problem:
+		case ctx.Err() != nil:
+		case errors.Is(err, errNeverStarted), kv.MayReturn(err): // that is normal at a boot, and health checks report an outage
+			if problem != notRunning {
+				log.Info("daemon_not_updated", "err", err)
+			}
+			problem = notRunning
+		case err.Error() != problem:
 			log.Warn("daemon_not_updated", "err", err)
 			problem = err.Error()
 		}
@@ -241,8 +252,11 @@ func (k *Keeper) connect(ctx context.Context) error {
 		return nil
 	}
 	password, err := os.ReadFile(k.config.Load().path(keeperFile))
+	if errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("%w: %w", errNeverStarted, err)
+	}
 	if err != nil {
-		return fmt.Errorf("the engine has never been started: %w", err)
+		return err
 	}
 	login := kv.Credentials{User: keeperUser, Password: string(password)}
 	k.client, err = kv.Connect(ctx, kv.Endpoint{Node: "the engine", Addr: k.config.Load().Local, Credentials: login}, "")
