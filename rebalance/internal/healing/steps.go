@@ -28,8 +28,8 @@ func (s *Service) take(ctx context.Context, next *step) (run *orchestrator.Run, 
 	case next.kind == handoverStep:
 		err = s.prepareHandover(ctx, next)
 	case next.kind == leaveStep:
-		if err := s.awaitInherited(ctx, next); err != nil && next.basis.member(next.nodes[0]).asksPermission() {
-			return nil, err // any other stop happens anyway
+		if err = s.awaitInherited(ctx, next); err != nil && next.basis.member(next.nodes[0]).asksPermission() {
+			break // any other stop happens anyway
 		}
 		_, err = s.Orchestrator.AsFailover(ctx, next.nodes, func(ctx context.Context) (any, error) { return nil, s.leave(ctx, next) })
 	case !next.kind.isAutomatic():
