@@ -57,6 +57,7 @@ func (slowTap) Closed()                    {}
 
 func TestAReadingEndsBeforeItsChangesUseUpTheEnginesMemory(t *testing.T) {
 	long.Only(t)
+	t.Parallel()
 	for used, want := range map[string]error{"899": nil, "900": errCheckpointsFull} {
 		t.Run(used, func(t *testing.T) {
 			t.Parallel()
