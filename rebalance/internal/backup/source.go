@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -118,52 +119,12 @@ func (s *source) selectCollections() {
 // check verifies the files of the given vbuckets, and selects those vbuckets for reading. If only
 // Keys are wanted, and all are in the vbuckets that they hash to, it leaves out the others.
 func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progress) error {
-	if some := s.vbucketsOfKeys(all); len(some) < len(all) {
-		// Clients choose a key's vbucket, so one that hashes differently may have put it elsewhere.
-		trial := &source{Source: s.Source, entry: s.entry}
-		trial.Warn = nil
-		if trial.checkFiles(ctx, slices.Clone(some), nil) == nil && trial.hasAllKeys(ctx) {
-			all = some
-		}
-	}
-	return s.checkFiles(ctx, all, progress)
-}
-
-// vbucketsOfKeys returns the vbuckets that the selected keys hash to. It returns all of them unless
-// that saves work, given that they are then read twice.
-func (s *source) vbucketsOfKeys(all []sourceVBucket) []sourceVBucket {
-	if len(s.Keys) == 0 || len(s.Prefixes) > 0 || len(s.index.VBuckets) == 0 {
-		return all
-	}
-	wanted := map[int]bool{}
-	for key := range s.Keys {
-		wanted[int(vbmap.VBucketOf(key, len(s.index.VBuckets)))] = true
-	}
-	if 2*len(wanted) > len(all) {
-		return all
-	}
-	return slices.DeleteFunc(slices.Clone(all), func(v sourceVBucket) bool { return !wanted[v.vb] })
-}
-
-// hasAllKeys reports whether the selected vbuckets are intact, and have all of the Keys.
-func (s *source) hasAllKeys(ctx context.Context) bool {
-	var reader changeReader
-	for _, v := range s.vbuckets {
-		err := reader.finalVersions(v.files, func(c change) error {
-			s.skipReason(c) // records the key
-			return context.Cause(ctx)
-		})
-		if err != nil {
-			return false
-		}
-	}
-	return s.damage == nil && s.missingKeys() == nil
-}
-
-// checkFiles is like check, but never leaves out an intact vbucket.
-func (s *source) checkFiles(ctx context.Context, all []sourceVBucket, progress Progress) error {
 	if err := s.readManifest(); err != nil {
 		return err
+	}
+	// Clients choose a key's vbucket, so one that hashes differently may have put it elsewhere.
+	if some := s.vbucketsOfKeys(all); len(some) < len(all) && s.hasAllKeys(ctx, some) {
+		all = some
 	}
 	var files []locatedFile
 	s.empty = map[int]bool{}
@@ -197,6 +158,43 @@ func (s *source) checkFiles(ctx context.Context, all []sourceVBucket, progress P
 	}
 	s.selectCollections()
 	return nil
+}
+
+// vbucketsOfKeys returns the vbuckets that the selected keys hash to. It returns all of them unless
+// that saves work, given that they are then read twice.
+func (s *source) vbucketsOfKeys(all []sourceVBucket) []sourceVBucket {
+	if len(s.Keys) == 0 || len(s.Prefixes) > 0 || len(s.index.VBuckets) == 0 {
+		return all
+	}
+	wanted := map[int]bool{}
+	for key := range s.Keys {
+		wanted[int(vbmap.VBucketOf(key, len(s.index.VBuckets)))] = true
+	}
+	if 2*len(wanted) > len(all) {
+		return all
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(v sourceVBucket) bool { return !wanted[v.vb] })
+}
+
+// hasAllKeys reports whether the given vbuckets are intact, and have all of the Keys.
+func (s *source) hasAllKeys(ctx context.Context, some []sourceVBucket) bool {
+	trial := &source{Source: s.Source, layout: s.layout}
+	trial.selectCollections()
+	var reader changeReader
+	for _, v := range some {
+		err := reader.replay(v.files, func(f mcbp.Frame) error {
+			c, err := parseChange(f)
+			if err != nil {
+				return err
+			}
+			trial.skipReason(c) // records the key
+			return context.Cause(ctx)
+		})
+		if err != nil {
+			return false
+		}
+	}
+	return trial.missingKeys() == nil
 }
 
 func (s *source) warnf(format string, args ...any) {
