@@ -295,6 +295,10 @@ func refusal(answer *http.Response, where string) error {
 	var body Refusal
 	kind, _, _ := mime.ParseMediaType(answer.Header.Get("Content-Type"))
 	if kind == "application/json" && json.Unmarshal(text, &body) == nil && body.Error != nil {
+		// A manager uses the same code for an unknown route as for an unknown bucket.
+		if r := answer.Request; body.Error.Text == "there is no "+r.Method+" "+r.URL.Path {
+			body.Error.Text += "; if the manager's release is older than this program's, upgrade it"
+		}
 		return body.Error
 	}
 	switch answer.StatusCode {

@@ -110,6 +110,20 @@ func TestResponsesFromNonManagersAreErrors(t *testing.T) {
 	require.ErrorContains(t, api.Do(t.Context(), http.MethodGet, "/", nil, nil), "status 302", "the token is for nobody else")
 }
 
+func TestAnUnknownRouteSuggestsAnUpgrade(t *testing.T) {
+	for text, want := range map[string]string{
+		"there is no GET /a b":       "there is no GET /a b; if the manager's release is older than this program's, upgrade it",
+		`bucket "b": does not exist`: `bucket "b": does not exist`,
+	} {
+		api := answering(t, func(w http.ResponseWriter, _ *http.Request) {
+			answer(w, http.StatusNotFound, client.Refusal{Error: &client.Problem{Code: client.CodeNotFound, Text: text}})
+		})
+		var problem *client.Problem
+		require.ErrorAs(t, api.Do(t.Context(), http.MethodGet, "/a%20b?c=d", nil, nil), &problem)
+		assert.Equal(t, &client.Problem{Code: client.CodeNotFound, Text: want}, problem)
+	}
+}
+
 func TestProxyGatewayErrorsMeanManagerIsUnreachable(t *testing.T) {
 	for _, status := range []int{http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout} {
 		api := answering(t, func(w http.ResponseWriter, _ *http.Request) {
