@@ -323,13 +323,18 @@ func (p *Planner) NodesOf(plan *cluster.Plan) ([]cluster.Node, error) {
 }
 
 // GracefulTarget returns the map for a graceful failover: the same copies, with the given nodes
-// moved to the end of each chain. It fails if one of those nodes would have to stay active.
+// moved to the end of the chains in which one of them is active. It fails if one of those nodes
+// would have to stay active.
 func GracefulTarget(doc store.BucketDoc, nodes []string) (vbmap.Map, error) {
 	target := vbmap.GracefulFailover(doc.Map, nodes...)
 	unsafe := &cluster.UnsafeFailover{Nodes: nodes, Lost: map[string][]uint16{}}
 	for vb, chain := range target {
 		if len(lists.Exclude(chain.Members(), nodes...)) == 0 && len(chain.Members()) > 0 {
 			unsafe.Lost[doc.Name] = append(unsafe.Lost[doc.Name], uint16(vb))
+		}
+		// Reordering the replicas would gain nothing, and wait for the disks of the nodes that leave.
+		if old := doc.Map[vb]; chain.Active() == old.Active() {
+			target[vb] = old.Clone()
 		}
 	}
 	if len(unsafe.Lost) > 0 {

@@ -130,6 +130,22 @@ func TestHandoverIsNotRefusedForTheDiskOfTheNodeThatLeaves(t *testing.T) {
 	})
 }
 
+// A bad disk is a common reason for a graceful failover.
+func TestAGracefulFailoverDoesNotWaitForTheDiskOfTheNodeThatLeaves(t *testing.T) {
+	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
+	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
+		c := w.newClient()
+		defer c.close()
+		w.step("disk-rate -1 n1")
+		for _, at := range w.allVBuckets() {
+			require.NoError(t, c.write(at, mcbp.DurabilityMajority))
+		}
+		require.NoError(t, w.complete("graceful", []string{"n1"}))
+		assert.Equal(t, []string{"n1"}, w.failedOverNodes())
+		w.steps("disk-rate 0 n1, shearpin add-back n1, shearpin rebalance")
+	})
+}
+
 func TestHandoverOfALaterBucketOnlyWaitsAgainAfterADurableWrite(t *testing.T) {
 	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
 	withHandovers(t, "a b c:replicas=2:vbuckets=12", func(t *testing.T, w *world) {
