@@ -100,3 +100,13 @@ func TestTheStatusShortensALongListOfMoves(t *testing.T) {
 	assert.Equal(t, 40, strings.Count(out.String(), " vb 0 "))
 	assert.Contains(t, out.String(), "and 472 more")
 }
+
+func TestReportsSayWhatStoppedARebalance(t *testing.T) {
+	var out bytes.Buffer
+	console.New(&out, false).Reports([]rebalance.Report{
+		{Outcome: rebalance.Stopped, Cause: rebalance.Causes(&rebalance.StoppedByFailover{Nodes: []string{"n1"}})},
+		{Outcome: rebalance.Failed, Cause: []string{"rebalance aborted", "move of vb 2 n0→n1", "timeout"}},
+	})
+	assert.Contains(t, out.String(), "  stopped for the failover of n1\n")
+	assert.Contains(t, out.String(), "  move of vb 2 n0→n1: timeout\n")
+}

@@ -82,10 +82,12 @@ func (c *Console) Reports(reports []rebalance.Report) {
 	c.table(func(w io.Writer) {
 		fmt.Fprint(w, "REBALANCE\tENDED\tOUTCOME\tMOVES\tTOOK\tREASON\tFAILED BECAUSE\n")
 		for _, r := range reports {
-			// The outermost cause only says that the rebalance was aborted, and the innermost
-			// rarely names a node.
 			why := r.Cause
-			if len(why) > 1 {
+			switch {
+			case len(why) <= 1:
+			case r.Outcome == rebalance.Stopped: // only the outermost cause says what has stopped it
+				why = why[:1]
+			default: // the outermost only says that it was aborted, and the innermost rarely names a node
 				why = why[1:]
 			}
 			fmt.Fprintf(w, "%s\t%s\t%s\t%d of %d\t%.2f s\t%s\t%s\n",
