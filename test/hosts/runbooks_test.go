@@ -111,7 +111,7 @@ func TestRunbooksThatKeepTheMachines(t *testing.T) {
 	})
 	c.runbook("A rebalance that failed", "", func() {
 		c.run("shearpin throttle --bytes-per-second 1KiB; shearpin nodes edit n1 --weight 3; shearpin rebalance --detach")
-		c.hosts[1].run("systemctl stop shearpin-engine")
+		c.hosts[1].run("systemctl kill --signal KILL shearpin-engine") // a clean stop would hand over
 		c.run("shearpin wait --idle; shearpin throttle --bytes-per-second 0")
 	})
 	c.runbook("A lost store", "", func() {
