@@ -52,54 +52,95 @@ func (a Avoid) has(c Copy) bool {
 // weight. A tie goes to the node that is already in the most chains that remain to be filled,
 // because it can't take a slot in those chains.
 func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoid) vbmap.Map {
-	copies := map[string]int{}
-	inShort := map[string]int{}
-	groups := map[string]string{}
-	for _, chain := range doc.Map {
-		for _, node := range chain.Members() {
-			copies[node]++
-			inShort[node] += len(chain) - len(chain.Members())
-		}
-	}
-	members = slices.DeleteFunc(slices.Clone(members), func(n cluster.Node) bool {
-		return copies[n.Name] == 0 && !slices.Contains(doc.Servers, n.Name)
-	})
-	for _, n := range members {
-		groups[n.Name] = n.Group
-	}
+	f := newFiller(doc, members, avoid)
 	filled := doc.Map.Clone()
 	for vb, chain := range filled {
 		has := len(chain.Members())
 		for _, node := range chain.Members() {
-			inShort[node] -= len(chain) - has
+			f.inShort[node] -= len(chain) - has
 		}
 		if has == 0 || (which == RebuildDurable && insync.Majority(has, len(chain))) {
 			continue
 		}
-		crowd := func(n cluster.Node) int {
-			return len(slices.DeleteFunc(chain.Members(), func(other string) bool { return n.Group == "" || groups[other] != n.Group }))
-		}
 		for place := has; place < len(chain); place++ {
-			free := slices.DeleteFunc(slices.Clone(members), func(n cluster.Node) bool {
-				return chain.Contains(n.Name) || avoid.has(Copy{doc.Name, uint16(vb), n.Name})
-			})
-			if len(free) == 0 {
-				break
+			if free := f.candidates(vb, chain); len(free) > 0 {
+				chain[place] = f.best(free, chain).Name
+				f.copies[chain[place]]++
 			}
-			leaves := func(n cluster.Node) bool { return slices.Contains(avoid.Leaving, n.Name) }
-			if staying := slices.DeleteFunc(slices.Clone(free), leaves); len(staying) > 0 {
-				free = staying
+		}
+	}
+	// The first choices didn't know how many replicas the later chains would give each node.
+	for vb, chain := range filled {
+		for place, node := range chain {
+			if node != doc.Map[vb][place] {
+				f.reconsider(vb, chain, place)
 			}
-			best := slices.MinFunc(free, func(a, b cluster.Node) int {
-				return cmp.Or(cmp.Compare(crowd(a), crowd(b)),
-					cmp.Compare(copies[a.Name]*max(1, b.Weight), copies[b.Name]*max(1, a.Weight)),
-					cmp.Compare(inShort[b.Name], inShort[a.Name]))
-			})
-			chain[place] = best.Name
-			copies[best.Name]++
 		}
 	}
 	return filled
+}
+
+// filler chooses the nodes for a bucket's new replicas.
+type filler struct {
+	bucket  string
+	members []cluster.Node
+	avoid   Avoid
+	groups  map[string]string
+	// inShort counts the empty slots that remain in each node's chains.
+	copies, inShort map[string]int
+}
+
+func newFiller(doc store.BucketDoc, members []cluster.Node, avoid Avoid) *filler {
+	f := &filler{bucket: doc.Name, avoid: avoid, groups: map[string]string{}, copies: map[string]int{}, inShort: map[string]int{}}
+	for _, chain := range doc.Map {
+		for _, node := range chain.Members() {
+			f.copies[node]++
+			f.inShort[node] += len(chain) - len(chain.Members())
+		}
+	}
+	for _, n := range members {
+		if f.copies[n.Name] > 0 || slices.Contains(doc.Servers, n.Name) {
+			f.members, f.groups[n.Name] = append(f.members, n), n.Group
+		}
+	}
+	return f
+}
+
+// candidates returns the nodes that may join a chain.
+func (f *filler) candidates(vb int, chain vbmap.Chain) []cluster.Node {
+	free := slices.DeleteFunc(slices.Clone(f.members), func(n cluster.Node) bool {
+		return chain.Contains(n.Name) || f.avoid.has(Copy{f.bucket, uint16(vb), n.Name})
+	})
+	leaves := func(n cluster.Node) bool { return slices.Contains(f.avoid.Leaving, n.Name) }
+	if staying := slices.DeleteFunc(slices.Clone(free), leaves); len(staying) > 0 {
+		return staying
+	}
+	return free
+}
+
+// best returns the first of the best candidates for a chain.
+func (f *filler) best(candidates []cluster.Node, chain vbmap.Chain) cluster.Node {
+	crowd := func(n cluster.Node) int {
+		return len(slices.DeleteFunc(chain.Members(), func(other string) bool { return n.Group == "" || f.groups[other] != n.Group }))
+	}
+	return slices.MinFunc(candidates, func(a, b cluster.Node) int {
+		return cmp.Or(cmp.Compare(crowd(a), crowd(b)),
+			cmp.Compare(f.copies[a.Name]*max(1, b.Weight), f.copies[b.Name]*max(1, a.Weight)),
+			cmp.Compare(f.inShort[b.Name], f.inShort[a.Name]))
+	})
+}
+
+// reconsider gives a new replica to another node if that one has become a better choice.
+func (f *filler) reconsider(vb int, chain vbmap.Chain, place int) {
+	chosen := chain[place]
+	f.copies[chosen]--
+	chain[place] = ""
+	free := f.candidates(vb, chain)
+	if i := slices.IndexFunc(free, func(n cluster.Node) bool { return n.Name == chosen }); i > 0 {
+		free[0], free[i] = free[i], free[0] // so that it wins a tie
+	}
+	chain[place] = f.best(free, chain).Name
+	f.copies[chain[place]]++
 }
 
 // NextRebuild returns which chains to fill next, and in which buckets. Chains that are too short

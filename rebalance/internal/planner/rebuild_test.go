@@ -30,7 +30,7 @@ func TestFillOnlyAddsReplicas(t *testing.T) {
 		before := m.Clone()
 		filled := Fill(store.BucketDoc{Map: m}, append(members[1:], cluster.Node{Name: "new", Group: "new"}), RebuildAll, Avoid{})
 		require.Equal(t, before, m)
-		copies := map[string]int{}
+		copies, passedOver := map[string]int{}, map[string]bool{}
 		for vb, chain := range filled {
 			had := m[vb].Members()
 			require.Equal(t, had, chain.Members()[:len(had)])
@@ -42,9 +42,16 @@ func TestFillOnlyAddsReplicas(t *testing.T) {
 				copies[name]++
 			}
 			require.Len(t, used, replicas+1, "the groups of %v", chain)
+			for _, n := range members[1:] {
+				if len(had) < len(chain) && !used[n.Group] {
+					passedOver[n.Name] = true
+				}
+			}
 		}
-		if counts := slices.Collect(maps.Values(copies)); replicas+1 < groups { // otherwise the rest of n0's group has to take everything
-			assert.LessOrEqual(t, slices.Max(counts)-slices.Min(counts), 4, copies)
+		// A group that has got every replica that it could take may still have too few.
+		most := slices.Max(slices.Collect(maps.Values(copies)))
+		for name := range passedOver {
+			assert.LessOrEqual(t, most-copies[name], 4, "%s in %v", name, copies)
 		}
 	}
 }
