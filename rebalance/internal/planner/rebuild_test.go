@@ -48,7 +48,10 @@ func TestFillOnlyAddsReplicas(t *testing.T) {
 				}
 			}
 		}
-		// A group that has got every replica that it could take may still have too few.
+		for i := 1; i < groups; i++ {
+			assert.InDelta(t, copies[members[i].Name], copies[members[i+groups].Name], 4, "group %d in %v", i, copies)
+		}
+		// A group that was never passed over can't catch up with the others.
 		most := slices.Max(slices.Collect(maps.Values(copies)))
 		for name := range passedOver {
 			assert.LessOrEqual(t, most-copies[name], 4, "%s in %v", name, copies)
