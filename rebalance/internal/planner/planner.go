@@ -332,7 +332,7 @@ func GracefulTarget(doc store.BucketDoc, nodes []string) (vbmap.Map, error) {
 		if len(lists.Exclude(chain.Members(), nodes...)) == 0 && len(chain.Members()) > 0 {
 			unsafe.Lost[doc.Name] = append(unsafe.Lost[doc.Name], uint16(vb))
 		}
-		// Reordering the replicas would gain nothing, and wait for the leaving nodes' disks.
+		// Don't just reorder replicas: such a move would wait for the leaving nodes' disks.
 		if old := doc.Map[vb]; chain.Active() == old.Active() {
 			target[vb] = old.Clone()
 		}

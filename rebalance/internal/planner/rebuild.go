@@ -69,7 +69,7 @@ func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoi
 			}
 		}
 	}
-	// The first choices didn't know how many replicas the later chains would give each node.
+	// A node that was chosen early may have filled up since, so check each choice again.
 	for vb, chain := range filled {
 		for place, node := range chain {
 			if node != doc.Map[vb][place] {
@@ -134,7 +134,7 @@ func (f *filler) best(candidates []cluster.Node, chain vbmap.Chain) cluster.Node
 func (f *filler) reconsider(vb int, chain vbmap.Chain, place int) {
 	chosen := chain[place]
 	f.copies[chosen]--
-	chain[place] = ""
+	chain[place] = vbmap.Undefined
 	free := f.candidates(vb, chain)
 	if i := slices.IndexFunc(free, func(n cluster.Node) bool { return n.Name == chosen }); i > 0 {
 		free[0], free[i] = free[i], free[0] // so that it wins a tie
