@@ -60,6 +60,7 @@ var releasedAlerts = map[string]string{
 	"1c4cd0464b6199f2": "0.8",
 	"e677b96ed11c0a98": "0.9",
 	"17deb252a1b62864": "1.0",
+	"96a6ea5938edb83d": "1.1",
 }
 
 // UpgradeAlerts replaces an earlier release's alerts in a cluster's folder, unless they have been
