@@ -9,9 +9,9 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/nodeagent"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/release"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/supervisor"
@@ -124,9 +124,9 @@ func (a *Agent) HandOverWith(ctx context.Context, options HandOverOptions) error
 	if !a.host.Root().Alive() {
 		return a.closedError()
 	}
-	kind := hoststat.StopAnyway
+	kind := handover.Certain
 	if options.AskPermission {
-		kind = hoststat.StopOnPermission
+		kind = handover.Permission
 	}
 	switch err := a.host.HandOver(ctx, kind); {
 	case err == nil:

@@ -17,7 +17,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/daemon"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
@@ -118,11 +117,11 @@ func (c *engineCommand) call(getenv func(string) string) handover.Call {
 	inExecStop := getenv("MAINPID") != "" && getenv("SERVICE_RESULT") != ""
 	switch {
 	case *cmp.Or(c.Certain, &inExecStop):
-		return handover.Call{Kind: hoststat.StopAnyway, Certain: inExecStop}
+		return handover.Call{Kind: handover.Certain, BySystemd: inExecStop}
 	case c.Certain == nil && getenv("KUBERNETES_SERVICE_HOST") != "": // probably a preStop hook, but it may be a patching tool
-		return handover.Call{Kind: hoststat.StopAdvisory}
+		return handover.Call{Kind: handover.Advisory}
 	}
-	return handover.Call{Kind: hoststat.StopOnPermission}
+	return handover.Call{Kind: handover.Permission}
 }
 
 // These stand in for a timeout without a limit. A certain stop may wait until shortly before its
@@ -132,13 +131,13 @@ const (
 	longestCertainStop = 9 * time.Minute
 )
 
-func (c *engineCommand) timeout(kind hoststat.StopKind) time.Duration {
+func (c *engineCommand) timeout(kind handover.Kind) time.Duration {
 	switch {
 	case c.Timeout == nil:
 		return handover.DefaultTimeout
 	case *c.Timeout > 0:
 		return time.Duration(*c.Timeout)
-	case kind == hoststat.StopOnPermission:
+	case kind == handover.Permission:
 		return longestHandover
 	}
 	return longestCertainStop

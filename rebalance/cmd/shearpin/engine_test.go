@@ -11,13 +11,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 func TestAHandoverAsksForPermissionUnlessTheStopIsCertain(t *testing.T) {
 	const execStop, pod = "MAINPID SERVICE_RESULT", "KUBERNETES_SERVICE_HOST"
-	asks := handover.Call{Kind: hoststat.StopOnPermission}
+	asks := handover.Call{Kind: handover.Permission}
 	for i, c := range []struct {
 		variables string
 		flag      *bool
@@ -26,10 +25,10 @@ func TestAHandoverAsksForPermissionUnlessTheStopIsCertain(t *testing.T) {
 		{"", nil, asks},
 		{"MAINPID", nil, asks},
 		{"", new(true), handover.Call{}},
-		{execStop, nil, handover.Call{Certain: true}},
-		{execStop, new(true), handover.Call{Certain: true}},
+		{execStop, nil, handover.Call{BySystemd: true}},
+		{execStop, new(true), handover.Call{BySystemd: true}},
 		{execStop, new(false), asks},
-		{pod, nil, handover.Call{Kind: hoststat.StopAdvisory}},
+		{pod, nil, handover.Call{Kind: handover.Advisory}},
 		{pod, new(true), handover.Call{}},
 		{pod, new(false), asks},
 	} {
@@ -46,7 +45,7 @@ func TestAHandoverWithoutALimitEndsBeforeSystemdKillsIt(t *testing.T) {
 	require.NoError(t, err)
 	var limit timing.Span
 	require.NoError(t, limit.UnmarshalText(regexp.MustCompile(`TimeoutStopSec=(.*)`).FindSubmatch(unit)[1]))
-	timeout := (&engineCommand{Timeout: new(timing.Span)}).timeout(hoststat.StopAnyway)
+	timeout := (&engineCommand{Timeout: new(timing.Span)}).timeout(handover.Certain)
 	assert.Greater(t, timeout, handover.DefaultTimeout)
 	assert.Less(t, timeout, time.Duration(limit))
 }

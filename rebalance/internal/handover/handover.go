@@ -13,7 +13,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
@@ -29,8 +28,6 @@ const (
 	pollInterval = 100 * time.Millisecond
 )
 
-type request = hoststat.Stop
-
 // Answer is the leader's answer to the request with the same ID.
 type Answer struct {
 	ID string `json:"id"`
@@ -41,7 +38,7 @@ type Answer struct {
 	// Queued says what the handover is waiting for.
 	Queued string `json:"queued,omitempty"`
 	// Kind repeats the request's, unless the leader or the agent is older than 1.1.
-	Kind hoststat.StopKind `json:"kind,omitempty"`
+	Kind Kind `json:"kind,omitempty"`
 }
 
 // delivery is an answer in a mailbox. At tells repeated answers apart.
@@ -54,9 +51,9 @@ type delivery struct {
 
 // Call has the options of a request. The zero value is valid.
 type Call struct {
-	// Certain and Kind are as in [hoststat.Stop].
-	Certain bool
-	Kind    hoststat.StopKind
+	// BySystemd and Kind are as in [Stop].
+	BySystemd bool
+	Kind      Kind
 	// OnQueued is called with each new reason why the handover has to wait.
 	OnQueued func(reason string)
 	// OnUnchecked is called once if an older release treats a call for permission as certain.
@@ -82,7 +79,7 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 		return err
 	}
 	err := w.await(ctx)
-	if get[request](box, RequestFile).ID != w.own.ID { // it was cleared or replaced
+	if get[Stop](box, RequestFile).ID != w.own.ID { // it was cleared or replaced
 		return err
 	}
 	w.own.Deadline = time.Now()
@@ -93,15 +90,15 @@ var errStoppingAnyway = errors.New("another call is stopping the engine without 
 
 // yieldsTo reports whether c must neither hold up another request, nor take its answer for a
 // permission.
-func (c Call) yieldsTo(other request) bool {
-	return c.Kind == hoststat.StopOnPermission && other.ID != "" && other.Kind != c.Kind
+func (c Call) yieldsTo(other Stop) bool {
+	return c.Kind == Permission && other.ID != "" && other.Kind != c.Kind
 }
 
 // waiter is a call in progress.
 type waiter struct {
 	Call
 	box Mailbox
-	own request
+	own Stop
 	// last is the latest answer, which arrived at heard.
 	last  delivery
 	heard time.Time
@@ -111,7 +108,7 @@ type waiter struct {
 }
 
 func (w *waiter) post(ctx context.Context) error {
-	w.own, w.heard = request{ID: rand.Text(), Certain: w.Certain, Kind: w.Kind}, time.Now()
+	w.own, w.heard = Stop{ID: rand.Text(), BySystemd: w.BySystemd, Kind: w.Kind}, time.Now()
 	w.own.Deadline, _ = ctx.Deadline()
 	if err := put(w.box, RequestFile, w.own); err != nil {
 		return fmt.Errorf("the handover can't be requested: %w", err)
@@ -121,7 +118,7 @@ func (w *waiter) post(ctx context.Context) error {
 
 func (w *waiter) await(ctx context.Context) error {
 	for timing.Sleep(ctx, pollInterval) {
-		current := get[request](w.box, RequestFile)
+		current := get[Stop](w.box, RequestFile)
 		w.read(current.ID)
 		isOwn := current.ID == w.own.ID
 		switch {
@@ -163,7 +160,7 @@ func (w *waiter) read(id string) {
 		return
 	}
 	w.last, w.heard = next, time.Now()
-	if w.OnUnchecked != nil && w.Kind == hoststat.StopOnPermission && next.ID == w.own.ID && next.Kind != w.Kind {
+	if w.OnUnchecked != nil && w.Kind == Permission && next.ID == w.own.ID && next.Kind != w.Kind {
 		w.OnUnchecked()
 		w.OnUnchecked = nil
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/actors/actortest"
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
 // ask returns when the request is in the mailbox.
@@ -109,7 +108,7 @@ func TestOverlappingCallsShareAHandover(t *testing.T) {
 func TestTheMarkOfAKilledCallerExpiresAfterItsAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := NewRelay("")
-		require.NoError(t, put(r, RequestFile, request{ID: "1", Deadline: time.Now().Add(time.Hour)}))
+		require.NoError(t, put(r, RequestFile, Stop{ID: "1", Deadline: time.Now().Add(time.Hour)}))
 		require.NoError(t, r.Deliver(Answer{ID: "1", Final: true}))
 		actortest.Elapse(Expiry)
 		require.NotZero(t, r.Mark())
@@ -120,14 +119,14 @@ func TestTheMarkOfAKilledCallerExpiresAfterItsAnswer(t *testing.T) {
 
 func TestACallForPermissionYieldsToACertainStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, polite, earlier := NewRelay(""), Call{Kind: hoststat.StopOnPermission}, make(chan error)
+		r, polite, earlier := NewRelay(""), Call{Kind: Permission}, make(chan error)
 		go func() { earlier <- polite.Ask(t.Context(), r) }()
 		synctest.Wait()
-		require.Equal(t, hoststat.StopOnPermission, r.Mark().Kind)
+		require.Equal(t, Permission, r.Mark().Kind)
 
 		certain := ask(t.Context(), r)
 		require.ErrorIs(t, polite.Ask(t.Context(), r), errStoppingAnyway)
-		assert.Equal(t, hoststat.StopAnyway, r.Mark().Kind)
+		assert.Equal(t, Certain, r.Mark().Kind)
 		require.NoError(t, r.Deliver(Answer{ID: r.Mark().ID, Final: true}))
 		assert.NoError(t, <-certain)
 		assert.ErrorIs(t, <-earlier, errStoppingAnyway, "that answer is no permission")
@@ -148,10 +147,10 @@ func TestACallGetsItsAnswerEvenIfAnotherHasReadItFirst(t *testing.T) {
 }
 
 func TestACallLearnsThatAnOlderReleaseIgnoresItsKind(t *testing.T) {
-	for answered, want := range map[hoststat.StopKind]int{hoststat.StopOnPermission: 0, hoststat.StopAnyway: 1} {
+	for answered, want := range map[Kind]int{Permission: 0, Certain: 1} {
 		synctest.Test(t, func(t *testing.T) {
 			r, result, warnings := NewRelay(""), make(chan error), 0
-			call := Call{Kind: hoststat.StopOnPermission, OnUnchecked: func() { warnings++ }}
+			call := Call{Kind: Permission, OnUnchecked: func() { warnings++ }}
 			go func() { result <- call.Ask(t.Context(), r) }()
 			for _, isFinal := range []bool{false, false, true} {
 				actortest.Elapse(time.Second)

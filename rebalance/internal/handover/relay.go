@@ -5,8 +5,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
 // Relay is the agent's end of a mailbox. Its methods may be called from any goroutine.
@@ -38,7 +36,7 @@ func (r *Relay) EngineConnected() {
 const maxReaders = 16
 
 // Mark returns the stop that is under way, or the zero value. r may be nil.
-func (r *Relay) Mark() (none hoststat.Stop) {
+func (r *Relay) Mark() (none Stop) {
 	if r == nil {
 		return none
 	}
@@ -55,8 +53,8 @@ func (r *Relay) Mark() (none hoststat.Stop) {
 
 // pending returns the latest request, if any. Its final answer ends it, because the caller may have
 // been killed before it could do so.
-func pending(box Mailbox) request {
-	asked := get[request](box, RequestFile)
+func pending(box Mailbox) Stop {
+	asked := get[Stop](box, RequestFile)
 	if asked.ID == "" {
 		return asked
 	}
@@ -73,7 +71,7 @@ func (r *Relay) Deliver(a Answer) error {
 		return errors.New("the previous answer is still being written")
 	}
 	defer r.delivering.Unlock()
-	if last := get[delivery](r, AnswerFile); get[request](r, RequestFile).ID != a.ID || (last.ID == a.ID && last.Final) {
+	if last := get[delivery](r, AnswerFile); get[Stop](r, RequestFile).ID != a.ID || (last.ID == a.ID && last.Final) {
 		return nil
 	}
 	return put(r, AnswerFile, delivery{Answer: a, At: time.Now()})

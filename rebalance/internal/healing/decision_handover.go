@@ -213,7 +213,7 @@ func (d *decision) release(n node, why error) {
 		}
 		r.problem = fmt.Errorf("%s stays %s", n.Name, strings.Join(buckets, "; and "))
 	}
-	if r.problem == nil || n.Machine.Stop.Certain || d.hasMoved(n.Name) {
+	if r.problem == nil || n.Machine.Stop.BySystemd || d.hasMoved(n.Name) {
 		r.turn = turnKept
 	}
 	d.sendVerdict(r)

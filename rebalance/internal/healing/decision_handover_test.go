@@ -10,9 +10,9 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -28,7 +28,7 @@ func markedCluster() *facts {
 	for _, name := range []string{"a", "b", "c"} {
 		f.Nodes = append(f.Nodes, node{Node: health.Node{Name: name, State: cluster.NodeUp}, HasAgent: true, Connected: true})
 	}
-	f.Nodes[0].Machine.Stop = hoststat.Stop{ID: "1", Deadline: origin.Add(time.Minute)}
+	f.Nodes[0].Machine.Stop = handover.Stop{ID: "1", Deadline: origin.Add(time.Minute)}
 	f.Marked = f.Nodes[:1]
 	return f
 }
@@ -135,7 +135,7 @@ func TestADeclinedStopOnlyKeepsItsTurnIfItIsCertainOrHasBegun(t *testing.T) {
 	keepsTurn := func(isCertain bool, owed ...uint16) bool {
 		f, m := markedCluster(), newMemory()
 		f.Maintenance = true
-		f.Nodes[0].Machine.Stop.Certain = isCertain
+		f.Nodes[0].Machine.Stop.BySystemd = isCertain
 		f.AddFailback(catalog.Failback{Node: "a", Bucket: "orders", VBuckets: owed})
 		m.observe(f)
 		return decide(f, m).releases[0].turn == turnKept
@@ -195,7 +195,7 @@ func TestAnOverdueRebuildSaysWhatItWaitsFor(t *testing.T) {
 		},
 		"a maintenance window is open": func(f *facts) { f.Marked, f.Maintenance = nil, true },
 		"not all remaining nodes are up: b": func(f *facts) {
-			f.Marked, f.Nodes[0].Machine.Stop, f.Nodes[1].Connected = nil, hoststat.Stop{}, false
+			f.Marked, f.Nodes[0].Machine.Stop, f.Nodes[1].Connected = nil, handover.Stop{}, false
 		},
 	} {
 		f, m := markedCluster(), newMemory()

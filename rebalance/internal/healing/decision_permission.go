@@ -11,7 +11,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -37,9 +36,9 @@ const (
 	longestReplacement = 10 * time.Minute
 )
 
-func (n node) asksPermission() bool { return n.Machine.Stop.Kind == hoststat.StopOnPermission }
+func (n node) asksPermission() bool { return n.Machine.Stop.Kind == handover.Permission }
 
-func (n node) needsVerdict() bool { return n.Machine.Stop.Kind != hoststat.StopAnyway }
+func (n node) needsVerdict() bool { return n.Machine.Stop.Kind != handover.Certain }
 
 // hasTurn reports whether a call for permission counts as a stop. It also does while the mark of
 // the node's previous call would have lasted, because that caller may be stopping the engine.

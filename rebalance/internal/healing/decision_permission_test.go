@@ -13,15 +13,15 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // askingCluster is [markedCluster] with a kind of stop, and with etcd on all machines.
-func askingCluster(kind hoststat.StopKind) *facts {
+func askingCluster(kind handover.Kind) *facts {
 	f := markedCluster()
 	f.Nodes[0].Machine.Stop.Kind = kind
 	f.Marked = slices.Clone(f.Marked)
@@ -56,7 +56,7 @@ func TestACallForPermissionWaitsUntilItsDeadlineAndStopsNothing(t *testing.T) {
 		"can't be checked":     func(f *facts) { f.Quorum.Err = errors.New("no answer") },
 		"a rebalance has not":  func(*facts) {},
 	} {
-		f, m := askingCluster(hoststat.StopOnPermission), newMemory()
+		f, m := askingCluster(handover.Permission), newMemory()
 		f.State, f.Run = cluster.Rebalancing, rebalancer.Rebuild
 		change(f)
 		m.observe(f)
@@ -80,7 +80,7 @@ func TestOnlyAnAvoidableLossOfTheQuorumIsARisk(t *testing.T) {
 		"": false, "a": false, "x": false, "a b": false, "a b c": false, "-a b c": false, "b c -x": false, "a b c x -y": false,
 		"x y z": false, "a b -c": true, "a b c -x": true, "a b c -x -y": true, "x y -z": true,
 	} {
-		f := askingCluster(hoststat.StopOnPermission)
+		f := askingCluster(handover.Permission)
 		f.Quorum.Voters = voters(hosts)
 		assert.Equal(t, isRisk, f.quorumRisk("a") != nil, hosts)
 	}
@@ -93,26 +93,26 @@ func TestTheConditionsAreCheckedAgainAfterTheHandover(t *testing.T) {
 	emptyReplicas := func(f *facts) { f.Refilling = map[string][]string{"orders": {"c"}} }
 	hangDisk := func(f *facts) { f.Nodes[1].Problem = cluster.NodeFull }
 	fillMemory := func(f *facts) { f.Nodes[1].Problem, f.Nodes[1].FullBuckets = cluster.NodeFull, "cache" }
-	queuePod := func(f *facts) { f.Nodes[1].Machine.Stop = hoststat.Stop{ID: "2", Kind: hoststat.StopAdvisory} }
+	queuePod := func(f *facts) { f.Nodes[1].Machine.Stop = handover.Stop{ID: "2", Kind: handover.Advisory} }
 	for i, c := range []struct {
-		kind          hoststat.StopKind
+		kind          handover.Kind
 		before, after func(*facts)
 		want          string
 	}{
-		{hoststat.StopOnPermission, nothing, nothing, "keeps=true <nil>"},
-		{hoststat.StopOnPermission, nothing, loseVoter, "keeps=false a must not stop now: etcd"},
-		{hoststat.StopOnPermission, nothing, loseReplicas, "keeps=false a must not stop now: replicas"},
-		{hoststat.StopOnPermission, nothing, emptyReplicas, "keeps=false a must not stop now: replicas"},
-		{hoststat.StopOnPermission, nothing, hangDisk, "keeps=false a must not stop now: b takes no more data"},
-		{hoststat.StopOnPermission, nothing, fillMemory, "keeps=true <nil>"},
-		{hoststat.StopOnPermission, nothing, func(f *facts) { f.Nodes[0].Problem = cluster.NodeFull }, "keeps=true <nil>"},
-		{hoststat.StopOnPermission, nothing, queuePod, "keeps=false a must not stop now: other nodes are stopping"},
-		{hoststat.StopOnPermission, nothing, func(f *facts) { f.Nodes[1].Heard = origin.Add(-time.Second) }, "wait"},
-		{hoststat.StopOnPermission, nothing, func(f *facts) { f.Quorum.At = origin.Add(-time.Second) }, "wait"},
-		{hoststat.StopAdvisory, nothing, queuePod, "keeps=true <nil>"},
-		{hoststat.StopAdvisory, loseVoter, nothing, "keeps=true a has handed over, but should not stop now: etcd"},
-		{hoststat.StopAdvisory, loseReplicas, nothing, "keeps=true a has handed over, but should not stop now: replicas"},
-		{hoststat.StopAnyway, loseReplicas, loseVoter, "keeps=true <nil>"},
+		{handover.Permission, nothing, nothing, "keeps=true <nil>"},
+		{handover.Permission, nothing, loseVoter, "keeps=false a must not stop now: etcd"},
+		{handover.Permission, nothing, loseReplicas, "keeps=false a must not stop now: replicas"},
+		{handover.Permission, nothing, emptyReplicas, "keeps=false a must not stop now: replicas"},
+		{handover.Permission, nothing, hangDisk, "keeps=false a must not stop now: b takes no more data"},
+		{handover.Permission, nothing, fillMemory, "keeps=true <nil>"},
+		{handover.Permission, nothing, func(f *facts) { f.Nodes[0].Problem = cluster.NodeFull }, "keeps=true <nil>"},
+		{handover.Permission, nothing, queuePod, "keeps=false a must not stop now: other nodes are stopping"},
+		{handover.Permission, nothing, func(f *facts) { f.Nodes[1].Heard = origin.Add(-time.Second) }, "wait"},
+		{handover.Permission, nothing, func(f *facts) { f.Quorum.At = origin.Add(-time.Second) }, "wait"},
+		{handover.Advisory, nothing, queuePod, "keeps=true <nil>"},
+		{handover.Advisory, loseVoter, nothing, "keeps=true a has handed over, but should not stop now: etcd"},
+		{handover.Advisory, loseReplicas, nothing, "keeps=true a has handed over, but should not stop now: replicas"},
+		{handover.Certain, loseReplicas, loseVoter, "keeps=true <nil>"},
 	} {
 		f, m := askingCluster(c.kind), newMemory()
 		c.before(f)
@@ -135,7 +135,7 @@ func TestTheConditionsAreCheckedAgainAfterTheHandover(t *testing.T) {
 }
 
 func TestACallForPermissionEndsIfAFailoverInterruptsItsMoves(t *testing.T) {
-	f, m := askingCluster(hoststat.StopOnPermission), newMemory()
+	f, m := askingCluster(handover.Permission), newMemory()
 	m.observe(f)
 	moves := decide(f, m).step
 	m.handleBegin(moves)

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 )
 
 // This file has the phases of a stop. [decision.advanceStop] says what happens in each, and only
@@ -74,7 +74,7 @@ var stopTransitions = map[stopEvent]struct {
 // stopProgress is what this manager has done about a mark. The next one starts over from the maps.
 type stopProgress struct {
 	id    string
-	kind  hoststat.StopKind
+	kind  handover.Kind
 	phase stopPhase
 	// hasTurn means that this stop has been stored, or is about to be.
 	hasTurn bool
@@ -138,7 +138,7 @@ func (p *stopProgress) handleRelease(r release, now time.Time) {
 
 // continuesWith reports whether a mark belongs to this stop. A new call joins a handover that is
 // under way, or the wait of a call of its own kind.
-func (p *stopProgress) continuesWith(mark hoststat.Stop) bool {
+func (p *stopProgress) continuesWith(mark handover.Stop) bool {
 	return p.id == mark.ID || (!p.phase.isDecided() && (p.phase.hasBegun() || p.kind == mark.Kind))
 }
 

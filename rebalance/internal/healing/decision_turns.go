@@ -42,7 +42,7 @@ const (
 
 // isMarked reports whether a node's mark still counts. Its agent may be unable to withdraw it.
 func (f *facts) isMarked(n node) bool {
-	if n.Machine.Stop.Certain || !f.StoppedAt(n.Name).IsZero() {
+	if n.Machine.Stop.BySystemd || !f.StoppedAt(n.Name).IsZero() {
 		return f.timeLeft(n) >= -handover.Expiry
 	}
 	return f.timeLeft(n) >= -givenUpExpiry

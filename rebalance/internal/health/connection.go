@@ -16,7 +16,6 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
 
@@ -212,7 +211,7 @@ func (c *connection) idleSince(ctx context.Context, bucket string) time.Time {
 }
 
 // Machine has nothing to report, because engines have no statistics about their machines.
-func (c *connection) Machine(context.Context) (*hoststat.Report, error) {
+func (c *connection) Machine(context.Context) (*Report, error) {
 	return nil, nil // no report
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
@@ -26,12 +27,19 @@ type Machine struct {
 	// HasUsers and LacksUsers are as in [hoststat.Report].
 	HasUsers, LacksUsers bool
 	// Stop has its deadline by the manager's clock.
-	Stop hoststat.Stop
+	Stop handover.Stop
+}
+
+// Report is what an agent says about its machine.
+type Report struct {
+	hoststat.Report
+	// Stop marks the node as stopping.
+	Stop handover.Stop `json:"stop,omitzero"`
 }
 
 // reading is an agent's report, with the times at which it was requested and received.
 type reading struct {
-	hoststat.Report
+	Report
 	asked, answered time.Time
 }
 

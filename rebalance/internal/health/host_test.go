@@ -67,7 +67,7 @@ func TestWarnings(t *testing.T) {
 func TestASlowResponseIsNotClockSkew(t *testing.T) {
 	asked := newClinic().now
 	for output, want := range map[int]int{0: 0, 2: 0, 3: 0, 8: 5, -4: -4} {
-		r := reading{hoststat.Report{Time: asked.Add(time.Duration(output) * time.Second)}, asked, asked.Add(3 * time.Second)}
+		r := reading{Report{Report: hoststat.Report{Time: asked.Add(time.Duration(output) * time.Second)}}, asked, asked.Add(3 * time.Second)}
 		assert.Equal(t, time.Duration(want)*time.Second, r.clockOffset())
 	}
 }
@@ -84,7 +84,7 @@ func TestACleanStopIsNotFlapping(t *testing.T) {
 		c.pass(2*time.Second, c.refuses)
 		c.expect(t, cluster.NodeDown, cluster.NodeRefused)
 		c.pass(20*time.Second, func() {
-			c.handleMeasurement("n1", reading{hoststat.Report{Time: c.now.Add(offset), Stopped: stopped}, c.now, c.now})
+			c.handleMeasurement("n1", reading{Report{Report: hoststat.Report{Time: c.now.Add(offset), Stopped: stopped}}, c.now, c.now})
 			c.answers()
 		})
 	}
@@ -126,7 +126,7 @@ func TestFullDiskIsDetectedOnNodeWithoutBuckets(t *testing.T) {
 	m.tick([]string{"n1"}, now)
 	m.handleOpened("n1", "8.0.1", now)
 	for free, want := range map[uint64]cluster.NodeProblem{0: cluster.NodeFull, gib / 100: ""} {
-		m.handleMeasurement("n1", reading{Report: hoststat.Report{Disk: hoststat.Space{Size: gib, Free: free}}})
+		m.handleMeasurement("n1", reading{Report: Report{Report: hoststat.Report{Disk: hoststat.Space{Size: gib, Free: free}}}})
 		m.handleInspection("n1", nil, map[string]Usage{}, nil, now)
 		assert.Equal(t, want, m.nodes["n1"].Problem)
 	}

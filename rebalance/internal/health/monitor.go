@@ -11,7 +11,6 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/supervisor"
 )
@@ -27,7 +26,7 @@ type Connection interface {
 	// Usage returns the buckets' memory and disk usage.
 	Usage(ctx context.Context, buckets []string) (map[string]Usage, error)
 	// Machine returns the report of the node's agent, or nil if there is none.
-	Machine(ctx context.Context) (*hoststat.Report, error)
+	Machine(ctx context.Context) (*Report, error)
 	// Done is closed when the connection has ended.
 	Done() <-chan struct{}
 	Close() error

@@ -98,8 +98,8 @@ func (c *fakeConnection) Usage(context.Context, []string) (map[string]Usage, err
 	return map[string]Usage{}, nil
 }
 
-func (c *fakeConnection) Machine(context.Context) (*hoststat.Report, error) {
-	return &hoststat.Report{Time: time.Now()}, nil
+func (c *fakeConnection) Machine(context.Context) (*Report, error) {
+	return &Report{Report: hoststat.Report{Time: time.Now()}}, nil
 }
 func (c *fakeConnection) Done() <-chan struct{} { return c.done }
 func (c *fakeConnection) Close() error {

@@ -6,7 +6,6 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/test/support/wiretest"
 )
 
@@ -19,7 +18,7 @@ func TestEngineRequestsOfOlderReleasesCanBeDecoded(t *testing.T) {
 		wiretest.Of("state", state{}),
 		wiretest.Of("page", page{}),
 		wiretest.Of("usage", map[string]health.Usage{}),
-		wiretest.Of("machine", hoststat.Report{}),
+		wiretest.Of("machine", health.Report{}),
 		wiretest.Of("engine_trouble", health.Trouble{}),
 		wiretest.Of("old_map", enginecmd.OldMapError{}),
 	})

@@ -16,7 +16,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
-	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 )
@@ -192,7 +191,7 @@ func (e *Engine) healthConnect(ctx context.Context, _ string, _ Question) (any, 
 	}
 	if a.err != nil {
 		trouble := health.Diagnose(a.err)
-		trouble.Stopping = e.Meter.Stopping() || e.Stops.Mark().Certain
+		trouble.Stopping = e.Meter.Stopping() || e.Stops.Mark().BySystemd
 		if trouble.Stopping {
 			select {
 			case e.ReportedStopping <- struct{}{}:
@@ -254,10 +253,9 @@ func (e *Engine) healthUsage(ctx context.Context, _ string, q Question) (any, er
 }
 
 func (e *Engine) healthMachine(ctx context.Context, _ string, _ Question) (any, error) {
-	report := e.Meter.Report()
-	report.Stop = e.Stops.Mark()
+	report := health.Report{Report: e.Meter.Report(), Stop: e.Stops.Mark()}
 	if e.AddProblems != nil {
-		e.AddProblems(ctx, &report)
+		e.AddProblems(ctx, &report.Report)
 	}
 	return report, nil
 }
@@ -387,7 +385,7 @@ func (h *remoteHealth) Usage(ctx context.Context, buckets []string) (usage map[s
 	return usage, err
 }
 
-func (h *remoteHealth) Machine(ctx context.Context) (report *hoststat.Report, err error) {
+func (h *remoteHealth) Machine(ctx context.Context) (report *health.Report, err error) {
 	if h.oldAgent.Load() {
 		return nil, nil // no report
 	}

@@ -266,7 +266,7 @@ func (h *Host) Close(ctx context.Context) error {
 }
 
 // HandOver is [handover.Call.Ask] for the agent's node.
-func (h *Host) HandOver(ctx context.Context, kind hoststat.StopKind) error {
+func (h *Host) HandOver(ctx context.Context, kind handover.Kind) error {
 	return handover.Call{Kind: kind, AgentDone: h.root.Done()}.Ask(ctx, h.stops)
 }
 

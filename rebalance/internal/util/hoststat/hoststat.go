@@ -66,35 +66,7 @@ type Report struct {
 	// agent can't record its manager's term. The agent fills in both fields.
 	Lookups    string `json:"lookups,omitempty"`
 	Unwritable string `json:"unwritable,omitempty"`
-	// Stop marks the node as stopping. The agent fills it in.
-	Stop Stop `json:"stop,omitzero"`
 }
-
-// Stop announces a clean stop of the engine.
-type Stop struct {
-	ID string `json:"id"`
-	// Deadline is when the engine stops even without the leader's answer. Once the wait is over, it
-	// is the end of the wait.
-	Deadline time.Time `json:"deadline"`
-	// Certain means that systemd is stopping the engine, whatever the answer. That delays the
-	// node's failover.
-	Certain bool `json:"certain,omitempty"`
-	// Kind came with 1.1. Older agents drop it, and older leaders ignore it.
-	Kind StopKind `json:"kind,omitempty"`
-}
-
-// StopKind says what the caller does with the leader's answer.
-type StopKind string
-
-const (
-	// StopAnyway means that the caller stops the engine whatever the answer.
-	StopAnyway StopKind = ""
-	// StopOnPermission means that it only stops the engine if the answer has no problem.
-	StopOnPermission StopKind = "permission"
-	// StopAdvisory means that it may do either. The node hands over as for [StopAnyway], but the
-	// answer has a problem if the cluster can't spare the machine.
-	StopAdvisory StopKind = "advisory"
-)
 
 // Meter measures the machine of an engine. Its methods may be called from any goroutine. A nil
 // Meter only knows the time.
