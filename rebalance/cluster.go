@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/cache"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
+	"github.com/shearpin/shearpin/rebalance/internal/comparison"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/healing"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
@@ -103,6 +104,7 @@ type Cluster struct {
 	janitor     *janitor.Janitor
 	control     *orchestrator.Control
 	inspector   *inspect.Inspector
+	comparer    *comparison.Comparer
 	scrubber    *scrub.Scrubber
 
 	autoFailover *healing.Service

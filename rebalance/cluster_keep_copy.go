@@ -24,7 +24,7 @@ import (
 // replicas may be missing until the next one.
 func (c *Cluster) KeepCopy(ctx context.Context, bucket string, choice CopyChoice) (*Run, error) {
 	run, err := ask(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
-		return c.control.KeepCopy(ctx, bucket, deep.Copy(choice), c.inspector.VerifyReplicas)
+		return c.control.KeepCopy(ctx, bucket, deep.Copy(choice), c.comparer.VerifyReplicas)
 	})
 	return (*Run)(run), err
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/bucketworker"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
+	"github.com/shearpin/shearpin/rebalance/internal/comparison"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/failover"
@@ -144,10 +145,11 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	c.control = c.newControl(snapshot)
 	c.autoFailover = c.newAutoFailover(snapshot)
 	c.inspector = c.newInspector(snapshot)
+	c.comparer = c.newComparer()
 	c.scrubber = c.newScrubber(snapshot)
 	c.inspector.Comparison = c.scrubber.Status
 	c.inspector.FailingCompactions = c.compactor.Failing
-	c.control.Rebalances.ReadCopy = c.inspector.ReadCopy
+	c.control.Rebalances.ReadCopy = c.comparer.ReadCopy
 	return c
 }
 
@@ -331,7 +333,7 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 	return inspect.New(inspect.Parts{
 		System: c.system, Events: c.subscribers, ReplicationEvents: c.replicationEvents,
 		Members: c.members, Buckets: c.buckets, Maintenance: c.maintenance, BucketConfig: n.Creator.Stored,
-		Workers: n.Workers, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look), Access: c.router.Access,
+		Workers: n.Workers, Guard: n.Guard, Health: c.health, Engines: n.Guard.SendFor(nodes.Look),
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
 		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UsersBehind: c.users.Behind, AgentAnswers: c.router.Remote.Answers,
 		Differences: n.Reported.Differences, Findings: c.buckets.Findings,
@@ -340,10 +342,18 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 	}, c.config.EventLog)
 }
 
+func (c *Cluster) newComparer() *comparison.Comparer {
+	n := c.nodes
+	return &comparison.Comparer{
+		Buckets: c.buckets, BucketConfig: n.Creator.Stored, Workers: n.Workers, Health: c.health,
+		Engines: n.Guard.SendFor(nodes.Look), Access: c.router.Access, Findings: c.buckets.Findings,
+	}
+}
+
 func (c *Cluster) newScrubber(snapshot *orchestrator.Snapshot) *scrub.Scrubber {
 	return &scrub.Scrubber{
 		Store: c.store, Buckets: c.buckets, Members: c.members, Maintenance: c.maintenance,
-		Health: c.health, Guard: c.nodes.Guard, Inspector: c.inspector, Log: c.log.With("part", scrub.Name),
+		Health: c.health, Guard: c.nodes.Guard, Comparer: c.comparer, Log: c.log.With("part", scrub.Name),
 		Interval: func() time.Duration { return c.settings.Load().VerifyInterval },
 		State:    func() State { return snapshot.View().State },
 		Reports:  func() []Report { return snapshot.View().Reports },

@@ -43,7 +43,7 @@ func (c *Cluster) AwaitNode(ctx context.Context, name string) error {
 // with a *[NoSuchVBucketError] if there is no such vbucket.
 func (c *Cluster) VerifyReplicas(ctx context.Context, bucket string, request VerifyRequest) (*VerifyReport, error) {
 	return ask(ctx, c, func(ctx context.Context) (*VerifyReport, error) {
-		return c.inspector.VerifyReplicas(ctx, bucket, deep.Copy(request))
+		return c.comparer.VerifyReplicas(ctx, bucket, deep.Copy(request))
 	})
 }
 

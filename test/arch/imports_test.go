@@ -37,7 +37,7 @@ var layers = [][]string{
 	{"~nodes", "~remote/nodeagent", "~users"},
 
 	// Work on the whole cluster.
-	{"~cache", "~failover", "~janitor", "~planner", "~scrub"},
+	{"~cache", "~comparison", "~failover", "~janitor", "~planner", "~scrub"},
 	{"~rebalancer"},
 	{"~orchestrator"},
 	{"~healing", "~inspect"},

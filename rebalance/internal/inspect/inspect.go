@@ -18,7 +18,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
-	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -63,7 +62,6 @@ type Parts struct {
 	}
 	// Engines is only used for queries.
 	Engines      enginecmd.Send
-	Access       func(node string, certificate bool) (engine.Access, bool)
 	Identity     func() cluster.ClusterIdentity
 	NodeStatuses func() []cluster.NodeStatus
 	// AgentAnswers reports whether the agent that answers at node's agent address belongs to the
@@ -92,8 +90,9 @@ type Parts struct {
 	// Contested are the members whose standalone buckets can't be taken over.
 	Contested func() []cluster.ContestedMember
 	Safety    func(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (insync.Safety, error)
-	// Findings gets the results of all comparisons of documents.
-	Findings *findings.Records
+	Findings  interface {
+		Of(ctx context.Context, doc store.BucketDoc) (findings.Bucket, error)
+	}
 	// Comparison returns the results of the background comparison.
 	Comparison func(ctx context.Context, doc store.BucketDoc) (*cluster.Comparison, error)
 	// FailingCompactions is [compaction.Compactor.Failing].

@@ -60,8 +60,8 @@ type Scrubber struct {
 	Interval func() time.Duration
 	State    func() cluster.State
 	// Reports returns the reports of the latest rebalances, newest first.
-	Reports   func() []cluster.Report
-	Inspector interface {
+	Reports  func() []cluster.Report
+	Comparer interface {
 		VerifyReplicas(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error)
 		MaxTTLs(ctx context.Context, doc store.BucketDoc) (maxttl.Limits, error)
 	}
@@ -214,7 +214,7 @@ func (p *process) advance(ctx context.Context, bucket string, gap time.Duration,
 	if f.doc, err = p.Buckets.Look(ctx, bucket); err != nil {
 		return false, err
 	}
-	if f.limits, err = p.Inspector.MaxTTLs(ctx, f.doc); err != nil {
+	if f.limits, err = p.Comparer.MaxTTLs(ctx, f.doc); err != nil {
 		return false, err
 	}
 	if f.found, err = p.Buckets.Findings.Of(ctx, f.doc); err != nil {
@@ -270,7 +270,7 @@ func (p *process) compareUnless(ctx context.Context, at vbucket, mustYield func(
 			}
 		}
 	})
-	report, err := p.Inspector.VerifyReplicas(ctx, at.bucket, cluster.VerifyRequest{VBuckets: []uint16{at.vb}, Documents: true})
+	report, err := p.Comparer.VerifyReplicas(ctx, at.bucket, cluster.VerifyRequest{VBuckets: []uint16{at.vb}, Documents: true})
 	if ctx.Err() != nil || mustYield() {
 		return nil, false
 	}

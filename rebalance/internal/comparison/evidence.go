@@ -1,4 +1,4 @@
-package inspect
+package comparison
 
 import (
 	"cmp"
@@ -178,27 +178,27 @@ func (c documentCheck) record(ctx context.Context, e *examination) error {
 // ReadCopy reads a copy in full, and records whether it is readable. If it isn't, the other copies
 // are read too, and it fails with [cluster.ErrCopiesInDoubt] if one of them is good, or may be. Any
 // other error means that the answer is unknown.
-func (in *Inspector) ReadCopy(ctx context.Context, bucket, node string, vb uint16) error {
-	isReadable, err := documentCheck{Inspector: in, bucket: bucket}.isReadable(ctx, node, vb)
+func (c *Comparer) ReadCopy(ctx context.Context, bucket, node string, vb uint16) error {
+	isReadable, err := documentCheck{Comparer: c, bucket: bucket}.isReadable(ctx, node, vb)
 	if err != nil {
 		return err
 	}
-	doc, err := in.Buckets.Get(ctx, bucket)
+	doc, err := c.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return err
 	}
-	err = in.Findings.Update(ctx, doc, func(found findings.Bucket) error {
+	err = c.Findings.Update(ctx, doc, func(found findings.Bucket) error {
 		found[vb] = found[vb].With(doc.Map[vb], findings.Evidence{Readable: map[string]bool{node: isReadable}})
 		return nil
 	})
 	if err != nil || isReadable {
 		return err
 	}
-	report, err := in.VerifyReplicas(ctx, bucket, cluster.VerifyRequest{VBuckets: []uint16{vb}, Documents: true})
+	report, err := c.VerifyReplicas(ctx, bucket, cluster.VerifyRequest{VBuckets: []uint16{vb}, Documents: true})
 	if err != nil {
 		return err
 	}
-	found, err := in.Findings.Of(ctx, doc)
+	found, err := c.Findings.Of(ctx, doc)
 	if err != nil {
 		return err
 	}

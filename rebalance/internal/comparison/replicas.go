@@ -1,4 +1,4 @@
-package inspect
+package comparison
 
 import (
 	"context"
@@ -25,8 +25,8 @@ const (
 
 // VerifyReplicas implements Cluster.VerifyReplicas: it compares the replicas of a
 // bucket with their actives.
-func (in *Inspector) VerifyReplicas(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error) {
-	doc, err := in.Buckets.Get(ctx, bucket)
+func (c *Comparer) VerifyReplicas(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error) {
+	doc, err := c.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return nil, err
 	}
@@ -36,7 +36,7 @@ func (in *Inspector) VerifyReplicas(ctx context.Context, bucket string, request 
 		}
 	}
 	report := &cluster.VerifyReport{Bucket: bucket, Started: time.Now(), Compared: cluster.ComparedSeqnos}
-	verdicts, chains, err := in.awaitCatchUp(ctx, bucket, request.VBuckets)
+	verdicts, chains, err := c.awaitCatchUp(ctx, bucket, request.VBuckets)
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +60,7 @@ func (in *Inspector) VerifyReplicas(ctx context.Context, bucket string, request 
 		if request.Values {
 			report.Compared = cluster.ComparedValues
 		}
-		if err := in.verifyDocuments(ctx, request.Values, chains, equal, report); err != nil {
+		if err := c.verifyDocuments(ctx, request.Values, chains, equal, report); err != nil {
 			return nil, err
 		}
 	}
@@ -73,16 +73,16 @@ func (in *Inspector) VerifyReplicas(ctx context.Context, bucket string, request 
 // awaitCatchUp polls all copies until each replica has reached the seqno that its active had at the
 // first poll, or clearly won't reach it. It also returns a map with the chains of the compared
 // vbuckets; the other chains are nil.
-func (in *Inspector) awaitCatchUp(ctx context.Context, bucket string, vbs []uint16) ([]verify.Verdict, vbmap.Map, error) {
+func (c *Comparer) awaitCatchUp(ctx context.Context, bucket string, vbs []uint16) ([]verify.Verdict, vbmap.Map, error) {
 	progress := verify.NewProgress(catchUpStall)
 	pause := minPollInterval
 	began := time.Now()
 	for {
-		doc, err := in.Buckets.Get(ctx, bucket)
+		doc, err := c.Buckets.Get(ctx, bucket)
 		if err != nil {
 			return nil, nil, err
 		}
-		answers, err := in.Workers.Query(ctx, bucket, doc.Map.Nodes())
+		answers, err := c.Workers.Query(ctx, bucket, doc.Map.Nodes())
 		var failed *cluster.NodesError
 		poll := verify.Poll{Answers: answers, Failed: map[string]error{}}
 		if errors.As(err, &failed) {
@@ -90,7 +90,7 @@ func (in *Inspector) awaitCatchUp(ctx context.Context, bucket string, vbs []uint
 				poll.Failed[one.Node] = one.Err
 			}
 		}
-		if doc, err = in.Buckets.Get(ctx, bucket); err != nil {
+		if doc, err = c.Buckets.Get(ctx, bucket); err != nil {
 			return nil, nil, err
 		}
 		poll.Map = doc.Map
@@ -141,9 +141,15 @@ func differenceOf(v verify.Verdict) cluster.ReplicaDifference {
 	case verify.NoActive:
 		d.Text, d.Consequence = "the active copy is unavailable", "clients can neither read nor write this vbucket"
 	case verify.NoAnswer:
-		d.Text, d.Consequence = fmt.Sprintf("%s does not answer: %s", v.Silent, causeText(v.Err)), mayBeEqual
+		d.Text, d.Consequence = fmt.Sprintf("%s does not answer: %s", v.Silent, rootCause(v.Err)), mayBeEqual
 	default:
 		d.Text, d.Consequence = "it changed too fast to be compared", mayBeEqual
 	}
 	return d
+}
+
+// rootCause returns the text of an error without the name of the node.
+func rootCause(err error) string {
+	causes := append([]string{"no answer"}, cluster.Causes(err)...)
+	return causes[len(causes)-1]
 }

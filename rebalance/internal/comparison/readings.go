@@ -1,4 +1,4 @@
-package inspect
+package comparison
 
 import (
 	"cmp"
@@ -69,7 +69,7 @@ func (s *readings) highSeqno(ctx context.Context, node string) (uint64, error) {
 	s.mu.Lock()
 	was, isKnown := s.positions[node] // before the query, so that it is the older answer
 	s.mu.Unlock()
-	now, err := enginecmd.Ask(ctx, s.Engines, explainTimeout, node, s.bucket, enginecmd.ReadPosition{VB: s.vb})
+	now, err := enginecmd.Ask(ctx, s.Engines, queryTimeout, node, s.bucket, enginecmd.ReadPosition{VB: s.vb})
 	if err != nil {
 		return 0, err
 	}
@@ -110,7 +110,7 @@ func (s *readings) open(ctx context.Context, node string, onlyKeys bool) (docs v
 
 // skipDropped limits streams to the collections that a node's copy has now.
 func (s *readings) skipDropped(ctx context.Context, node string, streams ...*verify.Documents) error {
-	stats, err := nodes.StatsOn(ctx, s.Engines, explainTimeout, node, s.bucket, fmt.Sprint("collections-details ", s.vb))
+	stats, err := nodes.StatsOn(ctx, s.Engines, queryTimeout, node, s.bucket, fmt.Sprint("collections-details ", s.vb))
 	if err != nil {
 		return err
 	}

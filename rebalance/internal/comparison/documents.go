@@ -1,4 +1,4 @@
-package inspect
+package comparison
 
 import (
 	"context"
@@ -23,8 +23,8 @@ import (
 const documentsAtOnce = 2
 
 // MaxTTLs returns the limits that are in force in a bucket.
-func (in *Inspector) MaxTTLs(ctx context.Context, doc store.BucketDoc) (limits maxttl.Limits, err error) {
-	config, err := in.BucketConfig(ctx, doc.Name)
+func (c *Comparer) MaxTTLs(ctx context.Context, doc store.BucketDoc) (limits maxttl.Limits, err error) {
+	config, err := c.BucketConfig(ctx, doc.Name)
 	if err != nil {
 		return limits, err
 	}
@@ -33,7 +33,7 @@ func (in *Inspector) MaxTTLs(ctx context.Context, doc store.BucketDoc) (limits m
 
 // documentCheck compares the documents of a bucket's copies, with or without their values.
 type documentCheck struct {
-	*Inspector
+	*Comparer
 	bucket string
 	values bool
 	// onlyKeys means that comparisons read streams of keys.
@@ -43,11 +43,11 @@ type documentCheck struct {
 
 // verifyDocuments compares the documents of replicas that have caught up with their actives, and
 // corrects the report, which counts these replicas as equal. chains is from
-// [Inspector.awaitCatchUp].
-func (in *Inspector) verifyDocuments(
+// [Comparer.awaitCatchUp].
+func (c *Comparer) verifyDocuments(
 	ctx context.Context, values bool, chains vbmap.Map, replicas []verify.Verdict, report *cluster.VerifyReport,
 ) error {
-	doc, err := in.Buckets.Get(ctx, report.Bucket)
+	doc, err := c.Buckets.Get(ctx, report.Bucket)
 	if err != nil {
 		return err
 	}
@@ -57,8 +57,8 @@ func (in *Inspector) verifyDocuments(
 			return err
 		}
 	}
-	check := documentCheck{Inspector: in, bucket: doc.Name, values: values, skew: in.clockSkew(ctx, doc)}
-	found, err := in.Findings.Of(ctx, doc)
+	check := documentCheck{Comparer: c, bucket: doc.Name, values: values, skew: c.clockSkew(ctx, doc)}
+	found, err := c.Findings.Of(ctx, doc)
 	if err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func (in *Inspector) verifyDocuments(
 			check.values = values || found[vb].Values
 			e := check.examine(ctx, vb, chains[vb], byVB[vb], found[vb])
 			if err := check.record(ctx, e); err != nil && ctx.Err() == nil { // the report is true all the same
-				in.Findings.Log.Warn("findings_not_stored", "bucket", doc.Name, "vb", vb, "err", err)
+				c.Findings.Log.Warn("findings_not_stored", "bucket", doc.Name, "vb", vb, "err", err)
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -93,13 +93,13 @@ func (in *Inspector) verifyDocuments(
 
 // clockSkew returns how far the clocks of the manager and a bucket's engines are apart, at least.
 // It skips engines that don't answer, whose copies can't be compared either.
-func (in *Inspector) clockSkew(ctx context.Context, doc store.BucketDoc) time.Duration {
+func (c *Comparer) clockSkew(ctx context.Context, doc store.BucketDoc) time.Duration {
 	offsets := make([]int64, len(doc.Servers)+1) // the last is the manager's
 	var reading task.Group
 	for i, node := range doc.Servers {
 		reading.Go(func() {
 			asked := time.Now().Unix()
-			stats, _ := enginecmd.Ask(ctx, in.Engines, explainTimeout, node, doc.Name, enginecmd.ReadStats{Only: []string{"time"}})
+			stats, _ := enginecmd.Ask(ctx, c.Engines, queryTimeout, node, doc.Name, enginecmd.ReadStats{Only: []string{"time"}})
 			for _, stat := range stats {
 				if clock, err := strconv.ParseInt(stat[1], 10, 64); stat[0] == "time" && err == nil {
 					offsets[i] = max(clock-time.Now().Unix(), 0) + min(clock-asked, 0)

@@ -1,0 +1,40 @@
+// Package comparison runs comparisons of copies, and stores what they find. It asks the nodes as
+// often as the argument in package verify requires, and words the report. Package findings decides
+// what follows from the results.
+package comparison
+
+import (
+	"context"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/findings"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// queryTimeout bounds a query to an engine.
+const queryTimeout = 3 * time.Second
+
+// Comparer compares copies. It is safe for concurrent use.
+type Comparer struct {
+	Buckets interface {
+		Get(ctx context.Context, bucket string) (store.BucketDoc, error)
+	}
+	// BucketConfig returns the stored settings of a bucket.
+	BucketConfig func(ctx context.Context, bucket string) (nodes.StoredConfig, error)
+	Workers      interface {
+		Query(ctx context.Context, bucket string, nodes []string) (map[string]workercmd.Copies, error)
+	}
+	Health interface {
+		Node(name string) health.Node
+	}
+	// Engines is only used for queries.
+	Engines enginecmd.Send
+	Access  func(node string, certificate bool) (engine.Access, bool)
+	// Findings gets the results of all comparisons of documents.
+	Findings *findings.Records
+}
