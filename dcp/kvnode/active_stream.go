@@ -163,6 +163,9 @@ func (s *activeStream) advance() (again bool) {
 // sent. A snapshot may extend beyond the stream's end seqno: if it were cut off at that seqno, it
 // would lack the documents that were written before the seqno and overwritten after it.
 func (s *activeStream) capture() bool {
+	if s.isDiskOnly() {
+		return s.captureDisk()
+	}
 	v := s.vb
 	v.mu.Lock()
 	if s.captured > 0 && s.captured < v.purged && s.request.Flags&mcbp.StreamFlagIgnorePurged == 0 {

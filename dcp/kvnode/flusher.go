@@ -405,6 +405,7 @@ func (v *vbucket) handleFlushed(b batch) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.disk.recordCommit(b)
+	v.wakeDiskStreams()
 	v.releaseWaiters()
 	if !v.deleted {
 		v.progress()

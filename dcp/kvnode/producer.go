@@ -310,9 +310,11 @@ func (p *producer) openStream(r mcbp.StreamRequest) (*activeStream, mcbp.StreamR
 		answer.Status, answer.Rollback = mcbp.StatusRollback, seqno
 		return nil, answer
 	}
-	if r.Flags&(mcbp.StreamFlagDiskOnly|mcbp.StreamFlagToLatest) != 0 {
-		r.End = v.high
+	if r.Flags&mcbp.StreamFlagDiskOnly != 0 && r.Start > v.persistedSeqno() {
+		answer.Status = mcbp.StatusRange
+		return nil, answer
 	}
+	r.End = v.streamEnd(r)
 	s := newActiveStream(p, v, r, filter)
 	v.streams = append(v.streams, s)
 	answer.Log = append(failoverLog(nil), v.log...)
