@@ -122,6 +122,7 @@ func TestACopyThatWasBuiltDuringAFindingIsComparedEvenIfTheFindingHasEnded(t *te
 		}})
 		require.NoError(t, d.rebalance(d.Map()[d.vb][1]))
 		require.Nil(t, d.comparison())
+		d.replaceManager()
 		actortest.Elapse(time.Minute)
 		require.NotNil(t, d.comparison())
 		assert.Len(t, d.comparison().Differences, 1)

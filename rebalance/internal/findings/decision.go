@@ -23,8 +23,8 @@ import (
 //  6. It ends if the whole chain is read and found equal, unless a protected copy is outside.
 //
 // Once a loss is reported, or an operator keeps a wrong copy, no right copy need exist, so 4 and 5
-// no longer apply. 3 then holds once new copies have been compared with all others. Package scrub
-// compares those in the chain even if the finding has ended.
+// no longer apply. 3 then holds once new copies have been compared with all others. Recheck makes
+// package scrub compare those in the chain even if the finding has ended.
 type Finding struct {
 	// Copies has the copies that were read, by node. It is empty unless some of them differ or are
 	// unreadable.
@@ -42,6 +42,9 @@ type Finding struct {
 	// Reported is the latest such time for which a loss has been reported.
 	Due      int64 `json:"due,omitempty"`
 	Reported int64 `json:"reported,omitempty"`
+	// Recheck means that a copy has joined the chain while the finding was open, and that the chain
+	// hasn't been compared in full since. It outlasts the finding. Since 1.2.
+	Recheck bool `json:"recheck,omitempty"`
 }
 
 // Copy is what is known about one copy.
@@ -58,6 +61,9 @@ type Copy struct {
 
 // IsOpen reports whether copies differ or are unreadable.
 func (f Finding) IsOpen() bool { return len(f.Copies) > 0 }
+
+// NeedsCheck reports whether the vbucket has to be compared again.
+func (f Finding) NeedsCheck() bool { return f.IsOpen() || f.Recheck }
 
 func (f Finding) nodes() []string { return slices.Sorted(maps.Keys(f.Copies)) }
 

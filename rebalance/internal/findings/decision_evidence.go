@@ -28,6 +28,12 @@ type Evidence struct {
 	expires map[string]int64
 }
 
+// covers reports whether all copies in chain were readable, and were compared.
+func (e Evidence) covers(chain vbmap.Chain) bool {
+	isMissed := func(node string) bool { return !e.Readable[node] }
+	return len(e.Differing) == len(chain.Replicas()) && !slices.ContainsFunc(chain.Members(), isMissed)
+}
+
 func (f Finding) clone() Finding {
 	copies := map[string]Copy{}
 	maps.Copy(copies, f.Copies)
@@ -56,6 +62,7 @@ func (f Finding) presumedVariant() int {
 func (f Finding) With(chain vbmap.Chain, e Evidence) Finding {
 	hasRival := len(f.Outside(chain)) > 0
 	f = f.clone()
+	f.Recheck = f.Recheck && !e.covers(chain)
 	for _, node := range chain.Members() {
 		if isReadable, wasRead := e.Readable[node]; wasRead {
 			c, isKnown := f.Copies[node]
@@ -163,8 +170,9 @@ func (f Finding) Chosen(chain vbmap.Chain, node string) Finding {
 // in returns what is left of the finding if the vbucket has the given chain.
 func (f Finding) in(chain vbmap.Chain) Finding {
 	bad := lists.Keep(f.nodes(), func(node string) bool { return !f.IsGood(node) })
+	f.Recheck = f.Recheck || (len(bad) > 0 && len(lists.Exclude(chain.Members(), f.nodes()...)) > 0)
 	if len(bad) == 0 || (f.IsGood(chain.Active()) && !slices.ContainsFunc(bad, chain.Contains)) {
-		f = Finding{Obsolete: lists.Union(f.Obsolete, bad), Due: f.Due, Reported: f.Reported}
+		f = Finding{Obsolete: lists.Union(f.Obsolete, bad), Due: f.Due, Reported: f.Reported, Recheck: f.Recheck}
 	}
 	// An obsolete copy only gets back into its chain as the last one, or under an older manager.
 	f.Obsolete = lists.Keep(f.Obsolete, func(node string) bool { return !chain.Contains(node) })

@@ -163,7 +163,7 @@ func (r *Records) Update(ctx context.Context, doc store.BucketDoc, edit func(Buc
 		return err
 	}
 	r.reportExpiries(ctx, doc, b)
-	maps.DeleteFunc(b, func(_ uint16, f Finding) bool { return !f.IsOpen() && len(f.Obsolete) == 0 && f.Due == 0 })
+	maps.DeleteFunc(b, func(_ uint16, f Finding) bool { return !f.NeedsCheck() && len(f.Obsolete) == 0 && f.Due == 0 })
 	if len(b) > maxFindings {
 		return fmt.Errorf("%q has findings in more than %d vbuckets", doc.Name, maxFindings)
 	}

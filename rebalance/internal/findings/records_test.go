@@ -33,16 +33,36 @@ func reopened(t *testing.T, s store.Store, doc store.BucketDoc) Bucket {
 }
 
 func TestStoredFindingsStillOpen(t *testing.T) {
-	stored, err := os.ReadFile("testdata/1.0.json")
-	require.NoError(t, err)
-	s := storeWith(t, "findings/orders", string(stored))
-	again, err := json.Marshal(record{"u", reopened(t, s, orders)})
-	require.NoError(t, err)
-	assert.JSONEq(t, string(stored), string(again))
+	for _, release := range []string{"1.0", "1.2"} {
+		stored, err := os.ReadFile("testdata/" + release + ".json")
+		require.NoError(t, err)
+		s := storeWith(t, "findings/orders", string(stored))
+		again, err := json.Marshal(record{"u", reopened(t, s, orders)})
+		require.NoError(t, err)
+		assert.JSONEq(t, string(stored), string(again))
 
-	recreated := orders
-	recreated.UUID = "another"
-	assert.Empty(t, reopened(t, s, recreated))
+		recreated := orders
+		recreated.UUID = "another"
+		assert.Empty(t, reopened(t, s, recreated))
+	}
+}
+
+func TestARecheckIsOwedUntilTheNewChainIsCompared(t *testing.T) {
+	s := storeWith(t, "findings/orders", "{}")
+	moved := orders
+	moved.Map = vbmap.Map{{"a", "c"}}
+	read := func(doc store.BucketDoc, e Evidence) Finding { // by a new manager each time
+		require.NoError(t, (&Records{Store: s}).Update(t.Context(), doc, func(b Bucket) error {
+			b[0] = b[0].With(doc.Map[0], e)
+			return nil
+		}))
+		return reopened(t, s, doc)[0]
+	}
+	assert.False(t, read(orders, Evidence{Readable: map[string]bool{"a": true, "b": false}}).Recheck)
+	ended := read(moved, Evidence{Readable: map[string]bool{"a": true}})
+	assert.False(t, ended.IsOpen())
+	assert.True(t, ended.NeedsCheck(), "c hasn't been compared")
+	assert.False(t, read(moved, Evidence{Readable: map[string]bool{"a": true, "c": true}, Differing: map[string]int{"c": 0}}).NeedsCheck())
 }
 
 func TestTheDifferencesOfRelease09CountUntilTheyEnd(t *testing.T) {

@@ -16,12 +16,9 @@ func (p *process) recheck(ctx context.Context, docs []store.BucketDoc) (hasRead 
 	for _, doc := range docs {
 		found, failed := p.Buckets.Findings.Of(ctx, doc)
 		err = errors.Join(err, failed)
-		for _, vb := range found.Open() {
-			chains[vbucket{doc.Name, vb}] = doc.Map[vb]
-		}
-		for at, r := range p.rechecks.open {
-			if at.bucket == doc.Name && int(at.vb) < len(doc.Map) && r.isOwed(doc.Map[at.vb]) {
-				chains[at] = doc.Map[at.vb]
+		for vb, f := range found {
+			if f.NeedsCheck() {
+				chains[vbucket{doc.Name, vb}] = doc.Map[vb]
 			}
 		}
 	}
@@ -38,15 +35,11 @@ func (p *process) recheck(ctx context.Context, docs []store.BucketDoc) (hasRead 
 }
 
 func (p *process) recheckOne(ctx context.Context, at vbucket, chain vbmap.Chain, mustYield func() bool) (hasRead bool) {
-	began, before := time.Now(), p.Buckets.Findings.Known(at.bucket, at.vb, chain)
-	result, hasRead := p.compareUnless(ctx, at, mustYield)
-	if !hasRead {
+	began := time.Now()
+	if _, hasRead = p.compareUnless(ctx, at, mustYield); !hasRead {
 		return false
 	}
-	if !slices.ContainsFunc(result, isSkipped) {
-		p.rechecks.handleComplete(at)
-	}
-	if f := p.Buckets.Findings.Known(at.bucket, at.vb, chain); f.IsOpen() || !before.IsOpen() {
+	if f := p.Buckets.Findings.Known(at.bucket, at.vb, chain); f.NeedsCheck() {
 		p.rechecks.handleStillOpen(at, began, time.Now(), slices.ContainsFunc(chain, f.IsUnreadable))
 	}
 	return true

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -14,7 +13,8 @@ import (
 // Since findings block handovers and rebalances, they are checked again even if the passes are off.
 //
 // A finding knows little about copies that were built since. If it ends because other copies are
-// gone, those that remain may still differ. So a new copy is compared even then.
+// gone, those that remain may still differ. So a new copy is compared even then: see
+// [findings.Finding].Recheck.
 
 const (
 	// A finding is checked again after firstDelay, which doubles each time up to maxDelay.
@@ -43,13 +43,6 @@ type recheck struct {
 	chain vbmap.Chain
 	delay time.Duration
 	due   time.Time
-	// hasNewCopy means that a node has joined the chain since the last complete check.
-	hasNewCopy bool
-}
-
-// isOwed reports whether a vbucket with this chain must be checked even if its finding has ended.
-func (r recheck) isOwed(chain vbmap.Chain) bool {
-	return r.hasNewCopy || (r.chain != nil && len(lists.Exclude(chain.Members(), r.chain...)) > 0)
 }
 
 // observe takes the chains of all vbuckets that have findings or are owed a check. A new chain
@@ -59,7 +52,7 @@ func (r *rechecks) observe(now time.Time, chains map[vbucket]vbmap.Chain) {
 	for at, chain := range chains {
 		open[at] = r.open[at]
 		if !slices.Equal(open[at].chain, chain) {
-			open[at] = recheck{chain, firstDelay, now.Add(firstDelay), open[at].isOwed(chain)}
+			open[at] = recheck{chain, firstDelay, now.Add(firstDelay)}
 		}
 	}
 	r.open = open
@@ -79,14 +72,7 @@ func (r *rechecks) due(now time.Time) []vbucket {
 	return due
 }
 
-// handleComplete handles a check that has read all copies.
-func (r *rechecks) handleComplete(at vbucket) {
-	next := r.open[at]
-	next.hasNewCopy = false
-	r.open[at] = next
-}
-
-// handleStillOpen handles a check that has not ended a finding.
+// handleStillOpen handles a check that has left a finding open, or a recheck owed.
 func (r *rechecks) handleStillOpen(at vbucket, began, now time.Time, isUnreadable bool) {
 	next := r.open[at]
 	next.delay = min(2*next.delay, maxDelay)

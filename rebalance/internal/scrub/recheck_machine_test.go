@@ -48,17 +48,6 @@ func TestTheDelayGrowsUntilTheChainChanges(t *testing.T) {
 	assert.Empty(t, l.open)
 }
 
-func TestOnlyANewCopyIsOwedACheck(t *testing.T) {
-	l, at := newLasting(1), vbucket{"orders", 0}
-	l.until(1, false)
-	assert.False(t, l.open[at].isOwed(vbmap.Chain{"b", ""}))
-	l.chains[at] = vbmap.Chain{"a", "b", "c"}
-	l.until(100, false)
-	assert.True(t, l.open[at].isOwed(vbmap.Chain{"b", "c", ""}))
-	l.handleComplete(at)
-	assert.False(t, l.open[at].isOwed(vbmap.Chain{"b", "c", ""}))
-}
-
 func TestUnreadableCopiesAreReadFarApartAndNewFindingsFirst(t *testing.T) {
 	l := newLasting(3)
 	assert.Equal(t, map[uint16][]int64{0: {15}, 1: {45}, 2: {75}}, l.until(80, true))

@@ -164,7 +164,8 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 // round checks at most one finding again, and advances the passes. It returns the time until the
 // next round.
 func (p *process) round(ctx context.Context) (pause time.Duration, err error) {
-	if p.Interval() == 0 && p.Buckets.Findings.IsEmpty() && len(p.rechecks.open) == 0 {
+	if p.Interval() == 0 && p.Buckets.Findings.IsEmpty() {
+		p.rechecks = rechecks{}
 		return maxPollInterval, nil
 	}
 	docs, err := p.Buckets.List(ctx)
