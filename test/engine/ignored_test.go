@@ -31,14 +31,13 @@ func (b *bucket) mutationOf(key string) mcbp.Mutation {
 	}
 }
 
-// setForBackfills writes a document that readings then get from a backfill.
-func (b *bucket) setForBackfills(key, value string, expiry uint32) {
+// setPersisted returns once a document is on disk.
+func (b *bucket) setPersisted(key, value string, expiry uint32) {
 	extras := binary.BigEndian.AppendUint32(make([]byte, 4), expiry)
 	answer, err := b.Do(b.t.Context(), &mcbp.Packet{Opcode: mcbp.OpSet, VBucket: 3, Key: []byte(key), Extras: extras, Value: []byte(value)})
 	require.NoError(b.t, err)
 	require.Equal(b.t, mcbp.StatusSuccess, answer.Status())
 	b.fill(3, 1)
-	b.forceBackfills()
 }
 
 func TestAReplicaAppliesItsOwnMaximumTTLWhenADocumentArrives(t *testing.T) {
@@ -64,7 +63,7 @@ func TestAnExpiredDocumentWithAPendingWriteLosesOnlyItsValue(t *testing.T) {
 	name := newName()
 	b := createConfigured(t, theNode(t), name, bucketConfig(name, 16, "ephemeral")) // a file would still have the value
 	b.serve()
-	b.setForBackfills("session", "value", 5)
+	b.setPersisted("session", "value", 5)
 	b.chain(3, b.node.name, "silent")
 	b.beginDurably(mcbp.OpSet, 3, "session")
 	want := b.reading()["session"]
@@ -103,7 +102,7 @@ func TestCompressionDoesNotShowInAReading(t *testing.T) {
 			Opcode: mcbp.OpSet, VBucket: 3, Key: []byte("by client"), Extras: make([]byte, 8),
 			Datatype: mcbp.DatatypeSnappy, Value: compressed,
 		}))
-		b.setForBackfills("by engine", value, 0)
+		b.setPersisted("by engine", value, 0)
 		isCompressed := func(key string) bool {
 			return client.answer(&mcbp.Packet{Opcode: mcbp.OpGet, VBucket: 3, Key: []byte(key)}).Datatype()&mcbp.DatatypeSnappy != 0
 		}

@@ -113,7 +113,13 @@ func (p *peer) feed(vb uint16, flags uint32) mcbp.StreamRequest {
 // numbers as seqnos.
 func (p *peer) snapshot(request mcbp.StreamRequest, marker mcbp.SnapshotMarker, from, to uint64) {
 	marker.VBucket, marker.Opaque, marker.Version = request.VBucket, request.Opaque, mcbp.MarkerV20
-	out := marker.Append(nil)
+	p.send(marker.Append(nil))
+	p.mutations(request, from, to)
+}
+
+// mutations continues a [peer.snapshot].
+func (p *peer) mutations(request mcbp.StreamRequest, from, to uint64) {
+	var out []byte
 	for seqno := from; seqno <= to; seqno++ {
 		document := mcbp.Mutation{
 			VBucket: request.VBucket, Opaque: request.Opaque, BySeqno: seqno, RevSeqno: 1, CAS: seqno << 16,

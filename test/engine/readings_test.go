@@ -26,14 +26,12 @@ type streamed struct {
 	isDeleted     bool
 }
 
-// beginReading requests vbucket 3 up to its high seqno.
+// beginReading requests vbucket 3 from disk, once all of its snapshot is there.
 func (b *bucket) beginReading(open kv.DCPOpen) *peer {
 	info, err := b.VBucketSeqno(b.t.Context(), 3)
 	require.NoError(b.t, err)
-	open.Name, open.Role, open.WithoutSnappy = rand.Text(), kv.Producer, true
-	reader := b.openDCP(open)
-	reader.send(mcbp.StreamRequest{VBucket: 3, End: info.High}.Append(nil))
-	return reader
+	require.NoError(b.t, b.SeqnoPersistence(b.t.Context(), 3, max(info.High, info.SnapshotEnd)))
+	return b.request(open, mcbp.StreamFlagDiskOnly, info.High)
 }
 
 // finishReading returns the last version of each key in the rest of the stream.
@@ -64,22 +62,6 @@ func (b *bucket) reading() map[string]streamed {
 	return latest
 }
 
-// forceBackfills makes streams of vbucket 3 come from a backfill instead of checkpoints.
-func (b *bucket) forceBackfills() {
-	if isEmbedded() {
-		return // the embedded node has no checkpoints
-	}
-	eventually(b.t, "the first checkpoint is gone", func() bool {
-		b.become(3, mcbp.VBucketReplica)
-		b.become(3, mcbp.VBucketActive) // this begins a new checkpoint
-		reader := b.beginReading(kv.DCPOpen{OnlyKeys: true})
-		marker, err := mcbp.ParseSnapshotMarker(reader.until(mcbp.OpDCPSnapshotMarker, false))
-		require.NoError(b.t, err)
-		reader.finishReading()
-		return marker.Flags&mcbp.SnapshotDisk != 0
-	})
-}
-
 // mustDo sends a request for a key of vbucket 3, with a number of seconds if it has one.
 func (b *bucket) mustDo(opcode mcbp.Opcode, key string, seconds ...uint32) {
 	request := &mcbp.Packet{Opcode: opcode, VBucket: 3, Key: []byte(key)}
@@ -100,7 +82,6 @@ func inBothKinds(t *testing.T, test func(t *testing.T, b *bucket, kind string)) 
 			b := createConfigured(t, theNode(t), name, bucketConfig(name, 16, kind))
 			b.serve()
 			b.fill(3, 4)
-			b.forceBackfills()
 			test(t, b, kind)
 		})
 	}
@@ -143,7 +124,6 @@ func TestATouchChangesTheVersionThatABackfillSends(t *testing.T) {
 		_, err := b.Set(t.Context(), 3, key(i+1), value, 0, 0, 0)
 		require.NoError(t, err)
 	}
-	b.forceBackfills()
 	reader := b.beginReading(kv.DCPOpen{})
 	reader.until(mcbp.OpDCPMutation, false)
 	expiry := uint32(time.Now().Add(time.Hour).Unix())
@@ -190,7 +170,6 @@ func TestOnlyAStreamOfKeysHasADocumentWithADamagedValue(t *testing.T) {
 	_, err := b.Set(t.Context(), 3, "damaged", value, 0, 0, 0)
 	require.NoError(t, err)
 	b.fill(3, 1)
-	b.forceBackfills()
 	b.mustDo(opEvictKey, "damaged")
 	files, err := filepath.Glob(filepath.Join(b.node.dir, b.name, "3.couch.*"))
 	require.NoError(t, err)

@@ -111,42 +111,54 @@ func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what
 // tailReader reads tails from one node, and connects whenever it has to.
 type tailReader struct {
 	producer
-	node *kv.Endpoint
-	open kv.DCPOpen
+	queries *kv.Client
+	node    *kv.Endpoint
+	open    kv.DCPOpen
 }
 
+func (r *tailReader) connect(ctx context.Context) (err error) {
+	if r.conn != nil {
+		return nil
+	}
+	if r.queries, err = kv.Connect(ctx, *r.node, r.open.Bucket); err != nil {
+		return err
+	}
+	r.open.Name, r.open.Role = DivergedConnection+rand.Text(), kv.Producer
+	conn, err := kv.OpenDCP(ctx, *r.node, r.open)
+	if err != nil {
+		r.close()
+		return err
+	}
+	r.producer = producer{conn: conn, reader: vbstream.NewReader(conn), unwatch: context.AfterFunc(ctx, func() { kv.Abort(conn) })}
+	return nil
+}
+
+func (r *tailReader) close() {
+	r.producer.close()
+	if r.queries != nil {
+		_ = r.queries.Close()
+		r.queries = nil
+	}
+}
+
+// read streams a tail. It doesn't fall back to a full read if the engine has purged deletions in
+// the meantime.
 func (r *tailReader) read(ctx context.Context, t workercmd.Tail) iter.Seq2[mcbp.Frame, error] {
+	// Only copies that are saved whole may still be in their chains, and those are never Open.
+	part := vbstream.Part{VB: t.VB, UUID: t.UUID, From: t.From, To: t.To, IsIdle: t.Open || !t.Whole}
 	return func(yield func(mcbp.Frame, error) bool) {
-		if r.conn == nil {
-			r.open.Name, r.open.Role = DivergedConnection+rand.Text(), kv.Producer
-			conn, err := kv.OpenDCP(ctx, *r.node, r.open)
-			if err != nil {
-				yield(nil, err)
-				return
-			}
-			r.producer = producer{conn: conn, reader: vbstream.NewReader(conn), unwatch: context.AfterFunc(ctx, func() { kv.Abort(conn) })}
+		if err := r.connect(ctx); err != nil {
+			yield(nil, err)
+			return
 		}
-		r.tail(t)(yield)
-	}
-}
-
-// tail streams the diverged changes of a copy. It doesn't fall back to a full read if the engine
-// has purged deletions in the meantime.
-func (p *producer) tail(t workercmd.Tail) func(yield func(mcbp.Frame, error) bool) {
-	request := mcbp.StreamRequest{
-		VBucket: t.VB, Flags: mcbp.StreamFlagIgnorePurged, VBUUID: t.UUID, Start: t.From, SnapStart: t.From, SnapEnd: t.From, End: t.To,
-	}
-	return func(yield func(mcbp.Frame, error) bool) {
-		var at position
-		for f, err := range p.reader.Stream(request) {
+		for f, err := range r.reader.Copy(ctx, r.queries, part) {
 			if !yield(f, err) || err != nil {
-				p.close() // more of its frames may arrive
+				r.close() // more of its frames may arrive
 				return
 			}
-			if _, err := at.advance(f); err == nil && t.Open && at.Seqno >= t.To {
-				p.close() // the stream is still open
-				return
-			}
+		}
+		if !r.reader.Idle() {
+			r.close()
 		}
 	}
 }

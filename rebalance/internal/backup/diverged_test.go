@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -69,4 +70,48 @@ func TestDivergedChangesKeepTheirCollectionsAfterARestart(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, map[string]string{"plain": "_default._default", "item": "_default.items"},
 		collectionsOf(show(t, backup.Source{Folder: saved.Folder})))
+}
+
+// A disk-only stream of such a copy would wait for the rest of the snapshot.
+func TestACopyThatWasCutOffInASnapshotIsSaved(t *testing.T) {
+	ctx := t.Context()
+	node, err := kvnode.Start(kvnode.Options{Name: "n1", Dir: t.TempDir(), DiskNoSync: true})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, node.Close()) })
+	require.NoError(t, node.CreateBucket("orders", 2))
+	at := kv.Endpoint{Node: "n1", Addr: node.Addr()}
+	client, err := kv.Connect(ctx, at, "orders")
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, client.Close()) })
+	require.NoError(t, client.SetVBucket(ctx, 1, mcbp.VBucketReplica, nil))
+
+	conn, err := kv.OpenDCP(ctx, at, kv.DCPOpen{Bucket: "orders", Name: "replication", Role: kv.Consumer})
+	require.NoError(t, err)
+	defer kv.Abort(conn)
+	_, err = conn.Write(mcbp.AddStream{VBucket: 1}.Append(nil))
+	require.NoError(t, err)
+	for isFed := false; !isFed; {
+		f, err := vbstream.ReadFrame(conn, nil)
+		require.NoError(t, err)
+		answer := mcbp.Response(f, mcbp.StatusSuccess)
+		frames := answer.Append(nil)
+		if isFed = f.Opcode() == mcbp.OpDCPStreamReq; isFed {
+			answer.Value = mcbp.AppendFailoverLog(nil, []mcbp.FailoverEntry{{UUID: 7}})
+			frames = mcbp.SnapshotMarker{VBucket: 1, Opaque: f.Opaque(), End: 9, Flags: mcbp.SnapshotMemory}.Append(answer.Append(nil))
+			for seqno := uint64(1); seqno <= 3; seqno++ {
+				key := fmt.Append(nil, "\x00k", seqno)
+				m := mcbp.Mutation{VBucket: 1, Opaque: f.Opaque(), BySeqno: seqno, RevSeqno: 1, CAS: seqno, Key: key}
+				frames = m.Append(frames)
+			}
+		}
+		_, err = conn.Write(frames)
+		require.NoError(t, err)
+	}
+	require.NoError(t, client.SeqnoPersistence(ctx, 1, 3))
+
+	saved, err := backup.SaveDiverged(ctx, at, t.TempDir(), workercmd.Save{
+		Bucket: "orders", UUID: "u", VBuckets: 2, Tails: []workercmd.Tail{{VB: 1, UUID: 7, From: 1, To: 3, Open: true}},
+	})
+	require.NoError(t, err)
+	assert.Equal(t, 2, saved.Changes)
 }

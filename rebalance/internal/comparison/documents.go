@@ -39,6 +39,9 @@ type documentCheck struct {
 	// onlyKeys means that comparisons read streams of keys.
 	onlyKeys bool
 	skew     time.Duration
+	// stuck has the error of each node whose disk has made a reading time out. Its other copies
+	// aren't read, since each would take as long.
+	stuck *sync.Map
 }
 
 // verifyDocuments compares the documents of replicas that have caught up with their actives, and
@@ -57,7 +60,7 @@ func (c *Comparer) verifyDocuments(
 			return err
 		}
 	}
-	check := documentCheck{Comparer: c, bucket: doc.Name, values: values, skew: c.clockSkew(ctx, doc)}
+	check := documentCheck{Comparer: c, bucket: doc.Name, values: values, skew: c.clockSkew(ctx, doc), stuck: new(sync.Map)}
 	found, err := c.Findings.Of(ctx, doc)
 	if err != nil {
 		return err

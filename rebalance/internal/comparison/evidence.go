@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
@@ -54,7 +55,7 @@ func (c documentCheck) examine(
 	for _, r := range replicas {
 		// It may be long since the replica caught up. If it has been emptied since, it would seem
 		// equal, and end the finding.
-		if before.IsOpen() {
+		if before.NeedsCheck() {
 			if err := c.requireCaughtUp(ctx, vb, r.Active, r.Node); err != nil {
 				e.pairs = append(e.pairs, comparedPair{Replica: r, err: err})
 				continue
@@ -160,7 +161,7 @@ func (c documentCheck) record(ctx context.Context, e *examination) error {
 			log.Warn("copies_differ", "active", e.chain.Active(), "replica", node, "documents", documents)
 		}
 	}
-	if !e.before.IsOpen() && !e.before.With(e.chain, e.Evidence).IsOpen() {
+	if !e.before.NeedsCheck() && !e.before.With(e.chain, e.Evidence).IsOpen() {
 		return nil
 	}
 	doc, err := c.Buckets.Get(ctx, c.bucket)
@@ -179,7 +180,7 @@ func (c documentCheck) record(ctx context.Context, e *examination) error {
 // are read too, and it fails with [cluster.ErrCopiesInDoubt] if one of them is good, or may be. Any
 // other error means that the answer is unknown.
 func (c *Comparer) ReadCopy(ctx context.Context, bucket, node string, vb uint16) error {
-	isReadable, err := documentCheck{Comparer: c, bucket: bucket}.isReadable(ctx, node, vb)
+	isReadable, err := documentCheck{Comparer: c, bucket: bucket, stuck: new(sync.Map)}.isReadable(ctx, node, vb)
 	if err != nil {
 		return err
 	}

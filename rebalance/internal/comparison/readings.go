@@ -94,6 +94,9 @@ func (s *readings) requireSameHistory(ctx context.Context, holders ...string) er
 // open opens a stream of a copy's documents, up to its current high seqno. onlyKeys is as in
 // [engine.Copy].
 func (s *readings) open(ctx context.Context, node string, onlyKeys bool) (docs verify.Documents, done func(), err error) {
+	if stuck, isStuck := s.stuck.Load(node); isStuck {
+		return docs, nil, stuck.(error)
+	}
 	if docs.End, err = s.highSeqno(ctx, node); err != nil {
 		return docs, nil, err
 	}
@@ -102,10 +105,33 @@ func (s *readings) open(ctx context.Context, node string, onlyKeys bool) (docs v
 		return docs, nil, fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)
 	}
 	of := engine.Copy{Bucket: s.bucket, VB: s.vb, End: docs.End, Values: s.values, OnlyKeys: onlyKeys}
-	if docs.All, done, err = copies.Documents(ctx, of); onlyKeys {
+	all, done, err := copies.Documents(ctx, of)
+	if err != nil {
+		s.noteStuck(node, err)
+		return docs, nil, err
+	}
+	docs.All = func(yield func(verify.Document, error) bool) {
+		for doc, err := range all {
+			if err != nil && s.noteStuck(node, err) {
+				err = &cluster.NodeError{Node: node, Err: err}
+			}
+			if !yield(doc, err) {
+				return
+			}
+		}
+	}
+	if onlyKeys {
 		docs = docs.Keys()
 	}
-	return docs, done, err
+	return docs, done, nil
+}
+
+// noteStuck remembers a reading's error if it means that the node's disk is stuck.
+func (c documentCheck) noteStuck(node string, err error) (isStuck bool) {
+	if isStuck = errors.Is(err, vbstream.ErrNotPersisted) || errors.Is(err, vbstream.ErrStalled); isStuck {
+		c.stuck.Store(node, err)
+	}
+	return isStuck
 }
 
 // skipDropped limits streams to the collections that a node's copy has now.

@@ -1,5 +1,5 @@
 // Package vbstream reads the changes of vbuckets from a DCP producer, one stream at a time. It
-// hides flow control and NOOPs.
+// hides flow control and NOOPs, and knows how to read a replica without harming its engine.
 package vbstream
 
 import (
@@ -50,14 +50,6 @@ type Reader struct {
 	// Timeout is how long to wait for a stream's next frame. The default is 5 min, because an
 	// engine may queue a backfill behind others.
 	Timeout time.Duration
-	// KeepsCursor forbids the engine to free the changes that a stream has yet to send. Set it to
-	// read a replica that receives changes, and read promptly, since they stay in memory meanwhile.
-	//
-	// A replica announces its file and its memory as one snapshot. If it dropped the cursor, it
-	// would begin a second backfill inside that snapshot, and fail an assertion. The stream would
-	// then hang, and so would the engine's shutdown. See
-	// TestAReplicaThatKeepsTheCursorEndsItsStreamUnderMemoryPressure in test/engine.
-	KeepsCursor bool
 
 	conn net.Conn
 	in   *bufio.Reader
@@ -122,7 +114,8 @@ func appendControl(frames []byte, key, value string) []byte {
 // without the STREAM_END. Each frame is only valid until the next is yielded. If the node refuses
 // the request, the error wraps its [mcbp.Status].
 //
-// Stream may only be called again if [Reader.Idle] returns true.
+// Stream is for actives: use [Reader.Copy] if the copy may be a replica. Either may only be called
+// again if [Reader.Idle] returns true.
 func (r *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error] {
 	return func(yield func(mcbp.Frame, error) bool) {
 		var frames []byte
@@ -130,9 +123,6 @@ func (r *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error]
 			frames = appendControl(frames, "connection_buffer_size", strconv.Itoa(bufferSize))
 			frames = appendControl(frames, "set_noop_interval", "10")
 			frames = appendControl(frames, "enable_noop", "true") // engines insist on NOOPs
-			if r.KeepsCursor {
-				frames = appendControl(frames, "supports_cursor_dropping", "false")
-			}
 			r.ready = true
 		}
 		request.Opaque, r.busy = streamOpaque, true

@@ -1,19 +1,30 @@
 // Package verify finds out whether replicas are equal to their actives while clients keep writing.
-// It compares answers that its callers have got from the nodes, and reads the documents of copies
-// over DCP.
+// It compares the answers and the DCP streams that its callers have got from the nodes.
 //
 // What it finds blocks handovers and rebalances, so it needs proof. The tests that are cited for
 // the behaviour of engines are in test/engine.
 //
 // # What one reading shows
 //
-// A reading asks a copy for its high seqno, and then streams it from 0 to there. We assume:
+// A reading asks a copy for its high seqno, and waits until that is persisted. If the copy is a
+// replica in the middle of a snapshot, it waits for the rest of that too. It then requests a
+// disk-only stream, which can't harm the engine: see package vbstream. An ephemeral bucket counts
+// its memory as persisted, and streams that. We assume:
 //
 //  1. For each key, the stream ends with the version that was current at that seqno, or a later
-//     one, or has none if that is a purged tombstone
-//     (TestStreamCompletesSnapshotContainingItsEndSeqno, TestAReadingHasTheLatestVersionOfEachKey).
+//     one, or has none if that is a purged tombstone (TestADiskOnlyStreamGoesBeyondItsEnd,
+//     TestAReadingHasTheLatestVersionOfEachKey).
 //  2. The CAS, flags, expiry and value of a version only change when its key gets a new seqno
 //     (TestOnlyANewSeqnoChangesWhatAReadingShows). The exceptions are listed below.
+//
+// 1 needs the wait. Without it, a stream would lack what is only in memory, and still end as if it
+// were complete (TestADiskOnlyStreamOnlyHasWhatIsPersisted). So a reading also fails unless its
+// snapshot marker reaches that seqno.
+//
+// By the time of the stream, a replica may be inside a later snapshot. A persistent one first waits
+// for its end (TestAReplicaStreamsFromDiskOnlyOnceItsOpenSnapshotIsPersisted), and an ephemeral one
+// sends the part that it has (TestAnEphemeralReplicaStreamsHalfASnapshot). Either way 1 holds: a
+// part of a snapshot only replaces versions with later ones.
 //
 // One reading proves nothing. The copies are read at different moments, so one may lack a version
 // that it has already replaced. And a stream is no snapshot: a touch, an expiry and a replicated
@@ -37,7 +48,8 @@
 // Seqnos only name versions within one history. So the caller gives up if a copy is flushed, rolled
 // back or replaced meanwhile, which changes its UUID or lowers its seqno
 // (TestARecreatedCopyHasAnotherUUID). The copies are then "not compared", as they are if the
-// replica doesn't catch up, or if too many documents change to keep track of them.
+// replica doesn't catch up, if a disk is full or hangs, or if too many documents change to keep
+// track of them.
 //
 // # What is ignored
 //
@@ -46,9 +58,8 @@
 //
 //   - A purge removes tombstones (TestTombstonesArePurgedOnRequest). A tombstone only counts
 //     against a document in the other copy, and its time is not read.
-//   - The documents of a dropped collection vanish from backfills once that copy has stored the
-//     drop, but stay in its checkpoints (TestADroppedCollectionLeavesNoTombstones). See
-//     [Documents.In].
+//   - The documents of a dropped collection vanish from a copy's streams once that copy has
+//     stored the drop (TestADroppedCollectionLeavesNoTombstones). See [Documents.In].
 //   - Each engine applies the maximum TTL by its own clock
 //     (TestAReplicaAppliesItsOwnMaximumTTLWhenADocumentArrives). See [Expiries].
 //   - The active empties an expired document, and may then find that a pending durable write keeps

@@ -4,26 +4,18 @@ import (
 	"fmt"
 	"hash/crc64"
 	"iter"
-	"net"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 )
 
 // values is the CRC table for values. Checksums must be the same in every process, because
 // different processes may read the two copies.
 var values = crc64.MakeTable(crc64.ECMA)
 
-// ReadDocuments yields the documents of vb up to the seqno end. conn is a DCP connection to a
-// producer, and must be closed afterwards.
-func ReadDocuments(conn net.Conn, vb uint16, end uint64) iter.Seq2[Document, error] {
+// DocumentsIn yields the documents in the frames of a stream.
+func DocumentsIn(frames iter.Seq2[mcbp.Frame, error]) iter.Seq2[Document, error] {
 	return func(yield func(Document, error) bool) {
-		if end == 0 {
-			return
-		}
-		reader := vbstream.NewReader(conn)
-		reader.KeepsCursor = true
-		for f, err := range reader.Stream(mcbp.StreamRequest{VBucket: vb, End: end}) {
+		for f, err := range frames {
 			var d Document
 			found := false
 			if err == nil {

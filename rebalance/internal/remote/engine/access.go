@@ -11,10 +11,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
+	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
@@ -26,8 +26,8 @@ type Access interface {
 	Login(ctx context.Context, user kv.Credentials, bucket string) error
 	// MayChange is like Login, but checks whether a user may change a bucket's collections.
 	MayChange(ctx context.Context, user kv.Credentials, bucket string) error
-	// Documents reads the documents of a copy, and fails if the engine runs short of memory for new
-	// changes meanwhile. done must be called afterwards.
+	// Documents reads the documents of a copy, as [vbstream.Reader.Copy] does. done must be called
+	// afterwards.
 	Documents(ctx context.Context, of Copy) (all iter.Seq2[verify.Document, error], done func(), err error)
 }
 
@@ -130,21 +130,35 @@ func (d direct) MayChange(ctx context.Context, user kv.Credentials, bucket strin
 }
 
 func (d direct) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Document, error], func(), error) {
-	conn, err := kv.OpenDCP(ctx, d.endpoint, kv.DCPOpen{
+	client, err := kv.Connect(ctx, d.endpoint, of.Bucket)
+	if err != nil {
+		return nil, nil, err
+	}
+	all, done, err := documentsOf(ctx, d.endpoint, client, of)
+	if err != nil {
+		_ = client.Close()
+		return nil, nil, err
+	}
+	return all, func() {
+		done()
+		_ = client.Close() // it was only used for queries
+	}, nil
+}
+
+// documentsOf is [Access.Documents] with an existing connection for the queries.
+func documentsOf(
+	ctx context.Context, at kv.Endpoint, queries vbstream.Engine, of Copy,
+) (iter.Seq2[verify.Document, error], func(), error) {
+	conn, err := kv.OpenDCP(ctx, at, kv.DCPOpen{
 		Bucket: of.Bucket, Name: "shearpin:verify:" + rand.Text(), Role: kv.Producer, WithoutValues: !of.Values, WithoutSnappy: true,
 		OnlyKeys: of.OnlyKeys,
 	})
 	if err != nil {
 		return nil, nil, err
 	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	watching := task.Group{Cancel: func() { cancel(nil) }}
-	watching.Go(func() {
-		defer kv.Abort(conn)
-		cancel(d.watchCheckpoints(ctx, of.Bucket))
-	})
+	unwatch := context.AfterFunc(ctx, func() { kv.Abort(conn) })
 	all := func(yield func(verify.Document, error) bool) {
-		for doc, err := range verify.ReadDocuments(conn, of.VB, of.End) {
+		for doc, err := range verify.DocumentsIn(vbstream.NewReader(conn).Copy(ctx, queries, vbstream.Part{VB: of.VB, To: of.End})) {
 			if err != nil {
 				err = cmp.Or(context.Cause(ctx), err)
 			}
@@ -154,8 +168,8 @@ func (d direct) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Docume
 		}
 	}
 	return all, func() {
-		cancel(nil)
-		watching.Wait()
+		unwatch()
+		kv.Abort(conn)
 	}, nil
 }
 

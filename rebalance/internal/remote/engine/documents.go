@@ -6,6 +6,8 @@ import (
 	"iter"
 	"sync"
 
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
@@ -83,7 +85,7 @@ func (e *Engine) documents(ctx context.Context, bucket string, q Question) (any,
 func (e *Engine) read(ctx context.Context, of Copy) (*reader, error) {
 	life, end := context.WithCancel(e.life)
 	stop := context.AfterFunc(ctx, end)
-	all, done, err := e.direct().Documents(life, of) //nolint:contextcheck // the connection outlives the request
+	all, done, err := documentsOf(life, e.Endpoint(), pooled{e.connections, of.Bucket}, of) //nolint:contextcheck // it outlives the request
 	if !stop() && err == nil {
 		done()
 		err = context.Cause(ctx)
@@ -98,6 +100,24 @@ func (e *Engine) read(ctx context.Context, of Copy) (*reader, error) {
 		halt()
 		done()
 	}}, nil
+}
+
+// pooled is a [vbstream.Engine] that saves each reading a connection of its own.
+type pooled struct {
+	*enginecmd.Pool
+	bucket string
+}
+
+func (p pooled) VBucketSeqno(ctx context.Context, vb uint16) (info kv.SeqnoInfo, err error) {
+	err = p.Do(ctx, p.bucket, false, func(ctx context.Context, at enginecmd.Engine) (err error) {
+		info, err = at.VBucketSeqno(ctx, vb)
+		return err
+	})
+	return info, err
+}
+
+func (p pooled) SeqnoPersistence(ctx context.Context, vb uint16, seqno uint64) error {
+	return p.Do(ctx, p.bucket, false, func(ctx context.Context, at enginecmd.Engine) error { return at.SeqnoPersistence(ctx, vb, seqno) })
 }
 
 // nextPage reads the next page, and reports whether there may be more.

@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 )
 
 // Caller sends a request to a node's agent and waits for the answer. Errors keep their types.
@@ -218,6 +219,8 @@ func Errors() []errdata.Codec {
 	return []errdata.Codec{
 		errdata.Sentinel("unknown_user", mgmt.ErrUnknownUser),
 		errdata.Sentinel("no_access", mgmt.ErrNoAccess),
+		errdata.Sentinel("not_persisted", vbstream.ErrNotPersisted),
+		errdata.Sentinel("stream_stalled", vbstream.ErrStalled),
 		errdata.Plain[*health.Trouble]("engine_trouble"),
 		errdata.Plain[*enginecmd.OldMapError]("old_map"),
 	}

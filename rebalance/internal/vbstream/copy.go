@@ -1,0 +1,160 @@
+package vbstream
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"iter"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// This file reads a copy that may be a replica, in a way that can't harm its engine even if the
+// reader freezes.
+//
+// An ordinary stream has a cursor in the engine's checkpoints. If the engine may not drop it, the
+// checkpoints fill up behind a slow reader, and the engine refuses all writes. If it may, a replica
+// can crash: it announces its file and its memory as one snapshot, and fails an assertion when it
+// begins a second backfill inside that. A disk-only stream has no cursor.
+//
+// But such a stream only has what is persisted. And a replica raises the stream's end to that of
+// its open snapshot, and sends nothing until that is persisted. The tests for all this are in
+// test/engine/disk_only_test.go.
+
+const (
+	queryTimeout = 30 * time.Second
+	// persistenceTimeout is longer than the 30 s after which engines give up by themselves.
+	persistenceTimeout = 40 * time.Second
+)
+
+// ErrNotPersisted means that a copy can't be read, because its latest changes don't reach the disk.
+var ErrNotPersisted = errors.New("its latest changes are not being persisted; the disk may be full or hung")
+
+// Engine is an ordinary connection to the bucket that a [Reader] streams from.
+type Engine interface {
+	VBucketSeqno(ctx context.Context, vb uint16) (kv.SeqnoInfo, error)
+	SeqnoPersistence(ctx context.Context, vb uint16, seqno uint64) error
+}
+
+// Part is the changes of a copy after the seqno From, up to To.
+type Part struct {
+	VB uint16
+	// UUID is the history that From belongs to, unless that is 0.
+	UUID     uint64
+	From, To uint64
+	// IsIdle means that the copy receives no changes, so its open snapshot will never be complete.
+	IsIdle bool
+}
+
+// Copy is like [Reader.Stream] for a part of an active or a replica. Unless it fails, the stream
+// has the version of each key that was current at part.To, or a later one. It only lacks purged
+// tombstones, and see [SkipsUnreadable]. ctx only applies to the requests to engine.
+func (r *Reader) Copy(ctx context.Context, engine Engine, part Part) iter.Seq2[mcbp.Frame, error] {
+	request := mcbp.StreamRequest{
+		VBucket: part.VB, Flags: mcbp.StreamFlagIgnorePurged,
+		VBUUID: part.UUID, Start: part.From, SnapStart: part.From, SnapEnd: part.From, End: part.To,
+	}
+	return func(yield func(mcbp.Frame, error) bool) {
+		if part.From >= part.To {
+			return
+		}
+		switch isCutOff, err := awaitPersistence(ctx, engine, part); {
+		case err != nil:
+			yield(nil, err)
+		case isCutOff:
+			r.readCutOff(request, yield)
+		default:
+			r.readDisk(request, yield)
+		}
+	}
+}
+
+// awaitPersistence waits until a copy has persisted all that it has now, and the rest of its open
+// snapshot if that is going to arrive. isCutOff means that it isn't.
+func awaitPersistence(ctx context.Context, engine Engine, part Part) (isCutOff bool, err error) {
+	query := func() (kv.SeqnoInfo, error) {
+		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+		defer cancel()
+		return engine.VBucketSeqno(ctx, part.VB)
+	}
+	now, err := query()
+	if err != nil {
+		return false, err
+	}
+	if now.High < part.To {
+		return false, fmt.Errorf("the copy has gone back from seqno %d to %d", part.To, now.High)
+	}
+	goal := max(now.High, now.SnapshotEnd)
+	if isCutOff = part.IsIdle && goal > now.High; isCutOff {
+		goal = now.High
+	}
+	for now.Persisted < goal { // ephemeral buckets report 0, but answer the request
+		waiting, cancel := context.WithTimeout(ctx, persistenceTimeout)
+		err := engine.SeqnoPersistence(waiting, part.VB, goal)
+		isLate := waiting.Err() != nil && ctx.Err() == nil
+		cancel()
+		if err != nil && isLate {
+			return false, ErrNotPersisted
+		}
+		if !errors.Is(err, mcbp.StatusTemporaryFailure) {
+			return isCutOff, err
+		}
+		before := now.Persisted
+		if now, err = query(); err != nil {
+			return false, err
+		}
+		switch {
+		case now.Persisted > before:
+		case now.High < goal && (now.Persisted == now.High || now.Persisted == 0):
+			return false, fmt.Errorf("the copy has only received its snapshot up to seqno %d of %d", now.High, goal)
+		default:
+			return false, ErrNotPersisted
+		}
+	}
+	return isCutOff, nil
+}
+
+// readDisk reads a disk-only stream. The engine ignores the request's end, so the marker has to
+// show that the stream gets there. The last change doesn't: it may be missing for good reasons.
+func (r *Reader) readDisk(request mcbp.StreamRequest, yield func(mcbp.Frame, error) bool) {
+	request.Flags |= mcbp.StreamFlagDiskOnly
+	end := request.Start
+	for f, err := range r.Stream(request) {
+		if err == nil && f.Opcode() == mcbp.OpDCPSnapshotMarker {
+			var marker mcbp.SnapshotMarker
+			marker, err = mcbp.ParseSnapshotMarker(f)
+			end = marker.End
+		}
+		if !yield(f, err) || err != nil {
+			return
+		}
+	}
+	if end < request.End {
+		yield(nil, fmt.Errorf("the stream has ended at seqno %d instead of %d", end, request.End))
+	}
+}
+
+// readCutOff reads a copy that was cut off in a snapshot, and leaves the stream open. Its cursor
+// does no harm: no changes pile up behind it, and engines only drop a cursor that is behind the
+// flusher's checkpoint.
+func (r *Reader) readCutOff(request mcbp.StreamRequest, yield func(mcbp.Frame, error) bool) {
+	for f, err := range r.Stream(request) {
+		if !yield(f, err) || err != nil || seqnoOf(f) >= request.End {
+			return
+		}
+	}
+}
+
+// seqnoOf returns the seqno that a frame takes its stream to, or 0.
+func seqnoOf(f mcbp.Frame) uint64 {
+	switch f.Opcode() {
+	case mcbp.OpDCPMutation, mcbp.OpDCPDeletion, mcbp.OpDCPExpiration, mcbp.OpDCPSystemEvent, mcbp.OpDCPSeqnoAdvanced:
+		if extras := f.Extras(); len(extras) >= 8 {
+			return binary.BigEndian.Uint64(extras)
+		}
+	}
+	return 0
+}
