@@ -51,9 +51,10 @@ type Reader struct {
 	// engine may queue a backfill behind others.
 	Timeout time.Duration
 
-	conn net.Conn
-	in   *bufio.Reader
-	body []byte
+	conn      net.Conn
+	in        *bufio.Reader
+	body      []byte
+	gathering gathering
 	// deadline is when the read of the current frame times out.
 	deadline time.Time
 	// ready means that the connection's settings have been sent.
@@ -66,7 +67,7 @@ type Reader struct {
 
 // NewReader returns a reader for conn, a DCP connection to a producer. The caller must close conn.
 func NewReader(conn net.Conn) *Reader {
-	r := &Reader{Timeout: 5 * time.Minute, conn: conn}
+	r := &Reader{Timeout: 5 * time.Minute, conn: conn, gathering: gathering{conn: conn}}
 	r.in = bufio.NewReaderSize(input{r}, readSize)
 	return r
 }
@@ -80,10 +81,17 @@ type input struct{ *Reader }
 
 func (in input) Read(p []byte) (int, error) {
 	for {
-		if err := in.conn.SetReadDeadline(earlier(in.deadline, time.Now().Add(wakeInterval))); err != nil {
+		interval := wakeInterval
+		if in.gathering.isOn {
+			interval = gatherTime
+		}
+		if err := in.conn.SetReadDeadline(earlier(in.deadline, time.Now().Add(interval))); err != nil {
 			return 0, err
 		}
 		n, err := in.conn.Read(p)
+		if n > 0 {
+			in.gathering.handleRead()
+		}
 		if err == nil && len(p) > readSize {
 			in.deadline = time.Now().Add(min(silenceTimeout, in.Timeout))
 		}
@@ -93,7 +101,12 @@ func (in input) Read(p []byte) (int, error) {
 		if n > 0 {
 			return n, nil
 		}
-		if err := in.write(appendControl(nil, "enable_noop", "true")); err != nil {
+		if in.gathering.isOn {
+			err = in.gathering.stop()
+		} else {
+			err = in.write(appendControl(nil, "enable_noop", "true"))
+		}
+		if err != nil {
 			return 0, err
 		}
 	}
@@ -126,7 +139,8 @@ func (r *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error]
 			r.ready = true
 		}
 		request.Opaque, r.busy = streamOpaque, true
-		err := r.write(request.Append(frames))
+		r.gathering.reads = 0
+		err := cmp.Or(r.gathering.stop(), r.write(request.Append(frames)))
 		for deadline := time.Now().Add(r.Timeout); err == nil; {
 			var f mcbp.Frame
 			if f, err = r.next(deadline); f == nil || err != nil {

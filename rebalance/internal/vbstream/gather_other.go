@@ -1,0 +1,10 @@
+//go:build !linux
+
+package vbstream
+
+import (
+	"errors"
+	"net"
+)
+
+func setLowWaterMark(net.Conn, int) error { return errors.ErrUnsupported }
