@@ -76,6 +76,8 @@ type Client struct {
 	err        error
 	// abandonedKeys counts the requests for each key in the abandoned calls.
 	abandonedKeys map[string]int
+	// unsettled are the abandoned calls that [Client.Settled] waits for, oldest first.
+	unsettled []*call
 	// config is the latest cluster configuration that came with a NOT_MY_VBUCKET. Every such answer
 	// includes a configuration, which may be megabytes long, so the errors share this one copy.
 	config []byte
@@ -100,6 +102,9 @@ type call struct {
 	abandoned bool
 	overrun   bool // there were too many answers; they are lost
 	holdsTurn bool // until its last answer
+	// An abandoned call has settled, and lastOpaque is the client's latest opaque at that time.
+	settled    chan struct{}
+	lastOpaque uint32
 
 	ready chan struct{} // signalled when the caller has work to do
 }
@@ -169,6 +174,27 @@ func (c *Client) HasAbandoned(key string) bool {
 	return c.err == nil && c.abandonedKeys[key] > 0
 }
 
+// Settled returns a channel that is closed when the node has finished all calls that have been
+// abandoned so far, or the connection has ended. It sends nothing. Since 1.2.
+func (c *Client) Settled() <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.unsettled) > 0 {
+		return c.unsettled[len(c.unsettled)-1].settled
+	}
+	settled := make(chan struct{})
+	close(settled)
+	return settled
+}
+
+// settleWhile settles the oldest abandoned calls, as long as they are finished. The caller holds mu.
+func (c *Client) settleWhile(isFinished func(*call) bool) {
+	for len(c.unsettled) > 0 && isFinished(c.unsettled[0]) {
+		close(c.unsettled[0].settled)
+		c.unsettled[0], c.unsettled = nil, c.unsettled[1:]
+	}
+}
+
 // LastAnswer returns when the node last answered any request, or the zero time. Since 1.0.
 func (c *Client) LastAnswer() time.Time {
 	c.mu.Lock()
@@ -190,6 +216,7 @@ func (c *Client) fail(cause error) {
 	}
 	c.err = &closedError{node: c.node, cause: cause}
 	c.calls = nil
+	c.settleWhile(func(*call) bool { return true })
 	close(c.done)
 	Abort(c.conn)
 }
@@ -224,7 +251,7 @@ func (c *Client) Do(ctx context.Context, p *mcbp.Packet) (mcbp.Frame, error) {
 // order, regardless of the statuses. It sets the opaques. For many small requests, this is much
 // cheaper than calling [Client.Do] for each. After an error, any of the requests may or may not
 // have been executed. The error is [ErrBacklog] if the answers exceed 64 MiB in total. Use DoAll
-// only for commands with exactly one answer.
+// only for commands with exactly one answer. A request that can't be encoded is an error.
 func (c *Client) DoAll(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	if len(requests) == 0 {
 		return nil, nil
@@ -255,6 +282,11 @@ func (c *Client) collect(ctx context.Context, call *call) ([]mcbp.Frame, error) 
 func (c *Client) begin(ctx context.Context, requests []mcbp.Packet, multi bool) (*call, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, context.Cause(ctx)
+	}
+	for i := range requests {
+		if err := requests[i].Validate(); err != nil {
+			return nil, err
+		}
 	}
 	call := &call{
 		op: requests[0].Opcode, multi: multi, open: len(requests), requests: requests,
@@ -358,7 +390,9 @@ func (c *Client) take(call *call) ([]mcbp.Frame, error) {
 func (c *Client) abandon(call *call) {
 	c.mu.Lock()
 	call.abandoned, call.answers = true, nil
-	if call.open > 0 {
+	if call.open > 0 && c.err == nil {
+		call.settled, call.lastOpaque = make(chan struct{}), c.next
+		c.unsettled = append(c.unsettled, call)
 		c.abandoned++
 		for i := range call.requests {
 			key := string(call.requests[i].Key)
@@ -443,6 +477,7 @@ func (c *Client) answer(f mcbp.Frame, further []byte) error {
 		if call.holdsTurn && call.open == 0 {
 			<-c.turn
 		}
+		c.settleUpTo(call)
 		c.lastAnswer = time.Now()
 	}
 	if call.abandoned || call.overrun {
@@ -464,6 +499,12 @@ func (c *Client) answer(f mcbp.Frame, further []byte) error {
 	default:
 	}
 	return nil
+}
+
+// settleUpTo settles the abandoned calls that are answered. A quiet command may never be, but it is
+// finished if the answered call began after it was abandoned. The caller holds mu.
+func (c *Client) settleUpTo(answered *call) {
+	c.settleWhile(func(old *call) bool { return old.open == 0 || int32(answered.first-old.lastOpaque) > 0 })
 }
 
 // isLastStat reports whether f is the last answer to a STAT: either it has an empty key, or it is

@@ -482,6 +482,49 @@ func TestAKeyIsAbandonedUntilItsAnswerArrives(t *testing.T) {
 	assert.False(t, c.HasAbandoned("a"))
 }
 
+func TestAbandonedCallsAreSettledByAnAnswerOrTheEndOfTheConnection(t *testing.T) {
+	for name, end := range map[string]func(*testing.T, *server, *kv.Client){
+		"its own answer": func(t *testing.T, s *server, _ *kv.Client) {
+			_, err := s.all()[0].Write(answer(s.last(), mcbp.Packet{})[0])
+			require.NoError(t, err)
+		},
+		"the answer to a later call": func(t *testing.T, s *server, c *kv.Client) {
+			s.on(mcbp.OpNoop, func(_ net.Conn, request mcbp.Frame) [][]byte { return answer(request, mcbp.Packet{}) })
+			_, err := c.Do(t.Context(), noop())
+			require.NoError(t, err)
+		},
+		"the end": func(t *testing.T, _ *server, c *kv.Client) { require.NoError(t, c.Close()) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newServer(t)
+				c := s.connect()
+				<-c.Settled()
+				s.on(mcbp.OpNoop, silence)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				_, err := c.Do(ctx, noop())
+				require.ErrorIs(t, err, context.DeadlineExceeded)
+				settled := c.Settled()
+				select {
+				case <-settled:
+					require.Fail(t, "settled without an answer")
+				case <-time.After(time.Second):
+				}
+				end(t, s, c)
+				<-settled
+			})
+		})
+	}
+}
+
+func TestARequestThatCannotBeEncodedIsAnError(t *testing.T) {
+	c := newServer(t).connect()
+	_, err := c.DoAll(t.Context(), []mcbp.Packet{*noop(), {Opcode: mcbp.OpNoop, FramingExtras: []byte{0}}})
+	require.ErrorContains(t, err, "MagicFramingRequest")
+	assert.NoError(t, c.Err())
+}
+
 func TestStatusErrorIncludesTheResponseOfTheNode(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()

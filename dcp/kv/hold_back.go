@@ -53,7 +53,7 @@ func (c *Client) beginInTurn(ctx context.Context, requests []mcbp.Packet, mayWai
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	defer func() { // begin panics if a packet can't be encoded
+	defer func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if mayWait && begun != nil && begun.open > 0 {

@@ -1,6 +1,7 @@
 package mcbp
 
 import (
+	"cmp"
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
@@ -221,11 +222,7 @@ func (p *Packet) Len() int {
 // 535, or 255 with framing extras; body 4 GiB). These lengths must come from the program itself,
 // never from a peer.
 func (p *Packet) Append(b []byte) []byte {
-	magic := p.Magic
-	if magic == 0 {
-		magic = MagicRequest
-	}
-	return p.encode(b, magic, p.FramingExtras)
+	return p.encode(b, cmp.Or(p.Magic, MagicRequest), p.FramingExtras)
 }
 
 // appendInStream appends p to b as a message of the stream identified by id. id is 0 if the vbucket
@@ -238,19 +235,30 @@ func (p *Packet) appendInStream(b []byte, id uint16) []byte {
 	return p.encode(b, MagicFramingRequest, framing[:])
 }
 
-// encode appends p to b, using magic and framing instead of p.Magic and p.FramingExtras.
-func (p *Packet) encode(b []byte, magic Magic, framing []byte) []byte {
+// Validate returns an error if [Packet.Append] would panic. Since 1.2.
+func (p *Packet) Validate() error { return p.validate(cmp.Or(p.Magic, MagicRequest), p.FramingExtras) }
+
+func (p *Packet) validate(magic Magic, framing []byte) error {
 	body := len(framing) + len(p.Extras) + len(p.Key) + len(p.Value)
 	maxKey := math.MaxUint16
 	if magic.hasFraming() {
 		maxKey = math.MaxUint8
 	} else if len(framing) > 0 {
-		panic(fmt.Sprintf("mcbp: %v with magic %#02x cannot carry framing extras", p.Opcode, byte(magic)))
+		return fmt.Errorf("mcbp: %v with magic %#02x cannot carry framing extras; a request needs MagicFramingRequest", p.Opcode, byte(magic))
 	}
 	if len(p.Extras) > math.MaxUint8 || len(framing) > math.MaxUint8 || len(p.Key) > maxKey || uint64(body) > math.MaxUint32 {
-		panic(fmt.Sprintf("mcbp: %v with framing extras %d, extras %d, key %d, body %d bytes does not fit",
-			p.Opcode, len(framing), len(p.Extras), len(p.Key), body))
+		return fmt.Errorf("mcbp: %v with framing extras %d, extras %d, key %d, body %d bytes does not fit",
+			p.Opcode, len(framing), len(p.Extras), len(p.Key), body)
 	}
+	return nil
+}
+
+// encode appends p to b, using magic and framing instead of p.Magic and p.FramingExtras.
+func (p *Packet) encode(b []byte, magic Magic, framing []byte) []byte {
+	if err := p.validate(magic, framing); err != nil {
+		panic(err.Error())
+	}
+	body := len(framing) + len(p.Extras) + len(p.Key) + len(p.Value)
 	var h [HeaderLen]byte
 	h[0], h[1] = byte(magic), byte(p.Opcode)
 	if magic.hasFraming() {

@@ -73,6 +73,7 @@ func TestAppendRefusesOversizedFields(t *testing.T) {
 		"framing extras, plain header": {FramingExtras: []byte{1}},
 	} {
 		assert.Panics(t, func() { p.Frame() }, name)
+		assert.Error(t, p.Validate(), name)
 	}
 }
 
