@@ -78,13 +78,16 @@ func (d *fileDisk) open(path string, tuning fileTuning) error {
 	options := *bbolt.DefaultOptions
 	options.Timeout, options.FreelistType = lockTimeout, bbolt.FreelistMapType
 	options.MaxSize, options.NoSync = tuning.maxSize, tuning.noSync
+	options.NoFreelistSync = true // or else Open writes a freelist into a foreign file that has none
 	options.OpenFile = func(name string, flag int, mode os.FileMode) (*os.File, error) {
 		var err error
 		d.handle, err = os.OpenFile(name, flag, mode)
 		return d.handle, err
 	}
 	err := d.guard(func() (err error) {
-		d.db, err = bbolt.Open(path, 0o600, &options)
+		if d.db, err = bbolt.Open(path, 0o600, &options); err == nil {
+			d.db.NoFreelistSync = false
+		}
 		return err
 	})
 	if d.stuck && d.handle != nil {

@@ -282,10 +282,13 @@ func TestAFileOfAnotherVersionIsRefused(t *testing.T) {
 
 func TestAFileOfAnotherProgramIsRefused(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store")
-	alter(t, path, func(tx *bbolt.Tx) error {
+	db, err := bbolt.Open(path, 0o600, &bbolt.Options{NoFreelistSync: true}) // as etcd does; bbolt would add a freelist
+	require.NoError(t, err)
+	require.NoError(t, db.Update(func(tx *bbolt.Tx) error {
 		_, err := tx.CreateBucket([]byte("theirs"))
 		return err
-	})
+	}))
+	require.NoError(t, db.Close())
 	before, err := os.ReadFile(path)
 	require.NoError(t, err)
 	_, err = store.OpenFile(path)
