@@ -2,11 +2,13 @@
 // it. It follows the map that the manager publishes on the nodes, so it needs no manager, and keeps
 // working through rebalances and failovers.
 //
-// It supports only the default collection and one durability level, majority. For more, use
-// [Client.Do] or one of Couchbase's SDKs.
+// It is meant for tools and tests. Applications should use one of Couchbase's SDKs, such as gocb.
+// This client supports only the default collection and one durability level, majority; for more,
+// there is [Client.Do].
 package kvclient
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -52,9 +54,9 @@ func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, ver
 // Client is safe for concurrent use. If one call returns before another begins, their writes to a
 // key take effect in that order, even if the first has timed out. Calls that overlap have no order.
 //
-// A call that returns unanswered leaves its keys in doubt. Nothing more is written to them on that
-// node until it has answered a NOOP behind that call. If the connection ends first, writes resume.
-// Reads and other keys don't wait for that, and nor does a vbucket's new active.
+// A call that returns unanswered leaves its keys in doubt until the node answers. Later writes to
+// them either follow on the same connection, or wait. If the connection ends first, writes resume.
+// Reads and other keys don't wait, and nor does a vbucket's new active.
 //
 // So there are two exceptions, in which only a CAS keeps an unanswered write from overwriting a
 // later one:
@@ -63,12 +65,21 @@ func (o Options) Format(f fmt.State, verb rune) { route.Options(o).Format(f, ver
 //     silence, and logs kv_connection_given_up with the number of writes in doubt.
 //   - Its vbucket comes to that node while the write is still on its way.
 //
+// Other clients know nothing of the doubt. An unanswered write overwrites theirs if the node
+// executes it later, which is possible for as long as the network, a frozen node or a takeover holds
+// it up. A dead replica doesn't add to that: nothing is sent behind an unanswered durable write,
+// and the node refuses other writes to its key until it is decided, within 30 s by default. But
+// the client only learns of a bucket's new minimum durability with the next map. Writes that it has
+// pipelined by then may wait for a dead replica one after another, for 30 s each.
+//
 // A write returns unanswered when its context ends, or its connection has been silent for 10 s.
 // Closing that connection discards what the kernel hasn't delivered. If [Options].Dial wraps its
 // connections, they need the method SetLinger or NetConn for that.
 //
-// Reads and plain writes are pipelined. A durable write holds up its connection, so the client
-// opens more on demand, up to a limit. Beyond that, new writes wait.
+// Reads and plain writes are pipelined. A durable write has a connection to itself. The client opens
+// at most 100 connections to a node, and closes all but four when they have been idle for a minute.
+// Writes that wait for the same replicas get at most half of the connections that the others leave.
+// Beyond that, they queue.
 //
 // An operation is retried as long as nodes report that they have not executed it, or cannot be
 // reached. If a node rejects it permanently, errors.Is finds the status, such as
@@ -154,6 +165,10 @@ func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
 // Do runs one request on the node that is active for key. It never repeats a request that may have
 // been executed. If such a request gets no answer, Do fails with an *[UnansweredError], as Set and
 // Delete do.
+//
+// The order of writes holds for the document that key names, also if request negotiates collections
+// and puts a prefix before it. Other calls of Do share the connection and its features. SetDurably
+// and Batch wait for key while request runs, unless they are given the context that request got.
 func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Context, node *kv.Client, vb uint16) error) error {
 	if request == nil {
 		return errors.New("kvclient: the request is nil")
@@ -172,18 +187,23 @@ func (c *Client) write(ctx context.Context, key string, kind route.Kind, request
 // Batch sends requests of the same command, each to the active node of its key, and returns the
 // answers in the same order. This is much cheaper than sending them one by one, but nothing is
 // retried: an answer may be NOT_MY_VBUCKET, or SYNC_WRITE_IN_PROGRESS if another client is writing
-// the key durably, and a missing answer is nil. Batch sets the VBucket field of each request.
+// the key durably, and a missing answer is nil. Batch sets the VBucket field of each request. If it
+// returns an error, nothing was sent.
 //
 // Only requests for the same key are sure to be executed in order. Those whose keys are in doubt
-// wait without holding up the rest. Durable writes to different vbuckets run in parallel.
+// wait without holding up the rest. Durable writes are sent one by one, for several vbuckets in
+// parallel. After one that gets no answer, those that would have followed it are not sent.
 func (c *Client) Batch(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	m, err := c.router().Map(ctx)
 	if err != nil {
 		return nil, err
 	}
 	for i := range requests {
-		if err := route.CheckKey(len(requests[i].Key)); err != nil {
+		if err := cmp.Or(route.CheckKey(len(requests[i].Key)), requests[i].Validate()); err != nil {
 			return nil, err
+		}
+		if requests[i].Opcode != requests[0].Opcode {
+			return nil, fmt.Errorf("kvclient: a batch can't have both %v and %v", requests[0].Opcode, requests[i].Opcode)
 		}
 		requests[i].VBucket = m.VBucketOf(string(requests[i].Key))
 	}

@@ -36,8 +36,6 @@ const roundTrip = 10 * time.Millisecond
 type distant struct {
 	*kvclient.Client
 	logins atomic.Int64
-	// Adding to losses makes the open connections treat every request as lost.
-	losses atomic.Int64
 	// log may be read once the client is closed.
 	log bytes.Buffer
 }
@@ -53,14 +51,13 @@ func connectFromAfar(t *testing.T, config rebalance.Config) *distant {
 			if err != nil {
 				return nil, err
 			}
-			losses := c.losses.Load()
 			return lateconn.New(conn, func(sent []byte) time.Duration {
 				switch {
 				case bytes.HasSuffix(sent, []byte("late")):
 					return 300 * time.Millisecond
 				case bytes.HasSuffix(sent, []byte("slow")):
 					return 15 * time.Second
-				case bytes.HasSuffix(sent, []byte("lost")), c.losses.Load() > losses:
+				case bytes.HasSuffix(sent, []byte("lost")):
 					return 90 * time.Second
 				}
 				return roundTrip
@@ -94,7 +91,9 @@ func setPacket(key, value string) mcbp.Packet {
 	return mcbp.Packet{Opcode: mcbp.OpSet, Key: []byte(key), Value: []byte(value), Extras: make([]byte, 8)}
 }
 
-var writes = map[string]func(ctx context.Context, c *kvclient.Client, key, value string) error{
+type writeFunc func(ctx context.Context, c *kvclient.Client, key, value string) error
+
+var writes = map[string]writeFunc{
 	"Set": func(ctx context.Context, c *kvclient.Client, key, value string) error {
 		_, err := c.Set(ctx, key, kv.Item{Value: []byte(value)})
 		return err
@@ -141,6 +140,59 @@ func TestAWriteDoesNotOvertakeAnEarlierOneToItsKey(t *testing.T) {
 	})
 }
 
+// setInCollection negotiates collections, so the key on the wire begins with the default one's ID.
+func setInCollection(ctx context.Context, c *kvclient.Client, key, value string) error {
+	return c.Do(ctx, key, func(ctx context.Context, node *kv.Client, vb uint16) error {
+		_, err := node.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpHello, Value: mcbp.AppendFeatures(nil, []mcbp.Feature{mcbp.FeatureCollections})})
+		if err == nil {
+			_, err = node.Set(ctx, vb, "\x00"+key, []byte(value), 0, 0, 0)
+		}
+		return err
+	})
+}
+
+func TestACallbacksKeyIsInDoubtWhateverIsOnTheWire(t *testing.T) {
+	withDistantClient(t, func(t *testing.T, c *distant) {
+		for i, next := range []writeFunc{setInCollection, writes["Set"], writes["SetDurably"], writes["Batch"]} {
+			require.Error(t, setInCollection(within(t, 5*roundTrip), c.Client, "k", "late"))
+			require.NoError(t, next(t.Context(), c.Client, "k", "newer"))
+			actortest.Elapse(time.Second)
+			assert.Equal(t, "newer", c.value(t, "k"), i)
+		}
+	})
+}
+
+// The node would take the first byte of their keys for a collection's ID.
+func TestOtherWritesAvoidTheConnectionOfACallback(t *testing.T) {
+	withDistantClient(t, func(t *testing.T, c *distant) {
+		for _, name := range []string{"Set", "SetDurably", "Batch"} {
+			go func() { assert.NoError(t, setInCollection(t.Context(), c.Client, "k", "late")) }()
+			actortest.Elapse(2 * roundTrip)
+			assert.NoError(t, writes[name](t.Context(), c.Client, "k", ""), name)
+			actortest.Elapse(time.Second)
+		}
+	})
+}
+
+func TestWritersWithShortDeadlinesRecoverFromAStall(t *testing.T) {
+	const often, seldom = roundTrip / 5, roundTrip * 3 / 2 // durable writes to one key can't overlap
+	for name, interval := range map[string]time.Duration{"Set": often, "Do": often, "Batch": often, "SetDurably": seldom} {
+		withDistantClient(t, func(t *testing.T, c *distant) {
+			go func() { _ = writes[name](within(t, roundTrip), c.Client, "k", "late") }() // it times out
+			var writers sync.WaitGroup
+			for began := time.Now(); time.Since(began) < 1500*time.Millisecond; actortest.Elapse(interval) {
+				hasPassed := time.Since(began) > time.Second
+				writers.Go(func() {
+					if err := writes[name](within(t, 2*roundTrip-time.Millisecond), c.Client, "k", ""); hasPassed {
+						assert.NoError(t, err, name)
+					}
+				})
+			}
+			writers.Wait()
+		})
+	}
+}
+
 func TestOnlyKeysInDoubtWaitUntilASilentConnectionIsGivenUp(t *testing.T) {
 	for name, inDoubt := range map[string]int{"Set": 1, "SetDurably": 1, "Do": 1, "Batch": 2} {
 		t.Run(name, func(t *testing.T) {
@@ -176,7 +228,7 @@ func TestANewActiveTakesWritesToAKeyInDoubt(t *testing.T) {
 				other := map[string]string{"n0": "n1", "n1": "n0"}[m[0].Active()]
 				_, err = manager.Rebalance(t.Context(), rebalance.Request{Keep: []string{other}})
 				require.NoError(t, err)
-				require.NoError(t, write(aSecond(t), c.Client, "k", ""), "before the next regular poll")
+				require.NoError(t, write(within(t, 3*time.Second), c.Client, "k", ""), "after the next poll")
 			})
 		})
 	}
@@ -237,7 +289,7 @@ func TestCloseEndsTheWaitForAKeyInDoubt(t *testing.T) {
 }
 
 func TestPlainWritesArePipelined(t *testing.T) {
-	for name, logins := range map[string]int64{"Set": 0, "Do": 15, "Batch": 15} {
+	for name, logins := range map[string]int64{"Set": 0, "Do": 17, "Batch": 10} {
 		t.Run(name, func(t *testing.T) {
 			withDistantClient(t, func(t *testing.T, c *distant) {
 				ctx := within(t, 15*roundTrip) // enough for a login

@@ -91,7 +91,7 @@ func TestAbandonedDurableWritesToOneKeyDoNotPileUp(t *testing.T) {
 				for range 10 {
 					go write(aSecond(t), client, hot)
 				}
-				actortest.Elapse(65 * time.Second) // two of them were sent
+				actortest.Elapse(31 * time.Second) // only one of them was sent
 				assert.NoError(t, writes["Set"](aSecond(t), client, hot, ""))
 			})
 		})
@@ -111,9 +111,9 @@ func TestASlowCallbackDoesNotHoldUpItsKey(t *testing.T) {
 	})
 }
 
-func TestACallbackOnlyLeavesItsKeyInDoubtIfItsOwnRequestIsUnanswered(t *testing.T) {
+func TestACallbackThatHidesItsTimeoutLeavesOnlyItsOwnKeyInDoubt(t *testing.T) {
 	withDistantClient(t, func(t *testing.T, c *distant) {
-		const neighbours = 16 // one on each connection
+		const neighbours = 16 // few enough to leave a connection idle
 		var writers sync.WaitGroup
 		for i := range neighbours {
 			writers.Go(func() {
@@ -140,25 +140,9 @@ func TestACallbackOnlyLeavesItsKeyInDoubtIfItsOwnRequestIsUnanswered(t *testing.
 
 func TestDurableWritesGoOnBesideManySilentConnections(t *testing.T) {
 	withDistantClient(t, func(t *testing.T, c *distant) {
-		for i := range 63 {
+		for i := range 23 {
 			require.Error(t, writes["SetDurably"](within(t, 20*roundTrip), c.Client, fmt.Sprint(i), "lost"))
 		}
-		assert.NoError(t, writes["SetDurably"](aSecond(t), c.Client, "k", ""))
-	})
-}
-
-// Otherwise they would all end up in doubt, and leave no room for a new one.
-func TestLostIdleConnectionsAreNotAllTried(t *testing.T) {
-	withDistantClient(t, func(t *testing.T, c *distant) {
-		abandon := func(value string, timeout time.Duration) {
-			for i := range 64 {
-				_ = writes["SetDurably"](within(t, timeout), c.Client, fmt.Sprint(i), value) // any outcome will do
-			}
-		}
-		abandon("slow", 15*roundTrip)
-		actortest.Elapse(16 * time.Second)
-		c.losses.Add(1)
-		abandon("", 10*roundTrip)
 		assert.NoError(t, writes["SetDurably"](aSecond(t), c.Client, "k", ""))
 	})
 }

@@ -114,7 +114,7 @@ func TestAWaitingDurableWriteBlocksNoOtherRequest(t *testing.T) {
 	}
 }
 
-func TestManyWaitingDurableWritesOnlyDelayDurableWrites(t *testing.T) {
+func TestManyWaitingDurableWritesOnlyDelayThoseForTheSameReplica(t *testing.T) {
 	withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {
 		var writers sync.WaitGroup
 		defer writers.Wait()
@@ -133,10 +133,28 @@ func TestManyWaitingDurableWritesOnlyDelayDurableWrites(t *testing.T) {
 		require.NoError(t, err)
 		_, err = client.Get(aSecond(t), plain)
 		require.NoError(t, err)
-
 		_, err = client.SetDurably(aSecond(t), key("n1"), kv.Item{})
-		require.ErrorContains(t, err, "all 16 connections")
+		require.NoError(t, err)
+
+		_, err = client.SetDurably(aSecond(t), key("n2"), kv.Item{})
+		require.ErrorContains(t, err, "has yet to answer an earlier write")
 		assert.NotErrorAs(t, err, new(*kvclient.UnansweredError), "it was never sent")
+	})
+}
+
+func TestPlainCallbacksAvoidThoseThatWaitForADeadReplica(t *testing.T) {
+	withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {
+		var writers sync.WaitGroup
+		defer writers.Wait()
+		for range 16 {
+			stuck := key("n2")
+			writers.Go(func() { durableWrites["Do"](within(t, 3*time.Second), client, stuck) })
+		}
+		actortest.Elapse(time.Second)
+		for range 100 {
+			plain := key("n2")
+			writers.Go(func() { assert.NoError(t, writes["Do"](aSecond(t), client, plain, "")) })
+		}
 	})
 }
 
@@ -165,17 +183,107 @@ func TestAbandonedDurableWritesDoNotUseUpTheConnections(t *testing.T) {
 	})
 }
 
-func TestAWriteBehindADurableOneStaysInDoubtUntilThatTimesOut(t *testing.T) {
+func TestADurableWriteDoesNotHoldUpThePlainOnesOfItsBatch(t *testing.T) {
 	withDeadReplica(t, "none", func(t *testing.T, client *kvclient.Client, key func(string) string) {
-		k := key("n2")
-		answers, err := client.Batch(t.Context(), []mcbp.Packet{durablePacket(key("n2")), setPacket(k, "older")})
+		answers, err := client.Batch(t.Context(), []mcbp.Packet{durablePacket(key("n2")), setPacket(key("n2"), "")})
 		require.NoError(t, err)
-		require.Nil(t, answers[1])
-		require.NoError(t, writes["Set"](t.Context(), client, k, "newer"))
-		actortest.Elapse(30 * time.Second)
-		item, err := client.Get(t.Context(), k)
-		require.NoError(t, err)
-		assert.Equal(t, "newer", string(item.Value))
+		assert.Nil(t, answers[0])
+		assert.True(t, succeeded(answers[1]))
+	})
+}
+
+func TestAnAbandonedDurableBatchLeavesNoBacklog(t *testing.T) {
+	for minimum, packet := range durableUnder {
+		for name, send := range map[string]func(context.Context, *kvclient.Client, []mcbp.Packet){
+			"Batch": func(ctx context.Context, c *kvclient.Client, batch []mcbp.Packet) { _, _ = c.Batch(ctx, batch) },
+			"Do": func(ctx context.Context, c *kvclient.Client, batch []mcbp.Packet) {
+				_ = c.Do(ctx, string(batch[0].Key), func(ctx context.Context, node *kv.Client, vb uint16) error {
+					for i := range batch {
+						batch[i].VBucket = vb
+					}
+					_, err := node.DoAll(ctx, batch)
+					return err
+				})
+			},
+		} {
+			t.Run(minimum+"/"+name, func(t *testing.T) {
+				withDeadNode(t, minimum, func(t *testing.T, kit *rebalancetest.Kit, _ *rebalance.Cluster, key func(string) string) {
+					client, batch := kit.Client("orders"), make([]mcbp.Packet, 50)
+					for i := range batch {
+						batch[i] = packet(key("n2"))
+					}
+					send(aSecond(t), client, batch)
+					actortest.Elapse(31 * time.Second)
+					kit.Restart("n2")
+					actortest.Elapse(40 * time.Second)
+					for _, request := range batch {
+						_, err := client.Get(t.Context(), string(request.Key))
+						require.ErrorIs(t, err, mcbp.StatusKeyNotFound)
+					}
+					assert.NoError(t, writes["SetDurably"](aSecond(t), client, string(batch[0].Key), ""))
+				})
+			})
+		}
+	}
+}
+
+// countedConn keeps count of the open connections.
+type countedConn struct {
+	net.Conn
+	closed func()
+}
+
+func (c countedConn) Close() error {
+	c.closed()
+	return c.Conn.Close()
+}
+
+func TestConnectionsAreLimitedAndIdleOnesClosed(t *testing.T) {
+	withDeadNode(t, "none", func(t *testing.T, kit *rebalancetest.Kit, _ *rebalance.Cluster, key func(string) string) {
+		var open atomic.Int64
+		config := kit.Config()
+		client := connect(t, kvclient.Options{
+			Bucket: "orders", Seeds: []string{config.Nodes[0].Addr}, Credentials: config.Credentials,
+			Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+				conn, err := config.Dial(ctx, network, addr)
+				if err != nil || addr != config.Nodes[0].Addr {
+					return conn, err
+				}
+				assert.LessOrEqual(t, open.Add(1), int64(100))
+				return countedConn{conn, sync.OnceFunc(func() { open.Add(-1) })}, nil
+			},
+		})
+		var writers sync.WaitGroup
+		for range 100 {
+			for _, write := range durableWrites {
+				stuck := key("n2")
+				writers.Go(func() { write(aSecond(t), client, stuck) })
+			}
+		}
+		writers.Wait()
+		for range 50 {
+			for name, write := range writes {
+				free := key("n1")
+				writers.Go(func() { assert.NoError(t, write(aSecond(t), client, free, ""), name) })
+			}
+		}
+		assert.NoError(t, writes["Set"](aSecond(t), client, key("n2"), ""))
+		writers.Wait()
+		assert.Greater(t, open.Load(), int64(64))
+		actortest.Elapse(95 * time.Second)
+		assert.EqualValues(t, 4, open.Load())
+	})
+}
+
+func TestABatchWithAMalformedRequestSendsNothing(t *testing.T) {
+	withDistantClient(t, func(t *testing.T, c *distant) {
+		lacksMagic, other := durablePacket("a"), mcbp.Packet{Opcode: mcbp.OpDelete, Key: []byte("a")}
+		lacksMagic.Magic = 0
+		for want, request := range map[string]mcbp.Packet{"MagicFramingRequest": lacksMagic, "can't have both": other} {
+			_, err := c.Batch(t.Context(), []mcbp.Packet{setPacket("k", "written"), request})
+			require.ErrorContains(t, err, want)
+			assert.Empty(t, c.value(t, "k"))
+		}
 	})
 }
 
@@ -216,13 +324,14 @@ func delayActivation(sent []byte) time.Duration {
 	return 0
 }
 
+// The deadline is enough for one write of each other writer.
 func TestWritersOfAKeyWithDurableWritesDoNotStarve(t *testing.T) {
 	withDistantClient(t, func(t *testing.T, c *distant) {
 		var writers sync.WaitGroup
 		for i := range 16 {
 			writers.Go(func() {
 				for range 20 {
-					assert.NoError(t, writes[[]string{"Set", "SetDurably"}[i%2]](within(t, 10*roundTrip), c.Client, "k", ""))
+					assert.NoError(t, writes[[]string{"Set", "SetDurably"}[i%2]](within(t, 25*roundTrip), c.Client, "k", ""))
 				}
 			})
 		}

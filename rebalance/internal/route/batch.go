@@ -19,7 +19,7 @@ import (
 // the error gives the reason.
 func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	return m.Scatter(position, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
-		w := &call{kind: Read, routed: m, addr: addr}
+		w := &call{group: group{kind: Read}, routed: m, addr: addr}
 		answers, err := c.sendTo(ctx, w, batch)
 		if errors.Is(err, errNewMap) { // a new connection stops for that, but most vbuckets haven't moved
 			return c.sendTo(ctx, w, batch)
@@ -31,37 +31,73 @@ func (c *Client) Send(ctx context.Context, m *Map, position int, requests []mcbp
 // Batch is like [Client.Send] to the actives, for requests that may write. Those that have to wait
 // don't hold up the others, and follow the newest map.
 func (c *Client) Batch(ctx context.Context, m *Map, requests []mcbp.Packet) []mcbp.Frame {
-	return inParallel(requests, m.byNode(0, requests), func(addr string, batch []mcbp.Packet) []mcbp.Frame {
-		w := call{kind: plainBatch, routed: m, addr: addr}
-		switch groups := m.spread(batch); {
-		case addr == "":
-			return nil
-		case groups != nil:
-			w.kind = durableBatch
-			return inParallel(batch, groups, func(_ int, group []mcbp.Packet) []mcbp.Frame { return c.sendPart(ctx, w, group) })
-		case m.minDurability == "" && supportsDurability(batch[0].Opcode):
-			w.kind = Write
+	return inParallel(requests, c.split(m, requests), func(p part, batch []mcbp.Packet) (answers []mcbp.Frame) {
+		size := len(batch)
+		if p.kind == DurableWrite {
+			size = 1
 		}
-		return c.sendPart(ctx, w, batch)
+		for next := range slices.Chunk(batch, size) {
+			w := &call{group: p.group, routed: m, addr: p.addr, keys: writtenKeys(next), isBatch: true}
+			received, err := c.sendTo(ctx, w, next)
+			if err == nil {
+				answers = append(answers, received...)
+				continue
+			}
+			newest, _ := c.latest()
+			if (errors.Is(err, errNewMap) || errors.Is(err, errBusyKey)) && newest != nil && newest.identity() == m.identity() {
+				return append(answers, c.Batch(ctx, newest, batch[len(answers):])...)
+			}
+			break
+		}
+		return answers
 	})
 }
 
-// sendPart sends requests to one node, in one lane if their keys allow it.
-func (c *Client) sendPart(ctx context.Context, to call, batch []mcbp.Packet) []mcbp.Frame {
-	w := &call{kind: to.kind, routed: to.routed, addr: to.addr, vb: batch[0].VBucket}
-	if !slices.Contains(reads, batch[0].Opcode) {
-		for i := range batch {
-			w.keys = append(w.keys, string(batch[i].Key))
+// part labels the requests of a batch that are sent together, or in turn if they are durable.
+type part struct {
+	group
+	addr string
+	// key is set if it is in use, and so may have to wait.
+	key string
+	// sender spreads the vbuckets with durable writes.
+	sender int
+}
+
+// split returns the indexes of the requests in each part. A key's requests stay together.
+func (c *Client) split(m *Map, requests []mcbp.Packet) map[part][]int {
+	const durableSenders = 16
+	isDurable, senders := map[string]bool{}, map[uint16]int{}
+	for _, request := range requests {
+		if m.isDurable(request) {
+			isDurable[string(request.Key)] = true
+			senders[request.VBucket] = cmp.Or(senders[request.VBucket], len(senders)%durableSenders+1)
 		}
 	}
-	answers, err := c.sendTo(ctx, w, batch)
-	if w.parts != nil {
-		return inParallel(batch, w.parts, func(_ placement, part []mcbp.Packet) []mcbp.Frame { return c.sendPart(ctx, to, part) })
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	parts := groupBy(requests, func(request mcbp.Packet) part {
+		p := part{group: group{kind: PlainWrite}, addr: m.at(m.chains, request.VBucket, 0)}
+		if isDurable[string(request.Key)] {
+			p.group, p.sender = m.groupOf(DurableWrite, request.VBucket, false), senders[request.VBucket]
+		}
+		if n := c.nodes[p.addr]; n != nil && n.isBusy(string(request.Key)) && !slices.Contains(reads, request.Opcode) {
+			p.key = string(request.Key)
+		}
+		return p
+	})
+	maps.DeleteFunc(parts, func(p part, _ []int) bool { return p.addr == "" })
+	return parts
+}
+
+func writtenKeys(batch []mcbp.Packet) []string {
+	if slices.Contains(reads, batch[0].Opcode) {
+		return nil
 	}
-	if newest, _ := c.latest(); errors.Is(err, errNewMap) && newest != nil && newest.identity() == w.routed.identity() {
-		return c.Batch(ctx, newest, batch)
+	keys := make([]string, len(batch))
+	for i := range batch {
+		keys[i] = string(batch[i].Key)
 	}
-	return answers
+	return slices.Compact(keys)
 }
 
 func (c *Client) sendTo(ctx context.Context, w *call, batch []mcbp.Packet) (answers []mcbp.Frame, err error) {

@@ -64,13 +64,8 @@ type Client struct {
 	// sessions are all that were created. Each is in shared, or belongs to a lane.
 	sessions []*session
 	shared   map[string]*session
-	lanes    map[string]*lanes
+	nodes    map[string]*node
 	closed   bool
-	// inDoubt counts each key's writes among the doubts of all lanes. settled is closed and
-	// replaced by [Client.wake].
-	inDoubt map[nodeKey]int
-	settled chan struct{}
-	claims  map[nodeKey]claim
 	// crash is the panic that has ended the polling for maps, if any.
 	crash error
 	// disputed means that one of the map's nodes has sent the map of a different bucket. nextSurvey
@@ -83,10 +78,8 @@ type Client struct {
 	// closing stops the polling for maps, which begins once the first map has arrived.
 	closing chan struct{}
 	polling task.Group
-	// hurry asks for an early poll.
-	hurry chan struct{}
-	// probing has a goroutine for each lane with doubts.
-	probing task.Group
+	// doubts has a goroutine for each call that is in doubt.
+	doubts task.Group
 }
 
 // errNewMap means that a request was not sent, because the map that routed it is outdated.
@@ -124,8 +117,8 @@ func New(o Options, features ...mcbp.Feature) *Client {
 	o.Dial = resolve.New(o.Dial, nil).Dial
 	return &Client{
 		opts: &o, features: features, errTimeout: fmt.Errorf("%w after %v", context.DeadlineExceeded, o.Timeout),
-		shared: map[string]*session{}, lanes: map[string]*lanes{}, fetching: make(chan struct{}, 1), closing: make(chan struct{}),
-		inDoubt: map[nodeKey]int{}, claims: map[nodeKey]claim{}, settled: make(chan struct{}), hurry: make(chan struct{}, 1),
+		shared: map[string]*session{}, nodes: map[string]*node{},
+		fetching: make(chan struct{}, 1), closing: make(chan struct{}),
 	}
 }
 
@@ -143,7 +136,7 @@ func (c *Client) Close() {
 		_ = session.Close() // never fails
 	}
 	c.polling.Wait()
-	c.probing.Wait()
+	c.doubts.Wait()
 }
 
 // Follow runs op on the active node of key's vbucket, and runs it again on the new active if the
@@ -173,7 +166,7 @@ func (c *Client) Follow(ctx context.Context, key string, kind Kind, op func(cont
 		}
 		refused = false
 		if ok {
-			w := &call{kind: m.effective(kind, forward), routed: m, addr: addr, keys: []string{key}, vb: vb, isCallback: kind == Write}
+			w := &call{group: m.groupOf(kind, vb, forward), routed: m, addr: addr, keys: []string{key}}
 			err = c.attempt(ctx, w, func(ctx context.Context, node *kv.Client) error { return op(ctx, node, vb) })
 		} else {
 			err = fmt.Errorf("vbucket %d has no active", vb)

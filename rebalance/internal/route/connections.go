@@ -14,11 +14,8 @@ import (
 // session keeps one connection to a node.
 type session struct {
 	*kv.Session
-	durableCalls atomic.Uint64
 	// checked is the last connection over which the node has sent its map.
 	checked atomic.Pointer[checkedConnection]
-	// doubted is the connection of a lane's latest doubt. The client's mutex guards it.
-	doubted *kv.Client
 }
 
 // untilSilent returns a context that times out once node has answered nothing for limit, counted
@@ -76,4 +73,13 @@ func (c *Client) newSession(endpoint kv.Endpoint) *session {
 	s := &session{Session: kv.NewSession(endpoint, c.opts.Bucket, c.opts.Log)}
 	c.sessions = append(c.sessions, s)
 	return s
+}
+
+// closeIdleLanes keeps the first lane of each kind, so that an occasional write needs no login.
+func (c *Client) closeIdleLanes() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, n := range c.nodes {
+		n.closeIdle(idleLimit, 1)
+	}
 }

@@ -3,18 +3,18 @@
 //
 // # The order of writes
 //
-// A call that returns unanswered leaves its keys in doubt. Nothing more is written to them on that
-// node until it has answered a NOOP behind that call. If the connection ends first, writes resume.
+// A call holds its keys on a node from before it sends until the node has answered, even if it has
+// returned by then. In that case they are in doubt. Another call to such a key either follows on
+// the same connection, or waits. If the connection ends first, the keys are free again.
 //
 // To see why that is enough, take two calls that write one key. If they overlap, they need no
-// order, because a caller can't tell which was sent first. So each call only has to look for doubts
-// after it has begun, and record its own before it returns. Now let A return before B begins:
+// order, because a caller can't tell which was sent first. Now let A return before B begins:
 //
 //   - If A was never sent, it has no effect.
 //   - If A was answered, the node has executed or refused it. A durable write with an ambiguous
 //     answer may still be committed, but until that is decided, the active refuses B.
-//   - If A is unanswered and B goes to the same node, B waits for the NOOP. We never negotiate
-//     unordered execution, so the node has finished A when it answers that.
+//   - If A is unanswered and B goes to the same node, B waits for A's answer, or is behind A. We never
+//     negotiate unordered execution, so the node executes a connection's requests in order.
 //   - If A is unanswered and another node executes B, then A's node is not the active. Either it
 //     has executed A before it gave up the vbucket, or it refuses A, or it was failed over and its
 //     copy no longer counts.
@@ -27,6 +27,15 @@
 //   - The vbucket comes to A's node after B, while A is still on its way. Ruling that out would
 //     make every new active wait for the node that it replaces.
 //
-// The rule is in doubts.go. It doesn't depend on the connection that a write takes, so nothing in
-// lanes.go or claims.go, such as a wrong guess about durability, can reorder writes.
+// # Durable writes
+//
+// Nothing is sent behind a durable write until it is answered. With a dead replica, an engine would
+// work through such a backlog at one write in 30 s, long after the callers have returned, and
+// overwrite what other clients have written since.
+//
+// While a durable write waits, the node refuses other connections' writes to its key. A batch
+// retries nothing, so it waits until no call that may be durable holds the key.
+//
+// turns.go decides who gets a key, and lanes.go who gets a connection. A wrong guess about
+// durability can stall a connection, but can't reorder the client's writes.
 package route

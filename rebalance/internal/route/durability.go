@@ -1,7 +1,6 @@
 package route
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -9,44 +8,25 @@ import (
 
 // This file tells which requests may wait inside an engine.
 
-// effective returns the kind that a request has during a move, or under a minimum durability.
-func (m *Map) effective(kind Kind, isForwarded bool) Kind {
-	switch {
-	case kind != Read && isForwarded:
-		return forwarded
-	case kind != PlainWrite, m.minDurability == "none":
-		return kind
-	case m.minDurability == "":
-		return Write
+// groupOf returns the group of a call to vb. One that is forwarded to the node that vb is moving to
+// waits there during the takeover.
+func (m *Map) groupOf(kind Kind, vb uint16, isForwarded bool) group {
+	if kind == PlainWrite && (isForwarded || m.hasMinimum()) {
+		kind = DurableWrite
 	}
-	return DurableWrite
+	switch {
+	case kind == PlainWrite:
+		return group{kind: kind}
+	case isForwarded:
+		return group{kind, [2]string{m.next(vb)}}
+	}
+	return group{kind, [2]string{m.at(m.chains, vb, 1), m.at(m.chains, vb, 2)}}
 }
 
-// spread returns the indexes of a node's batch in groups that are sent in parallel, or nil if it
-// has no durable writes. A vbucket's requests stay together and in order. Each group needs only one
-// replica, so that a dead one doesn't hold up the keys of the others.
-func (m *Map) spread(batch []mcbp.Packet) map[int][]int {
-	const writesPerLane = 2
-	durable := 0
-	for _, request := range batch {
-		if m.isDurable(request) {
-			durable++
-		}
-	}
-	if durable == 0 {
-		return nil
-	}
-	byVBucket := groupBy(batch, func(request mcbp.Packet) uint16 { return request.VBucket })
-	size := max((len(batch)+parallelWrites-1)/parallelWrites, writesPerLane*len(batch)/durable)
-	groups, filling := map[int][]int{}, map[string]int{}
-	for _, vb := range slices.Sorted(maps.Keys(byVBucket)) {
-		group, ok := filling[m.replica(vb)]
-		if !ok || len(groups[group])+len(byVBucket[vb])/2 >= size {
-			group = len(groups)
-		}
-		groups[group], filling[m.replica(vb)] = append(groups[group], byVBucket[vb]...), group
-	}
-	return groups
+func (m *Map) hasMinimum() bool { return m.minDurability != "" && m.minDurability != "none" }
+
+func (m *Map) firstDurable(requests []mcbp.Packet) int {
+	return slices.IndexFunc(requests, m.isDurable)
 }
 
 func (m *Map) isDurable(request mcbp.Packet) bool {
@@ -57,7 +37,7 @@ func (m *Map) isDurable(request mcbp.Packet) bool {
 		}
 		extras = rest
 	}
-	return m.effective(PlainWrite, false) == DurableWrite && supportsDurability(request.Opcode)
+	return m.hasMinimum() && supportsDurability(request.Opcode)
 }
 
 var reads = []mcbp.Opcode{

@@ -1,6 +1,9 @@
 package route
 
 import (
+	"fmt"
+	"maps"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -8,28 +11,31 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-func TestDurableBatchesAreSpreadByVBucketAndReplica(t *testing.T) {
-	batch := make([]mcbp.Packet, 128)
-	for i := range batch {
-		batch[i] = mcbp.Packet{Opcode: mcbp.OpSet, VBucket: uint16(i % 64)}
-	}
-	m := &Map{minDurability: "majority"}
-	assert.Equal(t, map[int][]int{0: {0, 1}, 1: {2, 3}}, m.spread(batch[:4]))
-	assert.Equal(t, []int{0, 64, 1, 65, 2, 66, 3, 67}, m.spread(batch)[0])
-	assert.Len(t, m.spread(batch), parallelWrites)
-	m.addrs, m.chains = []string{"n0", "n1", "n2"}, [][]int{{0, 1}, {0, 2}, {0, 1}, {0, 2}}
-	assert.Equal(t, map[int][]int{0: {0, 2}, 1: {1, 3}}, m.spread(batch[:4]))
+func partsOf(m *Map, batch []mcbp.Packet) [][]int {
+	return slices.SortedFunc(maps.Values(new(Client).split(m, batch)), slices.Compare)
 }
 
-func TestTheMinimumDurabilityDecidesWhichBatchesAreDurable(t *testing.T) {
-	read := mcbp.Packet{Opcode: mcbp.OpSubdocGet}
-	plain := mcbp.Packet{Opcode: mcbp.OpSubdocCounter, FramingExtras: mcbp.FrameInfo{ID: mcbp.FrameInfoPreserveTTL}.Append(nil)}
-	durable := plain
-	durable.FramingExtras = mcbp.Durability{Level: mcbp.DurabilityMajority}.AppendInfo(plain.FramingExtras)
-	batches := [][]mcbp.Packet{{read, read}, {plain, plain, plain}, {plain, durable, plain}}
-	for minimum, groups := range map[string][]int{"none": {0, 0, 1}, "majority": {0, 1, 1}, "": {0, 0, 1}} {
-		for i, batch := range batches {
-			assert.Len(t, (&Map{minDurability: minimum}).spread(batch), groups[i], "batch %d under %q", i, minimum)
-		}
+func TestDurableBatchesAreSplitByVBucketAndReplica(t *testing.T) {
+	batch := make([]mcbp.Packet, 64)
+	m := &Map{minDurability: "majority", addrs: []string{"n0", "n1", "n2"}, chains: slices.Repeat([][]int{{0, 1}}, 32)}
+	for i := range batch {
+		batch[i] = mcbp.Packet{Opcode: mcbp.OpSet, VBucket: uint16(i % 32), Key: fmt.Append(nil, i)}
+	}
+	assert.Len(t, partsOf(m, batch), 16)
+	assert.Equal(t, []int{0, 16, 32, 48}, partsOf(m, batch)[0])
+	m.chains[16] = []int{0, 2}
+	assert.Equal(t, []int{0, 32}, partsOf(m, batch)[0])
+}
+
+func TestOnlyKeysWithDurableRequestsLeaveThePlainPartOfABatch(t *testing.T) {
+	plain := func(key string) mcbp.Packet {
+		return mcbp.Packet{Opcode: mcbp.OpSubdocCounter, Key: []byte(key), FramingExtras: mcbp.FrameInfo{ID: mcbp.FrameInfoPreserveTTL}.Append(nil)}
+	}
+	durable := plain("a")
+	durable.FramingExtras = mcbp.Durability{Level: mcbp.DurabilityMajority}.AppendInfo(durable.FramingExtras)
+	for minimum, want := range map[string][][]int{"none": {{0, 2}, {1, 3}}, "": {{0, 2}, {1, 3}}, "majority": {{0, 1, 2, 3}}} {
+		m := &Map{minDurability: minimum, addrs: []string{"n0"}, chains: [][]int{{0}}}
+		assert.Equal(t, want, partsOf(m, []mcbp.Packet{plain("a"), plain("b"), durable, plain("c")}), minimum)
+		assert.False(t, m.isDurable(mcbp.Packet{Opcode: mcbp.OpSubdocGet}), minimum)
 	}
 }

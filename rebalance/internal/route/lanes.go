@@ -2,7 +2,6 @@ package route
 
 import (
 	"cmp"
-	"slices"
 	"time"
 )
 
@@ -19,147 +18,121 @@ type Kind uint8
 const (
 	// Read changes nothing, so it is repeated if it gets no answer.
 	Read Kind = iota
-	// PlainWrite asks for no durability, although the bucket's minimum may add it.
+	// PlainWrite asks for no durability, and is pipelined.
 	PlainWrite
-	// Write may be any request, from a callback that need not report its errors.
-	Write
-	// DurableWrite waits for a lane of its own.
+	// DurableWrite is one request that may wait inside the engine. It has its lane to itself.
 	DurableWrite
-	// forwarded goes to the node that a vbucket is moving to, and waits there during the takeover.
-	forwarded
-	// plainBatch and durableBatch are for [Client.Batch].
-	plainBatch
-	durableBatch
+	// Write is a callback. It may send anything, need not report its errors, and may change its
+	// connection's features.
+	Write
 	kinds
 )
 
-// widths says how many lanes to a node each kind keeps busy before its calls share them.
-var widths = [kinds]int{
-	PlainWrite: 1, Write: parallelWrites, DurableWrite: parallelWrites, forwarded: parallelWrites,
-	plainBatch: parallelWrites, durableBatch: 4 * parallelWrites,
-}
+// maxLanes leaves room within 100 connections for the reads' one, and for [Client.nodeList].
+var maxLanes = [kinds]int{PlainWrite: 12, DurableWrite: 48, Write: 36}
 
 const (
-	parallelWrites = 16
-	// spareLanes is how many lanes each kind may add to its width, in place of stalled ones. The
-	// doubts for one replica only get sparesPerReplica, or a dead one would stop all durable
-	// writes.
-	spareLanes       = 80
-	sparesPerReplica = 48
-	// maxLoad keeps a lane below the number of abandoned calls at which package kv disconnects.
-	maxLoad = 3000
+	// maxCalls limits a lane, and a turn. Together they stay below the number of abandoned calls at
+	// which package kv disconnects.
+	maxCalls = 2000
 	// stalledAfter is how long a busy lane may go without an answer before writes avoid it.
 	stalledAfter = 250 * time.Millisecond
+	// idleLimit is how long an unused lane stays connected.
+	idleLimit = time.Minute
 )
 
-// lane is a connection for writes. The client's mutex guards its fields.
-type lane struct {
-	*session
-	addr string
+// group is shared by the calls that one fault may hold up together.
+type group struct {
 	kind Kind
-	// calls counts the callers that are waiting. doubts has the keys of each call that has returned
-	// unanswered, oldest first. While there are any, exactly one [Client.probe] runs.
-	calls  int
-	doubts [][]string
-	// progress is when the lane became busy, or a later time at which the node answered.
-	progress time.Time
-	// replica is that of the latest call.
-	replica string
+	// waitsFor are the nodes that a call may have to wait for. Plain writes have none.
+	waitsFor [2]string
 }
 
-func (l *lane) load() int { return l.calls + len(l.doubts) }
+// lane is a connection for writes.
+type lane struct {
+	*session
+	// stallsAfter replaces stalledAfter for plain writes. It doubles from lane to lane, because on a
+	// slow link they only slow each other.
+	stallsAfter time.Duration
+	group       group
+	// calls includes those that have returned unanswered, and doubts counts their keys.
+	calls, doubts int
+	// since is when the lane became busy or idle.
+	since time.Time
+}
+
+func (l *lane) addCalls(count int) {
+	if l.calls == 0 || l.calls+count == 0 {
+		l.since = time.Now()
+	}
+	l.calls += count
+}
 
 // isSilent reports whether the node has answered nothing for the given time. A login doesn't count
 // as silence, because another would be no faster.
-func (l *lane) isSilent(now time.Time, period time.Duration) bool {
-	if now.Sub(l.progress) < period {
+func (l *lane) isSilent(period time.Duration) bool {
+	if time.Since(l.since) < period {
 		return false
 	}
-	checked := l.checked.Load()
-	if checked == nil || checked.node.Err() != nil {
-		return len(l.doubts) > 0
+	if checked := l.checked.Load(); checked != nil && checked.node.Err() == nil {
+		return time.Since(checked.node.LastAnswer()) >= period
 	}
-	if last := checked.node.LastAnswer(); last.After(l.progress) {
-		l.progress = last
-	}
-	return now.Sub(l.progress) >= period
+	return l.doubts > 0
 }
 
-// lanes are those of one node. They are guarded by the client's mutex.
-type lanes struct {
-	pools [kinds][]*lane
-	// durable has an element for each durable write that has taken a lane of its own.
-	durable chan struct{}
+// takesMore reports whether a busy lane may get another call.
+func (l *lane) takesMore() bool {
+	switch {
+	case l.group.kind == DurableWrite, l.calls >= maxCalls:
+		return false
+	case l.group.kind == Write: // its callbacks may be busy with something else
+		return l.doubts == 0 || !l.isSilent(stalledAfter)
+	}
+	return !l.isSilent(l.stallsAfter)
 }
 
-// choose returns the lane for a call, or nil if it has to wait. A new lane has no session yet.
-func (n *lanes) choose(kind Kind, replica string, now time.Time) *lane {
-	pool, width := n.pools[kind], widths[kind]
-	inDoubt := n.countInDoubt(kind, replica)
-	if inDoubt >= width+sparesPerReplica {
-		return nil
+// load ranks silent lanes last. A callback in such a lane may be waiting for a dead replica.
+func (l *lane) load() int {
+	if l.isSilent(stalledAfter) {
+		return maxCalls + l.calls
 	}
-	var shortest, lastResort *lane
-	answering, period := 0, stalledAfter
+	return l.calls
+}
+
+// choose returns the lane for a call, or nil if it has to wait.
+func (n *node) choose(w *call) *lane {
+	pool := n.lanes[w.kind]
+	if w.kind == PlainWrite && w.isBatch {
+		pool = pool[1:] // a batch may be large, so it leaves the first lane to single writes
+	}
+	var idle, shortest *lane
+	spare := 0
 	for _, l := range pool {
 		switch {
-		case l.load() == 0:
-			if n.isSuspect(l, now, attemptLimit) || (inDoubt >= parallelWrites && n.isSuspect(l, now, stalledAfter)) {
+		case w.kind == PlainWrite && (l.calls == 0 || (!w.isBatch && l.takesMore())):
+			return l
+		case l.calls == 0:
+			idle, spare = cmp.Or(idle, l), spare+1
+		case l.group == w.group:
+			if spare--; l.takesMore() && (shortest == nil || l.load() < shortest.load()) {
+				shortest = l
+			}
+		}
+	}
+	if spare > 0 { // a group leaves as many lanes idle as it has, so a dead replica can't take them all
+		return idle
+	}
+	return shortest
+}
+
+// closeIdle disconnects the lanes that have been idle for period, except for the first keep of each
+// kind.
+func (n *node) closeIdle(period time.Duration, keep int) {
+	for _, pool := range n.lanes[PlainWrite:] {
+		for _, l := range pool[keep:] {
+			if l.calls == 0 && time.Since(l.since) >= period {
 				l.Reset()
 			}
-			l.progress = now
-			return l
-		case l.load() >= maxLoad:
-		case kind != DurableWrite && !l.isSilent(now, period):
-			shortest = shorter(shortest, l)
-			if answering++; answering == width {
-				return shortest
-			}
-		case len(l.doubts) == 0:
-			lastResort = shorter(lastResort, l)
-			if kind == PlainWrite { // the link may just be slow, and each further lane would slow the others
-				period = min(2*period, attemptLimit)
-			}
-		}
-	}
-	if len(pool) == width+spareLanes {
-		return cmp.Or(shortest, lastResort)
-	}
-	n.pools[kind] = append(pool, &lane{kind: kind})
-	return n.pools[kind][len(pool)]
-}
-
-func (n *lanes) countInDoubt(kind Kind, replica string) (count int) {
-	for _, l := range n.pools[kind] {
-		if len(l.doubts) > 0 && l.replica == replica {
-			count++
-		}
-	}
-	return count
-}
-
-// shorter returns the lane with the lower load. a may be nil.
-func shorter(a, b *lane) *lane {
-	if a == nil || b.load() < a.load() {
-		return b
-	}
-	return a
-}
-
-// isSuspect reports whether an idle lane may have been lost along with a busy one, as happens when
-// a firewall drops its state.
-func (n *lanes) isSuspect(idle *lane, now time.Time, period time.Duration) bool {
-	return idle.isSilent(now, period) && slices.ContainsFunc(slices.Concat(n.pools[:]...), func(l *lane) bool {
-		return l.load() > 0 && l.isSilent(now, period)
-	})
-}
-
-// resetIdle closes the idle lanes after another has broken. Nothing else would notice if they are
-// broken too, and each would cost another write.
-func (n *lanes) resetIdle() {
-	for _, l := range slices.Concat(n.pools[:]...) {
-		if l.load() == 0 {
-			l.Reset()
 		}
 	}
 }

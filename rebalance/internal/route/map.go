@@ -168,9 +168,6 @@ func (m *Map) Active(vb uint16) (addr string, ok bool) { return m.at(m.chains, v
 // next returns the address of the node that a rebalance will make active for vb, or "".
 func (m *Map) next(vb uint16) string { return m.at(m.forward, vb, 0) }
 
-// replica returns the address of the first replica of vb, or "".
-func (m *Map) replica(vb uint16) string { return m.at(m.chains, vb, 1) }
-
 // Has reports whether the chain of vb has a node at this position: 0 for the active, 1 for the
 // first replica.
 func (m *Map) Has(vb uint16, position int) bool { return m.at(m.chains, vb, position) != "" }

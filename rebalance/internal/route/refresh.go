@@ -170,14 +170,10 @@ func (c *Client) setMap(m *Map, raw []byte) {
 func (c *Client) poll() error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
-	var last time.Time
-	for turn := rand.IntN(1 << 16); ; {
+	for round := rand.IntN(1 << 16); ; round += 2 {
 		select {
 		case <-ticker.C:
-		case <-c.hurry:
-			if time.Since(last) < stalledAfter {
-				continue
-			}
+			c.closeIdleLanes()
 		case <-c.closing:
 			return nil
 		}
@@ -185,9 +181,8 @@ func (c *Client) poll() error {
 		if err != nil {
 			return nil
 		}
-		turn, last = turn+2, time.Now()
 		addrs := c.candidateNodes(m)
-		c.ask(context.Background(), slices.Compact([]string{addrs[turn%len(addrs)], addrs[(turn+1)%len(addrs)]}))
+		c.ask(context.Background(), slices.Compact([]string{addrs[round%len(addrs)], addrs[(round+1)%len(addrs)]}))
 		c.resolveDispute(context.Background())
 	}
 }

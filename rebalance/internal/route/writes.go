@@ -5,37 +5,34 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// This file sends writes through the lanes that lanes.go chooses.
+// This file sends writes when turns.go admits them, and watches those that return unanswered.
+
+// doubtLimit is how long a connection with writes in doubt may be silent before it is closed. By
+// default, an engine answers even a durable write within 30 s.
+const doubtLimit = time.Minute
+
+// errBusyKey means that nothing was sent, because a call with several keys has to wait for some.
+var errBusyKey = errors.New("a key is busy")
 
 // call is one attempt to send requests to a node.
 type call struct {
-	kind   Kind
+	group
 	routed *Map
 	addr   string
-	// keys are those that it may write, and vb is the vbucket of the first request.
+	// keys are those that it may write.
 	keys []string
-	vb   uint16
-	// isCallback means that requests may be unanswered even if the call succeeds.
-	isCallback bool
-	// parts is set instead of sending, if the keys can't share a lane. It has indexes of keys.
-	parts map[placement][]int
-	// slot is [lanes.durable] while the call has an element in it.
-	slot chan struct{}
+	// isNested means that a callback has made the call.
+	isBatch, isNested bool
 }
 
-func (w *call) releaseSlot() {
-	if w.slot != nil {
-		<-w.slot
-		w.slot = nil
-	}
-}
+// inCallback is a key in the contexts that callbacks get.
+type inCallback struct{}
 
 // attempt is like [Client.Attempt], for any kind of requests. A write can't be repeated, and may be
 // queued behind many others on a slow link, so it waits as long as the node keeps answering.
@@ -43,121 +40,124 @@ func (c *Client) attempt(ctx context.Context, w *call, op func(context.Context, 
 	if w.kind == Read {
 		return c.Attempt(ctx, w.routed, w.addr, op)
 	}
-	defer w.releaseSlot()
-	l, err := c.enter(ctx, w)
-	if l == nil {
+	w.isNested = ctx.Value(inCallback{}) != nil
+	n, t, err := c.enter(w)
+	if err != nil {
 		return err
 	}
 	var conn *kv.Client
-	defer func() { c.leave(w, l, conn) }() //nolint:contextcheck // a doubt outlasts its call
-	for settled := c.earlierBatches(w); settled != nil; settled = c.earlierBatches(w) {
-		if err := c.await(ctx, w, nil, settled); err != nil {
-			return err
-		}
-	}
-	if conn, _, err = c.connect(ctx, l.session, w.routed, w.addr); err != nil {
+	defer func() { c.leave(n, t, conn) }()
+	if err := c.await(ctx, w, t); err != nil {
 		return err
 	}
-	if l.kind != PlainWrite && l.kind != plainBatch {
-		// Abandoned durable calls wait for a dead replica one after another, for 30 s each. So
-		// nothing is sent behind every second one, which still hides half of the round trips.
-		conn.HoldBack(func(requests []mcbp.Packet) int {
-			if slices.ContainsFunc(requests, w.routed.isDurable) && l.durableCalls.Add(1)%2 == 0 {
-				return len(requests) - 1
-			}
-			return -1
-		})
+	if conn, _, err = c.connect(ctx, t.lane.session, w.routed, w.addr); err != nil {
+		return err
+	}
+	if w.kind == Write {
+		conn.HoldBack(w.routed.firstDurable)
+		ctx = context.WithValue(ctx, inCallback{}, true)
 	}
 	ctx, cancel := untilSilent(ctx, conn, attemptLimit)
 	defer cancel()
 	if err = op(ctx, conn); err != nil && !errors.As(err, new(*kv.StatusError)) {
 		return &UnansweredError{Err: err}
 	}
-	if !w.isCallback {
+	if w.kind != Write {
 		conn = nil
 	}
 	return err
 }
 
-// enter waits for a lane, which the caller must pass to [Client.leave], or sets w.parts.
-func (c *Client) enter(ctx context.Context, w *call) (*lane, error) {
-	for {
-		l, slots, settled := c.tryEnter(w)
-		if l != nil || w.parts != nil {
-			return l, nil
-		}
-		w.releaseSlot()
-		if err := c.await(ctx, w, slots, settled); err != nil {
-			return nil, err
-		}
+// enter returns what the caller must pass to [Client.leave].
+func (c *Client) enter(w *call) (*node, *turn, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return nil, nil, ErrClosed
 	}
+	n := c.nodes[w.addr]
+	if n == nil {
+		n = &node{keys: map[string][]*turn{}, waiting: map[group][]*turn{}}
+		endpoint := c.Endpoint(w.addr)
+		endpoint.SendTimeout = math.MaxInt64 // only doubtLimit may end a lane
+		for kind, count := range maxLanes {
+			for i := range count {
+				n.lanes[kind] = append(n.lanes[kind], &lane{session: c.newSession(endpoint), stallsAfter: stalledAfter << min(i, 5)})
+			}
+		}
+		c.nodes[w.addr] = n
+	}
+	if t := n.enter(w); t != nil {
+		return n, t, nil
+	}
+	return nil, nil, errBusyKey
 }
 
-// await returns nil when a waiting write should look again. Such a write gets no NOT_MY_VBUCKET, so
-// only a poll can reveal that its vbucket has moved. Either slots or settled is nil.
-func (c *Client) await(ctx context.Context, w *call, slots chan struct{}, settled <-chan struct{}) error {
-	poll, timedOut := time.After(stalledAfter), fmt.Errorf("%s has yet to answer an earlier write", w.addr)
-	if slots != nil { // a poll would cost the call its place in the queue
-		poll, timedOut = nil, fmt.Errorf("all %d connections to %s are busy with earlier writes", parallelWrites, w.addr)
+// await returns nil when t has a lane. Until then w gets no NOT_MY_VBUCKET, so only a poll can
+// reveal that its vbucket has moved.
+func (c *Client) await(ctx context.Context, w *call, t *turn) error {
+	select {
+	case <-t.admitted:
+		return nil
+	default:
 	}
 	select {
+	case <-t.admitted:
+		return nil
 	case <-w.routed.replaced:
 		return errNewMap
 	case <-c.closing:
 		return ErrClosed
 	case <-ctx.Done():
-		return timedOut
-	case slots <- struct{}{}:
-		w.slot = slots
-	case <-settled:
-	case <-poll:
-		select {
-		case c.hurry <- struct{}{}:
-		default:
-		}
+		return fmt.Errorf("%s has yet to answer an earlier write", w.addr)
 	}
-	return nil
 }
 
-// tryEnter returns a lane, or else what to wait for: a slot, or the end of some doubts.
-func (c *Client) tryEnter(w *call) (l *lane, slots, settled chan struct{}) {
-	replica, now := w.routed.replica(w.vb), time.Now()
+// leave ends a call. conn is nil unless some of its requests may be unanswered. If there are such
+// requests on conn, the call stays in its turn until they are settled.
+func (c *Client) leave(n *node, t *turn, conn *kv.Client) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var placed placement
-	byKey := map[string]placement{} // a key's requests stay together, even if a lane answers meanwhile
-	for _, key := range w.keys {
-		if p := c.placeKey(w, key, now); p != (placement{}) {
-			byKey[key], placed = p, p
+	switch { // idle lanes may be broken too, and each would cost another write
+	case conn == nil:
+	case conn.Err() != nil:
+		n.closeIdle(0, 0)
+	case t.lane.isSilent(attemptLimit):
+		n.closeIdle(attemptLimit, 0)
+	}
+	if conn == nil || conn.Abandoned() == 0 || c.closed {
+		n.leave(t)
+		return
+	}
+	t.doubts, t.lane.doubts = t.doubts+1, t.lane.doubts+len(t.keys)
+	settled := conn.Settled()
+	c.doubts.Start(func() error {
+		ctx, cancel := untilSilent(context.Background(), conn, doubtLimit)
+		defer cancel()
+		select {
+		case <-settled:
+		case <-ctx.Done():
 		}
-	}
-	if slices.ContainsFunc(w.keys, func(key string) bool { return byKey[key] != placed }) {
-		w.parts = groupBy(w.keys, func(key string) placement { return byKey[key] })
-		return nil, nil, nil
-	}
-	if c.closed || placed.waits {
-		return nil, nil, c.settled
-	}
-	n := c.lanes[w.addr]
-	if n == nil {
-		n = &lanes{durable: make(chan struct{}, parallelWrites)}
-		c.lanes[w.addr] = n
-	}
-	if l = placed.lane; l == nil {
-		if w.kind == DurableWrite && w.slot == nil {
-			return nil, n.durable, nil
+		return ctx.Err()
+	}, func(err error) {
+		if writes, givesUp := c.settle(n, t, conn, err != nil); givesUp {
+			log := task.GuardLog(c.opts.Log)
+			log.Warn("kv_connection_given_up", "node", t.addr, "bucket", c.opts.Bucket, "writes_in_doubt", writes, "err", err)
 		}
-		if l = n.choose(w.kind, replica, now); l == nil {
-			return nil, nil, c.settled
-		}
+	})
+}
+
+// settle ends a call's doubt. It returns how many writes the lane had in doubt before.
+func (c *Client) settle(n *node, t *turn, conn *kv.Client, isSilent bool) (writes int, givesUp bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if writes, givesUp = t.lane.doubts, isSilent && conn.Err() == nil; givesUp {
+		_ = conn.Close() // never fails
 	}
-	if l.session == nil {
-		endpoint := c.Endpoint(w.addr)
-		endpoint.SendTimeout = math.MaxInt64 // only doubtLimit may end a lane
-		l.session, l.addr, l.progress = c.newSession(endpoint), w.addr, now
+	if conn.Err() != nil {
+		n.closeIdle(0, 0)
 	}
-	l.calls++
-	l.replica = replica
-	c.countClaims(w, l, 1)
-	return l, nil, nil
+	t.doubts, t.lane.doubts = t.doubts-1, t.lane.doubts-len(t.keys)
+	n.leave(t)
+	return writes, givesUp
 }

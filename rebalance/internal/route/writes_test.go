@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"slices"
 	"sync"
@@ -26,10 +27,10 @@ func TestLanesAreEmptyAfterTimeoutsAndPanics(t *testing.T) {
 		writers.Go(func() {
 			for i := range 50 {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(i)*20*time.Microsecond)
-				to := call{kind: PlainWrite + Kind(i)%(kinds-1), routed: n.first, addr: n.node.Addr()}
-				n.client.sendPart(ctx, to, []mcbp.Packet{ // any outcome will do
-					{Opcode: mcbp.OpDelete, Key: fmt.Append(nil, writer)}, {Opcode: mcbp.OpDelete, Key: fmt.Append(nil, i)},
-				})
+				w := &call{group: group{kind: PlainWrite + Kind(i)%(kinds-1)}, routed: n.first, addr: n.node.Addr(), isBatch: i%2 == 0}
+				batch := []mcbp.Packet{{Opcode: mcbp.OpDelete, Key: fmt.Append(nil, i%5)}, {Opcode: mcbp.OpDelete, Key: fmt.Append(nil, writer)}}
+				w.keys = writtenKeys(batch[:1+writer%2])
+				_, _ = n.client.sendTo(ctx, w, batch[:1+writer%2]) // any outcome will do
 				cancel()
 			}
 		})
@@ -38,13 +39,13 @@ func TestLanesAreEmptyAfterTimeoutsAndPanics(t *testing.T) {
 	require.Panics(t, func() {
 		_ = n.client.Follow(t.Context(), "k", DurableWrite, func(context.Context, *kv.Client, uint16) error { panic("callback") })
 	})
-	n.client.probing.Wait()
-	all := n.client.lanes[n.node.Addr()]
-	assert.Empty(t, n.client.inDoubt)
-	assert.Empty(t, n.client.claims)
-	assert.Empty(t, all.durable)
-	for _, l := range slices.Concat(all.pools[:]...) {
-		assert.Zero(t, l.load())
+	n.client.doubts.Wait()
+	all := n.client.nodes[n.node.Addr()]
+	assert.Empty(t, all.keys)
+	assert.Empty(t, slices.Concat(slices.Collect(maps.Values(all.waiting))...))
+	for _, l := range slices.Concat(all.lanes[:]...) {
+		assert.Zero(t, l.calls)
+		assert.Zero(t, l.doubts)
 	}
 }
 
@@ -80,41 +81,53 @@ func TestAPanicInSetLingerOnlyEndsTheConnection(t *testing.T) {
 	assert.Contains(t, log.String(), "brokenConn.SetLinger")
 }
 
-func TestAPanicInAProbeIsLoggedAndReleasesTheKeys(t *testing.T) {
-	n := startOneNode(t)
-	var log bytes.Buffer
-	c := New(Options{Bucket: "orders", Seeds: []string{n.node.Addr()}, Log: slog.New(slog.NewTextHandler(&log, nil))})
-	defer n.node.Resume()
-	require.Error(t, c.Follow(t.Context(), "k", Write, func(ctx context.Context, node *kv.Client, vb uint16) (err error) {
-		n.node.Pause()
-		for node.Abandoned() == 0 {
-			ctx, cancel := context.WithTimeout(ctx, time.Millisecond)
-			_, err = node.Delete(ctx, vb, "k", 0)
-			cancel()
-		}
-		node.HoldBack(func([]mcbp.Packet) int { panic("callback") })
-		return err
-	}))
-	c.probing.Wait()
-	c.Close()
-	assert.Empty(t, c.inDoubt)
-	assert.Contains(t, log.String(), "panic_recovered")
+// newNode returns a node whose lanes never connect.
+func newNode(t *testing.T) *node {
+	c := New(Options{})
+	t.Cleanup(c.Close)
+	n, first, err := c.enter(&call{group: group{kind: PlainWrite}})
+	require.NoError(t, err)
+	n.leave(first)
+	return n
 }
 
-func TestLanesAreBounded(t *testing.T) {
-	for kind := PlainWrite; kind < kinds; kind++ {
-		var n lanes
-		fill := func(replica string) (taken int) {
-			for ; ; taken++ {
-				l := n.choose(kind, replica, time.Now())
-				if l == nil {
-					return taken
-				}
-				require.Zero(t, l.load(), "a silent lane with doubts takes no more")
-				*l = lane{session: new(session), replica: replica, doubts: make([][]string, 1)}
-			}
+func TestDeadReplicasLeaveLanesForOthers(t *testing.T) {
+	n := newNode(t)
+	var taken []int
+	for replica := range 6 {
+		g := group{DurableWrite, [2]string{fmt.Sprint(replica)}}
+		for range 100 {
+			n.enter(&call{group: g})
 		}
-		assert.Equal(t, widths[kind]+sparesPerReplica, fill("n1"))
-		assert.Equal(t, spareLanes-sparesPerReplica, fill("n2")+fill("n3")+fill("n4"))
+		taken = append(taken, 100-len(n.waiting[g]))
 	}
+	assert.Equal(t, []int{24, 12, 6, 3, 2, 1}, taken)
+}
+
+func TestOnlyTheNextTurnOfAKeyIsWoken(t *testing.T) {
+	n := newNode(t)
+	var turns []*turn
+	for _, kind := range []Kind{DurableWrite, PlainWrite, PlainWrite, DurableWrite, DurableWrite} {
+		turns = append(turns, n.enter(&call{group: group{kind: kind}, keys: []string{"k"}}))
+	}
+	assert.Same(t, turns[1], turns[2], "plain writes share a turn")
+	for i, current := range turns {
+		n.leave(n.enter(&call{group: group{kind: DurableWrite}, keys: []string{"other"}}))
+		for _, later := range turns[i:] {
+			assert.Equal(t, later == current, later.lane != nil)
+		}
+		n.leave(current)
+	}
+}
+
+func TestOnlyRunningCallbacksArePassed(t *testing.T) {
+	running, waiting := &turn{call: &call{group: group{kind: Write}}, lane: new(lane)}, &turn{call: &call{group: group{kind: Write}}}
+	inDoubt := &turn{call: running.call, lane: running.lane, doubts: 1}
+	for _, w := range []*call{{group: group{kind: PlainWrite}}, {group: group{kind: DurableWrite}, isNested: true}} {
+		assert.Equal(t, 0, w.position([]*turn{running, waiting}))
+		assert.Equal(t, 1, w.position([]*turn{inDoubt, running}))
+		assert.Equal(t, 2, w.position([]*turn{running, inDoubt}))
+	}
+	batch := &call{group: group{kind: PlainWrite}, isBatch: true}
+	assert.Equal(t, 1, batch.position([]*turn{running}))
 }
