@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"encoding/base64"
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
@@ -152,6 +153,84 @@ func TestADroppedCollectionIsGone(t *testing.T) {
 	b.admit()
 	client = greeted(b, mcbp.FeatureXerror, mcbp.FeatureCollections)
 	assert.Equal(t, want, poll())
+}
+
+// An engine doesn't check that a manifest was made from its current one.
+func TestAnyHigherUIDDropsWhatItOmits(t *testing.T) {
+	b := createServing(t)
+	client := greeted(b, mcbp.FeatureXerror, mcbp.FeatureCollections)
+	require.NoError(t, b.SetManifest(t.Context(), manifest(1, "orders:8")))
+	require.Equal(t, mcbp.StatusSuccess, client.put(3, orders, "k"))
+	require.NoError(t, b.SetManifest(t.Context(), manifest(100, "carts:a")))
+	assert.Equal(t, mcbp.StatusUnknownCollection, client.has(3, orders, "k"))
+	require.NoError(t, b.SetManifest(t.Context(), manifest(101, "orders:8 carts:a")))
+	assert.Equal(t, mcbp.StatusKeyNotFound, client.has(3, orders, "k"), "its documents don't return with it")
+}
+
+// restartWith restarts the node, and creates the bucket with a manifest, or without one.
+func (b *bucket) restartWith(m ...kv.Manifest) (client *peer) {
+	plain := b.config
+	defer func() { b.config = plain }()
+	for _, m := range m {
+		b.config += ";collection_manifest=" + base64.RawURLEncoding.EncodeToString(m.Text)
+	}
+	b.stopAndLoad()
+	b.admit()
+	return greeted(b, mcbp.FeatureXerror, mcbp.FeatureCollections)
+}
+
+// The manifest that comes with a bucket only changes the copies if its uid is higher than theirs.
+// 7.6 ignores it.
+func TestABucketIsCreatedWithAManifest(t *testing.T) {
+	b := createRestartable(t)
+	require.NoError(t, b.SetManifest(t.Context(), manifest(2, "orders:8")))
+	require.Equal(t, mcbp.StatusSuccess, greeted(b, mcbp.FeatureXerror, mcbp.FeatureCollections).put(3, orders, "k"))
+	for _, uid := range []uint64{1, 2} {
+		assert.Equal(t, mcbp.StatusSuccess, b.restartWith(manifest(uid, "")).has(3, orders, "k"), "uid %d", uid)
+	}
+	want := mcbp.StatusUnknownCollection
+	if b.node.is76(t) {
+		want = mcbp.StatusSuccess
+	}
+	assert.Equal(t, want, b.restartWith(manifest(3, "")).has(3, orders, "k"))
+}
+
+func TestACopyReportsItsCollectionsAfterARestart(t *testing.T) {
+	b := createRestartable(t)
+	limited := manifest(2, "orders:8 | carts:a")
+	limited.Text = []byte(strings.Replace(string(limited.Text), `"uid":"8"`, `"uid":"8","maxTTL":0`, 1))
+	require.NoError(t, b.SetManifest(t.Context(), limited))
+	b.restartWith()
+	for key, want := range map[string]string{
+		"manifest:uid": "2", "0x8:name": "orders", "0x8:maxTTL": "0", "0xa:name": "carts", "0xa:scope": "0x9", "0xa:maxTTL": "",
+	} {
+		assert.Equal(t, want, b.stat("collections-details 3", "vb_3:"+key), key)
+	}
+	assert.Equal(t, "2", b.stat("scopes-details 3", "vb_3:manifest:uid"))
+	assert.Equal(t, "shop", b.stat("scopes-details 3", "vb_3:0x9:name:"))
+	assert.NoError(t, b.SetManifest(t.Context(), limited))
+}
+
+func TestAnIDIsFreeAfterAManifestWithoutIt(t *testing.T) {
+	const id = 0x1000
+	b := createServing(t)
+	client := greeted(b, mcbp.FeatureXerror, mcbp.FeatureCollections)
+	require.NoError(t, b.SetManifest(t.Context(), manifest(1, "orders:1000")))
+	require.Equal(t, mcbp.StatusSuccess, client.put(3, id, "old"))
+	require.NoError(t, b.SetManifest(t.Context(), manifest(2, "")))
+	require.NoError(t, b.SetManifest(t.Context(), manifest(3, "offers:1000")))
+	assert.Equal(t, mcbp.StatusSuccess, client.put(3, id, "new"))
+	assert.Equal(t, mcbp.StatusKeyNotFound, client.has(3, id, "old"))
+	assert.Equal(t, mcbp.StatusSuccess, client.has(3, id, "new"))
+}
+
+func TestUnknownKeysInAManifestAreIgnored(t *testing.T) {
+	b := createRestartable(t)
+	extended := manifest(1, "orders:8")
+	extended.Text = append([]byte(`{"sharing":{"agreed":1,"seen":{"n0":1}},`), extended.Text[1:]...)
+	require.NoError(t, b.SetManifest(t.Context(), extended))
+	assert.NoError(t, b.SetManifest(t.Context(), manifest(1, "orders:8")), "it counts as the same")
+	assert.Equal(t, mcbp.StatusSuccess, b.restartWith(extended).put(3, orders, "k"))
 }
 
 // A collection can limit how long its documents live.
