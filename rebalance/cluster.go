@@ -61,9 +61,6 @@ type Cluster struct {
 	own store.Store
 	// management serves the HTTP port for clients; nil if the port is disabled.
 	management *mgmt.Server
-	// port and collections also work if the port is disabled.
-	port        *clientPort
-	collections *mgmt.Editor
 	// processes collects the process metrics. It is nil without a registerer, and once the metrics
 	// are unregistered.
 	processes atomic.Pointer[metrics.Collector]
@@ -159,9 +156,8 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 	if err := c.watchFormat(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
 	}
-	c.port = &clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users, c.control}
-	c.collections = mgmt.NewEditor(c.port)
-	if c.management, err = c.port.open(ctx); err != nil {
+	port := &clientPort{c.config, c.buckets, c.publisher, c.nodes, c.users, c.control}
+	if c.management, err = port.open(ctx); err != nil {
 		return nil, errors.Join(err, c.system.Close(ctx), c.closeStore())
 	}
 	return c.start(ctx)

@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
@@ -221,136 +222,20 @@ func (p *clientPort) askUntilDecided(
 	return cmp.Or(refusal, err)
 }
 
-// The store is the authority for a bucket's collections manifest, and the nodes get the manifest
-// from there. So two managers never give the same uid to different manifests, and a node that was
-// down or has lost its disk gets the right manifest.
-
-// errStored ends an update that would change nothing.
-var errStored = errors.New("the manifest is already stored")
-
 // Manifest implements [mgmt.Collections].
-func (p *clientPort) Manifest(ctx context.Context, bucket string) ([]byte, error) {
-	doc, err := p.buckets.Get(ctx, bucket)
-	if err != nil {
-		return nil, err
-	}
-	newest, err := p.publisher.Manifest(ctx, doc)
-	return newest.Text, err
+func (p *clientPort) Manifest(ctx context.Context, bucket string) (collections.Manifest, error) {
+	return p.publisher.Manifest(ctx, bucket)
 }
 
-// SetManifest implements [mgmt.Collections].
-func (p *clientPort) SetManifest(ctx context.Context, bucket string, manifest []byte) error {
-	next, err := kv.ParseManifest(manifest)
-	if err != nil {
-		return err
-	}
-	// A newer manifest would delete collections that only some nodes have, so first synchronise the
-	// current manifest across the nodes. This also picks up a manifest that a client has set
-	// directly on a node.
-	if err := refusedBy(p.share(ctx, bucket)); err != nil {
-		return err
-	}
-	return p.control.GuardManifest(ctx, bucket, manifest, func() error { return p.replaceManifest(ctx, bucket, next) })
+// Change implements [mgmt.Collections].
+func (p *clientPort) Change(ctx context.Context, bucket string, by mgmt.Author, edit collections.Edit) (uid uint64, err error) {
+	return p.control.ChangeCollections(ctx, bucket, by == mgmt.Application, edit)
 }
 
-// replaceManifest stores a manifest, and sends it to the servers.
-func (p *clientPort) replaceManifest(ctx context.Context, bucket string, next kv.Manifest) error {
-	var before kv.Manifest
-	_, err := p.buckets.Update(ctx, bucket, func(d *store.BucketDoc) (err error) {
-		before = publish.DefaultManifest(0)
-		if len(d.Collections) > 0 {
-			if before, err = kv.ParseManifest(d.Collections); err != nil {
-				return err
-			}
-			switch {
-			case publish.SameManifest(before, next):
-				return errStored
-			case before.UID >= next.UID:
-				return mgmt.ErrManifestChanged
-			}
-		}
-		d.Collections = next.Text
-		return nil
-	})
-	if err != nil && !errors.Is(err, errStored) {
-		return err
-	}
-	err = p.share(ctx, bucket)
-	if refused := refusedBy(err); refused != nil {
-		return cmp.Or(p.restoreManifest(ctx, bucket, next, before), refused)
-	}
-	if err != nil {
-		return fmt.Errorf("%w: %w", mgmt.ErrIncomplete, err)
-	}
-	doc, err := p.buckets.Get(ctx, bucket)
-	if err != nil {
-		return err
-	}
-	if has, err := kv.ParseManifest(doc.Collections); err == nil && has.UID > next.UID {
-		return mgmt.ErrManifestChanged // a client has set another manifest on a node
-	}
-	return nil
-}
-
-// share sends the manifest to the servers. Its timeout leaves room for a second attempt.
-func (p *clientPort) share(ctx context.Context, bucket string) error {
-	doc, err := p.buckets.Get(ctx, bucket)
-	if err != nil {
-		return err
-	}
-	if end, limited := ctx.Deadline(); limited {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, time.Until(end)*2/3)
-		defer cancel()
-	}
-	return p.publisher.ShareManifest(ctx, bucket, doc.Servers)
-}
-
-// refusedBy returns a node's reason for refusing a manifest, or nil.
-func refusedBy(err error) error {
-	var refused *publish.ManifestRefusedError
-	if !errors.As(err, &refused) {
-		return nil
-	}
-	reason := refused.Error()
-	var status *kv.StatusError
-	if errors.As(refused.Err, &status) {
-		reason = fmt.Sprintf("node %s refuses this: %s", refused.Node, cmp.Or(status.Message, status.Status.Error()))
-	}
-	return &mgmt.RefusedError{Reason: reason}
-}
-
-// restoreManifest restores the previous manifest after a node has refused a new one. Other nodes
-// may have accepted the new manifest, so the restored one gets a higher uid. It skips some uids,
-// because a client, such as a restore from backup, may be using the next uids directly on the
-// nodes. If the store and a node had different manifests with the same uid, neither would replace
-// the other.
-func (p *clientPort) restoreManifest(ctx context.Context, bucket string, refused, before kv.Manifest) error {
-	const skipped = 64
-	again, err := publish.Renumbered(before, refused.UID+1+skipped)
-	if err != nil {
-		return err
-	}
-	_, err = p.buckets.Update(ctx, bucket, func(d *store.BucketDoc) error {
-		if has, err := kv.ParseManifest(d.Collections); err != nil || has.UID != refused.UID {
-			return errStored
-		}
-		d.Collections = again.Text
-		return nil
-	})
-	if err != nil && !errors.Is(err, errStored) {
-		return err
-	}
-	if err := p.share(ctx, bucket); err != nil {
-		p.nodes.Log.With("part", "management", "bucket", bucket).Warn("collections_not_shared", "err", err) // the announcer keeps trying
-	}
-	return nil
-}
-
-// MayChange implements [mgmt.Collections]. A user may change the manifest if the user has the
-// necessary role, or if a node would let the user set that node's current manifest again.
-func (p *clientPort) MayChange(ctx context.Context, user, password, bucket string) error {
-	if p.users.MayChangeCollections(user, password, bucket) {
+// MayChange implements [mgmt.Collections]. A user may change the manifest if a node would let the
+// user set that node's current manifest again. For applications, a role is enough.
+func (p *clientPort) MayChange(ctx context.Context, user, password, bucket string, by mgmt.Author) error {
+	if by == mgmt.Application && p.users.MayChangeCollections(user, password, bucket) {
 		return nil
 	}
 	doc, err := p.buckets.Get(ctx, bucket)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -492,10 +493,10 @@ func TestCapabilitiesAreUpdatedAfterAnUpgrade(t *testing.T) {
 // A node can serve only the collections that it knows, and streams name them by number.
 func TestANodeThatJoinsGetsTheCollectionsBeforeItsFirstStream(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
-		newest := kv.Manifest{UID: 7, Text: []byte(`{"uid":"7"}`)}
+		newest := kv.Manifest{UID: 7, Text: collections.Default(7).Text()}
 		fc.world.mu.Lock()
 		fc.world.nodes["n0"].manifest = newest
-		fc.world.nodes["n1"].manifest = kv.Manifest{UID: 3}
+		fc.world.nodes["n1"].manifest = kv.Manifest{UID: 3, Text: collections.Default(3).Text()}
 		fc.world.mu.Unlock()
 		ops := fc.journal()
 		run, err := fc.cluster.Rebalance(t.Context(), request)
@@ -519,7 +520,7 @@ func TestANodeThatJoinsGetsTheCollectionsBeforeItsFirstStream(t *testing.T) {
 func TestCollectionManifestIsResentToRestartedNode(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		_, err := fc.cluster.buckets.Update(t.Context(), "orders", func(d *store.BucketDoc) error {
-			d.Collections = []byte(`{"uid":"9"}`)
+			d.Collections = collections.Default(9).Text()
 			return nil
 		})
 		require.NoError(t, err)

@@ -27,7 +27,8 @@ var layers = [][]string{
 	{"rebalance/schedule", "rebalance/vbmap", "~maxttl", "~remote/transport", "~vbstream"},
 	{"~route"},
 	{"rebalance/store", "rebalance/kvclient", "~workercmd"},
-	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~mgmt", "~verify", "~remote/wire"},
+	{"rebalance/cluster", "rebalance/store/etcd", "rebalance/store/storetest", "~collections", "~verify", "~remote/wire"},
+	{"~mgmt"},
 	{"rebalance/client", "~backup", "~conditions", "~settings", "~diverged", "~engineconn", "~findings", "~health", "~insync", "~move"},
 
 	// Work on one node, or on one bucket.

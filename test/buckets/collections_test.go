@@ -39,7 +39,8 @@ func collections(uid uint64, names ...string) kv.Manifest {
 func sendInCollection(w *clustertest.World, opcode mcbp.Opcode, id uint32, key, value string) (mcbp.Frame, error) {
 	vb := w.VB(key)
 	node := w.Node(w.Map()[vb].Active())
-	client, err := kv.Connect(w.Ctx, kv.Endpoint{Node: node.Name, Addr: node.Addr, Credentials: clustertest.Admin}, w.Bucket.Name)
+	at := kv.Endpoint{Node: node.Name, Addr: node.Addr, Credentials: clustertest.Admin, Dial: clustertest.Dialer(w.T, "client")}
+	client, err := kv.Connect(w.Ctx, at, w.Bucket.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -205,16 +206,16 @@ func (c watchedWrites) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// A restore creates collections on the nodes directly. Here it is just ahead of both a change and
-// the undoing of that change.
-func TestCollectionsCanBeChangedAfterARaceWithAClient(t *testing.T) {
+// A restore without a manager creates collections on the nodes directly. Here it is just ahead of a
+// change, and of the next attempt too.
+func TestAChangeThatLosesARaceWithAClientKeepsBoth(t *testing.T) {
 	var w *clustertest.World
 	var mu sync.Mutex
 	theirs := []kv.Manifest{collections(1, "a"), collections(2, "a", "b")}
 	overtake := func(sent []byte) {
 		mu.Lock()
 		defer mu.Unlock()
-		if len(theirs) > 0 && bytes.Contains(sent, []byte(`"scopes"`)) && bytes.Contains(sent, []byte(`"ours"`)) == (len(theirs) == 2) {
+		if len(theirs) > 0 && bytes.Contains(sent, []byte(`"scopes"`)) {
 			assert.NoError(t, w.Nodes["n0"].SetManifest("orders", theirs[0].Text))
 			theirs = theirs[1:]
 		}
@@ -226,7 +227,46 @@ func TestCollectionsCanBeChangedAfterARaceWithAClient(t *testing.T) {
 		}
 	})
 	status, text := w.ManageCollections("POST", "/_default/collections", "name=ours")
-	require.Equal(t, http.StatusBadRequest, status, text)
-	status, text = w.ManageCollections("POST", "/_default/collections", "name=ours")
 	require.Equal(t, http.StatusOK, status, text)
+	for _, name := range []string{`"a"`, `"b"`, `"ours"`} {
+		awaitManifests(w, name, "nothing", "n0")
+	}
+}
+
+// An application creates all its collections when it starts, while an operator creates others. No
+// login has been checked yet.
+func TestConcurrentChangesWaitForTheirTurn(t *testing.T) {
+	w := clustertest.New(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 2})
+	var all sync.WaitGroup
+	for i := range 100 {
+		all.Go(func() {
+			status, text := w.ManageCollections("POST", "/_default/collections", fmt.Sprint("name=model", i))
+			assert.Equal(t, http.StatusOK, status, text)
+		})
+	}
+	for i := range 20 {
+		all.Go(func() {
+			_, err := w.Cluster.CreateCollection(w.Ctx, "orders", rebalance.Collection{Name: fmt.Sprint("_default.report", i)})
+			assert.NoError(t, err)
+		})
+	}
+	all.Wait()
+	scopes, err := w.Cluster.Collections(w.Ctx, "orders")
+	require.NoError(t, err)
+	assert.Len(t, scopes[0].Collections, 121)
+}
+
+func TestTheFirstScopeCanBeCreatedWhileANodeIsDown(t *testing.T) {
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		w := clustertest.NewWith(t, 2, 2, clustertest.Orders, clustertest.LikeRealEngines(t))
+		w.Kill("n1")
+		scopes, err := w.Cluster.Collections(w.Ctx, "orders")
+		require.NoError(t, err)
+		assert.Len(t, scopes, 1)
+		change, err := w.Cluster.CreateCollection(w.Ctx, "orders", rebalance.Collection{Name: "shop"})
+		require.NoError(t, err)
+		assert.True(t, change.Pending)
+		w.StartAgain("n1")
+		awaitManifests(w, `"shop"`, "nothing", "n0", "n1")
+	})
 }

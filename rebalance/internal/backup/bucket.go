@@ -48,6 +48,7 @@ type Task interface {
 type bucket struct {
 	name     string
 	identity identity
+	options  *route.Options
 	routes   *route.Client
 	timeout  time.Duration
 	limiter  *rate.Limiter // nil without a limit
@@ -64,7 +65,7 @@ var errReplaced = errors.New("the bucket was deleted and created again")
 var features = []mcbp.Feature{mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureSnappy, mcbp.FeatureXattr, mcbp.FeatureCollections}
 
 func connect(ctx context.Context, a Access) (*bucket, error) {
-	b := &bucket{name: a.Nodes.Bucket, timeout: a.Timeout, routes: route.New(*a.Nodes, features...)}
+	b := &bucket{name: a.Nodes.Bucket, options: a.Nodes, timeout: a.Timeout, routes: route.New(*a.Nodes, features...)}
 	m, err := b.routes.Newest(ctx)
 	if err != nil {
 		b.routes.Close()

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,10 +10,11 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
@@ -220,9 +222,10 @@ func (c *catchUp) begin(ctx context.Context, drops []string) error {
 	if err := c.save(); err != nil {
 		return err
 	}
-	for _, name := range drops {
-		if err := c.editManifest(ctx, func(text []byte) ([]byte, error) { return mgmt.Without(text, name) }); err != nil {
-			return fmt.Errorf("the source has dropped %s; drop it in %q too, and repeat: %w", name, c.bucket.name, err)
+	if len(drops) > 0 {
+		if _, err := c.editManifest(ctx, collections.Restore{Drop: drops}); err != nil {
+			return fmt.Errorf("the source has dropped %s; drop it in %q too, and repeat: %w",
+				strings.Join(drops, ", "), c.bucket.name, cmp.Or(refusalIn(err), err))
 		}
 	}
 	if err := c.prepare(ctx); err != nil {

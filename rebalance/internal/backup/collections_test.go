@@ -14,10 +14,13 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // layout has the ids of scopes and collections other than the default ones, by names such as shop
@@ -148,5 +151,115 @@ func TestCreatingCollectionsMayTakeLongerThanTheTimeout(t *testing.T) {
 		done, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, to, backup.Policy{}, nil)
 		require.NoError(w, err)
 		assert.Len(w, done.Collections, len(many))
+	})
+}
+
+// withAndWithoutManager runs a test whose restores reach the manager, and one whose restores don't.
+func withAndWithoutManager(t *testing.T, test func(w *world, hasManager bool)) {
+	t.Helper()
+	for _, hasManager := range []bool{true, false} {
+		t.Run(fmt.Sprint("manager=", hasManager), func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				w.network.Forbid("backup", managerAddr, !hasManager)
+				test(w, hasManager)
+			})
+		})
+	}
+}
+
+func TestAllCollectionsAreRestoredInOneChange(t *testing.T) {
+	withAndWithoutManager(t, func(w *world, hasManager bool) {
+		w.setLayout("orders", 1, layout{"empty": 8, "shop": 9, "shop.a": 8, "shop.b": 9, "_system": 10, "_system._query": 10})
+		w.set("orders", 9, "k", 0)
+		w.create(backup.Schedule{})
+		w.restore(backup.Source{}, "copy", backup.Policy{})
+		assert.Equal(w, w.snapshot("orders"), w.snapshot("copy"))
+		text, _ := w.nodes["n0"].Manifest("copy")
+		has, err := kv.ParseManifest(text)
+		require.NoError(w, err)
+		assert.EqualValues(w, 1, has.UID)
+		assert.Equal(w, hasManager, w.storedManifest("copy") != nil, "the manager stores a change before the nodes get it")
+	})
+}
+
+func (w *world) storedManifest(bucket string) []byte {
+	buckets, err := store.NewBuckets(w.Context(), w.store)
+	require.NoError(w, err)
+	doc, err := buckets.Get(w.Context(), bucket)
+	require.NoError(w, err)
+	return doc.Collections
+}
+
+// The restore and the application overtake each other at various points.
+func TestRestoresAndAnApplicationKeepEachOthersCollections(t *testing.T) {
+	withAndWithoutManager(t, func(w *world, _ bool) {
+		w.setLayout("orders", 1, layout{"shop": 8, "shop.a": 8, "shop.b": 9})
+		w.set("orders", 9, "k", 0)
+		w.create(backup.Schedule{})
+		want := w.snapshot("orders")
+		for round := range 25 {
+			name := fmt.Sprint("_default.own", round)
+			wait := background(func() error {
+				actortest.Elapse(time.Duration(round) * 2 * time.Millisecond)
+				_, err := w.cluster.CreateCollection(w.Context(), "copy", rebalance.Collection{Name: name})
+				return err
+			})
+			w.restore(backup.Source{}, "copy", backup.Policy{})
+			require.NoError(w, wait())
+			want[name] = backup.Document{}
+			require.Equal(w, want, w.snapshot("copy"), "round %d", round)
+			_, err := w.cluster.DeleteCollection(w.Context(), "copy", "shop", rebalance.DiscardDocuments())
+			require.NoError(w, err)
+		}
+	})
+}
+
+// Nobody mends the nodes' disagreement here, because the manager can't reach them.
+func TestADirectWriteFailsInsteadOfDroppingAnotherWritersCollection(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.setLayout("orders", 1, layout{"shop": 8, "shop.a": 8})
+		w.create(backup.Schedule{})
+		require.NoError(w, w.cluster.Close(w.Context()))
+		for node, names := range map[string]string{"n0": "theirs:9", "n1": "others:a"} {
+			name, id, _ := strings.Cut(names, ":")
+			require.NoError(w, w.nodes[node].SetManifest("copy", fmt.Appendf(nil,
+				`{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[{"name":%q,"uid":%q}]}]}`, name, id)))
+		}
+		_, err := backup.Restore(w.Context(), backup.Source{Folder: w.folder}, w.access("copy"), backup.Policy{}, nil)
+		require.ErrorContains(w, err, "the nodes disagree on whether")
+		for node, name := range map[string]string{"n0": "theirs", "n1": "others"} {
+			text, _ := w.nodes[node].Manifest("copy")
+			assert.Contains(w, string(text), name)
+		}
+	})
+}
+
+func TestACatchUpDropsCollections(t *testing.T) {
+	withAndWithoutManager(t, func(w *world, _ bool) {
+		w.setLayout("orders", 1, layout{"shop": 8, "shop.a": 8, "shop.b": 9, "old": 9, "old.c": 10})
+		w.set("orders", 9, "k", 0)
+		w.beginMove()
+		w.setLayout("orders", 2, layout{"shop": 8, "shop.b": 9, "shop.a": 11})
+		w.create(backup.Schedule{})
+		assert.NotEmpty(w, w.restore(backup.Source{}, "copy", backup.Policy{CatchUp: true}).Dropped)
+		actortest.Elapse(time.Minute)
+		assert.Equal(w, w.snapshot("orders"), w.snapshot("copy"))
+	})
+}
+
+// The second restore takes the limit away and gives it back, which an application may not do.
+func TestARestorePostponesMaximumTTLs(t *testing.T) {
+	withAndWithoutManager(t, func(w *world, _ bool) {
+		w.folder = limitedLater
+		for range 2 {
+			w.restore(backup.Source{}, "copy", backup.Policy{WholeManifest: true, Overwrite: true})
+			actortest.Elapse(time.Minute)
+			scopes, err := w.cluster.Collections(w.Context(), "copy")
+			require.NoError(w, err)
+			assert.Contains(w, scopes[0].Collections, rebalance.Collection{Name: "_default.carts", MaxTTL: 3600})
+			for key, d := range w.snapshot("copy") {
+				assert.False(w, strings.HasPrefix(key, "_default.carts ") && !d.Expires.IsZero(), "%s expires", key)
+			}
+		}
 	})
 }

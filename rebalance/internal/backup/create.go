@@ -354,8 +354,8 @@ func (c *creation) finish(ctx context.Context) error {
 	}
 	err := c.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
 		newest, err := c.bucket.manifest(ctx, m)
-		x.Manifest = newest.Text
-		if newest.Text != nil && newest.UID >= needed {
+		if newest.Entries != nil && newest.UID >= needed {
+			x.Manifest = newest.Text()
 			return 0, nil
 		}
 		return 1, cmp.Or(err, fmt.Errorf("the nodes have manifest version %d, but the vbuckets have seen version %d", newest.UID, needed))

@@ -13,7 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/vbstream"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -61,14 +61,14 @@ func manifestOfTails(ctx context.Context, node kv.Endpoint, what workercmd.Save)
 	defer func() { err = cmp.Or(err, client.Close()) }()
 	var highest uint64
 	for _, tail := range what.Tails {
-		text, uid, err := mgmt.ManifestOfCopy(tail.VB, func(group string, each func(key, value string)) error {
+		m, err := collections.OfCopy(tail.VB, func(group string, each func(key, value string)) error {
 			return client.Stats(ctx, group, each)
 		})
 		if err != nil {
 			return nil, fmt.Errorf("vbucket %d: %w", tail.VB, err)
 		}
-		if uid >= highest {
-			newest, highest = text, uid
+		if m.UID >= highest {
+			newest, highest = m.Text(), m.UID
 		}
 	}
 	return newest, nil

@@ -11,9 +11,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
-	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
-	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
 
 // A collection's maxTTL caps the expiry of every write, including that of a restored document, and
@@ -76,7 +75,7 @@ func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]in
 			r.source.warnf("%s has a maxTTL of %d seconds, but the backup has one of %d", to.name, to.limit, saved)
 		}
 	}
-	if err := r.setLimits(ctx, lifted); errors.Is(err, errFixedLimits) {
+	if err := r.setLimits(ctx, lifted); errors.As(err, new(refusalError)) {
 		return nil // the documents that this shortens are reported
 	} else if err != nil {
 		return err
@@ -120,10 +119,12 @@ func (r *restoration) imposeLimits(ctx context.Context, progress Progress) error
 		}
 	}
 	err := r.setLimits(ctx, limits)
-	if errors.Is(err, errFixedLimits) || (isForbidden(err) && !r.policy.CatchUp) {
-		why := errFixedLimits.Error()
-		if isForbidden(err) {
-			why = "this user may not change collections"
+	if refused, isRefused := errors.AsType[refusalError](err); isRefused || (isForbidden(err) && !r.policy.CatchUp) {
+		why := "this user may not change collections"
+		if errors.Is(refused.error, mcbp.StatusManifestAhead) {
+			why = "these engines can't change the maxTTL of a collection"
+		} else if isRefused {
+			why = refused.Error()
 		}
 		for _, old := range slices.Sorted(maps.Keys(r.collections)) {
 			if to := r.collections[old]; to.postponed != 0 {
@@ -141,30 +142,12 @@ func (r *restoration) imposeLimits(ctx context.Context, progress Progress) error
 	return r.confirm(ctx, progress)
 }
 
-var errFixedLimits = errors.New("these engines can't change the maxTTL of a collection")
-
 // setLimits changes the maxTTL of collections, by their id in the bucket; 0 removes it.
 func (r *restoration) setLimits(ctx context.Context, limits map[uint32]int64) error {
 	if len(limits) == 0 || r.policy.DryRun {
 		return nil
 	}
-	refused := map[uint64]bool{}
-	err := r.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
-		newest, silent := r.bucket.manifest(ctx, m)
-		if silent != nil {
-			return 1, silent
-		}
-		if refused[newest.UID] { // the manifest is unchanged, so the refusal was not due to a concurrent change
-			return 1, permanentError{errFixedLimits}
-		}
-		text, err := mgmt.WithMaxTTLs(newest.Text, limits, true)
-		if err != nil {
-			return 1, permanentError{err}
-		}
-		err = r.setManifest(ctx, m, text)
-		refused[newest.UID] = errors.Is(err, mcbp.StatusManifestAhead)
-		return 1, err
-	})
+	_, err := r.editManifest(ctx, collections.Restore{Limits: limits})
 	if err != nil {
 		return fmt.Errorf("changing the maxTTL of collections: %w", err)
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
@@ -24,7 +24,7 @@ func pruneAndSave(ctx context.Context, node kv.Endpoint, parent string, what wor
 	if err != nil {
 		return saved, fmt.Errorf("the collections manifest: %w", err)
 	}
-	names, err := mgmt.CollectionNames(manifest)
+	names, err := collections.Names(manifest)
 	if err != nil {
 		return saved, err
 	}

@@ -108,10 +108,7 @@ func (r *restoration) prepare(ctx context.Context) error {
 	if err := r.readSettings(ctx); err != nil {
 		return err
 	}
-	if err := r.prepareCollections(ctx); err != nil {
-		return err
-	}
-	return r.createEmptyScopes(ctx)
+	return r.prepareCollections(ctx)
 }
 
 // writeAll writes the documents, and waits until all copies have them.

@@ -12,7 +12,7 @@ import (
 	"sync"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -100,12 +100,17 @@ func (s *source) readManifest() (err error) {
 }
 
 func layoutOf(e entry) (l layout, err error) {
-	if l.names, err = mgmt.CollectionNames(e.index.Manifest); err != nil {
-		return l, fmt.Errorf("the collections manifest of backup %d: %w", e.number, err)
+	m, err := collections.Parse(e.index.Manifest)
+	if err != nil {
+		return l, fmt.Errorf("backup %d: %w", e.number, err)
 	}
-	l.limits, _ = mgmt.MaxTTLs(e.index.Manifest) // it has just been parsed
-	l.scopes, err = mgmt.ScopeNames(e.index.Manifest)
-	return l, err
+	l.names, l.limits = m.Names(), m.Limits()
+	for _, k := range m.Keys() {
+		if k.IsScope() {
+			l.scopes = append(l.scopes, k.Name)
+		}
+	}
+	return l, nil
 }
 
 // selectCollections selects the collections.

@@ -21,6 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/memnet"
 	"github.com/shearpin/shearpin/test/seeds"
 )
@@ -31,6 +32,7 @@ type world struct {
 	*testing.T
 	network *memnet.Network
 	cluster *rebalance.Cluster
+	store   store.Store
 	nodes   map[string]*kvnode.Node
 	clients map[string]*kvclient.Client
 	faults  *fault.Script
@@ -54,9 +56,11 @@ func inWorldOf(t *testing.T, version kvnode.Version, test func(w *world)) {
 			T: t, network: memnet.New(seeds.First(), time.Millisecond),
 			nodes: map[string]*kvnode.Node{}, clients: map[string]*kvclient.Client{},
 			folder: filepath.Join(t.TempDir(), "backups", "orders"), rng: seeds.Rand(), model: map[string]string{},
-			faults: fault.NewScript(1),
+			faults: fault.NewScript(1), store: store.NewMemory(),
 		}
-		config := rebalance.Config{Dial: w.network.Dialer("manager"), Management: rebalance.Management{Disabled: true}}
+		config := rebalance.Config{
+			Store: w.store, Dial: w.network.Dialer("manager"), Management: rebalance.Management{Listener: w.network.Listen(managerAddr)},
+		}
 		for _, name := range []string{"n0", "n1", "n2"} {
 			node, err := kvnode.Start(kvnode.Options{
 				Name: name, Version: version, Listener: w.network.Listen(addrOf(name)), Faults: w.faults,
@@ -69,11 +73,14 @@ func inWorldOf(t *testing.T, version kvnode.Version, test func(w *world)) {
 		w.cluster, err = rebalance.Open(t.Context(), config)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, w.cluster.Close(context.Background())) })
+		w.network.Forbid("backup", managerAddr, true) // see withAndWithoutManager
 		w.createBucket("orders", 6)
 		w.createBucket("copy", 4)
 		test(w)
 	})
 }
+
+const managerAddr = "127.0.0.1:8091"
 
 func addrOf(node string) string { return node + ":11210" }
 

@@ -10,9 +10,9 @@ import (
 
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
-	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -56,7 +56,7 @@ func (c *Comparer) verifyDocuments(
 	}
 	var names map[uint32]string
 	if doc.Collections != nil {
-		if names, err = mgmt.CollectionNames(doc.Collections); err != nil {
+		if names, err = collections.Names(doc.Collections); err != nil {
 			return err
 		}
 	}

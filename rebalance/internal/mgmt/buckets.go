@@ -144,7 +144,7 @@ func (s *Server) buckets(ctx context.Context, w http.ResponseWriter, r *http.Req
 		all, errs := make([]json.RawMessage, len(names)), make([]error, len(names))
 		var asking task.Group // concurrently, or a frozen node would delay the answer once for each bucket
 		for i, name := range names {
-			if errs[i] = s.logins.check(ctx, user, password, name); errs[i] == nil {
+			if errs[i] = s.logins.check(ctx, s.logins.unverified, user, password, name); errs[i] == nil {
 				asking.Go(func() { all[i], errs[i] = s.bucket(ctx, name) })
 			}
 		}

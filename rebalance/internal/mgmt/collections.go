@@ -1,95 +1,61 @@
 package mgmt
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"net/http"
 	"strconv"
+	"time"
 
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // Collections is a [Source] that also manages scopes and collections. With a plain [Source],
-// clients can use collections but not change them here.
+// clients can use collections but not change them here. If there is no such bucket, errors wrap
+// store.ErrNotFound.
 type Collections interface {
-	// Manifest returns the newest manifest of a bucket. If there is no bucket, the error wraps
-	// store.ErrNotFound.
-	Manifest(ctx context.Context, bucket string) ([]byte, error)
-	// SetManifest changes the manifest on all nodes. Setting the same manifest again sends it to
-	// nodes that lack it. SetManifest fails with [ErrManifestChanged] if a different manifest has
-	// the same or a higher uid, and with [ErrIncomplete] if the change is stored but not all nodes
-	// have it yet. If the manifest is refused, the error is a *[RefusedError], and the
-	// collections are unchanged.
-	SetManifest(ctx context.Context, bucket string, manifest []byte) error
+	// Manifest returns the newest manifest of a bucket.
+	Manifest(ctx context.Context, bucket string) (collections.Manifest, error)
+	// Change is like [collections.Change], and takes [collections.ChangeTimeout] at most. An edit
+	// that changes nothing sends the manifest to the nodes that lack it.
+	Change(ctx context.Context, bucket string, by Author, edit collections.Edit) (uid uint64, err error)
 	// MayChange checks that the user, who may read the bucket, may also change its collections. It
 	// fails with [ErrNoAccess], or another error if no node could check.
-	MayChange(ctx context.Context, user, password, bucket string) error
+	MayChange(ctx context.Context, user, password, bucket string, by Author) error
 }
 
-var (
-	// ErrManifestChanged means that the manifest was changed concurrently.
-	ErrManifestChanged = errors.New("the collections were changed concurrently")
-	// ErrIncomplete means that some nodes don't have the manifest yet. They get it later.
-	ErrIncomplete = errors.New("not all nodes have the collections manifest yet")
-)
-
-// RefusedError means that a node or the manager refuses a change of the collections.
-type RefusedError struct {
-	Reason string
-	// Temporary means that the same change may succeed later.
-	Temporary bool
-}
-
-func (e *RefusedError) Error() string { return e.Reason }
+// Author says who asks for a change of collections.
+type Author int
 
 const (
-	// maxForm is the maximum size of a request's form in bytes.
-	maxForm = 64 << 10
-	// changeAttempts is how many times a change is tried if it conflicts with concurrent ones.
-	changeAttempts = 5
+	// Application is an SDK or an operator.
+	Application Author = iota
+	// Restore may use the system's names, and isn't bound by the rules for maximum TTLs. So its
+	// user needs the privilege to send manifests to the engines.
+	Restore
 )
 
-// collectionRoutes adds the routes that SDKs use to manage collections.
+const (
+	// maxForm and maxRestore are the maximum sizes of requests, in bytes.
+	maxForm    = 64 << 10
+	maxRestore = 4 << 20
+	// maxChanges limits the requests that wait for their bucket's turn.
+	maxChanges = 512
+)
+
+// collectionRoutes adds the routes that SDKs and restores use to manage collections.
 func (s *Server) collectionRoutes(mux *http.ServeMux) {
 	const scopes = "/pools/default/buckets/{bucket}/scopes"
 	mux.HandleFunc("GET "+scopes, s.withAdmission(s.collections))
-	changing := func(edit func(r *http.Request, m *manifest, id string) error) http.HandlerFunc {
-		return s.withAdmission(func(ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string) {
-			s.change(ctx, w, r, bucket, edit)
-		})
-	}
-	change := func(pattern string, edit func(r *http.Request, m *manifest, id string) error) {
-		mux.HandleFunc(pattern, changing(edit))
-	}
-	change("POST "+scopes, func(r *http.Request, m *manifest, id string) error {
-		return m.createScope(id, r.PostForm.Get("name"))
-	})
-	change("DELETE "+scopes+"/{scope}", func(r *http.Request, m *manifest, _ string) error {
-		return m.dropScope(r.PathValue("scope"))
-	})
-	change("PATCH "+scopes+"/{scope}/collections/{collection}", func(r *http.Request, m *manifest, _ string) error {
-		in, at, err := m.collection(r.PathValue("scope"), r.PathValue("collection"))
-		if err != nil {
-			return err
-		}
-		ttl, err := settings(r.PostForm)
-		if r.PostForm.Has("maxTTL") {
-			in.Collections[at].MaxTTL = ttl
-		}
-		return err
-	})
-	change("DELETE "+scopes+"/{scope}/collections/{collection}", func(r *http.Request, m *manifest, _ string) error {
-		return m.dropCollection(r.PathValue("scope"), r.PathValue("collection"))
-	})
-	create := changing(func(r *http.Request, m *manifest, id string) error {
-		ttl, err := settings(r.PostForm)
-		if err != nil {
-			return err
-		}
-		return m.createCollection(id, r.PathValue("scope"), collection{Name: r.PostForm.Get("name"), MaxTTL: ttl})
-	})
-	ensure := s.withAdmission(s.ensure)
+	mux.HandleFunc("PATCH "+scopes, s.changing(Restore, restoreEdit))
+	mux.HandleFunc("POST "+scopes, s.changing(Application, formEdit(createScope)))
+	mux.HandleFunc("DELETE "+scopes+"/{scope}", s.changing(Application, formEdit(drop)))
+	mux.HandleFunc("PATCH "+scopes+"/{scope}/collections/{collection}", s.changing(Application, formEdit(editCollection)))
+	mux.HandleFunc("DELETE "+scopes+"/{scope}/collections/{collection}", s.changing(Application, formEdit(drop)))
+	create, ensure := s.changing(Application, formEdit(createCollection)), s.withTurn(s.ensure)
 	mux.HandleFunc("POST "+scopes+"/{scope}/{what}", func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.PathValue("scope") == "@ensureManifest": // no scope has this name
@@ -104,67 +70,96 @@ func (s *Server) collectionRoutes(mux *http.ServeMux) {
 
 // collections sends the scopes and collections of a bucket.
 func (s *Server) collections(ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string) {
-	text, err := s.manifests.Manifest(ctx, bucket)
-	if err == nil {
-		text, err = forClients(text)
-	}
+	m, err := s.manifests.Manifest(ctx, bucket)
 	if err != nil {
 		s.explain(w, r, err)
 		return
 	}
 	setJSON(w)
-	_, _ = w.Write(text) // fails only if the client has disconnected
+	_, _ = w.Write(m.ForClients()) // fails only if the client has disconnected
 }
 
-// change edits the manifest of a bucket, and answers with its new uid once the nodes have it.
-func (s *Server) change(
-	ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string, edit func(r *http.Request, m *manifest, id string) error,
-) {
-	r.Body = http.MaxBytesReader(w, r.Body, maxForm)
-	if err := r.ParseForm(); err != nil {
-		refuse(w, http.StatusBadRequest, "cannot read the form")
-		return
+// withTurn is like [Server.withAdmission], for requests that queue. They have limits of their own,
+// because an application may create all its collections at once, and SDKs don't retry.
+func (s *Server) withTurn(answer func(w http.ResponseWriter, r *http.Request, bucket string)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		bucket := r.PathValue("bucket")
+		if !s.admitWithin(s.logins.unverifiedChanges, w, r, bucket) {
+			return
+		}
+		if leave, entered := acquireSlot(w, s.changes); entered {
+			defer leave()
+			answer(w, r, bucket)
+		}
+	}
+}
+
+// change is [Collections.Change] for a request whose body has been read.
+func (s *Server) change(w http.ResponseWriter, r *http.Request, by Author, edit collections.Edit) (uid uint64, err error) {
+	controller := http.NewResponseController(w) // the server's own deadlines would end the wait
+	end := time.Now().Add(collections.ChangeTimeout + writeLimit)
+	if err := errors.Join(controller.SetReadDeadline(end), controller.SetWriteDeadline(end)); err != nil {
+		return 0, err
+	}
+	return s.manifests.Change(r.Context(), r.PathValue("bucket"), by, edit)
+}
+
+// changing returns a handler that makes the edit in a request, and answers with the new uid once
+// the nodes have it.
+func (s *Server) changing(by Author, parse func(http.ResponseWriter, *http.Request) (collections.Edit, error)) http.HandlerFunc {
+	return s.withTurn(func(w http.ResponseWriter, r *http.Request, bucket string) {
+		err := s.mayChange(r, bucket, by)
+		if errors.Is(err, ErrNoAccess) {
+			refuse(w, http.StatusForbidden, "this user may not change collections")
+			return
+		}
+		var uid uint64
+		if err == nil {
+			edit, unreadable := parse(w, r)
+			if unreadable != nil {
+				refuse(w, http.StatusBadRequest, "cannot read the request")
+				return
+			}
+			uid, err = s.change(w, r, by, edit)
+		}
+		if errors.Is(err, collections.ErrIncomplete) {
+			s.log.Info("collections_incomplete", "bucket", bucket, "err", err)
+		} else if err != nil {
+			s.explain(w, r, err)
+			return
+		}
+		writeJSON(w, struct {
+			UID string `json:"uid"`
+		}{strconv.FormatUint(uid, 16)})
+	})
+}
+
+// mayChange limits concurrent checks, because each may connect to a node.
+func (s *Server) mayChange(r *http.Request, bucket string, by Author) error {
+	ctx, cancel := context.WithTimeout(r.Context(), answerLimit)
+	defer cancel()
+	select {
+	case s.permissions <- struct{}{}:
+		defer func() { <-s.permissions }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
 	user, password, _ := r.BasicAuth()
-	err := s.manifests.MayChange(ctx, user, password, bucket)
-	if errors.Is(err, ErrNoAccess) {
-		refuse(w, http.StatusForbidden, "this user may not change collections")
-		return
-	}
-	uid := ""
-	if err == nil {
-		uid, err = s.editor.edit(ctx, bucket, func(m *manifest, id string) error { return edit(r, m, id) })
-	}
-	if err != nil && !errors.Is(err, ErrIncomplete) {
-		s.explain(w, r, err)
-		return
-	}
-	if err != nil {
-		s.log.Info("collections_incomplete", "bucket", bucket, "err", err)
-	}
-	writeJSON(w, struct {
-		UID string `json:"uid"`
-	}{uid})
+	return s.manifests.MayChange(ctx, user, password, bucket, by)
 }
 
 // ensure responds once all nodes have the manifest with the requested uid, or a newer one.
-func (s *Server) ensure(ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string) {
+func (s *Server) ensure(w http.ResponseWriter, r *http.Request, _ string) {
 	wanted, err := strconv.ParseUint(r.PathValue("what"), 16, 64)
 	if err != nil {
 		refuse(w, http.StatusBadRequest, "the manifest's uid must be a hexadecimal number")
 		return
 	}
-	text, err := s.manifests.Manifest(ctx, bucket)
-	if err == nil {
-		var uid uint64
-		if _, uid, err = parseManifest(text); err == nil && uid < wanted {
-			err = ErrIncomplete
-		}
+	uid, err := s.change(w, r, Application, func(*collections.Manifest) error { return nil })
+	if err == nil && uid < wanted {
+		err = collections.ErrIncomplete
 	}
-	if err == nil {
-		err = s.manifests.SetManifest(ctx, bucket, text)
-	}
-	if err != nil && !errors.Is(err, ErrManifestChanged) { // if it has changed, all nodes are getting a newer one
+	if err != nil {
 		s.explain(w, r, err)
 		return
 	}
@@ -173,26 +168,19 @@ func (s *Server) ensure(ctx context.Context, w http.ResponseWriter, r *http.Requ
 
 // explain sends the error response for a failed collections request.
 func (s *Server) explain(w http.ResponseWriter, r *http.Request, err error) {
-	var wrong *problem
-	if refused, ok := errors.AsType[*RefusedError](err); ok {
-		status := http.StatusBadRequest
-		if refused.Temporary {
-			status = http.StatusServiceUnavailable
-		}
-		err = &problem{status, "_", refused.Reason}
-	}
-	switch {
-	case errors.As(err, &wrong):
+	switch refused, isRefused := errors.AsType[*collections.RefusedError](err); {
+	case isRefused:
+		statuses := map[collections.Kind]int{collections.Missing: http.StatusNotFound, collections.Temporary: http.StatusServiceUnavailable}
 		// No line feed may follow: the Java SDK matches the whole body against patterns for a
 		// single line.
-		text, _ := json.Marshal(map[string]map[string]string{"errors": {wrong.field: wrong.text}}) //nolint:errchkjson // it is text
+		text, _ := json.Marshal(map[string]map[string]string{"errors": {cmp.Or(refused.Field, "_"): refused.Reason}}) //nolint:errchkjson // it is text
 		setJSON(w)
-		w.WriteHeader(wrong.status)
+		w.WriteHeader(cmp.Or(statuses[refused.Kind], http.StatusBadRequest))
 		_, _ = w.Write(text) // fails only if the client has disconnected
+	case errors.Is(err, collections.ErrIncomplete):
+		refuse(w, http.StatusGatewayTimeout, collections.ErrIncomplete.Error())
 	case errors.Is(err, store.ErrNotFound):
 		refuse(w, http.StatusNotFound, noBucket)
-	case errors.Is(err, ErrIncomplete):
-		refuse(w, http.StatusGatewayTimeout, ErrIncomplete.Error())
 	default:
 		s.log.Warn("collections_failed", "bucket", r.PathValue("bucket"), "err", err)
 		refuse(w, http.StatusServiceUnavailable, "cannot read or change the collections now")

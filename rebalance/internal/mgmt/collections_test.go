@@ -1,6 +1,7 @@
 package mgmt_test
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"log/slog"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
@@ -53,20 +55,29 @@ func (k *keeper) Login(_ context.Context, user, _, bucket string) error {
 	return nil
 }
 
-func (k *keeper) Manifest(context.Context, string) ([]byte, error) { return []byte(k.manifest), nil }
-
-func (k *keeper) SetManifest(_ context.Context, _ string, manifest []byte) error {
-	if strings.Contains(string(manifest), `"refused"`) {
-		return &mgmt.RefusedError{Reason: "node n1 refuses this: full"}
-	}
-	k.manifest = string(manifest)
-	if k.late {
-		return mgmt.ErrIncomplete
-	}
-	return nil
+func (k *keeper) Manifest(context.Context, string) (collections.Manifest, error) {
+	return collections.Parse([]byte(k.manifest))
 }
 
-func (k *keeper) MayChange(_ context.Context, user, _, _ string) error {
+func (k *keeper) Change(ctx context.Context, bucket string, _ mgmt.Author, edit collections.Edit) (uid uint64, err error) {
+	m, err := k.Manifest(ctx, bucket)
+	next := m.Successor()
+	if err = cmp.Or(err, edit(&next)); err != nil {
+		return 0, err
+	}
+	if _, missing := next.Find("_default.refused"); missing == nil {
+		return 0, &collections.RefusedError{Reason: "node n1 refuses this: full"}
+	}
+	if !next.HasContentsOf(m) {
+		m, k.manifest = next, string(next.Text())
+	}
+	if k.late {
+		err = collections.ErrIncomplete
+	}
+	return m.UID, err
+}
+
+func (k *keeper) MayChange(_ context.Context, user, _, _ string, _ mgmt.Author) error {
 	if user != "admin" {
 		return mgmt.ErrNoAccess
 	}
@@ -145,6 +156,7 @@ func TestCollectionsAreManaged(t *testing.T) {
 			"DELETE", "/shop/collections/half%25off",
 			"", 404, `{"errors":{"_":"Collection with name \"half%off\" in scope \"shop\" is not found"}}`,
 		},
+		{"DELETE", "/_default.short", "", 404, `{"errors":{"_":"Scope with name \"_default/short\" is not found"}}`},
 		{"DELETE", "/_default", "", 400, `{"errors":{"_":"Deleting _default scope is not allowed"}}`},
 		{"DELETE", "/_default/collections/_default", "", 200, `{"uid":"6"}`},
 		{"DELETE", "/shop", "", 200, `{"uid":"7"}`},
@@ -152,7 +164,7 @@ func TestCollectionsAreManaged(t *testing.T) {
 		{"PATCH", "/_default/collections/later", "maxTTL=-1", 200, `{"uid":"9"}`},
 		{"POST", "/_default/collections", "name=refused", 400, `{"errors":{"_":"node n1 refuses this: full"}}`},
 		{"POST", "/@ensureManifest/9", "", 200, "{}"},
-		{"POST", "/@ensureManifest/a", "", 504, mgmt.ErrIncomplete.Error()},
+		{"POST", "/@ensureManifest/a", "", 504, collections.ErrIncomplete.Error()},
 		{"POST", "/@ensureManifest/x", "", 400, "the manifest's uid must be a hexadecimal number"},
 		{
 			"GET", "", "", 200,

@@ -33,8 +33,9 @@ type logins struct {
 	source Source
 	checks chan struct{}
 	// unverified has an entry for each request that waits for the check of its login.
-	unverified chan struct{}
-	salt       [16]byte
+	// unverifiedChanges is the same for changes of collections, which don't take request slots.
+	unverified, unverifiedChanges chan struct{}
+	salt                          [16]byte
 	// generation is part of each cache key, so that a change of the users also invalidates the
 	// results of checks that are still in progress.
 	generation atomic.Uint64
@@ -48,6 +49,7 @@ func (l *logins) init(source Source) {
 	l.checks = make(chan struct{}, maxChecks)
 	l.good = map[[sha256.Size]byte]time.Time{}
 	l.unverified = make(chan struct{}, maxUnverified)
+	l.unverifiedChanges = make(chan struct{}, maxChanges)
 	_, _ = rand.Read(l.salt[:]) // it never fails
 }
 
@@ -57,15 +59,15 @@ func (s *Server) ForgetLogins() { s.logins.generation.Add(1) }
 // errTooManyLogins means that there are too many concurrent logins.
 var errTooManyLogins = errors.New("too many logins at the same time")
 
-// check is [Source.Login] with a cache.
-func (l *logins) check(ctx context.Context, user, password, bucket string) error {
+// check is [Source.Login] with a cache. A login that isn't cached needs a slot in room.
+func (l *logins) check(ctx context.Context, room chan struct{}, user, password, bucket string) error {
 	key := l.digest(user, password, bucket)
 	if l.contains(key) {
 		return nil
 	}
 	select {
-	case l.unverified <- struct{}{}:
-		defer func() { <-l.unverified }()
+	case room <- struct{}{}:
+		defer func() { <-room }()
 	default:
 		return errTooManyLogins
 	}
@@ -74,6 +76,9 @@ func (l *logins) check(ctx context.Context, user, password, bucket string) error
 		defer func() { <-l.checks }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
+	}
+	if l.contains(key) { // another request has had the same login checked
+		return nil
 	}
 	err := l.source.Login(ctx, user, password, bucket)
 	switch {

@@ -52,7 +52,8 @@ type Server struct {
 	work      task.Group
 	requests  chan struct{}
 	streams   chan struct{}
-	editor    *Editor
+	// changes and permissions are the slots of requests that queue, and of their checks.
+	changes, permissions chan struct{}
 
 	mu     sync.Mutex
 	closed bool
@@ -68,6 +69,7 @@ func Start(listener net.Listener, encrypt *tls.Config, host string, source Sourc
 	s := &Server{
 		source: source, log: log, host: host, feeds: map[string]*feed{},
 		requests: make(chan struct{}, maxRequests), streams: make(chan struct{}, maxStreams),
+		changes: make(chan struct{}, maxChanges), permissions: make(chan struct{}, maxChecks),
 	}
 	s.logins.init(source)
 	s.life, s.end = context.WithCancel(context.Background())
@@ -140,7 +142,6 @@ func (s *Server) handler() http.Handler {
 	mux.HandleFunc("GET /pools/default/bucketsStreaming/{bucket}", s.stream) // SDKs try this after a 404 from the route above
 	mux.Handle("/v1/", http.NotFoundHandler())                               // the control API has another port
 	if s.manifests, _ = s.source.(Collections); s.manifests != nil {
-		s.editor = NewEditor(s.manifests)
 		s.collectionRoutes(mux)
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -190,10 +191,15 @@ func refuse(w http.ResponseWriter, status int, why string) {
 
 // admit reports whether the user may access the bucket. If not, it sends the error response.
 func (s *Server) admit(w http.ResponseWriter, r *http.Request, bucket string) bool {
+	return s.admitWithin(s.logins.unverified, w, r, bucket)
+}
+
+// admitWithin is like admit. An unverified login needs a slot in room.
+func (s *Server) admitWithin(room chan struct{}, w http.ResponseWriter, r *http.Request, bucket string) bool {
 	user, password, _ := r.BasicAuth()
 	ctx, cancel := context.WithTimeout(r.Context(), answerLimit)
 	defer cancel()
-	err := s.logins.check(ctx, user, password, bucket)
+	err := s.logins.check(ctx, room, user, password, bucket)
 	switch {
 	case err == nil:
 		return true

@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
@@ -205,13 +206,18 @@ func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, co
 // from 8.0 on don't store the list on disk, and older engines ignore the parameter.
 //
 // A node that isn't a server of the bucket gets the list when it joins. Until then it may have old
-// active copies, which would record the new collections and so diverge.
+// active copies, which would record the new collections and so diverge. A server that has
+// missed a change gets it later too, because the list could drop what a direct write has created.
 func (c *Creator) collections(ctx context.Context, bucket, node string) (string, error) {
 	doc, err := c.buckets.Get(ctx, bucket)
-	if err != nil || len(doc.Collections) == 0 || !slices.Contains(doc.Servers, c.members.OwnName(node)) {
+	name := c.members.OwnName(node)
+	if err != nil || len(doc.Collections) == 0 || !slices.Contains(doc.Servers, name) {
 		return "", catalog.IgnoreNotFound(err)
 	}
-	return "collection_manifest=" + base64.RawURLEncoding.EncodeToString(doc.Collections) + ";", nil
+	if record, unreadable := collections.ParseRecord(doc.Collections); unreadable == nil && record.IsOn(name) {
+		return "collection_manifest=" + base64.RawURLEncoding.EncodeToString(record.Text()) + ";", nil
+	}
+	return "", nil // the announcer sends it, or logs why not
 }
 
 // EngineConfig returns the parameters for CREATE_BUCKET. Clients are admitted later, once the

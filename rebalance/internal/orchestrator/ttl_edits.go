@@ -10,10 +10,11 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/maxttl"
-	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -22,8 +23,8 @@ import (
 // This file guards the edits of maximum TTLs, by the rules of package maxttl.
 
 const (
-	// ttlCheckTimeout is how long an edit waits for servers and copies. The management port must
-	// answer within 10 s.
+	// ttlCheckTimeout is how long an edit waits for servers and copies. It holds up the
+	// bucket's queue meanwhile.
 	ttlCheckTimeout  = 5 * time.Second
 	ttlCheckInterval = 200 * time.Millisecond
 )
@@ -35,16 +36,23 @@ type ttlEdit struct {
 	stored  nodes.StoredConfig
 	limits  maxttl.Limits
 	history maxttl.History
+	// share is [publish.Publisher.ShareManifest], which must not queue if the edit has the turn.
+	share func(ctx context.Context, bucket string, nodes []string) error
 }
 
 // editTTLs calls edit while no other edit can change the limits of the bucket or its collections.
 func (c *Control) editTTLs(ctx context.Context, bucket string, edit func(ttlEdit) error) error {
-	done, err := c.ttlEdits.Take(ctx, bucket, "")
+	turn, err := c.Publisher.AwaitTurn(ctx, bucket)
 	if err != nil {
 		return err
 	}
-	defer done()
-	e := ttlEdit{Control: c}
+	defer turn.Done()
+	return c.editTTLsIn(ctx, turn, bucket, edit)
+}
+
+// editTTLsIn is editTTLs for a caller that has the bucket's turn.
+func (c *Control) editTTLsIn(ctx context.Context, turn publish.Turn, bucket string, edit func(ttlEdit) error) (err error) {
+	e := ttlEdit{Control: c, share: turn.ShareManifest}
 	if e.doc, err = c.Buckets.Get(ctx, bucket); err != nil {
 		return err
 	}
@@ -61,35 +69,52 @@ func (c *Control) editTTLs(ctx context.Context, bucket string, edit func(ttlEdit
 	return edit(e)
 }
 
-// GuardManifest calls set if the limits in manifest may replace the stored ones now. Its errors are
-// those of [mgmt.Collections].
-func (c *Control) GuardManifest(ctx context.Context, bucket string, manifest []byte, set func() error) error {
-	return c.editTTLs(ctx, bucket, func(e ttlEdit) error {
-		next, err := maxttl.Parse(settings.MaxTTL(e.stored.BucketSettings), manifest)
-		if err != nil {
+// ChangeCollections waits for the bucket's turn, and calls [collections.Change]. If checksTTLs is
+// set, the change must follow the rules for maximum TTLs.
+func (c *Control) ChangeCollections(ctx context.Context, bucket string, checksTTLs bool, edit collections.Edit) (uid uint64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, collections.ChangeTimeout)
+	defer cancel()
+	turn, err := c.Publisher.AwaitTurn(ctx, bucket)
+	if err != nil {
+		return 0, err
+	}
+	defer turn.Done()
+	if !checksTTLs {
+		return turn.Change(ctx, edit, collections.Unguarded)
+	}
+	return turn.Change(ctx, edit, func(next collections.Manifest, commit func() error) error {
+		return c.editTTLsIn(ctx, turn, bucket, func(e ttlEdit) error { return e.guardManifest(ctx, next, commit) })
+	})
+}
+
+// guardManifest calls commit if the limits in m may replace the stored ones now.
+func (e ttlEdit) guardManifest(ctx context.Context, m collections.Manifest, commit func() error) error {
+	next, err := maxttl.Parse(settings.MaxTTL(e.stored.BucketSettings), m.Text())
+	if err != nil {
+		return err
+	}
+	if err := e.check(ctx, next); errors.Is(err, cluster.ErrInvalidSetting) {
+		return &collections.RefusedError{Reason: err.Error()}
+	} else if err != nil {
+		return &collections.RefusedError{Kind: collections.Temporary, Reason: err.Error()}
+	}
+	if len(e.limits.Modified(next)) > 0 {
+		if err := e.saveHistory(ctx, e.history.After(e.limits, next, e.branches(ctx))); err != nil {
 			return err
 		}
-		if err := e.check(ctx, next); err != nil {
-			return &mgmt.RefusedError{Reason: err.Error(), Temporary: !errors.Is(err, cluster.ErrInvalidSetting)}
+		defer e.orchestrator().Send(ttlsModified{})
+	} else if e.history == nil { // this is the first manifest, so no modification is unknown
+		if err := e.saveHistory(ctx, maxttl.History{}); err != nil {
+			return err
 		}
-		if len(e.limits.Modified(next)) > 0 {
-			if err := e.saveHistory(ctx, e.history.After(e.limits, next, e.branches(ctx))); err != nil {
-				return err
-			}
-			defer c.orchestrator().Send(ttlsModified{})
-		} else if e.history == nil { // this is the first manifest, so no modification is unknown
-			if err := e.saveHistory(ctx, maxttl.History{}); err != nil {
-				return err
-			}
+	}
+	err = commit()
+	if (err == nil || errors.Is(err, collections.ErrIncomplete)) && next.Exceed(e.limits) {
+		if _, err := e.recordRaise(ctx, e.stored.TTLRaising); err != nil {
+			return err
 		}
-		err = set()
-		if (err == nil || errors.Is(err, mgmt.ErrIncomplete)) && next.Exceed(e.limits) {
-			if _, err := e.recordRaise(ctx, e.stored.TTLRaising); err != nil {
-				return err
-			}
-		}
-		return err
-	})
+	}
+	return err
 }
 
 // editBucketTTL carries out an edit that names the bucket's limit. A raise only succeeds once all

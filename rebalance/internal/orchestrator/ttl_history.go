@@ -62,6 +62,7 @@ func (c *Control) confirmTTLsOf(ctx context.Context, bucket string) error {
 	var before ttlEdit
 	err := c.editTTLs(ctx, bucket, func(e ttlEdit) error {
 		before = e
+		before.share = c.Publisher.ShareManifest
 		return nil
 	})
 	if err == nil && before.history.IsPending() {
@@ -109,7 +110,7 @@ func (e ttlEdit) awaitCopies(ctx context.Context) error {
 	if doc.Target != nil && e.stored.Copy == cluster.CopyFiles { // a file that is on its way is not a copy yet
 		return errors.New("a rebalance is copying files")
 	}
-	if err := e.Publisher.ShareManifest(ctx, doc.Name, doc.Servers); err != nil {
+	if err := e.share(ctx, doc.Name, doc.Servers); err != nil {
 		return err
 	}
 	answers, err := e.Workers.Query(ctx, doc.Name, doc.Servers)

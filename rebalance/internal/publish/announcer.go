@@ -11,6 +11,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -30,11 +31,11 @@ const AnnounceInterval = 30 * time.Second
 type (
 	announceDue   struct{}
 	announceEnded struct{ due bool }
-	// announceSoon checks one bucket as soon as that is allowed, unless the regular
-	// check is due first.
+	// announceSoon checks one bucket until that is allowed and has reached the node, unless the
+	// regular check is due first.
 	announceSoon struct {
-		bucket string
-		waited time.Duration
+		bucket, node string
+		waited       time.Duration
 	}
 	announceRefused announceSoon
 	// listChanged means that members without a bucket need the new list of nodes.
@@ -65,16 +66,17 @@ func (a *announcer) HandleInfo(c *actors.Context, msg any) error {
 			return announceEnded{}
 		})
 	case returned:
-		return a.HandleInfo(c, announceSoon{bucket: m.bucket})
+		return a.HandleInfo(c, announceSoon{bucket: m.bucket, node: m.node})
 	case announceSoon:
 		c.Go(func(ctx context.Context) any {
-			if !a.publisher.announceOne(ctx, m.bucket) && m.waited < AnnounceInterval {
+			isDone := a.publisher.announceOne(ctx, m.bucket) && !a.publisher.lacksManifest(ctx, m.bucket, m.node)
+			if !isDone && m.waited < AnnounceInterval {
 				return announceRefused(m)
 			}
 			return announceEnded{}
 		})
 	case announceRefused:
-		c.SendAfter(refusedInterval, announceSoon{m.bucket, m.waited + refusedInterval})
+		c.SendAfter(refusedInterval, announceSoon{m.bucket, m.node, m.waited + refusedInterval})
 	case announceEnded:
 		if m.due {
 			c.SendAfter(AnnounceInterval, announceDue{})
@@ -111,7 +113,7 @@ func (p *Publisher) announceOne(ctx context.Context, bucket string) (allowed boo
 	if err == nil {
 		if err := p.ShareManifest(ctx, bucket, doc.Servers); err != nil {
 			level := slog.LevelDebug
-			if errors.As(err, new(*ManifestRefusedError)) {
+			if errors.As(err, new(*collections.NodeRefusal)) || errors.As(err, new(*collections.Conflict)) {
 				level = slog.LevelWarn
 			}
 			p.log(announcerName, "bucket", bucket).Log(ctx, level, "collections_not_shared", "err", err)
@@ -122,6 +124,16 @@ func (p *Publisher) announceOne(ctx context.Context, bucket string) (allowed boo
 		p.log(announcerName, "bucket", bucket).Warn("clients_not_told", "err", err)
 	}
 	return true
+}
+
+// lacksManifest reports whether a server is known to have missed a change of the collections.
+func (p *Publisher) lacksManifest(ctx context.Context, bucket, node string) bool {
+	doc, err := p.Buckets.Look(ctx, bucket)
+	if err != nil || !slices.Contains(doc.Servers, node) {
+		return false
+	}
+	record, err := collections.ParseRecord(doc.Collections)
+	return err == nil && !record.IsOn(node) && record.Conflict == nil && record.Refusals[node] == ""
 }
 
 // announce updates the capabilities and the manager's address for clients, and publishes the map if

@@ -1,374 +1,255 @@
 package publish
 
 import (
+	"bytes"
+	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
-	"math"
-	"reflect"
 	"slices"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
-	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The manifest of a bucket's collections is kept in the store, and sent to the nodes from there.
-// Engines lose their manifest in a restart, and versions up to 7.6 may have an earlier bucket's
-// manifest on disk. If a client sets a newer manifest on a server of the bucket, that manifest is
-// copied to the store. Manifests on nodes that are not servers yet are ignored.
+// This file has each bucket's queue, and the I/O that package collections asks for.
 
-// ManifestRefusedError means that a node refuses the manifest of a bucket's collections.
-type ManifestRefusedError struct {
-	Node string
-	Err  error
+// clientReadTimeout is how long a client's request waits for a node's manifest.
+const clientReadTimeout = 3 * time.Second
+
+// Turn is the right to change a bucket's collections and maximum TTLs.
+type Turn struct {
+	publisher *Publisher
+	bucket    string
+	// Done passes the turn on.
+	Done func()
 }
 
-func (e *ManifestRefusedError) Error() string {
-	return fmt.Sprintf("node %s refuses the collections manifest: %v", e.Node, e.Err)
+var errQueueTimeout = &collections.RefusedError{
+	Kind:   collections.Temporary,
+	Reason: fmt.Sprintf("earlier changes of the collections have taken more than %v", collections.QueueTimeout),
 }
 
-// Unwrap returns the node's answer.
-func (e *ManifestRefusedError) Unwrap() error { return e.Err }
-
-var (
-	// errNewerManifest means that a node has got a newer manifest meanwhile.
-	errNewerManifest = errors.New("the node has a newer collections manifest")
-	errAlreadyStored = errors.New("the store already has this manifest or a newer one")
-)
-
-// shareRounds is the maximum number of rounds in which a manifest is shared. Another round is
-// needed if a node has received a newer manifest, or if a manifest from another bucket was
-// replaced.
-const shareRounds = 3
-
-// DefaultManifest returns a manifest with only the default collection.
-func DefaultManifest(uid uint64) kv.Manifest {
-	return kv.Manifest{
-		UID:  uid,
-		Text: fmt.Appendf(nil, `{"scopes":[{"collections":[{"name":"_default","uid":"0"}],"name":"_default","uid":"0"}],"uid":"%x"}`, uid),
-	}
+// AwaitTurn waits in the bucket's queue.
+func (p *Publisher) AwaitTurn(ctx context.Context, bucket string) (Turn, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, collections.QueueTimeout, errQueueTimeout)
+	defer cancel()
+	done, err := p.turns.Take(ctx, bucket, "")
+	return Turn{p, bucket, done}, err
 }
 
-// Renumbered returns a manifest with the same collections and another uid.
-func Renumbered(m kv.Manifest, uid uint64) (kv.Manifest, error) {
-	var parsed map[string]json.RawMessage
-	if err := json.Unmarshal(m.Text, &parsed); err != nil {
-		return m, err
-	}
-	parsed["uid"] = fmt.Appendf(nil, `"%x"`, uid)
-	text, err := json.Marshal(parsed)
-	return kv.Manifest{UID: uid, Text: text}, err
+// Change is [collections.Change] for the bucket's servers.
+func (t Turn) Change(ctx context.Context, edit collections.Edit, guard collections.Guard) (uid uint64, err error) {
+	return collections.Change(ctx, t.publisher.forClient(t.bucket), edit, guard)
 }
 
-// manifests asks nodes for their manifests.
-func (p *Publisher) manifests(
-	ctx context.Context, doc store.BucketDoc, nodes []string,
-) (found map[string]enginecmd.Manifest, unread engineconn.Failed) {
-	if end, limited := ctx.Deadline(); limited { // a node that hangs must leave time for the next steps
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, time.Until(end)/4)
-		defer cancel()
-	}
-	return engineconn.Each(nodes, func(node string) (enginecmd.Manifest, error) {
-		if err := p.Guard.Node(node); err != nil {
-			return enginecmd.Manifest{}, err
-		}
-		ask := enginecmd.ReadManifest{}
-		if vb := activeOn(doc, node); vb >= 0 {
-			ask.Active = new(uint16(vb))
-		}
-		return enginecmd.Ask(ctx, p.Send, p.Limit, node, doc.Name, ask)
-	})
+// ShareManifest is [Publisher.ShareManifest] for a caller that has the turn.
+func (t Turn) ShareManifest(ctx context.Context, bucket string, nodes []string) error {
+	choose := func(store.BucketDoc) []string { return nodes }
+	return collections.Settle(ctx, &manifests{Publisher: t.publisher, bucket: bucket, choose: choose, readTimeout: t.publisher.Limit})
 }
 
-// activeOn returns a vbucket that is active on a node, or -1.
-func activeOn(doc store.BucketDoc, node string) int {
-	return slices.IndexFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == node })
-}
-
-// storedManifest returns the store's manifest. Its Text is empty if there is none.
-func (p *Publisher) storedManifest(doc store.BucketDoc) (m kv.Manifest) {
-	if len(doc.Collections) == 0 {
-		return m
-	}
-	m, err := kv.ParseManifest(doc.Collections)
-	if err != nil {
-		p.log(announcerName, "bucket", doc.Name).Error("stored_collections_unreadable", "err", err)
-		return kv.Manifest{}
-	}
-	return m
-}
-
-// Manifest returns the newest manifest of a bucket's collections. If the store has no manifest, all
-// servers must answer, since any of them may have the newest.
-func (p *Publisher) Manifest(ctx context.Context, doc store.BucketDoc) (kv.Manifest, error) {
-	found, unread := p.manifests(ctx, doc, doc.Servers)
-	newest, _ := newestOf(p.storedManifest(doc), found, doc.Servers)
-	if unread != nil && len(doc.Collections) == 0 {
-		return newest, unread
-	}
-	return newest, nil
-}
-
-// newestOf returns the newest manifest among the store's and the servers'. ahead names a server
-// whose vbuckets refer to an even newer manifest, which no node has any more; it is empty if there
-// is no such server.
-func newestOf(newest kv.Manifest, found map[string]enginecmd.Manifest, servers []string) (_ kv.Manifest, ahead string) {
-	for _, node := range slices.Sorted(slices.Values(servers)) {
-		if m, answered := found[node]; answered && (m.UID > newest.UID || newest.Text == nil) {
-			newest = m.Manifest
-		}
-	}
-	highest := newest.UID
-	for _, node := range slices.Sorted(slices.Values(servers)) {
-		if found[node].Copies > highest {
-			highest, ahead = found[node].Copies, node
-		}
-	}
-	return newest, ahead
-}
-
-// FirstManifest returns the initial manifest of a new bucket. If any node still has a manifest from
-// an earlier bucket, FirstManifest sets a default manifest with a higher uid on all nodes, and
-// returns it. Otherwise it returns nil.
-//
-// used are the nodes that have found data in the bucket's files. If there are any, nothing is sent,
-// because the bucket keeps their collections.
-func (p *Publisher) FirstManifest(ctx context.Context, bucket string, nodes, used []string) ([]byte, error) {
-	found, unread := p.manifests(ctx, store.BucketDoc{Name: bucket}, nodes)
-	if unread != nil {
-		return nil, unread
-	}
-	if len(used) > 0 {
-		return nil, checkKeepsCollections(found, used)
-	}
-	highest := uint64(0)
-	for _, m := range found {
-		highest = max(highest, m.UID)
-	}
-	if highest == 0 {
-		return nil, nil
-	}
-	first := DefaultManifest(highest + 1)
-	_, unset := engineconn.Each(nodes, func(node string) (struct{}, error) { return struct{}{}, p.setManifest(ctx, bucket, node, first) })
-	if unset != nil {
-		return nil, unset
-	}
-	return first.Text, nil
-}
-
-// checkKeepsCollections refuses a node without data whose manifest would replace that of the data.
-func checkKeepsCollections(found map[string]enginecmd.Manifest, used []string) error {
-	kept, _ := newestOf(kv.Manifest{}, found, used)
-	for _, node := range slices.Sorted(maps.Keys(found)) {
-		if m := found[node].Manifest; !slices.Contains(used, node) && m.UID >= kept.UID && !SameManifest(m, kept) {
-			return fmt.Errorf("%s has no documents, but a collections manifest that would replace the one on %s: "+
-				"stop the engine on %[1]s, and delete the bucket's folder there", node, used[0])
-		}
-	}
-	return nil
-}
-
-// ShareManifest finds the newest manifest in the store and on the bucket's servers, stores it, and
-// sends it to all nodes. Clients look up collection IDs on any node, and a node only serves the
-// collections in its manifest, so a new node needs the manifest before its first stream. If a node
-// refuses the manifest, the error wraps a *[ManifestRefusedError].
+// ShareManifest is [collections.Settle] for some nodes, which need not be servers yet. Clients look
+// up collection IDs on any node, and a node only serves the collections in its manifest, so a new
+// node needs the manifest before its first stream.
 func (p *Publisher) ShareManifest(ctx context.Context, bucket string, nodes []string) error {
-	for round := 1; ; round++ {
-		again, err := p.shareManifest(ctx, bucket, nodes)
-		if !again || round == shareRounds {
-			return err
-		}
-	}
-}
-
-func (p *Publisher) shareManifest(ctx context.Context, bucket string, nodes []string) (again bool, err error) {
-	doc, err := p.Buckets.Get(ctx, bucket)
-	if err != nil {
-		return false, err
-	}
-	found, unread := p.manifests(ctx, doc, nodes)
-	newest, ahead := newestOf(p.storedManifest(doc), found, doc.Servers)
-	if ahead != "" {
-		if newest, err = p.rebuildIfLost(ctx, bucket, ahead, uint16(activeOn(doc, ahead))); err != nil {
-			return false, fmt.Errorf("collections of the copies on %s: %w", ahead, err)
-		}
-	}
-	if newest.Text == nil {
-		newest = DefaultManifest(0)
-	}
-	if newest.UID > 0 {
-		if newest, err = p.storeManifest(ctx, doc, newest); err != nil {
-			return false, err
-		}
-	}
-	behind := slices.Sorted(maps.Keys(found))
-	behind = slices.DeleteFunc(behind, func(node string) bool { return SameManifest(found[node].Manifest, newest) })
-	_, unset := engineconn.Each(behind, func(node string) (struct{}, error) { return struct{}{}, p.setManifest(ctx, bucket, node, newest) })
-	if len(behind) > 0 && unset == nil {
-		p.log(announcerName, "bucket", bucket).Info("collections_shared", "uid", newest.UID, "nodes", behind)
-	}
-	foreign := map[string]kv.Manifest{}
-	for node, err := range unset {
-		refused := errors.As(err, new(*ManifestRefusedError)) || errors.Is(err, errNewerManifest)
-		switch {
-		case refused && !slices.Contains(doc.Servers, node):
-			foreign[node] = found[node].Manifest
-		case errors.Is(err, errNewerManifest):
-			again = true
-		}
-	}
-	if len(foreign) > 0 {
-		if err := p.replaceForeign(ctx, doc, newest, foreign); err != nil {
-			return false, err
-		}
-		again = true
-	}
-	return again, errors.Join(unread.Err(), unset.Err())
-}
-
-// storeManifest stores a manifest unless the store has a newer one, and returns the stored one.
-func (p *Publisher) storeManifest(ctx context.Context, doc store.BucketDoc, m kv.Manifest) (kv.Manifest, error) {
-	if has := p.storedManifest(doc); has.UID >= m.UID {
-		return has, nil
-	}
-	_, err := p.Buckets.Update(ctx, doc.Name, func(d *store.BucketDoc) error {
-		if d.UUID != doc.UUID {
-			return store.ErrNotFound // the bucket was replaced by another one
-		}
-		if has := p.storedManifest(*d); has.UID >= m.UID {
-			m = has
-			return errAlreadyStored
-		}
-		d.Collections = m.Text
-		return nil
-	})
-	if err != nil && !errors.Is(err, errAlreadyStored) {
-		return m, err
-	}
-	return m, nil
-}
-
-// setManifest sets a node's manifest. It returns a *[ManifestRefusedError] only if the node itself
-// refuses it.
-func (p *Publisher) setManifest(ctx context.Context, bucket, node string, m kv.Manifest) error {
-	result, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.SetManifest{Manifest: m})
-	switch {
-	case result.Newer:
-		return errNewerManifest
-	case errors.Is(err, mcbp.StatusManifestAhead), errors.Is(err, mcbp.StatusInvalid),
-		errors.Is(err, mcbp.StatusNotSupported), errors.Is(err, mcbp.StatusTooBig):
-		return &ManifestRefusedError{Node: node, Err: err}
-	}
-	return err
-}
-
-// maxForeignUID limits how far another bucket's manifest can raise our uid: collection IDs are
-// derived from it, and have only 32 bits.
-const maxForeignUID = math.MaxUint32 / 2
-
-// replaceForeign replaces manifests that joining nodes still have from another bucket, or from an
-// earlier time in this one. Nodes accept only newer manifests, so ours gets a higher uid. The
-// foreign manifest is cleared first, because it may use the same IDs for other collections.
-func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, ours kv.Manifest, foreign map[string]kv.Manifest) error {
-	uid := ours.UID
-	for node, m := range foreign {
-		if m.UID > maxForeignUID {
-			err := fmt.Errorf("the node has another bucket's collections manifest, "+
-				"whose uid %x is too high for the manifest to be replaced", m.UID)
-			return &ManifestRefusedError{Node: node, Err: err}
-		}
-		uid = max(uid, m.UID)
-	}
-	next, err := Renumbered(ours, uid+2)
+	turn, err := p.AwaitTurn(ctx, bucket)
 	if err != nil {
 		return err
 	}
-	_, failed := engineconn.Each(slices.Sorted(maps.Keys(foreign)), func(node string) (struct{}, error) {
-		copies, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, doc.Name, enginecmd.ReadCopies{})
-		for vb, info := range copies {
-			if info.State == mcbp.VBucketActive { // clearing the manifest would drop the node's documents
-				err := fmt.Errorf("the node has a different collections manifest, "+
-					"which cannot be replaced while vbucket %d is active there", vb)
-				return struct{}{}, &ManifestRefusedError{Node: node, Err: err}
-			}
-		}
-		if err != nil {
-			return struct{}{}, err
-		}
-		return struct{}{}, p.setManifest(ctx, doc.Name, node, DefaultManifest(uid+1))
-	})
-	if failed != nil {
-		return failed
+	defer turn.Done()
+	return turn.ShareManifest(ctx, bucket, nodes)
+}
+
+// Manifest returns the newest manifest of a bucket's collections.
+func (p *Publisher) Manifest(ctx context.Context, bucket string) (collections.Manifest, error) {
+	return collections.Current(ctx, p.forClient(bucket))
+}
+
+// forClient doesn't wait for nodes that are known to be dead, since that would hold up the queue.
+func (p *Publisher) forClient(bucket string) *manifests {
+	servers := func(doc store.BucketDoc) []string { return doc.Servers }
+	return &manifests{Publisher: p, bucket: bucket, choose: servers, readTimeout: min(p.Limit, clientReadTimeout), skipsGone: true}
+}
+
+// manifests implements [collections.Bucket].
+type manifests struct {
+	*Publisher
+
+	bucket string
+	// choose returns the nodes to read and write.
+	choose      func(store.BucketDoc) []string
+	readTimeout time.Duration
+	skipsGone   bool
+	// doc is from the last Load or Save.
+	doc store.BucketDoc
+}
+
+func (m *manifests) Load(ctx context.Context) (r collections.Record, servers []string, err error) {
+	if m.doc, err = m.Buckets.Get(ctx, m.bucket); err != nil {
+		return r, nil, err
 	}
-	p.log(announcerName, "bucket", doc.Name).Warn("foreign_collections_replaced", "uid", next.UID,
-		"nodes", slices.Sorted(maps.Keys(foreign)))
-	_, err = p.storeManifest(ctx, doc, next)
+	if r, err = collections.ParseRecord(m.doc.Collections); err != nil {
+		m.log(announcerName, "bucket", m.bucket).Error("stored_collections_unreadable", "err", err)
+	}
+	return r, m.doc.Servers, nil
+}
+
+func (m *manifests) Save(ctx context.Context, record []byte) error {
+	saved, err := m.Buckets.Update(ctx, m.bucket, func(d *store.BucketDoc) error {
+		switch {
+		case d.UUID != m.doc.UUID:
+			return store.ErrNotFound // the bucket was replaced by another one
+		case !bytes.Equal(d.Collections, m.doc.Collections), !slices.Equal(d.Servers, m.doc.Servers):
+			return collections.ErrOvertaken
+		}
+		d.Collections = record
+		return nil
+	})
+	if err == nil {
+		m.doc = saved
+	}
 	return err
 }
 
-// rebuildIfLost returns the manifest that a copy refers to, rebuilt from the copy unless the store
-// has it. The copy may have seemed ahead only because the collections changed while the nodes were
-// being queried. In that case the store has the manifest, because the store is written before the
-// nodes are.
-func (p *Publisher) rebuildIfLost(ctx context.Context, bucket, node string, vb uint16) (kv.Manifest, error) {
-	recalled, err := p.rebuildManifest(ctx, bucket, node, vb)
-	if err != nil {
-		return recalled, err
-	}
-	doc, err := p.Buckets.Get(ctx, bucket)
-	if err != nil {
-		return recalled, err
-	}
-	if stored := p.storedManifest(doc); stored.UID >= recalled.UID {
-		return stored, nil
-	}
-	uid := recalled.UID + 1 // copies don't report all properties of collections, so the rebuilt manifest needs a new uid
-	p.log(announcerName, "bucket", bucket).Warn("collections_recalled", "node", node, "vb", vb, "uid", uid)
-	return Renumbered(recalled, uid)
+func (m *manifests) Read(ctx context.Context, r collections.Record) ([]collections.Node, error) {
+	found, unread := engineconn.Each(m.choose(m.doc), func(node string) (collections.Node, error) {
+		if m.skipsGone && m.Gone(node) {
+			return collections.Node{}, errors.New("the node is down")
+		}
+		ctx, cancel := context.WithTimeout(ctx, m.readTimeout)
+		defer cancel()
+		for {
+			if n, err := m.read(ctx, r, node); !errors.Is(err, collections.ErrOvertaken) {
+				return n, err
+			}
+		}
+	})
+	rank := func(n collections.Node) uint { return uint(m.activeOn(n.Name)) } // nodes without actives come last
+	return slices.SortedFunc(maps.Values(found), func(a, b collections.Node) int {
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.Name, b.Name))
+	}), unread.Err()
 }
 
-// rebuildManifest rebuilds a manifest from the collections of a copy.
-func (p *Publisher) rebuildManifest(ctx context.Context, bucket, node string, vb uint16) (kv.Manifest, error) {
-	text, uid, err := mgmt.ManifestOfCopy(vb, func(group string, each func(key, value string)) error {
-		stats, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.ReadStats{Group: group})
+// activeOn returns the first vbucket that is active on a node, or -1.
+func (m *manifests) activeOn(node string) int {
+	return slices.IndexFunc(m.doc.Map, func(c vbmap.Chain) bool { return c.Active() == node })
+}
+
+func (m *manifests) read(ctx context.Context, r collections.Record, node string) (n collections.Node, err error) {
+	var ask enginecmd.ReadManifest
+	if vb := m.activeOn(node); vb >= 0 {
+		ask.Active = new(uint16(vb))
+	}
+	n.Name = node
+	var copyUID uint64
+	if n.Manifest, copyUID, err = m.readManifest(ctx, m.bucket, node, ask); err != nil || !r.NeedsCopy(n, copyUID) {
+		return n, err
+	}
+	ofCopy, err := collections.OfCopy(*ask.Active, func(group string, each func(key, value string)) error {
+		stats, err := enginecmd.Ask(ctx, m.Send, m.Limit, node, m.bucket, enginecmd.ReadStats{Group: group})
 		for _, stat := range stats {
 			each(stat[0], stat[1])
 		}
 		return err
 	})
-	return kv.Manifest{UID: uid, Text: text}, err
+	switch {
+	case err != nil:
+		return n, fmt.Errorf("collections of vbucket %d: %w", *ask.Active, err)
+	case ofCopy.UID > n.Manifest.UID: // either the node has forgotten its manifest, or it has just got a new one
+		n.Manifest, _, err = m.readManifest(ctx, m.bucket, node, enginecmd.ReadManifest{})
+	}
+	n.Copy = &ofCopy
+	return n, err
 }
 
-// SameManifest reports whether two manifests are equivalent. The order of scopes and collections
-// does not matter, and all manifests with the uid 0 are equivalent.
-func SameManifest(a, b kv.Manifest) bool {
-	contents := func(m kv.Manifest) map[string]any {
-		var parsed struct {
-			Scopes []struct {
-				Name, UID   string
-				Collections []map[string]any
-			}
-		}
-		if json.Unmarshal(m.Text, &parsed) != nil {
-			return nil
-		}
-		all := map[string]any{}
-		for _, s := range parsed.Scopes {
-			all[s.UID] = s.Name
-			for _, c := range s.Collections {
-				all[fmt.Sprint(s.UID, ".", c["uid"])] = c
-			}
-		}
-		return all
+func (p *Publisher) readManifest(
+	ctx context.Context, bucket, node string, ask enginecmd.ReadManifest,
+) (m collections.Manifest, copyUID uint64, err error) {
+	if err := p.Guard.Node(node); err != nil {
+		return m, 0, err
 	}
-	return a.UID == b.UID && (a.UID == 0 || reflect.DeepEqual(contents(a), contents(b)))
+	answer, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, ask)
+	if err != nil || answer.UID == 0 { // engines accept no other manifest with this uid
+		return collections.Default(0), answer.Copies, err
+	}
+	m, err = collections.Parse(answer.Text)
+	return m, answer.Copies, err
+}
+
+func (m *manifests) Write(ctx context.Context, writes []collections.Write) map[string]error {
+	byNode := map[string]collections.Write{}
+	for _, w := range writes {
+		byNode[w.Node] = w
+	}
+	_, failed := engineconn.Each(slices.Sorted(maps.Keys(byNode)), func(node string) (struct{}, error) {
+		return struct{}{}, m.write(ctx, byNode[node])
+	})
+	return failed
+}
+
+func (m *manifests) write(ctx context.Context, w collections.Write) error {
+	log := m.log(announcerName, "bucket", m.bucket, "node", w.Node, "uid", w.Manifest.UID)
+	if w.First != nil {
+		if err := m.checkMayClear(ctx, w.Node); err != nil {
+			return err
+		}
+		if err := m.setManifest(ctx, m.bucket, w.Node, w.Has, *w.First); err != nil {
+			return err
+		}
+		log.Warn("foreign_collections_replaced")
+		w.Has = w.First.UID
+	}
+	err := m.setManifest(ctx, m.bucket, w.Node, w.Has, w.Manifest)
+	if err == nil {
+		log.Info("collections_shared")
+	}
+	return err
+}
+
+// checkMayClear refuses a joining node that would lose documents together with its manifest.
+func (m *manifests) checkMayClear(ctx context.Context, node string) error {
+	if slices.Contains(m.doc.Servers, node) {
+		return nil
+	}
+	copies, err := enginecmd.Ask(ctx, m.Send, m.Limit, node, m.bucket, enginecmd.ReadCopies{})
+	for vb, info := range copies {
+		if info.State == mcbp.VBucketActive {
+			reason := fmt.Sprintf("it has a different collections manifest, which cannot be replaced while vbucket %d is active there", vb)
+			return &collections.NodeRefusal{Node: node, Reason: reason}
+		}
+	}
+	return err
+}
+
+// setManifest replaces a node's manifest, which had the uid has. Its errors are those of
+// [collections.Bucket].
+func (p *Publisher) setManifest(ctx context.Context, bucket, node string, has uint64, m collections.Manifest) error {
+	set := enginecmd.SetManifest{Manifest: kv.Manifest{UID: m.UID, Text: m.Text()}}
+	result, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, set)
+	switch {
+	case result.Newer && has < m.UID:
+		return collections.ErrOvertaken
+	case result.Newer:
+		reason := fmt.Sprintf("it has another bucket's collections manifest, whose uid %x is too high to be replaced", has)
+		return &collections.NodeRefusal{Node: node, Reason: reason}
+	case errors.Is(err, mcbp.StatusManifestAhead):
+		if now, _, unknown := p.readManifest(ctx, bucket, node, enginecmd.ReadManifest{}); unknown == nil && now.UID != has {
+			return collections.ErrOvertaken
+		}
+	case !errors.Is(err, mcbp.StatusInvalid) && !errors.Is(err, mcbp.StatusNotSupported) && !errors.Is(err, mcbp.StatusTooBig):
+		return err
+	}
+	reason := err.Error()
+	if status, ok := errors.AsType[*kv.StatusError](err); ok {
+		reason = cmp.Or(status.Message, status.Status.Error())
+	}
+	return &collections.NodeRefusal{Node: node, Reason: reason}
 }

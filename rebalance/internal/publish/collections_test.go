@@ -4,10 +4,13 @@ import (
 	"context"
 	"log/slog"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -21,30 +24,32 @@ func (noGuard) Node(string) error { return nil }
 // A client changes the collections after the node's manifest was read, but before its copy was. The
 // copy then seems to refer to a manifest that has been lost.
 func TestAConcurrentChangeIsNotMistakenForALostManifest(t *testing.T) {
-	before, after := DefaultManifest(1), DefaultManifest(2)
+	before, after := collections.Default(1), collections.Default(2)
 	buckets, err := store.NewBuckets(t.Context(), store.NewMemory())
 	require.NoError(t, err)
 	_, err = buckets.Create(t.Context(), store.BucketDoc{
-		Name: "orders", UUID: "uuid", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}}, Collections: before.Text,
+		Name: "orders", UUID: "uuid", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}}, Collections: before.Text(),
 	})
 	require.NoError(t, err)
-	node := func(ctx context.Context, _, bucket string, o enginecmd.Order) (err error) {
+	has := before
+	node := func(_ context.Context, _, _ string, o enginecmd.Order) error {
 		switch answer := o.Answer.(type) {
 		case *enginecmd.Manifest:
-			*answer = enginecmd.Manifest{Manifest: before, Copies: after.UID}
-			_, err = buckets.Update(ctx, bucket, func(d *store.BucketDoc) error {
-				d.Collections = after.Text
-				return nil
-			})
+			*answer = enginecmd.Manifest{Manifest: kv.Manifest{UID: has.UID, Text: has.Text()}, Copies: after.UID}
+			has = after
 		case *[]enginecmd.Stat:
-			*answer = []enginecmd.Stat{{"vb_0:0x0:name:", "_default"}, {"vb_0:manifest:uid", "2"}}
+			*answer = []enginecmd.Stat{
+				{"vb_0:0x0:name:", "_default"}, {"vb_0:0x0:name", "_default"}, {"vb_0:0x0:scope", "0x0"}, {"vb_0:manifest:uid", "2"},
+			}
 		}
-		return err
+		return nil
 	}
-	p := New(Options{Buckets: buckets, Guard: noGuard{}, Send: node, Log: slog.New(slog.DiscardHandler)})
+	p := New(Options{Buckets: buckets, Guard: noGuard{}, Send: node, Limit: time.Minute, Log: slog.New(slog.DiscardHandler)})
 
 	require.NoError(t, p.ShareManifest(t.Context(), "orders", []string{"n0"}))
 	doc, err := buckets.Get(t.Context(), "orders")
 	require.NoError(t, err)
-	assert.JSONEq(t, string(after.Text), string(doc.Collections))
+	stored, err := collections.Parse(doc.Collections)
+	require.NoError(t, err)
+	assert.Equal(t, after, stored, "another uid would collide with the client's next change")
 }

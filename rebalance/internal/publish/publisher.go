@@ -2,9 +2,7 @@
 // the list of nodes, and the capabilities that clients may use. Nodes accept even a map older than
 // their own, so the package makes sure that an older map never permanently replaces a newer one.
 //
-// Engines lose their collections manifest when they restart, so the newest one is stored and sent
-// to all nodes. If manifests contradict each other, the log says collections_not_shared, and
-// changes are refused until all nodes accept the newest one.
+// It also sends the nodes each bucket's collections, as package collections decides.
 //
 // Some SDKs give up on a node that refuses a bucket. So the list of nodes leaves out a node until
 // it serves all buckets, unless no other node serves more.
@@ -69,6 +67,8 @@ type Guard interface {
 type Publisher struct {
 	Options
 	listing listing
+	// turns has the queue of each bucket; see [Turn].
+	turns enginecmd.KeyedLock
 }
 
 // New returns a publisher. It does nothing until its [Publisher.Children] run.

@@ -82,6 +82,9 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	if err := w.checkExpiry(ctx); err != nil {
 		return err
 	}
+	if err := w.checkCollections(ctx); err != nil {
+		return err
+	}
 	if err := w.resolve(ctx); err != nil {
 		return err
 	}

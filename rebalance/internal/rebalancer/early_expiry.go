@@ -24,10 +24,14 @@ func (w *bucketWork) checkExpiry(ctx context.Context) error {
 	}
 	w.Log.With("part", "rebalancer", "bucket", w.name).Warn("bucket_limited", "limit", maxttl.ShortenedCopiesWarning(w.name))
 	if w.order.Kind.Automatic() {
-		w.keepsActives = true
-		w.order.Leaving = nil // nodes can't leave with their actives
+		w.keepActives()
 	}
 	return nil
+}
+
+func (w *bucketWork) keepActives() {
+	w.keepsActives = true
+	w.order.Leaving = nil // nodes can't leave with their actives
 }
 
 // ExpiryRefusal is the error for a bucket whose new copies would let documents expire early.

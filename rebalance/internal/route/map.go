@@ -18,6 +18,8 @@ type Map struct {
 	Epoch, Rev int64
 	// TombstoneEdit changes whenever the tombstone age is edited. Only our managers set it.
 	TombstoneEdit string
+	// Manager is the address of the management port. Only our managers have one of their own.
+	Manager string
 	// ephemeral is false if the manager doesn't publish the kind of the bucket.
 	ephemeral bool
 	// minDurability is empty if the manager doesn't publish it.
@@ -83,6 +85,7 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 	m.ephemeral = doc.Type == "ephemeral"
 	m.minDurability = doc.MinDurability
 	m.addrs, m.outside = o.addrs(&doc, from, before)
+	m.Manager = o.manager(&doc, m.outside)
 	for _, chains := range [][][]int{m.chains, m.forward} {
 		for vb, chain := range chains {
 			for _, at := range chain {
@@ -128,6 +131,25 @@ func (o *Options) addrs(doc *clusterConfig, from string, before *Map) (addrs []s
 		return external, true
 	}
 	return own, false
+}
+
+// manager returns the address of the entry whose only service is the management port, or "".
+func (o *Options) manager(doc *clusterConfig, outside bool) string {
+	service := "mgmt"
+	if o.TLS != nil {
+		service = "mgmtSSL"
+	}
+	for _, node := range doc.NodesExt {
+		host, port := node.Hostname, node.Services[service]
+		if len(node.Services) != 1 || port == 0 {
+			continue
+		}
+		if other := node.Alternate.External; outside {
+			host, port = cmp.Or(other.Hostname, host), cmp.Or(other.Ports[service], port)
+		}
+		return net.JoinHostPort(host, strconv.Itoa(port))
+	}
+	return ""
 }
 
 // NewerThan reports whether m was published after old; every map is newer than nil.

@@ -13,9 +13,9 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
@@ -182,31 +182,42 @@ func (s source) Login(_ context.Context, user, password, bucket string) error {
 }
 
 // Manifest implements [mgmt.Collections], as do the two methods after it.
-func (s source) Manifest(_ context.Context, bucket string) ([]byte, error) {
-	manifest, ok := s.Node.Manifest(bucket)
+func (s source) Manifest(_ context.Context, bucket string) (collections.Manifest, error) {
+	text, ok := s.Node.Manifest(bucket)
 	if !ok {
-		return nil, fmt.Errorf("bucket %q: %w", bucket, store.ErrNotFound)
+		return collections.Manifest{}, fmt.Errorf("bucket %q: %w", bucket, store.ErrNotFound)
 	}
-	return manifest, nil
+	return collections.Parse(text)
 }
 
-func (s source) SetManifest(_ context.Context, bucket string, manifest []byte) error {
-	err := s.Node.SetManifest(bucket, manifest)
-	if errors.Is(err, mcbp.StatusManifestAhead) {
-		next, _ := kv.ParseManifest(manifest)
-		if text, _ := s.Node.Manifest(bucket); len(text) > 0 {
-			if has, _ := kv.ParseManifest(text); has.UID >= next.UID {
-				return mgmt.ErrManifestChanged
-			}
+// Change needs no queue: the node accepts only one successor of each manifest, so the others are
+// tried again.
+func (s source) Change(ctx context.Context, bucket string, _ mgmt.Author, edit collections.Edit) (uid uint64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, collections.ChangeTimeout)
+	defer cancel()
+	var refusal error
+	for ctx.Err() == nil {
+		current, err := s.Manifest(ctx, bucket)
+		if err != nil {
+			return 0, err
+		} else if refusal != nil && current.UID == uid {
+			return 0, &collections.RefusedError{Reason: refusal.Error()}
 		}
-		return &mgmt.RefusedError{Reason: err.Error()}
+		uid = current.UID
+		next := current.Successor()
+		if err := edit(&next); err != nil || next.HasContentsOf(current) {
+			return uid, err
+		}
+		if refusal = s.Node.SetManifest(bucket, next.Text()); !errors.Is(refusal, mcbp.StatusManifestAhead) {
+			return next.UID, refusal
+		}
 	}
-	return err
+	return 0, context.Cause(ctx)
 }
 
 var errAskTheManager = errors.New("this bucket belongs to a cluster: make the change through the cluster's manager")
 
-func (s source) MayChange(_ context.Context, _, _, bucket string) error {
+func (s source) MayChange(_ context.Context, _, _, bucket string, _ mgmt.Author) error {
 	if !publish.Parse(s.Node.ClusterConfig(bucket), bucket).Standalone {
 		return errAskTheManager
 	}

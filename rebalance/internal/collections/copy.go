@@ -1,8 +1,7 @@
-package mgmt
+package collections
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -11,21 +10,25 @@ import (
 	"strings"
 )
 
-// ManifestOfCopy rebuilds the manifest that one copy of a vbucket follows, from the node's
-// statistics. A copy keeps its collections on disk, whereas the node's manifest of the bucket may
-// be older, newer, or lost in a restart.
-func ManifestOfCopy(vb uint16, stats func(group string, each func(key, value string)) error) (text []byte, uid uint64, err error) {
+// OfCopy rebuilds the manifest that one copy of a vbucket follows, from the node's statistics. A
+// copy keeps its collections on disk, whereas the node's manifest of the bucket may be older,
+// newer, or lost in a restart. OfCopy fails with [ErrOvertaken] if they change meanwhile.
+func OfCopy(vb uint16, stats func(group string, each func(key, value string)) error) (Manifest, error) {
+	var scopesUID, uid uint64
 	prefix := fmt.Sprintf("vb_%d:", vb)
-	scopes := map[string]*scope{}
-	collections := map[string]*collection{}
+	scopes := map[string]*scopeJSON{}
+	collections := map[string]*collectionJSON{}
 	scopeOf := map[string]string{}
-	err = stats(fmt.Sprint("scopes-details ", vb), func(key, value string) {
+	err := stats(fmt.Sprint("scopes-details ", vb), func(key, value string) {
+		if key == prefix+"manifest:uid" {
+			scopesUID, _ = strconv.ParseUint(value, 10, 64)
+		}
 		if id, isName := strings.CutSuffix(strings.TrimPrefix(key, prefix+"0x"), ":name:"); isName {
-			scopes[id] = &scope{Collections: []collection{}, Name: value, UID: id}
+			scopes[id] = &scopeJSON{Name: value, UID: id}
 		}
 	})
 	if err != nil {
-		return nil, 0, err
+		return Manifest{}, err
 	}
 	err = stats(fmt.Sprint("collections-details ", vb), func(key, value string) {
 		if key == prefix+"manifest:uid" {
@@ -35,7 +38,7 @@ func ManifestOfCopy(vb uint16, stats func(group string, each func(key, value str
 		if !ok || !strings.HasPrefix(key, prefix+"0x") {
 			return
 		}
-		c := cmp.Or(collections[id], &collection{UID: id})
+		c := cmp.Or(collections[id], &collectionJSON{UID: id})
 		collections[id] = c
 		switch property {
 		case "name":
@@ -55,20 +58,22 @@ func ManifestOfCopy(vb uint16, stats func(group string, each func(key, value str
 		}
 	})
 	if err != nil {
-		return nil, 0, err
+		return Manifest{}, err
+	}
+	if uid != scopesUID {
+		return Manifest{}, ErrOvertaken
 	}
 	if scopes["0"] == nil {
-		return nil, 0, errors.New("the node does not report the scopes of its collections")
+		return Manifest{}, errors.New("the node does not report the scopes of its collections")
 	}
 	for _, id := range slices.Sorted(maps.Keys(collections)) {
 		if in := scopes[scopeOf[id]]; in != nil && collections[id].Name != "" { // otherwise the collection was dropped
 			in.Collections = append(in.Collections, *collections[id])
 		}
 	}
-	m := manifest{UID: strconv.FormatUint(uid, 16)}
+	m := manifestJSON{UID: strconv.FormatUint(uid, 16)}
 	for _, id := range slices.Sorted(maps.Keys(scopes)) {
 		m.Scopes = append(m.Scopes, *scopes[id])
 	}
-	text, err = json.Marshal(m)
-	return text, uid, err
+	return m.parse()
 }

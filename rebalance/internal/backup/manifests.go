@@ -1,0 +1,194 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
+	"github.com/shearpin/shearpin/rebalance/internal/route"
+)
+
+// This file reads and changes the collections manifests of a bucket's nodes.
+
+// actives lists the nodes that have active vbuckets, in the order of their first ones.
+func actives(m *route.Map) (addrs []string) {
+	for vb := range m.VBuckets() {
+		if addr, ok := m.Active(uint16(vb)); ok && !slices.Contains(addrs, addr) {
+			addrs = append(addrs, addr)
+		}
+	}
+	return addrs
+}
+
+// nodeManifest is the manifest of the node at addr.
+type nodeManifest struct {
+	collections.Manifest
+
+	addr string
+}
+
+// manifests returns the manifests of the [actives]. err is set if any of them doesn't answer. There
+// are none if two nodes use the same id for different collections. After such a conflict, all nodes
+// must answer.
+func (b *bucket) manifests(ctx context.Context, m *route.Map) (all []nodeManifest, err error) {
+	seen := map[uint32]string{}
+	for _, addr := range actives(m) {
+		var answer kv.Manifest
+		silent := b.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) (err error) {
+			answer, err = node.Manifest(ctx)
+			return err
+		})
+		if silent != nil {
+			err = silent
+			continue
+		}
+		its, malformed := collections.Parse(answer.Text)
+		if malformed != nil {
+			return nil, permanentError{malformed}
+		}
+		for id, name := range its.Names() {
+			if seen[id] = cmp.Or(seen[id], name); seen[id] != name {
+				b.disputed.Store(true)
+				return nil, fmt.Errorf("the nodes disagree on whether collection %#x is %s or %s", id, seen[id], name)
+			}
+		}
+		all = append(all, nodeManifest{its, addr})
+	}
+	if err == nil {
+		b.disputed.Store(false)
+	} else if b.disputed.Load() {
+		return nil, err
+	}
+	if all == nil && err == nil {
+		err = errors.New("no vbucket has an active")
+	}
+	return all, err
+}
+
+// manifest returns the newest of [bucket.manifests]. Its Entries are nil if there is none.
+func (b *bucket) manifest(ctx context.Context, m *route.Map) (collections.Manifest, error) {
+	all, err := b.manifests(ctx, m)
+	return newestOf(all), err
+}
+
+func newestOf(all []nodeManifest) (newest collections.Manifest) {
+	for _, its := range all {
+		if its.UID >= newest.UID {
+			newest = its.Manifest
+		}
+	}
+	return newest
+}
+
+// refusalError says why a change of the manifest is not allowed.
+type refusalError struct{ error }
+
+// refusalIn returns the reason if err is a refusal of a change, and otherwise nil.
+func refusalIn(err error) error {
+	if refused, ok := errors.AsType[refusalError](err); ok {
+		return refused.error
+	} else if isForbidden(err) {
+		return errors.New("this user may not create or drop collections")
+	}
+	return nil
+}
+
+// changed returns the manifest after a change, which is m itself if there is nothing to do.
+func changed(m collections.Manifest, change collections.Restore) (_ collections.Manifest, refused map[string]error, err error) {
+	next := m.Successor()
+	if refused, err = change.Apply(&next); err != nil {
+		return m, nil, permanentError{refusalError{err}}
+	} else if next.HasContentsOf(m) {
+		return m, refused, nil
+	}
+	return next, refused, nil
+}
+
+// editManifest makes a change, through the manager if possible, and succeeds once the nodes show
+// it. It returns the additions that aren't allowed; a dry run only finds those.
+func (r *restoration) editManifest(ctx context.Context, change collections.Restore) (refused map[string]error, err error) {
+	direct := directWriter{bucket: r.bucket, change: change, refusedOver: map[string]uint64{}}
+	err = r.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
+		for wasSent := false; ; wasSent = true {
+			all, silent := r.bucket.manifests(ctx, m)
+			if all == nil {
+				return 1, silent
+			}
+			var next collections.Manifest
+			var err error
+			if next, refused, err = changed(newestOf(all), change); err != nil || r.policy.DryRun {
+				return 1, err
+			}
+			lacksChange := slices.ContainsFunc(all, func(its nodeManifest) bool {
+				after, _, err := changed(its.Manifest, change)
+				return err != nil || after.UID != its.UID
+			})
+			switch {
+			case !lacksChange && direct.hasWritten:
+				return 1, silent
+			case !lacksChange:
+				return 0, nil
+			case wasSent:
+				return 1, errors.New("not all nodes have taken the change of the collections")
+			}
+			if err = r.bucket.askManager(ctx, m, change); errors.Is(err, errNoManager) {
+				if err = silent; err == nil { // that node may have a newer manifest
+					err = direct.write(ctx, m, all, next)
+				}
+			}
+			if err != nil {
+				return 1, err
+			}
+		}
+	})
+	return refused, err
+}
+
+// directWriter changes the collections on the engines, if no manager can. Package collections says
+// why that is safe beside a manager.
+type directWriter struct {
+	bucket     *bucket
+	change     collections.Restore
+	hasWritten bool
+	// refusedOver has the uid that a node had when it last refused a manifest.
+	refusedOver map[string]uint64
+}
+
+// write sends next to the nodes, and stops at the first that fails. It sends nothing if a node
+// would lose a collection that another writer has created there.
+func (d *directWriter) write(ctx context.Context, m *route.Map, all []nodeManifest, next collections.Manifest) error {
+	for _, its := range all {
+		kept, _, err := changed(its.Manifest, d.change)
+		if err != nil {
+			return err
+		}
+		for k := range its.Entries {
+			_, isKept := kept.Entries[k]
+			if _, stays := next.Entries[k]; isKept && !stays {
+				return fmt.Errorf("the nodes disagree on whether %s exists", k.Name)
+			}
+		}
+	}
+	for _, its := range all {
+		err := d.bucket.routes.Attempt(ctx, m, its.addr, func(ctx context.Context, node *kv.Client) error {
+			return node.SetManifest(ctx, kv.Manifest{Text: next.Text()})
+		})
+		d.hasWritten = true
+		uid, hasRefused := d.refusedOver[its.addr]
+		switch isAhead := errors.Is(err, mcbp.StatusManifestAhead); {
+		case errors.Is(err, mcbp.StatusInvalid), isAhead && hasRefused && uid == its.UID && uid < next.UID: // no other writer was faster
+			return permanentError{refusalError{err}}
+		case isAhead:
+			d.refusedOver[its.addr] = its.UID
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,247 @@
+package collections
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// Bucket is the store and the nodes of one bucket. The caller of [Settle] and [Change] must have
+// the bucket's turn.
+type Bucket interface {
+	// Load returns the stored record, and the bucket's servers.
+	Load(ctx context.Context) (r Record, servers []string, err error)
+	// Save replaces the record. It fails with [ErrOvertaken] if the record or the servers have
+	// changed since the last Load or Save.
+	Save(ctx context.Context, record []byte) error
+	// Read returns the nodes that answer, in the order of their first active vbuckets, and the
+	// errors of the others.
+	Read(ctx context.Context, r Record) (answered []Node, unread error)
+	// Write makes the writes in parallel, and returns the errors by node. If a node refuses, its
+	// error is [ErrOvertaken] if its manifest has changed, and otherwise a *[NodeRefusal].
+	Write(ctx context.Context, writes []Write) map[string]error
+}
+
+var (
+	// ErrOvertaken means that another writer was faster.
+	ErrOvertaken = errors.New("the collections were changed concurrently")
+	// ErrIncomplete means that a change is stored, but some nodes don't have it yet. They get it
+	// later.
+	ErrIncomplete = errors.New("not all nodes have the collections manifest yet")
+)
+
+// NodeRefusal means that a node doesn't accept a manifest.
+type NodeRefusal struct{ Node, Reason string }
+
+func (e *NodeRefusal) Error() string {
+	return fmt.Sprintf("node %s refuses this: %s", e.Node, e.Reason)
+}
+
+const (
+	// QueueTimeout is how long a change may wait for its bucket's turn. ChangeTimeout also covers
+	// the change itself, and is shorter than the 75 s that SDKs wait.
+	QueueTimeout  = 45 * time.Second
+	ChangeTimeout = QueueTimeout + 20*time.Second
+
+	// maxRounds is how often a write is tried if another writer keeps overtaking it.
+	maxRounds = 50
+)
+
+// round is one reading of a bucket, and what has been done about it.
+type round struct {
+	facts
+
+	bucket Bucket
+	// allServers also has those that haven't answered. unread says why they haven't.
+	allServers []string
+	unread     error
+}
+
+func read(ctx context.Context, b Bucket) (*round, error) {
+	record, servers, err := b.Load(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r := &round{facts: facts{record: record}, bucket: b, allServers: servers}
+	var answered []Node
+	answered, r.unread = b.Read(ctx, record)
+	if len(answered) == 0 && r.unread != nil && record.UID == 0 {
+		return nil, r.unread // the bucket may have been adopted with its collections
+	}
+	for _, n := range answered {
+		if slices.Contains(servers, n.Name) {
+			r.servers = append(r.servers, n)
+		} else {
+			r.joining = append(r.joining, n)
+		}
+	}
+	return r, nil
+}
+
+// Current returns the manifest that [Settle] would store. It needs no turn.
+func Current(ctx context.Context, b Bucket) (Manifest, error) {
+	r, err := read(ctx, b)
+	if err != nil {
+		return Manifest{}, err
+	}
+	p, err := decide(r.facts, nil)
+	return p.record.Manifest, err
+}
+
+// Settle merges the servers' direct writes into the store, and sends the result to the nodes. If
+// the store is up to date but some node isn't, the error wraps [ErrIncomplete].
+func Settle(ctx context.Context, b Bucket) error {
+	_, err := settle(ctx, b, nil)
+	return err
+}
+
+// settle is Settle, and also undoes the edit of a plan unless that is nil.
+func settle(ctx context.Context, b Bucket, undone *plan) (r *round, err error) {
+	for range maxRounds {
+		if r, err = read(ctx, b); err != nil {
+			return nil, err
+		}
+		var p plan
+		if p, err = decide(r.facts, undone.undo(r.servers)); err != nil {
+			return nil, err
+		}
+		if err = r.save(ctx, p.record); err == nil {
+			undone = nil
+			_, err = r.send(ctx, p.writes, false)
+		}
+		if !errors.Is(err, ErrOvertaken) {
+			break
+		}
+	}
+	return r, err
+}
+
+// save stores a record if it differs from the stored one.
+func (r *round) save(ctx context.Context, next Record) error {
+	if next.Conflict == nil && r.mayStillConflict(next) {
+		next.Conflict = r.record.Conflict
+	}
+	if text := next.stored(); !bytes.Equal(text, r.record.stored()) {
+		if err := r.bucket.Save(ctx, text); err != nil {
+			return err
+		}
+	}
+	r.record = next
+	return nil
+}
+
+// mayStillConflict reports whether the stored conflict only seems to be over, because a server that
+// takes part in it hasn't answered.
+func (r *round) mayStillConflict(next Record) bool {
+	c := r.record.Conflict
+	isDropped := func(v Version) bool { return next.changed[v.Key] > r.record.UID && !next.has(v.Key) }
+	return c != nil && !slices.ContainsFunc(c[:], isDropped) && slices.ContainsFunc(slices.Concat(c[0].Nodes, c[1].Nodes), r.isSilent)
+}
+
+func (r *round) isSilent(node string) bool {
+	return slices.Contains(r.allServers, node) && !slices.ContainsFunc(r.servers, func(n Node) bool { return n.Name == node })
+}
+
+// send makes the writes, and records which servers have the manifest. The first node is asked
+// alone, because direct writers begin there too: whoever loses a race then has written nowhere. If
+// it refuses a tentative manifest, or has a newer one, send stops and reports that it was rejected.
+func (r *round) send(ctx context.Context, writes []Write, tentative bool) (rejected bool, err error) {
+	if c := r.record.Conflict; c != nil {
+		return false, incomplete(c)
+	}
+	failed := map[string]error{}
+	if len(writes) > 0 {
+		maps.Copy(failed, r.bucket.Write(ctx, writes[:1]))
+		if err := failed[writes[0].Node]; errors.Is(err, ErrOvertaken) || (tentative && errors.As(err, new(*NodeRefusal))) {
+			return true, incomplete(err)
+		}
+		maps.Copy(failed, r.bucket.Write(ctx, writes[1:]))
+	}
+	var taken []string
+	refusals := map[string]string{}
+	maps.Copy(refusals, r.record.Refusals)
+	maps.DeleteFunc(refusals, func(node, _ string) bool { return !r.isSilent(node) })
+	for i, n := range r.servers {
+		if failed[n.Name] == nil {
+			r.servers[i], taken = Node{Name: n.Name, Manifest: r.record.Manifest}, append(taken, n.Name)
+		} else if refusal, ok := errors.AsType[*NodeRefusal](failed[n.Name]); ok {
+			refusals[n.Name] = refusal.Reason
+		}
+	}
+	next := r.record.confirmed(r.allServers, taken)
+	next.Refusals = refusals
+	err = errors.Join(r.unread, r.save(ctx, next))
+	for _, node := range slices.Sorted(maps.Keys(failed)) {
+		err = errors.Join(err, failed[node])
+	}
+	return false, incomplete(err)
+}
+
+func incomplete(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: %w", ErrIncomplete, err)
+}
+
+// Guard calls commit if next may replace the stored manifest, and returns its error.
+type Guard func(next Manifest, commit func() error) error
+
+// Unguarded is the [Guard] that allows everything.
+func Unguarded(_ Manifest, commit func() error) error { return commit() }
+
+// Change applies an edit to the bucket's current manifest, and returns the new uid. If the error
+// wraps [ErrIncomplete], the change is made all the same. After a *[RefusedError] it is not, and
+// after any other error it may be.
+func Change(ctx context.Context, b Bucket, edit Edit, guard Guard) (uid uint64, err error) {
+	r, err := settle(ctx, b, nil)
+	for range maxRounds {
+		if err != nil && !errors.Is(err, ErrIncomplete) {
+			return 0, err
+		}
+		p, refused := decideChange(r.facts, edit)
+		if refused != nil {
+			return 0, refused
+		} else if p.record.UID == r.record.UID {
+			return p.record.UID, err
+		}
+		var undone *plan
+		err = guard(p.record.Manifest, func() (err error) {
+			undone, err = r.commit(ctx, p)
+			return err
+		})
+		if undone == nil && (errors.Is(err, ErrIncomplete) || !errors.Is(err, ErrOvertaken)) {
+			return p.record.UID, err
+		}
+		refusal, isRefused := errors.AsType[*NodeRefusal](err)
+		if r, err = settle(ctx, b, undone); isRefused && (err == nil || errors.Is(err, ErrIncomplete)) {
+			return 0, &RefusedError{Reason: refusal.Error()}
+		}
+	}
+	return 0, ErrOvertaken
+}
+
+// commit stores a plan, and sends it. It returns the plan if that has to be undone.
+func (r *round) commit(ctx context.Context, p plan) (undone *plan, err error) {
+	if err := r.save(ctx, p.record); err != nil {
+		return nil, err
+	}
+	tentative := p.creates || p.modifies
+	rejected, err := r.send(ctx, p.writes, tentative)
+	if refusal, isRefused := errors.AsType[*NodeRefusal](err); isRefused && (rejected || p.modifies) {
+		return &p, refusal
+	}
+	switch {
+	case rejected && tentative:
+		return &p, ErrOvertaken
+	case errors.Is(err, ErrOvertaken):
+		if err = Settle(ctx, r.bucket); !errors.Is(err, ErrIncomplete) {
+			err = incomplete(err)
+		}
+	}
+	return nil, err
+}

@@ -1,0 +1,304 @@
+package collections
+
+import (
+	"cmp"
+	"maps"
+	"math"
+	"slices"
+)
+
+// Node is what a node has answered.
+type Node struct {
+	Name     string
+	Manifest Manifest
+	// Copy is the manifest of one of a server's active copies, if [Record.NeedsCopy]. It outlasts a
+	// restart, whereas Manifest may not.
+	Copy *Manifest
+}
+
+// manifests returns the copy's manifest first, because the node's own has more details.
+func (n Node) manifests() []Manifest {
+	if n.Copy == nil {
+		return []Manifest{n.Manifest}
+	}
+	return []Manifest{*n.Copy, n.Manifest}
+}
+
+func (n Node) has(k Key) bool {
+	return slices.ContainsFunc(n.manifests(), func(m Manifest) bool { return m.has(k) })
+}
+
+// facts are the input of a decision. servers and joining are the nodes that have answered.
+type facts struct {
+	record           Record
+	servers, joining []Node
+}
+
+// plan says what to store, and what to send once it is stored.
+type plan struct {
+	record Record
+	// before is the manifest that the edit was applied to. creates and modifies say what it did.
+	before            Manifest
+	creates, modifies bool
+	writes            []Write
+}
+
+// Write sends a manifest to a node.
+type Write struct {
+	Node string
+	// Has is the uid of the manifest that the node had when it was read.
+	Has uint64
+	// First, if set, is sent before Manifest. It frees the IDs that the node uses for other names.
+	First    *Manifest
+	Manifest Manifest
+}
+
+// maxForeignUID limits how far another bucket's manifest can raise our uid: IDs are derived from
+// it, and have only 32 bits.
+const maxForeignUID = math.MaxUint32 / 2
+
+// decide merges the servers' direct writes into the record, applies edit unless it is nil, and
+// plans the writes after which all nodes have the result.
+func decide(f facts, edit Edit) (plan, error) {
+	merged := f.merged()
+	next := Manifest{f.nextUID(), maps.Clone(merged.Entries)}
+	if edit != nil {
+		if err := edit(&next); err != nil {
+			return plan{}, err
+		}
+	}
+	p := plan{record: f.record, before: merged}
+	edited := merged.differences(next)
+	for _, k := range edited {
+		p.creates = p.creates || !merged.has(k)
+		p.modifies = p.modifies || (merged.has(k) && next.has(k))
+	}
+	if p.record.Conflict = firstConflict(next, f.servers); p.record.Conflict != nil {
+		if len(edited) > 0 { // the drop is recorded, and sent once the last conflict is resolved
+			p.record.replace(f.record.withEditOf(next, edited), edited)
+		}
+		return p, nil
+	}
+	if uid, exists := f.existingUID(next); exists && len(edited) == 0 {
+		next.UID = uid
+	}
+	var omitted []Key
+	for _, n := range f.servers {
+		if taken := n.toFree(next); len(taken) > 0 {
+			next.UID = max(next.UID, n.highestUID()+2)
+			omitted = append(omitted, taken...)
+		}
+	}
+	for _, n := range f.joining {
+		if n.isForeign(next) && n.Manifest.UID <= maxForeignUID {
+			next.UID = max(next.UID, n.Manifest.UID+2)
+		}
+	}
+	if next.UID != f.record.UID {
+		p.record.replace(next, slices.Concat(edited, omitted))
+	}
+	p.writes = f.writes(next)
+	return p, nil
+}
+
+// maxMissed is how many entries may have changed since a server last answered. It limits the
+// size of the record, and allows for one restore of the largest manifest.
+const maxMissed = 2*maxEntries + 100
+
+// decideChange is [decide] for a request. While the servers can't agree, it only allows what may
+// end that.
+func decideChange(f facts, edit Edit) (plan, error) {
+	p, err := decide(f, edit)
+	conflict := cmp.Or(f.record.Conflict, p.record.Conflict)
+	switch {
+	case err != nil:
+		return p, err
+	case conflict != nil && (p.creates || p.modifies):
+		return p, refusef(Invalid, "the collections are in conflict, and the status says how to resolve that: %v", conflict)
+	case len(f.record.Refusals) > 0 && p.creates:
+		node := slices.Min(slices.Collect(maps.Keys(f.record.Refusals)))
+		return p, refusef(Invalid, "node %s refuses the current collections: %s", node, f.record.Refusals[node])
+	case len(f.record.changed) > maxMissed && p.creates:
+		return p, refusef(Temporary, "a node has missed more than %d changes of collections; start it, or fail it over", maxMissed)
+	}
+	return p, nil
+}
+
+// undo returns the edit that takes back a plan's settings, and its creations that no server has. A
+// drop can't be taken back, because some vbuckets may have lost their documents.
+func (p *plan) undo(servers []Node) Edit {
+	if p == nil {
+		return nil
+	}
+	return func(m *Manifest) error {
+		for _, k := range p.before.differences(p.record.Manifest) {
+			switch {
+			case !m.has(k):
+			case p.before.has(k):
+				m.Entries[k] = p.before.Entries[k]
+			case !slices.ContainsFunc(servers, func(n Node) bool { return n.has(k) }):
+				delete(m.Entries, k)
+			}
+		}
+		return nil
+	}
+}
+
+// merged returns the stored manifest with the servers' direct writes. It may have conflicts.
+func (f facts) merged() Manifest {
+	type reading struct {
+		Manifest
+		baseline uint64
+	}
+	var all []reading
+	for _, n := range f.servers {
+		for _, m := range n.manifests() {
+			all = append(all, reading{m, f.record.baseline(n.Name)})
+		}
+	}
+	slices.SortStableFunc(all, func(a, b reading) int { return cmp.Compare(a.UID, b.UID) })
+	stored := f.record.Manifest
+	merged := Manifest{stored.UID, maps.Clone(stored.Entries)}
+	var dropped []Key
+	for _, its := range all {
+		merged.UID = max(merged.UID, its.UID)
+		for _, k := range stored.differences(its.Manifest) {
+			switch {
+			case its.UID < its.baseline, f.record.changed[k] > its.baseline: // the server is behind
+			case !stored.has(k) && f.record.changed[k] > 0: // the writer began with a server that had missed the drop
+			case !stored.has(k):
+				merged.Entries[k] = its.Entries[k]
+			case its.UID == its.baseline: // an older release's tie: nothing shows which side changed k
+			case its.has(k):
+				merged.Entries[k] = its.Entries[k]
+			default:
+				dropped = append(dropped, k)
+			}
+		}
+	}
+	for _, k := range dropped {
+		delete(merged.Entries, k)
+	}
+	for _, k := range merged.Keys() {
+		switch scope := k.scope(); {
+		case merged.has(scope):
+		case stored.has(scope): // whoever dropped the scope directly didn't know this collection
+			merged.Entries[scope] = Settings{}
+		default: // the collection goes with its scope
+			delete(merged.Entries, k)
+		}
+	}
+	return merged
+}
+
+// manifests returns the store's manifest and all of the servers'.
+func (f facts) manifests() []Manifest {
+	all := []Manifest{f.record.Manifest}
+	for _, n := range f.servers {
+		all = append(all, n.manifests()...)
+	}
+	return all
+}
+
+// nextUID returns the uid for a manifest that follows all known ones.
+func (f facts) nextUID() (uid uint64) {
+	for _, m := range f.manifests() {
+		uid = max(uid, m.nextUID())
+	}
+	return uid
+}
+
+// existingUID returns the uid under which the store or a server already has the contents of m, if
+// all others can follow. A needless new uid would make a direct writer's next step fail.
+func (f facts) existingUID(m Manifest) (uid uint64, exists bool) {
+	all := f.manifests()
+	m.UID = slices.MaxFunc(all, func(a, b Manifest) int { return cmp.Compare(a.UID, b.UID) }).UID
+	isContested := slices.ContainsFunc(all, func(other Manifest) bool { return other.UID == m.UID && !other.HasContentsOf(m) })
+	// A copy alone won't do, because it doesn't report all settings.
+	isKnown := f.record.UID == m.UID || slices.ContainsFunc(f.servers, func(n Node) bool { return n.Manifest.UID == m.UID })
+	reusesIDs := m.nextUID() < f.nextUID()
+	return m.UID, isKnown && !isContested && !reusesIDs
+}
+
+// replace gives the record a new manifest. Its differences from the old one count as changed, and
+// so do the keys in also.
+func (r *Record) replace(m Manifest, also []Key) {
+	changed := map[Key]uint64{}
+	maps.Copy(changed, r.changed)
+	for _, k := range slices.Concat(r.differences(m), also) {
+		changed[k] = m.UID
+	}
+	r.Manifest, r.changed = m, changed
+}
+
+// withEditOf returns m with the uid of next, and with what next did to its own entries among keys.
+func (m Manifest) withEditOf(next Manifest, keys []Key) Manifest {
+	edited := Manifest{next.UID, maps.Clone(m.Entries)}
+	for _, k := range keys {
+		if !next.has(k) {
+			delete(edited.Entries, k)
+		} else if m.has(k) {
+			edited.Entries[k] = next.Entries[k]
+		}
+	}
+	return edited
+}
+
+func (n Node) highestUID() (uid uint64) {
+	for _, m := range n.manifests() {
+		uid = max(uid, m.UID)
+	}
+	return uid
+}
+
+// takenIDs returns the entries of m whose IDs the node uses for other names, and the collections in
+// such scopes.
+func (n Node) takenIDs(m Manifest) (taken []Key) {
+	isOthers := map[number]bool{}
+	for _, its := range n.manifests() {
+		for k := range its.Entries {
+			isOthers[k.number()] = isOthers[k.number()] || !m.has(k)
+		}
+	}
+	for k := range m.Entries {
+		if isOthers[k.number()] || isOthers[k.scope().number()] {
+			taken = append(taken, k)
+		}
+	}
+	return taken
+}
+
+// toFree returns the entries that a server's first manifest must omit, so that it then accepts m.
+// If its copies have one of them, that would drop documents, so the server is left to refuse m.
+func (n Node) toFree(m Manifest) []Key {
+	taken := n.takenIDs(m)
+	if n.Copy != nil && slices.ContainsFunc(taken, n.Copy.has) {
+		return nil
+	}
+	return taken
+}
+
+// isForeign reports whether a joining node may refuse m, because its manifest is from another
+// bucket or from an earlier time. Engines 7.2 also refuse a change of settings.
+func (n Node) isForeign(m Manifest) bool {
+	isEdited := func(k Key) bool { return m.has(k) && n.Manifest.has(k) }
+	return !n.Manifest.Equal(m) &&
+		(n.Manifest.UID >= m.UID || len(n.takenIDs(m)) > 0 || slices.ContainsFunc(m.differences(n.Manifest), isEdited))
+}
+
+// writes returns what the nodes that lack m have to be sent.
+func (f facts) writes(m Manifest) (writes []Write) {
+	for i, n := range slices.Concat(f.servers, f.joining) {
+		w := Write{Node: n.Name, Has: n.Manifest.UID, Manifest: m}
+		switch taken := n.toFree(m); {
+		case n.Manifest.Equal(m):
+			continue
+		case i >= len(f.servers) && n.isForeign(m) && n.Manifest.UID < m.UID:
+			w.First = new(Default(m.UID - 1))
+		case i < len(f.servers) && len(taken) > 0:
+			w.First = new(m.withEditOf(Manifest{UID: m.UID - 1}, taken))
+		}
+		writes = append(writes, w)
+	}
+	return writes
+}

@@ -1,0 +1,75 @@
+// Package collections decides what a bucket's scopes and collections are. It does no I/O of its
+// own: package publish implements [Bucket], and has the queue in which all of a bucket's changes
+// wait for their turn. The package keeps four promises:
+//
+//	The manager only removes a scope or collection from a bucket's servers on a request to drop it.
+//	An acknowledged change stays.
+//	The manager never uses an ID for two names.
+//	Once changes stop, the store and all servers agree.
+//
+// # Terms
+//
+// A manifest lists the scopes and collections, which are its entries, and has a version: its uid.
+// The store has one for each bucket, and so has each engine and each copy of a vbucket. An entry is
+// identified by its name together with its ID: see [Key].
+//
+// A direct write is a manifest that somebody else sends to an engine, such as a restore without a
+// manager. We can't prevent those, so they count as requests too.
+//
+// A server's baseline is the uid of the last stored manifest that it is known to have had. The
+// [Record] has the baselines, and the entries that the store has changed since.
+//
+// # Why the promises hold
+//
+//  1. Every change first reads the servers, and merges their direct writes into the store. Above
+//     its baseline, a server can only differ from the store by a change of ours, which the record
+//     lists, or by a direct write. So nothing is guessed from which uid is higher. See
+//     [facts.merged].
+//  2. A manifest is stored before it is sent, and the store only accepts it in place of the one
+//     that it was made from. So two leaders never give one uid to two manifests, and a change that
+//     is acknowledged while a node is down reaches that node later.
+//  3. A manifest is only sent to a node that has just been read, so it has all that the node has,
+//     except what was dropped. For the same reason, a restarted engine only gets the manifest with
+//     its bucket if that is its baseline: [Record.IsOn].
+//  4. A direct write may arrive between the reading and the write. But all writers give the
+//     successor of a manifest the same uid, so the engine refuses the second, who starts again.
+//     They also begin at the same node, so the loser has written nowhere. See [round.send].
+//  5. A change that a node refuses is undone by another change, which only takes back its settings,
+//     and those of its creations that no server has. See [plan.undo].
+//  6. A new ID is higher than all IDs, and the uid then rises so far that all later IDs are higher
+//     still, even after a drop. See [Manifest.Successor].
+//  7. If the result of a merge is new, it gets a uid above all others, so every server accepts it.
+//     Each bucket is settled every 30 s, and when a node returns or joins.
+//  8. Writers that couldn't see each other may have given an ID to two names, or two IDs to a name.
+//     Nothing is sent then, and no active moves, until an operator drops one side of the
+//     [Conflict]. A server that loses its version of an ID first gets a manifest without that ID.
+//
+// Releases before 1.2 stored no baselines, and could leave the store and the engines with different
+// manifests under one uid. The stored uid then serves as the baseline, and at that uid only
+// creations are merged. An engine may have been restarted with the store's manifest since, so one
+// active copy on each server is read too.
+//
+// A node that is only joining is no source of direct writes: its manifest may be another bucket's,
+// and is replaced unless a vbucket is active there.
+//
+// # Limits
+//
+// Step 4 doesn't hold for a server that is more than one change behind. So a restore checks its
+// collections once more at the end, and fails if one is gone. A direct write is only found through
+// a server that took it, so it is lost if all of those are failed over first; a restore writes no
+// documents until all actives have its collections.
+//
+// # What engines do
+//
+// These tests in test/engine show on a real engine what the argument assumes:
+//
+//   - An engine refuses a lower uid, other contents under the same uid, and another name for an ID:
+//     TestANodeServesTheCollectionsOfItsManifest.
+//   - It accepts any higher uid, and drops what that omits: TestAnyHigherUIDDropsWhatItOmits. So
+//     may the manifest that comes with a bucket: TestABucketIsCreatedWithAManifest.
+//   - A new ID may be far above the uid, and an ID is free again after a manifest without it:
+//     TestAnIDIsFreeAfterAManifestWithoutIt.
+//   - A copy keeps its collections over a restart, and reports them:
+//     TestACopyReportsItsCollectionsAfterARestart.
+//   - An engine ignores the record's extra key: TestUnknownKeysInAManifestAreIgnored.
+package collections

@@ -1,0 +1,90 @@
+package mgmt
+
+import (
+	"encoding/json"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/collections"
+)
+
+// This file turns requests into edits of a bucket's collections.
+
+func restoreEdit(w http.ResponseWriter, r *http.Request) (collections.Edit, error) {
+	var change collections.Restore
+	body := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRestore))
+	body.DisallowUnknownFields()
+	err := body.Decode(&change)
+	return func(m *collections.Manifest) error {
+		_, err := change.Apply(m) // the restore finds the refused additions itself
+		return err
+	}, err
+}
+
+// formEdit reads the form of an SDK's request.
+func formEdit(edit func(*http.Request, *collections.Manifest) error) func(http.ResponseWriter, *http.Request) (collections.Edit, error) {
+	return func(w http.ResponseWriter, r *http.Request) (collections.Edit, error) {
+		r.Body = http.MaxBytesReader(w, r.Body, maxForm)
+		return func(m *collections.Manifest) error { return edit(r, m) }, r.ParseForm()
+	}
+}
+
+// pathName returns the name of the scope or collection in a request's path. A dot in the scope is
+// replaced, so that it can't name a collection.
+func pathName(r *http.Request) string {
+	name := strings.ReplaceAll(r.PathValue("scope"), ".", "/")
+	if own := r.PathValue("collection"); own != "" {
+		name += "." + own
+	}
+	return name
+}
+
+func createScope(r *http.Request, m *collections.Manifest) error {
+	name := r.PostForm.Get("name")
+	if err := collections.CheckName(name); err != nil {
+		return err
+	}
+	return m.Create(name, 0)
+}
+
+func createCollection(r *http.Request, m *collections.Manifest) error {
+	maxTTL, err := maxTTLIn(r.PostForm)
+	if err != nil {
+		return err
+	}
+	return m.Create(pathName(r)+"."+r.PostForm.Get("name"), maxTTL)
+}
+
+func editCollection(r *http.Request, m *collections.Manifest) error {
+	if _, err := m.Find(pathName(r)); err != nil {
+		return err
+	}
+	maxTTL, err := maxTTLIn(r.PostForm)
+	if err != nil || !r.PostForm.Has("maxTTL") {
+		return err
+	}
+	return m.SetMaxTTL(pathName(r), maxTTL)
+}
+
+func drop(r *http.Request, m *collections.Manifest) error { return m.Drop(pathName(r)) }
+
+// maxTTLIn checks the settings of a collection in a form, and returns the only one that counts.
+func maxTTLIn(form map[string][]string) (seconds int64, err error) {
+	for name, values := range form {
+		switch value := values[0]; name {
+		case "name":
+		case "maxTTL":
+			if seconds, err = strconv.ParseInt(value, 10, 64); err != nil {
+				return 0, collections.ErrMaxTTLRange
+			}
+		case "history":
+			if value != "false" {
+				return 0, &collections.RefusedError{Field: name, Reason: "Not supported on this storage backend"}
+			}
+		default:
+			return 0, &collections.RefusedError{Field: name, Reason: "Unsupported key"}
+		}
+	}
+	return seconds, nil
+}
