@@ -9,21 +9,32 @@ type node struct {
 	lanes [kinds][]*lane
 	// keys has the queue of each key that is in use.
 	keys map[string][]*turn
-	// waiting are the turns that have their keys, but no lane yet.
+	// waiting are the turns that await a lane.
 	waiting map[group][]*turn
 }
 
-// turn is the right to write some keys on one lane. It waits until it is first in their queues, and
-// then for a lane. Later calls to the same key may join the one that has created it.
+// turn is the right to write some keys on one lane. Later calls to the same key may join the one
+// that has created it.
 type turn struct {
 	*call
+	phase phase
+	lane  *lane
 	// calls includes those that have returned unanswered, which doubts counts too.
 	calls, doubts int
-	hasKeys       bool
-	// admitted is closed when lane is set.
-	lane     *lane
+	// admitted is closed when the phase becomes writing.
 	admitted chan struct{}
 }
+
+type phase uint8
+
+const (
+	// awaitingKeys lasts until the turn is first in the queues of its keys.
+	awaitingKeys phase = iota
+	awaitingLane
+	// passed means that the turn has its lane, but plain writes have gone ahead meanwhile.
+	passed
+	writing
+)
 
 func (n *node) isBusy(key string) bool { return len(n.keys[key]) > 0 }
 
@@ -44,18 +55,25 @@ func (n *node) enter(w *call) *turn {
 		n.keys[key] = slices.Insert(n.keys[key], at, t)
 	}
 	if at == 0 {
-		n.begin(t)
+		n.advance(t)
 	}
 	return t
 }
 
-// position is the end of a key's queue, unless w may pass running callbacks. A nested call would
-// otherwise wait for its own caller, and a single plain write is retried if they get it refused.
+// position is the end of a key's queue, unless w may pass some turns:
+//
+//   - Plain writes pass those that await a lane, perhaps because of a dead replica.
+//   - A nested call passes running callbacks, or it would wait for its own caller. So does a single
+//     plain write, which is retried if they get it refused.
 func (w *call) position(queue []*turn) int {
-	at, passes := len(queue), w.isNested || (w.kind == PlainWrite && !w.isBatch)
-	for i := at - 1; passes && i >= 0 && queue[i].doubts == 0; i-- {
-		if queue[i].kind == Write && queue[i].lane != nil {
+	at, passesCallbacks := len(queue), w.isNested || (w.kind == PlainWrite && !w.isBatch)
+	for i, t := range slices.Backward(queue) {
+		switch {
+		case t.phase == awaitingLane && t.kind != PlainWrite && w.kind == PlainWrite,
+			t.phase == writing && t.kind == Write && t.doubts == 0 && passesCallbacks:
 			at = i
+		case t.phase == writing:
+			return at
 		}
 	}
 	return at
@@ -72,10 +90,17 @@ func (t *turn) addCalls(count int) {
 	}
 }
 
-func (n *node) begin(t *turn) {
-	t.hasKeys = true
-	n.waiting[t.group] = append(n.waiting[t.group], t)
-	n.assignLanes(t.group)
+// advance moves a turn on that has become first in its queues.
+func (n *node) advance(t *turn) {
+	switch t.phase {
+	case awaitingKeys:
+		t.phase = awaitingLane
+		n.waiting[t.group] = append(n.waiting[t.group], t)
+		n.assignLanes(t.group)
+	case passed:
+		t.phase = writing
+		close(t.admitted)
+	}
 }
 
 func (n *node) assignLanes(g group) {
@@ -87,7 +112,9 @@ func (n *node) assignLanes(g group) {
 		n.waiting[g] = n.waiting[g][1:]
 		t.lane.group = g
 		t.lane.addCalls(t.calls)
-		close(t.admitted)
+		if t.phase = passed; len(t.keys) != 1 || n.keys[t.keys[0]][0] == t {
+			n.advance(t)
+		}
 	}
 }
 
@@ -97,14 +124,14 @@ func (n *node) leave(t *turn) {
 		return
 	}
 	isIt := func(other *turn) bool { return other == t }
-	if t.lane == nil {
+	if t.phase == awaitingLane {
 		n.waiting[t.group] = slices.DeleteFunc(n.waiting[t.group], isIt)
 	}
 	for _, key := range t.keys {
 		if n.keys[key] = slices.DeleteFunc(n.keys[key], isIt); !n.isBusy(key) {
 			delete(n.keys, key)
-		} else if next := n.keys[key][0]; !next.hasKeys {
-			n.begin(next)
+		} else {
+			n.advance(n.keys[key][0])
 		}
 	}
 	for g := range n.waiting {

@@ -93,7 +93,7 @@ func (c *Client) enter(w *call) (*node, *turn, error) {
 	return nil, nil, errBusyKey
 }
 
-// await returns nil when t has a lane. Until then w gets no NOT_MY_VBUCKET, so only a poll can
+// await returns nil when t is admitted. Until then w gets no NOT_MY_VBUCKET, so only a poll can
 // reveal that its vbucket has moved.
 func (c *Client) await(ctx context.Context, w *call, t *turn) error {
 	select {

@@ -114,15 +114,32 @@ func TestOnlyTheNextTurnOfAKeyIsWoken(t *testing.T) {
 	for i, current := range turns {
 		n.leave(n.enter(&call{group: group{kind: DurableWrite}, keys: []string{"other"}}))
 		for _, later := range turns[i:] {
-			assert.Equal(t, later == current, later.lane != nil)
+			assert.Equal(t, later == current, later.phase == writing)
 		}
 		n.leave(current)
 	}
 }
 
+func TestATurnThatWasPassedWaitsForThePlainWrite(t *testing.T) {
+	n := newNode(t)
+	var busy []*turn
+	for range maxLanes[DurableWrite] / 2 {
+		busy = append(busy, n.enter(&call{group: group{kind: DurableWrite}}))
+	}
+	durable := n.enter(&call{group: group{kind: DurableWrite}, keys: []string{"k"}})
+	batch := n.enter(&call{group: group{kind: PlainWrite}, keys: []string{"k"}, isBatch: true})
+	assert.Equal(t, writing, batch.phase)
+	n.leave(busy[0])
+	assert.Equal(t, passed, durable.phase)
+	later := n.enter(&call{group: group{kind: PlainWrite}, keys: []string{"k"}})
+	n.leave(batch)
+	assert.Equal(t, writing, durable.phase)
+	assert.Equal(t, awaitingKeys, later.phase, "the durable write doesn't starve")
+}
+
 func TestOnlyRunningCallbacksArePassed(t *testing.T) {
-	running, waiting := &turn{call: &call{group: group{kind: Write}}, lane: new(lane)}, &turn{call: &call{group: group{kind: Write}}}
-	inDoubt := &turn{call: running.call, lane: running.lane, doubts: 1}
+	running, waiting := &turn{call: &call{group: group{kind: Write}}, phase: writing}, &turn{call: &call{group: group{kind: Write}}}
+	inDoubt := &turn{call: running.call, phase: writing, doubts: 1}
 	for _, w := range []*call{{group: group{kind: PlainWrite}}, {group: group{kind: DurableWrite}, isNested: true}} {
 		assert.Equal(t, 0, w.position([]*turn{running, waiting}))
 		assert.Equal(t, 1, w.position([]*turn{inDoubt, running}))
