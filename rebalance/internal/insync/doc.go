@@ -61,7 +61,8 @@
 //     demands. One that only its active had to persist reaches the new active's disk with its next
 //     flush, however long the move has queued. Until then it is in the memory of a majority, and
 //     on the old active's disk unless the move deletes that copy. In a handover, a vbucket that has
-//     had no durable write since it began only waits for the writes from before that.
+//     had no durable write since it began only waits for the writes from before that, as long as
+//     the new copies' disks are seen to work.
 //  5. A voter may lose writes that it has confirmed, in a crash or a rollback.
 //     [Tracker.detectRestart] and [Tracker.MayRollBack] then set [Gap].Forgot until it has caught
 //     up. Every answer has the ID of its incarnation, and a new or unknown ID counts as a crash

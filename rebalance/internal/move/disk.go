@@ -1,6 +1,7 @@
 package move
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -37,7 +38,8 @@ type diskWait struct {
 // Buckets hand over in turn, but share the disks. So all swaps of a handover wait for the same
 // round: for the writes from before it began. That is as if they had passed their barriers then,
 // and queued since. But a durable write that was acknowledged meanwhile has not needed the new
-// chain, so its vbucket waits for all writes up to now.
+// chain, so its vbucket waits for all writes up to now. So does a swap onto a disk that isn't seen
+// to work, because the old seqno may be the last that it ever persists: see [Mover.ShareWait].
 func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
 	was := p.earlier
 	unchanged := now.Durable == workercmd.DurablePosition{UUID: was.UUID, Prepared: was.HighPrepared, Completed: was.Completed}
@@ -45,6 +47,38 @@ func (p Plan) seqnoToPersist(now workercmd.Seqnos) uint64 {
 		return min(was.HighSeqno, now.High)
 	}
 	return now.High
+}
+
+// ShareWait lets the swaps that start from now on share the handover's wait, if all their new copies
+// are on the nodes in flushing. earlier has the nodes' copies when the handover began.
+func (m *Mover) ShareWait(earlier map[string]workercmd.Copies, flushing []string) {
+	m.earlier, m.flushing = earlier, flushing
+}
+
+// earlierOf returns [Plan].earlier for a move that starts now.
+func (m *Mover) earlierOf(p Plan) (was workercmd.Copy) {
+	if len(exclude(p.persisting(), m.flushing...)) == 0 {
+		was = m.earlier[p.From].Copies[p.VB]
+	}
+	return was
+}
+
+// Flushing compares two readings of a bucket's copies. It returns the nodes that have persisted
+// something in between, and the others that had something to persist.
+func Flushing(before, after map[string]workercmd.Copies) (flushing, stalled []string) {
+	for _, node := range slices.Sorted(maps.Keys(before)) {
+		hasAdvanced, wasBehind := false, false
+		for vb, was := range before[node].Copies {
+			hasAdvanced = hasAdvanced || after[node].Copies[vb].Persisted > was.Persisted
+			wasBehind = wasBehind || was.Persisted < was.HighSeqno
+		}
+		if hasAdvanced {
+			flushing = append(flushing, node)
+		} else if wasBehind {
+			stalled = append(stalled, node)
+		}
+	}
+	return flushing, stalled
 }
 
 // awaitPersisted asks the copies to persist seqno.

@@ -47,8 +47,9 @@ type Mover struct {
 	// starts and switches size the batches of new and of parked swaps. They are nil without
 	// [Mover.Hurry].
 	starts, switches *urgentBatch
-	// earlier is from [Mover.Hurry].
-	earlier map[string]workercmd.Copies
+	// earlier and flushing are from [Mover.ShareWait].
+	earlier  map[string]workercmd.Copies
+	flushing []string
 
 	// inSet means that the moves in flight, if any, are a set.
 	inSet bool
@@ -203,7 +204,7 @@ func (m *Mover) start() []MoverEffect {
 func (m *Mover) startEach(moves []schedule.Move) (effects []MoverEffect) {
 	for _, next := range moves {
 		plan := m.plans[uint16(next.VB)]
-		plan.urgent, plan.earlier = m.starts != nil, m.earlier[plan.From].Copies[plan.VB]
+		plan.urgent, plan.earlier = m.starts != nil, m.earlierOf(plan)
 		m.inFlight[plan.VB] = plan
 		effects = append(effects, Start{plan})
 	}

@@ -83,7 +83,7 @@ func TestMovesWaitForTheDiskTogetherButSwitchInSmallGroups(t *testing.T) {
 			const moves = 700
 			b := newBusyDisks(moves, c.to, c.size, c.limits)
 			if name == "urgent swaps" {
-				b.m.Hurry(nil)
+				b.m.Hurry()
 			}
 			b.take(b.m.Begin(false))
 			assert.Len(t, b.waiting, c.waiting)
@@ -115,7 +115,7 @@ func TestOneReadyMoveSwitchesWhileTheOthersWait(t *testing.T) {
 
 func TestSlowRoundTripsDoNotShrinkUrgentSwitches(t *testing.T) {
 	b := newBusyDisks(100, vbmap.Chain{"n1", "n0"}, 0, schedule.Limits{})
-	b.m.Hurry(nil)
+	b.m.Hurry()
 	b.take(b.m.Begin(false))
 	for _, vb := range b.waiting {
 		b.take(b.m.Ready(vb))

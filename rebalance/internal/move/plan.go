@@ -35,8 +35,8 @@ type Plan struct {
 	// items, bytes and small are from [Plan.SetSize].
 	items, bytes uint64
 	small        bool
-	// urgent and earlier are set after [Mover.Hurry]. earlier is the old active when the handover
-	// began, or zero.
+	// urgent is set after [Mover.Hurry]. earlier is the old active when the handover began, or zero
+	// if the move doesn't share its wait.
 	urgent  bool
 	earlier workercmd.Copy
 }

@@ -3,8 +3,6 @@ package move
 import (
 	"slices"
 	"time"
-
-	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
 // A swap is a move that only reorders a chain, as in a graceful failover. Its streams already
@@ -73,10 +71,8 @@ func (m *Mover) batchLimits(urgent *urgentBatch) (perNode, count int) {
 }
 
 // Hurry lets the batches of swaps grow, for a node that is about to stop: against an outage, longer
-// pauses are cheap. Each swap also waits for a busy disk only once. earlier has the nodes' copies
-// when the handover began: see [Plan.seqnoToPersist]. Call it before [Mover.Begin].
-func (m *Mover) Hurry(earlier map[string]workercmd.Copies) {
-	m.earlier = earlier
+// pauses are cheap. Each swap also waits for a busy disk only once. Call it before [Mover.Begin].
+func (m *Mover) Hurry() {
 	m.starts = &urgentBatch{target: urgentBatchTime, least: swapBatch, limit: firstUrgentBatch}
 	m.switches = &urgentBatch{target: urgentSwitchTime, least: firstUrgentBatch, limit: firstUrgentBatch}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/schedule"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -88,7 +89,7 @@ func TestUrgentBatchesFollowThePaceOfTheSwaps(t *testing.T) {
 		plans[vb], _ = NewPlan(uint16(vb), vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n1", "n0"})
 	}
 	m, now := NewMover(plans, schedule.Limits{}), time.Unix(1, 0)
-	m.Hurry(nil)
+	m.Hurry()
 	m.Carried(0, now)
 	effects := m.Begin(false)
 	var sizes []int
@@ -108,4 +109,25 @@ func TestUrgentBatchesFollowThePaceOfTheSwaps(t *testing.T) {
 		}
 	}
 	assert.Equal(t, []int{16, 64 - swapStragglers, 30, 6, 50}, sizes)
+}
+
+func TestASwapOnlySharesTheWaitWhileItsTargetsAreFlushing(t *testing.T) {
+	copies := func(high, persisted uint64) workercmd.Copies {
+		return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: {HighSeqno: high, Persisted: persisted}}}
+	}
+	before := map[string]workercmd.Copies{"a": copies(9, 5), "busy": copies(9, 5), "hung": copies(9, 5), "idle": copies(9, 9), "mute": copies(9, 5)}
+	after := map[string]workercmd.Copies{"a": copies(20, 5), "busy": copies(20, 6), "hung": copies(20, 5), "idle": copies(9, 9)}
+	flushing, stalled := Flushing(before, after)
+	assert.Equal(t, []string{"a", "hung", "mute"}, stalled)
+
+	for chain, shares := range map[string]bool{"busy,a": true, "hung,a": false, "idle,a": false, "mute,a": false, "busy,hung,a": false} {
+		swapped := vbmap.Chain(strings.Split(chain, ","))
+		plan, _ := NewPlan(0, append(vbmap.Chain{"a"}, swapped.Without("a").Members()...), swapped)
+		m := NewMover([]Plan{plan}, schedule.Limits{})
+		m.Hurry()
+		m.ShareWait(before, flushing)
+		m.Begin(false)
+		assert.Len(t, m.inFlight, 1)
+		assert.Equal(t, shares, m.inFlight[0].earlier.HighSeqno > 0, chain)
+	}
 }

@@ -2,10 +2,33 @@ package rebalancer
 
 import (
 	"context"
+	"time"
 
+	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/move"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
+
+// The buckets of a handover move in turn, but share one wait for the disks: for the writes from
+// before it began. That wait is long over for a later bucket, and says nothing about a disk that has
+// hung since. So a bucket only relies on it while its targets are seen to persist something.
+
+// flushInterval is how recently a disk must have persisted something.
+const flushInterval = time.Second
+
+// flushes is a reading of the copies on the nodes that get a bucket's actives, with the nodes that
+// have persisted something since the reading before.
+type flushes struct {
+	work     *bucketWork
+	copies   nodeCopies
+	flushing []string
+}
+
+// flushesDue means that it is time for the reading after this one.
+type flushesDue struct{ last flushes }
 
 // nodeCopies has the copies of a bucket, by node.
 type nodeCopies = map[string]workercmd.Copies
@@ -24,4 +47,48 @@ func (p *Parts) readEarlier(ctx context.Context, order Order, buckets []string) 
 		return p.Workers.Query(ctx, bucket, doc.Servers)
 	})
 	return earlier
+}
+
+// readTargets leaves out the nodes that don't answer in time, which then don't count as flushing.
+func (w *bucketWork) readTargets(ctx context.Context) nodeCopies {
+	ctx, cancel := context.WithTimeout(ctx, flushInterval)
+	defer cancel()
+	var targets []string
+	for _, plan := range w.plans {
+		targets = lists.Union(targets, plan.Build)
+	}
+	copies, _ := w.Workers.Query(ctx, w.name, targets)
+	return copies
+}
+
+// awaitFlushes gives each target that has unpersisted writes up to [flushInterval] to show that its
+// disk works.
+func (w *bucketWork) awaitFlushes(ctx context.Context) flushes {
+	first, began := w.readTargets(ctx), time.Now()
+	f := flushes{work: w, copies: first}
+	_, stalled := move.Flushing(first, first)
+	for pause := flushInterval / 32; stalled != nil && time.Since(began) < flushInterval && timing.Sleep(ctx, pause); pause *= 2 {
+		f.copies = w.readTargets(ctx)
+		f.flushing, stalled = move.Flushing(first, f.copies)
+	}
+	return f
+}
+
+// handleFlushes tells the mover which disks work, and asks again later.
+func (r *rebalancer) handleFlushes(c *actors.Context, f flushes) {
+	if f.work == r.current && !r.mover.Over {
+		r.mover.machine.ShareWait(r.earlier[f.work.name], f.flushing)
+		c.SendAfter(flushInterval, flushesDue{f})
+	}
+}
+
+func (r *rebalancer) readFlushes(c *actors.Context, last flushes) {
+	if last.work != r.current || !r.inMoves {
+		return
+	}
+	c.Go(func(ctx context.Context) any {
+		next := flushes{work: last.work, copies: last.work.readTargets(ctx)}
+		next.flushing, _ = move.Flushing(last.copies, next.copies)
+		return next
+	})
 }

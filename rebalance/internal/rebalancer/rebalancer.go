@@ -57,6 +57,7 @@ type (
 	bucketPrepared struct {
 		work      *bucketWork
 		discarded map[string]cluster.Divergence
+		flushes   flushes
 		err       error
 	}
 	bucketFinished struct{ err error }
@@ -138,6 +139,10 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 		r.pollFull(c, m.node)
 	case fullPolled:
 		return r.handleFullNodePoll(c, m)
+	case flushesDue:
+		r.readFlushes(c, m.last)
+	case flushes:
+		r.handleFlushes(c, m)
 	case explained:
 		return r.conclude(c, m.err)
 	case nodes.NodeReturned:
@@ -228,7 +233,11 @@ func (r *rebalancer) prepare(c *actors.Context, name string) {
 		if err == nil {
 			work.recordPlan(ctx, report)
 		}
-		return bucketPrepared{work, discarded, err}
+		prepared := bucketPrepared{work: work, discarded: discarded, err: err}
+		if err == nil && work.order.Kind == Handover {
+			prepared.flushes = work.awaitFlushes(ctx)
+		}
+		return prepared
 	})
 }
 
@@ -338,7 +347,8 @@ func (r *rebalancer) handlePrepared(c *actors.Context, m bucketPrepared) error {
 	r.countItems(c, m.work)
 	r.mover = NewMover(r.Tracker, m.work.name, m.work.servers, m.work.token, m.work.plans)
 	if r.order.Kind == Handover {
-		r.mover.machine.Hurry(r.earlier[m.work.name])
+		r.mover.machine.Hurry()
+		r.handleFlushes(c, m.flushes)
 	}
 	for _, node := range m.work.servers {
 		r.mover.machine.FitQuota(r.Health.Memory(node, m.work.name).Quota)
