@@ -64,17 +64,23 @@ type Call struct {
 
 // Ask asks the leader to move the node's actives away, and waits until the engine may stop. An
 // error says why the handover is incomplete. Calls that overlap share a handover, except that a
-// call for permission yields to any other kind.
+// call for permission yields to any other kind. It also ends if its process dies.
 func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, DefaultTimeout)
 		defer cancel()
 	}
-	if other := pending(box); c.yieldsTo(other) && time.Now().Before(other.Deadline) {
+	if other := pending(box); c.yieldsTo(other.Stop) && time.Now().Before(other.Deadline) {
 		return errStoppingAnyway
 	}
 	w := waiter{Call: c, box: box}
+	if c.Kind == Permission {
+		if unlock := box.lock(ctx); unlock != nil {
+			defer unlock()
+			w.own.IsLocked = true
+		}
+	}
 	if err := w.post(ctx); err != nil {
 		return err
 	}
@@ -86,7 +92,8 @@ func (c Call) Ask(ctx context.Context, box Mailbox) error {
 	return errors.Join(err, put(box, RequestFile, w.own))
 }
 
-var errStoppingAnyway = errors.New("another call is stopping the engine without asking for permission")
+var errStoppingAnyway = errors.New("another call is stopping the engine without asking for permission. " +
+	"Ask again once the engine is back")
 
 // yieldsTo reports whether c must neither hold up another request, nor take its answer for a
 // permission.
@@ -98,7 +105,7 @@ func (c Call) yieldsTo(other Stop) bool {
 type waiter struct {
 	Call
 	box Mailbox
-	own Stop
+	own request
 	// last is the latest answer, which arrived at heard.
 	last  delivery
 	heard time.Time
@@ -108,7 +115,7 @@ type waiter struct {
 }
 
 func (w *waiter) post(ctx context.Context) error {
-	w.own, w.heard = Stop{ID: rand.Text(), BySystemd: w.BySystemd, Kind: w.Kind}, time.Now()
+	w.own.Stop, w.heard = Stop{ID: rand.Text(), BySystemd: w.BySystemd, Kind: w.Kind}, time.Now()
 	w.own.Deadline, _ = ctx.Deadline()
 	if err := put(w.box, RequestFile, w.own); err != nil {
 		return fmt.Errorf("the handover can't be requested: %w", err)
@@ -127,7 +134,7 @@ func (w *waiter) await(ctx context.Context) error {
 		case w.last.Removed, w.last.Final && w.last.Problem == "":
 			return nil
 		case current.ID == "":
-			return errors.New("the request is gone, probably because the engine has restarted")
+			return errors.New("the request is gone, probably because the engine has restarted" + w.wayOut(askAgain))
 		case w.last.Final && w.last.ID == w.own.ID:
 			return errors.New(printable.Line(w.last.Problem))
 		case !isOwn && (w.last.Final || !time.Now().Before(current.Deadline)): // a later call has failed, and may have had less time
@@ -137,18 +144,30 @@ func (w *waiter) await(ctx context.Context) error {
 			}
 		case w.queued == "" && time.Since(w.heard) >= maxSilence:
 			return fmt.Errorf("no manager has answered for %v: there is no leader, the agent or the engine is down, "+
-				"the node is not a member, or the leader or the agent is older than 0.9", maxSilence)
+				"the node is not a member, or the leader or the agent is older than 0.9%s", maxSilence,
+				w.wayOut("If the engine is stopped, there is nothing to hand over: reboot while the other machines are up. "+
+					"Otherwise ask again once the status shows a leader and this node's agent"))
 		}
 		select {
 		case <-w.AgentDone:
-			return errors.New("the agent has stopped")
+			return errors.New("the agent has stopped" + w.wayOut(askAgain))
 		default:
 		}
 	}
 	if w.last.Queued != "" {
-		return fmt.Errorf("the handover was still waiting (%s): %w", w.queued, context.Cause(ctx))
+		return fmt.Errorf("the handover was still waiting (%s): %w%s", w.queued, context.Cause(ctx), w.wayOut(askAgain))
 	}
-	return fmt.Errorf("the handover is not complete: %w", context.Cause(ctx))
+	return fmt.Errorf("the handover is not complete: %w%s", context.Cause(ctx), w.wayOut(askAgain))
+}
+
+const askAgain = "Ask again when the status shows nothing wrong, and allow enough time"
+
+// wayOut returns a sentence to append to an error, unless the engine stops anyway.
+func (c Call) wayOut(text string) string {
+	if c.Kind != Permission {
+		return ""
+	}
+	return ". " + text
 }
 
 // read takes note of a new answer to the request with the given ID, or to the call's own, which

@@ -161,3 +161,40 @@ func TestACallLearnsThatAnOlderReleaseIgnoresItsKind(t *testing.T) {
 		})
 	}
 }
+
+// A process that is killed only loses its locks.
+func TestACallForPermissionEndsWithItsCaller(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		r, result := NewRelay(dir), make(chan error)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		go func() { result <- Call{Kind: Permission}.Ask(ctx, Folder(dir)) }()
+		synctest.Wait()
+		require.Equal(t, time.Hour, time.Until(r.Mark().Deadline))
+		left := get[request](r, RequestFile)
+		cancel()
+		require.ErrorIs(t, <-result, context.Canceled)
+
+		require.NoError(t, put(r, RequestFile, left))
+		assert.Zero(t, time.Until(r.Mark().Deadline))
+		unlock := Folder(dir).lock(t.Context())
+		actortest.Elapse(time.Second)
+		assert.Equal(t, time.Second, time.Since(r.Mark().Deadline), "the next caller doesn't revive it")
+		unlock()
+
+		require.NoError(t, put(r, RequestFile, left.Stop))
+		assert.Equal(t, left.Deadline, NewRelay(dir).Mark().Deadline, "release 1.1 takes no lock")
+	})
+}
+
+func TestOtherStopsOutlastTheirCallers(t *testing.T) {
+	for _, kind := range []Kind{Certain, Advisory} {
+		synctest.Test(t, func(t *testing.T) {
+			r, result := NewRelay(t.TempDir()), make(chan error)
+			go func() { result <- Call{Kind: kind}.Ask(t.Context(), r) }()
+			synctest.Wait()
+			assert.False(t, get[request](r, RequestFile).IsLocked)
+			require.Error(t, <-result)
+		})
+	}
+}

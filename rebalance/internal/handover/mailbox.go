@@ -1,6 +1,7 @@
 package handover
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"io"
@@ -22,6 +23,8 @@ const (
 type Mailbox interface {
 	read(name string) []byte
 	write(name string, content []byte) error
+	lock(ctx context.Context) (unlock func())
+	hasNoCaller() bool
 }
 
 // get returns the zero value if the message is missing or damaged, as it may be after a power cut.

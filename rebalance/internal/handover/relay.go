@@ -14,6 +14,7 @@ type Relay struct {
 	connected  atomic.Int64
 	readers    atomic.Int32
 	delivering sync.Mutex
+	abandoned  abandoned
 }
 
 // NewRelay returns the relay for an engine's folder. If that is empty, the mailbox is in memory.
@@ -45,16 +46,17 @@ func (r *Relay) Mark() (none Stop) {
 		return none
 	}
 	asked := pending(r)
+	asked.Deadline = r.abandoned.deadline(r, asked)
 	if asked.ID == "" || time.Since(asked.Deadline) > Expiry || asked.Deadline.UnixNano() <= r.connected.Load() {
 		return none
 	}
-	return asked
+	return asked.Stop
 }
 
 // pending returns the latest request, if any. Its final answer ends it, because the caller may have
 // been killed before it could do so.
-func pending(box Mailbox) Stop {
-	asked := get[Stop](box, RequestFile)
+func pending(box Mailbox) request {
+	asked := get[request](box, RequestFile)
 	if asked.ID == "" {
 		return asked
 	}

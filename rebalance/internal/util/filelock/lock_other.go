@@ -6,3 +6,6 @@ import "os"
 
 // Try fails with [ErrNoLocks].
 func Try(*os.File, error) error { return ErrNoLocks }
+
+// TryShared fails with [ErrNoLocks].
+func TryShared(*os.File, error) error { return ErrNoLocks }

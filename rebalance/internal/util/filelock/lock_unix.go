@@ -10,8 +10,13 @@ import (
 
 // Try locks f. If f is already locked, it returns the error passed as taken. Closing the file
 // releases the lock, and so does a crash.
-func Try(f *os.File, taken error) error {
-	err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+func Try(f *os.File, taken error) error { return try(f, syscall.LOCK_EX, taken) }
+
+// TryShared is like [Try], but only conflicts with the locks of Try.
+func TryShared(f *os.File, taken error) error { return try(f, syscall.LOCK_SH, taken) }
+
+func try(f *os.File, how int, taken error) error {
+	err := syscall.Flock(int(f.Fd()), how|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		return taken
 	}
