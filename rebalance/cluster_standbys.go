@@ -8,6 +8,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors/task"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/healing"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
@@ -66,6 +67,30 @@ func (c *Cluster) voters(ctx context.Context) (voters []store.Voter, err error) 
 		})
 	}
 	return voters, err
+}
+
+// managerProblems lists the managers that are missing or unfit. There are none unless the store is
+// shared.
+func (c *Cluster) managerProblems(ctx context.Context) ([]healing.ManagerProblem, error) {
+	shared, ok := c.store.Unwrap().(store.Shared)
+	if !ok {
+		return nil, nil
+	}
+	var m healing.Managers
+	var err error
+	m.Standbys, err = c.listStandbys(ctx, shared)
+	if counted, ok := shared.(interface{ Managers() int }); ok {
+		m.Wanted = counted.Managers()
+	}
+	if listed, ok := shared.(interface{ URLs() (string, []string) }); ok {
+		m.Leader.URL, m.Listed = listed.URLs()
+	}
+	if own, ok := shared.(interface{ Fitness() error }); ok {
+		if unfit := own.Fitness(); unfit != nil {
+			m.Leader.Unfit = unfit.Error()
+		}
+	}
+	return m.Problems(), err
 }
 
 // standbys lists the standby managers. There are none unless the store is shared. If the store

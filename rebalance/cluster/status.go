@@ -241,6 +241,13 @@ type PendingRetry struct {
 	Nodes   []string `json:"nodes,omitempty"`
 }
 
+// Replacement describes a series of commands that replaces or retires machines. The cluster can look
+// whole between two of them, so no machine gets permission to stop while it is unfinished.
+type Replacement struct {
+	// Unfinished is false if there is no such replacement.
+	Unfinished bool `json:"unfinished,omitempty"`
+}
+
 // RollingRestart describes a restart of all engines in turn. The manager doesn't carry it out, but
 // while it is unfinished, handovers wait for its node and for operators' rebalances.
 type RollingRestart struct {

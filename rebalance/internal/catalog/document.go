@@ -61,6 +61,8 @@ type ClusterDocument struct {
 	RestoreBegan time.Time         `json:"restore_began,omitzero"`
 	// RollingRestart came with 0.9.
 	RollingRestart cluster.RollingRestart `json:"rolling_restart,omitzero"`
+	// Replacement came with 1.2.
+	Replacement cluster.Replacement `json:"replacement,omitzero"`
 }
 
 // discarded is a bucket on one member.

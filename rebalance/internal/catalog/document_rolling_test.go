@@ -18,3 +18,12 @@ func TestAStoredRollingRestartCanBeRead(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(firstRollingRestart), &doc))
 	assert.Equal(t, cluster.RollingRestart{Unfinished: true, Run: true, Reboot: true, InPlace: true}, doc.RollingRestart)
 }
+
+// firstReplacement is the first format, with every field set. Never change it.
+const firstReplacement = `{"replacement":{"unfinished":true}}`
+
+func TestAStoredReplacementCanBeRead(t *testing.T) {
+	var doc ClusterDocument
+	require.NoError(t, json.Unmarshal([]byte(firstReplacement), &doc))
+	assert.Equal(t, cluster.Replacement{Unfinished: true}, doc.Replacement)
+}

@@ -54,14 +54,14 @@ type decision struct {
 	rebuildBlocked error
 	returns        []plannedReturn
 	// releases are the marked nodes that may stop now. awaitsStop means that only the steps of a
-	// handover may start, and stopsHealing that the running automatic step has to end.
-	releases                 []release
-	awaitsStop, stopsHealing bool
-	// turn is the node whose handover is about to take a step, and queued says why others wait.
-	turn   string
+	// handover may start, stopsHealing that the running automatic step has to end, and
+	// stopsRebalance that an operator's has to as well.
+	releases                                 []release
+	awaitsStop, stopsHealing, stopsRebalance bool
+	// turns names the node whose handover is about to take a step, and any whose call for permission
+	// has the turn. queued says why others wait.
+	turns  []string
 	queued map[string]error
-	// permitted names the nodes whose calls for permission have the turn.
-	permitted []string
 	// result and isBalanced are only set for a goal. isBalanced means that the data is where it
 	// should be.
 	result     cluster.Reconciliation
@@ -76,6 +76,7 @@ const (
 	rebuildStep  kind = "rebuild"
 	failbackStep kind = "failback"
 	handoverStep kind = "handover"
+	persistStep  kind = "wait for the disks after a handover"
 	leaveStep    kind = "failover after a handover"
 
 	followStep    kind = "change of address"
@@ -94,7 +95,7 @@ func (k kind) isAutomatic() bool {
 	return k == returnStep || k == rebuildStep || k == failbackStep || k.isForStop()
 }
 
-func (k kind) isForStop() bool { return k == handoverStep || k == leaveStep }
+func (k kind) isForStop() bool { return k == handoverStep || k == persistStep || k == leaveStep }
 
 // step is one operation.
 type step struct {
@@ -110,6 +111,8 @@ type step struct {
 	ignoresMaintenance bool
 	// skipsFailed means that the step leaves out whatever has failed, and so needs no backoff.
 	skipsFailed bool
+	// hasAwaitedDisks means that a [persistStep] has done the waiting for this [leaveStep].
+	hasAwaitedDisks bool
 	// basis is the snapshot that led to the step.
 	basis *facts
 }
@@ -172,7 +175,7 @@ func (f *facts) stillAllows(s *step) bool {
 			reflect.DeepEqual(f.returnOrder(s.nodes, s.order.Buckets).Returning, s.order.Returning)
 	case s.kind == leaveStep:
 		n := f.member(s.nodes[0])
-		return n.Machine.Stop.ID != "" && f.handoverRefusal(n) == nil
+		return n.Machine.Stop.ID != "" && f.handoverRefusal(n) == nil && (!n.asksPermission() || f.stillPermits(n, s))
 	case s.kind == rebuildStep:
 		free, _ := unobstructed(named(f.Buckets, s.order.Buckets), f.bucketObstacle)
 		return len(free) == len(s.order.Buckets) && f.rebuildAt().Equal(s.basis.rebuildAt())

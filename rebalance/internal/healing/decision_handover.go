@@ -24,6 +24,8 @@ import (
 //  2. The node is failed over in the buckets where it has no active left. As a silent replica, it
 //     would make durable writes hang, and those hold up all other requests on their connections.
 //
+// If the stop needs a verdict, the other nodes persist all writes between these steps.
+//
 // A return undoes both steps, and a failback undoes the first if the second never came.
 // decision_turns.go decides when a handover may begin.
 
@@ -55,6 +57,20 @@ type release struct {
 	isRepeated bool
 }
 
+// record updates the node's stored stop, and reports a problem as an incident.
+func (r release) record(h *catalog.Healing, at time.Time) {
+	switch r.turn {
+	case turnKept:
+		h.SetStop(r.node.Name, at)
+	case turnGivenUp:
+		h.EndStop(r.node.Name)
+	case turnUnused:
+	}
+	if r.problem != nil && !r.isRepeated {
+		h.AddDeclined(r.node.Name, at, r.problem.Error())
+	}
+}
+
 func handsOver(s cluster.AutoFailoverSettings) bool {
 	return addsBack(s) && s.HandOver != nil && *s.HandOver
 }
@@ -63,8 +79,8 @@ var errNoTime = errors.New("the deadline is too close")
 
 func (d *decision) offerHandover() {
 	for _, n := range d.Marked {
-		if progress := d.memory.stops[n.Name]; n.asksPermission() && progress.hasTurn && progress.phase.hasBegun() {
-			d.permitted = append(d.permitted, n.Name)
+		if n.asksPermission() && d.memory.stops[n.Name].hasTurn() {
+			d.turns = append(d.turns, n.Name)
 		}
 	}
 	byDeadline := func(a, b node) int { return a.Machine.Stop.Deadline.Compare(b.Machine.Stop.Deadline) }
@@ -75,35 +91,30 @@ func (d *decision) offerHandover() {
 
 // advanceStop offers the next step for a marked node, lets it wait, or releases it.
 func (d *decision) advanceStop(n node, progress *stopProgress) {
+	if n.asksPermission() && !progress.phase.isDecided() {
+		d.advancePermission(n, progress)
+		return
+	}
 	hasTime := d.timeLeft(n) > windDownTime
-	isRefused := n.asksPermission() && d.dataRisk(n) != nil
 	switch progress.phase {
 	case stopWaiting:
-		if n.asksPermission() {
-			d.awaitPermission(n, progress)
-		} else {
-			d.awaitTurn(n, progress)
-		}
+		d.awaitTurn(n, progress)
 	case stopMoving:
 		d.awaitsStop = true
-		if d.handoverRefusal(n) != nil || !hasTime || isRefused {
-			d.stopsHealing = true
-		}
+		d.stopsHealing = d.stopsHealing || d.handoverRefusal(n) != nil || !hasTime
+	case stopPersisting: // the step may be an earlier call's, and have more time
+		d.awaitsStop = true
+		d.stopsHealing = d.stopsHealing || !n.needsVerdict() || d.objection(n, progress) != nil || d.timeLeft(n) <= windDownTime/2
 	case stopPreempted, stopMoved:
-		switch {
-		case isRefused:
-			d.release(n, nil)
-		case progress.phase == stopPreempted && hasTime:
+		if progress.phase == stopPreempted && hasTime {
 			d.awaitTurn(n, progress)
-		default:
-			d.offerLeave(n)
+		} else {
+			d.offerLeave(n, progress)
 		}
 	case stopLeaving, stopReleasing:
-		d.awaitsStop = d.awaitsStop || progress.hasTurn || !n.asksPermission()
+		d.awaitsStop = d.awaitsStop || progress.hasTurn() || !n.asksPermission()
 	case stopLeft:
-		if d.At.Sub(progress.endedAt) >= mapPollTime || d.timeLeft(n) <= releaseTime {
-			d.release(n, nil)
-		}
+		d.releaseOnceOut(n, progress)
 	case stopFailed:
 		d.decline(n, progress.err)
 	case stopUntold:
@@ -111,6 +122,13 @@ func (d *decision) advanceStop(n node, progress *stopProgress) {
 		again.node, again.isRepeated = n, true
 		d.sendVerdict(again)
 	case stopReleased:
+	}
+}
+
+// releaseOnceOut releases a node when clients have had time to fetch the map without it.
+func (d *decision) releaseOnceOut(n node, progress *stopProgress) {
+	if d.At.Sub(progress.endedAt) >= mapPollTime || d.timeLeft(n) <= releaseTime {
+		d.release(n, nil)
 	}
 }
 
@@ -144,24 +162,28 @@ func (d *decision) beginHandover(n node, progress *stopProgress) error {
 	case recovery != nil && !d.canLeave(n.Name):
 		return recovery
 	default:
-		d.offerLeave(n)
+		d.offerLeave(n, progress)
 	}
 	return nil
 }
 
-func (d *decision) offerLeave(n node) {
-	if refusal := cmp.Or(d.handoverRefusal(n), d.blockage(n)); refusal != nil || !d.canLeave(n.Name) {
+func (d *decision) offerLeave(n node, progress *stopProgress) {
+	mayBeSpared := n.needsVerdict() && d.timeLeft(n) > windDownTime/2 && d.objection(n, progress) == nil
+	switch refusal := cmp.Or(d.handoverRefusal(n), d.blockage(n)); {
+	case refusal != nil || !d.canLeave(n.Name):
 		d.decline(n, refusal)
-	} else {
-		d.offerInTurn(&step{kind: leaveStep, nodes: []string{n.Name}})
+	case mayBeSpared && !progress.hasAwaitedDisks:
+		d.offerInTurn(&step{kind: persistStep, nodes: []string{n.Name}})
+	default:
+		d.offerInTurn(&step{kind: leaveStep, nodes: []string{n.Name}, hasAwaitedDisks: progress.hasAwaitedDisks})
 	}
 }
 
 // offerInTurn first stops any rebalance, which would fail anyway once the node is gone.
 func (d *decision) offerInTurn(s *step) {
-	d.turn = s.nodes[0]
-	if d.makeWay() && d.offer(s) && d.member(d.turn).asksPermission() {
-		d.permitted = append(d.permitted, d.turn)
+	d.turns, d.stopsRebalance = append(d.turns, s.nodes[0]), true
+	if d.makeWay() {
+		d.offer(s)
 	}
 }
 
@@ -182,7 +204,7 @@ func (d *decision) makeWay() bool {
 
 // stopsRun reports whether the running rebalance has to end.
 func (d *decision) stopsRun() bool {
-	return (d.stopsHealing && d.Run.Automatic()) || (d.turn != "" && d.Run != "")
+	return (d.stopsHealing && d.Run.Automatic()) || (d.stopsRebalance && d.Run != "")
 }
 
 // takesPart reports whether a node is an active member with a bucket, or is about to become one.

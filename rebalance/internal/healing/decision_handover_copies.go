@@ -55,14 +55,27 @@ func (f *facts) handoverObstacle(name string, doc store.BucketDoc) error {
 func (f *facts) leaveObstacles(name string) map[string]error {
 	obstacles := map[string]error{}
 	for _, doc := range f.Buckets {
-		found := f.Findings[doc.Name]
-		if err := cmp.Or(f.handoverObstacle(name, doc), found.Refusal(doc, found.Needing(doc.Map, name))); err != nil {
+		if err := f.leaveObstacle(name, doc); err != nil {
 			obstacles[doc.Name] = err
-		} else if actives := activesOn(doc, name); actives != nil {
-			obstacles[doc.Name] = fmt.Errorf("the moves have ended with %s left", count(len(actives), "active"))
 		}
 	}
 	return obstacles
+}
+
+// activesLeftError counts the actives that a node still has in a bucket.
+type activesLeftError int
+
+func (n activesLeftError) Error() string {
+	return fmt.Sprintf("the moves have ended with %s left", count(int(n), "active"))
+}
+
+func (f *facts) leaveObstacle(name string, doc store.BucketDoc) error {
+	found := f.Findings[doc.Name]
+	err := cmp.Or(f.handoverObstacle(name, doc), found.Refusal(doc, found.Needing(doc.Map, name)))
+	if actives := len(activesOn(doc, name)); err == nil && actives > 0 {
+		return activesLeftError(actives)
+	}
+	return err
 }
 
 func activesOn(doc store.BucketDoc, name string) (vbs []uint16) {

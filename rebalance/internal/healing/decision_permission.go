@@ -10,26 +10,28 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
-	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // This file decides whether the cluster can spare a machine. The rules in decision_turns.go make
 // the best of a stop that will happen anyway. A caller that asks for permission obeys the answer,
-// so it can be refused:
+// so it gets all or nothing:
 //
-//   - It waits while [decision.permissionObstacle] has a reason. Meanwhile its mark is only in
-//     facts.Marked, and not in facts.Nodes or facts.Away, so no other rule sees it.
-//   - Then it takes the turn, and hands over like any other stop.
-//   - If [decision.objection] has a reason at the end, it gives the turn up at once.
+//   - It waits while there is an [decision.objection]. Meanwhile its mark is only in facts.Marked,
+//     and not in facts.Nodes or facts.Away, so no other rule sees it.
+//   - Then it takes the turn. Its actives move, the other disks catch up, and it is failed over.
+//   - Each of these steps, and the answer, needs fresh proof that there is still no objection.
+//     Otherwise the call is refused and gives up its turn, so that whatever has moved comes back.
 //
 // An advisory stop hands over like a certain one, and only its answer has the objection.
+// decision_histories_test.go checks these rules in all short histories.
 
 const (
-	// quietTime is how long calls keep waiting after a change of the members. The replacement of a
-	// machine is a series of commands, and the cluster can look whole between two of them.
+	// quietTime is how long calls keep waiting after a change of the members. Release 1.1's command
+	// doesn't record a replacement, and the cluster can look whole between two of its steps.
 	quietTime = time.Minute
 	// longestReplacement is how long after such a change a new leader counts as another, because a
 	// replacement restarts the managers.
@@ -40,91 +42,131 @@ func (n node) asksPermission() bool { return n.Machine.Stop.Kind == handover.Per
 
 func (n node) needsVerdict() bool { return n.Machine.Stop.Kind != handover.Certain }
 
-// hasTurn reports whether a call for permission counts as a stop. It also does while the mark of
-// the node's previous call would have lasted, because that caller may be stopping the engine.
-func (f *facts) hasTurn(name string, last *decision) bool {
-	stopped := f.StoppedAt(name)
-	return slices.Contains(last.permitted, name) || (!stopped.IsZero() && f.At.Sub(f.Dates.of(stopped)) <= handover.Expiry)
-}
+// isReachable reports whether an answer can get through. If not, the agent may only be restarting.
+func (n node) isReachable() bool { return n.Connected && !n.Gone() }
 
-// awaitPermission is [decision.awaitTurn] for a call for permission that hasn't begun a step.
-func (d *decision) awaitPermission(n node, progress *stopProgress) {
-	takesPart, obstacle := d.takesPart(n.Name), d.permissionObstacle(n, progress)
+// advancePermission takes a call for permission one step further, lets it wait, or answers it.
+func (d *decision) advancePermission(n node, progress *stopProgress) {
+	phase, left, isIn := progress.phase, d.timeLeft(n), d.bucketsOf(n.Name) != nil
+	why := d.objection(n, progress)
+	isLate := left <= 0 || (isIn && left <= phase.timeNeeded())
 	switch refusal := d.handoverRefusal(n); {
-	case (n.Gone() || !n.Connected) && d.timeLeft(n) > windDownTime: // its agent may only be restarting
-		d.queued[n.Name] = fmt.Errorf("%s or its agent is not up", n.Name)
-	case takesPart && refusal != nil:
-		d.release(n, refusal)
-	case d.timeLeft(n) <= 0, d.timeLeft(n) <= windDownTime && (takesPart || obstacle != nil || progress.err != nil):
-		d.refuse(n, cmp.Or(obstacle, progress.err, errNoTime))
-	case obstacle != nil:
-		d.queued[n.Name] = obstacle
-	case d.Quorum.At.Before(progress.seenAt): // the survey has only just begun
-	case !takesPart:
-		d.release(n, nil)
-	default:
-		d.queued[n.Name] = d.beginHandover(n, progress)
+	case phase.isInStep():
+		d.awaitsStop = true
+		d.stopsHealing = d.stopsHealing || why != nil || refusal != nil || isLate
+	case phase == stopFailed:
+		d.refuse(n, cmp.Or(why, withWayOut(progress.err, callAgain)))
+	case isIn && refusal != nil && n.isReachable():
+		d.refuse(n, withWayOut(refusal, acceptOutage))
+	case why != nil && phase == stopWaiting && left > windDownTime:
+		d.queued[n.Name] = why
+	case why != nil:
+		d.refuse(n, why)
+	case left <= 0:
+		d.refuse(n, withWayOut(errors.New("the call has ended"), callAgain))
+	case isLate:
+		d.refuse(n, withWayOut(cmp.Or(progress.err, errNoTime), callAgain))
+	case !isIn && progress.hasAwaitedDisks:
+		d.releaseOnceOut(n, progress)
+	case d.isConfirmed(n, progress):
+		d.offerNextStep(n, phase, progress.hasAwaitedDisks)
 	}
 }
 
-// permissionObstacle returns what a call for permission waits for, or nil.
-func (d *decision) permissionObstacle(n node, progress *stopProgress) error {
-	switch err := cmp.Or(d.objection(n), d.restartUnderWay(d.Buckets)); {
-	case err != nil:
-		return err
-	case d.isReturnUnderWay():
-		return errReturning
-	case d.Run != "" || d.Retry != "" || d.isHealing():
-		return errors.New("a rebalance has not finished")
-	case d.State != cluster.Idle:
-		return fmt.Errorf("the manager is busy: %s", d.State)
-	case d.At.Sub(d.memory.membersChanged) < quietTime && d.canSpareTime(n, progress):
-		return errors.New("the members have just changed, so a replacement may be under way")
-	}
-	return nil
-}
-
-// objection returns why the other machines can't do without n now, or nil.
-func (d *decision) objection(n node) error { return cmp.Or(d.dataRisk(n), d.quorumRisk(n.Name)) }
-
-// dataRisk is the part of [decision.objection] that also ends a handover that is under way.
-func (d *decision) dataRisk(n node) error {
-	return cmp.Or(d.absentMembers(n), d.missingReplicas(n.Name), d.badDisk(n.Name))
-}
-
-// badDisk names another node that can't store writes, or returns nil. Its copies would be the only
-// ones of some writes, and only in memory. A lack of memory is no such risk.
-func (f *facts) badDisk(name string) error {
-	for _, other := range f.Nodes {
-		if other.Name != name && other.Problem == cluster.NodeFull && other.FullBuckets == "" {
-			return fmt.Errorf("%s takes no more data: %s", other.Name, other.Reason)
+// offerNextStep refuses a call instead if its handover can't be complete.
+func (d *decision) offerNextStep(n node, phase stopPhase, hasAwaitedDisks bool) {
+	order := d.handoverOrder(n.Name)
+	mayMove := len(order.Buckets) > 0 && (phase == stopWaiting || phase == stopPreempted)
+	for _, doc := range named(d.Buckets, d.bucketsOf(n.Name)) {
+		why := d.leaveObstacle(n.Name, doc)
+		switch {
+		case phase == stopLeft, !d.takesPart(n.Name):
+			why = errors.New("it is failed over, but the bucket still needs its copies")
+		case mayMove && errors.As(why, new(activesLeftError)):
+			why = nil
+		}
+		if why != nil {
+			d.refuse(n, withWayOut(fmt.Errorf("it can't leave bucket %q: %w", doc.Name, why), acceptOutage))
+			return
 		}
 	}
-	return nil
+	switch {
+	case mayMove:
+		d.offerInTurn(&step{kind: handoverStep, nodes: []string{n.Name}, order: order})
+	case !hasAwaitedDisks:
+		d.offerInTurn(&step{kind: persistStep, nodes: []string{n.Name}})
+	default:
+		d.offerInTurn(&step{kind: leaveStep, nodes: []string{n.Name}, hasAwaitedDisks: true})
+	}
 }
 
-// absentMembers names the other members that are down, stopping or not back yet, or returns nil.
-func (d *decision) absentMembers(n node) error {
+// stillPermits checks the failover of n against f, which is a later snapshot than the step's.
+func (f *facts) stillPermits(n node, s *step) bool {
+	f.Survey = s.basis.Survey
+	later := &decision{facts: f}
+	return f.timeLeft(n) > 0 && later.objection(n, &stopProgress{phase: stopLeaving}) == nil
+}
+
+// objection returns why the cluster can't spare n now, or nil. The snapshot is fresher than the
+// survey, and knows about turns, so it comes first.
+func (d *decision) objection(n node, progress *stopProgress) error {
+	if !n.isReachable() {
+		return fmt.Errorf("%s or its agent is not up", n.Name)
+	}
+	return cmp.Or(d.otherMembers(n), d.otherWork(n, progress), d.missingReplicas(n.Name), d.surveyed(n, progress), progress.doubt)
+}
+
+// otherMembers names the other members that are down, stopping or not back yet, or that have any
+// other problem. It returns nil if there are none.
+func (d *decision) otherMembers(n node) (problem error) {
 	var stopping, down []string
 	for _, other := range slices.Concat(d.Nodes, d.Away, d.Out) {
 		// Advisory stops that wait for their turns must not object to the one that goes first.
 		isAnnounced := other.Machine.Stop.ID != "" && !other.Gone() && (n.asksPermission() || !other.needsVerdict())
-		hasTurn := other.Name == d.turn || slices.Contains(d.permitted, other.Name) || other.InRestartWindow
 		switch {
 		case other.Name == n.Name:
 		case other.isUnchecked():
 			return errUnchecked
 		case !other.up() || (other.HasAgent && !other.Connected):
 			down = append(down, other.Name)
-		case isAnnounced, hasTurn, d.Return(other.Name).Planned:
+		case isAnnounced, slices.Contains(d.turns, other.Name), other.InRestartWindow, d.Return(other.Name).Planned:
 			stopping = append(stopping, other.Name)
+		case other.Problem != "":
+			problem = fmt.Errorf("%s: %s", other.Name, other.Reason)
 		}
 	}
 	switch {
 	case down != nil:
 		return notAllUp(down)
 	case stopping != nil:
-		return fmt.Errorf("other nodes are stopping, or are not back yet: %s", strings.Join(stopping, ", "))
+		return withWayOut(fmt.Errorf("other nodes are stopping, or are not back yet: %s", strings.Join(stopping, ", ")), callAgain)
+	}
+	return problem
+}
+
+// otherWork returns what an operator or the manager has yet to finish, or nil.
+func (d *decision) otherWork(n node, progress *stopProgress) error {
+	switch {
+	case d.Maintenance:
+		return errors.New("a maintenance window is open")
+	case d.Replacing:
+		return errors.New("a replacement of machines is unfinished")
+	case d.Restarting:
+		return errors.New("a rolling restart is unfinished")
+	case len(d.Conflicts) > 0:
+		return fmt.Errorf("vbuckets of %q are in conflict", d.Conflicts[0])
+	case !n.asksPermission():
+		return nil
+	case d.Retry != "" || (d.Run != "" && !(d.Run.Automatic() && progress.phase.hasBegun())):
+		return withWayOut(errors.New("a rebalance has not finished"), letFinish)
+	case progress.phase.hasBegun(): // the manager's own work yields to a handover
+		return nil
+	case d.isReturnUnderWay():
+		return withWayOut(errReturning, callAgain)
+	case d.State != cluster.Idle || d.isHealing():
+		return withWayOut(errors.New("the manager is busy"), letFinish)
+	case d.At.Sub(d.memory.membersChanged) < quietTime && d.canSpareTime(n, progress):
+		return withWayOut(errors.New("the members have just changed, so a replacement may be under way"), callAgain)
 	}
 	return nil
 }
@@ -154,111 +196,108 @@ func (f *facts) missingReplicas(name string) error {
 	return nil
 }
 
-// quorum is the result of a survey of the store's voters, which began at At. A store without a
-// quorum has none.
-type quorum struct {
-	At     time.Time
-	Voters []store.Voter
-	Err    error
-}
-
-// quorumRisk returns an error if the store would lose its quorum with a node's machine, but would
-// keep it if all voters were up.
-func (f *facts) quorumRisk(name string) error {
-	if f.Quorum.Err != nil {
-		return fmt.Errorf("etcd's quorum can't be checked: %w", f.Quorum.Err)
+// surveyed returns the first problem of the survey that isn't on n's own machine, or nil.
+func (f *facts) surveyed(n node, progress *stopProgress) error {
+	if f.Survey.Err != nil {
+		return f.Survey.Err
 	}
-	var down []string
-	left, working, isPlaced := 0, 0, false
-	for _, v := range f.Quorum.Voters {
-		nodes := f.nodesAt(v.Hosts)
-		isPlaced = isPlaced || nodes != nil
-		if slices.Contains(nodes, name) {
-			continue
-		}
-		left++
-		if v.Works {
-			working++
-		} else {
-			down = append(down, cmp.Or(v.Hosts...))
+	for _, v := range f.Survey.Voters {
+		if !v.Works && !f.isOnMachineOf(n.Name, v.Hosts...) {
+			return fmt.Errorf("etcd could lose its quorum, because not all its members are up: %s", cmp.Or(v.Hosts...))
 		}
 	}
-	if !isPlaced { // etcd may know the same machines by other addresses
-		left, working = left-1, working-1
+	for _, m := range f.Survey.Managers {
+		if !f.isOnMachineOf(n.Name, m.Host) {
+			return errors.New(m.Reason)
+		}
 	}
-	if majority := len(f.Quorum.Voters)/2 + 1; working < majority && left >= majority {
-		return fmt.Errorf("etcd could lose its quorum, because not all its members are up: %s", strings.Join(down, ", "))
+	caller := conditions.Caller{
+		Node: n.Name, HasBegun: progress.phase.hasBegun(),
+		IsOut: slices.Contains(f.FailedOver, n.Name) || f.Expects(n.Name) || slices.Contains(f.FailbackNodes(), n.Name),
+	}
+	if unmet := conditions.Obstacles(f.Survey.Status, caller); len(unmet) > 0 && !f.Survey.At.IsZero() {
+		return errors.New(unmet[0].Reason)
 	}
 	return nil
 }
 
-// nodesAt returns the members whose engine or agent is on one of the hosts.
-func (f *facts) nodesAt(hosts []string) (names []string) {
+// isOnMachineOf reports whether a member's engine or agent is on one of the hosts.
+func (f *facts) isOnMachineOf(name string, hosts ...string) bool {
 	isThere := func(addr string) bool {
 		port := strings.LastIndex(addr, ":")
 		return port > 0 && slices.Contains(hosts, strings.Trim(addr[:port], "[]"))
 	}
-	for _, m := range f.Members {
-		if isThere(m.Addr) || isThere(m.Agent) {
-			names = append(names, m.Name)
-		}
-	}
-	return names
+	return slices.ContainsFunc(f.Members, func(m cluster.Node) bool { return m.Name == name && (isThere(m.Addr) || isThere(m.Agent)) })
 }
 
-var errUnconfirmed = errors.New("the other machines have not confirmed in time that they are up")
-
-// verdict returns why a node that has left its buckets must not stop, or nil. A machine that has
-// gone silent counts as up for some seconds, so each must have answered since the last step.
-func (d *decision) verdict(n node, progress *stopProgress) error {
-	since := latest(progress.seenAt, progress.endedAt)
+// isConfirmed reports whether all facts are newer than the call and its last step. A machine that
+// has gone silent counts as up for some seconds, so each must have answered since.
+func (f *facts) isConfirmed(n node, progress *stopProgress) bool {
+	since := progress.changedAt()
 	isUnheard := func(other node) bool { return other.Name != n.Name && other.Heard.Before(since) }
-	err := cmp.Or(d.objection(n), progress.shortage)
-	if err == nil && (d.Quorum.At.Before(since) || slices.ContainsFunc(slices.Concat(d.Nodes, d.Away, d.Out), isUnheard)) {
-		return errUnconfirmed
-	}
-	return err
+	return !f.Survey.At.Before(since) && !slices.ContainsFunc(slices.Concat(f.Nodes, f.Away, f.Out), isUnheard)
 }
 
 // sendVerdict adds r to the releases, with any objection if its stop needs a verdict.
 func (d *decision) sendVerdict(r release) {
 	n, progress := r.node, d.memory.stops[r.node.Name]
-	var objection error
-	switch {
-	case !n.needsVerdict():
-	case r.problem == nil:
-		objection = d.verdict(n, progress)
-	case n.asksPermission() && progress.hasTurn:
-		objection = d.dataRisk(n)
-	case n.asksPermission():
-		r.turn = turnUnused
+	var why error
+	if n.needsVerdict() && r.problem == nil {
+		if why = d.objection(n, progress); why == nil && !d.isConfirmed(n, progress) {
+			if d.timeLeft(n) > releaseTime {
+				return
+			}
+			why = withWayOut(errors.New("the other machines have not confirmed in time that they are up"), callAgain)
+		}
 	}
 	switch {
-	case errors.Is(objection, errUnconfirmed) && d.timeLeft(n) > releaseTime:
+	case why != nil && n.asksPermission():
+		d.refuse(n, why)
 		return
-	case objection != nil && n.asksPermission():
-		d.refuse(n, objection)
-		return
-	case objection != nil:
-		r.problem = fmt.Errorf("%s has handed over, but should not stop now: %w", n.Name, objection)
-	case n.asksPermission() && r.turn == turnKept:
-		d.permitted, d.awaitsStop = append(d.permitted, n.Name), true
+	case why != nil:
+		r.problem = fmt.Errorf("%s has handed over, but should not stop now: %w. %s", n.Name, why, wayOutOf(why))
+	case r.problem == nil && n.asksPermission():
+		d.awaitsStop = true
 	}
 	d.releases = append(d.releases, r)
 }
 
 // refuse ends a call for permission. Its caller stops nothing, so whatever has moved can come back.
 func (d *decision) refuse(n node, why error) {
-	r := release{node: n, problem: fmt.Errorf("%s must not stop now: %w", n.Name, why), turn: turnUnused}
-	if d.memory.stops[n.Name].hasTurn {
+	r := release{node: n, problem: fmt.Errorf("%s must not stop now: %w. %s", n.Name, why, wayOutOf(why)), turn: turnUnused}
+	if d.memory.stops[n.Name].hasTurn() {
 		r.turn = turnGivenUp
 	}
 	d.releases = append(d.releases, r)
 }
 
+// The ways out of a refusal.
+const (
+	repairFirst = "Correct that first; the status has details and advice. If another machine needs a reboot to recover, " +
+		"reboot it without asking: it still hands over what it safely can"
+	acceptOutage = "Correct that first, or reboot without asking, which may take this node's vbuckets offline"
+	letFinish    = "Let that finish, and ask again"
+	callAgain    = "If the status shows nothing wrong, ask again, and allow more time"
+)
+
+// reasonError is a reason to refuse whose way out is not [repairFirst].
+type reasonError struct {
+	error
+	wayOut string
+}
+
+func withWayOut(why error, wayOut string) error { return reasonError{why, wayOut} }
+
+func wayOutOf(why error) string {
+	if known, ok := errors.AsType[reasonError](why); ok {
+		return known.wayOut
+	}
+	return repairFirst
+}
+
 // observeMembers sets m.membersChanged.
 func (m *memory) observeMembers(f *facts) {
-	voters, before := len(f.Quorum.Voters), len(m.last.Quorum.Voters)
+	voters, before := len(f.Survey.Voters), len(m.last.Survey.Voters)
 	isSame := len(f.Members) == len(m.last.Members) && (voters == before || min(voters, before) == 0)
 	switch {
 	case m.last.At.IsZero():

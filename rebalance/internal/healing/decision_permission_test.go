@@ -25,7 +25,7 @@ func askingCluster(kind handover.Kind) *facts {
 	f := markedCluster()
 	f.Nodes[0].Machine.Stop.Kind = kind
 	f.Marked = slices.Clone(f.Marked)
-	f.Quorum = quorum{At: origin, Voters: voters("a b c")}
+	f.Survey = survey{At: origin, Voters: voters("a b c"), Status: cluster.Status{State: cluster.Idle}}
 	for i, n := range f.Nodes {
 		f.Nodes[i].Heard = origin
 		f.Members = append(f.Members, cluster.Node{Name: n.Name, Addr: n.Name + ":11210"})
@@ -44,20 +44,19 @@ func voters(hosts string) (all []store.Voter) {
 
 func TestACallForPermissionWaitsUntilItsDeadlineAndStopsNothing(t *testing.T) {
 	for cause, change := range map[string]func(*facts){
-		"nodes are up: b":      func(f *facts) { f.Nodes[1].State = cluster.NodeDown },
-		"nodes are up: c":      func(f *facts) { f.Nodes[2].Connected = false },
-		"nodes are up: d":      func(f *facts) { f.Out = []node{{Node: health.Node{Name: "d", State: cluster.NodeDown}}} },
-		"not back yet: b":      func(f *facts) { f.Nodes[1].Machine.Stop.ID = "2" },
-		"not back yet: c":      func(f *facts) { f.Returns = []catalog.PendingReturn{{Node: "c", Planned: true}} },
-		"yet to be restored":   func(f *facts) { f.Buckets[0].Map = vbmap.Failover(f.Buckets[0].Map, "c") },
-		"c takes no more data": func(f *facts) { f.Nodes[2].Problem = cluster.NodeFull },
-		`of "orders"`:          func(f *facts) { f.Refilling = map[string][]string{"orders": {"c"}} },
-		"lose its quorum":      func(f *facts) { f.Quorum.Voters = voters("a b -c") },
-		"can't be checked":     func(f *facts) { f.Quorum.Err = errors.New("no answer") },
-		"a rebalance has not":  func(*facts) {},
+		"nodes are up: b":     func(f *facts) { f.Nodes[1].State = cluster.NodeDown },
+		"nodes are up: c":     func(f *facts) { f.Nodes[2].Connected = false },
+		"nodes are up: d":     func(f *facts) { f.Out = []node{{Node: health.Node{Name: "d", State: cluster.NodeDown}}} },
+		"not back yet: b":     func(f *facts) { f.Nodes[1].Machine.Stop.ID = "2" },
+		"not back yet: c":     func(f *facts) { f.Returns = []catalog.PendingReturn{{Node: "c", Planned: true}} },
+		"yet to be restored":  func(f *facts) { f.Buckets[0].Map = vbmap.Failover(f.Buckets[0].Map, "c") },
+		"c: its disk is full": func(f *facts) { f.Nodes[2].Problem, f.Nodes[2].Reason = cluster.NodeFull, "its disk is full" },
+		`of "orders"`:         func(f *facts) { f.Refilling = map[string][]string{"orders": {"c"}} },
+		"lose its quorum":     func(f *facts) { f.Survey.Voters = voters("a b -c") },
+		"can't be checked":    func(f *facts) { f.Survey.Err = errors.New("it can't be checked") },
+		"a rebalance has not": func(f *facts) { f.State, f.Run = cluster.Rebalancing, rebalancer.Rebuild },
 	} {
 		f, m := askingCluster(handover.Permission), newMemory()
-		f.State, f.Run = cluster.Rebalancing, rebalancer.Rebuild
 		change(f)
 		m.observe(f)
 		f.At = origin.Add(time.Minute - windDownTime - time.Second)
@@ -70,25 +69,70 @@ func TestACallForPermissionWaitsUntilItsDeadlineAndStopsNothing(t *testing.T) {
 		assert.Equal(t, turnUnused, refused.releases[0].turn, cause)
 		m.stops["a"].handleRelease(refused.releases[0], f.At)
 		for _, d := range []*decision{waiting, refused, decide(f, m)} {
-			assert.False(t, d.awaitsStop || d.stopsRun() || d.permitted != nil || d.step != nil, cause)
+			assert.False(t, d.awaitsStop || d.stopsRun() || d.turns != nil || (d.step != nil && d.step.kind.isForStop()), cause)
 		}
 	}
 }
 
-func TestOnlyAnAvoidableLossOfTheQuorumIsARisk(t *testing.T) {
-	for hosts, isRisk := range map[string]bool{
-		"": false, "a": false, "x": false, "a b": false, "a b c": false, "-a b c": false, "b c -x": false, "a b c x -y": false,
-		"x y z": false, "a b -c": true, "a b c -x": true, "a b c -x -y": true, "x y -z": true,
+func TestAnyVoterOnAnotherMachineMustBeUp(t *testing.T) {
+	for hosts, blocks := range map[string]bool{
+		"": false, "a": false, "x": false, "a b": false, "a b c": false, "-a b c": false, "x y z": false,
+		"b c -x": true, "a b c x -y": true, "a b -c": true, "x y -z": true,
 	} {
 		f := askingCluster(handover.Permission)
-		f.Quorum.Voters = voters(hosts)
-		assert.Equal(t, isRisk, f.quorumRisk("a") != nil, hosts)
+		f.Survey.Voters = voters(hosts)
+		assert.Equal(t, blocks, f.surveyed(f.Nodes[0], &stopProgress{phase: stopWaiting}) != nil, hosts)
+	}
+}
+
+func TestOnlyTheManagerOfTheCallersMachineMayBeMissingOrUnfit(t *testing.T) {
+	const a, b, c = "https://a:9", "https://b:9", "https://c:9"
+	for name, test := range map[string]struct {
+		standbys []store.Standby
+		want     string
+	}{
+		"all":              {[]store.Standby{{URL: a}, {URL: c}}, ""},
+		"without URLs":     {[]store.Standby{{}, {}}, ""},
+		"its own is down":  {[]store.Standby{{URL: c}}, ""},
+		"its own is unfit": {[]store.Standby{{URL: a, Unfit: "no key"}, {URL: c}}, ""},
+		"another is down":  {[]store.Standby{{URL: a}}, "2 of 3 managers"},
+		"another is unfit": {[]store.Standby{{URL: a}, {URL: c, Unfit: "no key"}}, "no key"},
+		"both are down":    {nil, "1 of 3 managers"},
+		"either is down":   {[]store.Standby{{}}, "2 of 3 managers"},
+		"a stray":          {[]store.Standby{{URL: a}, {URL: "https://x:9"}}, "2 of 3 managers"},
+	} {
+		f := askingCluster(handover.Permission)
+		f.Survey.Managers = Managers{Leader: store.Standby{URL: b}, Standbys: test.standbys, Wanted: 3, Listed: []string{a, b, c}}.Problems()
+		if err := f.surveyed(f.Nodes[0], &stopProgress{phase: stopWaiting}); test.want == "" {
+			assert.NoError(t, err, name)
+		} else {
+			assert.ErrorContains(t, err, test.want, name)
+		}
+	}
+}
+
+func TestAFailoverIsCalledOffForAReasonThatArisesAsItBegins(t *testing.T) {
+	for want, change := range map[bool][]func(*facts){
+		true: {func(*facts) {}, func(f *facts) { f.Nodes[0].Problem = cluster.NodeFull }},
+		false: {
+			func(f *facts) { f.Nodes[1].Problem = cluster.NodeFull },
+			func(f *facts) { f.Nodes[0].Machine.Stop.Deadline = f.At },
+			func(f *facts) { f.Replacing = true },
+		},
+	} {
+		for i, change := range change {
+			leave := &step{kind: leaveStep, nodes: []string{"a"}, basis: askingCluster(handover.Permission)}
+			later := askingCluster(handover.Permission)
+			later.State = cluster.FailingOver
+			change(later)
+			assert.Equal(t, want, later.stillAllows(leave), "case %d", i)
+		}
 	}
 }
 
 func TestTheConditionsAreCheckedAgainAfterTheHandover(t *testing.T) {
 	nothing := func(*facts) {}
-	loseVoter := func(f *facts) { f.Quorum.Voters = voters("a b -c") }
+	loseVoter := func(f *facts) { f.Survey.Voters = voters("a b -c") }
 	loseReplicas := func(f *facts) { f.Buckets[0].Map = vbmap.Failover(f.Buckets[0].Map, "c") }
 	emptyReplicas := func(f *facts) { f.Refilling = map[string][]string{"orders": {"c"}} }
 	hangDisk := func(f *facts) { f.Nodes[1].Problem = cluster.NodeFull }
@@ -103,12 +147,12 @@ func TestTheConditionsAreCheckedAgainAfterTheHandover(t *testing.T) {
 		{handover.Permission, nothing, loseVoter, "keeps=false a must not stop now: etcd"},
 		{handover.Permission, nothing, loseReplicas, "keeps=false a must not stop now: replicas"},
 		{handover.Permission, nothing, emptyReplicas, "keeps=false a must not stop now: replicas"},
-		{handover.Permission, nothing, hangDisk, "keeps=false a must not stop now: b takes no more data"},
-		{handover.Permission, nothing, fillMemory, "keeps=true <nil>"},
+		{handover.Permission, nothing, hangDisk, "keeps=false a must not stop now: b: "},
+		{handover.Permission, nothing, fillMemory, "keeps=false a must not stop now: b: "},
 		{handover.Permission, nothing, func(f *facts) { f.Nodes[0].Problem = cluster.NodeFull }, "keeps=true <nil>"},
 		{handover.Permission, nothing, queuePod, "keeps=false a must not stop now: other nodes are stopping"},
 		{handover.Permission, nothing, func(f *facts) { f.Nodes[1].Heard = origin.Add(-time.Second) }, "wait"},
-		{handover.Permission, nothing, func(f *facts) { f.Quorum.At = origin.Add(-time.Second) }, "wait"},
+		{handover.Permission, nothing, func(f *facts) { f.Survey.At = origin.Add(-time.Second) }, "wait"},
 		{handover.Advisory, nothing, queuePod, "keeps=true <nil>"},
 		{handover.Advisory, loseVoter, nothing, "keeps=true a has handed over, but should not stop now: etcd"},
 		{handover.Advisory, loseReplicas, nothing, "keeps=true a has handed over, but should not stop now: replicas"},
@@ -117,11 +161,14 @@ func TestTheConditionsAreCheckedAgainAfterTheHandover(t *testing.T) {
 		f, m := askingCluster(c.kind), newMemory()
 		c.before(f)
 		m.observe(f)
-		for _, next := range []vbmap.Map{vbmap.GracefulFailover(f.Buckets[0].Map, "a"), vbmap.Failover(f.Buckets[0].Map, "a")} {
+		whole := f.Buckets[0].Map
+		for m.stops["a"].phase != stopLeft {
 			s := decide(f, m).step
 			require.NotNil(t, s, "case %d", i)
 			m.handleBegin(s)
-			f.Buckets[0].Map = next
+			if f.Buckets[0].Map = vbmap.GracefulFailover(whole, "a"); s.kind == leaveStep {
+				f.Buckets[0].Map = vbmap.Failover(whole, "a")
+			}
 			m.handleEnd(s, nil, true, f.At)
 		}
 		c.after(f)
@@ -149,4 +196,35 @@ func TestACallForPermissionEndsIfAFailoverInterruptsItsMoves(t *testing.T) {
 		assert.ErrorContains(t, d.releases[0].problem, "a must not stop now: replicas")
 		assert.Equal(t, turnGivenUp, d.releases[0].turn)
 	}
+}
+
+func TestAnAdvisoryStopLeavesButFailsIfTheOtherDisksDoNotCatchUp(t *testing.T) {
+	f, m := askingCluster(handover.Advisory), newMemory()
+	m.observe(f)
+	whole := f.Buckets[0].Map
+	take := func(want kind, result vbmap.Map, err error) {
+		s := decide(f, m).step
+		require.Equal(t, want, s.kind)
+		m.handleBegin(s)
+		f.Buckets[0].Map = result
+		m.handleEnd(s, err, true, f.At)
+	}
+	take(handoverStep, vbmap.GracefulFailover(whole, "a"), nil)
+	take(persistStep, f.Buckets[0].Map, errors.New("b is behind"))
+	take(leaveStep, vbmap.Failover(whole, "a"), nil)
+	f.At = f.At.Add(mapPollTime)
+	assert.ErrorContains(t, decide(f, m).releases[0].problem, "a has handed over, but should not stop now: b is behind. ")
+}
+
+func TestOnlyANodesCurrentFailoverLeavesWorkToDo(t *testing.T) {
+	toDo := func(h catalog.Healing, wasHandover bool) string {
+		h.Incidents = []cluster.Incident{{Nodes: []string{"a"}, Planned: wasHandover}}
+		out := cluster.Member{Node: cluster.Node{Name: "a"}, Membership: cluster.FailedOver}
+		return incidents(&catalog.ClusterDocument{Members: []cluster.Member{out}, Healing: h}, nil)[0].ToDo
+	}
+	for _, wasHandover := range []bool{true, false} {
+		assert.Empty(t, toDo(catalog.Healing{}, wasHandover))
+		assert.Contains(t, toDo(catalog.Healing{Returns: []catalog.PendingReturn{{Node: "a"}}}, wasHandover), "Repair a")
+	}
+	assert.Contains(t, toDo(catalog.Healing{Count: 1}, false), "Repair a")
 }

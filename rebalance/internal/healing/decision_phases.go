@@ -1,6 +1,7 @@
 package healing
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"time"
@@ -15,19 +16,31 @@ import (
 type stopPhase string
 
 const (
-	stopWaiting   stopPhase = "waiting"   // no step has begun
-	stopMoving    stopPhase = "moving"    // the actives are moving
-	stopPreempted stopPhase = "preempted" // the moves were interrupted, and may resume
-	stopMoved     stopPhase = "moved"     // the moves have ended
-	stopLeaving   stopPhase = "leaving"   // the node is being failed over
-	stopLeft      stopPhase = "left"      // clients are fetching the map without the node
-	stopFailed    stopPhase = "failed"    // a step has failed
-	stopReleasing stopPhase = "releasing" // the final answer is on its way
-	stopUntold    stopPhase = "untold"    // the final answer has to be sent again
-	stopReleased  stopPhase = "released"
+	stopWaiting    stopPhase = "waiting"    // no step has begun
+	stopMoving     stopPhase = "moving"     // the actives are moving
+	stopPreempted  stopPhase = "preempted"  // the moves were interrupted, and may resume
+	stopMoved      stopPhase = "moved"      // the moves have ended
+	stopPersisting stopPhase = "persisting" // the other nodes are writing to their disks
+	stopLeaving    stopPhase = "leaving"    // the node is being failed over
+	stopLeft       stopPhase = "left"       // clients are fetching the map without the node
+	stopFailed     stopPhase = "failed"     // a step has failed
+	stopReleasing  stopPhase = "releasing"  // the final answer is on its way
+	stopUntold     stopPhase = "untold"     // the final answer has to be sent again
+	stopReleased   stopPhase = "released"
 )
 
 func (p stopPhase) hasBegun() bool { return p != stopWaiting }
+
+func (p stopPhase) isInStep() bool { return p == stopMoving || p == stopPersisting || p == stopLeaving }
+
+// timeNeeded returns how long before its deadline a node that is still in its buckets must have got
+// past a phase.
+func (p stopPhase) timeNeeded() time.Duration {
+	if p == stopWaiting || p == stopMoving || p == stopPreempted {
+		return windDownTime
+	}
+	return 2 * releaseTime // for the failover, and for the release
+}
 
 // isDecided reports whether the final answer has been chosen. No step follows it.
 func (p stopPhase) isDecided() bool {
@@ -41,6 +54,8 @@ const (
 	movesPostponed           // they were preempted before their rebalance started
 	movesPreempted
 	movesEnded
+	persistBegan
+	persistEnded
 	leaveBegan
 	leavePreempted
 	leaveEnded
@@ -62,6 +77,8 @@ var stopTransitions = map[stopEvent]struct {
 	movesPostponed: {[]stopPhase{stopMoving}, stopWaiting},
 	movesPreempted: {[]stopPhase{stopWaiting, stopMoving}, stopPreempted},
 	movesEnded:     {[]stopPhase{stopWaiting, stopMoving}, stopMoved},
+	persistBegan:   {[]stopPhase{stopWaiting, stopPreempted, stopMoved, stopLeft}, stopPersisting},
+	persistEnded:   {[]stopPhase{stopPersisting}, stopMoved},
 	leaveBegan:     {[]stopPhase{stopWaiting, stopPreempted, stopMoved}, stopLeaving},
 	leavePreempted: {[]stopPhase{stopWaiting, stopLeaving}, stopMoved},
 	leaveEnded:     {[]stopPhase{stopWaiting, stopLeaving}, stopLeft},
@@ -76,12 +93,14 @@ type stopProgress struct {
 	id    string
 	kind  handover.Kind
 	phase stopPhase
-	// hasTurn means that this stop has been stored, or is about to be.
-	hasTurn bool
-	// shortage is the result of [facts.missingReplicas] when the stop took the turn.
-	shortage error
-	// seenAt is when the mark was first seen, and endedAt when its last step ended.
-	seenAt, endedAt time.Time
+	// hasAwaitedDisks means that a [persistStep] has run to its end.
+	hasAwaitedDisks bool
+	// doubt is an objection that later snapshots can't show: that step has failed or was left out, or
+	// replicas were missing before the node's own slots were emptied.
+	doubt error
+	// seenAt is when the mark was first seen, calledAt when its latest call was, and endedAt when its
+	// last step ended.
+	seenAt, calledAt, endedAt time.Time
 	// err is why a step has failed, or what the stop has last waited for.
 	err error
 	// release is set once the phase [stopPhase.isDecided].
@@ -89,6 +108,17 @@ type stopProgress struct {
 	// answered is when the node was last told to keep waiting.
 	answered time.Time
 }
+
+// hasTurn reports whether the stop has been stored, or is about to be.
+func (p *stopProgress) hasTurn() bool {
+	if p.phase.isDecided() {
+		return p.release.turn == turnKept
+	}
+	return p.phase.hasBegun()
+}
+
+// changedAt returns since when the facts for a verdict have to be fresh.
+func (p *stopProgress) changedAt() time.Time { return latest(p.calledAt, p.endedAt) }
 
 func (p *stopProgress) handle(e stopEvent) {
 	if t := stopTransitions[e]; slices.Contains(t.from, p.phase) {
@@ -98,14 +128,13 @@ func (p *stopProgress) handle(e stopEvent) {
 
 // handleBegin records the beginning of a step of a handover.
 func (p *stopProgress) handleBegin(s *step) {
-	if !p.hasTurn {
-		p.hasTurn, p.shortage = true, s.basis.missingReplicas(s.nodes[0])
+	if !p.hasTurn() {
+		p.doubt = s.basis.missingReplicas(s.nodes[0])
 	}
-	if s.kind == leaveStep {
-		p.handle(leaveBegan)
-	} else {
-		p.handle(movesBegan)
+	if s.kind == leaveStep && p.kind == handover.Advisory && !p.hasAwaitedDisks {
+		p.doubt = cmp.Or(p.doubt, withWayOut(errors.New("its last writes may not be on the other nodes' disks"), callAgain))
 	}
+	p.handle(map[kind]stopEvent{handoverStep: movesBegan, persistStep: persistBegan, leaveStep: leaveBegan}[s.kind])
 }
 
 // handleEnd records the end of a step of a handover. p is nil if the mark is gone.
@@ -115,6 +144,14 @@ func (p *stopProgress) handleEnd(s *step, err error, hasRun bool, now time.Time)
 	}
 	p.endedAt = now
 	switch {
+	case s.kind == persistStep:
+		if p.phase == stopPersisting && !errors.Is(err, errPreempted) {
+			p.hasAwaitedDisks = true
+			if err != nil {
+				p.doubt = withWayOut(err, callAgain)
+			}
+		}
+		p.handle(persistEnded)
 	case err != nil && !errors.Is(err, errPreempted):
 		p.handle(stepFailed)
 		p.err = err
@@ -133,7 +170,7 @@ func (p *stopProgress) handleEnd(s *step, err error, hasRun bool, now time.Time)
 
 func (p *stopProgress) handleRelease(r release, now time.Time) {
 	p.handle(answerSent)
-	p.release, p.answered, p.hasTurn = r, now, r.turn == turnKept
+	p.release, p.answered = r, now
 }
 
 // continuesWith reports whether a mark belongs to this stop. A new call joins a handover that is
@@ -149,6 +186,9 @@ func (m *memory) observeMarks(f *facts) {
 		progress := m.stops[n.Name]
 		if progress == nil || !progress.continuesWith(n.Machine.Stop) {
 			progress = &stopProgress{phase: stopWaiting, seenAt: f.At}
+		}
+		if progress.id != n.Machine.Stop.ID {
+			progress.calledAt = f.At
 		}
 		progress.id, progress.kind = n.Machine.Stop.ID, n.Machine.Stop.Kind
 		stops[n.Name] = progress

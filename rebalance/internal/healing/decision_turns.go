@@ -28,7 +28,7 @@ import (
 //   - [decision.recovery] makes a later handover safer or more complete. The stop waits while it
 //     can spare the time, and then does what it can.
 //
-// A call for permission first has to pass the stricter rules in decision_permission.go.
+// A call for permission has the stricter rules in decision_permission.go instead of the last two.
 
 const (
 	// ampleTime is what a stop with a distant deadline reserves for its own handover.
@@ -46,6 +46,13 @@ func (f *facts) isMarked(n node) bool {
 		return f.timeLeft(n) >= -handover.Expiry
 	}
 	return f.timeLeft(n) >= -givenUpExpiry
+}
+
+// hasTurn reports whether a call for permission counts as a stop. It also does while the mark of
+// the node's previous call would have lasted, because that caller may be stopping the engine.
+func (f *facts) hasTurn(name string, last *decision) bool {
+	stopped := f.StoppedAt(name)
+	return slices.Contains(last.turns, name) || (!stopped.IsZero() && f.At.Sub(f.Dates.of(stopped)) <= handover.Expiry)
 }
 
 // handoverRefusal returns why a node must stop without a handover, or nil.
@@ -95,7 +102,7 @@ func notBackYet(nodes []string) error {
 func (d *decision) stopsAhead(n node) (names []string) {
 	for _, other := range slices.Concat(d.Nodes, d.Away) {
 		hasBegun := other.InRestartWindow || d.hasReached(other, stopPhase.hasBegun)
-		isAhead := other.Name == d.turn || (hasBegun && !other.hasRestarted() && !n.InRestartWindow)
+		isAhead := slices.Contains(d.turns, other.Name) || (hasBegun && !other.hasRestarted() && !n.InRestartWindow)
 		if other.Name != n.Name && isAhead {
 			names = append(names, other.Name)
 		}

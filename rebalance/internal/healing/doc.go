@@ -28,9 +28,9 @@
 // stop through systemd still delays the node's failover.
 //
 // A call for permission waits until 8 s before its deadline, and its conditions are checked again
-// after the handover: see decision_permission.go. If no member of etcd has a node's address, the
-// machine is assumed to run one. In a pod, the command's default is an advisory stop: it hands over
-// like a certain one, but fails if permission would be refused.
+// before each step: see decision_permission.go. A manager or a member of etcd is only on the
+// caller's machine if it has the address of its engine or agent. Package handover explains the
+// kinds of stop.
 //
 // # Rebuilds and returns
 //

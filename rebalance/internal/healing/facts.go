@@ -25,7 +25,8 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 	doc, view := s.Members.Latest(), s.Snapshot()
 	f := &facts{
 		At: now, Settings: s.current(), Healing: doc.Healing, Goal: g, Members: s.Members.All(),
-		Maintenance: s.Maintenance.On(), Restarting: doc.RollingRestart.Unfinished, HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
+		Maintenance: s.Maintenance.On(), Restarting: doc.RollingRestart.Unfinished, Replacing: doc.Replacement.Unfinished,
+		HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
 		State: view.State, Retry: view.RetryKind, Dates: s.latestDecision().Dates.next(&doc.Healing, now), Saved: doc.Saved,
 	}
 	if view.Running != nil {
@@ -37,24 +38,12 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 		n := node{
 			Node: s.Health.Node(m.Name), Heard: s.Health.LastHeard(m.Name),
 			HasAgent: m.Agent != "", Connected: peer.State == remote.Connected,
-			InRestartWindow: f.Dates.isRecent(f.StoppedAt(m.Name), now), HasOldAgent: s.Agents.Lacks(m.Name, wire.HandoverRequest),
+			HasOldAgent: s.Agents.Lacks(m.Name, wire.HandoverRequest),
 		}
-		if f.isMarked(n) {
-			f.Marked = append(f.Marked, n)
-		}
-		if !f.isMarked(n) || (n.asksPermission() && !f.hasTurn(m.Name, s.latestDecision())) {
-			n.Machine.Stop.ID = ""
-		}
-		if m.Membership == cluster.Active {
-			f.Nodes = append(f.Nodes, n)
+		isActive := m.Membership == cluster.Active
+		n.Loading = !isActive && f.Expects(m.Name) && s.Warmups.Of(m.Name) != ""
+		if f.add(n, isActive, s.latestDecision()); isActive {
 			continue
-		}
-		f.FailedOver = append(f.FailedOver, m.Name)
-		if f.Expects(m.Name) {
-			n.Loading = s.Warmups.Of(m.Name) != ""
-			f.Away = append(f.Away, n)
-		} else {
-			f.Out = append(f.Out, n)
 		}
 		names := func(i cluster.Incident) bool { return i.Refused == "" && slices.Contains(i.Nodes, m.Name) }
 		if f.Expects(m.Name) || slices.ContainsFunc(f.Incidents, names) {
@@ -91,6 +80,28 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time, g *goal) (*fac
 		err = s.findDamage(ctx, f, view)
 	}
 	return f, err
+}
+
+// add puts a member into the lists that it belongs to. A call for permission that doesn't have the
+// turn only shows in f.Marked.
+func (f *facts) add(n node, isActive bool, last *decision) {
+	n.InRestartWindow = f.Dates.isRecent(f.StoppedAt(n.Name), f.At)
+	if f.isMarked(n) {
+		f.Marked = append(f.Marked, n)
+	}
+	if !f.isMarked(n) || (n.asksPermission() && !f.hasTurn(n.Name, last)) {
+		n.Machine.Stop.ID = ""
+	}
+	switch {
+	case isActive:
+		f.Nodes = append(f.Nodes, n)
+		return
+	case f.Expects(n.Name):
+		f.Away = append(f.Away, n)
+	default:
+		f.Out = append(f.Out, n)
+	}
+	f.FailedOver = append(f.FailedOver, n.Name)
 }
 
 // classifyFailedOver finds out which of the nodes that were failed over automatically still have

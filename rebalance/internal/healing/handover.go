@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -13,7 +14,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/handover"
-	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -24,33 +24,12 @@ const (
 	stopPollInterval = 200 * time.Millisecond
 	// releaseTimeout bounds each part of a release.
 	releaseTimeout = 5 * time.Second
-	// surveyTimeout is longer than the timeouts of the calls to etcd in a survey.
-	surveyTimeout = 15 * time.Second
 )
 
 // releaseEnded is the message that ends an attempt to release a node.
 type releaseEnded struct {
 	progress *stopProgress
 	event    stopEvent
-}
-
-// surveyQuorum sets f.Quorum, and keeps it up to date while a stop needs a verdict.
-func (p *process) surveyQuorum(c *actors.Context, f *facts) {
-	if !slices.ContainsFunc(f.Marked, node.needsVerdict) {
-		p.quorum = quorum{}
-		return
-	}
-	f.Quorum = p.quorum
-	if p.isSurveying || f.At.Sub(p.quorum.At) < pollInterval {
-		return
-	}
-	p.isSurveying = true
-	c.Go(func(ctx context.Context) any {
-		ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
-		defer cancel()
-		voters, err := p.Voters(ctx)
-		return quorum{f.At, voters, err}
-	})
 }
 
 // serveStops stores clean stops, and answers the marked nodes.
@@ -107,12 +86,15 @@ func (s *Service) answer(ctx context.Context, node string, a handover.Answer) er
 
 func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	log := s.Log.With("part", Name, "node", r.node.Name)
-	if err := s.recordStop(ctx, r, f.At); err != nil {
-		log.Warn("stop_not_recorded", "err", err) // the node would stop anyway
-	}
 	a := handover.Answer{ID: r.node.Machine.Stop.ID, Kind: r.node.Machine.Stop.Kind, Final: true}
 	if r.problem != nil {
 		a.Problem = r.problem.Error()
+	}
+	if err := s.recordStop(ctx, r, f.At); err != nil {
+		log.Warn("stop_not_recorded", "err", err)
+		if r.problem == nil && r.node.asksPermission() && errors.Is(err, errTurnNotStored) { // any other node would stop anyway
+			a.Problem = fmt.Sprintf("%s must not stop now: %v. %s", r.node.Name, err, repairFirst)
+		}
 	}
 	if err := s.answer(ctx, r.node.Name, a); err != nil {
 		log.Warn("stop_not_answered", "err", err)
@@ -122,6 +104,9 @@ func (s *Service) release(ctx context.Context, f *facts, r release) error {
 	return nil
 }
 
+// errTurnNotStored means that the next leader might permit another stop.
+var errTurnNotStored = errors.New("its turn could not be stored")
+
 func (s *Service) recordStop(ctx context.Context, r release, at time.Time) error {
 	n, timeout := r.node, releaseTimeout
 	if left := n.Machine.Stop.Deadline.Sub(at); left > releaseTime/2 { // the answer can still arrive in time
@@ -129,18 +114,10 @@ func (s *Service) recordStop(ctx context.Context, r release, at time.Time) error
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	err := s.edit(ctx, func(h *catalog.Healing) {
-		switch r.turn {
-		case turnKept:
-			h.SetStop(n.Name, at)
-		case turnGivenUp:
-			h.EndStop(n.Name)
-		case turnUnused:
-		}
-		if r.problem != nil && !r.isRepeated {
-			h.AddDeclined(n.Name, at, r.problem.Error())
-		}
-	})
+	err := s.edit(ctx, func(h *catalog.Healing) { r.record(h, at) })
+	if err != nil {
+		err = fmt.Errorf("%w: %w", errTurnNotStored, err)
+	}
 	if n.asksPermission() && r.turn != turnKept { // no stop follows
 		return err
 	}
@@ -178,17 +155,22 @@ func (s *Service) prepareHandover(ctx context.Context, next *step) error {
 	})
 }
 
-// awaitInherited lets the durable writes commit that need the stopping node, as long as its
-// deadline allows. It fails if some may be on no other disk.
-func (s *Service) awaitInherited(ctx context.Context, next *step) error {
+// awaitDisks lets the durable writes commit that need the stopping node, as long as its deadline
+// allows. A [persistStep] also waits until all other copies have everything on disk. All buckets
+// wait together, so that they share one round of each flusher.
+func (s *Service) awaitDisks(ctx context.Context, next *step) error {
 	f, name := next.basis, next.nodes[0]
-	ctx, cancel := context.WithTimeout(ctx, max(f.timeLeft(f.member(name))-windDownTime/2, releaseTime))
+	left := max(f.timeLeft(f.marked(name))-windDownTime/2, releaseTime)
+	ctx, cancel := context.WithTimeoutCause(ctx, left, errNoTime)
 	defer cancel()
-	obstacles := f.leaveObstacles(name)
-	leaving := lists.Keep(f.bucketsOf(name), func(bucket string) bool { return obstacles[bucket] == nil })
 	var waits task.ErrGroup
-	for _, doc := range named(f.Buckets, leaving) {
-		waits.Go(func() error { return s.Janitor.AwaitInherited(ctx, doc, next.nodes) })
+	for _, doc := range f.Buckets {
+		if catalog.Needs(doc, name) && f.leaveObstacle(name, doc) == nil {
+			waits.Go(func() error { return s.Janitor.AwaitInherited(ctx, doc, next.nodes) })
+		}
+		if next.kind == persistStep {
+			waits.Go(func() error { return s.Janitor.AwaitPersisted(ctx, doc, name) })
+		}
 	}
 	return waits.Wait()
 }
@@ -212,6 +194,9 @@ func (s *Service) leave(ctx context.Context, next *step) error {
 	p = f.plan(a.nodes, obstacles)
 	if err := cmp.Or(err, p.refusal()); err != nil {
 		return err
+	}
+	if len(p.waiting) > 0 && f.member(name).asksPermission() { // it would be refused afterwards
+		return p.waiting
 	}
 	p.isHandover = true
 	report, err := s.Failovers.Execute(ctx, a.request(p), p.scope, func(h *catalog.Healing) {

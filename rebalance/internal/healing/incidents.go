@@ -257,10 +257,16 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
 		}
 		if incident.Refused == "" {
-			if nodes := lists.Intersect(incident.Nodes, failedOver); len(nodes) > 0 || counted {
-				incident.ToDo = advice.Healed(nodes).String()
+			// A node that is out although its failover is neither counted nor awaits a return has been
+			// back since, or an operator has taken charge of it.
+			out := lists.Intersect(incident.Nodes, failedOver)
+			if incident.Planned || doc.Healing.Count == 0 {
+				out = lists.Keep(out, doc.Healing.Expects)
+			}
+			if len(out) > 0 || counted {
+				incident.ToDo = advice.Healed(out).String()
 				if len(leaving) > 0 {
-					incident.ToDo = advice.Healed(nodes).Text
+					incident.ToDo = advice.Healed(out).Text
 				}
 			} else if nodes := lists.Intersect(incident.Nodes, awaited); len(nodes) > 0 {
 				incident.ToDo = advice.Awaited(nodes).String()

@@ -23,7 +23,7 @@ const Name = "auto_failover"
 
 // Process returns the process that carries out the decisions of the state machines.
 func (s *Service) Process() actors.Process {
-	return &process{Service: s, memory: newMemory(), log: s.Log.With("part", Name)}
+	return &process{Service: s, memory: newMemory(), cancel: map[kind]context.CancelFunc{}, log: s.Log.With("part", Name)}
 }
 
 type process struct {
@@ -34,15 +34,15 @@ type process struct {
 	timer   actors.Timer
 	probes  probes
 	memory  *memory
-	// quorum is the result of the last survey.
-	quorum      quorum
+	// survey is the latest result.
+	survey      survey
 	isSurveying bool
 	// operatorRun is the ID of an operator's last rebalance. replaced is the rebuild that was
 	// pending when that rebalance started.
 	operatorRun string
 	replaced    *catalog.PendingRebuild
-	// abandon cancels the running attempt to add a node back.
-	abandon context.CancelFunc
+	// cancel cancels the latest automatic step of each kind.
+	cancel map[kind]context.CancelFunc
 	// edits is the queue of changes to store. Those at the front are being written.
 	edits []func(*catalog.Healing)
 }
@@ -135,8 +135,8 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		p.endStep(c, m.step, m.report, err)
 	case releaseEnded:
 		m.progress.handle(m.event)
-	case quorum:
-		p.quorum, p.isSurveying = m, false
+	case survey:
+		p.survey, p.isSurveying = m, false
 	case catalog.Failback:
 		if addsBack(p.current()) {
 			p.record(c, func(h *catalog.Healing) { h.ExpectFailback(m, now) })
@@ -227,10 +227,11 @@ func (p *process) heal(c *actors.Context, f *facts) *decision {
 			health.CheckNow(c.System(), awaited)
 		}
 	}
-	p.surveyQuorum(c, f)
+	f.Survey = p.survey
 	for _, name := range p.memory.observe(f) {
 		p.record(c, func(h *catalog.Healing) { h.CountCrash(name, f.At) })
 	}
+	p.keepSurveying(c, f)
 	f.Unsettled = p.machine.checking || len(p.edits) > 0
 	if why := f.refusalOver(); why != "" && len(p.edits) == 0 {
 		p.record(c, func(h *catalog.Healing) { endRefusal(h, f.At, why) })
@@ -250,12 +251,13 @@ func (p *process) heal(c *actors.Context, f *facts) *decision {
 	p.latest.Store(d)
 	p.serveStops(c, d)
 	if d.abandonsReturn() {
-		p.abandon()
+		p.cancel[returnStep]()
+	}
+	if d.stopsHealing && p.memory.running[persistStep] != nil {
+		p.cancel[persistStep]()
 	}
 	if d.step != nil && d.step.kind.isAutomatic() {
-		if cancel := p.beginStep(c, d, actors.From{}); d.step.kind == returnStep {
-			p.abandon = cancel
-		}
+		p.cancel[d.step.kind] = p.beginStep(c, d, actors.From{})
 	}
 	return d
 }

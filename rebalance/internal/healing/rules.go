@@ -29,9 +29,9 @@ type facts struct {
 	Away, Out []node
 	// Marked are the members whose agents have announced a clean stop, or ask for permission.
 	Marked []node
-	// Quorum is only set while a stop needs a verdict. HasNewMembers means that the members or the
+	// Survey is only set while a stop needs a verdict. HasNewMembers means that the members or the
 	// voters have changed since the last snapshot, during a call for permission.
-	Quorum        quorum
+	Survey        survey
 	HasNewMembers bool
 	// FailedOver names all failed-over members.
 	FailedOver []string
@@ -64,8 +64,8 @@ type facts struct {
 	Saved []cluster.SavedChanges
 
 	Maintenance bool
-	// Restarting means that a rolling restart is unfinished.
-	Restarting bool
+	// Restarting means that a rolling restart is unfinished, and Replacing that a replacement is.
+	Restarting, Replacing bool
 	// Held is why a bucket is held, or nil.
 	Held error
 	// State is the orchestrator's state, and Run the kind of the running rebalance, if any.
@@ -137,6 +137,11 @@ func (f *facts) member(name string) node {
 		return all[i]
 	}
 	return node{}
+}
+
+// marked returns a member of f.Marked.
+func (f *facts) marked(name string) node {
+	return f.Marked[slices.IndexFunc(f.Marked, func(n node) bool { return n.Name == name })]
 }
 
 // addedBackNodes returns the nodes that were added back automatically, but not rebalanced in yet.

@@ -27,9 +27,11 @@ func (s *Service) take(ctx context.Context, next *step) (run *orchestrator.Run, 
 		order, err = s.prepareRebuild(ctx, next)
 	case next.kind == handoverStep:
 		err = s.prepareHandover(ctx, next)
+	case next.kind == persistStep:
+		err = s.awaitDisks(ctx, next)
 	case next.kind == leaveStep:
-		if err = s.awaitInherited(ctx, next); err != nil && next.basis.member(next.nodes[0]).asksPermission() {
-			break // any other stop happens anyway
+		if !next.hasAwaitedDisks {
+			_ = s.awaitDisks(ctx, next) // the error has been logged, and the stop happens anyway
 		}
 		_, err = s.Orchestrator.AsFailover(ctx, next.nodes, func(ctx context.Context) (any, error) { return nil, s.leave(ctx, next) })
 	case !next.kind.isAutomatic():

@@ -20,6 +20,12 @@ import (
 
 // Status implements Cluster.Status.
 func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
+	return in.ReadStatus(ctx, true)
+}
+
+// ReadStatus is [Inspector.Status]. Without a forecast, it plans no rebalance, and so counts no
+// vbuckets that have to move.
+func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster.Status, error) {
 	now := in.Snapshot()
 	status := cluster.Status{Maintenance: in.Maintenance.Now(), State: now.State, Cluster: in.Identity(), Buckets: []cluster.BucketStatus{}}
 	if auto := in.AutoFailover.Status(); auto.Mode != cluster.AutoFailoverOff {
@@ -176,7 +182,9 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			return status, err
 		}
 		status.Warnings = append(status.Warnings, warnings...)
-		bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now)
+		if withForecast {
+			bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now)
+		}
 		status.Buckets = append(status.Buckets, bucket)
 	}
 	status.Advice = append(in.adviceForRoom(status), status.Advice...)

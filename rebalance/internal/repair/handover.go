@@ -23,7 +23,8 @@ import (
 // A node that hands over takes working replicas out of their chains. If it had simply stopped, they
 // would have made up for a second fault, so these rules do that instead:
 //
-//   - The actives persist all that the node has before it leaves: [failover.awaitDisks].
+//   - The actives persist all that the node has before it leaves: [failover.awaitDisks]. A node that
+//     asks for permission stays unless all other copies have done so: [Repairer.AwaitPersisted].
 //   - If the remaining copies vanish, the vbucket waits for the node's: [view.decideWithoutData].
 //   - If the node still has more than an active that has lost writes, its return keeps that copy
 //     for the operator: [poll.discardable].
@@ -55,7 +56,7 @@ func (f *failover) awaitDisks(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()
 	isPersisted := func(high uint64, active workercmd.Copy, _ []workercmd.Copy) bool { return active.Persisted >= high }
-	if _, err := f.awaitCopies(ctx, f.ready, concerns, isPersisted); err != nil { // the return compares the copies in any case
+	if _, err := f.awaitCopies(ctx, f.ready, concerns, ofActive(isPersisted)); err != nil { // the return compares the copies in any case
 		f.log("failover").Info("disks_not_awaited", "err", err)
 	}
 }
@@ -77,14 +78,53 @@ func (r *Repairer) AwaitInherited(ctx context.Context, doc store.BucketDoc, node
 	run := r.begin(doc.Name)
 	run.doc = doc
 	var waits task.Group
-	var uncommitted, unpersisted error
+	var uncommitted, notOnDisk error
 	waits.Go(func() { uncommitted = run.awaitCommits(ctx, nodes) })
-	waits.Go(func() { unpersisted = run.awaitDurableOnDisk(ctx, nodes) })
+	waits.Go(func() { notOnDisk = run.awaitDurableOnDisk(ctx, nodes) })
 	waits.Wait()
-	if err := cmp.Or(unpersisted, uncommitted); err != nil {
+	if err := cmp.Or(notOnDisk, uncommitted); err != nil {
 		run.log("failover").Warn("durable_writes_not_awaited", "nodes", nodes, "err", err)
 	}
-	return unpersisted
+	return notOnDisk
+}
+
+// AwaitPersisted waits until all copies of a bucket, except those on leaving, have persisted all
+// writes that were acknowledged before the call. leaving must have no active.
+func (r *Repairer) AwaitPersisted(ctx context.Context, doc store.BucketDoc, leaving string) error {
+	run := r.begin(doc.Name)
+	run.doc = doc
+	run.doc.Map = make(vbmap.Map, len(doc.Map))
+	for vb, chain := range doc.Map {
+		run.doc.Map[vb] = lists.Exclude(chain.Members(), leaving)
+	}
+	hasCopies := func(c vbmap.Chain) bool { return len(c) > 0 }
+	behind, err := run.awaitCopies(ctx, run.doc.Map.Nodes(), hasCopies, unpersisted)
+	if len(behind) > 0 {
+		return fmt.Errorf("in %q, writes have not reached the disk of %s: %w", doc.Name, advice.And(behind), err)
+	}
+	return err
+}
+
+// A copyCheck returns the positions in a chain of the copies that a wait for high is waiting for.
+type copyCheck func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) (behind []int)
+
+func unpersisted(high uint64, active workercmd.Copy, replicas []workercmd.Copy) (behind []int) {
+	for i, c := range append([]workercmd.Copy{active}, replicas...) {
+		if c.Persisted < high {
+			behind = append(behind, i)
+		}
+	}
+	return behind
+}
+
+// ofActive turns a condition into a check that blames the active.
+func ofActive(isDone func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool) copyCheck {
+	return func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) []int {
+		if isDone(high, active, replicas) {
+			return nil
+		}
+		return []int{0}
+	}
 }
 
 func (r *run) awaitCommits(ctx context.Context, leaving []string) error {
@@ -93,7 +133,7 @@ func (r *run) awaitCommits(ctx context.Context, leaving []string) error {
 	}
 	// A replica only confirms whole snapshots, and the last may end after the first round's seqno.
 	for range 2 {
-		if _, err := r.awaitCopies(ctx, r.doc.Map.Nodes(), losesMajority, canCommit); err != nil {
+		if _, err := r.awaitCopies(ctx, r.doc.Map.Nodes(), losesMajority, ofActive(canCommit)); err != nil {
 			return err
 		}
 	}
@@ -104,13 +144,9 @@ func (r *run) awaitDurableOnDisk(ctx context.Context, leaving []string) error {
 	isLeft := func(c vbmap.Chain) bool {
 		return slices.ContainsFunc(leaving, c.Contains) && !slices.Contains(leaving, c.Active())
 	}
-	pending, err := r.awaitCopies(ctx, lists.Exclude(r.doc.Map.Nodes(), leaving...), isLeft, hasDurableOnDisk)
-	if len(pending) == 0 {
+	slow, err := r.awaitCopies(ctx, lists.Exclude(r.doc.Map.Nodes(), leaving...), isLeft, ofActive(hasDurableOnDisk))
+	if len(slow) == 0 {
 		return err
-	}
-	var slow []string
-	for _, vb := range pending {
-		slow = lists.Union(slow, r.doc.Map[vb][:1])
 	}
 	return fmt.Errorf("in %q, durable writes have not reached the disk of %s: %w", r.bucket, advice.And(slow), err)
 }
@@ -128,13 +164,13 @@ func canCommit(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bo
 	return !isBehind(active) && (active.Completed >= min(high, active.HighPrepared) || !slices.ContainsFunc(replicas, isBehind))
 }
 
-// awaitCopies polls nodes until isDone has been true for each vbucket whose chain is concerned.
-// high is the active's seqno in the first poll. If time runs out, it also returns the vbuckets that
-// are known to be unfinished.
+// awaitCopies polls nodes until check has found no copy behind, for each vbucket whose chain is
+// concerned. high is the active's seqno in the first poll. If time runs out, it also returns the
+// nodes that are known to be behind.
 func (r *run) awaitCopies(
-	ctx context.Context, nodes []string, concerns func(vbmap.Chain) bool,
-	isDone func(high uint64, active workercmd.Copy, replicas []workercmd.Copy) bool,
-) (pending []uint16, err error) {
+	ctx context.Context, nodes []string, concerns func(vbmap.Chain) bool, check copyCheck,
+) (behind []string, err error) {
+	var pending []uint16
 	for vb, chain := range r.doc.Map {
 		if concerns(chain) {
 			pending = append(pending, uint16(vb))
@@ -147,25 +183,32 @@ func (r *run) awaitCopies(
 		answers, failed := r.query(ctx, nodes)
 		switch {
 		case ctx.Err() != nil && first != nil:
-			return pending, context.Cause(ctx)
+			return behind, context.Cause(ctx)
 		case len(failed) > 0:
 			return nil, engineconn.NodesError("query", failed)
 		case first == nil:
 			first = answers
 		}
 		before := len(pending)
+		behind = nil
 		pending = slices.DeleteFunc(pending, func(vb uint16) bool {
 			chain := r.doc.Map[vb]
 			var replicas []workercmd.Copy
 			for _, node := range chain.Replicas() {
 				replicas = append(replicas, answers[node].Copies[vb])
 			}
-			return isDone(first[chain.Active()].Copies[vb].HighSeqno, answers[chain.Active()].Copies[vb], replicas)
+			waitsFor := check(first[chain.Active()].Copies[vb].HighSeqno, answers[chain.Active()].Copies[vb], replicas)
+			for _, i := range waitsFor {
+				if !slices.Contains(behind, chain[i]) {
+					behind = append(behind, chain[i])
+				}
+			}
+			return waitsFor == nil
 		})
 		if len(pending) < before {
 			progressed = time.Now()
 		} else if time.Since(progressed) >= diskStallTimeout {
-			return pending, errDisksStalled
+			return behind, errDisksStalled
 		}
 	}
 	return nil, nil

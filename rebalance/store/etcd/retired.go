@@ -26,6 +26,9 @@ type Profile struct {
 	Settings string
 	// Managers is the number of managers that the cluster should have, or 0 if that is unknown.
 	Managers int
+	// URLs are the URLs of those managers, if they are known. They tell on which machine a manager is
+	// missing, so that this machine can still get permission to stop. Since 1.2.
+	URLs []string
 }
 
 // ErrRetired means that another manager has listed this one in [Profile].Retired.

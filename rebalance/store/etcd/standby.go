@@ -54,6 +54,9 @@ func (s *Store) Fitness() error { return s.options.Fitness() }
 // store's format for bucket settings, because a missing manager may have an older release.
 func (s *Store) Managers() int { return s.options.Profile().Managers }
 
+// URLs returns this manager's [Options].URL, and [Profile].URLs.
+func (s *Store) URLs() (own string, all []string) { return s.options.URL, s.options.Profile().URLs }
+
 // announcement is a standby's key in etcd.
 type announcement struct {
 	key    string

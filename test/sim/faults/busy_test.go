@@ -112,12 +112,26 @@ func TestHandoverIsRefusedIfAnActiveCannotPersistItsDurableWrites(t *testing.T) 
 		t.Run(name, func(t *testing.T) {
 			withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
 				w.stallWithDurableWrite("n2")
-				assert.Contains(t, leave(w), "durable writes have not reached the disk of n2")
+				assert.Contains(t, leave(w), "writes have not reached the disk of n2")
 				assert.Empty(t, w.failedOverNodes())
 				w.steps("disk-rate 0 n2, boot n1, wait 15s, shearpin rebalance")
 			})
 		})
 	}
+}
+
+// With two replicas, no other wait concerns a plain write to a vbucket that doesn't move.
+func TestHandoverIsRefusedIfAnotherDiskLacksAPlainWrite(t *testing.T) {
+	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
+	withHandovers(t, "orders:replicas=2", func(t *testing.T, w *world) {
+		c, all := w.newClient(), w.allVBuckets()
+		defer c.close()
+		w.step("disk-rate -1 n2")
+		require.NoError(t, c.write(all[slices.IndexFunc(all, func(at vbucket) bool { return w.activeOf(at) == "n0" })], 0))
+		assert.Contains(t, w.steps("ask n1 20s, shut-down n1"), "writes have not reached the disk of n2")
+		assert.Empty(t, w.failedOverNodes())
+		w.step("disk-rate 0 n2")
+	})
 }
 
 func TestHandoverIsNotRefusedForTheDiskOfTheNodeThatLeaves(t *testing.T) {
@@ -146,7 +160,8 @@ func TestAGracefulFailoverDoesNotWaitForTheDiskOfTheNodeThatLeaves(t *testing.T)
 	})
 }
 
-func TestHandoverOfALaterBucketOnlyWaitsAgainAfterADurableWrite(t *testing.T) {
+// The wait that the buckets share has ended before the disks began to hang.
+func TestHandoverOfALaterBucketDoesNotMoveOntoAHangingDisk(t *testing.T) {
 	needs.That(t, *program == "", "embedded nodes, whose disks can be stalled")
 	withHandovers(t, "a b c:replicas=2:vbuckets=12", func(t *testing.T, w *world) {
 		c := w.newClient()
@@ -160,7 +175,7 @@ func TestHandoverOfALaterBucketOnlyWaitsAgainAfterADurableWrite(t *testing.T) {
 		require.NoError(t, c.write(durable, mcbp.DurabilityMajority))
 		require.Equal(t, "n1", w.activeOf(plain))
 		w.steps("latency 1ms, wait 15s")
-		assert.NotEqual(t, "n1", w.activeOf(plain))
+		assert.Equal(t, "n1", w.activeOf(plain))
 		assert.Equal(t, "n1", w.activeOf(durable))
 		require.Empty(t, w.steps("disk-rate 0 n0, disk-rate 0 n2, shut-down n1"))
 	})

@@ -22,7 +22,7 @@ const RetiredManagersFile = "retired-managers.pem"
 
 // Profile reads the IDs of this manager and of the retired ones. It leaves Settings empty.
 func (c *Config) Profile() (profile etcd.Profile) {
-	profile.Managers = len(c.Managers)
+	profile.Managers, profile.URLs = len(c.Managers), c.Managers
 	if c.PeerTLS != nil {
 		if chain := c.certificates(c.PeerTLS.Certificate); len(chain) > 0 {
 			profile.ID = managerID(chain[0])
