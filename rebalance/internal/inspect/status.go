@@ -157,7 +157,9 @@ func (in *Inspector) ReadStatus(ctx context.Context, withForecast bool) (cluster
 			bucket.Problems = append(bucket.Problems, in.Differences(stored.BucketConfig, doc.Servers)...)
 			bucket.Limits = ttlWarnings(stored, doc)
 		}
-		bucket.Problems = append(bucket.Problems, in.tombstoneProblems(doc)...)
+		disagreements, ways := collectionProblems(doc)
+		bucket.Problems = slices.Concat(bucket.Problems, in.tombstoneProblems(doc), disagreements)
+		status.Advice = append(status.Advice, ways...)
 		bucket.Documents, bucket.Backup = in.documents(bucket), in.Members.Latest().Backups[doc.UUID]
 		bucket.Limits = slices.Concat(
 			bucket.Limits, in.Orchestrator.LimitsOf(doc), settings.DurabilityLimits(bucket.BucketSettings, doc.Replicas))

@@ -1,0 +1,60 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/test/long"
+)
+
+// Two writers that couldn't see each other have each reached one node.
+func TestTheStatusSaysHowToResolveAConflictOfCollections(t *testing.T) {
+	long.Only(t)
+	t.Parallel()
+	for name, versions := range map[string][2]string{
+		"an ID with two names": {"_default.carts@8", "_default.items@8"},
+		"a name with two IDs":  {"_default.carts@8", "_default.carts@9"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newFaultyCluster(t, 3, 3, 1)
+			c.stop()
+			var entries [2]string
+			for i, version := range versions {
+				own, id, _ := strings.Cut(strings.TrimPrefix(version, "_default."), "@")
+				entries[i] = fmt.Sprintf(`{"name":%q,"uid":%q}`, own, id)
+				require.NoError(t, c.connect(i).SetManifest(t.Context(), kv.Manifest{Text: fmt.Appendf(nil,
+					`{"uid":"2","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"},%s]}]}`, entries[i])}))
+			}
+			has := func(node int) string {
+				text, _ := c.nodes[node].Manifest("orders")
+				return string(text)
+			}
+			c.start()
+			text := c.awaitOutput("shearpin status", "in conflict")
+			for _, refused := range []string{"wait --healthy --timeout 1s", "collections create orders shop", "rebalance --remove n2"} {
+				printed, err := c.run("shearpin " + refused)
+				require.Error(t, err, printed)
+				assert.Contains(t, printed, "conflict")
+			}
+			assert.Contains(t, has(0), entries[0])
+			assert.Contains(t, has(1), entries[1])
+
+			c.reads(text, advice.DropConflictingCollection("orders", versions[1], versions[0]))
+			c.follow(text, advice.DropConflictingCollection("orders", versions[0], versions[1]), versions[0], versions[0]+" --yes")
+			for node := range c.nodes {
+				assert.Contains(t, has(node), entries[1])
+				assert.NotContains(t, has(node), entries[0])
+			}
+			c.healthy()
+			c.require("shearpin collections create orders shop && shearpin rebalance --remove n2")
+			c.requireDocuments()
+		})
+	}
+}
