@@ -10,6 +10,9 @@ import (
 	"strings"
 )
 
+// ErrNoNames is the error of [OfCopy] for engines as old as 7.0.
+var ErrNoNames = errors.New("the node does not report the scopes of its collections")
+
 // OfCopy rebuilds the manifest that one copy of a vbucket follows, from the node's statistics. A
 // copy keeps its collections on disk, whereas the node's manifest of the bucket may be older,
 // newer, or lost in a restart. OfCopy fails with [ErrOvertaken] if they change meanwhile.
@@ -64,7 +67,7 @@ func OfCopy(vb uint16, stats func(group string, each func(key, value string)) er
 		return Manifest{}, ErrOvertaken
 	}
 	if scopes["0"] == nil {
-		return Manifest{}, errors.New("the node does not report the scopes of its collections")
+		return Manifest{}, ErrNoNames
 	}
 	for _, id := range slices.Sorted(maps.Keys(collections)) {
 		if in := scopes[scopeOf[id]]; in != nil && collections[id].Name != "" { // otherwise the collection was dropped

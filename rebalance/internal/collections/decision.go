@@ -16,7 +16,6 @@ type Node struct {
 	Copy *Manifest
 }
 
-// manifests returns the copy's manifest first, because the node's own has more details.
 func (n Node) manifests() []Manifest {
 	if n.Copy == nil {
 		return []Manifest{n.Manifest}
@@ -149,12 +148,17 @@ func (f facts) merged() Manifest {
 	type reading struct {
 		Manifest
 		baseline uint64
+		// onlyCreates means that nothing shows who has dropped or edited an entry: either an older
+		// release has left a tie, or this is a copy whose node has a more detailed manifest.
+		onlyCreates bool
 	}
 	var all []reading
 	for _, n := range f.servers {
-		for _, m := range n.manifests() {
-			all = append(all, reading{m, f.record.baseline(n.Name)})
+		baseline := f.record.baseline(n.Name)
+		if n.Copy != nil {
+			all = append(all, reading{*n.Copy, baseline, n.Copy.UID <= max(baseline, n.Manifest.UID)})
 		}
+		all = append(all, reading{n.Manifest, baseline, n.Manifest.UID == baseline})
 	}
 	slices.SortStableFunc(all, func(a, b reading) int { return cmp.Compare(a.UID, b.UID) })
 	stored := f.record.Manifest
@@ -168,7 +172,7 @@ func (f facts) merged() Manifest {
 			case !stored.has(k) && f.record.changed[k] > 0: // the writer began with a server that had missed the drop
 			case !stored.has(k):
 				merged.Entries[k] = its.Entries[k]
-			case its.UID == its.baseline: // an older release's tie: nothing shows which side changed k
+			case its.onlyCreates:
 			case its.has(k):
 				merged.Entries[k] = its.Entries[k]
 			default:

@@ -161,6 +161,8 @@ func (m *manifests) read(ctx context.Context, r collections.Record, node string)
 		return err
 	})
 	switch {
+	case errors.Is(err, collections.ErrNoNames) && copyUID <= n.Manifest.UID:
+		return n, nil
 	case err != nil:
 		return n, fmt.Errorf("collections of vbucket %d: %w", *ask.Active, err)
 	case ofCopy.UID > n.Manifest.UID: // either the node has forgotten its manifest, or it has just got a new one
